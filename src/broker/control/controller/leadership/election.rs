@@ -84,6 +84,16 @@ impl Rules {
     }
 }
 
+/// The state of a partition after a change.
+struct Outcome {
+    target: Assignment,
+    leader: Option<NodeId>,
+    unclean: bool,
+    isr: Vec<NodeId>,
+    elr: Vec<NodeId>,
+    last_known: Vec<NodeId>,
+}
+
 impl<'a> Change<'a> {
     /// A look at who should lead, with nothing else wanted.
     pub(in crate::control::controller) fn of(
@@ -107,52 +117,97 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// The record, or `None` where nothing changes.
+    /// The record, or `None` if nothing changes.
     pub(in crate::control::controller) fn build(self) -> Option<PartitionChangeRecord> {
-        let before = self.partition;
-        let mut target = self.assignment.clone().unwrap_or_else(|| Assignment::of(before));
+        let mut target = self.assignment.clone().unwrap_or_else(|| Assignment::of(self.partition));
         let mut isr = self.isr.clone();
         target.complete(&mut isr);
-        if isr.is_empty() && !self.rules.elr {
-            // Without eligible leader replicas the last one in sync stays, to be known later, or those do
-            // that were eligible before this was turned off.
-            isr = target.keeping(&before.isr);
-            if isr.is_empty() {
-                isr = target.keeping(&before.eligible_leader_replicas);
-                isr.retain(|node| self.unclean_shutdown != Some(*node));
-            }
+        let outcome = if self.rules.compares_logs {
+            self.with_log_comparison(target, isr)
+        } else if self.rules.elr {
+            self.with_elr(target, isr)
+        } else {
+            self.without_elr(target, isr)
+        };
+        self.record(outcome)
+    }
+
+    /// From metadata level 4: the fallback is the choice of `evidence`.
+    fn with_log_comparison(&self, target: Assignment, isr: Vec<NodeId>) -> Outcome {
+        let elr = self.eligible(&target, &isr);
+        let chosen = self.chosen.filter(|choice| self.is_acceptable(choice.leader));
+        let mut outcome = self.elect(target, isr, elr, |_| chosen);
+        // Differs from Kafka, which stores only the last leader here. This list is that of KIP-966.
+        let Outcome { target, isr, elr, last_known, unclean, .. } = &mut outcome;
+        let last_leader = std::mem::take(last_known);
+        if !*unclean && !self.rules.suffices(isr, target) {
+            *last_known = target.keeping(&self.partition.complete_replicas());
+            last_known.retain(|node| {
+                !isr.contains(node) && (!elr.contains(node) || last_leader.contains(node))
+            });
+            last_known.sort_unstable();
         }
-        let mut elr = self.eligible(&target, &isr);
-        let mut last_known = target.keeping(&before.last_known_elr);
-        let (leader, unclean) = self.elect(&target, &isr, &elr);
-        if let Some(leader) = leader {
-            if unclean {
-                (isr, elr) = (vec![leader], Vec::new());
-            } else if isr.is_empty() {
-                isr = vec![leader];
-                elr.retain(|node| *node != leader);
+        outcome
+    }
+
+    /// Below level 4: once the ISR and the ELR are empty, the fallback is the last known leader.
+    fn with_elr(&self, target: Assignment, isr: Vec<NodeId>) -> Outcome {
+        let elr = self.eligible(&target, &isr);
+        let last_leader = match *target.keeping(&self.partition.last_known_elr) {
+            [leader] if isr.is_empty() && elr.is_empty() && self.is_acceptable(leader) => {
+                Some(Choice { leader, is_unclean: true })
             }
-            target.complete(&mut isr);
-            elr = target.keeping(&elr);
-            if self.rules.suffices(&isr, &target) {
-                // The minimum was lowered meanwhile: this one commits without the others.
-                elr.clear();
-            }
-            last_known.clear();
+            _ => None,
+        };
+        self.elect(target, isr, elr, |target| last_leader.or_else(|| self.any_replica(target)))
+    }
+
+    /// Without an ELR, the ISR keeps its last members, or takes those of a former ELR.
+    fn without_elr(&self, target: Assignment, mut isr: Vec<NodeId>) -> Outcome {
+        if isr.is_empty() {
+            isr = target.keeping(&self.partition.isr);
+        }
+        if isr.is_empty() {
+            isr = target.keeping(&self.partition.eligible_leader_replicas);
+            isr.retain(|node| self.unclean_shutdown != Some(*node));
+        }
+        self.elect(target, isr, Vec::new(), |target| self.any_replica(target))
+    }
+
+    /// Elects a member of the ISR or the ELR, or else `fallback`, and updates both lists.
+    fn elect(
+        &self,
+        mut target: Assignment,
+        mut isr: Vec<NodeId>,
+        mut elr: Vec<NodeId>,
+        fallback: impl FnOnce(&Assignment) -> Option<Choice>,
+    ) -> Outcome {
+        let choice = self.complete_replica(&target, &isr, &elr).or_else(|| fallback(&target));
+        // Its logs are incomplete, and a leader would remove the rest from the object store.
+        let choice = choice.filter(|_| !self.image.is_restoring(self.at));
+        let Some(Choice { leader, is_unclean: unclean }) = choice else {
+            let known = target.keeping(&self.partition.last_known_elr);
+            let last_known = if isr.is_empty() { self.last_known(&target, known) } else { known };
+            return Outcome { target, leader: None, unclean: false, isr, elr, last_known };
+        };
+        if unclean {
+            (isr, elr) = (vec![leader], Vec::new());
         } else if isr.is_empty() {
-            last_known = self.last_known(&target, last_known);
+            isr = vec![leader];
+            elr.retain(|node| *node != leader);
         }
-        if self.rules.compares_logs {
-            // Differs from Kafka, which stores only the last leader here. This list is that of KIP-966.
-            let last_leader = std::mem::take(&mut last_known);
-            if !unclean && !self.rules.suffices(&isr, &target) {
-                last_known = target.keeping(&before.complete_replicas());
-                last_known.retain(|node| {
-                    !isr.contains(node) && (!elr.contains(node) || last_leader.contains(node))
-                });
-                last_known.sort_unstable();
-            }
+        target.complete(&mut isr);
+        elr = target.keeping(&elr);
+        if self.rules.suffices(&isr, &target) {
+            // The minimum was lowered meanwhile: this one commits without the others.
+            elr.clear();
         }
+        Outcome { target, leader: Some(leader), unclean, isr, elr, last_known: Vec::new() }
+    }
+
+    fn record(&self, outcome: Outcome) -> Option<PartitionChangeRecord> {
+        let Outcome { target, leader, unclean, isr, elr, last_known } = outcome;
+        let before = self.partition;
         let mut record = PartitionChangeRecord::new(self.at);
         let list = |nodes: &[NodeId]| nodes.iter().copied().collect::<NodeList>();
         record.isr = (*isr != *before.isr).then(|| list(&isr));
@@ -185,7 +240,7 @@ impl<'a> Change<'a> {
     }
 
     fn eligible(&self, target: &Assignment, isr: &[NodeId]) -> Vec<NodeId> {
-        if !self.rules.elr || self.rules.suffices(isr, target) {
+        if self.rules.suffices(isr, target) {
             return Vec::new();
         }
         let Partition { isr: was, eligible_leader_replicas: elr, .. } = self.partition;
@@ -194,41 +249,35 @@ impl<'a> Change<'a> {
         target.replicas.iter().filter(had).filter(keeps).copied().collect()
     }
 
-    /// The leader, and whether its election is unclean.
-    fn elect(&self, target: &Assignment, isr: &[NodeId], elr: &[NodeId]) -> (Option<NodeId>, bool) {
-        // Its logs are incomplete, and a leader would remove the rest from the object store.
-        if self.image.is_restoring(self.at) {
-            return (None, false);
-        }
-        let acceptable = |node: &NodeId| {
-            self.barred != Some(*node) && may_lead(self.image, self.partition, *node)
-        };
-        let valid = |node: &NodeId| {
-            acceptable(node) && (isr.contains(node) || (isr.is_empty() && elr.contains(node)))
-        };
+    /// The leader from the ISR, or from the ELR if the ISR is empty.
+    fn complete_replica(
+        &self,
+        target: &Assignment,
+        isr: &[NodeId],
+        elr: &[NodeId],
+    ) -> Option<Choice> {
+        let members = if isr.is_empty() { elr } else { isr };
+        let valid = |node: &NodeId| members.contains(node) && self.is_acceptable(*node);
         let replicas = || target.replicas.iter().copied();
         let preferred = replicas().next().filter(|node| self.prefer && valid(node));
-        let clean = preferred
+        let leader = preferred
             .or(self.partition.leader.filter(valid))
-            .or_else(|| replicas().find(|node| valid(node)))
-            .or(self.partition.leader.filter(|node| isr.contains(node) && self.may_stay(*node)));
-        if clean.is_some() {
-            return (clean, false);
-        }
-        if self.rules.compares_logs {
-            let chosen = self.chosen.filter(|choice| acceptable(&choice.leader));
-            return chosen.map_or((None, false), |choice| (Some(choice.leader), choice.is_unclean));
-        }
-        let last_known = match *target.keeping(&self.partition.last_known_elr) {
-            [leader] if self.rules.elr && isr.is_empty() && elr.is_empty() => Some(leader),
-            _ => None,
-        };
-        // A replica that is being added has the least to lose, and the least to give.
-        let settled = |node: &NodeId| acceptable(node) && !target.adding.contains(node);
-        let any = || replicas().find(settled).or_else(|| replicas().find(acceptable));
-        let unclean =
-            last_known.filter(acceptable).or_else(|| self.rules.unclean.then(any).flatten());
-        (unclean, unclean.is_some())
+            .or_else(|| replicas().find(valid))
+            .or(self.partition.leader.filter(|node| isr.contains(node) && self.may_stay(*node)))?;
+        Some(Choice { leader, is_unclean: false })
+    }
+
+    /// The leader of an unclean election that compares no logs, if the topic allows one.
+    fn any_replica(&self, target: &Assignment) -> Option<Choice> {
+        let replicas = target.replicas.iter().copied();
+        let allowed = replicas.filter(|node| self.rules.unclean && self.is_acceptable(*node));
+        // A replica that is being added probably has the fewest records.
+        let leader = allowed.min_by_key(|node| target.adding.contains(node))?;
+        Some(Choice { leader, is_unclean: true })
+    }
+
+    fn is_acceptable(&self, node: NodeId) -> bool {
+        self.barred != Some(node) && may_lead(self.image, self.partition, node)
     }
 
     /// Whether a leader that is about to go may lead until it goes, as nobody else can.
