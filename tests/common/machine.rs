@@ -89,6 +89,13 @@ impl Machine {
         Self { store: Arc::default(), ..self.clone() }
     }
 
+    /// Another machine with a snapshot of the first directory and the store, which may be in use.
+    pub(crate) fn snapshot(&self) -> Self {
+        let first = SimDir::default();
+        first.restore(&self.first.backup(), "");
+        Self { first, store: Arc::new(self.store.backup()), ..Self::default() }
+    }
+
     pub(crate) const fn first(&self) -> &SimDir {
         &self.first
     }

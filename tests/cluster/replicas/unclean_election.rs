@@ -1,11 +1,14 @@
-//! When the last replica in sync is lost, another leads only where the topic allows it, and that shows.
+//! A replica that is not known to be complete leads only if a setting allows it.
 
 use ottla::{
     base::{NodeId, PartitionIndex},
-    client::{Acks, Client, NewTopic, Partition, Producer, ProducerConfig, Record},
+    client::{Acks, Client, NewTopic, Partition, Producer, ProducerConfig, Record, Resource},
 };
 
-use crate::common::{Machine, TestCluster, TestNode, eventually};
+use crate::{
+    common::{FAILURE_DETECTOR, Machine, TestCluster, TestNode, eventually},
+    quorum::suspicion::replicated,
+};
 
 const UNCLEAN: &str = "ottla_unclean_leaderships_total";
 
@@ -73,4 +76,33 @@ async fn a_replica_out_of_sync_leads_only_where_the_topic_allows_it_and_is_count
     write(&client, "unclean").await;
     wait_for(&third, "clean", |one| one.leader.is_none()).await;
     assert_eq!(third.metric(UNCLEAN), Some(0.0));
+}
+
+/// Node 3 fails first and leaves the ISR. Then the others fail, and node 1 does not return.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_staggered_power_failure_resumes_with_all_records_once_a_candidate_timeout_is_set() {
+    let mut cluster = TestCluster::new(4);
+    let machines = [(); 3].map(|()| Machine::default());
+    let mut nodes = cluster.all(&machines, &[("min.insync.replicas", "2")]).await;
+    replicated(&nodes).await;
+    write(&nodes[0].client(), "t").await;
+    nodes.remove(2).stop().await;
+    wait_for(&nodes[1], "t", |one| one.isr.len() == 2).await;
+    write(&nodes[0].client(), "t").await;
+    for node in &nodes {
+        node.cluster().transport().expect("it has one").stop().await;
+    }
+
+    // A snapshot of a running node is what a crash leaves.
+    cluster.set_port(2, cluster.port(4));
+    let second = cluster.start_with(2, &machines[1].snapshot(), &[2, 3], &[FAILURE_DETECTOR]);
+    let third = cluster.start_with(3, &machines[2], &[2, 3], &[FAILURE_DETECTOR]);
+    let (second, third) = (second.serves().await, third.serves().await);
+    wait_for(&second, "t", |one| one.leader.is_none()).await;
+
+    second.set(Resource::BrokerDefaults, "ottla.election.candidate.timeout.ms", "1000").await;
+    wait_for(&third, "t", |one| one.leader.is_some() && one.isr.len() == 2).await;
+    write(&third.client(), "t").await;
+    assert_eq!(third.consume("t").await.len(), 3);
+    assert_eq!(second.metric(UNCLEAN), Some(0.0));
 }

@@ -152,6 +152,9 @@ definitions! {
         "PEM file with the CA certificates of the SQL servers; defaults to those of the system";
     "ottla.console.sql.urls": List = Some(""), Any, Medium, ReadOnly,
         "REST URLs of the servers of one SQL service, which the console tries in order";
+    "ottla.election.candidate.timeout.ms": Long = Some("-1"), at_least(-1), Medium, ClusterWide,
+        "Time that a crashed in-sync replica waits for the others to confirm its log before it \
+         leads, which loses any records that it lost without noticing; -1 waits indefinitely";
     "ottla.http.listener": String = Some("127.0.0.1:9644"), Any, High, ReadOnly,
         "Listen address for health, readiness and metrics, as HOST:PORT; empty disables it";
     "ottla.http.metrics.anonymous": Boolean = Some("false"), Any, Medium, ReadOnly,

@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     base::{BrokerEpoch, LeaderEpoch, NodeId, TopicPartition},
+    config::RepairConfig,
     controller::{
         Decision, View,
         brokers::{RulesByTopic, may_lead, registered},
@@ -43,6 +44,8 @@ pub(in crate::control::controller) struct Reports(BTreeMap<TopicPartition, Round
 struct Round {
     leader_epoch: LeaderEpoch,
     since_ms: u64,
+    /// When the first witness reported, which starts the candidate timeout.
+    witnessed_ms: Option<u64>,
     has_warned: bool,
     logs: Vec<(NodeId, BrokerEpoch, LogReport)>,
 }
@@ -74,10 +77,13 @@ impl Reports {
                 draft.add_alone(record);
             }
         }
+        let config = view.with_broker_layers(RepairConfig::resolve);
+        let timeout_ms = u64::try_from(config.candidate_timeout_ms).ok();
         let mut waiting = Vec::new();
         for log in reports.logs {
             let at = TopicPartition::from(log.partition);
-            match self.elect(draft.image(), broker, log, rules.of(view, at.topic), now_ms) {
+            let rules = rules.of(view, at.topic);
+            match self.elect(draft.image(), broker, log, rules, timeout_ms, now_ms) {
                 Some(record) => draft.add_alone(record),
                 None if self.take_warning(at, now_ms) => waiting.push(at),
                 None => {}
@@ -119,11 +125,11 @@ impl Reports {
                 log: log.map(|(.., log)| log),
             }
         };
-        Evidence {
-            replicas: partition.replicas.iter().zip(&partition.directories).map(replica).collect(),
-            unclean_epoch: image.unclean_epoch(at).unwrap_or(LeaderEpoch::NONE).0,
-            has_waited: now_ms >= round.since_ms + GRACE_MS,
-        }
+        Evidence::new(
+            partition.replicas.iter().zip(&partition.directories).map(replica).collect(),
+            image.unclean_epoch(at).unwrap_or(LeaderEpoch::NONE).0,
+            now_ms >= round.since_ms + GRACE_MS,
+        )
     }
 
     /// Drops the reports for partitions that have a leader again or were deleted.
@@ -138,6 +144,7 @@ impl Reports {
         broker: &Broker,
         log: LogReport,
         rules: Rules,
+        candidate_timeout_ms: Option<u64>,
         now_ms: u64,
     ) -> Option<PartitionChangeRecord> {
         let at = log.partition.into();
@@ -146,20 +153,44 @@ impl Reports {
                 && partition.leader.is_none()
                 && partition.leader_epoch.0 == log.leader_epoch
         })?;
-        let logs = &mut self.round(at, partition, now_ms).logs;
-        logs.retain(|(node, ..)| *node != broker.id);
-        logs.push((broker.id, broker.epoch, log));
+        let round = self.round(at, partition, now_ms);
+        if !log.has_lost_tail && partition.complete_replicas().contains(&broker.id) {
+            round.witnessed_ms.get_or_insert(now_ms);
+        }
+        let wait = round.witnessed_ms.zip(candidate_timeout_ms);
+        let has_timed_out =
+            wait.is_some_and(|(since_ms, ms)| now_ms.saturating_sub(since_ms) >= ms);
+        round.logs.retain(|(node, ..)| *node != broker.id);
+        round.logs.push((broker.id, broker.epoch, log));
+
         let evidence = self.evidence(image, at, partition, now_ms);
+        let complete = evidence.complete();
+        let presumed =
+            (complete.is_none() && has_timed_out).then(|| evidence.presumed_complete()).flatten();
         let allows_unclean = rules.unclean && !evidence.is_collecting();
         let unclean = || evidence.most_complete().filter(|_| allows_unclean);
-        let chosen = Some(evidence.complete().or_else(unclean)?);
+        let chosen = Some(complete.or(presumed).or_else(unclean)?);
+        if let Some((choice, topic)) = presumed.zip(image.topic(at.topic)) {
+            warn!(
+                topic = %topic.name, partition = %at.partition, leader = %choice.leader,
+                "electing a leader without the other in-sync replicas, because \
+                 ottla.election.candidate.timeout.ms has passed. If it lost records without \
+                 noticing, they are now missing; check `ottla topic damage` when the others return"
+            );
+        }
         self.0.remove(&at);
         Change { isr: Vec::new(), chosen, ..Change::of(at, partition, image, rules) }.build()
     }
 
     fn round(&mut self, at: TopicPartition, partition: &Partition, now_ms: u64) -> &mut Round {
         let leader_epoch = partition.leader_epoch;
-        let new = || Round { leader_epoch, since_ms: now_ms, has_warned: false, logs: Vec::new() };
+        let new = || Round {
+            leader_epoch,
+            since_ms: now_ms,
+            witnessed_ms: None,
+            has_warned: false,
+            logs: Vec::new(),
+        };
         let round = self.0.entry(at).or_insert_with(new);
         if round.leader_epoch != leader_epoch {
             *round = new();

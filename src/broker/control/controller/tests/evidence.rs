@@ -53,6 +53,12 @@ impl World {
         self.partition("a", 0).leader.map(|leader| leader.0)
     }
 
+    fn elected_after(&mut self, ms: u64) -> Option<u32> {
+        self.now_ms += ms;
+        self.report_logs();
+        self.elected()
+    }
+
     fn elect_unclean(&mut self) -> i16 {
         let request = ElectLeadersRequest::default().with_election_type(1);
         match self.submit(Request::ElectLeaders(request.with_topic_partitions(None))) {
@@ -158,6 +164,47 @@ fn a_majority_gives_the_last_replica_time_to_report() {
         world.restart_with(id, log(end));
     }
     assert_eq!(world.elected(), Some(3));
+}
+
+/// Broker 3 left the ISR before the others crashed, and is back with 50 records.
+fn staggered(timeout_ms: Option<&str>) -> World {
+    let mut world = cluster(&[1, 2, 3], "2");
+    if timeout_ms.is_some() {
+        let setting = ("ottla.election.candidate.timeout.ms", 0, timeout_ms);
+        assert_eq!(world.alter_config(4, "", &[setting]), 0);
+    }
+    assert_eq!(world.alter_isr("a", &[1, 2]), 0);
+    let mut world = power_cut(world, &[3, 1, 2]);
+    world.restart_with(3, LogReport { high_watermark: 50, ..log(50) });
+    world
+}
+
+#[test]
+fn after_a_staggered_power_failure_one_witness_waits_because_it_may_be_an_older_copy() {
+    let mut world = staggered(None);
+    world.restart_with(2, log(80));
+    assert_eq!(world.elected_after(86_400_000), None);
+    world.restart_with(1, log(100));
+    assert_eq!(world.elected(), Some(1));
+}
+
+#[test]
+fn the_candidate_timeout_runs_from_the_first_witness_and_elects_cleanly() {
+    let mut world = staggered(Some("60000"));
+    assert_eq!(world.elected_after(600_000), None);
+    world.restart_with(2, log(100));
+    assert_eq!(world.elected_after(59_999), None);
+    assert_eq!(world.elected_after(1), Some(2));
+    assert_eq!(world.image.unclean_epoch(world.at("a", 0)), Some(LeaderEpoch::NONE));
+}
+
+#[test]
+fn the_candidate_timeout_does_not_trust_a_log_that_shows_a_loss() {
+    for second in [lost_tail(100), LogReport { flushes: false, ..log(100) }, log(40)] {
+        let mut world = staggered(Some("0"));
+        world.restart_with(2, second.clone());
+        assert_eq!(world.elected_after(600_000), None, "{second:?}");
+    }
 }
 
 #[test]
