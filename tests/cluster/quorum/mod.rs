@@ -1,6 +1,7 @@
 //! Forming a cluster, changing its voters, and surviving lost nodes, networks and clocks.
 
 pub(crate) mod clocks;
+pub(crate) mod copies;
 pub(crate) mod formation;
 pub(crate) mod members;
 pub(crate) mod metadata_store;

@@ -44,6 +44,7 @@ pub(super) async fn node(
     node: NodeId,
     lane: Lane,
 ) -> Result<Session, ConnectError> {
+    shared.incarnations.check_own()?;
     let search = Search { shared, node, lane, tried: Mutex::default() };
     let mut attempts = Vec::new();
     for candidate in shared.candidates(node) {

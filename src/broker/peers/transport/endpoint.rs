@@ -22,6 +22,7 @@ use super::{
     handshake::Session,
     hello::{Hello, Lane, VERSIONS},
     inbound,
+    incarnations::Incarnations,
     link::{self, Link},
     metrics::Metrics,
     mtu::MtuLimits,
@@ -69,12 +70,13 @@ pub(super) struct Shared {
     pub(super) rng: Mutex<SmallRng>,
     pub(super) request_memory: Arc<Semaphore>,
     pub(super) refusals: LogLimit,
+    pub(super) incarnations: Incarnations,
     /// Whether the socket reaches IPv6 addresses.
     pub(super) is_ipv6: bool,
     /// What the kernel granted; `None` for a simulated socket.
     pub(super) receive_buffer_bytes: Option<u64>,
     identity: Identity,
-    incarnation: u64,
+    pub(super) incarnation: u64,
     clock: Arc<dyn Clock>,
     peers: Mutex<Peers>,
     tasks: Mutex<JoinSet<()>>,
@@ -170,6 +172,7 @@ impl Transport {
             spread: Spread::new(&options, extra_endpoints),
             mtu,
             request_memory: Arc::new(Semaphore::new(config.request_memory_bytes)),
+            incarnations: Incarnations::new(config.keep_alive),
             config,
             endpoint,
             tls: ArcSwap::from_pointee(tls),
@@ -413,6 +416,7 @@ impl Transport {
         let _ = timeout(FAREWELL, join_all(endpoints().map(Endpoint::wait_idle))).await;
         let mut tasks = std::mem::take(&mut *self.shared.tasks.lock());
         tasks.shutdown().await;
+        self.shared.incarnations.clear();
     }
 
     pub(super) fn shared(&self) -> &Shared {
@@ -546,28 +550,19 @@ impl Shared {
         Err(RefuseError::Duplicate { node: peer.node_id, connected, found: peer.directory_id })
     }
 
-    /// Registers a peer's connection, and closes those that the peer has lost.
+    /// Registers a peer's connection, and closes the one that it replaces.
     pub(super) fn enter(&self, peer: &Arc<PeerInfo>, index: u8, connection: &Connection) {
         let key = (peer.node_id, peer.lane, index);
         let mut peers = self.peers.lock();
-        // A restarted peer has other ephemeral ports, so no stateless reset closes its old extra
-        // connections.
-        let is_lost = |other: &ConnectionKey, inbound: &mut Inbound| {
-            let (_, _, other_index) = *other;
-            let is_same_directory = inbound.peer.directory_id == peer.directory_id;
-            let has_restarted = is_same_directory && inbound.peer.incarnation != peer.incarnation;
-            *other == key || (other_index > 0 && has_restarted)
-        };
-        let lost: Vec<_> = peers.inbound.extract_if(keys_of(peer.node_id), is_lost).collect();
         let inbound = Inbound { peer: Arc::clone(peer), connection: connection.clone() };
-        peers.inbound.insert(key, inbound);
+        let older = peers.inbound.insert(key, inbound);
         // An extra connection may come from a port that accepts no connections.
         if index == 0 {
             peers.book.record_connection(peer.node_id, peer.remote);
         }
         peers.links.range(keys_of(peer.node_id)).for_each(|(_, link)| link.meet(peer));
         drop(peers);
-        for (_, older) in lost {
+        if let Some(older) = older {
             older.connection.close(CloseCode::Replaced.code(), b"replaced by a newer connection");
         }
     }

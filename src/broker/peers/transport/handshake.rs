@@ -11,6 +11,7 @@ use super::{
     endpoint::Shared,
     error::{CloseCode, ConnectError, RefuseError},
     hello::{HEAD_BYTES, Hello, HelloError, Lane, VERSIONS},
+    incarnations,
 };
 use crate::{
     base::NodeId,
@@ -94,7 +95,9 @@ impl Authenticated {
     ) -> Result<Session, ConnectError> {
         let exchange = exchange_hellos(shared, &self.connection, self.node, ours);
         let exchanged = timeout(shared.config.connect_timeout, exchange).await;
-        exchanged.unwrap_or(Err(RefuseError::TooSlow)).map_err(|error| self.reject(error))
+        let session =
+            exchanged.unwrap_or(Err(RefuseError::TooSlow)).map_err(|error| self.reject(error));
+        session.inspect_err(|error| shared.incarnations.handle_dial_error(error))
     }
 
     /// Rejects the connection unless its certificate names `expected`.
@@ -156,6 +159,7 @@ async fn exchange_hellos(
     }
     let bulk_connections_max = theirs.bulk_connections_max;
     let peer = Arc::new(check(shared, connection, certified, theirs, ours.lane)?);
+    shared.incarnations.admit(&peer, connection).await?;
     Ok(Session { connection: connection.clone(), peer, bulk_connections_max })
 }
 
@@ -178,6 +182,9 @@ pub(super) async fn welcome(
     if !is_oneself {
         shared.check_duplicate(&peer)?;
         shared.service.admit(&peer).map_err(RefuseError::NotAdmitted)?;
+        shared.incarnations.admit(&peer, connection).await?;
+    } else if peer.incarnation != Some(shared.incarnation) {
+        return Err(incarnations::rejection(&peer, &shared.config.advertised));
     }
     let ours = Hello { lane, ..shared.hello() };
     let ended = |_| RefuseError::Ended(reason(connection));

@@ -138,6 +138,7 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, place: Place) {
         shared.runtimes.run(Workload::Data, serve).await;
     }
     shared.leave(&peer, index, &connection);
+    shared.incarnations.forget_closed(&peer);
     debug!(%node, lane, %remote, reason = ?connection.close_reason(), "a peer's connection closed");
 }
 

@@ -280,6 +280,7 @@ impl Link {
             error = self.write(&session, MessageClass::Log) => self.give_up(&session, &error),
         }
         let source = session.connection.closed().await;
+        shared.incarnations.forget_closed(&session.peer);
         let (reason, is_planned) = match &source {
             ConnectionError::ApplicationClosed(closed) => (
                 String::from_utf8_lossy(&closed.reason).into_owned(),

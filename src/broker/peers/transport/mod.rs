@@ -17,6 +17,7 @@
 //! - A message, request or stream is only taken from a peer whose certificate names this cluster
 //!   and the node that it claims to be, and whom the service admitted; [`PeerInfo`] is what was
 //!   checked.
+//! - All connections with one node and data directory lead to the same process (`incarnations`).
 //! - No stream waits for another's flow control: windows of a control connection have room for all
 //!   its streams at once. Within a connection, messages go before requests, replicas before
 //!   snapshots.
@@ -44,6 +45,7 @@ mod frames;
 mod handshake;
 mod hello;
 mod inbound;
+mod incarnations;
 mod link;
 mod metrics;
 mod mtu;

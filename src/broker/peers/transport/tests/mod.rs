@@ -1,6 +1,7 @@
 //! Several transports in turmoil's network, with virtual time; and two over the system's sockets.
 
 mod addresses;
+mod copies;
 mod faults;
 mod hostile;
 mod identity;

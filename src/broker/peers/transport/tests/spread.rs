@@ -194,7 +194,7 @@ fn a_restarted_node_loses_its_old_connections_before_they_time_out() {
         let restarted =
             start_spread(&pair.credentials, &pair.seen, three(), PORT + 10, &pair.path).await;
         restarted.set_peers(book(&[2]));
-        sleep(Duration::from_millis(200)).await;
+        sleep(Duration::from_millis(900)).await;
         assert_eq!(open(), 1);
     });
 }
