@@ -9,8 +9,9 @@ import sys
 import threading
 
 from checks import BOOTSTRAP, REPLICAS, Failed, deadline, expect, unique
-from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
+from support import wait_for
 from topics import CLIENT, create_topic, produce
 
 STEADY = "steady"
@@ -48,12 +49,24 @@ def consume(subscription: str, protocol: str) -> str:
     return group
 
 
+def delete_group(group: str) -> bool:
+    """librdkafka does not retry this request if the coordinator has moved."""
+    admin = AdminClient(CLIENT)
+    try:
+        admin.delete_consumer_groups([group])[group].result(60)
+    except KafkaException as error:
+        # An earlier attempt may have deleted it.
+        if error.args[0].name() != "GROUP_ID_NOT_FOUND":
+            raise Failed(str(error)) from error
+    return True
+
+
 def topics() -> None:
     topic = create_topic(unique("topic"), 4)
     produce(topic, RECORDS)
     group = consume(topic, "classic")
     admin = AdminClient(CLIENT)
-    admin.delete_consumer_groups([group])[group].result(60)
+    wait_for(f"the deletion of {group}", lambda: delete_group(group), 120)
     admin.delete_topics([topic])[topic].result(60)
 
 

@@ -22,6 +22,7 @@ from checks import expect_true
 from support import WORK, run_suite
 
 SECONDS = float(os.environ.get("OTTLA_SOAK_MINUTES", "30")) * 60
+# A loaded machine takes fewer.
 SAMPLES = 180
 MIB = 1 << 20
 # Each kind of client starts a round at most this often, in seconds.
@@ -86,9 +87,13 @@ def soak(groups: list[readers.Group]) -> list[list[dict[str, float]]]:
         for client in clients:
             client.add_done_callback(lambda _: stop.set())
         try:
-            while len(samples[0]) < SAMPLES and not stop.wait(SECONDS / SAMPLES):
+            end = time.monotonic() + SECONDS
+            while (left := end - time.monotonic()) > 0 and not stop.wait(min(left, SECONDS / SAMPLES)):
                 for node, pid, url in nodes:
                     samples[node - 1].append(sample(node, pid, url))
+                if len(samples[0]) % 10 == 0:
+                    memory = " ".join(f"{of_node[-1]['memory MiB']:.1f}" for of_node in samples)
+                    print(f"     {time.strftime('%T')} memory MiB: {memory}", flush=True)
         finally:
             stop.set()
     for client in clients:
@@ -99,10 +104,10 @@ def soak(groups: list[readers.Group]) -> list[list[dict[str, float]]]:
 
 def stays_flat(resource: str, samples: list[list[dict[str, float]]]) -> Callable[[], None]:
     def check() -> None:
-        third, growing = SAMPLES // 3, []
+        third, growing = len(samples[0]) // 3, []
         for node, of_node in enumerate(samples, 1):
             values = [one[resource] for one in of_node]
-            first, middle, last = (statistics.median(values[at : at + third]) for at in range(0, SAMPLES, third))
+            first, middle, last = (statistics.median(values[at : at + third]) for at in (0, third, 2 * third))
             print(f"     node {node}, {resource}, median of each third: {first:.1f} {middle:.1f} {last:.1f}")
             if last - middle > max(SHARE * middle, NOISE[resource]):
                 growing.append(node)
