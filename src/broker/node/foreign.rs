@@ -41,7 +41,8 @@ enum Foreign {
     #[error(
         "it contains the log {0}, but no meta.properties of an Ottla cluster, so it was probably \
          written by Apache Kafka. {MIGRATE}. If Ottla wrote the directory, restore its \
-         meta.properties"
+         meta.properties. If you moved the log into a new directory, move it back and start the \
+         node once with that directory empty"
     )]
     UnclaimedLog(String),
 }
