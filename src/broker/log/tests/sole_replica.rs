@@ -212,7 +212,10 @@ fn a_commit_with_a_receipt_takes_one_sync() {
 fn a_moved_log_gets_its_entries_and_its_losses_even_if_the_start_crashes() {
     for (is_truncated, failing) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
         for after in 0.. {
-            let dirs = killed(8);
+            let (dirs, node) = busy(8);
+            // Otherwise the power cut can remove the receipts, and with them all evidence.
+            node.directories[0].check_journal().unwrap();
+            dirs.iter().for_each(SimDir::kill);
             move_log(&dirs[0], &dirs[1]);
             if is_truncated {
                 dirs[0].truncate(JOURNAL, 3 * BLOCK);
