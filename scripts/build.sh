@@ -132,7 +132,9 @@ build_release_in() {
     echo "the workspace still has the version of release $LAST_RELEASE; raise it in Cargo.toml" >&2
     return 1
   fi
-  cd "$1" && ROOT=$1 need_rocksdb &&
+  # The profiles end both manifests. The release's own would compile the dependencies again.
+  sed -i '/^\[profile\./,$d' "$1/Cargo.toml" && sed -n '/^\[profile\./,$p' "$ROOT/Cargo.toml" >>"$1/Cargo.toml" &&
+    cd "$1" && ROOT=$1 need_rocksdb &&
     CARGO_TARGET_DIR=$1/target CARGO_BUILD_BUILD_DIR=$TARGET CARGO_INCREMENTAL=0 \
       command cargo build --workspace --locked --bin=ottla{,-connect,-sql} --test architecture &&
     cp target/debug/ottla{,-connect,-sql} bin
