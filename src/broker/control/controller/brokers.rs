@@ -147,24 +147,16 @@ impl Controller {
             image.broker(*id).is_some_and(|broker| broker.epoch == lease.epoch)
         });
         self.damping.retain_registered(&image);
-        let mut expired: Vec<NodeId> = self
-            .leases
-            .iter()
-            .filter(|(_, lease)| lease.expires_ms <= now_ms)
-            .map(|(id, _)| *id)
-            .collect();
-        // The last to go may lead again: rather one that registered than one that was never heard.
-        expired.sort_by_key(|id| image.broker(*id).is_some_and(|broker| broker.fenced));
-        for id in expired {
-            if let Some(broker) = image.broker(id).filter(|broker| !broker.fenced) {
-                self.damping.handle_fence(broker, now_ms);
-                // Its lease stays until the image has it: what is decided here may be refused.
-                self.fence(draft, &[id]);
-            } else {
-                // One that registered and was not heard again may be in sync yet.
-                self.relieve(draft, id, None, &|_| true, LastHeard::Leaves);
-                self.leases.remove(&id);
-            }
+        let expired = self.leases.iter().filter(|(_, lease)| lease.expires_ms <= now_ms);
+        let (unfenced, fenced): (Vec<NodeId>, Vec<NodeId>) =
+            expired.map(|(id, _)| *id).partition(|id| is_unfenced(&image, *id));
+        // Their leases stay until the image shows them as fenced, because the quorum may reject this.
+        self.fence_failed(draft, &unfenced, now_ms);
+        // A broker that registered but sent no heartbeat may still be in an ISR. It leaves last, so
+        // that it may lead again.
+        for id in fenced {
+            self.relieve(draft, id, None, &|_| true, LastHeard::Leaves);
+            self.leases.remove(&id);
         }
     }
 

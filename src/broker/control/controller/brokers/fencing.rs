@@ -42,17 +42,25 @@ impl Controller {
         let mut silent = Vec::new();
         while let (Ok(id), Ok(epoch)) = (list.try_get_i32(), list.try_get_i64()) {
             let broker = registered(image, id, epoch).ok().filter(|broker| !broker.fenced);
-            let Some(broker) = broker else { continue };
-            self.damping.handle_fence(broker, now_ms);
-            if let Some(lease) = self.leases.get_mut(&broker.id) {
+            silent.extend(broker.map(|broker| broker.id));
+        }
+        let mut draft = Draft::new(image);
+        self.fence_failed(&mut draft, &silent, now_ms);
+        draft.decide(())
+    }
+
+    /// Fences unfenced brokers that are silent or whose leases have expired.
+    pub(super) fn fence_failed(&mut self, draft: &mut Draft, ids: &[NodeId], now_ms: u64) {
+        for id in ids {
+            if let Some(broker) = draft.image().broker(*id) {
+                self.damping.handle_fence(broker, now_ms);
+            }
+            if let Some(lease) = self.leases.get_mut(id) {
                 // Its earlier heartbeats no longer show that it is alive.
                 lease.applied = 0;
             }
-            silent.push(broker.id);
         }
-        let mut draft = Draft::new(image);
-        self.fence(&mut draft, &silent);
-        draft.decide(())
+        self.fence(draft, ids);
     }
 
     pub(super) fn fence(&mut self, draft: &mut Draft, ids: &[NodeId]) {

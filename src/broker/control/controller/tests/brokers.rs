@@ -81,6 +81,20 @@ fn no_broker_that_is_fenced_in_a_decision_is_elected_in_it() {
 }
 
 #[test]
+fn brokers_whose_leases_expire_together_are_fenced_together() {
+    let mut world = World::with_brokers(3);
+    world.create(vec![assigned("wide", &[(0, &[1, 2, 3])]), assigned("lost", &[(0, &[1, 2])])]);
+    world.now_ms += SESSION_MS - 1;
+    world.heartbeat(3, false);
+    world.wait(1);
+
+    let (wide, lost) = (world.partition("wide", 0), world.partition("lost", 0));
+    assert_eq!((wide.leader, wide.leader_epoch.0), (Some(NodeId(3)), 1));
+    assert_eq!((lost.leader, lost.leader_epoch.0), (None, 1));
+    assert_eq!(lost.eligible_leader_replicas, nodes(&[1, 2]));
+}
+
+#[test]
 fn a_silent_broker_that_has_registered_again_is_not_fenced_with_the_others() {
     let mut world = World::with_brokers(3);
     let silent = [1, 2].map(|id| (NodeId(id), BrokerEpoch(world.epoch(id))));
