@@ -540,6 +540,14 @@ impl Controller {
                 }
                 _ => {}
             }
+            // Below level 4, the last ISR member must leave as the leader (`fencing`).
+            let has_successor =
+                |state: &MetadataImage| isr.iter().any(|node| may_lead(state, partition, *node));
+            let needs_interim_leader = rules.elr
+                && !rules.compares_logs
+                && !has_successor(brokers)
+                && has_successor(&image);
+            let brokers = if needs_interim_leader { &image } else { brokers };
             let change = Change {
                 isr,
                 unclean_shutdown,

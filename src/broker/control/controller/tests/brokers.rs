@@ -95,6 +95,32 @@ fn brokers_whose_leases_expire_together_are_fenced_together() {
 }
 
 #[test]
+fn below_level_4_an_eligible_replica_succeeds_an_isr_that_is_fenced_together() {
+    let mut world = World::of(Release(3));
+    (1..=4).for_each(|id| world.start(id, -1));
+    world.create_one(assigned("a", &[(0, &[1, 2, 3, 4])]));
+    for (key, value) in [("min.insync.replicas", "3"), ("unclean.leader.election.enable", "true")] {
+        assert_eq!(world.alter_config(2, "a", &[(key, 0, Some(value))]), 0);
+    }
+    // Broker 3 lacks the records that are committed between these changes.
+    assert_eq!(world.alter_isr("a", &[1, 2, 4]), 0);
+    assert_eq!(world.alter_isr("a", &[1, 2]), 0);
+    world.fence_together(&[1, 2]);
+    let partition = world.partition("a", 0);
+    assert_eq!((partition.leader, partition.recovering), (Some(NodeId(4)), false));
+}
+
+#[test]
+fn below_level_4_an_isr_that_is_fenced_together_has_a_last_known_leader() {
+    let mut world = World::of(Release(3));
+    (1..=2).for_each(|id| world.start(id, -1));
+    world.create_one(with_config(assigned("a", &[(0, &[2, 1])]), "min.insync.replicas", Some("2")));
+    world.fence_together(&[1, 2]);
+    let partition = world.partition("a", 0);
+    assert_eq!((partition.leader, partition.last_known_elr), (None, nodes(&[2])));
+}
+
+#[test]
 fn a_silent_broker_that_has_registered_again_is_not_fenced_with_the_others() {
     let mut world = World::with_brokers(3);
     let silent = [1, 2].map(|id| (NodeId(id), BrokerEpoch(world.epoch(id))));
