@@ -45,12 +45,8 @@ impl Cluster {
                 () = sleep(POLL_INTERVAL) => {}
             }
             let (status, image, previous) = (quorum.status(), quorum.image(), pending.take());
-            if !status.is_leader() {
-                continue;
-            }
             let target = self.voters_target(&image);
-            let step = next_step(&candidates(&status, &image), self.node_id(), target);
-            let Some(step) = step else { continue };
+            let Some(step) = plan(&status, &image, target) else { continue };
             let previous = previous.filter(|(earlier, _)| *earlier == step);
             let since = previous.map_or_else(Instant::now, |(_, since)| since);
             let only_promotes = matches!(&step, Step::Change { demote, .. } if demote.is_empty());
@@ -63,6 +59,15 @@ impl Cluster {
             }
         }
     }
+}
+
+/// The leader's next step. There is none in a joint configuration: its two halves are not one set of
+/// voters, and it may have ended when the step is proposed.
+fn plan(status: &Status, image: &MetadataImage, target: usize) -> Option<Step> {
+    if !status.is_leader() || !status.configuration.conf_state.voters_outgoing.is_empty() {
+        return None;
+    }
+    next_step(&candidates(status, image), status.identity.member.node_id, target)
 }
 
 fn candidates<'a>(status: &Status, image: &'a MetadataImage) -> Vec<Candidate<'a>> {
@@ -116,5 +121,53 @@ async fn apply(quorum: &Handle, status: &Status, step: Step, target: usize) {
                 info!(%node, target, "demoted a voter to a learner because of its rack or roles");
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::{MetadataImage, NodeId, Status, plan};
+    use crate::{
+        base::{ClusterId, DirectoryId},
+        metadata::{Batch, Record, records::RegisterBrokerRecord},
+        quorum::{
+            Configuration, Identity, Member,
+            core::{CoreStatus, PeerProgress},
+            raftpb::StateRole,
+        },
+    };
+
+    /// Node 3 votes as peers 3 and 4. Dropping one would be a change that names no node.
+    #[test]
+    fn no_step_is_planned_while_a_readmitted_voter_replaces_its_former_peer() {
+        let broker = |broker_id: u32| {
+            let rack = Some(format!("rack-{broker_id}"));
+            Record::from(RegisterBrokerRecord { broker_id, rack, ..Default::default() })
+        };
+        let image = MetadataImage::default().apply(1, &Batch::new((1..=3).map(broker).collect())).0;
+        let member = |id| Member { node_id: NodeId(id), directory_id: DirectoryId(Uuid::nil()) };
+        let members = [(1, member(1)), (2, member(2)), (3, member(3)), (4, member(3))];
+        let mut configuration = Configuration::of_voters(members.into());
+        configuration.conf_state.voters = vec![1, 2, 4];
+        configuration.conf_state.voters_outgoing = vec![1, 2, 3];
+        let peer = |peer_id: u64| PeerProgress { peer_id, matched: 1, active: peer_id != 3 };
+        let raft = CoreStatus {
+            peer_id: 1,
+            role: StateRole::Leader,
+            term: 1,
+            leader: Some(1),
+            last_index: 1,
+            commit: 1,
+            applied: 1,
+            settled: None,
+            peers: (2..=4).map(peer).collect(),
+        };
+        let identity =
+            Identity { cluster_id: ClusterId(Uuid::nil()), member: member(1), peer_id: 1 };
+        let status =
+            Status { raft, configuration, identity, log_start_index: 1, applied_entries: 1 };
+        assert_eq!(plan(&status, &image, 5), None);
     }
 }
