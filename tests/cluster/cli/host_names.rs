@@ -4,14 +4,18 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use tempfile::TempDir;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::Shell;
 
+/// The resolver rejects so long a label without sending a query.
+fn unresolvable() -> String {
+    format!("{}.invalid:1", "x".repeat(70))
+}
+
 #[tokio::test]
 async fn every_kind_of_command_retries_a_name_until_its_timeout() {
-    // The resolver rejects so long a label without sending a query.
-    let address = format!("{}.invalid:1", "x".repeat(70));
+    let address = unresolvable();
     let shell = &Shell { bootstrap: address.clone(), directory: TempDir::new().unwrap() };
     let commands = [
         "connect list --url http://@",
@@ -22,7 +26,7 @@ async fn every_kind_of_command_retries_a_name_until_its_timeout() {
         "cluster bootstrap --voters 1 --http @",
         "quorum describe --http @ --bootstrap-server @",
         "topic list",
-        "consume orders --group g",
+        "consume orders",
     ];
     join_all(commands.map(|command| {
         let script = format!("exec ottla --timeout 4s {}", command.replace('@', &address));
@@ -34,4 +38,13 @@ async fn every_kind_of_command_retries_a_name_until_its_timeout() {
         }
     }))
     .await;
+}
+
+#[tokio::test]
+async fn a_group_consumer_retries_beyond_its_timeout() {
+    let shell = Shell { bootstrap: unresolvable(), directory: TempDir::new().unwrap() };
+    let mut child = shell.spawn("exec ottla --timeout 500ms consume orders --group g");
+    // Joining a group may also take the rebalance timeout, which is a minute.
+    let exited = timeout(Duration::from_secs(3), child.wait()).await;
+    assert!(exited.is_err(), "{exited:?}");
 }

@@ -206,8 +206,6 @@ async fn start(
     };
     let mut consumer = Consumer::new(client.clone(), config);
     if let Some(group) = &args.group {
-        // Joining the group has its own, longer timeout.
-        retrying!(client, client.deadline(), client.refresh(&[], false))?;
         warn_if_missing(&args.topic, client).await;
         let group = GroupConfig { assignor: args.assignor, ..GroupConfig::new(group) };
         consumer.subscribe(&[&args.topic], group);
