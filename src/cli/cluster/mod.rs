@@ -333,6 +333,10 @@ async fn change(
     // If the status is unavailable, the change itself reports why.
     let zones =
         if change == VotersChangeRequest::Lead { None } else { control.zones(timeout).await };
+    let (id, is_promotion) = (node.cast_signed(), change == VotersChangeRequest::Add);
+    if let Some(risk) = zones.as_ref().and_then(|it| it.voter_change_warning(id, is_promotion)) {
+        warn(risk);
+    }
     let watching = async {
         // Only an addition may take its time: the learner has to catch up.
         if change == VotersChangeRequest::Add {
@@ -343,10 +347,6 @@ async fn change(
     tokio::select! {
         done = control.change_voters(&request, timeout) => done?,
         () = watching => {}
-    }
-    let (id, is_promotion) = (node.cast_signed(), change == VotersChangeRequest::Add);
-    if let Some(risk) = zones.as_ref().and_then(|it| it.voter_change_warning(id, is_promotion)) {
-        warn(risk);
     }
     if out.is_json() {
         return out.json(&serde_json::json!({ "node": node, "outcome": outcome }));

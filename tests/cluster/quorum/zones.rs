@@ -66,6 +66,8 @@ async fn a_majority_in_one_rack_is_reported_and_a_target_corrects_it() {
     let (first, risk) = (&nodes[0], "the loss of rack a (2 of 3 voters) would cost the quorum");
     first.voters(Add, 2).await.unwrap();
     await_metadata(&nodes).await;
+    // The warning precedes the request, so it also appears if the leader rejects that.
+    first.command("quorum add-voter 3 --directory AQEBAQEBAQEBAQEBAQEBAQ").await.assert(1, risk);
     first.command("quorum add-voter 3").await.assert(0, risk);
     await_metadata(&nodes).await;
     first.command("doctor --only zones").await.assert(4, risk);
