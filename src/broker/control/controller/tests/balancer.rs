@@ -199,3 +199,42 @@ fn a_new_controller_counts_the_moves_of_its_predecessor() {
     world.run_a_second();
     assert_eq!(world.moving(), ["t1", "t2"]);
 }
+
+fn set_rack(world: &mut World, id: u32, rack: Option<&str>) {
+    let mut record = world.image.broker(NodeId(id)).unwrap().to_record();
+    record.rack = rack.map(str::to_owned);
+    world.apply(&[Batch::new(vec![record.into()])]);
+}
+
+/// Three brokers, of which `ids` have no rack, and the topic `a` on the first two.
+fn without_racks(ids: &[u32]) -> World {
+    let mut world = World::with_brokers(3);
+    for id in ids {
+        set_rack(&mut world, *id, None);
+    }
+    world.create_unpinned("a", &[1, 2]);
+    world
+}
+
+fn reaches_third_broker(world: &mut World, within_ms: u64) -> bool {
+    world.live(within_ms, &[1, 2, 3]);
+    world.partition("a", 0).replicas.contains(&NodeId(3))
+}
+
+#[test]
+fn brokers_without_a_rack_count_as_one_rack() {
+    assert!(reaches_third_broker(&mut without_racks(&[1, 2]), 40_000));
+}
+
+#[test]
+fn the_spread_waits_for_a_limited_time_while_brokers_gain_racks() {
+    for (rack_of_others, wait_ms) in [(Some("a"), 40_000), (None, 560_000)] {
+        let mut world = without_racks(&[1, 2, 3]);
+        assert!(!reaches_third_broker(&mut world, 40_000));
+        set_rack(&mut world, 3, Some("b"));
+        assert!(!reaches_third_broker(&mut world, 120_000));
+        set_rack(&mut world, 1, rack_of_others);
+        set_rack(&mut world, 2, rack_of_others);
+        assert!(reaches_third_broker(&mut world, wait_ms), "{rack_of_others:?}");
+    }
+}

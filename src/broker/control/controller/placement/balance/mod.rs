@@ -227,18 +227,18 @@ pub(in crate::control::controller) struct NextMoves<K> {
 }
 
 /// Like [`plan_with_zones`], but stops early if further moves would take long to find. Its time is
-/// then about linear in the number of partitions, as the controller needs.
+/// then about linear in the number of partitions, as the controller needs. Unless `spreads`, no
+/// replica moves only to reach more racks.
 pub(in crate::control::controller) fn plan_next<K: Clone>(
     nodes: &BTreeMap<NodeId, Node>,
     partitions: &[Replicas<K>],
     zones: &BTreeMap<usize, Vec<String>>,
     is_pinned: impl Fn(&K) -> bool,
+    spreads: bool,
     limit: usize,
 ) -> NextMoves<K> {
     let mut planner = Planner::new(nodes, partitions, zones, limit);
-    // While a rolling restart adds racks, the first broker with one would get every partition.
-    planner.spreads =
-        nodes.values().all(|node| node.rack.is_some() || node.stance != Stance::Takes);
+    planner.spreads = spreads;
     planner.examined_max = EXAMINED_BASE + EXAMINED_PER_PARTITION * partitions.len();
     let stuck = planner.run(is_pinned);
     let is_short_of_space = planner.lacked_space.get() && !planner.is_finished();

@@ -84,15 +84,12 @@ fn a_drain_stays_in_the_leader_zone_unless_that_has_no_other_broker() {
 }
 
 #[test]
-fn the_balancer_spreads_over_racks_only_once_every_broker_has_one() {
-    let mut nodes = three_zones();
+fn a_plan_for_the_controller_can_postpone_the_spread_over_racks() {
+    let nodes = three_zones();
     let all = partitions(&[&[1, 4], &[4, 1], &[2, 5], &[5, 2], &[3, 6], &[6, 3]]);
     let zones = BTreeMap::new();
-    assert_eq!(plan_next(&nodes, &all, &zones, |_| false, 100).plan.moves.len(), 6);
-    for node in nodes.values_mut().skip(1) {
-        node.rack = None;
-    }
-    assert_eq!(plan_next(&nodes, &all, &zones, |_| false, 100).plan.moves, []);
+    assert_eq!(plan_next(&nodes, &all, &zones, |_| false, true, 100).plan.moves.len(), 6);
+    assert_eq!(plan_next(&nodes, &all, &zones, |_| false, false, 100).plan.moves, []);
 }
 
 #[test]
@@ -329,7 +326,7 @@ fn a_plan_for_the_controller_is_long_but_its_effort_is_bounded() {
     let replicas: Vec<Vec<u32>> =
         (0..15_000).map(|at| (0..3).map(|rack| at % 3 * 3 + rack).collect()).collect();
     let all = partitions(&replicas.iter().map(Vec::as_slice).collect::<Vec<_>>());
-    let moves = plan_next(&nodes, &all, &BTreeMap::new(), |_| false, 4_096).plan.moves;
+    let moves = plan_next(&nodes, &all, &BTreeMap::new(), |_| false, true, 4_096).plan.moves;
     // The new broker's share is 3,750.
     assert!((300..1_000).contains(&moves.len()), "{}", moves.len());
     assert!(moves.iter().all(|one| one.added().eq([NodeId(9)])));

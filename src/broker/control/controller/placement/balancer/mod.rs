@@ -53,6 +53,8 @@ const PASSED_PER_PAUSE_MS: u64 = 100;
 const SKIPPED_SCANS_MAX: u32 = 9;
 /// How long the balancer leaves a drain to the operator after the operator's last action on it.
 const MANUAL_DRAIN_MS: u64 = 10_000;
+/// How long the balancer waits for the next broker to gain a rack.
+const RACK_WAIT_MS: u64 = 600_000;
 /// The least time between two warnings of one kind.
 const WARNING_INTERVAL_MS: u64 = 600_000;
 
@@ -126,6 +128,10 @@ impl Premises {
     fn is_drained(&self, node: NodeId) -> bool {
         self.brokers.get(&node).is_some_and(|broker| broker.is_drained)
     }
+
+    fn lacks_rack(&self, node: NodeId) -> bool {
+        self.brokers.get(&node).is_some_and(|broker| broker.registration.rack.is_none())
+    }
 }
 
 /// Identifies the metadata and the partition sizes that a scan reads.
@@ -145,6 +151,8 @@ pub(in crate::control::controller) struct Balancer {
     manual_drains: BTreeMap<NodeId, u64>,
     /// The brokers that were unregistered since the last pass.
     unregistered: Vec<NodeId>,
+    /// [`RACK_WAIT_MS`] after a broker last gained a rack.
+    racks_due_ms: u64,
     scan_due_ms: u64,
     scan_allowed_ms: u64,
     wants_pass: bool,
@@ -235,6 +243,13 @@ impl Balancer {
         self.wants_pass = false;
     }
 
+    /// Whether a rolling restart is adding racks. The brokers without one count as one rack, so
+    /// spreading now would give every partition to the first broker that has one.
+    fn awaits_racks(&self, now_ms: u64) -> bool {
+        now_ms < self.racks_due_ms
+            && self.premises.brokers.keys().any(|node| self.premises.lacks_rack(*node))
+    }
+
     fn scan_soon(&mut self) {
         self.scan_due_ms = self.scan_due_ms.min(self.scan_allowed_ms);
     }
@@ -249,10 +264,21 @@ impl Balancer {
         if before == self.premises {
             return;
         }
+        let awaited_racks = self.awaits_racks(now_ms);
         for (node, broker) in &self.premises.brokers {
+            if broker.registration.rack.is_some() && before.lacks_rack(*node) {
+                self.racks_due_ms = now_ms.saturating_add(RACK_WAIT_MS);
+            }
             if broker.is_drained && !before.is_drained(*node) {
                 self.manual_drains.insert(*node, now_ms);
             }
+        }
+        if !awaited_racks && self.awaits_racks(now_ms) {
+            tracing::info!(
+                timeout_ms = RACK_WAIT_MS,
+                "a broker gained a rack; the balancer waits for the other brokers to gain one \
+                 before it spreads replicas over the racks"
+            );
         }
         if !std::mem::take(&mut self.queue).is_empty() {
             view.config.planned_moves.store(0, Relaxed);
@@ -292,8 +318,9 @@ impl Balancer {
             !scan.queue.is_empty() || !scan.stuck.is_empty() || !scan.shortages.is_empty();
         self.queue = scan.queue;
         view.config.planned_moves.store(self.queue.len() as u64, Relaxed);
-        // These two end with time, without any change of the inputs.
-        let is_waiting = !self.away.is_empty() || !self.manual_drains.is_empty();
+        // These end with time, without any change of the inputs.
+        let is_waiting =
+            !self.away.is_empty() || !self.manual_drains.is_empty() || self.awaits_racks(now_ms);
         self.settled = (!self.has_work && !is_waiting).then_some(inputs);
         self.skipped_scans = 0;
         let pause_ms = SCAN_PAUSE_MS + image.partition_count() as u64 / SCANNED_PER_PAUSE_MS;

@@ -42,8 +42,10 @@ impl Balancer {
         let nodes = self.nodes(image, sizes, now_ms);
         let partitions = self.partitions(view, &nodes, sizes, now_ms);
         let zones = zones_by_topic(view);
+        let spreads = !self.awaits_racks(now_ms);
         let plan_over = |nodes: &BTreeMap<NodeId, Node>| {
-            balance::plan_next(nodes, &partitions, &zones, |at| image.is_pinned(*at), QUEUE_MAX)
+            let is_pinned = |at: &TopicPartition| image.is_pinned(*at);
+            balance::plan_next(nodes, &partitions, &zones, is_pinned, spreads, QUEUE_MAX)
         };
         let next = plan_over(&nodes);
         let mut shortages = Vec::new();
