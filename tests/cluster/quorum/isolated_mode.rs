@@ -115,3 +115,24 @@ async fn a_controller_requires_credentials_once_a_broker_does() {
     let _broker = files.start("broker", &options).await;
     expect(&mut files.ottla(&describe), false, "needs authentication").await;
 }
+
+#[tokio::test]
+async fn a_controller_enforces_the_acls_once_a_broker_does() {
+    let files = Files::new().await;
+    let _controller = files.start("controller", "").await;
+    let options = "--override super.users=User:ANONYMOUS --override \
+        authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+    let (_broker, servers) = files.start("broker", options).await;
+    let describe = format!("quorum describe -H {}", files.http);
+    expect(&mut files.ottla(&describe), false, "needs an ACL for DESCRIBE").await;
+    // The broker relays it to the request pipeline, which the controller's console uses too.
+    let configs = format!("-b {servers} config get --broker 1");
+    expect(&mut files.ottla(&configs), false, "needs an ACL for DESCRIBE_CONFIGS").await;
+
+    let grant = "acl add ANONYMOUS --cluster --operation describe,describe-configs";
+    expect(&mut files.ottla(&format!("-b {servers} {grant}")), true, "").await;
+    expect(&mut files.ottla(&describe), true, "leader 1").await;
+    expect(&mut files.ottla(&configs), true, "advertised.listeners").await;
+    let promote = format!("quorum add-voter 2 -H {}", files.http);
+    expect(&mut files.ottla(&promote), false, "needs an ACL for ALTER").await;
+}

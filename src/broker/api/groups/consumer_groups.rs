@@ -40,7 +40,7 @@ pub(in crate::api) async fn heartbeat(
     }
     let host = format!("/{}", context.caller.address.ip());
     let client = Client { id: context.client_id.to_string(), host };
-    let may_describe = context.authorizer.is_some().then(|| -> TopicFilter {
+    let may_describe = context.authorizer().is_some().then(|| -> TopicFilter {
         let context = context.clone().without_carrier();
         Arc::new(move |topic: &str| context.may(Operation::Describe, Resource::topic(topic)))
     });

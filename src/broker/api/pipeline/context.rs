@@ -37,7 +37,7 @@ use crate::{
     controller::{ControllerRequest, Request, Requester},
     coordinator::WriteThrottle,
     group::Groups,
-    metadata::{MetadataImage, features},
+    metadata::{MetadataImage, features, roles::Authorization},
     net::ListenerControl,
     observability::LogLevel,
     protocol::ResponseError,
@@ -117,8 +117,7 @@ pub struct Shared {
     pub(crate) relay: Relay,
     pub(crate) link_commands: LinkCommands,
     pub(crate) telemetry: Arc<Telemetry>,
-    /// `None` if every operation is allowed.
-    pub(in crate::api) authorizer: Option<Authorizer>,
+    authorization: Authorization,
     pub(crate) authenticator: Authenticator,
     pub(crate) audit: Audit,
     /// `None` if delegation tokens are disabled.
@@ -203,7 +202,7 @@ impl Context {
             commit_throttle: WriteThrottle::default(),
             traffic: Traffic::new(),
             error_counts: Arc::default(),
-            authorizer: parts.node.authorizer(),
+            authorization: Authorization::new(&parts.node),
             authenticator,
             audit,
             tokens: Tokens::new(&parts.node),
@@ -248,6 +247,11 @@ impl Context {
     #[must_use]
     pub fn image(&self) -> Arc<MetadataImage> {
         self.published.image()
+    }
+
+    /// `None` if every operation is allowed.
+    pub(crate) fn authorizer(&self) -> Option<&Authorizer> {
+        self.authorization.authorizer(|| self.image())
     }
 
     /// The settings of this broker that are in force.

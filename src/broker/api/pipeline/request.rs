@@ -115,7 +115,7 @@ impl RequestContext {
         if let Origin::Service(service) = *origin {
             return service_may(service, self.key, operation, resource);
         }
-        self.authorizer.as_ref().is_none_or(|authorizer| {
+        self.authorizer().is_none_or(|authorizer| {
             let image = self.image();
             grants.allows(image.applied_index(), operation, resource, || {
                 image.allows(authorizer, principal, address.ip(), operation, resource)
@@ -130,7 +130,7 @@ impl RequestContext {
             let state_topic = Resource { kind, name: service.state_topic() };
             return service_may(service, self.key, operation, state_topic);
         }
-        self.authorizer.as_ref().is_none_or(|authorizer| {
+        self.authorizer().is_none_or(|authorizer| {
             let image = self.image();
             authorizer.allows_any(image.acls(), principal, Some(address.ip()), operation, kind)
         })

@@ -30,7 +30,7 @@ pub(in crate::api) async fn describe_acls(
     context: &RequestContext,
     request: DescribeAclsRequest,
 ) -> DescribeAclsResponse {
-    if context.authorizer.is_none() {
+    if context.authorizer().is_none() {
         return request.reject(context.version, &security_disabled());
     }
     let codes = AclFilter::from_codes(
@@ -74,7 +74,7 @@ pub(in crate::api) async fn describe_acls(
 
 /// The level is checked here too, because a controller of an older release does not know the APIs.
 fn check_changeable(context: &RequestContext) -> Result<(), WireError> {
-    context.authorizer.as_ref().ok_or_else(security_disabled)?;
+    context.authorizer().ok_or_else(security_disabled)?;
     require_acl_records(&context.image())
         .map_err(|refusal| WireError::new(refusal.error, refusal.message))
 }

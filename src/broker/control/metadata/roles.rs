@@ -6,13 +6,20 @@
 //! Invariant: a controller-only node has no replica. It cannot register while it has one, and it
 //! is not among [`MetadataImage::brokers`], from which replicas are chosen.
 
+use std::sync::Arc;
+
 use kafka_protocol::{messages::broker_registration_request::Feature, protocol::StrBytes};
 
 use super::{Broker, MetadataImage, features};
-use crate::{base::NodeId, config::ProcessRoles};
+use crate::{
+    base::NodeId,
+    config::{NodeConfig, ProcessRoles},
+    security::{Principal, acl::Authorizer},
+};
 
 const BROKER_ONLY: &str = "ottla.role.broker";
 pub(crate) const CONTROLLER_ONLY: &str = "ottla.role.controller";
+const AUTHORIZER: &str = "ottla.authorizer";
 
 /// The feature with which a node registers its roles.
 pub(crate) fn roles_feature(roles: ProcessRoles) -> Option<Feature> {
@@ -22,6 +29,47 @@ pub(crate) fn roles_feature(roles: ProcessRoles) -> Option<Feature> {
         ProcessRoles::ControllerOnly => CONTROLLER_ONLY,
     });
     Some(Feature::default().with_name(name).with_max_supported_version(1))
+}
+
+/// The feature with which a node registers that its file enables the authorizer.
+pub(crate) fn authorizer_feature(config: &NodeConfig) -> Option<Feature> {
+    let name = StrBytes::from_static_str(AUTHORIZER);
+    config.authorizer().map(|_| Feature::default().with_name(name).with_max_supported_version(1))
+}
+
+/// When a node enforces the ACLs.
+#[derive(Debug)]
+pub(crate) enum Authorization {
+    Never,
+    Always(Authorizer),
+    /// While any registered broker does. A controller-only node whose file has no authorizer would
+    /// otherwise be a way around the brokers' ACLs.
+    WithBrokers(Authorizer),
+}
+
+impl Authorization {
+    pub(crate) fn new(config: &NodeConfig) -> Self {
+        match config.authorizer() {
+            Some(authorizer) => Self::Always(authorizer),
+            None if config.is_controller_only() => {
+                let superuser = config.bootstrap_superuser_name().map(Principal::user);
+                Self::WithBrokers(Authorizer::default().with_super_users(superuser))
+            }
+            None => Self::Never,
+        }
+    }
+
+    /// `None` if every operation is allowed. A broker never calls `image`.
+    pub(crate) fn authorizer(
+        &self,
+        image: impl FnOnce() -> Arc<MetadataImage>,
+    ) -> Option<&Authorizer> {
+        match self {
+            Self::Never => None,
+            Self::Always(authorizer) => Some(authorizer),
+            Self::WithBrokers(authorizer) => image().has_authorizer().then_some(authorizer),
+        }
+    }
 }
 
 /// Why a node cannot be controller-only.
@@ -59,6 +107,11 @@ impl Broker {
 }
 
 impl MetadataImage {
+    /// Whether any broker, fenced or not, enforces the ACLs.
+    fn has_authorizer(&self) -> bool {
+        self.brokers().flat_map(|broker| &broker.features).any(|feature| feature.name == AUTHORIZER)
+    }
+
     /// Whether `node` is registered as controller-only.
     pub(crate) fn is_controller_only(&self, node: NodeId) -> bool {
         self.broker(node).is_some_and(|node| node.is_controller_only())

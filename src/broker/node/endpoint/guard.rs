@@ -7,7 +7,7 @@
 //! | A secured listener | Credentials, and the right if there is an authorizer |
 //!
 //! A controller-only node has no client listener. It counts as secured if its controller listener
-//! or a listener of any broker is.
+//! or a listener of any broker is, and has an authorizer if any broker has.
 //!
 //! Missing metadata never allows more: until the node has a complete image, only the users and
 //! superusers of its file count.
@@ -28,7 +28,7 @@ use crate::{
     base::{Clock as _, SystemClock},
     config::{HttpListener, Listener, ListenerSet, NodeConfig, SecurityProtocol},
     http::{Caller, Credentials, Event, Guard, HttpError, LoginError, Outcome, Policy},
-    metadata::{ConfigResource, MetadataImage},
+    metadata::{ConfigResource, MetadataImage, roles::Authorization},
     observability::http::Right,
     security::{
         Operation, Principal, Resource, Secret,
@@ -46,7 +46,7 @@ const NO_METADATA: &str = "this node has no cluster metadata yet";
 pub(in crate::node) struct NodeGuard {
     listener: HttpListener,
     config: Arc<NodeConfig>,
-    authorizer: Option<Authorizer>,
+    authorization: Authorization,
     state: SecurityState,
     passwords: PasswordCache,
     /// Present if other hosts can reach the endpoint and it has no TLS.
@@ -81,7 +81,7 @@ impl NodeGuard {
         let rejections = |reason: &'static str| counter!(metric, "reason" => reason);
         let guard = Self {
             listener,
-            authorizer: config.authorizer(),
+            authorization: Authorization::new(&config),
             config,
             state,
             passwords: PasswordCache::new(),
@@ -93,6 +93,11 @@ impl NodeGuard {
             guard.warn_of_plaintext();
         }
         guard
+    }
+
+    /// `None` if every operation is allowed.
+    pub(in crate::node) fn authorizer(&self) -> Option<&Authorizer> {
+        self.authorization.authorizer(|| self.state.metadata().1)
     }
 
     pub(in crate::node) fn current_policy(&self) -> Policy {
@@ -113,7 +118,7 @@ impl NodeGuard {
         if is_secured(&self.config.listeners) || is_secured_dynamically() || is_secured_controller()
         {
             Policy::Authenticated
-        } else if self.authorizer.is_some() {
+        } else if self.authorizer().is_some() {
             Policy::Authorized
         } else {
             Policy::Open
@@ -164,7 +169,7 @@ impl NodeGuard {
 
     /// Whether a response to `caller` may name the topic.
     pub(super) fn may_describe_topic(&self, caller: &Caller, name: &str) -> bool {
-        self.authorizer.as_ref().is_none_or(|authorizer| {
+        self.authorizer().is_none_or(|authorizer| {
             let (image, address) = (self.trusted_metadata().1, caller.address.ip());
             let topic = Resource::topic(name);
             image.allows(authorizer, &caller.principal, address, Operation::Describe, topic)
@@ -287,7 +292,7 @@ impl Guard for NodeGuard {
 
     fn authorize(&self, caller: &Caller, right: Right) -> Result<(), HttpError> {
         let (stage, image) = self.trusted_metadata();
-        if let Some(authorizer) = &self.authorizer {
+        if let Some(authorizer) = self.authorizer() {
             let (principal, operation) = (&caller.principal, operation(right));
             let address = Some(caller.address.ip());
             let verdict =

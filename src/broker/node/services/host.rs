@@ -34,7 +34,7 @@ use crate::{
     metadata::{Broker, features},
     node::endpoint::{Availability, NodeGuard},
     quorum,
-    security::{Operation, Principal, Resource, acl::Authorizer},
+    security::{Operation, Principal, Resource},
     service::{
         Actor, Duplex, Host, HostError, RecordValidator, Reservation, ServiceBudget, ServiceName,
     },
@@ -85,7 +85,6 @@ pub(super) struct NodeHost {
     slots: Mutex<BTreeMap<(NodeId, Purpose), Arc<Semaphore>>>,
     guard: NodeGuard,
     availability: Availability,
-    authorizer: Option<Authorizer>,
     /// The policy under the image with this applied index.
     policy: Mutex<Option<(u64, Policy)>>,
 }
@@ -111,7 +110,6 @@ impl NodeHost {
             quorum: context.quorum.clone(),
             dialer: transport.map(|transport| Dialer { service: name, transport }),
             slots: Mutex::default(),
-            authorizer: config.authorizer(),
             guard: NodeGuard::new(
                 listener_of(name),
                 Arc::clone(&config),
@@ -326,7 +324,7 @@ impl Host for NodeHost {
     }
 
     fn is_allowed(&self, caller: &Caller, operation: Operation, resource: Resource<'_>) -> bool {
-        self.authorizer.as_ref().is_none_or(|authorizer| {
+        self.guard.authorizer().is_none_or(|authorizer| {
             let (image, address) = (self.published.image(), caller.address.ip());
             image.allows(authorizer, &caller.principal, address, operation, resource)
         })

@@ -221,7 +221,7 @@ impl LinkHost for NodeLinks {
     }
 
     fn has_authorizer(&self) -> Option<bool> {
-        Some(self.config.authorizer().is_some())
+        Some(self.services.upgrade()?.context.authorizer().is_some())
     }
 
     fn change(&self, change: Change, deadline: Instant) -> BoxFuture<'_, Result<(), ChangeError>> {
