@@ -46,7 +46,7 @@ def suite(kubelet: Kubelet) -> Iterator[str]:
         expect(release.nodes("rack"), {0: None}, "racks, which the reused default turns off")
         expect([topic["topic"] for topic in release.ottla("topic", "list")], ["orders"], "topics")
 
-    yield "the chart of 0.3.0 upgrades under load, and its brokers gain racks one by one"
+    yield "the chart of 0.3.0 upgrades under load, and its brokers gain racks"
     with Release(kubelet, "upgrades", PINNED) as release, ExitStack() as stack:
         install(release, "0.3.0")
         expect(set(release.nodes("rack").values()), {None}, "racks before")

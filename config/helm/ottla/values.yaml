@@ -86,7 +86,7 @@ resources:
 
 rack:
   # Sets broker.rack to the zone of the pod's Kubernetes node. With auto, a pod without a zone starts
-  # with a warning; with true, it exits. false sets no rack.
+  # with a warning; with true, it exits. false sets no rack, nor does auto with an image before 0.4.
   enabled: auto
   # Lets a consumer with client.rack fetch from a follower in its zone.
   followerFetching: true

@@ -93,10 +93,13 @@ fn has_endpoints(broker: &Broker, endpoints: &[Endpoint]) -> bool {
 /// earlier epoch, and a recovered quorum may not know the latest one.
 fn is_last_shutdown(epoch: BrokerEpoch, known: &Broker) -> bool {
     // Earlier releases do not record the epoch.
-    let is_earlier_release = known.features.iter().any(|one| {
-        one.name == features::METADATA_VERSION && one.max_supported_version < features::REPAIR
-    });
-    epoch >= known.epoch || (epoch.0 < 0 && is_earlier_release)
+    epoch >= known.epoch || (epoch.0 < 0 && predates(known, features::REPAIR))
+}
+
+/// Whether the node's release does not support this metadata level.
+fn predates(node: &Broker, level: i32) -> bool {
+    let mut supported = node.features.iter();
+    supported.any(|one| one.name == features::METADATA_VERSION && one.max_supported_version < level)
 }
 
 /// What this node tells the cluster of itself.
@@ -120,6 +123,8 @@ const REGISTRATION_MAX: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(200);
 /// The minimum interval between amendments of the registration.
 const AMEND_PAUSE: Duration = Duration::from_secs(1);
+/// A release that supports this metadata level accepts a rack in an amendment.
+const LATE_RACKS: i32 = 5;
 
 /// How long the controller may take to relieve a node that stops, with a change of controllers. Docker
 /// kills after ten seconds.
@@ -204,6 +209,12 @@ impl Lifecycle {
             time::sleep(Duration::from_millis(10)).await;
         }
         info!(%epoch, "registered as a broker");
+        if self.rack(&self.quorum.image()) != self.config.node().rack.as_deref() {
+            info!(
+                "broker.rack takes effect once every node of a release before 0.4 is upgraded or \
+                 unregistered, because no other node has a rack yet"
+            );
+        }
         Ok(epoch)
     }
 
@@ -219,16 +230,27 @@ impl Lifecycle {
         }
     }
 
-    /// Amends the registration whenever its endpoints differ from the listeners, until the task is
+    /// The rack to register. A cluster's first racks are withheld until its upgrade is complete:
+    /// an earlier release's controller would give every partition to the first broker with one.
+    fn rack(&self, image: &MetadataImage) -> Option<&str> {
+        let (own, rack) = (self.config.node_id(), self.config.node().rack.as_deref()?);
+        let is_withheld = image.nodes().all(|node| node.rack.is_none())
+            && image.nodes().any(|node| node.id != own && predates(node, LATE_RACKS));
+        (!is_withheld).then_some(rack)
+    }
+
+    /// Amends the registration whenever its endpoints or its rack are outdated, until the task is
     /// aborted. A controller of an older release ignores the amendment, so it is repeated until the
     /// metadata shows it.
-    pub(crate) async fn update_endpoints(self, registration: Registration) {
+    pub(crate) async fn amend_registration(self, registration: Registration) {
         let (node, mut endpoints) = (self.config.node_id(), registration.endpoints.clone());
         loop {
             let wanted = endpoints.borrow_and_update().clone();
             let is_stale = |image: &MetadataImage| {
                 image.broker(node).is_some_and(|own| {
-                    own.incarnation_id == registration.incarnation && !has_endpoints(own, &wanted)
+                    let lacks_rack = own.rack.is_none() && self.rack(image).is_some();
+                    own.incarnation_id == registration.incarnation
+                        && (lacks_rack || !has_endpoints(own, &wanted))
                 })
             };
             tokio::select! {
@@ -241,7 +263,7 @@ impl Lifecycle {
             }
             let request = Request::BrokerRegistration(self.registration_request(&registration));
             if let Err(error) = self.call_controller(request).await {
-                warn!(%error, "cannot register the changed listeners; retrying");
+                warn!(%error, "cannot register the changed listeners or rack; retrying");
             }
             time::sleep(AMEND_PAUSE).await;
         }
@@ -293,7 +315,7 @@ impl Lifecycle {
             .with_incarnation_id(registration.incarnation)
             .with_listeners(listeners.chain(cluster).collect())
             .with_features(features)
-            .with_rack(self.config.node().rack.clone().map(StrBytes::from_string))
+            .with_rack(self.rack(&image).map(|rack| StrBytes::from_string(rack.to_owned())))
             .with_log_dirs(registration.directories.iter().map(|id| id.0).collect())
             .with_previous_broker_epoch(known.map_or(-1, |broker| broker.epoch.0))
     }

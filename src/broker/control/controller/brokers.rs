@@ -205,12 +205,16 @@ impl Controller {
             Err(error) => return Decision::answer(response.with_error_code(error.code())),
         };
         let mut draft = Draft::new(image);
-        // The same incarnation registers again if the response was lost or its listeners changed.
+        // The same incarnation registers again if the response was lost, its listeners changed,
+        // or it had withheld its rack.
         if let Some(broker) = known.filter(|b| b.incarnation_id == request.incarnation_id) {
             self.renew(image, id, broker.epoch, now_ms);
-            let end_points = registration(id, broker.epoch, request).end_points;
-            if end_points != broker.endpoints {
-                draft.add_alone(RegisterBrokerRecord { end_points, ..broker.to_record() });
+            let RegisterBrokerRecord { end_points, rack, .. } =
+                registration(id, broker.epoch, request);
+            // A delayed copy of the first request must not remove the rack.
+            let rack = rack.or_else(|| broker.rack.clone());
+            if end_points != broker.endpoints || rack != broker.rack {
+                draft.add_alone(RegisterBrokerRecord { end_points, rack, ..broker.to_record() });
             }
             return draft.decide(response.with_broker_epoch(broker.epoch.0));
         }

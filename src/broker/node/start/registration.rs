@@ -105,7 +105,7 @@ impl Startup {
             controllers(),
             stop.clone(),
         ));
-        tasks.spawn(lifecycle.clone().update_endpoints(registration.clone()));
+        tasks.spawn(lifecycle.clone().amend_registration(registration.clone()));
         let heartbeat = lifecycle.clone().heartbeat(registration, epoch, stop.clone());
         runtimes.spawn(Workload::Control, tasks, heartbeat);
         let reporter = LogReporter { node, partitions: partitions(), controllers: controllers() };
