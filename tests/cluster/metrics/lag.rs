@@ -14,7 +14,7 @@ use crate::{
     topics::{begin_to_move, create, moving, write},
 };
 
-const LAG: &str = "ottla_group_lag_records";
+pub(crate) const LAG: &str = "ottla_group_lag_records";
 const LEFT_OUT: &str = "ottla_group_lag_partitions_left_out";
 
 fn of_group(group: &str) -> String {
@@ -22,7 +22,7 @@ fn of_group(group: &str) -> String {
 }
 
 /// Creates a topic with 20 records in each partition.
-async fn fill(client: &Client, name: &str, partitions: i32, replicas: i16) {
+pub(crate) async fn fill(client: &Client, name: &str, partitions: i32, replicas: i16) {
     let topic = NewTopic {
         name: name.to_owned(),
         partitions: Some(partitions),
@@ -40,7 +40,13 @@ async fn fill(client: &Client, name: &str, partitions: i32, replicas: i16) {
     }
 }
 
-async fn commit(client: &Client, group: &str, topic: &str, partitions: i32, offset: i64) {
+pub(crate) async fn commit(
+    client: &Client,
+    group: &str,
+    topic: &str,
+    partitions: i32,
+    offset: i64,
+) {
     let commit = |index| (Partition::new(topic, index), Committed::at(offset));
     client.commit(group, &(0..partitions).map(commit).collect()).await.unwrap();
 }

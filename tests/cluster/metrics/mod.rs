@@ -1,14 +1,14 @@
 //! The metrics of groups, topics, errors and disks, compared with what clients did.
 
 mod errors;
-mod lag;
+pub(crate) mod lag;
 mod topics;
 mod volumes;
 
 use crate::common::TestNode;
 
 /// The records of these tests have the timestamp 0, so any retention check would delete them.
-const KEEP_RECORDS: (&str, &str) = ("log.retention.ms", "-1");
+pub(crate) const KEEP_RECORDS: (&str, &str) = ("log.retention.ms", "-1");
 
 /// The values of the series on `node` that start with `prefix`.
 fn series(node: &TestNode, prefix: &str) -> Vec<f64> {
@@ -18,6 +18,6 @@ fn series(node: &TestNode, prefix: &str) -> Vec<f64> {
 }
 
 /// Their sum over all `nodes`.
-fn sum(nodes: &[TestNode], prefix: &str) -> u64 {
+pub(crate) fn sum(nodes: &[TestNode], prefix: &str) -> u64 {
     nodes.iter().flat_map(|node| series(node, prefix)).sum::<f64>() as u64
 }

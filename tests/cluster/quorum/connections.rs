@@ -1,8 +1,19 @@
 //! Which connections an idle cluster keeps.
 
-use ottla::transport::Lane;
+use std::{slice, time::Duration};
 
-use crate::common::{Machine, TestCluster, TestNode, eventually};
+use ottla::transport::Lane;
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    common::{LONG, Machine, TestCluster, TestNode, eventually},
+    metrics::{
+        KEEP_RECORDS,
+        lag::{LAG, commit, fill},
+        sum,
+    },
+    registry::host::host_of,
+};
 
 /// The peers and lanes of the connections that `node` has dialed.
 fn dialed(node: &TestNode) -> Vec<(u32, Lane)> {
@@ -10,10 +21,27 @@ fn dialed(node: &TestNode) -> Vec<(u32, Lane)> {
     links.iter().filter(|link| link.connected).map(|link| (link.node_id.0, link.lane)).collect()
 }
 
+/// Samples `node` as the console does, until it needs no peer for the offsets of a filled topic.
+/// Returns the number of committed offsets.
+async fn sampled_commits(node: &TestNode) -> usize {
+    let host = host_of(node);
+    loop {
+        if let Some(commits) = host.sample().await.unwrap().committed
+            && commits
+                .iter()
+                .all(|it| host.readable_offsets(&it.topic, it.partition) == Some(0..20))
+        {
+            return commits.len();
+        }
+        sleep(Duration::from_millis(20)).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idle_learner_is_connected_only_to_the_controller_and_follows_the_next() {
     // An overloaded machine must not cause an election.
-    let settings = [("ottla.quorum.election.timeout.ms", "2000")];
+    let election = ("ottla.quorum.election.timeout.ms", "2000");
+    let settings = [election, KEEP_RECORDS, ("offsets.topic.num.partitions", "4")];
     let cluster = TestCluster::new(5);
     let machines = [(); 4].map(|()| Machine::default());
     let mut voters = cluster.all(&machines[..3], &settings).await;
@@ -22,6 +50,14 @@ async fn an_idle_learner_is_connected_only_to_the_controller_and_follows_the_nex
     let tenant = ottla_core::security::tenant::entity("shop");
     let limit = [("ottla.storage.limit", Some(1e9))];
     voters[0].client().alter_quota_keys(&tenant, &limit).await.unwrap();
+    // Nor may consumer lag. Each node coordinates one group, and stores one of its partitions.
+    let client = voters[0].client();
+    fill(&client, "consumed", 4, 1).await;
+    for group in ["a", "b", "c", "d"] {
+        commit(&client, group, "consumed", 4, 15).await;
+    }
+    let lag = || sum(&voters, LAG) + sum(slice::from_ref(&learner), LAG);
+    eventually("all lag is reported", || (lag() == 4 * 4 * 5).then_some(())).await;
 
     let settled = || {
         let callers = voters.iter().flat_map(dialed).filter(|(peer, _)| *peer == 4).count();
@@ -31,6 +67,11 @@ async fn an_idle_learner_is_connected_only_to_the_controller_and_follows_the_nex
     let (controller, lane) = eventually("the unused connections close", settled).await;
     assert_eq!((controller, lane), (voters[0].describe().await.leader, Lane::Control));
     assert_eq!(learner.metric("ottla_clock_trusted"), Some(1.0));
+    let mut commits = 0;
+    for (_, node) in (1u32..).zip(voters.iter().chain([&learner])).filter(|it| it.0 != controller) {
+        commits += timeout(LONG, sampled_commits(node)).await.unwrap();
+    }
+    assert!(commits > 0);
 
     // The other voters cannot compare this copy with the original, but must not keep it.
     let disks = machines[3].snapshot();

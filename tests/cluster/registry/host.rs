@@ -31,7 +31,7 @@ impl Service for Echo {
     }
 }
 
-fn host_of(node: &TestNode) -> Arc<dyn Host> {
+pub(crate) fn host_of(node: &TestNode) -> Arc<dyn Host> {
     Arc::clone(&node.node.start_service(ServiceName::Registry, |host| Arc::new(Echo(host))).0)
 }
 

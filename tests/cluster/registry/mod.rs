@@ -5,7 +5,7 @@ mod budgets;
 mod cli;
 mod consumers;
 mod dev;
-mod host;
+pub(crate) mod host;
 mod mirror;
 mod mirrored;
 mod nodes;

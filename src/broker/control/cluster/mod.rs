@@ -173,7 +173,7 @@ struct Shared {
     replicas: OnceLock<ServeReplicas>,
     replica_calls: replicas::Calls,
     services: OnceLock<ServeServices>,
-    log_offsets: OnceLock<log_offsets::ServeLogOffsets>,
+    log_offsets: OnceLock<log_offsets::Server>,
     clock: OnceLock<Arc<clock::NodeClock>>,
     figures: OnceLock<SayFigures>,
     storage_usage: Mutex<storage_usage::UsageTable>,

@@ -127,7 +127,7 @@ impl Cluster {
             }
             Ask::LogOffsets(request) => {
                 let cluster = self.clone();
-                let offsets = async move { cluster.log_offsets_here(request) };
+                let offsets = async move { cluster.log_offsets_here(request).await };
                 self.0.runtimes.run(Workload::Data, offsets).await
             }
             Ask::Health(_) => {

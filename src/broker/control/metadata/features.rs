@@ -49,6 +49,8 @@ pub(crate) const STORAGE_LIMITS: i32 = 4;
 const OWNERS: i32 = 4;
 /// The first level at which [`SHARE_VERSION`] and [`STREAMS_VERSION`] can be raised.
 pub(crate) const SHARE_AND_STREAMS: i32 = 4;
+/// The first level at which every node serves requests for log offsets.
+pub(crate) const LOG_OFFSETS: i32 = 4;
 /// The first level with tiered storage.
 pub(crate) const TIERING: i32 = 4;
 /// The first level at which journals have receipts.

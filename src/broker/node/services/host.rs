@@ -27,7 +27,7 @@ use crate::{
     audit::truncate,
     base::{Blocking, Clock, ClusterId, NodeId, PartitionIndex, host_port},
     budget::{Budgets, memory_limit},
-    cluster::view::Published,
+    cluster::{reports::log_offsets::OffsetRanges, view::Published},
     config::{BudgetConfig, NodeConfig},
     http::{Caller, Credentials, Event, Guard as _, HttpError, LoginError, Outcome, Policy},
     link::Phase,
@@ -87,6 +87,8 @@ pub(super) struct NodeHost {
     availability: Availability,
     /// The policy under the image with this applied index.
     policy: Mutex<Option<(u64, Policy)>>,
+    /// The log offsets that the controller relayed for the last sample.
+    relayed_offsets: Mutex<OffsetRanges>,
 }
 
 impl NodeHost {
@@ -118,6 +120,7 @@ impl NodeHost {
             ),
             availability,
             policy: Mutex::default(),
+            relayed_offsets: Mutex::default(),
             config,
         }
     }
@@ -337,7 +340,9 @@ impl Host for NodeHost {
     fn sample(&self) -> BoxFuture<'_, Option<crate::service::NodeSample>> {
         Box::pin(async {
             let services = self.services.upgrade()?;
-            Some(super::sample::node(&services.context, &services.metrics).await)
+            let (sample, relayed) = super::sample::node(&services.context, &services.metrics).await;
+            *self.relayed_offsets.lock() = relayed;
+            Some(sample)
         })
     }
 
@@ -354,8 +359,12 @@ impl Host for NodeHost {
         self.services.upgrade()?.context.share_samples(group)
     }
 
+    /// Also returns the offsets that were relayed for the last sample, so that the service needs no
+    /// connection to their leaders.
     fn readable_offsets(&self, topic: &str, partition: i32) -> Option<std::ops::Range<i64>> {
-        super::sample::readable_offsets(&self.services.upgrade()?.context, topic, partition)
+        let services = self.services.upgrade()?;
+        let relayed = self.relayed_offsets.lock();
+        super::sample::readable_offsets(&services.context, &relayed, topic, partition)
     }
 
     fn memory_limit_bytes(&self) -> usize {

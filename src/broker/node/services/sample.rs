@@ -1,13 +1,19 @@
 //! Reads the node's state for a service's charts, in one pass over the replicas and without
 //! rendering the metrics.
 
-use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::Arc,
+    time::Duration,
+};
 
 use tokio::time::timeout;
 
 use crate::{
     api::{Context, records::traffic},
     base::{PartitionIndex, TopicPartition},
+    cluster::reports::log_offsets::OffsetRanges,
     group::CommittedOffsets,
     metadata::MetadataImage,
     observability::Registry,
@@ -19,12 +25,24 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 /// The most committed offsets in a sample.
 const COMMITTED_MAX: usize = 20_000;
 
-pub(super) async fn node(context: &Context, metrics: &Registry) -> NodeSample {
+/// Also returns the log offsets that the controller relays for the sample's committed offsets.
+pub(super) async fn node(context: &Context, metrics: &Registry) -> (NodeSample, OffsetRanges) {
     let (spaces, committed) = tokio::join!(
         timeout(WAIT_MAX, context.partitions.spaces()),
         timeout(WAIT_MAX, context.groups.committed_offsets()),
     );
     let image = context.image();
+    let (committed, is_committed_truncated) = committed.map_or((None, false), |shards| {
+        let mut offsets = committed_offsets(&image, &shards);
+        let kept: Vec<_> = offsets.by_ref().take(COMMITTED_MAX).collect();
+        (Some(kept), offsets.next().is_some())
+    });
+    let mut partitions = BTreeSet::<TopicPartition>::new();
+    for one in committed.iter().flatten() {
+        partitions.extend(partition_id(&image, &one.topic, one.partition));
+    }
+    // Before the counters are read, because the caller derives rates from the time of the return.
+    let relayed = context.cluster.relayed_log_offsets(&partitions, &image).await;
     let volumes = spaces.unwrap_or_default().into_iter().filter_map(|(_, space)| space);
     let fullest = volumes
         .min_by_key(|it| u128::from(it.usable_bytes) * 1_000 / u128::from(it.total_bytes.max(1)));
@@ -36,6 +54,8 @@ pub(super) async fn node(context: &Context, metrics: &Registry) -> NodeSample {
         fetch_latency: latency(metrics, traffic::FETCH_SECONDS, &[]),
         fullest_volume: fullest
             .map(|it| VolumeSpace { total_bytes: it.total_bytes, free_bytes: it.usable_bytes }),
+        committed,
+        is_committed_truncated,
         ..NodeSample::default()
     };
     for replica in context.partitions.all().iter().filter(|replica| !replica.is_offline()) {
@@ -48,12 +68,11 @@ pub(super) async fn node(context: &Context, metrics: &Registry) -> NodeSample {
                 u64::from(partition.is_some_and(|it| it.is_under_replicated()));
         }
     }
-    if let Ok(shards) = committed {
-        let mut offsets = committed_offsets(&image, &shards);
-        sample.committed = Some(offsets.by_ref().take(COMMITTED_MAX).collect());
-        sample.is_committed_truncated = offsets.next().is_some();
-    }
-    sample
+    (sample, relayed)
+}
+
+fn partition_id(image: &MetadataImage, topic: &str, index: i32) -> Option<TopicPartition> {
+    Some(TopicPartition { topic: image.topic_by_name(topic)?.id, partition: PartitionIndex(index) })
 }
 
 fn latency(metrics: &Registry, name: &str, labels: &[(&str, &str)]) -> LatencyCounts {
@@ -81,13 +100,19 @@ fn committed_offsets<'a>(
     })
 }
 
-pub(super) fn readable_offsets(context: &Context, topic: &str, index: i32) -> Option<Range<i64>> {
+pub(super) fn readable_offsets(
+    context: &Context,
+    relayed: &OffsetRanges,
+    topic: &str,
+    index: i32,
+) -> Option<Range<i64>> {
     let image = context.image();
-    let (topic, index) = (image.topic_by_name(topic)?, PartitionIndex(index));
+    let id = partition_id(&image, topic, index)?;
     // The high watermark of a replica outside the ISR may be far behind.
-    topic.partition(index).filter(|it| it.isr.contains(&context.node_id()))?;
-    let replica =
-        context.partitions.lookup(TopicPartition { topic: topic.id, partition: index })?;
+    if !image.partition(id)?.isr.contains(&context.node_id()) {
+        return relayed.get(&id).map(|offsets| offsets.start.0..offsets.end.0);
+    }
+    let replica = context.partitions.lookup(id)?;
     Some(replica.log().log_start_offset().0..replica.known_high_watermark().0)
 }
 

@@ -158,6 +158,7 @@ impl Startup {
             groups.clone(),
             shares.clone(),
             cluster.clone(),
+            Arc::clone(&seams.clock),
             stop.clone(),
         ));
         let collector = Collector {

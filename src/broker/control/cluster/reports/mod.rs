@@ -8,7 +8,7 @@ pub(super) mod damage_survey;
 pub(super) mod description;
 pub(super) mod diagnosis;
 pub(super) mod figures;
-pub(super) mod log_offsets;
+pub(crate) mod log_offsets;
 pub(super) mod loopback;
 pub(super) mod status;
 pub(crate) mod storage_usage;

@@ -4,6 +4,9 @@
 //! from its peers, and fits the result into the limit on series. A scrape renders that result, so its
 //! cost is bounded and it never waits for a peer. Nothing is done per record or per commit.
 //!
+//! All nodes refresh at the same wall times, so that the quorum leader can merge the requests that it
+//! relays (`cluster::reports::log_offsets`).
+//!
 //! Invariant: each committed offset of an existing partition is either part of one series or counted
 //! as left out.
 
@@ -25,9 +28,10 @@ use tokio::{
 
 use self::series::{GroupLags, LagSeries, PartitionLag};
 use crate::{
-    base::{NodeId, Offset, PartitionIndex, TopicPartition},
+    base::{Clock, NodeId, Offset, PartitionIndex, TopicPartition},
     cluster::{
         Cluster,
+        reports::log_offsets::OffsetRanges,
         view::{DynamicConfig, Published},
     },
     group::{CommittedOffsets, Groups, Request, Response},
@@ -37,15 +41,14 @@ use crate::{
     share_channel::{ShareChannel, ShareStates},
 };
 
-/// The pause between two refreshes.
-const REFRESH: Duration = Duration::from_secs(5);
+/// A refresh starts at each multiple of this wall time.
+const REFRESH_MS: i64 = 5_000;
+/// Keeps an early timer from repeating a refresh.
+const MARGIN_MS: i64 = 50;
 /// How long a refresh waits for a peer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most replicas of a partition that one refresh queries.
 const ATTEMPTS: usize = 3;
-
-/// From the log start offset to the high watermark, by partition.
-type LogOffsets = BTreeMap<TopicPartition, Range<Offset>>;
 
 /// The result of a refresh.
 #[derive(Default)]
@@ -88,12 +91,14 @@ impl GroupLag {
         groups: Groups,
         shares: ShareChannel,
         cluster: Cluster,
+        clock: Arc<dyn Clock>,
         mut stop: watch::Receiver<bool>,
     ) {
         let refresh = async {
             while let Some(snapshot) = self.refresh(&groups, &shares, &cluster).await {
                 *self.snapshot.lock() = Arc::new(snapshot);
-                time::sleep(REFRESH).await;
+                let wait_ms = REFRESH_MS - clock.wall_ms().rem_euclid(REFRESH_MS) + MARGIN_MS;
+                time::sleep(Duration::from_millis(wait_ms.unsigned_abs())).await;
             }
         };
         tokio::select! {
@@ -163,16 +168,19 @@ impl GroupLag {
         partitions: BTreeSet<TopicPartition>,
         image: &MetadataImage,
         cluster: &Cluster,
-    ) -> LogOffsets {
-        let (mut found, mut missing) = (LogOffsets::new(), Vec::new());
+    ) -> OffsetRanges {
+        let (mut found, mut missing) = (OffsetRanges::new(), BTreeSet::new());
         for id in partitions {
-            match self.local_offsets(image, id) {
-                Some(offsets) => drop(found.insert(id, offsets)),
-                None => missing.push(id),
+            if let Some(offsets) = self.local_offsets(image, id) {
+                found.insert(id, offsets);
+            } else {
+                missing.insert(id);
             }
         }
+        found.extend(cluster.relayed_log_offsets(&missing, image).await);
         let mut failed = BTreeSet::new();
         for attempt in 0..ATTEMPTS {
+            missing.retain(|id| !found.contains_key(id));
             let mut requests = BTreeMap::<NodeId, Vec<TopicPartition>>::new();
             for id in &missing {
                 let node = in_sync_replicas(image, *id).nth(attempt);
@@ -191,7 +199,6 @@ impl GroupLag {
                     None => drop(failed.insert(*node)),
                 }
             }
-            missing.retain(|id| !found.contains_key(id));
         }
         found
     }
