@@ -520,10 +520,9 @@ impl Shared {
         self.peers.lock().stopped
     }
 
-    /// The first link of each peer and lane, except for the service lane and those that are not needed.
+    /// The first link of each peer and lane, except for the service lane.
     pub(super) fn links(&self) -> Vec<Arc<Link>> {
-        let is_listed =
-            |link: &&Arc<Link>| link.index == 0 && link.lane != Lane::Service && link.is_needed();
+        let is_listed = |link: &&Arc<Link>| link.index == 0 && link.lane != Lane::Service;
         self.peers.lock().links.values().filter(is_listed).cloned().collect()
     }
 

@@ -1,4 +1,4 @@
-//! What is as large as the cluster, for whoever shows it.
+//! The status and the metrics of the connections to each peer.
 
 use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 
@@ -73,7 +73,7 @@ pub struct Figure {
 type Column<T> = (&'static str, &'static str, bool, fn(&T) -> f64);
 
 /// Metric, help, whether it is a counter, and where it comes from.
-const OF_LINKS: &[Column<LinkStatus>] = &[
+const LINK_GAUGES: &[Column<LinkStatus>] = &[
     ("ottla_cluster_connected", "Whether this node's connection to a peer is up.", false, |link| {
         f64::from(u8::from(link.connected))
     }),
@@ -83,6 +83,10 @@ const OF_LINKS: &[Column<LinkStatus>] = &[
         false,
         |link| link.rtt_seconds.unwrap_or(0.0),
     ),
+];
+
+/// These outlast an unused connection, because a counter with gaps loses increments.
+const LINK_COUNTERS: &[Column<LinkStatus>] = &[
     (
         "ottla_cluster_connects_total",
         "Connections that this node established to a peer.",
@@ -134,7 +138,7 @@ const OF_OPEN: &[Column<Open>] = &[
 ];
 
 impl Transport {
-    /// This node's connections to peers, by node and lane.
+    /// This node's connections to peers that are up or should be, by node and lane.
     #[must_use]
     pub fn links(&self) -> Vec<LinkStatus> {
         statuses(self.shared())
@@ -156,8 +160,10 @@ impl Transport {
     /// The connections as metrics, for whoever renders them.
     #[must_use]
     pub fn figures(&self) -> Vec<Figure> {
-        let links = self.links().into_iter().map(|link| ((link.node_id, link.lane), link));
-        let mut figures = figures_of(OF_LINKS, &links.collect());
+        let row = |link: LinkStatus| ((link.node_id, link.lane), link);
+        let mut figures = figures_of(LINK_GAUGES, &self.links().into_iter().map(row).collect());
+        let all = self.shared().links().into_iter().map(|link| row(LinkStatus::of(&link)));
+        figures.extend(figures_of(LINK_COUNTERS, &all.collect()));
         figures.extend(figures_of(OF_TRAFFIC, &self.traffic()));
         figures.extend(figures_of(OF_OPEN, &self.shared().traffic.open()));
         figures
@@ -179,5 +185,9 @@ fn figures_of<T>(columns: &[Column<T>], rows: &BTreeMap<(NodeId, Lane), T>) -> V
 }
 
 fn statuses(shared: &Shared) -> Vec<LinkStatus> {
-    shared.links().iter().map(|link| LinkStatus::of(link)).collect()
+    let listed = shared.links().into_iter().filter_map(|link| {
+        let status = LinkStatus::of(&link);
+        (status.connected || link.should_be_up()).then_some(status)
+    });
+    listed.collect()
 }

@@ -13,6 +13,7 @@ use std::{
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures::FutureExt as _;
+use parking_lot::Mutex;
 use quinn::ConnectionError;
 use rand::RngExt as _;
 use tokio::{
@@ -74,6 +75,7 @@ pub(super) struct Link {
     wake: Notify,
     /// Attempts that failed and connections that were lost.
     failures: AtomicU64,
+    last_failure_at: Mutex<Option<Instant>>,
     has_failed_dial: AtomicBool,
     urgent: Queue,
     log: Queue,
@@ -95,6 +97,7 @@ impl Link {
             retired: AtomicBool::new(false),
             wake: Notify::new(),
             failures: AtomicU64::new(0),
+            last_failure_at: Mutex::default(),
             urgent: Queue::default(),
             log: Queue::default(),
             connects: AtomicU64::new(0),
@@ -112,9 +115,11 @@ impl Link {
         self.has_failed_dial.load(Relaxed)
     }
 
-    /// Whether it has a connection, or should have one.
-    pub(super) fn is_needed(&self) -> bool {
-        self.pinned.load(Relaxed) || !matches!(*self.state.borrow(), State::Idle)
+    /// Whether the lack of a connection is a fault. That excludes a first handshake on demand, and
+    /// includes the pauses between a caller's failed attempts.
+    pub(super) fn should_be_up(&self) -> bool {
+        self.pinned.load(Relaxed)
+            || self.last_failure_at.lock().is_some_and(|at| at.elapsed() < UNUSED_INTERVAL)
     }
 
     /// Keeps the connection open even while it is unused.
@@ -257,6 +262,7 @@ impl Link {
             drop(window);
             self.wanted.store(false, Relaxed);
             self.failures.fetch_add(1, Relaxed);
+            *self.last_failure_at.lock() = Some(Instant::now());
             self.state.send_replace(State::Down(error));
             if self.lane == Lane::Control {
                 shared.service.unreachable(self.node);

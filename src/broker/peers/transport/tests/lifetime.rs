@@ -49,6 +49,32 @@ fn a_connection_closes_silently_once_no_call_or_stream_uses_it() {
 }
 
 #[test]
+fn the_connected_gauge_is_zero_only_after_a_failure_and_counters_have_no_gaps() {
+    run(50, config(1), async |transport, _| {
+        let values = || {
+            ["ottla_cluster_connected", "ottla_cluster_connects_total"].map(|name| {
+                transport.figures().into_iter().find(|it| it.name == name).map(|it| it.value)
+            })
+        };
+        let during_handshake = async {
+            sleep(Duration::from_millis(20)).await;
+            assert_eq!(values(), [None, Some(0.0)]);
+        };
+        assert_eq!(tokio::join!(call(&transport), during_handshake).0.unwrap(), "1");
+        assert_eq!(values(), [Some(1.0), Some(1.0)]);
+        sleep(Duration::from_secs(21)).await;
+        assert_eq!(values(), [None, Some(1.0)]);
+
+        turmoil::partition(host(1), host(2));
+        assert!(call(&transport).await.is_err());
+        sleep(Duration::from_secs(5)).await;
+        assert_eq!(values(), [Some(0.0), Some(1.0)]);
+        sleep(Duration::from_secs(15)).await;
+        assert_eq!(values(), [None, Some(1.0)]);
+    });
+}
+
+#[test]
 fn only_the_dialer_pings_an_idle_connection() {
     run(1, config(1), async |transport, _| {
         transport.set_peers(book(&[2]));
