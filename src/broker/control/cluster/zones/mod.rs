@@ -26,6 +26,8 @@ const REDUNDANT_ZONES: usize = 3;
 #[serde(default)]
 pub struct Zones {
     pub(crate) racks: Vec<Zone>,
+    /// The controller-only nodes, whose racks do not matter to partitions.
+    controllers: Vec<i32>,
     /// The number of voters that the racks and roles allow a target to reach.
     pub voters_max: usize,
     /// The nodes whose promotion or demotion would leave the quorum dependent on one zone.
@@ -86,6 +88,7 @@ impl Zones {
     pub fn quorum_risk(&self) -> Option<Risk> {
         let cause = self.quorum_loss(None)?;
         let next = self.advice(
+            &[],
             "give each rack fewer than half of the voters: set ottla.quorum.voters.target, or run \
              'ottla quorum add-voter ID' and 'ottla quorum remove-voter ID'",
         );
@@ -119,7 +122,22 @@ impl Zones {
     pub(super) fn warnings(&self) -> Vec<String> {
         let counts: Vec<usize> = self.racks.iter().map(|zone| zone.partitions_at_risk).collect();
         let risks = self.quorum_risk().into_iter().chain(self.describe_partitions(&counts));
-        risks.map(|risk| risk.to_string()).collect()
+        risks.chain(self.unknown_rack_risk()).map(|risk| risk.to_string()).collect()
+    }
+
+    /// Why the leader does not promote the nodes without a rack.
+    fn unknown_rack_risk(&self) -> Option<Risk> {
+        let nodes: Vec<String> = self.nodes_without_rack().iter().map(i32::to_string).collect();
+        let racks = self.racks.iter();
+        let racks = racks.flat_map(|it| std::iter::repeat_n(it.rack.as_deref(), it.voters.len()));
+        (!nodes.is_empty() && Spread::of(racks).requires_rack()).then(|| Risk {
+            cause: format!(
+                "node(s) {} have no rack and may be in any zone, so no vote moves to them \
+                 automatically",
+                nodes.join(", ")
+            ),
+            next: "set broker.rack on them and restart them".to_owned(),
+        })
     }
 
     /// Derives the risks from the nodes and voters of each zone.
@@ -146,11 +164,14 @@ impl Zones {
         let cause = self.quorum_loss(Some(node))?;
         let is_promotion = !zone.voters.contains(&node);
         let has_learner = zone.nodes.len() > zone.voters.len();
-        let next = self.advice(if !is_promotion && has_learner && !zone.quorum_at_risk {
-            "check that another node of its rack takes over the vote"
-        } else {
-            "add or remove voters until each rack has fewer than half of them"
-        });
+        let next = self.advice(
+            &[],
+            if !is_promotion && has_learner && !zone.quorum_at_risk {
+                "check that another node of its rack takes over the vote"
+            } else {
+                "add or remove voters until each rack has fewer than half of them"
+            },
+        );
         let with = if is_promotion { "with" } else { "without" };
         let warning = format!("{with} node {node} as a voter, {cause}; {next}");
         Some(VoterChange { node, is_promotion, warning })
@@ -209,18 +230,22 @@ impl Zones {
         (self.is_spread() && !zones.is_empty()).then(|| Risk {
             cause: format!("the loss of {zones} would stop acks=all writes"),
             next: self.advice(
+                &self.controllers,
                 "give each partition replicas in three racks, and a min.insync.replicas that any \
                  two of them satisfy",
             ),
         })
     }
 
-    /// `step`, unless the racks themselves must change first.
-    fn advice(&self, step: &str) -> String {
-        if !self.nodes_without_rack().is_empty() {
+    /// `step`, unless the racks themselves must change first. Those of `ignored` nodes do not count.
+    fn advice(&self, ignored: &[i32], step: &str) -> String {
+        let counts = |node: &i32| !ignored.contains(node);
+        let zones = self.racks.iter().filter(|zone| zone.nodes.iter().any(counts)).count();
+        if self.nodes_without_rack().iter().any(counts) {
             "set broker.rack on every node".to_owned()
-        } else if self.racks.len() < REDUNDANT_ZONES {
-            "add nodes in a third rack".to_owned()
+        } else if zones < REDUNDANT_ZONES {
+            let nodes = if ignored.is_empty() { "nodes" } else { "brokers" };
+            format!("add {nodes} in a third rack")
         } else {
             step.to_owned()
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::REDUNDANT_ZONES;
 use crate::config::ProcessRoles;
 
 /// The number of nodes in each zone.
@@ -30,6 +31,15 @@ impl<'a> Spread<'a> {
         let total = self.total();
         let zones = self.0.iter().map(|(rack, count)| (*rack, *count));
         zones.filter(move |(_, count)| total - count <= voters / 2)
+    }
+
+    /// Whether only a node with a rack may join these voters automatically: they use racks, and may
+    /// survive the loss of any zone. A node without a rack could be in any of their zones.
+    pub(in crate::control::cluster) fn requires_rack(&self) -> bool {
+        let voters = self.total();
+        voters >= REDUNDANT_ZONES
+            && self.0.keys().any(Option::is_some)
+            && self.critical(voters).all(|(rack, _)| rack.is_none())
     }
 
     /// The most voters among these nodes, up to `limit`, that survive the loss of any zone.

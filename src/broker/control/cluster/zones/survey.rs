@@ -50,6 +50,8 @@ fn min_isr(image: &MetadataImage, resource: &ConfigResource) -> Option<usize> {
 /// A voter that has not registered counts as a node without a rack.
 fn layout(image: &MetadataImage, voters: &BTreeSet<NodeId>) -> Zones {
     let has_dedicated = image.nodes().any(|it| it.is_controller_only() && voters.contains(&it.id));
+    let racks = voters.iter().map(|node| image.broker(*node).and_then(|it| it.rack.as_deref()));
+    let requires_rack = Spread::of(racks).requires_rack();
     let nodes: BTreeSet<NodeId> =
         image.nodes().map(|it| it.id).chain(voters.iter().copied()).collect();
     let (mut zones, mut eligible) = (BTreeMap::<Option<&str>, Zone>::new(), Vec::new());
@@ -60,10 +62,18 @@ fn layout(image: &MetadataImage, voters: &BTreeSet<NodeId>) -> Zones {
         let zone = zones.entry(rack).or_insert_with(new);
         zone.nodes.push(node.wire());
         zone.voters.extend(is_voter.then_some(node.wire()));
-        if is_voter || registration.is_some_and(|it| may_be_promoted(it.roles(), has_dedicated)) {
+        let has_role = registration.is_some_and(|it| may_be_promoted(it.roles(), has_dedicated));
+        if is_voter || (has_role && (rack.is_some() || !requires_rack)) {
             eligible.push(rack);
         }
     }
     let voters_max = Spread::of(eligible.into_iter()).voters_max();
-    Zones { racks: zones.into_values().collect(), voters_max, voter_changes: Vec::new() }
+    let controllers = image.nodes().filter(|it| it.is_controller_only());
+    let controllers = controllers.map(|it| it.id.wire()).collect();
+    Zones {
+        racks: zones.into_values().collect(),
+        controllers,
+        voters_max,
+        voter_changes: Vec::new(),
+    }
 }

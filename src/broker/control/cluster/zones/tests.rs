@@ -72,3 +72,26 @@ fn the_racks_limit_the_number_of_voters() {
         assert_eq!(Spread::of(racks.split(' ').map(Some)).voters_max(), expected, "{racks}");
     }
 }
+
+#[test]
+fn a_promotion_that_waits_for_a_rack_has_a_warning() {
+    let mut zones = zones(THREE, &[1, 3, 5]);
+    assert!(zones.warnings().is_empty());
+    zones.racks.push(Zone { nodes: vec![101, 102], ..Zone::default() });
+    assert!(zones.warnings()[0].starts_with("node(s) 101, 102 have no rack"));
+}
+
+#[test]
+fn the_remedy_for_a_partition_ignores_the_racks_of_controllers() {
+    let mut zones = zones(THREE, &[1, 3, 5]);
+    zones.racks.push(Zone { nodes: vec![101], ..Zone::default() });
+    for (controllers, expected) in [
+        (vec![], "set broker.rack"),
+        (vec![101], "give each partition replicas"),
+        (vec![5, 101], "add brokers in a third rack"),
+    ] {
+        zones.controllers = controllers;
+        let risk = zones.partition_risk(std::iter::once((vec![1], 1))).unwrap();
+        assert!(risk.next.starts_with(expected), "{risk}");
+    }
+}

@@ -10,6 +10,8 @@
 //!
 //! # Constraints
 //! - Only a ready learner is promoted. A broker-only one is not while a controller-only node votes.
+//! - A learner without a rack may be in any zone. It is not promoted if a voter has a rack, unless
+//!   the voters are certain to depend on one zone already.
 //! - A voter is demoted only if all resulting voters are ready.
 //! - The number of voters falls only if no set of the current size could survive the loss of a zone,
 //!   even with the learners that are offline, and a smaller set does. It never falls while it is
@@ -88,7 +90,11 @@ pub(super) fn next_step(members: &[Candidate<'_>], leader: NodeId, target: usize
     }
     let voters = select(members, |it| it.is_voter);
     let has_dedicated = voters.iter().any(Candidate::is_dedicated);
-    let eligible = select(members, |it| it.is_voter || may_be_promoted(it.roles, has_dedicated));
+    let requires_rack = Spread::of(voters.iter().map(|it| it.rack)).requires_rack();
+    let eligible = select(members, |it| {
+        let lacks_rack = requires_rack && it.rack.is_none();
+        it.is_voter || (may_be_promoted(it.roles, has_dedicated) && !lacks_rack)
+    });
     let ready = select(&eligible, |it| it.is_ready);
     let size_min = smallest_size(&eligible, voters.len(), target);
     let size_max = target.max(voters.len()).min(eligible.len());

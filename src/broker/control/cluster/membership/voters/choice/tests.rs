@@ -36,6 +36,14 @@ fn survives_any_zone(voters: &[Node]) -> bool {
     voters.iter().all(|lost| spare(voters, |it| it.is_ready && it.rack != lost.rack).is_some())
 }
 
+/// Whether the layout is safe if each voter without a rack is in a zone of its own.
+fn may_be_safe(voters: &[Node]) -> bool {
+    voters.iter().all(|lost| {
+        let is_up = |it: &Node| it != lost && (it.rack.is_none() || it.rack != lost.rack);
+        spare(voters, is_up).is_some()
+    })
+}
+
 /// The best result of any set of ready nodes that survives the loss of a zone, by brute force.
 fn largest_surviving_set(nodes: &[Node], target: usize) -> Option<usize> {
     let masks = 1..(1_u32 << nodes.len());
@@ -57,6 +65,9 @@ fn check_change(before: &[Node], after: &[Node], target: usize) {
     let has_dedicated = before.iter().any(Candidate::is_dedicated);
     for new in after.iter().filter(|it| !before.contains(it)) {
         check(new.is_ready, "promoted an unready node");
+        if new.rack.is_none() && before.iter().any(|it| it.rack.is_some()) {
+            check(!may_be_safe(before), "an unknown zone could have become critical");
+        }
         check(!has_dedicated || new.roles != ProcessRoles::BrokerOnly, "promoted a broker");
     }
 }
@@ -151,6 +162,13 @@ fn examples() {
         (3, "A b", "A b"),
         (3, "A a b b", "A A B b"),
         (5, "X X X B C", "X X X B C"),
+        // Unknown racks.
+        (3, "A B C x* x* x*", "A B C x* x* x*"),
+        (5, "A B C x* x* x*", "A B C x* x* x*"),
+        (5, "A B C x x", "A B C x x"),
+        (3, "A B X x*", "A B X x*"),
+        (5, "A B C x* a b", "A B C x* A B"),
+        (3, "A B x", "A B X"),
         // Failures.
         (3, "A B C! a b c", "A B C! a b c"),
         (3, "A A B! c", "A A B! c"),
@@ -189,6 +207,7 @@ fn every_small_cluster_converges_safely() {
     check_all("A B C a b c", 6, &[3, 5]);
     check_all(WITH_FAILURES, 5, &[5]);
     check_all(WITH_ROLES, 4, &[3]);
+    check_all("A B C X a* x x*", 5, &[3, 5]);
 }
 
 mod long {
