@@ -23,6 +23,7 @@ pub(super) fn quorum(facts: &Facts, out: &mut Diagnosis) {
         Quorum::Voters(all) => {
             voters(all, out);
             voter_count(all.len(), facts, out);
+            super::controllers::check_votes(all, facts, out);
         }
         Quorum::NoResponse if has_no_leader => out.report(
             Fault::QuorumLeaderless,

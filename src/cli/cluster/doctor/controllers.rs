@@ -1,12 +1,14 @@
-//! Compares the settings of controller-only nodes with those of the brokers.
+//! Checks that controller-only nodes hold the votes, and have the brokers' settings.
 //!
 //! The active controller decides with its own file. A setting that only the brokers have therefore
 //! stops applying once a controller-only node leads.
 
 use super::{
     diagnosis::{Diagnosis, Fault},
-    facts::Facts,
+    facts::{Facts, Node},
+    settings::REDUNDANT_NODES,
 };
+use crate::{client::inspect::Voter, config::ProcessRoles};
 
 /// The keys, or their prefixes, that the controller or its operator API reads.
 const SHARED: &[&str] = &[
@@ -50,5 +52,28 @@ pub(super) fn check(facts: &Facts, out: &mut Diagnosis) {
                 );
             }
         }
+    }
+}
+
+/// Reports an unfinished move to dedicated voters. The leader never shrinks the quorum for roles.
+pub(super) fn check_votes(voters: &[Voter], facts: &Facts, out: &mut Diagnosis) {
+    if !facts.nodes.iter().any(Node::is_controller_only) {
+        return;
+    }
+    let voting = facts.nodes.iter().filter(|node| voters.iter().any(|it| it.node == node.id));
+    let dedicated = voting.clone().filter(|node| node.is_controller_only()).count();
+    let first = if dedicated < REDUNDANT_NODES {
+        "run 'ottla quorum add-voter ID' until three controller-only nodes vote, then "
+    } else {
+        ""
+    };
+    for node in voting.filter(|node| node.roles == ProcessRoles::BrokerOnly) {
+        out.report(
+            Fault::BrokerVotes,
+            &node.object(),
+            "the node has process.roles=broker but still votes, so it can become the active \
+             controller instead of a controller-only node",
+            format!("{first}run 'ottla quorum remove-voter {}'", node.id),
+        );
     }
 }

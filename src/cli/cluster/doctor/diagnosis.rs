@@ -64,6 +64,7 @@ faults! {
     VoterLagging: Quorum, Warning;
     TooFewVoters: Quorum, Warning;
     EvenVoters: Quorum, Warning;
+    BrokerVotes: Quorum, Warning;
     NodeStalled: Nodes, Error;
     NodeFenced: Nodes, Error;
     AddressUnreachable: Addresses, Error;
@@ -97,6 +98,7 @@ faults! {
     PartitionsUnderMinIsr: Partitions, Error;
     PartitionsUnderReplicated: Partitions, Warning;
     RackMissing: Zones, Warning;
+    RacksSimilar: Zones, Warning;
     ZoneLossStopsQuorum: Zones, Warning;
     ZoneLossStopsWrites: Zones, Warning;
     FilesExhausted: Files, Error;

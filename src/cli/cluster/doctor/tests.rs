@@ -231,6 +231,12 @@ impl Facts {
         self.nodes[1].health.budgets.push(usage);
     }
 
+    fn name_racks(&mut self, racks: [&str; 3]) {
+        for (node, rack) in self.nodes.iter_mut().zip(racks) {
+            node.rack = Some(rack.to_owned());
+        }
+    }
+
     fn give_each_node_a_zone(&mut self) {
         for node in &mut self.nodes {
             node.rack = Some(format!("z{}", node.id));
@@ -325,6 +331,16 @@ const CASES: &[Case] = &[
     (PartitionsUnderMinIsr, "topic t", "node(s) 2, 3", |f| f.partition().isr = vec![1]),
     (PartitionsUnderReplicated, "topic t", "1 of 2 partitions", |f| f.partition().isr = vec![1, 3]),
     (PartitionsUnderReplicated, "topic t", "'ottla node decommission 4'", |f| f.partition().replicas.push(4)),
+    (RacksSimilar, "cluster", r#""EU-1a" and "eu-1a" and "eu_1 a""#, |f| {
+        f.name_racks(["eu-1a", "EU-1a", "eu_1 a"]);
+    }),
+    (RacksSimilar, "cluster", r#"racks "r1-11" and "r1.11" differ"#, |f| {
+        f.name_racks(["r1-11", "r11-1", "r1.11"]);
+    }),
+    (BrokerVotes, "node 1", "vote, then run 'ottla quorum remove-voter 1'", |f| {
+        f.nodes[0].roles = ProcessRoles::BrokerOnly;
+        f.nodes[1].roles = ProcessRoles::ControllerOnly;
+    }),
     (RackMissing, "node 2", "broker.rack", |f| f.set_racks("a-c")),
     (ZoneLossStopsQuorum, "cluster", "rack a (2 of 3 voters)", |f| {
         f.set_racks("aabc");
@@ -452,6 +468,21 @@ fn a_voter_target_that_the_racks_do_not_allow_is_an_upper_limit() {
         facts.set_racks("abcaa");
         facts.set("ottla.quorum.voters.target", "5");
     }));
+}
+
+#[test]
+fn the_votes_that_a_target_of_five_leaves_on_brokers_are_reported() {
+    let Diagnosis { findings, .. } = after(|facts| {
+        for broker in &mut facts.nodes {
+            broker.roles = ProcessRoles::BrokerOnly;
+        }
+        let roles = ProcessRoles::ControllerOnly;
+        facts.nodes.extend((101..=103).map(|id| Node { roles, ..node(id) }));
+        let voters = [1, 3, 101, 102, 103].map(|node| Voter { node, is_active: true, lag: 0 });
+        facts.quorum = Quorum::Voters(voters.into());
+    });
+    let steps: Vec<String> = findings.into_iter().map(|it| it.next).collect();
+    assert_eq!(steps, [1, 3].map(|id| format!("run 'ottla quorum remove-voter {id}'")));
 }
 
 #[test]

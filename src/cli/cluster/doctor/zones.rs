@@ -1,5 +1,7 @@
 //! Checks that the quorum and every partition survive the loss of one zone.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::{
     cluster::{adding, topics},
     diagnosis::{Check, Diagnosis, Fault},
@@ -8,6 +10,7 @@ use super::{
 };
 
 pub(super) fn check(facts: &Facts, out: &mut Diagnosis) {
+    similar_racks(facts, out);
     let zones = out.require(Check::Zones, "cluster", &facts.zones).and_then(Option::as_ref);
     let Some(zones) = zones.filter(|zones| zones.is_spread()) else { return };
     for node in zones.nodes_without_rack() {
@@ -15,7 +18,7 @@ pub(super) fn check(facts: &Facts, out: &mut Diagnosis) {
             Fault::RackMissing,
             &format!("node {node}"),
             "the node has no rack although others have one, so replicas and voters may share a \
-             zone unnoticed",
+             zone unnoticed, and its automatic promotion to a voter may wait",
             "set broker.rack and restart the node",
         );
     }
@@ -36,4 +39,37 @@ pub(super) fn check(facts: &Facts, out: &mut Diagnosis) {
             out.report(Fault::ZoneLossStopsWrites, &object, risk.cause, risk.next);
         }
     }
+}
+
+fn similar_racks(facts: &Facts, out: &mut Diagnosis) {
+    let mut spellings = BTreeMap::<String, BTreeSet<&str>>::new();
+    for rack in facts.nodes.iter().filter_map(|node| node.rack.as_deref()) {
+        spellings.entry(normalize(rack)).or_default().insert(rack);
+    }
+    for racks in spellings.values().filter(|racks| racks.len() > 1) {
+        let names: Vec<String> = racks.iter().map(|rack| format!("{rack:?}")).collect();
+        out.report(
+            Fault::RacksSimilar,
+            "cluster",
+            format!(
+                "the racks {} differ only in case, spaces or punctuation, but count as separate \
+                 zones",
+                names.join(" and ")
+            ),
+            "if they are one zone, find their nodes with 'ottla node list', give them the same \
+             broker.rack and restart them",
+        );
+    }
+}
+
+/// The letters and digits in lower case. Numbers stay apart, because `r1-11` is not `r11-1`.
+fn normalize(rack: &str) -> String {
+    let mut name = String::new();
+    for word in rack.split(|it: char| !it.is_alphanumeric()) {
+        if name.ends_with(char::is_numeric) && word.starts_with(char::is_numeric) {
+            name.push('-');
+        }
+        name.push_str(&word.to_lowercase());
+    }
+    name
 }
