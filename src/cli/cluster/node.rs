@@ -167,6 +167,12 @@ async fn list(client: &Client, out: &mut Out) -> Result<(), Failure> {
             bytes: disk.map(|disk| disk.replicas.values().sum()),
         }
     };
+    if client.view().controller < 0 {
+        warn(
+            "the broker reports no active controller, so nodes that are listed as online may be \
+             down; run 'ottla cluster status'",
+        );
+    }
     for node in &cluster.unregistered {
         warn(&format!(
             "node {node} is unregistered, but {} replica(s) are still assigned to it; 'ottla node \
