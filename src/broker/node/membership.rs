@@ -396,6 +396,7 @@ pub(super) fn keep(
     runtimes.spawn(Workload::Control, tasks, cluster.clone().keep_book());
     let stay_known = cluster.clone().stay_known(move |why| drop(refused.send_replace(why)));
     runtimes.spawn(Workload::Control, tasks, stay_known);
+    runtimes.spawn(Workload::Control, tasks, cluster.clone().report_foreign_seeds());
     runtimes.spawn(Workload::Control, tasks, cluster.clone().keep_voters(stop.clone()));
     runtimes.spawn(Workload::Control, tasks, cluster.clone().promote_successors());
     runtimes.spawn(Workload::Control, tasks, cluster.clone().suspect_silent());

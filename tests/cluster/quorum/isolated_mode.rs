@@ -4,12 +4,13 @@ use std::{
     fs,
     net::{TcpListener, UdpSocket},
     process::Output,
+    time::Duration,
 };
 
 use tempfile::TempDir;
 use tokio::{
     process::{Child, Command},
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 use crate::common::{LONG, eventually};
@@ -79,6 +80,20 @@ async fn expect(command: &mut Command, succeeds: bool, part: &str) {
     assert!(status.success() == succeeds && text.contains(part), "{command:?}: {text}");
 }
 
+/// Repeats a command until its output contains `part`.
+async fn await_output(command: &mut Command, part: &str) {
+    let poll = async {
+        loop {
+            let Output { stdout, stderr, .. } = command.output().await.unwrap();
+            if String::from_utf8([stdout, stderr].concat()).unwrap().contains(part) {
+                return;
+            }
+            sleep(Duration::from_millis(500)).await;
+        }
+    };
+    timeout(LONG, poll).await.expect(part);
+}
+
 fn with_listener(listener: &str) -> String {
     format!("--override listeners={listener} --override advertised.listeners={listener}")
 }
@@ -135,4 +150,34 @@ async fn a_controller_enforces_the_acls_once_a_broker_does() {
     expect(&mut files.ottla(&configs), true, "advertised.listeners").await;
     let promote = format!("quorum add-voter 2 -H {}", files.http);
     expect(&mut files.ottla(&promote), false, "needs an ACL for ALTER").await;
+}
+
+#[tokio::test]
+async fn a_controller_reports_seeds_that_belong_to_another_quorum() {
+    let (files, mistaken) = (Files::new().await, Files::new().await);
+    let secret = |files: &Files| files.directory.path().join("secret");
+    fs::remove_file(secret(&mistaken)).unwrap();
+    fs::copy(secret(&files), secret(&mistaken)).unwrap();
+    let _controller = files.start("controller", "").await;
+    let (mut second, _) = mistaken.start("controller", "--override node.id=101").await;
+    let promote = format!("quorum add-voter 101 -H {}", files.http);
+    expect(&mut files.ottla(&promote), false, "wipe their data directories").await;
+    second.kill().await.unwrap();
+
+    let text = fs::read_to_string(files.directory.path().join("controller.properties")).unwrap();
+    let seeds = text.lines().find(|line| line.starts_with("controller.quorum.boot")).unwrap();
+    let options = format!("--override node.id=101 --override {seeds}");
+    let _second = mistaken.start("controller", &options).await;
+    let status = format!("cluster status -H {}", mistaken.http);
+    await_output(&mut mistaken.ottla(&status), "of node 101 belong to another quorum").await;
+}
+
+#[tokio::test]
+async fn the_node_list_warns_that_it_is_outdated_without_a_controller() {
+    let files = Files::new().await;
+    let (mut controller, _) = files.start("controller", "").await;
+    let (_broker, servers) = files.start("broker", "").await;
+    controller.kill().await.unwrap();
+    let list = format!("-b {servers} node list");
+    await_output(&mut files.ottla(&list), "no active controller").await;
 }

@@ -167,6 +167,8 @@ struct Shared {
     static_min_isr: OnceLock<usize>,
     /// Why this node has no cluster or no quorum leader, if that is known.
     blocker: Mutex<Option<String>>,
+    /// Set while a seed belongs to another quorum.
+    seed_warning: Mutex<Option<String>>,
     /// See [`Cluster::is_shut_out`].
     is_shut_out: Mutex<bool>,
     controller: OnceLock<driver::Client<Controller>>,
@@ -229,6 +231,7 @@ impl Cluster {
             bootstrap_voters: OnceLock::new(),
             static_min_isr: OnceLock::new(),
             blocker: Mutex::default(),
+            seed_warning: Mutex::default(),
             is_shut_out: Mutex::default(),
             controller: OnceLock::new(),
             replicas: OnceLock::new(),

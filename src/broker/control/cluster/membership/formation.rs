@@ -209,7 +209,7 @@ impl Cluster {
         join_all(seeds.map(async |seed| (seed.clone(), self.ask_seed(seed).await))).await
     }
 
-    async fn ask_seed(&self, seed: &Address) -> Seed {
+    pub(super) async fn ask_seed(&self, seed: &Address) -> Seed {
         let Some(transport) = self.transport() else {
             return Seed::Silent((&AskError::Alone).into());
         };

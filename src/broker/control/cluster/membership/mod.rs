@@ -1,6 +1,7 @@
 //! How a cluster is bootstrapped, how nodes join or rejoin it, and how its voters change.
 
 pub(super) mod bootstrap;
+mod foreign_seeds;
 pub(super) mod formation;
 pub(super) mod leaderless;
 pub(super) mod rejoin;

@@ -239,7 +239,8 @@ impl Place {
         Outcome::Refused(match self.directory {
             None => format!(
                 "node {} is not part of the cluster: start it with the cluster's seeds, and it \
-                 joins as a learner automatically",
+                 joins as a learner automatically. If it has formed a second quorum by mistake, \
+                 first stop all nodes of that quorum and wipe their data directories",
                 self.node
             ),
             Some(directory) => format!(

@@ -45,6 +45,7 @@ impl Cluster {
             problem = Some(blocker.unwrap_or_else(|| default_problem(summary.standing.member)));
         }
         let (mut warnings, zones) = (self.loopback_warnings(&image), self.zones());
+        warnings.extend(self.0.seed_warning.lock().clone());
         warnings.extend(zones.iter().flat_map(Zones::warnings));
         ClusterStatus { summary, problem, warnings, zones }
     }
