@@ -77,6 +77,9 @@ OTHERS = [
 ]
 
 INVALID = [
+    ({"dedicatedVoters": {"replicas": 3}, "image": {"tag": "0.3.0"}}, "needs Ottla 0.4"),
+    ({"readiness": {"route": "/servingz"}, "image": {"tag": "v0.2.0"}}, "needs Ottla 0.4"),
+    ({"external": EXTERNAL | BOOTSTRAP | {"type": "NodePort", "firstNodePort": 30000}}, "port 29999"),
     ({"dedicatedVoters": {"replicas": 2}}, "replicas"),
     ({"dedicatedVoters": {"replicas": 3}, "extraConfig": {"process.roles": "broker"}}, "cannot set process.roles"),
     ({"extraConfig": {"log.dirs": "/a,/b"}}, "use storage.volumes"),
@@ -152,6 +155,12 @@ def suite(kubelet):
     for values, cause in INVALID:
         result = render(values)
         expect_true(result.returncode != 0 and cause in result.stderr, f"{values}: {result.stderr or 'accepted'}")
+
+    yield "source ranges that have no effect install with a warning"
+    for kind in ("NodePort", "LoadBalancer"):
+        external = EXTERNAL | BALANCERS | {"type": kind}
+        text = output_of(helm("install", "events", CHART, "--dry-run=client", values={"external": external}))
+        expect("loadBalancerSourceRanges has no effect" in text, kind == "NodePort", f"the warning with {kind}")
 
     yield "extraConfig values stay on their lines"
     config = {"a": "x\\y\nnode.id=7", "b": [1, "two"], "c": 10**12, "min.insync.replicas": 1, "d": False}

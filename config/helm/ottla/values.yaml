@@ -128,6 +128,7 @@ external:
   # With NodePort, broker N gets this port plus N.
   firstNodePort: 31090
   annotations: {}
+  # No effect with NodePort.
   loadBalancerSourceRanges: []
   # Permits this listener without SASL or required client certificates.
   allowUnauthenticated: false

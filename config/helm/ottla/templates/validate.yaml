@@ -25,6 +25,13 @@
 {{- if and ($values.dedicatedVoters).replicas (hasKey $values.extraConfig "process.roles") -}}
   {{- fail "extraConfig cannot set process.roles together with dedicatedVoters.replicas; remove the key" -}}
 {{- end -}}
+{{- if regexMatch "^v?0[.][1-3]([^0-9]|$)" $values.image.tag -}}
+  {{- if ($values.dedicatedVoters).replicas -}}
+    {{- fail "dedicatedVoters.replicas needs Ottla 0.4 or later; upgrade image.tag and finalize the upgrade first" -}}
+  {{- else if eq (include "ottla.readinessRoute" .) "/servingz" -}}
+    {{- fail "readiness.route=/servingz needs Ottla 0.4 or later; upgrade image.tag, or remove the route" -}}
+  {{- end -}}
+{{- end -}}
 
 {{- if and $values.tls.enabled (not $values.tls.existingSecret) -}}
   {{- fail "tls.enabled needs tls.existingSecret, a Secret with tls.crt, tls.key and ca.crt" -}}
@@ -47,9 +54,12 @@
     {{- if not .enabled -}}
       {{- fail "external.bootstrap.enabled needs external.enabled=true" -}}
     {{- end -}}
+    {{- if and (eq .type "NodePort") (not .bootstrap.nodePort) (has (int .firstNodePort) (list 1 30000)) -}}
+      {{- fail (printf "the bootstrap Service would get port %d, below Kubernetes' default range of node ports; set external.bootstrap.nodePort, or raise external.firstNodePort" (sub .firstNodePort 1)) -}}
+    {{- end -}}
     {{- $broker := sub (int .bootstrap.nodePort) .firstNodePort -}}
     {{- if and (eq .type "NodePort") (ge $broker 0) (lt $broker (int $values.replicas)) -}}
-      {{- fail (printf "external.bootstrap.nodePort is the port of broker %d; choose one below external.firstNodePort" $broker) -}}
+      {{- fail (printf "external.bootstrap.nodePort is the port of broker %d; choose one that no broker uses" $broker) -}}
     {{- end -}}
   {{- end -}}
 {{- end -}}
