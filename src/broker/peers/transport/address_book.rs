@@ -45,6 +45,15 @@ impl AddressBook {
         addresses
     }
 
+    /// The seeds that may lead to `node`. One that another node has registered does not, and would
+    /// otherwise get a handshake from every node for every peer that is down. If that registration is
+    /// outdated, a probe discovers the node there.
+    pub(super) fn seeds_for(&self, node: NodeId) -> Vec<Address> {
+        let is_taken =
+            |seed: &Address| self.learned.iter().any(|(other, at)| *other != node && at == seed);
+        self.seeds.iter().filter(|seed| !is_taken(seed)).cloned().collect()
+    }
+
     pub(super) fn discovered(&self, node: NodeId) -> Option<Address> {
         self.discovered.get(&node).cloned()
     }

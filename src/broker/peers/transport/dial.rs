@@ -2,7 +2,7 @@
 //!
 //! Names, and the addresses of each name, are raced as in Happy Eyeballs (RFC 8305). The order is:
 //! the addresses that the peer advertises, the address of its last connection, the name under which
-//! a probe found it, and finally all seeds.
+//! a probe found it, and finally the seeds.
 //!
 //! The race ends when the expected node has presented its certificate. Only the winner sends a
 //! first frame, because a second one would make the peer replace the winning connection.

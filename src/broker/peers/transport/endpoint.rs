@@ -495,7 +495,7 @@ impl Shared {
         let mut candidates: Vec<_> = advertised.into_iter().map(Candidate::Advertised).collect();
         candidates.extend(book.observed(node).map(Candidate::Observed));
         candidates.extend(book.discovered(node).map(Candidate::Discovered));
-        candidates.push(Candidate::Seeds(book.seeds.clone()));
+        candidates.push(Candidate::Seeds(book.seeds_for(node)));
         candidates
     }
 

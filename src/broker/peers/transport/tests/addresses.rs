@@ -155,6 +155,19 @@ fn each_peer_is_found_among_the_seeds_without_warnings() {
 }
 
 #[test]
+fn a_seed_that_another_node_has_registered_is_dialed_only_after_a_probe() {
+    run(&Dns::new(&[("seed", &[2])], Duration::ZERO), &[], async |transport| {
+        transport.set_seeds(vec![named("seed")]);
+        transport.learn(NodeId(3), named("seed"));
+        transport.set_peers(book(&[2]));
+        call(&transport, 2).await.unwrap_err();
+        transport.discover(&named("seed"), soon()).await.unwrap();
+        eventually("it has connected", || transport.links().iter().all(|it| it.connected)).await;
+        assert_eq!(call(&transport, 2).await.unwrap(), "1");
+    });
+}
+
+#[test]
 fn another_node_at_a_fallback_address_is_never_taken_for_the_peer() {
     run(&Dns::new(&[("seed", &[3])], Duration::ZERO), &[], async |transport| {
         transport.set_seeds(vec![named("seed")]);
