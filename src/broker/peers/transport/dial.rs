@@ -7,7 +7,16 @@
 //! The race ends when the expected node has presented its certificate. Only the winner sends a
 //! first frame, because a second one would make the peer replace the winning connection.
 
-use std::{collections::BTreeSet, io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    io,
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 
@@ -39,14 +48,16 @@ pub(super) enum Candidate {
     Seeds(Vec<Address>),
 }
 
-/// Connects to `node` at whichever of its candidate addresses responds first.
+/// Connects to `node` at whichever of its candidate addresses responds first. Sets `has_responded`
+/// once an advertised address has.
 pub(super) async fn node(
     shared: &Shared,
     node: NodeId,
     profile: Profile,
+    has_responded: &AtomicBool,
 ) -> Result<Session, ConnectError> {
     shared.incarnations.check_own()?;
-    let search = Search { shared, node, profile, tried: Mutex::default() };
+    let search = Search { shared, node, profile, has_responded, tried: Mutex::default() };
     let mut attempts = Vec::new();
     for candidate in shared.candidates(node) {
         attempts.push(search.candidate(candidate));
@@ -90,6 +101,7 @@ struct Search<'a> {
     shared: &'a Shared,
     node: NodeId,
     profile: Profile,
+    has_responded: &'a AtomicBool,
     /// Fallbacks skip the addresses that this attempt has already dialed.
     tried: Mutex<BTreeSet<SocketAddr>>,
 }
@@ -128,7 +140,17 @@ impl Search<'_> {
         name: &Address,
     ) -> Result<Authenticated, ConnectError> {
         self.tried.lock().insert(remote);
-        handshake::connect(self.shared, remote, Some(name), self.profile).await?.require(self.node)
+        let (shared, on_response) = (self.shared, || self.has_responded.store(true, Relaxed));
+        handshake::connect_from(
+            shared,
+            &shared.endpoint,
+            remote,
+            Some(name),
+            self.profile,
+            on_response,
+        )
+        .await?
+        .require(self.node)
     }
 
     async fn fallback_name(&self, name: &Address) -> Found {

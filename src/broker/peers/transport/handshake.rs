@@ -47,16 +47,17 @@ pub(super) async fn connect(
     name: Option<&Address>,
     profile: Profile,
 ) -> Result<Authenticated, ConnectError> {
-    connect_from(shared, &shared.endpoint, remote, name, profile).await
+    connect_from(shared, &shared.endpoint, remote, name, profile, || {}).await
 }
 
-/// Like [`connect`], from any endpoint of this node.
+/// Like [`connect`], from any endpoint of this node. Calls `on_response` once the peer has responded.
 pub(super) async fn connect_from(
     shared: &Shared,
     endpoint: &Endpoint,
     remote: SocketAddr,
     name: Option<&Address>,
     profile: Profile,
+    on_response: impl FnOnce(),
 ) -> Result<Authenticated, ConnectError> {
     let address = match name.map(Address::to_string) {
         Some(name) if name != remote.to_string() => format!("{name} ({remote})"),
@@ -75,6 +76,7 @@ pub(super) async fn connect_from(
     if !has_responded {
         return Err(ConnectError::TimedOut { address });
     }
+    on_response();
     let connection = match timeout(shared.config.handshake_step_timeout(), connecting).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(ConnectionError::TimedOut)) | Err(_) => {

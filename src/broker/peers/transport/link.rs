@@ -232,11 +232,12 @@ impl Link {
                 Some(window) => Profile { lane: self.lane, window_bytes: window.bytes },
                 None => Profile::of(self.lane),
             };
+            let has_responded = AtomicBool::new(false);
             let dialed = tokio::select! {
                 biased;
-                dialed = self.dial(&shared, profile) => dialed,
-                // Its packets went nowhere, and the next would take their time.
-                () = self.until_outdated() => continue,
+                dialed = self.dial(&shared, profile, &has_responded) => dialed,
+                // A new attempt is quicker than the next retransmission.
+                () = self.until_outdated(&has_responded) => continue,
             };
             self.has_failed_dial.store(dialed.is_err(), Relaxed);
             let (error, wait) = match dialed {
@@ -274,17 +275,27 @@ impl Link {
         }
     }
 
-    async fn dial(&self, shared: &Shared, profile: Profile) -> Result<Session, ConnectError> {
+    async fn dial(
+        &self,
+        shared: &Shared,
+        profile: Profile,
+        has_responded: &AtomicBool,
+    ) -> Result<Session, ConnectError> {
         match self.index {
-            0 => dial::node(shared, self.node, profile).await,
+            0 => dial::node(shared, self.node, profile, has_responded).await,
             index => spread::dial(shared, self.node, index, profile).await,
         }
     }
 
-    /// Waits until there is a reason to begin an attempt anew that is not fresh any more.
-    async fn until_outdated(&self) {
+    /// Waits for a reason to restart an attempt. One that is fresh or has had a response continues.
+    async fn until_outdated(&self, has_responded: &AtomicBool) {
         time::sleep(FRESH).await;
         self.wake.notified().await;
+        if has_responded.load(Relaxed) {
+            // If the attempt fails, the next one starts without a pause.
+            self.wake.notify_one();
+            std::future::pending::<()>().await;
+        }
     }
 
     /// Whether nobody will use it any more.

@@ -180,7 +180,7 @@ pub(super) async fn dial(
     for (endpoint, is_listener) in [(own, false), (Some(&shared.endpoint), true)] {
         let Some(endpoint) = endpoint else { continue };
         attempts.push(async move {
-            let connected = handshake::connect_from(shared, endpoint, remote, None, profile);
+            let connected = handshake::connect_from(shared, endpoint, remote, None, profile, || {});
             Ok::<_, ConnectError>((connected.await?.require(node)?, is_listener))
         });
     }

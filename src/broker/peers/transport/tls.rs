@@ -63,8 +63,9 @@ const SERVICE_STREAMS_MAX: u32 = 1_280;
 const SERVICE_WINDOW_BYTES: u32 = SERVICE_STREAMS_MAX * STREAM_WINDOW_BYTES;
 /// QUIC datagrams carry only the reports of `congestion`.
 const DATAGRAM_BUFFER_BYTES: usize = 1024;
-/// Between neighbours. The default of 333 ms is for the internet, and delays the first repetition.
-const INITIAL_RTT: Duration = Duration::from_millis(2);
+/// A handshake's first packet is retransmitted after three times this. The default of 333 ms is slow
+/// after a loss, and a LAN's round-trip time floods a peer that is busy with other handshakes.
+const INITIAL_RTT: Duration = Duration::from_millis(20);
 /// How much later the accepting side sends a keep-alive packet. `incarnations` allows for it.
 const KEEP_ALIVE_LAG: Duration = Duration::from_millis(50);
 
