@@ -78,7 +78,7 @@ pub(super) struct Shared {
     pub(super) receive_buffer_bytes: Option<u64>,
     identity: Identity,
     pub(super) incarnation: u64,
-    clock: Arc<dyn Clock>,
+    pub(super) clock: Arc<dyn Clock>,
     peers: Mutex<Peers>,
     tasks: Mutex<JoinSet<()>>,
 }

@@ -327,6 +327,7 @@ impl Link {
                 debug!(%node, lane, %remote, "closed an unused connection");
                 return None;
             }
+            () = keep_alive(shared, &session), if self.lane == Lane::Bulk => {}
             error = self.write(&session, MessageClass::Urgent) => self.give_up(&session, &error),
             error = self.write(&session, MessageClass::Log) => self.give_up(&session, &error),
         }
@@ -415,6 +416,27 @@ impl Link {
     }
 }
 
+/// Sends the keep-alive packets of all bulk connections at the same wall times, because waking a
+/// thread costs more than a packet. Each one postpones quinn's own, which remain for releases that
+/// accept no datagrams. Never returns.
+async fn keep_alive(shared: &Shared, session: &Session) {
+    let interval = shared.config.keep_alive;
+    loop {
+        time::sleep(until_next_multiple(shared.clock.wall_ms(), interval)).await;
+        if session.connection.send_datagram(Bytes::new()).is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+/// At least half an interval, so that a slow or stopped wall clock causes no burst.
+fn until_next_multiple(wall_ms: i64, interval: Duration) -> Duration {
+    let interval_ms = i64::try_from(interval.as_millis()).unwrap_or(i64::MAX).max(1);
+    let rest =
+        Duration::from_millis((interval_ms - wall_ms.rem_euclid(interval_ms)).unsigned_abs());
+    if rest < interval / 2 { rest + interval } else { rest }
+}
+
 /// Pauses between attempts: longer each time, and never the same for two nodes.
 struct Pause {
     next: Duration,
@@ -462,5 +484,16 @@ impl FailureLog {
             false if is_overdue => warn!(%node, lane, %error, "cannot connect to a peer; retrying"),
             false => info!(%node, lane, %error, "cannot connect to a peer yet; retrying"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keep_alives_fall_on_multiples_of_the_interval_without_a_burst() {
+        let wait = |wall_ms| until_next_multiple(wall_ms, Duration::from_millis(500)).as_millis();
+        assert_eq!([1000, 1001, 1250, 1499, -1].map(wait), [500, 499, 250, 501, 501]);
     }
 }

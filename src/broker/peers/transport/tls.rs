@@ -61,7 +61,7 @@ const CONTROL_WINDOW_BYTES: u32 =
 const SERVICE_STREAMS_MAX: u32 = 1_280;
 /// No stream of a service waits for the window of another, such as that of a throttled caller.
 const SERVICE_WINDOW_BYTES: u32 = SERVICE_STREAMS_MAX * STREAM_WINDOW_BYTES;
-/// QUIC datagrams carry only the reports of `congestion`.
+/// QUIC datagrams carry only the reports of `congestion`. An empty one is a keep-alive packet.
 const DATAGRAM_BUFFER_BYTES: usize = 1024;
 /// A handshake's first packet is retransmitted after three times this. The default of 333 ms is slow
 /// after a loss, and a LAN's round-trip time floods a peer that is busy with other handshakes.
