@@ -29,6 +29,9 @@ use crate::{
 /// How long a response waits for a broker that missed its last probe, or while this node is isolated:
 /// the client is then better served by another node. Longer than a round trip to a distant broker.
 const SHORT_WAIT: Duration = Duration::from_millis(100);
+/// Until a heartbeat has failed too, a response that names more brokers probes only the suspects.
+/// Every controller election would otherwise connect all nodes to each other.
+const ELECTION_PROBES_MAX: usize = 8;
 
 /// Unfenced brokers that missed their last probe.
 #[derive(Debug, Default)]
@@ -92,8 +95,11 @@ impl Context {
                 return image;
             }
             let mut waits = Vec::new();
-            for node in named(&image) {
-                let is_suspect = !has_controller || suspects.contains_key(&node);
+            let nodes = named(&image);
+            let probes_all = !has_controller
+                && (nodes.len() <= ELECTION_PROBES_MAX || self.partitions.is_out_of_touch());
+            for node in nodes {
+                let is_suspect = probes_all || suspects.contains_key(&node);
                 if is_suspect && !is_gone(&image, node) && settled.insert(node) {
                     waits.push(self.settle(node, arrived + SUSPICION_MAX));
                 }

@@ -1,6 +1,11 @@
 //! The transport's address book: whom this node keeps a connection to, and where they are.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use tokio::time::{Instant, sleep_until};
 
 use crate::{
     base::NodeId,
@@ -12,6 +17,12 @@ use crate::{
 
 use super::Cluster;
 
+/// With more members, handshakes between all learners and all voters would slow an election.
+const SMALL_CLUSTER_MAX: usize = 12;
+/// How long such a cluster keeps the pins of a lost leader. Added to the time to notice the loss,
+/// it must stay below the wait of a bootstrap for members to dial (`formation`).
+const ELECTION_GRACE: Duration = Duration::from_secs(1);
+
 impl Cluster {
     /// Keeps the book as the configuration and the registrations of brokers have it, until the
     /// quorum stops.
@@ -19,7 +30,7 @@ impl Cluster {
         let (Some(transport), Some(quorum)) = (self.transport(), self.quorum()) else { return };
         let mut status = quorum.watch_status();
         let mut known: Option<(Configuration, BTreeMap<NodeId, Address>)> = None;
-        let mut known_leader = None;
+        let (mut known_leader, mut grace_ends) = (None, None::<Instant>);
         let mut unreachable = self.0.unreachable_leader.subscribe();
         let mut registered = None;
         let mut places = BTreeMap::new();
@@ -36,6 +47,10 @@ impl Cluster {
             // Raft forgets a leader only after an election timeout, and a bootstrap may wait less.
             let lost = *unreachable.borrow_and_update();
             let leader = now.leader().map(|member| member.node_id).filter(|id| Some(*id) != lost);
+            grace_ends = (leader.is_none() && now.configuration.members.len() > SMALL_CLUSTER_MAX)
+                .then(|| grace_ends.unwrap_or_else(|| Instant::now() + ELECTION_GRACE));
+            let grace = grace_ends.filter(|at| Instant::now() < *at);
+            let leader = if grace.is_some() { known_leader } else { leader };
             if !stays || known_leader != leader {
                 known_leader = leader;
                 let pins = Pins::of(self.node_id(), &now.configuration, leader);
@@ -51,6 +66,7 @@ impl Cluster {
                 biased;
                 changed = status.changed() => changed,
                 changed = unreachable.changed() => changed,
+                () = sleep_until(grace.unwrap_or_else(Instant::now)), if grace.is_some() => Ok(()),
             };
             if changed.is_err() {
                 return;

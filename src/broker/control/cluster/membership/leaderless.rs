@@ -20,11 +20,13 @@ use crate::{
         reports::diagnosis::{Cause, Diagnosis, Unreachable},
         wire::{Answer, Ask, Inquire, Joined},
     },
-    quorum::Handle,
+    quorum::{Configuration, Handle},
 };
 
-/// The pause before each attempt to find the leader.
+/// The shortest pause before each attempt to find the leader.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Each attempt is a handshake with every seed. All learners together make one per such interval.
+const ATTEMPT_SPACING: Duration = Duration::from_millis(100);
 /// How long a voter may take to respond.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a majority may be missing, as during a restart, before that is logged as an error.
@@ -74,8 +76,11 @@ impl Cluster {
         let started = Instant::now();
         let (mut logged_rejection, mut logged_outage) = (None, false);
         let search = async {
+            let (first, later) = pauses(&quorum.status().configuration, self.node_id());
+            // The leader may lack the address of a node that starts.
+            let mut pause = if may_rejoin { RETRY_INTERVAL } else { first };
             loop {
-                sleep(RETRY_INTERVAL).await;
+                sleep(std::mem::replace(&mut pause, later)).await;
                 let attempt = self.announce(quorum, may_rejoin).await;
                 *self.0.is_shut_out.lock() = matches!(attempt, Attempt::Rejected(_));
                 match attempt {
@@ -187,6 +192,18 @@ impl Cluster {
     }
 }
 
+/// The pauses before a node's first attempt and between later ones. Learners take turns, because the
+/// seeds are usually the voters, which must hold an election meanwhile.
+fn pauses(configuration: &Configuration, own: NodeId) -> (Duration, Duration) {
+    let learners = configuration.members.iter().filter(|(peer, _)| !configuration.is_voter(**peer));
+    let learners: Vec<NodeId> = learners.map(|(_, member)| member.node_id).collect();
+    let Some(turn) = learners.iter().position(|node| *node == own) else {
+        return (RETRY_INTERVAL, RETRY_INTERVAL);
+    };
+    let spacing = |count: usize| ATTEMPT_SPACING * u32::try_from(count).unwrap_or(u32::MAX);
+    (RETRY_INTERVAL + spacing(turn), RETRY_INTERVAL.max(spacing(learners.len())))
+}
+
 /// Describes the outage if at most half of the voters can vote.
 fn no_majority(voters: &[(NodeId, Option<Unreachable>)]) -> Option<String> {
     let mut diagnosis = Diagnosis::default();
@@ -217,6 +234,20 @@ mod tests {
     fn voters(causes: &[Option<Cause>]) -> Vec<(NodeId, Option<Unreachable>)> {
         let failure = |cause| Unreachable { cause, detail: "detail".to_owned() };
         (1..).zip(causes).map(|(id, cause)| (NodeId(id), cause.map(failure))).collect()
+    }
+
+    #[test]
+    fn learners_take_turns_and_voters_do_not() {
+        let directory_id = crate::base::DirectoryId(uuid::Uuid::nil());
+        let member =
+            |id: u32| (u64::from(id), crate::quorum::Member { node_id: NodeId(id), directory_id });
+        let mut configuration = Configuration::of_voters((1..=103).map(member).collect());
+        configuration.conf_state.learners = configuration.conf_state.voters.split_off(3);
+        let pauses_ms = [1, 4, 103].map(|id| {
+            let (first, later) = pauses(&configuration, NodeId(id));
+            (first.as_millis(), later.as_millis())
+        });
+        assert_eq!(pauses_ms, [(1000, 1000), (1000, 10_000), (10_900, 10_000)]);
     }
 
     #[test]
