@@ -113,8 +113,10 @@ mod long {
 
     #[test]
     fn a_false_fencing_fails_a_calm_step() {
-        let output =
-            simulate("--nodes 3 --dedicated false --rate 2 --loss-percent 35 --steps calm=60");
+        let output = simulate(
+            "--nodes 3 --dedicated false --rate 2 --loss-percent 20 --steps calm=60 \
+             --override ottla.cluster.failure.detector.timeout.ms=200",
+        );
         let text = printed(&output);
         assert_eq!(output.status.code(), Some(1), "{text}");
         assert!(text.contains("false fencings during calm=60"), "{text}");
