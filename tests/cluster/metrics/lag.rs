@@ -139,8 +139,8 @@ mod long {
             cluster.data_runtime(others[0].unsigned_abs()).spawn(async move { worker.pass() });
             eventually("a worker is blocked", || (gate.blocked() == blocked).then_some(())).await;
         }
-        let (lag, _) = eventually("one is left out", || Some(state()).filter(|it| it.1 > 0)).await;
-        assert_eq!(lag, [7.0]);
+        eventually("one is left out", || (state().1 > 0).then_some(())).await;
+        assert_eq!(state().0, [7.0]);
         drop(closed);
     }
 }
