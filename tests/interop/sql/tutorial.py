@@ -52,7 +52,7 @@ def run(server: Server, every: int, seconds: float) -> None:
     }
     blocks = re.findall(r"^```(sh|sql)\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL)[1:]
     # One shell runs all statements, because SET lasts only for its session.
-    for command, language in [("bash -euo pipefail", "sh"), ("ottla sql", "sql")]:
+    for command, language in [("bash -euo pipefail", "sh"), ("ottla sql --timeout 20m", "sql")]:
         text = "".join(body for kind, body in blocks if kind == language)
         done = subprocess.run(
             command.split(), input=text, cwd=WORK, env=environment, capture_output=True, text=True, check=False
