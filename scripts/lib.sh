@@ -470,6 +470,18 @@ configure_cluster() {
   done
 }
 
+# need_prometheus PROGRAM: puts `prometheus` or `promtool` in the cache. Unpacks Debian's package,
+# because installing it would start a server.
+need_prometheus() {
+  local dir
+  if [ -x "$CACHE/$1" ]; then return; fi
+  mkdir -p "$CACHE" && dir=$(mktemp -d -p "$CACHE") || return
+  as_root apt-get update -qq && env -C "$dir" apt-get download -qq prometheus &&
+    dpkg-deb --extract "$dir"/prometheus_*.deb "$dir/files" && mv "$dir/files/usr/bin/$1" "$CACHE"
+  rm -rf "$dir"
+  [ -x "$CACHE/$1" ]
+}
+
 # free_port [COUNT]: the first of so many ports in a row that nothing listens on now, below the
 # ephemeral range. OTTLA_TEST_PORTS has the range to choose from.
 free_port() {

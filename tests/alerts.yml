@@ -294,3 +294,18 @@ tests:
       - expr: *connectors
         eval_time: 15m
         exp_samples: []
+  - name: a node that stays down alerts with its runbook, and a restart does not alert
+    interval: 1m
+    input_series:
+      - {series: 'up{job="ottla",instance="stopped"}', values: 1 0+0x4}
+      - {series: 'up{job="ottla",instance="restarting"}', values: 1+0x4 0}
+      - {series: 'up{job="ottla-connect",instance="worker"}', values: 0+0x5}
+    alert_rule_test:
+      - alertname: OttlaNodeDown
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: ottla, instance: stopped}
+            exp_annotations:
+              summary: stopped is unreachable
+              action: Check the node's log. Its partitions fail over to in-sync replicas, if there are any.
+              runbook: docs/runbooks/nodes.md#ottlanodedown

@@ -10,30 +10,21 @@ COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
     cargo fetch --locked \
  && cargo build --release --locked -p ottla -p ottla-connect -p ottla-sql --bins \
- && install -D --strip target/release/ottla /out/ottla \
- && install -D --strip target/release/ottla-connect /out/ottla-connect \
- && install -D --strip target/release/ottla-sql /out/ottla-sql \
+ && install -D --strip -t /out/bin target/release/ottla target/release/ottla-connect target/release/ottla-sql \
  && python3 scripts/third_party_licenses.py >/out/THIRD-PARTY-LICENSES
 
+# archive.sh reads the packages and settings of this stage. Add files in install.sh.
 FROM debian:bookworm-slim
-# The CA certificates verify OAuth providers and TLS listeners.
+# The CA certificates verify OAuth providers and TLS listeners. Many health checks call nc.
 # hadolint ignore=DL3008
 RUN apt-get update \
- && apt-get install -y --no-install-recommends ca-certificates \
+ && apt-get install -y --no-install-recommends ca-certificates netcat-openbsd \
  && rm -rf /var/lib/apt/lists/*
-# A new named volume takes its owner from the directory that it is mounted on.
-RUN groupadd --gid 10001 ottla \
- && useradd --no-log-init --uid 10001 --gid 10001 --home-dir /var/lib/ottla --shell /usr/sbin/nologin ottla \
- && install -d -o 10001 -g 10001 /var/lib/ottla /etc/ottla
-COPY --from=build /out/ottla /usr/local/bin/ottla
-COPY --from=build /out/ottla-connect /usr/local/bin/ottla-connect
-COPY --from=build /out/ottla-sql /usr/local/bin/ottla-sql
-COPY --from=build /out/THIRD-PARTY-LICENSES /usr/share/doc/ottla/THIRD-PARTY-LICENSES
-COPY LICENSE /usr/share/doc/ottla/LICENSE
-COPY config/docker/server.properties /usr/share/ottla/server.properties
+RUN --mount=target=/src --mount=from=build,source=/out,target=/out bash /src/config/docker/install.sh /out /
+ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 USER 10001:10001
 WORKDIR /var/lib/ottla
 VOLUME /var/lib/ottla
 EXPOSE 8083/tcp 8088/tcp 9092/tcp 9192/udp 9644/tcp
-ENTRYPOINT ["ottla"]
-CMD ["server", "/usr/share/ottla/server.properties"]
+ENTRYPOINT ["ottla-entrypoint"]
+CMD ["/etc/kafka/docker/run"]

@@ -4,10 +4,13 @@
 //! JSON for scripts. What goes wrong goes to standard error with a next step, and decides the exit
 //! code. Progress goes to standard error, and only to a terminal.
 
+mod apply;
 mod cluster;
 mod common;
 mod connect;
 mod console;
+mod debug;
+mod kafka_scripts;
 mod link;
 mod placement;
 mod records;
@@ -28,7 +31,7 @@ use clap::{ArgMatches, Args, FromArgMatches as _, Parser, Subcommand};
 
 pub use self::server::serve::{DevArgs, ServerArgs};
 use self::{
-    cluster::{config, doctor, feature, node},
+    cluster::{config, connection, doctor, feature, node},
     common::{
         failure::{self, Failure, next_step, with_causes},
         help, man,
@@ -36,6 +39,7 @@ use self::{
         profile,
         settings::{Origins, Settings, SettingsArgs},
         target, times,
+        unreachable::ReportingConnect,
     },
     records::{bench, consume, group, produce, txn},
     security::{acl, audit, quota, tenant, token, user},
@@ -43,7 +47,7 @@ use self::{
 };
 use crate::{
     base::log_targets,
-    client::{Client, ClientConfig, TcpConnect},
+    client::{Client, ClientConfig},
 };
 
 const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:9092";
@@ -122,6 +126,9 @@ enum Command {
     /// Check a cluster and its hosts for problems; exits with 1 for errors, 3 for skipped checks
     /// and 4 for warnings
     Doctor(doctor::DoctorArgs),
+    /// Collect information for a bug report
+    #[command(subcommand)]
+    Debug(debug::DebugCommand),
     /// Describe, change or recover the metadata quorum
     #[command(subcommand)]
     Quorum(cluster::Quorum),
@@ -143,6 +150,9 @@ enum Command {
     /// List, describe and abort transactions
     #[command(subcommand)]
     Txn(txn::Txn),
+    /// List the client connections of all brokers
+    #[command(subcommand)]
+    Connection(connection::ConnectionCommand),
     /// Create, list and delete SCRAM users, and set their passwords
     #[command(subcommand)]
     User(user::UserCommand),
@@ -155,6 +165,10 @@ enum Command {
     /// Set, list, remove and check client quotas
     #[command(subcommand)]
     Quota(quota::QuotaCommand),
+    /// Make topics, configs, ACLs and quotas match a file; a dry run without --execute
+    Apply(apply::ApplyArgs),
+    /// Write the topics, configs, ACLs and quotas as a file for 'ottla apply'
+    Export(apply::export::ExportArgs),
     /// Share the cluster between teams, each with its own user, prefix and limits
     #[command(subcommand)]
     Tenant(tenant::TenantCommand),
@@ -218,13 +232,17 @@ impl Shared {
             seed: u64::from(std::process::id()),
             ..ClientConfig::default()
         };
-        Ok(Client::with_security(config, settings.security.clone(), Arc::new(TcpConnect))?)
+        let connect = Arc::new(ReportingConnect::default());
+        Ok(Client::with_security(config, settings.security.clone(), connect)?)
     }
 }
 
 /// Runs the command that the process was started with.
 #[must_use]
 pub fn main() -> ExitCode {
+    if let Some(call) = kafka_scripts::Call::of_process() {
+        return call.run();
+    }
     let result = match help::command().try_get_matches() {
         Ok(matches) => {
             run(Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()), &matches)
@@ -245,9 +263,13 @@ pub fn main() -> ExitCode {
 
 /// Prints a failure and its next step to standard error.
 fn report(failure: &Failure) {
+    let level = match failure {
+        Failure::Doctor(verdict) if verdict.has_only_warnings() => "warning",
+        _ => "error",
+    };
     let mut stderr = std::io::stderr().lock();
     // There is nowhere to report a failure to write to standard error.
-    drop(writeln!(stderr, "error: {}", with_causes(failure)));
+    drop(writeln!(stderr, "{level}: {}", with_causes(failure)));
     if let Some(step) = next_step(failure) {
         drop(writeln!(stderr, "  next: {step}"));
     }
@@ -288,16 +310,22 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
             Command::Cluster(command) => cluster::run(command, &shared, &mut out).await,
             Command::Quorum(command) => cluster::run_quorum(command, &shared, &mut out).await,
             Command::Doctor(args) => doctor::run(args, &shared, &mut out).await,
+            Command::Debug(command) => debug::run(command, &shared, &mut out).await,
             Command::Node(command) => node::run(command, &shared.client()?, &mut out).await,
             Command::Feature(command) => feature::run(command, &shared.client()?, &mut out).await,
             Command::Topic(command) => topic::run(command, &shared.client()?, &mut out).await,
             Command::Config(command) => config::run(command, &shared, &mut out).await,
             Command::Group(command) => group::run(command, &shared.client()?, &mut out).await,
             Command::Txn(command) => txn::run(command, &shared.client()?, &mut out).await,
+            Command::Connection(command) => {
+                connection::run(command, &shared.client()?, &mut out).await
+            }
             Command::User(command) => user::run(command, &shared.client()?, &mut out).await,
             Command::Token(command) => token::run(command, &shared.client()?, &mut out).await,
             Command::Acl(command) => acl::run(command, &shared.client()?, &mut out).await,
             Command::Quota(command) => quota::run(command, &shared.client()?, &mut out).await,
+            Command::Apply(args) => apply::run(args, &shared.client()?, &mut out).await,
+            Command::Export(args) => apply::export::run(args, &shared.client()?, &mut out).await,
             Command::Tenant(command) => tenant::run(command, &shared, &mut out).await,
             Command::Link(command) => link::run(command, &shared, &mut out).await,
             Command::Audit(args) => audit::run(args, &shared.client()?, &mut out).await,

@@ -439,7 +439,9 @@ impl Client {
         let Inner { config, security, client_id, connect, .. } = &*self.0;
         let (host, port) = (&*place.host, place.port);
         let handshake = Handshake { config, security, connect: &**connect, client_id, host, port };
-        let connection = Arc::new(handshake.run(suspect_sasl).await?);
+        let outcome = handshake.run(suspect_sasl).await;
+        connect.observe(host, port, outcome.as_ref().err());
+        let connection = Arc::new(outcome?);
         *slot = Some(Arc::clone(&connection));
         Ok(connection)
     }

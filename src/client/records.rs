@@ -74,7 +74,8 @@ impl Body {
             records.iter().map(|record| record.timestamp_ms).max().unwrap_or(base_timestamp_ms);
         let mut plain = Vec::with_capacity(records.iter().map(Record::size_bytes).sum());
         for (delta, record) in (0i32..).zip(records) {
-            put_record(&mut plain, record, record.timestamp_ms - base_timestamp_ms, delta);
+            let timestamp_delta = record.timestamp_ms.wrapping_sub(base_timestamp_ms);
+            put_record(&mut plain, record, timestamp_delta, delta);
         }
         let count = i32::try_from(records.len()).unwrap_or(i32::MAX);
         Ok(Self {
@@ -84,6 +85,28 @@ impl Body {
             base_timestamp_ms,
             max_timestamp_ms,
         })
+    }
+
+    /// Encodes one record, with `names` in place of the names of its first headers.
+    pub(crate) fn with_header_names(
+        record: &Record,
+        names: &[Bytes],
+        compression: Compression,
+        level: Option<i32>,
+    ) -> Result<Self, ClientError> {
+        let headers = record.headers.iter().enumerate().map(|(index, header)| {
+            let name = names.get(index).map_or(header.name.as_bytes(), |name| &name[..]);
+            (name, header.value.as_deref())
+        });
+        let mut encoder = BatchEncoder::default();
+        encoder.put(&NewRecord {
+            timestamp_ms: record.timestamp_ms,
+            key: record.key.as_deref(),
+            value: record.value.as_deref(),
+            headers: &headers.collect::<Vec<_>>(),
+        });
+        let plain = encoder.finish();
+        Ok(Self { bytes: compress(&plain.bytes, compression, level)?, compression, ..plain })
     }
 
     /// Encodes each half of the records separately. `None` if the body cannot be divided.

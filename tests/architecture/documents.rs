@@ -71,10 +71,12 @@ fn metrics(text: &str) -> BTreeSet<&str> {
 }
 
 #[test]
-fn the_dashboard_and_the_alerts_ask_for_metrics_that_exist() {
-    let sources: Vec<_> = sources().into_iter().filter(|source| !source.is_test()).collect();
+fn the_dashboard_the_alerts_and_kafkas_names_ask_for_metrics_that_exist() {
+    let table = "src/broker/observability/kafka_names/table.rs";
+    let mut sources = sources();
+    sources.retain(|source| !source.is_test() && !Path::new(table).ends_with(&source.path));
     let known: BTreeSet<&str> = sources.iter().flat_map(|source| metrics(&source.text)).collect();
-    for file in ["config/dashboard.json", "config/alerts.yml"] {
+    for file in ["config/dashboard.json", "config/alerts.yml", table] {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(file);
         let text = fs::read_to_string(path).expect("a readable file");
         let asked = metrics(&text);

@@ -6,7 +6,7 @@ import socket
 import subprocess
 import tempfile
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -136,25 +136,28 @@ def _running(broker: Broker, *command: str | Path) -> Iterator[None]:
 
 
 @contextmanager
-def kafka(profile: Profile, directory: Path, lib: Path) -> Iterator[Broker]:
+def kafka(profile: Profile, directory: Path, lib: Path, main: Sequence[str | Path] = ("kafka.Kafka",)) -> Iterator[Broker]:
     directory.mkdir(parents=True)
     broker = Broker("Kafka", directory, free_port())
-    controller = f"{HOST}:{free_port()}"
+    controller = f"{HOST}:{broker.ports['controller']}"
     kraft = {
         "process.roles": "broker,controller",
         "controller.listener.names": "CONTROLLER",
         "controller.quorum.bootstrap.servers": controller,
     }
     settings = broker.settings(kraft, profile.settings, profile.kafka_only)
-    settings["listeners"] += f",CONTROLLER://{controller}"
+    is_controller = "controller" in settings["process.roles"]
+    if is_controller:
+        settings["listeners"] += f",CONTROLLER://{controller}"
     config = directory / "server.properties"
     config.write_text("".join(f"{key}={value}\n" for key, value in settings.items()).replace("\\", "\\\\"))
     java = ["java", "-Xmx512m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", f"{lib}/*"]
     # --standalone makes the quorum dynamic (KIP-853), as Ottla's is.
-    formatting = ["kafka.tools.StorageTool", "format", "--standalone", "-t", KAFKA_CLUSTER_ID, "-c", config]
+    quorum = "--standalone" if is_controller else "--no-initial-controllers"
+    formatting = ["kafka.tools.StorageTool", "format", quorum, "-t", KAFKA_CLUSTER_ID, "-c", config]
     if broker.spawn(*java, *formatting).wait() != 0:
         raise RuntimeError(f"cannot format Kafka's log directory:\n{broker.output()}")
-    with _running(broker, *java, "kafka.Kafka", config):
+    with _running(broker, *java, *main, config):
         yield broker
 
 
@@ -178,8 +181,9 @@ def _add_superuser(settings: dict[str, str], directory: Path) -> Path:
 def ottla(profile: Profile, directory: Path, binary: Path) -> Iterator[Broker]:
     directory.mkdir(parents=True)
     broker = Broker("Ottla", directory, free_port())
-    http = f"{HOST}:{free_port()}"
-    own = {"ottla.http.listener": http, "ottla.cluster.listener": f"{HOST}:{free_port(socket.SOCK_DGRAM)}"}
+    http = f"{HOST}:{broker.ports['http']}"
+    broker.ports["cluster"] = free_port(socket.SOCK_DGRAM)
+    own = {"ottla.http.listener": http, "ottla.cluster.listener": f"{HOST}:{broker.ports['cluster']}"}
     settings = broker.settings(own, profile.settings, profile.ottla_only)
     bootstrap = [binary, "cluster", "bootstrap", "--http", http, "--voters", str(NODE_ID)]
     if "SASL" in settings["listeners"] or settings.keys() & {"authorizer.class.name", "ssl.client.auth"}:
@@ -187,6 +191,7 @@ def ottla(profile: Profile, directory: Path, binary: Path) -> Iterator[Broker]:
     config = directory / "ottla.toml"
     config.write_text("".join(f'"{key}" = {json.dumps(value)}\n' for key, value in settings.items()))
     with _running(broker, binary, "server", "--config", config):
-        # The command fails until the node listens.
-        wait_until("Ottla is bootstrapped", lambda: broker.require_running() or broker.spawn(*bootstrap).wait() == 0)
+        if "ottla.seeds" not in settings:
+            # The command fails until the node listens.
+            wait_until("Ottla bootstraps", lambda: broker.require_running() or broker.spawn(*bootstrap).wait() == 0)
         yield broker

@@ -79,13 +79,66 @@ fn every_relative_link_resolves() {
     assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
 }
 
+/// The alerts whose `runbook` annotation is missing, or does not lead to a section with their name.
+fn alerts_without_runbook(rules: &str) -> Vec<&str> {
+    let readme = in_repository("README.md");
+    let mut missing = Vec::new();
+    for rule in rules.split("- alert: ").skip(1) {
+        let name = rule.lines().next().expect("an alert has a name");
+        let anchor = format!(".md#{}", name.to_lowercase());
+        let runbook = rule.lines().find_map(|line| line.trim().strip_prefix("runbook: "));
+        if !runbook.is_some_and(|target| target.ends_with(&anchor) && resolves(&readme, target)) {
+            missing.push(name);
+        }
+    }
+    missing
+}
+
 #[test]
 fn the_runbook_of_every_alert_exists() {
     let rules = fs::read_to_string(in_repository("config/alerts.yml")).unwrap();
-    let targets =
-        Vec::from_iter(rules.lines().filter_map(|it| it.trim().strip_prefix("runbook: ")));
-    assert!(!targets.is_empty());
-    for target in targets {
+    assert!(rules.contains("- alert: "));
+    let missing = alerts_without_runbook(&rules);
+    assert!(missing.is_empty(), "link these alerts to sections in docs/runbooks: {missing:?}");
+}
+
+#[test]
+fn the_checker_detects_alerts_without_a_runbook() {
+    let rules = "
+        - alert: Unlinked
+        - alert: OttlaNodeDown
+          runbook: docs/runbooks/nodes.md#ottlanodedown
+        - alert: Copied
+          runbook: docs/runbooks/nodes.md#ottlanodedown
+        - alert: Unwritten
+          runbook: docs/runbooks/nodes.md#unwritten";
+    assert_eq!(alerts_without_runbook(rules), ["Unlinked", "Copied", "Unwritten"]);
+}
+
+/// Installed copies of earlier alert rules still print these addresses.
+#[test]
+fn the_runbooks_of_released_alerts_exist() {
+    for target in [
+        "docs/budgets.md#at-the-limit",
+        "docs/clocks.md#if-a-node-reports-its-clock",
+        "docs/cluster.md#stuck-nodes",
+        "docs/connect/delivery.md#problems-and-skipped-records",
+        "docs/disaster-recovery.md#a-disk-is-full",
+        "docs/disaster-recovery.md#a-follower-reports-a-conflict",
+        "docs/disaster-recovery.md#a-nodes-files-are-damaged",
+        "docs/disaster-recovery.md#a-partition-is-leaderless",
+        "docs/disaster-recovery.md#no-intact-copy",
+        "docs/disaster-recovery.md#the-metadata-store-is-damaged",
+        "docs/internals/tiering.md#problems",
+        "docs/reassignment.md#the-balancer",
+        "docs/restore.md#a-partition-is-not-restored",
+        "docs/restore.md#monitor",
+        "docs/restore.md#secrets",
+        "docs/share-groups.md#dead-letters",
+        "docs/share-groups.md#guarantees",
+        "docs/tiered-storage.md#the-stores-status",
+        "docs/zones.md#fix-a-risk",
+    ] {
         assert!(resolves(&in_repository("README.md"), target), "{target}");
     }
 }

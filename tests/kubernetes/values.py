@@ -97,6 +97,7 @@ INVALID = [
     ({"external": EXTERNAL | {"host": "kafka.example.test"}}, "must contain {id}"),
     ({"external": {"host": "$(id)"}}, "host"),
     ({"tls": TLS, "metrics": {"serviceMonitor": {"enabled": True}}}, "cannot scrape"),
+    ({"metrics": {"serviceMonitor": {"kafka": {"names": ["jmx"]}}}}, "strimzi"),
     ({"extraConfig": {"ottla.seeds": "a:1"}}, "cannot set ottla.seeds"),
     ({"connect": {"extraConfig": {"listeners": "http://:1"}}}, "cannot set listeners"),
     ({"connect": {"login": {"password": "x"}}}, "password"),
@@ -180,6 +181,13 @@ def suite(kubelet):
 
     yield "the values of a chart without an object store can be reused"
     expect_true("ottla.remote." not in output_of(render({"objectStore": None, "serviceAccount": None})), "a store is set")
+
+    yield "the monitor scrapes Kafka's names on request, with the same credentials and another job"
+    for kafka, extra in [(None, 0), ({}, 0), ({"names": ["strimzi"], "targetLabels": {"env": "prod"}}, 1)]:
+        text = output_of(render({"tls": TLS, "metrics": {"serviceMonitor": MONITOR | {"kafka": kafka}}}))
+        parts = ["path: /metrics/kafka", '{names: ["strimzi"]}', 'replacement: "kafka-broker"', 'replacement: "prod"']
+        expect([text.count(part) for part in parts], [extra] * 4, f"the second endpoint with {kafka}")
+        expect([text.count("basicAuth:"), text.count("tlsConfig:")], [1 + extra] * 2, f"credentials with {kafka}")
 
     yield "the default rack yields to one in other values"
     for values, is_set in [

@@ -23,8 +23,10 @@ rejects_unfit_binaries() {
 }
 
 is_reproducible() {
-  (umask 077 && TZ=Asia/Tokyo OTTLA_REVISION=1 "$ROOT/scripts/package" "$work/another place")
-  (cd "$work/another place" && sha256sum --check "$work/packages/1/SHA256SUMS") | grep -c OK | has '^2$'
+  OTTLA_FORMATS=image "$ROOT/scripts/package" "$work/first"
+  (umask 077 && TZ=Asia/Tokyo OTTLA_FORMATS='' OTTLA_REVISION=1 "$ROOT/scripts/package" "$work/another place")
+  (cd "$work/another place" && sha256sum --check "$work"/{packages/1,first}/SHA256SUMS) | grep -c OK | has '^3$'
+  rm -r "$work/first" "$work/another place"
 }
 
 holds_a_stripped_binary() {
@@ -38,13 +40,13 @@ passes_lintian() {
   lintian --allow-root --fail-on error,warning --tag-display-limit 3 "$work"/packages/1/*.deb
 }
 
-# The ignore file is an allow list, so a new workspace member or COPY source can be missing from it.
+# The ignore file is an allow list, so a new workspace member or a file of the image can be missing from it.
 build_context_is_complete() {
   local path
   {
     sed -n 's/^members = //p' "$ROOT/Cargo.toml" | jq -r '.[] | split("/")[0]'
     sed -n 's|^path = "\([^/]*\)/.*|\1|p' "$ROOT/Cargo.toml"
-    instruction COPY | awk '!/^--from/ { print $1 }'
+    printf '%s\n' LICENSE 'config/docker/\*.'{properties,sh}
   } >"$work/context"
   while read -r path; do
     has "^!$path\$" <"$ROOT/config/docker/Dockerfile.dockerignore"

@@ -25,9 +25,12 @@ await() {
   done
 }
 
+has_namespaces() {
+  [ "$(id -u)" = 0 ] && grep -qw overlay /proc/filesystems && unshare --mount --net --pid --cgroup --fork true 2>/dev/null
+}
+
 can_boot_hosts() {
-  [ "$(id -u)" = 0 ] && [ -n "$cgroup" ] && [ -w "${cgroup%/*}" ] && grep -qw overlay /proc/filesystems &&
-    unshare --mount --net --pid --cgroup --fork true 2>/dev/null
+  has_namespaces && [ -n "$cgroup" ] && [ -w "${cgroup%/*}" ]
 }
 
 # Installs the minimal system once, from the Debian mirror that apt uses.
@@ -50,6 +53,10 @@ need_base_system() {
   mv -T "$part" "$BASE" || rm -rf --one-file-system "$part"
 }
 
+host_names() {
+  printf '%s\n' '127.0.0.1 localhost' 192.0.2.{1' ottla-1',2' ottla-2',3' ottla-3'}
+}
+
 # become_init BASE DIRECTORY PACKAGES NAME: the first process of a host. The packages appear in /mnt.
 become_init() {
   local base=$1 dir=$2 packages=$3 name=$4 device
@@ -66,7 +73,7 @@ become_init() {
   ln -s pts/ptmx dev/ptmx
   mount --bind -o ro "$packages" mnt
   echo "$name" >etc/hostname
-  printf '%s\n' '127.0.0.1 localhost' 192.0.2.{1' ottla-1',2' ottla-2',3' ottla-3'} >etc/hosts
+  host_names >etc/hosts
   : >etc/resolv.conf
   : >etc/machine-id
   ln -s /dev/null etc/systemd/system/timers.target
@@ -102,7 +109,7 @@ boot_hosts() {
     (
       echo "$BASHPID" >"$cgroup/$host/cgroup.procs"
       exec unshare --mount --uts --ipc --net --pid --cgroup --fork --kill-child \
-        bash -euc "$(declare -f become_init); become_init \"\$@\"" - "$BASE" "$dir" "$1" "ottla-$host"
+        bash -euc "$(declare -f host_names become_init); become_init \"\$@\"" - "$BASE" "$dir" "$1" "ottla-$host"
     ) </dev/null >"$dir/log" 2>&1 &
     launchers[host]=$!
   done
@@ -110,6 +117,36 @@ boot_hosts() {
     await pgrep -P "${launchers[host]}" && inits[host]=$(<"$work/probe") &&
       await has_own_root "$host" && await is_booted "$host" && connect "$host" && continue
     cat "$work/hosts/$host/log"
+    return 1
+  done
+}
+
+# become_bare_init DIRECTORY NAME
+become_bare_init() {
+  mount --bind "$1/names" /etc/hosts
+  mount --bind /dev/null /etc/resolv.conf
+  mount --bind "$1/bin" /usr/local/sbin
+  hostname "$2"
+  ip link set lo up
+  exec sleep infinity
+}
+
+# Replaces the hosts with ones that have this machine's files and OTTLA_BIN, and no systemd.
+boot_bare_hosts() {
+  local host dir=$work/hosts
+  halt_hosts
+  mkdir -p "$dir/bin"
+  ln -s "$(realpath "$OTTLA_BIN")" "$dir/bin/ottla"
+  host_names >"$dir/names"
+  for host in "${HOSTS[@]}"; do
+    unshare --mount --uts --ipc --net --pid --fork --kill-child --mount-proc \
+      bash -euc "$(declare -f become_bare_init); become_bare_init \"\$@\"" - "$dir" "ottla-$host" \
+      </dev/null >>"$dir/log" 2>&1 &
+    launchers[host]=$!
+  done
+  for host in "${HOSTS[@]}"; do
+    await pgrep -P "${launchers[host]}" -x sleep && inits[host]=$(<"$work/probe") && connect "$host" && continue
+    cat "$dir/log"
     return 1
   done
 }

@@ -177,6 +177,18 @@ fn a_released_cluster_is_upgraded_and_secured_without_a_failed_write() {
     eventually(|| ottla("anonymous", "topic create orders --partitions 3"));
     let anonymous = Writer::start(dir, "anonymous");
 
+    let release_lists = run(&released, dir, "connection --help").status.success();
+    eventually(|| match ottla("anonymous", "connection list") {
+        Ok(_) if release_lists => Ok(()),
+        Err(error)
+            if error.contains("node 3 (its release cannot list connections")
+                && !error.contains("raise --timeout") =>
+        {
+            Ok(())
+        }
+        other => Err(format!("{other:?}")),
+    });
+
     // Until the metadata level is raised, the release can open what this build wrote.
     for binary in [&current, &released, &current] {
         rolling_restart(binary, "anonymous", &unsecured);

@@ -223,6 +223,13 @@ metrics:
     labels: {}
     # A Secret with the keys `username` and `password`, for a secured cluster.
     basicAuthSecret: ""
+    # Also scrapes Kafka's metric names, as the job `kafka-broker`.
+    kafka:
+      # Any of strimzi, confluent and exporter. Empty disables this scrape.
+      names: []
+      # The labels that your dashboards select, such as `strimzi_io_cluster`, `env` or another `job`.
+      targetLabels: {}
+      metricRelabelings: []
 
 # Any other node keys, such as `log.retention.hours: 72`. They override the chart's defaults.
 extraConfig: {}

@@ -326,6 +326,19 @@ impl Log {
         Ok(segment.max_timestamp().map(|(max_ms, _)| max_ms))
     }
 
+    /// The first batch that holds `offset` or a later one. Unlike a fetch, this does not make the log
+    /// keep its pages in the page cache.
+    pub(crate) fn batch_from(&self, offset: Offset) -> Result<Option<FileSlice>, LogError> {
+        self.with_retries(
+            |view| {
+                let Some((segment, ..)) = view.locate(self, offset)? else { return Ok(None) };
+                let found = self.find_verified(segment, offset, |_| true)?;
+                found.map(|found| self.slice_of(segment, &found)).transpose()
+            },
+            Some(offset),
+        )
+    }
+
     /// The last batch that starts below `offset`, unless it ends before the local start offset.
     pub(crate) fn batch_before(&self, offset: Offset) -> Result<Option<FileSlice>, LogError> {
         self.with_retries(

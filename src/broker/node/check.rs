@@ -5,7 +5,7 @@ use std::io;
 
 use tracing::warn;
 
-use super::{ProcessError, credentials, process::in_words};
+use super::{ProcessError, credentials, process::in_words, startup_topics};
 use crate::{
     auth::Authenticator,
     base::{Clock as _, SystemClock},
@@ -59,10 +59,11 @@ pub fn check_settings(loaded: &Loaded) -> Result<Vec<String>, ProcessError> {
     warnings.extend(super::remote::store(config).ok().flatten().and_then(|it| it.warning()));
     // Only a new cluster needs the password.
     warnings.extend(config.bootstrap_superuser().err().map(|it| loaded.locate(&it.to_string())));
+    warnings.extend(startup_topics::problems(loaded).iter().map(|problem| loaded.locate(problem)));
     Ok(warnings)
 }
 
-/// The broken rules, and the invalid TLS and SASL settings of the client listeners.
+/// The broken rules, and the invalid startup topics and TLS and SASL settings of client listeners.
 fn client_problems(loaded: &Loaded) -> Vec<String> {
     let config = &loaded.config;
     let rules =
@@ -71,7 +72,12 @@ fn client_problems(loaded: &Loaded) -> Vec<String> {
     let listeners = config.listeners.iter().filter(|one| one.protocol.has_sasl());
     let sasl = listeners
         .filter_map(|one| authenticator.listener(&one.name, config.layers(&(), &())).err());
-    rules.lines().map(str::to_owned).chain(sasl.map(|error| error.to_string())).collect()
+    let mut problems: Vec<_> = rules.lines().map(str::to_owned).collect();
+    problems.extend(sasl.map(|error| error.to_string()));
+    if startup_topics::is_strict(loaded) {
+        problems.extend(startup_topics::problems(loaded));
+    }
+    problems
 }
 
 /// The minimum is the cluster's, so that all agree about it: a node's file does no more than propose

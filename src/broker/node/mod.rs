@@ -31,6 +31,7 @@ mod security_warnings;
 mod services;
 mod share_work;
 mod start;
+mod startup_topics;
 mod superuser;
 mod tiered_reads;
 

@@ -4,7 +4,10 @@
 //! |---|---|
 //! | `GET /healthz` | 200 while the process runs |
 //! | `GET /readyz` | 200 if the node has started and knows a quorum leader, otherwise 503; the conditions as JSON |
-//! | `GET /metrics` | All metrics in Prometheus' text format |
+//! | `GET /metrics` | The metrics in Prometheus' text format |
+//! | `GET /metrics/detail` | The same with the series per partition and per request stage |
+//! | `GET /metrics/kafka?names=SETS` | The metrics under Kafka's names; 400 for an unknown set |
+//! | `GET /logs` | The newest lines of the log |
 //! | `GET /loglevel` | The current directives, as text |
 //! | `PUT /loglevel` | Applies the directives in the body; 400 if they are invalid |
 
@@ -12,16 +15,22 @@ use std::{io, net::SocketAddr, sync::Arc};
 
 use axum::{
     Extension, Json, Router,
-    extract::State,
+    extract::{Query, State},
     http::{StatusCode, header},
     response::{IntoResponse, Response},
     routing::MethodFilter,
 };
 use serde_json::json;
+use tokio::{sync::Mutex, time::Instant};
 use tracing::info;
 
-use super::{LogLevel, Readiness, Registry, logging::SetLevelError};
+use super::{
+    LogLevel, Readiness, Registry,
+    kafka_names::{NameSets, Translator},
+    logging::SetLevelError,
+};
 use crate::{
+    base::run_blocking_inline,
     http::{
         Accept, Access, AuditNote, Caller, Credentials, Event, Guard, HttpError, LoginError,
         Policy, Routes, Server,
@@ -50,6 +59,7 @@ pub struct Sources {
 pub(crate) enum Right {
     ReadMetrics,
     Read,
+    ReadLogs,
     ChangeLogLevel,
     Bootstrap,
     ChangeVoters,
@@ -73,10 +83,15 @@ pub async fn serve<L: Listener>(
 /// The routes of this module, without [`Sources::routes`].
 pub(crate) fn routes<G: Guard<Right = Right>, S>(guard: Arc<G>, sources: Sources) -> Routes<G, S> {
     let healthy = async || Json(json!({ "status": "ok" }));
-    Routes::<G, Sources>::new(guard)
+    let translator = Arc::new(Mutex::new(Translator::new(Instant::now())));
+    Routes::<G, Detailed>::new(guard)
+        .route(MethodFilter::GET, "/metrics/detail", Access::Needs(Right::ReadMetrics), detail)
+        .route(MethodFilter::GET, "/metrics/kafka", Access::Needs(Right::ReadMetrics), kafka)
+        .with_state::<Sources>(Detailed { registry: sources.registry.clone(), translator })
         .route(MethodFilter::GET, "/healthz", Access::Public, healthy)
         .route(MethodFilter::GET, "/readyz", Access::Public, ready)
         .route(MethodFilter::GET, "/metrics", Access::Needs(Right::ReadMetrics), metrics)
+        .route(MethodFilter::GET, "/logs", Access::Needs(Right::ReadLogs), logs)
         .route(MethodFilter::GET, "/loglevel", Access::Needs(Right::Read), level)
         .route(MethodFilter::PUT, "/loglevel", Access::Needs(Right::ChangeLogLevel), set_level)
         .with_state(sources)
@@ -139,6 +154,51 @@ pub(crate) fn verdict(conditions: &[super::Condition]) -> (StatusCode, Json<serd
 
 async fn metrics(State(sources): State<Sources>) -> Response {
     ([(header::CONTENT_TYPE, METRICS_TYPE)], sources.registry.render()).into_response()
+}
+
+/// The state of the routes that have series per partition.
+#[derive(Clone)]
+struct Detailed {
+    registry: Registry,
+    /// Both routes lock it while they render, so that scrapes use at most one core.
+    translator: Arc<Mutex<Translator>>,
+}
+
+async fn detail(State(state): State<Detailed>) -> Response {
+    let _turn = state.translator.lock().await;
+    let text = run_blocking_inline(|| state.registry.detailed_snapshot().finish());
+    ([(header::CONTENT_TYPE, METRICS_TYPE)], text).into_response()
+}
+
+async fn kafka(
+    State(state): State<Detailed>,
+    Query(parameters): Query<Vec<(String, String)>>,
+) -> Response {
+    if let Some((unknown, _)) = parameters.iter().find(|(name, _)| name != "names") {
+        let error = format!("{unknown:?} is not a parameter of this route; the only one is names");
+        return (StatusCode::BAD_REQUEST, line(&error)).into_response();
+    }
+    // Prometheus repeats a parameter for each element of its list.
+    let names: Vec<String> = parameters.into_iter().map(|(_, value)| value).collect();
+    let sets = match names.join(",").parse::<NameSets>() {
+        _ if names.is_empty() => NameSets::ALL,
+        Ok(sets) => sets,
+        Err(error) => return (StatusCode::BAD_REQUEST, line(&error)).into_response(),
+    };
+    let mut translator = state.translator.lock().await;
+    let text = run_blocking_inline(|| {
+        let translated =
+            translator.translate(&state.registry.detailed_snapshot(), sets, Instant::now());
+        translated.finish()
+    });
+    ([(header::CONTENT_TYPE, METRICS_TYPE)], text).into_response()
+}
+
+async fn logs(State(sources): State<Sources>) -> (StatusCode, String) {
+    match sources.log_level {
+        Some(log) => (StatusCode::OK, log.recent_lines()),
+        None => (StatusCode::NOT_FOUND, line(&"the embedding application owns this node's log")),
+    }
 }
 
 async fn level(State(sources): State<Sources>) -> Response {

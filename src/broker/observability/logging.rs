@@ -13,13 +13,16 @@ use parking_lot::Mutex;
 use tracing_subscriber::{
     EnvFilter, Layer, Registry,
     filter::{FilterExt as _, LevelFilter, ParseError, Targets},
-    fmt,
+    fmt::{
+        self,
+        writer::{Tee, WithFilter},
+    },
     layer::SubscriberExt as _,
     reload,
     util::{SubscriberInitExt as _, TryInitError},
 };
 
-use super::loggers::Directives;
+use super::{loggers::Directives, recent_log::RecentLog};
 use crate::{base::log_targets, config::LogFormat};
 
 /// Changes the level of the process's log while it runs. Clones change the same.
@@ -28,6 +31,7 @@ pub struct LogLevel {
     filter: reload::Handle<EnvFilter, Registry>,
     /// The operator's directives, with public paths. The filter may have more, for moved modules.
     directives: Arc<Mutex<String>>,
+    recent: Arc<RecentLog>,
 }
 
 /// Why directives were refused.
@@ -75,7 +79,8 @@ pub enum SetLevelError {
 /// Where `level` is no level, or the process has a log already.
 pub fn init(level: &str, format: LogFormat) -> Result<LogLevel, InitError> {
     let (level, filter) = LogLevel::new(level)?;
-    let lines = fmt::layer().with_writer(io::stderr);
+    let recent = WithFilter::new(Arc::clone(&level.recent), RecentLog::keeps);
+    let lines = fmt::layer().with_writer(Tee::new(recent, io::stderr));
     let lines = match format {
         LogFormat::Text => lines.with_ansi(io::stderr().is_terminal()).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
@@ -90,7 +95,7 @@ impl LogLevel {
     fn new(directives: &str) -> Result<(Self, reload::Layer<EnvFilter, Registry>), InvalidLevel> {
         let (filter, handle) = reload::Layer::new(parse(directives)?);
         let directives = Arc::new(Mutex::new(normalize(directives)?));
-        Ok((Self { filter: handle, directives }, filter))
+        Ok((Self { filter: handle, directives, recent: Arc::default() }, filter))
     }
 
     /// The directives in force.
@@ -105,6 +110,11 @@ impl LogLevel {
     /// If they are malformed. The current ones then stay in force.
     pub fn set(&self, directives: &str) -> Result<(), SetLevelError> {
         self.replace(&mut self.directives.lock(), directives)
+    }
+
+    /// The newest lines of the log.
+    pub(crate) fn recent_lines(&self) -> String {
+        self.recent.text()
     }
 
     /// Every logger with the name of its effective level.

@@ -13,10 +13,12 @@
 //! References: the Prometheus text format, version 0.0.4.
 
 pub mod http;
+mod kafka_names;
 mod loggers;
 pub mod logging;
 mod process;
 mod readiness;
+mod recent_log;
 mod registry;
 mod render;
 pub(crate) mod telemetry;
@@ -28,5 +30,5 @@ pub use logging::{InvalidLevel, LogLevel};
 pub use process::process_metrics;
 pub use readiness::{Condition, Readiness};
 pub use registry::Registry;
-pub(crate) use render::OTHER;
 pub use render::Render;
+pub(crate) use render::{Labels, OTHER};

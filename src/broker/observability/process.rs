@@ -20,6 +20,9 @@ pub fn process_metrics(render: &mut Render) {
     if let Ok(stat) = fs::read_to_string("/proc/self/stat") {
         times(render, &stat, fs::read_to_string("/proc/stat").ok().as_deref());
     }
+    if let Ok(io) = fs::read_to_string("/proc/self/io") {
+        disk_traffic(render, &io);
+    }
     if let Ok(handles) = fs::read_dir("/proc/self/fd") {
         // One of them is that of the directory itself.
         let open = handles.count().saturating_sub(1);
@@ -32,6 +35,22 @@ pub fn process_metrics(render: &mut Render) {
             &[],
             most as f64,
         );
+    }
+}
+
+/// Reads from the page cache do not count, as in Kafka's `linux-disk-read-bytes`.
+fn disk_traffic(render: &mut Render, io: &str) {
+    for (field, name, help) in [
+        ("read_bytes: ", "ottla_disk_read_bytes_total", "Bytes that the process read from disks."),
+        (
+            "write_bytes: ",
+            "ottla_disk_written_bytes_total",
+            "Bytes that the process wrote to disks.",
+        ),
+    ] {
+        if let Some(bytes) = io.lines().find_map(|line| line.strip_prefix(field)?.parse().ok()) {
+            render.counter(name, help, &[], bytes);
+        }
     }
 }
 

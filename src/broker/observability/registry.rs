@@ -14,7 +14,10 @@ use metrics::{
 };
 use parking_lot::RwLock;
 
-use super::render::{Float, Kind, Labels, Render};
+use super::render::{Distribution, Kind, Labels, Render};
+
+/// Histograms with too many series for `/metrics`.
+const DETAILED: [&str; 1] = ["ottla_request_stage_seconds"];
 
 /// Adds what is read only while it is rendered.
 type Hook = Arc<dyn Fn(&mut Render) + Send + Sync>;
@@ -82,9 +85,17 @@ impl Registry {
         self.snapshot().finish()
     }
 
-    /// The current values of all metrics.
+    /// The current values of the metrics of `/metrics`.
     pub(crate) fn snapshot(&self) -> Render {
-        let mut render = Render::default();
+        self.collect(Render::default())
+    }
+
+    /// The same with the [detailed](Render::is_detailed) series.
+    pub(crate) fn detailed_snapshot(&self) -> Render {
+        self.collect(Render::detailed())
+    }
+
+    fn collect(&self, mut render: Render) -> Render {
         render.gauge(
             "ottla_build_info",
             "The running version, as a label.",
@@ -203,19 +214,21 @@ impl State {
 
     fn render(&self, render: &mut Render) {
         for (name, family) in &self.families {
+            if !render.is_detailed() && DETAILED.contains(&name.as_str()) {
+                continue;
+            }
             let help = self.help.get(name).map_or("", String::as_str);
             match family {
                 Family::Counter(series) => {
                     let family = render.family(name, help, Kind::Counter);
                     for (labels, value) in series {
-                        family.sample(name, "", labels, None, value.load(Relaxed));
+                        family.push(labels.as_str(), value.load(Relaxed) as f64);
                     }
                 }
                 Family::Gauge(series) => {
                     let family = render.family(name, help, Kind::Gauge);
                     for (labels, value) in series {
-                        let value = Float(f64::from_bits(value.load(Relaxed)));
-                        family.sample(name, "", labels, None, value);
+                        family.push(labels.as_str(), f64::from_bits(value.load(Relaxed)));
                     }
                 }
                 Family::Histogram(series) => {
@@ -277,20 +290,10 @@ impl Buckets {
     fn render(&self, name: &str, help: &str, labels: &Labels, render: &mut Render) {
         let counts: Vec<u64> = self.counts.iter().map(|count| count.load(Relaxed)).collect();
         let sum = f64::from_bits(self.sum.load(Relaxed));
-        // Added up from what was just read, so that the count never differs from the last bucket.
-        let total: u64 = counts.iter().sum();
-        if total == 0 {
-            return;
+        if counts.iter().any(|count| *count > 0) {
+            let series = Distribution { labels: labels.clone(), bounds: self.bounds, counts, sum };
+            render.family(name, help, Kind::Histogram).histograms.push(series);
         }
-        let family = render.family(name, help, Kind::Histogram);
-        let mut below = 0;
-        for (bound, count) in self.bounds.iter().zip(&counts) {
-            below += count;
-            family.sample(name, "_bucket", labels, Some(*bound), below);
-        }
-        family.sample(name, "_bucket", labels, Some(f64::INFINITY), total);
-        family.sample(name, "_sum", labels, None, Float(sum));
-        family.sample(name, "_count", labels, None, total);
     }
 }
 

@@ -64,4 +64,5 @@ pub(crate) use space::{SPACE_RETRY, with_space};
 pub(crate) use stall::StallDetector;
 pub use streams::Opener;
 pub use throttle::Budget;
+pub(crate) use topic_traffic::{RequestCounts, TopicRequest};
 pub(crate) use waiting::{FetchWait, Watch};

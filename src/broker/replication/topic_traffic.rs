@@ -29,6 +29,7 @@ impl TrafficTable {
                 produced_records: AtomicU64::new(0),
                 produced_bytes: AtomicU64::new(0),
                 fetched_bytes: AtomicU64::new(0),
+                requests: Default::default(),
                 topic,
                 table: self.clone(),
             });
@@ -38,17 +39,34 @@ impl TrafficTable {
     }
 }
 
+/// One partition's part of a request. A failed one also counts as `Produce` or `Fetch`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum TopicRequest {
+    Produce,
+    FailedProduce,
+    Fetch,
+    FailedFetch,
+}
+
+/// A count for each [`TopicRequest`].
+pub(crate) type RequestCounts = [u64; 4];
+
 /// The counters of one topic.
 #[derive(Debug)]
 pub(crate) struct TopicTraffic {
     produced_records: AtomicU64,
     produced_bytes: AtomicU64,
     fetched_bytes: AtomicU64,
+    requests: [AtomicU64; 4],
     topic: TopicId,
     table: TrafficTable,
 }
 
 impl TopicTraffic {
+    pub(crate) fn count_request(&self, request: TopicRequest) {
+        self.requests[request as usize].fetch_add(1, Relaxed);
+    }
+
     pub(crate) fn count_produced(&self, records: u64, bytes: u64) {
         self.produced_records.fetch_add(records, Relaxed);
         self.produced_bytes.fetch_add(bytes, Relaxed);
@@ -71,20 +89,20 @@ impl Drop for TopicTraffic {
 
 impl Partitions {
     /// The traffic and size of each topic in `image` that has a replica here, ordered by id.
-    pub(crate) fn topic_samples(&self, image: &MetadataImage) -> Vec<TopicSample> {
+    pub(crate) fn topic_samples(&self, image: &MetadataImage) -> Vec<(TopicSample, RequestCounts)> {
         let mut samples = BTreeMap::new();
         for replica in self.all() {
             let id = replica.id().topic;
             if image.topic(id).is_none() {
                 continue;
             }
-            let sample = samples.entry(id).or_insert_with(|| {
+            let (sample, _) = samples.entry(id).or_insert_with(|| {
                 let mut sample = TopicSample::new(id, Arc::clone(replica.topic()));
                 let traffic = replica.traffic();
                 sample.produced_records = traffic.produced_records.load(Relaxed);
                 sample.produced_bytes = traffic.produced_bytes.load(Relaxed);
                 sample.fetched_bytes = traffic.fetched_bytes.load(Relaxed);
-                sample
+                (sample, traffic.requests.each_ref().map(|count| count.load(Relaxed)))
             });
             if !replica.is_offline() {
                 sample.log_bytes += replica.log().size_bytes();

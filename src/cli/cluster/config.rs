@@ -12,13 +12,21 @@ use crate::{
         common::{
             failure::Failure,
             output::{Out, warn},
-            units,
+            requests, units,
         },
         placement::balance::RESERVE,
     },
-    client::{Client, ConfigChange, ConfigEntry, Directory, Resource},
+    client::{
+        Client, ClientError, ConfigChange, ConfigEntry, ConfigSource, Directory, Lane, Resource,
+        Target, retrying,
+    },
     config::{Definition, Ignored, Scope, audit_setting, definition, definitions, nearest},
+    protocol::messages::{ApiKey, ListConfigResourcesRequest},
 };
+
+/// Kafka's codes for two types of config resource.
+pub(in crate::cli) const CLIENT_METRICS_TYPE: i8 = 16;
+pub(in crate::cli) const GROUP_TYPE: i8 = 32;
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum Config {
@@ -151,20 +159,7 @@ pub(in crate::cli) async fn run(
             let resource = of.resource();
             let client = shared.client()?;
             client.alter_configs(&resource, &changes, dry_run).await?;
-            warn_of_oversized_reserve(&client, &resource, &settings).await;
-            if matches!(resource, Resource::Group(_)) {
-                super::dead_letters::warn_if_unusable(&client, &settings).await;
-            }
-            let scope = match resource {
-                Resource::Topic(_) => Some(Scope::Topic),
-                Resource::Broker(_) | Resource::BrokerDefaults => Some(Scope::Broker),
-                Resource::Group(_) => Some(Scope::Group),
-                Resource::ClientMetrics(_) => Some(Scope::ClientMetrics),
-                Resource::BrokerLoggers(_) => None,
-            };
-            if let Some(scope) = scope {
-                warn_of_unused(scope, &settings);
-            }
+            warn_of_settings(&client, &resource, &settings).await;
             out.note(if dry_run { "valid; nothing changed (dry run)" } else { "configs set" })
         }
         Config::Check(args) => super::config_check::run(args, out),
@@ -174,6 +169,54 @@ pub(in crate::cli) async fn run(
             out.note("configs unset")
         }
         Config::Explain { of, key } => explain(of, key, shared, out).await,
+    }
+}
+
+/// The groups or client metrics subscriptions that have configs.
+pub(in crate::cli) async fn configured_names(
+    client: &Client,
+    resource_type: i8,
+) -> Result<Vec<String>, ClientError> {
+    let request = ListConfigResourcesRequest::default().with_resource_types(vec![resource_type]);
+    let response = retrying!(client, client.deadline(), async {
+        let response = client.call(Target::Any, Lane::GENERAL, &request).await?;
+        requests::check(ApiKey::ListConfigResources, "the cluster", response.error_code, None)
+            .map(|()| response)
+    })?;
+    Ok(response.config_resources.iter().map(|one| one.resource_name.to_string()).collect())
+}
+
+/// The value that a topic would have for `key` without one of its own.
+pub(in crate::cli) async fn inherited_value(
+    client: &Client,
+    topic: &str,
+    key: &str,
+) -> Result<Option<String>, ClientError> {
+    let configs = client.describe_configs_with_synonyms(&Resource::Topic(topic.to_owned())).await?;
+    let mut layers =
+        configs.into_iter().filter(|(one, _)| one.name == key).flat_map(|(_, all)| all);
+    Ok(layers.find(|one| one.source != ConfigSource::Topic).and_then(|one| one.value))
+}
+
+/// Warns of settings that the cluster accepts, but that are harmful or have no effect.
+pub(in crate::cli) async fn warn_of_settings(
+    client: &Client,
+    resource: &Resource,
+    settings: &[(String, String)],
+) {
+    warn_of_oversized_reserve(client, resource, settings).await;
+    if matches!(resource, Resource::Group(_)) {
+        super::dead_letters::warn_if_unusable(client, settings).await;
+    }
+    let scope = match resource {
+        Resource::Topic(_) => Some(Scope::Topic),
+        Resource::Broker(_) | Resource::BrokerDefaults => Some(Scope::Broker),
+        Resource::Group(_) => Some(Scope::Group),
+        Resource::ClientMetrics(_) => Some(Scope::ClientMetrics),
+        Resource::BrokerLoggers(_) => None,
+    };
+    if let Some(scope) = scope {
+        warn_of_unused(scope, settings);
     }
 }
 

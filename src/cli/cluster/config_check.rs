@@ -26,7 +26,7 @@ pub(in crate::cli) struct CheckArgs {
 }
 
 #[derive(Serialize)]
-struct Row {
+pub(in crate::cli) struct Row {
     key: String,
     /// `[hidden]` for a password.
     value: String,
@@ -69,7 +69,7 @@ fn all_problems(Rejected { error, remainder, .. }: Rejected) -> ProcessError {
     }
 }
 
-fn rows(loaded: &Loaded) -> Vec<Row> {
+pub(in crate::cli) fn rows(loaded: &Loaded) -> Vec<Row> {
     let row = |(key, origin): (&String, &Origin)| {
         let value = definition(Scope::Broker, key)?.parse(loaded.config.settings.get(key)?).ok()?;
         let line = origin.line();

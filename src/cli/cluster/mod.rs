@@ -3,6 +3,7 @@
 pub(super) mod can_stop;
 pub(super) mod config;
 pub(super) mod config_check;
+pub(super) mod connection;
 pub(super) mod control;
 pub(super) mod dead_letters;
 pub(super) mod directories;
@@ -38,6 +39,9 @@ use crate::{
 /// How often the progress of a voter change is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+pub(super) const PEER_LEGEND: &str =
+    "PEER is the internal Raft ID, assigned in the order of joining. Commands take the NODE.";
+
 #[derive(Debug, Subcommand)]
 pub(super) enum Cluster {
     /// Bootstrap a new cluster by choosing its initial voters; run once, against any node
@@ -59,7 +63,8 @@ pub(super) enum Cluster {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Quorum {
-    /// Show the metadata quorum's voters and learners, and their lag
+    /// Show the metadata quorum's voters and learners, and their lag; PEER is a member's internal
+    /// Raft ID, which can differ from its node ID
     Describe {
         #[command(flatten)]
         operator: OperatorArgs,
@@ -316,7 +321,8 @@ async fn describe(control: &Control, timeout: Duration, out: &mut Out) -> Result
             if one.active { "yes" } else { "no" }.to_owned(),
             one.directory.clone(),
         ]
-    })
+    })?;
+    out.legend(PEER_LEGEND)
 }
 
 async fn change(

@@ -11,7 +11,7 @@ use crate::{
     cli::{
         connect::ConnectError,
         link::LinkError,
-        placement::balance::BalanceError,
+        placement::{balance::BalanceError, replication_factor::FactorError},
         records::{lines::LineError, txn::AbortError},
         schema::SchemaFailure,
         security::tenant::TenantError,
@@ -38,6 +38,9 @@ pub(in crate::cli) enum Failure {
     /// Arguments that clap cannot judge.
     #[error("{0}")]
     Usage(Box<str>),
+    /// A failure of one of Kafka's scripts, whose callers may search for the text.
+    #[error("{0}")]
+    Script(String),
     /// The client settings lack an address that the command needs.
     #[error("{problem}")]
     MissingAddress { problem: String, next_step: String },
@@ -59,10 +62,13 @@ pub(in crate::cli) enum Failure {
     /// A line of the input of `produce`.
     #[error(transparent)]
     Line(#[from] LineError),
+    /// `produce --records` rejected this line in a transaction, or while it checked a file.
+    #[error("line {line}: {}", with_causes(.cause))]
+    AtLine { line: u64, cause: Box<Self> },
     /// `produce` did not write its whole input. The report includes the cause.
     #[error("{report}")]
     Produce { report: String, cause: Box<Self> },
-    /// A transactional `produce` failed, and none of its input is committed.
+    /// `produce` failed, and none of its input is committed.
     #[error("no record was committed: {}", with_causes(.cause))]
     NotCommitted { cause: Box<Self> },
     /// A transactional `produce` did not learn the outcome of its commit.
@@ -90,6 +96,9 @@ pub(in crate::cli) enum Failure {
         #[source]
         cause: Option<ClientError>,
     },
+    /// Like `Incomplete`, if a longer timeout may not help.
+    #[error("the output is incomplete: {missing}")]
+    Omitted { missing: String, next_step: &'static str },
     /// The named signal stopped the command before it was done.
     #[error("interrupted by {0}")]
     Interrupted(&'static str),
@@ -143,6 +152,8 @@ pub(in crate::cli) enum Failure {
     /// A `tenant` command rejected the change.
     #[error(transparent)]
     Tenant(#[from] TenantError),
+    #[error(transparent)]
+    Apply(#[from] crate::cli::apply::ApplyError),
     /// A `link` command failed.
     #[error(transparent)]
     Link(#[from] LinkError),
@@ -209,6 +220,9 @@ pub(in crate::cli) enum Failure {
     /// Replicas do not move.
     #[error(transparent)]
     Balance(#[from] BalanceError),
+    /// A replication factor cannot change.
+    #[error(transparent)]
+    Factor(#[from] FactorError),
     /// Nodes for development do not serve.
     #[error(transparent)]
     Dev(#[from] DevError),
@@ -222,6 +236,7 @@ impl Failure {
     pub(in crate::cli) fn exit_code(&self) -> u8 {
         match self {
             Self::Produce { cause, .. }
+            | Self::AtLine { cause, .. }
             | Self::Commit { cause, .. }
             | Self::NotCommitted { cause }
             | Self::CommitUnknown { cause, .. } => cause.exit_code(),
@@ -230,10 +245,12 @@ impl Failure {
             Self::Schema(failure) => failure.exit_code(),
             Self::Connect(error) => error.exit_code(),
             Self::Sql(error) => error.exit_code(),
+            Self::Apply(error) => error.exit_code(),
             Self::Link(error) => error.exit_code(),
             Self::Doctor(verdict) => verdict.exit_code(),
             Self::Stop(error) => error.exit_code(),
             Self::Incomplete { .. }
+            | Self::Omitted { .. }
             | Self::DeliveryTimeout(_)
             | Self::Admin(
                 AdminError::LossUnknown { .. }
@@ -487,6 +504,9 @@ pub(in crate::cli) fn next_step(failure: &Failure) -> Option<String> {
             ));
         }
         Failure::MissingAddress { next_step, .. } => next_step,
+        Failure::Omitted { next_step, .. } => return Some((*next_step).to_owned()),
+        Failure::Factor(error) => return Some(error.next_step()),
+        Failure::Apply(error) => return Some(error.next_step()),
         Failure::Abort(error) => return Some(error.next_step()),
         Failure::Admin(error) => return Some(error.next_step()),
         Failure::Commit { .. } => {
@@ -504,6 +524,8 @@ pub(in crate::cli) fn next_step(failure: &Failure) -> Option<String> {
         Failure::Line(LineError::Encoding(_) | LineError::InvalidUtf16) => {
             "convert the input to UTF-8, for example with iconv, or pass --raw if it is binary"
         }
+        Failure::AtLine { cause, .. } => return next_step(cause),
+        Failure::Line(LineError::Record(error)) => error.next_step(),
         Failure::Line(LineError::TooLong { .. }) => {
             "shorten the line, or raise --max-record-bytes and the topic's max.message.bytes"
         }

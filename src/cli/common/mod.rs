@@ -13,9 +13,11 @@ pub(super) mod profile;
 pub(super) mod profile_store;
 #[cfg(test)]
 mod reference;
+pub(super) mod requests;
 pub(super) mod service_url;
 pub(super) mod settings;
 pub(super) mod signals;
 pub(super) mod target;
 pub(super) mod times;
 pub(super) mod units;
+pub(super) mod unreachable;

@@ -7,7 +7,7 @@ use reqwest::{Method, StatusCode, Url};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::failure::Failure;
+use super::{failure::Failure, output::warn, unreachable::QUIET_PERIOD};
 use crate::{
     cli::Shared,
     client::{
@@ -149,6 +149,7 @@ impl Endpoint {
     /// Waits until the host name resolves, because its DNS record may be new.
     pub(super) async fn await_name(&self, within: Duration) -> Result<(), OperatorError> {
         let (Some(url), started) = (&self.url, Instant::now()) else { return Ok(()) };
+        let mut is_reported = false;
         loop {
             self.client.resolve_ahead().await;
             if !is_unresolved(url) {
@@ -157,6 +158,10 @@ impl Endpoint {
             if started.elapsed() >= within {
                 let reason = "the host name did not resolve within --timeout".into();
                 return Err(OperatorError::Unreachable { address: self.address.clone(), reason });
+            }
+            if !is_reported && started.elapsed() >= QUIET_PERIOD {
+                is_reported = true;
+                warn(&format!("the host name of {} does not resolve; retrying", self.address));
             }
             sleep(NAME_POLL).await;
         }
@@ -179,6 +184,36 @@ impl Endpoint {
         Ok(self.request(Method::POST, path, serde_json::to_vec(body)?, within).await?)
     }
 
+    /// The response with any status.
+    pub(in crate::cli) async fn get_raw(
+        &self,
+        path: &str,
+        within: Duration,
+    ) -> Result<(StatusCode, Vec<u8>), OperatorError> {
+        self.send(Method::GET, path, Vec::new(), within).await
+    }
+
+    async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: Vec<u8>,
+        within: Duration,
+    ) -> Result<(StatusCode, Vec<u8>), OperatorError> {
+        let address = self.address.clone();
+        self.client.resolve_ahead().await;
+        let sending = self.client.request(method, path, body, RESPONSE_MAX_BYTES);
+        Err(match timeout(within, sending).await {
+            Ok(Ok(response)) => return Ok(response),
+            Ok(Err(RequestError::Tls(source))) => OperatorError::Tls { address, source },
+            Ok(Err(RequestError::Token(error))) => OperatorError::Token(error),
+            Ok(Err(RequestError::TimedOut)) | Err(_) => OperatorError::TimedOut { address },
+            Ok(Err(error)) => {
+                OperatorError::Unreachable { address, reason: error.to_string().into() }
+            }
+        })
+    }
+
     async fn request<T: DeserializeOwned>(
         &self,
         method: Method,
@@ -187,24 +222,7 @@ impl Endpoint {
         within: Duration,
     ) -> Result<T, OperatorError> {
         let address = self.address.clone();
-        self.client.resolve_ahead().await;
-        let sending = self.client.request(method, path, body, RESPONSE_MAX_BYTES);
-        let (status, body) = match timeout(within, sending).await {
-            Ok(Ok(response)) => response,
-            Ok(Err(RequestError::Tls(source))) => {
-                return Err(OperatorError::Tls { address, source });
-            }
-            Ok(Err(RequestError::Token(error))) => return Err(OperatorError::Token(error)),
-            Ok(Err(RequestError::TimedOut)) | Err(_) => {
-                return Err(OperatorError::TimedOut { address });
-            }
-            Ok(Err(error)) => {
-                return Err(OperatorError::Unreachable {
-                    address,
-                    reason: error.to_string().into(),
-                });
-            }
-        };
+        let (status, body) = self.send(method, path, body, within).await?;
         if status.is_success() {
             let response = serde_json::from_slice(&body);
             return response.map_err(|_| OperatorError::UnexpectedResponse { address });

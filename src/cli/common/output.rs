@@ -4,7 +4,7 @@
 //! the command still finishes its work and exits with its own status.
 
 use std::{
-    io::{self, BufWriter, Write},
+    io::{self, BufWriter, IsTerminal as _, Write},
     os::fd::AsFd,
     time::Duration,
 };
@@ -77,6 +77,11 @@ impl Out {
         Self { writer: BufWriter::with_capacity(64 << 10, Stdout::default()), format }
     }
 
+    /// An output that prints nothing.
+    pub(in crate::cli) fn discarding() -> Self {
+        Self { writer: BufWriter::new(Stdout { closed: true }), format: Format::Table }
+    }
+
     pub(in crate::cli) fn is_json(&self) -> bool {
         self.format == Format::Json
     }
@@ -97,6 +102,11 @@ impl Out {
     /// Prints a line, unless the format is JSON.
     pub(in crate::cli) fn note(&mut self, text: &str) -> Result<(), Failure> {
         if self.is_json() { Ok(()) } else { self.write(|writer| writeln!(writer, "{text}")) }
+    }
+
+    /// Explains the table above it. Only a terminal gets this, because scripts parse tables.
+    pub(in crate::cli) fn legend(&mut self, text: &str) -> Result<(), Failure> {
+        if io::stdout().is_terminal() { self.note(&format!("\n{text}")) } else { Ok(()) }
     }
 
     pub(in crate::cli) fn json(&mut self, value: &impl Serialize) -> Result<(), Failure> {

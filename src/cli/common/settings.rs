@@ -98,7 +98,9 @@ impl Origins {
             _ => Origin::BuiltIn,
         };
         let http = match command_path(matches) {
-            (path, leaf) if uses_http(&path) => origin(leaf, "address"),
+            (path, leaf) if uses_http(&path) || path == ["debug", "bundle"] => {
+                origin(leaf, "address")
+            }
             _ if std::env::var(HTTP_VARIABLE).is_ok_and(|text| !text.is_empty()) => {
                 Origin::Variable
             }

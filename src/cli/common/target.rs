@@ -60,7 +60,7 @@ pub(in crate::cli) fn plan(
             }
             Ok(None)
         }
-        ["profile" | "schema" | "connect" | "sql", ..] => Ok(None),
+        ["profile" | "schema" | "connect" | "sql" | "debug", ..] => Ok(None),
         _ if uses_http(&path) => {
             let settings = shared.settings()?;
             // A node opens its Kafka listeners only after the bootstrap.

@@ -10,7 +10,10 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 
 use super::{ConnectError, printable};
-use crate::client::{ClientSecurity, SettingsError, http::ServiceClient};
+use crate::{
+    cli::common::unreachable::report_slow,
+    client::{ClientSecurity, SettingsError, http::ServiceClient},
+};
 
 const RESPONSE_BYTES: usize = 64 << 20;
 
@@ -89,7 +92,8 @@ impl ConnectClient {
             let response = worker.request(method.clone(), &path, body.clone(), RESPONSE_BYTES);
             response.await.map(rest::reply)
         };
-        let body = self.0.send(path, is_read, attempt, explain).await?;
+        let request = Box::pin(self.0.send(path, is_read, attempt, explain));
+        let body = report_slow("Connect worker", request).await?;
         serde_json::from_slice(if body.is_empty() { b"null" } else { &body })
             .map_err(|_| ConnectError::UnexpectedResponse { url: self.0.url() })
     }

@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use ottla_console::tools::{ExtraTools, Tools};
 
-pub(super) use schemas::LocalRegistry;
+pub(super) use schemas::Registries;
 
-pub(super) fn tools(registry: Arc<LocalRegistry>) -> Tools {
+pub(super) fn tools(registry: Arc<Registries>) -> Tools {
     Tools {
         doctor: Arc::new(doctor::Checks),
         placement: Arc::new(placement::Planner::default()),

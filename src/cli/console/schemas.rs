@@ -1,7 +1,11 @@
 //! The node's Schema Registry for the console, with the rights of the registry's REST API.
+//!
+//! If an external registry is configured, records use only that one, because the same ID means
+//! different schemas in different registries.
 
 mod browse;
 mod decode;
+mod external;
 
 use std::sync::{Arc, OnceLock};
 
@@ -15,7 +19,7 @@ use ottla_console::{
         SubjectQuery, VersionDetail,
     },
 };
-use ottla_core::http::Caller;
+use ottla_core::{http::Caller, service::Host};
 use ottla_registry::{
     catalog::{ApiError as RegistryError, Catalog},
     format::plain::JsonStyle,
@@ -23,21 +27,35 @@ use ottla_registry::{
     state::{DEFAULT_CONTEXT, Reference, SchemaRequest, qualify},
 };
 
-use decode::Decoder;
+use self::{decode::Decoder, external::ExternalRegistry};
+use crate::{cli::common::failure::Failure, config::NodeConfig};
 
-/// Empty unless this node has started a registry.
-#[derive(Debug, Default)]
-pub(in crate::cli) struct LocalRegistry {
-    registry: OnceLock<Arc<Registry>>,
+#[derive(Debug)]
+pub(in crate::cli) struct Registries {
+    /// Empty unless this node has started a registry.
+    local: OnceLock<Arc<Registry>>,
     decoder: Decoder,
+    external: Option<Arc<ExternalRegistry>>,
 }
 
-impl LocalRegistry {
-    pub(in crate::cli) fn set(&self, registry: Arc<Registry>) {
-        self.registry.get_or_init(|| registry);
+impl Registries {
+    pub(in crate::cli) fn new(config: &NodeConfig) -> Result<Self, Failure> {
+        let external = ExternalRegistry::configure(config)?.map(Arc::new);
+        Ok(Self { local: OnceLock::new(), decoder: Decoder::default(), external })
     }
 
-    /// Runs an operation on the registry, or fails with 501 if there is none.
+    /// `host` is the console's.
+    pub(in crate::cli) fn attach(&self, host: Arc<dyn Host>) {
+        if let Some(external) = &self.external {
+            external.attach(host);
+        }
+    }
+
+    pub(in crate::cli) fn set_local(&self, registry: Arc<Registry>) {
+        self.local.get_or_init(|| registry);
+    }
+
+    /// Runs an operation on the local registry, or fails with 501 if there is none.
     fn with<'a, T, F>(
         &'a self,
         operation: impl FnOnce(&'a Catalog) -> F + Send + 'a,
@@ -46,11 +64,12 @@ impl LocalRegistry {
         F: Future<Output = Result<T, RegistryError>> + Send + 'a,
     {
         Box::pin(async move {
-            let registry = self.registry.get().ok_or_else(|| {
+            let registry = self.local.get().ok_or_else(|| {
                 ApiError::new(
                     StatusCode::NOT_IMPLEMENTED,
                     "this node runs no Schema Registry: set ottla.registry.enabled=true and \
-                     restart it, or use a node that runs one",
+                     restart it, or use a node that runs one; ottla.console.registry.urls decodes \
+                     records with an external one",
                 )
             })?;
             operation(registry.catalog()).await.map_err(|error| {
@@ -83,9 +102,13 @@ fn to_request(proposal: Proposal) -> (String, SchemaRequest) {
     (qualified(&proposal.subject), request)
 }
 
-impl Schemas for LocalRegistry {
+impl Schemas for Registries {
     fn is_enabled(&self) -> bool {
-        self.registry.get().is_some()
+        self.local.get().is_some()
+    }
+
+    fn can_encode(&self) -> bool {
+        self.is_enabled() || self.external.is_some()
     }
 
     fn decode<'a>(
@@ -103,6 +126,9 @@ impl Schemas for LocalRegistry {
         data: Bytes,
         style: JsonStyle,
     ) -> BoxFuture<'a, Result<Option<Decoded>, ApiError>> {
+        if let Some(external) = &self.external {
+            return Box::pin(external.decode(caller, header, data, style));
+        }
         self.with(move |catalog| self.decoder.decode(catalog, caller, header, data, style))
     }
 
@@ -112,9 +138,8 @@ impl Schemas for LocalRegistry {
         subject: &'a str,
         json: &'a str,
     ) -> BoxFuture<'a, Result<Bytes, ApiError>> {
-        self.with(
-            move |catalog| async move { catalog.encode(caller, &qualified(subject), json).await },
-        )
+        let encoded = self.encode_as(caller, subject, json, JsonStyle::Standard);
+        Box::pin(async move { encoded.await.map(|(bytes, _)| bytes) })
     }
 
     fn encode_as<'a>(
@@ -124,6 +149,9 @@ impl Schemas for LocalRegistry {
         json: &'a str,
         style: JsonStyle,
     ) -> BoxFuture<'a, Result<(Bytes, Option<String>), ApiError>> {
+        if let Some(external) = &self.external {
+            return Box::pin(external.encode(caller, subject, json, style));
+        }
         self.with(move |catalog| async move {
             catalog.encode_as(caller, &qualified(subject), json, style).await
         })

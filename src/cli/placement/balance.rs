@@ -393,7 +393,7 @@ impl Cluster {
         replicas.iter().any(|id| self.unregistered.contains(&id.wire()))
     }
 
-    fn nodes(&self, drained: Option<i32>) -> BTreeMap<NodeId, Node> {
+    pub(super) fn nodes(&self, drained: Option<i32>) -> BTreeMap<NodeId, Node> {
         let node = |broker: &BrokerDescription| {
             let stance = match (Some(broker.node) == drained, broker.fenced) {
                 (true, _) => Stance::Drains,

@@ -6,5 +6,6 @@ pub(super) mod hold_ups;
 pub(super) mod leader_zones;
 pub(super) mod pins;
 pub(super) mod reassign;
+pub(super) mod replication_factor;
 pub(super) mod throttle;
 pub(super) mod zones;

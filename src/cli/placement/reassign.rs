@@ -1,7 +1,7 @@
 //! `topic reassign`: plans, starts, verifies and cancels reassignments. The balancer's planner
 //! chooses the targets, unless the user does (see `assign`).
 
-use std::path::PathBuf;
+use std::{collections::BTreeMap, path::PathBuf};
 
 use clap::Args;
 use serde::Serialize;
@@ -9,6 +9,7 @@ use serde::Serialize;
 use super::{
     assign::{self, Assignments},
     balance::{Cluster, MoveRow, rows},
+    replication_factor::{self, Wanted},
     throttle,
 };
 use crate::{
@@ -50,6 +51,16 @@ pub(in crate::cli) struct Reassign {
         conflicts_with_all = ["topics", "replicas", "limit"]
     )]
     file: Option<PathBuf>,
+    /// Add or remove replicas until each partition of the topics has this many; pins nothing
+    #[arg(
+        short,
+        long,
+        value_name = "COUNT",
+        value_parser = clap::value_parser!(u16).range(1..),
+        requires = "topics",
+        conflicts_with_all = ["replicas", "file", "limit", "verify", "cancel"]
+    )]
+    replication_factor: Option<u16>,
     #[command(flatten)]
     what: What,
     /// Reassign at most this many partitions
@@ -94,6 +105,9 @@ pub(in crate::cli) async fn run(
         return Err(Failure::usage(
             "TOPIC:PARTITIONS needs --replicas; otherwise name whole topics",
         ));
+    }
+    if let Some(factor) = args.replication_factor {
+        return change_factor(factor.into(), &args, client, out).await;
     }
     let cluster = Cluster::ask_for_plan(client).await?;
     for topic in &args.topics {
@@ -140,6 +154,27 @@ pub(in crate::cli) async fn run(
             }
         }
     }
+}
+
+async fn change_factor(
+    factor: usize,
+    args: &Reassign,
+    client: &Client,
+    out: &mut Out,
+) -> Result<(), Failure> {
+    let wanted = args.topics.iter().map(|it| (it.clone(), Wanted { factor, min_isr: None }));
+    let wanted: BTreeMap<_, _> = wanted.collect();
+    let plan = replication_factor::plan(client, &wanted).await?;
+    plan.warnings.iter().for_each(|warning| warn(warning));
+    if plan.moves.is_empty() && !out.is_json() {
+        return out.note(plan.outlook(None));
+    }
+    if !args.what.execute {
+        print(&plan.moves, out)?;
+        return out.note("Dry run: nothing changed. Pass --execute instead of --plan to start.");
+    }
+    per_element(plan.execute(client, args.throttle).await?, "partition", "begun", |_| false, out)?;
+    out.note(plan.outlook(args.throttle))
 }
 
 /// The replicas that the user chose with `--replicas` or `--file`, if any.
@@ -223,22 +258,34 @@ async fn carry_out(
     out.note("Check progress with --verify, or cancel with --cancel.")
 }
 
-/// Starts the moves of a rebalance plan, without pinning their partitions.
+/// Starts the planner's moves, without pinning their partitions.
 pub(in crate::cli) async fn start_planned(
     cluster: &Cluster,
     moves: &[MoveRow],
     client: &Client,
 ) -> Result<PerElement<()>, Failure> {
-    // A plan moves a pinned partition only if one of its nodes is being drained.
+    // Otherwise the controller rejects a change of the factor, which only a stale plan would make.
+    let resizes = changes_factor(cluster, moves);
+    // A plan moves a pinned partition only to drain a node or to change its replication factor.
     let (drains, others): (Vec<_>, Vec<_>) =
         moves.iter().map(MoveRow::wanted).partition(|(at, _)| cluster.pinned.contains(at));
     let mut outcomes = Vec::new();
     for (moves, action) in [(drains, Action::Drain), (others, Action::Rebalance)] {
         if !moves.is_empty() {
-            outcomes.extend(client.start_planned_moves(&moves, action).await?);
+            let started = match resizes {
+                true => client.start_planned_resizes(&moves, action).await,
+                false => client.start_planned_moves(&moves, action).await,
+            };
+            outcomes.extend(started?);
         }
     }
     Ok(outcomes)
+}
+
+fn changes_factor(cluster: &Cluster, moves: &[MoveRow]) -> bool {
+    let factors: BTreeMap<_, _> = moves.iter().map(|it| (it.wanted().0, it.to.len())).collect();
+    let mut partitions = cluster.partitions.iter();
+    partitions.any(|it| factors.get(&it.key).is_some_and(|factor| *factor != it.replicas.len()))
 }
 
 #[derive(Debug, Serialize)]

@@ -5,7 +5,10 @@ use std::{
     sync::Arc,
 };
 
-use super::balance::{Cluster, MoveRow, rows};
+use super::{
+    balance::{Cluster, MoveRow, rows},
+    replication_factor::MIN_ISR,
+};
 use crate::{
     cli::common::failure::Failure,
     client::{Client, ClientError, Partition, Resource, Target, WireError, inspect},
@@ -15,8 +18,6 @@ use crate::{
         operator::{Query, Report, TAG},
     },
 };
-
-const MIN_ISR: &str = "min.insync.replicas";
 
 /// What a plan needs to check its result. The default checks nothing.
 #[derive(Debug, Default)]
@@ -61,6 +62,11 @@ fn unchecked(reason: &str) -> String {
 }
 
 impl ZoneFacts {
+    /// Judges a topic by the minimum ISR that it is about to get.
+    pub(super) fn expect_min_isr(&mut self, topic: &str, min_isr: usize) {
+        self.min_isr.insert(topic.into(), min_isr);
+    }
+
     async fn read(cluster: &Cluster, client: &Client) -> Result<Self, ClientError> {
         let Some(zones) = request(client).await? else {
             let error = "the broker's release does not report racks; upgrade it".to_owned();

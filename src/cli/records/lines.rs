@@ -9,6 +9,7 @@ use std::io::{self, Read};
 use bytes::{Buf as _, Bytes, BytesMut};
 use tokio::sync::mpsc;
 
+use super::whole::RecordError;
 use crate::base::text::{DETECTION_BYTES, Encoding, UnsupportedEncoding};
 
 const CHUNK_BYTES: usize = 256 << 10;
@@ -30,8 +31,12 @@ pub(in crate::cli) enum LineError {
     Empty { separator: String },
     #[error("the line has no key separator '{separator}': {start:?}")]
     NoSeparator { separator: String, start: String },
+    #[error("the line {0}")]
+    Malformed(String),
     #[error("the {part} {cause}")]
     Invalid { part: &'static str, cause: String },
+    #[error(transparent)]
+    Record(#[from] RecordError),
 }
 
 /// Turns chunks of input into lines. Does no I/O.

@@ -11,3 +11,4 @@ pub(super) mod produce_transaction;
 pub(super) mod record_format;
 pub(super) mod tail;
 pub(super) mod txn;
+pub(super) mod whole;

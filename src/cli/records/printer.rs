@@ -146,6 +146,13 @@ impl Printer {
         result.map_err(io::Error::other)?
     }
 
+    /// Like [`Self::print`], for text that is no record and so belongs to no assignment.
+    pub(in crate::cli) async fn print_text(&mut self, text: &str) -> io::Result<()> {
+        let (partition, bytes) = (Partition::new("", 0), text.as_bytes().to_vec());
+        let records = vec![(0, bytes.len())];
+        self.print(Page { partition, assignment: u64::MAX, bytes, records }).await
+    }
+
     /// Completes when the output is a pipe and its reader has exited.
     pub(in crate::cli) fn closed(&self) -> impl Future<Output = ()> + use<> {
         let pipe = self.pipe.clone();

@@ -8,11 +8,13 @@ use std::{collections::VecDeque, fs::File, io, path::PathBuf, sync::Arc, time::D
 use bytes::Bytes;
 use clap::{Args, ValueEnum, builder::NonEmptyStringValueParser};
 use futures::FutureExt as _;
+use ottla_registry::wire::Part;
 
 use super::{
     lines::{LineError, Lines},
     produce_report::Report,
     produce_transaction,
+    whole::{self, Reader, WholeArgs},
 };
 use crate::{
     base::{Clock as _, SystemClock},
@@ -73,9 +75,11 @@ pub(in crate::cli) struct ProduceArgs {
     #[arg(long)]
     raw: bool,
     /// Size limit of one record in bytes, at most 1 GiB; the topic's max.message.bytes also applies
+    /// (with --records, the default is 64MiB)
     #[arg(
         long,
         default_value_t = 1 << 20,
+        default_value_if("records", "true", "64MiB"),
         value_name = "BYTES",
         value_parser = record_limit
     )]
@@ -93,7 +97,16 @@ pub(in crate::cli) struct ProduceArgs {
     )]
     transaction_timeout: Duration,
     #[command(flatten)]
+    whole: WholeArgs,
+    #[command(flatten)]
     schemas: EncodeArgs,
+    #[arg(skip)]
+    pub(in crate::cli) parser: Option<Box<dyn LineParser>>,
+}
+
+/// A line format that replaces the options for keys, headers and schemas.
+pub(in crate::cli) trait LineParser: std::fmt::Debug + Send + Sync {
+    fn parse(&self, line: Bytes) -> Result<Record, LineError>;
 }
 
 /// The bytes between a key and its value. Never empty.
@@ -189,14 +202,16 @@ impl From<AcksArg> for Acks {
 /// How far the input may run ahead of the oldest unacknowledged line.
 const MAX_IN_FLIGHT: usize = 10_000;
 
-/// The receipts of the lines that were sent, in input order, each with the size of its line.
+/// The receipts of the lines that were sent, in input order, each with [`Entry::bytes`] and
+/// [`Input::position`].
 #[derive(Default)]
-struct InFlight(VecDeque<(Receipt, usize)>);
+struct InFlight(VecDeque<(Receipt, usize, Option<u64>)>);
 
 impl InFlight {
     /// Waits for the outcome of the oldest line and adds it to `report`. Cancel-safe.
     async fn settle_oldest(&mut self, report: &mut Report) {
-        let Some((receipt, bytes)) = self.0.front_mut() else { return };
+        let Some((receipt, bytes, line)) = self.0.front_mut() else { return };
+        report.skip_to(*line);
         match receipt.outcome().await {
             Ok(_) => report.written(*bytes),
             Err(error) => report.failed(error),
@@ -227,13 +242,17 @@ pub(in crate::cli) async fn run(
     shared: &Shared,
     out: &mut Out,
 ) -> Result<(), Failure> {
+    args.whole.check()?;
     let client = &shared.client()?;
     if args.transactional_id.is_some() && args.acks != AcksArg::All {
         return Err(Failure::usage("--transactional-id requires --acks all"));
     }
     let limit_bytes = args.max_record_bytes as usize;
     let defaults = ProducerConfig::default();
+    // Without idempotence, a later request could overtake one that is retried.
+    let is_serial = args.whole.records && args.acks != AcksArg::All;
     let config = ProducerConfig {
+        in_flight: if is_serial { 1 } else { defaults.in_flight },
         acks: args.acks.into(),
         compression: args.compression.into(),
         linger: args.linger,
@@ -246,24 +265,41 @@ pub(in crate::cli) async fn run(
     // The producer would wait for a missing topic or partition until the delivery timeout.
     let topic = retrying!(client, client.deadline(), async { client.topic(&args.topic).await })?;
     partitions::select(&topic, args.partition.as_slice())?;
-    let has_keys = args.key.is_some() || args.key_separator.is_some();
+    let has_keys = args.key.is_some() || args.key_separator.is_some() || args.whole.records;
     let encoders = args.schemas.load(shared, &args.topic, has_keys, &args.header).await?;
-    let lines = match &args.file {
-        None => Lines::spawn(io::stdin(), args.raw, limit_bytes)?,
-        Some(path) => {
-            let file = File::open(path);
-            let file = file.map_err(|source| Failure::File { path: path.clone(), source })?;
-            Lines::spawn(file, args.raw, limit_bytes)?
-        }
-    };
-    let mut input = Input::new(&args, lines, encoders);
+    let mut input = Input::new(&args, open(&args)?, encoders);
+    if args.whole.records {
+        let is_compressed = args.compression != Codec::None;
+        let reader = Reader::new(&args.whole, client, &topic, args.partition, is_compressed);
+        input.reader = Some(reader.await);
+        input.check_file().await.map_err(|cause| Failure::NotCommitted { cause: cause.into() })?;
+    }
     if let Some(id) = &args.transactional_id {
         let mut transaction = TransactionConfig::new(id);
         (transaction.timeout, transaction.producer) = (args.transaction_timeout, config);
-        let to = (args.topic.as_str(), args.partition);
-        return produce_transaction::run(transaction, to, &mut input, client, out).await;
+        return produce_transaction::run(transaction, &args.topic, &mut input, client, out).await;
     }
-    let producer = Producer::new(client.clone(), config);
+    send_input(&Producer::new(client.clone(), config), input, out).await
+}
+
+fn open(args: &ProduceArgs) -> Result<Lines, Failure> {
+    let record_bytes = args.max_record_bytes as usize;
+    let limit_bytes =
+        if args.whole.records { whole::line_limit(record_bytes) } else { record_bytes };
+    let Some(path) = &args.file else {
+        return Ok(Lines::spawn(io::stdin(), args.raw, limit_bytes)?);
+    };
+    let file = File::open(path).map_err(|source| Failure::File { path: path.clone(), source })?;
+    Ok(Lines::spawn(file, args.raw, limit_bytes)?)
+}
+
+/// Sends the input without a transaction, and reports the outcome of every line.
+async fn send_input(
+    producer: &Producer,
+    mut input: Input<'_>,
+    out: &mut Out,
+) -> Result<(), Failure> {
+    let args = input.args;
     let mut signals = StopSignals::install()?;
     let (mut in_flight, mut report) = (InFlight::default(), Report::default());
 
@@ -275,11 +311,14 @@ pub(in crate::cli) async fn run(
                 () = in_flight.settle_oldest(&mut report), if !in_flight.0.is_empty() => continue,
                 next = input.next(), if in_flight.0.len() < MAX_IN_FLIGHT => next,
             };
-            let Some((record, bytes)) = next.map_err(|error| Some(error.into()))? else {
+            let Some(entry) = next.map_err(|error| Some(error.into()))? else {
                 return Ok(());
             };
-            let receipt = producer.send(&args.topic, args.partition, record).await;
-            in_flight.0.push_back((receipt.map_err(|error| Some(send_failure(error)))?, bytes));
+            let Entry { record, header_names, partition, bytes } = entry;
+            let sent =
+                producer.send_with_header_names(&args.topic, partition, record, &header_names);
+            let receipt = sent.await.map_err(|error| Some(send_failure(error)))?;
+            in_flight.0.push_back((receipt, bytes, input.position));
             bar.inc(1);
         }
         Err(None)
@@ -301,6 +340,7 @@ pub(in crate::cli) async fn run(
     }
     bar.finish_and_clear();
     if let Err(cause) = read {
+        report.skip_to(input.position);
         report.stopped_reading(cause);
     }
     input.print_warnings();
@@ -319,11 +359,22 @@ pub(in crate::cli) fn send_failure(error: ClientError) -> Failure {
 type Check = fn(&[u8]) -> bool;
 
 /// Signs that a text file is not what the user thinks. The bytes are still sent unchanged.
-const SUSPICIOUS: [(Check, &str); 3] = [
+const SUSPICIOUS: [(Check, &str); 4] = [
     (|line| str::from_utf8(line).is_err(), "is not valid UTF-8"),
     (|line| line.contains(&b'\r'), "contains a CR, which does not end a line without an LF"),
     (|line| line.starts_with(b"\xef\xbb\xbf"), "starts with a byte order mark"),
+    (whole::is_exported, "is output of 'ottla consume', which --records would unpack"),
 ];
+
+/// A record of the input.
+pub(in crate::cli) struct Entry {
+    pub(super) record: Record,
+    /// The exact names of the record's first headers. Empty if all are UTF-8.
+    pub(super) header_names: Vec<Bytes>,
+    pub(super) partition: Option<i32>,
+    /// The size of the line or, with `--records`, of the key, the value and the headers' values.
+    pub(super) bytes: usize,
+}
 
 /// Turns lines into records.
 pub(in crate::cli) struct Input<'a> {
@@ -332,6 +383,10 @@ pub(in crate::cli) struct Input<'a> {
     encoders: Encoders,
     headers: Vec<Header>,
     line_number: u64,
+    /// Present with `--records`.
+    reader: Option<Reader<'a>>,
+    /// The line of the latest record or error. Only `--records` needs it, because it skips lines.
+    position: Option<u64>,
     /// Whether a keyed or JSON input had an empty line. That is an error unless only empty lines
     /// follow.
     after_empty_line: bool,
@@ -346,11 +401,62 @@ impl<'a> Input<'a> {
             value: Some(value.clone().into()),
         };
         let (headers, warnings) = (args.header.iter().map(header).collect(), Default::default());
-        Self { args, lines, encoders, headers, line_number: 0, after_empty_line: false, warnings }
+        Self {
+            args,
+            lines,
+            encoders,
+            headers,
+            line_number: 0,
+            reader: None,
+            position: None,
+            after_empty_line: false,
+            warnings,
+        }
     }
 
-    /// The next record and the size of its line, or `None` at the end of the input. Cancel-safe.
-    pub(in crate::cli) async fn next(&mut self) -> Result<Option<(Record, usize)>, LineError> {
+    /// Reads a regular file to its end and opens it again, so that a bad file writes nothing.
+    async fn check_file(&mut self) -> Result<(), Failure> {
+        if self.args.file.as_ref().is_some_and(|path| path.is_file()) {
+            while self.next_or_located_error().await?.is_some() {}
+            (self.lines, self.line_number, self.position) = (open(self.args)?, 0, None);
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::next`], for a caller that has no [`Report`] to name the line.
+    pub(super) async fn next_or_located_error(&mut self) -> Result<Option<Entry>, Failure> {
+        let next = self.next().await.map_err(Failure::Line);
+        next.map_err(|cause| match self.position {
+            Some(line) => Failure::AtLine { line, cause: Box::new(cause) },
+            None => cause,
+        })
+    }
+
+    /// The next record, or `None` at the end of the input. Cancel-safe.
+    async fn next(&mut self) -> Result<Option<Entry>, LineError> {
+        let Some(reader) = &mut self.reader else { return self.next_text().await };
+        let limit_bytes = self.args.max_record_bytes as usize;
+        loop {
+            self.position = Some(self.line_number + 1);
+            let line = match self.lines.next().await {
+                Err(LineError::TooLong { .. }) => return Err(LineError::TooLong { limit_bytes }),
+                line => line?,
+            };
+            let Some(line) = line else {
+                reader.finish()?;
+                return Ok(None);
+            };
+            self.line_number += 1;
+            if let Some(entry) = reader.read(&line, &self.headers, &mut self.encoders)? {
+                if entry.record.size_bytes() > limit_bytes {
+                    return Err(LineError::TooLong { limit_bytes });
+                }
+                return Ok(Some(entry));
+            }
+        }
+    }
+
+    async fn next_text(&mut self) -> Result<Option<Entry>, LineError> {
         let args = self.args;
         loop {
             let line = self.lines.next().await;
@@ -363,7 +469,12 @@ impl<'a> Input<'a> {
             }
             let Some(line) = line? else { return Ok(None) };
             self.line_number += 1;
-            let needs_json = self.encoders.encodes_values() && !args.empty_is_null;
+            let (partition, bytes) = (args.partition, line.len());
+            if let Some(parser) = &args.parser {
+                let record = parser.parse(line)?;
+                return Ok(Some(Entry { record, header_names: Vec::new(), partition, bytes }));
+            }
+            let needs_json = self.encoders.encodes(Part::Value) && !args.empty_is_null;
             if line.is_empty() && (needs_json || args.key_separator.is_some()) {
                 self.after_empty_line = true;
                 continue;
@@ -378,7 +489,8 @@ impl<'a> Input<'a> {
             let value = if args.empty_is_null && value.is_empty() { None } else { Some(value) };
             let (headers, timestamp_ms) = (self.headers.clone(), SystemClock.wall_ms());
             let record = Record { key, value, headers, timestamp_ms };
-            return Ok(Some((self.encoders.encode(record, self.line_number)?, line.len())));
+            let record = self.encoders.encode(record, self.line_number)?;
+            return Ok(Some(Entry { record, header_names: Vec::new(), partition, bytes }));
         }
     }
 

@@ -39,7 +39,7 @@ impl LineRanges {
 /// Collects the outcomes of the lines that were sent, in input order.
 #[derive(Debug, Default)]
 pub(in crate::cli) struct Report {
-    /// The number of lines with an outcome.
+    /// The number of lines that have an outcome or hold no record.
     settled: u64,
     records: u64,
     bytes: u64,
@@ -71,6 +71,11 @@ struct StoppedJson<'a> {
 impl Report {
     pub(in crate::cli) const fn has_failed(&self) -> bool {
         self.first_failure.is_some()
+    }
+
+    /// Records that the remaining lines before `line` hold no record.
+    pub(in crate::cli) fn skip_to(&mut self, line: Option<u64>) {
+        self.settled = self.settled.max(line.map_or(0, |line| line - 1));
     }
 
     /// Records that the next line was written.

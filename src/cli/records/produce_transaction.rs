@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::produce::{Input, send_failure};
+use super::produce::{Entry, Input, send_failure};
 use crate::{
     cli::common::{
         failure::{Failure, with_causes},
@@ -25,7 +25,7 @@ struct Json<'a> {
 
 pub(in crate::cli) async fn run(
     config: TransactionConfig,
-    (topic, partition): (&str, Option<i32>),
+    topic: &str,
     input: &mut Input<'_>,
     client: &Client,
     out: &mut Out,
@@ -39,8 +39,10 @@ pub(in crate::cli) async fn run(
 
     let bar = progress(None, "records");
     let send_all = async {
-        while let Some((record, line_bytes)) = input.next().await? {
-            producer.send(topic, partition, record).await.map_err(failure)?;
+        while let Some(entry) = input.next_or_located_error().await? {
+            let Entry { record, header_names, partition, bytes: line_bytes } = entry;
+            let sent = producer.send_with_header_names(topic, partition, record, &header_names);
+            sent.await.map_err(failure)?;
             (records, bytes) = (records + 1, bytes + line_bytes as u64);
             bar.inc(1);
         }

@@ -227,8 +227,11 @@ pub(in crate::cli) struct Encoders {
 }
 
 impl Encoders {
-    pub(in crate::cli) const fn encodes_values(&self) -> bool {
-        self.value.is_some()
+    pub(in crate::cli) const fn encodes(&self, part: Part) -> bool {
+        match part {
+            Part::Key => self.key.is_some(),
+            Part::Value => self.value.is_some(),
+        }
     }
 
     /// Replaces JSON with its encoding. A null key or value stays null.

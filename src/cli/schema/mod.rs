@@ -27,10 +27,13 @@ use super::{
     common::{
         failure::Failure,
         output::{Out, join, or_dash, warn},
+        unreachable::report_slow,
     },
 };
 use connection::RegistryArgs;
 use source::Source;
+
+const SERVICE: &str = "Schema Registry";
 
 #[derive(Debug, Args)]
 pub(super) struct SchemaArgs {
@@ -143,7 +146,14 @@ fn printable(text: &str) -> String {
 
 pub(super) async fn run(args: SchemaArgs, shared: &Shared, out: &mut Out) -> Result<(), Failure> {
     let client = &args.registry.client(shared)?;
-    match args.command {
+    // An import has a progress bar, so it reports only a slow start.
+    let is_import = matches!(args.command, Command::Import(_));
+    let command = Box::pin(dispatch(args.command, client, out));
+    if is_import { command.await } else { report_slow(SERVICE, command).await }
+}
+
+async fn dispatch(command: Command, client: &RegistryClient, out: &mut Out) -> Result<(), Failure> {
+    match command {
         Command::List { subject: Some(subject), deleted, .. } => {
             list_versions(client, &subject, deleted, out).await
         }

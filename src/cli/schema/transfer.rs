@@ -6,12 +6,13 @@ use clap::{Args, builder::NonEmptyStringValueParser};
 use ottla_registry::client::{Archive, Import, RegistryClient};
 use serde_json::json;
 
-use super::{SchemaFailure, printable, source::read_text};
+use super::{SERVICE, SchemaFailure, printable, source::read_text};
 use crate::cli::common::{
     failure::Failure,
     output::{Out, progress, warn},
     private_file,
     signals::StopSignals,
+    unreachable::report_slow,
 };
 
 const ARCHIVE_BYTES: usize = 2 << 30;
@@ -66,7 +67,7 @@ pub(super) async fn import(
         let (path, cause) = (args.file.display(), printable(&error.to_string()));
         Failure::usage(format!("{path} is not a file from 'ottla schema export': {cause}"))
     })?;
-    let mut import = Import::plan(client, &archive).await?;
+    let mut import = report_slow(SERVICE, Box::pin(Import::plan(client, &archive))).await?;
     let summary = import.summary();
     if !args.dry_run {
         run(&mut import).await?;

@@ -182,7 +182,10 @@ impl Resources {
     }
 }
 
-fn check_applies(operation: Operation, kind: ResourceType) -> Result<(), Failure> {
+pub(in crate::cli) fn check_applies(
+    operation: Operation,
+    kind: ResourceType,
+) -> Result<(), Failure> {
     if operation == Operation::All || kind.operations().contains(&operation) {
         return Ok(());
     }

@@ -1,7 +1,8 @@
 //! `dev` with several nodes: starts each as a child process, and stops them together.
 //!
 //! The nodes bootstrap from `ottla.bootstrap.voters`, over connections that the directory's own CA
-//! authenticates. This process sends no request to any port, because another process may own it.
+//! authenticates. This process sends no request to a port before a node has announced it, because
+//! another process may own it.
 //!
 //! The nodes are in this process's group, so that a terminal's signal reaches them, unless they must
 //! outlast a worker. Each exits with this process, even if that is killed.
@@ -26,6 +27,7 @@ use tokio::{
 };
 
 use super::{
+    dev_growth::Growth,
     dev_secure::Secure,
     dev_worker::Worker,
     services::{Addresses, READY_PREFIX, REGISTRY_PREFIX, RegistryPort},
@@ -74,6 +76,7 @@ pub(in crate::cli) struct Options<'a> {
     pub(in crate::cli) has_registry: bool,
     /// False if an override disables the console.
     pub(in crate::cli) has_console: bool,
+    pub(in crate::cli) growth: Option<Growth>,
     /// For each `ottla server`.
     pub(in crate::cli) arguments: Vec<String>,
 }
@@ -86,7 +89,7 @@ pub(in crate::cli) fn settings(
     workers: &[Worker],
 ) -> Result<BTreeMap<String, String>, Failure> {
     let mut settings = node.settings().map_err(crate::node::ProcessError::from)?;
-    registry_port.apply(node.number, &mut settings);
+    registry_port.apply(node, &mut settings);
     let key = key_file(&node.directory, "link.key")?;
     settings.insert("ottla.link.secret.key.file".to_owned(), key);
     settings.extend(tiered_settings(&node.directory)?);
@@ -239,6 +242,9 @@ async fn serve(running: &mut [Running], options: &Options<'_>) -> Result<Address
             let scheme = if options.secure.is_some() { "https" } else { "http" };
             addresses.console_urls.push(format!("{scheme}://{}/console/", one.node.http_address()));
         }
+    }
+    if let Some(growth) = &options.growth {
+        growth.complete(&addresses.servers, options.secure).await;
     }
     Ok(addresses)
 }

@@ -97,7 +97,7 @@ impl Secure {
         ])
     }
 
-    fn java_settings(&self) -> Properties {
+    pub(super) fn java_settings(&self) -> Properties {
         let jaas = format!(
             "org.apache.kafka.common.security.scram.ScramLoginModule required username=\"{USER}\" \
              password={};",

@@ -81,6 +81,8 @@ pub(in crate::cli) struct Kind {
 const CONNECT: Kind =
     Kind { id: "connect", name: "Connect worker", default_port: 8083, url_key: CONNECT_KEY };
 const SQL: Kind = Kind { id: "sql", name: "SQL server", default_port: 8088, url_key: SQL_KEY };
+/// The ports that the workers and their commands use by default.
+pub(super) const WORKER_PORTS: [u16; 2] = [CONNECT.default_port, SQL.default_port];
 
 #[derive(Debug, thiserror::Error)]
 pub(in crate::cli) enum WorkerError {

@@ -82,6 +82,7 @@ fn print_log(survivor: &Survivor, out: &mut Out) -> Result<(), Failure> {
     out.rows(&survivor.voters, &["node", "peer", "directory"], |voter| {
         vec![voter.node.to_string(), voter.peer.to_string(), voter.directory.clone()]
     })?;
+    out.legend(crate::cli::cluster::PEER_LEGEND)?;
     out.note("")?;
     let columns = ["last term", "last index", "committed", "applied", "term"];
     out.rows(std::slice::from_ref(survivor), &columns, |one| {

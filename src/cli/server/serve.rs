@@ -7,6 +7,7 @@ use rustix::process::{Signal, getpid, kill_process};
 
 use super::{
     dev,
+    dev_growth::Growth,
     dev_secure::Secure,
     dev_worker::{Worker, WorkerArgs},
     services::{Addresses, REGISTRY_LISTENER, RegistryPort, launchers},
@@ -45,6 +46,9 @@ pub(in crate::cli) struct ServerCommand {
     /// Use a free port for a service whose port is taken
     #[arg(long, hide = true)]
     any_service_port: bool,
+    /// Also print this line once the node is ready
+    #[arg(long, hide = true, value_name = "TEXT")]
+    ready_line: Option<String>,
 }
 
 /// The `--override` options of a command.
@@ -85,7 +89,7 @@ pub struct DevArgs {
 pub(in crate::cli) struct DevCommand {
     #[command(flatten)]
     args: DevArgs,
-    /// Schema Registry port of the first node; further nodes use consecutive ports [default: 8081, or a free port if that is taken]
+    /// Schema Registry port of the first node; further nodes use consecutive ports [default: from 8081 without 8083 and 8088, or a free port if one is taken]
     #[arg(long, value_name = "PORT")]
     registry_port: Option<u16>,
     /// Require TLS, SASL and ACLs; creates a CA, a superuser and client settings in the data directory
@@ -108,9 +112,10 @@ pub(in crate::cli) fn server(args: ServerCommand, log_level: Option<&str>) -> Re
     let mut sources = Sources::of_process(args.config.or(args.file).as_deref());
     sources.overrides = args.overrides.overrides;
     let loaded = sources.load().map_err(ProcessError::from)?;
-    let announce = |node: &node::Ready| print(&Addresses::from(node).announcement());
+    let last_line = args.ready_line.map(|line| line + "\n").unwrap_or_default();
+    let announce = |node: &node::Ready| print(&(Addresses::from(node).announcement() + &last_line));
     node::restart_for_repairs();
-    let launchers = launchers(&loaded.config, args.any_service_port);
+    let launchers = launchers(&loaded.config, args.any_service_port)?;
     Ok(node::run_node_with(loaded, log_level, launchers, announce)?)
 }
 
@@ -167,11 +172,11 @@ pub(in crate::cli) fn dev(command: &DevCommand, log_level: Option<&str>) -> Resu
     let mut loaded = sources.load().map_err(ProcessError::from)?;
     let registry = loaded.config.registry_listener().map(|address| address.to_string());
     let has_default_port =
-        command.registry_port.is_none() && registry == Some(registry_port.listener(1));
+        command.registry_port.is_none() && registry == Some(registry_port.listener(1, args.nodes));
     if args.nodes == 1 {
         loaded.is_standalone = true;
         let ready = |node: &node::Ready| ready(&node.into());
-        let mut launchers = launchers(&loaded.config, has_default_port);
+        let mut launchers = launchers(&loaded.config, has_default_port)?;
         if !workers.is_empty() {
             let workers = Arc::clone(&workers);
             launchers.before_stop = Some(Box::new(move || workers.iter().for_each(Worker::stop)));
@@ -189,6 +194,7 @@ pub(in crate::cli) fn dev(command: &DevCommand, log_level: Option<&str>) -> Resu
         workers: &workers,
         has_registry: registry.is_some(),
         has_console: loaded.config.console_mode() != ConsoleMode::Disabled,
+        growth: Growth::detect(&args.dir, args.nodes, &loaded.config)?,
         arguments: overrides.chain(log_level).chain(any_port).collect(),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

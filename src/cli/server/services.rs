@@ -6,11 +6,15 @@ use ottla_console::Console;
 use ottla_link::LinkService;
 use ottla_registry::service::Registry;
 
+use super::dev_worker::WORKER_PORTS;
 use crate::{
-    cli::console::{LocalRegistry, extra_tools, tools},
+    cli::{
+        common::failure::Failure,
+        console::{Registries, extra_tools, tools},
+    },
     client::TcpConnect,
     config::NodeConfig,
-    node::{ConsoleParts, Launcher, Launchers, Ready},
+    node::{ConsoleParts, DevNode, Launcher, Launchers, Ready},
     service::{ConsoleSettings, ServiceName},
 };
 
@@ -21,32 +25,37 @@ pub(in crate::cli) const REGISTRY_LISTENER: &str = "ottla.registry.listener";
 const REGISTRY_DEFAULT_PORT: u16 = 8081;
 
 /// With `accepts_any_port`, a service whose port is taken uses a free one.
-pub(in crate::cli) fn launchers(config: &NodeConfig, accepts_any_port: bool) -> Launchers {
+pub(in crate::cli) fn launchers(
+    config: &NodeConfig,
+    accepts_any_port: bool,
+) -> Result<Launchers, Failure> {
     let counts_map_entries = config.registry_counts_map_entries();
-    let local = Arc::new(LocalRegistry::default());
-    let for_console = Arc::clone(&local);
+    let registries = Arc::new(Registries::new(config)?);
+    let for_console = Arc::clone(&registries);
     let registry = Launcher {
         name: ServiceName::Registry,
         start: Box::new(move |host, listener, tls| {
             let registry = Registry::start_with_indexes(host, listener, tls, counts_map_entries);
-            local.set(Arc::clone(&registry));
+            registries.set_local(Arc::clone(&registry));
             registry
         }),
         accepts_any_port,
     };
-    Launchers {
+    Ok(Launchers {
         services: vec![registry],
         console: Some(Box::new(move |settings| create_console(settings, for_console))),
         links: Some(Box::new(|host, node| LinkService::start(host, node, Arc::new(TcpConnect)))),
         before_stop: None,
-    }
+    })
 }
 
-fn create_console(settings: ConsoleSettings, registry: Arc<LocalRegistry>) -> ConsoleParts {
-    let console = Console::with_extra_tools(settings, tools(registry), extra_tools());
+fn create_console(settings: ConsoleSettings, registries: Arc<Registries>) -> ConsoleParts {
+    let console =
+        Console::with_extra_tools(settings, tools(Arc::clone(&registries)), extra_tools());
     ConsoleParts {
         router: console.router(),
         attach: Box::new(move |host| {
+            registries.attach(Arc::clone(&host));
             console.attach(host);
             console
         }),
@@ -101,11 +110,12 @@ impl Addresses {
 pub(in crate::cli) struct RegistryPort(pub(in crate::cli) Option<u16>);
 
 impl RegistryPort {
-    /// The listener of the node with this number, which counts from 1.
-    pub(in crate::cli) fn listener(self, number: u16) -> String {
-        let port = match self.0.unwrap_or(REGISTRY_DEFAULT_PORT) {
-            0 => 0,
-            first => first.saturating_add(number - 1),
+    /// The listener of one of `nodes` nodes, whose `number` counts from 1.
+    pub(in crate::cli) fn listener(self, number: u16, nodes: u16) -> String {
+        let port = match self.0 {
+            None => default_registry_port(number, nodes),
+            Some(0) => 0,
+            Some(first) => first.saturating_add(number - 1),
         };
         format!("127.0.0.1:{port}")
     }
@@ -117,8 +127,35 @@ impl RegistryPort {
     }
 
     /// Enables the registry in the settings of a node.
-    pub(in crate::cli) fn apply(self, number: u16, settings: &mut BTreeMap<String, String>) {
+    pub(in crate::cli) fn apply(self, node: &DevNode, settings: &mut BTreeMap<String, String>) {
         settings.insert("ottla.registry.enabled".to_owned(), "true".to_owned());
-        settings.insert(REGISTRY_LISTENER.to_owned(), self.listener(number));
+        settings.insert(REGISTRY_LISTENER.to_owned(), self.listener(node.number, node.of));
+    }
+}
+
+/// The ports are consecutive. A node that would get a worker's port gets one after the last node's.
+fn default_registry_port(number: u16, nodes: u16) -> u16 {
+    let port = REGISTRY_DEFAULT_PORT + number - 1;
+    let mut spare = (REGISTRY_DEFAULT_PORT + nodes..).filter(|it| !WORKER_PORTS.contains(it));
+    let conflict = WORKER_PORTS.iter().position(|it| *it == port);
+    conflict.and_then(|index| spare.nth(index)).unwrap_or(port)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn default_registry_ports_avoid_those_of_the_workers() {
+        let ports = |nodes| (1..=nodes).map(move |number| default_registry_port(number, nodes));
+        assert_eq!(Vec::from_iter(ports(3)), [8081, 8082, 8084]);
+        assert_eq!(Vec::from_iter(ports(8)), [8081, 8082, 8089, 8084, 8085, 8086, 8087, 8090]);
+        for nodes in 1..=99_u16 {
+            let distinct: BTreeSet<u16> = ports(nodes).chain(WORKER_PORTS).collect();
+            assert_eq!(distinct.len(), usize::from(nodes) + WORKER_PORTS.len());
+        }
+        assert_eq!(RegistryPort(Some(8081)).listener(3, 3), "127.0.0.1:8083");
     }
 }

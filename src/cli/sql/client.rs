@@ -10,9 +10,12 @@ use reqwest::{Method, Response, StatusCode, Url, header};
 use serde_json::Value;
 
 use super::SqlError;
-use crate::client::{
-    ClientSecurity, SettingsError,
-    http::{RequestError, ServiceClient, read_body},
+use crate::{
+    cli::common::unreachable::report_slow,
+    client::{
+        ClientSecurity, SettingsError,
+        http::{RequestError, ServiceClient, read_body},
+    },
 };
 
 const RESPONSE_BYTES: usize = 64 << 20;
@@ -44,7 +47,8 @@ impl SqlClient {
             let response = post(server, path, body).await?;
             Ok(rest::reply((response.status(), read(response).await?)))
         };
-        let body = self.0.send("/ksql", is_read, attempt, explain).await?;
+        let request = Box::pin(self.0.send("/ksql", is_read, attempt, explain));
+        let body = report_slow("SQL server", request).await?;
         serde_json::from_slice(&body).map_err(|_| SqlError::UnexpectedResponse { url: self.url() })
     }
 
@@ -56,7 +60,8 @@ impl SqlClient {
                 status => Err((status, read(response).await.unwrap_or_default())),
             })
         };
-        self.0.send("/query-stream", true, attempt, explain).await
+        report_slow("SQL server", Box::pin(self.0.send("/query-stream", true, attempt, explain)))
+            .await
     }
 }
 

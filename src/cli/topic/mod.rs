@@ -1,5 +1,6 @@
 //! `topic`: manages topics and their replicas, leaders and records.
 
+mod alter;
 pub(super) mod damage;
 pub(super) mod delete_records;
 pub(super) mod describe;
@@ -10,6 +11,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use self::{
+    alter::Alter,
     damage::{Damage, accept::AcceptLoss},
     delete_records::DeleteRecords,
     describe::Describe,
@@ -31,9 +33,7 @@ use super::{
     },
 };
 use crate::{
-    client::{
-        Client, ClientError, ConfigChange, NewTopic, PerElement, Resource, WireError, retrying,
-    },
+    client::{Client, ClientError, NewTopic, PerElement, WireError, retrying},
     config::Scope,
 };
 
@@ -49,7 +49,7 @@ pub(super) enum Topic {
     },
     /// Show each topic's configs, leaders, ISR, offsets and follower lag
     Describe(Describe),
-    /// Add partitions to a topic or change its configs
+    /// Add partitions to a topic, or change its replication factor or its configs
     Alter(Alter),
     /// Reassign partitions, to balance the nodes or to replicas that you choose
     Reassign(Reassign),
@@ -101,21 +101,6 @@ pub(super) struct Create {
     dry_run: bool,
 }
 
-#[derive(Debug, Args)]
-pub(super) struct Alter {
-    /// Topic name
-    topic: String,
-    /// New total number of partitions; must be greater than the current number
-    #[arg(short, long)]
-    partitions: Option<i32>,
-    /// Topic config to set, such as retention.ms=7d or segment.bytes=1GiB (repeatable)
-    #[arg(short, long, value_name = "KEY=VALUE", value_parser = units::config)]
-    config: Vec<(String, String)>,
-    /// Topic config to reset to its default (repeatable)
-    #[arg(long, value_name = "KEY")]
-    unset: Vec<String>,
-}
-
 pub(super) fn key_value(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
     if key.is_empty() {
@@ -130,7 +115,7 @@ pub(super) async fn run(command: Topic, client: &Client, out: &mut Out) -> Resul
         Topic::Create(args) => create(args, client, out).await,
         Topic::List { internal } => list(internal, client, out).await,
         Topic::Describe(args) => describe::run(&args, client, out).await,
-        Topic::Alter(args) => alter(args, client, out).await,
+        Topic::Alter(args) => alter::run(args, client, out).await,
         Topic::Reassign(args) => reassign::run(args, client, out).await,
         Topic::Pins(args) => pins::list(&args, client, out).await,
         Topic::Pin(args) => pins::pin(&args, client, out).await,
@@ -266,20 +251,4 @@ async fn list(internal: bool, client: &Client, out: &mut Out) -> Result<(), Fail
             row.replication_factor.to_string(),
         ]
     })
-}
-
-async fn alter(args: Alter, client: &Client, out: &mut Out) -> Result<(), Failure> {
-    let set = args.config.iter().cloned().map(|(key, value)| ConfigChange::Set(key, value));
-    let changes: Vec<_> = set.chain(args.unset.into_iter().map(ConfigChange::Unset)).collect();
-    if changes.is_empty() && args.partitions.is_none() {
-        return Err(Failure::usage("nothing to change: pass --partitions, --config or --unset"));
-    }
-    if !changes.is_empty() {
-        client.alter_configs(&Resource::Topic(args.topic.clone()), &changes, false).await?;
-        warn_of_unused(Scope::Topic, &args.config);
-    }
-    if let Some(count) = args.partitions {
-        client.create_partitions(&args.topic, count).await?;
-    }
-    per_element(vec![(args.topic, Ok(()))], "topic", "altered", |_| false, out)
 }

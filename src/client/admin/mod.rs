@@ -6,6 +6,7 @@
 pub(crate) mod acls;
 #[doc(hidden)]
 pub mod bulk;
+mod connections;
 pub(crate) mod describe;
 pub(crate) mod features;
 #[doc(hidden)]

@@ -271,6 +271,16 @@ impl Client {
         self.alter_reassignments(moves, false, Some(action)).await
     }
 
+    /// Like [`Client::start_planned_moves`], but the moves may change the replication factor.
+    #[doc(hidden)]
+    pub async fn start_planned_resizes(
+        &self,
+        moves: &[(Partition, Option<Vec<i32>>)],
+        action: Action,
+    ) -> Result<PerElement<()>, ClientError> {
+        self.alter_reassignments(moves, true, Some(action)).await
+    }
+
     /// Pins partitions to their current replicas, or unpins them so that the balancer may move them.
     ///
     /// # Errors

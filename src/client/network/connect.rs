@@ -62,6 +62,12 @@ pub trait Connect: fmt::Debug + Send + Sync + 'static {
         None
     }
 
+    /// Receives the outcome of each attempt to set up a shared connection, including its handshake.
+    #[doc(hidden)]
+    fn observe(&self, host: &str, port: u16, failure: Option<&crate::ClientError>) {
+        let _ = (host, port, failure);
+    }
+
     /// The budget that the Fetch responses on its streams are charged to.
     #[doc(hidden)]
     fn fetch_memory(&self) -> Option<Arc<dyn FetchMemory>> {

@@ -26,6 +26,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use kafka_protocol::messages::{ApiKey, InitProducerIdRequest, ProducerId};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -145,6 +146,7 @@ impl Receipt {
 
 enum Command {
     Send { to: Partition, record: Record, reply: Reply, held: Permit },
+    SendEncoded { to: Partition, body: Body, reply: Reply, held: Permit },
     SendBatch { body: Body, bulk: Arc<Bulk> },
     Flush(oneshot::Sender<()>),
     Begin(Arc<Transaction>),
@@ -237,8 +239,21 @@ impl Producer {
         partition: Option<i32>,
         record: Record,
     ) -> Result<Receipt, ClientError> {
+        self.send_with_header_names(topic, partition, record, &[]).await
+    }
+
+    /// Like [`Self::send`], with `names` in place of the names of the record's first headers. A
+    /// copy needs this, because a log can hold names that are not UTF-8.
+    #[doc(hidden)]
+    pub async fn send_with_header_names(
+        &self,
+        topic: &str,
+        partition: Option<i32>,
+        record: Record,
+        names: &[Bytes],
+    ) -> Result<Receipt, ClientError> {
         let to = self.route(topic, partition, &record).await?;
-        self.enqueue(to, record).await
+        self.enqueue(to, record, names).await
     }
 
     /// Checks the record's size and chooses its partition.
@@ -276,12 +291,20 @@ impl Producer {
         &self,
         to: Partition,
         record: Record,
+        header_names: &[Bytes],
     ) -> Result<Receipt, ClientError> {
         let permits = u32::try_from(record.size_bytes()).unwrap_or(u32::MAX);
         let buffer = Arc::clone(&self.buffer);
         let held = buffer.acquire_many_owned(permits).await.map_err(|_| ClientError::Closed)?;
         let (reply, receipt) = oneshot::channel();
-        let command = Command::Send { to, record, reply, held };
+        let command = if header_names.is_empty() {
+            Command::Send { to, record, reply, held }
+        } else {
+            // A batch of one record is never split, which would decode the names as text.
+            let (codec, level) = (self.config.compression, self.config.compression_level);
+            let body = Body::with_header_names(&record, header_names, codec, level)?;
+            Command::SendEncoded { to, body, reply, held }
+        };
         self.commands.send(command).await.map_err(|_| ClientError::Closed)?;
         Ok(Receipt(receipt))
     }

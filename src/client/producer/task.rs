@@ -15,7 +15,7 @@ use tokio::{
 
 use super::{
     Command, Delivery, Outcome, ProducerConfig, SendError, Sticky, Transaction,
-    batch::{Batch, Open, Queue, Waiter},
+    batch::{Batch, Bulk, Open, Queue, Waiter},
     identify,
 };
 use crate::{
@@ -144,16 +144,11 @@ impl Task {
             Command::Flush(done) => self.flushes.push(done),
             Command::Begin(transaction) => self.begin(transaction),
             Command::SendBatch { body, bulk } => {
-                self.close(&bulk.to);
-                self.partitions.entry(bulk.to.clone()).or_default().ready.push_back(Batch {
-                    body,
-                    waiters: Vec::new(),
-                    bulk: Some(bulk),
-                    sequence: None,
-                    since: Instant::now(),
-                    attempts: 0,
-                    maybe_written: false,
-                });
+                self.queue_encoded(bulk.to.clone(), body, Vec::new(), Some(bulk));
+            }
+            Command::SendEncoded { to, body, reply, held } => {
+                let waiter = Waiter { reply, _held: held, transaction: self.transaction.clone() };
+                self.queue_encoded(to, body, vec![waiter], None);
             }
             Command::Send { to, record, reply, held } => {
                 let size_bytes = record.size_bytes();
@@ -186,6 +181,21 @@ impl Task {
                 }
             }
         }
+    }
+
+    /// Queues an encoded batch after the partition's earlier records.
+    fn queue_encoded(
+        &mut self,
+        to: Partition,
+        body: Body,
+        waiters: Vec<Waiter>,
+        bulk: Option<Arc<Bulk>>,
+    ) {
+        self.close(&to);
+        let (sequence, since) = (None, Instant::now());
+        let batch =
+            Batch { body, waiters, bulk, sequence, since, attempts: 0, maybe_written: false };
+        self.partitions.entry(to).or_default().ready.push_back(batch);
     }
 
     /// Starts a transaction. The previous one has been flushed, so every queue is idle.

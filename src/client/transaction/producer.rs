@@ -197,11 +197,23 @@ impl TransactionalProducer {
         partition: Option<i32>,
         record: Record,
     ) -> Result<Receipt, TransactionError> {
+        self.send_with_header_names(topic, partition, record, &[]).await
+    }
+
+    /// Like [`TransactionalProducer::send`]; see [`Producer::send_with_header_names`].
+    #[doc(hidden)]
+    pub async fn send_with_header_names(
+        &mut self,
+        topic: &str,
+        partition: Option<i32>,
+        record: Record,
+        names: &[bytes::Bytes],
+    ) -> Result<Receipt, TransactionError> {
         let guard = self.enter("send")?;
         let sent = async {
             let to = self.batches.route(topic, partition, &record).await?;
             self.register(&to).await?;
-            self.batches.enqueue(to, record).await
+            self.batches.enqueue(to, record, names).await
         }
         .await;
         self.leave(guard, sent)

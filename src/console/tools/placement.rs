@@ -19,6 +19,18 @@ pub trait Placement: Debug + Send + Sync {
     /// Plans reassignments. Changes nothing.
     fn plan(&self, context: PlacementContext, request: PlanRequest) -> Pending<'_, MovePlan>;
 
+    /// Plans the moves that give each partition of `topics` this many replicas. Changes nothing.
+    fn plan_replication_factor(
+        &self,
+        context: PlacementContext,
+        topics: Vec<String>,
+        factor: usize,
+    ) -> Pending<'_, MovePlan> {
+        drop((context, topics, factor));
+        let message = "this console cannot change a replication factor; use 'ottla topic alter'";
+        Box::pin(std::future::ready(Err(ApiError::not_found(message))))
+    }
+
     /// Starts exactly these moves, or none if an assignment differs from its `from`.
     fn execute(&self, client: Client, request: ExecutePlan) -> Pending<'_, MoveOutcome>;
 

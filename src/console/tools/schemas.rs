@@ -117,6 +117,12 @@ fn unsupported<'a, T: Send + 'a>(what: &str) -> BoxFuture<'a, Result<T, ApiError
 pub trait Schemas: Debug + Send + Sync {
     fn is_enabled(&self) -> bool;
 
+    /// Whether records can be encoded and decoded, which an external registry also allows.
+    #[doc(hidden)]
+    fn can_encode(&self) -> bool {
+        self.is_enabled()
+    }
+
     /// Decodes data in Confluent's wire format. `None` if it is not in that format.
     fn decode<'a>(
         &'a self,

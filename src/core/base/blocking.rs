@@ -11,7 +11,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use parking_lot::{Condvar, Mutex};
@@ -50,6 +50,20 @@ type AnyResult = Box<dyn Any + Send>;
 #[error("the blocking I/O thread pool has stopped")]
 pub struct BlockingStopped;
 
+/// The load of a thread pool.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct PoolUsage {
+    /// The pool's name.
+    pub name: String,
+    /// The most threads that it uses.
+    pub threads: usize,
+    /// The jobs that wait for a thread.
+    pub queued: usize,
+    /// The time that its threads have spent on jobs, including unfinished ones.
+    pub busy: Duration,
+}
+
 /// Runs blocking jobs. Cheap to clone; the threads end with the last clone.
 #[derive(Clone)]
 pub struct Blocking(Kind);
@@ -80,6 +94,22 @@ struct Jobs {
     started: u64,
     threads: usize,
     is_stopped: bool,
+    /// The threads that are running a job.
+    running: u32,
+    /// The time spent on jobs up to `counted_until`.
+    busy: Duration,
+    counted_until: Option<Instant>,
+}
+
+impl Jobs {
+    /// Brings `busy` up to date. It must precede each change of `running`.
+    #[expect(clippy::disallowed_methods, reason = "the simulation has no threads")]
+    fn count_busy_time(&mut self) {
+        let now = Instant::now();
+        if let Some(since) = self.counted_until.replace(now) {
+            self.busy += now.saturating_duration_since(since) * self.running;
+        }
+    }
 }
 
 impl Queue {
@@ -108,7 +138,8 @@ impl Queue {
         let queue = Arc::clone(self);
         let started =
             thread::Builder::new().name(format!("{}-{number}", self.name)).spawn(move || {
-                while let Some(job) = queue.pop() {
+                let mut is_running = false;
+                while let Some(job) = queue.pop(&mut is_running) {
                     // The caller sees a panic as a closed channel.
                     let _ = catch_unwind(AssertUnwindSafe(job));
                 }
@@ -130,10 +161,17 @@ impl Queue {
         }
     }
 
-    fn pop(&self) -> Option<Job> {
+    /// Waits for a job. A thread that finds one immediately stays running, and reads no clock.
+    fn pop(&self, is_running: &mut bool) -> Option<Job> {
         let mut jobs = self.jobs.lock();
         loop {
-            if let Some((job, _)) = jobs.waiting.pop_front() {
+            let next = jobs.waiting.pop_front();
+            if next.is_some() != *is_running {
+                *is_running = next.is_some();
+                jobs.count_busy_time();
+                jobs.running = if *is_running { jobs.running + 1 } else { jobs.running - 1 };
+            }
+            if let Some((job, _)) = next {
                 jobs.started += 1;
                 return Some(job);
             }
@@ -223,6 +261,17 @@ impl Blocking {
         let Kind::Threads(pool) = &self.0 else { return None };
         let Some(jobs) = pool.0.jobs.try_lock() else { return Some(u64::MAX) };
         (!jobs.waiting.is_empty()).then_some(jobs.started)
+    }
+
+    /// The pool's load. `None` in a simulation, and if a stuck thread holds the queue's lock.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn usage(&self) -> Option<PoolUsage> {
+        let Kind::Threads(pool) = &self.0 else { return None };
+        let (name, threads) = (pool.0.name.clone(), pool.0.threads_max);
+        let mut jobs = pool.0.jobs.try_lock_for(Duration::from_millis(100))?;
+        jobs.count_busy_time();
+        Some(PoolUsage { name, threads, queued: jobs.waiting.len(), busy: jobs.busy })
     }
 
     /// Queues `job` without waiting for capacity, so the caller must bound the number of its jobs.
@@ -376,6 +425,26 @@ mod tests {
             results.push(result);
         }
         assert_eq!(futures::future::join_all(results).await, [const { Ok(true) }; 4]);
+    }
+
+    #[tokio::test]
+    async fn usage_includes_a_job_that_has_not_finished() {
+        let pool = Blocking::threads("test", 1, 1).unwrap();
+        let usage = || std::iter::repeat_with(|| pool.usage()).flatten().next().unwrap();
+        assert_eq!(usage().busy, Duration::ZERO);
+        let (started, has_started) = oneshot::channel();
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        pool.spawn(move || {
+            started.send(()).unwrap();
+            released.recv().unwrap_err();
+        });
+        has_started.await.unwrap();
+        pool.spawn(|| {});
+        time::sleep(Duration::from_millis(5)).await;
+        let blocked = usage();
+        assert_eq!((blocked.threads, blocked.queued), (1, 1));
+        assert!(blocked.busy >= Duration::from_millis(5), "{blocked:?}");
+        drop(release);
     }
 
     #[tokio::test]

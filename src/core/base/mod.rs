@@ -29,7 +29,7 @@ pub mod text;
 pub use address::host_port;
 pub use blocking::{Blocking, BlockingStopped, FurtherDelay};
 #[doc(hidden)]
-pub use blocking::{lower_thread_priority, run_blocking_inline};
+pub use blocking::{PoolUsage, lower_thread_priority, run_blocking_inline};
 pub use clock::{Clock, SystemClock, TokioClock};
 pub use ids::{
     BrokerEpoch, ClusterId, DirectoryId, Epoch, Id, LeaderEpoch, NodeId, Offset, ParseIdError,

@@ -163,6 +163,7 @@ impl Definition {
             || super::subsystems::console::is_console_key(self.name)
             || super::subsystems::authorizer::KEYS.contains(&self.name)
             || super::subsystems::schema_validation::KEYS.contains(&self.name)
+            || self.name == super::subsystems::formation::TOPICS
             || super::sources::KEYS.contains(&self.name)
             || super::checks::security::KEYS_IN_EFFECT.contains(&self.name)
             || super::subsystems::tls::KEYS.contains(&self.name)

@@ -8,6 +8,8 @@
 pub mod api;
 pub mod batch;
 pub mod compression;
+#[doc(hidden)]
+pub mod connections;
 pub mod fetch_response;
 pub mod frame;
 #[doc(hidden)]

@@ -204,7 +204,8 @@ pub trait Host: fmt::Debug + Send + Sync + 'static {
         None
     }
 
-    /// From the log start offset to the high watermark, if this node has an in-sync replica.
+    /// From the log start offset to the high watermark, if this node has an in-sync replica or
+    /// received the offsets for its last sample.
     fn readable_offsets(&self, _topic: &str, _partition: i32) -> Option<std::ops::Range<i64>> {
         None
     }

@@ -43,15 +43,22 @@ pub type Config = Map<String, Value>;
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Definition {
-    #[serde(default)]
+    #[serde(default, deserialize_with = "null_as_default")]
     pub schema_type: Format,
     pub schema: String,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, deserialize_with = "null_as_default", skip_serializing_if = "Vec::is_empty")]
     pub references: Vec<Reference>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata: Option<Value>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rule_set: Option<Value>,
+}
+
+/// A registry may send null instead of omitting an optional field.
+fn null_as_default<'de, D: serde::Deserializer<'de>, T: Default + Deserialize<'de>>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    Option::<T>::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
 /// One version of a subject.
@@ -371,5 +378,17 @@ impl RegistryClient {
             }
         }
         Ok(dependencies)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Definition;
+
+    #[test]
+    fn a_null_field_equals_an_absent_one() {
+        let parse = |text: &str| serde_json::from_str::<Definition>(text).unwrap();
+        let nulls = r#"{"schema":"{}","schemaType":null,"references":null,"metadata":null}"#;
+        assert_eq!(parse(nulls), parse(r#"{"schema":"{}"}"#));
     }
 }

@@ -1,11 +1,16 @@
 //! The `ottla` binary as a user runs it: in a shell, with pipes, redirections and signals.
 
 mod admin;
+mod apply;
 mod connect;
+mod connections;
 mod consume;
+mod copy;
 mod damage;
+mod first_steps;
 mod groups;
 mod host_names;
+mod kafka_scripts;
 mod node_config;
 mod offline;
 mod output;

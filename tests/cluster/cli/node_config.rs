@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use super::Shell;
-use crate::common::LONG;
+use crate::common::{LONG, eventually};
 
 const STOCK: &str = include_str!("../../../src/core/config/sources/tests/server.properties");
 
@@ -49,6 +49,43 @@ async fn kafkas_stock_file_starts_a_node_that_serves_clients() {
     shell.run("ottla topic create t").await.reports(0, "");
     shell.run("grep -q 'variable KAFKA_HEAP_OPTS: ignored' node.log && test -d data").await.ok();
     node.kill().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn startup_topics_exist_when_the_node_is_ready_and_are_never_changed() {
+    let mut shell = shell_with_stock_file();
+    let server = "KAFKA_LISTENERS=PLAINTEXT://127.0.0.1:0,CONTROLLER://:9093 \
+                  KAFKA_ADVERTISED_LISTENERS=PLAINTEXT://127.0.0.1:0 OTTLA_HTTP_LISTENER= \
+                  OTTLA_LOG_DIRS=data; exec ottla server server.properties";
+    let topics = "KAFKA_CREATE_TOPICS='a.b:3:1:compact|bad:x|wide:1:2|a_b' \
+                  KAFKA_CREATE_TOPICS_SEPARATOR='|'";
+    let mut node = start(&mut shell, &format!("export {topics} {server}")).await;
+    let policy = shell.run("ottla config get --topic a.b cleanup.policy -o json").await.ok();
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&policy).unwrap()[0]["value"], "compact");
+    let path = shell.directory.path().join("node.log");
+    let logs = |text: &str| fs::read_to_string(&path).unwrap().contains(text).then_some(());
+    for text in ["skipping an invalid entry", "cannot create the topic yet", "collides with"] {
+        eventually(text, || logs(text)).await;
+    }
+    node.kill().await.unwrap();
+
+    let mut node =
+        start(&mut shell, &format!("export OTTLA_CREATE_TOPICS=a.b:5,new {server}")).await;
+    eventually("the warning", || logs("partitions=3 replicas=1")).await;
+    shell.run("test -d data/new-0 && test -d data/a.b-2 && test ! -d data/a.b-3").await.ok();
+    node.kill().await.unwrap();
+}
+
+#[tokio::test]
+async fn only_ottlas_own_setting_makes_an_invalid_startup_topic_an_error() {
+    let shell = shell_with_stock_file();
+    for (list, expected) in [("a:x", "invalid entry \"a:x\""), ("a:1:3", "topic a needs several")] {
+        for (variable, code) in [("OTTLA_CREATE_TOPICS", 2), ("KAFKA_CREATE_TOPICS", 0)] {
+            let script = format!("{variable}={list} ottla config check server.properties");
+            let expected = format!("variable {variable}: ottla.create.topics: {expected}");
+            shell.run(&script).await.reports(code, &expected);
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -132,6 +132,10 @@ async fn fail_and_replace_a_directory(pause: Duration) {
     let strays = machines[0].second().list("").unwrap();
     let strays = strays.iter().filter(|entry| entry.name.ends_with("-stray")).count();
     assert_eq!(strays, gone.len());
+    let reported = |name: &str| crate::metrics::sum(std::slice::from_ref(&node), name) as usize;
+    eventually("they are reported", || (reported("ottla_stray_logs") == strays).then_some(()))
+        .await;
+    assert!(reported("ottla_stray_log_bytes") > 0);
     nodes.push(node);
     for node in nodes {
         node.stop().await;

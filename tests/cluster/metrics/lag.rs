@@ -15,6 +15,7 @@ use crate::{
 };
 
 pub(crate) const LAG: &str = "ottla_group_lag_records";
+pub(crate) const TIMES_LEFT_OUT: &str = "ottla_group_lag_times_left_out";
 const LEFT_OUT: &str = "ottla_group_lag_partitions_left_out";
 
 fn of_group(group: &str) -> String {
@@ -81,6 +82,10 @@ async fn on_five_nodes_the_sum_equals_the_lag_that_the_command_shows() {
     }
     assert_eq!(nodes.iter().flat_map(|node| series(node, LAG)).count(), 7 * 12);
     assert_eq!(sum(&nodes, LEFT_OUT), 0);
+    eventually("all timestamps are known", || (sum(&nodes, TIMES_LEFT_OUT) == 0).then_some(()))
+        .await;
+    // The records are from 1970.
+    assert!(sum(&nodes, "ottla_group_max_lag_seconds") > 7 * 1_700_000_000);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,7 +1,11 @@
 //! The metrics of groups, topics, errors and disks, compared with what clients did.
 
+pub(crate) mod detail;
 mod errors;
+mod groups;
 pub(crate) mod lag;
+mod partitions;
+mod requests;
 mod topics;
 mod volumes;
 

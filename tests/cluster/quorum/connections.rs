@@ -9,7 +9,7 @@ use crate::{
     common::{LONG, Machine, TestCluster, TestNode, eventually},
     metrics::{
         KEEP_RECORDS,
-        lag::{LAG, commit, fill},
+        lag::{LAG, TIMES_LEFT_OUT, commit, fill},
         sum,
     },
     registry::host::host_of,
@@ -58,6 +58,10 @@ async fn an_idle_learner_is_connected_only_to_the_controller_and_follows_the_nex
     }
     let lag = || sum(&voters, LAG) + sum(slice::from_ref(&learner), LAG);
     eventually("all lag is reported", || (lag() == 4 * 4 * 5).then_some(())).await;
+    eventually("the timestamps are relayed", || {
+        learner.metric(TIMES_LEFT_OUT).filter(|count| *count == 0.0)
+    })
+    .await;
 
     let settled = || {
         let callers = voters.iter().flat_map(dialed).filter(|(peer, _)| *peer == 4).count();

@@ -66,6 +66,8 @@ async fn clients_never_see_a_controller_and_it_gets_no_replica() {
     let error = client.create_topic(&topic(3), false).await.unwrap_err().to_string();
     assert!(error.contains("only 2 broker(s)"), "{error}");
     client.create_topic(&topic(2), false).await.unwrap();
+    third.hears_of("t").await;
+    second.command("topic alter t --replication-factor 3").await.assert(1, "only 2 broker(s)");
     let moved = client.reassign(&[(Partition::new("t", 0), Some(vec![1, 2]))]).await;
     assert!(format!("{moved:?}").contains("node 1, which is controller-only"), "{moved:?}");
 

@@ -69,6 +69,20 @@ async fn the_cluster_forms_once_the_last_voter_starts_and_other_nodes_join_it() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_startup_topic_waits_for_its_brokers_without_blocking_the_start() {
+    let (cluster, text) = (TestCluster::new(2), new_secret(None).expose());
+    let settings =
+        [(SECRET, &*text), (VOTERS.0, "1"), ("ottla.create.topics", "thin:2:1,wide:3:2")];
+    let first = cluster.start_with(1, &Machine::default(), &[1], &settings).serves().await;
+    let context = first.node.context();
+    let partitions = |name: &str| context.image().topic_by_name(name).map(|it| it.partitions.len());
+    assert_eq!((partitions("thin"), partitions("wide")), (Some(2), None));
+
+    let _second = cluster.start_with(2, &Machine::default(), &[1], &settings[..1]).serves().await;
+    assert_eq!(eventually("the replicated topic", || partitions("wide")).await, 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_coordinator_waits_for_the_existing_cluster_and_joins_it() {
     let (cluster, text) = (TestCluster::new(3), new_secret(None).expose());
     let settings = [(SECRET, &*text), VOTERS];

@@ -195,3 +195,19 @@ async fn credentials_come_from_the_client_settings() {
     assert_eq!(setup.run(&format!("{consume} --command-config ~/admin"), 0, "").await, "7\n");
     setup.node.stop().await;
 }
+
+#[tokio::test]
+async fn decoded_records_are_produced_only_if_they_are_encoded_again() {
+    let setup = Setup::new(&[]).await;
+    setup.node.create_topic("a").await;
+    setup.http.register("a-value", "\"string\"").await.ok();
+    setup.write("values", "\"x\"\n");
+    setup.run("produce a -f ~/values --encode-value --schema-id-header", 0, "").await;
+    setup.write("records", setup.run("consume a --last 1 --decode-value -o json", 0, "").await);
+    let produce = format!("produce a --records -f {}/records", setup.directory.path().display());
+    setup.node.command(&produce).await.assert(2, "line 1: the value was decoded with a schema");
+    setup.run(&format!("{produce} --encode-value"), 0, "1 records").await;
+    let copy = setup.node.consume("a").await.remove(1);
+    assert_eq!((copy.value.as_deref(), copy.headers.len()), (Some(&b"\0\0\0\0\x01\x02x"[..]), 0));
+    setup.node.stop().await;
+}

@@ -10,6 +10,7 @@ pub(crate) mod planned_stop;
 pub(crate) mod reassign;
 pub(crate) mod repair;
 pub(crate) mod replication;
+mod replication_factor;
 pub(crate) mod throttle;
 pub(crate) mod unclean_election;
 pub(crate) mod zone_traffic;

@@ -1,7 +1,10 @@
 //! The operator HTTP endpoint of `ottla server`: who may use each route, and TLS.
 
+mod bundle;
 mod console;
+mod console_records;
 mod doctor;
+mod kafka_metrics;
 mod renewal;
 
 use std::{fs, path::Path, process::Stdio};
@@ -31,13 +34,14 @@ const WITH_SASL: (&str, &str) =
     ("listeners", "PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0");
 
 /// Each guarded route with a body, its right, and its status in a cluster with the one voter 1.
-const ROUTES: [(&str, &str, &str, u16); 9] = [
+const ROUTES: [(&str, &str, &str, u16); 10] = [
     ("GET /metrics", "", "DESCRIBE", 200),
     ("GET /loglevel", "", "DESCRIBE", 200),
     ("GET /cluster", "", "DESCRIBE", 200),
     ("GET /cluster/status", "", "DESCRIBE", 200),
     ("GET /quorum", "", "DESCRIBE", 200),
     ("GET /node/can-stop?accept_downtime=true", "", "DESCRIBE", 200),
+    ("GET /logs", "", "ALTER_CONFIGS", 200),
     ("PUT /loglevel", "info", "ALTER_CONFIGS", 200),
     ("POST /cluster/bootstrap", r#"{"voters":[1]}"#, "ALTER", 409),
     ("POST /quorum/voters", r#"{"change":"add","node":9}"#, "ALTER", 409),
@@ -168,7 +172,7 @@ impl<'a> Server<'a> {
                     request = request.basic_auth(user, Some(format!("{user}-secret")));
                 }
                 let response = send(request).await;
-                if !response.1.contains("the node is starting") {
+                if response.0 == 200 || !response.1.contains("the node is starting") {
                     return response;
                 }
             }
@@ -264,7 +268,7 @@ async fn every_route_of_a_secured_node_needs_credentials_and_its_right() {
     assert_eq!(server.call(Some("root"), "GET /loglevel", "").await.1, "info\n");
 
     let metrics = server.call(Some("root"), "GET /metrics", "").await.1;
-    assert!(metrics.contains("ottla_http_rejections_total{reason=\"login\"} 28\n"), "{metrics}");
+    assert!(metrics.contains("ottla_http_rejections_total{reason=\"login\"} 31\n"), "{metrics}");
     server.logged("a login failed").await;
 
     // The password file no longer counts, whatever happens to the user.

@@ -28,6 +28,7 @@ use crate::{
         share_delivery::{Member, REJECT, SMALL_STATE_TOPIC, reset},
         transactional_records::{self as transactions, aborted_before, retry},
     },
+    metrics::{detail::Scrape, lag::commit},
     protocol::delete_records::delete_before,
 };
 
@@ -120,6 +121,22 @@ pub(super) fn chunk(node: &TestNode, store: &Path, offset: i64) -> PathBuf {
     let chunks = fs::read_dir(store.join(format!("topics/{topic}/0/0/chunks"))).unwrap();
     let mut paths = chunks.map(|entry| entry.unwrap().path());
     paths.find(|path| fs::read(path).unwrap().starts_with(&offset.to_be_bytes())).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_lag_in_seconds_has_the_timestamp_of_an_evicted_record() {
+    let (node, _store) = tiered().await;
+    let start_ms = node.node.context().clock.wall_ms();
+    produce(&node, &[100, start_ms - 600_000, 300]).await;
+    commit(&node.client(), "g", "t", 1, 1).await;
+    let nodes = [node];
+    let scrape =
+        Scrape::until(&nodes, &[("group_lag_records", &[2]), ("group_lag_times_left_out", &[0])])
+            .await;
+    let elapsed = (nodes[0].node.context().clock.wall_ms() - start_ms) / 1_000;
+    let seconds = scrape.values("group_lag_seconds")[0];
+    assert!((599..=601 + elapsed).contains(&seconds), "{seconds}");
+    assert!(scrape.values("partition_remote_bytes")[0] > 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -11,6 +11,7 @@ use std::{
     collections::VecDeque,
     future::Future,
     pin::{Pin, pin},
+    sync::Arc,
     task::{Context, Poll},
 };
 
@@ -27,12 +28,14 @@ use tokio::{
 
 use super::{
     Limits,
+    activity::{Activity, Arrivals},
     budget::RequestMemory,
     frame::{FrameReader, ReadError},
     handler::{CloseReason, Connection, ConnectionSecurity, Frame, Gate, Handler, Reply, Started},
     pipelining::{InFlight, Pipeline},
     server::Shared,
     stream::{Outgoing, SendFile, split},
+    timeline::Timeline,
     write::{Means, WriteError, write_response},
 };
 
@@ -62,45 +65,41 @@ pub(super) enum End {
     Shutdown,
 }
 
-/// What is remembered of a request until its response has been sent.
+/// What a request holds until its response has been sent.
 struct Receipt {
-    api_key: Option<i16>,
-    received_at: Instant,
+    timeline: Timeline,
     _memory: RequestMemory,
     _in_flight: Option<InFlight>,
 }
 
-/// A request that has been started.
-struct Waiting {
-    future: Option<BoxFuture<'static, Reply>>,
-    done: Option<(Reply, Option<Receipt>)>,
-    receipt: Option<Receipt>,
+/// A request whose [`Handler::start`] has not returned.
+struct Starting<'a> {
+    future: BoxFuture<'a, (Started, RequestMemory)>,
+    timeline: Timeline,
+    in_flight: Option<InFlight>,
 }
 
-impl Waiting {
-    fn new(started: Started, receipt: Receipt) -> Self {
-        match started {
-            Started::Now(reply) => {
-                Self { future: None, done: Some((reply, Some(receipt))), receipt: None }
-            }
-            Started::Later(future) => {
-                Self { future: Some(future), done: None, receipt: Some(receipt) }
-            }
-        }
-    }
-}
+/// A request that has been started. It is empty once it has yielded its reply.
+struct Waiting(Option<(Started, Receipt)>);
 
 impl Future for Waiting {
     type Output = (Reply, Option<Receipt>);
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        if let Some(done) = self.done.take() {
-            return Poll::Ready(done);
-        }
-        let future = self.future.as_mut().expect("not polled after it was ready");
-        let reply = std::task::ready!(future.poll_unpin(cx));
-        self.future = None;
-        Poll::Ready((reply, self.receipt.take()))
+        let (started, mut receipt) = self.0.take().expect("not polled after it was ready");
+        let reply = match started {
+            Started::Now(reply) => reply,
+            Started::Later(mut future) => {
+                let Poll::Ready(reply) = future.poll_unpin(cx) else {
+                    receipt.timeline.wait();
+                    self.0 = Some((Started::Later(future), receipt));
+                    return Poll::Pending;
+                };
+                reply
+            }
+        };
+        receipt.timeline.complete();
+        Poll::Ready((reply, Some(receipt)))
     }
 }
 
@@ -108,11 +107,14 @@ impl Future for Waiting {
 pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
     shared: &Shared<H>,
     connection: Connection,
-    security: ConnectionSecurity,
+    mut security: ConnectionSecurity,
     stream: S,
     send_file: Option<SendFile<S>>,
     mut shutdown: watch::Receiver<Option<Instant>>,
 ) -> End {
+    let activity = Arc::new(Activity::default());
+    let mut arrivals = Arrivals::new(Arc::clone(&activity));
+    security.activity = Some(Arc::clone(&activity));
     let session = shared.handler.open_secured(connection, security);
     let limits = shared.limits.load_full();
     let (mut incoming, outgoing) = split(stream, send_file);
@@ -121,9 +123,9 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
     let pipeline = shared.pipelining.connection();
     let mut waiting = FuturesOrdered::<Waiting>::new();
     let mut outbox = VecDeque::new();
-    let mut starting: Option<BoxFuture<'_, Waiting>> = None;
+    let mut starting: Option<Starting<'_>> = None;
     // A barrier request that waits for the responses before it.
-    let mut held: Option<(Frame, RequestMemory)> = None;
+    let mut held: Option<(Frame, RequestMemory, Timeline)> = None;
     let mut unmute = pin!(Fuse::terminated());
     let mut muted_until = None;
     let mut writing = pin!(Fuse::terminated());
@@ -142,13 +144,15 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
             match outbox.pop_front() {
                 Some((Reply::Send(response), receipt)) => {
                     let half = outgoing.take().expect("checked above");
-                    writing.set(send(half, response, receipt, &shared.means).fuse());
+                    writing.set(send(half, response, dequeued(receipt), &shared.means).fuse());
                 }
                 Some((Reply::SendThenClose(response, reason), receipt)) => {
                     outbox.push_front((Reply::Close(reason), None));
                     outbox.push_front((Reply::Send(response), receipt));
                 }
-                Some((Reply::Silent, receipt)) => shared.finished(receipt, 0),
+                Some((Reply::Silent, receipt)) => {
+                    shared.finished(dequeued(receipt), 0, Instant::now());
+                }
                 Some((Reply::Close(reason), _)) => {
                     outbox.clear();
                     waiting.clear();
@@ -162,8 +166,9 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
         if quiet && let Some(end) = closing.take() {
             return end;
         }
-        if quiet && let Some((frame, memory)) = held.take() {
-            starting = Some(start(shared, &session, &pipeline, frame, memory));
+        if quiet && let Some((frame, memory, mut timeline)) = held.take() {
+            timeline.start_late();
+            starting = Some(start(shared, &session, &pipeline, frame, memory, timeline));
             continue;
         }
         let Gate { login_deadline, muted_until: requested } = shared.handler.gate(&session);
@@ -189,6 +194,9 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
             // Other connections may be waiting for that memory.
             && (!(is_muted || pipeline.is_full()) || reader.holds_memory())
             && in_flight < in_flight_max;
+        if !reads {
+            arrivals.pause();
+        }
         // A mute does not count against a request in transit. It does count as idle time, because a
         // muted connection cannot notice that the client has closed it.
         let since =
@@ -207,16 +215,17 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
                 Ok(bytes) => {
                     outgoing = Some(half);
                     active_at = Instant::now();
-                    shared.finished(receipt, bytes);
+                    shared.finished(receipt, bytes, active_at);
                 }
                 Err(error) => return error.into(),
             },
             Some(done) = waiting.next(), if !waiting.is_empty() => outbox.push_back(done),
             started = next_started(&mut starting), if starting.is_some() => {
-                starting = None;
                 waiting.push_back(started);
             }
-            read = reader.next(&mut incoming, request_max_bytes, budget), if reads => {
+            read = arrivals.watch(reader.next(&mut incoming, request_max_bytes, budget)),
+                if reads =>
+            {
                 let (frame, memory) = match read {
                     Ok(Some(read)) => read,
                     Ok(None) => continue,
@@ -229,10 +238,11 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
                 };
                 active_at = frame.received_at;
                 let memory = RequestMemory::new(budget.clone(), memory, frame.payload.len());
+                let timeline = Timeline::new(Arc::clone(&activity), &frame, arrivals.pause());
                 if shared.handler.is_barrier(&frame) {
-                    held = Some((frame, memory));
+                    held = Some((frame, memory, timeline));
                 } else {
-                    starting = Some(start(shared, &session, &pipeline, frame, memory));
+                    starting = Some(start(shared, &session, &pipeline, frame, memory, timeline));
                 }
             }
             () = &mut unmute, if is_muted => unmuted_at = Instant::now(),
@@ -254,12 +264,20 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
     }
 }
 
-/// The request that is being started, once it is. Never, where there is none.
-async fn next_started(starting: &mut Option<BoxFuture<'_, Waiting>>) -> Waiting {
-    match starting {
-        Some(starting) => starting.await,
-        None => std::future::pending().await,
-    }
+/// Takes the request out of `starting` once it has started. Never completes if there is none.
+async fn next_started(starting: &mut Option<Starting<'_>>) -> Waiting {
+    std::future::poll_fn(|cx| {
+        let Some(mut request) = starting.take() else { return Poll::Pending };
+        let Poll::Ready((started, memory)) = request.future.poll_unpin(cx) else {
+            request.timeline.wait();
+            *starting = Some(request);
+            return Poll::Pending;
+        };
+        let Starting { timeline, in_flight, .. } = request;
+        let receipt = Receipt { timeline, _memory: memory, _in_flight: in_flight };
+        Poll::Ready(Waiting(Some((started, receipt))))
+    })
+    .await
 }
 
 fn start<'a, H: Handler>(
@@ -268,19 +286,24 @@ fn start<'a, H: Handler>(
     pipeline: &Pipeline<'_>,
     frame: Frame,
     mut memory: RequestMemory,
-) -> BoxFuture<'a, Waiting> {
-    let api_key = frame.api_key();
-    let api = shared.metrics.api(api_key);
+    timeline: Timeline,
+) -> Starting<'a> {
+    let api = shared.metrics.api(frame.api_key());
     api.requests.increment(1);
     api.request_bytes.record(frame.payload.len() as f64);
-    let (received_at, in_flight) = (frame.received_at, pipeline.enter(frame.payload.len()));
-    // What is awaited here is the start; the rest waits beside the requests that follow.
-    #[expect(clippy::async_yields_async)]
-    Box::pin(async move {
+    let in_flight = pipeline.enter(frame.payload.len());
+    let future = Box::pin(async move {
         let started = shared.handler.start(session, frame, &mut memory).await;
-        let receipt = Receipt { api_key, received_at, _memory: memory, _in_flight: in_flight };
-        Waiting::new(started, receipt)
-    })
+        (started, memory)
+    });
+    Starting { future, timeline, in_flight }
+}
+
+/// Records that a response has left the queue.
+fn dequeued(receipt: Option<Receipt>) -> Option<Receipt> {
+    let mut receipt = receipt?;
+    receipt.timeline.dequeue();
+    Some(receipt)
 }
 
 /// When the connection is closed unless something happens.
@@ -317,11 +340,9 @@ async fn send<S: AsyncRead + AsyncWrite + Unpin>(
 }
 
 impl<H> Shared<H> {
-    fn finished(&self, receipt: Option<Receipt>, sent_bytes: u64) {
+    fn finished(&self, receipt: Option<Receipt>, sent_bytes: u64, now: Instant) {
         let Some(receipt) = receipt else { return };
-        let api = self.metrics.api(receipt.api_key);
-        api.response_bytes.record(sent_bytes as f64);
-        api.seconds.record(receipt.received_at.elapsed().as_secs_f64());
+        receipt.timeline.finish(&self.metrics, sent_bytes, now);
         drop(receipt);
         self.metrics.request_memory.set(self.budget.used_bytes() as f64);
     }

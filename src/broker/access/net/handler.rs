@@ -16,7 +16,7 @@ use bytes::{Buf, Bytes};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::{admission::Admit, budget::RequestMemory};
+use super::{activity::Activity, admission::Admit, budget::RequestMemory};
 use crate::{base::Blocking, config::SecurityProtocol, security::Principal, service::ServiceName};
 
 /// Answers the requests of client connections.
@@ -87,6 +87,8 @@ pub struct ConnectionSecurity {
     /// The principal of the client's certificate, or the one that a service connects as.
     pub(crate) principal: Option<Principal>,
     pub(crate) origin: Origin,
+    /// The connection's counters, which the server adds before it opens the session.
+    pub(crate) activity: Option<Arc<Activity>>,
 }
 
 /// Who opened a connection.
@@ -102,7 +104,7 @@ pub(crate) enum Origin {
 
 impl From<SecurityProtocol> for ConnectionSecurity {
     fn from(protocol: SecurityProtocol) -> Self {
-        Self { protocol, principal: None, origin: Origin::Client }
+        Self { protocol, principal: None, origin: Origin::Client, activity: None }
     }
 }
 

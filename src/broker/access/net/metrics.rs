@@ -1,15 +1,16 @@
-//! What the client plane counts.
+//! The metrics of the client plane.
 //!
-//! Handles are made once, from the recorder that is current when the server is made.
+//! Handles are created once, from the recorder that is current when the server is created.
 
 use metrics::{
     Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, describe_histogram,
     gauge, histogram,
 };
 
+use super::{listener_counts::ListenerTable, timeline::STAGES};
 use crate::{base::HashMap, protocol::Key};
 
-/// Where API keys end, with room for those to come.
+/// All API keys are below this.
 const API_KEYS: i16 = 128;
 
 pub(super) struct Metrics {
@@ -18,6 +19,7 @@ pub(super) struct Metrics {
     pub(super) refused: Counter,
     pub(super) closed_by_limit: Counter,
     pub(super) request_memory: Gauge,
+    pub(super) listeners: ListenerTable,
     apis: HashMap<i16, Api>,
     unknown: Api,
 }
@@ -27,6 +29,7 @@ pub(super) struct Api {
     pub(super) request_bytes: Histogram,
     pub(super) response_bytes: Histogram,
     pub(super) seconds: Histogram,
+    pub(super) stages: [Histogram; STAGES.len()],
 }
 
 impl Metrics {
@@ -39,6 +42,7 @@ impl Metrics {
             refused: counter!("ottla_connections_refused_total"),
             closed_by_limit: counter!("ottla_connections_closed_by_limit_total"),
             request_memory: gauge!("ottla_request_memory_bytes"),
+            listeners: ListenerTable::default(),
             apis: apis.map(|(key, name)| (key, Api::new(format!("{name:?}")))).collect(),
             unknown: Api::new("unknown".to_owned()),
         }
@@ -55,6 +59,9 @@ impl Api {
             requests: counter!("ottla_requests_total", "api" => name.clone()),
             request_bytes: histogram!("ottla_request_size_bytes", "api" => name.clone()),
             response_bytes: histogram!("ottla_response_size_bytes", "api" => name.clone()),
+            stages: STAGES.map(|stage| {
+                histogram!("ottla_request_stage_seconds", "api" => name.clone(), "stage" => stage)
+            }),
             seconds: histogram!("ottla_request_duration_seconds", "api" => name),
         }
     }
@@ -73,6 +80,7 @@ fn describe() {
     );
     describe_gauge!("ottla_request_memory_bytes", "Bytes of requests in memory.");
     describe_counter!("ottla_requests_total", "Requests started.");
+    describe_histogram!("ottla_request_stage_seconds", "Time that a request spent in a stage.");
     describe_histogram!("ottla_request_size_bytes", "Request size in bytes.");
     describe_histogram!("ottla_response_size_bytes", "Response size in bytes, including records.");
     describe_histogram!(

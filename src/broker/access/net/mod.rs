@@ -13,6 +13,7 @@
 //! It must not decode requests beyond their API key, nor read files except through
 //! [`RecordSource`].
 
+mod activity;
 mod admission;
 mod budget;
 mod connection;
@@ -20,6 +21,7 @@ mod control;
 mod frame;
 mod handler;
 mod listener;
+mod listener_counts;
 mod metrics;
 mod pipelining;
 mod read_ahead;
@@ -27,11 +29,13 @@ mod server;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod timeline;
 mod tls;
 mod write;
 
 use std::{net::IpAddr, time::Duration};
 
+pub(crate) use activity::{Activity, WAITING_APIS};
 pub use admission::Admit;
 pub use budget::RequestMemory;
 pub(crate) use control::{
@@ -43,6 +47,7 @@ pub use handler::{
     Response, Started,
 };
 pub use listener::{Listener, SocketBuffers, TcpListener};
+pub(crate) use listener_counts::ListenerTable;
 pub(crate) use server::Closing;
 pub use server::Server;
 pub use stream::SendFile;

@@ -4,6 +4,7 @@ use std::{
     convert::Infallible,
     io,
     net::{Ipv4Addr, SocketAddr},
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -28,6 +29,7 @@ use super::{
     connection::{self, End},
     frame::{Pace, ReadError},
     handler::{Connection, ConnectionSecurity, Handler},
+    listener_counts::{ListenerCounts, ListenerTable},
     metrics::Metrics,
     pipelining::Pipelining,
     tls::{Secured, TlsAcceptor},
@@ -119,6 +121,11 @@ impl<H: Handler> Server<H> {
         self.shared.budget.used_bytes()
     }
 
+    /// The connection counters of the listeners.
+    pub(crate) fn listener_table(&self) -> ListenerTable {
+        self.shared.metrics.listeners.clone()
+    }
+
     /// Has every [`Server::serve`] stop accepting at once, finish what is in flight, and return
     /// within `deadline` from now. Connections that are not done by then are cut.
     pub fn stop(&self, deadline: Duration) {
@@ -183,13 +190,14 @@ impl<H: Handler> Server<H> {
         let drain = watch::Sender::new(None);
         let mut connections = JoinSet::new();
         let shared = &self.shared;
+        let counts = shared.metrics.listeners.counts(&name);
         loop {
             let accepted = tokio::select! {
                 biased;
                 _ = stop.wait_for(Option::is_some) => break,
                 Ok(()) = &mut close => break,
                 Some(_) = connections.join_next(), if !connections.is_empty() => continue,
-                accepted = accept(&mut listener, &name, shared) => accepted,
+                accepted = accept(&mut listener, &name, shared, &counts) => accepted,
             };
             let (stream, peer) = match accepted {
                 Ok(accepted) => accepted,
@@ -215,7 +223,7 @@ impl<H: Handler> Server<H> {
             shared.metrics.accepted.increment(1);
             let id = shared.ids.fetch_add(1, Relaxed);
             let connection = Connection { id, peer, local, listener: Arc::clone(&name) };
-            let shared = Arc::clone(shared);
+            let (shared, counts) = (Arc::clone(shared), Arc::clone(&counts));
             let (tls, stop) = (tls.clone(), drain.subscribe());
             let decision = shared.handler.admit(peer.ip());
             let socket = descriptors::ClientSocket::count();
@@ -224,6 +232,7 @@ impl<H: Handler> Server<H> {
                 if !shared.admission.apply(decision).await {
                     return;
                 }
+                let _open = counts.open();
                 shared.metrics.connections.increment(1.0);
                 let end = if let Some(tls) = tls {
                     // Boxed, so that plaintext connections do not pay for its size.
@@ -291,13 +300,18 @@ async fn serve_tls<L: Listener, H: Handler>(
     Some(end)
 }
 
-/// Waits for room, then for a connection.
+/// Waits until the connection limits allow another connection, and accepts it.
 async fn accept<L: Listener, H>(
     listener: &mut L,
     name: &str,
     shared: &Shared<H>,
+    counts: &ListenerCounts,
 ) -> io::Result<(L::Stream, SocketAddr)> {
-    shared.admission.room(name, || shared.limits.load_full()).await;
+    let mut capacity = pin!(shared.admission.room(name, || shared.limits.load_full()));
+    if capacity.as_mut().now_or_never().is_none() {
+        let _blocked = counts.block();
+        capacity.await;
+    }
     listener.accept().await
 }
 

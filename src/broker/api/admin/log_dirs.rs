@@ -16,7 +16,7 @@ use kafka_protocol::messages::{
     },
 };
 
-use super::relay;
+use super::{diagnostics, relay};
 use crate::{
     api::{Context, pipeline::request::RequestContext},
     base::{NodeId, PartitionIndex, TopicPartition},
@@ -118,6 +118,13 @@ async fn describe_own(
     context: &RequestContext,
     request: DescribeLogDirsRequest,
 ) -> DescribeLogDirsResponse {
+    // Differs from Kafka: a private tagged field replaces the directories, so a hung disk cannot
+    // delay the node's log.
+    if let Some(item) = request.unknown_tagged_fields.get(&diagnostics::TAG) {
+        let field = diagnostics::encoded(context, item).await;
+        return DescribeLogDirsResponse::default()
+            .with_unknown_tagged_field(diagnostics::TAG, field);
+    }
     let version = context.version;
     let asked: Option<BTreeSet<(TopicName, i32)>> = request.topics.map(|topics| {
         let pairs = topics.iter().flat_map(|topic| {

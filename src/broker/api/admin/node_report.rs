@@ -130,6 +130,20 @@ pub(in crate::api) async fn encoded(context: &RequestContext) -> Bytes {
     report.map(|(report, health)| health.encode_with(&report)).unwrap_or_default()
 }
 
+/// The body of `GET /metrics`. Returns `None` after a timeout.
+pub(super) async fn metrics(context: &RequestContext) -> Option<String> {
+    let host = context.node_parts()?.host.clone();
+    let rendered = async {
+        let in_progress = Arc::clone(&host.in_progress).lock_owned().await;
+        let render = move || {
+            let _in_progress = in_progress;
+            host.registry.render()
+        };
+        context.partitions.blocking().run(render).await.ok()
+    };
+    timeout(TIMEOUT, rendered).await.ok()?
+}
+
 async fn report(context: &RequestContext) -> Option<(NodeReport, Health)> {
     let host = context.node_parts()?.host.clone();
     // The job holds the lock, because it continues after a timeout.

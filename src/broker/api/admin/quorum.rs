@@ -31,7 +31,7 @@ use crate::{
     link,
     metadata::{CLUSTER_LISTENER, MetadataImage},
     protocol::{
-        CONTROLLER_ID_NOT_REGISTERED, ResponseError, StrBytes,
+        CONTROLLER_ID_NOT_REGISTERED, ResponseError, StrBytes, connections,
         generated::{UnregisterControllerRequest, UnregisterControllerResponse},
         operator::{Query, TAG, decode_transfer},
     },
@@ -79,6 +79,9 @@ async fn quorum_response(
     }
     if let Some(field) = request.unknown_tagged_fields.get(&cluster::can_stop::TAG) {
         return tagged_response(cluster::can_stop::TAG, can_stop::check(context, field).await);
+    }
+    if let Some(field) = request.unknown_tagged_fields.get(&connections::TAG) {
+        return tagged_response(connections::TAG, super::connections::list(context, field));
     }
     if let Err(error) = context.authorize(Operation::Describe, Resource::CLUSTER) {
         return request.reject(context.version, &error);

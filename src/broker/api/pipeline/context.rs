@@ -9,7 +9,8 @@ use std::{
 use tokio::{sync::watch, time::Instant};
 
 use super::{
-    error::WireError, error_counts::ErrorCounts, throttler::Throttler, undecodable::UndecodableLog,
+    connections::Connections, error::WireError, error_counts::ErrorCounts, throttler::Throttler,
+    undecodable::UndecodableLog,
 };
 use crate::{
     api::{
@@ -39,7 +40,7 @@ use crate::{
     group::Groups,
     metadata::{MetadataImage, features, roles::Authorization},
     net::ListenerControl,
-    observability::LogLevel,
+    observability::{LogLevel, Registry},
     protocol::ResponseError,
     quorum,
     replication::Partitions,
@@ -122,7 +123,8 @@ pub struct Shared {
     pub(crate) audit: Audit,
     /// `None` if delegation tokens are disabled.
     pub(crate) tokens: Option<Tokens>,
-    pub(in crate::api) fetch_sessions: FetchSessions,
+    pub(in crate::api) connections: Connections,
+    pub(in crate::api) fetch_sessions: Arc<FetchSessions>,
     pub(in crate::api) producer_ids: ProducerIds,
     pub(in crate::api) recently_fenced: RecentlyFenced,
     pub(in crate::api) out_of_reach: OutOfReach,
@@ -188,7 +190,7 @@ impl Context {
             connection_partitions: partitions / 4,
             eviction_ms: 120_000,
         };
-        let fetch_sessions = FetchSessions::new(limits, parts.seed);
+        let fetch_sessions = Arc::new(FetchSessions::new(limits, parts.seed));
         let producer_ids = ProducerIds::default();
         let telemetry = TelemetryConfig::resolve(parts.node.layers(&(), &()));
         Self(Arc::new(Shared {
@@ -209,6 +211,7 @@ impl Context {
             parts,
             config,
             node_parts: node,
+            connections: Connections::default(),
             fetch_sessions,
             producer_ids,
             recently_fenced,
@@ -219,6 +222,19 @@ impl Context {
             validation_slots: ValidationSlots::default(),
             default_produce_config: DefaultProduceConfig::default(),
         }))
+    }
+
+    /// Adds the metrics of errors, connections and fetch sessions to `registry`.
+    pub(crate) fn register_metrics(&self, registry: &Registry) {
+        self.error_counts.register(registry);
+        let connections = self.connections.clone();
+        let sessions = Arc::downgrade(&self.fetch_sessions);
+        registry.on_render(Box::new(move |render| {
+            connections.render(render);
+            if let Some(sessions) = sessions.upgrade() {
+                sessions.render(render);
+            }
+        }));
     }
 
     /// `None` if the context does not belong to a `Node`.

@@ -126,7 +126,7 @@ impl Handler for Api {
             shared: self.context.clone(),
             caller,
             // A copy, because a slice would keep the whole frame in memory.
-            client_id: header.client_id.as_deref().unwrap_or_default().into(),
+            client_id: session.client_id(header.client_id.as_deref().unwrap_or_default()),
             key,
             version: header.request_api_version,
             correlation_id: header.correlation_id,

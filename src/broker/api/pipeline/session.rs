@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::{
+    connections::{OpenConnection, Registration},
     meter::Throttle,
     reply::Outcome,
     request::{Caller, RequestContext},
@@ -43,6 +44,7 @@ struct State {
     /// Set while a login is due or in progress.
     login_deadline: Option<Instant>,
     throttle: Arc<Throttle>,
+    registration: Registration,
 }
 
 #[derive(Debug)]
@@ -91,13 +93,13 @@ impl Session {
         connection: Connection,
         security: ConnectionSecurity,
     ) -> Self {
-        let ConnectionSecurity { protocol, principal, origin } = security;
+        let ConnectionSecurity { protocol, principal, origin, activity } = security;
         let has_sasl = protocol.has_sasl();
         let caller = Caller {
             // On a SASL listener the login decides, whatever the certificate says.
             principal: principal.filter(|_| !has_sasl).unwrap_or_else(Principal::anonymous),
             address: connection.peer,
-            listener: connection.listener,
+            listener: Arc::clone(&connection.listener),
             protocol,
             is_token: false,
             origin,
@@ -106,7 +108,16 @@ impl Session {
             shares: Arc::default(),
             software: Arc::default(),
         };
+        let registration = context.connections.insert(OpenConnection {
+            socket: connection,
+            origin,
+            activity: activity.unwrap_or_default(),
+            software: Arc::clone(&caller.software),
+            principal: Mutex::new((!has_sasl).then(|| caller.principal.clone())),
+            client_id: Mutex::default(),
+        });
         Self(Mutex::new(State {
+            registration,
             caller: Arc::new(caller),
             throttle: Arc::default(),
             phase: if has_sasl { Phase::Handshake } else { Phase::Open },
@@ -116,6 +127,11 @@ impl Session {
 
     pub(in crate::api) fn caller(&self) -> Arc<Caller> {
         Arc::clone(&self.0.lock().caller)
+    }
+
+    /// Records the client id of a request, and returns a copy of it.
+    pub(in crate::api) fn client_id(&self, id: &str) -> Arc<str> {
+        self.0.lock().registration.intern_client_id(id)
     }
 
     /// The connection's quota state. `None` during a login and for a service, which are neither
@@ -286,6 +302,7 @@ impl Session {
             software: Arc::clone(&state.caller.software),
             ..*state.caller
         });
+        *state.registration.principal.lock() = Some(login.principal.clone());
         let expires_at = lifetime.map(|lifetime| Instant::now() + lifetime);
         state.phase = Phase::Authenticated { mechanism: attempt.mechanism, expires_at };
         state.login_deadline = None;

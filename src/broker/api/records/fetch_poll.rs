@@ -20,6 +20,7 @@ use crate::{
     protocol::ResponseError,
     replication::{
         DirectoryIo, FetchError, Isolation, Partition, PartitionRead, ReadRequest, Source,
+        TopicRequest,
     },
 };
 
@@ -71,17 +72,27 @@ impl Visit {
         self.read.as_ref().map_or(0, PartitionRead::len_bytes)
     }
 
-    /// Adds the records to the traffic of their topic.
+    /// Adds the read and its records to the traffic of their topic.
     pub(in crate::api) fn count_traffic(&self) {
-        if let (Ok(target), bytes @ 1..) = (&self.target, self.len_bytes()) {
-            target.replica.traffic().count_fetched(bytes as u64);
+        if let Ok(target) = &self.target {
+            target.replica.traffic().count_request(TopicRequest::Fetch);
+            target.replica.traffic().count_fetched(self.len_bytes() as u64);
         }
     }
 
     fn set(&mut self, read: Result<PartitionRead, FetchError>) {
         match read {
             Ok(read) => self.read = Some(read),
-            Err(error) => (self.target, self.read) = (Err(WireError::from(&error).code), None),
+            Err(error) => self.fail(WireError::from(&error).code),
+        }
+    }
+
+    fn fail(&mut self, error: ResponseError) {
+        self.read = None;
+        let Ok(target) = std::mem::replace(&mut self.target, Err(error)) else { return };
+        target.replica.traffic().count_request(TopicRequest::Fetch);
+        if !matches!(error, ResponseError::NotLeaderOrFollower | ResponseError::OffsetOutOfRange) {
+            target.replica.traffic().count_request(TopicRequest::FailedFetch);
         }
     }
 
@@ -191,8 +202,7 @@ impl<'a> Poll<'a> {
             self.wait(OptionFuture::from(timeout)).await;
         }
         for at in self.remote.failed() {
-            let visit = &mut self.visits[at];
-            (visit.target, visit.read) = (Err(ResponseError::KafkaStorageError), None);
+            self.visits[at].fail(ResponseError::KafkaStorageError);
         }
     }
 

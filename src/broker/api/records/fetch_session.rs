@@ -31,6 +31,7 @@ use crate::{
     api::pipeline::request::Caller,
     base::HashMap,
     config::BrokerConfig,
+    observability::Render,
     protocol::StrBytes,
     replication::{FetchWait, Isolation},
 };
@@ -198,6 +199,7 @@ pub(in crate::api) struct FetchSessions {
     cache: RwLock<Cache>,
     session_partitions: Arc<AtomicUsize>,
     connection_partitions: Arc<AtomicUsize>,
+    evictions: AtomicUsize,
 }
 
 #[derive(Debug)]
@@ -214,7 +216,25 @@ impl FetchSessions {
             cache: RwLock::new(cache),
             session_partitions: Arc::default(),
             connection_partitions: Arc::default(),
+            evictions: AtomicUsize::new(0),
         }
+    }
+
+    pub(in crate::api) fn render(&self, render: &mut Render) {
+        let sessions = self.cache.read().sessions.len();
+        render.gauge("ottla_fetch_sessions", "Incremental fetch sessions.", &[], sessions as f64);
+        render.gauge(
+            "ottla_fetch_session_partitions",
+            "Partitions for which fetch sessions hold memory.",
+            &[],
+            self.session_partitions.load(Relaxed) as f64,
+        );
+        render.counter(
+            "ottla_fetch_session_evictions_total",
+            "Fetch sessions that were removed because the cache was full.",
+            &[],
+            self.evictions.load(Relaxed) as f64,
+        );
     }
 
     /// Finds or creates the table that `request` belongs to, and applies the request to it.
@@ -280,7 +300,7 @@ impl FetchSessions {
         state.table.update(request, by_id);
         if !session.partitions.grow(state.table.capacity(), self.limits.partitions) {
             // The client then sends a full fetch, which gets no session.
-            self.remove(session_id);
+            self.evict(session_id);
             return Err(ResponseError::FetchSessionIdNotFound);
         }
         if state.table.len() == 0 {
@@ -290,10 +310,15 @@ impl FetchSessions {
         Ok(Lease { session_id, listed: None, state, is_temporary: false, reservation: None })
     }
 
-    fn remove(&self, session_id: i32) {
+    fn evict(&self, session_id: i32) {
+        self.evictions.fetch_add(usize::from(self.remove(session_id)), Relaxed);
+    }
+
+    /// Returns whether the session existed.
+    fn remove(&self, session_id: i32) -> bool {
         // Dropped after the lock is released, because that locks every watched partition.
         let removed = self.cache.write().sessions.remove(&session_id);
-        drop(removed);
+        removed.is_some()
     }
 
     /// Creates an empty session for `count` partitions, if the cache has or can free the capacity.
@@ -309,6 +334,7 @@ impl FetchSessions {
         if !partitions.grow(count, limit) {
             let stale: Vec<_> =
                 self.cache.write().sessions.extract_if(|_, session| is_stale(session)).collect();
+            self.evictions.fetch_add(stale.len(), Relaxed);
             drop(stale);
             partitions.grow(count, limit).then_some(())?;
         }
@@ -325,7 +351,7 @@ impl FetchSessions {
             if sessions.len() < slots { None } else { Some(by_use.min()?.1) }
         };
         if let Some(victim) = victim {
-            self.remove(victim);
+            self.evict(victim);
         }
         let (state, mut guard) = new_state();
         guard.next_epoch = 1;
@@ -445,6 +471,7 @@ mod tests {
         assert_eq!(more.unwrap_err(), ResponseError::FetchSessionIdNotFound);
         assert_ne!(sessions.open(&[0, 1, 2, 3, 4, 5, 6, 7], 0), 0);
         assert_ne!(sessions.open(&[0, 1], LIMITS.eviction_ms + 1), 0, "a stale session is evicted");
+        assert_eq!(sessions.evictions.load(Relaxed), 2);
     }
 
     #[test]
@@ -453,7 +480,7 @@ mod tests {
         let (first, second) = (sessions.open(&[0], 0), sessions.open(&[0, 1], 500));
         assert_eq!(sessions.open(&[0, 1, 2], 900), 0, "the cache is full");
         assert_ne!(sessions.open(&[0], 1_001), 0, "the first one is stale");
-        assert_eq!(sessions.len(), LIMITS.slots);
+        assert_eq!((sessions.len(), sessions.evictions.load(Relaxed)), (LIMITS.slots, 1));
         let resume = |id| sessions.start(&at_start(id, 1, &[]), 1_001).is_ok();
         assert!(!resume(first) && resume(second));
     }

@@ -34,7 +34,7 @@ use crate::{
     metadata::{ConfigResource, MetadataImage},
     net::CloseReason,
     protocol::ResponseError,
-    replication::{Acks, AppendError, Appended, Destination, Partition},
+    replication::{Acks, AppendError, Appended, Destination, Partition, TopicRequest},
     security::{Operation, Resource, tenant},
 };
 
@@ -135,6 +135,7 @@ pub(in crate::api) async fn start(
                 let acks = acks.clone()?;
                 let records = data.records.as_deref().unwrap_or_default();
                 let replica = writable(context, topic, partition, replica, records)?;
+                replica.traffic().count_request(TopicRequest::Produce);
                 // Producers retry this code without a metadata request.
                 let retriable = ResponseError::NotEnoughReplicas;
                 mirrors::check_writable(&image, topic.id, partition, retriable)?;
@@ -203,6 +204,10 @@ pub(in crate::api) async fn start(
                         .map_err(ProduceError::from)
                 }
             };
+            if let Err(failed) = &outcome {
+                let id = TopicPartition { topic: topics[topic].id, partition };
+                count_failure(&context, id, failed.error.code);
+            }
             if is_moved(&outcome) {
                 moved.push((topics[topic].clone(), partition));
             }
@@ -289,6 +294,28 @@ fn by_topic(
         }
     }
     topics
+}
+
+/// Counts an error for its topic, except those that Kafka's `FailedProduceRequestsPerSec` omits.
+fn count_failure(context: &Context, id: TopicPartition, error: ResponseError) {
+    let is_omitted = matches!(
+        error,
+        ResponseError::TopicAuthorizationFailed
+            | ResponseError::TransactionalIdAuthorizationFailed
+            | ResponseError::InvalidRequiredAcks
+            | ResponseError::InvalidTopicException
+            | ResponseError::UnknownTopicOrPartition
+            | ResponseError::NotLeaderOrFollower
+            | ResponseError::MessageTooLarge
+            | ResponseError::RecordListTooLarge
+            | ResponseError::CorruptMessage
+            | ResponseError::KafkaStorageError
+            | ResponseError::RequestTimedOut
+            | ResponseError::NotEnoughReplicasAfterAppend
+    );
+    if !is_omitted && let Some(replica) = context.partitions.lookup(id) {
+        replica.traffic().count_request(TopicRequest::FailedProduce);
+    }
 }
 
 fn is_moved<T>(outcome: &Result<T, ProduceError>) -> bool {

@@ -5,7 +5,7 @@
 
 use std::{
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -20,6 +20,7 @@ use super::{
     driver::snapshot::{Receive, SnapshotError, SnapshotSink},
     identity::{Configuration, Identity, Member},
     machine::Machine,
+    metrics::Metrics,
     raftpb::{Message, StateRole},
 };
 use crate::metadata::MetadataImage;
@@ -144,6 +145,9 @@ pub(super) struct Shared<M: Machine> {
     pub(super) reads: Semaphore,
     pub(super) election_timeout: Duration,
     pub(super) integrity: Mutex<Integrity>,
+    /// The peer that this node voted for in the current term, or 0.
+    pub(super) vote: AtomicU64,
+    pub(super) metrics: OnceLock<Metrics>,
 }
 
 /// Messages of peers that may wait for the loop.
@@ -235,6 +239,17 @@ impl<M: Machine> Handle<M> {
     /// What peers have revealed about this node's store, as of the last tick or leader change.
     pub(crate) fn integrity(&self) -> Integrity {
         self.shared.integrity.lock().clone()
+    }
+
+    /// The member that this node voted for in the current term.
+    pub(crate) fn vote(&self) -> Option<Member> {
+        let peer_id = self.shared.vote.load(Ordering::Relaxed);
+        self.status().configuration.members.get(&peer_id).copied()
+    }
+
+    /// Starts to count with the current recorder. Only the first call has an effect.
+    pub(crate) fn register_metrics(&self) {
+        self.shared.metrics.get_or_init(Metrics::new);
     }
 
     /// Follows [`Handle::status`].

@@ -41,6 +41,7 @@ mod log_sizes;
 mod log_view;
 mod logger;
 mod machine;
+mod metrics;
 mod recovery;
 pub mod store;
 

@@ -29,7 +29,7 @@ use crate::coordinator::{Effects, Now, Token};
 /// that is not there as dead (KIP-1043).
 const KNOWS_GROUP_ID_NOT_FOUND: i16 = 6;
 /// What ListGroups calls the groups of this protocol (KIP-848).
-const CLASSIC: &str = "classic";
+pub(super) const CLASSIC: &str = "classic";
 
 impl GroupShard {
     pub(super) fn describe(

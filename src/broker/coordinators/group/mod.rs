@@ -27,6 +27,7 @@ mod describe;
 mod handle;
 mod inspect;
 mod managed;
+mod metrics;
 mod offsets;
 mod records;
 mod shard;
@@ -53,6 +54,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
+pub(crate) use self::metrics::{GROUP_STATES, GroupMetrics, GroupSummary};
 #[doc(hidden)]
 pub use calls::ConsumerHeartbeat;
 pub(crate) use consumer::{Settings as ConsumerSettings, TopicFilter};

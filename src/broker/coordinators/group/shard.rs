@@ -6,7 +6,7 @@ use kafka_protocol::error::ResponseError;
 use rand::{Rng, rngs::StdRng};
 
 use super::{
-    Config, Request, Response, Str,
+    Config, GroupMetrics, Request, Response, Str,
     budget::Accounts,
     classic::{Group, join, sync},
     consumer::{Environment, Settings},
@@ -50,6 +50,7 @@ pub struct GroupShard {
     pub(super) accounts: Accounts,
     pub(super) recent_markers: RecentMarkers,
     pub(super) timers: Timers,
+    pub(super) metrics: GroupMetrics,
     /// When offsets are looked through for expired ones; `None` until the log is loaded.
     next_expiry: Option<Duration>,
     is_clock_trusted: bool,
@@ -82,6 +83,7 @@ pub(super) struct Cx<'a> {
     pub(super) timers: &'a mut Timers,
     pub(super) state: &'a mut State,
     pub(super) accounts: &'a Accounts,
+    pub(super) metrics: &'a GroupMetrics,
     rng: &'a mut StdRng,
     pub(super) now: Now,
     pub(super) out: &'a mut Effects<GroupShard>,
@@ -136,6 +138,7 @@ impl GroupShard {
             accounts: Accounts::new(&Budgets::default()),
             recent_markers: RecentMarkers::default(),
             timers: Timers::default(),
+            metrics: GroupMetrics::new(),
             next_expiry: None,
             is_clock_trusted: true,
             next_backfill: None,
@@ -167,8 +170,8 @@ impl GroupShard {
         now: Now,
         out: &'a mut Effects<Self>,
     ) -> (&'a mut BTreeMap<Str, Group>, Cx<'a>) {
-        let Self { config, rng, groups, decided: state, timers, accounts, .. } = self;
-        (groups, Cx { config, timers, state, accounts, rng, now, out })
+        let Self { config, rng, groups, decided: state, timers, accounts, metrics, .. } = self;
+        (groups, Cx { config, timers, state, accounts, metrics, rng, now, out })
     }
 
     /// Builds the classic group `id` from the decided records, if they define one.
@@ -332,8 +335,11 @@ impl Shard for GroupShard {
             Request::TopicsDeleted(topics) => self.topics_deleted(token, &topics, now, out),
             Request::EndTransaction(marker) => self.end_transaction(token, marker, now, out),
             Request::Committed => {
-                let committed =
-                    CommittedOffsets { state: self.committed.clone(), topics: self.topics.clone() };
+                let committed = CommittedOffsets {
+                    state: self.committed.clone(),
+                    topics: self.topics.clone(),
+                    groups: self.summaries(),
+                };
                 out.reply_now(token, Response::Committed(committed));
             }
         }

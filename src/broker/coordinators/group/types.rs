@@ -2,7 +2,7 @@
 
 use kafka_protocol::messages::list_groups_response::ListedGroup;
 
-use super::{Str, state::State};
+use super::{GroupSummary, Str, state::State};
 use crate::budget::Owner;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,6 +39,8 @@ pub(super) trait ManagedGroup {
 
     /// Its entry in ListGroups.
     fn list(&self, id: &str) -> ListedGroup;
+
+    fn summary(&self, id: &Str) -> GroupSummary;
 }
 
 impl State {

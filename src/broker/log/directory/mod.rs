@@ -102,8 +102,9 @@ pub struct LogDirectory {
     deletions: Mutex<u64>,
     /// Deleted logs whose directory could not be renamed for lack of space. Held over the renames.
     unrenamed: Mutex<BTreeMap<Arc<str>, TopicId>>,
-    /// Whether a log was deleted since the last [`Self::sweep`].
+    /// Whether a log was deleted or set aside since the last [`Self::sweep`].
     pub(super) needs_sweep: AtomicBool,
+    strays: Mutex<ownership::Strays>,
     /// For the clean shutdown marker.
     broker_epoch: Mutex<Option<BrokerEpoch>>,
     /// Whether no log is begun or deleted any more, as the directory closes.
@@ -150,6 +151,7 @@ impl LogDirectory {
             deletions: Mutex::default(),
             unrenamed: Mutex::default(),
             needs_sweep: AtomicBool::default(),
+            strays: Mutex::default(),
             closed: RwLock::default(),
         }
     }
@@ -517,7 +519,7 @@ impl LogDirectory {
         let end = format!(".{}{number}{suffix}", topic_id.0.simple());
         let to = format!("{}{end}", name.get(..NAME_MAX - end.len()).unwrap_or(name));
         self.disk.run(Operation::Rename, name, |dir| dir.rename(name, &to))?;
-        self.needs_sweep.fetch_or(suffix == DELETED, Ordering::AcqRel);
+        self.needs_sweep.fetch_or(suffix == DELETED || suffix == moves::STRAY, Ordering::AcqRel);
         Ok(to)
     }
 

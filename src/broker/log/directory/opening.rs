@@ -165,6 +165,7 @@ impl Opening {
             deletions: Mutex::new(last_number),
             unrenamed: Mutex::default(),
             needs_sweep: AtomicBool::default(),
+            strays: Mutex::default(),
             closed: RwLock::default(),
         };
         let (survey, listed) = (directory.survey_journal()?, directory.read_inventory()?);

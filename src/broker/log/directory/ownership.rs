@@ -141,6 +141,13 @@ pub(in crate::log) fn list_log_files(disk: &Disk, path: &str) -> Result<Vec<Entr
     Ok(entries)
 }
 
+/// The logs that were set aside, which only an operator removes.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Strays {
+    pub(crate) logs: u64,
+    pub(crate) bytes: u64,
+}
+
 impl LogDirectory {
     /// Decides whether a log that was found belongs to this node and may be loaded. A foreign log is
     /// set aside, and a directory without any log files is left alone.
@@ -255,15 +262,26 @@ impl LogDirectory {
         let renamed = self.finish_deletions();
         self.needs_sweep.fetch_or(renamed.is_err(), Ordering::AcqRel);
         unless_no_space(renamed)?;
-        let mut removed = 0;
+        let (mut removed, mut strays) = (0, Strays::default());
         for entry in self.disk.run(Operation::List, "", |dir| dir.list(""))? {
             let path = &entry.name;
             // Kafka's `-delete` directories have no number after their unique ID.
             if entry.is_dir && path.ends_with(DELETED) && number_of(path).is_some() {
                 removed += usize::from(self.remove_deleted(path)?);
+            } else if entry.is_dir && path.ends_with(STRAY) {
+                // It may belong to another user or have been removed, which is no disk failure.
+                let files = self.disk.run(Operation::List, path, |dir| Ok(dir.list(path).ok()))?;
+                strays.logs += 1;
+                strays.bytes += files.iter().flatten().map(|file| file.len_bytes).sum::<u64>();
             }
         }
+        *self.strays.lock() = strays;
         Ok(removed)
+    }
+
+    /// The stray logs as of the last [`Self::sweep`]. Does no I/O.
+    pub(crate) fn strays(&self) -> Strays {
+        *self.strays.lock()
     }
 
     fn remove_deleted(&self, path: &str) -> Result<bool, LogError> {

@@ -330,7 +330,7 @@ impl Guard for NodeGuard {
 const fn operation(right: Right) -> Operation {
     match right {
         Right::Read | Right::ReadMetrics => Operation::Describe,
-        Right::ChangeLogLevel => Operation::AlterConfigs,
+        Right::ReadLogs | Right::ChangeLogLevel => Operation::AlterConfigs,
         Right::Bootstrap | Right::ChangeVoters => Operation::Alter,
     }
 }

@@ -352,7 +352,8 @@ impl Host for NodeHost {
 
     fn topic_samples(&self) -> Vec<crate::service::TopicSample> {
         let Some(services) = self.services.upgrade() else { return Vec::new() };
-        services.context.partitions.topic_samples(&self.published.image())
+        let samples = services.context.partitions.topic_samples(&self.published.image());
+        samples.into_iter().map(|(sample, _)| sample).collect()
     }
 
     fn share_samples(&self, group: &str) -> Option<Vec<crate::service::ShareSample>> {

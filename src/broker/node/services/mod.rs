@@ -183,7 +183,8 @@ impl Services {
         };
         // No login is due, and the connection cannot request delegation tokens.
         let protocol = SecurityProtocol::Plaintext;
-        let security = ConnectionSecurity { protocol, principal: Some(principal), origin };
+        let security =
+            ConnectionSecurity { protocol, principal: Some(principal), origin, activity: None };
         self.server.serve_stream(stream, address, listener_of(service).name, security)
     }
 

@@ -141,6 +141,7 @@ impl Startup {
         handles: &Handles,
         control: &ControlPlane,
         Coordinators { groups, shares, .. }: &Coordinators,
+        statuses: &Arc<Statuses>,
         incarnation: Uuid,
     ) -> Arc<Collector> {
         let Self { config, seams, stop, tasks, .. } = self;
@@ -171,6 +172,8 @@ impl Startup {
             topics: Default::default(),
             planned_moves: Arc::clone(&control.planned_moves),
             config: Arc::clone(config),
+            statuses: Arc::clone(statuses),
+            incarnation,
         }
         .register();
         HealthSource {

@@ -64,6 +64,7 @@ impl Startup {
         let (cluster, quorum) =
             membership::begin(config, &directories, seams, runtimes, rng).await?;
         let handle = quorum.handle();
+        self.with_metrics(|| handle.register_metrics());
         let planned_moves = self.start_controller(&cluster, &handle);
 
         let Self { config, seams, runtimes, rng, clock, stop, tasks, .. } = self;
@@ -103,7 +104,8 @@ impl Startup {
                 .reporting_to(budgets.clone())
         };
         let rng = SmallRng::seed_from_u64(self.rng.random());
-        let (driver, controller) = driver::driver(quorum.clone(), activate, rng);
+        let (driver, controller) =
+            self.with_metrics(|| driver::driver(quorum.clone(), activate, rng));
         cluster.serve_controller(controller);
         self.runtimes.spawn(Workload::Control, &mut self.deciding, driver.run());
         planned_moves

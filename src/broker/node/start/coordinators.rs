@@ -53,7 +53,9 @@ impl Startup {
         let shares = metrics::with_local_recorder(&seams.registry, || {
             ShareChannel::start(clock.for_timestamps(), budgets.clone(), routes)
         });
-        let groups = groups(config, clock.for_timestamps(), budgets.clone(), shares.clone(), rng);
+        let groups = metrics::with_local_recorder(&seams.registry, || {
+            groups(config, clock.for_timestamps(), budgets.clone(), shares.clone(), rng)
+        });
         let leaders = Leaders {
             node: config.node_id,
             published: published.clone(),
@@ -112,6 +114,7 @@ fn groups(
         ..coordinator::Settings::default()
     };
     let (next_seed, shard_config) = (AtomicU64::new(rng.random()), Arc::clone(&config));
+    let metrics = group::GroupMetrics::new();
     let make = move |_, _| {
         // Another one each time: a shard that comes back to this node must not give out the ids of
         // members that it gave out before.
@@ -120,6 +123,7 @@ fn groups(
             .with_consumer_settings(Arc::clone(&consumers))
             .with_settings(group_settings.clone())
             .with_budgets(&budgets)
+            .with_metrics(metrics.clone())
     };
     let runtime = Runtime::with_outbox(settings, clock, make, move |work| {
         Box::pin(share_work::execute(shares.clone(), work))

@@ -26,7 +26,7 @@ use std::{mem, sync::Arc};
 use rand::{SeedableRng, rngs::StdRng};
 use tokio::{sync::watch, task::JoinSet};
 
-use super::{Node, NodeSeams, StartError, check::check_config, readiness::SERVING};
+use super::{Node, NodeSeams, StartError, check::check_config, readiness::SERVING, startup_topics};
 use crate::{
     base::Runtimes,
     budget::Budgets,
@@ -113,7 +113,13 @@ impl Startup {
             self.start_coordinators(&handles, logs.budget_limits, logs.updates).await?;
         self.spawn_storage_tasks(&handles, &control, &logs.statuses);
         let audit_topic = self.start_audit_topic(&handles, &security);
-        let collector = self.start_monitoring(&handles, &control, &coordinators, logs.incarnation);
+        let collector = self.start_monitoring(
+            &handles,
+            &control,
+            &coordinators,
+            &logs.statuses,
+            logs.incarnation,
+        );
 
         // After the recovery, and before the registration sends clients here.
         let listeners = self.bind(&handles, listeners).await?;
@@ -125,6 +131,8 @@ impl Startup {
             user.create(handles.published.clone(), handles.cluster.controllers(), &mut self.tasks)
                 .await;
         }
+        let (published, controllers) = (handles.published.clone(), handles.cluster.controllers());
+        startup_topics::create(&self.config, published, controllers, &mut self.tasks).await;
         self.seams.readiness.set(REGISTRATION, Ok(()));
         audit_writer.attach(audit_topic).await;
 

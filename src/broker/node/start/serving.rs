@@ -10,7 +10,7 @@ use crate::{
     bucket::Remote,
     net::{ListenerControl, Server},
     node::{restorer, services::Services},
-    tasks::{limits, token_expiry},
+    tasks::{limits, monitoring, token_expiry},
     tier::Statuses,
 };
 
@@ -60,7 +60,7 @@ impl Startup {
         let context = metrics::with_local_recorder(&seams.registry, || Context::from_parts(parts));
         context.append_dead_letters_of(&shares);
         context.telemetry.register(&seams.registry);
-        context.error_counts.register(&seams.registry);
+        context.register_metrics(&seams.registry);
         if let Some(tokens) = &context.tokens {
             tasks.spawn(token_expiry::run(
                 tokens.expiry_check_interval,
@@ -89,6 +89,8 @@ impl Startup {
             Arc::clone(&server),
             blocking,
         ));
+        monitoring::threads::register(&self.seams.registry, &self.runtimes, &handles.partitions);
+        monitoring::listener_metrics::register(&self.seams.registry, server.listener_table());
         let services = Services::new(context, &server, &self.seams);
         (server, services)
     }

@@ -72,7 +72,7 @@ impl ClientSoftware {
         self.0.get_or_init(|| [copy(name), copy(version)]);
     }
 
-    fn name_and_version(&self) -> [&str; 2] {
+    pub(crate) fn name_and_version(&self) -> [&str; 2] {
         self.0.get().map_or(["unknown"; 2], |[name, version]| [&**name, &**version])
     }
 }

@@ -251,6 +251,11 @@ impl Follower {
         self.high_watermark
     }
 
+    /// How far the log ends before the high watermark that the leader last sent.
+    pub(crate) fn lag_records(&self) -> i64 {
+        self.leader.high_watermark.0.saturating_sub(self.log_end_offset.0).max(0)
+    }
+
     /// The end of what it knows to be decided of transactions.
     #[must_use]
     pub fn last_stable_offset(&self) -> Offset {

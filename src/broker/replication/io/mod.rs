@@ -29,7 +29,7 @@ use self::{
 };
 use super::{Partitions, StallDetector, partition::StartCheckpoints, stages::Stages};
 use crate::{
-    base::{Blocking, TopicPartition},
+    base::{Blocking, PoolUsage, TopicPartition},
     config::RepairConfig,
     log::{DiskId, Log, LogDirectory, Space},
     metadata::{ConfigResource, MetadataImage},
@@ -148,6 +148,17 @@ impl Partitions {
             let write = io.queues.try_lock().map_or(Some(u64::MAX), |it| it.oldest_job_number());
             (write, io.read.progress())
         })
+    }
+
+    /// The load of every log directory's thread pools.
+    pub(crate) fn pool_usage(&self) -> Vec<PoolUsage> {
+        let pools =
+            self.shared.io.iter().flat_map(|io| [&io.write, &io.flush, &io.read, &io.background]);
+        let mut usage: Vec<PoolUsage> = pools.filter_map(Blocking::usage).collect();
+        // Pools that could not start a thread share their parent.
+        usage.sort_by(|a, b| a.name.cmp(&b.name));
+        usage.dedup_by(|a, b| a.name == b.name);
+        usage
     }
 
     /// Whether a write to some log directory hangs.

@@ -26,7 +26,12 @@ pub struct Registration {
 
 impl Registration {
     pub(super) fn has_min_isr(&self) -> bool {
-        self.isr.len() >= self.min_insync_replicas.min(self.replicas.len())
+        self.isr.len() >= self.min_isr()
+    }
+
+    /// The effective `min.insync.replicas`.
+    pub(in crate::replication) fn min_isr(&self) -> usize {
+        self.min_insync_replicas.min(self.replicas.len())
     }
 }
 

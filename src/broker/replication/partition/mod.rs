@@ -342,6 +342,19 @@ impl Partition {
         self.inner.lock().role.leader().is_some_and(|leader| !leader.has_min_isr())
     }
 
+    /// Whether this node leads, and the loss of one in-sync replica would stop `acks=all` writes.
+    pub(crate) fn is_at_min_isr(&self) -> bool {
+        let inner = self.inner.lock();
+        let registration = inner.role.leader().map(Leader::registration);
+        registration.is_some_and(|it| it.isr.len() == it.min_isr())
+    }
+
+    /// The committed records that this replica is known to lack. `None` unless it follows.
+    pub(crate) fn follower_lag_records(&self) -> Option<i64> {
+        let Role::Following(following) = &self.inner.lock().role else { return None };
+        Some(following.core.lag_records())
+    }
+
     /// Whether this node leads, can commit nothing for now, and does not hear whether others lead by now:
     /// whoever would wait here had better ask them.
     #[must_use]

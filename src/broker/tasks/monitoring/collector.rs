@@ -10,8 +10,12 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use uuid::Uuid;
 
-use super::{lag::GroupLag, topic_metrics::TopicSeries, zone_traffic};
+use super::{
+    lag::GroupLag, membership, partition_metrics::PartitionSeries, topic_metrics::TopicSeries,
+    zone_traffic,
+};
 use crate::{
     base::NodeId,
     cluster::{Cluster, LagFigures, MovesSummary, NodeFigures, view::Published, zones::Zones},
@@ -21,6 +25,7 @@ use crate::{
     observability::{Registry, Render},
     quorum::Handle,
     replication::{Lag, Partition, Partitions},
+    tier::Statuses,
     transport::Transport,
 };
 
@@ -38,6 +43,8 @@ pub(crate) struct Collector {
     pub(crate) topics: Mutex<TopicSeries>,
     pub(crate) planned_moves: Arc<AtomicU64>,
     pub(crate) config: Arc<NodeConfig>,
+    pub(crate) statuses: Arc<Statuses>,
+    pub(crate) incarnation: Uuid,
 }
 
 impl Collector {
@@ -59,14 +66,18 @@ impl Collector {
     /// Renders the metrics of logs, partitions, groups and the quorum, and on the active controller
     /// those of the cluster.
     fn render(&self, render: &mut Render) {
-        self.logs(render);
+        self.replicas(render);
+        self.directories(render);
         self.quorum(render);
-        if self.quorum.status().is_leader() {
+        let is_controller = self.quorum.status().is_leader();
+        if is_controller {
             self.controller(render);
-            self.leader_imbalance(render);
             self.zone_risks(render);
         }
         let image = self.published.image();
+        if !self.config.is_controller_only() {
+            membership::render_broker_state(&image, self.config.node_id, self.incarnation, render);
+        }
         let topics = image.topic_count() as f64;
         render.gauge("ottla_topics", "Number of topics in the cluster.", &[], topics);
         let partitions = image.partition_count() as f64;
@@ -77,6 +88,16 @@ impl Collector {
         self.lag.render(&image, render);
         self.topics(render);
         zone_traffic::render(self.partitions.zone_traffic(), &image, self.config.node_id, render);
+        if render.is_detailed() {
+            let series = PartitionSeries {
+                node: self.config.node_id,
+                is_controller,
+                image: &image,
+                partitions: &self.partitions,
+                statuses: &self.statuses,
+            };
+            series.render(&limits(&self.config, &image), render);
+        }
     }
 
     fn topics(&self, render: &mut Render) {
@@ -118,7 +139,7 @@ impl Collector {
         }
     }
 
-    fn logs(&self, render: &mut Render) {
+    fn replicas(&self, render: &mut Render) {
         let mut replicas = self.partitions.all();
         let held = replicas.len() + self.partitions.offline_count();
         replicas.retain(|replica| !replica.is_offline());
@@ -144,9 +165,18 @@ impl Collector {
             &[],
             below as f64,
         );
+        render.gauge(
+            "ottla_at_min_isr_partitions",
+            "Partitions led by this node that have exactly min.insync.replicas in sync.",
+            &[],
+            replicas.iter().filter(|replica| replica.is_at_min_isr()).count() as f64,
+        );
         self.followers(&replicas, render);
         self.transactions(&replicas, render);
         damage(&replicas, render);
+    }
+
+    fn directories(&self, render: &mut Render) {
         for directory in self.partitions.directories() {
             let location = directory.location();
             let labels = [("directory", location.as_str())];
@@ -161,6 +191,11 @@ impl Collector {
             render.gauge("ottla_logs", "Logs in the directory.", &labels, logs.len() as f64);
             let bytes: u64 = logs.iter().map(|log| log.size_bytes()).sum();
             render.gauge("ottla_log_size_bytes", "Size of all segments.", &labels, bytes as f64);
+            let strays = directory.strays();
+            let help = "Logs that were set aside, and that only an operator removes.";
+            render.gauge("ottla_stray_logs", help, &labels, strays.logs as f64);
+            let help = "Size of the logs that were set aside.";
+            render.gauge("ottla_stray_log_bytes", help, &labels, strays.bytes as f64);
             let handles = directory.open_handles() as f64;
             render.gauge("ottla_log_open_files", "Open log files.", &labels, handles);
             render.gauge(
@@ -199,21 +234,30 @@ impl Collector {
         );
     }
 
-    /// How far the followers of what is led here are.
+    /// The lag of this node's followers, and its own lag as a follower.
     fn followers(&self, replicas: &[Arc<Partition>], render: &mut Render) {
         let image = self.published.image();
-        let is_short = |replica: &&Arc<Partition>| {
-            let topic = image.topic(replica.id().topic);
-            let partition = topic.and_then(|topic| topic.partition(replica.id().partition));
-            replica.leader_epoch().is_some()
-                && partition.is_some_and(|one| one.is_under_replicated())
-        };
+        let led = replicas.iter().filter(|replica| replica.leader_epoch().is_some());
+        let led: Vec<_> = led.filter_map(|replica| image.partition(replica.id())).collect();
         render.gauge(
-        "ottla_under_replicated_partitions",
-        "Partitions led by this node with an out-of-sync replica, excluding replicas being added.",
-        &[],
-        replicas.iter().filter(is_short).count() as f64,
-    );
+            "ottla_under_replicated_partitions",
+            "Partitions led by this node with an out-of-sync replica, excluding replicas being \
+             added.",
+            &[],
+            led.iter().filter(|partition| partition.is_under_replicated()).count() as f64,
+        );
+        render.gauge(
+            "ottla_reassigning_partitions",
+            "Partitions led by this node that are being reassigned.",
+            &[],
+            led.iter().filter(|partition| partition.is_reassigning()).count() as f64,
+        );
+        render.gauge(
+            "ottla_follower_max_lag_records",
+            "Largest distance from a follower on this node to its leader's high watermark.",
+            &[],
+            replicas.iter().filter_map(|it| it.follower_lag_records()).max().unwrap_or(0) as f64,
+        );
         for (node, lag) in behind(replicas) {
             let node = node.to_string();
             let labels = [("follower", &*node)];
@@ -239,9 +283,10 @@ impl Collector {
         }
     }
 
-    /// Metrics that only the active controller reports: leaderless partitions and reassignments.
+    /// Metrics that only the active controller reports: brokers, leaderless partitions and moves.
     fn controller(&self, render: &mut Render) {
         let image = self.published.image();
+        membership::render_brokers(&image, render);
         let moves = MovesSummary::of(&image);
         let leaderless = image
             .topics()
@@ -254,6 +299,7 @@ impl Collector {
             &[],
             leaderless as f64,
         );
+        self.leader_imbalance(&image, leaderless, render);
         let mut show = |state, count| {
             render.gauge(
             "ottla_moves",
@@ -274,17 +320,17 @@ impl Collector {
         );
     }
 
-    fn leader_imbalance(&self, render: &mut Render) {
-        let image = self.published.image();
+    fn leader_imbalance(&self, image: &MetadataImage, leaderless: usize, render: &mut Render) {
         let own = image.config(&ConfigResource::broker(self.config.node_id));
         let cluster_default = image.config(&ConfigResource::all_brokers());
-        let imbalance = LeaderImbalance::of(&image, self.config.layers(&own, &cluster_default));
+        let imbalance = LeaderImbalance::of(image, self.config.layers(&own, &cluster_default));
         render.gauge(
             "ottla_leaders_not_preferred",
             "Partitions with a leader other than the preferred one, reported by the controller.",
             &[],
             imbalance.not_preferred as f64,
         );
+        render.gauge("ottla_imbalanced_partitions", "Partitions that are leaderless or off their preferred leader, reported by the controller.", &[], (imbalance.not_preferred + leaderless) as f64);
         render.gauge(
             "ottla_leaders_outside_zones",
             "Unpinned partitions led from outside ottla.leader.zones, reported by the controller.",
@@ -337,6 +383,9 @@ impl Collector {
             &[],
             status.raft.commit as f64,
         );
+        membership::render_quorum_role(&self.quorum, render);
+        let last = status.raft.last_index as f64;
+        render.gauge("ottla_raft_last_index", "Index of the last Raft entry.", &[], last);
         let applied = self.quorum.applied_index() as f64;
         render.gauge(
             "ottla_raft_applied_index",

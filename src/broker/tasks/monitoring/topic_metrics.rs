@@ -15,25 +15,57 @@ use tokio::time::Instant;
 use crate::{
     base::TopicId,
     observability::{OTHER, Render},
+    replication::RequestCounts,
     service::TopicSample,
 };
 
 /// How long a topic must be without traffic before a busy one can take its series.
 const IDLE: Duration = Duration::from_secs(600);
 
-/// The name and help text of each element of [`Traffic`].
+/// The name and help text of the first elements of [`Traffic`].
 const COUNTERS: [(&str, &str); 3] = [
     ("ottla_topic_produced_records_total", "Records in valid batches from producers."),
     ("ottla_topic_produced_bytes_total", "Bytes of valid batches from producers."),
     ("ottla_topic_fetched_bytes_total", "Bytes of batches returned to consumers."),
 ];
 
+/// The other elements, for detailed scrapes: the name per topic, that of the total, and the help text.
+const REQUEST_COUNTERS: [(&str, &str, &str); 4] = [
+    (
+        "ottla_topic_produce_requests_total",
+        "ottla_all_topics_produce_requests_total",
+        "Partitions that Produce requests addressed.",
+    ),
+    (
+        "ottla_topic_failed_produce_requests_total",
+        "ottla_all_topics_failed_produce_requests_total",
+        "Partitions in Produce requests whose batch was rejected.",
+    ),
+    (
+        "ottla_topic_fetch_requests_total",
+        "ottla_all_topics_fetch_requests_total",
+        "Partitions that Fetch requests read.",
+    ),
+    (
+        "ottla_topic_failed_fetch_requests_total",
+        "ottla_all_topics_failed_fetch_requests_total",
+        "Partitions in Fetch requests whose records could not be read.",
+    ),
+];
+
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Traffic([u64; 3]);
+struct Traffic([u64; 7]);
 
 impl Traffic {
-    const fn of(sample: &TopicSample) -> Self {
-        Self([sample.produced_records, sample.produced_bytes, sample.fetched_bytes])
+    fn of(sample: &TopicSample, requests: &RequestCounts) -> Self {
+        let mut all =
+            [sample.produced_records, sample.produced_bytes, sample.fetched_bytes, 0, 0, 0, 0];
+        all[COUNTERS.len()..].copy_from_slice(requests);
+        Self(all)
+    }
+
+    fn requests(&self) -> &[u64] {
+        &self.0[COUNTERS.len()..]
     }
 
     /// The increase since `before`. Counters restart if a topic's last replica here is re-created.
@@ -56,6 +88,11 @@ impl Traffic {
         for ((name, help), value) in COUNTERS.into_iter().zip(self.0) {
             render.counter(name, help, &[("topic", topic)], value as f64);
         }
+        if render.is_detailed() {
+            for ((name, _, help), value) in REQUEST_COUNTERS.into_iter().zip(self.requests()) {
+                render.counter(name, help, &[("topic", topic)], *value as f64);
+            }
+        }
     }
 }
 
@@ -73,18 +110,27 @@ struct Topic {
 pub(crate) struct TopicSeries {
     topics: BTreeMap<TopicId, Topic>,
     other: Traffic,
+    /// Includes deleted topics, up to their last scrape.
+    total: Traffic,
 }
 
 impl TopicSeries {
     /// Renders the series of `samples`, which must be newer than those of the last call.
     pub(in crate::tasks) fn render(
         &mut self,
-        mut samples: Vec<TopicSample>,
+        samples: Vec<(TopicSample, RequestCounts)>,
         limit: usize,
         now: Instant,
         render: &mut Render,
     ) {
         self.update(&samples, limit, now);
+        if render.is_detailed() {
+            for ((_, name, help), value) in REQUEST_COUNTERS.into_iter().zip(self.total.requests())
+            {
+                render.counter(name, help, &[], *value as f64);
+            }
+        }
+        let mut samples: Vec<_> = samples.into_iter().map(|(sample, _)| sample).collect();
         for sample in &samples {
             if let Some(series) = self.topics.get(&sample.id).and_then(|topic| topic.series) {
                 series.render(&sample.name, render);
@@ -113,10 +159,10 @@ impl TopicSeries {
         );
     }
 
-    fn update(&mut self, samples: &[TopicSample], limit: usize, now: Instant) {
+    fn update(&mut self, samples: &[(TopicSample, RequestCounts)], limit: usize, now: Instant) {
         let mut previous = std::mem::take(&mut self.topics);
         let (mut named, mut candidates) = (Vec::new(), Vec::new());
-        for sample in samples {
+        for (sample, requests) in samples {
             let known = previous.remove(&sample.id);
             let is_new = known.is_none();
             let mut topic = known.unwrap_or_else(|| Topic {
@@ -124,8 +170,10 @@ impl TopicSeries {
                 series: None,
                 last_active: now,
             });
-            let increase = Traffic::of(sample).since(topic.sampled);
-            topic.sampled = Traffic::of(sample);
+            let sampled = Traffic::of(sample, requests);
+            let increase = sampled.since(topic.sampled);
+            topic.sampled = sampled;
+            self.total.add(increase);
             if increase.bytes() > 0 {
                 topic.last_active = now;
             }
@@ -189,7 +237,7 @@ mod tests {
             let id = TopicId(Uuid::from_u128(u128::from(*name)));
             let mut sample = TopicSample::new(id, name.to_string().into());
             (sample.produced_bytes, sample.log_bytes) = (*bytes, *bytes);
-            sample
+            (sample, RequestCounts::default())
         });
         let mut render = Render::default();
         series.render(samples.collect(), limit, now, &mut render);

@@ -228,7 +228,7 @@ impl Diagnosis {
 
 /// The counts that decide the exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("found {errors} error(s) and {warnings} warning(s); {skipped} check(s) did not complete")]
+#[error("{}", self.summary())]
 pub(in crate::cli) struct Verdict {
     errors: usize,
     warnings: usize,
@@ -245,6 +245,25 @@ pub(super) enum Status {
 }
 
 impl Verdict {
+    /// The counts that are not zero.
+    fn summary(self) -> String {
+        let found = match (self.errors, self.warnings) {
+            (0, 0) => None,
+            (0, warnings) => Some(format!("found {warnings} warning(s)")),
+            (errors, 0) => Some(format!("found {errors} error(s)")),
+            (errors, warnings) => {
+                Some(format!("found {errors} error(s) and {warnings} warning(s)"))
+            }
+        };
+        let skipped =
+            (self.skipped > 0).then(|| format!("{} check(s) did not complete", self.skipped));
+        found.into_iter().chain(skipped).collect::<Vec<_>>().join("; ")
+    }
+
+    pub(in crate::cli) fn has_only_warnings(self) -> bool {
+        self.status() == Status::Warnings
+    }
+
     /// A skip outranks a warning, so a script that tolerates warnings still notices it.
     pub(super) const fn status(self) -> Status {
         match self {
@@ -261,6 +280,24 @@ impl Verdict {
             Status::Errors => 1,
             Status::Incomplete => 3,
             Status::Warnings => 4,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_verdict_names_only_what_was_found() {
+        for (errors, warnings, skipped, code, text) in [
+            (0, 1, 0, 4, "found 1 warning(s)"),
+            (2, 0, 0, 1, "found 2 error(s)"),
+            (0, 0, 3, 3, "3 check(s) did not complete"),
+            (2, 1, 3, 1, "found 2 error(s) and 1 warning(s); 3 check(s) did not complete"),
+        ] {
+            let verdict = Verdict { errors, warnings, skipped };
+            assert_eq!((verdict.exit_code(), verdict.to_string().as_str()), (code, text));
         }
     }
 }

@@ -18,13 +18,13 @@ mod limits;
 mod links;
 mod print;
 mod settings;
-mod state_topics;
+pub(in crate::cli) mod state_topics;
 #[cfg(test)]
 mod tests;
 mod tiering;
 mod zones;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use clap::{Args, ValueEnum as _};
 
@@ -38,7 +38,7 @@ use crate::{
         Shared,
         common::{failure::Failure, output::Out},
     },
-    client::TcpConnect,
+    client::{Client, ClientSecurity, TcpConnect},
 };
 
 #[derive(Debug, Args)]
@@ -85,6 +85,19 @@ pub(in crate::cli) async fn run(
     }
     let verdict = diagnosis.verdict();
     if verdict.status() == Status::Healthy { Ok(()) } else { Err(Failure::Doctor(verdict)) }
+}
+
+/// The result of all checks, as text and as JSON.
+pub(in crate::cli) async fn report(
+    client: &Client,
+    security: &ClientSecurity,
+    limit: Duration,
+) -> Result<(String, serde_json::Value), Failure> {
+    let facts = gather::facts(client, security, Arc::new(TcpConnect), limit).await?;
+    let checks = Check::value_variants();
+    let diagnosis = diagnose(&facts, checks);
+    let json = serde_json::to_value(print::Json::new(&diagnosis, checks))?;
+    Ok((print::text(&diagnosis, checks.len(), facts.nodes.len()), json))
 }
 
 /// Runs `checks`. The findings are sorted with errors first.

@@ -219,13 +219,17 @@ fn durability(facts: &Facts, topic: &Topic, is_redundant: bool, out: &mut Diagno
             one.replicas.len().saturating_sub(adding(facts, topic, one.partition).len())
         });
     let Some(factor) = factors.min() else { return };
+    let raise = |to: usize| {
+        let nodes = if facts.brokers().count() < to { "add brokers and " } else { "" };
+        format!("{nodes}run 'ottla topic alter NAME --replication-factor {to}'")
+    };
     if factor == 1 && is_redundant {
         out.report(
             Fault::ReplicationFactorLow,
             &object,
             "a partition has one replica, so it is offline whenever its node is, and lost with its \
              disk",
-            "add replicas with 'ottla topic reassign NAME:PARTITION --replicas ID,ID,ID --execute'",
+            raise(REDUNDANT_NODES),
         );
     }
     let Some(settings) = out.require(Check::Settings, &object, &topic.settings) else { return };
@@ -242,7 +246,11 @@ fn durability(facts: &Facts, topic: &Topic, is_redundant: bool, out: &mut Diagno
                 "{MIN_ISR} is {min_isr} with {factor} replicas, so acks=all writes fail whenever \
                  one node restarts"
             ),
-            format!("add a replica, or {}", set(&format!("{MIN_ISR}={}", factor - 1))),
+            format!(
+                "{}, or {}",
+                raise(min_isr.saturating_add(1)),
+                set(&format!("{MIN_ISR}={}", factor - 1))
+            ),
         ),
         _ => {}
     }
@@ -256,7 +264,7 @@ fn durability(facts: &Facts, topic: &Topic, is_redundant: bool, out: &mut Diagno
             &object,
             "flush.messages is above 1 and a partition has one replica, so a power failure loses \
              acknowledged records",
-            format!("add replicas, or {}", set("flush.messages=1")),
+            format!("{}, or {}", raise(REDUNDANT_NODES), set("flush.messages=1")),
         );
     }
 }

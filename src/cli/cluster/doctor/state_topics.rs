@@ -35,7 +35,10 @@ pub(super) fn check(facts: &Facts, out: &mut Diagnosis) {
 
 /// The service whose state is in the topic. Connect's names are configurable, so its topics are
 /// recognized as three with a common prefix.
-fn user_of(name: &str, names: &BTreeSet<&str>) -> Option<(&'static str, Retention)> {
+pub(in crate::cli) fn user_of(
+    name: &str,
+    names: &BTreeSet<&str>,
+) -> Option<(&'static str, Retention)> {
     if name == ServiceName::Registry.state_topic() {
         return Some(("the Schema Registry", Retention::Compacted));
     }
@@ -51,20 +54,14 @@ fn user_of(name: &str, names: &BTreeSet<&str>) -> Option<(&'static str, Retentio
 /// Each shortfall, with the command that fixes it.
 fn shortfalls(facts: &Facts, topic: &Topic, retention: Retention) -> Vec<(String, String)> {
     let (name, mut found) = (&topic.description.name, Vec::new());
-    let partitions = topic.description.partitions.iter().map(|one| {
-        let count = one.replicas.len().saturating_sub(adding(facts, topic, one.partition).len());
-        (count, one)
-    });
-    let Some((factor, weakest)) = partitions.min_by_key(|(count, _)| *count) else { return found };
+    let factors = (topic.description.partitions.iter())
+        .map(|one| one.replicas.len().saturating_sub(adding(facts, topic, one.partition).len()));
+    let Some(factor) = factors.min() else { return found };
     let wanted = facts.brokers().count().min(state_topic::REPLICAS.unsigned_abs().into());
     if factor < wanted {
-        // The present replicas stay, and running nodes are preferred.
-        let mut nodes: Vec<_> = facts.brokers().collect();
-        nodes.sort_by_key(|node| (!weakest.replicas.contains(&node.id), node.fenced));
-        let ids: Vec<_> = nodes.iter().take(wanted).map(|node| node.id.to_string()).collect();
         found.push((
             format!("a partition has {factor} replica(s) instead of {wanted}"),
-            format!("run 'ottla topic reassign {name} --replicas {} --execute'", ids.join(",")),
+            format!("run 'ottla topic alter {name} --replication-factor {wanted}'"),
         ));
     }
     let Ok(settings) = &topic.settings else { return found };

@@ -374,6 +374,8 @@ const CASES: &[Case] = &[
     (ReplicationFactorLow, "node 2", "offsets.topic", |f| f.set("offsets.topic.replication.factor", "1")),
     (ReplicationFactorLow, "node 2", "share.coordinator", |f| f.set("share.coordinator.state.topic.replication.factor", "1")),
     (ReplicationFactorLow, "topic t", "one replica", Facts::keep_one_replica),
+    (ReplicationFactorLow, "topic t", "alter NAME --replication-factor 3", Facts::keep_one_replica),
+    (MinIsrHigh, "topic t", "add brokers and run 'ottla topic alter NAME --replication-factor 4", |f| f.set_for_topic("min.insync.replicas", "3")),
     (MinIsrLow, "node 2", "--brokers", |f| f.set("min.insync.replicas", "1")),
     (MinIsrLow, "topic t", "--topic", |f| f.set_for_topic("min.insync.replicas", "1")),
     (MinIsrHigh, "topic t", "replicas=2", |f| f.set_for_topic("min.insync.replicas", "4")),
@@ -388,7 +390,7 @@ const CASES: &[Case] = &[
         f.nodes[1].roles = ProcessRoles::ControllerOnly;
         f.set("default.replication.factor", "2");
     }),
-    (StateTopicUnsafe, "topic _schemas", "_schemas --replicas 2,3,1 --execute", |f| {
+    (StateTopicUnsafe, "topic _schemas", "alter _schemas --replication-factor 3", |f| {
         f.topic().description.name = "_schemas".into();
         f.set_for_topic("min.insync.replicas", "");
         (f.partition().replicas, f.partition().isr) = (vec![2, 3], vec![2, 3]);

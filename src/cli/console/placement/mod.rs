@@ -5,7 +5,7 @@ mod drains;
 mod plans;
 mod throttles;
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use futures::future::BoxFuture;
 use ottla_console::{
@@ -23,6 +23,7 @@ use crate::{
         placement::{
             balance::{BalanceError, Cluster, MoveRow},
             reassign,
+            replication_factor::{Survey, Wanted},
         },
     },
     client::{Client, Reassignment},
@@ -41,6 +42,21 @@ impl Placement for Planner {
         Box::pin(async move {
             let read = Cluster::ask_for_plan(&context.client);
             compute(&context, read, move |it| plans::plan(it, &request)).await
+        })
+    }
+
+    fn plan_replication_factor(
+        &self,
+        context: PlacementContext,
+        topics: Vec<String>,
+        factor: usize,
+    ) -> Pending<'_, MovePlan> {
+        let wanted: BTreeMap<_, _> =
+            topics.into_iter().map(|topic| (topic, Wanted { factor, min_isr: None })).collect();
+        Box::pin(async move {
+            let survey = Survey::read(&context.client, &wanted).await.map_err(api_error)?;
+            let work = move || plans::replication_factor(survey);
+            context.host.blocking().run(work).await.map_err(ApiError::unavailable)
         })
     }
 

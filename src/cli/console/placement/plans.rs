@@ -15,6 +15,7 @@ use crate::{
             assign::{self, Assignments},
             balance::{Cluster, MoveRow, rows},
             reassign::is_named,
+            replication_factor::Survey,
         },
     },
     client::Partition,
@@ -99,6 +100,20 @@ fn side_effects(cluster: &Cluster, topics: &[String], moves: &[MoveRow]) -> Vec<
     let mut warnings = assign::side_effects(moves, cluster);
     warnings.extend(cluster.zone_warnings(moves, |at| is_named(topics, at)));
     warnings
+}
+
+pub(super) fn replication_factor(survey: Survey) -> MovePlan {
+    let blocker = match survey.plan() {
+        Ok(plan) => match plan.redirected() {
+            0 => return MovePlan { warnings: plan.warnings, ..listing(plan.moves) },
+            // `verify` would reject them.
+            count => format!(
+                "{count} partition(s) are being reassigned. Wait for them, or cancel them first."
+            ),
+        },
+        Err(failure) => explain(&failure),
+    };
+    MovePlan { blockers: vec![blocker], ..MovePlan::default() }
 }
 
 pub(super) fn drain(cluster: &Cluster, node: i32) -> Result<MovePlan, ApiError> {

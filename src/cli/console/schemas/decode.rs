@@ -23,6 +23,15 @@ const FAILURES_MAX: usize = 1_024;
 /// A principal, its address and a schema ID.
 type Lookup = (String, IpAddr, SchemaId);
 
+/// The name of a format in the console's API.
+pub(super) const fn format_name(format: Format) -> &'static str {
+    match format {
+        Format::Avro => "avro",
+        Format::Json => "json-schema",
+        Format::Protobuf => "protobuf",
+    }
+}
+
 /// Remembers failed lookups. Otherwise each record with an unknown ID would cost a quorum read, and
 /// each with a forbidden one an audit event.
 #[derive(Debug, Default)]
@@ -42,12 +51,7 @@ impl Decoder {
         let Ok(Frame { id, .. }) = Frame::read(header.as_deref(), &data) else { return Ok(None) };
         let (state, version) = self.authorized(catalog, caller, id).await?;
         let (format, json) = catalog.decode_as(&state, &version, header, data, style).await?;
-        let format = match format {
-            Format::Avro => "avro",
-            Format::Json => "json-schema",
-            Format::Protobuf => "protobuf",
-        };
-        Ok(Some(Decoded { format, schema_id: version.id, json }))
+        Ok(Some(Decoded { format: format_name(format), schema_id: version.id, json }))
     }
 
     /// A version with the schema, if the caller may read it.

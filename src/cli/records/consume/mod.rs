@@ -7,7 +7,7 @@
 mod release;
 mod share;
 
-use std::{collections::BTreeMap, fs::File, io, os::fd::AsFd as _, time::Duration};
+use std::{collections::BTreeMap, fs::File, io, os::fd::AsFd as _, sync::Arc, time::Duration};
 
 use clap::{Args, ValueEnum};
 use tokio::time::Instant;
@@ -16,6 +16,7 @@ use super::{
     printer::{Page, Printer},
     record_format::{Piece, RecordFormat},
     tail,
+    whole::{END_LINE, ExportStart},
 };
 use crate::{
     cli::{
@@ -33,6 +34,7 @@ use crate::{
         Assignor, Client, Consumer, ConsumerConfig, Fetched, GroupConfig, OffsetSpec, Partition,
         WireError, retrying,
     },
+    protocol::batch::Record,
 };
 
 /// How often the exit conditions are checked while no records arrive.
@@ -72,14 +74,38 @@ pub(in crate::cli) struct ConsumeArgs {
     /// headers, %d delivery count in a share group; escapes: %%, \n, \t, \0 and \\
     #[arg(short, long, default_value = "%v\\n")]
     format: String,
+    /// Print whole records as JSON Lines for 'ottla produce --records', between lines that mark the
+    /// start and the end; the default isolation level is then read_committed
+    #[arg(long, conflicts_with_all = ["format", "decode_key", "decode_value", "share_group"])]
+    records: bool,
     /// Which records of transactions to print
-    #[arg(long, value_enum, value_name = "LEVEL", default_value_t = Isolation::ReadUncommitted)]
+    #[arg(
+        long,
+        value_enum,
+        value_name = "LEVEL",
+        default_value_t = Isolation::ReadUncommitted,
+        default_value_if("records", "true", "read_committed")
+    )]
     isolation_level: Isolation,
     /// Short for --isolation-level read_committed
     #[arg(long, conflicts_with = "isolation_level")]
     read_committed: bool,
     #[command(flatten)]
     schemas: DecodeArgs,
+    #[arg(skip)]
+    pub(in crate::cli) formatter: Option<Arc<dyn Formatter>>,
+}
+
+/// A record format that replaces `--format` and decoding, except in a share group.
+pub(in crate::cli) trait Formatter: std::fmt::Debug + Send + Sync {
+    /// Appends `records`, which are part of `fetched`. Returns the offset of each, and its end
+    /// position in `bytes`.
+    fn write(
+        &self,
+        fetched: &Fetched,
+        records: &[Record],
+        bytes: &mut Vec<u8>,
+    ) -> Result<Vec<(i64, usize)>, Failure>;
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -136,12 +162,15 @@ pub(in crate::cli) async fn run(
     share::check(&args, &pieces)?;
     let (client, decoder) = (&shared.client()?, args.schemas.decoder(shared)?);
     args.until_end |= args.start.last.is_some() && !args.follow;
-    let format = if out.is_json() { RecordFormat::Json } else { RecordFormat::Template(pieces) };
+    let is_json = out.is_json() || args.records;
+    let format = if is_json { RecordFormat::Json } else { RecordFormat::Template(pieces) };
     let stdout = io::stdout().as_fd().try_clone_to_owned().map(File::from);
     let mut printer = stdout.and_then(Printer::new).map_err(Failure::Output)?;
     if let Some(group) = &args.share.share_group {
         return share::run(group, &args, client, format, decoder, printer).await;
     }
+    let export = describe_export(&args, client).await?;
+    let must_finish = export.as_ref().is_some_and(|export| export.has_end);
     let (mut consumer, ends) = start(&args, client).await?;
     let mut signals = StopSignals::install()?;
 
@@ -156,9 +185,14 @@ pub(in crate::cli) async fn run(
     };
     let printed = tokio::select! {
         biased;
-        _ = signals.next() => Ok(()),
+        signal = signals.next() => {
+            if must_finish { Err(Failure::Interrupted(signal)) } else { Ok(()) }
+        }
         () = reader_exited => Ok(()),
-        printed = session.print_all(&mut consumer, &mut printer) => printed,
+        printed = session.print_with_markers(export, &mut consumer, &mut printer) => match printed {
+            Err(Failure::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+            printed => printed,
+        },
     };
     printer.stop().await;
     let printed = printed.and(session.decoder.map_or(Ok(()), Decoder::finish));
@@ -179,6 +213,19 @@ pub(in crate::cli) async fn run(
     printed.and(closed)
 }
 
+/// The first line of the output with `--records`.
+async fn describe_export(
+    args: &ConsumeArgs,
+    client: &Client,
+) -> Result<Option<ExportStart>, Failure> {
+    if !args.records {
+        return Ok(None);
+    }
+    let topic = retrying!(client, client.deadline(), async { client.topic(&args.topic).await })?;
+    let has_end = args.until_end || args.max_records.is_some() || args.idle_timeout.is_some();
+    Ok(Some(ExportStart { topic: args.topic.clone(), partitions: topic.partitions.len(), has_end }))
+}
+
 async fn warn_if_missing(topic: &str, client: &Client) {
     if let Err(error) = client.topic(topic).await
         && error.wire() == Some(WireError::UnknownTopicOrPartition)
@@ -197,9 +244,11 @@ async fn start(
     let reset = if from_beginning { OffsetSpec::Earliest } else { OffsetSpec::Latest };
     let defaults = ConsumerConfig::default();
     let read_committed = args.read_committed || args.isolation_level == Isolation::ReadCommitted;
+    // A reset would hide from a copy that retention has deleted records ahead of it.
+    let may_reset = offset.is_none() && (!args.records || args.group.is_some());
     let config = ConsumerConfig {
         read_committed,
-        reset: offset.is_none().then_some(reset),
+        reset: may_reset.then_some(reset),
         // Only an empty fetch response proves that a partition is idle.
         max_wait: defaults.max_wait.min(args.idle_timeout.unwrap_or(Duration::MAX)),
         ..defaults
@@ -228,6 +277,17 @@ async fn start(
         let specs: Vec<_> = partitions.iter().map(|it| (it.clone(), OffsetSpec::Latest)).collect();
         let stable = client.list_stable_offsets(&specs).await?;
         ends.extend(stable.into_iter().filter_map(|(partition, end)| Some((partition, end?))));
+    }
+    let is_held_back =
+        |partition: &&Partition| ends.get(*partition) < high_watermarks.get(*partition);
+    if args.records
+        && args.until_end
+        && let Some(partition) = partitions.iter().find(is_held_back)
+    {
+        warn(&format!(
+            "{partition} has an open transaction, and its later records are not printed; 'ottla \
+             txn list' shows the open transactions"
+        ));
     }
     if let Some(count) = last {
         let ranges = found.into_iter().filter_map(|(partition, start)| {
@@ -268,6 +328,19 @@ struct Session<'a> {
 }
 
 impl Session<'_> {
+    /// Like [`Self::print_all`], between the first and the last line of `export` if there is one.
+    async fn print_with_markers(
+        &mut self,
+        export: Option<ExportStart>,
+        consumer: &mut Consumer,
+        printer: &mut Printer,
+    ) -> Result<(), Failure> {
+        let Some(export) = export else { return self.print_all(consumer, printer).await };
+        printer.print_text(&export.to_line()).await.map_err(Failure::Output)?;
+        self.print_all(consumer, printer).await?;
+        printer.print_text(END_LINE).await.map_err(Failure::Output)
+    }
+
     /// Prints records until an exit condition holds.
     async fn print_all(
         &mut self,
@@ -281,10 +354,7 @@ impl Session<'_> {
             let is_active = polled.is_some() || consumer.assignments() != assignment;
             if let Some(fetched) = polled {
                 let page = self.format_page(&fetched, consumer).await?;
-                match printer.print(page).await {
-                    Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
-                    printed => printed.map_err(Failure::Output)?,
-                }
+                printer.print(page).await.map_err(Failure::Output)?;
             }
             if is_active {
                 (idle_since, healthy_at) = (Instant::now(), Instant::now());
@@ -332,10 +402,21 @@ impl Session<'_> {
             decoder.load(wanted).await?;
         }
         let (mut bytes, mut records) = (Vec::new(), Vec::new());
-        for record in wanted {
-            let decoded = self.decoder.as_mut().map(|decoder| decoder.decode(partition, record));
-            self.format.write(partition, record, None, decoded.unwrap_or_default(), &mut bytes)?;
-            records.push((record.offset.0, bytes.len()));
+        if let Some(formatter) = &self.args.formatter {
+            records = formatter.write(fetched, wanted, &mut bytes)?;
+        } else {
+            for record in wanted {
+                let decoded =
+                    self.decoder.as_mut().map(|decoder| decoder.decode(partition, record));
+                self.format.write(
+                    partition,
+                    record,
+                    None,
+                    decoded.unwrap_or_default(),
+                    &mut bytes,
+                )?;
+                records.push((record.offset.0, bytes.len()));
+            }
         }
         self.remaining -= count as u64;
         consumer.take_back(partition, rest.first().map_or(after_fetch, |record| record.offset.0));

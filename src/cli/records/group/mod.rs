@@ -2,8 +2,8 @@
 
 mod describe;
 mod members;
-mod offsets;
-mod progress;
+pub(in crate::cli) mod offsets;
+pub(in crate::cli) mod progress;
 
 use clap::{Subcommand, ValueEnum};
 use serde::Serialize;

@@ -48,7 +48,7 @@ pub(in crate::cli) struct Reset {
 
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-struct To {
+pub(in crate::cli) struct To {
     /// Reset to the earliest offset
     #[arg(long)]
     to_earliest: bool,
@@ -74,7 +74,7 @@ struct To {
 }
 
 impl To {
-    fn target(&self) -> ResetTarget {
+    pub(in crate::cli) fn target(&self) -> ResetTarget {
         let timestamp_ms = self.to_timestamp.or_else(|| self.by_duration.map(times::ago_ms));
         (self.to_earliest.then_some(ResetTarget::Earliest))
             .or(self.to_latest.then_some(ResetTarget::Latest))

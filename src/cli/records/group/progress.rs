@@ -19,14 +19,14 @@ use crate::{
 
 /// What the output lacks. The command prints the rest, and then fails.
 #[derive(Debug, Default)]
-pub(super) struct Gaps {
+pub(in crate::cli) struct Gaps {
     leaderless: BTreeSet<Partition>,
     /// Why start offsets of share groups could not be read.
     unreadable: Vec<ClientError>,
 }
 
 impl Gaps {
-    pub(super) fn check(self) -> Result<(), Failure> {
+    pub(in crate::cli) fn check(self) -> Result<(), Failure> {
         require_leaders(&Vec::from_iter(self.leaderless), "the end offset and lag of")?;
         let missing = format!("it lacks {} start offset(s)", self.unreadable.len());
         match self.unreadable.into_iter().next() {
@@ -52,26 +52,26 @@ pub(super) fn require_leaders(leaderless: &[Partition], missing: &str) -> Result
 /// One row for each partition in which the group has an offset or an assignment.
 #[derive(Serialize)]
 #[serde(untagged)]
-pub(super) enum Progress {
+pub(in crate::cli) enum Progress {
     Committed(Vec<CommittedRow>),
     Share(Vec<ShareRow>),
 }
 
 #[derive(Serialize)]
-pub(super) struct CommittedRow {
-    topic: String,
-    partition: i32,
-    committed: Option<i64>,
+pub(in crate::cli) struct CommittedRow {
+    pub(in crate::cli) topic: String,
+    pub(in crate::cli) partition: i32,
+    pub(in crate::cli) committed: Option<i64>,
     log_start_offset: Option<i64>,
-    end_offset: Option<i64>,
+    pub(in crate::cli) end_offset: Option<i64>,
     lag: Option<i64>,
-    member: Option<String>,
-    client_id: Option<String>,
-    host: Option<String>,
+    pub(in crate::cli) member: Option<String>,
+    pub(in crate::cli) client_id: Option<String>,
+    pub(in crate::cli) host: Option<String>,
 }
 
 #[derive(Serialize)]
-pub(super) struct ShareRow {
+pub(in crate::cli) struct ShareRow {
     topic: String,
     partition: i32,
     start_offset: Option<i64>,
@@ -83,7 +83,7 @@ pub(super) struct ShareRow {
 }
 
 impl Progress {
-    pub(super) async fn read(
+    pub(in crate::cli) async fn read(
         group: &str,
         is_share: bool,
         members: &[GroupMember],

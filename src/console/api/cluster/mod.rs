@@ -1,6 +1,7 @@
 //! The cluster routes: status, nodes, voters, drains and reassignments.
 
 mod configs;
+mod connections;
 mod drains;
 mod elections;
 mod nodes;
@@ -35,6 +36,7 @@ pub(super) fn routes(api: Api) -> Api {
         .put("/cluster/configs", configs::change_defaults)
         .get("/cluster/nodes/{node}/configs", configs::of_node)
         .put("/cluster/nodes/{node}/configs", configs::change_node)
+        .get("/cluster/connections", connections::list)
         .get("/cluster/elections/plan", elections::plan)
         .post("/cluster/elections", elections::run)
         .get("/cluster/nodes/{node}/unregistration/plan", unregistration::plan)
@@ -46,6 +48,7 @@ pub(super) fn routes(api: Api) -> Api {
         .get("/cluster/reassignments", reassignments::list)
         .post("/cluster/reassignments", reassignments::execute)
         .post("/cluster/reassignments/plan", reassignments::plan)
+        .post("/cluster/replication-factor/plan", reassignments::plan_replication_factor)
         .post("/cluster/reassignments/cancel", reassignments::cancel)
         .delete("/cluster/throttles", reassignments::remove_throttles)
         .described_by(include_str!("openapi.json"))

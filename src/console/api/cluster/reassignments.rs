@@ -54,6 +54,13 @@ pub(super) struct Cancel {
     partitions: Vec<PartitionRef>,
 }
 
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct FactorChange {
+    topics: Vec<String>,
+    replication_factor: usize,
+}
+
 #[derive(Debug, Serialize)]
 pub(super) struct Removed {}
 
@@ -110,6 +117,20 @@ pub(super) async fn plan(
         )));
     }
     within(PLAN_TIMEOUT, call.shared.tools.placement.plan(context(&call)?, request)).await.map(Json)
+}
+
+pub(super) async fn plan_replication_factor(
+    call: Call,
+    Input(request): Input<FactorChange>,
+) -> Result<Json<MovePlan>, ApiError> {
+    let FactorChange { topics, replication_factor: factor } = request;
+    if !(1..=NAMES_MAX).contains(&topics.len()) || !(1..=NAMES_MAX).contains(&factor) {
+        return Err(ApiError::bad_request(format!(
+            "choose from 1 to {NAMES_MAX} topics, and a replication factor from 1 to {NAMES_MAX}"
+        )));
+    }
+    let plan = call.shared.tools.placement.plan_replication_factor(context(&call)?, topics, factor);
+    within(PLAN_TIMEOUT, plan).await.map(Json)
 }
 
 pub(super) async fn execute(

@@ -44,7 +44,7 @@ impl Session {
             oidc: visit.offers_oidc(),
             node_id: host.node_id().wire(),
             version: env!("CARGO_PKG_VERSION"),
-            schemas: visit.shared.tools.schemas.is_enabled(),
+            schemas: visit.shared.tools.schemas.can_encode(),
         }
     }
 }

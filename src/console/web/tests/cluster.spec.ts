@@ -88,6 +88,32 @@ test("the diagram, the tables and a node's page describe the cluster", async ({
   await expect(page.getByText("This node is not registered")).toBeVisible();
 });
 
+test("a topic's replication factor is raised without pinning it", async ({
+  page,
+  startCluster,
+}) => {
+  const cluster = await startCluster({ overrides: NO_BALANCER });
+  const topic = await createTopic(cluster, 3, 1);
+  await page.goto(cluster.url(`/topics/${topic}`));
+  await page.getByRole("link", { name: "Change", exact: true }).click();
+  const [factor, dialog] = [page.getByRole("spinbutton"), page.getByRole("dialog")];
+  await factor.fill("4");
+  await button(page, "Preview plan").click();
+  await expect(dialog).toContainText("only 3 broker(s)");
+  await page.keyboard.press("Escape");
+
+  await factor.fill("3");
+  await checkAccessibility(page);
+  await button(page, "Preview plan").click();
+  await button(dialog, "Start reassignment").click();
+  await expect(async () => {
+    const replicas = (await partitions(page, cluster, topic)).map((it) => it.replicas);
+    expect(replicas.map((it) => it.length)).toEqual([3, 3, 3]);
+    expect(new Set(replicas.map((it) => it[0])).size).toBe(3);
+  }).toPass();
+  expect(await cluster.ottla(["topic", "pins"])).toContain("No pinned partitions");
+});
+
 test("a plan starts only if it still applies, and its throttle is removed @long", async ({
   page,
   startCluster,

@@ -8,6 +8,7 @@ const LISTS = [
   "/cluster",
   "/cluster/reassignments",
   "/cluster/elections",
+  "/cluster/connections",
   "/cluster/configuration",
   "/cluster/configuration?node=2",
   "/topics",

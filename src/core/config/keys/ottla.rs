@@ -150,6 +150,16 @@ definitions! {
         "Issuer URL of the OpenID Connect provider at which users of the console can log in";
     "ottla.console.oidc.scope": String = Some("openid"), Any, Low, ReadOnly,
         "Scopes that the console requests from its OpenID Connect provider, separated by spaces";
+    "ottla.console.registry.ca.file": String = None, Any, Low, ReadOnly,
+        "PEM file with the CA certificates of the console's external Schema Registry; defaults to \
+         those of the system";
+    "ottla.console.registry.password": Password = None, Any, Medium, ReadOnly,
+        "Password or API secret of the console at its external Schema Registry";
+    "ottla.console.registry.urls": List = Some(""), Any, Medium, ReadOnly,
+        "URLs of the servers of an external Schema Registry, with which the console decodes and \
+         encodes records instead of this node's registry";
+    "ottla.console.registry.username": String = None, Any, Medium, ReadOnly,
+        "User name or API key of the console at its external Schema Registry";
     "ottla.console.session.idle.timeout.ms": Int = Some("1800000"), at_least(1000), Low, ReadOnly,
         "Time without user input after which a console session expires";
     "ottla.console.session.lifetime.ms": Int = Some("43200000"), at_least(1000), Low, ReadOnly,
@@ -158,6 +168,9 @@ definitions! {
         "PEM file with the CA certificates of the SQL servers; defaults to those of the system";
     "ottla.console.sql.urls": List = Some(""), Any, Medium, ReadOnly,
         "REST URLs of the servers of one SQL service, which the console tries in order";
+    "ottla.create.topics": String = None, Any, Medium, ReadOnly,
+        "Topics that the node creates at startup unless they exist, as \
+         NAME:PARTITIONS:REPLICAS:KEY=VALUE,…; only the name is required";
     "ottla.election.candidate.timeout.ms": Long = Some("-1"), at_least(-1), Medium, ClusterWide,
         "Time that a crashed in-sync replica waits for the others to confirm its log before it \
          leads, which loses any records that it lost without noticing; -1 waits indefinitely";
@@ -213,6 +226,9 @@ definitions! {
     "ottla.metrics.max.group.lag.series": Int = Some("10000"), at_least(0), Low, ClusterWide,
         "Series of consumer and share group lag that a node exports; beyond this, partitions and \
          then groups are added up";
+    "ottla.metrics.max.partitions": Int = Some("10000"), at_least(0), Low, ClusterWide,
+        "Partitions for which a node exports offsets, size and state in its detailed metrics; the \
+         others are counted in ottla_partitions_left_out";
     "ottla.metrics.max.topics": Int = Some("2000"), at_least(0), Low, ClusterWide,
         "Topics for which a node exports traffic and size; the others are added up in one series";
     "ottla.quorum.election.timeout.ms": Int = Some("500"), Between(300, 4_000), Medium, ReadOnly,

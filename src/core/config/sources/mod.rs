@@ -439,7 +439,13 @@ impl Draft {
     }
 
     fn reject(&mut self, origin: &Origin, key: &str, reason: impl Into<Reason>) {
-        self.errors.push(SettingError::new(origin, Some(key), reason));
+        // Releases up to 0.3.0 start with any value in this variable.
+        if matches!(origin, Origin::Variable(name) if name == variables::CREATE_TOPICS) {
+            let reason: Reason = reason.into();
+            self.warn(origin, format!("no topics are created: {reason}"));
+        } else {
+            self.errors.push(SettingError::new(origin, Some(key), reason));
+        }
     }
 
     fn warn(&mut self, origin: &Origin, text: impl fmt::Display) {

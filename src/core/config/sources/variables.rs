@@ -17,7 +17,8 @@ use super::{
 };
 use crate::{
     config::{
-        ProblemReason, Scope, definition, jaas_file, jvm, jvm_stores, node::unknown_key, properties,
+        ProblemReason, Scope, definition, jaas_file, jvm, jvm_stores, node::unknown_key,
+        properties, subsystems::formation,
     },
     security::Mechanism,
 };
@@ -28,6 +29,9 @@ pub(super) type Variables = BTreeMap<String, String>;
 pub(super) const KAFKA: &str = "KAFKA_";
 pub(super) const BITNAMI: &str = "KAFKA_CFG_";
 const OTTLA: &str = "OTTLA_";
+
+/// The name of `ottla.create.topics` in the wurstmeister/kafka image.
+pub(super) const CREATE_TOPICS: &str = "KAFKA_CREATE_TOPICS";
 
 /// The variables of the command line and of the repository's scripts.
 const RESERVED: [&str; 11] = [
@@ -88,6 +92,7 @@ pub(super) fn add(
         bitnami::read_files(draft, &mut variables);
         bitnami::rename_aliases(draft, &mut variables);
         choose_image_files(draft, &mut variables);
+        replace_topic_separator(&mut variables);
     }
     let mut own: Vec<_> =
         variables.iter().filter(|(name, _)| is_node_variable(name.as_ref())).collect();
@@ -104,14 +109,12 @@ pub(super) fn add(
                 bitnami::client_auth_key(name).unwrap_or_else(|| key.unwrap_or(&keys[0]).clone());
             let warning = "ignored, because only OTTLA_* variables override a TOML file".to_owned();
             draft.unread.push(Unread { origin, key, value: value.clone(), warning, hint: None });
-        } else if is_binary && (key.is_some() || bitnami::is_own(name)) {
-            draft.errors.push(SettingError::new(
-                &origin,
-                key.map(String::as_str),
-                Reason::NotUnicode,
-            ));
+        } else if let Some(key) = key.filter(|_| is_binary) {
+            draft.reject(&origin, key, Reason::NotUnicode);
+        } else if is_binary && bitnami::is_own(name) {
+            draft.errors.push(SettingError::new(&origin, None, Reason::NotUnicode));
         } else if let Some(key) = key {
-            has_kafka_keys |= name.starts_with(KAFKA);
+            has_kafka_keys |= name.starts_with(KAFKA) && name != CREATE_TOPICS;
             match value_of(draft, name, key, value) {
                 Ok(text) => draft.add(key, Some(text), origin),
                 Err(reason) => draft.reject(&origin, key, reason),
@@ -129,6 +132,14 @@ pub(super) fn add(
         }
     }
     variables
+}
+
+/// Puts each entry of [`CREATE_TOPICS`] on its own line, if the list has a custom separator.
+fn replace_topic_separator(variables: &mut Variables) {
+    let separator = variables.remove("KAFKA_CREATE_TOPICS_SEPARATOR").filter(|it| !it.is_empty());
+    if let (Some(separator), Some(list)) = (separator, variables.get_mut(CREATE_TOPICS)) {
+        *list = list.replace(&separator, "\n");
+    }
 }
 
 /// If both variables of a pair in [`IMAGE_FILES`] are set, keeps the one that the image uses.
@@ -152,7 +163,7 @@ fn choose_image_files(draft: &mut Draft, variables: &mut Variables) {
 
 /// The value that the variable `name` gives to `key`.
 fn value_of(draft: &mut Draft, name: &str, key: &str, text: &str) -> Result<String, Reason> {
-    if name.starts_with(OTTLA) {
+    if name.starts_with(OTTLA) || name == CREATE_TOPICS {
         return Ok(text.to_owned());
     }
     if IMAGE_FILES.iter().any(|(file, _)| *file == name) {
@@ -232,6 +243,9 @@ pub(super) fn default_listeners(draft: &mut Draft) {
 
 /// The keys that a variable may name, in the order in which they are tried.
 fn keys_of(name: &str) -> Vec<String> {
+    if name == CREATE_TOPICS {
+        return vec![formation::TOPICS.to_owned()];
+    }
     let key =
         |text: &str| text.to_lowercase().replace('_', ".").replace("...", "-").replace("..", "_");
     if let Some((_, direct)) = IMAGE_FILES.iter().find(|(file, _)| *file == name) {

@@ -1,7 +1,11 @@
 //! The settings of the web console. They come from the node's file only, so that no client can
 //! enable the console or change where its users log in.
 
-use std::{collections::BTreeSet, net::Ipv6Addr, time::Duration};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv6Addr},
+    time::Duration,
+};
 
 use axum::http::Uri;
 
@@ -29,6 +33,10 @@ const CONNECT_URLS: &str = "ottla.console.connect.urls";
 const CONNECT_CA_FILE: &str = "ottla.console.connect.ca.file";
 const SQL_URLS: &str = "ottla.console.sql.urls";
 const SQL_CA_FILE: &str = "ottla.console.sql.ca.file";
+const REGISTRY_URLS: &str = "ottla.console.registry.urls";
+const REGISTRY_CA_FILE: &str = "ottla.console.registry.ca.file";
+const REGISTRY_USERNAME: &str = "ottla.console.registry.username";
+const REGISTRY_PASSWORD: &str = "ottla.console.registry.password";
 
 const OIDC_KEYS: [&str; 5] = [ISSUER, CLIENT_ID, CLIENT_SECRET, SCOPE, CA_FILE];
 const LOOPBACK_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "[::1]"];
@@ -163,7 +171,7 @@ pub(in crate::config) fn is_unused(file: &dyn Layer, name: &str) -> bool {
     }
 }
 
-/// Rejects malformed host names and URLs, and incomplete OIDC settings.
+/// Rejects malformed host names and URLs, and incomplete registry or OIDC settings.
 pub(in crate::config) fn check(config: &NodeConfig) -> Result<(), Violation> {
     let violation = |key, problem| Err(Violation::Console { key, problem });
     let hosts = config.configured_console_hosts();
@@ -172,9 +180,11 @@ pub(in crate::config) fn check(config: &NodeConfig) -> Result<(), Violation> {
         return violation(ALLOWED_HOSTS, problem);
     }
     // The URL is not quoted, because it may contain a password.
-    for (key, ca_key, example) in
-        [(CONNECT_URLS, CONNECT_CA_FILE, "worker1:8083"), (SQL_URLS, SQL_CA_FILE, "sql1:8088")]
-    {
+    for (key, ca_key, example) in [
+        (CONNECT_URLS, CONNECT_CA_FILE, "worker1:8083"),
+        (SQL_URLS, SQL_CA_FILE, "sql1:8088"),
+        (REGISTRY_URLS, REGISTRY_CA_FILE, "registry1:8081"),
+    ] {
         let urls = config.console_upstream(key, ca_key).urls;
         if let Some(index) = urls.iter().position(|url| !is_upstream_url(url)) {
             let problem = format!(
@@ -184,6 +194,7 @@ pub(in crate::config) fn check(config: &NodeConfig) -> Result<(), Violation> {
             return violation(key, problem);
         }
     }
+    check_registry(config)?;
     let is_set = |key: &&str| config.settings.get(*key).is_some_and(|text| !text.trim().is_empty());
     let Some(present) = OIDC_KEYS.into_iter().find(is_set) else { return Ok(()) };
     if let Some(missing) = [ISSUER, CLIENT_ID].into_iter().find(|key| !is_set(key)) {
@@ -194,6 +205,42 @@ pub(in crate::config) fn check(config: &NodeConfig) -> Result<(), Violation> {
     if location.is_none_or(str::is_empty) {
         let problem = "must be the provider's URL, such as https://login.example.com/realms/main";
         return violation(ISSUER, problem.to_owned());
+    }
+    Ok(())
+}
+
+/// Rejects incomplete settings of the external registry, and a password that others could read.
+fn check_registry(config: &NodeConfig) -> Result<(), Violation> {
+    let violation = |key, problem| Err(Violation::Console { key, problem });
+    let is_set = |key: &str| config.console_text(key).is_some();
+    let urls = config.console_upstream(REGISTRY_URLS, REGISTRY_CA_FILE).urls;
+    for (present, required, is_missing) in [
+        (REGISTRY_CA_FILE, REGISTRY_URLS, urls.is_empty()),
+        (REGISTRY_USERNAME, REGISTRY_URLS, urls.is_empty()),
+        (REGISTRY_USERNAME, REGISTRY_PASSWORD, !is_set(REGISTRY_PASSWORD)),
+        (REGISTRY_PASSWORD, REGISTRY_USERNAME, !is_set(REGISTRY_USERNAME)),
+    ] {
+        if is_missing && is_set(present) {
+            return violation(required, format!("must be set because {present} is set"));
+        }
+    }
+    if config.console_text(REGISTRY_USERNAME).is_some_and(|name| name.contains(':')) {
+        let problem = format!("must not contain a colon; put the password in {REGISTRY_PASSWORD}");
+        return violation(REGISTRY_USERNAME, problem);
+    }
+    let urls = urls.iter().filter_map(|url| url.parse::<Uri>().ok());
+    for url in urls.filter(|url| url.scheme_str() != Some("https")) {
+        let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
+        let is_loopback =
+            host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        let key = if is_loopback || is_set(REGISTRY_CA_FILE) {
+            REGISTRY_CA_FILE
+        } else {
+            REGISTRY_PASSWORD
+        };
+        if is_set(key) {
+            return violation(REGISTRY_URLS, format!("{url} must use https because {key} is set"));
+        }
     }
     Ok(())
 }
@@ -254,6 +301,27 @@ mod tests {
             let violations = check_startup(&config(lines));
             assert_eq!(violations.len(), 1, "{lines}");
             assert!(violations[0].to_string().starts_with(key), "{violations:?}");
+        }
+    }
+
+    #[test]
+    fn an_external_registry_needs_complete_settings_that_protect_its_password() {
+        let login = "username = 'a'\npassword = 'hunter2'";
+        for (urls, rest, key) in [
+            ("http://r.invalid", "", None),
+            ("https://r.invalid,http://[::1]:1,http://localhost:1", login, None),
+            ("https://r.invalid,http://r.invalid", login, Some(REGISTRY_URLS)),
+            ("https://a:hunter2@r.invalid", "", Some(REGISTRY_URLS)),
+            ("http://localhost:1", "ca.file = '/ca.pem'", Some(REGISTRY_URLS)),
+            ("", login, Some(REGISTRY_URLS)),
+            ("https://r.invalid", "username = 'a'", Some(REGISTRY_PASSWORD)),
+            ("https://r.invalid", "password = 'hunter2'", Some(REGISTRY_USERNAME)),
+            ("https://r.invalid", "username = 'a:b'\npassword = 'c'", Some(REGISTRY_USERNAME)),
+        ] {
+            let config = config(&format!("[ottla.console.registry]\nurls = '{urls}'\n{rest}"));
+            let message = check(&config).err().map(|it| it.to_string()).unwrap_or_default();
+            let is_expected = key.map_or(message.is_empty(), |key| message.starts_with(key));
+            assert!(is_expected && !message.contains("hunter2"), "{urls} {rest}: {message}");
         }
     }
 

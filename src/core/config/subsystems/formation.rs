@@ -1,4 +1,4 @@
-//! The settings with which nodes form a cluster automatically: the secret and the initial voters.
+//! The settings with which nodes form a cluster automatically: its secret, voters and topics.
 
 use std::collections::BTreeSet;
 
@@ -8,6 +8,7 @@ use crate::{
 };
 
 pub(in crate::config) const SECRET: &str = "ottla.cluster.secret";
+pub(in crate::config) const TOPICS: &str = "ottla.create.topics";
 pub(in crate::config) const VOTERS: &str = "ottla.bootstrap.voters";
 
 /// Parses an element of `ottla.bootstrap.voters`.

@@ -83,6 +83,8 @@ async fn commands_log_in_with_a_properties_file_or_a_profile() {
     assert!(stranger.take_requests().is_empty());
     user.expect("node can-stop 1 --command-config alice", 1, "DESCRIBE").await;
     user.expect("node can-stop 1 --command-config admin", 1, "partitions: t-0").await;
+    user.expect("connection list --command-config alice", 1, "DESCRIBE").await;
+    user.expect("connection list --user admin --command-config admin", 0, "User:admin").await;
     user.expect("topic list --command-config missing", 2, "cannot read missing").await;
 
     user.expect("profile create root --command-config admin --use", 0, "created").await;

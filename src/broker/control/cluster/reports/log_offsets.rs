@@ -1,4 +1,5 @@
-//! Requests the log start offset and high watermark of a peer's replicas, for the lag metric.
+//! Requests the log start offset and high watermark of a peer's replicas, for the lag metric. The
+//! same messages carry the timestamps of the records that groups read next.
 //!
 //! Unlike the calls in `replicas`, this works at every metadata level: an older node rejects the
 //! request as unknown, and the caller tries another replica.
@@ -15,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join, join_all};
 use parking_lot::Mutex;
 use tokio::{
     sync::OnceCell,
@@ -35,6 +36,8 @@ use crate::{
 
 /// The most partitions in one request: about 250 KiB.
 const PARTITIONS_MAX: usize = 10_000;
+/// The most timestamps in one request: about 750 KiB. The others stay unknown.
+const POSITIONS_MAX: usize = 20_000;
 /// How long a batch accepts requests.
 const BATCH_DELAY: Duration = Duration::from_millis(200);
 /// How long a batch then waits for a partition's leader.
@@ -45,9 +48,33 @@ const RELAY_TIMEOUT: Duration = Duration::from_secs(3);
 /// From the log start offset to the high watermark, by partition.
 pub(crate) type OffsetRanges = BTreeMap<TopicPartition, Range<Offset>>;
 
+/// An offset in a partition.
+pub(crate) type Position = (TopicPartition, Offset);
+pub(crate) type Positions = BTreeSet<Position>;
+/// The timestamp of the first committed record from each position on; `i64::MAX` if there is none.
+pub(crate) type Timestamps = BTreeMap<Position, i64>;
+
+/// What replicas have reported. Anything unknown is absent.
+#[derive(Debug, Default)]
+pub(crate) struct Reported {
+    pub(crate) ranges: OffsetRanges,
+    pub(crate) timestamps: Timestamps,
+}
+
+impl Reported {
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.ranges.extend(other.ranges);
+        self.timestamps.extend(other.timestamps);
+    }
+}
+
 /// Returns the offsets of a local replica if it is in sync. It must not hold the cluster.
 pub(crate) type ServeLogOffsets =
     Box<dyn Fn(TopicPartition) -> Option<Range<Offset>> + Send + Sync>;
+
+/// Adds the timestamps in the given ranges of local replicas, in less than [`BATCH_TIMEOUT`].
+pub(crate) type ServeTimestamps =
+    Box<dyn Fn(OffsetRanges, Positions) -> BoxFuture<'static, Reported> + Send + Sync>;
 
 /// A request, or a response that lists only the partitions whose offsets are known.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -57,12 +84,46 @@ pub(in crate::control::cluster) struct LogOffsets {
     /// Whether the receiver requests the offsets that it lacks from their leaders. 0.3.0 ignores it.
     #[prost(bool, tag = "2")]
     relay: bool,
+    /// 0.3.0 ignores these, and returns none.
+    #[prost(message, repeated, tag = "3")]
+    timestamps: Vec<TimestampEntry>,
 }
 
 impl LogOffsets {
-    fn into_ranges(self) -> impl Iterator<Item = (TopicPartition, Range<Offset>)> {
-        let range = |entry: Entry| Offset(entry.log_start_offset)..Offset(entry.high_watermark);
-        self.partitions.into_iter().map(move |entry| (entry.id(), range(entry)))
+    /// Requests the offsets of `ids`, and the timestamps at those `positions` that are in them.
+    fn request(ids: &[TopicPartition], positions: &Positions, relay: bool) -> Self {
+        let positions = ids.iter().flat_map(|id| positions_in(positions, *id)).take(POSITIONS_MAX);
+        Self {
+            partitions: ids.iter().copied().map(Entry::from).collect(),
+            relay,
+            timestamps: positions.map(|position| timestamp_entry((position, 0))).collect(),
+        }
+    }
+
+    fn response(reported: Reported) -> Self {
+        Self {
+            partitions: reported.ranges.iter().map(|(id, range)| entry_of(*id, range)).collect(),
+            relay: false,
+            timestamps: reported.timestamps.into_iter().map(timestamp_entry).collect(),
+        }
+    }
+
+    fn into_reported(self) -> Reported {
+        let range = |it: Entry| (it.id(), Offset(it.log_start_offset)..Offset(it.high_watermark));
+        let timestamp = |it: TimestampEntry| ((it.id(), Offset(it.offset)), it.timestamp_ms);
+        Reported {
+            ranges: self.partitions.into_iter().take(PARTITIONS_MAX).map(range).collect(),
+            timestamps: self.timestamps.into_iter().take(POSITIONS_MAX).map(timestamp).collect(),
+        }
+    }
+}
+
+partition_message! {
+    struct TimestampEntry {
+        #[prost(int64, tag = "4")]
+        offset: i64,
+        #[prost(int64, tag = "5")]
+        timestamp_ms: i64,
     }
 }
 
@@ -78,6 +139,7 @@ partition_message! {
 /// The state for serving the requests of peers.
 pub(in crate::control::cluster) struct Server {
     local_offsets: ServeLogOffsets,
+    timestamps: ServeTimestamps,
     last_batch: Mutex<Weak<Batch>>,
 }
 
@@ -85,25 +147,26 @@ pub(in crate::control::cluster) struct Server {
 /// cancelled, another takes over.
 struct Batch {
     closes_at: Instant,
-    partitions: Mutex<BTreeSet<TopicPartition>>,
-    offsets: OnceCell<OffsetRanges>,
+    requested: Mutex<(BTreeSet<TopicPartition>, Positions)>,
+    offsets: OnceCell<Reported>,
 }
 
 impl Server {
-    /// Adds `partitions` to the open batch, or to a new one.
-    fn join_batch(&self, partitions: BTreeSet<TopicPartition>) -> Arc<Batch> {
+    /// Adds a request to the open batch, or to a new one.
+    fn join_batch(&self, partitions: BTreeSet<TopicPartition>, positions: Positions) -> Arc<Batch> {
         let mut last = self.last_batch.lock();
         if let Some(batch) = last.upgrade() {
             // Locked before the check, so that the batch cannot start without these partitions.
-            let mut listed = batch.partitions.lock();
+            let mut listed = batch.requested.lock();
             if Instant::now() < batch.closes_at {
-                listed.extend(partitions);
+                listed.0.extend(partitions);
+                listed.1.extend(positions);
                 return Arc::clone(&batch);
             }
         }
         let batch = Arc::new(Batch {
             closes_at: Instant::now() + BATCH_DELAY,
-            partitions: Mutex::new(partitions),
+            requested: Mutex::new((partitions, positions)),
             offsets: OnceCell::new(),
         });
         *last = Arc::downgrade(&batch);
@@ -112,9 +175,13 @@ impl Server {
 }
 
 impl Cluster {
-    /// Sets the handler for the requests of peers. Only the first call has an effect.
-    pub(crate) fn serve_log_offsets(&self, serve: ServeLogOffsets) {
-        let server = Server { local_offsets: serve, last_batch: Mutex::default() };
+    /// Sets the handlers for the requests of peers. Only the first call has an effect.
+    pub(crate) fn serve_log_offsets(
+        &self,
+        local_offsets: ServeLogOffsets,
+        timestamps: ServeTimestamps,
+    ) {
+        let server = Server { local_offsets, timestamps, last_batch: Mutex::default() };
         drop(self.0.log_offsets.set(server));
     }
 
@@ -124,18 +191,18 @@ impl Cluster {
         &self,
         node: NodeId,
         partitions: &[TopicPartition],
+        positions: &Positions,
         deadline: Instant,
-    ) -> Option<Vec<(TopicPartition, Range<Offset>)>> {
-        let mut found = Vec::new();
+    ) -> Option<Reported> {
+        let mut found = Reported::default();
         for chunk in partitions.chunks(PARTITIONS_MAX) {
-            let partitions = chunk.iter().copied().map(Entry::from).collect();
-            let request = LogOffsets { partitions, relay: false };
+            let request = LogOffsets::request(chunk, positions, false);
             let response = self.ask(node, Ask::LogOffsets(request), deadline).await;
             let response = response
                 .inspect_err(|error| debug!(%node, %error, "cannot request log offsets"))
                 .ok()?;
             let Answer::LogOffsets(response) = response else { return None };
-            found.extend(response.into_ranges());
+            found.merge(response.into_reported());
         }
         Some(found)
     }
@@ -145,14 +212,17 @@ impl Cluster {
     pub(crate) async fn relayed_log_offsets(
         &self,
         partitions: &BTreeSet<TopicPartition>,
+        positions: &Positions,
         image: &MetadataImage,
-    ) -> OffsetRanges {
-        let Some(ask) = self.relay_request(partitions, image) else { return OffsetRanges::new() };
+    ) -> Reported {
+        let Some(ask) = self.relay_request(partitions, positions, image) else {
+            return Reported::default();
+        };
         match self.ask_leader(&ask, true, Instant::now() + RELAY_TIMEOUT).await {
-            Ok(Answer::LogOffsets(response)) => response.into_ranges().collect(),
+            Ok(Answer::LogOffsets(response)) => response.into_reported(),
             _ => {
                 debug!("the controller did not relay the request for log offsets");
-                OffsetRanges::new()
+                Reported::default()
             }
         }
     }
@@ -160,6 +230,7 @@ impl Cluster {
     fn relay_request(
         &self,
         partitions: &BTreeSet<TopicPartition>,
+        positions: &Positions,
         image: &MetadataImage,
     ) -> Option<Ask> {
         if partitions.is_empty()
@@ -176,11 +247,11 @@ impl Cluster {
             leader_of(image, *id).is_some_and(|leader| !peers.contains(&leader))
         };
         let relayed = partitions.iter().copied().filter(needs_relay);
-        let partitions: Vec<_> = relayed.take(PARTITIONS_MAX).map(Entry::from).collect();
+        let partitions: Vec<_> = relayed.take(PARTITIONS_MAX).collect();
         if partitions.is_empty() {
             return None;
         }
-        Some(Ask::LogOffsets(LogOffsets { partitions, relay: true }))
+        Some(Ask::LogOffsets(LogOffsets::request(&partitions, positions, true)))
     }
 
     pub(in crate::control::cluster) async fn log_offsets_here(
@@ -190,29 +261,48 @@ impl Cluster {
         let Some(server) = self.0.log_offsets.get() else {
             return Answer::refused("it is starting");
         };
-        let (mut partitions, mut missing) = (Vec::new(), BTreeSet::new());
-        for id in request.partitions.into_iter().take(PARTITIONS_MAX).map(Entry::id) {
+        let (relay, requested) = (request.relay, request.into_reported());
+        let (mut local, mut missing) = (OffsetRanges::new(), BTreeSet::new());
+        for id in requested.ranges.into_keys() {
             if let Some(offsets) = (server.local_offsets)(id) {
-                partitions.push(entry_of(id, &offsets));
-            } else if request.relay {
+                local.insert(id, offsets);
+            } else if relay {
                 missing.insert(id);
             }
         }
-        if !missing.is_empty() {
-            let batch = server.join_batch(missing.clone());
-            let found = batch.offsets.get_or_init(|| self.run_offsets_batch(&batch)).await;
-            for id in missing {
-                partitions.extend(found.get(&id).map(|offsets| entry_of(id, offsets)));
-            }
-        }
-        Answer::LogOffsets(LogOffsets { partitions, relay: false })
+        let (here, elsewhere): (Positions, Positions) =
+            requested.timestamps.into_keys().partition(|(id, _)| local.contains_key(id));
+        let (mut reported, relayed) =
+            join((server.timestamps)(local, here), self.relay_offsets(server, missing, elsewhere))
+                .await;
+        reported.merge(relayed);
+        Answer::LogOffsets(LogOffsets::response(reported))
     }
 
-    async fn run_offsets_batch(&self, batch: &Batch) -> OffsetRanges {
+    async fn relay_offsets(
+        &self,
+        server: &Server,
+        partitions: BTreeSet<TopicPartition>,
+        positions: Positions,
+    ) -> Reported {
+        if partitions.is_empty() {
+            return Reported::default();
+        }
+        let batch = server.join_batch(partitions.clone(), positions.clone());
+        let found = batch.offsets.get_or_init(|| self.run_offsets_batch(&batch)).await;
+        let range = |id: TopicPartition| Some((id, found.ranges.get(&id)?.clone()));
+        let timestamp = |position: Position| Some((position, *found.timestamps.get(&position)?));
+        Reported {
+            ranges: partitions.into_iter().filter_map(range).collect(),
+            timestamps: positions.into_iter().filter_map(timestamp).collect(),
+        }
+    }
+
+    async fn run_offsets_batch(&self, batch: &Batch) -> Reported {
         sleep_until(batch.closes_at).await;
-        let Some(quorum) = self.quorum() else { return OffsetRanges::new() };
+        let Some(quorum) = self.quorum() else { return Reported::default() };
         let image = quorum.image();
-        let partitions = batch.partitions.lock().clone();
+        let (partitions, positions) = batch.requested.lock().clone();
         let mut requests = BTreeMap::<NodeId, Vec<TopicPartition>>::new();
         for id in partitions {
             if let Some(leader) = leader_of(&image, id).filter(|node| *node != self.node_id()) {
@@ -221,15 +311,26 @@ impl Cluster {
         }
         let (mut calls, deadline) = (Vec::new(), Instant::now() + BATCH_TIMEOUT);
         for (leader, ids) in &requests {
-            calls.push(self.log_offsets(*leader, ids, deadline));
+            calls.push(self.log_offsets(*leader, ids, &positions, deadline));
         }
-        let responses = join_all(calls).await;
-        responses.into_iter().flatten().flatten().collect()
+        let mut found = Reported::default();
+        for response in join_all(calls).await.into_iter().flatten() {
+            found.merge(response);
+        }
+        found
     }
 }
 
 fn leader_of(image: &MetadataImage, id: TopicPartition) -> Option<NodeId> {
     image.partition(id)?.leader
+}
+
+fn positions_in(positions: &Positions, id: TopicPartition) -> impl Iterator<Item = Position> {
+    positions.range((id, Offset(i64::MIN))..=(id, Offset(i64::MAX))).copied()
+}
+
+fn timestamp_entry(((id, offset), timestamp_ms): (Position, i64)) -> TimestampEntry {
+    TimestampEntry { offset: offset.0, timestamp_ms, ..TimestampEntry::from(id) }
 }
 
 fn entry_of(id: TopicPartition, offsets: &Range<Offset>) -> Entry {
@@ -243,15 +344,21 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn requests_share_a_batch_until_it_closes() {
-        let server = Server { local_offsets: Box::new(|_| None), last_batch: Mutex::default() };
+        let server = Server {
+            local_offsets: Box::new(|_| None),
+            timestamps: Box::new(|_, _| Box::pin(async { Reported::default() })),
+            last_batch: Mutex::default(),
+        };
         let topic = TopicId(uuid::Uuid::nil());
         let join = |index: i32| {
-            server.join_batch([TopicPartition { topic, partition: PartitionIndex(index) }].into())
+            let id = TopicPartition { topic, partition: PartitionIndex(index) };
+            server.join_batch([id].into(), [(id, Offset(5))].into())
         };
         let first = join(0);
         assert!((1..100).all(|caller| Arc::ptr_eq(&join(caller % 3), &first)));
         sleep_until(first.closes_at).await;
         let second = join(7);
-        assert_eq!([first, second].map(|batch| batch.partitions.lock().len()), [3, 1]);
+        assert_eq!(first.requested.lock().1.len(), 3);
+        assert_eq!([first, second].map(|batch| batch.requested.lock().0.len()), [3, 1]);
     }
 }

@@ -232,7 +232,7 @@ impl Zones {
             next: self.advice(
                 &self.controllers,
                 "give each partition replicas in three racks, and a min.insync.replicas that any \
-                 two of them satisfy",
+                 two of them satisfy; 'ottla topic alter NAME --replication-factor 3' adds replicas",
             ),
         })
     }

@@ -26,6 +26,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use metrics::{Histogram, describe_histogram, histogram};
 use prost::Message as _;
 use rand::{Rng, rngs::SmallRng};
 use tokio::{
@@ -160,6 +161,7 @@ pub enum RequestError {
 struct Waiting<D: Decider> {
     request: D::Request,
     id: Option<RequestId>,
+    queued: Instant,
     deadline: Instant,
     done: oneshot::Sender<Result<D::Response, RequestError>>,
 }
@@ -192,7 +194,7 @@ impl<D: Decider> Client<D> {
         deadline: Instant,
     ) -> Result<D::Response, RequestError> {
         let (done, answer) = oneshot::channel();
-        let waiting = Waiting { request, id, deadline, done };
+        let waiting = Waiting { request, id, queued: Instant::now(), deadline, done };
         let asking = async {
             self.0.send(waiting).await.map_err(|_| RequestError::NotController)?;
             // The task ended, which may have been after it proposed.
@@ -257,6 +259,8 @@ pub struct Driver<D: Decider, F> {
     /// Numbers speculations over all terms.
     speculations: u64,
     last_tick_ms: u64,
+    queue_seconds: Histogram,
+    processing_seconds: Histogram,
 }
 
 /// A driver over `quorum`, and the client that asks it. `activate` makes the core of a node that
@@ -266,6 +270,10 @@ where
     D: Decider,
     F: FnMut(&MetadataImage, u64) -> D + Send,
 {
+    const QUEUE: &str = "ottla_controller_queue_duration_seconds";
+    const PROCESSING: &str = "ottla_controller_processing_duration_seconds";
+    describe_histogram!(QUEUE, "Time that a request waited for the active controller.");
+    describe_histogram!(PROCESSING, "Time to decide a request and to propose its entries.");
     let (sender, inbox) = mpsc::channel(WAITING_MAX);
     let driver = Driver {
         quorum,
@@ -278,6 +286,8 @@ where
         draining: false,
         speculations: 0,
         last_tick_ms: 0,
+        queue_seconds: histogram!(QUEUE),
+        processing_seconds: histogram!(PROCESSING),
     };
     (driver, Client(sender))
 }
@@ -396,13 +406,15 @@ where
     }
 
     async fn take(&mut self, waiting: Waiting<D>) -> Result<(), ProposeError> {
-        let Waiting { request, id, deadline, done } = waiting;
+        let Waiting { request, id, queued, deadline, done } = waiting;
         let now_ms = self.now_ms();
         let Some(term) = &mut self.term else {
             let _ = done.send(Err(RequestError::NotController));
             return Ok(());
         };
-        if deadline <= Instant::now() {
+        let started = Instant::now();
+        self.queue_seconds.record(started - queued);
+        if deadline <= started {
             let _ = done.send(Err(RequestError::TimedOut));
             return Ok(());
         }
@@ -430,7 +442,9 @@ where
         let answer: Answer = Box::new(move |result| drop(done.send(result.map(|()| response))));
         let confirmation = (batches.is_empty() && tells_state)
             .then(|| confirm(self.quorum.clone(), term.speculation.term));
-        self.propose(batches, confirmation, answer).await
+        let proposed = self.propose(batches, confirmation, answer).await;
+        self.processing_seconds.record(started.elapsed());
+        proposed
     }
 
     async fn propose(

@@ -239,6 +239,11 @@ impl Core {
         }
     }
 
+    /// The peer that this node voted for in the current term, or 0.
+    pub(crate) fn vote(&self) -> u64 {
+        self.raw.raft.vote
+    }
+
     /// Whether a leader could answer a linearizable read: it has committed in its own term.
     #[must_use]
     pub fn can_read(&self) -> bool {

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::Instant};
 
 use super::{Environment, Fatal, StartError, turn::Event};
 use crate::quorum::{
@@ -15,8 +15,8 @@ use crate::quorum::{
 
 /// What the loop tells the applier.
 pub(super) enum ToApply<M> {
-    /// Somebody waits for the entry at this place.
-    Waiter(Proposed, ProposeDone),
+    /// A proposer waits for the entry that was appended at this place and time.
+    Waiter(Proposed, Instant, ProposeDone),
     /// This node leads no more: whoever waits cannot know.
     LeadershipLost,
     Apply(Vec<Apply>),
@@ -37,7 +37,7 @@ pub(super) struct Applier<M: Machine> {
     pub(super) writer: mpsc::Sender<Applied>,
     pub(super) events: mpsc::UnboundedSender<Event>,
     pub(super) configuration: Configuration,
-    pub(super) waiters: VecDeque<(Proposed, ProposeDone)>,
+    pub(super) waiters: VecDeque<(Proposed, Instant, ProposeDone)>,
     pub(super) received: Option<Received<M>>,
 }
 
@@ -45,9 +45,9 @@ impl<M: Machine> Applier<M> {
     pub(super) async fn run(mut self) {
         while let Some(message) = self.inbox.recv().await {
             match message {
-                ToApply::Waiter(place, done) => self.waiters.push_back((place, done)),
+                ToApply::Waiter(place, at, done) => self.waiters.push_back((place, at, done)),
                 ToApply::LeadershipLost => {
-                    for (_, done) in self.waiters.drain(..) {
+                    for (.., done) in self.waiters.drain(..) {
                         let _ = done.send(Err(ProposeError::LeadershipLost));
                     }
                 }
@@ -120,8 +120,11 @@ impl<M: Machine> Applier<M> {
 
     /// Answers those who wait for an entry up to `index`, whose term is `term`.
     fn answer(&mut self, index: u64, term: Option<u64>) {
-        while let Some((place, done)) = self.waiters.pop_front_if(|(p, _)| p.index <= index) {
+        while let Some((place, at, done)) = self.waiters.pop_front_if(|(p, ..)| p.index <= index) {
             let is_it = place.index == index && Some(place.term) == term;
+            if is_it && let Some(metrics) = self.shared.metrics.get() {
+                metrics.commit_seconds.record(at.elapsed());
+            }
             let _ = done.send(if is_it { Ok(index) } else { Err(ProposeError::LeadershipLost) });
         }
     }

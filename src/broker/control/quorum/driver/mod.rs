@@ -26,7 +26,7 @@ mod tests;
 use std::{
     collections::BTreeMap,
     fmt,
-    sync::{Arc, atomic::AtomicU64},
+    sync::{Arc, OnceLock, atomic::AtomicU64},
     time::Duration,
 };
 
@@ -385,6 +385,8 @@ fn handle<M: Machine>(
         reads: Semaphore::new(READS_MAX),
         election_timeout,
         integrity: core.integrity().into(),
+        vote: AtomicU64::new(core.vote()),
+        metrics: OnceLock::new(),
     });
     let (commands, commands_inbox) = mpsc::channel(COMMANDS_MAX);
     let (messages, messages_inbox) = mpsc::channel(MESSAGES_MAX);

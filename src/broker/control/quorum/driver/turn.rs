@@ -21,7 +21,7 @@ use super::{
     transfer::Transfers,
 };
 use crate::quorum::{
-    core::{Core, CoreError, Fetch},
+    core::{Core, CoreError, Fetch, Proposed},
     handle::{
         Command, Handle, Inbound, ProposeDone, ProposeError, ReadDone, Shared, Speculation, Status,
     },
@@ -281,7 +281,7 @@ impl<M: Machine> Turn<M> {
             Command::Read(done) => self.new_reads.push(done),
             Command::Change { proposal, refused, done } => {
                 match self.core.propose_change(proposal) {
-                    Ok(place) => drop(self.applier.send(ToApply::Waiter(place, done))),
+                    Ok(place) => self.add_waiter(place, done),
                     Err(error) => drop(refused.send(error)),
                 }
             }
@@ -296,6 +296,9 @@ impl<M: Machine> Turn<M> {
 
     fn step(&mut self, Inbound { message, size_bytes }: Inbound) {
         self.shared.inbound_bytes.fetch_sub(size_bytes, Ordering::Relaxed);
+        if let Some(metrics) = self.shared.metrics.get() {
+            metrics.count_received(&message);
+        }
         let from = message.from;
         // A learner's response can only mark it as active, which the next tick publishes.
         self.is_status_stale |= message.get_msg_type() != MessageType::MsgHeartbeatResponse
@@ -335,12 +338,16 @@ impl<M: Machine> Turn<M> {
             }),
         };
         match result {
-            Ok(place) => drop(self.applier.send(ToApply::Waiter(place, done))),
+            Ok(place) => self.add_waiter(place, done),
             Err(error) => {
                 self.refused = self.refused.max(speculation);
                 let _ = done.send(Err(error));
             }
         }
+    }
+
+    fn add_waiter(&self, place: Proposed, done: ProposeDone) {
+        drop(self.applier.send(ToApply::Waiter(place, Instant::now(), done)));
     }
 
     fn compact(&mut self, stored: u64) {
@@ -368,6 +375,9 @@ impl<M: Machine> Turn<M> {
             // Before what the new role does, so that whoever waits learns of a loss first.
             self.note_role();
             for write in effects.writes {
+                if let Some(metrics) = self.shared.metrics.get() {
+                    metrics.count_entries(write.entries.len(), self.core.is_leader());
+                }
                 let _ = self.persister.send(write);
             }
             self.send(effects.messages);
@@ -420,6 +430,9 @@ impl<M: Machine> Turn<M> {
         messages.retain(|message| self.is_needed(message));
         let is_snapshot = |m: &Message| m.get_msg_type() == MessageType::MsgSnapshot;
         let (snapshots, messages): (Vec<_>, Vec<_>) = messages.into_iter().partition(is_snapshot);
+        if let Some(metrics) = self.shared.metrics.get() {
+            messages.iter().for_each(|message| metrics.count_sent(message));
+        }
         if !messages.is_empty() {
             self.environment.peers.send(messages);
         }
@@ -460,6 +473,7 @@ impl<M: Machine> Turn<M> {
     }
 
     fn publish_status(&self) {
+        self.shared.vote.store(self.core.vote(), Ordering::Relaxed);
         let raft = self.core.status();
         let known_leader = self.shared.status.borrow().raft.leader;
         if raft.leader != known_leader {

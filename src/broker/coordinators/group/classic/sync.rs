@@ -14,6 +14,7 @@ use crate::{
         Response, Str, own,
         shard::{Continuation, Cx, GroupShard, Step},
         state::Change,
+        types::GroupType,
     },
 };
 
@@ -150,6 +151,7 @@ impl Group {
 
     fn assign(&mut self, mut by_member: HashMap<Str, Bytes>, cx: &mut Cx<'_>) {
         self.transition(GroupState::Stable, cx);
+        cx.metrics.count_rebalance(GroupType::Classic);
         let mut answered = vec![];
         for member in self.members.values_mut() {
             member.assignment = by_member.remove(&member.id).unwrap_or_default();

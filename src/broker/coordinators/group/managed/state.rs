@@ -10,7 +10,7 @@ use crate::{
     budget::Owner,
     coordinator::{Now, Record, ReplayError},
     group::{
-        Str,
+        GroupSummary, Str,
         types::{GroupType, ManagedGroup},
         wire,
     },
@@ -234,6 +234,11 @@ impl<K: GroupKind> ManagedGroup for Group<K> {
 
     fn bytes(&self) -> u64 {
         Self::bytes(self)
+    }
+
+    fn summary(&self, id: &Str) -> GroupSummary {
+        let (members, epoch) = (self.members.len(), self.epoch());
+        GroupSummary { id: id.clone(), protocol: K::NAME, state: self.state(), members, epoch }
     }
 
     fn list(&self, id: &str) -> ListedGroup {

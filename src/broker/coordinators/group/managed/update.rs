@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kafka_protocol::error::ResponseError;
 
-use super::{Change, Group, GroupEpoch, GroupKind, Rejection, TargetEpoch};
+use super::{Change, Group, GroupEpoch, GroupKind, INITIAL_EPOCH, Rejection, TargetEpoch};
 use crate::{
     budget::Exceeded,
     coordinator::{Effects, Now, Record},
@@ -191,6 +191,13 @@ impl GroupShard {
             let inputs = update.group.inputs().cloned().unwrap_or_default();
             let epoch = update.group.epoch();
             update.push(Change::GroupEpoch(Some(GroupEpoch { epoch, inputs, owner })));
+        }
+        let before = K::groups(&self.decided).get(&update.id);
+        let (epoch, members) =
+            before.map_or((INITIAL_EPOCH, 0), |it| (it.epoch(), it.members.len()));
+        // As in Kafka, the epoch that only removes a member does not count.
+        if update.group.epoch() > epoch && update.group.members.len() >= members {
+            self.metrics.count_rebalance(K::TYPE);
         }
         K::groups_mut(&mut self.decided).store(&update.id, update.group);
         out.write(update.records, Checkpoint(self.decided.clone()));

@@ -3,14 +3,18 @@
 use std::collections::BTreeSet;
 
 use super::topics::TopicIds;
-use crate::{group::state::State, metadata::MetadataImage};
+use crate::{
+    group::{GroupSummary, state::State},
+    metadata::MetadataImage,
+};
 
 /// The committed offsets of one shard at a moment. Shares its structure with the shard's own
-/// state, so that taking it costs next to nothing.
+/// state, so its cost does not depend on the number of offsets.
 #[derive(Debug, Clone, PartialEq)]
 pub struct CommittedOffsets {
     pub(in crate::coordinators::group) state: State,
     pub(in crate::coordinators::group) topics: TopicIds,
+    pub(crate) groups: Vec<GroupSummary>,
 }
 
 /// One of them.
@@ -27,6 +31,12 @@ pub struct GroupOffset<'a> {
 }
 
 impl CommittedOffsets {
+    /// The number of stored offsets.
+    pub(crate) fn count(&self) -> usize {
+        let topics = self.state.offsets.values().flat_map(|topics| topics.values());
+        topics.map(|partitions| partitions.len()).sum()
+    }
+
     /// The topics that have a committed or a pending offset, or a share partition.
     pub(in crate::coordinators::group) fn topics(&self) -> BTreeSet<&str> {
         let shared = self.state.shares.topics().map(|(_, name)| name);

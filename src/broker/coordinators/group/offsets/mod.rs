@@ -165,6 +165,7 @@ impl GroupShard {
         if !changes.is_empty() && of_managed_group.is_none() {
             groups.entry(id.clone()).or_insert_with(|| Group::new(id, now.wall_ms));
         }
+        cx.metrics.offset_commits.increment(changes.len() as u64);
         match committer {
             Committer::Consumer { .. } => cx.write_split(changes),
             Committer::Producer(id, epoch) => cx.write_pending((id, epoch), &changes),

@@ -27,15 +27,16 @@ impl Contents {
         Self { entries: OrdMap::new(), archiving: OrdSet::new(), next_offset: Offset::ZERO }
     }
 
-    /// Each share partition that has a start offset, with the offset that its group would have reached
-    /// if it had finished its records in order.
-    pub(crate) fn positions(&self) -> impl Iterator<Item = (&str, TopicPartition, Offset)> {
+    /// Each share partition that has a start offset, with that offset and the one that its group would
+    /// have reached if it had finished its records in order.
+    pub(crate) fn positions(&self) -> impl Iterator<Item = (&str, TopicPartition, Offset, Offset)> {
         self.entries.iter().filter(|(_, entry)| entry.state.start_offset >= 0).map(
             |(key, entry)| {
                 let finished = entry.state.delivery_complete_count.max(0).into();
                 (
                     &*key.group,
                     key.topic_partition(),
+                    Offset(entry.state.start_offset),
                     Offset(entry.state.start_offset.saturating_add(finished)),
                 )
             },

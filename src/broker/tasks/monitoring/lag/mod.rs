@@ -1,8 +1,11 @@
-//! The lag of the consumer groups and share partitions that this node coordinates.
+//! The states and the lag of the groups and share partitions that this node coordinates.
 //!
 //! A task periodically reads the committed offsets, requests the log offsets that this node lacks
 //! from its peers, and fits the result into the limit on series. A scrape renders that result, so its
 //! cost is bounded and it never waits for a peer. Nothing is done per record or per commit.
+//!
+//! Lag in time is the age of the record that a group reads next. The replica that reports a
+//! partition's offsets also reads those timestamps (`timestamps`).
 //!
 //! All nodes refresh at the same wall times, so that the quorum leader can merge the requests that it
 //! relays (`cluster::reports::log_offsets`).
@@ -10,7 +13,11 @@
 //! Invariant: each committed offset of an existing partition is either part of one series or counted
 //! as left out.
 
+mod ages;
+mod groups;
+mod searches;
 mod series;
+mod timestamps;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,19 +26,24 @@ use std::{
     time::Duration,
 };
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use parking_lot::Mutex;
 use tokio::{
     sync::watch,
     time::{self, Instant},
 };
 
-use self::series::{GroupLags, LagSeries, PartitionLag};
+use self::{
+    ages::{Age, Ages},
+    groups::GroupSeries,
+    series::{GroupLags, LagSeries, PartitionLag},
+    timestamps::TimestampReader,
+};
 use crate::{
     base::{Clock, NodeId, Offset, PartitionIndex, TopicPartition},
     cluster::{
         Cluster,
-        reports::log_offsets::OffsetRanges,
+        reports::log_offsets::{OffsetRanges, Positions, Reported},
         view::{DynamicConfig, Published},
     },
     group::{CommittedOffsets, Groups, Request, Response},
@@ -53,11 +65,59 @@ const ATTEMPTS: usize = 3;
 /// The result of a refresh.
 #[derive(Default)]
 struct Snapshot {
+    groups: GroupSeries,
     series: LagSeries,
+    ages: Ages,
+    /// Committed offsets whose next record's timestamp is unknown.
+    times_left_out: usize,
     /// Committed offsets of partitions whose end offset is unknown.
     partitions_left_out: usize,
     /// Partitions of the offsets topic and the share state topic that are led here but could not be read.
     shards_left_out: usize,
+}
+
+impl Snapshot {
+    /// Computes the lag of `commits`, which were read at `now_ms`.
+    #[expect(single_use_lifetimes, reason = "an `impl Trait` cannot elide it")]
+    fn with_lag<'a>(
+        mut self,
+        commits: impl Iterator<Item = Commit<'a>>,
+        reported: &Reported,
+        previous: &Ages,
+        now_ms: i64,
+        limit: usize,
+    ) -> Self {
+        let mut groups = GroupLags::new();
+        for Commit { group, id, next, committed } in commits {
+            let Some(offsets) = reported.ranges.get(&id) else {
+                self.partitions_left_out += 1;
+                continue;
+            };
+            let (records, mut age_ms) = (lag(committed, offsets), Some(0));
+            if records > 0 {
+                let age =
+                    reported.timestamps.get(&(id, next)).map(|it| Age::new(next, *it, now_ms));
+                let age = age.or_else(|| previous.recent(group, id, next, now_ms));
+                match age {
+                    Some(age) => self.ages.insert(group, id, age),
+                    None => self.times_left_out += 1,
+                }
+                age_ms = age.map(|age| age.ms);
+            }
+            groups.entry(group).or_default().push(PartitionLag { id, committed, records, age_ms });
+        }
+        Self { series: LagSeries::fit(groups, limit), ..self }
+    }
+}
+
+/// A group's progress in a partition.
+struct Commit<'a> {
+    group: &'a str,
+    id: TopicPartition,
+    /// The first unfinished offset.
+    next: Offset,
+    /// The same, plus the later records that a share group has finished.
+    committed: Offset,
 }
 
 /// Refreshes and renders the lag.
@@ -65,6 +125,7 @@ pub(crate) struct GroupLag {
     config: DynamicConfig,
     published: Published,
     partitions: Arc<Partitions>,
+    timestamps: TimestampReader,
     snapshot: Mutex<Arc<Snapshot>>,
 }
 
@@ -76,12 +137,29 @@ impl GroupLag {
         partitions: Arc<Partitions>,
         cluster: &Cluster,
     ) -> Arc<Self> {
-        let lag = Arc::new(Self { config, published, partitions, snapshot: Mutex::default() });
-        let weak = Arc::downgrade(&lag);
-        cluster.serve_log_offsets(Box::new(move |id| {
-            let lag = weak.upgrade()?;
-            lag.local_offsets(&lag.published.image(), id)
-        }));
+        let timestamps = TimestampReader::new(Arc::clone(&partitions));
+        let lag = Arc::new(Self {
+            config,
+            published,
+            partitions,
+            timestamps,
+            snapshot: Mutex::default(),
+        });
+        let (for_offsets, for_timestamps) = (Arc::downgrade(&lag), Arc::downgrade(&lag));
+        cluster.serve_log_offsets(
+            Box::new(move |id| {
+                let lag = for_offsets.upgrade()?;
+                lag.local_offsets(&lag.published.image(), id)
+            }),
+            Box::new(move |ranges, positions| {
+                let lag = for_timestamps.upgrade();
+                Box::pin(async move {
+                    let Some(lag) = lag else { return Reported::default() };
+                    let image = lag.published.image();
+                    lag.timestamps.read(ranges, &positions, &image).await
+                })
+            }),
+        );
         lag
     }
 
@@ -95,7 +173,9 @@ impl GroupLag {
         mut stop: watch::Receiver<bool>,
     ) {
         let refresh = async {
-            while let Some(snapshot) = self.refresh(&groups, &shares, &cluster).await {
+            while let Some(snapshot) =
+                self.refresh(&groups, &shares, &cluster, clock.wall_ms()).await
+            {
                 *self.snapshot.lock() = Arc::new(snapshot);
                 let wait_ms = REFRESH_MS - clock.wall_ms().rem_euclid(REFRESH_MS) + MARGIN_MS;
                 time::sleep(Duration::from_millis(wait_ms.unsigned_abs())).await;
@@ -116,7 +196,9 @@ impl GroupLag {
         groups: &Groups,
         shares: &ShareChannel,
         cluster: &Cluster,
+        now_ms: i64,
     ) -> Option<Snapshot> {
+        self.timestamps.start_refresh();
         let led = groups.led();
         let calls = led.iter().map(|shard| groups.call_partition(*shard, Request::Committed));
         let mut shards = Vec::new();
@@ -130,8 +212,15 @@ impl GroupLag {
             led.len() - shards.len() + states.iter().filter(|it| it.is_none()).count();
         let shards = (shards, states.into_iter().flatten().collect());
         let image = self.published.image();
+        let limit = super::collector::limits(self.config.node(), &image).max_group_lag_series;
+        let limit = usize::try_from(limit).unwrap_or(0);
+        let snapshot = Snapshot {
+            groups: GroupSeries::fit(&shards.0, limit),
+            shards_left_out,
+            ..Snapshot::default()
+        };
         if commits(&shards, &image).next().is_none() {
-            return Some(Snapshot { shards_left_out, ..Snapshot::default() });
+            return Some(snapshot);
         }
         // Both passes visit every committed offset, which takes too long for an async worker.
         let blocking = self.partitions.blocking();
@@ -139,25 +228,16 @@ impl GroupLag {
         let list = {
             let (shards, image) = (Arc::clone(&shards), Arc::clone(&image));
             move || {
-                let mut ids = BTreeSet::new();
-                ids.extend(commits(&shards, &image).map(|(_, id, _)| id));
-                ids
+                let positions: Positions =
+                    commits(&shards, &image).map(|it| (it.id, it.next)).collect();
+                (positions.iter().map(|(id, _)| *id).collect::<BTreeSet<_>>(), positions)
             }
         };
-        let offsets = self.log_offsets(blocking.run(list).await.ok()?, &image, cluster).await;
-        let limit = super::collector::limits(self.config.node(), &image).max_group_lag_series;
-        let limit = usize::try_from(limit).unwrap_or(0);
+        let (ids, positions) = blocking.run(list).await.ok()?;
+        let reported = self.log_offsets(ids, &positions, &image, cluster).await;
+        let previous = Arc::clone(&self.snapshot.lock());
         let summarize = move || {
-            let (mut groups, mut partitions_left_out) = (GroupLags::new(), 0);
-            for (group, id, committed) in commits(&shards, &image) {
-                let Some(offsets) = offsets.get(&id) else {
-                    partitions_left_out += 1;
-                    continue;
-                };
-                let records = lag(committed, offsets);
-                groups.entry(group).or_default().push(PartitionLag { id, committed, records });
-            }
-            Snapshot { series: LagSeries::fit(groups, limit), partitions_left_out, shards_left_out }
+            snapshot.with_lag(commits(&shards, &image), &reported, &previous.ages, now_ms, limit)
         };
         blocking.run(summarize).await.ok()
     }
@@ -166,21 +246,25 @@ impl GroupLag {
     async fn log_offsets(
         &self,
         partitions: BTreeSet<TopicPartition>,
+        positions: &Positions,
         image: &MetadataImage,
         cluster: &Cluster,
-    ) -> OffsetRanges {
-        let (mut found, mut missing) = (OffsetRanges::new(), BTreeSet::new());
+    ) -> Reported {
+        let (mut local, mut missing) = (OffsetRanges::new(), BTreeSet::new());
         for id in partitions {
             if let Some(offsets) = self.local_offsets(image, id) {
-                found.insert(id, offsets);
+                local.insert(id, offsets);
             } else {
                 missing.insert(id);
             }
         }
-        found.extend(cluster.relayed_log_offsets(&missing, image).await);
+        // Concurrently, so that the request reaches the relay together with those of the other nodes.
+        let relayed = cluster.relayed_log_offsets(&missing, positions, image);
+        let (mut found, local) = join(relayed, self.timestamps.read(local, positions, image)).await;
+        found.merge(local);
         let mut failed = BTreeSet::new();
         for attempt in 0..ATTEMPTS {
-            missing.retain(|id| !found.contains_key(id));
+            missing.retain(|id| !found.ranges.contains_key(id));
             let mut requests = BTreeMap::<NodeId, Vec<TopicPartition>>::new();
             for id in &missing {
                 let node = in_sync_replicas(image, *id).nth(attempt);
@@ -191,11 +275,12 @@ impl GroupLag {
                 }
             }
             let deadline = Instant::now() + PEER_TIMEOUT;
-            let calls =
-                requests.iter().map(|(node, ids)| cluster.log_offsets(*node, ids, deadline));
+            let calls = requests
+                .iter()
+                .map(|(node, ids)| cluster.log_offsets(*node, ids, positions, deadline));
             for (node, response) in requests.keys().zip(join_all(calls).await) {
                 match response {
-                    Some(offsets) => found.extend(offsets),
+                    Some(offsets) => found.merge(offsets),
                     None => drop(failed.insert(*node)),
                 }
             }
@@ -213,25 +298,30 @@ impl GroupLag {
     /// Renders the last snapshot. Partitions with an in-sync replica here use its current offsets.
     pub(crate) fn render(&self, image: &MetadataImage, render: &mut Render) {
         let snapshot = Arc::clone(&self.snapshot.lock());
-        let mut show = |group: &str, topic: &str, partition: &str, records: u64| {
-            render.gauge(
-                "ottla_group_lag_records",
-                "Consumer group lag: retained records beyond the group's committed offset.",
-                &[("group", group), ("topic", topic), ("partition", partition)],
-                records as f64,
-            );
-        };
+        snapshot.groups.render(render);
         for (group, partitions) in &snapshot.series.detailed {
-            for PartitionLag { id, committed, records } in partitions {
-                let Some(topic) = image.topic(id.topic) else { continue };
-                let current = self.local_offsets(image, *id);
-                let records = current.map_or(*records, |offsets| lag(*committed, &offsets));
-                show(group, &topic.name, &id.partition.to_string(), records);
+            for partition in partitions {
+                self.render_partition(group, partition, image, render);
             }
         }
         for (group, records) in &snapshot.series.totals {
-            show(group, OTHER, OTHER, *records);
+            let labels = [("group", group.as_str()), ("topic", OTHER), ("partition", OTHER)];
+            render_records(&labels, *records, render);
         }
+        for (group, age_ms) in &snapshot.series.max_ages_ms {
+            render.gauge(
+                "ottla_group_max_lag_seconds",
+                "Age of the record that the group reads next, in the partition where it is largest.",
+                &[("group", group.as_str())],
+                *age_ms as f64 / 1e3,
+            );
+        }
+        render.gauge(
+            "ottla_group_lag_times_left_out",
+            "Committed offsets that the lag in seconds omits because a timestamp is unknown.",
+            &[],
+            snapshot.times_left_out as f64,
+        );
         render.gauge(
             "ottla_group_lag_partitions_left_out",
             "Committed offsets that the lag omits because the partition's end offset is unknown.",
@@ -253,23 +343,54 @@ impl GroupLag {
             snapshot.series.aggregated as f64,
         );
     }
+
+    fn render_partition(
+        &self,
+        group: &str,
+        partition: &PartitionLag,
+        image: &MetadataImage,
+        render: &mut Render,
+    ) {
+        let PartitionLag { id, committed, records, age_ms } = *partition;
+        let Some(topic) = image.topic(id.topic) else { return };
+        let index = id.partition.to_string();
+        let labels = [("group", group), ("topic", &*topic.name), ("partition", index.as_str())];
+        let current = self.local_offsets(image, id);
+        render_records(&labels, current.map_or(records, |it| lag(committed, &it)), render);
+        if !render.is_detailed() {
+            return;
+        }
+        let help = "The group's committed offset.";
+        render.gauge("ottla_group_committed_offset", help, &labels, committed.0 as f64);
+        if let Some(age_ms) = age_ms {
+            let help = "Age of the record that the group reads next; 0 if there is none.";
+            render.gauge("ottla_group_lag_seconds", help, &labels, age_ms as f64 / 1e3);
+        }
+    }
 }
 
-/// The group, partition and offset of each commit and share partition, if the partition exists.
+fn render_records(labels: &[(&str, &str)], records: u64, render: &mut Render) {
+    let help = "Consumer group lag: retained records beyond the group's committed offset.";
+    render.gauge("ottla_group_lag_records", help, labels, records as f64);
+}
+
+/// Each committed offset and share partition, if the partition exists.
 fn commits<'a>(
     (shards, states): &'a (Vec<CommittedOffsets>, Vec<ShareStates>),
     image: &'a MetadataImage,
-) -> impl Iterator<Item = (&'a str, TopicPartition, Offset)> {
+) -> impl Iterator<Item = Commit<'a>> {
     let commits = shards.iter().flat_map(|shard| shard.iter_in(image)).filter_map(|commit| {
         let (topic, partition) =
             (image.topic_by_name(commit.topic)?, PartitionIndex(commit.partition));
         topic.partition(partition)?;
         // Clients read a negative offset as no commit.
         (commit.offset >= 0).then_some(())?;
-        Some((commit.group, TopicPartition { topic: topic.id, partition }, Offset(commit.offset)))
+        let (id, next) = (TopicPartition { topic: topic.id, partition }, Offset(commit.offset));
+        Some(Commit { group: commit.group, id, next, committed: next })
     });
-    let positions = states.iter().flat_map(ShareStates::positions);
-    commits.chain(positions.filter(|(_, id, _)| image.partition(*id).is_some()))
+    let shared = states.iter().flat_map(ShareStates::positions);
+    let shared = shared.map(|(group, id, next, committed)| Commit { group, id, next, committed });
+    commits.chain(shared.filter(|commit| image.partition(commit.id).is_some()))
 }
 
 /// The leader and then its in-sync followers. Empty if the partition is leaderless.

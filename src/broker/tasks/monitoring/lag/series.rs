@@ -19,6 +19,8 @@ pub(super) struct PartitionLag {
     pub(super) id: TopicPartition,
     pub(super) committed: Offset,
     pub(super) records: u64,
+    /// The age of the next record, if it is known.
+    pub(super) age_ms: Option<u64>,
 }
 
 pub(super) type GroupLags<'a> = BTreeMap<&'a str, Vec<PartitionLag>>;
@@ -31,14 +33,15 @@ pub(super) struct LagSeries {
     pub(super) totals: Vec<(String, u64)>,
     /// The number of partitions in `totals`.
     pub(super) aggregated: usize,
+    /// The largest age in each group of `detailed` and `totals`.
+    pub(super) max_ages_ms: Vec<(String, u64)>,
 }
 
 impl LagSeries {
     /// Creates at most `limit` series, and one more for [`OTHER`].
     pub(super) fn fit(groups: GroupLags<'_>, limit: usize) -> Self {
-        let (mut named, mut others): (Vec<_>, Vec<_>) = groups
-            .into_iter()
-            .partition(|(group, _)| group.len() <= GROUP_ID_MAX_BYTES && *group != OTHER);
+        let (mut named, mut others): (Vec<_>, Vec<_>) =
+            groups.into_iter().partition(|(group, _)| is_label(group));
         if named.len() > limit {
             named.sort_by_cached_key(|(_, partitions)| Reverse(total(partitions)));
             others.extend(named.drain(limit..));
@@ -47,6 +50,7 @@ impl LagSeries {
         for (group, partitions) in named {
             if let Some(left) = (spare + 1).checked_sub(partitions.len()) {
                 spare = left;
+                series.add_max_age(group, &partitions);
                 series.detailed.push((group.to_owned(), partitions));
             } else {
                 series.aggregate(group, &partitions);
@@ -62,7 +66,21 @@ impl LagSeries {
     fn aggregate(&mut self, group: &str, partitions: &[PartitionLag]) {
         self.aggregated += partitions.len();
         self.totals.push((group.to_owned(), total(partitions)));
+        self.add_max_age(group, partitions);
     }
+
+    /// A group is not reported as caught up while the age in one of its partitions is unknown.
+    fn add_max_age(&mut self, group: &str, partitions: &[PartitionLag]) {
+        let max_ms = partitions.iter().filter_map(|it| it.age_ms).max().unwrap_or(0);
+        if max_ms > 0 || partitions.iter().all(|it| it.age_ms.is_some()) {
+            self.max_ages_ms.push((group.to_owned(), max_ms));
+        }
+    }
+}
+
+/// Whether a group with this id can have its own series.
+pub(super) fn is_label(group: &str) -> bool {
+    group.len() <= GROUP_ID_MAX_BYTES && group != OTHER
 }
 
 fn total(partitions: &[PartitionLag]) -> u64 {
@@ -81,6 +99,7 @@ mod tests {
             id: TopicPartition { topic: TopicId(Uuid::nil()), partition: PartitionIndex(index) },
             committed: Offset(0),
             records: *records,
+            age_ms: Some(*records),
         };
         let groups = groups.iter().map(|(id, lags)| (*id, (0..).zip(*lags).map(lag).collect()));
         LagSeries::fit(groups.collect(), limit)
@@ -106,6 +125,7 @@ mod tests {
     fn groups_lose_their_partitions_before_those_with_the_least_lag_lose_their_names() {
         assert_eq!(fit(GROUPS, 4).totals, [("a".to_owned(), 6)]);
         assert_eq!(fit(GROUPS, 1).totals, [("b".to_owned(), 30), (OTHER.to_owned(), 10)]);
+        assert_eq!(fit(GROUPS, 1).max_ages_ms, [("b".to_owned(), 20), (OTHER.to_owned(), 4)]);
     }
 
     #[test]

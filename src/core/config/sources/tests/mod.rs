@@ -218,11 +218,21 @@ fn a_variable_that_names_no_key_is_ignored() {
         (("KAFKA_OPTS", "-Djava.security.auth.login.config=/a"), "no listener needs"),
         (("CLUSTER_ID", "a"), "generates the cluster id"),
         (("KAFKA_PORT", "9092"), "set the port in listeners"),
-        (("KAFKA_CREATE_TOPICS", "a:1:1"), "names no key"),
+        (("KAFKA_INIT_TOPICS", "a:1:1"), "names no key"),
         (("KAFKA_NUM_PARTITONS", "2"), "did you mean KAFKA_NUM_PARTITIONS (num.partitions)?"),
         (("OTTLA_SEED", "a:1"), "did you mean OTTLA_SEEDS (ottla.seeds)?"),
     ] {
         assert!(warnings(variable).contains(expected), "{}", warnings(variable));
+    }
+}
+
+#[test]
+fn no_value_of_kafka_create_topics_stops_the_start() {
+    for list in ["\"a:1:1\"", "a:1:1 # orders", "${env:MISSING}"] {
+        let load = |name| sources(&[("KAFKA_NODE_ID", "1"), (name, list)], &[]).load();
+        let warnings = load("KAFKA_CREATE_TOPICS").unwrap().warnings.join("\n");
+        assert!(warnings.contains("KAFKA_CREATE_TOPICS: no topics are created"), "{warnings}");
+        assert!(load("OTTLA_CREATE_TOPICS").is_err(), "{list}");
     }
 }
 

@@ -348,7 +348,9 @@ fn describe(
         ),
         Kind::OnlyReplica => (
             format!("node {node} has the only replica of {count} partition(s), which would go offline"),
-            "add replicas with 'ottla topic reassign', or accept the downtime".to_owned(),
+            "add replicas with 'ottla topic alter NAME --replication-factor 3', or accept the \
+             downtime"
+                .to_owned(),
         ),
         Kind::NoSpareReplica => (
             format!(
@@ -356,7 +358,8 @@ fn describe(
                  acks=all writes"
             ),
             format!(
-                "add replicas with 'ottla topic reassign', lower {MIN_ISR}, or accept the downtime"
+                "add replicas with 'ottla topic alter NAME --replication-factor N', lower \
+                 {MIN_ISR}, or accept the downtime"
             ),
         ),
         Kind::NoSpareVoter => (

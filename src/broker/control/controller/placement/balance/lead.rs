@@ -15,11 +15,16 @@ const REORDERED_MAX: usize = 1_000;
 
 impl<K> Planner<'_, K> {
     pub(super) fn lead(&mut self) {
-        self.order_by_zones();
+        self.lead_among(&Vec::from_iter(0..self.now.len()), REORDERED_MAX);
+    }
+
+    /// Evens out the preferred leaders of `selected`, until the plan changes `touched_max` partitions.
+    pub(super) fn lead_among(&mut self, selected: &[usize], touched_max: usize) {
+        self.order_by_zones(selected, touched_max);
         let mut preferred: BTreeMap<NodeId, BTreeSet<usize>> =
             self.with(Stance::Takes).into_iter().map(|node| (node, BTreeSet::new())).collect();
-        for (at, replicas) in self.now.iter().enumerate() {
-            let first = replicas.first().and_then(|first| preferred.get_mut(first));
+        for &at in selected {
+            let first = self.now[at].first().and_then(|first| preferred.get_mut(first));
             if let Some(partitions) = first {
                 partitions.insert(at);
             }
@@ -32,7 +37,7 @@ impl<K> Planner<'_, K> {
             });
         }
         let mut settled = BTreeSet::new();
-        while self.touched.len() < REORDERED_MAX && !self.is_exhausted() {
+        while self.touched.len() < touched_max && !self.is_exhausted() {
             let Some(chain) = self.next_chain(&preferred, &mut settled) else { return };
             for (at, from, to) in chain {
                 let replicas = &mut self.now[at];
@@ -47,9 +52,9 @@ impl<K> Planner<'_, K> {
     }
 
     /// Puts the replica first that elections prefer because of its zone. This moves no leader.
-    fn order_by_zones(&mut self) {
-        for at in 0..self.now.len() {
-            let has_capacity = self.touched.len() < REORDERED_MAX || self.is_touched[at];
+    fn order_by_zones(&mut self, selected: &[usize], touched_max: usize) {
+        for &at in selected {
+            let has_capacity = self.touched.len() < touched_max || self.is_touched[at];
             if has_capacity
                 && !self.is_fixed[at]
                 && let Some(place @ 1..) = self.first_in_zones(at)

@@ -12,7 +12,8 @@
 //! 6. Brokers are preferred leaders of equally many partitions, as far as leader zones allow.
 //!
 //! # Constraints
-//! - A partition never loses a replica or a rack; each replica is on another broker.
+//! - A partition never loses a replica or a rack, unless a user lowers its replication factor
+//!   (`resize`). Each replica is on another broker.
 //! - Only brokers that are there, and are not drained, take anything. One that is away keeps what
 //!   it has: it may come back. What is on the move already counts for where it goes, and is left
 //!   alone.
@@ -55,6 +56,7 @@
 
 mod even;
 mod lead;
+mod resize;
 mod room;
 #[cfg(test)]
 mod tests;
@@ -65,6 +67,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
+pub use resize::resize;
 pub use room::{Room, Rooms};
 
 use crate::base::NodeId;
@@ -106,7 +109,7 @@ pub struct Replicas<K> {
     pub topic: usize,
     /// Who holds it, or will when it has moved; the preferred leader first.
     pub replicas: Vec<NodeId>,
-    /// How many replicas it should have; where it has more, they stay.
+    /// How many replicas it should have. Only a change of the replication factor removes others.
     pub wanted: usize,
     /// How large a replica is, where that is known.
     pub bytes: Option<u64>,
@@ -394,12 +397,17 @@ impl<'a, K> Planner<'a, K> {
         *self.by_topic.entry((node, self.partitions[at].topic)).or_default() += 1;
     }
 
-    fn shift(&mut self, at: usize, from: NodeId, to: NodeId) {
+    /// The inverse of [`Self::put`].
+    fn take(&mut self, at: usize, from: NodeId) {
         self.total_count -= 1;
         self.total_bytes -= u128::from(self.size[at]);
         self.held.entry(from).or_default().remove(&at);
         *self.bytes.entry(from).or_default() -= self.size[at];
         *self.by_topic.entry((from, self.partitions[at].topic)).or_default() -= 1;
+    }
+
+    fn shift(&mut self, at: usize, from: NodeId, to: NodeId) {
+        self.take(at, from);
         self.give(at, to);
         for node in &mut self.now[at] {
             if *node == from {

@@ -1,3 +1,5 @@
+mod replication_factor;
+
 use std::time::Duration;
 
 use proptest::prelude::*;

@@ -236,7 +236,7 @@ fn the_lag_counts_from_the_committed_start_offset_and_the_finished_records() {
     let token = shard.request(Request::Committed(Arc::clone(&slot)));
     assert!(shard.outcome(token).is_some());
     let positions = Vec::from_iter(slot.get().unwrap().positions());
-    assert_eq!(positions, [("workers", key.topic_partition(), Offset(6))]);
+    assert_eq!(positions, [("workers", key.topic_partition(), Offset(4), Offset(6))]);
 }
 
 #[test]

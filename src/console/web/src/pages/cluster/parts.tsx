@@ -12,6 +12,7 @@ const TABS = {
   nodes: ["Nodes", "/cluster"],
   reassignments: ["Reassignments", "/cluster/reassignments"],
   elections: ["Elections", "/cluster/elections"],
+  connections: ["Connections", "/cluster/connections"],
   configuration: ["Configuration", "/cluster/configuration"],
 } as const;
 

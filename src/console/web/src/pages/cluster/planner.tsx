@@ -24,6 +24,7 @@ import { parseThrottle, PlanView, ThrottleField } from "./moves";
 const HINTS: Record<string, string> = {
   rebalance: "Evens out racks, replicas, bytes and leaders over all nodes, as the balancer does.",
   spread: "Moves replicas off all other nodes, and keeps each replication factor.",
+  factor: "Adds or removes replicas and spreads the leaders, without pinning the partitions.",
   exact:
     "Gives every partition these replicas. The node that you choose first is the preferred leader.",
 };
@@ -113,16 +114,20 @@ export function Planner({ onStart }: { onStart: () => void }): VNode {
   const { query } = useLocation();
   const [mode, topics] = [query.get("mode") ?? "rebalance", query.get("topics") ?? ""];
   const isRebalance = mode === "rebalance";
-  const nodes = isRebalance ? [] : split(query.get("nodes") ?? "").map(Number);
+  const hasNodes = !isRebalance && mode !== "factor";
+  const nodes = hasNodes ? split(query.get("nodes") ?? "").map(Number) : [];
+  const factor = query.get("factor") ?? "";
   const [plan, setPlan] = useState<Plan>();
   const { busy, error, run } = useAction();
   const preview = (event: Event): void => {
     event.preventDefault();
     if (busy) return;
-    const body = { mode, topics: split(topics), nodes };
-    void run(async () =>
-      setPlan(await request<Plan>("POST", "/cluster/reassignments/plan", { body })),
-    );
+    const [path, goal] =
+      mode === "factor"
+        ? ["/cluster/replication-factor/plan", { replication_factor: Number(factor) }]
+        : ["/cluster/reassignments/plan", { mode, nodes }];
+    const body = { ...goal, topics: split(topics) };
+    void run(async () => setPlan(await request<Plan>("POST", path, { body })));
   };
   return (
     <Card title="New reassignment">
@@ -135,13 +140,24 @@ export function Planner({ onStart }: { onStart: () => void }): VNode {
             onChange={(next) => setQuery({ mode: next })}
             options={[
               ["rebalance", "Rebalance"],
+              ["factor", "Change the replication factor"],
               ["spread", "Move to chosen nodes"],
               ["exact", "Set the replica list"],
             ]}
           />
           <TopicsField value={topics} isOptional={isRebalance} />
+          {mode === "factor" && (
+            <TextField
+              required
+              type="number"
+              label="Replication factor"
+              min={1}
+              value={factor}
+              onChange={(next) => setQuery({ factor: next })}
+            />
+          )}
         </div>
-        {!isRebalance && <NodesField chosen={nodes} />}
+        {hasNodes && <NodesField chosen={nodes} />}
         <ErrorNotice error={error} />
         <div class="row">
           <Button submit kind="primary">

@@ -122,7 +122,13 @@ function stats(topic: Topic): Stat[] {
       value: count(topic.partitions),
       detail: problems.filter(Boolean).join(", "),
     },
-    { label: "Replication factor", value: topic.replication_factor },
+    {
+      label: "Replication factor",
+      value: topic.replication_factor,
+      detail: (
+        <a href={href("/cluster/reassignments", { mode: "factor", topics: topic.name })}>Change</a>
+      ),
+    },
     { label: "Records", value: count(topic.records) },
     ...sizes(topic),
     { label: "Cleanup policy", value: topic.cleanup_policy ?? UNKNOWN },

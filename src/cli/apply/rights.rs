@@ -1,0 +1,107 @@
+//! Checks that the caller has ALTER on the cluster if the plan needs it, and still has it afterwards.
+//!
+//! That right suffices to regain any other.
+
+use std::{collections::BTreeSet, net::IpAddr};
+
+use serde::Deserialize;
+
+use super::{
+    error::Problem,
+    file::Declared,
+    plan::{Plan, Request},
+    state::State,
+};
+use crate::{
+    cli::common::{failure::Failure, requests},
+    client::{Client, Lane, Target, retrying},
+    protocol::messages::DescribeClusterRequest,
+    security::{
+        Operation, Principal, Resource, ResourceType,
+        acl::{Acl, Acls, Authorizer, Verdict},
+    },
+};
+
+/// The caller, as a broker sees it.
+#[derive(Deserialize)]
+struct Caller {
+    principal: String,
+    address: IpAddr,
+    is_superuser: bool,
+    is_allowed_without_acls: bool,
+}
+
+pub(super) async fn check_current(client: &Client, plan: &mut Plan) -> Result<(), Failure> {
+    let Some(step) = plan.steps.iter().find(|step| {
+        matches!(
+            step.request,
+            Request::CreateAcls(_) | Request::DeleteAcls(_) | Request::ChangeFactors(_)
+        )
+    }) else {
+        return Ok(());
+    };
+    let request =
+        DescribeClusterRequest::default().with_include_cluster_authorized_operations(true);
+    let response =
+        retrying!(client, client.deadline(), client.call(Target::Any, Lane::GENERAL, &request))?;
+    let bits = response.cluster_authorized_operations;
+    if bits != i32::MIN && bits & (1 << Operation::Alter.code()) == 0 {
+        let message = "changing ACLs or a replication factor needs ALTER on the cluster";
+        plan.problems.push(Problem::new(step.changes[0].line, message));
+    }
+    Ok(())
+}
+
+pub(super) async fn check_lockout(
+    client: &Client,
+    file: &Declared,
+    state: &State,
+    plan: &mut Plan,
+) -> Result<(), Failure> {
+    let of_cluster = |acl: &&Acl| acl.resource_type == ResourceType::Cluster;
+    let before: BTreeSet<&Acl> = state.acls.iter().flatten().filter(of_cluster).collect();
+    let mut after = before.clone();
+    for step in &plan.steps {
+        match &step.request {
+            Request::CreateAcls(acls) => after.extend(acls.iter().filter(of_cluster)),
+            Request::DeleteAcls(acls) => after.retain(|acl| !acls.contains(acl)),
+            _ => {}
+        }
+    }
+    if after == before {
+        return Ok(());
+    }
+    let mut line = after.difference(&before).filter_map(|acl| file.acls.get(*acl)).min().copied();
+    let reply = retrying!(client, client.deadline(), requests::diagnostic(client, "caller", None))?;
+    let caller = reply.ok().and_then(|json| {
+        let caller: Caller = serde_json::from_str(&json).ok()?;
+        let authorizer = Authorizer::new("", caller.is_allowed_without_acls).ok()?;
+        Some((caller.principal.parse::<Principal>().ok()?, authorizer, caller))
+    });
+    let message = if let Some((principal, authorizer, caller)) = caller {
+        let acls: Acls = after.into_iter().cloned().collect();
+        let verdict = authorizer.decide(
+            &acls,
+            &principal,
+            Some(caller.address),
+            Operation::Alter,
+            Resource::CLUSTER,
+        );
+        if caller.is_superuser || verdict.is_allowed() {
+            return Ok(());
+        }
+        if let Verdict::Rule(denial) = verdict {
+            line = file.acls.get(denial).copied();
+        }
+        format!(
+            "you ({principal}) would lose ALTER on the cluster, and could not change ACLs again; \
+             allow it in the file, or pass --allow-lockout"
+        )
+    } else {
+        "the plan changes ACLs of the cluster, and the broker's release does not report your \
+         principal; check that you keep ALTER on the cluster, and pass --allow-lockout"
+            .to_owned()
+    };
+    plan.problems.push(Problem::new(line, message));
+    Ok(())
+}
