@@ -124,11 +124,32 @@ pub(super) async fn group_offsets(client: &Client) -> anyhow::Result<Offsets> {
     Ok(offsets.filter(|(_, offset)| *offset >= 0).collect())
 }
 
+/// The last stable offsets and the high watermarks. Unless writes keep arriving, both are of one
+/// moment: a late marker between the two requests would look like a hanging transaction.
+async fn stable_and_end_offsets(
+    client: &Client,
+    partitions: &[Partition],
+) -> anyhow::Result<(Offsets, Offsets)> {
+    const REPEATS_MAX: usize = 4;
+    // In this order, the markers of all stable records are below the high watermark.
+    let mut stable = end_offsets(client, partitions, true).await?;
+    let mut ends = end_offsets(client, partitions, false).await?;
+    for _ in 0..REPEATS_MAX {
+        if stable == ends {
+            break;
+        }
+        let later = end_offsets(client, partitions, true).await?;
+        if later == stable {
+            break;
+        }
+        (stable, ends) = (later, end_offsets(client, partitions, false).await?);
+    }
+    Ok((stable, ends))
+}
+
 /// Reads the partitions up to their current ends, with both isolation levels.
 pub(super) async fn read(client: &Client, partitions: &[Partition]) -> anyhow::Result<Logs> {
-    // In this order, the markers of all stable records are below the high watermark.
-    let stable = end_offsets(client, partitions, true).await?;
-    let ends = end_offsets(client, partitions, false).await?;
+    let (stable, ends) = stable_and_end_offsets(client, partitions).await?;
     let mut logs = Logs::new();
     for partition in partitions {
         let (high_watermark, last_stable_offset) = (ends[partition], stable[partition]);
