@@ -2,8 +2,8 @@
 //!
 //! An appender takes many partitions at once. The flushes that they request start when it has
 //! finished them all, so that they share one journal commit. An appender with nothing left to do runs
-//! that commit itself, which saves a thread hand-off. While commits are paced (`pacer`), it is the
-//! appender that waits, so appends, pushes to followers and acknowledgements are batched too.
+//! that commit itself, which saves a thread hand-off. Only commits are paced (`pacer`). Appends and
+//! pushes never wait for that, so the pauses of a leader and of its followers overlap.
 //!
 //! Each partition has at most one append and one flush per role queued, which bounds the queues.
 
@@ -94,19 +94,6 @@ impl Queues {
         }
     }
 
-    /// Starts the next commit, or leaves that to an appender if the pacer delays it.
-    fn start_paced_commit(&mut self) {
-        if self.is_committing || self.commits.is_empty() {
-            return;
-        }
-        if self.pacer.pause(Instant::now()).is_zero() {
-            self.start_commit();
-        } else if self.appenders == 0 {
-            self.appenders = 1;
-            self.due.push(Job::Append);
-        }
-    }
-
     fn start_syncers(&mut self) {
         let count = self.syncs.len().min(FLUSH_THREADS - self.syncers);
         self.syncers += count;
@@ -138,7 +125,7 @@ impl DirectoryIo {
             }
             if queues.appenders == 0 {
                 queues.start_syncers();
-                queues.start_paced_commit();
+                queues.start_commit();
             }
         });
     }
@@ -175,17 +162,9 @@ impl DirectoryIo {
     }
 
     fn append(self: &Arc<Self>, number: u64) {
-        let pause = self.queues.lock().pacer.pause(Instant::now());
-        if !pause.is_zero() {
-            // Commits take no time in a simulation, so it never pauses.
-            thread::sleep(pause);
-        }
         let started = Instant::now();
         let partitions: Vec<_> = {
             let mut queues = self.queues.lock();
-            if !pause.is_zero() {
-                queues.pacer.handle_paused(self.arrivals.any_after(started - pause / 2));
-            }
             let share = queues.appends.len().div_ceil(queues.appenders).min(APPEND_BATCH_MAX);
             queues.appends.drain(..share).collect()
         };
@@ -206,9 +185,17 @@ impl DirectoryIo {
     }
 
     fn commit(self: &Arc<Self>, number: u64) {
+        let pause = self.queues.lock().pacer.pause(Instant::now());
+        if !pause.is_zero() {
+            // Commits take no time in a simulation, so it never pauses.
+            thread::sleep(pause);
+        }
         let (started, bytes) = (Instant::now(), self.arrivals.bytes.swap(0, Relaxed));
         let requests = {
             let mut queues = self.queues.lock();
+            if !pause.is_zero() {
+                queues.pacer.handle_paused(self.arrivals.any_after(started - pause / 2));
+            }
             queues.pacer.handle_started(started, bytes);
             std::mem::take(&mut queues.commits)
         };
@@ -239,7 +226,7 @@ impl DirectoryIo {
             }
             queues.is_committing = false;
             queues.pacer.handle_committed(duration, bytes, was_concurrent);
-            queues.start_paced_commit();
+            queues.start_commit();
         });
     }
 
