@@ -18,7 +18,7 @@ use quinn::{
 };
 use quinn_proto::HashedConnectionIdGenerator;
 use rustls::{
-    DigitallySignedStruct, RootCertStore, SignatureScheme,
+    CipherSuite, DigitallySignedStruct, RootCertStore, SignatureScheme,
     client::{
         Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -112,7 +112,7 @@ impl Tls {
         liveness: Liveness,
         mtu: MtuLimits,
     ) -> Result<Self, TlsError> {
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(provider());
         let time: Arc<dyn TimeProvider> = Arc::new(WallTime(Arc::clone(clock)));
         let key = Arc::new(SingleCertAndKey::from(credentials.key()));
         let versions = &[&rustls::version::TLS13];
@@ -178,6 +178,14 @@ impl Tls {
         config.transport_config(Arc::new(transport));
         config
     }
+}
+
+/// Prefers AES-128-GCM, which has 10 rounds to AES-256's 14 and matches the strength of the X25519 key
+/// exchange. The dialing node's order decides, and every release accepts both.
+fn provider() -> CryptoProvider {
+    let mut provider = ring::default_provider();
+    provider.cipher_suites.sort_by_key(|it| it.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    provider
 }
 
 /// For the whole endpoint. Its keys come from the private key, so that a node that was killed and
