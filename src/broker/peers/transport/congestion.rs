@@ -141,8 +141,13 @@ struct CappedCubic {
 impl CappedCubic {
     /// On a long path most of the window is on the wire, so the cap grows with the round-trip time.
     fn cap(&self) -> u64 {
+        let buffer_bytes = self.buffer.bytes.load(Relaxed);
+        // quinn calls this three times per packet, and the divisions are slow.
+        if buffer_bytes == NO_CAP {
+            return NO_CAP;
+        }
         let bursts = (self.min_rtt.as_micros() / BURST_INTERVAL.as_micros()).max(1);
-        let share = self.buffer.bytes.load(Relaxed) / self.buffer.senders.load(Relaxed);
+        let share = buffer_bytes / self.buffer.senders.load(Relaxed);
         let burst_bytes = share.max(CAP_MIN_BYTES).max(CAP_MIN_DATAGRAMS * u64::from(self.mtu));
         burst_bytes.saturating_mul(u64::try_from(bursts).unwrap_or(u64::MAX))
     }
