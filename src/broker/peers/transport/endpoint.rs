@@ -154,19 +154,21 @@ impl Transport {
             Some(_) => seams.socket.for_standby()?,
             None => None,
         };
+        let runtime = Metered::new(meter.clone(), runtimes.clone(), &seams.socket, standby.clone());
         let endpoint = Endpoint::new_with_abstract_socket(
             tls::endpoint(credentials, 0, rng.random()),
             Some(server),
-            standby.clone().map_or_else(|| seams.socket.into_quinn(), |socket| socket as _),
-            Metered::new(meter.clone(), runtimes.clone(), standby),
+            standby.map_or_else(|| seams.socket.into_quinn(), |socket| socket as _),
+            runtime,
         )?;
         let mut extra_endpoints = Vec::new();
         for (socket, index) in options.sockets.drain(..).zip(1..) {
+            let runtime = Metered::new(meter.clone(), runtimes.clone(), &socket, None);
             extra_endpoints.push(Endpoint::new_with_abstract_socket(
                 tls::endpoint(credentials, index, rng.random()),
                 None,
                 socket.into_quinn(),
-                Metered::new(meter.clone(), runtimes.clone(), None),
+                runtime,
             )?);
         }
         let shared = Arc::new(Shared {

@@ -72,7 +72,6 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-pub(crate) use self::frames::FrameBatch;
 #[doc(hidden)]
 pub use self::spread::Options;
 pub use self::{
@@ -88,6 +87,7 @@ pub use self::{
     stream::{Stream, StreamReceiver, StreamSender},
     traffic::Traffic,
 };
+pub(crate) use self::{frames::FrameBatch, runtime::run_inline};
 use crate::{
     base::{Clock, ClusterId, DirectoryId, NodeId},
     config::{Address, NodeConfig, PeerConfig},

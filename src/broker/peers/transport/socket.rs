@@ -29,6 +29,8 @@ pub(super) const BUFFER_BYTES: usize = 4 << 20;
 #[derive(Clone)]
 pub struct Socket {
     inner: Arc<dyn AsyncUdpSocket>,
+    /// The same socket, unless it is simulated.
+    pub(super) system: Option<Arc<SystemSocket>>,
     buffers: Option<Buffers>,
     /// A second descriptor of a system socket, which no runtime polls.
     direct: Option<Arc<UdpSocket>>,
@@ -133,13 +135,14 @@ impl Socket {
         let buffers = Some(Buffers::request(&socket, buffer_bytes)?);
         socket.bind(&address.into())?;
         let direct = Some(Arc::new(socket.try_clone()?.into()));
-        Ok(Self { inner: Arc::new(SystemSocket::new(UdpSocket::from(socket))?), buffers, direct })
+        let system = Arc::new(SystemSocket::new(UdpSocket::from(socket))?);
+        Ok(Self { inner: Arc::clone(&system) as _, system: Some(system), buffers, direct })
     }
 
     /// A socket of a simulation.
     #[must_use]
     pub fn simulated(datagrams: impl Datagrams) -> Self {
-        Self { inner: Arc::new(Simulated(datagrams)), buffers: None, direct: None }
+        Self { inner: Arc::new(Simulated(datagrams)), system: None, buffers: None, direct: None }
     }
 
     pub(crate) const fn is_system(&self) -> bool {

@@ -95,15 +95,15 @@ impl StandbySocket {
         }))
     }
 
-    /// Spawns this socket's endpoint driver on the current runtime, and its standby on `control`.
+    /// Wraps this socket's endpoint driver, so that its first poll spawns a standby on `control`.
     /// The standby is aborted when the driver exits.
-    pub(super) fn spawn_driver(self: &Arc<Self>, task: Task, control: &Handle) {
+    pub(super) fn share_driver(self: &Arc<Self>, task: Task, control: &Handle) -> Task {
         let driver = Driver { task: Some(task), waker: Waker::noop().clone() };
         let driver = Arc::new(Mutex::new(driver));
         let standby = Standby { socket: Arc::downgrade(self), driver: Arc::downgrade(&driver) };
         let mut standby = Some((control.clone(), standby));
         let mut tasks = JoinSet::new();
-        tokio::spawn(std::future::poll_fn(move |cx| {
+        Box::pin(std::future::poll_fn(move |cx| {
             let mut driver = driver.lock();
             driver.waker.clone_from(cx.waker());
             // Not earlier, because quinn keeps the waker of the first poll.
@@ -111,7 +111,7 @@ impl StandbySocket {
                 tasks.spawn_on(standby.run(), &control);
             }
             driver.poll()
-        }));
+        }))
     }
 }
 

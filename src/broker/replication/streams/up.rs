@@ -27,7 +27,9 @@ use crate::{
         throttle::{Side, Throttles, until},
         wire::{Acknowledged, HistoryReply, LOG_START_REPORTS, LogStarts, Reply, Request},
     },
-    transport::{FrameBatch, OpenError, Stream, StreamClass, StreamReceiver, StreamSender},
+    transport::{
+        FrameBatch, OpenError, Stream, StreamClass, StreamReceiver, StreamSender, run_inline,
+    },
 };
 
 /// The largest push: a batch of the largest length that there is, with the push's header. A topic may
@@ -243,7 +245,7 @@ impl Upstream {
         let Stream { sender, receiver, .. } = stream;
         // Two tasks, since neither side may wait for the other.
         let mut tasks = JoinSet::new();
-        tasks.spawn(Arc::clone(self).read(receiver));
+        tasks.spawn(run_inline(Arc::clone(self).read(receiver)));
         tasks.spawn(Arc::clone(self).write(sender, broker_epoch, reads_log_starts));
         let end = tokio::select! {
             biased;

@@ -1,11 +1,14 @@
 //! The system's UDP socket, as quinn uses it.
 //!
-//! It differs from quinn's own tokio socket in three ways:
+//! It differs from quinn's own tokio socket in these ways:
+//! - It merges small transmits (`batch`), and reads only as much at a time as stays in the CPU cache.
 //! - A segmentation offload (GSO) batch never exceeds the limit of one `sendmsg`. quinn batches ten
 //!   datagrams of any size and ignores `EMSGSIZE`, which loses every full batch of jumbo datagrams.
 //! - It is registered for write readiness only while the send buffer is full. Otherwise every sent
 //!   packet would wake the thread that waits in `epoll_wait`.
 //! - A short `recvmmsg` shows that the socket is drained, which saves a call that would block.
+
+mod batch;
 
 use std::{
     io::{self, IoSliceMut},
@@ -28,12 +31,15 @@ use tokio::{
     time::{Sleep, sleep},
 };
 
+pub(super) use self::batch::Batcher;
 use super::mtu;
 
 /// The most that one `sendmsg` takes: 65,535 bytes less the IPv6 and UDP headers.
 const SEND_MAX_BYTES: usize = 65_487;
 /// The most that the kernel merges into one received message (GRO).
 const RECEIVE_MAX_BYTES: usize = 64 << 10;
+/// The target size of one read. Its packets are decrypted and acknowledged together.
+const READ_BYTES: usize = 256 << 10;
 /// The wait for a full send buffer if no file descriptor is available to wait on.
 const FULL_PAUSE: Duration = Duration::from_millis(1);
 
@@ -43,6 +49,8 @@ pub(super) struct SystemSocket {
     state: UdpSocketState,
     /// How many datagrams of the latest batch's size fit in one `sendmsg`.
     batch_max: AtomicUsize,
+    /// The size of the largest recent message. It is one datagram if the kernel merges none.
+    message_bytes: AtomicUsize,
     /// A send would have blocked, and no sender waits for the buffer to drain yet.
     is_full: AtomicBool,
 }
@@ -54,8 +62,22 @@ impl SystemSocket {
             state: UdpSocketState::new((&socket).into())?,
             io: register(socket, Interest::READABLE)?,
             batch_max: AtomicUsize::new(usize::MAX),
+            message_bytes: AtomicUsize::new(0),
             is_full: AtomicBool::new(false),
         })
+    }
+
+    /// Sends `transmit` in as many calls as its size requires.
+    fn send_split(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        let Some(datagram_bytes) = transmit.segment_size else { return self.send(transmit) };
+        let batch_max = (SEND_MAX_BYTES / datagram_bytes.max(1)).max(1);
+        if self.batch_max.load(Relaxed) != batch_max {
+            self.batch_max.store(batch_max, Relaxed);
+        }
+        // A batch is too large only if the previous one had smaller datagrams. If its second part
+        // would block, quinn repeats both, and the peer discards the duplicates.
+        let mut parts = transmit.contents.chunks(batch_max * datagram_bytes.max(1));
+        parts.try_for_each(|contents| self.send(&Transmit { contents, ..transmit.clone() }))
     }
 
     fn send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -79,15 +101,7 @@ impl AsyncUdpSocket for SystemSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let Some(datagram_bytes) = transmit.segment_size else { return self.send(transmit) };
-        let batch_max = (SEND_MAX_BYTES / datagram_bytes.max(1)).max(1);
-        if self.batch_max.load(Relaxed) != batch_max {
-            self.batch_max.store(batch_max, Relaxed);
-        }
-        // A batch is too large only if the previous one had smaller datagrams. If its second part
-        // would block, quinn repeats both, and the peer discards the duplicates.
-        let mut parts = transmit.contents.chunks(batch_max * datagram_bytes.max(1));
-        parts.try_for_each(|contents| self.send(&Transmit { contents, ..transmit.clone() }))
+        batch::send(self, transmit)
     }
 
     fn poll_recv(
@@ -96,6 +110,9 @@ impl AsyncUdpSocket for SystemSocket {
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
+        let message_bytes = self.message_bytes.load(Relaxed);
+        let messages_max = (READ_BYTES / message_bytes.max(1)).min(buffers.len());
+        let buffers = &mut buffers[..messages_max];
         loop {
             let mut readiness = ready!(self.io.poll_read_ready(cx))?;
             match self.state.recv(self.io.get_ref().into(), buffers, meta) {
@@ -103,6 +120,10 @@ impl AsyncUdpSocket for SystemSocket {
                     if messages < buffers.len() {
                         readiness.clear_ready();
                     }
+                    // It decays slowly, because acknowledgements arrive between the bursts.
+                    let decayed = message_bytes - message_bytes / 64;
+                    let sizes = meta[..messages].iter().map(|message| message.len);
+                    self.message_bytes.store(sizes.fold(decayed, usize::max), Relaxed);
                     return Poll::Ready(Ok(messages));
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => readiness.clear_ready(),

@@ -2,10 +2,15 @@
 //!
 //! A connection's driver runs on the runtime that dialed or accepted the connection, until a
 //! [`Migration`] moves it to the data runtime. `standby` covers the endpoint driver.
+//! On a system socket, drivers run in longer turns (`turn`), and received packets stay on the thread
+//! that read them (`inline`).
 //!
 //! The tasks encrypt, decrypt, send and receive. What is done with what they carry is done elsewhere.
 //! Reading a thread's clock takes a third of a microsecond, so only every eighth turn of a task is
 //! measured, and counted eight times. The figure goes nowhere but to whoever shows it.
+
+mod inline;
+mod turn;
 
 use std::{
     fmt,
@@ -13,13 +18,12 @@ use std::{
     io,
     pin::Pin,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     task::{Context, Poll},
 };
 
-use parking_lot::Mutex;
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::{
@@ -27,7 +31,13 @@ use tokio::{
     time::{Instant, Sleep, sleep_until},
 };
 
-use super::standby::StandbySocket;
+pub(crate) use self::inline::run_inline;
+use self::turn::Turns;
+use super::{
+    Socket,
+    standby::StandbySocket,
+    udp::{Batcher, SystemSocket},
+};
 use crate::base::{Runtimes, Workload};
 
 /// One of so many turns is measured.
@@ -48,8 +58,10 @@ impl Meter {
 pub(super) struct Metered {
     meter: Meter,
     runtimes: Runtimes,
-    /// Taken by the first task that quinn spawns, which is the endpoint driver.
-    standby: Mutex<Option<Arc<StandbySocket>>>,
+    system: Option<Arc<SystemSocket>>,
+    standby: Option<Arc<StandbySocket>>,
+    /// Set by the first task that quinn spawns, which is the endpoint driver.
+    endpoint_runtime: OnceLock<runtime::Id>,
 }
 
 impl Metered {
@@ -57,9 +69,51 @@ impl Metered {
     pub(super) fn new(
         meter: Meter,
         runtimes: Runtimes,
+        socket: &Socket,
         standby: Option<Arc<StandbySocket>>,
     ) -> Arc<Self> {
-        Arc::new(Self { meter, runtimes, standby: Mutex::new(standby) })
+        let system = socket.system.clone();
+        Arc::new(Self { meter, runtimes, system, standby, endpoint_runtime: OnceLock::new() })
+    }
+
+    fn metered(&self, task: Task) -> MeteredTask {
+        MeteredTask { task, turn: 0, meter: self.meter.clone() }
+    }
+
+    fn spawn_endpoint(&self, driver: Task) {
+        let mut driver: Task = Box::pin(self.metered(driver));
+        if let Some((socket, control)) =
+            self.standby.as_ref().zip(self.runtimes.handle(Workload::Control))
+        {
+            driver = socket.share_driver(driver, control);
+        }
+        if self.system.is_some() {
+            driver = Box::pin(inline::drive_endpoint(driver));
+        }
+        tokio::spawn(driver);
+    }
+
+    fn spawn_connection(&self, mut driver: Task) {
+        let driver = self.metered(match &self.system {
+            None => driver,
+            Some(socket) => {
+                let (turns, mut batcher) = (Turns::default(), Batcher::new(Arc::clone(socket)));
+                Box::pin(poll_fn(move |cx| {
+                    batcher
+                        .run(cx, |cx| turns.run(cx.waker(), |cx| driver.as_mut().poll(cx)))
+                        .into_poll()
+                }))
+            }
+        });
+        let is_beside_endpoint = self.endpoint_runtime.get() == Some(&Handle::current().id());
+        let accepted = MIGRATION.try_with(Migration::clone).ok();
+        match (accepted, self.runtimes.handle(Workload::Data)) {
+            (Some(migration), Some(data)) => tokio::spawn(migration.drive(driver, data.clone())),
+            // Followers dial. A leader's connections all share the listener, whose task would
+            // otherwise encrypt for every one of them.
+            (None, _) if is_beside_endpoint => tokio::spawn(run_inline(driver)),
+            _ => tokio::spawn(driver),
+        };
     }
 }
 
@@ -160,16 +214,10 @@ impl Runtime for Metered {
     }
 
     fn spawn(&self, task: Task) {
-        let task = MeteredTask { task, turn: 0, meter: self.meter.clone() };
-        let standby = self.standby.lock().take();
-        if let Some((socket, control)) = standby.zip(self.runtimes.handle(Workload::Control)) {
-            socket.spawn_driver(Box::pin(task), control);
-        } else if let Some(data) = self.runtimes.handle(Workload::Data)
-            && let Ok(migration) = MIGRATION.try_with(Migration::clone)
-        {
-            tokio::spawn(migration.drive(task, data.clone()));
+        if self.endpoint_runtime.set(Handle::current().id()).is_ok() {
+            self.spawn_endpoint(task);
         } else {
-            tokio::spawn(task);
+            self.spawn_connection(task);
         }
     }
 
