@@ -9,14 +9,13 @@ import shutil
 import signal
 import subprocess
 import sys
-import tempfile
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from . import machine
+from . import machine, testbed
 from .builds import BuildReport
 from .report import Report, write_page
-from .results import BenchmarkError, Run, load
+from .results import ETHERNET, LOOPBACK, NETWORKS, BenchmarkError, Run, load
 from .rows import (
     BASE,
     BY_NAME,
@@ -87,6 +86,8 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     add("--alone", action="store_true", help="like --against, but measure only OTTLA_BIN")
     for flag, nodes in (("--set", "all Ottla nodes"), ("--set-new", "OTTLA_BIN only"), ("--set-base", "--against only")):
         add(flag, metavar="KEY=VALUE", type=setting, action="append", default=[], help=f"a node setting for {nodes}")
+    add("--network", choices=NETWORKS, help="default: ethernet, a network namespace with an MTU of 1,500, if permitted")
+    add("--xfs", action="store_true", help="put the data on XFS, on a loop device in TMPDIR; needs root")
     add("--go-linger", metavar="MS", type=at_least(0), help="replaces franz-go's default linger of 10 ms")
     add("--lead-in", metavar="SECONDS", type=at_least(0), help="the load before each measurement; default: by row")
     add("--warm-up", metavar="SECONDS", type=at_least(0), default=WARM_UP_S, help="for the JVMs; default: %(default)s")
@@ -97,6 +98,8 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     add("--write-docs", action="store_true", help="also write the tables and plots of docs/benchmarks.md")
     # Prints what scripts/compare has to install for these arguments.
     add("--needs", action="store_true", help=argparse.SUPPRESS)
+    # The network that this process is already in.
+    add("--inside", choices=NETWORKS, help=argparse.SUPPRESS)
     options = parser.parse_intermixed_args(arguments)
     options.compares_builds = bool(options.against or options.alone)
     if options.compares_builds:
@@ -137,6 +140,7 @@ def needs(options: argparse.Namespace) -> list[str]:
         "cluster-plane": Kind.QUIC in kinds,
         "ottla": "ottla" in options.systems and bool(kinds - {Kind.MACHINE, Kind.QUIC}),
         "perf": bool(options.perf),
+        "xfs": options.xfs,
     }
     return [name for name, wanted in needed.items() if wanted]
 
@@ -155,6 +159,8 @@ def command_line(options: argparse.Namespace) -> str:
         words += [word for value in values for word in (flag, value)]
     for flag, value in (("--go-linger", options.go_linger), ("--lead-in", options.lead_in)):
         words += [] if value is None else [flag, str(value)]
+    words += ["--network", LOOPBACK] if LOOPBACK in (options.network, options.inside) else []
+    words += ["--xfs"] if options.xfs else []
     words += ["--perf", "profiles"] if options.perf else []
     heap = os.environ.get("KAFKA_HEAP")
     return (f"KAFKA_HEAP={heap} " if heap else "") + shlex.join(words)
@@ -172,7 +178,19 @@ def versions() -> str:
     return ", ".join(found)
 
 
+def enter_testbed(options: argparse.Namespace) -> None:
+    """Replaces this process with the same command in the run's namespaces."""
+    words, obstacle = testbed.launcher(options.network, options.xfs)
+    if obstacle:
+        print(f"warning: using plain loopback, which favours Ottla, because {obstacle}", file=sys.stderr, flush=True)
+    network = LOOPBACK if obstacle else options.network or ETHERNET
+    words += [sys.executable, "-m", "benchmark", "--inside", network, *sys.argv[1:]]
+    os.execvp(words[0], words)
+
+
 def measure(options: argparse.Namespace) -> Run:
+    if not options.inside:
+        enter_testbed(options)
     # Imported here, because rendering must work without the Kafka client.
     from .cluster import Build
     from .runner import Runner
@@ -186,9 +204,10 @@ def measure(options: argparse.Namespace) -> Run:
     if options.compares_builds:
         run.builds = {name: str(build) for name, build in builds.items()}
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with tempfile.TemporaryDirectory(prefix="compare-") as work:
+    with testbed.work_directory(options.xfs) as (work, file_system):
+        run.network, run.file_system = options.inside, file_system
         try:
-            Runner(options, run, Path(work), builds).run_all()
+            Runner(options, run, work, builds).run_all()
         finally:
             print(f"raw results: {options.output}", file=sys.stderr)
     return run

@@ -113,6 +113,7 @@ class BuildReport:
         by_round = ["Rounds: MiB/s or p99", "Writeback MiB"]
         speed = table(["Load", "Build", *SPEED.values(), *by_round], list(self.lines(SPEED, True)))
         costs = table(["Load", "Build", *COSTS.values()], list(self.lines(COSTS, False)))
-        heading = "\n".join([self.run.command, *(f"{LABELS[name]}: {build}" for name, build in self.run.builds.items())])
+        builds = (f"{LABELS[name]}: {build}" for name, build in self.run.builds.items())
+        heading = "\n".join([self.run.command, self.run.testbed, *builds])
         blocks = [heading, speed, costs, self.stages(), *legend(speed), "\n".join(dict.fromkeys(self.notes()))]
         return "\n\n".join(filter(None, blocks))

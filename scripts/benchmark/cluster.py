@@ -26,6 +26,7 @@ from confluent_kafka.admin import (
 
 from .results import BenchmarkError
 from .rows import DEFAULT_POLICY, FLUSH, NO_FLUSH, Row
+from .testbed import with_peer_host
 from .usage import MIB, cpu_seconds
 
 LIB = Path(__file__).parents[1] / "lib.sh"
@@ -80,6 +81,14 @@ class Cluster:
         self.commands = [line.split() + overrides for line in commands]
         for properties in self.directory.glob("kafka-*.properties"):
             properties.write_text(properties.read_text() + KAFKA_SETTINGS)
+
+    def move_peers_to(self, host: str) -> None:
+        """Must precede the first start. Has no effect on Kafka or a single node."""
+        for config in self.directory.glob("ottla/node-*.toml") if self.nodes > 1 else ():
+            config.write_text(with_peer_host(config.read_text(), host))
+            # The metadata has the previous addresses, so the nodes bootstrap again. Before 0.3.0, they cannot.
+            if "ottla.bootstrap.voters" in config.read_text():
+                shutil.rmtree(config.with_suffix(""))
 
     @property
     def pids(self) -> list[int]:

@@ -97,8 +97,10 @@ def parse_cluster_plane(output: str) -> dict[str, Metrics]:
     return {name: {"mib_per_s": float(rate), "cpu_s_per_gib": float(cpu)} for name, rate, cpu in lines}
 
 
-def quic(cluster_plane: str, mib: int) -> Iterator[tuple[str, Metrics]]:
+def quic(cluster_plane: str, mib: int, on_ethernet: bool) -> Iterator[tuple[str, Metrics]]:
     for datagram, network in DATAGRAMS.items():
+        if on_ethernet and datagram > min(DATAGRAMS):
+            continue
         command = [cluster_plane, "--mtu", str(datagram), "--mib", str(mib), "--rounds", "1"]
         output = subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
         transports = parse_cluster_plane(output.stdout)

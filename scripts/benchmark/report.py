@@ -75,7 +75,9 @@ class Report:
         if len({run.nodes for run in self.runs}) > 1:
             raise BenchmarkError("cannot merge runs with different numbers of nodes; render them separately")
         self.sections["runs"] = [
-            "\n".join(f"- `{run.command}` on {run.date}: {run.versions}; {run.machine}." for run in self.runs)
+            "\n".join(
+                f"- `{run.command}` on {run.date}: {run.versions}; {run.machine}; {run.testbed}." for run in self.runs
+            )
         ]
         for column in COLUMNS:
             self.sections[column.name] = list(self.column(column))

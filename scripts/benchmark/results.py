@@ -8,6 +8,8 @@ from pathlib import Path
 from .rows import Column
 
 FORMAT = 1
+ETHERNET, LOOPBACK = "ethernet", "loopback"
+NETWORKS = {ETHERNET: "MTU 1,500", LOOPBACK: "plain loopback"}
 Metrics = dict[str, float]
 
 
@@ -41,6 +43,13 @@ class Run:
     measurements: list[Measurement] = field(default_factory=list)
     # If the run compares builds instead of systems: the binary and settings of each.
     builds: dict[str, str] = field(default_factory=dict)
+    # The defaults describe the files of 0.3.0 and earlier.
+    network: str = LOOPBACK
+    file_system: str = ""
+
+    @property
+    def testbed(self) -> str:
+        return ", ".join(filter(None, (NETWORKS.get(self.network, self.network), self.file_system)))
 
 
 def save(runs: list[Run], path: Path) -> None:

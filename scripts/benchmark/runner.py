@@ -14,12 +14,12 @@ from pathlib import Path
 
 from confluent_kafka import KafkaException
 
-from . import lifecycle, machine, throttle
+from . import lifecycle, machine, testbed, throttle
 from .clients import Tools
 from .cluster import RETENTION_SETTING, Build, Cluster
 from .counters import await_idle_disk
 from .loads import RESERVED_BYTES, Load
-from .results import BenchmarkError, Measurement, Run, save
+from .results import ETHERNET, BenchmarkError, Measurement, Run, save
 from .rows import BASE, BY_NAME, DEFAULT_POLICY, Kind, Row, Step, schedule, software
 from .usage import GIB
 
@@ -89,6 +89,8 @@ class Runner:
             cluster.restore_image()
         else:
             cluster = Cluster(software(system), self.run.nodes, self.work, self.builds.get(system))
+            if self.run.network == ETHERNET:
+                cluster.move_peers_to(testbed.PEER_HOST)
             if self.run.builds:
                 cluster.save_image()
                 self.imaged[system] = cluster
@@ -179,7 +181,10 @@ class Runner:
         for number in range(1, self.options.rounds + 1):
             base = Measurement(row.name, "", round=number)
             with self.attempt(base):
-                paths = machine.quic(cluster_plane, mib) if row.kind is Kind.QUIC else machine.limits(self.work, mib)
+                if row.kind is Kind.QUIC:
+                    paths = machine.quic(cluster_plane, mib, self.run.network == ETHERNET)
+                else:
+                    paths = machine.limits(self.work, mib)
                 for part, metrics in paths:
                     self.record(replace(base, part=part, metrics=metrics))
 
