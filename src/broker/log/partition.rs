@@ -74,7 +74,7 @@ pub struct Log {
     /// done before it is.
     pub(super) flushing: Mutex<()>,
     pub(super) dir_changes: DirChanges,
-    /// Whether synced pages are dropped from the page cache.
+    /// See [`Self::set_unread`].
     pub(super) is_unread: AtomicBool,
     /// See [`Self::set_flushes_each_append`].
     pub(super) flushes_each_append: AtomicBool,
@@ -472,7 +472,9 @@ impl Log {
         // An abort changes two files.
         let _critical = (!staged.aborted.is_empty()).then(|| self.disk.critical()).transpose()?;
         segment.note_append(how.now_ms);
-        self.write_active(&segment, &mut parts.map(IoSlice::new).collect::<Vec<_>>(), size)?;
+        if how.origin != Origin::Replication || !self.buffer_replicated(&segment, batches, size) {
+            self.write_active(&segment, &mut parts.map(IoSlice::new).collect::<Vec<_>>(), size)?;
+        }
         Ok(self.publish(config, &segment, headers, staged)?)
     }
 

@@ -306,6 +306,7 @@ impl LogDirectory {
     pub fn set_aside(&self, log: &Log) -> Result<(), LogError> {
         let _critical = self.disk.critical()?;
         self.disk.discard_journaled(&log.name, ALL_SEGMENTS, || log.flush().map(drop))?;
+        log.write_buffer()?;
         let _released = self.release(vec![log.name().to_owned()])?;
         self.logs.write().remove(&log.name);
         self.put_away(log, STRAY)?;

@@ -8,6 +8,9 @@ use std::{fmt, io, io::IoSlice, os::fd::BorrowedFd, sync::Arc};
 
 use crate::log::directory::space::{Critical, is_no_space};
 
+/// The alignment that direct I/O requires.
+pub(in crate::log) const BLOCK_BYTES: usize = 4096;
+
 /// Whether opening a file may bring it into being.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Open {

@@ -12,7 +12,7 @@ use crate::log::{
 };
 
 impl Log {
-    /// Sets whether synced pages are dropped from the page cache. The next read turns that off.
+    /// Sets whether the log stays out of the page cache. The next read turns that off.
     pub(crate) fn set_unread(&self, is_unread: bool) {
         self.is_unread.store(is_unread, Ordering::Relaxed);
     }
@@ -23,15 +23,20 @@ impl Log {
         }
     }
 
+    /// Compacted logs keep their pages for the cleaner and for a coordinator that may load them.
+    pub(in crate::log) fn avoids_page_cache(&self) -> bool {
+        self.is_unread.load(Ordering::Relaxed) && !self.config.read().compact
+    }
+
     /// Drops the pages of `closed` segments, and of the first `active_bytes` of `active`, which are all
-    /// synced. Compacted logs keep theirs for the cleaner and for a coordinator that may load them.
+    /// synced.
     pub(in crate::log) fn release_pages(
         &self,
         closed: &[Arc<Segment>],
         active: &Segment,
         active_bytes: u32,
     ) {
-        if !self.is_unread.load(Ordering::Relaxed) || self.config().compact {
+        if !self.avoids_page_cache() {
             return;
         }
         let closed = closed.iter().map(|segment| (&**segment, segment.size_bytes()));

@@ -3,12 +3,10 @@
 use std::{io, sync::Arc};
 
 use super::{
-    dir::{Dir, File},
+    dir::{BLOCK_BYTES, Dir, File},
     read_only::{ReadAt, ReadOnly},
 };
 
-/// The alignment that direct I/O requires.
-const BLOCK_BYTES: usize = 4096;
 const READ_MAX_BYTES: usize = 1 << 20;
 
 /// A file that is opened for direct I/O, if its file system supports that, and read at any position.

@@ -105,6 +105,8 @@ struct Opening<'a> {
     /// Set if this start found the loss.
     lost_tail: Option<LostTail>,
     recovery: Recovery,
+    /// Whether the truncated bytes look like the padding of a direct write.
+    is_padding_cut: bool,
 }
 
 impl Log {
@@ -356,6 +358,7 @@ impl<'a> Opening<'a> {
             has_checkpointed_epochs: files.epochs.valid().is_some() && files.restored_end.is_none(),
             lost_tail: None,
             recovery: Recovery::default(),
+            is_padding_cut: false,
         }
     }
 
@@ -403,6 +406,9 @@ impl<'a> Opening<'a> {
                 "truncated the log although intact batches may follow; the removed data is saved in \
                  a file"
             ),
+            None if self.is_padding_cut => {
+                tracing::info!(log, %end, cut_bytes, "removed the zeros after the last batch");
+            }
             None => {
                 tracing::warn!(log, %end, %damage, cut_bytes, "truncated an incomplete write");
             }

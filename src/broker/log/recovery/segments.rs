@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::{
     Opening,
     files::Slot,
+    torn,
     walk::{Stop, Walk},
 };
 use crate::{
@@ -265,6 +266,7 @@ impl Opening<'_> {
             file.save_tail(self.disk, position, &aside)?;
             self.recovery.set_aside = Some(self.disk.absolute(&aside));
         }
+        self.is_padding_cut = !stop.is_corruption && position >= torn::padding_start(file);
         self.recovery.cut_bytes += file.len - position;
         self.recovery.cut = Some((self.end, stop.damage));
         Ok(())

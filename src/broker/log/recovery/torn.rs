@@ -1,11 +1,12 @@
 //! Tells a corrupted batch from a torn write, beyond the offset that is known to be flushed.
 //!
 //! A crash leaves a file short, or leaves zeros in sectors that were not written. It cannot change
-//! other bytes. A bad batch that a crash could explain counts as torn.
+//! other bytes. A bad batch that a crash could explain counts as torn, and so does the padding of a
+//! direct write.
 
 use crate::{
     base::Offset,
-    log::{error::Damage, integrity::suspect::SuspectFile},
+    log::{error::Damage, fs::dir::BLOCK_BYTES, integrity::suspect::SuspectFile},
     protocol::batch::HEADER_BYTES,
 };
 
@@ -29,20 +30,35 @@ pub(super) fn corrupted_until(
     let may_start_with_zeros = fixed.starts_with(&expected.0.to_be_bytes())
         && SECTOR_BYTES - position % SECTOR_BYTES <= size_of::<Offset>() as u64;
     let stated = file.stated_end(position);
+    let padding = padding_start(file);
     // An intact batch is blamed if the next one has lost its base offset.
-    let next = stated.filter(|end| *end < file.len && matches!(damage, Damage::Offset { .. }));
+    let next = stated.filter(|end| *end < padding && matches!(damage, Damage::Offset { .. }));
     if (is_unwritten(file, position) && !may_start_with_zeros)
         || next.is_some_and(|next| is_unwritten(file, next))
     {
         return None;
     }
-    let chunks = file.chunks(position + CRC_END..resumes);
-    let crc = chunks.fold(0, |crc, (_, chunk)| crc32c::crc32c_append(crc, &chunk));
-    if fixed.ends_with(&crc.to_be_bytes()) {
-        return Some(resumes);
+    // The last batch may itself end with zeros, so it can end anywhere in the padding.
+    let earliest = padding.clamp(position + HEADER_BYTES as u64, resumes);
+    let chunks = file.chunks(position + CRC_END..earliest);
+    let mut crc = chunks.fold(0, |crc, (_, chunk)| crc32c::crc32c_append(crc, &chunk));
+    for end in earliest..=resumes {
+        if fixed.ends_with(&crc.to_be_bytes()) {
+            return Some(end);
+        }
+        crc = crc32c::crc32c_append(crc, &[0]);
     }
     let sectors = (position + 1).next_multiple_of(SECTOR_BYTES)..stated?;
     stated.filter(|_| !sectors.step_by(SECTOR_BYTES as usize).any(|at| is_unwritten(file, at)))
+}
+
+/// The position of the zeros that may be padding, or the file's length.
+pub(super) fn padding_start(file: &SuspectFile) -> u64 {
+    if !file.len.is_multiple_of(BLOCK_BYTES as u64) {
+        return file.len;
+    }
+    let last = file.read(file.len.saturating_sub(BLOCK_BYTES as u64 - 1)..file.len);
+    file.len - last.iter().rev().take_while(|byte| **byte == 0).count() as u64
 }
 
 /// Whether the sector has only zeros from `position` on.

@@ -83,7 +83,7 @@ pub(crate) struct Segment {
     pub(super) buffer: Arc<WriteBuffer>,
     access: RwLock<Access>,
     /// Syncs take turns, because the system reports a write error to only one of several concurrent ones.
-    syncing: ReentrantMutex<()>,
+    pub(super) syncing: ReentrantMutex<()>,
     /// Held by a reader that may walk the whole file, so that others reuse its result.
     pub(super) walking: Mutex<()>,
 }
@@ -425,7 +425,7 @@ impl Segment {
     pub(crate) fn write(&self, disk: &Disk, parts: &mut [IoSlice<'_>]) -> Result<(), LogError> {
         let position = u64::from(self.size_bytes());
         let file = self.unbuffered_file(disk, Kind::Log)?;
-        let written = file.write_at(position, parts);
+        let written = self.buffer.write_past(&*file, position, parts);
         written.map_err(|error| self.write_failed(disk, Kind::Log, position, error))
     }
 
@@ -491,7 +491,7 @@ impl Segment {
 
     /// Completes the files, because no more batches follow.
     pub(crate) fn finish(&self, disk: &Disk) -> Result<(), LogError> {
-        self.write_buffer(disk)?;
+        self.complete_file(disk)?;
         {
             let mut state = self.state.lock();
             self.push_time(&mut state);
@@ -554,8 +554,7 @@ impl Segment {
         let _turn = self.syncing.lock();
         for kind in kinds {
             let file = self.file(disk, *kind)?;
-            file.sync_data()
-                .map_err(|error| disk.failed(Operation::Sync, &self.path(*kind), error))?;
+            self.sync_with(disk, *kind, || file.sync_data())?;
         }
         Ok(())
     }

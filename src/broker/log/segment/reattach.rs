@@ -68,7 +68,7 @@ impl Segment {
     }
 
     fn reattach(&self, disk: &Disk) -> Result<(), LogError> {
-        self.write_buffer(disk)?;
+        self.complete_file(disk)?;
         // Exclusive, so that no reader caches a handle of a replaced file.
         let access = self.access.write();
         for kind in Kind::ALL.into_iter().filter(|_| matches!(*access, Access::ByName)) {

@@ -13,9 +13,10 @@ use std::{
     },
 };
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::write_buffer::BufferBudget;
+use super::{direct::DirectWrites, write_buffer::BufferBudget};
 use crate::log::{
     directory::LogDirectory,
     error::{LogError, Operation},
@@ -29,23 +30,28 @@ use crate::log::{
 const APPEND_MAX_BYTES: u64 = 16 << 10;
 /// A buffer is written once it has this size.
 const BUFFER_MAX_BYTES: u64 = 64 << 10;
-/// The buffers take this fraction of the journal's size, up to [`BUDGET_MAX_BYTES`].
+/// The buffers take this fraction of the journal's size, up to [`BUDGET_MAX_BYTES`], until
+/// [`LogDirectory::enable_direct_writes`] sets their budget.
 const JOURNAL_DIVISOR: u64 = 16;
 const BUDGET_MAX_BYTES: u64 = 16 << 20;
-/// A directory is busy with this many small appends between two calls of `adapt_buffering`.
+/// A directory is busy with this many appends between two calls of `adapt_buffering`.
 const BUSY_APPENDS: u64 = 100;
 
 /// The buffering of one log directory.
 #[derive(Debug, Default)]
 pub(in crate::log) struct Buffering {
     pub(in crate::log) budget: Arc<BufferBudget>,
-    /// The appends since the last call of `adapt_buffering` that a buffer could have taken.
-    small_appends: AtomicU64,
+    /// The appends since the last call of `adapt_buffering` that a buffer could have taken. A large one
+    /// counts as several.
+    appends: AtomicU64,
     pub(in crate::log) switching: Mutex<()>,
+    pub(super) journal_bytes: AtomicU64,
+    pub(super) direct: DirectWrites,
 }
 
 impl Buffering {
     pub(in crate::log) fn set_journal_bytes(&self, bytes: u64) {
+        self.journal_bytes.store(bytes, Ordering::SeqCst);
         let max_bytes = (bytes / JOURNAL_DIVISOR).min(BUDGET_MAX_BYTES);
         self.budget.max_bytes.store(max_bytes as usize, Ordering::SeqCst);
     }
@@ -64,6 +70,17 @@ impl Segment {
         let written = self.buffer.write_to(&*file);
         written.map_err(|error| disk.failed(Operation::Write, &self.path(Kind::Log), error))
     }
+
+    /// Makes the file hold exactly the segment's batches: writes the buffer and removes any padding.
+    pub(in crate::log) fn complete_file(&self, disk: &Disk) -> Result<(), LogError> {
+        self.write_buffer(disk)?;
+        if self.buffer.needs_trim()
+            && let Some(file) = unless_corrupt(disk, self.unbuffered_file(disk, Kind::Log))?
+        {
+            self.sync_with(disk, Kind::Log, || self.buffer.trim(&*file))?;
+        }
+        Ok(())
+    }
 }
 
 impl Log {
@@ -72,6 +89,22 @@ impl Log {
     #[doc(hidden)]
     pub fn set_flushes_each_append(&self, flushes: bool) {
         self.flushes_each_append.store(flushes, Ordering::Relaxed);
+    }
+
+    /// Leaves `size` bytes of unchanged batches in the buffer for a direct write, if that is possible.
+    pub(in crate::log) fn buffer_replicated(
+        &self,
+        segment: &Segment,
+        batches: &[Bytes],
+        size: u64,
+    ) -> bool {
+        let flushes = self.flushes_each_append.load(Ordering::Relaxed);
+        let Some(min_bytes) = self.direct_min_bytes().filter(|_| flushes) else { return false };
+        let is_buffered = segment.buffer.push_shared(segment.size_bytes().into(), batches);
+        // `write_active` counts a small append that is not buffered here.
+        let count = (size / min_bytes).max(u64::from(is_buffered || size > APPEND_MAX_BYTES));
+        self.disk.buffering.appends.fetch_add(count, Ordering::Relaxed);
+        is_buffered
     }
 
     /// Adds `size` bytes to the end of the active segment, in its buffer or its file.
@@ -83,7 +116,7 @@ impl Log {
     ) -> Result<(), LogError> {
         let (buffer, position) = (&segment.buffer, u64::from(segment.size_bytes()));
         if size <= APPEND_MAX_BYTES && self.flushes_each_append.load(Ordering::Relaxed) {
-            self.disk.buffering.small_appends.fetch_add(1, Ordering::Relaxed);
+            self.disk.buffering.appends.fetch_add(1, Ordering::Relaxed);
             let is_full = buffer.start().is_some_and(|start| position - start >= BUFFER_MAX_BYTES);
             if !is_full && buffer.push(position, parts) {
                 return Ok(());
@@ -98,10 +131,10 @@ impl Log {
         segment.write(&self.disk, parts)
     }
 
-    /// Writes the buffered appends to the active segment's file.
+    /// Writes the buffered appends to the active segment's file, and removes any padding.
     pub(in crate::log) fn write_buffer(&self) -> Result<(), LogError> {
         let active = Arc::clone(self.state.read().active());
-        match active.write_buffer(&self.disk) {
+        match active.complete_file(&self.disk) {
             // The segment or the log was removed meanwhile.
             Err(LogError::Closed(_)) => Ok(()),
             written => written,
@@ -117,8 +150,8 @@ impl LogDirectory {
 
     /// Called every second. Returns the value for [`Self::set_buffering`], if that is due. Does no I/O.
     pub(crate) fn adapt_buffering(&self) -> Option<bool> {
-        let Buffering { budget, small_appends, .. } = &self.disk.buffering;
-        let buffers = small_appends.swap(0, Ordering::Relaxed) >= BUSY_APPENDS
+        let Buffering { budget, appends, .. } = &self.disk.buffering;
+        let buffers = appends.swap(0, Ordering::Relaxed) >= BUSY_APPENDS
             && budget.max_bytes.load(Ordering::SeqCst) > 0
             // Below level 4, replay does not notice a missing journal.
             && self.disk.repairs()
@@ -128,7 +161,7 @@ impl LogDirectory {
         (buffers != self.is_buffering() || buffers != is_recorded).then_some(buffers)
     }
 
-    /// Starts to buffer small appends, or stops that and writes all buffers.
+    /// Starts to buffer appends, or stops that and writes all buffers.
     ///
     /// # Errors
     /// If the disk fails or the directory is closed.
@@ -142,6 +175,7 @@ impl LogDirectory {
         budget.is_open.store(buffers, Ordering::SeqCst);
         if !buffers {
             self.logs().iter().try_for_each(|log| log.write_buffer())?;
+            self.disk.buffering.direct.spare.lock().clear();
             // Otherwise an append was in flight, and the next call finishes this.
             if budget.used_bytes() == 0 {
                 self.disk.update_state(|state| state.may_buffer = false)?;

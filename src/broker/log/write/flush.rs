@@ -1,6 +1,9 @@
 //! Syncs the files of logs: flushes that bypass the journal, and the clean shutdown.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering},
+};
 
 use parking_lot::MutexGuard;
 
@@ -12,11 +15,25 @@ use crate::{
         directory::{LogDirectory, space::unless_no_space},
         epochs::Epochs,
         error::{LogError, Operation},
-        fs::dir::Open,
+        fs::{dir::Open, disk::Disk},
         partition::Log,
         segment::{Kind, Segment, path},
     },
 };
+
+impl Segment {
+    /// Runs a sync of one of its files, in turn with the others.
+    pub(in crate::log) fn sync_with(
+        &self,
+        disk: &Disk,
+        kind: Kind,
+        sync: impl FnOnce() -> io::Result<()>,
+    ) -> Result<(), LogError> {
+        let _turn = self.syncing.lock();
+        disk.check()?;
+        sync().map_err(|error| disk.failed(Operation::Sync, &self.path(kind), error))
+    }
+}
 
 impl Log {
     /// Makes everything that is in the log now survive a power cut; returns up to where.
@@ -62,7 +79,7 @@ impl Log {
         }
         for (at, segment) in unsynced.iter().enumerate() {
             let synced = if at + 1 == unsynced.len() {
-                segment.sync_batches(&self.disk)
+                self.sync_active(segment)
             } else {
                 self.sync_closed(segment, unsynced[at + 1].base)
             };
@@ -288,6 +305,11 @@ impl LogDirectory {
         self.disk.syncs_together(logs)
     }
 
+    /// Sets whether the disk is short of operations, so that fewer logs justify a sync of the volume.
+    pub(crate) fn set_saves_operations(&self, saves: bool) {
+        self.disk.saves_operations.store(saves, Ordering::Relaxed);
+    }
+
     /// [`Log::flush`] for each of `logs`, with one sync of the volume if there are many.
     pub(crate) fn flush_all(&self, logs: &[Arc<Log>]) -> Vec<Result<(), LogError>> {
         if !self.flushes_together(logs.len()) {
@@ -295,7 +317,7 @@ impl LogDirectory {
         }
         let before = logs.iter().map(|log| log.before_volume_sync().filter(|_| self.stores(log)));
         let before: Vec<_> = before.collect();
-        let synced = self.disk.sync_together(logs.len());
+        let synced = self.disk.sync_volume();
         let flush = |(log, before): (&Arc<Log>, Option<_>)| {
             let Some((end, generation, changes)) = before else { return log.flush().map(drop) };
             synced.clone()?;

@@ -1,16 +1,18 @@
-//! Holds a segment's newest bytes in memory, so that many small appends share one write to its file.
+//! Holds a segment's newest bytes in memory, so that many small appends share one write to its file,
+//! and so that an appender does not wait for a `direct` write.
 //!
 //! The journal makes the buffered bytes durable. [`BufferedFile`] presents the file and its buffer as
 //! one file, so readers need not know where the bytes are.
 //!
 //! Invariants:
 //! - A buffer continues its file without a gap, and bytes leave it only after they were written.
-//! - Every sync, truncation and direct write of the file first writes the buffer.
+//! - Every sync, truncation and other write of the file first writes the bytes buffered before it.
 //! - The buffers of a directory stay within its [`BufferBudget`].
 
 use std::{
     collections::VecDeque,
     io::{self, IoSlice},
+    ops::Range,
     os::fd::BorrowedFd,
     sync::{
         Arc,
@@ -18,11 +20,15 @@ use std::{
     },
 };
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use parking_lot::Mutex;
 
-use super::journal::{Bug, is_planted};
-use crate::log::fs::dir::File;
+use super::{
+    direct::Extent,
+    file_end::FileEnd,
+    journal::{Bug, is_planted},
+};
+use crate::log::fs::dir::{BLOCK_BYTES, File};
 
 /// The memory that an append takes in addition to its bytes.
 const CHUNK_OVERHEAD_BYTES: usize = 64;
@@ -34,12 +40,21 @@ pub(in crate::log) struct BufferBudget {
     /// Whether buffers accept appends.
     pub(in crate::log) is_open: AtomicBool,
     used_bytes: AtomicUsize,
+    /// The number of buffers that have bytes.
+    buffers: AtomicUsize,
 }
 
 impl BufferBudget {
     /// After `is_open` was cleared, a result of 0 stays valid until it is set again.
     pub(in crate::log) fn used_bytes(&self) -> usize {
         self.used_bytes.load(SeqCst)
+    }
+
+    /// The size from which a buffer should make room: the average, once half of the budget is used.
+    pub(super) fn share_bytes(&self) -> usize {
+        let used = self.used_bytes();
+        let is_tight = used > self.max_bytes.load(SeqCst) / 2;
+        if is_tight { used / self.buffers.load(SeqCst).max(1) } else { usize::MAX }
     }
 
     fn try_reserve(&self, bytes: usize) -> bool {
@@ -62,12 +77,12 @@ impl BufferBudget {
 pub(in crate::log) struct WriteBuffer {
     /// Never held over I/O.
     chunks: Mutex<VecDeque<Chunk>>,
-    /// Held while chunks are written to the file.
-    writing: Mutex<()>,
+    /// Held while the file is changed.
+    writing: Mutex<FileEnd>,
     budget: Arc<BufferBudget>,
 }
 
-/// The bytes of one append.
+/// The bytes of one append or batch.
 #[derive(Debug, Clone)]
 struct Chunk {
     position: u64,
@@ -95,6 +110,12 @@ impl WriteBuffer {
         self.chunks.lock().front().map(|first| first.position)
     }
 
+    /// The positions of the buffered bytes.
+    pub(super) fn bytes(&self) -> Range<u64> {
+        let chunks = self.chunks.lock();
+        chunks.front().zip(chunks.back()).map_or(0..0, |(first, last)| first.position..last.end())
+    }
+
     /// Adds the bytes that belong at `position`, the end of the segment. Returns false if the budget
     /// does not allow that.
     pub(in crate::log) fn push(&self, position: u64, parts: &[IoSlice<'_>]) -> bool {
@@ -104,31 +125,37 @@ impl WriteBuffer {
         }
         let mut bytes = Vec::with_capacity(len_bytes);
         parts.iter().for_each(|part| bytes.extend_from_slice(part));
+        self.add(position, [bytes.into()]);
+        true
+    }
+
+    /// Like [`Self::push`], without a copy. The batches must not keep other memory alive.
+    pub(super) fn push_shared(&self, position: u64, batches: &[Bytes]) -> bool {
+        let memory_bytes = batches.iter().map(|batch| batch.len() + CHUNK_OVERHEAD_BYTES).sum();
+        let fits = self.budget.try_reserve(memory_bytes);
+        if fits {
+            self.add(position, batches.iter().cloned());
+        }
+        fits
+    }
+
+    fn add(&self, mut position: u64, parts: impl IntoIterator<Item = Bytes>) {
         let mut chunks = self.chunks.lock();
         assert!(chunks.back().is_none_or(|last| last.end() == position), "a buffer has no gaps");
-        chunks.push_back(Chunk { position, bytes: bytes.into() });
-        true
+        for bytes in parts {
+            if chunks.is_empty() {
+                self.budget.buffers.fetch_add(1, SeqCst);
+            }
+            let chunk = Chunk { position, bytes };
+            position = chunk.end();
+            chunks.push_back(chunk);
+        }
     }
 
     /// Copies the buffered part of a read. Returns how many bytes before it must come from the file,
     /// and how many were copied.
     pub(in crate::log) fn read_at(&self, position: u64, into: &mut [u8]) -> (usize, usize) {
-        let chunks = self.chunks.lock();
-        let start = chunks.front().map_or(u64::MAX, |first| first.position);
-        let in_file = start.saturating_sub(position).min(into.len() as u64) as usize;
-        let mut filled = in_file;
-        // Commits and consumers at the tail read the newest chunks.
-        let first = chunks.iter().rposition(|chunk| chunk.position <= position).unwrap_or(0);
-        for chunk in chunks.range(first..).filter(|chunk| chunk.end() > position) {
-            if filled == into.len() {
-                break;
-            }
-            let bytes = &chunk.bytes[(position + filled as u64 - chunk.position) as usize..];
-            let length = bytes.len().min(into.len() - filled);
-            into[filled..filled + length].copy_from_slice(&bytes[..length]);
-            filled += length;
-        }
-        (in_file, filled - in_file)
+        copy(&self.chunks.lock(), position, into)
     }
 
     /// Writes the buffered bytes to their file. After an error they stay in the buffer.
@@ -136,29 +163,105 @@ impl WriteBuffer {
         if self.start().is_none() {
             return Ok(());
         }
-        let _writing = self.writing.lock();
+        let mut end = self.writing.lock();
         let chunks: Vec<_> = self.chunks.lock().iter().cloned().collect();
-        let Some(first) = chunks.first() else { return Ok(()) };
+        let Some((first, last)) = chunks.first().zip(chunks.last()) else { return Ok(()) };
         let mut parts: Vec<_> = chunks.iter().map(|chunk| IoSlice::new(&chunk.bytes)).collect();
-        file.write_at(first.position, &mut parts)?;
-        self.remove_first(chunks.len());
+        end.write_cached(file, first.position, &mut parts)?;
+        self.remove_before(last.end());
         Ok(())
+    }
+
+    /// Writes an append that the empty buffer does not take.
+    pub(in crate::log) fn write_past(
+        &self,
+        file: &dyn File,
+        position: u64,
+        parts: &mut [IoSlice<'_>],
+    ) -> io::Result<()> {
+        self.writing.lock().write_cached(file, position, parts)
+    }
+
+    /// Like [`Self::write_to`], with [`FileEnd::write_direct`]. Returns whether it wrote anything.
+    pub(super) fn write_direct(
+        &self,
+        files: (&dyn File, &dyn File),
+        extent: Extent,
+        blocks: &mut [u8],
+    ) -> io::Result<bool> {
+        let mut end = self.writing.lock();
+        // A snapshot, so that appends do not wait for the copy.
+        let chunks = self.chunks.lock().clone();
+        let Some((first, last)) = chunks.front().zip(chunks.back()) else { return Ok(false) };
+        let rest = if extent == Extent::All { 0 } else { last.end() % BLOCK_BYTES as u64 };
+        let bytes = first.position..last.end() - rest;
+        if !bytes.is_empty() && super::direct::tune(4, 0) > 0 {
+            end.allocate(files.0, &bytes, super::direct::tune(4, 0).min(bytes.end));
+        }
+        let read = |position: u64, into: &mut [u8]| _ = copy(&chunks, position, into);
+        let is_written =
+            !bytes.is_empty() && end.write_direct(files, bytes.clone(), blocks, read)?;
+        if is_written {
+            self.remove_before(bytes.end);
+        }
+        Ok(is_written)
+    }
+
+    /// Whether [`Self::trim`] has anything to do. Waits for a write in progress.
+    pub(super) fn needs_trim(&self) -> bool {
+        self.writing.lock().needs_trim()
+    }
+
+    /// See [`FileEnd::trim`].
+    pub(super) fn trim(&self, file: &dyn File) -> io::Result<()> {
+        self.writing.lock().trim(file)
     }
 
     /// Drops the buffered bytes, whose file is gone.
     pub(in crate::log) fn clear(&self) {
         let _writing = self.writing.lock();
-        self.remove_first(usize::MAX);
+        self.remove_before(u64::MAX);
     }
 
-    fn remove_first(&self, count: usize) {
+    fn remove_before(&self, position: u64) {
         let mut chunks = self.chunks.lock();
-        let count = count.min(chunks.len());
+        let count = chunks.partition_point(|chunk| chunk.end() <= position);
         self.budget.release(chunks.drain(..count).map(|chunk| chunk.memory_bytes()).sum());
-        if chunks.is_empty() {
+        if count > 0 && chunks.is_empty() {
+            self.budget.buffers.fetch_sub(1, SeqCst);
             chunks.shrink_to_fit();
         }
+        if let Some(first) = chunks.front_mut().filter(|first| first.position < position) {
+            let written = (position - first.position) as usize;
+            first.bytes.advance(written);
+            first.position = position;
+            self.budget.release(written);
+        }
+        // The rest of the block may share its memory with the batches that were written.
+        let is_in_block = |chunk: &&mut Chunk| chunk.end() - position < BLOCK_BYTES as u64;
+        for chunk in chunks.iter_mut().take_while(is_in_block) {
+            chunk.bytes = Bytes::copy_from_slice(&chunk.bytes);
+        }
     }
+}
+
+/// See [`WriteBuffer::read_at`].
+fn copy(chunks: &VecDeque<Chunk>, position: u64, into: &mut [u8]) -> (usize, usize) {
+    let start = chunks.front().map_or(u64::MAX, |first| first.position);
+    let in_file = start.saturating_sub(position).min(into.len() as u64) as usize;
+    let mut filled = in_file;
+    // Commits and consumers at the tail read the newest chunks.
+    let first = chunks.iter().rposition(|chunk| chunk.position <= position).unwrap_or(0);
+    for chunk in chunks.range(first..).filter(|chunk| chunk.end() > position) {
+        if filled == into.len() {
+            break;
+        }
+        let bytes = &chunk.bytes[(position + filled as u64 - chunk.position) as usize..];
+        let length = bytes.len().min(into.len() - filled);
+        into[filled..filled + length].copy_from_slice(&bytes[..length]);
+        filled += length;
+    }
+    (in_file, filled - in_file)
 }
 
 impl Drop for WriteBuffer {
@@ -177,7 +280,7 @@ pub(in crate::log) struct BufferedFile {
 impl File for BufferedFile {
     fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
         self.buffer.write_to(&*self.file)?;
-        self.file.write_at(position, parts)
+        self.buffer.writing.lock().write_cached(&*self.file, position, parts)
     }
 
     fn read_at(&self, position: u64, into: &mut [u8]) -> io::Result<usize> {
@@ -189,20 +292,18 @@ impl File for BufferedFile {
     }
 
     fn len_bytes(&self) -> io::Result<u64> {
-        let buffered = {
-            let chunks = self.buffer.chunks.lock();
-            chunks.front().zip(chunks.back()).map(|(first, last)| first.position..last.end())
-        };
+        let buffered = self.buffer.bytes();
         let len_bytes = self.file.len_bytes()?;
         // A file that has lost its end must not look complete.
-        Ok(buffered
-            .filter(|it| it.start <= len_bytes)
-            .map_or(len_bytes, |it| it.end.max(len_bytes)))
+        Ok(if buffered.start <= len_bytes { buffered.end.max(len_bytes) } else { len_bytes })
     }
 
     fn set_len(&self, len_bytes: u64) -> io::Result<()> {
         self.buffer.write_to(&*self.file)?;
-        self.file.set_len(len_bytes)
+        let mut end = self.buffer.writing.lock();
+        self.file.set_len(len_bytes)?;
+        *end = FileEnd::default();
+        Ok(())
     }
 
     fn sync_data(&self) -> io::Result<()> {

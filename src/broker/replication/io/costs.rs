@@ -2,8 +2,16 @@
 //!
 //! The journal writes a flush's bytes twice, and a segment's sync spends several disk operations on one
 //! log. A flush goes to the journal if its bytes take less time there than those operations do.
+//!
+//! On a saturated disk every operation waits in the same queue, so durations do not show whether it is
+//! short of operations or of bandwidth. The journal then gets all flushes on trial, and keeps them
+//! while it is faster than the syncs were.
 
 use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::FLUSH_THREADS;
 
 /// The limit until both costs are known.
 const INITIAL_BYTES: f64 = 262_144.0;
@@ -13,12 +21,53 @@ const MIN_BYTES: f64 = 65_536.0;
 const COMMIT_MIN_BYTES: u64 = 256 << 10;
 /// A larger sync shows the disk's bandwidth rather than the cost of its operations.
 const SYNC_MAX_BYTES: u64 = 1 << 20;
+/// Rates are measured over this much time of the disk.
+const WINDOW_SECONDS: f64 = 0.25;
+/// A disk is saturated if all threads together take longer than this per sync.
+const SLOW_SYNC_SECONDS: f64 = 0.0015;
+/// A trial fails if the journal is not this much faster than the syncs were,
+const TRIAL_GAIN: f64 = 1.2;
+/// in this many consecutive windows.
+const TRIAL_SLOW_WINDOWS: u32 = 3;
+/// The time from the start of a trial to its end, and to the earliest start of the next.
+const TRIAL_PERIOD: Duration = Duration::from_secs(60);
 
 /// Moving averages of the recent commits and syncs.
 #[derive(Debug, Default)]
 pub(super) struct Costs {
     commit: Option<Cost>,
     sync: Option<Cost>,
+    /// The commits during a trial, and otherwise the syncs while all threads were busy.
+    window: Window,
+    trial: Option<Trial>,
+}
+
+#[derive(Debug, Default)]
+struct Window {
+    bytes: u64,
+    seconds: f64,
+    count: u32,
+}
+
+impl Window {
+    /// Once it is complete, returns the bytes per second and the mean duration, and starts again.
+    fn add(&mut self, bytes: u64, duration: Duration) -> Option<(f64, f64)> {
+        self.bytes += bytes;
+        self.seconds += duration.as_secs_f64();
+        self.count += 1;
+        (self.seconds >= WINDOW_SECONDS).then(|| {
+            let Self { bytes, seconds, count } = std::mem::take(self);
+            (bytes as f64 / seconds, seconds / f64::from(count))
+        })
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Trial {
+    /// The bytes per second of the syncs before it.
+    sync_rate: f64,
+    slow_windows: u32,
+    ends: Instant,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -38,21 +87,61 @@ impl Cost {
 }
 
 impl Costs {
-    pub(super) fn handle_committed(&mut self, bytes: u64, duration: Duration) {
-        if bytes >= COMMIT_MIN_BYTES && !duration.is_zero() {
-            Cost::add(&mut self.commit, bytes, duration);
+    pub(super) fn handle_committed(&mut self, bytes: u64, duration: Duration, now: Instant) {
+        self.expire_trial(now);
+        if bytes < COMMIT_MIN_BYTES || duration.is_zero() {
+            return;
+        }
+        Cost::add(&mut self.commit, bytes, duration);
+        if self.saves_operations()
+            && let Some(trial) = &mut self.trial
+            && let Some((rate, _)) = self.window.add(bytes, duration)
+        {
+            let is_slow = rate < trial.sync_rate * TRIAL_GAIN;
+            trial.slow_windows = if is_slow { trial.slow_windows + 1 } else { 0 };
         }
     }
 
     /// A segment's sync took `duration`, while `concurrent` syncs shared the disk.
-    pub(super) fn handle_synced(&mut self, bytes: u64, duration: Duration, concurrent: usize) {
-        if bytes <= SYNC_MAX_BYTES {
-            Cost::add(&mut self.sync, bytes, duration / concurrent.max(1) as u32);
+    pub(super) fn handle_synced(
+        &mut self,
+        bytes: u64,
+        duration: Duration,
+        concurrent: usize,
+        now: Instant,
+    ) {
+        self.expire_trial(now);
+        if bytes > SYNC_MAX_BYTES {
+            return;
         }
+        let duration = duration / concurrent.max(1) as u32;
+        Cost::add(&mut self.sync, bytes, duration);
+        if concurrent >= FLUSH_THREADS
+            && self.trial.is_none()
+            && let Some((sync_rate, seconds)) = self.window.add(bytes, duration)
+            && seconds > SLOW_SYNC_SECONDS
+        {
+            self.trial = Some(Trial { sync_rate, slow_windows: 0, ends: now + TRIAL_PERIOD });
+        }
+    }
+
+    fn expire_trial(&mut self, now: Instant) {
+        if self.trial.take_if(|trial| now >= trial.ends).is_some() {
+            self.window = Window::default();
+        }
+    }
+
+    /// Whether the disk appears to be short of operations rather than of bandwidth.
+    pub(super) fn saves_operations(&self) -> bool {
+        let saves = self.trial.is_some_and(|trial| trial.slow_windows < TRIAL_SLOW_WINDOWS);
+        crate::log::tune(8, saves.into()) == 1
     }
 
     /// The largest flush for which the journal is cheaper.
     pub(super) fn journal_max_bytes(&self) -> u64 {
+        if self.saves_operations() {
+            return SYNC_MAX_BYTES;
+        }
         let break_even = |(commit, sync): (Cost, Cost)| {
             sync.seconds * commit.bytes / commit.seconds - sync.bytes
         };
@@ -67,13 +156,13 @@ mod tests {
     /// The limit on a disk with this bandwidth, whose syncs take `operations` more than their bytes.
     fn limit_kib(mib_per_second: u64, operations: Duration) -> u64 {
         let transfer = |bytes: u64| Duration::from_secs(bytes) / (mib_per_second << 20) as u32;
-        let mut costs = Costs::default();
+        let (mut costs, now) = (Costs::default(), Instant::now());
         for _ in 0..100 {
-            costs.handle_committed(2 << 20, transfer(2 << 20));
-            costs.handle_synced(300 << 10, (transfer(300 << 10) + operations) * 8, 8);
+            costs.handle_committed(2 << 20, transfer(2 << 20), now);
+            costs.handle_synced(300 << 10, (transfer(300 << 10) + operations) * 4, 4, now);
             // Neither says anything about the break-even point.
-            costs.handle_committed(4_096, Duration::from_secs(1));
-            costs.handle_synced(100 << 20, Duration::from_secs(9), 1);
+            costs.handle_committed(4_096, Duration::from_secs(1), now);
+            costs.handle_synced(100 << 20, Duration::from_secs(9), 1, now);
         }
         (costs.journal_max_bytes() + 512) >> 10
     }

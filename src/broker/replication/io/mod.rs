@@ -27,10 +27,13 @@ use self::{
     queue::{Arrivals, Queues},
     writeback::Writeback,
 };
-use super::{Partitions, StallDetector, partition::StartCheckpoints, stages::Stages};
+use super::{
+    Partitions, StallDetector, partition::StartCheckpoints, stages::Stages,
+    tail_cache::memory_scale,
+};
 use crate::{
     base::{Blocking, PoolUsage, TopicPartition},
-    config::RepairConfig,
+    config::{BudgetConfig, RepairConfig},
     log::{DiskId, Log, LogDirectory, Space},
     metadata::{ConfigResource, MetadataImage},
 };
@@ -41,6 +44,10 @@ pub(crate) const HANG_TIMEOUT: Duration = Duration::from_secs(10);
 const APPENDERS_MAX: usize = 4;
 /// Syncs of several files overlap in the file system, so more threads than cores pay off.
 const FLUSH_THREADS: usize = 8;
+/// The direct writes that are in flight for journaled logs.
+const DIRECT_THREADS: usize = 4;
+/// The write buffers of a node take this much for each GiB of its memory limit.
+const BUFFER_UNIT_BYTES: usize = 16 << 20;
 const READ_THREADS: usize = 8;
 const BACKGROUND_THREADS: usize = 4;
 /// How long a request or task waits for the free space of a directory.
@@ -93,7 +100,7 @@ impl DirectoryIo {
             disk: directory.disk_id(),
             // One more thread each, for the journal's commits and for reclaiming its files.
             write: pool("write", appenders_max + 1),
-            flush: pool("flush", FLUSH_THREADS + 1),
+            flush: pool("flush", FLUSH_THREADS + DIRECT_THREADS + 1),
             appenders_max,
             queues: Mutex::default(),
             arrivals: Arrivals::new(),
@@ -208,8 +215,13 @@ impl Partitions {
             }
             let (directory, bytes) = (Arc::clone(directory), self.config.node.journal_bytes());
             let (high, low) = self.config.incarnation.as_u64_pair();
-            // A failure takes the directory offline, which logs it.
-            io.flush.spawn(move || drop(directory.enable_journal(bytes, high ^ low)));
+            let memory = BudgetConfig::resolve(self.config.node.layers(&(), &()));
+            let buffer_bytes = memory_scale(&memory) * BUFFER_UNIT_BYTES / self.shared.io.len();
+            io.flush.spawn(move || {
+                // A failure takes the directory offline, which logs it.
+                drop(directory.enable_journal(bytes, high ^ low));
+                directory.enable_direct_writes(buffer_bytes as u64);
+            });
         }
     }
 }

@@ -6,6 +6,9 @@
 //! synced together only if the other file fills up faster than that.
 //!
 //! This also leaves few dirty pages for a burst of the kernel's own writeback.
+//!
+//! A log with direct writes has no dirty pages. Its buffer is written when it is due, and it is synced
+//! only when its file is retired. So is every log if the disk is short of operations.
 
 use std::{
     collections::BTreeMap,
@@ -14,9 +17,10 @@ use std::{
     time::Duration,
 };
 
+use futures::{StreamExt as _, stream};
 use tokio::time::{Instant, sleep};
 
-use super::DirectoryIo;
+use super::{DIRECT_THREADS, DirectoryIo};
 use crate::log::{Log, LogDirectory};
 
 /// A log is due once it has this many bytes that only the journal has synced.
@@ -35,38 +39,80 @@ const SLACK_PERCENT: u64 = 3;
 #[derive(Debug, Default)]
 pub(super) struct Writeback {
     is_running: bool,
-    /// By name.
-    due: BTreeMap<String, Weak<Log>>,
-    /// The name of the log that had the last turn.
-    cursor: String,
+    /// The logs to sync.
+    due: Turns,
+    /// The logs whose buffers are due for a direct write, and the number of jobs that write them.
+    full: Turns,
+    writers: usize,
     /// Whether the recovery points are written once the retired file is free.
     checkpoints: bool,
 }
 
-impl Writeback {
-    fn next_due(&mut self) -> Option<Weak<Log>> {
-        let later = self.due.range::<str, _>((Bound::Excluded(&*self.cursor), Bound::Unbounded));
-        self.cursor = later.chain(&self.due).next()?.0.clone();
-        self.due.remove(&self.cursor)
+/// Logs that take turns in the order of their names.
+#[derive(Debug, Default)]
+struct Turns {
+    logs: BTreeMap<String, Weak<Log>>,
+    /// The name of the log that had the last turn.
+    cursor: String,
+}
+
+impl Turns {
+    fn add(&mut self, log: &Arc<Log>) {
+        if !self.logs.contains_key(log.name()) {
+            self.logs.insert(log.name().to_owned(), Arc::downgrade(log));
+        }
+    }
+
+    fn pop(&mut self) -> Option<Weak<Log>> {
+        let later = self.logs.range::<str, _>((Bound::Excluded(&*self.cursor), Bound::Unbounded));
+        self.cursor = later.chain(&self.logs).next()?.0.clone();
+        self.logs.remove(&self.cursor)
     }
 }
 
 impl DirectoryIo {
     /// Starts the work that is due after `logs` were committed.
     pub(super) fn write_back(self: &Arc<Self>, directory: &LogDirectory, logs: &[Arc<Log>]) {
-        let due: Vec<_> =
-            logs.iter().filter(|log| log.unsynced_bytes() >= UNSYNCED_MAX_BYTES).collect();
+        logs.iter().filter(|log| log.is_direct_write_due()).for_each(|log| self.write_soon(log));
+        let is_gradual = !self.costs.lock().saves_operations();
+        let is_due = |log: &&Arc<Log>| {
+            is_gradual && log.unsynced_bytes() >= UNSYNCED_MAX_BYTES && !log.awaits_direct_write()
+        };
+        let due: Vec<_> = logs.iter().filter(is_due).collect();
         if due.is_empty() && !directory.has_retired_journal() {
             return;
         }
         let mut state = self.writeback.lock();
-        for log in due {
-            if !state.due.contains_key(log.name()) {
-                state.due.insert(log.name().to_owned(), Arc::downgrade(log));
-            }
-        }
+        due.into_iter().for_each(|log| state.due.add(log));
         if !std::mem::replace(&mut state.is_running, true) {
             tokio::spawn(Arc::clone(self).run_writeback());
+        }
+    }
+
+    /// Queues a direct write of the log's buffer.
+    fn write_soon(self: &Arc<Self>, log: &Arc<Log>) {
+        let mut state = self.writeback.lock();
+        state.full.add(log);
+        if state.writers < DIRECT_THREADS.min(state.full.logs.len()) {
+            state.writers += 1;
+            let io = Arc::clone(self);
+            self.flush.spawn(move || io.write_full_buffers());
+        }
+    }
+
+    fn write_full_buffers(&self) {
+        let next = || {
+            let mut state = self.writeback.lock();
+            let next = state.full.pop();
+            state.writers -= usize::from(next.is_none());
+            next
+        };
+        for log in std::iter::from_fn(next).filter_map(|log| log.upgrade()) {
+            // The writes before it may have made enough room.
+            if log.is_direct_write_due() {
+                // A failure takes the directory offline, which logs it.
+                drop(log.write_blocks());
+            }
         }
     }
 
@@ -83,7 +129,7 @@ impl DirectoryIo {
         while let Some(directory) = self.directory.upgrade() {
             let has_retired = directory.has_retired_journal();
             drop(directory);
-            let next = if has_retired { None } else { self.writeback.lock().next_due() };
+            let next = if has_retired { None } else { self.writeback.lock().due.pop() };
             if let Some(log) = next {
                 let duration = self.sync_in_background(log).await;
                 sleep(duration * PAUSE_SYNCS).await;
@@ -101,20 +147,37 @@ impl DirectoryIo {
         let Ok(logs) = self.flush.run(move || directory.retired_logs()).await else { return false };
         let fill = || self.directory.upgrade().map_or(100, |it| it.journal_fill_percent());
         let count = logs.len() as u64;
-        for (log, done) in logs.into_iter().zip(0..) {
+        let is_gradual = !self.costs.lock().saves_operations();
+        let mut logs = logs.into_iter();
+        for done in (0..count).filter(|_| is_gradual) {
             let scheduled = DEADLINE_PERCENT * done / count;
             if fill() > scheduled + SLACK_PERCENT {
                 break;
             }
+            let Some(log) = logs.next() else { break };
             let duration = self.sync_in_background(log).await;
             if fill() <= scheduled {
                 sleep(duration * PAUSE_SYNCS).await;
             }
         }
+        if crate::log::tune(5, 1) == 1 {
+            self.write_buffers(logs.collect()).await;
+        }
         let is_freed = self.reclaim().await;
         // Most of them were just synced, and the others become due again with their next commit.
-        self.writeback.lock().due.clear();
+        self.writeback.lock().due.logs.clear();
         is_freed
+    }
+
+    /// Writes the buffers that a sync of the volume would otherwise move to the page cache.
+    async fn write_buffers(&self, logs: Vec<Weak<Log>>) {
+        let write = |log: Weak<Log>| async move {
+            if let Some(log) = log.upgrade().filter(|log| log.awaits_direct_write()) {
+                // A failure takes the directory offline, which logs it.
+                drop(self.flush.run(move || log.write_blocks()).await);
+            }
+        };
+        stream::iter(logs).for_each_concurrent(DIRECT_THREADS, write).await;
     }
 
     /// Returns how long the sync took.
@@ -123,7 +186,7 @@ impl DirectoryIo {
         let sync = move || {
             let started = Instant::now();
             // A failure takes the directory offline, which logs it, or fails `reclaim` too.
-            drop(log.upgrade().map(|log| io.sync_log(&log)));
+            drop(log.upgrade().map(|log| io.sync_logs(&[log])));
             started.elapsed()
         };
         let duration = self.flush.run(sync).await.unwrap_or_default();
