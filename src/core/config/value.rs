@@ -36,7 +36,7 @@ pub enum Value {
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum InvalidReason {
     /// Not of the key's type.
-    #[error("not a {0}")]
+    #[error("not {}", expected(.0))]
     WrongType(ValueType),
     /// Below the least value.
     #[error("must be at least {low}")]
@@ -107,6 +107,17 @@ pub enum InvalidReason {
          separated by a comma; generate one with `openssl rand -base64 32`"
     )]
     NotLinkKeys,
+}
+
+fn expected(value_type: &ValueType) -> String {
+    match value_type {
+        ValueType::Boolean => "a boolean; use true or false".to_owned(),
+        ValueType::Short => "a 16-bit integer".to_owned(),
+        ValueType::Int => "a 32-bit integer".to_owned(),
+        ValueType::Long => "a 64-bit integer".to_owned(),
+        ValueType::Double => "a number".to_owned(),
+        other => format!("a {other}"),
+    }
 }
 
 fn range(low: i64, high: i64, or: Option<i64>) -> String {

@@ -125,7 +125,10 @@ fn every_error_names_its_source_its_reason_and_the_nearest_key() {
     }
     let twice = load("a.toml", "\"node.id\" = 1\n[node]\nid = 2", Sources::default());
     assert_eq!(twice.unwrap_err(), "a.toml, line 3: node.id: is set twice");
-    assert_eq!(properties("node.id=x").unwrap_err(), "a.properties, line 1: node.id: not a int");
+    assert_eq!(
+        properties("node.id=x").unwrap_err(),
+        "a.properties, line 1: node.id: not a 32-bit integer"
+    );
 }
 
 #[test]
