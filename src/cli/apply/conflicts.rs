@@ -165,7 +165,10 @@ async fn inherited_configs(
         let errors_with = |defaults: &Settings| {
             let layers = BrokerLayers { broker: &(), cluster_default: defaults, file: &file };
             let tiering = match target {
-                Target::Topic => tiering_violation(&altered(&own, step), layers),
+                Target::Topic => RemoteTopicConfig::retention_conflict(TopicLayers {
+                    topic: &altered(&own, step),
+                    broker: layers,
+                }),
                 _ => None,
             };
             [violation(target, &own, layers, &wanted).map(|error| error.to_string()), tiering]
@@ -201,34 +204,6 @@ fn violation(
     check_change(target, layers, &changes)
         .pop()
         .or_else(|| check_ranges(target, layers, &changes).err())
-}
-
-/// Mirrors the controller's `check_retention`, which needs the cluster's metadata.
-fn tiering_violation(topic: &Settings, broker: BrokerLayers<'_>) -> Option<String> {
-    let layers = TopicLayers { topic, broker };
-    let config = RemoteTopicConfig::resolve(layers);
-    if !config.is_enabled {
-        return None;
-    }
-    for (unit, local, lag) in [
-        ("bytes", config.local_retention_bytes, config.copy_lag_bytes),
-        ("ms", config.local_retention_ms, config.copy_lag_ms),
-    ] {
-        let key = format!("retention.{unit}");
-        let total = layers.find(&key).value.and_then(|value| value.as_integer()).unwrap_or(-1);
-        let local = if local == -2 { total } else { local };
-        let rule = if total >= 0 && !(0..=total).contains(&local) {
-            format!("not be unlimited or exceed {key} ({total})")
-        } else if (0..lag).contains(&local) {
-            format!("be at least remote.copy.lag.{unit} ({lag})")
-        } else if config.is_copy_disabled && local != total {
-            format!("equal {key} ({total}) if remote.log.copy.disable is true")
-        } else {
-            continue;
-        };
-        return Some(format!("local.{key} ({local}) must {rule}"));
-    }
-    None
 }
 
 fn altered(before: &Settings, step: &Step) -> Settings {
@@ -276,31 +251,4 @@ async fn static_settings(client: &Client, node: i32) -> Result<Settings, ClientE
     let entries = configs.into_iter().flat_map(|(_, synonyms)| synonyms);
     let of_file = entries.filter(|entry| entry.source == ConfigSource::File);
     Ok(of_file.filter_map(|entry| Some((entry.name, entry.value?))).collect())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn settings(text: &str) -> Settings {
-        let pairs = text.split(' ').filter_map(|pair| pair.split_once('='));
-        pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
-    }
-
-    #[test]
-    fn a_tiered_topic_must_suit_the_retention_that_it_inherits() {
-        for (own, cluster, part) in [
-            ("local.retention.ms=9", "log.retention.ms=8", "exceed retention.ms (8)"),
-            ("retention.bytes=8", "log.local.retention.bytes=9", "exceed retention.bytes (8)"),
-            ("remote.copy.lag.ms=9", "log.local.retention.ms=8", "remote.copy.lag.ms (9)"),
-            ("remote.log.copy.disable=true", "log.local.retention.ms=8", "must equal"),
-        ] {
-            let tiered = settings(&format!("remote.storage.enable=true {own}"));
-            let cluster = settings(cluster);
-            let layers = BrokerLayers { broker: &(), cluster_default: &cluster, file: &() };
-            assert_eq!(tiering_violation(&tiered, BrokerLayers::DEFAULTS), None);
-            assert_eq!(tiering_violation(&settings(own), layers), None);
-            assert!(tiering_violation(&tiered, layers).expect(own).contains(part), "{own}");
-        }
-    }
 }

@@ -247,35 +247,13 @@ fn check_cluster(image: &MetadataImage) -> Result<(), Refusal> {
 }
 
 fn check_retention(view: &View<'_>, topic: &Configs) -> Result<(), Refusal> {
-    let config = topic.contains_key(REMOTE_STORAGE_ENABLE).then(|| resolve(view, topic));
-    let Some(config) = config.filter(|config| config.is_enabled) else { return Ok(()) };
-    for (unit, local, lag) in [
-        ("bytes", config.local_retention_bytes, config.copy_lag_bytes),
-        ("ms", config.local_retention_ms, config.copy_lag_ms),
-    ] {
-        let key = format!("retention.{unit}");
-        let total =
-            view.with_broker_layers(|broker| TopicLayers { topic, broker }.find(&key).value);
-        let total = total.and_then(|value| value.as_integer()).unwrap_or(-1);
-        let local = if local == -2 { total } else { local };
-        if total >= 0 && !(0..=total).contains(&local) {
-            return invalid(format!(
-                "local.{key} ({local}) must not be unlimited or exceed {key} ({total})."
-            ));
-        }
-        if (0..lag).contains(&local) {
-            return invalid(format!(
-                "remote.copy.lag.{unit} ({lag}) must not exceed the local retention ({local})."
-            ));
-        }
-        if config.is_copy_disabled && local != total {
-            return invalid(format!(
-                "With remote.log.copy.disable=true, new records stay local. Set local.{key} \
-                 ({local}) to -2 or to {key} ({total})."
-            ));
-        }
+    if !topic.contains_key(REMOTE_STORAGE_ENABLE) {
+        return Ok(());
     }
-    Ok(())
+    view.with_broker_layers(|broker| {
+        RemoteTopicConfig::retention_conflict(TopicLayers { topic, broker })
+    })
+    .map_or(Ok(()), invalid)
 }
 
 /// Rejects a change of the brokers' default that would make a tiered topic compacted.

@@ -101,6 +101,43 @@ config_struct! {
     }
 }
 
+impl RemoteTopicConfig {
+    /// Describes the first rule that a tiered topic's local retention violates.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn retention_conflict(layers: TopicLayers<'_>) -> Option<String> {
+        let config = Self::resolve(layers);
+        if !config.is_enabled {
+            return None;
+        }
+        for (unit, local, lag) in [
+            ("bytes", config.local_retention_bytes, config.copy_lag_bytes),
+            ("ms", config.local_retention_ms, config.copy_lag_ms),
+        ] {
+            let key = format!("retention.{unit}");
+            let total = layers.find(&key).value.and_then(|value| value.as_integer()).unwrap_or(-1);
+            let local = if local == -2 { total } else { local };
+            if total >= 0 && !(0..=total).contains(&local) {
+                return Some(format!(
+                    "local.{key} ({local}) must not be unlimited or exceed {key} ({total})."
+                ));
+            }
+            if (0..lag).contains(&local) {
+                return Some(format!(
+                    "remote.copy.lag.{unit} ({lag}) must not exceed the local retention ({local})."
+                ));
+            }
+            if config.is_copy_disabled && local != total {
+                return Some(format!(
+                    "With remote.log.copy.disable=true, new records stay local. Set local.{key} \
+                     ({local}) to -2 or to {key} ({total})."
+                ));
+            }
+        }
+        None
+    }
+}
+
 pub(in crate::config) fn has_effect(name: &str) -> bool {
     let keys = [RemoteStoreConfig::KEYS, RemoteConfig::KEYS, RemoteTopicConfig::KEYS];
     let mut synonyms = RemoteTopicConfig::KEYS.iter().flat_map(|key| broker_synonyms(key));
@@ -112,6 +149,30 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+
+    fn conflict(topic: &str, cluster: &str) -> Option<String> {
+        let [topic, cluster] = [topic, cluster].map(|text| {
+            let pairs = text.split(' ').filter_map(|pair| pair.split_once('='));
+            pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect::<BTreeMap<_, _>>()
+        });
+        let broker = BrokerLayers { cluster_default: &cluster, ..BrokerLayers::DEFAULTS };
+        RemoteTopicConfig::retention_conflict(TopicLayers { topic: &topic, broker })
+    }
+
+    #[test]
+    fn a_tiered_topic_must_suit_the_retention_that_it_inherits() {
+        for (own, cluster, part) in [
+            ("local.retention.ms=9", "log.retention.ms=8", "exceed retention.ms (8)"),
+            ("retention.bytes=8", "log.local.retention.bytes=9", "exceed retention.bytes (8)"),
+            ("remote.copy.lag.ms=9", "log.local.retention.ms=8", "remote.copy.lag.ms (9)"),
+            ("remote.log.copy.disable=true", "log.local.retention.ms=8", "(8) to -2"),
+        ] {
+            let tiered = format!("remote.storage.enable=true {own}");
+            assert_eq!(conflict(&tiered, ""), None);
+            assert_eq!(conflict(own, cluster), None);
+            assert!(conflict(&tiered, cluster).expect(own).contains(part), "{own}");
+        }
+    }
 
     #[test]
     fn the_defaults_resolve_and_secrets_are_not_shown() {
