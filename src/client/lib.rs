@@ -90,6 +90,8 @@ pub use network::connect::HostConnect;
 pub use network::connect::{Connect, FetchMemory, Stream, TcpConnect};
 #[doc(hidden)]
 pub use network::dedicated::DedicatedConnection;
+#[doc(hidden)]
+pub use network::delay::{Delay, DelayObserver};
 pub use offsets::{Committed, GroupMetadata, OffsetSpec, Partition};
 pub use produce::Acks;
 pub use producer::{Delivery, Producer, ProducerConfig, Receipt, SendError};

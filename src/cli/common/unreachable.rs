@@ -1,10 +1,11 @@
-//! Reports an unreachable broker or a slow service while a command still retries.
+//! Reports an unreachable or slow broker or service while a command still retries.
 //!
 //! The retries continue, because scripts rely on them to wait for a node that is starting.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io::{self, IsTerminal as _},
+    sync::Arc,
     time::Duration,
 };
 
@@ -13,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::output::{printable, warn};
-use crate::client::{ClientError, Connect, Stream, TcpConnect};
+use crate::client::{ClientError, Connect, Delay, DelayObserver, Stream, TcpConnect};
 
 /// A failure that ends sooner is not reported.
 pub(super) const QUIET_PERIOD: Duration = Duration::from_millis(500);
@@ -40,11 +41,33 @@ async fn on_slow<F: Future + Unpin>(mut request: F, report: impl FnOnce()) -> F:
     request.await
 }
 
+/// Warns once for each address and kind of delay.
+#[derive(Debug, Default)]
+struct DelayWarnings(Mutex<BTreeSet<(String, Delay)>>);
+
+impl DelayObserver for DelayWarnings {
+    fn delayed(&self, address: &str, delay: Delay) {
+        let warning = match delay {
+            Delay::Throttle => format!(
+                "the broker at {address} is throttling this client; the wait does not count \
+                 against --timeout. See 'ottla quota list'"
+            ),
+            // A large request can be slow on a healthy broker.
+            Delay::Response if !io::stderr().is_terminal() => return,
+            _ => format!("still waiting for the broker at {address}; see --timeout"),
+        };
+        if self.0.lock().insert((address.to_owned(), delay)) {
+            warn(&printable(&warning));
+        }
+    }
+}
+
 /// Connects like [`TcpConnect`], and warns once for each outage of an address.
 #[derive(Debug, Default)]
 pub(in crate::cli) struct ReportingConnect {
     /// When each current outage started, or `None` once it is reported.
     outages: Mutex<BTreeMap<(String, u16), Option<Instant>>>,
+    delays: Arc<DelayWarnings>,
 }
 
 impl ReportingConnect {
@@ -81,6 +104,10 @@ impl Connect for ReportingConnect {
         TcpConnect.entropy()
     }
 
+    fn delay_observer(&self) -> Option<Arc<dyn DelayObserver>> {
+        Some(Arc::<DelayWarnings>::clone(&self.delays))
+    }
+
     fn observe(&self, host: &str, port: u16, failure: Option<&ClientError>) {
         if let Some(warning) = self.warning(host, port, failure) {
             warn(&printable(&warning));
@@ -90,8 +117,6 @@ impl Connect for ReportingConnect {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
 
     #[tokio::test(start_paused = true)]

@@ -68,6 +68,12 @@ pub trait Connect: fmt::Debug + Send + Sync + 'static {
         let _ = (host, port, failure);
     }
 
+    /// The observer of long waits on its streams.
+    #[doc(hidden)]
+    fn delay_observer(&self) -> Option<Arc<dyn crate::DelayObserver>> {
+        None
+    }
+
     /// The budget that the Fetch responses on its streams are charged to.
     #[doc(hidden)]
     fn fetch_memory(&self) -> Option<Arc<dyn FetchMemory>> {

@@ -30,6 +30,7 @@ use tokio::{
 
 use super::{
     connect::{FetchMemory, Stream},
+    delay::{Delay, DelayObserver, SLOW, report_after},
     throttle::Throttle,
     versions::Versions,
 };
@@ -110,6 +111,7 @@ pub struct Connection {
     versions: Versions,
     shared: Arc<Shared>,
     task: AbortHandle,
+    observer: Option<Arc<dyn DelayObserver>>,
 }
 
 /// A request that has been handed to the connection.
@@ -134,7 +136,37 @@ impl Connection {
         let shared = Arc::<Shared>::default();
         let (own_address, own_shared) = (Arc::clone(&address), Arc::clone(&shared));
         let task = run(stream, own_address, requests, limits, own_shared, login);
-        Self { outgoing, address, versions, shared, task: tokio::spawn(task).abort_handle() }
+        Self {
+            outgoing,
+            address,
+            versions,
+            shared,
+            task: tokio::spawn(task).abort_handle(),
+            observer: None,
+        }
+    }
+
+    pub(crate) fn observed_by(mut self, observer: Option<Arc<dyn DelayObserver>>) -> Self {
+        self.observer = observer;
+        self
+    }
+
+    fn report_delay(&self, api: ApiKey) {
+        let Some(observer) = &self.observer else { return };
+        // Brokers hold these on purpose. DescribeQuorum carries the operator's and links' commands.
+        let is_long_poll = matches!(
+            api,
+            ApiKey::Fetch
+                | ApiKey::ShareFetch
+                | ApiKey::JoinGroup
+                | ApiKey::SyncGroup
+                | ApiKey::DescribeQuorum
+        );
+        if self.throttle().is_active() {
+            observer.delayed(&self.address, Delay::Throttle);
+        } else if !is_long_poll {
+            observer.delayed(&self.address, Delay::Response);
+        }
     }
 
     pub(crate) const fn versions(&self) -> &Versions {
@@ -208,17 +240,19 @@ pub(crate) async fn wait_for(
     pending: &mut Pending,
     within: Duration,
 ) -> Result<Bytes, ClientError> {
-    let started = Instant::now();
-    if let Some(reply) = connection.throttle().timeout(within, pending.answer()).await {
+    let (started, api) = (Instant::now(), pending.api);
+    let reply = if connection.observer.is_some() {
+        let reply = Box::pin(connection.throttle().timeout(within, pending.answer()));
+        report_after(SLOW.min(within), reply, || connection.report_delay(api)).await
+    } else {
+        connection.throttle().timeout(within, pending.answer()).await
+    };
+    if let Some(reply) = reply {
         return reply;
     }
     connection.close();
     let timeout_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
-    Err(ClientError::Timeout {
-        address: Arc::clone(&pending.address),
-        api: pending.api,
-        timeout_ms,
-    })
+    Err(ClientError::Timeout { address: Arc::clone(&pending.address), api, timeout_ms })
 }
 
 async fn run(
@@ -547,6 +581,33 @@ mod tests {
         assert!(matches!(late, Err(ClientError::Timeout { timeout_ms: 3000, .. })));
         connection.outgoing.closed().await;
         assert!(connection.is_closed());
+    }
+
+    #[derive(Debug, Default)]
+    struct Delays(parking_lot::Mutex<Vec<Delay>>);
+
+    impl DelayObserver for Delays {
+        fn delayed(&self, _: &str, delay: Delay) {
+            self.0.lock().push(delay);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_wait_is_reported_with_its_cause() {
+        for (api, throttle_ms, timeout_seconds, expected) in [
+            (ApiKey::Metadata, 0, 30, Some(Delay::Response)),
+            (ApiKey::Metadata, 2_000, 1, Some(Delay::Throttle)),
+            (ApiKey::Fetch, 10_000, 30, Some(Delay::Throttle)),
+            (ApiKey::Fetch, 0, 30, None),
+        ] {
+            let ((connection, _far), delays) = (pair(), Arc::new(Delays::default()));
+            let connection = connection.observed_by(Some(Arc::<Delays>::clone(&delays)));
+            connection.throttle().extend(throttle_ms);
+            let mut pending = connection.send(Frame { api, ..frame(b"a") }).await.unwrap();
+            let within = Duration::from_secs(timeout_seconds);
+            wait_for(&connection, &mut pending, within).await.unwrap_err();
+            assert_eq!(delays.0.lock().as_slice(), expected.as_slice());
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -22,6 +22,7 @@ use super::{
     codec,
     connect::{Connect, Stream},
     connection::{Connection, Frame, ResponseLimits},
+    delay::{Delay, SLOW, report_after},
     versions::Versions,
 };
 use crate::{
@@ -50,10 +51,11 @@ impl Handshake<'_> {
     pub(crate) async fn run(&self, suspect_sasl: bool) -> Result<Connection, ClientError> {
         let mut stream = self.open().await?;
         if let Some(tls) = self.security.tls() {
-            stream = self.start_tls(Arc::clone(tls), stream).await?;
+            stream = self.observed(Box::pin(self.start_tls(Arc::clone(tls), stream))).await?;
         }
         let mut channel = self.channel(stream);
-        let versions = match self.negotiate(&mut channel).await {
+        let negotiated = self.observed(Box::pin(self.negotiate(&mut channel))).await;
+        let versions = match negotiated {
             Err(ClientError::Disconnected { .. })
                 if !self.security.uses_tls() && self.speaks_tls().await =>
             {
@@ -77,7 +79,13 @@ impl Handshake<'_> {
             max_bytes: max_response_bytes,
             fetch_memory: self.connect.fetch_memory(),
         };
-        Ok(Connection::start(stream, address, limits, versions, login))
+        Ok(Connection::start(stream, address, limits, versions, login)
+            .observed_by(self.connect.delay_observer()))
+    }
+
+    async fn observed<F: Future + Unpin>(&self, step: F) -> F::Output {
+        let Some(observer) = self.connect.delay_observer() else { return step.await };
+        report_after(SLOW, step, || observer.delayed(&self.address(), Delay::Handshake)).await
     }
 
     fn address(&self) -> Arc<str> {

@@ -30,6 +30,10 @@ impl Throttle {
         self.0.lock().filter(|end| *end > instant)
     }
 
+    pub(crate) fn is_active(&self) -> bool {
+        self.end_after(Instant::now()).is_some()
+    }
+
     /// Waits until requests may be sent.
     pub(crate) async fn wait(&self) {
         while let Some(end) = self.end_after(Instant::now()) {

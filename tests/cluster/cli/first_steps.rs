@@ -76,6 +76,17 @@ async fn a_silent_registry_is_reported_before_the_timeout() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_silent_broker_is_reported_before_the_timeout() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let shell = Shell { bootstrap: address.to_string(), directory: TempDir::new().unwrap() };
+    let mut child = shell.spawn("exec ottla topic list --timeout 10m 2>&1");
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    let line = timeout(LONG, lines.next_line()).await.unwrap().unwrap().unwrap();
+    assert!(line.contains(&format!("still waiting for the broker at {address}")), "{line}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_peer_column_is_explained_except_to_scripts() {
     let node = node_with_topic().await;
     let shell = Shell::new(&node);
