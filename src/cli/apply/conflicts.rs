@@ -1,4 +1,6 @@
 //! Finds requests that are valid in the current state, but fail after earlier steps of the plan.
+//!
+//! Unlike `dry_run`, these checks work with every release and use each broker's own config file.
 
 use std::collections::BTreeMap;
 

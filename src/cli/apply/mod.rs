@@ -1,13 +1,14 @@
 //! `apply` and `export`: topics, configs, ACLs and quotas as a file.
 //!
-//! `file` and `state` read the two sides, `plan` compares them, `validate`, `conflicts` and
-//! `rights` consult the cluster, and `execute` changes it.
+//! `file` and `state` read the two sides, `plan` compares them, `validate`, `conflicts`, `rights`
+//! and `dry_run` consult the cluster, and `execute` changes it.
 //!
 //! Invariants: nothing changes while the plan has a problem. Nothing is deleted without `--prune`.
 //! An exported file has an empty plan.
 
 mod conflicts;
 mod document;
+mod dry_run;
 mod error;
 mod execute;
 pub(super) mod export;
@@ -188,6 +189,9 @@ async fn prepare(args: &ApplyArgs, declared: &Declared, client: &Client) -> Resu
             conflicts::check(client, &state, &mut plan).await?;
         }
         rights::check_current(client, &mut plan).await?;
+        if plan.problems.is_empty() && !plan.steps.is_empty() {
+            dry_run::run(client, &mut plan).await?;
+        }
         if plan.problems.is_empty() && !args.allow_lockout {
             rights::check_lockout(client, declared, &state, &mut plan).await?;
         }

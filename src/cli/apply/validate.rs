@@ -251,6 +251,6 @@ async fn deletions(client: &Client, plan: &mut Plan) -> Result<(), Failure> {
 }
 
 /// The broker must give up before the client does.
-fn timeout_ms(client: &Client) -> i32 {
+pub(super) fn timeout_ms(client: &Client) -> i32 {
     i32::try_from(client.config().request_timeout.as_millis() * 9 / 10).unwrap_or(i32::MAX)
 }

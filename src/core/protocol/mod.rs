@@ -10,6 +10,8 @@ pub mod batch;
 pub mod compression;
 #[doc(hidden)]
 pub mod connections;
+#[doc(hidden)]
+pub mod dry_run;
 pub mod fetch_response;
 pub mod frame;
 #[doc(hidden)]

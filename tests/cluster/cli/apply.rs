@@ -205,6 +205,32 @@ async fn entries_that_conflict_with_each_other_change_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_plan_that_exceeds_a_budget_changes_nothing() {
+    let (_node, shell) = as_superuser().await;
+    apply(&shell, "topics: {a: {partitions: 1}}", "--execute").await.ok();
+    let before = shell.run("ottla export").await.ok();
+    // These admit five partitions, and two ACLs or two quotas.
+    let budgets =
+        "cluster: {ottla.budget.partitions.bytes: 100000, ottla.budget.metadata.bytes: 2400}";
+    let acl = |topics: &str| format!("- {{principal: u, operations: read, topic: [{topics}]}}\n");
+    let quota = |user: &str| format!("- {{user: {user}, producer_byte_rate: 1}}\n");
+    for (rest, line, budget) in [
+        ("topics:\n  b: {partitions: 3}\n  c: {partitions: 3}".to_owned(), 4, "partitions"),
+        ("topics:\n  b: {partitions: 3}\n  a: {partitions: 3}".to_owned(), 4, "partitions"),
+        (format!("acls:\n{}{}", acl("a, b"), acl("c")), 4, "metadata"),
+        (format!("quotas:\n{}", ["a", "b", "c"].map(quota).concat()), 5, "metadata"),
+        (format!("quotas:\n{}acls:\n{}", quota("a"), acl("a, b")), 5, "metadata"),
+    ] {
+        let error =
+            format!("line {line}: the plan would stop here: the memory budget for {budget}");
+        apply(&shell, &format!("{budgets}\n{rest}"), "--execute").await.reports(2, &error);
+    }
+    assert_eq!(shell.run("ottla export").await.ok(), before);
+    let fits = format!("{budgets}\ntopics: {{b: {{partitions: 4}}}}\nacls:\n{}", acl("a, b"));
+    apply(&shell, &fits, "--execute").await.reports(0, "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_secret_comes_from_the_environment_and_is_never_printed() {
     let (_node, shell) = as_superuser().await;
     let file = "brokers:\n  1:\n    listener.name.x.ssl.key.password: ${env:KEY_PASSWORD}\n";

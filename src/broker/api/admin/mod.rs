@@ -13,6 +13,7 @@ pub(super) mod damage;
 pub(super) mod describe;
 mod diagnostics;
 pub(super) mod discovery;
+mod dry_run;
 pub(super) mod link_audit;
 pub(super) mod links;
 pub(super) mod liveness;
@@ -39,7 +40,7 @@ use super::pipeline::{error::WireError, reject::Reject, request::RequestContext}
 use crate::{
     base::TopicId,
     metadata::AUDIT_TOPIC,
-    protocol::ResponseError,
+    protocol::{self, ResponseError},
     security::{Operation, Resource},
 };
 
@@ -48,6 +49,9 @@ pub(super) async fn create_topics(
     context: &RequestContext,
     mut request: CreateTopicsRequest,
 ) -> CreateTopicsResponse {
+    if protocol::dry_run::is_requested(&request) {
+        return dry_run::forward(context, request).await;
+    }
     // A client could otherwise choose the audit topic's retention.
     let is_reserved = context.image().is_reserved(AUDIT_TOPIC);
     let reserved = request.topics.extract_if(.., |one| is_reserved && *one.name == *AUDIT_TOPIC);

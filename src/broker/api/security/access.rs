@@ -181,7 +181,7 @@ impl Rule<OffsetCommitRequest> for Each {
 }
 
 /// The resource that protects a configuration.
-fn configured(resource_type: i8, name: &str) -> Resource<'_> {
+pub(in crate::api) fn configured(resource_type: i8, name: &str) -> Resource<'_> {
     match ConfigResourceType::from_wire(resource_type) {
         Some(ConfigResourceType::Topic) => Resource::topic(name),
         Some(ConfigResourceType::Group) => Resource::group(name),

@@ -22,7 +22,7 @@ use crate::{
 /// The limits that a client's changes must stay within.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Limits {
-    metadata: u64,
+    pub(super) metadata: u64,
     partitions: u64,
     /// Owns the topics and group configs that the request creates.
     pub(super) creator: Option<Owner>,

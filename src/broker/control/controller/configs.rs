@@ -138,12 +138,12 @@ pub(super) const MIN_ISR: &str = "min.insync.replicas";
 
 const SUBSCRIPTIONS_MAX: usize = 256;
 
-enum Wanted<'a> {
+pub(super) enum Wanted<'a> {
     Alterations(&'a [Alteration<'a>]),
     Whole(&'a [(&'a str, Option<&'a str>)]),
 }
 
-fn alter_one(
+pub(super) fn alter_one(
     view: &View<'_>,
     draft: &mut Draft,
     author: Author,

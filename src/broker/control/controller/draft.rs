@@ -80,6 +80,15 @@ impl Draft {
         self
     }
 
+    /// Adopts the budgets that the added records have set.
+    pub(super) fn reload_limits(&mut self, view: &View<'_>) {
+        let mut reloaded = Limits::of(&view.at(self.image()));
+        if let Some(limits) = &mut self.limits {
+            reloaded.creator = limits.creator;
+            *limits = reloaded;
+        }
+    }
+
     /// The image with all that was added.
     pub(super) const fn image(&self) -> &MetadataImage {
         self.delta.after()

@@ -27,6 +27,7 @@ mod configs;
 mod damping;
 mod draft;
 pub mod driver;
+mod dry_run;
 mod features;
 mod leadership;
 mod links;

@@ -125,7 +125,7 @@ fn is_charged(name: &str) -> bool {
 pub(super) struct PlannedTopic {
     pub(super) id: TopicId,
     pub(super) records: Vec<Record>,
-    partitions: i32,
+    pub(super) partitions: i32,
     replication_factor: i16,
 }
 
@@ -539,7 +539,7 @@ pub(super) fn create_partitions(
     if request.validate_only { Decision::answer(response) } else { draft.decide(response) }
 }
 
-fn grow(
+pub(super) fn grow(
     view: &View<'_>,
     draft: &mut Draft,
     wanted: &CreatePartitionsTopic,

@@ -12,12 +12,12 @@ use crate::{
     security::{quota::Entity, scram::ScramHash},
 };
 
-const ACLS: Owner = Owner(1);
+pub(crate) const ACLS: Owner = Owner(1);
 const USERS: Owner = Owner(2);
 const QUOTAS: Owner = Owner(3);
 
 /// An ACL, a credential, a quota or a token, without its text.
-const ENTRY_BYTES: usize = 512;
+pub(crate) const ENTRY_BYTES: usize = 512;
 const CONFIG_BYTES: usize = 192;
 const RENEWER_BYTES: usize = 64;
 
@@ -53,8 +53,7 @@ impl MetadataImage {
         let (owner, before, after) = match record {
             Record::AccessControlEntry(record) => {
                 let acl = record.acl().ok()?;
-                let text = acl.principal.as_str().len() + acl.hosts.as_str().len();
-                let bytes = ENTRY_BYTES + acl.resource_name.len() + text;
+                let bytes = ENTRY_BYTES + acl.text_bytes();
                 (
                     ACLS,
                     self.acls.contains(&acl).then_some(bytes),

@@ -123,6 +123,13 @@ impl TryFrom<WireAcl<'_>> for Acl {
 }
 
 impl Acl {
+    /// The length of the text that the memory budget charges for.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn text_bytes(&self) -> usize {
+        self.resource_name.len() + self.principal.as_str().len() + self.hosts.as_str().len()
+    }
+
     /// Whether the resource pattern includes `resource`.
     #[must_use]
     pub fn names(&self, resource: Resource<'_>) -> bool {

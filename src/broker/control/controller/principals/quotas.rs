@@ -23,9 +23,10 @@ use crate::{
     controller::{
         Controller, Decision, Refusal, Request, Requester, Response, View, configs,
         draft::{Draft, wire},
-        topics,
+        dry_run, topics,
     },
     metadata::{MetadataImage, features, records::ClientQuotaRecord},
+    protocol,
     quota::{Client, Limit, MutationQuota, Windows, throttle_time_ms},
     security::{
         quota::{Entity, QuotaError, QuotaKind},
@@ -94,7 +95,11 @@ fn entry_result(entry: &EntryData, result: &Result<(), Refusal>) -> response::En
         .with_error_message(message)
 }
 
-fn alter_entity(draft: &mut Draft, entity: &Entity, ops: &[OpData]) -> Result<(), Refusal> {
+pub(in crate::control::controller) fn alter_entity(
+    draft: &mut Draft,
+    entity: &Entity,
+    ops: &[OpData],
+) -> Result<(), Refusal> {
     let (mut records, mut keys) = (Vec::new(), BTreeSet::new());
     for op in ops {
         let key = op.key.as_str();
@@ -158,6 +163,9 @@ impl Controller {
             };
         }
         match request {
+            Request::CreateTopics(r) if protocol::dry_run::is_requested(&r) => {
+                Decision::answer(Response::CreateTopics(dry_run::run(&view, &r, author, rng)))
+            }
             Request::CreateTopics(r) => {
                 throttled!(CreateTopics, topics::create(&view, r, author, &mut quota, rng))
             }
