@@ -27,7 +27,7 @@ const RULES: [(&[&str], &str); 11] = [
         &["pass", "secret", "token", "key", "jaas", "scram", "user.info"],
         r#"(?i)((?:passwords?|passphrase|secret|token|jaas.config|scram.users|user\.info|(?:secret|access|account|encryption|keystore|private|api)[._-]?key)(?:\\?["']?\s*=|\\?["']\s*:)).*"#,
     ),
-    // A variable in YAML. After a key in lower case, a colon starts an error message.
+    // A variable in YAML. `KEY_AND_COLON` covers the keys that can also start an error message.
     (
         &["_password", "_secret", "_token", "_key", "_users"],
         r"(_(?:PASSWORDS?|SECRET|TOKEN|KEY|SCRAM_USERS):\s).*",
@@ -45,7 +45,9 @@ const RULES: [(&[&str], &str); 11] = [
 ];
 
 /// A dotted key of a secret and a blank, which is a separator in a properties file.
-const KEY_AND_BLANK: &str = r"(?i)\.(?:passwords?|passphrase|secret|token|jaas\.config|scram\.users|user\.info|(?:secret|access|account|encryption|keystore|private|api|master)\.key)(?:\s|\\t)+";
+const KEY_AND_BLANK: &str = r"\.(?:passwords?|passphrase|secret|token|jaas\.config|scram\.users|user\.info|(?:secret|access|account|encryption|keystore|private|api|master)\.key)(?:\s|\\t)+";
+/// The end of a secret's key and a colon. A host's name and port have no blank between them.
+const KEY_AND_COLON: &str = r"(?:passw(?:or)?ds?|passphrase|[._]secret|[._]token|jaas.config|scram.users|user[._]info|[._]keys?)\s*:(?:\s|\\t)*|(?:secret|token|(?:-|secret|access|account|private|api)key)\s*:(?:\s|\\t)+";
 /// After such a key, these words continue a message about it.
 const MESSAGE_WORDS: [&str; 14] = [
     "and", "cannot", "does", "for", "has", "in", "is", "must", "needs", "of", "on", "or", "to",
@@ -54,7 +56,7 @@ const MESSAGE_WORDS: [&str; 14] = [
 
 pub(super) struct Redactor {
     rules: [(&'static [&'static str], Regex); RULES.len()],
-    key_and_blank: Regex,
+    key_and_separator: Regex,
     colour: Regex,
     /// A line of a log at DEBUG or TRACE, or an audit event, as text or JSON.
     excluded: Regex,
@@ -67,7 +69,7 @@ impl Redactor {
         let compile = |pattern: &str| Regex::new(pattern).expect("the pattern is constant");
         Self {
             rules: RULES.map(|(words, pattern)| (words, compile(pattern))),
-            key_and_blank: compile(KEY_AND_BLANK),
+            key_and_separator: compile(&format!("(?i){KEY_AND_BLANK}|{KEY_AND_COLON}")),
             colour: compile(r"\x1b\[[0-9;]*m"),
             excluded: compile(r#"(?:Z +|"level":")(?:DEBUG|TRACE)|ottla_broker::audit(?:: |")"#),
             secrets: Vec::new(),
@@ -198,15 +200,25 @@ impl Redactor {
             }
         }
         line = self.secrets.iter().fold(line, |line, secret| line.replace(secret, HIDDEN));
-        let value_start = self.key_and_blank.find_iter(&line).map(|key| key.end()).find(|end| {
-            let next = line[*end..].split_whitespace().next();
-            next.is_some_and(|word| !word.starts_with("=[") && !MESSAGE_WORDS.contains(&word))
-        });
+        let value_start = self
+            .key_and_separator
+            .find_iter(&line)
+            .filter(|key| !ends_in_module_path(&line[..key.start()]))
+            .map(|key| key.end())
+            .find(|end| {
+                let next = line[*end..].split_whitespace().next();
+                next.is_some_and(|word| !word.starts_with("=[") && !MESSAGE_WORDS.contains(&word))
+            });
         if let Some(start) = value_start {
             line.replace_range(start.., HIDDEN);
         }
         line
     }
+}
+
+/// A logger's name, such as `ottla_broker::auth::token`, is also followed by a colon.
+fn ends_in_module_path(text: &str) -> bool {
+    text.trim_end_matches(|it: char| it.is_ascii_lowercase() || it == '_').ends_with("::")
 }
 
 /// A log can put a prefix before each line of a PEM block, and an encrypted key has headers.
@@ -238,6 +250,14 @@ mod tests {
             "ssl.keystore.password planted",
             "host start[1]: ssl.key.password \t a planted",
             "ssl.key.password is unset, ottla.cluster.secret : planted",
+            "ssl.key.password: planted",
+            "ssl.key.password:planted",
+            "  password: a planted",
+            "INFO a::token: Config { client_secret: planted }",
+            "secretAccessKey: 'planted'",
+            "x-api-key: planted",
+            "token : planted",
+            "ottla.bootstrap.scram.users: a=planted",
             "curl --user admin:planted",
             r#"  user_bob="planted";"#,
             "admin:planted@worker:8083",
@@ -262,6 +282,8 @@ mod tests {
         assert_eq!(redactor.text(plain), plain);
         let names = "1@a:9093,2@b:9093 User:alice@EXAMPLE.COM --password-file a";
         assert_eq!(redactor.text(names), names);
+        let logger = "INFO a::cluster_secret: read from secret:9092";
+        assert_eq!(redactor.text(logger), logger);
         let message = "ssl.key.password is wrong; the token expired";
         assert_eq!(redactor.text(message), message);
     }
