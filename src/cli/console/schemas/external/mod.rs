@@ -22,7 +22,7 @@ use ottla_core::{
     service::Host,
 };
 use ottla_registry::{
-    client::{Definition, VersionName},
+    client::{Definition, RegistryError, VersionName},
     format::{
         Schema,
         plain::{JsonError, JsonStyle},
@@ -215,7 +215,8 @@ impl ExternalRegistry {
 
     async fn load(&self, id: SchemaId) -> Result<Loaded, ApiError> {
         let found = self.connection.client.resolve(DEFAULT_CONTEXT, id).await;
-        let (id, definition) = found.map_err(|error| self.connection.explain(error))?;
+        let (id, definition) =
+            found.map_err(|error| self.explain(error, &format!("schema {id}")))?;
         let subjects = self.connection.subjects_of(id).await?;
         self.parse(DEFAULT_CONTEXT, id, definition, subjects).await
     }
@@ -223,7 +224,7 @@ impl ExternalRegistry {
     async fn load_latest(&self, subject: &str) -> Result<Loaded, ApiError> {
         let _turn = self.fetching.lock().await;
         let found = self.connection.client.version(subject, VersionName::Latest, false).await;
-        let found = found.map_err(|error| self.connection.explain(error))?;
+        let found = found.map_err(|error| self.explain(error, &format!("subject '{subject}'")))?;
         let subjects = vec![found.subject.clone()];
         self.parse(context_of(&found.subject), found.id, found.definition, subjects).await
     }
@@ -236,7 +237,8 @@ impl ExternalRegistry {
         subjects: Vec<String>,
     ) -> Result<Loaded, ApiError> {
         let dependencies = self.connection.client.dependencies(context, &definition).await;
-        let dependencies = dependencies.map_err(|error| self.connection.explain(error))?;
+        let dependencies = dependencies
+            .map_err(|error| self.explain(error, &format!("the references of schema {id}")))?;
         self.compute(move || {
             let schema = Schema::parse(definition.schema_type, &definition.schema, &dependencies);
             // The cause quotes the schema, which the caller may not be allowed to read.
@@ -261,6 +263,15 @@ impl ExternalRegistry {
 
     fn host(&self) -> Result<&Arc<dyn Host>, ApiError> {
         self.host.get().ok_or_else(not_running)
+    }
+
+    /// A registry's own "not found" may not name the object.
+    fn explain(&self, error: RegistryError, object: &str) -> ApiError {
+        let error = self.connection.explain(error);
+        if error.status() != StatusCode::NOT_FOUND {
+            return error;
+        }
+        ApiError::not_found(format!("cannot load {object}: {error}"))
     }
 
     fn timed_out(&self) -> ApiError {
