@@ -223,6 +223,16 @@ impl Samples {
         self.values.extend(other.values.iter().map(|&(end, value)| (start + end, value)));
     }
 
+    /// Like [`Self::append`], and renames each sample's first label, which must be `from`.
+    pub(super) fn append_renamed(&mut self, other: &Self, from: &str, to: &str) {
+        for (labels, value) in other.values() {
+            let rest = labels.strip_prefix(from);
+            debug_assert!(rest.is_some(), "{labels} does not start with {from}");
+            self.labels.extend(rest.map(|_| to));
+            self.push(rest.unwrap_or(labels), value);
+        }
+    }
+
     /// The formatted labels and the value of each sample of a counter or gauge.
     pub(super) fn values(&self) -> impl Iterator<Item = (&str, f64)> {
         let mut start = 0;

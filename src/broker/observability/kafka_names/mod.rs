@@ -115,7 +115,11 @@ impl Translator {
             let help = format!("{}.", row.formula().replace('`', ""));
             if row.is_copy() {
                 for (name, _) in &names {
-                    out.family(name, &help, row.kind).append(source);
+                    let family = out.family(name, &help, row.kind);
+                    match row.renamed {
+                        Some(first) => family.append_renamed(source, first.ours, first.name),
+                        None => family.append(source),
+                    }
                 }
                 continue;
             }
@@ -214,11 +218,21 @@ fn is_reporter(ours: &Render, reporter: Reporter) -> bool {
 
 /// The samples of `name` that pass the row's filter, added up by the row's labels.
 fn sums<'a>(row: &Row, ours: &'a Render, name: &str) -> BTreeMap<Key<'a>, f64> {
-    let mut sums = BTreeMap::new();
-    for (labels, value) in ours.samples(name).into_iter().flat_map(Samples::values) {
-        if let Some(key) = select(row, labels) {
-            *sums.entry(key).or_insert(0.0) += value;
+    let (mut sums, mut prefix) = (BTreeMap::new(), String::new());
+    let mut samples = ours.samples(name).into_iter().flat_map(Samples::values).peekable();
+    while let Some((labels, mut sum)) = samples.next() {
+        let Some(key) = select(row, labels) else { continue };
+        if row.filter.is_empty() {
+            // The partitions of a topic are adjacent, so only the first one's labels are parsed.
+            prefix.clear();
+            for (label, value) in row.labels().iter().zip(&key) {
+                push_label(&mut prefix, label.ours, value);
+            }
+            while let Some((_, value)) = samples.next_if(|next| next.0.starts_with(&prefix)) {
+                sum += value;
+            }
         }
+        *sums.entry(key).or_insert(0.0) += sum;
     }
     sums
 }

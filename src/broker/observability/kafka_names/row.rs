@@ -11,6 +11,8 @@ pub(super) struct Row {
     /// The label values that a sample of the source must have.
     pub(super) filter: &'static [(&'static str, &'static str)],
     by: Option<&'static [Label]>,
+    /// The first label of the source, if a copy gives it another name.
+    pub(super) renamed: Option<Label>,
     pub(super) value: Value,
     /// Converts our unit to Kafka's.
     pub(super) scale: f64,
@@ -102,6 +104,7 @@ impl Row {
             source,
             filter: &[],
             by: None,
+            renamed: None,
             value: Value::Sum,
             scale: 1.0,
             reporter: Reporter::Any,
@@ -123,6 +126,11 @@ impl Row {
         Self { by: Some(labels), ..self }
     }
 
+    /// Renames the first label of a copy. Unlike [`Self::by`], this parses no labels.
+    pub(super) const fn renaming(self, first: Label) -> Self {
+        Self { renamed: Some(first), ..self }
+    }
+
     pub(super) const fn value(self, value: Value) -> Self {
         Self { value, ..self }
     }
@@ -139,7 +147,7 @@ impl Row {
         Self { special_names: Some([strimzi, confluent]), ..self }
     }
 
-    /// Whether the row has the source's samples and labels unchanged. Any other row has only
+    /// Whether the row has the source's samples and label values. Any other row has only
     /// [`Self::labels`].
     pub(super) fn is_copy(&self) -> bool {
         self.by.is_none() && self.filter.is_empty() && self.value == Value::Sum && self.scale == 1.0

@@ -57,7 +57,6 @@ const TOPIC: Label = label("topic", "topic");
 const BY_ERROR: &[Label] = &[REQUEST, label("error", "error")];
 const BY_FETCHER: &[Label] =
     &[Label { ours: "", name: "clientId", confluent: "clientid", fixed: Some("Replica") }];
-const BY_GROUP_PARTITION: &[Label] = &[GROUP, TOPIC, label("partition", "partition")];
 const BY_OPERATION: &[Label] =
     &[Label { confluent: "delayedoperation", ..label("api", "delayedOperation") }];
 pub(super) const BY_REQUEST: &[Label] = &[REQUEST];
@@ -227,9 +226,9 @@ pub(super) static ROWS: &[Row] = &[
     exporter("kafka_topic_partition_replicas", "ottla_partition_replicas"),
     exporter("kafka_topic_partition_in_sync_replica", "ottla_partition_in_sync_replicas"),
     exporter("kafka_topic_partition_under_replicated_partition", "ottla_partition_under_replicated"),
-    exporter("kafka_consumergroup_current_offset", "ottla_group_committed_offset").by(BY_GROUP_PARTITION),
+    exporter("kafka_consumergroup_current_offset", "ottla_group_committed_offset").renaming(GROUP),
     exporter("kafka_consumergroup_current_offset_sum", "ottla_group_committed_offset").by(&[GROUP, TOPIC]),
-    exporter("kafka_consumergroup_lag", "ottla_group_lag_records").by(BY_GROUP_PARTITION),
+    exporter("kafka_consumergroup_lag", "ottla_group_lag_records").renaming(GROUP),
     exporter("kafka_consumergroup_lag_sum", "ottla_group_lag_records").by(&[GROUP, TOPIC]),
     exporter("kafka_consumergroup_members", "ottla_group_members").by(&[GROUP]),
 

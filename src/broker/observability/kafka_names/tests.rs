@@ -58,6 +58,20 @@ fn a_shared_name_has_one_series_with_the_labels_of_each_set() {
 }
 
 #[test]
+fn a_sum_separates_similar_topics_in_any_order() {
+    let mut ours = Render::default();
+    for (topic, partition, lag) in
+        [("t", "0", 1.0), ("t", "1", 2.0), ("t2", "0", 4.0), ("t", "2", 8.0)]
+    {
+        let labels = [("group", "g"), ("topic", topic), ("partition", partition)];
+        ours.gauge("ottla_group_lag_records", "", &labels, lag);
+    }
+    let lines = once(&ours, "exporter");
+    assert_near(&lines, r#"_sum{consumergroup="g",topic="t"}"#, 11.0);
+    assert_near(&lines, r#"_sum{consumergroup="g",topic="t2"}"#, 4.0);
+}
+
+#[test]
 fn label_values_survive_renaming_and_sums() {
     let mut ours = Render::default();
     for (partition, lag) in [("0", 96.0), ("1", 3.0)] {

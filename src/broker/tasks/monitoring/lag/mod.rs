@@ -48,7 +48,7 @@ use crate::{
     },
     group::{CommittedOffsets, Groups, Request, Response},
     metadata::MetadataImage,
-    observability::{OTHER, Render},
+    observability::{Labels, OTHER, Render},
     replication::Partitions,
     share_channel::{ShareChannel, ShareStates},
 };
@@ -306,7 +306,7 @@ impl GroupLag {
         }
         for (group, records) in &snapshot.series.totals {
             let labels = [("group", group.as_str()), ("topic", OTHER), ("partition", OTHER)];
-            render_records(&labels, *records, render);
+            render_records(&Labels::new(labels.into_iter()), *records, render);
         }
         for (group, age_ms) in &snapshot.series.max_ages_ms {
             render.gauge(
@@ -355,23 +355,24 @@ impl GroupLag {
         let Some(topic) = image.topic(id.topic) else { return };
         let index = id.partition.to_string();
         let labels = [("group", group), ("topic", &*topic.name), ("partition", index.as_str())];
+        let labels = Labels::new(labels.into_iter());
         let current = self.local_offsets(image, id);
         render_records(&labels, current.map_or(records, |it| lag(committed, &it)), render);
         if !render.is_detailed() {
             return;
         }
         let help = "The group's committed offset.";
-        render.gauge("ottla_group_committed_offset", help, &labels, committed.0 as f64);
+        render.gauge_with("ottla_group_committed_offset", help, &labels, committed.0 as f64);
         if let Some(age_ms) = age_ms {
             let help = "Age of the record that the group reads next; 0 if there is none.";
-            render.gauge("ottla_group_lag_seconds", help, &labels, age_ms as f64 / 1e3);
+            render.gauge_with("ottla_group_lag_seconds", help, &labels, age_ms as f64 / 1e3);
         }
     }
 }
 
-fn render_records(labels: &[(&str, &str)], records: u64, render: &mut Render) {
+fn render_records(labels: &Labels, records: u64, render: &mut Render) {
     let help = "Consumer group lag: retained records beyond the group's committed offset.";
-    render.gauge("ottla_group_lag_records", help, labels, records as f64);
+    render.gauge_with("ottla_group_lag_records", help, labels, records as f64);
 }
 
 /// Each committed offset and share partition, if the partition exists.
