@@ -1,4 +1,4 @@
-# Three nodes on one machine, without TLS or authentication for clients. See docs/install.md.
+# Three nodes on one machine, without TLS or authentication for clients. See docs/install/docker.md.
 #
 #   docker compose -f config/docker/compose.yaml up --build --wait
 #

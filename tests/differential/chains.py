@@ -1,6 +1,6 @@
 """The certificate chains on which Ottla is compared with Kafka and Java.
 
-A name that starts with `stricter:` marks a chain that Java accepts and Ottla rejects. docs/tls.md lists those.
+A name that starts with `stricter:` marks a chain that Java accepts and Ottla rejects. See docs/reference/tls.md.
 After a change, run `tests/differential/run --write-verdicts`.
 """
 

@@ -27,6 +27,7 @@ fn provide_files(servers: &Servers) {
         let write = |name, text: &str| fs::write(servers.path(node, name), text).unwrap();
         write("etc/server.pem", &(key.serialize_pem() + &certificate.pem()));
         write("etc/admin.password", "admin-secret");
+        write("admin.password", "admin-secret");
         write("shop.password", "shop-secret");
         write("client-ca.crt", &ca.pem());
     }

@@ -54,7 +54,7 @@ service_is_installed_but_disabled() {
   on 1 systemd-analyze security --offline=true --threshold=20 "/lib/systemd/system/$name.service"
 }
 
-# Follows "The connector worker" and "The SQL server" in docs/install.md.
+# Follows docs/install/services.md.
 install_service_from_tarball() {
   on 1 install -d -g "ottla-$1" -m 750 "/etc/ottla-$1"
   on 1 cp -n "/usr/local/share/ottla/$1.properties" "/etc/ottla-$1/"

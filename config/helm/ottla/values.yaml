@@ -44,7 +44,7 @@ clusterSecret:
   existingSecret: ""
 
 storage:
-  # Log volumes per broker, each with its own journal. docs/kubernetes.md shows how to add one later.
+  # Log volumes per broker, each with its own journal. docs/kubernetes-production.md shows how to add one.
   volumes: 1
   # Of each log volume.
   size: 100Gi
