@@ -14,7 +14,8 @@ from pathlib import Path
 
 from . import machine, testbed
 from .builds import BuildReport
-from .report import Report, write_page
+from .page import write_page
+from .report import Report
 from .results import ETHERNET, LOOPBACK, NETWORKS, BenchmarkError, Run, load
 from .rows import (
     BASE,
@@ -22,9 +23,11 @@ from .rows import (
     COLUMNS,
     DEFAULTS,
     LOAD_KINDS,
+    PAGE_ROWS,
     ROWS,
     SYSTEMS,
     Kind,
+    page_cells,
     select,
 )
 
@@ -80,6 +83,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     add("rounds", metavar="ROUNDS", nargs="?", type=at_least(1), default=2, help="default: 2")
     add("nodes", metavar="NODES", nargs="?", type=int, choices=(1, 3), default=3, help="1 or 3; default: 3")
     add("loads", metavar="LOADS", nargs="?", help="a regular expression that selects rows by name")
+    add("--page", action="store_true", help="measure only the rows and columns that docs/benchmarks.md shows")
     add("--columns", type=subset_of(COLUMN_NAMES), help=f"any of {','.join(COLUMN_NAMES)}")
     add("--systems", type=subset_of(SYSTEMS), help=f"any of {','.join(SYSTEMS)}")
     add("--against", metavar="BINARY", type=executable, help="compare OTTLA_BIN (new) with this build (base), not Kafka")
@@ -113,11 +117,15 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     if options.loads is None:
         options.loads = "^go-" if options.compares_builds else "."
     try:
-        options.selection = select(options.loads, options.columns)
+        whole_page = options.page and options.loads == "."
+        options.selection = select("|".join(PAGE_ROWS) if whole_page else options.loads, options.columns)
     except re.error as error:
         parser.error(f"LOADS is not a regular expression: {error}")
+    if options.page:
+        options.selection = page_cells(options.selection)
     if not options.selection:
-        parser.error(f"{options.loads!r} selects no row in these columns; --help lists the rows")
+        rows = "row of the page" if options.page else "row"
+        parser.error(f"{options.loads!r} selects no {rows} in these columns; --help lists the rows")
     others = [name for name in options.selection if BY_NAME[name].kind not in LOAD_KINDS]
     if options.compares_builds and others:
         parser.error(f"--against and --alone run only throughput and latency rows; leave out {', '.join(others)}")
@@ -149,6 +157,7 @@ def command_line(options: argparse.Namespace) -> str:
     """The command that repeats the run, without the paths of this machine."""
     words = ["scripts/compare", str(options.seconds), str(options.rounds), str(options.nodes)]
     words += [options.loads] if options.loads != "." else []
+    words += ["--page"] if options.page else []
     words += ["--against", "BINARY"] if options.against else ["--alone"] if options.alone else []
     columns, systems = ([DEFAULTS.name], options.systems) if options.compares_builds else (COLUMN_NAMES, list(SYSTEMS))
     for name, default in (("columns", columns), ("systems", systems), ("sizes", sizes(SIZES))):
@@ -166,10 +175,12 @@ def command_line(options: argparse.Namespace) -> str:
     return (f"KAFKA_HEAP={heap} " if heap else "") + shlex.join(words)
 
 
-def versions() -> str:
+def versions(with_ottla: bool) -> str:
     describe = ["git", "-C", str(ROOT), "describe", "--always", "--dirty", "--exclude=*"]
     commit = subprocess.run(describe, capture_output=True, text=True, check=False).stdout.strip()
     found = [f"checkout `{commit or 'unknown'}`", f"Kafka {os.environ['KAFKA_VERSION']}"]
+    if with_ottla:
+        found.insert(0, testbed.output_of(os.environ["OTTLA_BIN"], "--version").replace("ottla", "Ottla", 1))
     if tool := os.environ.get("RDKAFKA_PERFORMANCE"):
         found.append(f"librdkafka {tool.rpartition('-')[2]}")
     if os.environ.get("FRANZ_LOAD"):
@@ -197,8 +208,8 @@ def measure(options: argparse.Namespace) -> Run:
 
     now = datetime.datetime.now(datetime.UTC)
     options.output = options.output or Path(os.environ["CACHE"], "compare", f"{now:%Y%m%d-%H%M%S}.json")
-    date = f"{now:%Y-%m-%d}"
-    run = Run(command_line(options), date, machine.describe(), versions(), options.nodes, options.selection)
+    date, software = f"{now:%Y-%m-%d}", versions("ottla" in options.tools)
+    run = Run(command_line(options), date, machine.describe(), software, options.nodes, options.selection)
     builds = {BASE: Build(options.against, options.set + options.set_base)} if options.against else {}
     builds["ottla"] = Build(os.environ.get("OTTLA_BIN", ""), options.set + options.set_new)
     if options.compares_builds:

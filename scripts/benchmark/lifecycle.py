@@ -3,13 +3,14 @@
 import resource
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 from confluent_kafka import Producer
 
 from .clients import Tools
-from .cluster import QUIET, Cluster
+from .cluster import QUIET, TIMEOUT_S, Cluster
 from .results import BenchmarkError, Metrics
 from .usage import resident_mib
 
@@ -18,19 +19,24 @@ PARTITIONS_PER_TOPIC = 1000
 KAFKA_HEADROOM = 2000
 
 
+def write(producer: Any, topic: str, partition: int) -> float:
+    """Writes one record, and returns the time of its acknowledgement."""
+    outcomes: list[Any] = []
+    producer.produce(topic, b"probe", partition=partition, on_delivery=lambda error, _: outcomes.append(error))
+    producer.flush(TIMEOUT_S)
+    if outcomes != [None]:
+        raise BenchmarkError(f"a write to {topic}-{partition} failed: {outcomes[0] if outcomes else 'timed out'}")
+    return time.monotonic()
+
+
 def start_up(cluster: Cluster) -> Metrics:
-    """Starts a formatted, empty cluster, and measures until it acknowledges a write to a new topic."""
+    """Starts an empty cluster, and measures until it acknowledges a write to a new topic."""
     started = time.monotonic()
     cluster.start()
     topic = cluster.create_topic(1)
-    outcomes: list[Any] = []
     producer = Producer({"bootstrap.servers": cluster.bootstrap, "linger.ms": 0} | QUIET)
-    producer.produce(topic, b"first", on_delivery=lambda error, _: outcomes.append(error))
-    cluster.until("the first acknowledgement", lambda: producer.poll(0.02) >= 0 and outcomes, 0)
-    if outcomes[0]:
-        raise BenchmarkError(f"the first write failed: {outcomes[0]}")
     return {
-        "start_s": time.monotonic() - started,
+        "start_s": write(producer, topic, 0) - started,
         "start_cpu_s": cluster.cpu_seconds(),
         "broker_rss_mib": resident_mib(cluster.pids),
     }
@@ -48,19 +54,27 @@ def await_partitions(cluster: Cluster, event: str, topics: list[str], holds: Cal
 
 
 def kill_and_restart(cluster: Cluster, node: int, topics: list[str]) -> Metrics:
-    """Measures until metadata shows a new leader for every partition, and then until the node is in sync again."""
+    """Measures until every partition has a leader, until a write succeeds, and until the node is in sync again."""
     cluster.connect(without=node)
-    if not any(partition.leader == node for partition in cluster.partitions(topics[0])):
+    led = [partition.id for partition in cluster.partitions(topics[0]) if partition.leader == node]
+    if not led:
         raise BenchmarkError(f"node {node} leads no partition, so there is no failover to measure")
+    producer = Producer({"bootstrap.servers": cluster.bootstrap, "enable.idempotence": True} | QUIET)
+    # Like a running application, the producer is connected to every broker.
+    for partition in {one.leader: one.id for one in cluster.partitions(topics[0])}.values():
+        write(producer, topics[0], partition)
     killed = time.monotonic()
     cluster.kill_node(node)
-    await_partitions(cluster, "new leaders", topics, lambda partition: partition.leader not in (-1, node))
-    new_leaders_s = time.monotonic() - killed
+    with ThreadPoolExecutor(1) as pool:
+        acknowledged = pool.submit(write, producer, topics[0], led[0])
+        await_partitions(cluster, "new leaders", topics, lambda partition: partition.leader not in (-1, node))
+        new_leaders_s = time.monotonic() - killed
+    next_write_s = acknowledged.result() - killed
     await_partitions(cluster, "the ISRs to shrink", topics, lambda partition: node not in partition.isrs)
     restarted = time.monotonic()
     cluster.start_node(node)
     await_partitions(cluster, "the node to rejoin the ISRs", topics, lambda partition: node in partition.isrs)
-    return {"new_leaders_s": new_leaders_s, "rejoin_s": time.monotonic() - restarted}
+    return {"new_leaders_s": new_leaders_s, "next_write_s": next_write_s, "rejoin_s": time.monotonic() - restarted}
 
 
 def failover(tools: Tools, cluster: Cluster, topics: list[str]) -> Metrics:

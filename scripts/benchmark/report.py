@@ -1,27 +1,13 @@
-"""Renders results as Markdown tables and plots, and writes them into the benchmarks page."""
+"""Renders all results of a comparison with Kafka as Markdown tables."""
 
-import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from pathlib import Path
 
-from .plots import Group, bar_chart
 from .ratios import disk_share, round_table
-from .results import (
-    BenchmarkError,
-    Cell,
-    Rounds,
-    Run,
-    divide,
-    find_cell,
-    find_latest,
-    save,
-)
+from .results import BenchmarkError, Cell, Rounds, Run, divide, find_cell, find_latest
 from .rows import COLUMNS, DEFAULTS, ROWS, Column, Kind, Row
 from .tables import MISSING, failures, figure, legend, number, table
 
-# The directory beside the page for plots and raw results.
-ASSETS = "benchmarks"
 THROUGHPUT = {"mib_per_s": "MiB/s", "broker_cpu_s_per_gib": "CPU s/GiB", "broker_rss_mib": "memory MiB"}
 LATENCY = {"p50_ms": "p50 ms", "p99_ms": "p99 ms", "broker_cores": "cores"}
 QUEUE = {"records_per_s": "records/s", "broker_cpu_us_per_record": "CPU µs/record", "broker_rss_mib": "memory MiB"}
@@ -35,7 +21,8 @@ LIFECYCLE = (
     ("start-up", "start_cpu_s", "CPU for that start, s"),
     ("start-up", "broker_rss_mib", "Memory after that start, MiB"),
     ("failover", "new_leaders_s", "Kill of a broker until all its partitions have new leaders, s"),
-    ("failover", "rejoin_s", "Its restart until it is in every ISR, s"),
+    ("failover", "next_write_s", "That kill until the next acknowledged write to one of them, s"),
+    ("failover", "rejoin_s", "The broker's restart until it is in every ISR, s"),
 )
 SCALE = {
     "create_s": "Creation s",
@@ -64,21 +51,15 @@ def spread(cell: Cell, metric: str) -> str:
 
 @dataclass
 class Report:
-    """The sections of the page, by the name in their markers."""
+    """The sections that a run prints, by name."""
 
     runs: list[Run]
-    with_plots: bool = False
     sections: dict[str, list[str]] = field(default_factory=dict)
-    plots: dict[str, str] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         if len({run.nodes for run in self.runs}) > 1:
             raise BenchmarkError("cannot merge runs with different numbers of nodes; render them separately")
-        self.sections["runs"] = [
-            "\n".join(
-                f"- `{run.command}` on {run.date}: {run.versions}; {run.machine}; {run.testbed}." for run in self.runs
-            )
-        ]
+        self.sections["runs"] = ["\n".join(f"- {run.description}" for run in self.runs)]
         for column in COLUMNS:
             self.sections[column.name] = list(self.column(column))
         self.sections["franz-go"] = list(self.franz_go())
@@ -90,16 +71,6 @@ class Report:
     def cells(self, column: Column, *kinds: Kind, go: bool = False) -> list[tuple[Row, Cell]]:
         found = ((row, find_cell(self.runs, row.name, column)) for row in ROWS if row.kind in kinds and row.go == go)
         return [(row, cell) for row, cell in found if cell]
-
-    def plot(self, name: str, title: str, cells: list[tuple[Row, Cell]], metric: str) -> list[str]:
-        if not self.with_plots:
-            return []
-        groups = [
-            Group(row.title, {name: (side.median(metric), figure(side, metric, True)) for name, side in cell.sides()})
-            for row, cell in cells
-        ]
-        self.plots[f"{name}.svg"] = bar_chart(title, groups)
-        return [f"![{title}]({ASSETS}/{name}.svg)"]
 
     @staticmethod
     def comparison(cells: list[tuple[Row, Cell]], metrics: dict[str, str], with_clients: bool) -> str:
@@ -125,15 +96,7 @@ class Report:
         writes_during_reads = [(row, cell) for row, cell in throughput if row.rate]
         blocks = []
         if throughput:
-            title = f"{column.title}: throughput in MiB/s (logarithmic; higher is better)"
-            blocks += self.plot(f"{column.name}-throughput", title, throughput, "mib_per_s")
-            if column is DEFAULTS:
-                title = f"{column.title}: broker CPU seconds per GiB (logarithmic; lower is better)"
-                blocks += self.plot(f"{column.name}-cpu", title, throughput, "broker_cpu_s_per_gib")
             blocks.append(self.comparison(throughput, THROUGHPUT, with_clients=True))
-        if latency:
-            title = f"{column.title}: p99 latency in ms (logarithmic; lower is better)"
-            blocks += self.plot(f"{column.name}-latency", title, latency, "p99_ms")
         if latency or writes_during_reads:
             blocks.append(self.comparison(latency + writes_during_reads, LATENCY, with_clients=False))
         yield from blocks
@@ -195,7 +158,7 @@ class Report:
             [title, figure(cell.kafka, metric, True), figure(cell.ottla, metric, True), number(cell.ratio(metric))]
             for name, metric, title in LIFECYCLE
             for row, cell in cells
-            if row.name == name
+            if row.name == name and any(side.values(metric) or side.errors for _, side in cell.sides())
         ]
         if lines:
             yield table(["Measure", "Kafka", "Ottla", "Ratio"], lines)
@@ -228,25 +191,3 @@ class Report:
 
     def text(self) -> str:
         return "\n\n".join(f"== {name}\n\n" + "\n\n".join(blocks) for name, blocks in self.sections.items() if blocks)
-
-
-def replace_section(page: str, name: str, content: str) -> str:
-    begin, end = f"<!-- compare:{name} -->", f"<!-- /compare:{name} -->"
-    page, count = re.subn(f"(?s){begin}.*?{end}", lambda _: f"{begin}\n\n{content}\n\n{end}", page)
-    if count != 1:
-        raise BenchmarkError(f"the page must contain the markers {begin} and {end} exactly once; restore them")
-    return page
-
-
-def write_page(runs: list[Run], path: Path) -> None:
-    """Replaces every marked section, the plots and the raw results, so that the page shows only `runs`."""
-    report, page, assets = Report(runs, with_plots=True), path.read_text(), path.with_name(ASSETS)
-    for name, blocks in report.sections.items():
-        page = replace_section(page, name, "\n\n".join(blocks) or "Not measured.")
-    save(runs, assets / "results.json")
-    for column in COLUMNS:
-        for stale in assets.glob(f"{column.name}-*.svg"):
-            stale.unlink()
-    for name, svg in report.plots.items():
-        (assets / name).write_text(svg)
-    path.write_text(page)

@@ -51,6 +51,10 @@ class Run:
     def testbed(self) -> str:
         return ", ".join(filter(None, (NETWORKS.get(self.network, self.network), self.file_system)))
 
+    @property
+    def description(self) -> str:
+        return f"`{self.command}` on {self.date}: {self.versions}; {self.machine}; {self.testbed}."
+
 
 def save(runs: list[Run], path: Path) -> None:
     """Replaces the file atomically, so that an interrupted run keeps its results."""

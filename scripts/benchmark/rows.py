@@ -138,6 +138,13 @@ ROWS = (
 )
 BY_NAME = {row.name: row for row in ROWS}
 
+# The rows of docs/benchmarks.md, in its order.
+PAGE_ROWS = (
+    *("go-6", "go-100B", "go-100", "go-16-producers", "go-1000", "go-iops-100", "keyed-6", "read-page-cache"),
+    *("go-e2e-6", "go-e2e-100", "go-iops-e2e-100", "start-up", "failover", "machine"),
+)
+PAGE_UNFLUSHED_ROWS = ("go-e2e-6", "go-e2e-100")
+
 # The load names of release e26cc3e, each with its rows and column.
 RELEASED_NAMES: dict[str, tuple[tuple[str, ...], Column]] = {
     "flushed": (("produce-1KiB", "produce-100B"), FLUSHED),
@@ -174,6 +181,13 @@ def select(loads: str, columns: list[str]) -> dict[str, list[str]]:
         if selected:
             selection[row.name] = selected
     return selection
+
+
+def page_cells(selection: dict[str, list[str]]) -> dict[str, list[str]]:
+    """The part of a selection that docs/benchmarks.md shows."""
+    shown = {(name, DEFAULTS.name) for name in PAGE_ROWS} | {(name, UNFLUSHED.name) for name in PAGE_UNFLUSHED_ROWS}
+    kept = {name: [one for one in columns if (name, one) in shown] for name, columns in selection.items()}
+    return {name: columns for name, columns in kept.items() if columns}
 
 
 @dataclass(frozen=True)

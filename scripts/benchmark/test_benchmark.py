@@ -7,7 +7,8 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 from . import clients, machine, usage
-from .report import Report, write_page
+from .page import write_page
+from .report import Report
 from .results import BenchmarkError, Measurement, Run, load, save
 from .rows import BY_NAME, COLUMNS, RELEASED_NAMES, SYSTEMS, schedule, select
 

@@ -1,4 +1,4 @@
-"""Tests of the ratios by round, the share of the disk's limit, and the disk's throttle. They change no cgroup."""
+"""Tests of the ratios by round, the share of the disk's limit, the page and the throttle. They change no cgroup."""
 
 import os
 import shutil
@@ -6,10 +6,12 @@ import tempfile
 import unittest
 from pathlib import Path
 
+from .__main__ import parse
 from .machine import DISK_WRITE_PATHS
-from .report import Report, write_page
-from .results import BenchmarkError, Measurement, Run, load
-from .rows import DEFAULT_POLICY
+from .page import Page, write_page
+from .report import Report
+from .results import ETHERNET, BenchmarkError, Measurement, Run, load
+from .rows import DEFAULT_POLICY, PAGE_ROWS
 from .test_benchmark import run_of
 from .throttle import Throttle
 
@@ -46,18 +48,41 @@ class Claims(unittest.TestCase):
         self.assertIn("| 50% / 85% |", section(run_of(["defaults"], *machine, *written)))
         self.assertNotIn("%", section(run_of(["defaults"], *machine), run_of(["defaults"], *written)))
 
-    def test_franz_go_has_its_own_section_and_others_stay_only_with_their_results(self) -> None:
-        directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        page = Path(shutil.copy(Path(__file__).parents[2] / "docs" / "benchmarks.md", directory))
-        earlier = run_of(["defaults"], *rounds("keyed-6", "mib_per_s", kafka=[7771], ottla=[7772]))
-        franz = run_of(["defaults"], *rounds("go-6", "mib_per_s", kafka=[8881], ottla=[8882]))
-        write_page([earlier], page)
-        write_page([*load(directory / "benchmarks" / "results.json"), franz], page)
-        before, _, after = page.read_text().partition("<!-- compare:franz-go -->")
-        self.assertEqual([text in before for text in ("7,772", "8,882")], [True, False])
-        self.assertEqual([text in after for text in ("7,772", "8,882")], [False, True])
-        write_page([franz], page)
-        self.assertNotIn("7,772", page.read_text())
+
+class Publishing(unittest.TestCase):
+    @staticmethod
+    def shown(name: str, *runs: Run) -> str:
+        return " ".join(" ".join(Page(list(runs)).sections[name]).split())
+
+    def test_the_option_selects_what_the_page_shows(self) -> None:
+        unflushed = {name: ["defaults", "no-flush"] for name in ("go-e2e-6", "go-e2e-100")}
+        self.assertEqual(parse(["--page"]).selection, {name: ["defaults"] for name in PAGE_ROWS} | unflushed)
+        self.assertEqual(parse(["5", "2", "3", "go-e2e", "--page"]).selection, unflushed)
+
+    def test_each_row_names_its_run_and_worst_round(self) -> None:
+        earlier = run_of(["defaults"], *rounds("keyed-6", "mib_per_s", kafka=[100, 100], ottla=[300, None]))
+        later = run_of(["defaults"], *rounds("go-6", "mib_per_s", kafka=[100, 100], ottla=[250, 150]))
+        later.network = ETHERNET
+        text = self.shown("throughput", earlier, later)
+        for part in ("| 200 | 2.00 | 1.50 |", "| 300 | 3.00 | – |", "(plain loopback): Java", "(MTU 1,500): 1 KiB"):
+            self.assertIn(part, text)
+
+    def test_the_unflushed_latency_is_from_the_same_run(self) -> None:
+        flushed = rounds("go-e2e-6", "p50_ms", kafka=[9], ottla=[3])
+        unflushed = Measurement("go-e2e-6", "ottla", "no-flush", metrics={"p50_ms": 2})
+        together = run_of(["defaults", "no-flush"], *flushed, unflushed)
+        self.assertIn("| 9.00 | 3.00 | 2.00 |", self.shown("latency", together))
+        self.assertNotIn("no flush", self.shown("latency", together, run_of(["defaults"], *flushed)))
+
+    def test_the_page_is_short_and_matches_its_stored_results(self) -> None:
+        docs = Path(__file__).parents[2] / "docs"
+        page = Path(shutil.copy(docs / "benchmarks.md", self.enterContext(tempfile.TemporaryDirectory())))
+        published = page.read_text()
+        write_page([], page)
+        self.assertNotIn("Worst round", page.read_text())
+        write_page(load(docs / "benchmarks" / "results.json"), page)
+        self.assertEqual(page.read_text(), published)
+        self.assertLess(len(published.split()), 2500)
 
 
 class Throttling(unittest.TestCase):
