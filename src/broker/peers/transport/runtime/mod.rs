@@ -10,6 +10,8 @@
 //! measured, and counted eight times. The figure goes nowhere but to whoever shows it.
 
 mod inline;
+#[cfg(test)]
+mod tests;
 mod turn;
 
 use std::{

@@ -11,6 +11,10 @@ use crate::captured_logs::CapturedLogs;
 const DEFAULT_RMEM_MAX: usize = 212_992;
 
 fn start_system(pki: &Pki, node: u32, socket: Socket) -> Transport {
+    start_system_with(pki, node, socket, Options::default())
+}
+
+fn start_system_with(pki: &Pki, node: u32, socket: Socket, options: Options) -> Transport {
     let (clock, resolver) = (TokioClock::starting_at(EPOCH_MS), Arc::new(SystemResolver));
     let seams = Seams { socket, clock, resolver, seed: u64::from(node) };
     let config = TransportConfig {
@@ -18,7 +22,8 @@ fn start_system(pki: &Pki, node: u32, socket: Socket) -> Transport {
         idle_timeout: Duration::from_secs(30),
         ..config(node)
     };
-    Transport::start(config, &pki.credentials(node), seams, Arc::new(Echo(Arc::default()))).unwrap()
+    let service = Arc::new(Echo(Arc::default()));
+    Transport::start_with(config, &pki.credentials(node), seams, service, options).unwrap()
 }
 
 fn at(ip: IpAddr, transport: &Transport) -> Address {
@@ -101,6 +106,30 @@ async fn leaders_learn_how_many_of_them_share_a_small_buffer() {
         }
         sleep(Duration::from_millis(100)).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_receives_merged_ethernet_datagrams_intact() {
+    let pki = Pki::new();
+    let [follower, leader] = [1, 2].map(|node| {
+        let options = Options { datagram_max_bytes: Some(mtu::ETHERNET), ..Options::default() };
+        start_system_with(&pki, node, loopback(socket::BUFFER_BYTES), options)
+    });
+    follower.learn(NodeId(2), at(Ipv4Addr::LOCALHOST.into(), &leader));
+    let mut stream = follower.open(NodeId(2), StreamClass::Replica, hang_guard()).await.unwrap();
+    // After its response, the leader has registered the connection.
+    stream.sender.finish();
+    stream.receiver.read_frame(100).await.unwrap();
+    let accepted = leader.shared().traffic.connections().remove(0);
+    let (_, dialed) = follower.shared().dialed_bulk_connections().remove(0);
+    let reader = tokio::spawn(run_inline(async move {
+        StreamReceiver::new(dialed.accept_uni().await.unwrap()).read_frame(usize::MAX).await
+    }));
+    let frame = Bytes::from((0..251).collect::<Vec<u8>>().repeat(32 << 10));
+    let mut sender = StreamSender::new(accepted.open_uni().await.unwrap());
+    sender.write_frame(&mut [frame.clone()]).await.unwrap();
+    let received = tokio::time::timeout_at(hang_guard(), reader).await.unwrap().unwrap();
+    assert!(received.unwrap() == Some(frame), "the frame has changed");
 }
 
 #[tokio::test]

@@ -27,9 +27,9 @@ thread_local! {
 }
 
 #[derive(Default)]
-pub(super) struct Batch {
+struct Batch {
     /// Whether a [`Batcher`] will flush it.
-    pub(super) is_open: bool,
+    is_open: bool,
     /// Describes `contents`, unless that is empty.
     header: Option<Transmit<'static>>,
     contents: Vec<u8>,
@@ -43,7 +43,7 @@ pub(super) fn send(socket: &SystemSocket, transmit: &Transmit<'_>) -> io::Result
 
 impl Batch {
     /// After an error, `transmit` has not been taken.
-    pub(super) fn push(
+    fn push(
         &mut self,
         transmit: &Transmit<'_>,
         datagrams_max: usize,
@@ -76,10 +76,7 @@ impl Batch {
     }
 
     /// After an error, the batch is unchanged.
-    pub(super) fn flush(
-        &mut self,
-        send: impl FnOnce(&Transmit<'_>) -> io::Result<()>,
-    ) -> io::Result<()> {
+    fn flush(&mut self, send: impl FnOnce(&Transmit<'_>) -> io::Result<()>) -> io::Result<()> {
         if let Some(header) = &self.header {
             send(&Transmit { contents: &self.contents, ..header.clone() })?;
             self.header = None;
@@ -125,5 +122,73 @@ impl Batcher {
             self.poller.wait = None;
         });
         output
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn transmit(port: u16, contents: &[u8], size: usize) -> Transmit<'_> {
+        let segment_size = (contents.len() > size).then_some(size);
+        let destination = ([127, 0, 0, 1], port).into();
+        Transmit { destination, ecn: None, contents, segment_size, src_ip: None }
+    }
+
+    fn datagrams(transmit: &Transmit<'_>) -> Vec<(u16, Vec<u8>)> {
+        let datagrams = transmit.contents.chunks(transmit.segment_size.unwrap_or(usize::MAX));
+        datagrams.map(|datagram| (transmit.destination.port(), datagram.to_vec())).collect()
+    }
+
+    #[test]
+    fn full_transmits_are_merged_up_to_the_limits_of_a_call() {
+        let calls = |is_open, size: usize, datagrams_max| {
+            let (mut batch, mut calls) = (Batch { is_open, ..Batch::default() }, Vec::new());
+            let mut send = |all: &Transmit<'_>| -> io::Result<()> {
+                calls.push(datagrams(all).len());
+                Ok(())
+            };
+            for count in [10, 10, 10, 10, 10, 1] {
+                let contents = vec![0; count * size];
+                batch.push(&transmit(1, &contents, size), datagrams_max, &mut send).unwrap();
+            }
+            batch.flush(send).unwrap();
+            calls
+        };
+        assert_eq!(calls(true, 1452, 64), [40, 11]);
+        assert_eq!(calls(true, 1452, 32), [30, 21]);
+        assert_eq!(calls(true, 6500, 64), [10, 10, 10, 10, 10, 1]);
+        assert_eq!(calls(false, 1452, 64), [10, 10, 10, 10, 10, 1]);
+    }
+
+    proptest! {
+        #[test]
+        fn datagrams_keep_their_order_and_boundaries_when_sends_block(
+            transmits in prop::collection::vec(
+                (1..3u16, 4..6usize, prop_oneof![Just(40usize), Just(50usize), 1..50usize]),
+                0..40,
+            ),
+            mut blocks in prop::collection::vec(any::<bool>(), 0..40),
+        ) {
+            let mut batch = Batch { is_open: true, ..Batch::default() };
+            let (mut expected, mut sent) = (Vec::new(), Vec::new());
+            let mut send = |all: &Transmit<'_>| -> io::Result<()> {
+                if blocks.pop() == Some(true) {
+                    return Err(io::ErrorKind::WouldBlock.into());
+                }
+                sent.extend(datagrams(all));
+                Ok(())
+            };
+            for ((port, size, bytes), fill) in transmits.into_iter().zip(0u8..) {
+                let contents = vec![fill; bytes];
+                let next = transmit(port, &contents, size);
+                expected.extend(datagrams(&next));
+                while batch.push(&next, 64, &mut send).is_err() {}
+            }
+            while batch.flush(&mut send).is_err() {}
+            prop_assert_eq!(sent, expected);
+        }
     }
 }
