@@ -137,6 +137,10 @@ need_java() {
   have_java || { apt_install default-jdk-headless && hash -r && have_java; }
 }
 
+need_maven() {
+  have mvn || apt_install maven
+}
+
 have_node() {
   have node && have npm && [ "$(node -p 'parseInt(process.versions.node)')" -ge 18 ]
 }
@@ -147,9 +151,15 @@ need_node() {
 
 # The console's tools need Node.js 20.19 or 22.12, and Debian 12 has 18.
 need_recent_node() {
-  local prefix=$CACHE/nodejs-22 version
+  local version
   version=$(node -p 'process.versions.node.split(".", 2).reduce((a, b) => a * 100 + +b)' 2>/dev/null) || version=0
   if have npm && ((version >= 2212 || (version >= 2019 && version < 2100))); then return; fi
+  need_node_22
+}
+
+# Installs Node.js 22 in the cache, and puts it on PATH.
+need_node_22() {
+  local prefix=$CACHE/nodejs-22
   if ! conda_install "$prefix" 'nodejs=22'; then
     # The Node.js project also publishes its binary as an npm package.
     have npm || apt_install npm || return 1
@@ -286,7 +296,7 @@ maven_fetch() {
   shift
   IFS=: read -r group artifact version <<<"$1"
   if [ -n "$(find "$dir" -name "$artifact-$version.jar" 2>/dev/null)" ]; then return; fi
-  have mvn || apt_install maven || return 1
+  need_maven || return 1
   pom=$(mktemp -d)
   # A directory for this run, because another run may be fetching the same jars.
   part=$(mktemp -d "$dir.XXXXXX")
@@ -319,7 +329,7 @@ need_kafka_tiered_jar() {
   local dir=$CACHE/kafka-tiered-$KAFKA_VERSION part
   export KAFKA_TIERED_JAR=$dir/kafka-storage-$KAFKA_VERSION-test-fixtures.jar
   if [ -f "$KAFKA_TIERED_JAR" ]; then return; fi
-  have mvn || apt_install maven || return 1
+  need_maven || return 1
   part=$(mktemp -d "$dir.XXXXXX")
   mvn -q dependency:copy -Dartifact="org.apache.kafka:kafka-storage:$KAFKA_VERSION:jar:test-fixtures" \
     -DoutputDirectory="$part" || { rm -rf "$part"; return 1; }
