@@ -17,5 +17,5 @@ use ottla_core::{security, service};
 
 // Compiles the manual's Rust example.
 #[cfg(doctest)]
-#[doc = include_str!("../docs/producing-and-consuming.md")]
+#[doc = include_str!("../docs/applications/rust.md")]
 struct Manual;
