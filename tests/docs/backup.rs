@@ -1,4 +1,4 @@
-//! Runs the backup and restore procedures of `docs/disaster-recovery.md`.
+//! Runs the backup and restore procedures in `docs/recovery`.
 
 use std::{fs, ops::Range};
 
@@ -10,7 +10,8 @@ use crate::{
 
 /// The shell blocks of a section.
 fn steps(heading: &str) -> Vec<String> {
-    let page = Page::section("docs/disaster-recovery.md", &format!("### {heading}"));
+    let name = if heading.starts_with("Back up") { "backup" } else { "restore-backup" };
+    let page = Page::section(&format!("docs/recovery/{name}.md"), &format!("## {heading}"));
     page.code("sh").into_iter().map(str::to_owned).collect()
 }
 

@@ -1,5 +1,5 @@
 //! Three nodes on file systems of 128 MiB, and the procedure for a full disk in
-//! `docs/disaster-recovery.md`.
+//! `docs/recovery/full-disk.md`.
 
 use std::{
     collections::BTreeSet,
@@ -244,7 +244,7 @@ mod mounts {
         if !has_own_mounts() {
             return;
         }
-        let page = Page::section("docs/disaster-recovery.md", "## A disk is full");
+        let page = Page::section("docs/recovery/full-disk.md", "## Free space");
         let [find, delete, check, lower_reserve] = page.code("sh")[..] else {
             panic!("four blocks")
         };

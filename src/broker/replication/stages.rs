@@ -1,4 +1,4 @@
-//! The time that writes spend in each stage. docs/performance.md defines the stages.
+//! The time that writes spend in each stage. docs/reference/metrics.md defines the stages.
 
 use std::fmt;
 

@@ -17,7 +17,7 @@ use crate::damage::{
 const PAGE_BYTES: usize = 4096;
 
 /// The only losses that a node need not report, because a crash alone can leave the same files. Each
-/// is the end of a log. docs/guarantees.md has the same list.
+/// is the end of a log. docs/reference/limits.md has the same list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Traceless {
     /// The journal's newest frames are destroyed, and their receipts too: by damage, or by a power

@@ -188,7 +188,7 @@ const REFERENCE_INTRO: &str = "\
 <!-- Generated; do not edit. Run: OTTLA_UPDATE_DOCS=1 cargo test --workspace --lib kafka_names -->
 
 [`/metrics/kafka`](kafka-metrics.md) serves these names. (S) marks a name that only Strimzi's rules give, and (C) one that
-only Confluent's give. [Monitoring](monitoring.md#metrics) describes the sources.
+only Confluent's give. [Metrics](reference/metrics.md) describes the sources.
 ";
 
 /// The section of the reference that a row belongs to, and its line.

@@ -1,6 +1,7 @@
 //! The output of the checks: findings, skips and the verdict.
 //!
-//! Scripts match on the names of checks and faults, so never rename one. `docs/doctor.md` lists them.
+//! Scripts match on the names of checks and faults, so never rename one.
+//! `docs/reference/findings.md` lists them.
 
 use clap::ValueEnum;
 use serde::Serialize;

@@ -422,7 +422,7 @@ fn each_planted_fault_causes_exactly_its_finding() {
 
 #[test]
 fn every_fault_is_tested_and_documented() {
-    let page = include_str!("../../../../docs/doctor.md");
+    let page = include_str!("../../../../docs/reference/findings.md");
     for fault in Fault::value_variants() {
         assert!(
             CASES.iter().chain(tiering::CASES).any(|case| case.0 == *fault),
@@ -433,8 +433,10 @@ fn every_fault_is_tested_and_documented() {
         let severity = json!(severity);
         let row =
             format!("| `{}` | `{}` | {} |", name(&check), name(fault), severity.as_str().unwrap());
-        assert!(page.contains(&row), "docs/doctor.md lacks {row}");
+        assert!(page.contains(&row), "docs/reference/findings.md lacks {row}");
     }
+    let rows = page.matches("` | error |").count() + page.matches("` | warning |").count();
+    assert_eq!(rows, Fault::value_variants().len(), "the page lists an unknown finding");
 }
 
 #[test]
