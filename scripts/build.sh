@@ -197,7 +197,7 @@ link_compiled_rocksdb() {
   export ROCKSDB_LIB_DIR=$lib ROCKSDB_STATIC=1
 }
 
-# need_cargo_tool NAME VERSION: puts a cargo subcommand on PATH, prebuilt if micromamba is available.
+# need_cargo_tool NAME VERSION: puts a Rust program on PATH, prebuilt if micromamba is available.
 need_cargo_tool() {
   local name=$1 version=$2 prefix=$CACHE/$1-$2
   if [ ! -x "$prefix/bin/$name" ] && ! conda_install "$prefix" "$name=$version"; then

@@ -13,6 +13,8 @@ SPRING_KAFKA_VERSION=4.2.0
 FLINK_VERSION=2.2.1
 FLINK_KAFKA_VERSION=5.0.0-2.2
 AVRO_VERSION=1.12.1
+MDBOOK_VERSION=0.5.2
+MERMAID_VERSION=12.4.0
 PYTHON_CLIENTS=(
   'confluent-kafka[avro,json,protobuf]==2.16.1' aiokafka==0.14.0 cramjam==2.14.0
   fastavro==1.14.0 jsonschema==4.26.0 protobuf==7.37.1 httpx2==2.18.2 cryptography==51.0.1
@@ -184,6 +186,22 @@ need_console_packages() {
   rm -rf "$web/node_modules"
   ln -s "$packages/node_modules" "$web/node_modules"
   node "$web/api-types.js"
+}
+
+# Puts mdBook on PATH, and exports the directory of Mermaid's package as MERMAID.
+need_site_tools() {
+  local prefix=$CACHE/mermaid-$MERMAID_VERSION
+  have python3 || apt_install python3 || return 1
+  # Without micromamba, mdBook is compiled.
+  have micromamba || { need_cargo && apt_install build-essential; } || return 1
+  need_cargo_tool mdbook "$MDBOOK_VERSION" || return 1
+  if [ ! -f "$prefix/installed" ]; then
+    need_node || return 1
+    npm install --loglevel error --no-audit --no-fund --ignore-scripts --prefix "$prefix" \
+      "@mermaid-js/tiny@$MERMAID_VERSION" || return 1
+    touch "$prefix/installed"
+  fi
+  export MERMAID=$prefix/node_modules/@mermaid-js/tiny
 }
 
 # skip NAME REASON: reports a check that this machine cannot run, in the caller's `skipped` count.
