@@ -1,4 +1,4 @@
-"""What the differential suite leaves out of its comparisons. docs/testing.md lists the same points."""
+"""What the differential suite leaves out of its comparisons. See also docs/testing/services.md."""
 
 import json
 
