@@ -55,8 +55,10 @@ const PLANTED: [(&str, &str, u32); 6] = [
 /// The bugs that the default workload must find in the simulation, whose small journal is reused
 /// within a run. Each comes with the anomalies that reveal it. A partition whose replicas have all
 /// lost records is unavailable.
-const SIMULATED: [(&str, &[Kind]); 1] =
-    [("sync-without-write-buffer", &[Kind::LostWrite, Kind::LostRead, Kind::Unavailable])];
+const SIMULATED: [(&str, &[Kind]); 2] = [
+    ("sync-without-write-buffer", &[Kind::LostWrite, Kind::LostRead, Kind::Unavailable]),
+    ("rewrite-block-without-records", &[Kind::LostWrite, Kind::Diverged, Kind::NodeFailed]),
+];
 
 /// The same for the transactional workload.
 const TRANSACTIONAL: [(&str, &[Kind]); 4] = [

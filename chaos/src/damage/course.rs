@@ -29,6 +29,9 @@ const OWNERS_SAVE_DELAY: Duration = Duration::from_millis(1_500);
 /// How many more steps are written for a file that is missing or a sync that has not failed yet.
 const EXTRA_STEPS_MAX: u32 = 24;
 const EXTRA_STEP_INTERVAL: Duration = Duration::from_millis(500);
+/// Enough writes, and for long enough, that followers start their direct writes.
+const BUSY_WRITES: u32 = 60;
+const BUSY_INTERVAL: Duration = Duration::from_millis(35);
 
 struct Course<'a, S: Storage> {
     plan: &'a Plan,
@@ -101,6 +104,8 @@ impl<S: Storage> Course<'_, S> {
         let reader = self.reader(self.node);
         if cell.is_running {
             self.damage_running(cell).await?;
+        } else if self.plan.seed % 2 == 1 && cell.has(|it| it.file == FileKind::ActiveSegment) {
+            self.keep_busy().await?;
         }
         self.cluster.run("send", self.workload.send()).await?;
         self.cluster.pause(Duration::from_millis(self.rng.random_range(0..30))).await?;
@@ -116,6 +121,15 @@ impl<S: Storage> Course<'_, S> {
         self.verify().await?;
         self.cluster.allow_exit(None);
         self.cluster.log("all replicas are complete and in sync");
+        Ok(())
+    }
+
+    /// Makes the stop find followers with buffered batches and padded segments.
+    async fn keep_busy(&mut self) -> Checked {
+        for _ in 0..BUSY_WRITES {
+            self.cluster.run("send", self.workload.send()).await?;
+            self.cluster.pause(BUSY_INTERVAL).await?;
+        }
         Ok(())
     }
 

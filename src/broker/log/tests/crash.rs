@@ -11,14 +11,27 @@ use crate::{budget::Account, protocol::batch::Header};
 
 #[derive(Debug, Clone)]
 enum Step {
-    Append { records: usize, size: usize, producer: Option<i64>, looks_expired: bool },
+    Append {
+        records: usize,
+        size: usize,
+        producer: Option<i64>,
+        looks_expired: bool,
+    },
     Elect,
     Flush,
+    /// A flush of a follower. With a seed, the power fails between its direct write and its sync.
+    FlushDirectly {
+        seed: Option<u64>,
+    },
     Commit,
     Checkpoint,
     CheckpointEpochs,
-    Truncate { back: i64 },
-    Crash { seed: u64 },
+    Truncate {
+        back: i64,
+    },
+    Crash {
+        seed: u64,
+    },
     Kill,
     Restart,
     Upgrade,
@@ -32,6 +45,7 @@ fn step() -> impl Strategy<Value = Step> {
             }),
         2 => Just(Step::Elect),
         1 => Just(Step::Flush),
+        4 => prop::option::weighted(0.3, any::<u64>()).prop_map(|seed| Step::FlushDirectly { seed }),
         5 => Just(Step::Commit),
         1 => Just(Step::Checkpoint),
         1 => Just(Step::CheckpointEpochs),
@@ -107,6 +121,7 @@ impl World {
                 assert_eq!(end, self.log.log_end_offset());
                 self.model.flushed = self.model.records.len();
             }
+            Step::FlushDirectly { seed } => self.flush_directly(*seed),
             Step::Commit => {
                 commit_and_buffer(self.directory.as_ref().unwrap(), &self.log).unwrap();
                 self.model.flushed = self.model.records.len();
@@ -138,6 +153,25 @@ impl World {
                 self.reopen();
             }
         }
+    }
+
+    fn flush_directly(&mut self, crash_seed: Option<u64>) {
+        let directory = self.directory.as_ref().unwrap();
+        directory.enable_journal(32 << 10, 1).unwrap();
+        directory.enable_direct_writes(u64::MAX);
+        // A node buffers only from level 4.
+        self.log.set_unread(self.is_level_4);
+        set_buffering(directory, &self.log, true).unwrap();
+        let Some(seed) = crash_seed else { return self.step(&Step::Flush) };
+        let path_contains = self.log.state.read().active().path(segment::Kind::Log);
+        self.dir.inject(SimFault {
+            operation: SimOperation::Sync,
+            path_contains,
+            after: 0,
+            errno: 5,
+        });
+        drop(self.log.flush());
+        self.step(&Step::Crash { seed });
     }
 
     fn append(&mut self, records: usize, size: usize, producer: Option<i64>, looks_expired: bool) {

@@ -59,6 +59,9 @@ enum Step {
     /// What a node does every second.
     Check,
     Buffer(bool),
+    /// The logs become followers with direct writes, or leaders.
+    Follow(bool),
+    WriteBlocks(usize),
     /// A sync of one log's segments, as the background does it.
     Sync(usize),
     /// The process dies, and the page cache survives.
@@ -83,7 +86,9 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(Step::Checkpoint),
         2 => Just(Step::Check),
         4 => prop::bool::weighted(0.8).prop_map(Step::Buffer),
-        1 => (0..LOGS).prop_map(Step::Sync),
+        2 => prop::bool::weighted(0.7).prop_map(Step::Follow),
+        2 => (0..LOGS).prop_map(Step::WriteBlocks),
+        3 => (0..LOGS).prop_map(Step::Sync),
         1 => Just(Step::Kill),
         2 => (0..LOGS, 1..6usize).prop_map(|(log, back)| Step::Truncate(log, back)),
         1 => (0..LOGS).prop_map(Step::Recreate),
@@ -108,6 +113,7 @@ struct World {
     models: [Model; LOGS],
     written: u16,
     has_receipts: bool,
+    follows: bool,
 }
 
 impl World {
@@ -124,13 +130,20 @@ impl World {
             self.directory.enable_repair();
             self.directory.enable_receipts();
         }
+        if self.follows {
+            self.directory.enable_direct_writes(u64::MAX);
+        }
+        // A node buffers only from level 4.
+        logs.iter().for_each(|log| log.set_unread(self.follows && self.has_receipts));
         match *step {
             Step::Append(at, size) => {
                 self.written += 1;
                 let value = self.written.to_be_bytes().repeat(size);
                 self.models[at].records.push(value.clone());
                 logs[at].set_flushes_each_append(true);
-                logs[at].append(&[batch(&[value], None)], client()).ok()?;
+                let batch = as_replicated(&logs[at], &batch(&[value], None), LeaderEpoch(1));
+                let origin = if self.follows { Origin::Replication } else { Origin::Client };
+                logs[at].append(&[batch], Append { origin, ..client() }).ok()?;
                 assert_eq!(values(&logs[at]), self.models[at].records);
             }
             Step::Commit => {
@@ -152,6 +165,8 @@ impl World {
                 assert_eq!(self.directory.rebuilt_files(), rebuilt);
             }
             Step::Buffer(buffers) => self.directory.set_buffering(buffers).ok()?,
+            Step::Follow(follows) => self.follows = follows,
+            Step::WriteBlocks(at) => logs[at].write_blocks().ok()?,
             Step::Sync(at) => {
                 logs[at].flush().ok()?;
                 self.models[at].durable = self.models[at].records.len();
@@ -226,7 +241,7 @@ proptest! {
     ) {
         let dir = SimDir::new();
         let directory = open(&dir, 48 << 10);
-        let mut world = World { dir, directory, models: Default::default(), written: 0, has_receipts: false };
+        let mut world = World { dir, directory, models: Default::default(), written: 0, has_receipts: false, follows: false };
         for step in &steps {
             if world.step(step).is_none() {
                 world.crash(seed);

@@ -6,6 +6,7 @@ mod crash;
 mod cut;
 mod damage;
 mod descriptors;
+mod direct;
 mod eviction;
 mod export;
 mod full;
@@ -87,6 +88,14 @@ pub(super) fn client() -> Append {
         log_append_time_ms: None,
         now_ms: NOW_MS,
     }
+}
+
+/// `batch` as a leader would send it to `log` next.
+fn as_replicated(log: &Log, batch: &[u8], epoch: LeaderEpoch) -> Bytes {
+    let mut stamped = batch.to_vec();
+    stamped[..8].copy_from_slice(&log.log_end_offset().0.to_be_bytes());
+    stamped[12..16].copy_from_slice(&epoch.0.to_be_bytes());
+    stamped.into()
 }
 
 pub(super) fn small() -> Arc<LogConfig> {

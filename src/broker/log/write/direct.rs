@@ -14,6 +14,7 @@ use std::{
 
 use parking_lot::Mutex;
 
+use super::journal::{Bug, is_planted};
 use crate::log::{
     directory::{LogDirectory, space::is_no_space},
     error::{LogError, Operation},
@@ -135,7 +136,9 @@ impl Log {
         extent: Extent,
     ) -> Result<Option<Arc<dyn File>>, LogError> {
         let (disk, buffered) = (&*self.disk, segment.buffer.bytes());
-        if self.direct_min_bytes().is_none_or(|min| buffered.end - buffered.start < min) {
+        if self.direct_min_bytes().is_none_or(|min| buffered.end - buffered.start < min)
+            || is_planted(Bug::SyncWithoutBuffer)
+        {
             return Ok(None);
         }
         let Some(file) = unless_corrupt(disk, segment.unbuffered_file(disk, Kind::Log))? else {

@@ -174,4 +174,29 @@ mod tests {
         assert_eq!(limit_kib(125, Duration::from_millis(1)), 128);
         assert_eq!(limit_kib(500, Duration::from_micros(20)), 64);
     }
+
+    /// All threads sync 128 KiB at a time, `per_second` times in all.
+    fn sync_for_a_second(costs: &mut Costs, per_second: u32, now: Instant) {
+        let duration = Duration::from_secs(FLUSH_THREADS as u64) / per_second;
+        (0..per_second).for_each(|_| costs.handle_synced(128 << 10, duration, FLUSH_THREADS, now));
+    }
+
+    #[test]
+    fn a_saturated_disk_journals_everything_only_while_that_is_faster() {
+        for (journal_mib_per_second, is_kept) in [(200, true), (32, false)] {
+            let (mut costs, now) = (Costs::default(), Instant::now());
+            sync_for_a_second(&mut costs, 5_000, now);
+            assert!(!costs.saves_operations());
+            sync_for_a_second(&mut costs, 256, now);
+            assert_eq!(costs.journal_max_bytes(), SYNC_MAX_BYTES);
+            let commit = Duration::from_secs(1) / journal_mib_per_second;
+            (0..1_000).for_each(|_| costs.handle_committed(1 << 20, commit, now));
+            sync_for_a_second(&mut costs, 256, now);
+            assert_eq!(costs.saves_operations(), is_kept);
+            costs.handle_committed(0, commit, now + TRIAL_PERIOD);
+            assert!(!costs.saves_operations());
+            sync_for_a_second(&mut costs, 256, now + TRIAL_PERIOD);
+            assert!(costs.saves_operations());
+        }
+    }
 }
