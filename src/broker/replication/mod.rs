@@ -19,6 +19,7 @@ mod alter;
 mod bug;
 mod deadlines;
 pub mod follower;
+mod held_requests;
 mod internal_log;
 pub(crate) mod io;
 pub mod isr_request;

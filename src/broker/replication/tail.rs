@@ -15,7 +15,11 @@ use std::{
 
 use bytes::Bytes;
 
-use super::tail_cache::{CacheWriter, TailCache, memory_scale};
+use super::{
+    Carrier,
+    held_requests::HeldRequests,
+    tail_cache::{CacheWriter, TailCache, memory_scale},
+};
 use crate::{
     base::Offset,
     config::{BrokerLayers, BudgetConfig},
@@ -29,8 +33,8 @@ const NODE_UNIT_BYTES: usize = 16 << 20;
 const PARTITION_MAX_BYTES: usize = 16 << 20;
 /// Up to this size a batch is copied, so that it does not hold the buffer of its request.
 const COPY_MAX_BYTES: usize = 4 << 10;
-/// Beyond that, it is copied where it is less than this part of its request: else it counts for the
-/// whole.
+/// A batch that is at least this fraction of its request is charged for all of it. A smaller one needs
+/// the budget of [`HeldRequests`], or is copied.
 const COPY_MAX_PART: usize = 2;
 
 /// The bytes that a node's tails hold for followers, and its cache for consumers.
@@ -38,6 +42,7 @@ const COPY_MAX_PART: usize = 2;
 pub(super) struct TailMemory {
     used_bytes: Arc<AtomicUsize>,
     max_bytes: usize,
+    requests: HeldRequests,
     cache: Arc<TailCache>,
 }
 
@@ -52,6 +57,7 @@ impl TailMemory {
         Self {
             used_bytes: Arc::default(),
             max_bytes: memory_scale(memory) * NODE_UNIT_BYTES,
+            requests: HeldRequests::new(memory_scale(memory) * NODE_UNIT_BYTES / 4),
             cache: Arc::new(TailCache::new(memory)),
         }
     }
@@ -88,24 +94,19 @@ impl Tail {
         Self { batches: VecDeque::new(), memory_bytes: 0, cache: memory.cache.writer(), memory }
     }
 
-    /// Takes batches that were appended, with their headers as the log has them. They came in a
-    /// request of `request_bytes`.
-    pub(super) fn push(
-        &mut self,
-        headers: &[StampedHeader],
-        batches: &[Bytes],
-        request_bytes: usize,
-    ) {
+    /// Adds appended batches, with the headers that they have in the log.
+    pub(super) fn push(&mut self, headers: &[StampedHeader], batches: &[Bytes], carrier: &Carrier) {
         let fixed = Bytes::from(headers.concat());
         for (at, (header, batch)) in headers.iter().zip(batches).enumerate() {
             let Ok(parsed) = Header::parse(header) else { return self.clear() };
             let body = batch.slice(HEADER_BYTES..);
-            let is_small =
-                body.len() <= COPY_MAX_BYTES || body.len() * COPY_MAX_PART < request_bytes;
-            let (body, held_bytes) = if is_small {
+            let (body, held_bytes) = if body.len() <= COPY_MAX_BYTES {
                 (Bytes::copy_from_slice(&body), body.len())
+            } else if body.len() * COPY_MAX_PART < carrier.bytes {
+                let held = self.memory.requests.hold(&body, carrier);
+                (held.unwrap_or_else(|| Bytes::copy_from_slice(&body)), body.len())
             } else {
-                let held_bytes = request_bytes.max(body.len());
+                let held_bytes = carrier.bytes.max(body.len());
                 (body, held_bytes)
             };
             let header = fixed.slice(at * HEADER_BYTES..(at + 1) * HEADER_BYTES);
@@ -194,24 +195,29 @@ mod tests {
         (fixed, bytes)
     }
 
+    fn carrier(bytes: usize) -> Carrier {
+        Carrier { bytes, memory: Some(Arc::new(())) }
+    }
+
     fn push(tail: &mut Tail, base: i64, value: &[u8]) -> usize {
         let (header, bytes) = batch(base, value);
-        tail.push(&[header], std::slice::from_ref(&bytes), bytes.len());
+        tail.push(&[header], std::slice::from_ref(&bytes), &carrier(bytes.len()));
         bytes.len()
     }
 
     #[test]
-    fn a_small_part_of_a_large_request_does_not_hold_all_of_it() {
+    fn a_small_part_of_a_request_is_copied_only_beyond_the_budget() {
         let (header, bytes) = batch(0, &[0; 2 * COPY_MAX_BYTES]);
         let mut tail = Tail::new(TailMemory::default());
         let mut push = |request_bytes| {
-            tail.push(&[header], std::slice::from_ref(&bytes), request_bytes);
+            tail.push(&[header], std::slice::from_ref(&bytes), &carrier(request_bytes));
             let (kept, came) = (&tail.batches.back().unwrap().body, &bytes[HEADER_BYTES..]);
             assert_eq!(kept, came);
             kept.as_ptr() == came.as_ptr()
         };
         assert!(push(bytes.len()));
-        assert!(!push(2 * COPY_MAX_PART * bytes.len()));
+        assert!(push(10 << 20));
+        assert!(!push(10 << 20));
     }
 
     /// A request that says when it is freed.
@@ -240,7 +246,7 @@ mod tests {
                 held.fetch_add(REQUEST_BYTES, Ordering::Relaxed);
                 let request = Request(vec![0; REQUEST_BYTES], Arc::clone(&held));
                 let batch = Bytes::from_owner(request).slice(..REQUEST_BYTES / part);
-                tail.push(&[header], &[batch], REQUEST_BYTES);
+                tail.push(&[header], &[batch], &carrier(REQUEST_BYTES));
             }
             let held = held.load(Ordering::Relaxed);
             assert!(held <= PARTITION_MAX_BYTES, "a {part}th of each: {held} bytes");

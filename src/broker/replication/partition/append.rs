@@ -372,7 +372,7 @@ impl Inner {
         self.uncommitted_bytes += i64::try_from(append.size_bytes()).unwrap_or(i64::MAX);
         let leads_on = self.role.leader().map(Leader::leader_epoch) == epoch;
         if let (true, Role::Leading(leading)) = (leads_on, &mut self.role) {
-            leading.keep(&headers, &append.batches, append.carrier.bytes);
+            leading.keep(&headers, &append.batches, &append.carrier);
         }
         let until = match append.acks {
             Acks::None => return drop(append.reply.send(Ok(appended))),

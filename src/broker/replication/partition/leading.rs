@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::{AppendError, Inner, Partition, role::Role};
+use super::{AppendError, Carrier, Inner, Partition, role::Role};
 use crate::{
     base::{NodeId, Offset},
     config::{ThrottledReplicas, TopicConfig},
@@ -127,16 +127,11 @@ impl Leading {
     }
 
     /// Keeps appended batches for the consumers and followers at the tail.
-    pub(super) fn keep(
-        &mut self,
-        headers: &[StampedHeader],
-        batches: &[Bytes],
-        request_bytes: usize,
-    ) {
+    pub(super) fn keep(&mut self, headers: &[StampedHeader], batches: &[Bytes], carrier: &Carrier) {
         self.tail.cache.push(headers, batches);
         let mut classes = self.subscribers.values().map(|subscriber| subscriber.stream.class());
         if classes.any(|class| class == StreamClass::Replica) {
-            self.tail.push(headers, batches, request_bytes);
+            self.tail.push(headers, batches, carrier);
         } else {
             self.tail.clear();
         }
