@@ -8,6 +8,9 @@ const LENGTH_BYTES: usize = 4;
 /// Parts up to this size are copied. quinn scans its list of unacknowledged chunks for each chunk
 /// that it puts in a packet, so many small chunks take quadratic time.
 const COPY_MAX_BYTES: usize = 4 << 10;
+/// If the chunks of a write are smaller than this on average, copying them into one costs less than
+/// scanning them for every packet until they are acknowledged.
+const MEAN_CHUNK_MIN_BYTES: usize = 16 << 10;
 /// The size of the blocks that small parts are copied into.
 const BLOCK_BYTES: usize = 32 << 10;
 /// The most that a frame's length reserves before its bytes arrive. It fits a batch of Kafka's
@@ -54,6 +57,9 @@ impl FrameBatch {
     /// All bytes in order. No chunk is empty.
     pub(crate) fn chunks(&mut self) -> &mut [Bytes] {
         self.seal();
+        if self.chunks.len() > 2 && self.len_bytes < self.chunks.len() * MEAN_CHUNK_MIN_BYTES {
+            self.chunks = vec![self.chunks.concat().into()];
+        }
         &mut self.chunks
     }
 
@@ -171,6 +177,18 @@ mod tests {
         batch.push(b"head", std::slice::from_ref(&large)).unwrap();
         assert_eq!(batch.chunks().len(), 5);
         assert_eq!(batch.chunks()[4].as_ptr(), large.as_ptr());
+    }
+
+    #[test]
+    fn a_write_of_many_medium_parts_is_one_chunk() {
+        let chunks = |part_bytes| {
+            let mut batch = FrameBatch::default();
+            for _ in 0..8 {
+                batch.push(b"head", &[vec![1; part_bytes].into()]).unwrap();
+            }
+            batch.chunks().len()
+        };
+        assert_eq!([10 << 10, 64 << 10].map(chunks), [1, 16]);
     }
 
     #[test]
