@@ -80,4 +80,3 @@ pub(crate) use segment::response_slice::ResponseSlice;
 pub use segment::{AbortedTxn, TimestampOffset};
 #[cfg(test)]
 pub(crate) use tests::mirror::truncated as truncated_mirror;
-pub(crate) use write::direct::tune;

@@ -28,19 +28,14 @@ use crate::log::{
 const WRITE_MIN_BYTES: u64 = 32 << 10;
 /// That limit is at most this fraction of the journal's size, which also bounds the buffers.
 const WRITE_MIN_DIVISOR: u64 = 4_096;
-/// The largest write, and the size at which a buffer is always due.
+/// The largest write. A buffer of half this size is always due.
 const WRITE_MAX_BYTES: usize = 1 << 20;
 /// That limit is at most this fraction of the buffers' budget, because each thread needs a copy.
 const WRITE_MAX_DIVISOR: usize = 32;
 /// The buffers take at most this fraction of the journal's size.
 const JOURNAL_DIVISOR: u64 = 4;
-
-pub(crate) fn tune(index: usize, default: u64) -> u64 {
-    static ALL: std::sync::LazyLock<Vec<Option<u64>>> = std::sync::LazyLock::new(|| {
-        (0..10).map(|at| std::env::var(format!("DX{at}")).ok()?.parse().ok()).collect()
-    });
-    ALL[index].unwrap_or(default)
-}
+/// Space is allocated ahead of the writes by the size of the segment, up to this much.
+const ALLOCATE_MAX_BYTES: u64 = 4 << 20;
 
 /// The direct writes of one log directory.
 #[derive(Debug, Default)]
@@ -63,14 +58,11 @@ impl LogDirectory {
     /// Allows direct writes if the journal is enabled, and limits the write buffers to
     /// `memory_bytes`. Does no I/O.
     pub(crate) fn enable_direct_writes(&self, memory_bytes: u64) {
-        if tune(0, 1) == 0 {
-            return;
-        }
         let buffering = &self.disk.buffering;
         let journal_bytes = buffering.journal_bytes.load(Ordering::SeqCst);
-        let max_bytes = tune(1, memory_bytes.min(journal_bytes / JOURNAL_DIVISOR));
+        let max_bytes = memory_bytes.min(journal_bytes / JOURNAL_DIVISOR);
         buffering.budget.max_bytes.store(max_bytes as usize, Ordering::SeqCst);
-        let min_bytes = tune(2, WRITE_MIN_BYTES.min(journal_bytes / WRITE_MIN_DIVISOR));
+        let min_bytes = WRITE_MIN_BYTES.min(journal_bytes / WRITE_MIN_DIVISOR);
         buffering.direct.min_bytes.store(min_bytes, Ordering::Relaxed);
     }
 }
@@ -84,9 +76,7 @@ impl Log {
 
     fn direct_max_bytes(&self) -> usize {
         let budget_bytes = self.disk.buffering.budget.max_bytes.load(Ordering::SeqCst);
-        (budget_bytes / WRITE_MAX_DIVISOR)
-            .clamp(1, tune(3, WRITE_MAX_BYTES as u64) as usize)
-            .next_multiple_of(BLOCK_BYTES)
+        (budget_bytes / WRITE_MAX_DIVISOR).clamp(1, WRITE_MAX_BYTES).next_multiple_of(BLOCK_BYTES)
     }
 
     /// Whether its newest batches wait in the buffer for a direct write. Does no I/O.
@@ -94,7 +84,7 @@ impl Log {
         self.direct_min_bytes().is_some() && self.state.read().active().buffer.start().is_some()
     }
 
-    /// Whether the buffer fills a write, or is among the larger ones while their budget runs out.
+    /// Whether the buffer is large, or is among the larger ones while their budget runs out.
     /// Does no I/O.
     pub(crate) fn is_direct_write_due(&self) -> bool {
         let Some(min_bytes) = self.direct_min_bytes() else { return false };
@@ -105,19 +95,10 @@ impl Log {
 
     /// Writes the buffer's whole blocks directly, if they are enough, and does not sync them. Blocks.
     pub(crate) fn write_blocks(&self) -> Result<(), LogError> {
-        self.write_ahead(Extent::WholeBlocks)
-    }
-
-    /// Does the direct write of a flush that follows. Blocks.
-    pub(crate) fn prepare_flush(&self) -> Result<(), LogError> {
-        self.write_ahead(Extent::All)
-    }
-
-    fn write_ahead(&self, extent: Extent) -> Result<(), LogError> {
         // A flush in progress writes the buffer itself.
         let Some(_flushing) = self.flushing.try_lock() else { return Ok(()) };
         let active = Arc::clone(self.state.read().active());
-        self.write_direct(&active, extent).map(drop)
+        self.write_direct(&active, Extent::WholeBlocks).map(drop)
     }
 
     /// Syncs the batches that the active segment has now. The caller holds `flushing`.
@@ -151,6 +132,10 @@ impl Log {
         else {
             return Ok(None);
         };
+        // Only on ext4 and XFS. Allocated space can turn off the compression of other file systems.
+        if disk.syncs_together(usize::MAX) {
+            segment.buffer.allocate(&*file, buffered.end.min(ALLOCATE_MAX_BYTES));
+        }
         let (spare, max_bytes) = (&disk.buffering.direct.spare, self.direct_max_bytes());
         let mut memory = spare.lock().pop().unwrap_or_default();
         memory.resize(max_bytes + BLOCK_BYTES, 0);

@@ -79,9 +79,11 @@ impl FileEnd {
         Ok(())
     }
 
-    /// Allocates space beyond `end` unless that is done, without changing the file's length.
+    /// Allocates space for the next `bytes` unless that is done, without changing the file's length.
     pub(super) fn allocate(&mut self, file: &dyn File, bytes: &Range<u64>, ahead_bytes: u64) {
         if let Some(descriptor) = file.descriptor().filter(|_| bytes.end > self.allocated_to) {
+            // A trim truncates the file to `position`, which may not be known yet.
+            self.last_block = self.start_write(bytes.start);
             self.allocated_to = bytes.end + ahead_bytes;
             let flags = rustix::fs::FallocateFlags::KEEP_SIZE;
             // After a failure, each write allocates its own blocks.

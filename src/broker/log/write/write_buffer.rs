@@ -195,9 +195,6 @@ impl WriteBuffer {
         let Some((first, last)) = chunks.front().zip(chunks.back()) else { return Ok(false) };
         let rest = if extent == Extent::All { 0 } else { last.end() % BLOCK_BYTES as u64 };
         let bytes = first.position..last.end() - rest;
-        if !bytes.is_empty() && super::direct::tune(4, 0) > 0 {
-            end.allocate(files.0, &bytes, super::direct::tune(4, 0).min(bytes.end));
-        }
         let read = |position: u64, into: &mut [u8]| _ = copy(&chunks, position, into);
         let is_written =
             !bytes.is_empty() && end.write_direct(files, bytes.clone(), blocks, read)?;
@@ -205,6 +202,12 @@ impl WriteBuffer {
             self.remove_before(bytes.end);
         }
         Ok(is_written)
+    }
+
+    /// Allocates space for the buffered bytes and `ahead_bytes` more, unless they have some.
+    pub(super) fn allocate(&self, file: &dyn File, ahead_bytes: u64) {
+        let mut end = self.writing.lock();
+        end.allocate(file, &self.bytes(), ahead_bytes);
     }
 
     /// Whether [`Self::trim`] has anything to do. Waits for a write in progress.

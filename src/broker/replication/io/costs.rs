@@ -23,8 +23,10 @@ const COMMIT_MIN_BYTES: u64 = 256 << 10;
 const SYNC_MAX_BYTES: u64 = 1 << 20;
 /// Rates are measured over this much time of the disk.
 const WINDOW_SECONDS: f64 = 0.25;
-/// A disk is saturated if all threads together take longer than this per sync.
-const SLOW_SYNC_SECONDS: f64 = 0.0015;
+/// A disk is saturated if all threads together take longer than this per sync,
+const SLOW_SYNC_SECONDS: f64 = 0.002;
+/// and longer than this many waits of an append. Otherwise the threads may only lack a core.
+const SLOW_SYNC_WAITS: f64 = 1.5;
 /// A trial fails if the journal is not this much faster than the syncs were,
 const TRIAL_GAIN: f64 = 1.2;
 /// in this many consecutive windows.
@@ -37,9 +39,11 @@ const TRIAL_PERIOD: Duration = Duration::from_secs(60);
 pub(super) struct Costs {
     commit: Option<Cost>,
     sync: Option<Cost>,
-    /// The commits during a trial, and otherwise the syncs while all threads were busy.
+    /// The commits during a trial, and otherwise the syncs since a thread was last idle.
     window: Window,
     trial: Option<Trial>,
+    /// How long appends wait for their thread.
+    append_wait: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -116,13 +120,20 @@ impl Costs {
         }
         let duration = duration / concurrent.max(1) as u32;
         Cost::add(&mut self.sync, bytes, duration);
-        if concurrent >= FLUSH_THREADS
-            && self.trial.is_none()
-            && let Some((sync_rate, seconds)) = self.window.add(bytes, duration)
-            && seconds > SLOW_SYNC_SECONDS
+        if self.trial.is_some() {
+            return;
+        }
+        if concurrent < FLUSH_THREADS {
+            self.window = Window::default();
+        } else if let Some((sync_rate, seconds)) = self.window.add(bytes, duration)
+            && seconds > SLOW_SYNC_SECONDS.max(SLOW_SYNC_WAITS * self.append_wait.as_secs_f64())
         {
             self.trial = Some(Trial { sync_rate, slow_windows: 0, ends: now + TRIAL_PERIOD });
         }
+    }
+
+    pub(super) fn handle_append_waited(&mut self, wait: Duration) {
+        self.append_wait = (self.append_wait * 63 + wait) / 64;
     }
 
     fn expire_trial(&mut self, now: Instant) {
@@ -133,8 +144,7 @@ impl Costs {
 
     /// Whether the disk appears to be short of operations rather than of bandwidth.
     pub(super) fn saves_operations(&self) -> bool {
-        let saves = self.trial.is_some_and(|trial| trial.slow_windows < TRIAL_SLOW_WINDOWS);
-        crate::log::tune(8, saves.into()) == 1
+        self.trial.is_some_and(|trial| trial.slow_windows < TRIAL_SLOW_WINDOWS)
     }
 
     /// The largest flush for which the journal is cheaper.
@@ -179,6 +189,14 @@ mod tests {
     fn sync_for_a_second(costs: &mut Costs, per_second: u32, now: Instant) {
         let duration = Duration::from_secs(FLUSH_THREADS as u64) / per_second;
         (0..per_second).for_each(|_| costs.handle_synced(128 << 10, duration, FLUSH_THREADS, now));
+    }
+
+    #[test]
+    fn syncs_that_are_slow_for_lack_of_a_core_start_no_trial() {
+        let mut costs = Costs::default();
+        (0..500).for_each(|_| costs.handle_append_waited(Duration::from_millis(4)));
+        sync_for_a_second(&mut costs, 256, Instant::now());
+        assert!(!costs.saves_operations());
     }
 
     #[test]

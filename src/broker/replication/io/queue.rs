@@ -170,6 +170,7 @@ impl DirectoryIo {
         };
         if let Some((_, queued)) = partitions.first() {
             self.stages.append_queue.record(started - *queued);
+            self.costs.lock().handle_append_waited(started - *queued);
             partitions.iter().for_each(|(partition, _)| partition.write_pending());
             self.stages.append.record(started.elapsed());
         }
@@ -206,7 +207,7 @@ impl DirectoryIo {
             let committed = directory.commit(&logs);
             let bytes = directory.journaled_bytes() - journaled_bytes;
             self.adapt(&directory, |costs| {
-                costs.handle_committed(bytes, started.elapsed(), started)
+                costs.handle_committed(bytes, started.elapsed(), started);
             });
             self.write_back(&directory, &logs);
             committed
@@ -238,31 +239,24 @@ impl DirectoryIo {
         }
     }
 
-    /// Syncs the logs' own files, and adapts the choice of the journal to what that has cost. Blocks.
-    pub(super) fn sync_logs(&self, logs: &[Arc<Log>]) -> Vec<Result<(), LogError>> {
-        let (bytes, started) =
-            (logs.iter().map(|log| log.unsynced_bytes()).sum::<u64>(), Instant::now());
-        if logs.len() > 1 {
-            logs.iter().for_each(|log| drop(log.prepare_flush()));
-        }
-        let outcomes: Vec<_> = logs.iter().map(|log| log.flush().map(drop)).collect();
+    /// Syncs a log's own files, and adapts the choice of the journal to what that has cost. Blocks.
+    pub(super) fn sync_log(&self, log: &Log) -> Result<(), LogError> {
+        let (bytes, started) = (log.unsynced_bytes(), Instant::now());
+        log.flush()?;
         if let Some(directory) = self.directory.upgrade().filter(|_| bytes > 0) {
-            let (concurrent, count) = (self.queues.lock().syncers, logs.len() as u32);
-            let (bytes, duration) = (bytes / u64::from(count), started.elapsed() / count);
-            for _ in logs {
-                self.adapt(&directory, |costs| {
-                    costs.handle_synced(bytes, duration, concurrent, Instant::now())
-                });
-            }
+            let (concurrent, now) = (self.queues.lock().syncers, Instant::now());
+            self.adapt(&directory, |costs| {
+                costs.handle_synced(bytes, now - started, concurrent, now);
+            });
         }
-        outcomes
+        Ok(())
     }
 
     /// Updates the costs, and applies the result to the directory.
     fn adapt(&self, directory: &LogDirectory, update: impl FnOnce(&mut Costs)) {
         let mut costs = self.costs.lock();
         update(&mut costs);
-        directory.set_journal_append_max(crate::log::tune(7, costs.journal_max_bytes()));
+        directory.set_journal_append_max(costs.journal_max_bytes());
         directory.set_saves_operations(costs.saves_operations());
     }
 
@@ -270,11 +264,7 @@ impl DirectoryIo {
         let (requests, together): (Vec<_>, _) = {
             let syncs = &mut self.queues.lock().syncs;
             let together = self.directory.upgrade().filter(|one| one.flushes_together(syncs.len()));
-            let count = if together.is_some() {
-                syncs.len()
-            } else {
-                syncs.len().div_ceil(4).min(crate::log::tune(6, 1) as usize)
-            };
+            let count = if together.is_some() { syncs.len() } else { syncs.len().min(1) };
             (syncs.drain(..count).collect(), together)
         };
         let logs: Vec<_> = requests.iter().map(FlushRequest::log).collect();
@@ -282,7 +272,7 @@ impl DirectoryIo {
         self.note_flush_started(&requests);
         let outcomes = match together {
             Some(directory) => directory.flush_all(&logs),
-            None => self.sync_logs(&logs),
+            None => logs.iter().map(|log| self.sync_log(log)).collect(),
         };
         if !logs.is_empty() {
             self.stages.segment_sync.record(started.elapsed());

@@ -160,9 +160,7 @@ impl DirectoryIo {
                 sleep(duration * PAUSE_SYNCS).await;
             }
         }
-        if crate::log::tune(5, 1) == 1 {
-            self.write_buffers(logs.collect()).await;
-        }
+        self.write_buffers(logs.collect()).await;
         let is_freed = self.reclaim().await;
         // Most of them were just synced, and the others become due again with their next commit.
         self.writeback.lock().due.logs.clear();
@@ -186,7 +184,7 @@ impl DirectoryIo {
         let sync = move || {
             let started = Instant::now();
             // A failure takes the directory offline, which logs it, or fails `reclaim` too.
-            drop(log.upgrade().map(|log| io.sync_logs(&[log])));
+            drop(log.upgrade().map(|log| io.sync_log(&log)));
             started.elapsed()
         };
         let duration = self.flush.run(sync).await.unwrap_or_default();
