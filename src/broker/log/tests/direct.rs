@@ -105,15 +105,19 @@ fn no_torn_rewrite_of_a_partly_filled_block_harms_its_flushed_records() {
 }
 
 #[test]
-fn a_roll_a_clean_shutdown_and_a_quiet_directory_remove_the_padding_durably() {
-    let endings: [fn(&Follower); 3] = [
+fn a_roll_and_a_clean_shutdown_remove_the_padding_durably() {
+    let endings: [fn(&Follower); 2] = [
         |it| it.log.roll(it.log.log_end_offset(), NOW_MS).unwrap(),
         |it| it.directory.close().unwrap(),
-        |it| it.directory.set_buffering(false).unwrap(),
     ];
-    for (end, seed) in endings.iter().flat_map(|end| (0..4).map(move |seed| (end, seed))) {
+    for (end, seed) in endings.iter().flat_map(|end| (0..12).map(move |seed| (end, seed))) {
         let dir = SimDir::new();
         let follower = Follower::flushed(&dir, &[300, 20_000, 300]);
+        if seed % 2 == 1 {
+            // A quiet directory removes it too, but without a sync.
+            follower.directory.set_buffering(false).unwrap();
+            assert!(content(&dir) == follower.bytes);
+        }
         end(&follower);
         dir.crash(seed);
         assert!(content(&dir) == follower.bytes);

@@ -20,7 +20,7 @@ use super::{direct::DirectWrites, write_buffer::BufferBudget};
 use crate::log::{
     directory::LogDirectory,
     error::{LogError, Operation},
-    fs::disk::Disk,
+    fs::{dir::File, disk::Disk},
     integrity::damage::unless_corrupt,
     partition::Log,
     segment::{Kind, Segment},
@@ -71,15 +71,28 @@ impl Segment {
         written.map_err(|error| disk.failed(Operation::Write, &self.path(Kind::Log), error))
     }
 
-    /// Makes the file hold exactly the segment's batches: writes the buffer and removes any padding.
+    /// Makes the file hold exactly the segment's batches: writes the buffer, and durably removes any
+    /// padding.
     pub(in crate::log) fn complete_file(&self, disk: &Disk) -> Result<(), LogError> {
+        let Some(file) = self.written_file_to_trim(disk)? else { return Ok(()) };
+        self.sync_with(disk, Kind::Log, || self.buffer.file_end().trim_durably(&*file))
+    }
+
+    /// Like [`Self::complete_file`], but leaves the sync to its next call.
+    fn complete_file_unsynced(&self, disk: &Disk) -> Result<(), LogError> {
+        let Some(file) = self.written_file_to_trim(disk)? else { return Ok(()) };
+        disk.run(Operation::Truncate, &self.path(Kind::Log), |_| {
+            self.buffer.file_end().trim(&*file)
+        })
+    }
+
+    /// Writes the buffer, and returns the file if it may have padding.
+    fn written_file_to_trim(&self, disk: &Disk) -> Result<Option<Arc<dyn File>>, LogError> {
         self.write_buffer(disk)?;
-        if self.buffer.needs_trim()
-            && let Some(file) = unless_corrupt(disk, self.unbuffered_file(disk, Kind::Log))?
-        {
-            self.sync_with(disk, Kind::Log, || self.buffer.trim(&*file))?;
+        if !self.buffer.file_end().needs_trim() {
+            return Ok(None);
         }
-        Ok(())
+        unless_corrupt(disk, self.unbuffered_file(disk, Kind::Log))
     }
 }
 
@@ -133,8 +146,15 @@ impl Log {
 
     /// Writes the buffered appends to the active segment's file, and removes any padding.
     pub(in crate::log) fn write_buffer(&self) -> Result<(), LogError> {
+        self.complete_active(Segment::complete_file)
+    }
+
+    fn complete_active(
+        &self,
+        complete: impl FnOnce(&Segment, &Disk) -> Result<(), LogError>,
+    ) -> Result<(), LogError> {
         let active = Arc::clone(self.state.read().active());
-        match active.complete_file(&self.disk) {
+        match complete(&active, &self.disk) {
             // The segment or the log was removed meanwhile.
             Err(LogError::Closed(_)) => Ok(()),
             written => written,
@@ -174,7 +194,9 @@ impl LogDirectory {
         }
         budget.is_open.store(buffers, Ordering::SeqCst);
         if !buffers {
-            self.logs().iter().try_for_each(|log| log.write_buffer())?;
+            self.logs()
+                .iter()
+                .try_for_each(|log| log.complete_active(Segment::complete_file_unsynced))?;
             self.disk.buffering.direct.spare.lock().clear();
             // Otherwise an append was in flight, and the next call finishes this.
             if budget.used_bytes() == 0 {

@@ -34,8 +34,6 @@ const WRITE_MAX_BYTES: usize = 1 << 20;
 const WRITE_MAX_DIVISOR: usize = 32;
 /// The buffers take at most this fraction of the journal's size.
 const JOURNAL_DIVISOR: u64 = 4;
-/// Space is allocated ahead of the writes by the size of the segment, up to this much.
-const ALLOCATE_MAX_BYTES: u64 = 4 << 20;
 
 /// The direct writes of one log directory.
 #[derive(Debug, Default)]
@@ -132,10 +130,6 @@ impl Log {
         else {
             return Ok(None);
         };
-        // Only on ext4 and XFS. Allocated space can turn off the compression of other file systems.
-        if disk.syncs_together(usize::MAX) {
-            segment.buffer.allocate(&*file, buffered.end.min(ALLOCATE_MAX_BYTES));
-        }
         let (spare, max_bytes) = (&disk.buffering.direct.spare, self.direct_max_bytes());
         let mut memory = spare.lock().pop().unwrap_or_default();
         memory.resize(max_bytes + BLOCK_BYTES, 0);

@@ -26,28 +26,33 @@ pub(in crate::log) struct FileEnd {
     position: u64,
     /// The file may have padding up to here.
     padded_to: u64,
-    /// The file may have allocated space up to here.
-    allocated_to: u64,
+    /// Whether a power cut may bring back padding that was removed.
+    is_trim_unsynced: bool,
     /// The bytes before `position` in a padded block. Empty if they are unknown.
     last_block: Vec<u8>,
 }
 
 impl FileEnd {
-    /// Whether the file may have padding or allocated space after its batches.
-    pub(super) fn needs_trim(&self) -> bool {
-        self.padded_to.max(self.allocated_to) > self.position
+    /// Whether the file may have padding, now or after a power cut.
+    pub(super) const fn needs_trim(&self) -> bool {
+        self.padded_to > self.position || self.is_trim_unsynced
     }
 
-    /// Removes the padding durably, and releases the allocated space.
+    /// Removes the padding, without a sync.
     pub(super) fn trim(&mut self, file: &dyn File) -> io::Result<()> {
-        if self.needs_trim() {
+        if self.padded_to > self.position {
             // Extending a file that has lost its end would hide the loss behind zeros.
             file.set_len(file.len_bytes()?.min(self.position))?;
+            *self = Self { is_trim_unsynced: true, ..Self::default() };
         }
-        if self.padded_to > self.position {
-            file.sync_data()?;
-        }
-        *self = Self::default();
+        Ok(())
+    }
+
+    /// Removes the padding so that no power cut brings it back.
+    pub(super) fn trim_durably(&mut self, file: &dyn File) -> io::Result<()> {
+        self.trim(file)?;
+        file.sync_data()?;
+        self.is_trim_unsynced = false;
         Ok(())
     }
 
@@ -77,23 +82,6 @@ impl FileEnd {
         }
         self.position += len_bytes as u64;
         Ok(())
-    }
-
-    /// Allocates space for the next `bytes` unless that is done, without changing the file's length.
-    pub(super) fn allocate(&mut self, file: &dyn File, bytes: &Range<u64>, ahead_bytes: u64) {
-        if let Some(descriptor) = file.descriptor().filter(|_| bytes.end > self.allocated_to) {
-            // A trim truncates the file to `position`, which may not be known yet.
-            self.last_block = self.start_write(bytes.start);
-            self.allocated_to = bytes.end + ahead_bytes;
-            let flags = rustix::fs::FallocateFlags::KEEP_SIZE;
-            // After a failure, each write allocates its own blocks.
-            let _ = rustix::fs::fallocate(
-                descriptor,
-                flags,
-                bytes.start,
-                self.allocated_to - bytes.start,
-            );
-        }
     }
 
     /// Writes `bytes` of the segment to `direct`, another handle of `file`. `read` copies them from a

@@ -21,7 +21,7 @@ use std::{
 };
 
 use bytes::{Buf as _, Bytes};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{
     direct::Extent,
@@ -204,20 +204,9 @@ impl WriteBuffer {
         Ok(is_written)
     }
 
-    /// Allocates space for the buffered bytes and `ahead_bytes` more, unless they have some.
-    pub(super) fn allocate(&self, file: &dyn File, ahead_bytes: u64) {
-        let mut end = self.writing.lock();
-        end.allocate(file, &self.bytes(), ahead_bytes);
-    }
-
-    /// Whether [`Self::trim`] has anything to do. Waits for a write in progress.
-    pub(super) fn needs_trim(&self) -> bool {
-        self.writing.lock().needs_trim()
-    }
-
-    /// See [`FileEnd::trim`].
-    pub(super) fn trim(&self, file: &dyn File) -> io::Result<()> {
-        self.writing.lock().trim(file)
+    /// The end of the file. Waits for a write in progress.
+    pub(super) fn file_end(&self) -> MutexGuard<'_, FileEnd> {
+        self.writing.lock()
     }
 
     /// Drops the buffered bytes, whose file is gone.
