@@ -102,7 +102,7 @@ async fn an_external_registry_serves_the_users_with_read_on_the_subject() {
 
     produce_hex(&server, "0000000008").await;
     shows(&server, "admin", "Schema 8 not found").await;
-    let keyed = ORDER.replace("value", "key");
+    let keyed = ORDER.replace("value", r#"value":null,"key"#);
     wait_for(&server, "admin", PRODUCE, &keyed, "cannot load subject 't-key'").await;
     // A stopped process keeps its port, so no other test can receive these requests.
     let pid = Pid::from_raw(registry.process.id().unwrap().try_into().unwrap()).unwrap();
