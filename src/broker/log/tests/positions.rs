@@ -119,7 +119,8 @@ fn a_segment_is_not_locked_during_file_io() {
     let log = create(&directory(&SimDir::new()), config);
     let segment = Arc::clone(log.state.read().active());
     let files = Kind::ALL.map(|kind| -> Arc<dyn File> {
-        Arc::new(Unlocked(segment.file(&log.disk, kind).unwrap(), Arc::downgrade(&segment)))
+        let file = segment.unbuffered_file(&log.disk, kind).unwrap();
+        Arc::new(Unlocked(file, Arc::downgrade(&segment)))
     });
     segment.pin(files);
     for _ in 0..300 {
