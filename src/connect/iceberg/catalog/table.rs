@@ -1,11 +1,16 @@
 //! A table: its latest known metadata, its catalog and its files.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    io::{BufReader, Read},
+    sync::Arc,
+};
 
+use flate2::read::GzDecoder;
 use futures::future::{BoxFuture, try_join_all};
 use ottla_core::base::run_blocking_inline;
 
-use super::{Storage, TableName};
+use super::{MAX_METADATA_BYTES, Storage, TableName};
 use crate::{
     api::{Error, Result},
     iceberg::spec::{
@@ -15,6 +20,7 @@ use crate::{
 };
 
 pub(crate) const PARALLEL_REQUESTS: usize = 8;
+const GZIP_MAGIC: &[u8] = &[0x1F, 0x8B];
 
 pub(crate) enum Outcome {
     Applied(Box<TableMetadata>),
@@ -101,6 +107,18 @@ impl Table {
         }
         self.refresh().await?;
         if before == self.metadata.current_schema_id { outcome } else { Ok(false) }
+    }
+
+    /// Reads a file of the table's metadata log.
+    pub(crate) async fn earlier_metadata(&self, path: &str) -> Result<TableMetadata> {
+        let bytes = self.storage.read(path).await?;
+        let json = match bytes.starts_with(GZIP_MAGIC) {
+            true => serde_json::from_reader(BufReader::new(
+                GzDecoder::new(&*bytes).take(MAX_METADATA_BYTES as u64),
+            )),
+            false => serde_json::from_slice(&bytes),
+        };
+        TableMetadata::parse(json.map_err(|it| Error::fatal(format!("'{path}' is invalid: {it}")))?)
     }
 
     pub(crate) async fn manifests(&self, of: &Snapshot) -> Result<Vec<ManifestFile>> {

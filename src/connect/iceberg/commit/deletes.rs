@@ -24,16 +24,15 @@ pub(crate) struct Deletes {
 }
 
 impl Deletes {
-    /// Reads what may apply to one of `entries`.
+    /// Reads what may apply to a file whose sequence number is at least `oldest`.
     pub(crate) async fn load(
         table: &Table,
         manifests: &[ManifestFile],
-        entries: &[Entry],
+        oldest: Option<i64>,
     ) -> Result<Self> {
-        let oldest = entries.iter().map(|entry| entry.sequence_number).min().unwrap_or(i64::MAX);
         let mut deletes = Self::default();
         for manifest in manifests {
-            if manifest.has_deletes && manifest.sequence_number >= oldest {
+            if manifest.has_deletes && oldest.is_some_and(|it| manifest.sequence_number >= it) {
                 let add = |entry| {
                     deletes.add(entry);
                     Ok(())

@@ -116,7 +116,8 @@ impl Draft<'_> {
     /// The paths of the manifests that list the replaced files, if all of them are unchanged.
     async fn find_replaced(&self, manifests: &[ManifestFile]) -> Result<Option<BTreeSet<String>>> {
         let mut missing = BTreeSet::from_iter(self.replaced.iter().map(|it| it.file.path.as_str()));
-        let deletes = Deletes::load(self.table, manifests, self.replaced).await?;
+        let oldest = self.replaced.iter().map(|entry| entry.sequence_number).min();
+        let deletes = Deletes::load(self.table, manifests, oldest).await?;
         let (mut found, mut is_intact) = (BTreeSet::new(), true);
         for manifest in manifests {
             let numbers = manifest.min_sequence_number..=manifest.sequence_number;

@@ -117,6 +117,10 @@ impl TableWriter {
         self.0.clock.wall_ms()
     }
 
+    pub(crate) fn new_snapshot_id(&self) -> i64 {
+        self.0.random.lock().random_range(1..i64::MAX)
+    }
+
     pub(in crate::iceberg) fn planted(&self) -> Planted {
         self.0.planted
     }
@@ -308,7 +312,7 @@ impl TableWriter {
         updates: Vec<Update>,
     ) -> Result<Attempt> {
         summary.insert(WRITER_KEY.into(), self.0.id.clone());
-        let snapshot_id = self.0.random.lock().random_range(1..i64::MAX);
+        let snapshot_id = self.new_snapshot_id();
         let snapshot =
             Snapshot { snapshot_id, timestamp_ms: self.now_ms(), summary, ..Snapshot::default() };
         let (layout, planted) = (self.layout(&table.metadata), self.0.planted);

@@ -29,6 +29,7 @@ use crate::{
 const NAME_MAPPING: &str = "schema.name-mapping.default";
 /// How often a schema change may lose against other commits before the task restarts.
 const SCHEMA_ATTEMPTS: usize = 20;
+const MAX_FIELDS_OF_SCHEMAS: usize = 50_000;
 /// A record is rejected only by a schema that was read at most this long ago.
 const SCHEMA_MAX_AGE: Duration = Duration::from_secs(1);
 
@@ -115,6 +116,7 @@ impl Destination {
             };
             let candidate = Layout::new(extended, current.spec.clone(), current.names.clone())?;
             candidate.split(input, &mut self.row)?;
+            check_growth(&self.metadata)?;
             self.writer.update_schema(candidate.schema).await?;
         }
         Err(Error::retriable("cannot change the schema, because other writers keep changing it"))
@@ -149,6 +151,18 @@ impl Destination {
         self.pending_rows = 0;
         self.follow(settings).await
     }
+}
+
+/// A table keeps every schema, so records with ever new fields would grow its metadata quadratically.
+pub(super) fn check_growth(table: &TableMetadata) -> Result<()> {
+    if table.schemas.iter().flat_map(Schema::all_fields).count() < MAX_FIELDS_OF_SCHEMAS {
+        return Ok(());
+    }
+    Err(Error::data(format!(
+        "the record needs a schema change, but the table's schemas already have \
+         {MAX_FIELDS_OF_SCHEMAS} fields in total; store objects with varying keys in a map or string \
+         column, or change the schema with another engine"
+    )))
 }
 
 /// Fails if the sink cannot write to the table.

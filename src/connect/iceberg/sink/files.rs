@@ -71,11 +71,19 @@ pub(super) struct Files {
     open: IndexMap<PartitionValues, Open>,
     finished: Vec<WrittenFile>,
     open_bytes: usize,
+    finished_bytes: usize,
 }
 
 impl Files {
     pub(super) fn new(format: Format, writer: TableWriter) -> Self {
-        Self { format, writer, open: IndexMap::new(), finished: Vec::new(), open_bytes: 0 }
+        Self {
+            format,
+            writer,
+            open: IndexMap::new(),
+            finished: Vec::new(),
+            open_bytes: 0,
+            finished_bytes: 0,
+        }
     }
 
     /// The memory that [`Self::relieve`] can free.
@@ -85,7 +93,7 @@ impl Files {
 
     /// The memory that only a commit frees.
     pub(super) fn finished_memory(&self) -> usize {
-        self.finished.len() * self.entry_bytes()
+        self.finished_bytes
     }
 
     /// An estimate for a file's manifest entry.
@@ -144,6 +152,7 @@ impl Files {
 
     pub(super) async fn take_all(&mut self) -> Result<Vec<WrittenFile>> {
         self.finish_from(0).await?;
+        self.finished_bytes = 0;
         Ok(std::mem::take(&mut self.finished))
     }
 
@@ -154,6 +163,7 @@ impl Files {
         let uploads = stream::iter(open).map(|(values, open)| open.finish(values, format, writer));
         let finished: Vec<_> =
             uploads.buffer_unordered(CONCURRENCY).try_collect().await.map_err(never_data)?;
+        self.finished_bytes += finished.iter().map(|it| it.data.memory()).sum::<usize>();
         self.finished.extend(finished);
         Ok(())
     }

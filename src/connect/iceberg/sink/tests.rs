@@ -8,6 +8,7 @@ use parquet::file::{reader::FileReader as _, serialized_reader::SerializedFileRe
 
 use super::{
     IcebergSink,
+    destination::check_growth,
     encoder::{Encoder, Format},
     envelope::{Input, Typed},
     evolve::{self, Names},
@@ -350,6 +351,28 @@ async fn many_partitions_stay_within_the_buffer() {
 }
 
 #[tokio::test]
+async fn large_partition_values_cause_an_early_commit() {
+    let it = Fixture::new();
+    let (mut task, _) = it.open(".default-partition-by=p|ottla.buffer.bytes=1048576", None).await;
+    for offset in 0..8 {
+        let text = format!(r#"{{"p": "{offset}{}"}}"#, "x".repeat(1 << 20));
+        assert!(!task.wants_commit());
+        task.put(records(offset, &[&text]), false).await.unwrap();
+    }
+    assert!(task.wants_commit());
+}
+
+#[test]
+fn schema_changes_cannot_grow_the_metadata_without_limit() {
+    let schema = spec::Schema::new(vec![spec::Field::new(1, "a", false, Kind::Int); 100]);
+    let mut table =
+        spec::TableMetadata::new("/t", &schema, &PartitionSpec::default(), &[].into(), 0).unwrap();
+    assert_eq!(check_growth(&table), Ok(()));
+    table.schemas.resize(500, schema);
+    assert!(matches!(check_growth(&table), Err(Error::Data(_))));
+}
+
+#[tokio::test]
 async fn each_key_is_used_rejected_or_warned_about() {
     let it = Fixture::new();
     let (mut task, _) = it.open("", None).await;
@@ -363,7 +386,7 @@ async fn each_key_is_used_rejected_or_warned_about() {
         (".upsert-mode-enabled=true", "the sink only appends", ""),
         (".cdc-field=op", "the sink only appends", ""),
         ("iceberg.table.db.t.id-columns=id", "", "the sink only appends"),
-        ("iceberg.control.topic=control", "", "has no effect"),
+        ("iceberg.control.commit.threads=1", "", "has no effect"),
         ("iceberg.hadoop.fs.s3a.endpoint=x", "no Hadoop", ""),
         ("iceberg.table.db.other.partition-by=a", "", "does not list the table"),
         (".write-props.write.format.default=orc", "only Parquet", ""),

@@ -47,6 +47,14 @@ pub(crate) struct DataFile {
 }
 
 impl DataFile {
+    /// An estimate of the memory that it holds.
+    pub(crate) fn memory(&self) -> usize {
+        let bounds = self.lower_bounds.values().chain(self.upper_bounds.values()).map(Vec::len);
+        let values = self.partition.iter().flatten().map(Literal::heap_bytes);
+        1536 + 128 * self.column_sizes.len()
+            + bounds.chain(values).map(|bytes| bytes + 64).sum::<usize>()
+    }
+
     pub(super) fn avro_schema(spec: &PartitionSpec, types: &[(i32, Type)]) -> Json {
         let map = |id, name, key: i32, kind: &str| {
             let fields = vec![required(key, "key", "int"), required(key + 1, "value", kind)];

@@ -30,6 +30,10 @@ impl Literal {
             || matches!(self, Self::Double(it) if it.is_nan())
     }
 
+    pub(crate) fn heap_bytes(&self) -> usize {
+        self.key().3.len()
+    }
+
     /// The specification's binary single-value serialization.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         match self {

@@ -188,6 +188,19 @@ impl TableMetadata {
         std::iter::successors(self.head(name), parent).take(self.snapshots.len())
     }
 
+    /// The files of the versions between `base` and this one, newest first.
+    pub(crate) fn versions_since(&self, base: &Self) -> Vec<&str> {
+        let mut log = Vec::from_iter(self.log().iter().filter(|it| !base.log().contains(it)));
+        if log.first().is_some_and(|it| it["timestamp-ms"] == base.last_updated_ms) {
+            log.remove(0);
+        }
+        log.into_iter().rev().filter_map(|it| it["metadata-file"].as_str()).collect()
+    }
+
+    fn log(&self) -> &[Json] {
+        self.other.get("metadata-log").and_then(Json::as_array).map_or(&[], Vec::as_slice)
+    }
+
     /// A property's value, if it is set.
     pub(crate) fn property<T: FromStr>(&self, key: &str) -> Result<Option<T>> {
         let invalid = |_| Error::fatal(format!("the table property {key} is invalid; correct it"));

@@ -194,7 +194,7 @@ impl Schema {
     }
 
     /// The fields at every depth.
-    fn all_fields(&self) -> impl Iterator<Item = &Field> {
+    pub(crate) fn all_fields(&self) -> impl Iterator<Item = &Field> {
         let mut pending = Vec::from_iter(&self.fields);
         std::iter::from_fn(move || pending.pop().inspect(|it| pending.extend(it.kind.children())))
     }

@@ -1,38 +1,128 @@
-//! Expires snapshots by the table's retention policy. It never removes a branch or a tag.
+//! Expires snapshots by the table's retention policy. It keeps every branch and tag.
+//!
+//! A change cannot require that no branch or tag was added, and a REST catalog drops one whose
+//! snapshot is removed. An expiry therefore reads the versions that it raced with, and restores them.
 
 use std::collections::BTreeSet;
 
+use parking_lot::Mutex;
+
 use crate::{
-    api::Result,
+    api::{Error, Result},
     iceberg::{
         commit::TableWriter,
-        spec::{Change, RefKind, TableMetadata, Update},
+        spec::{Change, RefKind, Snapshot, SnapshotRef, TableMetadata, Update},
     },
 };
 
 const DEFAULT_MAX_AGE_MS: i64 = 5 * 24 * 3_600_000;
+/// Every commit loads all snapshots, and five days of frequent commits exceed the limit on metadata.
+const DEFAULT_MAX_SNAPSHOTS: usize = 2_000;
+const TOO_MANY_SNAPSHOTS: usize = 10_000;
 /// The most that one commit removes, because a catalog may process them one by one.
 const MAX_EXPIRED: usize = 1_000;
 
 /// Expires snapshots if at least `min_count` are due.
 pub(super) async fn run(writer: &TableWriter, min_count: usize) -> Result<()> {
-    let plan = |table: &TableMetadata| {
+    let due = |table: &TableMetadata| {
         let snapshot_ids = expired(table, writer.branch(), writer.now_ms())?;
+        Ok::<_, Error>(Some(snapshot_ids).filter(|it| it.len() >= min_count))
+    };
+    if due(&writer.metadata())?.is_none() {
+        return check_count(&writer.metadata());
+    }
+    // The first attempt's metadata, and the snapshots of all attempts.
+    let sent = Mutex::new((None, BTreeSet::<i64>::new()));
+    let plan = |table: &TableMetadata| {
+        let Some(snapshot_ids) = due(table)? else { return Ok(None) };
+        let (base, removed) = &mut *sent.lock();
+        base.get_or_insert_with(|| table.clone());
+        removed.extend(&snapshot_ids);
         let mut change = Change::new(table);
         // A rollback could otherwise move a branch to a snapshot that this change removes.
         table.refs.keys().for_each(|name| change.require_ref(table, name));
-        let is_due = snapshot_ids.len() >= min_count;
         change.updates.push(Update::RemoveSnapshots { snapshot_ids });
-        Ok(is_due.then_some(change))
+        Ok(Some(change))
     };
-    if plan(&writer.metadata())?.is_some() { writer.change(plan).await } else { Ok(()) }
+    let changed = writer.change(plan).await;
+    let (Some(base), removed) = sent.into_inner() else { return changed };
+    let restored = restore_refs(writer, &base, &removed).await;
+    changed.and(restored).map_err(|it| {
+        it.context("cannot finish an expiry, so check any tag or branch that was just created")
+    })
+}
+
+fn check_count(table: &TableMetadata) -> Result<()> {
+    if table.snapshots.len() <= TOO_MANY_SNAPSHOTS {
+        return Ok(());
+    }
+    Err(Error::fatal(format!(
+        "it retains more than {TOO_MANY_SNAPSHOTS} snapshots, which slows commits and eventually \
+         stops them; lower history.expire.max-snapshot-age-ms, or commit less often"
+    )))
+}
+
+/// Restores the branches and tags that were created after `base`, and dropped with `removed`.
+async fn restore_refs(
+    writer: &TableWriter,
+    base: &TableMetadata,
+    removed: &BTreeSet<i64>,
+) -> Result<()> {
+    let table = writer.table();
+    let mut later = table.metadata.clone();
+    for path in table.metadata.versions_since(base) {
+        let earlier = table.earlier_metadata(path).await?;
+        for (name, target) in &earlier.refs {
+            let id = target.snapshot_id;
+            if removed.contains(&id)
+                && later.snapshot(id).is_none()
+                && let Some(old) = earlier.snapshot(id)
+            {
+                let restored = writer.change(|table| Ok(restore(writer, table, name, target, old)));
+                restored.await.map_err(|it| it.context(format!("cannot restore '{name}'")))?;
+                tracing::info!(table = %table.name(), name, "restored a new tag or branch");
+            }
+        }
+        if removed.iter().all(|id| earlier.snapshot(*id).is_some()) {
+            break;
+        }
+        later = earlier.into();
+    }
+    Ok(())
+}
+
+/// A catalog accepts only new sequence numbers, so the files of `old` get a new snapshot.
+fn restore(
+    writer: &TableWriter,
+    table: &TableMetadata,
+    name: &str,
+    target: &SnapshotRef,
+    old: &Snapshot,
+) -> Option<Change> {
+    let mut snapshot = Snapshot {
+        snapshot_id: writer.new_snapshot_id(),
+        parent_snapshot_id: Some(old.snapshot_id),
+        sequence_number: table.last_sequence_number.saturating_add(1),
+        timestamp_ms: writer.now_ms().max(table.last_updated_ms),
+        ..old.clone()
+    };
+    snapshot.summary.retain(|key, _| key.starts_with("total-"));
+    snapshot.summary.insert("operation".into(), "append".into());
+    let target = SnapshotRef { snapshot_id: snapshot.snapshot_id, ..target.clone() };
+    let mut change = Change::new(table);
+    change.require_ref(table, name);
+    change.updates = vec![
+        Update::AddSnapshot { snapshot },
+        Update::SetSnapshotRef { ref_name: name.into(), target },
+    ];
+    (!table.refs.contains_key(name)).then_some(change)
 }
 
 /// The oldest snapshots that nothing retains.
 fn expired(table: &TableMetadata, own_branch: &str, now_ms: i64) -> Result<Vec<i64>> {
     let max_age: Option<i64> = table.property("history.expire.max-snapshot-age-ms")?;
     let min_count: Option<usize> = table.property("history.expire.min-snapshots-to-keep")?;
-    let max_count: Option<usize> = table.property("ottla.history.max-snapshots")?;
+    let max_count = table.property("ottla.history.max-snapshots")?.unwrap_or(DEFAULT_MAX_SNAPSHOTS);
     let oldest = |age: Option<i64>| now_ms.saturating_sub(age.unwrap_or(DEFAULT_MAX_AGE_MS));
     let (mut retained, mut in_branches) = (BTreeSet::new(), BTreeSet::new());
     for (name, target) in &table.refs {
@@ -42,7 +132,7 @@ fn expired(table: &TableMetadata, own_branch: &str, now_ms: i64) -> Result<Vec<i
         }
         let age = target.max_snapshot_age_ms.or(max_age);
         // An age that the user has chosen overrides the limit on the count.
-        let limit = max_count.filter(|_| name == own_branch && age.is_none()).unwrap_or(usize::MAX);
+        let limit = if name == own_branch && age.is_none() { max_count } else { usize::MAX };
         let min_count = target.min_snapshots_to_keep.or(min_count).unwrap_or(1);
         let kept = table.ancestors(name).enumerate().take_while(|(index, snapshot)| {
             *index < min_count || *index < limit && snapshot.timestamp_ms >= oldest(age)
@@ -62,7 +152,23 @@ fn expired(table: &TableMetadata, own_branch: &str, now_ms: i64) -> Result<Vec<i
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::iceberg::spec::{MAIN, PartitionSpec, Schema, Snapshot, SnapshotRef};
+    use crate::iceberg::spec::{MAIN, PartitionSpec, Schema};
+
+    #[test]
+    fn a_long_history_is_limited_by_default_and_reported_otherwise() {
+        let (schema, spec) = (Schema::new(Vec::new()), PartitionSpec::default());
+        let mut table = TableMetadata::new("/t", &schema, &spec, &[].into(), 0).unwrap();
+        table.snapshots.extend((0..=TOO_MANY_SNAPSHOTS as i64).map(|id| Snapshot {
+            snapshot_id: id,
+            parent_snapshot_id: Some(id + 1),
+            ..Snapshot::default()
+        }));
+        table.refs.insert(MAIN.into(), SnapshotRef::default());
+        assert_eq!(expired(&table, MAIN, 0).unwrap()[0], DEFAULT_MAX_SNAPSHOTS as i64);
+        table.properties.insert("history.expire.max-snapshot-age-ms".into(), "5".into());
+        assert_eq!(expired(&table, MAIN, 0), Ok(Vec::new()));
+        assert!(check_count(&table).is_err());
+    }
 
     #[test]
     fn tags_branches_and_staged_snapshots_are_retained() {

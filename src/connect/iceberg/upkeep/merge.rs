@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures::future::try_join_all;
 use ottla_core::base::{contain_panic, run_blocking_inline};
 use parquet::{
     arrow::{
@@ -21,12 +22,14 @@ use parquet::{
 use crate::{
     api::{Error, Result},
     iceberg::{
-        catalog::Table,
+        catalog::{PARALLEL_REQUESTS, Table},
         commit::{NewFile, WrittenFile},
         spec::{DataFile, Entry, Literal, TableMetadata},
     },
 };
 
+/// The inputs that are held in memory together.
+pub(super) const MAX_INPUT_BYTES: i64 = 32 << 20;
 const BATCH_BYTES: i64 = 1 << 20;
 const MAX_BATCH_ROWS: i64 = 4_096;
 const ROW_GROUP_BYTES: usize = 32 << 20;
@@ -100,12 +103,15 @@ pub(super) async fn merge(
 ) -> Result<WrittenFile> {
     let files = Vec::from_iter(inputs.iter().map(|entry| &entry.file));
     let mut merger = Merger::default();
-    for file in &files {
-        let bytes = table.storage.read(&file.path).await?;
-        let mut reader = step(&file.path, || merger.open(bytes))?;
-        while let Some(ready) = step(&file.path, || merger.copy(&mut reader))? {
-            output.write(&ready).await?;
-            tokio::task::yield_now().await;
+    let largest = files.iter().fold(1, |largest, file| file.size.max(largest));
+    for batch in files.chunks(((MAX_INPUT_BYTES / largest) as usize).clamp(1, PARALLEL_REQUESTS)) {
+        let reads = Vec::from_iter(batch.iter().map(|file| table.storage.read(&file.path)));
+        for (file, bytes) in batch.iter().zip(try_join_all(reads).await?) {
+            let mut reader = step(&file.path, || merger.open(bytes))?;
+            while let Some(ready) = step(&file.path, || merger.copy(&mut reader))? {
+                output.write(&ready).await?;
+                tokio::task::yield_now().await;
+            }
         }
     }
     let (footer, rest) = step(&files[0].path, || merger.finish())?;

@@ -3,9 +3,13 @@
 use std::{ops::Range, path::Path};
 
 use super::*;
-use crate::iceberg::commit::{
-    fixtures::{append, assert_rows, create, directory_catalog, files, source, write},
-    select_merge,
+use crate::iceberg::{
+    catalog::TableName,
+    commit::{
+        fixtures::{append, assert_rows, create, directory_catalog, files, schema, source, write},
+        select_merge,
+    },
+    spec::Literal,
 };
 
 /// Commits each record alone, with a round of upkeep after it.
@@ -50,6 +54,26 @@ async fn only_this_connectors_unreferenced_files_are_deleted() {
     assert_eq!((files(&mut table).await.len(), table.metadata.snapshots.len()), (3, 2));
     let stored = table.storage.list(&writer.layout(&table.metadata).data).await.unwrap();
     assert_eq!(stored.len(), 3, "{stored:?}");
+}
+
+#[tokio::test]
+async fn merges_continue_if_the_small_files_exceed_the_memory() {
+    let root = tempfile::tempdir().unwrap();
+    let (catalog, name) = (directory_catalog(root.path()), TableName::parse("db.t").unwrap());
+    let table = catalog.create_table(&name, schema(), &["partition".into()], [].into()).await;
+    let writer = TableWriter::new(table.unwrap(), "a", None);
+    writer.claim(&[source(0)]).await.unwrap();
+    let mut written = Vec::new();
+    for offset in 0..33 {
+        let mut file = write(&writer, 0, offset..offset + 1).await.unwrap();
+        file.data.partition = vec![Some(Literal::Long(3 - offset % 4))];
+        written.push(file);
+    }
+    let memory = 12 * written[0].data.memory();
+    writer.commit(written, &[(source(0), 33)].into()).await.unwrap();
+    let groups = compact::plan(&writer, &writer.table(), memory).await.unwrap();
+    assert_eq!(Vec::from_iter(groups.iter().map(|(_, files)| files.len())), [9]);
+    assert!(groups[0].1.iter().all(|it| it.file.partition == [Some(Literal::Long(3))]));
 }
 
 mod timed {
