@@ -114,13 +114,17 @@ pub(crate) fn plain_url(text: &str, key: &str, sandbox: &Sandbox) -> Result<Url,
     Ok(url)
 }
 
-fn configure(s3: AmazonS3Builder, region: &str, http: &Client, retries: usize) -> AmazonS3Builder {
-    let retry = RetryConfig {
+pub(crate) fn retry_config(retries: usize) -> RetryConfig {
+    RetryConfig {
         backoff: BackoffConfig::default(),
         max_retries: retries,
         retry_timeout: Duration::from_secs(30),
-    };
-    s3.with_region(region).with_http_connector(BoundedClient(http.clone())).with_retry(retry)
+    }
+}
+
+fn configure(s3: AmazonS3Builder, region: &str, http: &Client, retries: usize) -> AmazonS3Builder {
+    let s3 = s3.with_region(region).with_retry(retry_config(retries));
+    s3.with_http_connector(BoundedClient(http.clone()))
 }
 
 /// Takes only credentials from the worker's environment, so that it cannot change an endpoint.
@@ -279,7 +283,7 @@ pub(crate) fn classify(action: &str, path: &str, error: &StoreError, advice: &Ad
             return Error::retriable(format!("{message}; if that persists, {}", advice.endpoint));
         }
         (401 | 403, _) => "check the access keys and the bucket's policy",
-        (404, "NoSuchBucket") => advice.bucket,
+        (404, "NoSuchBucket" | "ContainerNotFound") => advice.bucket,
         (301 | 307 | 400 | 405 | 501, _) => advice.endpoint,
         _ => return Error::retriable(message),
     };
@@ -301,7 +305,7 @@ fn root_element(body: &[u8]) -> Option<&[u8]> {
 /// It turns an error with status 200 into one with status 500. `object_store` would take it for a
 /// finished copy or delete, or for an empty listing.
 #[derive(Debug, Clone)]
-struct BoundedClient(Client);
+pub(crate) struct BoundedClient(pub(crate) Client);
 
 impl HttpConnector for BoundedClient {
     fn connect(&self, _options: &ClientOptions) -> object_store::Result<HttpClient> {

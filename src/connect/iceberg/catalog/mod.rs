@@ -17,7 +17,7 @@ use ottla_core::base::{Clock, SystemClock, run_blocking_inline};
 use self::{directory::Warehouse, properties::Properties, rest::Rest};
 pub(crate) use self::{
     properties::{PREFIX, unused_keys},
-    storage::{Storage, Upload},
+    storage::{Storage, Upload, check_store},
     table::{Outcome, PARALLEL_REQUESTS, Table, TableCatalog},
 };
 use super::spec::{PartitionSpec, Schema, TableMetadata};

@@ -8,22 +8,34 @@ use crate::api::Problem;
 
 pub(crate) const PREFIX: &str = "iceberg.catalog.";
 pub(super) const TRUSTED: &str = "ssl.truststore.certificates";
-/// The values of `header.*` are also secret.
-pub(super) const SECRET_KEYS: &[&str] = &[
+const SECRET_KEYS: &[&str] = &[
     "credential",
     "token",
     "rest.auth.basic.password",
     "rest.secret-access-key",
     "rest.session-token",
-    "s3.secret-access-key",
     "s3.session-token",
     "s3.sse.key",
+    "header.*",
+];
+/// Each of these secrets gives access to a store.
+const STORE_KEYS: &[&str] = &[
+    "s3.secret-access-key",
+    "adls.auth.shared-key.account.key",
+    "adls.sas-token.*",
+    "adls.token",
+    "gcs.oauth2.token",
+];
+/// When vended credentials expire, in milliseconds since 1970.
+const EXPIRY_KEYS: &[&str] = &[
+    "s3.session-token-expires-at-ms",
+    "adls.sas-token-expires-at-ms.*",
+    "gcs.oauth2.token-expires-at",
 ];
 const COMMON_KEYS: &[&str] = &["type", "catalog-impl", "warehouse"];
 const REST_KEYS: &[&str] = &[
     "uri",
     "prefix",
-    "header.*",
     "oauth2-server-uri",
     "scope",
     "audience",
@@ -41,6 +53,9 @@ const REST_KEYS: &[&str] = &[
     "s3.path-style-access",
     "s3.access-key-id",
     "s3.sse.type",
+    "adls.auth.shared-key.account.name",
+    "adls.connection-string.*",
+    "gcs.service.host",
     TRUSTED,
 ];
 const SIGNING_KEYS: &[&str] =
@@ -69,6 +84,14 @@ const UNUSED_KEYS: &[&str] = &[
     "s3.retry.*",
     "s3.sse.md5",
     "s3.staging-dir",
+    "adls.read.*",
+    "adls.write.*",
+    "adls.refresh-credentials-*",
+    "gcs.channel.*",
+    "gcs.delete.*",
+    "gcs.oauth2.refresh-credentials-*",
+    "gcs.oauth2.token-expires-at",
+    "gcs.project-id",
 ];
 
 fn is_listed(key: &str, patterns: &[&str]) -> bool {
@@ -118,7 +141,7 @@ pub(crate) struct Properties(pub(super) BTreeMap<String, String>);
 
 impl Properties {
     pub(super) fn new(given: &BTreeMap<String, String>) -> Result<Self, Problem> {
-        let known = [COMMON_KEYS, REST_KEYS, SECRET_KEYS, UNUSED_KEYS].concat();
+        let known = [COMMON_KEYS, REST_KEYS, SECRET_KEYS, STORE_KEYS, UNUSED_KEYS].concat();
         let given = given.iter().map(|(key, value)| (key.clone(), value.trim().to_owned()));
         let properties = Self(given.filter(|(_, value)| !value.is_empty()).collect());
         if let Some(key) = properties.0.keys().find(|key| !is_listed(key, &known)) {
@@ -153,6 +176,32 @@ impl Properties {
 
     pub(super) fn required(&self, key: &str) -> Result<&str, Problem> {
         self.get(key).ok_or_else(|| problem(key, format!("this catalog needs {PREFIX}{key}")))
+    }
+
+    /// A value that a store's client puts in a header. It would panic on other text.
+    pub(super) fn header_text(&self, key: &str) -> Result<Option<&str>, Problem> {
+        match self.get(key) {
+            Some(text) if !text.bytes().all(|byte| byte.is_ascii_graphic()) => {
+                Err(problem(key, format!("{key} has a character that no key has")))
+            }
+            text => Ok(text),
+        }
+    }
+
+    fn values(&self, patterns: &'static [&str]) -> impl Iterator<Item = &str> {
+        self.0.iter().filter(move |(key, _)| is_listed(key, patterns)).map(|(_, value)| &**value)
+    }
+
+    pub(super) fn secrets(&self) -> impl Iterator<Item = &str> {
+        self.values(SECRET_KEYS).chain(self.values(STORE_KEYS))
+    }
+
+    pub(super) fn has_store_keys(&self) -> bool {
+        self.values(STORE_KEYS).next().is_some()
+    }
+
+    pub(super) fn expiry_ms(&self) -> Option<i64> {
+        self.values(EXPIRY_KEYS).filter_map(|value| value.parse().ok()).min()
     }
 
     pub(super) fn flag(&self, key: &str) -> bool {

@@ -10,6 +10,7 @@ use axum::{
     http::{HeaderMap, Method, StatusCode, Uri},
 };
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use tokio::sync::Semaphore;
 
 use super::{
@@ -21,7 +22,7 @@ use crate::iceberg::{
         TableWriter,
         fixtures::{append, assert_rows, create, files, properties, schema, source},
     },
-    spec::DataFile,
+    spec::{Change, DataFile, MAIN, RefKind, SnapshotRef, Update},
     upkeep::Rounds,
 };
 
@@ -91,6 +92,82 @@ async fn lost_responses_a_second_writer_and_upkeep_keep_each_row_once() {
     assert_eq!(stored.len(), 4, "{stored:?}");
 }
 
+/// Creates a tag and a branch on a snapshot just before it expires, and may lose that response.
+struct LateTagger {
+    table: Table,
+    snapshot_id: i64,
+    loses_response: bool,
+}
+
+impl TableCatalog for LateTagger {
+    fn load(&self) -> BoxFuture<'_, Result<Option<TableMetadata>>> {
+        Box::pin(async {
+            let mut table = self.table.clone();
+            table.refresh().await?;
+            Ok(Some(Arc::unwrap_or_clone(table.metadata)))
+        })
+    }
+
+    fn commit<'a>(&'a self, change: &'a Change) -> BoxFuture<'a, Result<Outcome>> {
+        Box::pin(async move {
+            let (mut table, snapshot_id) = (self.table.clone(), self.snapshot_id);
+            if matches!(&change.updates[0], Update::RemoveSnapshots { snapshot_ids } if snapshot_ids.contains(&snapshot_id))
+            {
+                let updates =
+                    [("tag", RefKind::Tag), ("branch", RefKind::Branch)].map(|(name, kind)| {
+                        let target = SnapshotRef { snapshot_id, kind, ..SnapshotRef::default() };
+                        Update::SetSnapshotRef { ref_name: name.into(), target }
+                    });
+                assert!(
+                    table
+                        .commit(&Change { requirements: Vec::new(), updates: updates.into() })
+                        .await?
+                );
+            }
+            assert!(table.commit(change).await?);
+            Ok(match self.loses_response {
+                true => Outcome::Unknown(Error::retriable("lost")),
+                false => Outcome::Applied(Arc::unwrap_or_clone(table.metadata).into()),
+            })
+        })
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs an Iceberg catalog"]
+async fn a_tag_or_branch_that_is_created_during_expiry_keeps_its_rows() {
+    for (loses_response, codec) in [(false, "none"), (true, "gzip")] {
+        let properties = [
+            ("ottla.history.max-snapshots", "1"),
+            ("ottla.upkeep.grace-ms", "0"),
+            ("write.metadata.compression-codec", codec),
+        ];
+        let mut table = create(&catalog(&[]), &unique_name(), &properties).await;
+        let first = TableWriter::new(table.clone(), "a", None);
+        first.claim(&[source(0)]).await.unwrap();
+        append(&first, 0, 0..1).await.unwrap();
+        let snapshot_id = first.metadata().refs[MAIN].snapshot_id;
+        let tagger = Arc::new(LateTagger { table: table.clone(), snapshot_id, loses_response });
+        let racing =
+            Table::new(table.name(), (*table.metadata).clone(), tagger, table.storage.clone());
+        let writer = TableWriter::new(racing, "a", None);
+        writer.claim(&[source(0)]).await.unwrap();
+        let mut rounds = Rounds::new(writer.clone());
+        for offset in 1..4 {
+            append(&writer, 0, offset..offset + 1).await.unwrap();
+            rounds.run(&Semaphore::new(1)).await.unwrap();
+        }
+        assert_rows(&mut table, &[4]).await;
+        assert!(table.metadata.snapshot(snapshot_id).is_none());
+        for (name, kind) in [("tag", RefKind::Tag), ("branch", RefKind::Branch)] {
+            assert_eq!(table.metadata.refs[name].kind, kind);
+            let manifests = table.manifests(table.metadata.head(name).unwrap()).await.unwrap();
+            assert_eq!(Vec::from_iter(manifests.iter().map(|it| it.added.rows)), [1]);
+            table.scan(&manifests[0], |_| Ok(())).await.unwrap();
+        }
+    }
+}
+
 #[tokio::test]
 #[ignore = "needs an Iceberg catalog"]
 async fn a_large_file_is_written_in_parts_and_read_in_ranges() {
@@ -126,7 +203,12 @@ async fn wrong_credentials_and_a_missing_namespace_change_nothing() {
 
     let key = variable("S3_KEY");
     let wrong = catalog(&[("s3.access-key-id", &key), ("s3.secret-access-key", "wrong-secret")]);
-    let mut table = create(&wrong, &name.to_string(), &[]).await;
+    good.create_namespace(&name).await.unwrap();
+    let created = wrong.create_table(&name, schema(), &[], [].into()).await;
+    assert_fatal(created.err(), "check the access keys");
+    assert!(good.load_table(&name).await.unwrap().is_none());
+    create(&good, &name.to_string(), &[]).await;
+    let mut table = wrong.load_table(&name).await.unwrap().unwrap();
     let before = table.metadata.clone();
     let claimed = TableWriter::new(table.clone(), "a", None).claim(&[source(0)]).await;
     assert_fatal(claimed.err(), "check the access keys");

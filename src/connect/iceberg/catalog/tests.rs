@@ -115,6 +115,8 @@ fn wrong_keys_are_named() {
         (&[rest, ("client.assume-role.arn", "a")], "client.assume-role.arn"),
         (&[rest, ("header.Host", "a")], "header.Host"),
         (&[rest, ("s3.access-key-id", "a")], "s3.secret-access-key"),
+        (&[rest, ("adls.connection-string.a", "AccountKey=a")], "adls.connection-string.a"),
+        (&[rest, ("gcs.encryption-key", "a")], "gcs.encryption-key"),
         (&[rest, ("client.region", "a/b")], "client.region"),
         (&[rest, ("rest.auth.type", "sigv4"), ("client.region", "a")], "rest.access-key-id"),
     ] {
@@ -140,7 +142,7 @@ async fn mock() -> (String, Requests) {
             "/v1/oauth/tokens" => {
                 json!({"access_token": format!("token{count}"), "expires_in": 3600})
             }
-            "/bucket/t/file" => return [("etag", "\"1\"")].into_response(),
+            "/bucket/t/file" | "/bucket/t%2Ffile" => return [("etag", "\"1\"")].into_response(),
             _ if token == Some("Bearer token1") => return StatusCode::UNAUTHORIZED.into_response(),
             "/v1/config" => json!({"defaults": {}, "overrides": {"prefix": "a%3Ab"}}),
             "/v1/a%3Ab/namespaces/x%1Fy%20z/tables/t%3F" => json!({
@@ -152,6 +154,12 @@ async fn mock() -> (String, Requests) {
                     "s3.access-key-id": format!("vended{count}"), "s3.secret-access-key": "s",
                     "s3.session-token": format!("session{count}"),
                     "s3.session-token-expires-at-ms": "1",
+                }}, {"prefix": "gs", "config": {
+                    "gcs.service.host": format!("http://{host}"),
+                    "gcs.oauth2.token": format!("google{count}"),
+                }}, {"prefix": "abfss://", "config": {
+                    "adls.connection-string.account": format!("http://{host}"),
+                    "adls.sas-token.account.localhost": format!("sig=azure{count}"),
                 }}],
             }),
             _ => {
@@ -194,6 +202,10 @@ async fn requests_are_signed_and_tokens_and_vended_keys_are_renewed() {
         sessions.push(last("x-amz-security-token"));
     }
     assert_ne!(sessions[0], sessions[1]);
+    table.storage.write("gs://bucket/t/file", "a".into()).await.unwrap();
+    assert!(last("authorization").starts_with("Bearer google"));
+    table.storage.write("abfss://bucket@account.localhost/t/file", "a".into()).await.unwrap();
+    assert!(requests.lock().last().unwrap().0.contains("sig=azure"));
     let unvended = table.storage.write("s3://bucket/other/file", "a".into()).await.unwrap_err();
     assert!(unvended.to_string().contains("vends no credentials"), "{unvended}");
     let error = catalog.load_table(&TableName::parse("x.t").unwrap()).await.err().unwrap();

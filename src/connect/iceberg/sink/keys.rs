@@ -22,6 +22,7 @@ pub(super) const WRITE_PROPERTIES: &str = "iceberg.tables.write-props.";
 /// Followed by a table's name and one of its keys.
 pub(super) const TABLE: &str = "iceberg.table.";
 pub(super) const INTERVAL: &str = "iceberg.control.commit.interval-ms";
+pub(super) const CONTROL_TOPIC: &str = "iceberg.control.topic";
 pub(super) const GROUP: &str = "iceberg.connect.group-id";
 pub(super) const URI: &str = "iceberg.catalog.uri";
 pub(super) const WAREHOUSE: &str = "iceberg.catalog.warehouse";
@@ -36,10 +37,9 @@ pub(super) const PARTITION_COLUMN: &str = "ottla.column.partition";
 pub(super) const OFFSET_COLUMN: &str = "ottla.column.offset";
 pub(super) const TIMESTAMP_COLUMN: &str = "ottla.column.timestamp";
 
-/// The Java sink's coordinator and control topic have no counterpart.
+/// The Java sink's coordinator has no counterpart.
 const TUNING: &[&str] = &[
     "iceberg.catalog",
-    "iceberg.control.topic",
     "iceberg.control.group-id-prefix",
     "iceberg.control.commit.timeout-ms",
     "iceberg.control.commit.threads",
@@ -112,7 +112,7 @@ fn flag(name: &'static str, doc: &'static str) -> Key {
 }
 
 /// The most common keys. The catalog checks these and the others.
-fn catalog() -> [Key; 10] {
+fn catalog() -> [Key; 11] {
     [
         Key::new("iceberg.catalog.type", Text, "rest, or hadoop for a directory.").importance(High),
         Key::new(URI, Text, "The URL of the REST catalog.").importance(High),
@@ -125,6 +125,7 @@ fn catalog() -> [Key; 10] {
         Key::new("iceberg.catalog.s3.access-key-id", Text, "Unless the catalog vends credentials."),
         Key::new("iceberg.catalog.s3.secret-access-key", Password, "The secret access key."),
         Key::new("iceberg.catalog.s3.sse.key", Password, "The key for server-side encryption."),
+        Key::new("iceberg.catalog.adls.auth.shared-key.account.key", Password, "Azure's key."),
     ]
 }
 
@@ -164,7 +165,7 @@ fn columns() -> [Key; 7] {
     ]
 }
 
-fn commits() -> [Key; 3] {
+fn commits() -> [Key; 4] {
     [
         Key::new(INTERVAL, Int, "The longest time that a row waits for its commit, in ms.")
             .default("300000")
@@ -174,5 +175,7 @@ fn commits() -> [Key; 3] {
             .default("100663296")
             .range(1 << 20..=1 << 36),
         Key::new(GROUP, Text, "If set, it must name the connector's consumer group."),
+        Key::new(CONTROL_TOPIC, Text, "The control topic of Apache's sink, for a handover.")
+            .default("control-iceberg"),
     ]
 }

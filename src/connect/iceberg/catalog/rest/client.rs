@@ -21,7 +21,7 @@ use crate::{
     http::{OAuth2, basic, exchange, is_denial, is_transient, origin, sensitive},
     iceberg::catalog::{
         MAX_METADATA_BYTES,
-        properties::{PREFIX, Properties, SECRET_KEYS, TRUSTED, problem},
+        properties::{PREFIX, Properties, TRUSTED, problem},
         storage::{access_keys, region},
     },
     s3::client::{http_client, worker_credentials},
@@ -86,12 +86,12 @@ impl Client {
         }
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         let vended = HeaderValue::from_static("vended-credentials");
-        if properties.get("s3.access-key-id").is_none() {
+        if !properties.has_store_keys() {
             headers.entry("x-iceberg-access-delegation").or_insert(vended);
         }
-        let secrets = (properties.0.iter())
-            .filter(|(key, _)| SECRET_KEYS.contains(&key.as_str()) || key.starts_with("header."))
-            .map(|(_, value)| Secret::new(value.rsplit([':', ' ']).next().unwrap_or(value)));
+        let secrets = properties
+            .secrets()
+            .map(|value| Secret::new(value.rsplit([':', ' ']).next().unwrap_or(value)));
         let signer = is_signed.then(|| Signer::new(properties, &http, sandbox)).transpose()?;
         Ok(Self { http, headers, oauth, signer, secrets: secrets.collect() })
     }

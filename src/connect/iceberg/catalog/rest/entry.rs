@@ -28,14 +28,14 @@ const MAX_CREDENTIAL_AGE: Duration = Duration::from_secs(300);
 
 /// What came with the table's latest metadata.
 #[derive(Clone)]
-struct Grant {
-    access: Arc<Access>,
+pub(super) struct Grant {
+    pub(super) access: Arc<Access>,
     token: Option<HeaderValue>,
     renew_at: Instant,
 }
 
 impl Grant {
-    fn new(catalog: &Properties, response: &Json) -> Self {
+    pub(super) fn new(catalog: &Properties, response: &Json) -> Self {
         let config = Properties::of_json(&response["config"]);
         let table = catalog.overlay(&config);
         let vended = response["storage-credentials"].as_array().into_iter().flatten();
@@ -46,8 +46,7 @@ impl Grant {
         let mut access = BTreeMap::from([(String::new(), table.clone())]);
         access.extend(vended);
         let ages = access.values().filter_map(|properties| {
-            let expiry: i64 = properties.get("s3.session-token-expires-at-ms")?.parse().ok()?;
-            let lifetime = expiry.saturating_sub(SystemClock.wall_ms());
+            let lifetime = properties.expiry_ms()?.saturating_sub(SystemClock.wall_ms());
             Some(Duration::from_millis(lifetime.max(0).cast_unsigned() / 2))
         });
         let renew_at = Instant::now() + ages.fold(MAX_CREDENTIAL_AGE, Duration::min);

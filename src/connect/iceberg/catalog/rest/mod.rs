@@ -10,11 +10,14 @@ use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use tokio::sync::OnceCell;
 
-use self::{client::Client, entry::Entry};
+use self::{
+    client::Client,
+    entry::{Entry, Grant},
+};
 use super::{
     MAX_LISTED, Table, TableCatalog, TableName,
     properties::{PREFIX, Properties},
-    storage::{LocalFiles, ObjectFiles, access_keys, region},
+    storage::{AccessSource, LocalFiles, ObjectFiles, access_keys, check_store, region},
     too_many_tables,
 };
 use crate::{
@@ -76,8 +79,13 @@ impl Rest {
         let uri = plain_url(configured.required("uri")?, URI, sandbox)?;
         access_keys(&configured, "s3")?;
         region(&configured, &["client.region", "s3.region"])?;
-        if let Some(endpoint) = configured.get("s3.endpoint") {
-            plain_url(endpoint, &format!("{PREFIX}s3.endpoint"), sandbox)?;
+        for (key, url) in &configured.0 {
+            if ["s3.endpoint", "gcs.service.host", "adls.connection-string."]
+                .iter()
+                .any(|it| key.starts_with(it))
+            {
+                plain_url(url, &format!("{PREFIX}{key}"), sandbox)?;
+            }
         }
         let client = Client::new(&configured, &uri, sandbox)?;
         Ok(Self {
@@ -199,9 +207,22 @@ impl Rest {
         let url = self.session().await?.namespace_url(&name.namespace, &rest)?;
         let entry = Arc::new(Entry::new(self.clone(), url));
         let Some(metadata) = entry.load().await? else { return Ok(None) };
-        let local = LocalFiles(self.sandbox.clone());
-        let files = ObjectFiles::new(entry.clone(), self.client.http.clone(), local);
+        let files = self.files(entry.clone());
         Ok(Some(Table::new(name, metadata, entry, Arc::new(files))))
+    }
+
+    fn files(&self, source: Arc<dyn AccessSource>) -> ObjectFiles {
+        ObjectFiles::new(source, self.client.http.clone(), LocalFiles(self.sandbox.clone()))
+    }
+
+    /// Checks the store's keys before a table exists. A staged creation returns the table's location,
+    /// and creates nothing. Not every catalog supports it.
+    async fn check_staged(&self, url: &Url, mut creation: Json) -> Result<()> {
+        creation["stage-create"] = true.into();
+        let staged = self.client.send(url, Some(&creation), None).await?.json;
+        let Some(location) = staged["metadata"]["location"].as_str() else { return Ok(()) };
+        let grant = Grant::new(&self.session().await?.properties, &staged);
+        check_store(&self.files(Arc::new(grant.access)), location).await
     }
 
     /// It is no error if the table exists.
@@ -219,6 +240,9 @@ impl Rest {
         });
         body["properties"]["format-version"] = "2".into();
         let url = self.session().await?.namespace_url(&name.namespace, "/tables")?;
+        if self.configured.has_store_keys() {
+            self.check_staged(&url, body.clone()).await?;
+        }
         let response = self.client.send(&url, Some(&body), None).await?;
         if response.status == StatusCode::CONFLICT { Ok(()) } else { response.success().map(drop) }
     }

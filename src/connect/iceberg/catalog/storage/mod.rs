@@ -1,19 +1,28 @@
 //! A table's files, by the locations that its metadata has.
 
+mod access;
+mod azure;
+#[cfg(test)]
+mod azurite;
+mod gcs;
 mod local;
+mod objects;
 mod s3;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
 pub(super) use self::{
+    access::{Access, AccessSource},
     local::{Directory, LocalFiles, local_path},
-    s3::{Access, AccessSource, ObjectFiles, access_keys, region},
+    objects::ObjectFiles,
+    s3::{access_keys, region},
 };
 use crate::api::{Error, Result};
 
 /// The largest manifest or small data file that is read.
 const MAX_READ_BYTES: usize = 128 << 20;
+const RETRIES: usize = 3;
 
 /// No location is written twice, so a repeated request is harmless.
 pub(crate) trait Storage: Send + Sync {
@@ -39,6 +48,20 @@ pub(crate) trait Upload: Send {
 
     /// The file is durable when it returns.
     fn complete(&mut self) -> BoxFuture<'_, Result<()>>;
+}
+
+/// Finds wrong keys and a wrong endpoint for the table at `location`, without writing.
+pub(crate) async fn check_store(storage: &dyn Storage, location: &str) -> Result<()> {
+    // These codes mean valid keys without the right to list, which commits do not need.
+    let codes = ["(AccessDenied)", "(AuthorizationPermissionMismatch)"];
+    match storage.list(&format!("{}/metadata/ottla-check", location.trim_end_matches('/'))).await {
+        Err(Error::Fatal(text)) if codes.iter().any(|code| text.contains(code)) => Ok(()),
+        listed => listed.map(drop),
+    }
+}
+
+fn is_host_label(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|it| it.is_ascii_alphanumeric() || b"-._".contains(&it))
 }
 
 fn too_large(location: &str, limit: usize) -> Error {
