@@ -1,14 +1,17 @@
 """Configures the Iceberg sink, and reads its tables with PyIceberg, DuckDB and Iceberg's Java reader."""
 
 import functools
+import http.client
 import json
 import os
 import struct
 import subprocess
 import threading
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from importlib import resources
 from pathlib import Path
 from uuid import UUID
@@ -90,6 +93,48 @@ class Lake:
         loaded = self.table(table)
         for read in [read_pyiceberg, read_duckdb] + [read_java] * ("ICEBERG_CLASSPATH" in os.environ):
             expect_same(ordered(read(loaded, snapshot)), ordered(plain(wanted)), f"{table} in {read.__name__}")
+
+
+class CatalogProxy(BaseHTTPRequestHandler):
+    """Forwards requests to the catalog. A subclass decides what happens to commits."""
+
+    @classmethod
+    @contextmanager
+    def serve(cls) -> Iterator[Config]:
+        """Yields the key that makes a sink use the proxy."""
+        with ThreadingHTTPServer(("127.0.0.1", 0), cls) as server:
+            threading.Thread(target=server.serve_forever, daemon=True).start()
+            try:
+                yield {"iceberg.catalog.uri": f"http://127.0.0.1:{server.server_port}"}
+            finally:
+                server.shutdown()
+
+    def forward(self, body: bytes) -> tuple[int, bytes]:
+        connection = http.client.HTTPConnection(CATALOG.partition("//")[2], timeout=120)
+        connection.request(self.command, self.path, body, dict(self.headers))
+        response = connection.getresponse()
+        result = response.status, response.read()
+        connection.close()
+        return result
+
+    def commit(self, body: bytes) -> tuple[int, bytes] | None:
+        """Returns the status and the body of the response, if there is one."""
+        raise NotImplementedError
+
+    def respond(self) -> None:
+        body = self.rfile.read(int(self.headers.get("Content-Length", "0")))
+        if response := (self.commit if b"add-snapshot" in body else self.forward)(body):
+            # The worker may have been killed.
+            with suppress(ConnectionError):
+                self.send_response(response[0])
+                self.send_header("Content-Length", str(len(response[1])))
+                self.end_headers()
+                self.wfile.write(response[1])
+
+    do_GET = do_HEAD = do_POST = respond
+
+    def log_message(self, *_: object) -> None:
+        pass
 
 
 def ottla(*arguments: str) -> Json:

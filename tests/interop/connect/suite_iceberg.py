@@ -7,6 +7,7 @@ import os
 import sys
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
+from typing import ClassVar
 from uuid import UUID
 
 from checks import expect, expect_true, unique
@@ -23,7 +24,7 @@ from google.protobuf import (
     text_format,
     timestamp_pb2,
 )
-from lakes import EPOCH, JavaSink, Lake, ordered, ottla, plain, read_duckdb
+from lakes import EPOCH, CatalogProxy, JavaSink, Lake, ordered, ottla, plain, read_duckdb
 from pyiceberg import transforms, types
 from pyiceberg.partitioning import PartitionField, PartitionSpec
 from pyiceberg.schema import Schema
@@ -165,8 +166,7 @@ def existing_tables_keep_their_types_and_partitions() -> None:
     columns = {
         "id": (types.IntegerType(), transforms.TruncateTransform(10), -1, 25),
         "single": (types.FloatType(), None, -1.5, 0.25),
-        # DuckDB 1.5.5 fails when it truncates a negative decimal in a condition.
-        "d9": (types.DecimalType(9, 2), transforms.TruncateTransform(50), Decimal("10.65"), Decimal("0.00")),
+        "d9": (types.DecimalType(9, 2), transforms.TruncateTransform(50), Decimal("-10.65"), Decimal("10.65")),
         "d18": (types.DecimalType(18, 0), transforms.BucketTransform(7), Decimal(-(10**17)), Decimal(128)),
         "d20": (types.DecimalType(20, 5), None, Decimal("-0.00001"), Decimal("123456789012345.00000")),
         "day": (types.DateType(), transforms.YearTransform(), earlier.date(), MOMENT.date()),
@@ -180,6 +180,7 @@ def existing_tables_keep_their_types_and_partitions() -> None:
         "unpartitioned": (types.TimestamptzType(), None, earlier, MOMENT),
         "text": (types.StringType(), transforms.IdentityTransform(), "a/b=c d", "é" * 40),
         "reference": (types.UUIDType(), transforms.BucketTransform(9), UUID(int=1), ID),
+        "unbucketed": (types.UUIDType(), None, UUID(int=1), ID),
         "fixed": (types.FixedType(2), None, b"\0\1", b"\xff\xff"),
     }
     numbered = list(enumerate(columns.items(), 1))
@@ -197,8 +198,8 @@ def existing_tables_keep_their_types_and_partitions() -> None:
             value = row[name].isoformat() if isinstance(row[name], date | time) else row[name]
             condition = f"{name} = {value}" if name in ("id", "single") else f"{name} = '{value}'"
             expect(len(list(table.scan(condition).plan_files())), 1, f"PyIceberg's files for {condition}")
-            # DuckDB 1.5.5 does not find the partition of a timestamp just before 1970.
-            if row is rows[1] or name not in ("local", "instant"):
+            # DuckDB 1.5.5 gets these partitions wrong, also in a table that PyIceberg has written.
+            if name != "reference" and (row is rows[1] or name not in ("d9", "local")):
                 expect(ordered(read_duckdb(table, None, condition)), ordered(plain([row])), f"DuckDB's {condition}")
 
 
@@ -290,6 +291,7 @@ def mistakes_are_reported_and_change_nothing() -> None:
     for changes, wanted in [
         ({"iceberg.catalog.credential": "ottla:wrong-secret"}, "credential"),
         ({"iceberg.tables": f"{lake.namespace}_absent.t"}, f"the namespace '{lake.namespace}_absent' does not exist"),
+        ({"iceberg.tables": lake.name("v2"), "iceberg.catalog.s3.secret-access-key": "wrong-secret"}, "access keys"),
         ({"iceberg.tables": lake.name("v1")}, "format"),
         ({"iceberg.tables": lake.name("v2"), "ottla.column.offset": "flag"}, "has the type boolean"),
         ({"iceberg.tables.upsert-mode-enabled": "true"}, "cannot upsert"),
@@ -331,6 +333,48 @@ def java_sink_hands_over() -> None:
     WORKER.ok("DELETE", f"/connectors/{name}")
 
 
+class RejectingCatalog(CatalogProxy):
+    """Rejects every commit."""
+
+    tables: ClassVar[set[str]] = set()
+
+    def commit(self, _: bytes) -> tuple[int, bytes]:
+        self.tables.add(self.path.rpartition("/")[2])
+        return 403, b'{"error": {"message": "rejected", "type": "ForbiddenException", "code": 403}}'
+
+
+def java_sink_hands_over_before_its_first_commit() -> None:
+    """rows that Apache's sink has consumed but never committed reach a listed table, and an idle routed one"""
+    if "ICEBERG_SINK_CLASSPATH" not in os.environ:
+        raise Skipped("needs Kafka Connect and Apache's sink from Maven Central")
+    lake, topic = Lake("rest"), create_topic(unique("first"), 2)
+    listed = lake.sink_config(topic) | {"iceberg.control.topic": create_topic(unique("control"), 2)}
+    listed["iceberg.control.commit.interval-ms"] = "2000"
+    routed = listed | {"iceberg.tables.dynamic-enabled": "true", "iceberg.tables.route-field": "to"}
+    del routed["iceberg.tables"]
+    configs = {unique("listed"): listed, unique("routed"): routed}
+    rows = [{"n": n, "to": lake.name("ab"[n // 10])} for n in range(20)]
+    produce_json(topic, rows[:10], 0)
+    with RejectingCatalog.serve() as proxy, JavaSink(group_settings()) as java:
+        for name, config in configs.items():
+            java.create(name, config | proxy)
+        wait_for("rejected commits", lambda: RejectingCatalog.tables == {"t", "a"}, 240)
+        expect(java.stop(), 143, "Kafka Connect's exit status")
+    expect([lake.count("t"), lake.count("a")], [0, 0], "committed rows")
+    for name, config in configs.items():
+        WORKER.create(name, config | {"tasks.max": "2"})
+    lake.expect_rows(rows[:10])
+    # The group has no offset for this partition, whose task now opens a table with the Java sink's rows.
+    for name in configs:
+        WORKER.await_state(name)
+        WORKER.ok("POST", f"/connectors/{name}/restart?includeTasks=true")
+    produce_json(topic, rows[10:], 1)
+    for table, wanted in [("t", rows), ("a", rows[:10]), ("b", rows[10:])]:
+        lake.expect_rows(wanted, table)
+    for name in configs:
+        WORKER.ok("DELETE", f"/connectors/{name}")
+
+
 CHECKS = [
     avro_types_survive_schema_changes,
     protobuf_keeps_microseconds_and_unsigned_numbers,
@@ -342,6 +386,7 @@ CHECKS = [
     tiered_records_are_backfilled,
     mistakes_are_reported_and_change_nothing,
     java_sink_hands_over,
+    java_sink_hands_over_before_its_first_commit,
 ]
 
 if __name__ == "__main__":

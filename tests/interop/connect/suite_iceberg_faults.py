@@ -3,7 +3,6 @@
 The first check injects the faults. The others examine its outcome, so a filter must not exclude it.
 """
 
-import http.client
 import itertools
 import json
 import os
@@ -13,12 +12,11 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pyarrow
 from checks import expect, expect_true, unique
 from confluent_kafka import KafkaException, Producer
-from lakes import CATALOG, Lake
+from lakes import CatalogProxy, Lake
 from nodes import Nodes
 from pyiceberg.exceptions import CommitFailedException
 from support import run_suite, wait_for
@@ -29,35 +27,18 @@ ROUNDS = int(os.environ.get("FAULT_ROUNDS", "2"))
 PARTITIONS = 4
 
 
-class LossyCatalog(BaseHTTPRequestHandler):
-    """Forwards requests to the catalog. Every fourth successful commit gets no response, or status 504."""
+class LossyCatalog(CatalogProxy):
+    """Every fourth successful commit gets no response, or status 504."""
 
     commits = itertools.count(1)
     lost = 0
 
-    def forward(self) -> None:
-        body = self.rfile.read(int(self.headers.get("Content-Length", "0")))
-        connection = http.client.HTTPConnection(CATALOG.partition("//")[2], timeout=120)
-        connection.request(self.command, self.path, body, dict(self.headers))
-        response = connection.getresponse()
-        status, content = response.status, response.read()
-        connection.close()
-        if status == 200 and b"add-snapshot" in body and next(self.commits) % 4 == 0:
-            LossyCatalog.lost += 1
-            if LossyCatalog.lost % 2:
-                return
-            status, content = 504, b""
-        # The worker may have been killed.
-        with suppress(ConnectionError):
-            self.send_response(status)
-            self.send_header("Content-Length", str(len(content)))
-            self.end_headers()
-            self.wfile.write(content)
-
-    do_GET = do_HEAD = do_POST = forward
-
-    def log_message(self, *_: object) -> None:
-        pass
+    def commit(self, body: bytes) -> tuple[int, bytes] | None:
+        response = self.forward(body)
+        if response[0] != 200 or next(self.commits) % 4:
+            return response
+        LossyCatalog.lost += 1
+        return None if LossyCatalog.lost % 2 else (504, b"")
 
 
 class Pipeline:
@@ -67,8 +48,7 @@ class Pipeline:
         self.nodes = stack.enter_context(Nodes())
         settings = group_settings()
         self.workers = [stack.enter_context(Worker(settings)) for _ in range(2)]
-        self.proxy = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), LossyCatalog))
-        threading.Thread(target=self.proxy.serve_forever, daemon=True).start()
+        self.proxy = stack.enter_context(LossyCatalog.serve())
         self.lake, self.topic = Lake("rest"), create_topic(unique("events"), PARTITIONS)
         self.stopping = threading.Event()
         self.foreign: list[dict] = []
@@ -77,8 +57,7 @@ class Pipeline:
     def faults_are_survived(self) -> None:
         """the sink continues after killed workers and nodes, and after a worker is paused beyond its session"""
         config = self.lake.sink_config(self.topic) | {"tasks.max": "2", "ottla.column.offset": "offset"}
-        config |= {"iceberg.catalog.uri": f"http://127.0.0.1:{self.proxy.server_port}"}
-        self.workers[0].create("sink", config | {"iceberg.control.commit.interval-ms": "1000"})
+        self.workers[0].create("sink", config | self.proxy | {"iceberg.control.commit.interval-ms": "1000"})
         with ThreadPoolExecutor() as pool:
             try:
                 self.writers.append(pool.submit(self.write_transactions))

@@ -4,6 +4,7 @@
 //! topic, and adds the files to the table afterwards. If it stops in between, continuing from the
 //! group's offsets would lose their rows. Each of its snapshots records how far it has processed
 //! the control topic. The handover adds the later files, in a snapshot that advances this position.
+//! For a table without such a snapshot, the position is that of the sink's coordinator.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,7 +20,7 @@ use crate::{
     api::{Error, Report, Result},
     iceberg::{
         catalog::Table,
-        spec::{DataFile, TableMetadata, announced_files},
+        spec::{Announcement, DataFile, TableMetadata},
     },
     topic_log::{client_error, exists},
 };
@@ -35,6 +36,124 @@ type Position = BTreeMap<i32, i64>;
 
 /// A file, with the partition and the offset of its event.
 struct Announced(i32, i64, DataFile);
+
+/// What a task knows about its connector's predecessor.
+pub(crate) struct Handover {
+    client: Client,
+    group: String,
+    /// Whether the group has an offset in any partition.
+    pub(crate) has_offsets: bool,
+    /// The configured control topic, until it has been searched or needs no search.
+    unsearched: Option<String>,
+    /// The control topic, and the position of the coordinator's last complete commit.
+    coordinator: Option<(String, Position)>,
+    /// The tables with files after that position.
+    tables: BTreeSet<String>,
+}
+
+impl Handover {
+    pub(crate) async fn new(client: &Client, group: &str, topic: Option<&str>) -> Result<Self> {
+        let offsets = client.committed(group, None).await.map_err(|error| client_error(&error))?;
+        // The worker stamps a task's offsets, and a task has none before its handover is complete.
+        let is_complete = offsets.values().any(|it| it.metadata.starts_with("ottla."));
+        Ok(Self {
+            client: client.clone(),
+            group: group.into(),
+            has_offsets: !offsets.is_empty(),
+            unsearched: topic.filter(|_| !offsets.is_empty() && !is_complete).map(Into::into),
+            coordinator: None,
+            tables: BTreeSet::new(),
+        })
+    }
+
+    /// The tables that the Java sink may not have finished a commit to.
+    pub(crate) async fn unfinished_tables(&mut self, report: &Report) -> Result<&BTreeSet<String>> {
+        if let Some(topic) = self.unsearched.clone() {
+            let context = format!(
+                "cannot search the topic '{topic}' for the last commit of Apache's sink (if that \
+                 sink never ran, set iceberg.control.topic to an empty value)"
+            );
+            self.search(topic, report).await.map_err(|error| error.context(context))?;
+            self.unsearched = None;
+        }
+        Ok(&self.tables)
+    }
+
+    async fn search(&mut self, topic: String, report: &Report) -> Result<()> {
+        let Self { client, group, tables, .. } = self;
+        if !exists(client, &topic).await? {
+            return Ok(());
+        }
+        let offsets = client.committed(&format!("{group}-coord"), None).await;
+        let offsets = offsets.map_err(|error| client_error(&error))?.into_iter();
+        let start: Position = offsets
+            .filter(|it| *it.0.topic == *topic)
+            .map(|it| (it.0.partition, it.1.offset))
+            .collect();
+        let visit = |_, _, event: Announcement<'_>| {
+            tables.insert(event.table_name);
+            check_count(tables.len())
+        };
+        if !read_events(client, &topic, &start, group, visit).await? {
+            report_loss(report, "this connector's tables", &lacks_events(&topic));
+        }
+        self.coordinator = Some((topic, start));
+        Ok(())
+    }
+
+    /// Every task calls it before it claims a source. `report` shows what cannot be recovered.
+    pub(crate) async fn finish(&mut self, writer: &TableWriter, report: &Report) -> Result<()> {
+        let table = writer.table();
+        let name = table.name().to_string();
+        if !writer.ledger(&table.metadata)?.offsets().is_empty() {
+            return Ok(());
+        }
+        let mut known = writer.java_position(&table.metadata, &self.group)?;
+        if known.is_none() && self.unfinished_tables(report).await?.contains(&name) {
+            known.clone_from(&self.coordinator);
+        }
+        let Some((topic, start)) = known else { return Ok(()) };
+        let warn = |cause: &str| report_loss(report, &format!("the table {name}"), cause);
+        let finish = async {
+            let mut files = Vec::new();
+            let visit = |partition, offset, event: Announcement<'_>| {
+                let found = event.files(&name, &table.metadata)?.into_iter();
+                files.extend(found.map(|file| Announced(partition, offset, file)));
+                check_count(files.len())
+            };
+            if !read_events(&self.client, &topic, &start, &self.group, visit).await? {
+                warn(&lacks_events(&topic));
+            }
+            let missing = keep_addable(&table, &mut files).await?;
+            if missing > 0 {
+                warn(&format!("{missing} files of its unfinished commit have been deleted"));
+            }
+            writer
+                .adopt(|table| writer.unprocessed(table, &self.group, (&topic, &start), &files))
+                .await
+        };
+        let context =
+            format!("cannot finish the last commit of Apache's sink from the topic '{topic}'");
+        finish.await.map_err(|error| error.context(context))
+    }
+}
+
+fn lacks_events(topic: &str) -> String {
+    format!("its control topic '{topic}' is missing here, or lacks the offsets of its last commit")
+}
+
+fn report_loss(report: &Report, tables: &str, cause: &str) {
+    let advice = "its last rows may be missing; compare them with the topic";
+    let message = format!("Apache's sink wrote {tables}, but {cause}, so {advice}");
+    report.set_problem(&format!("handover of {tables}"), message);
+}
+
+fn check_count(files: usize) -> Result<()> {
+    if files > MAX_FILES {
+        return Err(Error::fatal(format!("the commit has more than {MAX_FILES} files")));
+    }
+    Ok(())
+}
 
 impl TableWriter {
     /// Whether the Java sink has committed to the branch as this consumer group, and this connector
@@ -63,50 +182,18 @@ impl TableWriter {
         }
     }
 
-    /// Every task calls it before it claims a source. `report` shows what cannot be recovered.
-    pub(crate) async fn finish_java_commit(
-        &self,
-        client: &Client,
-        group: &str,
-        report: &Report,
-    ) -> Result<()> {
-        let table = self.table();
-        let Some((topic, start)) = self.java_position(&table.metadata, group)? else {
-            return Ok(());
-        };
-        let warn = |cause: String| {
-            let name = table.name();
-            let advice = "its last rows may be missing; compare the table with the topic";
-            let message = format!("Apache's sink wrote the table {name}, but {cause}, so {advice}");
-            report.set_problem(&format!("handover of {name}"), message);
-        };
-        let finish = async {
-            let Some(ranges) = find_ranges(client, &topic, &start).await? else {
-                warn(format!("its control topic '{topic}' is missing here, or has other offsets"));
-                return Ok(());
-            };
-            let mut files = read_announced(client, ranges, group, &table).await?;
-            let missing = keep_addable(&table, &mut files).await?;
-            if missing > 0 {
-                warn(format!("{missing} files of its unfinished commit have been deleted"));
-            }
-            self.adopt(|table| self.unprocessed(table, group, &files)).await
-        };
-        let context =
-            format!("cannot finish the last commit of Apache's sink from the topic '{topic}'");
-        finish.await.map_err(|error| error.context(context))
-    }
-
     /// The files that the table's latest position does not cover, and the entry that covers them.
     fn unprocessed<'a>(
         &self,
         table: &TableMetadata,
         group: &str,
+        (topic, first): (&str, &Position),
         files: &'a [Announced],
     ) -> Result<(Vec<&'a DataFile>, BTreeMap<String, String>)> {
-        let Some((topic, start)) = self.java_position(table, group)? else {
+        if !self.ledger(table)?.offsets().is_empty() {
             return Ok(Default::default());
-        };
+        }
+        let start = self.java_position(table, group)?.map_or_else(|| first.clone(), |it| it.1);
         let (mut added, mut end) = (Vec::new(), start.clone());
         for Announced(partition, offset, file) in files {
             if Some(offset) >= start.get(partition) {
@@ -118,7 +205,7 @@ impl TableWriter {
     }
 }
 
-/// The unprocessed offsets of each partition, or `None` if they are not in this cluster's topic.
+/// The remaining offsets of each partition from `start` on, or `None` if this is not their topic.
 async fn find_ranges(
     client: &Client,
     topic: &str,
@@ -137,24 +224,27 @@ async fn find_ranges(
     let range = |(partition, first): (Partition, Option<i64>)| {
         let (first, end) = (first.unwrap_or(0), (*ends.get(&partition)?).unwrap_or(0));
         let from = start.get(&partition.partition).copied().unwrap_or(first);
-        (first..=end).contains(&from).then_some((partition, (from, end)))
+        (from <= end).then_some((partition, (from.max(first), end)))
     };
     Ok(firsts.into_iter().map(range).collect())
 }
 
-/// In the order of each partition.
-async fn read_announced(
+/// Visits the group's announcements from `start` on, with their partitions and offsets, in the order
+/// of each partition. Returns false if the topic lacks some of these offsets.
+async fn read_events(
     client: &Client,
-    ranges: BTreeMap<Partition, (i64, i64)>,
+    topic: &str,
+    start: &Position,
     group: &str,
-    table: &Table,
-) -> Result<Vec<Announced>> {
+    mut visit: impl FnMut(i32, i64, Announcement<'_>) -> Result<()>,
+) -> Result<bool> {
+    let Some(ranges) = find_ranges(client, topic, start).await? else { return Ok(false) };
     let config = ConsumerConfig { read_committed: true, ..ConsumerConfig::default() };
     let mut consumer = Consumer::new(client.clone(), config);
     consumer.assign(ranges.iter().map(|(partition, (from, _))| (partition.clone(), *from)));
     let failed =
         |why: String| Error::fatal(format!("{why}; run Apache's sink until it has committed"));
-    let (name, mut files, mut read_at) = (table.name().to_string(), Vec::new(), Instant::now());
+    let mut read_at = Instant::now();
     while consumer.has_ready()
         || ranges
             .iter()
@@ -170,18 +260,14 @@ async fn read_announced(
         let partition = fetched.partition.partition;
         for record in fetched.records().map_err(Error::fatal)? {
             let (offset, event) = (record.offset, record.value.unwrap_or_default());
-            let found =
-                announced_files(&event, group, &name, &table.metadata).map_err(|error| {
-                    failed(format!("offset {offset} of partition {partition}: {error}"))
-                })?;
-            files.extend(found.into_iter().map(|file| Announced(partition, offset, file)));
-            if files.len() > MAX_FILES {
-                return Err(failed(format!("it has more than {MAX_FILES} files")));
-            }
+            let visited = Announcement::read(&event, group)
+                .and_then(|event| event.map_or(Ok(()), |event| visit(partition, offset, event)));
+            visited
+                .map_err(|it| failed(format!("offset {offset} of partition {partition}: {it}")))?;
         }
         read_at = Instant::now();
     }
-    Ok(files)
+    Ok(ranges.iter().all(|(it, (from, _))| start.get(&it.partition).is_none_or(|it| it == from)))
 }
 
 /// Keeps each file once, if no snapshot has it and it exists. Returns the number of deleted ones.

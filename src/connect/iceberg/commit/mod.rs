@@ -21,6 +21,7 @@ pub(super) use self::{
 };
 pub(crate) use self::{
     files::{NewFile, WrittenFile},
+    handover::Handover,
     ledger::{Offsets, Source},
     writer::TableWriter,
 };

@@ -84,6 +84,13 @@ impl Settings {
         }
     }
 
+    /// `None` if the key is set to an empty value.
+    pub(super) fn control_topic(&self) -> Option<&str> {
+        let is_cleared =
+            self.config.raw().get(keys::CONTROL_TOPIC).is_some_and(|it| it.trim().is_empty());
+        self.config.get(keys::CONTROL_TOPIC).filter(|_| !is_cleared)
+    }
+
     pub(super) fn branch(&self, table: &str) -> Option<&str> {
         self.table_key(table, "commit-branch", keys::BRANCH).filter(|it| !it.is_empty())
     }

@@ -31,7 +31,7 @@ use crate::{
     api::{Commits, Data, Error, Rejected, Report, Result, SinkOffsets, SinkRecord, SinkTask},
     iceberg::{
         catalog::{Catalog, TableName},
-        commit::{Offsets, Source},
+        commit::{Handover, Offsets, Source, TableWriter},
     },
 };
 
@@ -52,6 +52,7 @@ pub(super) struct Task {
     settings: Arc<Settings>,
     catalog: Catalog,
     client: Option<Client>,
+    handover: Option<Handover>,
     topic_ids: BTreeMap<String, TopicId>,
     owned: BTreeMap<Partition, Owned>,
     tables: IndexMap<String, Destination>,
@@ -61,7 +62,6 @@ pub(super) struct Task {
     /// The positions of the current record's tables.
     targets: Vec<usize>,
     memory: usize,
-    has_group_offsets: bool,
     is_last_commit: bool,
     commits: Commits,
     report: Report,
@@ -76,6 +76,7 @@ impl Task {
             settings: settings.into(),
             catalog,
             client: None,
+            handover: None,
             topic_ids: BTreeMap::new(),
             owned: BTreeMap::new(),
             tables: IndexMap::new(),
@@ -83,7 +84,6 @@ impl Task {
             checked_at: Instant::now(),
             targets: Vec::new(),
             memory: 0,
-            has_group_offsets: false,
             is_last_commit: false,
             commits: Commits::default(),
             report,
@@ -96,7 +96,7 @@ impl Task {
 
     async fn assign(&mut self, partitions: &[(Partition, Option<i64>)]) -> Result<SinkOffsets> {
         self.commit().await?;
-        self.has_group_offsets |= partitions.iter().any(|(_, committed)| committed.is_some());
+        self.start_handover().await?;
         let mut sources = Vec::new();
         for (partition, _) in partitions {
             let source = source(&self.topic_ids, partition)?;
@@ -123,6 +123,24 @@ impl Task {
         Ok(partitions.iter().zip(&sources).filter_map(start).collect())
     }
 
+    /// A table's handover runs when it is opened, but a routed table may never get another record.
+    async fn start_handover(&mut self) -> Result<()> {
+        let (Some(client), None) = (&self.client, &self.handover) else { return Ok(()) };
+        let settings = &self.settings;
+        let mut handover = Handover::new(client, &settings.group, settings.control_topic()).await?;
+        if settings.is_dynamic() {
+            for name in handover.unfinished_tables(&self.report).await?.clone() {
+                let Some(table) = self.catalog.load_table(&TableName::parse(&name)?).await? else {
+                    continue;
+                };
+                let writer = TableWriter::new(table, &self.connector, settings.branch(&name));
+                handover.finish(&writer, &self.report).await.map_err(in_table(&name))?;
+            }
+        }
+        self.handover = Some(handover);
+        Ok(())
+    }
+
     /// Opens a table, and returns its position. It creates the table only for a record.
     async fn load(&mut self, name: &str, input: Option<&Input<'_>>) -> Result<Option<usize>> {
         let (catalog, settings) = (&self.catalog, &*self.settings);
@@ -138,8 +156,8 @@ impl Task {
             }
         };
         let mut table = Destination::new(table, &self.connector, settings, &self.report)?;
-        if let Some(client) = &self.client {
-            table.writer.finish_java_commit(client, &settings.group, &self.report).await?;
+        if let Some(handover) = &mut self.handover {
+            handover.finish(&table.writer, &self.report).await.map_err(never_data)?;
         }
         table.claim(&Vec::from_iter(self.owned.values().map(|it| it.source))).await?;
         Ok(Some(self.tables.insert_full(name.into(), table).0))
@@ -224,7 +242,7 @@ impl Task {
             if table.has(source, offset) {
                 continue;
             }
-            if table.follows_java && !self.has_group_offsets {
+            if table.follows_java && !self.handover.as_ref().is_some_and(|it| it.has_offsets) {
                 return Err(Error::fatal(format!(
                     "table '{name}' has rows from Apache's sink, but the group '{}' has no offsets, \
                      so they would be stored again; copy the group's offsets to this cluster, or stop \

@@ -17,7 +17,7 @@ mod update;
 
 pub(crate) use self::{
     data_file::{Content, DataFile},
-    event::announced_files,
+    event::Announcement,
     literal::Literal,
     manifest::{Entry, ManifestWriter, read_manifest},
     manifest_list::{ManifestFile, read_manifest_list, write_manifest_list},
