@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
-use super::{server, settings::Settings, stream::Name, types::Catalog};
+use super::{server, settings::Settings, stream::Name, table::Table, types::Catalog};
 use crate::{
     api::{Error, Result, Sandbox},
     mysql::{Client, quote_table},
@@ -53,22 +53,15 @@ pub(super) async fn problems(
     settings: &Settings,
     tables: &[Captured],
 ) -> Result<BTreeMap<String, String>> {
-    let sql = "SELECT CONSTRAINT_SCHEMA, TABLE_NAME, CONSTRAINT_NAME, REFERENCED_TABLE_NAME,
-                      DELETE_RULE, UPDATE_RULE
-               FROM information_schema.REFERENTIAL_CONSTRAINTS
-               WHERE DELETE_RULE IN ('CASCADE', 'SET NULL')
-                  OR UPDATE_RULE IN ('CASCADE', 'SET NULL')";
     let mut found = BTreeMap::new();
-    for row in client.query(sql).await? {
-        let [database, table, name, parent, delete, update] =
-            [0, 1, 2, 3, 4, 5].map(|it| row.string(it));
-        if settings.emits(&database, &table) {
+    for (name, key) in foreign_keys(client, settings).await? {
+        let (id, rules) = (name.id(), key.rsplit(')').next().unwrap_or_default());
+        if rules.contains("CASCADE") || rules.contains("SET NULL") {
             let message = format!(
-                "the server does not log what the foreign key '{name}' (ON DELETE {delete}, ON \
-                 UPDATE {update}) changes in {database}.{table}; change those rows before their \
-                 parent in {parent}, or give the copy the same foreign key"
+                "the server does not log the rows of {id} that this foreign key changes: {key}; \
+                 change them before their parent, or give the copy the same foreign key"
             );
-            found.insert(format!("cascade.{database}.{table}"), message);
+            found.insert(format!("cascade.{id}"), message);
         }
     }
     if let Some(table) = tables.iter().find(|it| it.is_versioned) {
@@ -83,6 +76,58 @@ pub(super) async fn problems(
         crate::cdc::names::collision(settings, tables).map(|it| ("topic_collision".into(), it)),
     );
     Ok(found)
+}
+
+/// Describes the foreign keys of the captured tables. A key's rules follow its last parenthesis.
+async fn foreign_keys(client: &mut Client, settings: &Settings) -> Result<Vec<(Name, String)>> {
+    let is_mariadb = client.server().is_mariadb();
+    // MariaDB hides REFERENTIAL_CONSTRAINTS from a user who can only read.
+    let sql = if is_mariadb {
+        "SELECT TABLE_SCHEMA, TABLE_NAME FROM information_schema.KEY_COLUMN_USAGE
+         WHERE REFERENCED_TABLE_NAME IS NOT NULL AND ORDINAL_POSITION = 1"
+    } else {
+        "SELECT CONSTRAINT_SCHEMA, TABLE_NAME, CONSTRAINT_NAME, REFERENCED_TABLE_NAME, DELETE_RULE,
+                UPDATE_RULE
+         FROM information_schema.REFERENTIAL_CONSTRAINTS"
+    };
+    let mut keys: Vec<(Name, String)> = Vec::new();
+    for row in client.query(sql).await? {
+        let name = Name { database: row.string(0), table: row.string(1) };
+        if !settings.emits(&name.database, &name.table) {
+            continue;
+        }
+        if !is_mariadb {
+            let [key, parent, delete, update] = [2, 3, 4, 5].map(|at| row.string(at));
+            keys.push((name, format!("{key} (to {parent}) ON DELETE {delete} ON UPDATE {update}")));
+        } else if keys.last().is_none_or(|(last, _)| *last != name) {
+            let statement = create_statement(client, &name).await?.unwrap_or_default();
+            let lines = statement.lines().filter_map(|line| line.strip_prefix("  CONSTRAINT "));
+            keys.extend(lines.map(|line| (name.clone(), line.trim_end_matches(',').to_owned())));
+        }
+    }
+    Ok(keys)
+}
+
+/// `None` if the table is gone, or the user has privileges only on its columns.
+pub(super) async fn create_statement(client: &mut Client, name: &Name) -> Result<Option<String>> {
+    let sql = format!("SHOW CREATE TABLE {}", quote_table(&name.database, &name.table)?);
+    match client.query(&sql).await {
+        Err(failure) if matches!(failure.code(), Some(1049 | 1142 | 1146)) => Ok(None),
+        rows => Ok(rows?.first().map(|row| row.string(1))),
+    }
+}
+
+/// If the user cannot read all captured columns of a table, returns the advice to grant that.
+pub(super) async fn missing_grant(client: &mut Client, table: &Table) -> Result<Option<String>> {
+    let from = quote_table(&table.name.database, &table.name.table)?;
+    let sql = format!("SELECT {} FROM {from} LIMIT 0", table.select_list(|_| true));
+    match client.execute(&sql).await {
+        Err(failure) if matches!(failure.code(), Some(1142 | 1143)) => {
+            Ok(Some(server::grant(client, "SELECT", &from).await))
+        }
+        Err(failure) if failure.code().is_none() => Err(failure.into()),
+        _ => Ok(None),
+    }
 }
 
 /// The connection for the task's short queries, which is open only while it is in use.

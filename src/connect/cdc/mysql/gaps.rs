@@ -150,9 +150,31 @@ impl Gaps {
         self.handle_snapshot(&id);
         if self.filled.remove(&id) {
             if self.dropped.len() >= MAX_GAPS {
-                self.dropped.pop_first();
+                self.dropped.clear();
+                let reason = format!(
+                    "{MAX_GAPS} tables with rows were dropped, and the task no longer detects a \
+                     table that replaces one of them"
+                );
+                self.add(ANY_TABLE, &reason);
             }
             self.dropped.insert(id);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forgetting_dropped_tables_is_a_gap() {
+        let tables: BTreeSet<_> = (0..=MAX_GAPS).map(|number| format!("d.t{number}")).collect();
+        let mut gaps = Gaps::new(Report::default(), None, tables.clone());
+        for table in tables {
+            assert!(gaps.report.problems().is_empty());
+            gaps.drop_table(table);
+        }
+        assert!(gaps.report.problems()["gap.*"].contains("dropped"));
+        assert!(gaps.dropped.len() <= MAX_GAPS);
     }
 }

@@ -3,6 +3,7 @@
 //! A position is a point between transactions, plus the processed part of the next one. Debezium
 //! describes that part by events and rows, which differ between a primary and its replica. Offsets
 //! therefore also count the changes of each table, and those counts decide if they are present.
+//! A replica may also commit other transactions first. The counts then wait for their GTID.
 //!
 //! Invariant: after a restart from any position, each change is new exactly once.
 
@@ -16,6 +17,7 @@ use crate::api::{Error, Result, SourceOffset};
 
 const SERVER_FIELD: &str = "ottla_server";
 const COUNTS_FIELD: &str = "ottla_transaction";
+const OVERTAKEN_FIELD: &str = "ottla_overtaken";
 
 /// A place in one server's binlog.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -87,6 +89,8 @@ struct Partial {
 pub(super) struct Position {
     pub point: Point,
     partial: Option<Partial>,
+    /// The partly processed transactions that others have overtaken. A failover adds at most one.
+    overtaken: Vec<Counts>,
     /// Whether a snapshot was started and is not complete.
     pub is_snapshot_pending: bool,
     /// The time in seconds and the server ID of the last transaction.
@@ -119,6 +123,7 @@ impl Position {
             row: number("row")?.unwrap_or_default(),
             counts: counts.map_err(|_| invalid(COUNTS_FIELD, "unchanged, or removed"))?,
         };
+        let overtaken = serde_json::from_str(text(OVERTAKEN_FIELD)?.unwrap_or("[]"));
         let is = |name, value: Json| offset.get(name) == Some(&value);
         let is_snapshot = [true.into(), "true".into(), "INITIAL".into()]
             .into_iter()
@@ -131,6 +136,7 @@ impl Position {
                 server: text(SERVER_FIELD)?.map(Arc::from),
             },
             partial: Some(partial).filter(|it| *it != Partial::default()),
+            overtaken: overtaken.map_err(|_| invalid(OVERTAKEN_FIELD, "unchanged, or removed"))?,
             is_snapshot_pending: is_snapshot && !is("snapshot_completed", true.into()),
             origin: narrow("ts_sec")?.zip(narrow("server_id")?),
         })
@@ -155,6 +161,9 @@ impl Position {
             let counts = counts.as_ref().and_then(|counts| serde_json::to_string(counts).ok());
             set(COUNTS_FIELD, counts.map(Json::from));
         }
+        if !self.overtaken.is_empty() {
+            set(OVERTAKEN_FIELD, serde_json::to_string(&self.overtaken).ok().map(Json::from));
+        }
         offset
     }
 }
@@ -170,7 +179,6 @@ struct Open {
 
 /// Follows the transactions that are emitted, and identifies the changes that are replayed.
 pub(super) struct Tracker {
-    /// Its `partial` waits for its transaction.
     pub stored: Position,
     open: Option<Open>,
 }
@@ -209,9 +217,14 @@ impl Tracker {
 
     /// Returns whether the transaction's BEGIN record is new.
     pub(super) fn begin(&mut self, gtid: Option<&Gtid>) -> bool {
-        let replayed = self.stored.partial.take_if(|partial| {
-            let stored = partial.counts.as_ref().and_then(|counts| counts.gtid.as_ref());
-            stored.zip(gtid).is_none_or(|(stored, gtid)| *stored == gtid.to_string())
+        let Position { partial, overtaken, .. } = &mut self.stored;
+        let name = || gtid.map(Gtid::to_string);
+        let is_other = |it: &Counts| it.gtid.is_some() && gtid.is_some() && it.gtid != name();
+        let other = partial.take_if(|it| it.counts.as_ref().is_some_and(is_other));
+        overtaken.extend(other.and_then(|it| it.counts));
+        let replayed = partial.take().or_else(|| {
+            let at = overtaken.iter().position(|it| it.gtid == name())?;
+            Some(Partial { counts: Some(overtaken.remove(at)), ..Partial::default() })
         });
         let next = replayed.is_none().then_some((1, 0));
         self.open = Some(Open { gtid: gtid.cloned(), replayed, seen: BTreeMap::new(), next });
@@ -281,6 +294,16 @@ mod tests {
         }
     }
 
+    /// The fixture of the stored format. Later releases must read it.
+    #[test]
+    fn a_stored_offset_keeps_all_of_its_fields() {
+        let offset = json!({"file": "b.000003", "pos": 154, "gtids": "0-1-7", "event": 2, "row": 1,
+            "ts_sec": 9, "server_id": 1, "snapshot": "INITIAL", "ottla_server": "1",
+            "ottla_transaction": r#"{"gtid":"0-1-8","tables":{"d.t":1}}"#,
+            "ottla_overtaken": r#"[{"gtid":"1-1-1","tables":{"d.u":5}}]"#});
+        assert_eq!(json!(read(&offset).unwrap().to_offset()), offset);
+    }
+
     #[test]
     fn coordinates_pass_4_gib_and_a_million_files() {
         let mut at = Coordinates::new("b.999999", u64::from(u32::MAX) - 9);
@@ -290,7 +313,8 @@ mod tests {
         assert!(at < Coordinates::new("b.1000000", 4));
     }
 
-    /// Each restart is on a server that splits the rows into other events.
+    /// Each restart is on a server that splits the rows into other events, and has committed the
+    /// transactions in another order.
     #[test]
     fn each_change_is_new_once_across_crashes_and_failovers() {
         for seed in 0..200 {
@@ -300,11 +324,12 @@ mod tests {
                 (0..5).map(|it| (it * 7..it * 7 + 7).map(&mut change).collect()).collect();
             let mut offset = json!({"file": "b", "pos": 4, "gtids": "0-1-0"});
             let mut emitted = Vec::new();
-            'task: while offset["gtids"] != "0-1-5" {
+            'task: loop {
                 let (mut tracker, width) =
                     (Tracker::new(read(&offset).unwrap()), rng.random_range(1..5));
-                for (changes, sequence) in log.iter().zip(1..) {
-                    let gtid = Gtid::MariaDb { domain: 0, server: 1, sequence };
+                let first = rng.random_range(0..5);
+                for (changes, domain) in log.iter().zip(1..).cycle().skip(first).take(5) {
+                    let gtid = Gtid::MariaDb { domain, server: 1, sequence: 1 };
                     if tracker.stored.point.gtids.as_ref().unwrap().contains(&gtid) {
                         continue;
                     }
@@ -321,8 +346,11 @@ mod tests {
                     assert!(tracker.commit(10));
                     offset = json!(tracker.position().to_offset());
                 }
+                break;
             }
+            emitted.sort_by_key(|number| number / 7);
             assert_eq!(emitted, (0..35).collect::<Vec<_>>(), "seed {seed}");
+            assert_eq!(offset.as_object().unwrap().len(), 3, "seed {seed}: {offset}");
         }
     }
 }

@@ -12,7 +12,7 @@ use super::{
     position::Point,
     schema_changes::SchemaChange,
     server::{self, Facts},
-    settings::{Locking, Settings, SnapshotMode},
+    settings::{Locking, Settings},
     signals::OWN_SIGNAL,
     table::{Format, Table},
     task::State,
@@ -58,10 +58,7 @@ impl Snapshot {
         let mut client = server::connect(&settings, &sandbox).await?;
         let facts = Facts::read(&mut client).await?;
         let selects = |table: &Captured| match &jobs[..] {
-            [] => {
-                settings.snapshot_mode != SnapshotMode::NoData
-                    && settings.snapshot_tables.accepts(&table.name.id())
-            }
+            [] => settings.snapshots(&table.name.id()),
             jobs => jobs.iter().any(|job| job.is_for(&table.name.database, &table.name.table)),
         };
         let all = catalog::captured(&mut client, &settings).await?;

@@ -140,16 +140,19 @@ async fn check_tables(
             }
         };
         columns.extend(table.definition.columns.iter().map(|it| format!("{id}.{}", it.name)));
-        if settings.snapshot_mode == SnapshotMode::NoData || !settings.snapshot_tables.accepts(&id)
+        if client.server().is_mariadb()
+            && found.warnings.len() < MAX_LISTED
+            && catalog::create_statement(client, &captured.name).await?.is_none()
         {
+            let grant = server::grant(client, "REFERENCES", &captured.sql()?).await;
+            let message = format!("cannot check {id} for cascading foreign keys, because {grant}");
+            found.warnings.push(Problem::new(USER, message));
+        }
+        if !settings.snapshots(&id) {
             continue;
         }
-        let sql =
-            format!("SELECT {} FROM {} LIMIT 0", table.select_list(|_| true), captured.sql()?);
-        if client.execute(&sql).await.is_err_and(|it| matches!(it.code(), Some(1142 | 1143))) {
-            errors
-                .push(Problem::new(USER, server::grant(client, "SELECT", &captured.sql()?).await));
-        }
+        let grant = catalog::missing_grant(client, &table).await?;
+        errors.extend(grant.map(|advice| Problem::new(USER, advice)));
         unordered.extend(Some(id).filter(|_| captured.engine != "InnoDB"));
     }
     found.errors.extend(errors.into_iter().take(MAX_LISTED));

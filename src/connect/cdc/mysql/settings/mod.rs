@@ -131,6 +131,11 @@ impl Settings {
         self.locking == Locking::Extended || self.locking != Locking::None && !is_mariadb
     }
 
+    /// Whether the initial snapshot reads the captured table `id`.
+    pub(super) fn snapshots(&self, id: &str) -> bool {
+        self.snapshot_mode != SnapshotMode::NoData && self.snapshot_tables.accepts(id)
+    }
+
     /// Whether the task needs a table's changes.
     pub(super) fn captures(&self, database: &str, table: &str) -> bool {
         self.emits(database, table) || self.is_signal_table(database, table)

@@ -106,6 +106,14 @@ impl Assembler {
         Self { cursor, open: None, settings, folds_case, budget, maps, savepoints, query }
     }
 
+    /// The collation from which the next event's SQL must be decoded, if any.
+    ///
+    /// The server itself writes the statements in a row-format transaction, in UTF-8.
+    pub(super) fn client_collation(&self, query: &Query) -> Option<u64> {
+        let is_generated = self.open.as_ref().is_some_and(|it| it.begin.is_some());
+        query.collation.filter(|_| !is_generated && !query.sql.is_ascii()).map(u64::from)
+    }
+
     /// Returns the transaction that the event ends.
     pub(super) fn push(&mut self, Event { header, body }: Event) -> Result<Option<Transaction>> {
         match body {

@@ -125,7 +125,13 @@ impl Stream {
             if until.into_iter().chain(state.signals.watermark()).any(|at| self.has_reached(at)) {
                 break;
             }
-            let Some(event) = self.next_event(state, deadline).await? else { break };
+            let Some(mut event) = self.next_event(state, deadline).await? else { break };
+            if let Body::Query(query) = &mut event.body
+                && let Some(collation) = self.assembler.client_collation(query)
+            {
+                let (client, catalog) = Box::pin(state.lookup.open()).await?;
+                query.sql = Box::pin(catalog.decode(client, collation, &query.sql)).await?.into();
+            }
             let is_heartbeat = matches!(event.body, Body::Heartbeat { .. });
             if let Some(transaction) = self.assembler.push(event)? {
                 if until.is_some_and(|until| self.assembler.cursor > *until) {

@@ -13,6 +13,7 @@ use crate::{
         envelope::{Counts, Op},
         mysql::{
             binlog::{Gtid, GtidSet, Header, RowsKind, TableMap},
+            catalog::missing_grant,
             envelope::Place,
             position::{Coordinates, Position},
             schema_changes::SchemaChange,
@@ -278,13 +279,34 @@ async fn load(
         described.map_err(|error| error.context(format_args!("cannot describe {}", name.id())))?;
     let table = match former {
         Some((_, table)) if table.name == name && table.definition == definition => table,
-        _ => Table::new(name, definition, &state.emitter)?,
+        _ => {
+            let table = Table::new(name, definition, &state.emitter)?;
+            check_visible(&table, state).await?;
+            table
+        }
     };
     if table.is_emitted {
         state.claim_topic(&table.name)?;
         state.gaps.handle_rows(&table.id);
     }
     Ok(table)
+}
+
+/// The catalog hides the tables and columns on which the user has no privilege, so a snapshot omits
+/// them. Only the binlog reveals them.
+async fn check_visible(table: &Table, state: &mut State) -> Result<()> {
+    let Table { id, name, definition, .. } = table;
+    if !table.is_emitted || !state.settings.snapshots(id) {
+        return Ok(());
+    }
+    let (client, catalog) = state.lookup.open().await?;
+    let visible = catalog.table(client, &name.database, &name.table).await?;
+    if visible.is_none_or(|it| it.columns.len() < definition.columns.len())
+        && let Some(grant) = missing_grant(client, table).await?
+    {
+        state.gaps.add(&format!("{id}.*"), &format!("no snapshot has all of {id} ({grant})"));
+    }
+    Ok(())
 }
 
 async fn emit_ddl(

@@ -142,7 +142,7 @@ impl Tokens<'_> {
     }
 }
 
-/// A client's character set may be another than UTF-8, which is then taken for Latin-1.
+/// Reads SQL that is not UTF-8 as Latin-1. The text that precedes rows names no character set.
 pub(in crate::cdc::mysql) fn text(sql: &[u8]) -> Cow<'_, str> {
     str::from_utf8(sql).map_or_else(|_| sql.iter().copied().map(char::from).collect(), Cow::from)
 }

@@ -111,6 +111,16 @@ impl Catalog {
         Ok(Definition { key: key.unwrap_or_default(), columns })
     }
 
+    /// Decodes text in the character set of a collation.
+    pub(crate) async fn decode(
+        &mut self,
+        client: &mut Client,
+        collation: u64,
+        text: &[u8],
+    ) -> Result<String> {
+        Ok(self.charset_of(client, collation).await?.decode(text).0.into_owned())
+    }
+
     async fn charset_of(&mut self, client: &mut Client, collation: u64) -> Result<Charset> {
         if !self.collations.contains_key(&collation) {
             // Newer collations of MariaDB serve several character sets, with an ID for each.
@@ -126,7 +136,7 @@ impl Catalog {
         }
         let name = self.collations.get(&collation).cloned().ok_or_else(|| {
             Error::fatal(format!(
-                "the binlog has a column with the collation {collation}, which the server does not \
+                "the binlog has text with the collation {collation}, which the server does not \
                  list; install the collation, or take a new snapshot"
             ))
         })?;

@@ -95,6 +95,33 @@ async fn changes_without_row_events_are_problems_that_outlast_a_restart() {
     }
 }
 
+#[tokio::test]
+#[ignore = "needs MySQL or MariaDB"]
+async fn ddl_is_read_in_the_character_set_of_its_session() {
+    for server in testing::servers() {
+        // The second name ends with the byte of a backslash, and the third is also valid UTF-8.
+        for (charset, name, encoded) in
+            [("cp1251", "я", &b"\xff"[..]), ("sjis", "表", b"\x95\x5c"), ("gbk", "茅", b"\xc3\xa9")]
+        {
+            let sql = format!("CREATE TABLE `{name}` (id int)");
+            let mut db = Fixture::new(&server, &sql, "skipped.operations=none").await;
+            let mut task = db.start().await;
+            db.drain(&mut task).await;
+            let mut session = db.session().await;
+            testing::run(&mut session, &format!("SET NAMES {charset}")).await;
+            for (verb, rest) in [("TRUNCATE", ""), ("DROP", ""), ("CREATE", "(id int)")] {
+                let (head, tail) = (format!("\x03{verb} TABLE `"), format!("` {rest}"));
+                let command = [head.as_bytes(), encoded, tail.as_bytes()].concat();
+                session.send_command(&command).await.unwrap();
+                session.read_packet().await.unwrap();
+            }
+            db.drain(&mut task).await;
+            assert_eq!(payload(&db.records[0].value)["source"]["table"], name);
+            assert_eq!(problems(&task), [format!("gap.{}.{name}", db.name)]);
+        }
+    }
+}
+
 #[test]
 fn former_keys_apply_and_others_are_noted_or_rejected() {
     let definition = || MySqlConnector { is_mariadb: false }.definition();

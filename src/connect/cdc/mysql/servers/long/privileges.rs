@@ -1,0 +1,54 @@
+//! Users from whom the catalog hides a part of what the binlog has.
+
+use super::*;
+
+impl Fixture {
+    /// Lets the connector log in as a new user, who has `grant` and the privileges for the binlog.
+    async fn restrict(&mut self, grant: &str) {
+        self.sql(&format!(
+            "CREATE USER $db IDENTIFIED BY 'secret'; GRANT {grant} TO $db; \
+             GRANT RELOAD, REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO $db"
+        ))
+        .await;
+        self.set("database.user=$db database.password=secret");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs MySQL or MariaDB"]
+async fn a_user_who_can_only_read_learns_of_cascading_foreign_keys() {
+    for server in testing::servers() {
+        let sql = format!(
+            "{TABLE}; \
+             CREATE TABLE c (a int, FOREIGN KEY (a) REFERENCES a (id) ON DELETE CASCADE); \
+             CREATE TABLE n (a int, FOREIGN KEY (a) REFERENCES a (id) ON UPDATE SET NULL); \
+             CREATE TABLE r (a int COMMENT ') ON DELETE CASCADE', \
+               CONSTRAINT `CASCADE` FOREIGN KEY (a) REFERENCES a (id) ON DELETE NO ACTION)"
+        );
+        let mut db = Fixture::new(&server, &sql, "").await;
+        db.restrict("SELECT ON $db.*").await;
+        assert!(db.review().await[1].contains("ON DELETE CASCADE"));
+        let expected = ["c", "n"].map(|table| format!("cascade.{}.{table}", db.name));
+        assert_eq!(problems(&db.start().await), expected);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs MySQL or MariaDB"]
+async fn a_table_or_column_that_the_snapshot_could_not_see_is_a_gap() {
+    for server in testing::servers() {
+        let sql = format!("{TABLE}; CREATE TABLE b LIKE a; CREATE TABLE c LIKE a");
+        let mut db = Fixture::new(&server, &sql, "column.exclude.list=$db.c.n").await;
+        db.restrict("SELECT (id) ON a").await;
+        db.sql("GRANT SELECT (id) ON c TO $db").await;
+        let mut task = db.start().await;
+        db.drain(&mut task).await;
+        for table in ["a", "b", "c"] {
+            db.sql(&format!("INSERT INTO {table} VALUES (1, 1)")).await;
+        }
+        assert_eq!(db.drain(&mut task).await.len(), 3);
+        assert_eq!(problems(&task), ["a", "b"].map(|table| format!("gap.{}.{table}.*", db.name)));
+        assert!(task.report().unwrap().problems().values().all(|it| it.contains("GRANT SELECT")));
+        assert_eq!(db.review().await[1].contains("foreign keys"), db.is_mariadb());
+    }
+}
