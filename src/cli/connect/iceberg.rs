@@ -33,6 +33,7 @@ use crate::{
 
 const CLASS: &str = "org.apache.iceberg.connect.IcebergSinkConnector";
 const WAREHOUSE: &str = "iceberg.catalog.warehouse";
+const GROUP: &str = "consumer.override.group.id";
 const URI: &str = "iceberg.catalog.uri";
 /// In the worker's warning about a relative warehouse, it precedes the absolute path.
 const RESOLVED: &str = "On this worker, it is ";
@@ -157,12 +158,16 @@ impl ToIceberg {
             ("iceberg.catalog.type", Some(if directory.is_some() { "hadoop" } else { "rest" })),
             (URI, self.catalog.as_deref()),
             (WAREHOUSE, self.warehouse.as_deref().or(directory)),
+            // DuckDB cannot read columns whose names differ only in case.
+            ("iceberg.tables.schema-case-insensitive", Some("true")),
+            // Iceberg reserves `_partition`.
+            ("ottla.column.partition", Some("_kafka_partition")),
             ("errors.tolerance", dead_letters.and(Some("all"))),
             ("errors.deadletterqueue.topic.name", dead_letters),
             ("errors.deadletterqueue.context.headers.enable", dead_letters.and(Some("true"))),
         ];
         config.extend(keys.into_iter().filter_map(|(key, to)| Some((key.into(), to?.into()))));
-        for part in ["key", "headers", "partition", "offset", "timestamp"] {
+        for part in ["key", "headers", "offset", "timestamp"] {
             config.insert(format!("ottla.column.{part}"), format!("_{part}"));
         }
         config.extend(self.set.iter().cloned());
@@ -202,6 +207,7 @@ pub(in crate::cli) async fn run(
         None => format!("iceberg-{}", args.topic).parse().map_err(Failure::usage)?,
     };
     let mut config = args.config(&name, args.converters(shared).await?);
+    check_group(client, workers, &name, &config).await?;
     resolve_warehouse(workers, &mut config).await;
     let definition = Definition { config: config.clone(), initial_state: None };
     let (result, warnings) =
@@ -230,6 +236,28 @@ pub(in crate::cli) async fn run(
          'ottla connect describe {name}' shows. To query it:\n\n  DuckDB:    {duckdb}\n  PyIceberg: {pyiceberg}",
         printable(&table.unwrap_or_default())
     ))
+}
+
+/// Fails if a deleted connector has left offsets, because the table would lack the records before
+/// them. A group that the user has chosen is meant to be continued.
+async fn check_group(
+    client: &Client,
+    workers: &ConnectClient,
+    name: &Name,
+    config: &Config,
+) -> Result<(), Failure> {
+    let group = format!("connect-{}", name.as_str());
+    if config.contains_key(GROUP) || client.committed(&group, None).await?.is_empty() {
+        return Ok(());
+    }
+    match workers.change(Method::GET, &name.path(""), None).await {
+        Err(error) if error.is_not_found() => Err(Failure::usage(format!(
+            "an earlier connector has left offsets in the group '{group}', so this one would not read \
+             the topic from its start. Run 'ottla group delete {group}' first, or continue from \
+             them with --set {GROUP}={group}"
+        ))),
+        found => Ok(found?),
+    }
 }
 
 /// Replaces a relative directory by the worker's absolute path. The validation that follows

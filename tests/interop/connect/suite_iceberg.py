@@ -4,6 +4,7 @@ import base64
 import json
 import math
 import os
+import subprocess
 import sys
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
@@ -229,11 +230,12 @@ def routed_tables_follow_altered_offsets() -> None:
     """records reach the tables that they name, and again after their offsets are altered"""
     lake, topic = Lake("rest"), create_topic(unique("routed"), 2)
     rows = [{"to": lake.name("ab"[n % 2]), "n": n} for n in range(8)]
-    produce_json(topic, rows[:4], 0)
+    # The catalog rejects this name, which must count as the fault of its record.
+    produce_json(topic, [{"to": lake.name("x%2f+#?")}, *rows[:4]], 0)
     produce_json(topic, rows[4:], 1)
     config = lake.sink_config(topic) | {"iceberg.tables.dynamic-enabled": "true", "iceberg.tables.route-field": "to"}
     del config["iceberg.tables"]
-    with WORKER.connector("routed", config | {"tasks.max": "2"}) as name:
+    with WORKER.connector("routed", config | {"tasks.max": "2", "errors.tolerance": "all"}) as name:
         lake.expect_rows(rows[::2], "a")
         lake.expect_rows(rows[1::2], "b")
         WORKER.ok("PUT", f"/connectors/{name}/stop")
@@ -243,6 +245,31 @@ def routed_tables_follow_altered_offsets() -> None:
         WORKER.ok("PUT", f"/connectors/{name}/resume")
         lake.expect_rows([*rows[::2], rows[6]], "a")
         lake.expect_rows([*rows[1::2], rows[7]], "b")
+
+
+def the_command_starts_over_only_from_the_start() -> None:
+    """`topic to-iceberg` rejects a deleted connector's offsets, and creates columns that every reader accepts"""
+    lake, topic = Lake("directory"), create_topic(unique("again"))
+    produce_json(topic, [{"s": {"a": 1}}, {"s": {"A": 2}}])
+    command = ["topic", "to-iceberg", topic, "--url", f"http://{WORKER.id}", "--value-format", "json"]
+    command += ["--warehouse", lake.properties["warehouse"], "--commit-interval", "1ms"]
+    command += ["--set", "ottla.column.timestamp=", "--table"]
+
+    def succeeds(*arguments: str) -> bool:
+        try:
+            ottla(*arguments)
+        except subprocess.CalledProcessError:
+            return False
+        return True
+
+    rows = [{"s": {"a": n + 1}, "_headers": [], "_kafka_partition": 0, "_offset": n} for n in range(2)]
+    for table in "ab":
+        expect(ottla(*command, lake.name(table))["warnings"], [], "warnings")
+        lake.expect_rows(rows, table)
+        wait_for("the group's offsets", lambda: WORKER.ok("GET", f"/connectors/iceberg-{topic}/offsets")["offsets"])
+        WORKER.ok("DELETE", f"/connectors/iceberg-{topic}")
+        expect(succeeds(*command, lake.name("c")), False, "success with the old offsets")
+        wait_for("the group's deletion", lambda: succeeds("group", "delete", f"connect-iceberg-{topic}"))
 
 
 def upkeep_keeps_rows_and_history() -> None:
@@ -382,6 +409,7 @@ CHECKS = [
     existing_tables_keep_their_types_and_partitions,
     record_columns_and_dead_letters,
     routed_tables_follow_altered_offsets,
+    the_command_starts_over_only_from_the_start,
     upkeep_keeps_rows_and_history,
     tiered_records_are_backfilled,
     mistakes_are_reported_and_change_nothing,

@@ -17,6 +17,7 @@ use ottla_core::base::{Clock, SystemClock, run_blocking_inline};
 use self::{directory::Warehouse, properties::Properties, rest::Rest};
 pub(crate) use self::{
     properties::{PREFIX, unused_keys},
+    rest::is_bad_request,
     storage::{Storage, Upload, check_store},
     table::{Outcome, PARALLEL_REQUESTS, Table, TableCatalog},
 };
@@ -139,11 +140,7 @@ impl Catalog {
         let create = async {
             schema.assign_ids(0);
             let spec = PartitionSpec::parse(partition_by, &schema)?;
-            if properties.remove("format-version").is_some_and(|version| version.trim() != "2") {
-                return Err(Error::fatal(
-                    "only format version 2 is supported; remove that property",
-                ));
-            }
+            properties.remove("format-version");
             for (key, value) in NEW_TABLE_PROPERTIES {
                 properties.entry(key.into()).or_insert_with(|| value.into());
             }

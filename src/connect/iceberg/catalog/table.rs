@@ -68,7 +68,8 @@ impl Table {
         self.metadata = Arc::new(same.ok_or_else(|| {
             Error::fatal(format!(
                 "the table {name} was dropped, renamed or replaced; restart the task to continue \
-                 in a new table, and first reset the connector's offsets to fill it from the start"
+                 in a new table. To fill that from the start, first reset the connector's offsets, \
+                 which also repeats the rows of its other tables"
             ))
         })?);
         Ok(())

@@ -7,6 +7,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 use super::{
+    buffer::Pool,
     encoder::Format,
     envelope::Input,
     evolve::{self, Names},
@@ -30,7 +31,7 @@ const NAME_MAPPING: &str = "schema.name-mapping.default";
 /// How often a schema change may lose against other commits before the task restarts.
 const SCHEMA_ATTEMPTS: usize = 20;
 const MAX_FIELDS_OF_SCHEMAS: usize = 50_000;
-/// A record is rejected only by a schema that was read at most this long ago.
+/// A record is rejected, or starts a commit, only with a schema that was read at most this long ago.
 const SCHEMA_MAX_AGE: Duration = Duration::from_secs(1);
 
 pub(super) struct Destination {
@@ -58,13 +59,14 @@ impl Destination {
         connector: &str,
         settings: &Settings,
         report: &Report,
+        pool: &Pool,
     ) -> Result<Self> {
         let (metadata, branch) =
             (table.metadata.clone(), settings.branch(&table.name().to_string()));
         let format = format(&metadata, settings)?;
         let writer = TableWriter::new(table, connector, branch);
         Ok(Self {
-            files: Files::new(format, writer.clone()),
+            files: Files::new(format, writer.clone(), pool.clone()),
             row: Row::default(),
             pending_rows: 0,
             stored: Offsets::new(),
@@ -97,7 +99,9 @@ impl Destination {
                 Ok(())
             });
         }
-        !is_new && self.files.format.layout.split(input, &mut self.row).is_ok()
+        // Another writer may have changed the table while this one was idle.
+        let is_stale = self.pending_rows == 0 && self.refreshed_at.elapsed() >= SCHEMA_MAX_AGE;
+        !is_new && !is_stale && self.files.format.layout.split(input, &mut self.row).is_ok()
     }
 
     /// Like [`Self::prepare`], but follows and makes schema changes.
@@ -114,6 +118,7 @@ impl Destination {
             let Some(extended) = extended.filter(|it| it.fields != current.schema.fields) else {
                 return current.split(input, &mut self.row);
             };
+            evolve::check_names(&extended, &self.metadata.partition_specs)?;
             let candidate = Layout::new(extended, current.spec.clone(), current.names.clone())?;
             candidate.split(input, &mut self.row)?;
             check_growth(&self.metadata)?;
@@ -148,7 +153,7 @@ impl Destination {
         next.retain(|source, next| !self.has(*source, *next - 1));
         self.writer.commit(self.files.take_all().await?, &next).await?;
         self.stored.extend(next);
-        self.pending_rows = 0;
+        (self.pending_rows, self.refreshed_at) = (0, Instant::now());
         self.follow(settings).await
     }
 }
@@ -215,6 +220,7 @@ pub(super) async fn create(
     let split = |schema: &Schema, spec| {
         Layout::new(schema.clone(), spec, names.clone())?.split(input, &mut Row::default())
     };
+    evolve::check_names(&schema, &[])?;
     split(&schema, PartitionSpec::default())?;
     let mut numbered = schema.clone();
     numbered.assign_ids(0);

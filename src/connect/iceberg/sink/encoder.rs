@@ -99,20 +99,24 @@ impl Encoder {
         self.0.flushed_row_groups().len() * self.0.schema_descr().num_columns() * CHUNK_BYTES
     }
 
-    /// Encodes whole rows as one row group.
-    pub(super) fn write(&mut self, format: &Format, cells: &[u8]) -> Result<()> {
+    /// Encodes blocks of whole rows as one row group.
+    pub(super) fn write(&mut self, format: &Format, blocks: &[Vec<u8>]) -> Result<()> {
         let leaves = &format.layout.leaves;
-        let (mut starts, mut at) = (vec![Vec::new(); leaves.len()], 0);
-        while at < cells.len() {
-            let number = usize::from(u16::from_le_bytes(array(&cells[at..])));
-            starts[number].push(at as u32);
-            at = value_range(&leaves[number], cells, at).map_or(at + CELL_HEAD, |it| it.end);
+        let (mut starts, mut base) = (vec![Vec::new(); leaves.len()], 0);
+        for cells in blocks {
+            let mut at = 0;
+            while at < cells.len() {
+                let number = usize::from(u16::from_le_bytes(array(&cells[at..])));
+                starts[number].push((base + at) as u32);
+                at = value_range(&leaves[number], cells, at).map_or(at + CELL_HEAD, |it| it.end);
+            }
+            base += at;
         }
         let mut group = self.0.next_row_group().map_err(failed)?;
         for (leaf, starts) in leaves.iter().zip(starts) {
             let column = group.next_column().map_err(failed)?;
             let mut column = column.ok_or_else(|| failed("a column is missing"))?;
-            Chunk { leaf, cells, starts: &starts }.write(column.untyped()).map_err(failed)?;
+            Chunk { leaf, blocks, starts: &starts }.write(column.untyped()).map_err(failed)?;
             column.close().map_err(failed)?;
         }
         group.close().map(drop).map_err(failed)
@@ -149,7 +153,8 @@ fn value_range(leaf: &Leaf, cells: &[u8], at: usize) -> Option<std::ops::Range<u
 /// The cells of one leaf.
 struct Chunk<'a> {
     leaf: &'a Leaf,
-    cells: &'a [u8],
+    blocks: &'a [Vec<u8>],
+    /// Ascending positions in the concatenated blocks.
     starts: &'a [u32],
 }
 
@@ -197,16 +202,22 @@ impl Chunk<'_> {
         mut read: impl FnMut(&[u8]) -> T::T,
     ) -> ParquetResult<()> {
         let (mut values, mut defined, mut repeats) = (Vec::new(), Vec::new(), Vec::new());
-        let mut starts = self.starts.iter().map(|at| *at as usize).peekable();
-        while starts.peek().is_some() {
+        let (mut block, mut base) = (0, 0);
+        let cells = self.starts.iter().map(|at| {
+            while *at as usize >= base + self.blocks[block].len() {
+                base += self.blocks[block].len();
+                block += 1;
+            }
+            &self.blocks[block][*at as usize - base..]
+        });
+        let mut cells = cells.peekable();
+        while cells.peek().is_some() {
             // A batch ends between two rows.
-            while let Some(at) =
-                starts.next_if(|at| defined.len() < BATCH_CELLS || self.cells[at + 3] > 0)
+            while let Some(cell) = cells.next_if(|cell| defined.len() < BATCH_CELLS || cell[3] > 0)
             {
-                defined.push(i16::from(self.cells[at + 2]));
-                repeats.push(i16::from(self.cells[at + 3]));
-                values
-                    .extend(value_range(self.leaf, self.cells, at).map(|it| read(&self.cells[it])));
+                defined.push(i16::from(cell[2]));
+                repeats.push(i16::from(cell[3]));
+                values.extend(value_range(self.leaf, cell, 0).map(|it| read(&cell[it])));
             }
             writer.write_batch(&values, Some(&defined), Some(&repeats))?;
             values.clear();

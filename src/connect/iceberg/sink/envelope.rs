@@ -6,9 +6,12 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::{keys, values};
-use crate::api::{
-    Config, Data, Error, Field, Header, Problem, Result, Schema, SchemaRef, SinkRecord, Type,
-    Value, logical,
+use crate::{
+    api::{
+        Config, Data, Error, Field, Header, Problem, Result, Schema, SchemaRef, SinkRecord, Type,
+        Value, logical,
+    },
+    converter::{avro, json},
 };
 
 /// A value, and its schema if it has one.
@@ -48,6 +51,15 @@ impl<'a> Typed<'a> {
         });
         declared
             .chain(entries.iter().filter_map(move |(key, it)| Some((key.as_str()?, self.item(it)))))
+    }
+
+    /// The member that is set if this is a union, and otherwise the value itself.
+    pub(super) fn member(self) -> Self {
+        let is_union = |it: &Schema| it.is_named(avro::UNION) || it.is_named(json::UNION);
+        if !matches!(self.value, Value::Struct(_)) || !self.schema.is_some_and(is_union) {
+            return self;
+        }
+        self.fields().map(|(_, member)| member).find(|it| !it.value.is_null()).unwrap_or(self)
     }
 
     /// An element of this array, or a value of this map.

@@ -4,6 +4,8 @@
 //! columns, widens types and makes columns optional. A new field has the ID 0. What it cannot
 //! reconcile stays unchanged, and the record then does not fit.
 
+use std::collections::BTreeSet;
+
 use indexmap::IndexMap;
 use serde_json::Value as Json;
 
@@ -12,8 +14,8 @@ use super::{
     values::{self, Losses},
 };
 use crate::{
-    api::{self, Value, logical},
-    iceberg::spec::{Field, Schema, Type},
+    api::{self, Error, Result, Value, logical},
+    iceberg::spec::{Field, PartitionSpec, Schema, Type},
 };
 
 const MAX_PRECISION: u8 = 38;
@@ -96,6 +98,25 @@ pub(super) fn extend(schema: &Schema, input: &Input<'_>, names: &Names) -> Schem
     let evolver = Evolver { names, identifiers: &schema.identifier_field_ids };
     evolver.merge_fields(&mut extended.fields, input.fields());
     extended
+}
+
+/// Rejects a schema that catalogs and readers would reject. They name a column by its path.
+pub(super) fn check_names(schema: &Schema, specs: &[PartitionSpec]) -> Result<()> {
+    let mut pending = Vec::from_iter(schema.fields.iter().map(|it| (it.name.clone(), it)));
+    let mut paths = BTreeSet::new();
+    while let Some((path, field)) = pending.pop() {
+        let mut partitions = specs.iter().flat_map(|spec| &spec.fields);
+        if paths.contains(&path) || field.id == 0 && partitions.any(|it| it.name == path) {
+            return Err(Error::data(format!(
+                "the field '{path:.200}' cannot get a column, because another column or a partition \
+                 field has that name; rename it with a transform"
+            )));
+        }
+        let children = field.kind.children().into_iter();
+        pending.extend(children.map(|child| (format!("{path}.{}", child.name), child)));
+        paths.insert(path);
+    }
+    Ok(())
 }
 
 /// Whether a value shows a type. A null, an empty array and an empty object without a schema do not.
@@ -215,7 +236,7 @@ impl Evolver<'_> {
                     widen(&mut keys.kind, is_new, source.key(&Value::Null));
                 }
             }
-            (kind, _) => widen(kind, is_new, source),
+            (kind, _) => widen(kind, is_new, source.member()),
         }
     }
 }

@@ -5,6 +5,7 @@ use indexmap::IndexMap;
 use ottla_core::base::run_blocking_inline;
 
 use super::{
+    buffer::{Cells, Pool},
     encoder::{Encoder, Format},
     layout::Row,
 };
@@ -29,26 +30,32 @@ pub(super) fn never_data(error: Error) -> Error {
 /// The open file of a table partition.
 #[derive(Default)]
 struct Open {
-    cells: Vec<u8>,
+    cells: Cells,
     /// From the first row group on.
     output: Option<Box<(Encoder, NewFile)>>,
 }
 
 impl Open {
     fn memory(&self) -> usize {
-        self.cells.capacity() + self.output.as_ref().map_or(0, |it| it.0.memory() + it.1.buffered())
+        self.cells.memory + self.output.as_ref().map_or(0, |it| it.0.memory() + it.1.buffered())
     }
 
     /// Encodes the cells as a row group, and returns the file.
-    fn encode(&mut self, format: &Format, writer: &TableWriter) -> Result<Box<(Encoder, NewFile)>> {
+    fn encode(
+        &mut self,
+        format: &Format,
+        writer: &TableWriter,
+        pool: &Pool,
+    ) -> Result<Box<(Encoder, NewFile)>> {
         let mut output = match self.output.take() {
             Some(output) => output,
             None => (Encoder::new(format)?, writer.new_file(format.layout.schema.id)?).into(),
         };
         let cells = std::mem::take(&mut self.cells);
-        if !cells.is_empty() {
-            run_blocking_inline(|| output.0.write(format, &cells))?;
+        if cells.size > 0 {
+            run_blocking_inline(|| output.0.write(format, &cells.blocks))?;
         }
+        pool.recycle(cells);
         Ok(output)
     }
 
@@ -57,8 +64,9 @@ impl Open {
         partition: PartitionValues,
         format: &Format,
         writer: &TableWriter,
+        pool: &Pool,
     ) -> Result<WrittenFile> {
-        let (mut encoder, mut file) = *self.encode(format, writer)?;
+        let (mut encoder, mut file) = *self.encode(format, writer, pool)?;
         let data = DataFile { partition, ..encoder.finish(format)? };
         file.write(&encoder.take_output()).await?;
         file.finish(data).await
@@ -68,6 +76,7 @@ impl Open {
 pub(super) struct Files {
     pub(super) format: Format,
     writer: TableWriter,
+    pool: Pool,
     open: IndexMap<PartitionValues, Open>,
     finished: Vec<WrittenFile>,
     open_bytes: usize,
@@ -75,10 +84,11 @@ pub(super) struct Files {
 }
 
 impl Files {
-    pub(super) fn new(format: Format, writer: TableWriter) -> Self {
+    pub(super) fn new(format: Format, writer: TableWriter, pool: Pool) -> Self {
         Self {
             format,
             writer,
+            pool,
             open: IndexMap::new(),
             finished: Vec::new(),
             open_bytes: 0,
@@ -108,21 +118,17 @@ impl Files {
             None => self.open.insert_full(row.partition.clone(), Open::default()).0,
         };
         let (cells, options) = (&mut self.open[position].cells, &self.format.options);
-        let before = cells.capacity();
-        if before - cells.len() < row.cells.len() {
-            // Doubling would leave up to half of the buffer memory unused.
-            cells.reserve_exact(row.cells.len().max(cells.len() / 4));
-        }
-        cells.extend_from_slice(&row.cells);
-        self.open_bytes += cells.capacity() - before;
-        (cells.len() >= options.row_group_bytes.min(options.file_bytes)).then_some(position)
+        let before = cells.memory;
+        cells.push(&row.cells, &self.pool);
+        self.open_bytes += cells.memory - before;
+        (cells.size >= options.row_group_bytes.min(options.file_bytes)).then_some(position)
     }
 
     /// Writes a row group, and finishes the file if that reaches its target size.
     pub(super) async fn flush(&mut self, position: usize) -> Result<()> {
         let open = &mut self.open[position];
         self.open_bytes -= open.memory();
-        let mut output = open.encode(&self.format, &self.writer).map_err(never_data)?;
+        let mut output = open.encode(&self.format, &self.writer, &self.pool).map_err(never_data)?;
         output.1.write(&output.0.take_output()).await.map_err(never_data)?;
         let is_full = output.0.size() >= self.format.options.file_bytes;
         open.output = Some(output);
@@ -137,7 +143,7 @@ impl Files {
     /// Frees memory of the largest files.
     pub(super) async fn relieve(&mut self) -> Result<()> {
         self.open.sort_by_cached_key(|_, open| open.memory());
-        if self.open.last().is_some_and(|(_, open)| open.cells.len() >= MIN_ROW_GROUP_BYTES) {
+        if self.open.last().is_some_and(|(_, open)| open.cells.size >= MIN_ROW_GROUP_BYTES) {
             return self.flush(self.open.len() - 1).await;
         }
         self.finish_from(self.open.len().saturating_sub(self.open.len().div_ceil(8))).await
@@ -159,8 +165,9 @@ impl Files {
     async fn finish_from(&mut self, first: usize) -> Result<()> {
         let open: Vec<_> = self.open.drain(first..).collect();
         self.open_bytes -= open.iter().map(|(_, open)| open.memory()).sum::<usize>();
-        let (format, writer) = (&self.format, &self.writer);
-        let uploads = stream::iter(open).map(|(values, open)| open.finish(values, format, writer));
+        let (format, writer, pool) = (&self.format, &self.writer, &self.pool);
+        let uploads =
+            stream::iter(open).map(|(values, open)| open.finish(values, format, writer, pool));
         let finished: Vec<_> =
             uploads.buffer_unordered(CONCURRENCY).try_collect().await.map_err(never_data)?;
         self.finished_bytes += finished.iter().map(|it| it.data.memory()).sum::<usize>();

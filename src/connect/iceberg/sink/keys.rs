@@ -49,6 +49,8 @@ const TUNING: &[&str] = &[
     "iceberg.kafka.*",
 ];
 
+const RESERVED_COLUMNS: [&str; 5] = ["_deleted", "_file", "_partition", "_pos", "_spec_id"];
+
 const NO_UPSERTS: &str = "the sink only appends, and cannot upsert or delete rows. Append the \
     changes to one table, and apply them to another with MERGE INTO";
 const NO_HADOOP: &str = "the worker has no Hadoop; set the store's keys as iceberg.catalog.s3.*";
@@ -103,6 +105,12 @@ pub(super) fn ignored(config: &Config) -> Vec<Problem> {
             _ => continue,
         };
         ignore(true, &[key], reason);
+    }
+    for (key, name) in config.raw() {
+        if key.starts_with("ottla.column.") && RESERVED_COLUMNS.contains(&name.trim()) {
+            let message = format!("Iceberg reserves '{name}', so Spark cannot read it; rename it");
+            warnings.push(Problem::new(key, message));
+        }
     }
     warnings
 }

@@ -195,7 +195,7 @@ impl Layout {
         }
         let level = |index| if index == 0 { repeats } else { column.repeated + 1 };
         match (&column.shape, source.value) {
-            (Shape::Leaf, _) => self.leaf(column, source, repeats, row),
+            (Shape::Leaf, _) => self.leaf(column, source.member(), repeats, row),
             (Shape::Struct(group), _) if source.has_fields() => {
                 self.group(group, &column.path, source.fields(), repeats, row)
             }

@@ -3,6 +3,7 @@
 //! A record passes `envelope`, `layout` (with `values` and `evolve`), `files` and `encoder`. `task`
 //! states the invariants.
 
+mod buffer;
 mod destination;
 mod encoder;
 mod envelope;

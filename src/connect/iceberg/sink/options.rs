@@ -95,7 +95,11 @@ impl WriteOptions {
         if properties.get(FORMAT).is_some_and(|it| !it.trim().eq_ignore_ascii_case("parquet")) {
             return Err(Problem::new(format!("{prefix}{FORMAT}"), "the sink writes only Parquet"));
         }
-        let checked = Self::new(properties.clone()).map(drop);
+        if properties.get("format-version").is_some_and(|it| it.trim() != "2") {
+            let message = "only format version 2 is supported; remove that property";
+            return Err(Problem::new(format!("{prefix}format-version"), message));
+        }
+        let checked = Self::new(properties.clone()).and_then(|_| check_upkeep(properties));
         checked.map_err(|it| Problem::new(format!("{prefix}{}", it.key), it.message))
     }
 
@@ -136,6 +140,22 @@ impl WriteOptions {
         };
         filtered.fold(self.parquet.clone(), enable).build()
     }
+}
+
+/// Checks the properties that are first read after a table has been created.
+fn check_upkeep(properties: &RawConfig) -> Result<(), Problem> {
+    for key in [
+        "history.expire.max-snapshot-age-ms",
+        "history.expire.min-snapshots-to-keep",
+        "ottla.history.max-snapshots",
+        "ottla.upkeep.grace-ms",
+    ] {
+        parse::<u64>(properties, key).map_err(|_| invalid(key, "give a number without a unit"))?;
+    }
+    for key in ["commit.manifest-merge.enabled", "gc.enabled", "ottla.upkeep.enabled"] {
+        parse::<bool>(properties, key).map_err(|_| invalid(key, "give true or false"))?;
+    }
+    Ok(())
 }
 
 fn invalid(key: &str, expected: &str) -> Problem {

@@ -186,6 +186,12 @@ fn check_terms(config: &Config, key: &str) -> Result<(), Problem> {
         Regex::new(pattern).expect("the pattern is valid")
     });
     let terms = terms(config.raw().get(key).map_or("", String::as_str));
+    let mut times = BTreeSet::new();
+    for (transform, column) in terms.iter().filter_map(|it| it.strip_suffix(')')?.split_once('(')) {
+        if !["bucket", "truncate"].contains(&transform) && !times.insert(column.trim()) {
+            return Err(Problem::new(key, format!("'{column}' has two time transforms; keep one")));
+        }
+    }
     terms.iter().find(|term| !TERM.is_match(term)).map_or(Ok(()), |term| {
         let message = format!(
             "'{term}' is not a partition field; use COLUMN, year(COLUMN), month(COLUMN), \

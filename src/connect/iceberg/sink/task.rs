@@ -21,6 +21,7 @@ use ottla_core::base::TopicId;
 use tokio::time::Instant;
 
 use super::{
+    buffer::Pool,
     destination::{self, Destination},
     envelope::{Input, Typed},
     files::{CONCURRENCY, never_data},
@@ -28,9 +29,11 @@ use super::{
     values::{self, Losses},
 };
 use crate::{
-    api::{Commits, Data, Error, Rejected, Report, Result, SinkOffsets, SinkRecord, SinkTask},
+    api::{
+        Commits, Data, Error, Origin, Rejected, Report, Result, SinkOffsets, SinkRecord, SinkTask,
+    },
     iceberg::{
-        catalog::{Catalog, TableName},
+        catalog::{Catalog, TableName, is_bad_request},
         commit::{Handover, Offsets, Source, TableWriter},
     },
 };
@@ -42,6 +45,8 @@ const MAX_FINISHED_BYTES: usize = 8 << 20;
 
 struct Owned {
     source: Source,
+    /// Where the task has resumed.
+    start: Option<i64>,
     /// The offset after the last record that was handled.
     next: Option<i64>,
     first_pending: Option<i64>,
@@ -62,6 +67,7 @@ pub(super) struct Task {
     /// The positions of the current record's tables.
     targets: Vec<usize>,
     memory: usize,
+    pool: Pool,
     is_last_commit: bool,
     commits: Commits,
     report: Report,
@@ -84,6 +90,7 @@ impl Task {
             checked_at: Instant::now(),
             targets: Vec::new(),
             memory: 0,
+            pool: Pool::default(),
             is_last_commit: false,
             commits: Commits::default(),
             report,
@@ -100,7 +107,10 @@ impl Task {
         let mut sources = Vec::new();
         for (partition, _) in partitions {
             let source = source(&self.topic_ids, partition)?;
-            self.owned.insert(partition.clone(), Owned { source, next: None, first_pending: None });
+            self.owned.insert(
+                partition.clone(),
+                Owned { source, start: None, next: None, first_pending: None },
+            );
             sources.push(source);
         }
         let settings = self.settings.clone();
@@ -120,7 +130,11 @@ impl Task {
             let everywhere = settings.tables.iter().map(|(name, _)| stored(name)).min().flatten();
             Some((partition.clone(), everywhere.max(*committed)?))
         };
-        Ok(partitions.iter().zip(&sources).filter_map(start).collect())
+        let starts: SinkOffsets = partitions.iter().zip(&sources).filter_map(start).collect();
+        for (partition, owned) in &mut self.owned {
+            owned.start = owned.start.or_else(|| starts.get(partition).copied());
+        }
+        Ok(starts)
     }
 
     /// A table's handover runs when it is opened, but a routed table may never get another record.
@@ -145,7 +159,16 @@ impl Task {
     async fn load(&mut self, name: &str, input: Option<&Input<'_>>) -> Result<Option<usize>> {
         let (catalog, settings) = (&self.catalog, &*self.settings);
         let parsed = TableName::parse(name).map_err(Error::data)?;
-        let table = match (catalog.load_table(&parsed).await.map_err(never_data)?, input) {
+        // Catalogs differ in the characters that they allow, and a routed name is a record's fault.
+        let is_unusual =
+            name.contains(|it: char| !it.is_ascii_alphanumeric() && !"._".contains(it));
+        let loaded = match catalog.load_table(&parsed).await {
+            Err(error) if settings.is_dynamic() && is_unusual && is_bad_request(&error) => {
+                return Err(Error::data(error));
+            }
+            loaded => loaded.map_err(never_data)?,
+        };
+        let table = match (loaded, input) {
             (Some(table), _) => table,
             (None, _) if settings.is_dynamic() && !settings.creates_tables => return Ok(None),
             (None, Some(input)) => destination::create(catalog, &parsed, input, settings).await?,
@@ -155,7 +178,8 @@ impl Task {
                     .map(|()| None);
             }
         };
-        let mut table = Destination::new(table, &self.connector, settings, &self.report)?;
+        let mut table =
+            Destination::new(table, &self.connector, settings, &self.report, &self.pool)?;
         if let Some(handover) = &mut self.handover {
             handover.finish(&table.writer, &self.report).await.map_err(never_data)?;
         }
@@ -176,6 +200,21 @@ impl Task {
         Ok(position)
     }
 
+    /// Fails if the consumer has gone back, because the tables would take new records for stored ones.
+    fn source_of(&self, Origin { partition, offset }: &Origin) -> Result<Source> {
+        let closed =
+            || Error::retriable(format!("received a record of {partition}, which is closed"));
+        let owned = self.owned.get(partition).ok_or_else(closed)?;
+        match owned.start.max(owned.next) {
+            Some(expected) if *offset < expected => Err(Error::fatal(format!(
+                "received offset {offset} of {partition} instead of {expected}, so the log was \
+                 truncated or the connector's offset is beyond its end; stop the connector, and set \
+                 the first offset that its tables lack with 'ottla connect offsets'"
+            ))),
+            _ => Ok(owned.source),
+        }
+    }
+
     async fn write_all(
         &mut self,
         records: Vec<SinkRecord>,
@@ -184,13 +223,7 @@ impl Task {
         let (settings, mut rejected) = (self.settings.clone(), Vec::new());
         for record in records {
             let origin = record.origin.clone();
-            let source =
-                self.owned.get(&origin.partition).map(|it| it.source).ok_or_else(|| {
-                    Error::retriable(format!(
-                        "received a record of {}, which is closed",
-                        origin.partition
-                    ))
-                })?;
+            let source = self.source_of(&origin)?;
             let before = self.commits.pending_rows;
             match self.write(source, record, &settings).await {
                 Err(error @ Error::Data(_)) => {

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     api::*,
-    converter::json,
+    converter::{avro, json},
     iceberg::{
         catalog::TableName,
         spec::{self, Literal, PartitionSpec, Type as Kind},
@@ -191,6 +191,7 @@ fn times_keep_their_unit_and_report_what_they_lose() {
         (Data::new(named("io.debezium.time.NanoTimestamp"), Value::Int64(-1)), -1, (true, false)),
         (nanos(2000), 1002, (false, false)),
         (nanos(2001), 1002, (true, false)),
+        (data("\"1970-01-01T00:00:60Z\""), 59_000_000, (true, false)),
         (data("\"1970-01-01T00:00:01+02:00\""), 1_000_000, (false, true)),
     ] {
         let mut found = Losses::default();
@@ -243,7 +244,7 @@ fn a_file_has_nested_values_field_ids_and_statistics() {
     let (mut encoder, mut row) = (Encoder::new(&format).unwrap(), Row::default());
     for text in texts {
         format.layout.split(&input(data(text)), &mut row).unwrap();
-        encoder.write(&format, &row.cells).unwrap();
+        encoder.write(&format, std::slice::from_ref(&row.cells)).unwrap();
     }
     let (file, bytes) = (encoder.finish(&format).unwrap(), encoder.take_output());
     let expected = [
@@ -311,6 +312,86 @@ async fn a_record_that_does_not_fit_changes_no_table() {
         let (mut task, _) = it.open(&format!(".evolve-schema-enabled=false|{keys}"), None).await;
         assert_eq!(task.put(records(6, &[r#"{"z": 1}"#]), true).await.unwrap().len(), count);
     }
+}
+
+#[tokio::test]
+async fn a_field_whose_name_is_taken_is_rejected() {
+    let it = Fixture::new();
+    let (mut task, _) = it.open(".default-partition-by=bucket(id, 2)", None).await;
+    let values = [
+        r#"{"id": 0, "a": {"b": 1}, "a.b": 2}"#,
+        r#"{"id": 1, "a": {"b": 1}, "l": [1], "x.y": 1}"#,
+        r#"{"a.b": 2}"#,
+        r#"{"l.element": 2}"#,
+        r#"{"x": {"y": 2}}"#,
+        r#"{"id_bucket": 2}"#,
+        r#"{"a.c": 2}"#,
+    ];
+    let rejected = task.put(records(0, &values), true).await.unwrap();
+    assert_eq!(Vec::from_iter(rejected.iter().map(|it| it.origin.offset)), [0, 2, 3, 4, 5]);
+}
+
+#[tokio::test]
+async fn a_log_that_goes_back_fails_the_task() {
+    let it = Fixture::new();
+    let (mut running, _) = it.open("", None).await;
+    running.put(records(9, &[r#"{"a": 1}"#]), true).await.unwrap();
+    commit(&mut running, 10).await.unwrap();
+    for mut task in [running, it.open("", None).await.0] {
+        let result = task.put(records(3, &[r#"{"a": 2}"#]), true).await;
+        assert!(matches!(result, Err(Error::Fatal(text)) if text.contains("instead of 10")));
+    }
+}
+
+#[tokio::test]
+async fn a_field_that_becomes_a_union_or_a_string_keeps_its_value_or_is_rejected() {
+    let it = Fixture::new();
+    let (mut task, _) = it.open("", None).await;
+    let members = [("string", Type::String), ("int", Type::Int32)]
+        .map(|(name, kind)| Field::new(name, Schema::new(kind).with_optional(true)));
+    let union = Schema::new(Type::Struct(members.into())).with_name(avro::UNION);
+    let fields = vec![Field::new("s", union.clone()), Field::new("n", union)];
+    let values = [vec!["b".into(), Value::Null], vec![Value::Null, Value::Int32(2)]];
+    let mut both = records(0, &[r#"{"s": "a", "n": 1}"#, "null"]);
+    both[1].record.value = Data::new(
+        Schema::new(Type::Struct(fields)),
+        Value::Struct(values.map(Value::Struct).into()),
+    );
+    assert_eq!(task.put(both, false).await, Ok(Vec::new()));
+    commit(&mut task, 2).await.unwrap();
+    assert_eq!(it.rows("db.t"), ["{s: 'a', n: 1}", "{s: 'b', n: 2}"]);
+
+    let text = Data::new(Schema::new(Type::String), Value::String("abcd".into()));
+    assert!(values::convert(&Kind::Binary, Typed::of(&text), &mut Losses::default()).is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_task_follows_another_writers_schema() {
+    let it = Fixture::new();
+    let (mut other, _) = it.open("", None).await;
+    other.put(records(0, &[r#"{"a": 1}"#]), false).await.unwrap();
+    let (mut task, _) =
+        it.open(".evolve-schema-enabled=false|ottla.unknown.fields=drop", None).await;
+    other.put(records(1, &[r#"{"z": 1}"#]), false).await.unwrap();
+    tokio::time::advance(std::time::Duration::from_secs(1)).await;
+    task.put(records(0, &[r#"{"z": 1}"#]), false).await.unwrap();
+    assert!(task.report().unwrap().altered().is_empty());
+}
+
+#[tokio::test]
+async fn rows_of_any_size_survive_the_reuse_of_blocks() {
+    let it = Fixture::new();
+    let ((mut task, _), mut expected) = (it.open("", None).await, Vec::new());
+    for n in 10..70 {
+        let text = "x".repeat([0, 3000, 7, 6000, 9000][n as usize % 5]);
+        let value = format!(r#"{{"n": {n}, "l": ["{text}", null]}}"#);
+        task.put(records(n, &[&value]), false).await.unwrap();
+        expected.push(format!("{{n: {n}, l: ['{text}', null]}}"));
+        if n % 20 == 9 {
+            commit(&mut task, n + 1).await.unwrap();
+        }
+    }
+    assert!(it.rows("db.t") == expected);
 }
 
 #[tokio::test]
@@ -393,6 +474,10 @@ async fn each_key_is_used_rejected_or_warned_about() {
         (".write-props.write.parquet.compression-codec=lzo", "the sink has zstd", ""),
         (".write-props.write.orc.stripe-size-bytes=1", "", "has no effect"),
         (".default-partition-by=week(a)", "is not a partition field", ""),
+        (".default-partition-by=day(a), hour(a)", "two time transforms", ""),
+        (".auto-create-props.format-version=3", "only format version 2", ""),
+        (".auto-create-props.ottla.upkeep.grace-ms=1h", "without a unit", ""),
+        ("ottla.column.partition=_partition", "", "Iceberg reserves"),
         (".route-field=to", "no record would reach 'db.t'", ""),
         (".dynamic-enabled=true", "disable dynamic routing", ""),
         ("iceberg.connect.group-id=old", "set consumer.override.group.id", ""),
@@ -404,7 +489,7 @@ async fn each_key_is_used_rejected_or_warned_about() {
     ] {
         let definition = keys::definition().open(&["name", "consumer.*"]);
         let mut raw = it.raw(keys);
-        raw.retain(|key, _| !key.contains("auto-create-props"));
+        raw.retain(|key, _| !key.ends_with("upkeep.enabled"));
         let mut found = definition.validate(&raw);
         if let Ok(config) = definition.parse(raw) {
             let online = IcebergSink.review(&config, &it.environment).await;

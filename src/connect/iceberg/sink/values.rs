@@ -55,7 +55,7 @@ impl Scalar<'_> {
 /// What a row lacks of its record.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Losses {
-    /// A time had digits below a microsecond.
+    /// A time had digits below a microsecond, or was a leap second.
     pub(super) time_truncated: bool,
     /// A text had a UTC offset, and its column has no time zone.
     pub(super) time_zone_dropped: bool,
@@ -165,6 +165,8 @@ fn narrow<T: TryFrom<i128>>(number: i128) -> Result<T, &'static str> {
 fn binary<'a>(kind: &Type, source: Typed<'a>) -> Result<Cow<'a, [u8]>, &'static str> {
     let bytes: Cow<'_, [u8]> = match source.value {
         Value::Bytes(bytes) if decimal_bytes(source).is_none() => Cow::Borrowed(bytes),
+        // Avro lets bytes become a string, which is not Base64 even if it reads as such.
+        Value::String(_) if source.schema.is_some() => return Err("is a string"),
         Value::String(text) => BASE64_STANDARD.decode(&**text).map_err(|_| "is not Base64")?.into(),
         _ => return Err(MISMATCH),
     };
@@ -290,6 +292,10 @@ fn parse_time(kind: &Type, text: &str, losses: &mut Losses) -> Option<i128> {
         _ => text,
     });
     let pieces = pieces.ok()?;
+    // The parser reads a leap second as the second before it.
+    let clock = text.split_once(['T', 't', ' ']).map_or(text, |it| it.1);
+    losses.time_truncated |= pieces.time().is_some_and(|it| it.second() == 59)
+        && clock.bytes().filter(u8::is_ascii_digit).nth(4) == Some(b'6');
     let local = pieces.date().to_datetime(pieces.time().unwrap_or_default());
     let nanos = local.duration_since(civil::DateTime::constant(1970, 1, 1, 0, 0, 0, 0)).as_nanos();
     let offset = pieces.to_numeric_offset().map_or(0, |it| i128::from(it.seconds()));

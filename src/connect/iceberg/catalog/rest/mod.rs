@@ -59,6 +59,11 @@ impl Session {
     }
 }
 
+/// Whether the catalog has returned status 400.
+pub(crate) fn is_bad_request(error: &Error) -> bool {
+    matches!(error, Error::Fatal(text) if text.contains("the catalog ") && text.contains("returned 400"))
+}
+
 fn parse(url: &str) -> Result<Url> {
     url.parse().map_err(|error| Error::fatal(format!("a catalog URL is invalid: {error}")))
 }
@@ -174,9 +179,7 @@ impl Rest {
             }
             let children = match self.pages(&children, "namespaces", &mut budget).await {
                 // A catalog with one level of namespaces may reject the parent.
-                Err(Error::Fatal(text))
-                    if !namespace.is_empty() && text.contains("returned 400") =>
-                {
+                Err(error) if !namespace.is_empty() && is_bad_request(&error) => {
                     continue;
                 }
                 children => children?,
