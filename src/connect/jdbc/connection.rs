@@ -134,7 +134,9 @@ fn from_keys(
 /// Adds a warning for each parameter that has no effect on the URL's database.
 pub(super) fn review(config: &Config, errors: Vec<Problem>) -> Validation {
     let ignored = |key: &str, name: &str| {
-        Problem::new(key, format!("{name} has no effect in Ottla, and is ignored"))
+        let is_zone = name.to_ascii_lowercase().ends_with("timezone");
+        let advice = if is_zone { "; set the connector's zone, such as db.timezone" } else { "" };
+        Problem::new(key, format!("{name} has no effect in Ottla, and is ignored{advice}"))
     };
     let mut warnings = Vec::new();
     if let Ok(url) = parse_url(config.text(URL)) {

@@ -52,6 +52,9 @@ const IGNORED: &str = "allowMultiQueries autoReconnect autoReconnectForPools cac
     useJDBCCompliantTimezoneShift useLegacyDatetimeCode useLocalSessionState \
     useOldAliasMetadataBehavior useServerPrepStmts useTimezone useUnicode";
 
+/// Sessions use TLS 1.2 or 1.3, so these are ignored only if they allow the older one.
+const TLS_VERSIONS: [&str; 2] = ["enabledTLSProtocols", "tlsVersions"];
+
 /// Parameters that affect security or data, with the value that changes nothing.
 const UNSUPPORTED: [(&str, &str); 5] = [
     ("allowLoadLocalInfile", "false"),
@@ -114,7 +117,7 @@ impl Parameters {
 }
 
 pub(super) fn is_ignored(name: &str) -> bool {
-    IGNORED.split(' ').any(|ignored| ignored.eq_ignore_ascii_case(name))
+    IGNORED.split(' ').chain(TLS_VERSIONS).any(|ignored| ignored.eq_ignore_ascii_case(name))
 }
 
 /// Rejects unknown parameters too, because a misspelled `sslMode` would disable verification.
@@ -122,7 +125,7 @@ fn check_parameter(name: &str, value: &str) -> Result<(), String> {
     let is = |other: &str| other.trim_start_matches("connection.").eq_ignore_ascii_case(name);
     let is_known = ["user", "password", "connectTimeout"].into_iter().any(is)
         || PARAMETERS.iter().any(|key| is(key.name))
-        || is_ignored(name)
+        || is_ignored(name) && (value.contains("TLSv1.2") || !TLS_VERSIONS.into_iter().any(is))
         || UNSUPPORTED.iter().any(|(it, harmless)| is(it) && harmless.eq_ignore_ascii_case(value));
     if is_known { Ok(()) } else { Err(unsupported_parameter(name, value)) }
 }

@@ -65,6 +65,8 @@ pub(super) enum Cause {
     ReadOnly,
     LockTimeout,
     MissingSession,
+    /// One of MySQL's global privileges.
+    MissingPrivilege,
     Other,
 }
 
@@ -97,6 +99,7 @@ impl From<Failure> for Fault {
             1062 | 1586 => Cause::Conflict,
             1792 => Cause::ReadOnly,
             1205 => Cause::LockTimeout,
+            1227 => Cause::MissingPrivilege,
             1094 => Cause::MissingSession,
             _ => Cause::Other,
         };

@@ -160,6 +160,14 @@ impl Inspector {
                     found.problems.insert(format!("policy {name}"), message);
                 }
             }
+            Count::Collated if count > 0 => {
+                let message = format!(
+                    "table {name} took keys that differ in case, accents or trailing spaces for one \
+                     row. If the source tells them apart, rows are lost; give the key the collation \
+                     utf8mb4_0900_bin, or utf8mb4_nopad_bin in MariaDB, and write those records again"
+                );
+                found.problems.insert(format!("collation {name}"), message);
+            }
             Count::KeptIdentity if count > 0 => {
                 found.alter("identity_kept", count);
                 let message = format!(

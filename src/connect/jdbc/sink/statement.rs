@@ -32,6 +32,8 @@ pub(super) enum Count {
     Inserted,
     /// The rows whose identity column has another value, which no update can set.
     KeptIdentity,
+    /// The rows whose key equals a record's only by the column's collation.
+    Collated,
 }
 
 pub(super) struct Statement<'a> {

@@ -42,14 +42,7 @@ impl Connector for JdbcSource {
         config: &'a Config,
         environment: &'a Environment,
     ) -> BoxFuture<'a, Vec<Problem>> {
-        Box::pin(async move {
-            match Options::new(config) {
-                Ok(options) => within(CATALOG_TIMEOUT, check_database(&options, environment))
-                    .await
-                    .unwrap_or_else(|error| vec![connection::problem(&error)]),
-                Err(problem) => vec![problem],
-            }
-        })
+        Box::pin(async { self.review(config, environment).await.errors })
     }
 
     fn review<'a>(
@@ -58,8 +51,16 @@ impl Connector for JdbcSource {
         environment: &'a Environment,
     ) -> BoxFuture<'a, Validation> {
         Box::pin(async {
-            let mut review = connection::review(config, self.validate(config, environment).await);
-            review.warnings.extend(Options::new(config).ok().and_then(|it| it.late_commits()));
+            let mut review = connection::review(config, Vec::new());
+            review.errors = match Options::new(config) {
+                Ok(options) => within(
+                    CATALOG_TIMEOUT,
+                    check_database(&options, environment, &mut review.warnings),
+                )
+                .await
+                .unwrap_or_else(|error| vec![connection::problem(&error)]),
+                Err(problem) => vec![problem],
+            };
             review
         })
     }
@@ -124,7 +125,11 @@ impl SourceConnector for JdbcSource {
 }
 
 /// Checks that the tables exist, and that each query is valid and permitted.
-async fn check_database(options: &Options, environment: &Environment) -> Result<Vec<Problem>> {
+async fn check_database(
+    options: &Options,
+    environment: &Environment,
+    warnings: &mut Vec<Problem>,
+) -> Result<Vec<Problem>> {
     let client = options.connect(&environment.sandbox).await?;
     let mut problems = Vec::new();
     let inputs = match &options.query {
@@ -137,9 +142,18 @@ async fn check_database(options: &Options, environment: &Environment) -> Result<
             Err(error) => return Ok(vec![Problem::new("table.whitelist", error)]),
         },
     };
+    if let Err(fault) = horizon::waits_for_all(&client, options).await {
+        let key = if options.query.is_some() { "query" } else { "table.types" };
+        problems.push(Problem::new(key, fault.error));
+    }
     for input in inputs {
         let key = if options.query.is_some() { "query" } else { "mode" };
-        let check = async { Query::new(&client, &input, options).await?.check(&client).await };
+        let check = async {
+            let query = Query::new(&client, &input, options).await?;
+            let zone = query.check_zone(&client, options).await?;
+            warnings.extend(zone.map(|it| Problem::new("db.timezone", format!("{input}: {it}"))));
+            query.check(&client).await
+        };
         if let Err(error) = check.await {
             problems.push(Problem::new(key, error.context(format_args!("cannot read {input}"))));
         }

@@ -162,18 +162,6 @@ impl Options {
         })
     }
 
-    /// Warns if nothing makes a poll wait for a row that commits after a later one.
-    pub(super) fn late_commits(&self) -> Option<Problem> {
-        let is_delayed =
-            self.uses_timestamp && self.config.number("timestamp.delay.interval.ms") > 0;
-        let has_position = self.uses_timestamp || self.uses_incrementing;
-        let is_mysql = matches!(self.database, Database::MySql(_));
-        let message = "on MySQL, a query can miss a row that commits after a later one; read tables \
-                       instead, or use a timestamp with timestamp.delay.interval.ms";
-        (is_mysql && self.query.is_some() && has_position && !is_delayed)
-            .then(|| Problem::new("query", message))
-    }
-
     pub(super) const fn nulls_zero_dates(&self) -> bool {
         matches!(&self.database, Database::MySql(database) if database.reads_zero_dates_as_null)
     }

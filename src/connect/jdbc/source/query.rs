@@ -121,11 +121,29 @@ impl Query {
         client.execute(&format!("SELECT * FROM {} t LIMIT 0", self.from)).await.map_err(failed)
     }
 
+    /// Returns a problem if the timestamp is probably in MySQL's zone, and no key names a zone.
+    pub(super) async fn check_zone(
+        &self,
+        client: &Session,
+        options: &Options,
+    ) -> Result<Option<String>> {
+        const SQL: &str = "SELECT CONVERT_TZ(NOW(), '+00:00', @@global.time_zone) <> NOW()";
+        let is_doubtful = self.dialect == Dialect::MySql
+            && self.timestamp.is_some()
+            && !self.timestamp_has_zone
+            && !options.config.raw().contains_key("db.timezone")
+            && client.number(SQL).await.map_err(failed)? == Some(1);
+        let problem = "its DATETIME is read as UTC, but the server has another zone, so rows can be \
+                       late or missed; set db.timezone to the column's zone, even if that is UTC";
+        Ok(is_doubtful.then(|| problem.to_owned()))
+    }
+
     /// Finds the end of a scan from `position`. Returns `None` in `bulk` mode.
     pub(super) async fn horizon(
         &self,
         client: &Session,
         position: Position,
+        waits_for_all: bool,
     ) -> Result<Option<Horizon>> {
         let highest = match (&self.timestamp, &self.incrementing) {
             (None, None) => return Ok(None),
@@ -144,10 +162,10 @@ impl Query {
             (Some(_), _) => self.check(client).await.map(|()| None)?,
         };
         let mut horizon = Horizon::new(client, highest).await?;
-        // Locking the rows of a query could block its tables' writers for long.
-        if self.dialect == Dialect::MySql && self.is_table {
-            let rows = self.rows(position, Some(&horizon));
-            horizon.wait_for(&rows);
+        if self.dialect == Dialect::MySql {
+            let rows =
+                (self.is_table && !waits_for_all).then(|| self.rows(position, Some(&horizon)));
+            horizon.wait_for(rows, waits_for_all);
         }
         Ok(Some(horizon))
     }

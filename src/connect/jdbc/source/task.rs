@@ -57,6 +57,8 @@ pub(super) async fn start(
     };
     let client = options.connect(&context.environment.sandbox).await?;
     let initial = within(CATALOG_TIMEOUT, initial_position(&client, &options)).await?;
+    let check = async { horizon::waits_for_all(&client, &options).await.map_err(failed) };
+    let waits_for_all = within(CATALOG_TIMEOUT, check).await?;
     let mut first = SourceBatch::default();
     let mut states = Vec::new();
     for input in inputs {
@@ -78,6 +80,7 @@ pub(super) async fn start(
             position,
             schema: None,
             horizon: None,
+            waits_for_all,
             due: Instant::now(),
             count_due: Instant::now(),
             unreadable: 0,
@@ -130,6 +133,8 @@ struct State {
     schema: Option<SchemaRef>,
     /// The end of the next scan, while it waits for writers.
     horizon: Option<Horizon>,
+    /// Whether those are all of MySQL's transactions.
+    waits_for_all: bool,
     due: Instant,
     count_due: Instant,
     /// The last count of the rows that the mode cannot read.
@@ -150,6 +155,7 @@ impl State {
         &mut self,
         client: &Session,
         query: &Query,
+        options: &Options,
         report: &Report,
     ) -> Result<()> {
         let hidden = "row-level security may hide rows; give the user BYPASSRLS, or read the \
@@ -158,6 +164,7 @@ impl State {
         if Instant::now() < self.count_due {
             return Ok(());
         }
+        self.set_problem(report, "zone", query.check_zone(client, options).await?);
         let count = query.count_unreadable(client).await?;
         report.add_skipped("no_position", count.saturating_sub(self.unreadable));
         (self.unreadable, self.count_due) = (count, Instant::now() + COUNT_INTERVAL);
@@ -179,7 +186,7 @@ impl State {
         report: &Report,
     ) -> Result<bool> {
         let offset = self.position.incrementing;
-        self.horizon = query.horizon(client, self.position).await?;
+        self.horizon = query.horizon(client, self.position, self.waits_for_all).await?;
         if options.uses_timestamp || !options.uses_incrementing {
             return Ok(true);
         }
@@ -310,7 +317,7 @@ impl Scan {
             Some(schema) if *schema == query.schema => query.schema = schema.clone(),
             _ => state.schema = Some(query.schema.clone()),
         }
-        state.check_coverage(client, &query, report).await?;
+        state.check_coverage(client, &query, options, report).await?;
         let has_rows =
             state.horizon.is_some() || state.find_horizon(client, &query, options, report).await?;
         if !has_rows || is_waiting(state) {

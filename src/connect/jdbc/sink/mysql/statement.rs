@@ -21,9 +21,12 @@ use crate::{
 
 const MAX_STATEMENT_ROWS: usize = 1000;
 const MAX_STATEMENT_BYTES: usize = 1 << 20;
+/// The server compares each row that a check finds with each of its keys.
+const MAX_CHECKED_KEYS: usize = 100;
 /// An expression that fails with [`GUARD_ERROR`] if it is evaluated.
 const GUARD: &str = "(SELECT 1 UNION ALL SELECT 2)";
 const GUARD_ERROR: u16 = 1242;
+const NO_DEFAULT_ERROR: u16 = 1364;
 /// The warnings with which a server stores another value than it received.
 const ALTERATIONS: [u16; 5] = [1264, 1265, 1292, 1366, 1406];
 
@@ -47,7 +50,7 @@ pub(in crate::jdbc::sink) fn plan<'a>(
         Operation::Delete => shape.order == Order::Free,
         Operation::Update | Operation::ChangeKey | Operation::Truncate => false,
     };
-    let mut statements = Vec::new();
+    let mut statements = sql.collation_checks(&group.rows);
     let mut rest = &group.rows[..];
     while let Some(row) = rest.first() {
         let rows;
@@ -90,6 +93,10 @@ pub(in crate::jdbc::sink) fn plan<'a>(
                 add(sql.insert(rows), Count::Inserted);
             }
         }
+    }
+    // Two new keys may have become one row.
+    if shape.operation == Operation::Upsert && group.rows.len() > 1 {
+        statements.extend(sql.collation_checks(&group.rows));
     }
     for row in group.replaced.iter().filter(|_| shape.operation == Operation::Update) {
         let sql = format!("SELECT 1 FROM {name} WHERE {} LIMIT 1", sql.has_key(row));
@@ -156,6 +163,13 @@ async fn run(
             let message = "a row with another key has the same value in a unique index; correct the data or the table";
             return Err(Fault { error: Error::data(message), cause: Cause::Conflict });
         }
+        Err(Failure::Server(error)) if error.code == NO_DEFAULT_ERROR => {
+            return Err(Fault::from(Error::data(format!(
+                "{}, and the record lacks it; if the source has dropped the column, drop it here or \
+                 make it nullable",
+                error.message
+            ))));
+        }
         result => result?,
     };
     // The values that are known to be rounded are reported. Any other is rejected.
@@ -194,6 +208,40 @@ impl Text<'_> {
 
     fn has_key(&self, row: &Row) -> String {
         self.pairs(row, 0..self.sql.shape.key_len, " AND ")
+    }
+
+    /// Queries for a row that has one of the keys in another spelling.
+    fn collation_checks<'r>(&self, rows: &'r [&'r Row]) -> Vec<Statement<'r>> {
+        let is_collated = |at: &usize| {
+            let column = self.sql.column(*at);
+            !column.has_exact_text
+                && ["char", "text"].iter().any(|it| column.type_name.ends_with(it))
+        };
+        let collated: Vec<_> = (0..self.sql.shape.key_len).filter(is_collated).collect();
+        let operations = [Operation::Upsert, Operation::Update, Operation::Delete];
+        if collated.is_empty() || !operations.contains(&self.sql.shape.operation) {
+            return Vec::new();
+        }
+        let condition = |row: &&Row| {
+            let differs = |at: &usize| {
+                let column = self.sql.column(*at);
+                let trim = if column.type_name == "char" { "RTRIM" } else { "" };
+                let bytes =
+                    |text: &str| format!("CAST({trim}(CONVERT({text} USING utf8mb4)) AS BINARY)");
+                format!("{} <> {}", bytes(&column.sql), bytes(literal(row, *at)))
+            };
+            format!(
+                "{} AND ({})",
+                self.has_key(row),
+                Vec::from_iter(collated.iter().map(differs)).join(" OR ")
+            )
+        };
+        let check = |rows: &'r [&'r Row]| {
+            let any = Vec::from_iter(rows.iter().map(condition)).join(" OR ");
+            let sql = format!("SELECT 1 FROM {} WHERE {any}", self.sql.table.name);
+            Statement { sql, rows, count: Count::Collated }
+        };
+        rows.chunks(MAX_CHECKED_KEYS).map(check).collect()
     }
 
     fn update(&self, row: &Row, condition: &str) -> String {

@@ -161,6 +161,39 @@ mod long {
 
     #[tokio::test]
     #[ignore = "needs MySQL"]
+    async fn keys_that_a_collation_merges_are_reported() {
+        let table = "CREATE TABLE t (id int, name varchar(5) CHARSET latin1 PRIMARY KEY)";
+        for server in testing::servers() {
+            for merged in [&["É"][..], &["b", "B"]] {
+                let db = Fixture::mysql(&server, table).await;
+                let mut task = start(
+                    &db,
+                    &CONFLUENT,
+                    "insert.mode=upsert | pk.mode=record_value | pk.fields=name",
+                )
+                .await;
+                put(&mut task, ["é", "x", "é"].map(|it| named(1, it))).await;
+                rejection(&mut task, named(1, "😀")).await;
+                assert_eq!(problems(&*task), "");
+                put(&mut task, merged.iter().map(|it| named(2, it))).await;
+                assert_contains(problems(&*task), "differ in case");
+            }
+        }
+    }
+
+    #[tokio::test]
+    #[ignore = "needs MySQL"]
+    async fn a_required_column_without_a_field_is_named() {
+        for server in testing::servers() {
+            let db =
+                Fixture::mysql(&server, "CREATE TABLE t (id int, name text, x int NOT NULL)").await;
+            let message = rejection(&mut start(&db, &CONFLUENT, UPSERT).await, named(1, "a")).await;
+            assert!(message.contains("'x'") && message.contains("make it nullable"), "{message}");
+        }
+    }
+
+    #[tokio::test]
+    #[ignore = "needs MySQL"]
     async fn a_value_is_stored_reported_or_rejected() {
         let table = "CREATE TABLE t (i tinyint unsigned, d decimal(5,1), f float, at datetime, \
             ts timestamp NULL, day date, y year, v varchar(3) CHARSET latin1, e enum('a', 'b'), \
@@ -336,7 +369,7 @@ mod long {
             let Settings { host, port, .. } = &server;
             let keys = format!(
                 "connection.url=jdbc:mariadb://root@{host}:{port}/{}x?createDatabaseIfNotExist=true\
-                 &useUnicode=true | auto.create=true",
+                 &useUnicode=true&enabledTLSProtocols=TLSv1.2 | auto.create=true",
                 db.schema
             );
             let review = crate::api::Connector::review(
@@ -345,7 +378,7 @@ mod long {
                 &db.environment,
             )
             .await;
-            assert_eq!((review.errors, review.warnings.len()), (Vec::new(), 1));
+            assert_eq!((review.errors, review.warnings.len()), (Vec::new(), 2));
             put(&mut start(&db, &CONFLUENT, &keys).await, [named(1, "a")]).await;
             assert_eq!(db.sql(&format!("SELECT name FROM {}x.t", db.schema)).await, ["a"]);
         }

@@ -124,6 +124,104 @@ mod long {
         }
     }
 
+    /// Polls until the task has checked its writers several times.
+    async fn expect_wait(task: &mut Box<dyn SourceTask>) {
+        let mut checks = 0;
+        while checks < 50 {
+            assert!(task.poll().await.unwrap().records.is_empty());
+            checks +=
+                task.report().unwrap().problems().values().filter(|it| it.contains("KILL")).count();
+        }
+    }
+
+    #[tokio::test]
+    #[ignore = "needs MySQL"]
+    async fn queries_and_views_wait_for_a_transaction_or_name_the_privilege() {
+        let join = "SELECT id, max(at) at FROM t JOIN u USING (id) GROUP BY id";
+        let setup = format!(
+            "CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE u (id int, at datetime); CREATE VIEW v AS {join};
+             INSERT INTO t VALUES (2); INSERT INTO u VALUES (2, '2024-01-02')"
+        );
+        let inputs = [
+            format!("mode=incrementing | query={join}"),
+            format!("mode=timestamp | query={join}"),
+            "mode=incrementing | table.types=VIEW | validate.non.null=false".into(),
+        ];
+        for server in testing::servers() {
+            for input in &inputs {
+                let db = Fixture::mysql(&server, &setup).await;
+                let user = db.new_mysql_user("SELECT").await;
+                let keys = format!(
+                    "{input} | {user} | topic.prefix=q | incrementing.column.name=id | timestamp.column.name=at"
+                );
+                let delayed = db
+                    .problems(&JdbcSource, &format!("{keys} | timestamp.delay.interval.ms=1"))
+                    .await;
+                assert_eq!(delayed.is_empty(), input.contains("timestamp"));
+                db.sql(db.problems(&JdbcSource, &keys).await.split_once("run: ").unwrap().1).await;
+                let (_, mut slow) = testing::new_database(&server).await;
+                testing::run(
+                    &mut slow,
+                    &format!("USE {}; BEGIN; INSERT INTO t VALUES (1)", db.schema),
+                )
+                .await;
+                let mut task = start(&db, &keys, &SourceOffsets::new()).await;
+                expect_wait(&mut task).await;
+                testing::run(&mut slow, "INSERT INTO u VALUES (1, '2024-01-01'); COMMIT").await;
+                assert_eq!(ids(&next(&mut task).await.unwrap()), [1, 2], "{input}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    #[ignore = "needs MySQL"]
+    async fn a_scan_waits_for_a_statement_that_has_not_written_its_row() {
+        let setup =
+            "CREATE TABLE t (id int, at datetime NOT NULL); INSERT INTO t VALUES (2, '2024-01-02');
+            DO GET_LOCK(DATABASE(), 0)";
+        for server in testing::servers() {
+            let db = Fixture::mysql(&server, setup).await;
+            let (_, mut slow) = testing::new_database(&server).await;
+            let insert =
+                format!("INSERT INTO {0}.t VALUES (GET_LOCK('{0}', 600), '2024-01-01')", db.schema);
+            let read = async {
+                let blocked = format!(
+                    "SELECT 1 FROM information_schema.processlist WHERE info LIKE 'INSERT INTO {}%'",
+                    db.schema
+                );
+                while db.sql(&blocked).await.is_empty() {}
+                let keys = "mode=timestamp | timestamp.column.name=at";
+                let mut task = start(&db, keys, &SourceOffsets::new()).await;
+                expect_wait(&mut task).await;
+                db.sql("DO RELEASE_LOCK(DATABASE())").await;
+                assert_eq!(ids(&next(&mut task).await.unwrap()), [1, 2]);
+            };
+            tokio::join!(testing::run(&mut slow, &insert), read);
+        }
+    }
+
+    #[tokio::test]
+    #[ignore = "needs MySQL"]
+    async fn a_datetime_needs_a_zone_unless_the_server_has_utc() {
+        for server in testing::servers() {
+            let setup = "CREATE TABLE t (at datetime NOT NULL, ts timestamp NOT NULL)";
+            let db = Fixture::mysql(&server, setup).await;
+            let mut counts = Vec::new();
+            // The sessions of other tests set their own zone.
+            for zone in ["+05:30", "+00:00"] {
+                db.sql(&format!("SET GLOBAL time_zone = '{zone}'")).await;
+                for keys in ["at", "at | db.timezone=UTC", "ts"] {
+                    let config = db.config(
+                        &JdbcSource,
+                        &format!("mode=timestamp | timestamp.column.name={keys}"),
+                    );
+                    counts.push(JdbcSource.review(&config, &db.environment).await.warnings.len());
+                }
+            }
+            assert_eq!(counts, [1, 0, 0, 0, 0, 0]);
+        }
+    }
+
     #[tokio::test]
     #[ignore = "needs MySQL"]
     async fn validation_checks_tables_columns_and_queries() {
@@ -144,9 +242,6 @@ mod long {
                 other.schema
             );
             assert_eq!(db.problems(&JdbcSource, &keys).await, "");
-            let keys = "mode=incrementing | incrementing.column.name=id | topic.prefix=q | query=SELECT * FROM t";
-            let review = JdbcSource.review(&db.config(&JdbcSource, keys), &db.environment).await;
-            assert_contains(&review.warnings[0].message, "can miss a row");
         }
     }
 }

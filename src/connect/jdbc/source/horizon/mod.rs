@@ -3,18 +3,19 @@
 //! A transaction can commit after a row with a higher number or a later timestamp. So a scan first
 //! notes the time and the highest number, and the transactions that are writing to its tables. It
 //! reads up to that horizon once they have ended.
-//!
-//! MySQL does not list a table's writers. There, a locking read of the scan's rows waits for them.
+
+mod mysql;
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 use tokio_postgres::types::Type;
 
+pub(super) use self::mysql::waits_for_all;
 use super::query::failed;
 use crate::{
     api::{Error, Result},
-    jdbc::session::{Cause, Session},
+    jdbc::session::Session,
 };
 
 /// How long a writer may delay a scan before the status names it.
@@ -27,8 +28,8 @@ pub(super) struct Horizon {
     pub(super) incrementing: Option<i64>,
     /// Virtual transaction IDs.
     writers: Vec<String>,
-    /// MySQL's locking read, until it has succeeded.
-    probe: Option<String>,
+    /// MySQL's writers, until they have ended.
+    mysql: Option<mysql::Writers>,
     since: Instant,
 }
 
@@ -59,17 +60,16 @@ impl Horizon {
             let row = client.query_typed_one(SQL, &[]).await;
             writers = row.and_then(|row| row.try_get(0)).map_err(failed)?;
         }
-        Ok(Self { time, incrementing, writers, probe: None, since: Instant::now() })
+        Ok(Self { time, incrementing, writers, mysql: None, since: Instant::now() })
     }
 
-    /// Waits for the writers of MySQL's rows `FROM … WHERE …`. No row matches the added condition,
-    /// so the server releases each lock immediately.
-    pub(super) fn wait_for(&mut self, rows: &str) {
-        self.probe = Some(format!("SELECT 1 {rows} AND RAND() < 0 LOCK IN SHARE MODE"));
+    /// Waits for MySQL's writers of a table's rows `FROM … WHERE …`, or for all of them.
+    pub(super) fn wait_for(&mut self, rows: Option<String>, waits_for_all: bool) {
+        self.mysql = Some(mysql::Writers::new(self.time, rows, waits_for_all));
     }
 
     pub(super) fn is_reached(&self) -> bool {
-        self.writers.is_empty() && self.probe.is_none()
+        self.writers.is_empty() && self.mysql.is_none()
     }
 
     /// Forgets the writers that have ended. Returns a problem if one has been running for long.
@@ -77,16 +77,12 @@ impl Horizon {
         const SQL: &str = "
             SELECT DISTINCT virtualtransaction, pid FROM pg_locks
             WHERE virtualtransaction = ANY($1) ORDER BY pid";
+        let problem = |advice| format!("an open transaction may still add earlier rows; {advice}");
         let Session::Postgres(client) = session else {
-            let Some(probe) = &self.probe else { return Ok(None) };
-            match session.execute(probe).await {
-                Err(fault) if fault.cause == Cause::LockTimeout => {}
-                result => self.probe = result.map(|()| None).map_err(failed)?,
-            }
-            let problem = "an open transaction may still add earlier rows; end it; \
-                           information_schema.innodb_trx lists it";
-            let is_late = self.probe.is_some() && self.since.elapsed() >= PROBLEM_AFTER;
-            return Ok(is_late.then(|| problem.to_owned()));
+            let Some(writers) = &mut self.mysql else { return Ok(None) };
+            let advice = writers.update(session).await.map_err(failed)?;
+            self.mysql.take_if(|_| advice.is_none());
+            return Ok(advice.filter(|_| self.since.elapsed() >= PROBLEM_AFTER).map(problem));
         };
         let rows = client.query_typed(SQL, &[(&self.writers, Type::TEXT_ARRAY)]).await;
         let rows = rows.map_err(failed)?;
@@ -99,6 +95,6 @@ impl Horizon {
             Some(pid) => format!("end it, for example with SELECT pg_terminate_backend({pid})"),
             None => "commit it or roll it back; pg_prepared_xacts lists it".to_owned(),
         };
-        Ok(Some(format!("an open transaction may still add earlier rows; {advice}")))
+        Ok(Some(problem(advice)))
     }
 }
