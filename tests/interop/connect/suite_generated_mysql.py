@@ -1,4 +1,4 @@
-"""Copies generated MySQL and MariaDB databases to the other of the two, to PostgreSQL and to OpenSearch.
+"""Copies generated MySQL and MariaDB databases to one of the two, to PostgreSQL and to OpenSearch.
 
 In each round, the worker, a node and one of the four servers are killed. Each case ends with equal copies, or with
 a status or a validation error that names the reason.

@@ -208,12 +208,12 @@ class Case(ABC):
             def explanation() -> str:
                 time.sleep(1)
                 problems = self.traces().splitlines()
-                reasons = set()
+                reasons: dict[str, str] = {}
                 for table, column, example in differences:
                     matches = [problem for problem in problems if explains(problem, table, column)]
                     expect_true(matches, f"{table}.{column or '*'}: {example}; the status has {problems}")
-                    reasons.add(matches[0])
-                return " | ".join(sorted(reasons))
+                    reasons.setdefault(matches[0], f"{table}.{column or '*'}: {example}")
+                return " | ".join(f"{example}: {reason}" for reason, example in sorted(reasons.items()))
 
             self.detail = wait_for("a reason", explanation, STALL_SECONDS / 3) if differences else ""
             self.verdict = NAMED if differences else EQUAL
