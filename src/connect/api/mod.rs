@@ -19,6 +19,7 @@ pub use ottla_service::{
     Config, ConfigDef, Error, Importance, Key, KeyType, Problem, RawConfig, Result, Sandbox,
     Validation, security::Clients, with_prefix,
 };
+pub(crate) use plugin::OwnershipChecks;
 pub use plugin::{
     Catalog, Connector, ConnectorKind, Predicate, Rejected, SinkConnector, SinkTask,
     SourceConnector, SourceTask, TaskContext, Transform,

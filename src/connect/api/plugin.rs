@@ -186,6 +186,11 @@ pub struct Rejected {
     pub error: Error,
 }
 
+/// The runtime responds to each request after a new heartbeat: with an error, unless the task still
+/// owns its partitions.
+pub(crate) type OwnershipChecks =
+    tokio::sync::mpsc::Sender<tokio::sync::oneshot::Sender<Result<()>>>;
+
 pub trait SinkTask: Send {
     /// Receives the current ID of a topic before [`open`](Self::open), if the cluster reports one.
     /// A sink that tracks its own progress needs it to recognize a topic that was created again.
@@ -195,6 +200,11 @@ pub trait SinkTask: Send {
     /// reads the state of its predecessor from the cluster.
     #[doc(hidden)]
     fn use_client(&mut self, _client: &Client) {}
+
+    /// Receives the means to check, during [`put`](Self::put), that the task still owns its
+    /// partitions. It is for a sink that cannot fence stale writers in [`open`](Self::open).
+    #[doc(hidden)]
+    fn use_ownership(&mut self, _checks: OwnershipChecks) {}
 
     /// Receives newly assigned partitions with their committed offsets, if any. Returns the offsets
     /// to consume from instead, for a sink that tracks its own progress. The runtime then confirms

@@ -1,4 +1,4 @@
-//! Turns a record into the lines of a bulk request. No I/O.
+//! Turns a record into an action of a bulk request. No I/O.
 
 use std::{
     hash::{DefaultHasher, Hash as _, Hasher as _},
@@ -42,7 +42,10 @@ pub(super) struct Action {
     pub(super) has_key: bool,
     /// Why the stored document will differ from the record.
     pub(super) alteration: Option<&'static str>,
-    pub(super) lines: Vec<u8>,
+    /// The members of the first line: the index, and any ID and version.
+    pub(super) target: Vec<u8>,
+    /// The document, which is empty in a delete.
+    pub(super) source: Vec<u8>,
 }
 
 /// The settings that shape actions.
@@ -111,20 +114,20 @@ impl Template {
         } else {
             format!("{}+{}+{offset}", partition.topic, partition.partition)
         };
-        let mut lines = Vec::with_capacity(512);
-        // Writing to a vector cannot fail.
-        let _ = write!(lines, r#"{{"{}":{{"_index":"#, operation.name());
-        write_string(&mut lines, &index);
+        let mut target = Vec::with_capacity(128);
+        target.extend_from_slice(br#""_index":"#);
+        write_string(&mut target, &index);
         if !self.has_generated_ids {
-            lines.extend_from_slice(br#","_id":"#);
-            write_string(&mut lines, &id);
+            target.extend_from_slice(br#","_id":"#);
+            write_string(&mut target, &id);
         }
         if has_key && self.operation == Operation::Index {
             let (version, kind) = self.version(origin, record)?;
-            let _ = write!(lines, r#","version":{version},"version_type":"{kind}""#);
+            // Writing to a vector cannot fail.
+            let _ = write!(target, r#","version":{version},"version_type":"{kind}""#);
         }
-        lines.extend_from_slice(b"}}\n");
-        let alteration = self.write_source(&mut lines, operation, record)?;
+        let mut source = Vec::with_capacity(384);
+        let alteration = self.write_source(&mut source, operation, record)?;
         let mut hasher = DefaultHasher::new();
         (&index, id).hash(&mut hasher);
         Ok(Some(Action {
@@ -134,7 +137,8 @@ impl Template {
             document: hasher.finish(),
             has_key,
             alteration,
-            lines,
+            target,
+            source,
         }))
     }
 
@@ -177,13 +181,10 @@ impl Template {
             Operation::Update => {
                 // The server parses the numbers of an update as doubles.
                 writer.has_long_decimal = Some(false);
-                writer.out.extend_from_slice(br#"{"doc_as_upsert":true,"doc":"#);
                 writer.document(data, None)?;
-                writer.out.push(b'}');
                 alteration = (writer.has_long_decimal == Some(true)).then_some("rounded_decimal");
             }
         }
-        out.push(b'\n');
         Ok(alteration)
     }
 

@@ -10,6 +10,7 @@ mod conflicts;
 mod document;
 mod indices;
 mod keys;
+mod lane;
 mod mapping;
 mod response;
 #[cfg(test)]
@@ -18,6 +19,7 @@ mod target;
 mod task;
 #[cfg(test)]
 mod tests;
+mod upserts;
 mod validate;
 
 use std::sync::Arc;
@@ -43,6 +45,10 @@ impl Connector for ElasticsearchSink {
 
     fn definition(&self) -> ConfigDef {
         keys::definition()
+    }
+
+    fn has_nullable_defaults(&self) -> bool {
+        true
     }
 
     fn validate<'a>(

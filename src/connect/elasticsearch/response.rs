@@ -46,7 +46,29 @@ pub(super) enum Outcome {
     Stored,
     /// The server has this ID, with a version that the action may not replace.
     Conflict,
+    /// A later upsert of the same fields was stored in its place.
+    Superseded,
+    /// An upsert replaced a document that another writer had just created.
+    Replaced,
     Failed(Error),
+}
+
+/// The response to one item of a request. An update of a missing document is a conflict.
+#[derive(Clone)]
+pub(super) struct Reply {
+    pub(super) outcome: Outcome,
+    pub(super) status: StatusCode,
+    /// The document's sequence number and primary term.
+    pub(super) revision: Option<(i64, i64)>,
+    /// The version of the document or its tombstone, also after a conflict with an external one.
+    pub(super) version: Option<i64>,
+}
+
+impl From<Error> for Reply {
+    fn from(error: Error) -> Self {
+        let (outcome, status) = (Outcome::Failed(error), StatusCode::INTERNAL_SERVER_ERROR);
+        Self { outcome, status, revision: None, version: None }
+    }
 }
 
 #[derive(Default, Deserialize)]
@@ -61,6 +83,12 @@ pub(super) struct Cause {
 struct Item {
     status: u16,
     error: Option<Cause>,
+    #[serde(rename = "_seq_no")]
+    sequence: Option<i64>,
+    #[serde(rename = "_primary_term")]
+    term: Option<i64>,
+    #[serde(rename = "_version")]
+    version: Option<i64>,
 }
 
 impl Response {
@@ -95,11 +123,8 @@ impl Response {
         }
     }
 
-    /// The outcome of each action of a successful bulk request.
-    pub(super) fn outcomes(
-        &self,
-        operations: impl ExactSizeIterator<Item = Operation>,
-    ) -> Result<Vec<Outcome>> {
+    /// The reply to each item of a successful bulk request.
+    pub(super) fn replies(&self, operations: &[Operation]) -> Result<Vec<Reply>> {
         #[derive(Deserialize)]
         struct Body {
             items: Vec<BTreeMap<String, Item>>,
@@ -108,18 +133,20 @@ impl Response {
         let body = body
             .filter(|body| body.items.len() == operations.len())
             .ok_or_else(|| self.foreign())?;
-        let outcome = |(mut item, operation): (BTreeMap<String, Item>, Operation)| {
-            let Item { status, error } = item.remove(operation.name())?;
-            Some(error.unwrap_or_default().outcome(
-                &self.node,
-                StatusCode::from_u16(status).ok()?,
-                operation,
-            ))
+        let reply = |(mut item, operation): (BTreeMap<String, Item>, &Operation)| {
+            let Item { status, error, sequence, term, version } = item.remove(operation.name())?;
+            let (cause, status) = (error.unwrap_or_default(), StatusCode::from_u16(status).ok()?);
+            Some(Reply {
+                outcome: cause.outcome(&self.node, status, *operation),
+                status,
+                revision: sequence.zip(term),
+                version: version.or_else(|| cause.current_version()),
+            })
         };
         body.items
             .into_iter()
             .zip(operations)
-            .map(outcome)
+            .map(reply)
             .collect::<Option<_>>()
             .ok_or_else(|| self.foreign())
     }
@@ -133,16 +160,21 @@ impl Response {
 }
 
 impl Cause {
+    /// The reason starts with the ID, which may be any text.
+    fn current_version(&self) -> Option<i64> {
+        self.reason.as_ref()?.rsplit_once("current version [")?.1.split_once(']')?.0.parse().ok()
+    }
+
     fn outcome(&self, node: &str, status: StatusCode, operation: Operation) -> Outcome {
         let reason = self.reason.as_deref().unwrap_or_default();
         let is_index_error = self.kind == "illegal_argument_exception"
             && INDEX_ERRORS.iter().any(|part| reason.contains(part));
         match (status, operation) {
             _ if status.is_success() => Outcome::Stored,
-            (StatusCode::NOT_FOUND, Operation::Delete) => Outcome::Stored,
-            (StatusCode::CONFLICT, Operation::Update) => Outcome::Failed(Error::retriable(
-                "another writer changed a document during an upsert",
-            )),
+            (StatusCode::NOT_FOUND, Operation::Delete) if self.kind.is_empty() => Outcome::Stored,
+            (StatusCode::NOT_FOUND, _) if self.kind == "document_missing_exception" => {
+                Outcome::Conflict
+            }
             (StatusCode::CONFLICT, _) => Outcome::Conflict,
             (StatusCode::BAD_REQUEST, _)
                 if DOCUMENT_ERRORS.contains(&&*self.kind) && !is_index_error =>

@@ -17,8 +17,8 @@ use super::{
     target::Targets,
 };
 use crate::api::{
-    Config, Error, Origin, Problem, Rejected, Report, Result, Sandbox, SinkOffsets, SinkRecord,
-    SinkTask,
+    Config, Error, Origin, OwnershipChecks, Problem, Rejected, Report, Result, Sandbox,
+    SinkOffsets, SinkRecord, SinkTask,
 };
 
 const CONFLICT: &str = "version_conflict";
@@ -75,7 +75,7 @@ impl Task {
         for record in records {
             match self.convert(&record).await {
                 Ok(Some(action)) => {
-                    bytes += action.lines.len();
+                    bytes += action.target.len() + action.source.len();
                     put.held.push(action);
                 }
                 Ok(None) => self.report.add_skipped("null_value", 1),
@@ -144,6 +144,15 @@ impl Task {
                     conflicts.into_iter().for_each(|it| it.add(&action));
                     self.report.add_skipped(CONFLICT, 1);
                 }
+                Some(Outcome::Superseded) => self.report.add_skipped("superseded", 1),
+                Some(Outcome::Replaced) => {
+                    let Action { origin: Origin { partition, offset }, index, .. } = action;
+                    let problem = format!(
+                        "the record at offset {offset} of {partition} replaced a document that another \
+                         writer had just created in '{index}'; send that writer's fields again"
+                    );
+                    self.report.set_past_problem("replaced_document", problem);
+                }
                 Some(Outcome::Failed(error)) if skips_malformed => {
                     let (key, logs) =
                         ("behavior.on.malformed.documents", self.on_malformed == "warn");
@@ -175,6 +184,10 @@ impl Task {
 }
 
 impl SinkTask for Task {
+    fn use_ownership(&mut self, checks: OwnershipChecks) {
+        self.bulk.ownership = Some(checks);
+    }
+
     fn report(&self) -> Option<Report> {
         Some(self.report.clone())
     }

@@ -60,10 +60,15 @@ pub(super) fn offsets(rejected: &[Rejected]) -> Vec<i64> {
     rejected.iter().map(|rejected| rejected.origin.offset).collect()
 }
 
-/// Applies actions in order. It has no versions, as if it had forgotten those of deleted documents.
+/// Applies actions in order. It ignores offsets as versions, as if it had forgotten them.
 #[derive(Default)]
 struct Model {
     documents: BTreeMap<String, Json>,
+    /// The number of writes to each ID, which is its version and its sequence number.
+    versions: BTreeMap<String, i64>,
+    /// Whether requests time out at random, and arrive later.
+    delays: bool,
+    late: Vec<String>,
     /// Makes requests and items fail at random.
     faults: Option<SmallRng>,
     /// The response to every bulk request.
@@ -95,6 +100,27 @@ impl Model {
         }
     }
 
+    fn item(&mut self, operation: &str, meta: &Json, source: &Json) -> Json {
+        let id = meta["_id"].as_str().unwrap();
+        let (exists, mut version) =
+            (self.documents.contains_key(id), *self.versions.get(id).unwrap_or(&0));
+        if operation == "update" && !exists {
+            return json!({"status": 404, "error": {"type": "document_missing_exception"}});
+        }
+        if meta["if_seq_no"].as_i64().is_some_and(|it| it != version)
+            || meta["version_type"] == "external" && meta["version"].as_i64() <= Some(version)
+        {
+            return json!({"status": 409, "error": {"reason": format!("current version [{version}]")}});
+        }
+        let before = self.documents.get(id).cloned();
+        self.apply(operation, id, source);
+        version +=
+            i64::from(source["detect_noop"] == false || self.documents.get(id) != before.as_ref());
+        self.versions.insert(id.into(), version);
+        let status = if exists { 200 } else { 201 };
+        json!({"status": status, "_version": version, "_seq_no": version, "_primary_term": 1})
+    }
+
     fn bulk(&mut self, body: &str) -> (u16, Json) {
         if let Some(response) = self.response.clone() {
             return response;
@@ -102,16 +128,26 @@ impl Model {
         if self.max_bytes.is_some_and(|max| body.len() > max) {
             return (413, Json::Null);
         }
+        if self.delays && self.fails(0.2) {
+            self.late.push(body.into());
+            return (504, Json::Null);
+        }
+        if self.fails(0.1)
+            && let Some(late) = self.late.pop()
+        {
+            self.bulk(&late);
+        }
         let (mut lines, mut items) =
             (body.lines().map(|line| line.parse::<Json>().unwrap()), Vec::new());
         while let Some(line) = lines.next() {
             let (operation, meta) = line.as_object().unwrap().iter().next().unwrap();
             let source = if operation == "delete" { Json::Null } else { lines.next().unwrap() };
-            let status = if self.fails(0.1) { 429 } else { 200 };
-            if status == 200 {
-                self.apply(operation, meta["_id"].as_str().unwrap(), &source);
-            }
-            items.push(json!({ operation: { "status": status } }));
+            let item = if self.fails(0.1) {
+                json!({"status": 429})
+            } else {
+                self.item(operation, meta, &source)
+            };
+            items.push(json!({ operation: item }));
         }
         self.largest_request = self.largest_request.max(items.len());
         // As from a proxy that has lost the response.
@@ -154,7 +190,7 @@ async fn serve(model: Model) -> (String, Arc<Mutex<Model>>) {
 }
 
 #[tokio::test]
-async fn each_document_ends_as_its_records_in_order_leave_it_despite_retries() {
+async fn each_document_ends_as_its_records_in_order_leave_it_despite_retries_and_delays() {
     for seed in 0..10 {
         let (mut random, mut expected, mut pairs) =
             (SmallRng::seed_from_u64(seed), Model::default(), Vec::new());
@@ -174,14 +210,22 @@ async fn each_document_ends_as_its_records_in_order_leave_it_despite_retries() {
                 );
             }
         }
-        let (url, model) = serve(Model { faults: Some(random), ..Model::default() }).await;
+        let (url, model) =
+            serve(Model { faults: Some(random), delays: method == "upsert", ..Model::default() })
+                .await;
         let keys = format!(
             "write.method={method} behavior.on.null.values=delete batch.size=20 max.in.flight.requests=3 max.retries=100"
         );
         assert_eq!(task(&url, &keys).put(records("t", 0, &pairs), false).await, Ok(vec![]));
-        let model = model.lock();
+        let mut model = model.lock();
+        model.faults = None;
+        while let Some(late) = model.late.pop() {
+            model.bulk(&late);
+        }
         assert_eq!(model.documents, expected.documents, "seed {seed}");
-        assert!(model.largest_request == 20 && model.most_in_flight <= 3, "seed {seed}");
+        // A request has only one upsert of each document.
+        let sizes = if method == "upsert" { 2..=20 } else { 20..=20 };
+        assert!(sizes.contains(&model.largest_request) && model.most_in_flight <= 3, "seed {seed}");
     }
 }
 
@@ -214,6 +258,7 @@ async fn only_an_error_about_one_document_rejects_a_record() {
         (item(403, "security_exception", "action is unauthorized"), "fatal: grant the user"),
         (item(429, "cluster_block_exception", "flood-stage watermark"), "retriable: flood-stage"),
         (item(500, "exception", "hunter2"), "retriable: 500"),
+        (item(404, "index_not_found_exception", "no such index"), "retriable: no such index"),
         ((401, Json::Null), "fatal: connection.password"),
         ((400, json!({"error": "from a proxy"})), "fatal: 400"),
         ((200, json!({"items": []})), "fatal: does not respond like"),
@@ -355,4 +400,12 @@ async fn validation_names_each_key_that_is_wrong_or_has_no_effect() {
     }
     let elsewhere = Sandbox { hosts: Some(vec!["localhost".into()]), ..Sandbox::default() };
     assert_eq!(Task::new(&config(&url, ""), &elsewhere).err().unwrap().key, keys::URL);
+}
+
+#[test]
+fn a_converter_that_replaces_nulls_gets_a_warning() {
+    let keys =
+        [("connector.class", "ElasticsearchSinkConnector"), ("value.converter", "JsonConverter")];
+    let config = keys.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
+    assert!(crate::task::null_warning(&crate::plugins::catalog(), &config, false).is_some());
 }

@@ -25,7 +25,7 @@ use ottla_client::{
     OffsetSpec, Partition, WireError,
 };
 use ottla_core::base::TopicId;
-use tokio::time::Instant;
+use tokio::{sync::mpsc, time::Instant};
 
 pub(super) use self::incarnations::Incarnations;
 use self::{
@@ -379,7 +379,7 @@ impl Runner {
         self.flush_dead_letters().await?;
         let Staged { records, originals, bytes, .. } = std::mem::take(&mut self.staged);
         let count = records.len();
-        let rejected = self.task.put(records, self.pipeline.tolerates_errors).await?;
+        let rejected = self.call_put(records).await?;
         self.put_at = Instant::now() + IDLE_INTERVAL;
         let accepted = count.saturating_sub(rejected.len());
         for Rejected { origin, error } in rejected {
@@ -400,6 +400,27 @@ impl Runner {
             self.run.report_idle();
         }
         Ok(())
+    }
+
+    /// Responds to the sink's ownership checks while it writes.
+    async fn call_put(&mut self, records: Vec<SinkRecord>) -> Result<Vec<Rejected>> {
+        let (sender, mut checks) = mpsc::channel(1);
+        self.task.use_ownership(sender);
+        let respond = async {
+            while let Some(check) = checks.recv().await {
+                drop(check.send(match self.consumer.confirm_assignment().await {
+                    Ok(true) => Ok(()),
+                    Ok(false) => Err(Error::retriable("the task has lost its partitions")),
+                    Err(error) => Err(client_error(&error).context("cannot reach the group")),
+                }));
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            result = self.task.put(records, self.pipeline.tolerates_errors) => result,
+            never = respond => never,
+        }
     }
 
     async fn flush_dead_letters(&mut self) -> Result<()> {
