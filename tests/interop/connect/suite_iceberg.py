@@ -25,7 +25,16 @@ from google.protobuf import (
     text_format,
     timestamp_pb2,
 )
-from lakes import EPOCH, CatalogProxy, JavaSink, Lake, ordered, ottla, plain, read_duckdb
+from lakes import (
+    EPOCH,
+    CatalogProxy,
+    JavaSink,
+    Lake,
+    ordered,
+    ottla,
+    plain,
+    read_duckdb,
+)
 from pyiceberg import transforms, types
 from pyiceberg.partitioning import PartitionField, PartitionSpec
 from pyiceberg.schema import Schema
