@@ -40,7 +40,7 @@ start_mysql() {
   port=$(free_port)
   # The tests kill processes, not the machine, so fsync would only cost time.
   local options=(--no-defaults "--user=$(id -un)" --innodb-buffer-pool-size=64M --innodb-flush-log-at-trx-commit=2
-    --innodb-use-native-aio=0 --sync-binlog=0 --performance-schema=OFF)
+    --innodb-use-native-aio=0 --sync-binlog=0)
   if [ "$flavor" = mariadb ]; then
     server=/usr/sbin/mariadbd client=mariadb
     options+=(--innodb-log-file-size=16M)

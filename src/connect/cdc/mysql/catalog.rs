@@ -32,18 +32,23 @@ impl Captured {
 
 /// Returns the tables that have topics, in the order of the include list, and then of their names.
 pub(super) async fn captured(client: &mut Client, settings: &Settings) -> Result<Vec<Captured>> {
+    let mut tables = visible(client).await?;
+    tables.retain(|it| settings.emits(&it.name.database, &it.name.table));
+    tables.sort_by_cached_key(|it| (settings.tables.include.position(&it.name.id()), it.name.id()));
+    Ok(tables)
+}
+
+/// Returns all tables that the user can see.
+pub(super) async fn visible(client: &mut Client) -> Result<Vec<Captured>> {
     let sql = "SELECT TABLE_SCHEMA, TABLE_NAME, ENGINE, TABLE_TYPE FROM information_schema.TABLES
                WHERE TABLE_TYPE IN ('BASE TABLE', 'SYSTEM VERSIONED')
                  AND TABLE_SCHEMA <> 'performance_schema'";
     let mut tables = Vec::new();
     for row in client.query(sql).await.map_err(|it| it.context("cannot list tables"))? {
         let name = Name { database: row.string(0), table: row.string(1) };
-        if settings.emits(&name.database, &name.table) {
-            let is_versioned = row.string(3) != "BASE TABLE";
-            tables.push(Captured { name, engine: row.string(2), is_versioned });
-        }
+        let is_versioned = row.string(3) != "BASE TABLE";
+        tables.push(Captured { name, engine: row.string(2), is_versioned });
     }
-    tables.sort_by_cached_key(|it| (settings.tables.include.position(&it.name.id()), it.name.id()));
     Ok(tables)
 }
 

@@ -22,7 +22,7 @@ pub(super) struct Gaps {
     reasons: BTreeMap<String, String>,
     /// The captured tables that may have records.
     filled: BTreeSet<String>,
-    /// Such tables that no longer exist.
+    /// Such tables that no longer exist or are no longer captured, and their dropped columns.
     dropped: BTreeSet<String>,
     pub is_changed: bool,
 }
@@ -85,6 +85,15 @@ impl Gaps {
         self.report.clear_problem(&key);
     }
 
+    /// Follows a change of the config that starts or stops capturing a table.
+    pub(super) fn handle_selection(&mut self, id: String, is_captured: bool) {
+        if !is_captured {
+            self.remember(id);
+        } else if self.dropped.remove(&id) {
+            self.add(&id, &format!("{id} was not captured for a while"));
+        }
+    }
+
     /// Returns the tables that need a snapshot, with `ottla.exact.copy`.
     pub(super) fn handle_ddl(&mut self, ddl: &Ddl, settings: &Settings) -> Vec<Name> {
         let changes = match ddl {
@@ -103,23 +112,31 @@ impl Gaps {
             let (effect, reason) = match action {
                 Action::RenameFrom(from) => {
                     let has_rows = !emits(from) || self.filled.contains(&from.id());
-                    // A tool that alters a table online swaps it with a copy of its rows.
-                    if changes
-                        .iter()
-                        .all(|(other, it)| other != from || !matches!(it, Action::RenameFrom(_)))
-                    {
+                    if !changes.iter().any(|(to, it)| to == from && is_online_copy(to, it)) {
                         self.drop_table(from.id());
                     }
                     self.filled.extend((has_rows && emits(name)).then(|| id.clone()));
                     (Effect::Values, format!("{} was renamed to {id} with its rows", from.id()))
                 }
                 Action::Alter(Effect::Rows) => {
-                    self.filled
-                        .extend(emits(name).then(|| id.clone()).filter(|_| changes.len() > 1));
+                    let is_exchange = changes.iter().any(|(other, _)| other != name);
+                    self.filled.extend((is_exchange && emits(name)).then(|| id.clone()));
                     (Effect::Rows, format!("an ALTER TABLE added, removed or rekeyed rows of {id}"))
                 }
                 Action::Alter(effect) => {
                     (*effect, format!("an ALTER TABLE may have changed the values in {id}"))
+                }
+                Action::Column { old, new } => {
+                    let full = |column: &str| format!("{id}.{}", column.to_lowercase());
+                    if let (Some(old), None, true) = (old, new, self.filled.contains(&id)) {
+                        self.remember(full(old));
+                    }
+                    match new.as_deref().map(full).filter(|it| self.dropped.remove(it)) {
+                        Some(new) => {
+                            (Effect::Values, format!("{new} has replaced a dropped column"))
+                        }
+                        None => continue,
+                    }
                 }
                 Action::Drop => {
                     self.drop_table(id);
@@ -138,6 +155,7 @@ impl Gaps {
                 self.add(&id, &reason);
             }
             if settings.is_exact_copy {
+                stale.retain(|other| other != name);
                 stale.push(name.clone());
             } else if effect == Effect::Values {
                 self.add(&format!("{id}.*"), &reason);
@@ -149,17 +167,30 @@ impl Gaps {
     fn drop_table(&mut self, id: String) {
         self.handle_snapshot(&id);
         if self.filled.remove(&id) {
-            if self.dropped.len() >= MAX_GAPS {
-                self.dropped.clear();
-                let reason = format!(
-                    "{MAX_GAPS} tables with rows were dropped, and the task no longer detects a \
-                     table that replaces one of them"
-                );
-                self.add(ANY_TABLE, &reason);
-            }
-            self.dropped.insert(id);
+            self.remember(id);
         }
     }
+
+    fn remember(&mut self, dropped: String) {
+        if self.dropped.len() >= MAX_GAPS {
+            self.dropped.clear();
+            let reason = format!(
+                "{MAX_GAPS} tables and columns were dropped, and the task no longer detects it if \
+                 one of their names is used again"
+            );
+            self.add(ANY_TABLE, &reason);
+        }
+        self.dropped.insert(dropped);
+    }
+}
+
+/// Whether the action replaces a table with the copy that gh-ost or pt-online-schema-change has
+/// filled with the same rows. Any other table may lack some of them.
+fn is_online_copy(name: &Name, action: &Action) -> bool {
+    let Action::RenameFrom(Name { database, table }) = action else { return false };
+    let stem = table.strip_suffix("_gho").or(table.strip_suffix("_new"));
+    let prefix = stem.and_then(|it| it.strip_suffix(&name.table)).unwrap_or_default();
+    *database == name.database && !prefix.is_empty() && prefix.bytes().all(|it| it == b'_')
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ mod servers;
 mod settings;
 mod signals;
 mod snapshot;
+mod stamp;
 mod stream;
 mod table;
 mod task;

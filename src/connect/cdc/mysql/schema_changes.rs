@@ -63,7 +63,9 @@ impl SchemaChange {
             }
             Ddl::Database { .. } => {}
             Ddl::Tables(changes) => {
-                for (name, action) in changes.iter().filter(|(_, it)| *it != Action::Truncate) {
+                let has_record =
+                    |it: &Action| !matches!(it, Action::Truncate | Action::Column { .. });
+                for (name, action) in changes.iter().filter(|(_, it)| has_record(it)) {
                     let is_renamed =
                         |(_, it): &(Name, Action)| *it == Action::RenameFrom(name.clone());
                     let is_former =

@@ -33,7 +33,7 @@ pub(super) async fn connect(settings: &Settings, sandbox: &Sandbox) -> Result<Cl
         client.execute(sql).await.map_err(|it| it.context("database.initial.statements failed"))?;
     }
     client.execute(types::SESSION).await?;
-    let lock_s = settings.lock_timeout.as_secs().max(1);
+    let lock_s = settings.wait_timeout().as_secs();
     let sql = format!(
         "SET SESSION net_write_timeout = {SESSION_TIMEOUT_S}, wait_timeout = {SESSION_TIMEOUT_S},
              lock_wait_timeout = {lock_s}, sql_select_limit = 18446744073709551615, {} = 0",
@@ -58,7 +58,7 @@ impl Facts {
             'binlog_row_image', 'binlog_row_metadata', 'binlog_row_value_options',
             'binlog_checksum', 'binlog_rows_query_log_events', 'binlog_annotate_row_events',
             'gtid_mode', 'server_id', 'server_uuid', 'log_slave_updates', 'log_replica_updates',
-            'lower_case_table_names')";
+            'lower_case_table_names', 'gtid_domain_id')";
         let rows = client.query(sql).await?;
         let variables: BTreeMap<_, _> =
             rows.iter().map(|it| (it.string(0), it.string(1))).collect();
@@ -285,13 +285,15 @@ pub(super) async fn sees_threads(client: &mut Client) -> bool {
 
 /// Waits for the commits in progress. MySQL logs a transaction before queries see it.
 pub(super) async fn await_commits(client: &mut Client, timeout: Duration) -> Result<()> {
-    // The first needs SELECT, and the second PROCESS.
+    // The first needs SELECT, and the second PROCESS. The server's own threads keep their last
+    // state while they are idle.
     const QUERIES: [&str; 2] = [
         "SELECT CONCAT_WS(' ', t.THREAD_ID, EVENT_ID) FROM performance_schema.threads t
          LEFT JOIN performance_schema.events_statements_current USING (THREAD_ID)
-         WHERE PROCESSLIST_STATE RLIKE 'handler commit|semi-sync ACK'",
+         WHERE PROCESSLIST_STATE RLIKE 'handler commit|semi-sync ACK'
+           AND PROCESSLIST_ID IS NOT NULL AND PROCESSLIST_COMMAND NOT IN ('Daemon', 'Sleep')",
         "SELECT ID FROM information_schema.PROCESSLIST
-         WHERE STATE RLIKE 'handler commit|semi-sync ACK'",
+         WHERE STATE RLIKE 'handler commit|semi-sync ACK' AND COMMAND NOT IN ('Daemon', 'Sleep')",
     ];
     let (deadline, mut earlier) = (Instant::now() + timeout, None::<Vec<String>>);
     let sql = QUERIES[usize::from(!sees_threads(client).await)];

@@ -2,9 +2,9 @@
 //!
 //! MariaDB reports that point. MySQL does not, so writes are blocked while the transaction starts.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{
     catalog::{self, Captured},
@@ -90,7 +90,7 @@ impl Snapshot {
             let names: Vec<_> = described.iter().map(|it| &it.name).collect();
             schema_changes = SchemaChange::snapshot(&mut client, &names, jobs.is_empty()).await?;
         }
-        tracing::info!(at = %point.at, tables = tables.len(), "starting a snapshot");
+        tracing::info!(prefix = %settings.prefix, at = %point.at, tables = tables.len(), "starting a snapshot");
         Ok(Self {
             point,
             jobs,
@@ -179,6 +179,8 @@ impl Snapshot {
 /// Returns a session that blocks writes to the tables until it is dropped.
 async fn lock(settings: &Settings, sandbox: &Sandbox, tables: &[Captured]) -> Result<Client> {
     let mut client = server::connect(settings, sandbox).await?;
+    let wait_s = settings.lock_timeout.as_secs().max(1);
+    client.execute(&format!("SET SESSION lock_wait_timeout = {wait_s}")).await?;
     let is_denied = |code| matches!(code, Some(1044 | 1045 | 1142 | 1227));
     let mut result = client.execute("FLUSH TABLES WITH READ LOCK").await;
     // Managed servers do not allow the global lock.
@@ -193,9 +195,17 @@ async fn lock(settings: &Settings, sandbox: &Sandbox, tables: &[Captured]) -> Re
             Err(Error::fatal(lock_advice(&mut client).await))
         }
         Err(failure) if failure.code() == Some(1146) => Err(Error::retriable(failure)),
-        Err(failure) => Err(failure.context(
-            "cannot block writes; end long statements, or set snapshot.locking.mode=none",
-        )),
+        Err(failure) => {
+            // Writes queue behind a waiting lock, so attempts may take only a tenth of the time.
+            if failure.code() == Some(1205) {
+                drop(client);
+                sleep(Duration::from_secs(9 * wait_s)).await;
+            }
+            Err(failure.context(
+                "cannot block writes; end long statements, raise snapshot.lock.timeout.ms, or set \
+                 snapshot.locking.mode=none",
+            ))
+        }
     }
 }
 
@@ -222,7 +232,7 @@ async fn start_transaction(
         point => point?,
     };
     if !is_locked {
-        server::await_commits(client, settings.lock_timeout).await?;
+        server::await_commits(client, settings.wait_timeout()).await?;
     }
     client.execute(START).await?;
     Ok(point)

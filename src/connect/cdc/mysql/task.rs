@@ -20,6 +20,7 @@ use super::{
     settings::{self, Origin, Settings, SnapshotMode},
     signals::{self, Signals},
     snapshot::Snapshot,
+    stamp::Stamp,
     stream::{Name, Stream},
 };
 use crate::{
@@ -119,6 +120,7 @@ struct Runner {
     snapshot: Option<Snapshot>,
     /// The position in the last batch that had offsets.
     reported: Option<Position>,
+    stamp: Stamp,
     /// An error of the stream, which follows the batch with the records before it.
     failure: Option<Error>,
     /// The keys of the captured tables' problems.
@@ -158,23 +160,21 @@ impl Runner {
             stream: None,
             snapshot: None,
             reported: None,
+            stamp: Stamp::default(),
             failure: None,
             problems: Vec::new(),
             next_catalog_check: Instant::now(),
             next_heartbeat: Instant::now(),
         };
-        Box::pin(runner.find_start(offset, tables)).await?;
+        Box::pin(runner.find_start(offset)).await?;
         runner.check_catalog().await?;
         Ok(runner)
     }
 
     /// Sets the position, and opens the snapshot and the stream that are due.
-    async fn find_start(
-        &mut self,
-        offset: Option<&SourceOffset>,
-        tables: Vec<Captured>,
-    ) -> Result<()> {
+    async fn find_start(&mut self, offset: Option<&SourceOffset>) -> Result<()> {
         let (state, mut stored) = (&mut self.state, offset.map(Position::from_offset).transpose()?);
+        let added = compare_selection(state, offset).await?;
         let (settings, client) = (state.settings.clone(), state.lookup.client().await?);
         let mode = settings.snapshot_mode;
         let mut needs_snapshot =
@@ -185,10 +185,12 @@ impl Runner {
             if !blockers.is_empty() {
                 return Err(Error::fatal(blockers.join("\n")));
             }
-            if let Some(position) = &stored
-                && let Some(reason) =
-                    facts.discontinuity(client, &settings, &position.point).await?
-            {
+            let sandbox = &state.environment.sandbox;
+            let mut reason = Stamp::check(offset, &settings, sandbox, &facts, client).await?;
+            if let (None, Some(position)) = (&reason, &stored) {
+                reason = facts.discontinuity(client, &settings, &position.point).await?;
+            }
+            if let Some(reason) = reason {
                 if mode == SnapshotMode::NoData
                     || !needs_snapshot && mode != SnapshotMode::WhenNeeded
                 {
@@ -212,8 +214,8 @@ impl Runner {
         }
         if needs_snapshot {
             self.snapshot = Some(Snapshot::begin(state, Vec::new()).await?);
-        } else if settings.streams() && mode != SnapshotMode::NoData {
-            state.signals.request_snapshot(newly_captured(&settings, offset, tables));
+        } else if settings.streams() {
+            state.signals.request_snapshot(added);
         }
         let streams_first = settings.streams() && stored.is_some();
         let own = self.snapshot.as_ref().map(|it| Position::at(it.point.clone()));
@@ -248,6 +250,7 @@ impl Runner {
         } else {
             sleep_until(deadline).await;
         }
+        Box::pin(self.stamp.follow(&mut self.state)).await?;
 
         let State { emitter, tracker, signals, gaps, settings, .. } = &mut self.state;
         let (records, position) = (emitter.output.take_records(), tracker.position());
@@ -257,6 +260,7 @@ impl Runner {
             let mut offset = position.to_offset();
             signals.queue.add_to_offset(&mut offset);
             gaps.add_to_offset(&mut offset);
+            self.stamp.add_to_offset(&mut offset);
             offset.insert(SELECTION_FIELD.to_owned(), settings.selection.clone().into());
             offsets.insert(self.partition.clone(), offset);
             self.reported = Some(position);
@@ -329,7 +333,8 @@ impl Runner {
         match snapshot.read(state, deadline).await {
             Ok(false) => return Ok(()),
             Ok(true) => {
-                tracing::info!(at = %snapshot.point.at, "the snapshot is complete");
+                let prefix = &state.settings.prefix;
+                tracing::info!(%prefix, at = %snapshot.point.at, "the snapshot is complete");
                 snapshot.complete.iter().for_each(|id| state.gaps.handle_snapshot(id));
                 state.tracker.stored.is_snapshot_pending = false;
                 if !snapshot.jobs.is_empty() {
@@ -366,16 +371,21 @@ impl Runner {
     }
 }
 
-/// The tables that the include and exclude lists did not accept when the offset was stored.
-fn newly_captured(
-    settings: &Settings,
-    offset: Option<&SourceOffset>,
-    tables: Vec<Captured>,
-) -> Vec<Name> {
-    let former =
-        offset.and_then(|offset| settings::selection(offset.get(SELECTION_FIELD)?.as_str()?));
-    let Some([databases, ids]) = former else { return Vec::new() };
-    let is_new = |name: &Name| !databases.accepts(&name.database) || !ids.accepts(&name.id());
-    let names = tables.into_iter().map(|table| table.name).filter(is_new);
-    names.filter(|name| settings.snapshot_tables.accepts(&name.id())).collect()
+/// Notes how the include and exclude lists differ from the offset's, and returns the added tables
+/// that need a snapshot.
+async fn compare_selection(state: &mut State, offset: Option<&SourceOffset>) -> Result<Vec<Name>> {
+    let State { settings, lookup, gaps, .. } = state;
+    let former = offset.and_then(|offset| offset.get(SELECTION_FIELD)?.as_str());
+    let former = former.filter(|it| *it != settings.selection).and_then(settings::selection);
+    let Some([databases, ids]) = former else { return Ok(Vec::new()) };
+    let mut added = Vec::new();
+    for Captured { name, .. } in catalog::visible(lookup.client().await?).await? {
+        let (id, is_captured) = (name.id(), settings.emits(&name.database, &name.table));
+        let was_listed = databases.accepts(&name.database) && ids.accepts(&id);
+        if is_captured != was_listed && !settings.ignores(&name.database) {
+            added.extend((is_captured && settings.snapshots(&id)).then_some(name));
+            gaps.handle_selection(id, is_captured);
+        }
+    }
+    Ok(added)
 }

@@ -100,6 +100,19 @@ async fn check(
         found
             .warnings
             .push(Problem::new(lists.find(|it| config.get(it).is_some()).unwrap_or(USER), message));
+    } else {
+        let ids: Vec<_> = tables.iter().map(|it| it.name.id()).collect();
+        let databases: Vec<_> = tables.iter().map(|it| it.name.database.clone()).collect();
+        for (key, filter, names) in [
+            ("table.include.list", &settings.tables, ids),
+            ("database.include.list", &settings.schemas, databases),
+        ] {
+            for pattern in filter.include.unmatched(&names).into_iter().take(MAX_LISTED) {
+                let message =
+                    format!("'{pattern}' captures no table yet; check it, and the user's grants");
+                found.warnings.push(Problem::new(key, message));
+            }
+        }
     }
     let topics = names::check_topics(settings, tables.iter().map(Captured::parts));
     found.errors.extend(topics.err().map(|error| Problem::new("table.include.list", error)));
@@ -132,6 +145,8 @@ async fn check_tables(
         let Some(definition) = catalog.table(client, database, name).await.transpose() else {
             continue;
         };
+        let all = definition.iter().flat_map(|it| &it.columns);
+        columns.extend(all.map(|it| format!("{id}.{}", it.name)));
         let table = match definition.and_then(|it| Table::new(captured.name.clone(), it, emitter)) {
             Ok(table) => table,
             Err(error) => {
@@ -139,14 +154,15 @@ async fn check_tables(
                 continue;
             }
         };
-        columns.extend(table.definition.columns.iter().map(|it| format!("{id}.{}", it.name)));
-        if client.server().is_mariadb()
-            && found.warnings.len() < MAX_LISTED
-            && catalog::create_statement(client, &captured.name).await?.is_none()
-        {
+        if catalog::create_statement(client, &captured.name).await?.is_none() {
             let grant = server::grant(client, "REFERENCES", &captured.sql()?).await;
-            let message = format!("cannot check {id} for cascading foreign keys, because {grant}");
-            found.warnings.push(Problem::new(USER, message));
+            if settings.emits_ddl {
+                let message = format!("include.schema.changes needs the DDL of {id}, but {grant}");
+                errors.push(Problem::new(USER, message));
+            } else if client.server().is_mariadb() && found.warnings.len() < MAX_LISTED {
+                let message = format!("cannot check {id} for cascading foreign keys: {grant}");
+                found.warnings.push(Problem::new(USER, message));
+            }
         }
         if !settings.snapshots(&id) {
             continue;
@@ -250,6 +266,14 @@ async fn check_binlog(
     if facts.get("server_id") == settings.replica_id.to_string() {
         let message = "the server has this ID itself; set another, or remove the key";
         found.errors.push(Problem::new("database.server.id", message));
+    }
+    let own = facts.get(if facts.is_mariadb { "gtid_domain_id" } else { "server_uuid" });
+    if facts.has_gtids() && settings.filters_rows_by_source && !settings.gtid_sources.accepts(own) {
+        let message = format!(
+            "the changes that start on this server are skipped, because the gtid.source keys leave \
+             out its source '{own}'; include it, unless the server is only a replica"
+        );
+        found.warnings.push(Problem::new("gtid.source.includes", message));
     }
     let mut variables = ["binlog_rows_query_log_events", "binlog_annotate_row_events"].into_iter();
     if let Some(name) = variables.find(|it| settings.includes_query && facts.get(it) == "OFF") {

@@ -92,7 +92,11 @@ fn snapshot_keys() -> Vec<Key> {
         choice("snapshot.mode", MODES, "When to read the existing rows.")
             .importance(Importance::Medium),
         choice("snapshot.locking.mode", LOCKS, "How long a snapshot blocks writes."),
-        millis("snapshot.lock.timeout.ms", "10000", "The longest wait for a lock."),
+        millis(
+            "snapshot.lock.timeout.ms",
+            "1000",
+            "How long the wait for a lock may block writes.",
+        ),
         patterns("snapshot.include.collection.list", "The captured tables that a snapshot reads."),
         Key::new(
             OVERRIDES,
@@ -213,6 +217,7 @@ const UNSUPPORTED: &[Unsupported] = &[
         ],
         REMOVE,
     ),
+    ("database.tinyInt1isBit", &["false"], "use TinyIntOneToBooleanConverter"),
     ("database.useSSL", &["false"], "set database.ssl.mode"),
     ("database.sslmode", &["disable", "prefer"], "set database.ssl.mode"),
     ("driver.allowPublicKeyRetrieval", &["true"], "set database.allowPublicKeyRetrieval"),

@@ -126,6 +126,17 @@ impl Settings {
         })
     }
 
+    /// The longest wait for a lock or a commit, if the wait blocks no other session.
+    pub(super) fn wait_timeout(&self) -> Duration {
+        self.lock_timeout.max(Duration::from_secs(10))
+    }
+
+    /// Whether the config masks or omits the column `database.table.column`.
+    pub(super) fn hides(&self, column: &str) -> bool {
+        self.columns.exclude.position(column).is_some()
+            || self.masks.0.iter().any(|(patterns, _)| patterns.position(column).is_some())
+    }
+
     /// Whether a snapshot blocks writes. MariaDB reports a snapshot's point without a lock.
     pub(super) fn locks(&self, is_mariadb: bool) -> bool {
         self.locking == Locking::Extended || self.locking != Locking::None && !is_mariadb
@@ -148,7 +159,7 @@ impl Settings {
             && self.tables.accepts(&format!("{database}.{table}"))
     }
 
-    fn ignores(&self, database: &str) -> bool {
+    pub(super) fn ignores(&self, database: &str) -> bool {
         self.ignores_built_in && BUILT_IN.iter().any(|it| it.eq_ignore_ascii_case(database))
     }
 

@@ -103,7 +103,7 @@ impl Dump {
     }
 
     /// Cancel-safe. The end of the dump is an error.
-    pub(super) async fn next(&mut self) -> Result<Event> {
+    pub(in crate::cdc::mysql) async fn next(&mut self) -> Result<Event> {
         loop {
             if let Some(event) = self.buffered()? {
                 return Ok(event);

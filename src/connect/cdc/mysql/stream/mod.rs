@@ -5,6 +5,7 @@ mod assembler;
 mod dump;
 mod playback;
 mod statement;
+mod tokens;
 
 use std::collections::BTreeMap;
 
@@ -76,7 +77,8 @@ impl Stream {
         }
         let start = gtids.as_ref().map_or(Start::At(&point.at), Start::After);
         let dump = Dump::open(&settings, &state.environment.sandbox, &facts, start).await?;
-        tracing::info!(at = %point.at, is_by_gtid = gtids.is_some(), "streaming changes");
+        let (prefix, is_by_gtid) = (&settings.prefix, gtids.is_some());
+        tracing::info!(%prefix, at = %point.at, is_by_gtid, "streaming changes");
         Ok(Self {
             assembler: Assembler::new(settings, facts.folds_case(), BUFFER_BYTES),
             facts,
@@ -84,7 +86,7 @@ impl Stream {
             playback: None,
             tables: Tables::default(),
             prepared: BTreeMap::new(),
-            is_by_gtid: gtids.is_some(),
+            is_by_gtid,
             known,
             reached: if gtids.is_some() { Coordinates::default() } else { point.at },
         })

@@ -324,6 +324,17 @@ async fn emit_ddl(
     let changes = if let Ddl::Tables(changes) = ddl { &changes[..] } else { &[] };
     let mut truncated = None;
     for (name, action) in changes {
+        if let Action::Column { old: Some(old), new: Some(new) } = action
+            && state.settings.emits(&name.database, &name.table)
+            && let [old, new] = [old, new].map(|column| format!("{}.{column}", name.id()))
+            && state.settings.hides(&old)
+            && !state.settings.hides(&new)
+        {
+            return Err(Error::fatal(format!(
+                "the config masks or excludes {old}, which was renamed to {new}; add the new name \
+                 to that key, or remove the old one to publish the values"
+            )));
+        }
         let former = tables.remove(&*name.id());
         if let Action::RenameFrom(from) = action {
             tables.remove(&*from.id());

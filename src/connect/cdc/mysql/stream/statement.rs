@@ -5,11 +5,25 @@
 
 use std::borrow::Cow;
 
+use super::tokens::{Token, Tokens};
 use crate::cdc::mysql::binlog::Query;
 
 const NO_BACKSLASH_ESCAPES: u64 = 1 << 20;
 /// A statement in statement format can be as long as a packet.
 const MAX_DATA_TOKENS: usize = 16;
+/// What `ADD` and `DROP` apply to, besides columns.
+const OTHER_MEMBERS: &[&str] = &[
+    "INDEX",
+    "KEY",
+    "PRIMARY",
+    "UNIQUE",
+    "FULLTEXT",
+    "SPATIAL",
+    "CONSTRAINT",
+    "FOREIGN",
+    "CHECK",
+    "PARTITION",
+];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::cdc::mysql) struct Name {
@@ -36,6 +50,11 @@ pub(in crate::cdc::mysql) enum Effect {
 pub(in crate::cdc::mysql) enum Action {
     Create,
     Alter(Effect),
+    /// Follows its table's `Alter`. An added column has no `old` name, and a dropped one no `new`.
+    Column {
+        old: Option<String>,
+        new: Option<String>,
+    },
     RenameFrom(Name),
     Truncate,
     Drop,
@@ -64,82 +83,6 @@ pub(super) enum Statement {
     Ddl(Ddl),
     /// It changes no table: a view, an account, a temporary table and so on.
     Other,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Token<'a> {
-    Word(&'a str),
-    Quoted(String),
-    Symbol(char),
-}
-
-impl Token<'_> {
-    fn is_any(&self, words: &[&str]) -> bool {
-        matches!(self, Self::Word(word) if words.iter().any(|it| it.eq_ignore_ascii_case(word)))
-    }
-}
-
-struct Tokens<'a> {
-    rest: &'a str,
-    has_escapes: bool,
-}
-
-impl<'a> Iterator for Tokens<'a> {
-    type Item = Token<'a>;
-
-    fn next(&mut self) -> Option<Token<'a>> {
-        self.skip_comments();
-        let is_word = |c: char| c.is_ascii_alphanumeric() || "_$".contains(c) || !c.is_ascii();
-        let mut chars = self.rest.chars();
-        let token = match chars.next()? {
-            quote @ ('`' | '"' | '\'') => {
-                let mut text = String::new();
-                while let Some(c) = chars.next() {
-                    if c == '\\' && quote != '`' && self.has_escapes {
-                        text.extend(chars.next());
-                    } else if c != quote {
-                        text.push(c);
-                    } else if chars.as_str().starts_with(quote) {
-                        text.extend(chars.next());
-                    } else {
-                        break;
-                    }
-                }
-                Token::Quoted(text)
-            }
-            c if is_word(c) => {
-                let (word, rest) =
-                    self.rest.split_at(self.rest.find(|c| !is_word(c)).unwrap_or(self.rest.len()));
-                chars = rest.chars();
-                Token::Word(word)
-            }
-            c => Token::Symbol(c),
-        };
-        self.rest = chars.as_str();
-        Some(token)
-    }
-}
-
-impl Tokens<'_> {
-    /// The server runs the text of a comment that starts with `/*!`.
-    fn skip_comments(&mut self) {
-        loop {
-            let rest = self.rest.trim_ascii_start();
-            let after = |end| rest.split_once(end).map_or("", |(_, rest)| rest);
-            let is_dashed = (rest.strip_prefix("--"))
-                .is_some_and(|it| it.starts_with(|c: char| c.is_ascii_whitespace()));
-            self.rest = if let Some(code) = rest.strip_prefix("/*!").or(rest.strip_prefix("/*M!")) {
-                code.trim_start_matches(|c: char| c.is_ascii_digit())
-            } else if rest.starts_with("/*") || rest.starts_with("*/") {
-                after("*/")
-            } else if rest.starts_with('#') || is_dashed {
-                after("\n")
-            } else {
-                self.rest = rest;
-                return;
-            };
-        }
-    }
 }
 
 /// Reads SQL that is not UTF-8 as Latin-1. The text that precedes rows names no character set.
@@ -266,8 +209,52 @@ impl Parser<'_> {
     }
 
     fn index(&mut self) -> Option<Statement> {
-        self.take(&["INDEX"]).then(|| self.skip_past("ON"))?;
-        Some(one(self.name()?, Action::Alter(Effect::None)))
+        let effect = self.take(&["INDEX"]).then(|| self.index_effect())?;
+        self.skip_past("ON");
+        Some(one(self.name()?, Action::Alter(effect)))
+    }
+
+    /// Reads the name of an index that is created or dropped.
+    fn index_effect(&mut self) -> Effect {
+        let is_primary = self.member().is_some_and(|it| it.eq_ignore_ascii_case("PRIMARY"));
+        if is_primary { Effect::Rows } else { Effect::None }
+    }
+
+    /// Reads the name of a column or an index.
+    fn member(&mut self) -> Option<String> {
+        self.skip(&["COLUMN", "IF", "NOT", "EXISTS"]);
+        self.identifier()
+    }
+
+    /// Splits the tokens at the commas outside of parentheses.
+    fn list(&self) -> Vec<Self> {
+        let mut depth = 0_isize;
+        let parts = self.rest.split(|token| {
+            depth += isize::from(*token == Token::Symbol('('));
+            depth -= isize::from(*token == Token::Symbol(')'));
+            depth == 0 && *token == Token::Symbol(',')
+        });
+        parts.map(|rest| Self { rest, ..*self }).collect()
+    }
+
+    /// The columns that a clause of `ALTER TABLE` adds, drops or renames.
+    fn columns(mut self) -> Vec<Action> {
+        let (mut old, mut new) = (None, None);
+        if self.rest.get(1).is_some_and(|it| it.is_any(OTHER_MEMBERS)) {
+            return Vec::new();
+        } else if self.take(&["ADD"]) {
+            self.skip(&["COLUMN", "IF", "NOT", "EXISTS"]);
+            self.symbol('(');
+            let added = |mut it: Self| Action::Column { old: None, new: it.member() };
+            return self.list().into_iter().map(added).collect();
+        } else if self.take(&["DROP"]) {
+            old = self.member();
+        } else if self.take(&["CHANGE"]) || self.take(&["RENAME"]) && self.take(&["COLUMN"]) {
+            old = self.member();
+            self.take(&["TO"]);
+            new = self.member();
+        }
+        (old != new).then_some(Action::Column { old, new }).into_iter().collect()
     }
 
     fn create(&mut self) -> Option<Statement> {
@@ -323,14 +310,10 @@ impl Parser<'_> {
         }
         self.take(&["NOWAIT"]);
         let (mut effect, mut others) = (if is_lossy { Effect::Rows } else { Effect::None }, vec![]);
-        let mut depth = 0_isize;
-        let clauses = self.rest.split(|token| {
-            depth += isize::from(*token == Token::Symbol('('));
-            depth -= isize::from(*token == Token::Symbol(')'));
-            depth == 0 && *token == Token::Symbol(',')
-        });
-        for rest in clauses {
-            effect = effect.max(Parser { rest, ..*self }.clause(&name, &mut others));
+        for mut clause in self.list() {
+            let columns = Self { rest: clause.rest, ..*self }.columns();
+            others.extend(columns.into_iter().map(|action| (name.clone(), action)));
+            effect = effect.max(clause.clause(&name, &mut others));
         }
         others.insert(0, (name, Action::Alter(effect)));
         Some(Statement::Ddl(Ddl::Tables(others)))
@@ -353,11 +336,12 @@ impl Parser<'_> {
         } else if self.take(&["TRUNCATE", "IMPORT", "DISCARD"]) || self.has(&["PRIMARY"]) {
             Effect::Rows
         } else if self.take(&["DROP"]) {
+            if self.take(&["INDEX", "KEY", "CONSTRAINT"]) {
+                return self.index_effect();
+            }
             when(self.take(&["PARTITION"]), Effect::Rows)
         } else if self.take(&["ADD"]) {
-            let indexes = ["INDEX", "KEY", "UNIQUE", "FULLTEXT", "SPATIAL"];
-            let is_column = !self.take(&indexes)
-                && !self.take(&["CONSTRAINT", "FOREIGN", "CHECK", "PARTITION"]);
+            let is_column = !self.take(OTHER_MEMBERS);
             let fills = |pair: &[Token<'_>]| {
                 let is_null = pair[1].is_any(&["NULL"]);
                 pair[0].is_any(if is_null { &["NOT"] } else { &["DEFAULT"] })
@@ -392,11 +376,15 @@ mod tests {
             ("CREATE TABLE IF NOT EXISTS a (b text DEFAULT '\\' SELECT')", "d.a Create"),
             ("CREATE OR REPLACE TABLE a (b int)", "d.a Drop, d.a Create"),
             ("CREATE UNIQUE INDEX i ON a (b)", "d.a Alter(None)"),
-            ("ALTER TABLE a ADD b decimal(3,1) DEFAULT NULL, DROP c", "d.a Alter(None)"),
+            ("ALTER TABLE a ADD b decimal(3,1) DEFAULT NULL, DROP c", "d.a Alter(None), >b, c>"),
+            ("ALTER TABLE a ADD COLUMN (b decimal(3,1), `c` int)", "d.a Alter(None), >b, >c"),
+            ("ALTER TABLE a CHANGE b c int, RENAME COLUMN e TO f", "d.a Alter(Values), b>c, e>f"),
+            ("DROP INDEX `PRIMARY` ON a", "d.a Alter(Rows)"),
+            ("ALTER TABLE a DROP KEY IF EXISTS `primary`", "d.a Alter(Rows)"),
             ("ALTER TABLE a ADD CHECK (b IS NOT NULL), RENAME KEY i TO j", "d.a Alter(None)"),
-            ("ALTER TABLE a ADD COLUMN b int NOT NULL", "d.a Alter(Values)"),
-            ("/*!40000 ALTER TABLE a ADD b int DEFAULT 1 */", "d.a Alter(Values)"),
-            ("ALTER TABLE a DROP c, MODIFY b bigint", "d.a Alter(Values)"),
+            ("ALTER TABLE a ADD COLUMN b int NOT NULL", "d.a Alter(Values), >b"),
+            ("/*!40000 ALTER TABLE a ADD b int DEFAULT 1 */", "d.a Alter(Values), >b"),
+            ("ALTER TABLE a DROP c, MODIFY b bigint", "d.a Alter(Values), c>"),
             ("ALTER TABLE a DROP PARTITION p, q", "d.a Alter(Rows)"),
             ("ALTER TABLE a EXCHANGE PARTITION p WITH TABLE b", "d.a Alter(Rows), d.b Alter(Rows)"),
             ("ALTER TABLE a RENAME TO e.b", "d.a Alter(None), e.b d.a"),
@@ -405,6 +393,9 @@ mod tests {
             let Statement::Ddl(Ddl::Tables(tables)) = read(sql) else { panic!("{sql}") };
             let line = |(name, action): &(Name, Action)| match action {
                 Action::RenameFrom(from) => format!("{} {}", name.id(), from.id()),
+                Action::Column { old, new } => {
+                    [old, new].map(|it| it.as_deref().unwrap_or("")).join(">")
+                }
                 _ => format!("{} {action:?}", name.id()),
             };
             assert_eq!(tables.iter().map(line).collect::<Vec<_>>().join(", "), expected);

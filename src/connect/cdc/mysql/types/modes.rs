@@ -58,7 +58,7 @@ pub(crate) fn define(definition: ConfigDef) -> ConfigDef {
         ),
         patterns(TYPES, "The types whose schemas name their source type, as database.table.TYPE."),
     ];
-    definition.group("Column types", keys).open(converters::KEYS)
+    definition.group("Types", keys).open(converters::KEYS)
 }
 
 impl Modes {

@@ -2,6 +2,7 @@
 
 mod delivery;
 mod events;
+mod gaps;
 mod privileges;
 mod servers;
 mod snapshots;

@@ -185,3 +185,38 @@ async fn the_rows_of_an_excluded_gtid_source_are_counted_instead_of_emitted() {
         assert_eq!(task.report().unwrap().skipped(), [("gtid_source", 1)].into());
     }
 }
+
+#[tokio::test]
+#[ignore = "needs MySQL or MariaDB"]
+async fn a_reset_binlog_is_detected_after_it_has_passed_the_offset() {
+    for like in testing::servers() {
+        let server = OwnServer::start(&like, &[]).await;
+        let mut db = Fixture::new(&server.settings, TABLE, "snapshot.mode=no_data").await;
+        db.run().await;
+        let reset = if db.is_mariadb() { "RESET MASTER" } else { "RESET BINARY LOGS AND GTIDS" };
+        // A file's time has only seconds.
+        let second = testing::rows(&mut db.client, "SELECT NOW()").await;
+        while testing::rows(&mut db.client, "SELECT NOW()").await == second {}
+        while db.client.execute(reset).await.is_err() {}
+        for id in 0..4 {
+            db.sql(&format!("INSERT INTO a VALUES ({id}, 0)")).await;
+            assert_fatal(db.try_start().await, "was reset");
+            db.sql("FLUSH BINARY LOGS").await;
+        }
+        db.set("snapshot.mode=when_needed");
+        assert_eq!(db.run().await.len(), 4);
+        assert_eq!(problems(&db.start().await), ["gap.*"]);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs MySQL or MariaDB"]
+async fn a_snapshot_that_cannot_get_its_lock_names_the_ways_out() {
+    let server = OwnServer::start(&testing::servers()[0], &[]).await;
+    let mut db = Fixture::new(&server.settings, TABLE, "snapshot.locking.mode=extended").await;
+    db.sql("LOCK TABLES a WRITE").await;
+    let failed = db.try_start().await;
+    assert!(matches!(failed, Err(Error::Retriable(text)) if text.contains("lock.timeout.ms")));
+    db.sql("INSERT INTO a VALUES (1, 1); UNLOCK TABLES").await;
+    assert_eq!(db.run().await.len(), 1);
+}
