@@ -17,6 +17,9 @@ use ottla_service::{
     process::{exit_code, run_to_end, stop_requested, variables},
 };
 
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 /// Runs a connector worker with Kafka Connect's REST API.
 ///
 /// Settings come from FILE, then from variables, then from --set. A variable is a key in upper case
