@@ -17,7 +17,6 @@ use crate::{
 
 const DEFAULT_MAX_AGE_MS: i64 = 5 * 24 * 3_600_000;
 /// Every commit loads all snapshots, and five days of frequent commits exceed the limit on metadata.
-const DEFAULT_MAX_SNAPSHOTS: usize = 2_000;
 const TOO_MANY_SNAPSHOTS: usize = 10_000;
 /// The most that one commit removes, because a catalog may process them one by one.
 const MAX_EXPIRED: usize = 1_000;
@@ -122,7 +121,7 @@ fn restore(
 fn expired(table: &TableMetadata, own_branch: &str, now_ms: i64) -> Result<Vec<i64>> {
     let max_age: Option<i64> = table.property("history.expire.max-snapshot-age-ms")?;
     let min_count: Option<usize> = table.property("history.expire.min-snapshots-to-keep")?;
-    let max_count = table.property("ottla.history.max-snapshots")?.unwrap_or(DEFAULT_MAX_SNAPSHOTS);
+    let max_count = table.property("ottla.history.max-snapshots")?.unwrap_or(usize::MAX);
     let oldest = |age: Option<i64>| now_ms.saturating_sub(age.unwrap_or(DEFAULT_MAX_AGE_MS));
     let (mut retained, mut in_branches) = (BTreeSet::new(), BTreeSet::new());
     for (name, target) in &table.refs {
@@ -155,7 +154,7 @@ mod tests {
     use crate::iceberg::spec::{MAIN, PartitionSpec, Schema};
 
     #[test]
-    fn a_long_history_is_limited_by_default_and_reported_otherwise() {
+    fn a_long_history_is_limited_on_request_and_reported_otherwise() {
         let (schema, spec) = (Schema::new(Vec::new()), PartitionSpec::default());
         let mut table = TableMetadata::new("/t", &schema, &spec, &[].into(), 0).unwrap();
         table.snapshots.extend((0..=TOO_MANY_SNAPSHOTS as i64).map(|id| Snapshot {
@@ -164,7 +163,9 @@ mod tests {
             ..Snapshot::default()
         }));
         table.refs.insert(MAIN.into(), SnapshotRef::default());
-        assert_eq!(expired(&table, MAIN, 0).unwrap()[0], DEFAULT_MAX_SNAPSHOTS as i64);
+        assert_eq!(expired(&table, MAIN, 0), Ok(Vec::new()));
+        table.properties.insert("ottla.history.max-snapshots".into(), "2000".into());
+        assert_eq!(expired(&table, MAIN, 0).unwrap()[0], 2000);
         table.properties.insert("history.expire.max-snapshot-age-ms".into(), "5".into());
         assert_eq!(expired(&table, MAIN, 0), Ok(Vec::new()));
         assert!(check_count(&table).is_err());
