@@ -85,7 +85,7 @@ impl<'a> Document<'a> {
             let json = is_busy.then(|| serde_json::from_slice(&slot.0.source).ok()).flatten();
             match (runs.back_mut(), &json, &previous) {
                 (Some(run), Some(later), Some(earlier)) if overwrites(later, earlier) => {
-                    run.push(slot)
+                    run.push(slot);
                 }
                 _ => runs.push_back(vec![slot]),
             }
@@ -159,7 +159,7 @@ impl<'a> Document<'a> {
                     State::Unknown => {}
                     // The tombstone has expired since the read, and the versions have restarted.
                     State::Missing if reply.status != StatusCode::CREATED => {
-                        self.finish(Outcome::Replaced)
+                        self.finish(Outcome::Replaced);
                     }
                     _ => self.finish(Outcome::Stored),
                 }

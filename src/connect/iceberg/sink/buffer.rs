@@ -45,7 +45,7 @@ impl Cells {
         self.size += row.len();
         match self.blocks.last_mut() {
             Some(block) if block.capacity() - block.len() >= row.len() => {
-                block.extend_from_slice(row)
+                block.extend_from_slice(row);
             }
             _ => {
                 let mut block = pool.take(row.len());
