@@ -93,6 +93,16 @@ impl Ledger {
         if branch == MAIN { connector } else { format!("{connector}@{branch}") }
     }
 
+    /// The scope of another connector that has written to the same branch.
+    pub(crate) fn other_scope<'a>(
+        &self,
+        properties: &'a BTreeMap<String, String>,
+    ) -> Option<&'a str> {
+        let mut scopes = properties.keys().filter_map(|key| key.strip_prefix("ottla.writers."));
+        scopes
+            .find(|it| *it != self.scope && it.split('@').skip(1).eq(self.scope.split('@').skip(1)))
+    }
+
     pub(super) fn read(scope: &str, properties: &BTreeMap<String, String>) -> Result<Self> {
         let mut ledger = Self { scope: scope.into(), sources: [].into(), writers: [].into() };
         for (key, value) in properties {

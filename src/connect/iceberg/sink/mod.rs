@@ -78,8 +78,9 @@ async fn review(
     }));
     let key = if config.get(keys::URI).is_some() { keys::URI } else { keys::WAREHOUSE };
     catalog.check().await.map_err(|error| Problem::new(key, error))?;
+    let connector = config.raw().get("name").map_or("", String::as_str);
     for (name, _) in &settings.tables {
-        let checked = review_table(&catalog, name, &settings, found).await;
+        let checked = review_table(&catalog, connector, name, &settings, found).await;
         found.errors.extend(checked.err().map(|it| Problem::new(keys::TABLES, in_table(name)(it))));
     }
     Ok(())
@@ -87,6 +88,7 @@ async fn review(
 
 async fn review_table(
     catalog: &Catalog,
+    connector: &str,
     name: &str,
     settings: &Settings,
     found: &mut Validation,
@@ -101,6 +103,15 @@ async fn review_table(
     if format.is_some_and(|it| !it.eq_ignore_ascii_case("parquet")) {
         let message =
             format!("table '{name}' prefers another file format, but the sink adds Parquet files");
+        found.warnings.push(Problem::new(keys::TABLES, message));
+    }
+    let ledger = TableWriter::new(table.clone(), connector, settings.branch(name))
+        .ledger(&table.metadata)?;
+    if let Some(other) = ledger.other_scope(&table.metadata.properties) {
+        let message = format!(
+            "table '{name}' also has offsets of the connector '{other:.200}'; a topic that both \
+             read is stored twice, so for the same topic use that name or another table"
+        );
         found.warnings.push(Problem::new(keys::TABLES, message));
     }
     for (key, column, sample) in settings.envelope.samples() {

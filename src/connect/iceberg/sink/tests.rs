@@ -465,6 +465,7 @@ async fn each_key_is_used_rejected_or_warned_about() {
             "",
         ),
         (".upsert-mode-enabled=true", "the sink only appends", ""),
+        ("name=second", "", "the connector 'c'"),
         (".cdc-field=op", "the sink only appends", ""),
         ("iceberg.table.db.t.id-columns=id", "", "the sink only appends"),
         ("iceberg.control.commit.threads=1", "", "has no effect"),
