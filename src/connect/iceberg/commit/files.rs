@@ -12,7 +12,7 @@ use crate::{
     api::{Error, Result},
     iceberg::{
         catalog::{Storage, Upload},
-        spec::{DataFile, Snapshot, TableMetadata},
+        spec::{DataFile, Schema, Snapshot, TableMetadata},
     },
 };
 
@@ -108,6 +108,7 @@ pub(crate) struct NewFile {
     storage: Arc<dyn Storage>,
     location: String,
     lease: Lease,
+    schema_id: i32,
     buffer: Vec<u8>,
     /// The mutex only makes the type `Sync`.
     upload: Option<Mutex<Box<dyn Upload>>>,
@@ -130,7 +131,16 @@ impl NewFile {
         state.open.insert(number);
         let location = format!("{}/{writer}-{number:06}-s{schema_id}.parquet", layout.data);
         let lease = Lease { number, numbers: numbers.clone() };
-        Self { storage, location, lease, buffer: Vec::new(), upload: None, size: 0, has_gap: false }
+        Self {
+            storage,
+            location,
+            lease,
+            schema_id,
+            buffer: Vec::new(),
+            upload: None,
+            size: 0,
+            has_gap: false,
+        }
     }
 
     /// The memory that it holds.
@@ -170,7 +180,7 @@ impl NewFile {
             None => self.storage.write(&self.location, self.buffer.into()).await?,
         }
         let data = DataFile { path: self.location, size: self.size, ..data };
-        Ok(WrittenFile { data, lease: self.lease })
+        Ok(WrittenFile { data, lease: self.lease, schema_id: self.schema_id })
     }
 }
 
@@ -178,10 +188,23 @@ impl NewFile {
 pub(crate) struct WrittenFile {
     pub(crate) data: DataFile,
     lease: Lease,
+    schema_id: i32,
 }
 
 impl WrittenFile {
     pub(super) fn number(&self) -> u64 {
         self.lease.number
     }
+}
+
+/// Whether the table still has every column of the files. A column that replaces a dropped one has
+/// another ID, and would be null in their rows.
+pub(super) fn has_columns_of(table: &TableMetadata, files: &[WrittenFile]) -> bool {
+    let ids = |schema: &Schema| BTreeSet::from_iter(schema.all_fields().map(|field| field.id));
+    let mut written = BTreeSet::from_iter(files.iter().map(|file| file.schema_id));
+    written.remove(&table.current_schema_id);
+    written.into_iter().all(|id| {
+        let schema = table.schemas.iter().find(|schema| schema.id == id);
+        schema.is_some_and(|schema| ids(schema).is_subset(&ids(table.schema())))
+    })
 }

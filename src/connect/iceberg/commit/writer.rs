@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 
 use super::{
     Layout, Ledger, NewFile, Offsets, Planted, Source, WRITER_KEY, WrittenFile,
-    files::Numbers,
+    files::{Numbers, has_columns_of},
     ledger::{Action, Decision, Operation},
     snapshot::Draft,
 };
@@ -54,7 +54,7 @@ struct Shared {
 }
 
 enum Attempt {
-    /// With false, the operation can never be applied.
+    /// With false, the writer gives the operation up.
     Decided(bool),
     Conflict,
 }
@@ -173,9 +173,13 @@ impl TableWriter {
         if self.0.has_gap.swap(true, Ordering::SeqCst)
             || !self.run(Action::Append(next), &files, &[]).await?
         {
+            let cause = match has_columns_of(&self.metadata(), &files) {
+                true => "another one has taken over a partition or a commit has failed",
+                false => "a column of its pending rows was dropped",
+            };
             return Err(Error::retriable(format!(
-                "this task may no longer commit to the table {}, because another one has taken \
-                 over a partition or a commit has failed; it continues from the table's offsets",
+                "this task may no longer commit to the table {}, because {cause}; it continues \
+                 from the table's offsets",
                 self.table().name()
             )));
         }
@@ -299,6 +303,9 @@ impl TableWriter {
             Decision::Fenced => return Ok(Attempt::Decided(false)),
             Decision::Commit(next) => next,
         };
+        if replaced.is_empty() && !has_columns_of(&table.metadata, added) {
+            return Ok(Attempt::Decided(false));
+        }
         let added = added.iter().map(|file| &file.data).collect();
         self.add_snapshot(&mut table, added, replaced, [].into(), next.updates(&ledger)).await
     }

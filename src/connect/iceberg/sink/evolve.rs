@@ -4,13 +4,14 @@
 //! columns, widens types and makes columns optional. A new field has the ID 0. What it cannot
 //! reconcile stays unchanged, and the record then does not fit.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use indexmap::IndexMap;
 use serde_json::Value as Json;
 
 use super::{
     envelope::{Input, Typed},
+    keys,
     values::{self, Losses},
 };
 use crate::{
@@ -103,13 +104,23 @@ pub(super) fn extend(schema: &Schema, input: &Input<'_>, names: &Names) -> Schem
 /// Rejects a schema that catalogs and readers would reject. They name a column by its path.
 pub(super) fn check_names(schema: &Schema, specs: &[PartitionSpec]) -> Result<()> {
     let mut pending = Vec::from_iter(schema.fields.iter().map(|it| (it.name.clone(), it)));
-    let mut paths = BTreeSet::new();
+    let (mut paths, mut folded) = (BTreeSet::new(), BTreeMap::new());
     while let Some((path, field)) = pending.pop() {
         let mut partitions = specs.iter().flat_map(|spec| &spec.fields);
         if paths.contains(&path) || field.id == 0 && partitions.any(|it| it.name == path) {
             return Err(Error::data(format!(
                 "the field '{path:.200}' cannot get a column, because another column or a partition \
                  field has that name; rename it with a transform"
+            )));
+        }
+        if let Some((other, id)) = folded.insert(path.to_lowercase(), (path.clone(), field.id))
+            && (id == 0 || field.id == 0)
+        {
+            return Err(Error::data(format!(
+                "the columns '{path:.200}' and '{other:.200}' would differ only in case, which \
+                 some engines cannot read; rename one with a transform, or set {}=true if they \
+                 are the same field",
+                keys::IGNORE_CASE
             )));
         }
         let children = field.kind.children().into_iter();

@@ -326,9 +326,42 @@ async fn a_field_whose_name_is_taken_is_rejected() {
         r#"{"x": {"y": 2}}"#,
         r#"{"id_bucket": 2}"#,
         r#"{"a.c": 2}"#,
+        r#"{"ID": 2}"#,
+        r#"{"a": {"B": 2}}"#,
+        r#"{"n": 1, "N": 2}"#,
     ];
     let rejected = task.put(records(0, &values), true).await.unwrap();
-    assert_eq!(Vec::from_iter(rejected.iter().map(|it| it.origin.offset)), [0, 2, 3, 4, 5]);
+    assert_eq!(
+        Vec::from_iter(rejected.iter().map(|it| it.origin.offset)),
+        [0, 2, 3, 4, 5, 7, 8, 9]
+    );
+    assert!(rejected[5].error.to_string().contains("schema-case-insensitive"));
+}
+
+#[tokio::test]
+async fn pending_rows_are_read_again_if_their_column_is_replaced() {
+    let changes: [(fn(&mut spec::Field), _); 3] = [
+        (|field| field.name = "renamed".into(), Some(1)),
+        (|field| *field = spec::Field::new(0, "s", false, Kind::String), None),
+        (
+            |field| field.kind = Kind::Struct(vec![spec::Field::new(0, "z", false, Kind::Double)]),
+            None,
+        ),
+    ];
+    for (change, offset) in changes {
+        let it = Fixture::new();
+        let (mut task, _) = it.open("", None).await;
+        task.put(records(0, &[r#"{"a": 1, "s": {"z": 2}}"#]), false).await.unwrap();
+        let (_, catalog) = super::open(&it.config(""), &it.environment).unwrap();
+        let mut table =
+            catalog.load_table(&TableName::parse("db.t").unwrap()).await.unwrap().unwrap();
+        let mut schema = table.metadata.schema().clone();
+        change(&mut schema.fields[1]);
+        assert!(table.update_schema(schema).await.unwrap());
+        let result = commit(&mut task, 1).await;
+        let is_retried = matches!(&result, Err(Error::Retriable(text)) if text.contains("dropped"));
+        assert_eq!((is_retried, it.open("", None).await.1), (offset.is_none(), offset));
+    }
 }
 
 #[tokio::test]

@@ -2,8 +2,9 @@
 //!
 //! The real writer and upkeep run against a catalog and a store that delay and fail requests, lose
 //! responses, and apply a request after its sender has given up. Nothing stops an earlier owner, and
-//! another engine deletes rows. After each change, the table must have exactly the records below
-//! its offsets and every file that a snapshot references. In the end no other file may remain.
+//! another engine deletes rows and replaces a column. After each change, the table must have exactly
+//! the records below its offsets and every file that a snapshot references. In the end no other file
+//! may remain.
 
 mod world;
 
@@ -119,6 +120,8 @@ fn simulate(seed: u64, bug: Option<PlantedBug>) -> Result<(Vec<String>, usize), 
                 sleep(Duration::from_millis(world.below(500))).await;
                 if seed % 2 == 1 && world.below(3) == 0 {
                     world.0.lock().erase()?;
+                } else if seed % 4 == 2 && world.below(5) == 0 {
+                    world.0.lock().replace_column();
                 }
             }
             world.0.lock().violation.clone().map_or(Ok(()), Err)?;

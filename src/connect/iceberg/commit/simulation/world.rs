@@ -18,11 +18,11 @@ use crate::{
         catalog::{Outcome, Storage, TableCatalog, Upload},
         commit::{
             Ledger, WRITER_KEY,
-            fixtures::{Row, decode, source},
+            fixtures::{Row, decode, schema, source},
         },
         spec::{
-            Change, Content, DataFile, Entry, MAIN, ManifestFile, ManifestWriter, RefKind,
-            Snapshot, SnapshotRef, TableMetadata, Update, read_manifest, read_manifest_list,
+            Change, Content, DataFile, Entry, Field, MAIN, ManifestFile, ManifestWriter, RefKind,
+            Snapshot, SnapshotRef, TableMetadata, Type, Update, read_manifest, read_manifest_list,
             write_manifest_list,
         },
     },
@@ -172,6 +172,13 @@ impl State {
         let checked = self.check();
         self.record(checked);
         Outcome::Applied(self.table.clone().into())
+    }
+
+    /// Another engine drops an optional column, and adds it again.
+    pub(super) fn replace_column(&mut self) {
+        let mut schema = schema();
+        schema.fields.push(Field::new(0, "note", false, Type::Long));
+        self.commit(&Change::of_schema(&self.table, schema));
     }
 
     /// Another engine deletes the rows of one file, by removing it or with a delete file, and may
