@@ -149,23 +149,29 @@ impl<'a, T: Tree<'a>> Parser<'a, T> {
         if count == 0 { Err(self.error("expected a digit")) } else { Ok(()) }
     }
 
+    #[inline]
     fn string(&mut self) -> Result<Cow<'a, str>> {
+        let (start, content) = (self.position + 1, &self.rest()[1..]);
+        match plain_length(content) {
+            Some(length) if content[length] == b'"' => {
+                self.position = start + length + 1;
+                Ok(self.text[start..start + length].into())
+            }
+            _ => self.escaped_string().map(Cow::Owned),
+        }
+    }
+
+    fn escaped_string(&mut self) -> Result<String> {
         let unclosed = SyntaxError { offset: self.position, problem: "a string is not closed" };
         let mut unescaped = String::new();
         self.position += 1;
         loop {
             let start = self.position;
-            let length = self.rest().iter().position(|byte| matches!(byte, b'"' | b'\\' | ..0x20));
-            self.position += length.ok_or(unclosed)?;
-            let plain = &self.text[start..self.position];
+            self.position += plain_length(self.rest()).ok_or(unclosed)?;
+            unescaped.push_str(&self.text[start..self.position]);
             if self.accept("\"") {
-                return Ok(if unescaped.is_empty() {
-                    plain.into()
-                } else {
-                    (unescaped + plain).into()
-                });
+                return Ok(unescaped);
             }
-            unescaped.push_str(plain);
             let problem = "a string has a control character or an invalid escape";
             let invalid = SyntaxError { offset: self.position, problem };
             unescaped.push(self.escape().ok_or(invalid)?);
@@ -236,5 +242,41 @@ impl<'a, T: Tree<'a>> Parser<'a, T> {
             problem
         };
         SyntaxError { offset: self.position, problem }
+    }
+}
+
+/// The position of the first quote, backslash or control character. It tests eight bytes at a time.
+#[inline]
+fn plain_length(bytes: &[u8]) -> Option<usize> {
+    const ONES: u64 = u64::MAX / 0xff;
+    let (words, tail) = bytes.as_chunks();
+    for (index, word) in words.iter().enumerate() {
+        let word = u64::from_le_bytes(*word);
+        // A byte that is too small borrows, which sets its top bit. Only later bytes are affected.
+        let borrows = word.wrapping_sub(ONES * 0x20)
+            | (word ^ (ONES * b'"' as u64)).wrapping_sub(ONES)
+            | (word ^ (ONES * b'\\' as u64)).wrapping_sub(ONES);
+        let found = borrows & !word & (ONES << 7);
+        if found != 0 {
+            return Some(index * 8 + found.trailing_zeros() as usize / 8);
+        }
+    }
+    Some(words.len() * 8 + tail.iter().position(|byte| matches!(byte, b'"' | b'\\' | ..0x20))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_scan_stops_at_exactly_the_special_bytes() {
+        for filler in [b' ', b'#', b']', 0x80, 0xff] {
+            for (at, byte) in (0..19).flat_map(|at| (0..=255).map(move |byte| (at, byte))) {
+                let mut bytes = [filler; 19];
+                bytes[at] = byte;
+                let is_special = byte < 0x20 || b"\"\\".contains(&byte);
+                assert_eq!(plain_length(&bytes), is_special.then_some(at), "{bytes:?}");
+            }
+        }
     }
 }

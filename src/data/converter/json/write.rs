@@ -53,12 +53,31 @@ pub fn write(
     result.inspect_err(|_| out.truncate(length))
 }
 
+/// Which bytes start an escape. Jackson also escapes the characters that take four bytes.
+static IS_ESCAPED: [bool; 256] = {
+    let (mut table, mut byte) = ([false; 256], 0);
+    while byte < table.len() {
+        table[byte] = matches!(byte as u8, ..0x20 | b'"' | b'\\' | 0xf0..);
+        byte += 1;
+    }
+    table
+};
+
 /// Appends a string with its quotes.
+#[inline]
 pub fn write_string(out: &mut Vec<u8>, text: &str) {
     out.push(b'"');
-    let mut rest = text;
-    // Jackson also escapes the characters that take four bytes.
-    while let Some(index) = rest.bytes().position(|b| matches!(b, ..0x20 | b'"' | b'\\' | 0xf0..)) {
+    // Few strings need an escape, so this scan has no early exit and no branch for each byte.
+    if text.as_bytes().iter().fold(false, |any, byte| any | IS_ESCAPED[usize::from(*byte)]) {
+        write_escaped(out, text);
+    } else {
+        out.extend_from_slice(text.as_bytes());
+    }
+    out.push(b'"');
+}
+
+fn write_escaped(out: &mut Vec<u8>, mut rest: &str) {
+    while let Some(index) = rest.bytes().position(|byte| IS_ESCAPED[usize::from(byte)]) {
         let (plain, special) = rest.split_at(index);
         out.extend_from_slice(plain.as_bytes());
         let mut characters = special.chars();
@@ -79,7 +98,6 @@ pub fn write_string(out: &mut Vec<u8>, text: &str) {
         rest = characters.as_str();
     }
     out.extend_from_slice(rest.as_bytes());
-    out.push(b'"');
 }
 
 /// Whether a map with these keys is an object under a JSON Schema, which has no place for anything
