@@ -406,6 +406,8 @@ async fn validation_names_each_key_that_is_wrong_or_has_no_effect() {
 fn a_converter_that_replaces_nulls_gets_a_warning() {
     let keys =
         [("connector.class", "ElasticsearchSinkConnector"), ("value.converter", "JsonConverter")];
-    let config = keys.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
+    let mut config = keys.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
     assert!(crate::task::null_warning(&crate::plugins::catalog(), &config, false).is_some());
+    config.insert("value.converter.schemas.enable".into(), "false".into());
+    assert!(crate::task::null_warning(&crate::plugins::catalog(), &config, false).is_none());
 }

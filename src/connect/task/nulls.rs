@@ -18,7 +18,9 @@ pub fn null_warning(catalog: &Catalog, config: &RawConfig, is_inherited: bool) -
         let set = config.get(&format!("{CONVERTER}.{key}"));
         definition.key(key).is_some() && set.is_some_and(|it| it.trim().eq_ignore_ascii_case(value))
     };
-    let keeps_nulls = is_set(REPLACE, "false") || is_set(IGNORE, "true");
+    // A sink that reads no schemas has no defaults.
+    let is_schemaless = matches!(kind, ConnectorKind::Sink(_)) && is_set("schemas.enable", "false");
+    let keeps_nulls = is_schemaless || is_set(REPLACE, "false") || is_set(IGNORE, "true");
     if keeps_nulls || !kind.connector().has_nullable_defaults() {
         return None;
     }
