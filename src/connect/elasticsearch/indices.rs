@@ -1,23 +1,45 @@
-//! Creates indices and data streams before their first write, and extends mappings.
+//! Creates indices and data streams before their first write, extends mappings, and reports an
+//! index that was deleted.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use ottla_service::rest::escape;
 use reqwest::{Method, StatusCode};
+use tokio::time::Instant;
 
 use super::{client::Client, mapping, target::Targets};
 use crate::api::{Config, Error, Report, Result, SchemaCache, SchemaRef};
 
 /// A router can create names without end. Beyond this many, all are checked again.
 const MAX_KNOWN: usize = 4096;
+/// How often a name that receives writes is checked for a deletion.
+const CHECK_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 5 });
+
+/// A name that exists.
+struct Known {
+    identity: Identity,
+    checked_at: Instant,
+    /// Whether it was prepared for a write since the check.
+    is_written: bool,
+    /// Whether each schema has been applied.
+    schemas: SchemaCache<bool>,
+}
+
+#[derive(PartialEq, Eq)]
+enum Identity {
+    Missing,
+    /// With its UUID.
+    Index(String),
+    /// An alias or a data stream, whose indices come and go, or an index with hidden settings.
+    Other,
+}
 
 pub(super) struct Indices {
     pub(super) targets: Targets,
     ignores_schemas: bool,
     topics_without_schemas: Vec<String>,
     is_compact: bool,
-    /// For each name that exists, whether a schema has been applied.
-    known: BTreeMap<String, SchemaCache<bool>>,
+    known: BTreeMap<String, Known>,
 }
 
 impl Indices {
@@ -36,7 +58,24 @@ impl Indices {
         }
     }
 
-    /// Makes `name` ready for a value of `topic` with this schema.
+    /// Forgets and reports the written names that were deleted. A write creates a missing index, so
+    /// only its UUID shows that.
+    pub(super) async fn check(&mut self, client: &Client, report: &Report) -> Result<()> {
+        let mut deleted = Vec::new();
+        for (name, known) in &mut self.known {
+            if known.is_written && known.is_deleted(client, &self.targets, name).await? {
+                deleted.push(name.clone());
+            }
+        }
+        for name in deleted {
+            self.known.remove(&name);
+            report_deletion(report, &name, "was deleted");
+        }
+        Ok(())
+    }
+
+    /// Makes `name` ready for a value of `topic` with this schema. `is_resumed` is whether the
+    /// connector has committed earlier records for this name.
     pub(super) async fn prepare(
         &mut self,
         client: &Client,
@@ -44,24 +83,39 @@ impl Indices {
         name: &str,
         topic: &str,
         schema: Option<&SchemaRef>,
+        is_resumed: bool,
     ) -> Result<()> {
         let in_index = |error: Error| error.context(format!("cannot prepare '{name}'"));
+        if let Some(known) = self.known.get_mut(name).filter(|it| !it.is_written)
+            && known.is_deleted(client, &self.targets, name).await?
+        {
+            self.known.remove(name);
+            report_deletion(report, name, "was deleted");
+        }
         if !self.known.contains_key(name) {
             if exists(client, &self.targets, name).await.map_err(in_index)? == Some(false) {
+                if is_resumed {
+                    report_deletion(report, name, "was missing, although its topic has offsets");
+                }
                 create(client, &self.targets, name).await.map_err(in_index)?;
             }
             if self.known.len() >= MAX_KNOWN {
                 self.known.clear();
             }
-            self.known.insert(name.to_owned(), SchemaCache::default());
+            let known = Known {
+                identity: identify(client, &self.targets, name).await.map_err(in_index)?,
+                checked_at: Instant::now(),
+                is_written: false,
+                schemas: SchemaCache::default(),
+            };
+            self.known.insert(name.to_owned(), known);
         }
+        let known = self.known.get_mut(name).expect("the name was added");
+        known.is_written = true;
         let is_ignored =
             self.ignores_schemas || self.topics_without_schemas.iter().any(|it| it == topic);
-        let (Some(schema), Some(schemas), false) = (schema, self.known.get_mut(name), is_ignored)
-        else {
-            return Ok(());
-        };
-        let is_applied = schemas.get_or_try_insert(schema, || Ok(false))?;
+        let Some(schema) = schema.filter(|_| !is_ignored) else { return Ok(()) };
+        let is_applied = known.schemas.get_or_try_insert(schema, || Ok(false))?;
         if !*is_applied {
             match extend(client, name, schema, self.is_compact).await {
                 Ok(()) => {}
@@ -76,6 +130,44 @@ impl Indices {
         }
         Ok(())
     }
+}
+
+impl Known {
+    /// False until a check is due.
+    async fn is_deleted(&mut self, client: &Client, targets: &Targets, name: &str) -> Result<bool> {
+        if Instant::now() < self.checked_at + CHECK_INTERVAL {
+            return Ok(false);
+        }
+        let before = std::mem::replace(&mut self.identity, identify(client, targets, name).await?);
+        (self.checked_at, self.is_written) = (Instant::now(), false);
+        Ok(match (&before, &self.identity) {
+            (Identity::Index(before), Identity::Index(now)) => before != now,
+            (before, now) => before != now && *now == Identity::Missing,
+        })
+    }
+}
+
+fn report_deletion(report: &Report, name: &str, event: &str) {
+    let problem = format!(
+        "'{name}' {event}, so it lacks any documents of earlier records; to write them again, stop \
+         the connector and reset its offsets"
+    );
+    report.set_past_problem("deleted_index", problem);
+}
+
+async fn identify(client: &Client, targets: &Targets, name: &str) -> Result<Identity> {
+    // The server rejects a write to a missing alias.
+    if targets.requires_alias() {
+        return Ok(Identity::Other);
+    }
+    let path = format!("{}/_settings/index.uuid", escape(name));
+    let response = client.call(Method::GET, &path, None).await?;
+    if response.status == StatusCode::NOT_FOUND {
+        return Ok(Identity::Missing);
+    }
+    let found = response.json().unwrap_or_default();
+    let uuid = found[name]["settings"]["index"]["uuid"].as_str();
+    Ok(uuid.map_or(Identity::Other, |uuid| Identity::Index(uuid.to_owned())))
 }
 
 /// Whether the resource exists, or `None` if the user may not know. It fails if the name belongs to

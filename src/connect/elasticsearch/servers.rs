@@ -105,6 +105,33 @@ mod long {
         assert_eq!(task.put(all, false).await, Ok(vec![]));
     }
 
+    #[tokio::test]
+    #[ignore = "needs OpenSearch"]
+    async fn a_deleted_index_is_reported_and_gets_its_mapping_again() {
+        let value = row(vec![("at", logical::timestamp(), Value::Int64(1))]);
+        let key = Data::schemaless("a".into());
+        for case in ["deleted", "replaced", "stopped", "reset"] {
+            let index = Index::new();
+            let mut task = index.task("");
+            put_row(&index, &mut task, 0, key.clone(), value.clone()).await;
+            index.put(&mut task, 0, &[]).await;
+            assert!(task.report().unwrap().problems().is_empty());
+            index.call(Method::DELETE, "$", None).await;
+            if case == "replaced" {
+                index.call(Method::PUT, "$", None).await;
+            } else if case != "deleted" {
+                task = index.task("");
+                let partition = ottla_client::Partition::new(&*index.name, 0);
+                task.open(&[(partition, (case == "stopped").then_some(1))]).await.unwrap();
+            }
+            put_row(&index, &mut task, 1, key.clone(), value.clone()).await;
+            let problems = task.report().unwrap().problems();
+            assert_eq!(problems.contains_key("deleted_index"), case != "reset", "{case}");
+            let found = index.call(Method::GET, "$/_mapping", None).await;
+            assert_eq!(found[&index.name]["mappings"]["properties"]["at"]["type"], "date");
+        }
+    }
+
     fn decimal(text: &str) -> Value {
         logical::from_decimal(&text.parse().unwrap(), 2).unwrap()
     }

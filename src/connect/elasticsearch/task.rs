@@ -1,6 +1,6 @@
 //! A task: converts records, delivers them, and accounts for each one that was not stored as it is.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use futures::future::BoxFuture;
 use ottla_client::Partition;
@@ -36,6 +36,8 @@ pub(super) struct Task {
     on_malformed: &'static str,
     /// `None` if the records bring their own versions, so that conflicts are intended.
     conflicts: Option<Conflicts>,
+    /// The partitions that had committed records when they were opened, until their first write.
+    resumed: BTreeSet<Partition>,
     report: Report,
 }
 
@@ -66,11 +68,13 @@ impl Task {
             drops_invalid: config.flag("drop.invalid.message"),
             on_malformed: config.choice("behavior.on.malformed.documents"),
             conflicts: (!has_own_versions).then(Conflicts::default),
+            resumed: BTreeSet::new(),
             report: Report::default(),
         })
     }
 
     async fn write(&mut self, records: Vec<SinkRecord>, put: &mut Put) -> Result<()> {
+        self.indices.check(&self.client, &self.report).await?;
         let mut bytes = 0;
         for record in records {
             match self.convert(&record).await {
@@ -116,8 +120,9 @@ impl Task {
         })?;
         let Some(action) = self.template.action(consumed, name)? else { return Ok(None) };
         let schema = record.value.schema.as_ref();
+        let is_resumed = self.resumed.remove(&origin.partition) && !is_routed;
         self.indices
-            .prepare(&self.client, &self.report, &action.index, &record.topic, schema)
+            .prepare(&self.client, &self.report, &action.index, &record.topic, schema, is_resumed)
             .await?;
         Ok(Some(action))
     }
@@ -190,6 +195,15 @@ impl SinkTask for Task {
 
     fn report(&self) -> Option<Report> {
         Some(self.report.clone())
+    }
+
+    fn open<'a>(
+        &'a mut self,
+        partitions: &'a [(Partition, Option<i64>)],
+    ) -> BoxFuture<'a, Result<SinkOffsets>> {
+        let resumed = partitions.iter().filter(|(_, committed)| *committed > Some(0));
+        self.resumed.extend(resumed.map(|(partition, _)| partition.clone()));
+        Box::pin(async { Ok(SinkOffsets::new()) })
     }
 
     fn put(
