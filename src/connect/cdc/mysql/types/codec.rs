@@ -167,7 +167,7 @@ impl Codec {
             Form::Float32 { is_exact } => float(parse::<f64>(text)? as f32, *is_exact),
             Form::Float64 => Ok(Value::Float64(parse(text)?)),
             Form::Decimal { scale, mode, .. } => {
-                Ok(decimal_value(str::from_utf8(text).ok()?, *scale, *mode)?)
+                decimal_value(str::from_utf8(text).ok()?, *scale, *mode)?
             }
             Form::Time(unit) => temporal::time_value(*unit, temporal::time_from_text(text)?),
             Form::Moment { moment, zero, adjusts } => {
@@ -210,7 +210,7 @@ impl Codec {
                 mode: DecimalMode::Precise,
             } => Value::Bytes(values::signed_bytes(decimal::unscaled(bytes, *precision, *scale)?)),
             Form::Decimal { precision, scale, mode } => {
-                decimal_value(&decimal::text(bytes, *precision, *scale)?, *scale, *mode)?
+                return decimal_value(&decimal::text(bytes, *precision, *scale)?, *scale, *mode);
             }
             Form::Bit => Value::Boolean(big_endian(bytes) != 0),
             Form::Bits => Value::Bytes(bytes.iter().rev().copied().collect()),
@@ -310,12 +310,17 @@ fn float(number: f32, is_exact: bool) -> Result<Value, Lossy> {
     }
 }
 
-fn decimal_value(text: &str, scale: u8, mode: DecimalMode) -> Option<Value> {
-    Some(match mode {
+fn decimal_value(text: &str, scale: u8, mode: DecimalMode) -> Option<Result<Value, Lossy>> {
+    Some(Ok(match mode {
         DecimalMode::Precise => Value::Bytes(values::unscaled(text, scale.into())?),
+        DecimalMode::Double if values::exceeds_double(text) => {
+            let (value, advice) =
+                (Value::Float64(text.parse().ok()?), "change decimal.handling.mode");
+            return Some(Err(Lossy::altered(value, "approximate_value", advice)));
+        }
         DecimalMode::Double => Value::Float64(text.parse().ok()?),
         DecimalMode::String => decimal::without_padding(text).into(),
-    })
+    }))
 }
 
 #[inline]
@@ -353,4 +358,22 @@ fn geometry(mut cursor: Cursor<'_>, is_point: bool) -> Option<Value> {
     cursor.take(5).filter(|head| *head == [1, 1, 0, 0, 0])?;
     let mut coordinate = || cursor.u64().map(|bits| Value::Float64(f64::from_bits(bits)));
     Some(Value::Struct(vec![coordinate()?, coordinate()?, wkb, srid]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_decimal_that_a_double_rounds_is_altered() {
+        let form = Form::Decimal { precision: 18, scale: 0, mode: DecimalMode::Double };
+        let codec =
+            Codec { form, storage: Storage::Float, is_compressed: false, null: Value::Null };
+        for (low, reason) in [(254_740_992_u32, None), (254_740_993, Some("approximate_value"))] {
+            let text = codec.from_text(Some(format!("9007199{low}").as_bytes()));
+            let image = [(1_u32 << 31) + 9_007_199, low].map(u32::to_be_bytes).concat();
+            assert_eq!(text, codec.from_binlog(Some(&image)));
+            assert_eq!(text.err().map(|it| it.reason), reason);
+        }
+    }
 }

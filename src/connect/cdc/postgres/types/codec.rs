@@ -5,7 +5,7 @@ use serde_json::Value as Json;
 use super::{temporal, text};
 use crate::{
     api::Value,
-    cdc::values::{BinaryMode, Unit, binary, from_hex, iso, unscaled},
+    cdc::values::{BinaryMode, Unit, binary, exceeds_double, from_hex, iso, unscaled},
     postgres::calendar::MICROS_PER_DAY,
 };
 
@@ -27,6 +27,7 @@ pub(in crate::cdc) enum Codec {
     VariableDecimal,
     /// A numeric value as text.
     DecimalString,
+    DecimalDouble,
     Money(u8, Box<Self>),
     Bits,
     /// With its longest length, which the field's schema has as if it were the only one.
@@ -60,7 +61,7 @@ impl Codec {
             Self::Int32 => Value::Int32(text.parse().ok()?),
             Self::Int64 => Value::Int64(text.parse().ok()?),
             Self::Float32 => Value::Float32(text.parse().ok()?),
-            Self::Float64 => Value::Float64(text.parse().ok()?),
+            Self::Float64 | Self::DecimalDouble => Value::Float64(text.parse().ok()?),
             Self::String | Self::Json | Self::Uuid | Self::Enum(_) => text.into(),
             Self::Decimal(scale) => Value::Bytes(unscaled(text, *scale)?),
             Self::VariableDecimal => {
@@ -148,6 +149,8 @@ impl Codec {
             self,
             Self::Array(_)
                 | Self::VaryingBits(_)
+                | Self::DecimalDouble
+                | Self::Money(..)
                 | Self::IntervalMicros
                 | Self::ZonedTime
                 | Self::Time(Unit::Millis | Unit::Iso)
@@ -167,6 +170,10 @@ impl Codec {
             Self::IntervalMicros => {
                 text.split_once('T').map_or(text, |(date, _)| date).contains(['Y', 'M'])
             }
+            Self::DecimalDouble => exceeds_double(text),
+            Self::Money(scale, number) if number.may_approximate() => {
+                number.approximates(&text::money(text, (*scale).into()))
+            }
             Self::ZonedTime => !text.ends_with("+00"),
             Self::Time(Unit::Iso) => text.starts_with("24"),
             Self::Time(Unit::Millis) | Self::Timestamp(Unit::Millis) => (text.split_once('.'))
@@ -181,6 +188,11 @@ impl Codec {
             // The field has neither the value's length nor whether it varies.
             Self::VaryingBits(limit) if *limit != Some(1) => true,
             Self::Array(element) if matches!(**element, Self::VaryingBits(_)) => true,
+            // The config has chosen doubles.
+            Self::DecimalDouble | Self::Money(..) => false,
+            Self::Array(element) if matches!(**element, Self::DecimalDouble | Self::Money(..)) => {
+                text.starts_with('[')
+            }
             Self::DecimalString => text.ends_with(['N', 'y']),
             _ => self.may_approximate() && self.approximates(text),
         }
@@ -249,7 +261,9 @@ impl Codec {
                 Value::Bytes(placeholder.to_vec().into())
             }
             // Differs from Debezium, which has null for vectors and for arrays of other types.
-            Self::Vector(element) | Self::Array(element) if **element == Self::Float64 => {
+            Self::Vector(element) | Self::Array(element)
+                if matches!(**element, Self::Float64 | Self::DecimalDouble) =>
+            {
                 numbers(|byte| Value::Float64(byte.into()))
             }
             Self::Vector(element) | Self::Array(element) if **element == Self::Float32 => {
@@ -352,6 +366,8 @@ mod tests {
         for (codec, exact, approximate) in [
             (Codec::Array(Codec::Int32.into()), "{1}", "[0:0]={1}"),
             (Codec::Array(Codec::IntervalMicros.into()), "{P1DT1M}", "{NULL,P1M}"),
+            (Codec::DecimalDouble, "-0.100000000000000000000", "0.10000000000000001"),
+            (Codec::Money(2, Codec::DecimalDouble.into()), "$0.10", "$92,233,720,368,547,758.07"),
             (Codec::VaryingBits(None), "10", "01"),
             (Codec::VaryingBits(Some(3)), "101", "10"),
             (Codec::VaryingBits(Some(1)), "0", ""),

@@ -179,7 +179,7 @@ fn scalar(name: &str, modifier: i32, types: &PgTypes, modes: &Modes) -> Option<(
 
 fn numeric(modifier: i32, mode: DecimalMode) -> (Codec, Schema) {
     match mode {
-        DecimalMode::Double => (Codec::Float64, Schema::new(Type::Float64)),
+        DecimalMode::Double => (Codec::DecimalDouble, Schema::new(Type::Float64)),
         DecimalMode::String => (Codec::DecimalString, Schema::new(Type::String)),
         DecimalMode::Precise if modifier < 4 => {
             let fields = vec![required("scale", Type::Int32), required("value", Type::Bytes)];
