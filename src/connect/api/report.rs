@@ -50,6 +50,12 @@ impl Report {
         self.0.lock().problems.insert(key.to_owned(), (message, Some(Instant::now() + PAST_SHOWN)));
     }
 
+    /// Moves the problems about past events here from `other`.
+    pub(crate) fn take_past_problems(&self, other: &Self) {
+        let past = Vec::from_iter(other.0.lock().problems.extract_if(.., |_, it| it.1.is_some()));
+        self.0.lock().problems.extend(past);
+    }
+
     pub fn clear_problem(&self, key: &str) {
         self.0.lock().problems.remove(key);
     }

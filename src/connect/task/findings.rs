@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use indexmap::IndexSet;
+
 use super::metrics::{Counters, Outcome};
 use crate::api::{Commits, Report, TaskId};
 
@@ -16,7 +18,7 @@ struct Watched {
     problems: BTreeMap<String, String>,
 }
 
-/// The reports of one run.
+/// The reports of one run, and one with the past problems of earlier runs.
 #[derive(Default)]
 pub(super) struct Findings(Vec<Watched>);
 
@@ -24,6 +26,13 @@ impl Findings {
     pub(super) fn watch(&mut self, report: Report) {
         let (counted, commits, problems) = Default::default();
         self.0.push(Watched { report, counted, commits, problems });
+    }
+
+    /// Keeps only the problems about past events, because the next run would not find them again.
+    pub(super) fn end_run(&mut self) {
+        let past = Report::default();
+        self.0.drain(..).for_each(|watched| past.take_past_problems(&watched.report));
+        self.watch(past);
     }
 
     /// Adds the commits, and the records that were skipped or altered, since the last call to `counters`.
@@ -61,6 +70,9 @@ impl Findings {
             }
         }
         let all = self.0.iter().flat_map(|watched| watched.problems.values());
-        all.map(|problem| format!("{PROBLEM_PREFIX}{problem}")).collect()
+        IndexSet::<_>::from_iter(all)
+            .into_iter()
+            .map(|problem| format!("{PROBLEM_PREFIX}{problem}"))
+            .collect()
     }
 }

@@ -227,7 +227,8 @@ impl Reporter {
     /// Takes the last counts of a run. Its problems leave the trace with the next status.
     fn end_run(&self) {
         let mut reported = self.reported.lock();
-        std::mem::take(&mut reported.findings).count(&self.counters);
+        reported.findings.count(&self.counters);
+        reported.findings.end_run();
         reported.problems = None;
         self.counters.set_problems(0);
         self.counters.clear_pending_rows();

@@ -58,6 +58,23 @@ async fn a_sink_reports_records_that_were_deleted_before_it_read_them() {
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
+async fn a_past_problem_outlasts_its_run() {
+    let it = Fixture::sink("", "a").await;
+    let task = it.start(0);
+    it.until(|state| !state.stored.is_empty()).await;
+    let report = std::mem::take(&mut it.probe.state.lock().report);
+    report.set_problem("a", "current");
+    report.set_past_problem("b", "past".into());
+    for _ in 0..2 {
+        task.set_paused(true);
+        it.status(RunState::Paused).await;
+        task.set_paused(false);
+        it.trace(Some("Problem: past")).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster"]
 async fn untrusted_keys_run_only_if_the_connector_computes_the_same() {
     for (task, keys, is_genuine) in [(0, "task.tables=other", false), (1, "", false), (0, "", true)]
     {
