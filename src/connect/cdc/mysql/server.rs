@@ -8,6 +8,7 @@ use super::{
     binlog::GtidSet,
     position::{Coordinates, Point},
     settings::Settings,
+    stamp::Stamp,
     types,
 };
 use crate::{
@@ -162,9 +163,14 @@ impl Facts {
         &self,
         client: &mut Client,
         settings: &Settings,
+        sandbox: &Sandbox,
         point: &Point,
+        stamp: &Stamp,
     ) -> Result<Option<String>> {
         let files = files(client).await?;
+        if let Some(reset) = stamp.reset(settings, sandbox, self, &files).await? {
+            return Ok(Some(reset));
+        }
         let Some(gtids) = self.usable_gtids(settings, point) else {
             let Point { at, server, .. } = point;
             let size = files.iter().find(|it| it.file == at.file).map(|it| it.position);

@@ -13,10 +13,7 @@ use super::{
     stream::{Dump, Start},
     task::State,
 };
-use crate::{
-    api::{Error, Result, Sandbox, SourceOffset},
-    mysql::Client,
-};
+use crate::api::{Error, Result, Sandbox, SourceOffset};
 
 const FIELD: &str = "ottla_binlog";
 
@@ -30,24 +27,28 @@ pub(super) struct Stamp {
 }
 
 impl Stamp {
+    pub(super) fn from_offset(offset: Option<&SourceOffset>) -> Result<Self> {
+        let stored = offset.and_then(|it| it.get(FIELD)?.as_str()).map(serde_json::from_str);
+        stored.transpose().map(Option::unwrap_or_default).map_err(|_| {
+            Error::fatal(format!("the offset's '{FIELD}' must be unchanged, or removed"))
+        })
+    }
+
     /// Describes the reset, if the server has had one since the offset was stored.
-    pub(super) async fn check(
-        offset: Option<&SourceOffset>,
+    pub(super) async fn reset(
+        &self,
         settings: &Settings,
         sandbox: &Sandbox,
         facts: &Facts,
-        client: &mut Client,
+        files: &[Coordinates],
     ) -> Result<Option<String>> {
-        let Some(stored) = offset.and_then(|it| it.get(FIELD)?.as_str()) else { return Ok(None) };
-        let Self { server, file, created_s } = serde_json::from_str(stored).map_err(|_| {
-            Error::fatal(format!("the offset's '{FIELD}' must be unchanged, or removed"))
-        })?;
-        if server != *facts.identity {
+        let Self { server, file, created_s } = self;
+        if file.is_empty() || **server != *facts.identity {
             return Ok(None);
         }
-        let (files, start) = (server::files(client).await?, Coordinates::new(&file, 4));
-        let is_reset = match created(settings, sandbox, facts, &files, &start).await? {
-            Some(now) => created_s != Some(now),
+        let start = Coordinates::new(file, 4);
+        let is_reset = match created(settings, sandbox, facts, files, &start).await? {
+            Some(now) => *created_s != Some(now),
             None => files.iter().all(|end| *end < start),
         };
         Ok(is_reset.then(|| {
@@ -99,4 +100,19 @@ async fn created(
         event = dump.next().await?;
     }
     Ok(Some(event.header.timestamp))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The fixture of the stored format. Later releases must read it.
+    #[test]
+    fn a_stored_stamp_keeps_all_of_its_fields() {
+        let text = r#"{"server":"1","file":"b.000003","created_s":9}"#;
+        let stored = SourceOffset::from_iter([("ottla_binlog".to_owned(), text.into())]);
+        let mut written = SourceOffset::new();
+        Stamp::from_offset(Some(&stored)).unwrap().add_to_offset(&mut written);
+        assert_eq!(written, stored);
+    }
 }

@@ -185,12 +185,11 @@ impl Runner {
             if !blockers.is_empty() {
                 return Err(Error::fatal(blockers.join("\n")));
             }
-            let sandbox = &state.environment.sandbox;
-            let mut reason = Stamp::check(offset, &settings, sandbox, &facts, client).await?;
-            if let (None, Some(position)) = (&reason, &stored) {
-                reason = facts.discontinuity(client, &settings, &position.point).await?;
-            }
-            if let Some(reason) = reason {
+            let (sandbox, stamp) = (&state.environment.sandbox, Stamp::from_offset(offset)?);
+            if let Some(Position { point, .. }) = &stored
+                && let Some(reason) =
+                    facts.discontinuity(client, &settings, sandbox, point, &stamp).await?
+            {
                 if mode == SnapshotMode::NoData
                     || !needs_snapshot && mode != SnapshotMode::WhenNeeded
                 {
