@@ -105,6 +105,11 @@ impl Fixture {
         problems.iter().map(|problem| format!("{}: {}\n", problem.key, problem.message)).collect()
     }
 
+    pub(super) async fn warnings(&self, connector: &dyn Connector, keys: &str) -> String {
+        let found = connector.review(&self.config(connector, keys), &self.environment).await;
+        found.warnings.into_iter().map(|it| it.message + "\n").collect()
+    }
+
     /// Runs statements, and returns each row with bars between its values.
     pub(super) async fn sql(&self, sql: &str) -> Vec<String> {
         let client = match &self.admin {

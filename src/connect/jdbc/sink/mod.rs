@@ -38,7 +38,10 @@ use self::{
     progress::Progress,
     table::{Catalog, TableName},
 };
-use super::connection::{self, CATALOG_TIMEOUT, Database, within};
+use super::{
+    connection::{self, CATALOG_TIMEOUT, Database, within},
+    session::Session,
+};
 use crate::api::{
     Config, ConfigDef, Connector, Environment, Error, Problem, Result, SinkConnector, SinkTask,
     TaskContext, Validation,
@@ -75,14 +78,7 @@ impl Connector for JdbcSink {
         config: &'a Config,
         environment: &'a Environment,
     ) -> BoxFuture<'a, Vec<Problem>> {
-        Box::pin(async move {
-            match Options::new(config, self.0) {
-                Ok(options) => within(CATALOG_TIMEOUT, check_tables(config, &options, environment))
-                    .await
-                    .unwrap_or_else(|error| vec![connection::problem(&error)]),
-                Err(problem) => vec![problem],
-            }
-        })
+        Box::pin(async { self.review(config, environment).await.errors })
     }
 
     fn review<'a>(
@@ -90,7 +86,18 @@ impl Connector for JdbcSink {
         config: &'a Config,
         environment: &'a Environment,
     ) -> BoxFuture<'a, Validation> {
-        Box::pin(async { connection::review(config, self.validate(config, environment).await) })
+        Box::pin(async {
+            let mut found = connection::review(config, Vec::new());
+            found.errors = match Options::new(config, self.0) {
+                Ok(options) => {
+                    let check = check_tables(config, &options, environment, &mut found.warnings);
+                    let checked = within(CATALOG_TIMEOUT, check).await;
+                    checked.unwrap_or_else(|error| vec![connection::problem(&error)])
+                }
+                Err(problem) => vec![problem],
+            };
+            found
+        })
     }
 }
 
@@ -123,6 +130,7 @@ async fn check_tables(
     config: &Config,
     options: &Options,
     environment: &Environment,
+    warnings: &mut Vec<Problem>,
 ) -> Result<Vec<Problem>> {
     let is_created = matches!(&options.database, Database::MySql(database) if database.is_created);
     let client = match options.database.connect(&environment.sandbox, &[]).await {
@@ -132,6 +140,13 @@ async fn check_tables(
         }
         result => result?,
     };
+    if let Session::MySql(session) = &client
+        && let Ok(name) = TableName::parse(&options.table_name("topic"), options)
+    {
+        let warning = mysql::catalog::check_triggers(session, &name.schema).await;
+        warnings
+            .extend(warning.map_err(|it| it.error)?.map(|it| Problem::new("connection.url", it)));
+    }
     let raw = |key: &str| config.raw().get(key).map_or("", |value| value.trim());
     let topics: Vec<_> = if !options.table_format.contains("${") {
         vec![""]

@@ -142,9 +142,12 @@ async fn check_database(
             Err(error) => return Ok(vec![Problem::new("table.whitelist", error)]),
         },
     };
-    if let Err(fault) = horizon::waits_for_all(&client, options).await {
-        let key = if options.query.is_some() { "query" } else { "table.types" };
-        problems.push(Problem::new(key, fault.error));
+    match horizon::check_visibility(&client, options).await {
+        Ok((_, warning)) => warnings.extend(warning.map(|it| Problem::new("connection.user", it))),
+        Err(fault) => {
+            let key = if options.query.is_some() { "query" } else { "table.types" };
+            problems.push(Problem::new(key, fault.error));
+        }
     }
     for input in inputs {
         let key = if options.query.is_some() { "query" } else { "mode" };

@@ -57,8 +57,11 @@ pub(super) async fn start(
     };
     let client = options.connect(&context.environment.sandbox).await?;
     let initial = within(CATALOG_TIMEOUT, initial_position(&client, &options)).await?;
-    let check = async { horizon::waits_for_all(&client, &options).await.map_err(failed) };
-    let waits_for_all = within(CATALOG_TIMEOUT, check).await?;
+    let check = async { horizon::check_visibility(&client, &options).await.map_err(failed) };
+    let (waits_for_all, warning) = within(CATALOG_TIMEOUT, check).await?;
+    if let Some(warning) = warning {
+        tracing::warn!(task = %context.id, "{warning}");
+    }
     let mut first = SourceBatch::default();
     let mut states = Vec::new();
     for input in inputs {

@@ -174,6 +174,27 @@ impl Catalog {
     }
 }
 
+/// A warning if the server hides triggers in `database` from the user. MariaDB shows them to writers.
+pub(in crate::jdbc::sink) async fn check_triggers(
+    session: &Session,
+    database: &str,
+) -> Result<Option<String>, Fault> {
+    let all_tables = format!("{}.*", quote_identifier(database)?);
+    let shows_triggers = |grant: &TextRow| {
+        let (privileges, object) = grant.text(0).split_once(" ON ").unwrap_or_default();
+        (privileges.contains("TRIGGER") || privileges.contains("ALL PRIVILEGES"))
+            && (object.starts_with("*.*") || object.replace("\\_", "_").starts_with(&all_tables))
+    };
+    if session.server.is_mariadb() || session.query("SHOW GRANTS").await?.iter().any(shows_triggers)
+    {
+        return Ok(None);
+    }
+    Ok(Some(format!(
+        "the sink may not see a table's triggers, which could then miss a record or fire twice; \
+         grant the user TRIGGER ON {all_tables}"
+    )))
+}
+
 fn column(row: &TextRow) -> Result<Column> {
     let (extra, collation) = (row.text(3), row.text(4));
     let generation = if extra.contains("auto_increment") {

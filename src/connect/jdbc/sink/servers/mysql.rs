@@ -292,6 +292,27 @@ mod long {
 
     #[tokio::test]
     #[ignore = "needs MySQL"]
+    async fn a_user_gets_a_warning_exactly_if_triggers_are_hidden() {
+        let setup =
+            format!("{TABLE}; CREATE TRIGGER log BEFORE INSERT ON t FOR EACH ROW SET @n = 1");
+        for server in testing::servers() {
+            for privileges in ["SELECT, INSERT, UPDATE", "SELECT, INSERT, UPDATE, TRIGGER", "ALL"] {
+                let db = Fixture::mysql(&server, &setup).await;
+                let keys = format!("{UPSERT} | {}", db.new_mysql_user(privileges).await);
+                db.sql(&format!("GRANT TRIGGER ON other.* TO {}", db.schema)).await;
+                let config = db.config(&CONFLUENT, &keys);
+                let options = crate::jdbc::sink::Options::new(&config, CONFLUENT.0).unwrap();
+                let session = options.database.connect(&db.environment.sandbox, &[]).await.unwrap();
+                let seen = session.number("SELECT count(*) FROM information_schema.triggers WHERE trigger_schema = DATABASE()");
+                let is_hidden = seen.await.ok() == Some(Some(0));
+                let warnings = db.warnings(&CONFLUENT, &keys).await;
+                assert_eq!(warnings.contains("TRIGGER"), is_hidden, "{privileges}: {warnings}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    #[ignore = "needs MySQL"]
     async fn a_task_that_lost_its_partition_is_fenced() {
         for server in testing::servers() {
             let db = Fixture::mysql(&server, TABLE).await;

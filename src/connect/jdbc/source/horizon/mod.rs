@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_postgres::types::Type;
 
-pub(super) use self::mysql::waits_for_all;
+pub(super) use self::mysql::check_visibility;
 use super::query::failed;
 use crate::{
     api::{Error, Result},

@@ -19,7 +19,7 @@ use crate::{
 };
 
 const TRANSACTIONS: &str = "information_schema.innodb_trx";
-/// The server refreshes that list only after nobody has read it for 100 ms.
+/// The server refreshes that list only after 100 ms without a read.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(110);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
@@ -111,30 +111,34 @@ impl Writers {
     }
 }
 
-/// Whether polls wait for all transactions. Fails if they must, but the user cannot see them.
-pub(in crate::jdbc::source) async fn waits_for_all(
+/// Whether polls wait for all transactions, and a warning if they cannot see all statements. Fails
+/// if they must wait for transactions that the user cannot see.
+pub(in crate::jdbc::source) async fn check_visibility(
     session: &Session,
     options: &Options,
-) -> Result<bool, Fault> {
+) -> Result<(bool, Option<String>), Fault> {
     let is_derived = options.query.is_some() || options.relation_kinds.contains(&"v");
     let has_position = options.uses_timestamp || options.uses_incrementing;
-    if !(matches!(session, Session::MySql(_)) && is_derived && has_position) {
-        return Ok(false);
+    if !(matches!(session, Session::MySql(_)) && has_position) {
+        return Ok((false, None));
     }
     match session.execute(&format!("SELECT count(*) FROM {TRANSACTIONS}")).await {
         Err(fault) if fault.cause == Cause::MissingPrivilege => {}
-        result => return result.map(|()| true),
+        result => return result.map(|()| (is_derived, None)),
     }
     // The user has stated how late a commit can be.
     if options.uses_timestamp && options.config.number("timestamp.delay.interval.ms") > 0 {
-        return Ok(false);
+        return Ok((false, None));
     }
     let rows = session.query("SELECT CURRENT_USER()").await?;
     let account = rows.first().and_then(|row| row.text(0).rsplit_once('@')).unwrap_or_default();
     let [user, host] = <[&str; 2]>::from(account).map(|it| it.replace('`', "``"));
-    Err(Fault::from(Error::fatal(format!(
-        "the user cannot see open transactions, so a query or a view could miss a row that commits \
-             after a later one; use a timestamp with timestamp.delay.interval.ms above the longest \
-             transaction, or run: GRANT PROCESS ON *.* TO `{user}`@`{host}`"
-    ))))
+    let row =
+        if is_derived { "commits after a later one" } else { "a blocked statement writes late" };
+    let message = format!(
+        "the user cannot see other sessions, so a poll could miss a row that {row}; use a \
+         timestamp with timestamp.delay.interval.ms above the longest transaction, or run: GRANT \
+         PROCESS ON *.* TO `{user}`@`{host}`"
+    );
+    if is_derived { Err(Error::fatal(message).into()) } else { Ok((false, Some(message))) }
 }

@@ -124,6 +124,23 @@ mod long {
         }
     }
 
+    #[tokio::test]
+    #[ignore = "needs MySQL"]
+    async fn a_user_who_cannot_see_statements_gets_a_warning() {
+        for server in testing::servers() {
+            let db =
+                Fixture::mysql(&server, "CREATE TABLE t (id int AUTO_INCREMENT PRIMARY KEY)").await;
+            let user = db.new_mysql_user("SELECT").await;
+            assert_eq!(
+                db.warnings(&JdbcSource, &format!("mode=bulk | {user}")).await.find("GRANT"),
+                None
+            );
+            let keys = format!("mode=incrementing | {user}");
+            db.sql(db.warnings(&JdbcSource, &keys).await.split_once("run: ").unwrap().1).await;
+            assert_eq!(db.warnings(&JdbcSource, &keys).await.find("GRANT"), None);
+        }
+    }
+
     /// Polls until the task has checked its writers several times.
     async fn expect_wait(task: &mut Box<dyn SourceTask>) {
         let mut checks = 0;
