@@ -89,7 +89,8 @@ fn check_strictly(
             "connector.class",
             format!(
                 "Failed to find any class that implements Connector and which name matches \
-                 {class}; {OTHER_PLUGINS}"
+                 {class}; {}",
+                replacement(class).unwrap_or(OTHER_PLUGINS)
             ),
         ),
         None => checker.error("connector.class", "Connector config contains no connector type"),
@@ -358,8 +359,14 @@ fn split(list: Option<&str>) -> impl Iterator<Item = &str> {
     list.unwrap_or_default().split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 
-/// What to use in place of one of Confluent's transforms.
+/// What to use in place of another vendor's plugin.
 fn replacement(class: &str) -> Option<&'static str> {
+    if class == "io.tabular.iceberg.connect.IcebergSinkConnector" {
+        return Some(
+            "use its successor org.apache.iceberg.connect.IcebergSinkConnector, which does not \
+             take over Tabular's offsets",
+        );
+    }
     Some(match class.strip_prefix("io.confluent.connect.transforms.")?.split('$').next()? {
         "TombstoneHandler" => {
             "To drop tombstones, use org.apache.kafka.connect.transforms.Filter with the predicate \
@@ -447,6 +454,12 @@ mod tests {
         ] {
             assert_eq!(names(&checked(base, keys).validation.errors), expected, "{keys}");
         }
+    }
+
+    #[test]
+    fn the_error_for_tabulars_sink_names_its_successor() {
+        let keys = "connector.class=io.tabular.iceberg.connect.IcebergSinkConnector";
+        assert!(checked(SINK, keys).validation.errors[0].message.contains("org.apache.iceberg"));
     }
 
     #[test]
