@@ -66,7 +66,7 @@ impl Settings {
         let config = keys::definition().parse(raw).map_err(|_| SettingsError::Keys { messages })?;
         let own = config.raw().iter().filter(|(key, _)| !key.starts_with("config.providers"));
         let client_files = tls_files.select(|key| key.starts_with("ssl.").then_some(key));
-        let settings = Self {
+        let mut settings = Self {
             warnings: validation.warnings.into_iter().map(|problem| problem.message).collect(),
             listeners: listeners(&config)?,
             client_security: ClientSecurity::load(own.collect(), client_files)?,
@@ -77,6 +77,13 @@ impl Settings {
             config,
         };
         settings.check()?;
+        // An unset shell variable has this result.
+        if settings.config.raw().get("bootstrap.servers").is_some_and(|it| it.trim().is_empty()) {
+            let default = settings.bootstrap().join(",");
+            settings.warnings.push(format!(
+                "bootstrap.servers is empty, so the worker uses {default}; set it to your brokers"
+            ));
+        }
         Ok(settings)
     }
 

@@ -84,6 +84,12 @@ fn unknown_and_tuning_keys_warn_and_client_keys_become_defaults() {
 }
 
 #[test]
+fn an_empty_list_of_brokers_gets_a_warning() {
+    let settings = Settings::of(&["bootstrap.servers= "]).unwrap();
+    assert!(settings.warnings.concat().contains(&settings.bootstrap()[0]));
+}
+
+#[test]
 fn errors_name_the_key_and_no_secret() {
     let sasl = "security.protocol=SASL_PLAINTEXT|sasl.mechanism=PLAIN|sasl.username=a";
     for (entries, expected) in [
