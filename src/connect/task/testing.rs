@@ -374,7 +374,7 @@ impl Connector for ListSink {
 
 impl SinkConnector for ListSink {
     fn start(&self, context: TaskContext) -> BoxFuture<'static, Result<Box<dyn SinkTask>>> {
-        let task = ListWriter { probe: self.0.clone(), task: context.id.task };
+        let task = ListWriter { probe: self.0.clone(), task: context.id.task, checks: None };
         Box::pin(async { Ok(Box::new(task) as Box<dyn SinkTask>) })
     }
 }
@@ -382,9 +382,14 @@ impl SinkConnector for ListSink {
 struct ListWriter {
     probe: Probe,
     task: u32,
+    checks: Option<OwnershipChecks>,
 }
 
 impl SinkTask for ListWriter {
+    fn use_ownership(&mut self, checks: OwnershipChecks) {
+        self.checks = Some(checks);
+    }
+
     fn report(&self) -> Option<Report> {
         Some(self.probe.state.lock().report.clone())
     }
@@ -412,6 +417,7 @@ impl SinkTask for ListWriter {
         tolerates_errors: bool,
     ) -> BoxFuture<'_, Result<Vec<Rejected>>> {
         let (mut rejected, has_records) = (Vec::new(), !records.is_empty());
+        let confirms = records.iter().any(|it| it.record.value.value.as_str() == Some("confirm"));
         for SinkRecord { origin, record } in records {
             match record.value.value.as_str().unwrap() {
                 _ if !tolerates_errors && !rejected.is_empty() => break,
@@ -424,6 +430,12 @@ impl SinkTask for ListWriter {
         Box::pin(async move {
             while has_records && self.probe.state.lock().is_put_stalled {
                 sleep(Duration::from_millis(5)).await;
+            }
+            if confirms {
+                let (check, response) = tokio::sync::oneshot::channel();
+                self.checks.as_ref().unwrap().send(check).await.unwrap();
+                let is_owner = response.await.unwrap().is_ok();
+                self.probe.state.lock().stored.push(format!("{}:{is_owner}", self.task));
             }
             Ok(rejected)
         })

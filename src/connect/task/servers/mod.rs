@@ -441,6 +441,20 @@ async fn a_sink_that_lost_a_partition_while_opening_it_writes_nothing() {
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
+async fn a_sink_can_check_during_a_write_whether_it_has_lost_its_partition() {
+    let it = Fixture::sink("consumer.override.max.poll.interval.ms=1000", "confirm").await;
+    it.probe.state.lock().is_put_stalled = true;
+    let _zombie = it.start(0);
+    it.until(|state| state.stored.len() == 1).await;
+    let _successor = it.start(1);
+    it.until(|state| state.stored.len() == 2).await;
+    it.probe.state.lock().is_put_stalled = false;
+    it.until(|state| ["0:false", "1:true"].iter().all(|it| state.stored.contains(&(*it).into())))
+        .await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster"]
 async fn an_aborted_sink_leaves_its_group() {
     let it = Fixture::sink("consumer.override.session.timeout.ms=300000", "a").await;
     it.start_stalled().await.stop(Duration::ZERO).await;
