@@ -119,6 +119,17 @@ test("explains a missing or unreachable worker, and tries the next one @long", a
   await page.keyboard.press("Enter");
   await expect(page.getByRole("link", { name: "FileStreamSinkConnector" })).toBeVisible();
   await checkAccessibility(page);
+  for (const [name, key] of [
+    ["MySqlConnector", "database.hostname"],
+    ["MariaDbConnector", "database.hostname"],
+    ["ElasticsearchSinkConnector", "connection.url"],
+    ["IcebergSinkConnector", "iceberg.tables"],
+  ] as const) {
+    await page.getByRole("link", { name }).click();
+    await expect(field(page, key)).toBeVisible();
+    await checkAccessibility(page);
+    await page.goBack();
+  }
   await page.getByRole("link", { name: "PostgresConnector" }).click();
   await expect(field(page, "database.password")).toHaveAttribute("type", "password");
   await checkAccessibility(page);
