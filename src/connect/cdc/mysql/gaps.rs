@@ -4,10 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
+    roster::{MAX_TABLES, Roster},
     settings::Settings,
     stream::{Action, Ddl, Effect, Name},
+    table::Table,
 };
-use crate::api::{Report, SourceOffset};
+use crate::api::{Report, Result, SourceOffset};
 
 /// Precedes a problem's key in the name of its field.
 const PREFIX: &str = "ottla_";
@@ -24,6 +26,7 @@ pub(super) struct Gaps {
     filled: BTreeSet<String>,
     /// Such tables that no longer exist or are no longer captured, and their dropped columns.
     dropped: BTreeSet<String>,
+    pub roster: Roster,
     pub is_changed: bool,
 }
 
@@ -32,18 +35,19 @@ impl Gaps {
         report: Report,
         offset: Option<&SourceOffset>,
         tables: BTreeSet<String>,
-    ) -> Self {
+    ) -> Result<Self> {
+        let roster = Roster::new(offset, &tables)?;
         let dropped =
             offset.and_then(|it| serde_json::from_str(it.get(DROPPED_FIELD)?.as_str()?).ok());
         let (reasons, dropped) = (BTreeMap::new(), dropped.unwrap_or_default());
-        let mut gaps = Self { report, reasons, filled: tables, dropped, is_changed: false };
+        let mut gaps = Self { report, reasons, filled: tables, dropped, roster, is_changed: false };
         for (field, reason) in offset.into_iter().flatten() {
             if let Some(subject) = field.strip_prefix(PREFIX).and_then(|it| it.strip_prefix("gap."))
             {
                 gaps.add(subject, reason.as_str().unwrap_or_default());
             }
         }
-        gaps
+        Ok(gaps)
     }
 
     pub(super) fn add_to_offset(&mut self, offset: &mut SourceOffset) {
@@ -52,6 +56,7 @@ impl Gaps {
         let dropped =
             serde_json::to_string(&self.dropped).ok().filter(|_| !self.dropped.is_empty());
         offset.extend(dropped.map(|text| (DROPPED_FIELD.to_owned(), text.into())));
+        self.roster.add_to_offset(offset);
         self.is_changed = false;
     }
 
@@ -74,8 +79,28 @@ impl Gaps {
         self.is_changed = true;
     }
 
-    pub(super) fn handle_rows(&mut self, id: &str) {
+    /// Precedes the first streamed rows of a table, and those after each change of its columns.
+    pub(super) fn handle_rows(&mut self, table: &Table, settings: &Settings) {
+        let id = &*table.id;
+        if self.roster.contains(id) == Some(false)
+            && settings.snapshots(id)
+            && !self.reasons.contains_key(&format!("gap.{id}.*"))
+        {
+            let reason = format!("no snapshot has {id}, which the user could not see at first");
+            self.add(&format!("{id}.*"), &reason);
+        }
+        self.roster.add(id);
         self.filled.insert(id.to_owned());
+        self.handle_key(table);
+    }
+
+    /// Precedes records of a table.
+    pub(super) fn handle_key(&mut self, Table { id, key_form, .. }: &Table) {
+        if self.roster.replace_key(*key_form) {
+            let reason =
+                format!("the key of {id} has changed, so no record replaces an earlier one");
+            self.add(id, &reason);
+        }
     }
 
     /// Follows a complete snapshot of a table.
@@ -88,8 +113,11 @@ impl Gaps {
     /// Follows a change of the config that starts or stops capturing a table.
     pub(super) fn handle_selection(&mut self, id: String, is_captured: bool) {
         if !is_captured {
-            self.remember(id);
-        } else if self.dropped.remove(&id) {
+            self.roster.remove(&id);
+            return self.remember(id);
+        }
+        self.roster.add(&id);
+        if self.dropped.remove(&id) {
             self.add(&id, &format!("{id} was not captured for a while"));
         }
     }
@@ -109,6 +137,9 @@ impl Gaps {
         let mut stale = Vec::new();
         for (name, action) in changes {
             let id = name.id();
+            if matches!(action, Action::Create | Action::RenameFrom(_)) && emits(name) {
+                self.roster.add(&id);
+            }
             let (effect, reason) = match action {
                 Action::RenameFrom(from) => {
                     let has_rows = !emits(from) || self.filled.contains(&from.id());
@@ -122,6 +153,10 @@ impl Gaps {
                     let is_exchange = changes.iter().any(|(other, _)| other != name);
                     self.filled.extend((is_exchange && emits(name)).then(|| id.clone()));
                     (Effect::Rows, format!("an ALTER TABLE added, removed or rekeyed rows of {id}"))
+                }
+                Action::Alter(_) if self.roster.contains(&id).is_none() => {
+                    let limit = format!("only the keys of {MAX_TABLES} tables are compared");
+                    (Effect::Rows, format!("the key of {id} may have changed, and {limit}"))
                 }
                 Action::Alter(effect) => {
                     (*effect, format!("an ALTER TABLE may have changed the values in {id}"))
@@ -166,6 +201,7 @@ impl Gaps {
 
     fn drop_table(&mut self, id: String) {
         self.handle_snapshot(&id);
+        self.roster.remove(&id);
         if self.filled.remove(&id) {
             self.remember(id);
         }
@@ -188,9 +224,13 @@ impl Gaps {
 /// filled with the same rows. Any other table may lack some of them.
 fn is_online_copy(name: &Name, action: &Action) -> bool {
     let Action::RenameFrom(Name { database, table }) = action else { return false };
-    let stem = table.strip_suffix("_gho").or(table.strip_suffix("_new"));
-    let prefix = stem.and_then(|it| it.strip_suffix(&name.table)).unwrap_or_default();
-    *database == name.database && !prefix.is_empty() && prefix.bytes().all(|it| it == b'_')
+    *database == name.database && original_table(table) == Some(name.table.trim_start_matches('_'))
+}
+
+/// The table that those tools would copy to `table`, without leading underscores.
+pub(super) fn original_table(table: &str) -> Option<&str> {
+    let stem = table.strip_suffix("_gho").or(table.strip_suffix("_new"))?;
+    Some(stem.strip_prefix('_')?.trim_start_matches('_'))
 }
 
 #[cfg(test)]
@@ -200,7 +240,7 @@ mod tests {
     #[test]
     fn forgetting_dropped_tables_is_a_gap() {
         let tables: BTreeSet<_> = (0..=MAX_GAPS).map(|number| format!("d.t{number}")).collect();
-        let mut gaps = Gaps::new(Report::default(), None, tables.clone());
+        let mut gaps = Gaps::new(Report::default(), None, tables.clone()).unwrap();
         for table in tables {
             assert!(gaps.report.problems().is_empty());
             gaps.drop_table(table);

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     envelope::{Emitter, Place},
+    gaps::Gaps,
     position::Point,
     server::{self, Facts},
     stream::Name,
@@ -62,7 +63,8 @@ impl Chunk {
     }
 
     /// Emits the rows, and returns the cursor after them.
-    pub(super) fn release(self, emitter: &mut Emitter) -> Option<Cursor> {
+    pub(super) fn release(self, emitter: &mut Emitter, gaps: &mut Gaps) -> Option<Cursor> {
+        gaps.handle_key(&self.table);
         emitter.place =
             Place::snapshot(Mark::Incremental, self.watermark.at, emitter.output.now_ms);
         self.rows.into_iter().flatten().for_each(|row| emitter.read(&self.table, row));

@@ -11,6 +11,7 @@ mod envelope;
 mod gaps;
 mod incremental;
 mod position;
+mod roster;
 mod schema_changes;
 mod server;
 #[cfg(test)]
@@ -100,6 +101,7 @@ impl SourceConnector for MySqlConnector {
         let Some(offset) = offset else { return Ok(()) };
         names::check_partition(partition)?;
         signal::check_offset(offset, crate::mysql::quote_table)?;
+        roster::Roster::new(Some(offset), &[].into())?;
         position::Position::from_offset(offset).map(drop)
     }
 

@@ -131,9 +131,9 @@ pub(super) async fn read_chunk(state: &mut State, stream: &Stream) -> Result<()>
 
 /// Emits a chunk that is due, and follows the signals of the batch.
 pub(super) async fn finish_batch(state: &mut State, stream: &Stream) -> Result<()> {
-    let State { signals, emitter, lookup, settings, tracker, .. } = state;
+    let State { signals, emitter, gaps, lookup, settings, tracker, .. } = state;
     if let Some(chunk) = signals.chunk.take_if(|it| stream.has_reached(&it.watermark.at))
-        && !signals.queue.advance(Ok(chunk.release(emitter)))
+        && !signals.queue.advance(Ok(chunk.release(emitter, gaps)))
     {
         signals.end_scan();
     }

@@ -137,6 +137,7 @@ impl Snapshot {
                 let mut cells = Vec::with_capacity(table.definition.columns.len());
                 cells.extend(row.values());
                 let image = table.image(&cells, Format::Text)?;
+                state.gaps.handle_key(table);
                 state.emitter.read(table, image);
                 self.marks.row(&mut state.emitter.output.records);
             } else {
@@ -153,6 +154,7 @@ impl Snapshot {
         let definition = definition.ok_or_else(|| Error::retriable("the table has disappeared"))?;
         let table =
             self.current.insert(Table::new(captured.name.clone(), definition, &state.emitter)?);
+        state.gaps.roster.add(&table.id);
         let (all, job) = (captured.sql()?, self.jobs.iter().find(|job| job.is_for(database, name)));
         let filtered = job.and_then(|job| job.filtered(&all));
         if filtered.is_none() {

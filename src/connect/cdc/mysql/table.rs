@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use super::{
     envelope::Emitter,
+    gaps::original_table,
+    roster::KeyForm,
     settings::{Mask, Settings},
     stream::Name,
     types::{Codec, Definition, Lossy},
@@ -56,6 +58,7 @@ pub(super) struct Table {
     pub is_emitted: bool,
     /// Whether no two rows have the same record key.
     pub has_unique_key: bool,
+    pub key_form: KeyForm,
     /// Whether rows with a null in the key share it, although the config has not chosen it.
     is_key_nullable: bool,
     settings: Arc<Settings>,
@@ -69,6 +72,12 @@ pub(super) struct Table {
 
 impl Table {
     pub(super) fn new(name: Name, definition: Definition, emitter: &Emitter) -> Result<Self> {
+        if let Some(table) = original_table(&name.table) {
+            let original = Name { table: table.into(), ..name.clone() };
+            for column in &definition.columns {
+                check_hidden(&emitter.settings, (&original, &column.name), (&name, &column.name))?;
+            }
+        }
         Self::build(name, definition, emitter.settings.clone(), emitter.source_schema.clone())
     }
 
@@ -109,6 +118,7 @@ impl Table {
         let is_key_nullable = !has_unique_key && custom_key.is_none();
         let (key_fields, key) =
             fields(custom_key.unwrap_or_else(|| definition.key.clone()), false)?;
+        let lengths = key.iter().map(|it| columns[it.index].length());
         let signal_columns = if settings.is_signal_table(database, table) { 3 } else { 0 };
         let (_, signal) = fields(visible().take(signal_columns).collect(), false)?;
 
@@ -122,6 +132,7 @@ impl Table {
             envelope: envelope::schema(envelope_name, row.into(), source.clone()).into(),
             is_emitted: settings.emits(database, table),
             has_unique_key,
+            key_form: KeyForm::new(&id, &key_fields, lengths),
             is_key_nullable,
             key_schema: Some(record(key_fields, "Key")?.into()).filter(|_| !key.is_empty()),
             key,
@@ -234,4 +245,21 @@ impl Table {
         }
         Ok(Value::Struct(values))
     }
+}
+
+/// Fails if a column that the config hides would be published under its new name.
+pub(super) fn check_hidden(
+    settings: &Settings,
+    old: (&Name, &str),
+    new: (&Name, &str),
+) -> Result<()> {
+    let are_emitted = [old, new].iter().all(|(it, _)| settings.emits(&it.database, &it.table));
+    let [old, new] = [old, new].map(|(name, column)| format!("{}.{column}", name.id()));
+    if are_emitted && settings.hides(&old) && !settings.hides(&new) {
+        return Err(Error::fatal(format!(
+            "the config masks or excludes {old}, which was renamed or copied to {new}; add the new \
+             name to that key, or remove the old one to publish the values"
+        )));
+    }
+    Ok(())
 }

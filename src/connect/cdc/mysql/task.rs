@@ -146,7 +146,11 @@ impl Runner {
             schema_topic: SchemaTopic::new(&emitter),
             tracker: Tracker::new(Position::default()),
             signals: Signals::new(queue, &settings),
-            gaps: Gaps::new(report.clone(), offset, tables.iter().map(|it| it.name.id()).collect()),
+            gaps: Gaps::new(
+                report.clone(),
+                offset,
+                tables.iter().map(|it| it.name.id()).collect(),
+            )?,
             is_catalog_stale: true,
             topics: BTreeMap::new(),
             settings,

@@ -15,10 +15,11 @@ use crate::{
             binlog::{Gtid, GtidSet, Header, RowsKind, TableMap},
             catalog::missing_grant,
             envelope::Place,
+            gaps::original_table,
             position::{Coordinates, Position},
             schema_changes::SchemaChange,
             server::Facts,
-            table::{Format, Table},
+            table::{Format, Table, check_hidden},
             task::State,
             types::Definition,
         },
@@ -287,7 +288,7 @@ async fn load(
     };
     if table.is_emitted {
         state.claim_topic(&table.name)?;
-        state.gaps.handle_rows(&table.id);
+        state.gaps.handle_rows(&table, &state.settings);
     }
     Ok(table)
 }
@@ -324,20 +325,22 @@ async fn emit_ddl(
     let changes = if let Ddl::Tables(changes) = ddl { &changes[..] } else { &[] };
     let mut truncated = None;
     for (name, action) in changes {
-        if let Action::Column { old: Some(old), new: Some(new) } = action
-            && state.settings.emits(&name.database, &name.table)
-            && let [old, new] = [old, new].map(|column| format!("{}.{column}", name.id()))
-            && state.settings.hides(&old)
-            && !state.settings.hides(&new)
-        {
-            return Err(Error::fatal(format!(
-                "the config masks or excludes {old}, which was renamed to {new}; add the new name \
-                 to that key, or remove the old one to publish the values"
-            )));
+        if let Action::Column { old: Some(old), new: Some(new) } = action {
+            check_hidden(&state.settings, (name, old), (name, new))?;
         }
         let former = tables.remove(&*name.id());
         if let Action::RenameFrom(from) = action {
-            tables.remove(&*from.id());
+            let mut definition = tables.remove(&*from.id()).map(|(_, table)| table.definition);
+            // An online change swaps in a copy, whose columns the table's own patterns cover.
+            if original_table(&from.table).is_some() {
+                continue;
+            } else if definition.is_none() && state.settings.emits(&name.database, &name.table) {
+                let (client, catalog) = state.lookup.open().await?;
+                definition = catalog.table(client, &name.database, &name.table).await?;
+            }
+            for column in definition.iter().flat_map(|it| &it.columns) {
+                check_hidden(&state.settings, (from, &column.name), (name, &column.name))?;
+            }
         }
         if *action == Action::Truncate && state.settings.captures(&name.database, &name.table) {
             let (client, catalog) = state.lookup.open().await?;

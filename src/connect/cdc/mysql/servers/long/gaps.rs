@@ -45,15 +45,21 @@ async fn a_table_that_was_excluded_for_a_while_has_a_gap() {
 #[ignore = "needs MySQL or MariaDB"]
 async fn renaming_a_masked_or_excluded_column_stops_the_task_before_its_values() {
     for server in testing::servers() {
-        for key in ["column.mask.with.2.chars", "column.exclude.list"] {
+        let changes = [
+            "ALTER TABLE a RENAME COLUMN v TO w; INSERT INTO a",
+            "RENAME TABLE a TO b; INSERT INTO b",
+            "CREATE TABLE _a_gho LIKE a; INSERT INTO _a_gho",
+        ];
+        let keys = ["column.mask.with.2.chars", "column.exclude.list"].into_iter();
+        for (key, change) in keys.flat_map(|key| changes.map(|change| (key, change))) {
             let sql = "CREATE TABLE a (id int PRIMARY KEY, v text)";
             let mut db = Fixture::new(&server, sql, &format!("{key}=$db.a.v")).await;
             db.run().await;
-            db.sql("ALTER TABLE a RENAME COLUMN v TO w; INSERT INTO a VALUES (1, 'secret')").await;
+            db.sql(&format!("{change} VALUES (1, 'secret')")).await;
             for _ in 0..2 {
                 assert_fatal(db.try_drain(&mut db.start().await).await, "was renamed");
             }
-            db.set(&format!("{key}=$db.a.[vw]"));
+            db.set(&format!("{key}=$db.*.[vw]"));
             assert!(matches!(&db.run().await[..], [record] if !record.contains("secret")));
         }
     }
@@ -69,5 +75,54 @@ async fn validation_warns_of_patterns_that_leave_changes_out() {
             warnings.contains("typo' captures no") && warnings.contains("skipped"),
             "{warnings}"
         );
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs MySQL or MariaDB"]
+async fn records_with_another_key_are_a_gap_that_no_snapshot_closes() {
+    for server in testing::servers() {
+        for (key, change, is_gap) in [
+            ("int PRIMARY KEY", "RENAME COLUMN id TO other", true),
+            ("varchar(9) PRIMARY KEY", "MODIFY id int", true),
+            ("decimal(9,1) PRIMARY KEY", "MODIFY id decimal(10,2)", true),
+            ("datetime(3) PRIMARY KEY", "MODIFY id datetime", true),
+            ("int NOT NULL UNIQUE", "DROP INDEX id, ADD UNIQUE (n)", true),
+            ("int NOT NULL", "ADD UNIQUE (id)", true),
+            ("int PRIMARY KEY", "MODIFY id bigint, ADD UNIQUE (n)", false),
+            ("varchar(9) PRIMARY KEY", "MODIFY id varchar(20)", false),
+            ("datetime(3) PRIMARY KEY", "MODIFY n bigint", false),
+        ] {
+            let sql = format!(
+                "CREATE TABLE a (id {key}, n int NOT NULL); INSERT INTO a VALUES (20240101, 1)"
+            );
+            let mut db = Fixture::new(&server, &sql, "ottla.exact.copy=true").await;
+            db.run().await;
+            db.sql(&format!("ALTER TABLE a {change}; UPDATE a SET n = 2")).await;
+            db.run().await;
+            let expected = Vec::from_iter(is_gap.then(|| format!("gap.{}.a", db.name)));
+            assert_eq!(problems(&db.start().await), expected, "{key}: {change}");
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs MySQL or MariaDB"]
+async fn a_table_that_is_granted_late_is_a_gap_and_a_new_one_is_not() {
+    for server in testing::servers() {
+        let sql = format!("{TABLE}; CREATE TABLE late LIKE a; INSERT INTO late VALUES (1, 1)");
+        let mut db = Fixture::new(&server, &sql, "database.user=$db database.password=p").await;
+        db.sql(
+            "CREATE USER $db IDENTIFIED BY 'p'; GRANT SELECT ON $db.a TO $db; \
+             GRANT RELOAD, REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO $db",
+        )
+        .await;
+        db.run().await;
+        db.sql("GRANT SELECT ON $db.* TO $db; CREATE TABLE added LIKE a").await;
+        for table in ["a", "late", "added"] {
+            db.sql(&format!("INSERT INTO {table} VALUES (2, 2)")).await;
+        }
+        db.run().await;
+        assert_eq!(problems(&db.start().await), [format!("gap.{}.late.*", db.name)]);
     }
 }
