@@ -7,7 +7,7 @@ use ottla_service::rest::escape;
 use reqwest::{Method, StatusCode};
 use tokio::time::Instant;
 
-use super::{client::Client, mapping, target::Targets};
+use super::{action::Action, client::Client, mapping, target::Targets};
 use crate::api::{Config, Error, Report, Result, SchemaCache, SchemaRef};
 
 /// A router can create names without end. Beyond this many, all are checked again.
@@ -21,6 +21,8 @@ struct Known {
     checked_at: Instant,
     /// Whether it was prepared for a write since the check.
     is_written: bool,
+    /// Whether a write has had a record's key as its ID.
+    has_keys: bool,
     /// Whether each schema has been applied.
     schemas: SchemaCache<bool>,
 }
@@ -30,7 +32,9 @@ enum Identity {
     Missing,
     /// With its UUID.
     Index(String),
-    /// An alias or a data stream, whose indices come and go, or an index with hidden settings.
+    /// An alias of several indices.
+    Several,
+    /// Another alias or a data stream, whose indices come and go, or an index with hidden settings.
     Other,
 }
 
@@ -59,12 +63,19 @@ impl Indices {
     }
 
     /// Forgets and reports the written names that were deleted. A write creates a missing index, so
-    /// only its UUID shows that.
+    /// only its UUID shows that. Also reports an alias that has rolled over.
     pub(super) async fn check(&mut self, client: &Client, report: &Report) -> Result<()> {
         let mut deleted = Vec::new();
         for (name, known) in &mut self.known {
             if known.is_written && known.is_deleted(client, &self.targets, name).await? {
                 deleted.push(name.clone());
+            } else if known.identity == Identity::Several && std::mem::take(&mut known.has_keys) {
+                let problem = format!(
+                    "the alias '{name}' has several indices, and a record replaces or deletes its \
+                     key's document only in the write index; use one index, or set \
+                     key.ignore=true if documents never change"
+                );
+                report.set_past_problem("several_indices", problem);
             }
         }
         for name in deleted {
@@ -74,13 +85,13 @@ impl Indices {
         Ok(())
     }
 
-    /// Makes `name` ready for a value of `topic` with this schema. `is_resumed` is whether the
+    /// Makes an index ready for a value of `topic` with this schema. `is_resumed` is whether the
     /// connector has committed earlier records for this name.
     pub(super) async fn prepare(
         &mut self,
         client: &Client,
         report: &Report,
-        name: &str,
+        Action { index: name, has_key, .. }: &Action,
         topic: &str,
         schema: Option<&SchemaRef>,
         is_resumed: bool,
@@ -106,12 +117,14 @@ impl Indices {
                 identity: identify(client, &self.targets, name).await.map_err(in_index)?,
                 checked_at: Instant::now(),
                 is_written: false,
+                has_keys: false,
                 schemas: SchemaCache::default(),
             };
             self.known.insert(name.to_owned(), known);
         }
         let known = self.known.get_mut(name).expect("the name was added");
         known.is_written = true;
+        known.has_keys |= has_key;
         let is_ignored =
             self.ignores_schemas || self.topics_without_schemas.iter().any(|it| it == topic);
         let Some(schema) = schema.filter(|_| !is_ignored) else { return Ok(()) };
@@ -150,22 +163,22 @@ impl Known {
 fn report_deletion(report: &Report, name: &str, event: &str) {
     let problem = format!(
         "'{name}' {event}, so it lacks any documents of earlier records; to write them again, stop \
-         the connector and reset its offsets"
+         the connector, delete the new index, and reset the offsets"
     );
     report.set_past_problem("deleted_index", problem);
 }
 
 async fn identify(client: &Client, targets: &Targets, name: &str) -> Result<Identity> {
-    // The server rejects a write to a missing alias.
-    if targets.requires_alias() {
-        return Ok(Identity::Other);
-    }
     let path = format!("{}/_settings/index.uuid", escape(name));
     let response = client.call(Method::GET, &path, None).await?;
-    if response.status == StatusCode::NOT_FOUND {
+    // The server rejects a write to a missing alias.
+    if response.status == StatusCode::NOT_FOUND && !targets.requires_alias() {
         return Ok(Identity::Missing);
     }
     let found = response.json().unwrap_or_default();
+    if !targets.is_data_stream() && found.as_object().is_some_and(|all| all.len() > 1) {
+        return Ok(Identity::Several);
+    }
     let uuid = found[name]["settings"]["index"]["uuid"].as_str();
     Ok(uuid.map_or(Identity::Other, |uuid| Identity::Index(uuid.to_owned())))
 }

@@ -132,6 +132,24 @@ mod long {
         }
     }
 
+    #[tokio::test]
+    #[ignore = "needs OpenSearch"]
+    async fn an_alias_that_rolls_over_is_a_problem_for_keys() {
+        let existing = "external.resource.usage=ALIAS_INDEX topic.to.external.resource.mapping=$:$";
+        for (keys, count) in [("", 1), (existing, 1), ("key.ignore=true", 0)] {
+            let index = Index::new();
+            let aliases = json!({"aliases": {&index.name: {"is_write_index": true}}});
+            index.call(Method::PUT, "$-1", Some(aliases)).await;
+            let mut task = index.task(keys);
+            for expected in [0, count] {
+                index.put(&mut task, 0, &["a={}"]).await;
+                index.put(&mut task, 0, &[]).await;
+                assert_eq!(task.report().unwrap().problems().len(), expected, "{keys}");
+                index.call(Method::POST, "$/_rollover", None).await;
+            }
+        }
+    }
+
     fn decimal(text: &str) -> Value {
         logical::from_decimal(&text.parse().unwrap(), 2).unwrap()
     }

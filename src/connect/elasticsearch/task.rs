@@ -122,7 +122,7 @@ impl Task {
         let schema = record.value.schema.as_ref();
         let is_resumed = self.resumed.remove(&origin.partition) && !is_routed;
         self.indices
-            .prepare(&self.client, &self.report, &action.index, &record.topic, schema, is_resumed)
+            .prepare(&self.client, &self.report, &action, &record.topic, schema, is_resumed)
             .await?;
         Ok(Some(action))
     }
