@@ -3,7 +3,10 @@
 //! All are in directories whose name depends on the table's UUID, the connector and the branch, so
 //! upkeep finds no other writer's files there.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
@@ -197,14 +200,19 @@ impl WrittenFile {
     }
 }
 
-/// Whether the table still has every column of the files. A column that replaces a dropped one has
-/// another ID, and would be null in their rows.
+/// Whether the table still has every column of the files, and requires no further value. A column
+/// that replaces a dropped one has another ID, and would be null in their rows.
 pub(super) fn has_columns_of(table: &TableMetadata, files: &[WrittenFile]) -> bool {
-    let ids = |schema: &Schema| BTreeSet::from_iter(schema.all_fields().map(|field| field.id));
+    let columns = |it: &Schema| BTreeMap::from_iter(it.all_fields().map(|it| (it.id, it.required)));
+    let fits = |written: &Schema| {
+        let (old, new) = (columns(written), columns(table.schema()));
+        // The members of a new optional column may be required.
+        let parents = table.schema().all_fields().filter(|it| old.contains_key(&it.id));
+        let mut members = parents.flat_map(|it| it.kind.children()).chain(&table.schema().fields);
+        old.keys().all(|id| new.contains_key(id))
+            && members.all(|it| !it.required || old.get(&it.id) == Some(&true))
+    };
     let mut written = BTreeSet::from_iter(files.iter().map(|file| file.schema_id));
     written.remove(&table.current_schema_id);
-    written.into_iter().all(|id| {
-        let schema = table.schemas.iter().find(|schema| schema.id == id);
-        schema.is_some_and(|schema| ids(schema).is_subset(&ids(table.schema())))
-    })
+    written.into_iter().all(|id| table.schemas.iter().find(|it| it.id == id).is_some_and(fits))
 }

@@ -175,7 +175,7 @@ impl TableWriter {
         {
             let cause = match has_columns_of(&self.metadata(), &files) {
                 true => "another one has taken over a partition or a commit has failed",
-                false => "a column of its pending rows was dropped",
+                false => "a column of its pending rows was dropped or became required",
             };
             return Err(Error::retriable(format!(
                 "this task may no longer commit to the table {}, because {cause}; it continues \

@@ -340,7 +340,8 @@ async fn a_field_whose_name_is_taken_is_rejected() {
 
 #[tokio::test]
 async fn pending_rows_are_read_again_if_their_column_is_replaced() {
-    let changes: [(fn(&mut spec::Field), _); 3] = [
+    let changes: [(fn(&mut spec::Field), _); 4] = [
+        (|field| field.required = true, None),
         (|field| field.name = "renamed".into(), Some(1)),
         (|field| *field = spec::Field::new(0, "s", false, Kind::String), None),
         (
