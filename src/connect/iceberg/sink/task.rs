@@ -171,7 +171,18 @@ impl Task {
         let table = match (loaded, input) {
             (Some(table), _) => table,
             (None, _) if settings.is_dynamic() && !settings.creates_tables => return Ok(None),
-            (None, Some(input)) => destination::create(catalog, &parsed, input, settings).await?,
+            (None, Some(input)) => {
+                let table = destination::create(catalog, &parsed, input, settings).await?;
+                // A routed table may have had no earlier record.
+                if settings.route.is_empty() && self.owned.values().any(|it| it.start > Some(0)) {
+                    let problem = format!(
+                        "table '{name}' is new, so it lacks any rows before the connector's offsets; \
+                         if it was dropped or renamed, restore it, or fill a table with a new connector"
+                    );
+                    self.report.set_past_problem(&format!("new_table.{name}"), problem);
+                }
+                table
+            }
             (None, None) => {
                 return destination::check_creation(catalog, &parsed, settings)
                     .await

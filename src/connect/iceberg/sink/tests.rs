@@ -366,6 +366,16 @@ async fn pending_rows_are_read_again_if_their_column_is_replaced() {
 }
 
 #[tokio::test]
+async fn a_new_table_for_a_resumed_topic_is_a_problem() {
+    for committed in [None, Some(5)] {
+        let it = Fixture::new();
+        let (mut task, _) = it.open("", committed).await;
+        task.put(records(5, &[r#"{"a": 1}"#]), false).await.unwrap();
+        assert_eq!(task.report().unwrap().problems().is_empty(), committed.is_none());
+    }
+}
+
+#[tokio::test]
 async fn a_log_that_goes_back_fails_the_task() {
     let it = Fixture::new();
     let (mut running, _) = it.open("", None).await;

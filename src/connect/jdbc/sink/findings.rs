@@ -11,7 +11,7 @@ use super::{
     problems::Found,
     row::Row,
     statement::{Count, Statement},
-    table::Table,
+    table::{Table, TableName},
 };
 use crate::{
     api::{Report, SinkRecord},
@@ -50,6 +50,8 @@ pub(super) struct Inspector {
     /// The first partition that wrote to each table, and whether another one has.
     by_table: BTreeMap<i64, (Partition, bool)>,
     truncated: BTreeSet<i64>,
+    /// The names of the tables that have received rows.
+    written: BTreeSet<String>,
     /// The table and the key of the last delete, which its tombstone repeats.
     last_delete: Option<(i64, Vec<Option<String>>)>,
 }
@@ -81,7 +83,19 @@ impl Inspector {
             if run.iter().any(|row| row.shape.operation == Operation::Truncate) {
                 self.truncated.insert(run[0].table.id);
             }
+            self.written.insert(run[0].table.name.to_string());
             self.check_order(&run[0].table, partition(&run[0]), options, found);
+        }
+    }
+
+    /// Precedes the creation of a table.
+    pub(super) fn note_missing(&self, name: &TableName, report: &Report) {
+        if self.written.contains(&name.to_string()) {
+            let message = format!(
+                "table {name} was dropped or renamed, and the new one lacks the earlier rows; to \
+                 write them again, stop the connector and change its offsets"
+            );
+            report.set_past_problem(&format!("dropped {name}"), message);
         }
     }
 

@@ -194,7 +194,10 @@ impl Writer<'_> {
                     Some(table) => table,
                     None if !options.creates_tables => return Err(name.missing(options)),
                     None if !writes_row => return Ok(Converted::Skipped("missing_table")),
-                    None => self.define(&name, &change).await?,
+                    None => {
+                        self.inspector.note_missing(&name, &self.problems.report);
+                        self.define(&name, &change).await?
+                    }
                 };
                 self.remember(&change, table)
             }

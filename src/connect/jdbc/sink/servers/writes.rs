@@ -129,6 +129,18 @@ async fn insert_and_update_modes_and_key_modes() {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
+async fn a_dropped_table_is_reported_when_it_is_created_again() {
+    let db = Fixture::new("").await;
+    let mut task = start(&db, &CONFLUENT, &format!("{UPSERT} | auto.create=true")).await;
+    for is_reported in [false, true] {
+        put(&mut task, [named(1, "a")]).await;
+        assert_eq!(problems(&*task).contains("was dropped"), is_reported);
+        db.sql("DROP TABLE t").await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn hostile_names_and_values_stay_data() {
     let db = Fixture::new("CREATE TABLE victim ()").await;
     let hostile = r#"x"'\); DROP TABLE victim; --$1"#;
