@@ -13,7 +13,6 @@ from confluent_kafka import Consumer, TopicPartition
 from database import Database
 from lakes import JavaSink, Lake
 from mysql_database import MySqlDatabase
-from storage import Directory
 from support import wait_for
 from topics import CLIENT, create_topic, end_offsets, produce
 from workers import JSON_CONVERTER, Config, JvmWorker, Worker, group_settings
@@ -267,10 +266,6 @@ def measure_iceberg(rows: int) -> None:
             "iceberg.control.topic": create_topic(unique("control")),
         }
         print(f"| {label} | {measure_store(kind(group_settings()), config, lake.count, rows)} |", flush=True)
-    directory, size = Directory("parquet"), rows // 10
-    config = directory.sink_config("", size) | orders
-    cells = measure_store(Worker(group_settings()), config, lambda: len(directory.paths()) * size, size * 10)
-    print(f"| S3 sink, Parquet | {cells} |")
 
 
 def main(rows: int, systems: list[str]) -> None:
