@@ -20,6 +20,9 @@ use super::{
 /// Names the write-ahead log in [`StoreError::Corrupt`].
 pub(super) const WAL: &str = "write-ahead log";
 
+/// The file on which RocksDB holds an `fcntl` lock while the store is open for writing.
+const LOCK_FILE: &str = "LOCK";
+
 /// The I/O errors that mean a lost or unreadable file. RocksDB reports only their text.
 const UNREADABLE: [&str; 6] = [
     "No such file",
@@ -44,6 +47,10 @@ pub(super) fn verify(path: &Path, synced: Position) -> Result<(), StoreError> {
     let mut is_used = synced.sequence > 0;
     for entry in fs::read_dir(path)? {
         let path = entry?.path();
+        // Closing any descriptor of a file releases the process's `fcntl` locks on it (fcntl(2)).
+        if path.ends_with(LOCK_FILE) {
+            continue;
+        }
         let Ok(file) = File::open(&path) else { continue }; // RocksDB reports it if it matters.
         // The cache hides damage, and after a failed sync it has pages that the disk lacks.
         let _ = fadvise(&file, 0, None, Advice::DontNeed);
@@ -81,4 +88,27 @@ pub(super) fn verify(path: &Path, synced: Position) -> Result<(), StoreError> {
         pairs.status()?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
+    use super::*;
+    use crate::quorum::{RocksStore, Store as _};
+
+    /// Asks the kernel, because RocksDB rejects a second open in one process even without the lock.
+    fn is_locked(path: &Path) -> bool {
+        let inode = format!(":{} ", fs::metadata(path).unwrap().ino());
+        let locks = fs::read_to_string("/proc/locks").unwrap();
+        locks.lines().any(|line| line.contains("POSIX") && line.contains(&inode))
+    }
+
+    #[test]
+    fn verifying_an_open_store_keeps_its_lock() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = RocksStore::open(directory.path()).unwrap();
+        store.verify().unwrap();
+        assert!(is_locked(&directory.path().join(LOCK_FILE)));
+    }
 }
