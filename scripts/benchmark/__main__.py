@@ -99,7 +99,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     add("--perf", metavar="DIRECTORY", type=Path, help="profile Ottla's nodes during each load with perf record")
     add("--output", metavar="FILE", type=Path, help="for the raw results; default: a new file in OTTLA_CACHE/compare")
     add("--render", metavar="FILE", type=Path, nargs="+", help="merge and print saved results instead of measuring")
-    add("--write-docs", action="store_true", help="also write the tables and plots of docs/benchmarks.md")
+    add("--write-docs", action="store_true", help="also write the tables of docs/benchmarks.md")
     # Prints what scripts/compare has to install for these arguments.
     add("--needs", action="store_true", help=argparse.SUPPRESS)
     # The network that this process is already in.

@@ -4,7 +4,6 @@ import shutil
 import tempfile
 import unittest
 from pathlib import Path
-from xml.etree import ElementTree
 
 from . import clients, machine, usage
 from .page import write_page
@@ -160,19 +159,13 @@ class Rendering(unittest.TestCase):
         with self.assertRaisesRegex(BenchmarkError, "cannot read"):
             load(path)
 
-    def test_the_real_page_takes_tables_and_plots_and_keeps_its_prose(self) -> None:
+    def test_the_real_page_takes_tables_and_keeps_its_prose(self) -> None:
         page = Path(shutil.copy(Path(__file__).parents[2] / "docs" / "benchmarks.md", self.directory))
         after_markers = page.read_text().rpartition("<!-- /compare:")[2]
         write_page([self.defaults], page)
         written = page.read_text()
         self.assertIn("250†", written)
-        self.assertIn("(benchmarks/defaults-throughput.svg)", written)
         self.assertTrue(written.endswith(after_markers))
-
-        plot = ElementTree.parse(self.directory / "benchmarks" / "defaults-throughput.svg")
-        kafka, ottla = (float(bar.attrib["width"]) for bar in plot.findall("{*}rect")[-2:])
-        # The axis runs from 10 to 1,000.
-        self.assertAlmostEqual(ottla / kafka, 1.398, places=2)
 
         write_page(load(self.directory / "benchmarks" / "results.json"), page)
         self.assertEqual(page.read_text(), written)

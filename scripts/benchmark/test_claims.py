@@ -15,6 +15,8 @@ from .rows import DEFAULT_POLICY, PAGE_ROWS
 from .test_benchmark import run_of
 from .throttle import Throttle
 
+DOCS = Path(__file__).parents[2] / "docs"
+
 
 def rounds(row: str, metric: str, **values: list[float | None]) -> list[Measurement]:
     """None stands for a failed round."""
@@ -59,28 +61,43 @@ class Publishing(unittest.TestCase):
         self.assertEqual(parse(["--page"]).selection, {name: ["defaults"] for name in PAGE_ROWS} | unflushed)
         self.assertEqual(parse(["5", "2", "3", "go-e2e", "--page"]).selection, unflushed)
 
-    def test_each_row_names_its_run_and_worst_round(self) -> None:
+    def test_each_row_names_its_run(self) -> None:
         earlier = run_of(["defaults"], *rounds("keyed-6", "mib_per_s", kafka=[100, 100], ottla=[300, None]))
         later = run_of(["defaults"], *rounds("go-6", "mib_per_s", kafka=[100, 100], ottla=[250, 150]))
         later.network = ETHERNET
         text = self.shown("throughput", earlier, later)
-        for part in ("| 200 | 2.00 | 1.50 |", "| 300 | 3.00 | – |", "(plain loopback): Java", "(MTU 1,500): 1 KiB"):
+        for part in ("partitions | 200 |", "partitions | 300 |", "(plain loopback): Java", "(MTU 1,500): 1 KiB"):
             self.assertIn(part, text)
 
     def test_the_unflushed_latency_is_from_the_same_run(self) -> None:
         flushed = rounds("go-e2e-6", "p50_ms", kafka=[9], ottla=[3])
         unflushed = Measurement("go-e2e-6", "ottla", "no-flush", metrics={"p50_ms": 2})
         together = run_of(["defaults", "no-flush"], *flushed, unflushed)
-        self.assertIn("| 9.00 | 3.00 | 2.00 |", self.shown("latency", together))
+        self.assertIn("partitions | 3.00 | 2.00 |", self.shown("latency", together))
         self.assertNotIn("no flush", self.shown("latency", together, run_of(["defaults"], *flushed)))
 
+    def test_of_kafka_under_load_only_the_memory_is_published(self) -> None:
+        directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        page = Path(shutil.copy(DOCS / "benchmarks.md", directory))
+        speed = dict.fromkeys(("mib_per_s", "p50_ms", "p99_ms", "broker_cpu_s_per_gib"), 777.0)
+        measurements = rounds("failover", "new_leaders_s", kafka=[8], ottla=[2])
+        for row in ("go-6", "go-e2e-6"):
+            kafka, ottla = rounds(row, "broker_rss_mib", kafka=[400], ottla=[44])
+            kafka.metrics |= speed
+            ottla.metrics |= dict.fromkeys(speed, 7.0)
+            measurements += [kafka, ottla]
+        write_page([run_of(["defaults"], *measurements)], page)
+        text = " ".join(page.read_text().split())
+        self.assertIn("| 44.0 | 0.11 |", text)
+        self.assertIn("| 8.00 | 2.00 | 0.25 |", text)
+        self.assertNotIn("777", text + (directory / "benchmarks" / "results.json").read_text())
+
     def test_the_page_is_short_and_matches_its_stored_results(self) -> None:
-        docs = Path(__file__).parents[2] / "docs"
-        page = Path(shutil.copy(docs / "benchmarks.md", self.enterContext(tempfile.TemporaryDirectory())))
+        page = Path(shutil.copy(DOCS / "benchmarks.md", self.enterContext(tempfile.TemporaryDirectory())))
         published = page.read_text()
         write_page([], page)
-        self.assertNotIn("Worst round", page.read_text())
-        write_page(load(docs / "benchmarks" / "results.json"), page)
+        self.assertNotIn("Disk bytes |", page.read_text())
+        write_page(load(DOCS / "benchmarks" / "results.json"), page)
         self.assertEqual(page.read_text(), published)
         self.assertLess(len(published.split()), 2500)
 
