@@ -13,17 +13,19 @@ ID=10001
 
 echo "ottla:x:$ID:$ID::/var/lib/ottla:/usr/sbin/nologin" >>etc/passwd
 echo "ottla:x:$ID:" >>etc/group
+install -d -m 1777 tmp
 # A new named volume takes its owner from the directory that it is mounted on.
-install -d -o "$ID" -g "$ID" var/lib/ottla etc/ottla \
+install -d -o "$ID" -g "$ID" var/lib/ottla etc/ottla bitnami{,/kafka{,/data}} tmp/{kraft-combined,kafka}-logs \
   var/lib/kafka{,/data} etc/kafka{,/secrets} mnt/shared/config opt/kafka{,/config} etc/confluent/docker
 
 install -D -t usr/local/bin "$build"/bin/*
+install -D "$here/ottla.sh" usr/local/sbin/ottla
 install -D "$here/entrypoint.sh" usr/local/bin/ottla-entrypoint
 install -D "$here/run.sh" etc/kafka/docker/run
 install -D -m 644 -t usr/share/doc/ottla "$here/../../LICENSE" "$build/THIRD-PARTY-LICENSES"
 install -D -m 644 -t usr/share/ottla "$here"/*.properties
-# The copy shows whether a user has replaced the file.
-cp usr/share/ottla/server.properties{,.dist}
+# The copies show whether a user has replaced a file.
+for name in usr/share/ottla/*.properties; do cp "$name"{,.dist}; done
 
 mkdir -p dev usr/bin usr/local/libexec opt/kafka/bin
 # dash drops variables with a hyphen, such as KAFKA_LISTENER_NAME_X_SCRAM-SHA-512_SASL_JAAS_CONFIG.
@@ -32,7 +34,7 @@ ln -sf bash usr/bin/sh
 # A script instead of links to the binary, because some callers run `bash kafka-topics.sh`.
 install /dev/stdin usr/local/libexec/kafka-script <<'SCRIPT'
 #!/bin/sh
-exec /usr/local/bin/ottla "${0##*/}" "$@"
+exec /usr/local/sbin/ottla "${0##*/}" "$@"
 SCRIPT
 while read -r name _; do
   for link in "opt/kafka/bin/$name.sh" "usr/bin/$name"{,.sh}; do ln -s /usr/local/libexec/kafka-script "$link"; done

@@ -63,8 +63,5 @@ else
   elif ! has_variable '(NODE|BROKER)_ID'; then
     echo "not starting a one-node cluster, because of ${evidence[*]}; set the node's id and its quorum" >&2
   fi
-  if ! has_variable _LOG_DIRS && mountpoint -q /var/lib/kafka/data; then
-    echo 'warning: the volume on /var/lib/kafka/data is unused; set KAFKA_LOG_DIRS to store the data there' >&2
-  fi
 fi
 exec ottla server "$config" --ready-line "$READY_LINE"

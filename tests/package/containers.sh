@@ -38,8 +38,10 @@ become_container() {
   for device in null zero random urandom fd stdin stdout stderr; do cp -a "/dev/$device" dev/; done
   cat /etc/hosts >etc/hosts
   while IFS=: read -r source target mode; do
+    [ -e ".$target" ] || mkdir -p ".$target"
+    if [ "$source" = tmpfs ]; then mount -t tmpfs tmpfs ".$target" && continue; fi
     # A new volume starts as a copy of the image's directory.
-    [ -e "$source" ] || cp -a ".$target" "$source"
+    [ -e "$source" ] || { mkdir -p "${source%/*}" && cp -a ".$target" "$source"; }
     mount --bind -o "${mode:-rw}" "$source" ".$target"
   done <"$dir/mounts"
   if [ -e "$dir/read-only" ]; then mount -o remount,bind,ro "$dir/root"; fi
@@ -47,8 +49,8 @@ become_container() {
   exec chroot . "${@:3}"
 }
 
-# run_container HOST [OPTION…] [--] [ARGUMENT…]: as `docker run`, with the options -e, -v, --entrypoint
-# and --read-only. The source of a volume is a path in $work/volumes.
+# run_container HOST [OPTION…] [--] [ARGUMENT…]: as `docker run`, with the options -e, -v, --entrypoint,
+# --read-only and --tmpfs. The source of a volume is a path in $work/volumes.
 run_container() {
   local host=$1 dir=$work/containers/$1 variables=() entrypoint command
   shift
@@ -62,6 +64,7 @@ run_container() {
       -e) variables+=("$2") && shift ;;
       -v) echo "$work/volumes/$2" >>"$dir/mounts" && shift ;;
       --entrypoint) entrypoint=("$2") command=() && shift ;;
+      --tmpfs) echo "tmpfs:$2" >>"$dir/mounts" && shift ;;
       --read-only) touch "$dir/read-only" ;;
       --) shift && break ;;
       *) break ;;

@@ -83,9 +83,8 @@ reads_a_mounted_file() {
 
 tunes_the_single_node() {
   start_container 1 -e KAFKA_ADVERTISED_LISTENERS=PLAINTEXT://ottla-1:29092 -e KAFKA_MIN_INSYNC_REPLICAS=1 \
-    -e KAFKA_CREATE_TOPICS=orders:4:1,users:1:1:compact -v data:/var/lib/kafka/data
+    -e KAFKA_CREATE_TOPICS=orders:4:1,users:1:1:compact
   logs 1
-  logs 1 'is unused; set KAFKA_LOG_DIRS'
   on 2 kcat -b ottla-1:29092 -L -m 60 | has '"orders" with 4 partitions'
   run_container 2 -b ottla-1:29092 config get --topic users | has compact
 }
@@ -168,6 +167,7 @@ test_image() {
   check_on_new_hosts 'image: it reads a mounted file' reads_a_mounted_file
   check_on_new_hosts 'image: the single node takes listeners and topics' tunes_the_single_node
   check_on_new_hosts 'image: a half-configured member does not start alone' never_starts_a_member_alone
+  test_volumes
   test_testcontainers
   check_on_new_hosts 'image: three nodes create their topic, and survive the stop of one' runs_three_nodes
   check "image: a member's volume does not become a one-node cluster" does_not_serve_a_members_volume_alone

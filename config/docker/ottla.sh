@@ -1,0 +1,185 @@
+#!/bin/bash
+# Precedes the binary in the image's PATH, and chooses the data directory if none is configured.
+# See "The data directory" in docs/reference/packages.md.
+#
+# The choice depends only on the configuration and the mounts, and this script writes nothing. The server, `docker exec` and
+# an offline command in a new container therefore agree, also with a read-only root.
+set -euo pipefail
+shopt -s nullglob
+
+BINARY=/usr/local/bin/ottla
+DEFAULT=/var/lib/ottla
+# The data directories of Bitnami's image, of Confluent's, and of apache/kafka without and with variables.
+KAFKA_DIRECTORIES=(/bitnami/kafka/data /var/lib/kafka/data /tmp/kraft-combined-logs /tmp/kafka-logs)
+# The source of a volume of Docker or Podman. An anonymous volume has a random name.
+VOLUME='/volumes/[^/]+/_data$'
+ANONYMOUS_VOLUME='/[0-9a-f]{64}/_data$'
+
+# Sets `file` and `overrides`. Fails unless the command reads a node's directories from its configuration.
+parse_command() {
+  local words=()
+  file='' overrides=()
+  while [ $# != 0 ]; do
+    case $1 in
+      -h | --help) return 1 ;;
+      -c | --config) file=${2:-} && shift ;;
+      --config=*) file=${1#*=} ;;
+      -c*) file=${1#-c} && file=${file#=} ;;
+      --override) overrides+=("$1" "${2:-}") && shift ;;
+      --override=*) overrides+=("$1") ;;
+      -- | --*=* | --any-service-port | --dry-run | --end-with-parent) ;;
+      -? | --*) shift ;;
+      -*) ;;
+      *) words+=("$1") ;;
+    esac
+    shift || break
+  done
+  case "${words[*]:0:2} " in
+    'server '* | 'kafka-server-start'*) file=${words[1]:-$file} ;;
+    'config check ') file=${words[2]:-} ;;
+    'cluster restore ' | 'debug bundle ' | 'quorum recover ') [ -n "$file" ] ;;
+    *) return 1 ;;
+  esac
+}
+
+# Sets `mounts` to the kind of each mount point: temporary, named or unknown. See proc_pid_mountinfo(5).
+read_mounts() {
+  local root point rest
+  declare -gA mounts=([/]=temporary)
+  while read -r _ _ _ root point rest; do
+    printf -v point %b "${point//\\/\\0}"
+    if [[ $point == / || $rest == *' - tmpfs '* || $root =~ $ANONYMOUS_VOLUME ]]; then
+      mounts[$point]=temporary
+    elif [[ $root =~ $VOLUME || $root == / && $rest == *' - '*' /dev/'* ]]; then
+      mounts[$point]=named
+    else
+      mounts[$point]=unknown
+    fi
+  done </proc/self/mountinfo
+}
+
+# find_mount PATH: sets `mount` to the mount point that contains the path.
+find_mount() {
+  mount=$1
+  [[ $mount == /* ]] || mount=$PWD/$mount
+  until [ -n "${mounts[${mount:=/}]:-}" ]; do mount=${mount%/*}; done
+}
+
+# add_candidate DIRECTORY: adds the directory to `candidates`, if it is on a mount.
+add_candidate() {
+  local directory=$1 parent
+  find_mount "$directory"
+  # Many containers mount /tmp for other purposes.
+  if [[ $mount == / || $mount == /tmp && (! -d $directory || ${mounts[/tmp]} == temporary) ]]; then return; fi
+  # A volume that was mounted at another depth has its data in a parent. A new subdirectory would hide Ottla's, and stop Kafka.
+  for parent in "${directory%/*}" "$mount"; do
+    if [[ $parent == "$mount"* && -e $parent/meta.properties ]]; then directory=$parent; fi
+  done
+  [[ " ${candidates[*]} " == *" $directory "* ]] || candidates+=("$directory")
+}
+
+any_exists() {
+  local path
+  for path; do [ ! -e "$path" ] || return 0; done
+  return 1
+}
+
+has_ottlas_data() {
+  any_exists "$1"/{quorum,ottla-log-directory,ottla-copy.*}
+}
+
+# Errs towards Kafka's data. The node makes the exact check before it writes, in src/broker/node/foreign.rs.
+has_any_data() {
+  has_ottlas_data "$1" || any_exists "$1"/{meta.properties,bootstrap.checkpoint,*-[0-9]*/[0-9]*.log}
+}
+
+# Prints why a new node cannot store its data in a candidate. Fails if it can.
+obstacle() {
+  local directory existing=$1
+  for directory in "$1" "$1"/*; do
+    if has_ottlas_data "$directory"; then
+      echo "it has other data of Ottla; set OTTLA_LOG_DIRS=$directory to start from that" && return
+    elif has_any_data "$directory"; then
+      echo "it has Apache Kafka's data, which Ottla cannot take over and does not change. To migrate, run Kafka on it" \
+        "beside Ottla, and copy the topics with 'ottla link create' (see docs/migration.md)" && return
+    fi
+  done
+  until [ -e "$existing/" ]; do existing=${existing%/*}; done
+  find_mount "$1"
+  if ! [[ -r $existing && -w $existing && -x $existing ]]; then
+    echo "user $EUID cannot write to $existing; mount it read-write, and make that user its owner"
+  elif [[ $1 != "$log_dir" && ($mount == /tmp || ${mounts[$mount]} == temporary) ]]; then
+    echo "the mount on $mount is for temporary files; set OTTLA_LOG_DIRS=$1 to store the data there"
+  else
+    return 1
+  fi
+}
+
+# setting KEY: prints a value from `settings`, the output of `config check`.
+setting() {
+  local pattern="\"key\": *\"$1\",[[:space:]]*\"value\": *\"([^\"]*)\""
+  if [[ $settings =~ $pattern ]]; then echo "${BASH_REMATCH[1]}"; fi
+}
+
+# Whether log.dirs comes from one of the image's own files.
+is_image_default() {
+  local pattern='"key": *"log.dirs",[^}]*"source": *"file"'
+  [[ $settings =~ $pattern && $(realpath -- "$file") == /usr/share/ottla/* ]] && cmp -s "$file" "$file.dist"
+}
+
+# Sets `chosen` to a mounted directory, unless the data belongs in the default one.
+choose() {
+  local candidate
+  if [ ! -r "$DEFAULT" ] || has_any_data "$DEFAULT"; then return; fi
+  # The image's log.dirs hides log.dir, so existing nodes have their data in the default directory in spite of that key.
+  find_mount "${log_dir:-/}"
+  if [[ $log_dir == /* && $mount != / ]] && { has_ottlas_data "$log_dir" || ! obstacle "$log_dir" >/dev/null; }; then
+    chosen=$log_dir && return
+  fi
+  for candidate in "${candidates[@]}"; do
+    has_ottlas_data "$candidate" || continue
+    if [ -n "$chosen" ] && [ ! "$chosen" -ef "$candidate" ]; then
+      echo "error: both $chosen and $candidate have Ottla's data; set OTTLA_LOG_DIRS to this node's directories" >&2
+      exit 2
+    fi
+    chosen=${chosen:-$candidate}
+  done
+  if [[ -n $chosen || ${mounts[$DEFAULT]:-} == named ]]; then return; fi
+  for candidate in "${candidates[@]}"; do
+    if ! obstacle "$candidate" >/dev/null; then chosen=$candidate && return; fi
+  done
+}
+
+# warn_of_unused DIRECTORIES: the argument lists the node's directories, with commas.
+warn_of_unused() {
+  local directories path reason
+  local -A used=()
+  IFS=, read -ra directories <<<"$1"
+  for path in "${directories[@]}"; do find_mount "$path" && used[$mount]=1; done
+  for path in "${candidates[@]}"; do
+    find_mount "$path"
+    if [ -n "${used[$mount]:-}" ]; then continue; fi
+    reason=$(obstacle "$path") || reason="set OTTLA_LOG_DIRS=$path to start a new node there"
+    echo "warning: the data is in $1, and the mounted $path is unused: $reason" >&2
+  done
+}
+
+parse_command "$@" || exec "$BINARY" "$@"
+read_mounts
+candidates=() chosen=''
+for directory in "${KAFKA_DIRECTORIES[@]}"; do add_candidate "$directory"; done
+[[ ${#candidates[@]} != 0 || "${!KAFKA_*} ${!OTTLA_*} ${overrides[*]} " =~ _LOG_DIR\ |log\.dir= ]] || exec "$BINARY" "$@"
+
+# Only the binary knows every way to set a key. A pipe cannot be read twice.
+if [ -p "$file" ] || ! settings=$("$BINARY" config check --output json "${overrides[@]}" -- ${file:+"$file"} 2>/dev/null); then
+  echo "warning: no mounted data directory is chosen, because 'ottla config check' cannot validate the configuration" >&2
+  exec "$BINARY" "$@"
+fi
+log_dirs=$(setting log.dirs) log_dir=$(setting log.dir) metadata_dir=$(setting metadata.log.dir)
+if [ -z "$metadata_dir" ] && { [ -z "$log_dirs$log_dir" ] || is_image_default; }; then choose; fi
+if [ -n "$chosen" ]; then
+  export OTTLA_LOG_DIRS=$chosen
+  echo "the data is in $chosen, because that directory is on a mount" >&2
+fi
+warn_of_unused "${chosen:-${log_dirs:-${log_dir:-$DEFAULT}}}${metadata_dir:+,$metadata_dir}"
+exec "$BINARY" "$@"
