@@ -281,6 +281,13 @@ groups:
           summary: "{{ $labels.component }} on {{ $labels.instance }} made no progress within the last ten minutes"
           action: "A stuck node gives up its leaderships. Check its log, its disks and its CPU limit."
           runbook: docs/runbooks/nodes.md#ottlanodestalled
+      - alert: OttlaLogLinesDropped
+        expr: increase(ottla_logging_dropped_lines_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} dropped log lines of the kind {{ $labels.kind }} within the last ten minutes"
+          action: "Check the log collector that reads its standard error."
+          runbook: docs/runbooks/nodes.md#ottlaloglinesdropped
       - alert: OttlaGroupFallsBehind
         expr: >
           sum by (group) (ottla_group_lag_records) > 10000

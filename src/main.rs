@@ -6,6 +6,7 @@ use std::process::ExitCode;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
+    ottla_logging::report_panics(true);
     ottla::base::abort_on_panic();
     ottla::cli::main()
 }

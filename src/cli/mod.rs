@@ -22,7 +22,6 @@ mod sql;
 mod topic;
 
 use std::{
-    io::Write as _,
     process::ExitCode,
     sync::{Arc, OnceLock},
     time::Duration,
@@ -256,12 +255,12 @@ pub fn main() -> ExitCode {
         // --help or --version. `exit` would ignore a failed write.
         Err(text) => output::ignore_closed_pipe(text.print()).map_err(Failure::Output),
     };
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            report(&failure);
-            ExitCode::from(failure.exit_code())
-        }
+    let result = result.inspect_err(report);
+    match (result, ottla_logging::flush()) {
+        (Ok(()), true) => ExitCode::SUCCESS,
+        // Only the exit status can still report that a node has lost audit lines.
+        (Ok(()), false) => ExitCode::FAILURE,
+        (Err(failure), _) => ExitCode::from(failure.exit_code()),
     }
 }
 
@@ -271,12 +270,8 @@ fn report(failure: &Failure) {
         Failure::Doctor(verdict) if verdict.has_only_warnings() => "warning",
         _ => "error",
     };
-    let mut stderr = std::io::stderr().lock();
-    // There is nowhere to report a failure to write to standard error.
-    drop(writeln!(stderr, "{level}: {}", with_causes(failure)));
-    if let Some(step) = next_step(failure) {
-        drop(writeln!(stderr, "  next: {step}"));
-    }
+    let step = next_step(failure).map(|step| format!("  next: {step}\n")).unwrap_or_default();
+    ottla_logging::print_error(&format!("{level}: {}\n{step}", with_causes(failure)));
 }
 
 fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
@@ -299,6 +294,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
         let filter = filter.map_err(|source| Failure::usage(format!("--log-level: {source}")))?;
         // Reporting a failed write to standard error would panic.
         let logger = tracing_subscriber::fmt().log_internal_errors(false);
+        let logger = logger.fmt_fields(ottla_logging::EscapedFields);
         logger.with_env_filter(filter).with_writer(std::io::stderr).init();
     }
     let runtime = match &command {

@@ -2,11 +2,7 @@
 //!
 //! Unlike a node, it does not abort on a panic: a plugin's panic fails only its task or request.
 
-use std::{
-    io::{self, Write as _},
-    path::PathBuf,
-    process::ExitCode,
-};
+use std::{path::PathBuf, process::ExitCode};
 
 use anyhow::Context as _;
 use clap::Parser;
@@ -14,7 +10,7 @@ use metrics_exporter_prometheus::PrometheusBuilder;
 use ottla_connect::{plugins, settings, settings::Settings, worker::Worker};
 use ottla_service::{
     logging::Loggers,
-    process::{exit_code, run_to_end, stop_requested, variables},
+    process::{run_main, run_to_end, stop_requested, variables},
 };
 
 #[global_allocator]
@@ -42,7 +38,7 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    exit_code(run(&Arguments::parse()))
+    run_main(|| run(&Arguments::parse()))
 }
 
 fn run(arguments: &Arguments) -> anyhow::Result<()> {
@@ -53,8 +49,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     run_to_end(runtime, async {
         let stop = stop_requested(arguments.exit_with_stdin)?;
         let worker = Worker::bind(settings, plugins::catalog(), loggers, metrics).await?;
-        // A closed standard output does not stop the worker.
-        let _ = writeln!(io::stdout(), "ottla-connect listening on {}", worker.url());
+        ottla_logging::announce(&format!("ottla-connect listening on {}\n", worker.url()));
         anyhow::Ok(worker.run(stop).await?)
     })
 }

@@ -2,14 +2,12 @@
 //!
 //! A logger is a module path, such as `ottla_connect::task`, or `root`.
 
-use std::{
-    collections::BTreeMap,
-    io::{self, IsTerminal as _},
-};
+use std::collections::BTreeMap;
 
+use ottla_logging::Stderr;
 use parking_lot::Mutex;
 use tracing::level_filters::LevelFilter;
-use tracing_subscriber::{Registry, filter::Targets, fmt, prelude::*, reload};
+use tracing_subscriber::{Registry, filter::Targets, prelude::*, reload};
 
 const ROOT: &str = "root";
 const LOGGERS_MAX: usize = 256;
@@ -58,12 +56,8 @@ impl Loggers {
             by_name.insert(name.to_owned(), Logger { level, modified_ms: None });
         }
         let (filter, handle) = reload::Layer::new(targets_of(by_name));
-        let format = fmt::layer().with_writer(io::stderr).with_ansi(io::stderr().is_terminal());
-        // Reporting a failed write to a closed standard error would panic.
-        tracing_subscriber::registry()
-            .with(filter)
-            .with(format.log_internal_errors(false))
-            .try_init()?;
+        let lines = ottla_logging::layer(false, Stderr::QUEUE);
+        tracing_subscriber::registry().with(filter).with(lines).try_init()?;
         Ok(Self { handle: Some(handle), ..loggers })
     }
 

@@ -1,16 +1,11 @@
 //! The process of a service with a binary of its own: its sockets, signals and exit.
 
 use std::{
-    collections::BTreeMap,
-    env,
-    io::{self, Write as _},
-    net::SocketAddr,
-    process::ExitCode,
-    thread,
-    time::Duration,
+    collections::BTreeMap, env, io, net::SocketAddr, process::ExitCode, thread, time::Duration,
 };
 
 use ottla_core::http::Accept;
+use ottla_logging::print_error;
 use tokio::{
     net::{TcpListener, TcpStream},
     runtime::Runtime,
@@ -70,10 +65,11 @@ pub fn run_to_end<T>(runtime: Runtime, service: impl Future<Output = T>) -> T {
     result
 }
 
-/// Prints an error to standard error.
+/// Runs the body of `main`, reports its panics and its error, and flushes the log.
 #[must_use]
-pub fn exit_code(result: anyhow::Result<()>) -> ExitCode {
-    let Err(error) = result else { return ExitCode::SUCCESS };
-    let _ = writeln!(io::stderr(), "error: {error:#}");
-    ExitCode::FAILURE
+pub fn run_main(main: impl FnOnce() -> anyhow::Result<()>) -> ExitCode {
+    ottla_logging::report_panics(false);
+    let result = main().inspect_err(|error| print_error(&format!("error: {error:#}\n")));
+    // If the flush fails, only the exit status can still report that audit lines are lost.
+    if ottla_logging::flush() && result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -2,18 +2,14 @@
 //!
 //! Unlike a node, it does not abort on a panic: a panic fails only its query or request.
 
-use std::{
-    io::{self, Write as _},
-    path::PathBuf,
-    process::ExitCode,
-};
+use std::{path::PathBuf, process::ExitCode};
 
 use anyhow::Context as _;
 use clap::Parser;
 use metrics_exporter_prometheus::PrometheusBuilder;
 use ottla_service::{
     logging::Loggers,
-    process::{exit_code, run_to_end, stop_requested, variables},
+    process::{run_main, run_to_end, stop_requested, variables},
 };
 use ottla_sql::{
     server::Server,
@@ -50,7 +46,7 @@ struct Arguments {
 
 fn main() -> ExitCode {
     ottla_sql::adhoc::exit_if_child();
-    exit_code(run(&Arguments::parse()))
+    run_main(|| run(&Arguments::parse()))
 }
 
 fn run(arguments: &Arguments) -> anyhow::Result<()> {
@@ -69,8 +65,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         let stop = stop_requested(arguments.exit_with_stdin)?;
         let server = Server::bind(settings, metrics).await?;
         let url = server.url();
-        // A closed standard output does not stop the server.
-        let on_ready = || drop(writeln!(io::stdout(), "ottla-sql listening on {url}"));
+        let on_ready = || ottla_logging::announce(&format!("ottla-sql listening on {url}\n"));
         anyhow::Ok(server.run(on_ready, stop).await?)
     })
 }

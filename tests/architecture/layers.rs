@@ -186,14 +186,15 @@ pub(crate) const WITHOUT_IO: &[(&str, &[&str])] = &[
 /// another's list.
 pub(crate) const CRATES: &[(&str, &[&str])] = &[
     ("core", &[]),
+    ("logging", &[]),
     ("client", &["core"]),
-    ("broker", &["core"]),
-    ("service", &["core", "client"]),
+    ("broker", &["core", "logging"]),
+    ("service", &["core", "logging", "client"]),
     ("schema", &["core", "client", "service"]),
     ("data", &["core", "client", "service", "schema"]),
     ("registry", &["core", "client", "service", "schema"]),
     ("console", &["core", "client", "service", "schema"]),
     ("link", &["core", "client", "service"]),
-    ("connect", &["core", "client", "service", "schema", "data"]),
-    ("sql", &["core", "client", "service", "schema", "data"]),
+    ("connect", &["core", "logging", "client", "service", "schema", "data"]),
+    ("sql", &["core", "logging", "client", "service", "schema", "data"]),
 ];

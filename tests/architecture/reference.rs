@@ -50,7 +50,7 @@ fn the_reference_lists_exactly_the_exported_metrics() {
         let names = names.filter_map(|name| name.split('{').next());
         names.filter(|name| name.chars().all(is_part_of_name)).map(str::to_owned).collect()
     };
-    let code = code(&["broker", "registry", "link", "connect/task", "sql/runtime"]);
+    let code = code(&["broker", "registry", "link", "logging", "connect/task", "sql/runtime"]);
     let mut documented = names(&read("docs/reference/services.md"), '`');
     documented.retain(|name| name.starts_with("ottla_sql_"));
     documented.extend(names(&read("docs/reference/metrics.md"), '`'));

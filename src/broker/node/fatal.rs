@@ -1,6 +1,7 @@
 //! Ends the process after a fatal error of the quorum, or restarts it to repair the metadata store.
 //!
-//! Either way the node stops responding immediately, because what it acknowledged may not be durable.
+//! Either way there is no controlled shutdown, because what the node acknowledged may not be durable.
+//! The failed task never continues. It waits only for the log, and for a bounded time.
 //! A restart keeps the process ID, so it needs no supervisor and disturbs none.
 
 use std::{
@@ -48,6 +49,11 @@ pub(super) fn hook() -> FatalHook {
             && let Some(program) = PROGRAM.get()
         {
             error!(cause, "the metadata store is damaged; restarting to repair it");
+            ottla_logging::flush();
+            // A request to stop may have arrived during the flush.
+            if !MAY_RESTART.load(Ordering::Relaxed) {
+                process::abort();
+            }
             let error =
                 Command::new(program).args(env::args_os().skip(1)).env(RESTARTED, "1").exec();
             error!(program = %program.display(), %error, "cannot restart");
@@ -56,6 +62,7 @@ pub(super) fn hook() -> FatalHook {
                       files: the node repairs a damaged metadata store from the other voters when \
                       it starts, and keeps its partition logs";
         error!(cause, remedy, "fatal error in the metadata quorum; exiting");
+        ottla_logging::flush();
         process::abort();
     })
 }

@@ -3,20 +3,14 @@
 //! Levels are given as directives, separated by commas: a level (`info`) for everything, and a
 //! module with its level (`ottla::quorum=debug`) for that module.
 
-use std::{
-    collections::BTreeMap,
-    io::{self, IsTerminal as _},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
+use ottla_logging::Stderr;
 use parking_lot::Mutex;
 use tracing_subscriber::{
     EnvFilter, Layer, Registry,
     filter::{FilterExt as _, LevelFilter, ParseError, Targets},
-    fmt::{
-        self,
-        writer::{Tee, WithFilter},
-    },
+    fmt::writer::{Tee, WithFilter},
     layer::SubscriberExt as _,
     reload,
     util::{SubscriberInitExt as _, TryInitError},
@@ -73,18 +67,16 @@ pub enum SetLevelError {
     Ended(#[from] reload::Error),
 }
 
-/// Sets up the log of the process. Once for each process.
+/// Sets up the log of the process, once. A background thread writes the lines, and the exit of the
+/// calling thread waits up to five seconds for it.
 ///
 /// # Errors
-/// Where `level` is no level, or the process has a log already.
+/// If `level` is invalid, or the process already has a log.
 pub fn init(level: &str, format: LogFormat) -> Result<LogLevel, InitError> {
     let (level, filter) = LogLevel::new(level)?;
     let recent = WithFilter::new(Arc::clone(&level.recent), RecentLog::keeps);
-    let lines = fmt::layer().with_writer(Tee::new(recent, io::stderr));
-    let lines = match format {
-        LogFormat::Text => lines.with_ansi(io::stderr().is_terminal()).boxed(),
-        LogFormat::Json => lines.json().flatten_event(true).boxed(),
-    };
+    let is_json = matches!(format, LogFormat::Json);
+    let lines = ottla_logging::layer(is_json, Tee::new(recent, Stderr::QUEUE));
     // Lowering the level must not turn off the audit log.
     let audit = Targets::new().with_target(log_targets::AUDIT_TARGET, LevelFilter::INFO);
     tracing_subscriber::registry().with(lines.with_filter(filter.or(audit))).try_init()?;

@@ -172,8 +172,7 @@ pub(in crate::cli) fn tell(bar: &indicatif::ProgressBar, line: &str) -> io::Resu
 
 /// Prints a warning to standard error, in every output format.
 pub(in crate::cli) fn warn(text: &str) {
-    // There is nowhere to report a failure to write to standard error.
-    drop(writeln!(io::stderr(), "warning: {text}"));
+    ottla_logging::print_error(&format!("warning: {text}\n"));
 }
 
 /// Treats a write to a pipe whose reader has exited as a success.

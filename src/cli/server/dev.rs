@@ -10,7 +10,6 @@
 use std::{
     collections::BTreeMap,
     env, fs,
-    io::Write as _,
     path::{Path, PathBuf},
     process::Stdio,
     time::Duration,
@@ -33,7 +32,7 @@ use super::{
     services::{Addresses, READY_PREFIX, REGISTRY_PREFIX, RegistryPort},
 };
 use crate::{
-    cli::common::{failure::Failure, private_file},
+    cli::common::{failure::Failure, output::warn, private_file},
     config::is_node_variable,
     node::DevNode,
     security::random_bytes,
@@ -56,7 +55,7 @@ pub(in crate::cli) enum DevError {
     /// One does not come up.
     #[error("node {number} did not become ready in time; see {}", log.display())]
     NotReady { number: u16, log: PathBuf },
-    #[error("directory {} is in use by another 'ottla dev'", .0.display())]
+    #[error("directory {} is in use by another 'ottla dev', or by a node", .0.display())]
     InUse(PathBuf),
 }
 
@@ -177,9 +176,7 @@ pub(in crate::cli) async fn run(
     let all_ended = join_all(running.iter_mut().map(async |one| {
         if let Ok(status) = one.child.wait().await {
             let (number, log) = (one.node.number, one.log.clone());
-            let ended = DevError::Ended { number, status, log };
-            // A closed standard error is no reason to end the others.
-            let _ = writeln!(std::io::stderr(), "warning: {ended}");
+            warn(&DevError::Ended { number, status, log }.to_string());
         }
     }));
     tokio::select! {

@@ -1,8 +1,9 @@
 //! `server` and `dev`: hands over to the node.
 
-use std::{cell::Cell, io::Write as _, path::PathBuf, sync::Arc};
+use std::{cell::Cell, path::PathBuf, sync::Arc};
 
 use clap::Args;
+use ottla_logging::announce;
 use rustix::process::{Signal, getpid, kill_process};
 
 use super::{
@@ -105,6 +106,7 @@ pub(in crate::cli) struct DevCommand {
 }
 
 pub(in crate::cli) fn server(args: ServerCommand, log_level: Option<&str>) -> Result<(), Failure> {
+    ottla_logging::start();
     if args.end_with_parent {
         let term = Some(Signal::TERM);
         rustix::process::set_parent_process_death_signal(term).map_err(std::io::Error::from)?;
@@ -113,19 +115,20 @@ pub(in crate::cli) fn server(args: ServerCommand, log_level: Option<&str>) -> Re
     sources.overrides = args.overrides.overrides;
     let loaded = sources.load().map_err(ProcessError::from)?;
     let last_line = args.ready_line.map(|line| line + "\n").unwrap_or_default();
-    let announce = |node: &node::Ready| print(&(Addresses::from(node).announcement() + &last_line));
+    let ready = |node: &node::Ready| announce(&(Addresses::from(node).announcement() + &last_line));
     node::restart_for_repairs();
     let launchers = launchers(&loaded.config, args.any_service_port)?;
-    Ok(node::run_node_with(loaded, log_level, launchers, announce)?)
+    Ok(node::run_node_with(loaded, log_level, launchers, ready)?)
 }
 
 pub(in crate::cli) fn dev(command: &DevCommand, log_level: Option<&str>) -> Result<(), Failure> {
+    ottla_logging::start();
     let args = &command.args;
     let overrides = &command.overrides.overrides;
     check_dev_overrides(overrides, args.nodes > 1 || command.secure)?;
     // Certificates and config files are written here before any node starts.
     node::check_directory(&args.dir)?;
-    let _lock = dev::lock_directory(&args.dir)?;
+    let lock = dev::lock_directory(&args.dir)?;
     let node = |number| node::DevNode {
         directory: args.dir.clone(),
         number,
@@ -154,11 +157,11 @@ pub(in crate::cli) fn dev(command: &DevCommand, log_level: Option<&str>) -> Resu
         let written =
             secure.as_ref().map(|secure| secure.write_client_files(addresses, &http, &workers));
         for worker in workers.iter() {
-            print(&worker.announcement());
+            announce(&worker.announcement());
         }
-        print(&addresses.dev_announcement());
+        announce(&addresses.dev_announcement());
         match written {
-            Some(Ok(instructions)) => print(&instructions),
+            Some(Ok(instructions)) => announce(&instructions),
             Some(Err(error)) => warn(&format!("cannot write the client settings: {error}")),
             None => {}
         }
@@ -170,6 +173,10 @@ pub(in crate::cli) fn dev(command: &DevCommand, log_level: Option<&str>) -> Resu
     sources.overrides.clone_from(overrides);
     // With several nodes, this reports an invalid override before any of them starts.
     let mut loaded = sources.load().map_err(ProcessError::from)?;
+    // If an override makes it a directory of the node, the node takes the same lock.
+    let mut of_node = loaded.config.metadata_dir.iter().chain(&loaded.config.data_dirs);
+    let is_of_node = of_node.any(|path| path.canonicalize().ok() == args.dir.canonicalize().ok());
+    let _lock = (!is_of_node).then_some(lock);
     let registry = loaded.config.registry_listener().map(|address| address.to_string());
     let has_default_port =
         command.registry_port.is_none() && registry == Some(registry_port.listener(1, args.nodes));
@@ -224,10 +231,4 @@ fn check_dev_overrides(overrides: &[(String, String)], is_managed: bool) -> Resu
         )));
     }
     Ok(())
-}
-
-/// A closed pipe is no reason to stop serving.
-fn print(text: &str) {
-    let mut out = std::io::stdout().lock();
-    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
 }

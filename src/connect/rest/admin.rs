@@ -52,6 +52,7 @@ pub(super) async fn health(State(app): State<Arc<App>>) -> Response {
 
 pub(super) async fn metrics(State(app): State<Arc<App>>) -> Response {
     let kind = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
+    ottla_logging::record_metrics();
     (kind, app.metrics.render()).into_response()
 }
 

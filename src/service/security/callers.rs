@@ -11,6 +11,7 @@ use ottla_core::{
     http::{Caller, Credentials, Event, Guard, HttpError, LoginError, Outcome, Policy},
     security::{Mechanism, Principal, random_bytes, scram::ScramHash},
 };
+use ottla_logging::{AUDIT_CHANGE, AUDIT_EVENT};
 use parking_lot::Mutex;
 use ring::hmac;
 use tokio::{
@@ -245,9 +246,15 @@ impl Guard for ClusterAccess {
         let Event { outcome, principal, address, action, detail } = event;
         let principal = principal.as_ref().map(Principal::as_str);
         if !matches!(outcome, Outcome::LoginFailed | Outcome::Denied) {
-            info!(?outcome, principal, %address, action, detail, "handled a REST request");
+            info!(
+                name: AUDIT_CHANGE,
+                ?outcome, principal, %address, action, detail, "handled a REST request"
+            );
         } else if let Some(suppressed) = self.callers.rejections.permits() {
-            warn!(?outcome, principal, %address, action, detail, suppressed, "rejected a REST request");
+            warn!(
+                name: AUDIT_EVENT,
+                ?outcome, principal, %address, action, detail, suppressed, "rejected a REST request"
+            );
         }
     }
 }

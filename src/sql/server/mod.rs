@@ -190,8 +190,11 @@ impl Server {
 
     fn routes(&self, engine: &Engine) -> Routes<Security> {
         let (security, metrics) = (Arc::clone(&self.security), self.metrics.clone());
-        let options =
-            rest::Options { engine: engine.clone(), metrics: Arc::new(move || metrics.render()) };
+        let render = move || {
+            ottla_logging::record_metrics();
+            metrics.render()
+        };
+        let options = rest::Options { engine: engine.clone(), metrics: Arc::new(render) };
         rest::routes(Arc::clone(&security), options)
             .wrap(move |request, next| check_host(Arc::clone(&security), request, next))
     }

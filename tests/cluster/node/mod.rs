@@ -4,4 +4,5 @@ mod compaction;
 mod faults;
 mod moves;
 mod observation;
+mod unread_log;
 mod upgrade;

@@ -5,6 +5,7 @@
 
 use std::{borrow::Cow, net::IpAddr, sync::Arc};
 
+use ottla_logging::{AUDIT_CHANGE, AUDIT_EVENT};
 use serde::Serialize;
 use time::OffsetDateTime;
 use tracing::{Level, event};
@@ -226,8 +227,9 @@ impl Record {
         };
         // Texts are passed as strings, which the formatters quote and escape.
         macro_rules! log_at {
-            ($level:expr) => {
+            ($name:expr, $level:expr) => {
                 event!(
+                    name: $name,
                     target: AUDIT_TARGET,
                     $level,
                     kind = entry.kind.name(),
@@ -247,10 +249,13 @@ impl Record {
                 )
             };
         }
+        // The name selects the line's queue, so a flood of logins or denials displaces no change.
         if entry.is_failed_login() || entry.kind == Kind::Denial || entry.action == SUPPRESSED {
-            log_at!(Level::WARN);
+            log_at!(AUDIT_EVENT, Level::WARN);
+        } else if entry.is_applied_change() {
+            log_at!(AUDIT_CHANGE, Level::INFO);
         } else {
-            log_at!(Level::INFO);
+            log_at!(AUDIT_EVENT, Level::INFO);
         }
     }
 }
