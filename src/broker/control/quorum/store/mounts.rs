@@ -1,14 +1,17 @@
 //! The RocksDB store on a file system that fills up.
 
-use std::{env, fs, io::Write as _, path::Path, process::Command};
+use std::{
+    env, fs,
+    io::Write as _,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use super::{
     conformance::{configuration, entry, identity},
     *,
 };
 
-const TEST: &str =
-    "control::quorum::store::mounts::every_call_can_be_repeated_after_it_lacked_space";
 /// The mount point, in the process that has its own mount namespace.
 const VOLUME: &str = "OTTLA_TEST_VOLUME";
 
@@ -35,20 +38,57 @@ fn despite_full_volume(volume: &Path, mut call: impl FnMut(u64) -> Result<(), St
     number + 1
 }
 
+/// The volume, or `None` after `test` has passed in a child process with its own mount namespace.
+fn own_volume(test: &str) -> Option<PathBuf> {
+    if let Some(volume) = env::var_os(VOLUME) {
+        return Some(volume.into());
+    }
+    let volume = tempfile::tempdir().unwrap();
+    let script = format!(r#"mount -t tmpfs -o size=128m tmpfs "${VOLUME}" && exec "$@""#);
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "sh", "-c", &script, "sh"]).arg(env::current_exe().unwrap());
+    let test = format!("control::quorum::store::mounts::{test}");
+    command.args(["--exact", &test, "--ignored"]).env(VOLUME, volume.path());
+    let output = command.output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(text.contains("1 passed"), "{text}{:?}", output.status);
+    None
+}
+
+#[test]
+#[ignore = "needs root to mount a file system"]
+fn space_that_is_freed_in_small_steps_reopens_the_store() {
+    let Some(volume) = own_volume("space_that_is_freed_in_small_steps_reopens_the_store") else {
+        return;
+    };
+    let path = volume.join("quorum");
+    let store = ReplaceableStore::open(&path).unwrap();
+    store.initialize(identity(), Some(configuration())).unwrap();
+    // An open must write these 6 MiB as tables.
+    let entries = (2..8).map(|index| Entry { data: vec![7; 1 << 20].into(), ..entry(index, 1) });
+    store.persist(&[Write { entries: entries.collect(), ..Write::default() }]).unwrap();
+    drop(store);
+    let mut other = fs::File::create(volume.join("other")).unwrap();
+    while other.write_all(&[1; 4_096]).is_ok() {}
+
+    let store = ReplaceableStore::open(&path).unwrap();
+    let files = fs::read_dir(&path).unwrap().count();
+    let loaded = (0..10).find_map(|_| {
+        assert_eq!(fs::read_dir(&path).unwrap().count(), files);
+        other.set_len(other.metadata().unwrap().len() - (1 << 20)).unwrap();
+        store.load().inspect_err(|error| assert!(error.is_no_space(), "{error:?}")).ok()
+    });
+    assert_eq!(loaded.expect("the store stayed closed").tail.len(), 6);
+    store.verify().unwrap();
+}
+
 #[test]
 #[ignore = "needs root to mount a file system"]
 fn every_call_can_be_repeated_after_it_lacked_space() {
-    let Some(volume) = env::var_os(VOLUME) else {
-        let volume = tempfile::tempdir().unwrap();
-        let script = format!(r#"mount -t tmpfs -o size=128m tmpfs "${VOLUME}" && exec "$@""#);
-        let mut command = Command::new("unshare");
-        command.args(["--mount", "sh", "-c", &script, "sh"]).arg(env::current_exe().unwrap());
-        command.args(["--exact", TEST, "--ignored"]).env(VOLUME, volume.path());
-        let output = command.output().unwrap();
-        let text = String::from_utf8_lossy(&output.stdout);
-        return assert!(text.contains("1 passed"), "{text}{:?}", output.status);
+    let Some(volume) = own_volume("every_call_can_be_repeated_after_it_lacked_space") else {
+        return;
     };
-    let volume = Path::new(&volume);
+    let volume = volume.as_path();
     let store = ReplaceableStore::open(&volume.join("quorum")).unwrap();
     store.initialize(identity(), Some(configuration())).unwrap();
     let value = Bytes::from(vec![7; 300_000]);

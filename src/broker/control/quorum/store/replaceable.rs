@@ -19,7 +19,7 @@ use raft::eraftpb::Entry;
 use super::{
     Applied, ImageReader, Loaded, Recovered, RocksStore, Store, StoreError, Write,
     rocks::{BUFFER_BYTES, Unfinished},
-    rocks_space::no_space,
+    rocks_space::{no_space, undoing_failure},
     synced,
 };
 use crate::{
@@ -30,7 +30,7 @@ use crate::{
 /// Appended to the directory name of a replaced store of metadata level 4. Only the latest is kept.
 pub(super) const KEPT_EXTENSION: &str = "damaged";
 
-/// The database is not opened with less, because each failed attempt leaves files behind.
+/// The database is not opened with less, because the attempt would only take space from the logs.
 const OPEN_MIN_BYTES: u64 = 512 << 10;
 const OPEN_MIN_INODES: u64 = 12;
 /// How often space is freed after a call has failed. A disk quota shows only in that way.
@@ -117,7 +117,8 @@ impl ReplaceableStore {
             Some(store) => call(store),
             closed => {
                 let unfinished = self.unfinished.lock().clone();
-                call(closed.insert(RocksStore::reopen(&self.path, self.buffer_bytes, unfinished)?))
+                let open = || RocksStore::reopen(&self.path, self.buffer_bytes, unfinished);
+                call(closed.insert(undoing_failure(&self.path, open)?))
             }
         }
     }

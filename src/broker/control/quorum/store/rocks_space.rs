@@ -1,6 +1,6 @@
-//! Tells a full disk from a failed one in RocksDB's errors, which are only text.
+//! The store on a full disk. RocksDB's errors are only text, which tells a full disk from a failed one.
 
-use std::io;
+use std::{collections::BTreeSet, fs, io, path::Path};
 
 use super::StoreError;
 
@@ -21,6 +21,32 @@ pub(super) fn is_full(error: &io::Error) -> bool {
 
 pub(super) fn no_space() -> StoreError {
     io::Error::from(rustix::io::Errno::NOSPC).into()
+}
+
+/// Runs `open`, and removes the files that it has created if it lacked space. RocksDB deletes obsolete
+/// files only after a successful open (`DBImpl::CloseHelper`), so each failed attempt would keep
+/// the tables that it has written, and with them all the space that an operator frees.
+pub(super) fn undoing_failure<T>(
+    path: &Path,
+    open: impl FnOnce() -> Result<T, StoreError>,
+) -> Result<T, StoreError> {
+    let files = || -> io::Result<BTreeSet<_>> {
+        fs::read_dir(path)?.map(|entry| Ok(entry?.path())).collect()
+    };
+    let manifest = || -> io::Result<_> {
+        let name = fs::read_to_string(path.join("CURRENT"))?;
+        Ok((fs::metadata(path.join(name.trim_end()))?.len(), name))
+    };
+    let before = files().and_then(|files| Ok((files, manifest()?)));
+    let opened = open();
+    // With an unchanged manifest nothing refers to a new file, and the write-ahead log still counts.
+    if opened.as_ref().is_err_and(StoreError::is_no_space)
+        && let Ok((old_files, old_manifest)) = before
+        && manifest()? == old_manifest
+    {
+        files()?.difference(&old_files).try_for_each(fs::remove_file)?;
+    }
+    opened
 }
 
 #[cfg(test)]
