@@ -220,6 +220,7 @@ impl LogDirectory {
         let _open = self.stay_open(key)?;
         let _critical = self.disk.critical()?;
         self.finish_deletions()?;
+        self.check_name(key)?;
         self.forget(key)?;
         let name = future_name(key, of.topic_id());
         self.create_log_directory(&name, key, of.topic_id())?;

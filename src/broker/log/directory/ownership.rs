@@ -7,6 +7,7 @@
 //!
 //! Invariants:
 //! - A foreign log is not opened, because recovery would truncate it. It is renamed to `-stray`.
+//! - A directory that contains a log directory, a metadata store or a bucket is never renamed.
 //! - Only files with names that Ottla writes are removed.
 //! - A lost marker is harmless: the next start restores it for a current replica, and sets any other
 //!   log aside instead of deleting it.
@@ -14,7 +15,10 @@
 //! Releases without markers wrote no [`MARKED`] file. In such a directory, the recovery point
 //! checkpoint lists the node's logs.
 
-use std::sync::atomic::Ordering;
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering},
+};
 
 use tracing::warn;
 
@@ -31,9 +35,9 @@ use super::{
 use crate::{
     base::{Offset, TopicId},
     log::{
-        error::{LogError, Operation},
+        error::{LogError, Operation, StorageError},
         fs::{
-            dir::{Entry, Open},
+            dir::{Dir, Entry, Open},
             disk::Disk,
         },
         integrity::manifest::{MANIFEST, Stamp},
@@ -45,6 +49,10 @@ use crate::{
 /// An empty file in the root of a log directory: all of the node's logs there have owner markers.
 pub(crate) const MARKED: &str = "ottla-log-directory";
 const MARKER_PREFIX: &str = "ottla-owner.";
+/// The lock files of a log directory or a bucket, and of a metadata store.
+const LOCK_FILES: [&str; 2] = [".lock", "LOCK"];
+/// How many levels of a foreign directory are searched for [`LOCK_FILES`].
+const NESTING_MAX: u8 = 8;
 
 /// What the cluster's metadata has under a log's name.
 #[derive(Debug, Clone, Copy)]
@@ -132,6 +140,16 @@ pub(crate) fn is_log_file(name: &str) -> bool {
 
 fn is_log_entry(entry: &Entry) -> bool {
     !entry.is_dir && is_log_file(&entry.name)
+}
+
+/// Whether the directory `path` with these `entries` may have a lock file, at any depth.
+fn may_hold_lock(dir: &dyn Dir, path: &str, entries: &[Entry], depth: u8) -> bool {
+    entries.iter().any(|entry| {
+        let path = format!("{path}/{}", entry.name);
+        let is_plain = |entries: Vec<Entry>| !may_hold_lock(dir, &path, &entries, depth + 1);
+        LOCK_FILES.contains(&entry.name.as_str())
+            || entry.is_dir && (depth == NESTING_MAX || !dir.list(&path).is_ok_and(is_plain))
+    })
 }
 
 /// The entries of a log's directory that recovery may change or remove.
@@ -308,7 +326,28 @@ impl LogDirectory {
         Ok(true)
     }
 
+    /// Fails if a log cannot get the name `path`, because a node's directory is nested there.
+    pub(super) fn check_name(&self, path: &str) -> Result<(), LogError> {
+        self.check_not_nested(path, &self.contents(path)?)
+    }
+
+    /// The error concerns one log, so the directory stays online.
+    fn check_not_nested(&self, path: &str, contents: &Contents) -> Result<(), LogError> {
+        let search = |dir: &dyn Dir| Ok(may_hold_lock(dir, path, &contents.entries, 0));
+        if !self.disk.run(Operation::List, path, search)? {
+            return Ok(());
+        }
+        let source = Arc::new(io::Error::other(
+            "a log needs this name, but the directory may contain a log directory, a metadata store \
+             or a bucket, so it is left alone. Use another topic name, or stop the node and move \
+             the directory out of log.dirs",
+        ));
+        Err(StorageError { operation: Operation::Create, path: self.disk.absolute(path), source }
+            .into())
+    }
+
     fn set_foreign_aside(&self, path: &str, contents: &Contents) -> Result<(), LogError> {
+        self.check_not_nested(path, contents)?;
         let to = self.rename_away(path, contents.topic_id.unwrap_or(TopicId::NONE), STRAY)?;
         warn!(
             log = path,
