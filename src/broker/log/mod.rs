@@ -51,6 +51,7 @@ pub use fs::dir::{Dir, Entry, File, Lock, Open, Space};
 pub(crate) use fs::disk::DiskId;
 pub use fs::sim_dir::{SimBackup, SimDir, SimFault, SimOperation};
 pub use fs::std_dir::StdDir;
+pub(crate) use fs::std_dir::name_owner;
 #[doc(hidden)]
 pub use integrity::damage::{DamagedRange, LostTail};
 #[doc(hidden)]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rand::Rng;
 use tracing::warn;
 
-use super::{NodeSeams, StartError, new_directory_id, readiness::DIRECTORIES};
+use super::{NodeSeams, StartError, new_directory_id, owner::Label, readiness::DIRECTORIES};
 use crate::{
     base::{Blocking, DirectoryId},
     config::NodeConfig,
@@ -68,9 +68,7 @@ pub(super) async fn open(
         let mut meta = log.meta();
         if let Some(other) = meta.take_if(|meta| meta.node_id != config.node_id) {
             let (location, found, node) = (log.location(), other.node_id, config.node_id);
-            if other.cluster_id.is_some() || !log.found().is_empty() || has_joined(seams).await? {
-                return Err(StartError::ForeignNode { location, found, node });
-            }
+            Label::of(&log).check_node(node, has_joined(seams).await?)?;
             // It also gets a new directory id, so other nodes see it as an empty disk.
             warn!(location, %found, %node, "changing the node id of a directory that was never in a cluster");
         }
@@ -134,23 +132,12 @@ pub(super) async fn claim(
         if log.failure().is_some() {
             continue;
         }
-        match log.meta().and_then(|meta| meta.cluster_id) {
-            Some(found) if found == cluster => {}
-            Some(found) => {
-                return Err(StartError::ForeignCluster {
-                    location: log.location(),
-                    found,
-                    cluster,
-                });
-            }
-            None => {
-                let meta = MetaProperties {
-                    cluster_id: Some(cluster),
-                    node_id: identity.member.node_id,
-                    directory_id: *id,
-                };
-                write_meta(log, meta, at == 0, blocking).await?;
-            }
+        let label = Label::of(log);
+        label.check_cluster(cluster)?;
+        if label.cluster().is_none() {
+            let node_id = identity.member.node_id;
+            let meta = MetaProperties { cluster_id: Some(cluster), node_id, directory_id: *id };
+            write_meta(log, meta, at == 0, blocking).await?;
         }
     }
     Ok(())

@@ -9,8 +9,9 @@ use tracing::{info, warn};
 
 use super::{
     NodeSeams, StartError,
-    directories::{self, Directories, Directory},
+    directories::{self, Directories},
     metadata_store::{Cause, Health},
+    owner::{self, Label},
     process::in_words,
     readiness,
     readiness::QUORUM,
@@ -63,7 +64,8 @@ pub(super) async fn begin(
     let member = Member { node_id: config.node_id, directory_id: directories.home().id };
     let cluster_seams = seams.cluster.take();
     let certified = cluster_seams.as_ref().map(|seams| seams.credentials.cluster_id());
-    let cluster_id = claimed(config, directories.all(), certified)?.or(certified);
+    let labels: Vec<_> = directories.all().iter().map(|one| Label::of(&one.log)).collect();
+    let cluster_id = owner::cluster(config, &labels, certified)?;
     let cluster_config = ClusterConfig {
         member,
         cluster_id,
@@ -74,9 +76,8 @@ pub(super) async fn begin(
     };
     let cluster = Cluster::new_on(cluster_config, runtimes.clone());
     cluster.set_static_min_isr(config);
-    let used = used_directory(directories.all(), certified.is_some());
-    if let Some((location, _)) = &used {
-        cluster.set_used_directory(location.clone());
+    if let Some((location, _)) = owner::used(&labels, certified.is_some()) {
+        cluster.set_used_directory(location);
     }
     for warning in loopback_warnings(config) {
         warn!("{warning}");
@@ -116,7 +117,7 @@ pub(super) async fn begin(
         })
     };
     let health = Health::new(&seams.registry);
-    let can_rejoin = cluster.transport().is_some() && !config.seeds.is_empty();
+    let can_rejoin = owner::can_rejoin(config, certified.is_some());
     let find_cluster = |has_lost_store| {
         health.set_damaged(has_lost_store);
         let readiness = seams.readiness.clone();
@@ -155,20 +156,15 @@ pub(super) async fn begin(
             start(None).await?
         }
         Err(quorum::StartError::NotBootstrapped) => {
-            let home = &directories.home().log;
-            let home_cluster = home.meta().and_then(|meta| meta.cluster_id);
-            let lost_store = home_cluster.map(|cluster| (home.location(), cluster));
-            let origin = match (seams.beginning, lost_store, used) {
-                (Beginning::Waits, None, _) => find_cluster(false).await,
-                (Beginning::Waits, Some(_), _) if can_rejoin => {
+            owner::check_unused_store(config, &labels, certified.is_some(), seams.beginning)?;
+            let origin = match (seams.beginning, labels[0].cluster()) {
+                (Beginning::Waits, None) => find_cluster(false).await,
+                (Beginning::Waits, Some(_)) => {
                     let origin = find_cluster(true).await;
                     health.record_repair(Cause::Missing);
                     origin
                 }
-                (_, Some((location, cluster)), _) | (_, _, Some((location, cluster))) => {
-                    return Err(StartError::LostStore { location, cluster });
-                }
-                (_, None, None) => alone(member, cluster_id, rng),
+                (Beginning::Alone, _) => alone(member, cluster_id, rng),
             };
             start(Some(origin)).await?
         }
@@ -253,39 +249,10 @@ async fn new_peer_id(
     }
 }
 
-/// A directory that rules out a new cluster: its logs would belong to no topic, or other nodes with
-/// certificates of its cluster may still run.
-fn used_directory(directories: &[Directory], has_certificate: bool) -> Option<(String, ClusterId)> {
-    directories.iter().find_map(|Directory { log, .. }| {
-        let cluster = log.meta()?.cluster_id?;
-        (has_certificate || !log.found().is_empty()).then(|| (log.location(), cluster))
-    })
-}
-
 fn alone(member: Member, cluster_id: Option<ClusterId>, rng: &mut StdRng) -> Origin {
     let cluster_id = cluster_id.unwrap_or_else(|| ClusterId(super::rng_uuid(rng)));
     info!(%cluster_id, "bootstrapping a single-node cluster");
     Bootstrap::single(member, cluster_id).into()
-}
-
-/// The cluster that the directories say they belong to.
-fn claimed(
-    config: &NodeConfig,
-    directories: &[Directory],
-    certified: Option<ClusterId>,
-) -> Result<Option<ClusterId>, StartError> {
-    let mut claimed = directories.iter().filter_map(|one| Some((one, one.log.meta()?.cluster_id?)));
-    let first = claimed.next();
-    match (first, certified) {
-        (Some((directory, found)), Some(certified)) if found != certified => {
-            let location = directory.log.location();
-            Err(match config.cluster_secrets() {
-                Some(_) => StartError::ForeignSecret { location, found, certified },
-                None => StartError::ForeignCertificate { location, found, certified },
-            })
-        }
-        (first, _) => Ok(first.map(|(_, cluster)| cluster)),
-    }
 }
 
 /// Opens the way to other nodes.

@@ -21,18 +21,18 @@ use super::{
     credentials,
     endpoint::{Endpoint, PendingConsole},
     fatal,
+    locked::{Identified, Locked, store_failure},
     readiness::RECOVERY,
     services::{Launchers, Reserved},
 };
 use crate::{
-    base::{Blocking, Runtimes, SystemClock, host_port},
-    cert::{self, CertError},
-    config::{BudgetConfig, Listener, LoadError, Loaded, NodeConfig, Origin},
-    log::{Dir, StdDir, directory::ballast},
+    base::{Blocking, Clock as _, Runtimes, SystemClock, host_port},
+    cert::{self, CertError, Credentials},
+    config::{Listener, LoadError, Loaded, NodeConfig, Origin},
     metadata::Release,
     net::{Listener as _, SocketBuffers, TcpListener},
     observability::{LogLevel, Readiness, Registry, logging, process_metrics},
-    quorum::{self, ReplaceableStore, StoreError},
+    quorum::{self, StoreError},
     service::ServiceName,
     tls::FileValues,
     transport::{Socket, SystemResolver},
@@ -56,8 +56,6 @@ const STOP_MAX: Duration = Duration::from_secs(15);
 const FINISH_START_MAX: Duration = Duration::from_secs(2);
 /// How long calls to the system that nobody waits for may take after that.
 const LEFT_MAX: Duration = Duration::from_secs(1);
-/// The metadata quorum's store, within its directory.
-pub(super) const QUORUM_DIRECTORY: &str = "quorum";
 
 /// Why a process does not serve.
 #[derive(Debug, thiserror::Error)]
@@ -255,8 +253,17 @@ async fn serve(
         launchers.console,
     )?;
     let services = Reserved::all(launchers.services, &config, &tls_files, &registry)?;
-    let mut seams = seams(&config, tls_files, registry, readiness.clone(), operator, beginning)?;
-    seams.cluster = cluster_seams(&config, &seams, hangup)?;
+    let cluster = bind_cluster(&config)?;
+    let certified = cluster.as_ref().map(|(credentials, _)| credentials.cluster_id());
+    // Last, because only `seams` writes, and a start that is refused must leave nothing behind.
+    let directories = Locked::new(&config, true)?.identify(certified)?.check_start(beginning)?;
+    let mut seams =
+        seams(&config, directories, tls_files, registry, readiness.clone(), operator, beginning)?;
+    seams.cluster = cluster.map(|(credentials, socket)| {
+        let files = credentials::files(&config);
+        let watch = files.map(|files| watch_files(&config, files, &seams, hangup));
+        ClusterSeams { credentials, socket, resolver: Arc::new(SystemResolver), watch }
+    });
     let start = super::start::run(Arc::clone(&config), seams, listeners, runtimes);
     let signal = async {
         tokio::select! {
@@ -312,11 +319,11 @@ async fn serve(
     stopped
 }
 
-/// Adds the store's path if the store is damaged.
+/// Adds the store's path to an error of the store.
 fn start_failure(config: &NodeConfig, error: StartError) -> ProcessError {
     match error {
-        StartError::Quorum(quorum::StartError::Store(source)) if source.is_damage() => {
-            ProcessError::Store { path: config.metadata_home().join(QUORUM_DIRECTORY), source }
+        StartError::Quorum(quorum::StartError::Store(source)) => {
+            store_failure(config.metadata_home(), source)
         }
         error => ProcessError::Start(Box::new(error)),
     }
@@ -360,6 +367,7 @@ fn bind(config: &NodeConfig) -> Result<Vec<(String, TcpListener)>, ProcessError>
 
 fn seams(
     config: &NodeConfig,
+    directories: Identified<'_>,
     tls_files: FileValues,
     registry: Registry,
     readiness: Readiness,
@@ -367,38 +375,16 @@ fn seams(
     beginning: Beginning,
 ) -> Result<NodeSeams, ProcessError> {
     let system = |what| move |source| ProcessError::System { what, source };
-    let home = config.metadata_home();
-    let path = home.join(QUORUM_DIRECTORY);
-    if let Some(found) = config.data_dirs.iter().find(|dir| dir.join(QUORUM_DIRECTORY).exists())
-        && !path.exists()
-    {
-        return Err(ProcessError::MetadataElsewhere {
-            found: found.clone(),
-            home: home.to_owned(),
-        });
-    }
-    // The node goes on without any other.
-    StdDir::create(home)
-        .map_err(|source| ProcessError::Directory { path: home.to_owned(), source })?;
-    let open = |path: &PathBuf| -> Arc<dyn Dir> {
-        Arc::new(StdDir::create(path).unwrap_or_else(|error| {
-            warn!(directory = %path.display(), %error, "cannot create a log directory");
-            StdDir::at(path)
-        }))
-    };
-    let memory = BudgetConfig::resolve(config.layers(&(), &()));
-    let store = ReplaceableStore::open_with(&path, &memory)
-        .map_err(|source| ProcessError::Store { path, source })?;
-    let home = StdDir::at(home);
-    let store = store.freeing_space_with(Box::new(move || ballast::release(&home)));
+    let (store, mut directories) = directories.open()?;
+    let metadata = config.metadata_dir.is_some().then(|| directories.remove(0));
     let threads = "start the file I/O threads";
     let seed = SysRng
         .try_next_u64()
         .map_err(|error| system("generate a random seed")(io::Error::other(error)))?;
     Ok(NodeSeams {
         clock: Arc::new(SystemClock),
-        directories: config.data_dirs.iter().map(open).collect(),
-        metadata: config.metadata_dir.as_ref().map(open),
+        directories,
+        metadata,
         store: Arc::new(store),
         log_io: Blocking::threads("ottla-log", LOG_THREADS, QUEUE).map_err(system(threads))?,
         quorum_io: Blocking::threads("ottla-quorum", QUORUM_THREADS, QUEUE)
@@ -417,20 +403,15 @@ fn seams(
 }
 
 /// Binds the cluster listener, unless the node has neither a cluster secret nor a certificate.
-fn cluster_seams(
-    config: &NodeConfig,
-    seams: &NodeSeams,
-    hangup: Signal,
-) -> Result<Option<ClusterSeams>, ProcessError> {
-    let Some(credentials) = credentials::load(config, seams.clock.wall_ms())? else {
+fn bind_cluster(config: &NodeConfig) -> Result<Option<(Credentials, Socket)>, ProcessError> {
+    let Some(credentials) = credentials::load(config, SystemClock.wall_ms())? else {
         return Ok(None);
     };
     let listener = &config.cluster_listener;
     let socket = Socket::bind_host(&listener.host, listener.port);
     let socket =
         socket.map_err(|source| ProcessError::Bind { address: listener.to_string(), source })?;
-    let watch = credentials::files(config).map(|files| watch_files(config, files, seams, hangup));
-    Ok(Some(ClusterSeams { credentials, socket, resolver: Arc::new(SystemResolver), watch }))
+    Ok(Some((credentials, socket)))
 }
 
 /// Polls the certificate files for changes, and also checks them on SIGHUP.

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::{
     ProcessError, credentials,
-    process::QUORUM_DIRECTORY,
+    locked::{Identified, Locked, QUORUM_DIRECTORY},
     recover_bucket::{ShorterLog, compared_partitions, shorter_logs},
 };
 use crate::{
@@ -180,9 +180,10 @@ pub enum RecoveryError {
 /// See [`RecoverError`].
 pub async fn recover(config: &Path, confirmation: Option<&str>) -> Result<Survivor, RecoverError> {
     let config = load(config)?;
-    let (store, survey, _) = inspect(&config).await?;
-    let compared = compared_partitions(&config, &quorum::last_image(&store)?);
-    recover_in(&store, &survey, confirmation, &BTreeSet::new(), &compared)
+    let stopped = Stopped::open(&config, confirmation)?;
+    stopped.query_seeds(&config).await?.ok();
+    let compared = compared_partitions(&config, &quorum::last_image(&stopped.store)?);
+    stopped.recover(&BTreeSet::new(), &compared)
 }
 
 /// Like [`recover`], given the nodes whose partition logs are permanently `lost`.
@@ -195,7 +196,8 @@ pub async fn recover_cluster(
     lost: &BTreeSet<NodeId>,
 ) -> Result<Recovery, RecoveryError> {
     let config = load(config)?;
-    let (store, survey, running) = inspect(&config).await?;
+    let stopped = Stopped::open(&config, confirmation)?;
+    let (survey, running) = (&stopped.survey, stopped.query_seeds(&config).await?);
     let running = running.map_err(|explanation| RecoveryError::Unverified { explanation })?;
     let own = survey.identity.member;
     let voters = survey.voters();
@@ -203,7 +205,7 @@ pub async fn recover_cluster(
     if available.count() > voters.len() / 2 {
         return Err(RecoveryError::MajorityRemains(own.node_id));
     }
-    let image = quorum::last_image(&store).map_err(RecoverError::from)?;
+    let image = quorum::last_image(&stopped.store).map_err(RecoverError::from)?;
     let is_peer = |node: NodeId| {
         let is_member = survey.configuration.members.values().any(|one| one.node_id == node);
         let is_broker = image.broker(node).is_some() || image.replica_count(node) > 0;
@@ -220,7 +222,7 @@ pub async fn recover_cluster(
         Err(error) => (Vec::new(), Some(error)),
     };
     let compared = compared_partitions(&config, &image);
-    let survivor = recover_in(&store, &survey, confirmation, lost, &compared)?;
+    let survivor = stopped.recover(lost, &compared)?;
     Ok(Recovery {
         survivor,
         lost_partitions,
@@ -262,43 +264,63 @@ fn load(config: &Path) -> Result<NodeConfig, RecoverError> {
     Ok(Sources::of_process(Some(config)).load().map_err(ProcessError::from)?.config)
 }
 
-/// Opens the survivor's store and queries its seeds. Fails if they know a confirmed leader.
-async fn inspect(
-    config: &NodeConfig,
-) -> Result<(RocksStore, quorum::Survey, RunningMembers), RecoverError> {
-    let store = open(config.metadata_home().join(QUORUM_DIRECTORY))?;
-    let survey = survey(&store, config.node_id)?;
-    let loaded = credentials::load(config, SystemClock.wall_ms()).map_err(ProcessError::from)?;
-    let Some(credentials) = loaded else { return Ok((store, survey, Ok(Vec::new()))) };
-    let (description, running) = query_seeds(config, &credentials, survey.identity.member).await?;
-    let Some(description) = description else { return Ok((store, survey, running)) };
-    let voters = description.replicas.iter().filter(|replica| replica.is_voter);
-    Err(RecoverError::Alive {
-        node: config.node_id,
-        leader: description.leader,
-        term: description.term,
-        active: voters.clone().filter(|voter| voter.is_active).count(),
-        voters: voters.count(),
-    })
+/// The survivor, which cannot start while this exists.
+struct Stopped<'a> {
+    /// Read-only.
+    store: RocksStore,
+    survey: quorum::Survey,
+    directories: Identified<'a>,
+    confirmation: Option<&'a str>,
 }
 
-/// Opens the store, which nobody else may have open.
-fn open(path: PathBuf) -> Result<RocksStore, RecoverError> {
-    // Opening would make one.
-    if !path.join("CURRENT").exists() {
-        return Err(RecoverError::NoStore(path));
+impl<'a> Stopped<'a> {
+    fn open(config: &'a NodeConfig, confirmation: Option<&'a str>) -> Result<Self, RecoverError> {
+        let (locked, home) = (Locked::new(config, confirmation.is_some())?, config.metadata_home());
+        let Some(store) = locked.read_store(home)? else {
+            return Err(RecoverError::NoStore(home.join(QUORUM_DIRECTORY)));
+        };
+        let survey = quorum::survey(&store)?;
+        let (found, node) = (survey.identity.member.node_id, config.node_id);
+        if found != node {
+            return Err(RecoverError::ForeignNode { found, node });
+        }
+        Ok(Self { store, survey, directories: locked.identify(None)?, confirmation })
     }
-    let opened = RocksStore::open(&path);
-    Ok(opened.map_err(|source| ProcessError::Store { path, source })?)
-}
 
-fn survey(store: &RocksStore, node: NodeId) -> Result<quorum::Survey, RecoverError> {
-    let survey = quorum::survey(store)?;
-    let found = survey.identity.member.node_id;
-    if found != node {
-        return Err(RecoverError::ForeignNode { found, node });
+    /// Fails if the seeds know a confirmed leader.
+    async fn query_seeds(&self, config: &NodeConfig) -> Result<RunningMembers, RecoverError> {
+        let loaded =
+            credentials::load(config, SystemClock.wall_ms()).map_err(ProcessError::from)?;
+        let Some(credentials) = loaded else { return Ok(Ok(Vec::new())) };
+        let member = self.survey.identity.member;
+        let (description, running) = query_seeds(config, &credentials, member).await?;
+        let Some(description) = description else { return Ok(running) };
+        let voters = description.replicas.iter().filter(|replica| replica.is_voter);
+        Err(RecoverError::Alive {
+            node: config.node_id,
+            leader: description.leader,
+            term: description.term,
+            active: voters.clone().filter(|voter| voter.is_active).count(),
+            voters: voters.count(),
+        })
     }
-    Ok(survey)
+
+    /// Opens the store for writing only with the right confirmation, because that alone rewrites it.
+    fn recover(
+        self,
+        lost: &BTreeSet<NodeId>,
+        compared: &[TopicPartition],
+    ) -> Result<Survivor, RecoverError> {
+        let Self { store, survey, directories, confirmation } = self;
+        let Some(confirmation) = confirmation else { return Ok(survivor(&survey, None)) };
+        survey.confirm(confirmation)?;
+        drop(store);
+        let recovered = directories.keeping_owner(|| -> Result<_, RecoverError> {
+            let store = directories.open_store(QUORUM_DIRECTORY)?;
+            Ok(quorum::recover_comparing(&store, confirmation, lost, compared)?)
+        })??;
+        Ok(survivor(&survey, Some(recovered.peer_id)))
+    }
 }
 
 /// The quorum as described by a leader that the seeds know, and the seeds that are members.
@@ -355,21 +377,13 @@ impl Service for Away {
     fn stream(&self, _: Arc<PeerInfo>, _: StreamClass, _: Stream) {}
 }
 
-fn recover_in(
-    store: &RocksStore,
-    survey: &quorum::Survey,
-    confirmation: Option<&str>,
-    lost: &BTreeSet<NodeId>,
-    compared: &[TopicPartition],
-) -> Result<Survivor, RecoverError> {
-    let recovered = confirmation.map(|text| quorum::recover_comparing(store, text, lost, compared));
-    let recovered = recovered.transpose()?;
+fn survivor(survey: &quorum::Survey, recovered_as: Option<u64>) -> Survivor {
     let voters = survey.voters().into_iter().map(|(peer, member)| FormerVoter {
         node: member.node_id.0,
         peer,
         directory: member.directory_id.to_string(),
     });
-    Ok(Survivor {
+    Survivor {
         node: survey.identity.member.node_id.0,
         peer: survey.identity.peer_id,
         cluster_id: survey.identity.cluster_id.to_string(),
@@ -380,8 +394,8 @@ fn recover_in(
         applied: survey.applied,
         voters: voters.collect(),
         confirmation: survey.confirmation(),
-        recovered_as: recovered.map(|identity| identity.peer_id),
-    })
+        recovered_as,
+    }
 }
 
 #[cfg(test)]
@@ -400,13 +414,20 @@ mod tests {
     fn only_a_used_store_that_no_node_holds_is_recovered() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("quorum");
-        let recover = |node, text| {
-            let store = open(path.clone())?;
-            recover_in(&store, &survey(&store, NodeId(node))?, text, &BTreeSet::new(), &[])
+        let config = |node: u32| {
+            let directory = directory.path().display().to_string();
+            let settings = [("node.id", node.to_string()), ("log.dirs", directory)];
+            NodeConfig::from_settings(settings.map(|(key, value)| (key.to_owned(), value)).into())
+                .unwrap()
+        };
+        let recover = |node, text: Option<&str>| {
+            Stopped::open(&config(node), text)?.recover(&BTreeSet::new(), &[])
         };
         assert!(matches!(recover(1, None), Err(RecoverError::NoStore(_))));
         assert!(!path.exists());
 
+        let first = config(1);
+        let lock = Locked::new(&first, true).unwrap();
         let running = RocksStore::open(&path).unwrap();
         let member = |id: u32| Member {
             node_id: NodeId(id),
@@ -417,8 +438,8 @@ mod tests {
         let voters = BTreeMap::from([1, 2, 3].map(|id| (u64::from(id), member(id))));
         running.initialize(identity, Some(Configuration::of_voters(voters))).unwrap();
         let held = recover(1, None).unwrap_err();
-        assert!(matches!(held, RecoverError::Process(ProcessError::Store { .. })), "{held}");
-        drop(running);
+        assert!(matches!(held, RecoverError::Process(ProcessError::Directory { .. })), "{held}");
+        drop((running, lock));
 
         assert!(matches!(recover(2, None), Err(RecoverError::ForeignNode { .. })));
         let survivor = recover(1, None).unwrap();

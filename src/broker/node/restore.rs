@@ -18,25 +18,23 @@ use rand::{
 
 use super::{
     ProcessError, credentials,
-    process::{QUORUM_DIRECTORY, in_words},
+    locked::{Identified, Locked, QUORUM_DIRECTORY, STAGING_DIRECTORY},
+    process::in_words,
     recover::query_seeds,
 };
 use crate::{
     backup::{
         Keys, Notify, Plan, Retrying, Survey, Target, Watch, load_backup, report::ClusterReport,
     },
-    base::{Clock as _, ClusterId, DirectoryId, NodeId, SystemClock},
+    base::{Clock as _, ClusterId, DirectoryId, SystemClock},
     bucket::{Bucket, Claim, Store, probe},
     config::{NodeConfig, RemoteStoreConfig, Sources, TopicConfig, TopicLayers},
-    log::{LogDirectory, MetaProperties, StdDir, is_log_name},
+    log::{LogDirectory, MetaProperties, is_log_name},
     metadata::MetadataImage,
-    quorum::{self, Member, RocksStore, Store as _},
+    quorum::{self, Member},
 };
 
 pub use crate::backup::report as restore_report;
-
-/// The metadata store while it is being written.
-const STAGING_DIRECTORY: &str = "quorum.restoring";
 
 /// Why a cluster was not restored.
 #[derive(Debug, thiserror::Error)]
@@ -172,10 +170,7 @@ pub async fn restore_cluster_with(
     let config = load(config)?;
     let source = Source::open(&config, Arc::clone(&notify))?;
     let keys = super::restorer::keys(&config).map_err(unusable)?;
-    if !dry_run {
-        super::foreign::check(&config)?;
-        check_empty(&config)?;
-    }
+    let directories = (!dry_run).then(|| lock_empty(&config)).transpose()?;
     let bucket: &dyn Bucket = &source.bucket;
     let Some(claim) = Claim::read(bucket).await.map_err(unusable)? else {
         return Err(unclaimed(bucket, &keys).await);
@@ -198,10 +193,10 @@ pub async fn restore_cluster_with(
     let intervals = super::remote::intervals(&config, &trial.image);
     let watch = Watch::new(bucket, trial.written_ms, intervals, SystemClock.wall_ms());
     let watch = watch.await.map_err(unusable)?;
-    if dry_run {
+    let Some(mut directories) = directories else {
         let force_token = Some(token);
         return Ok(ClusterReport { dry_run, force_token, ..with_watch(trial.report, &watch) });
-    }
+    };
     drop(trial);
 
     // The directory gets its ID only once every check has passed.
@@ -222,13 +217,14 @@ pub async fn restore_cluster_with(
         return Err(RestoreError::Live(changed));
     }
     probe(bucket).await.map_err(unusable)?;
-    let (_lock, member) = claim_home(&config, directory_id)?;
+    let member = claim_home(&config, &mut directories, directory_id)?;
     let claim = Claim::take_over(bucket, &claim.cluster_id).await.map_err(unfinished)?;
     // The former cluster may have written more until now.
     let plan =
         plan(bucket, &keys, backup, &target(&claim), Pass::Fence).await.map_err(unfinished)?;
     plan.ends.store(bucket, claim.generation).await.map_err(unfinished)?;
-    let written = write_store(config.metadata_home(), cluster_id, member, &plan);
+    let write = || write_store(config.metadata_home(), &directories, cluster_id, member, &plan);
+    let written = directories.keeping_owner(write).and_then(|written| written);
     written.map_err(|error| RestoreError::Unfinished(in_words(&error)))?;
     Ok(with_watch(plan.report, &watch))
 }
@@ -311,8 +307,15 @@ async fn plan(
     Plan::new(target, chosen, &survey)
 }
 
-/// Accepts what a node leaves behind that has never joined a cluster. Changes no used directory.
-fn check_empty(config: &NodeConfig) -> Result<(), RestoreError> {
+fn lock_empty(config: &NodeConfig) -> Result<Identified<'_>, RestoreError> {
+    super::foreign::check(config)?;
+    let locked = Locked::new(config, true)?;
+    check_empty(config, &locked)?;
+    Ok(locked.identify(None)?)
+}
+
+/// Accepts what a node leaves behind that has never joined a cluster.
+fn check_empty(config: &NodeConfig, locked: &Locked<'_>) -> Result<(), RestoreError> {
     for directory in config.metadata_dir.iter().chain(&config.data_dirs) {
         let failed = |source| ProcessError::Directory { path: directory.clone(), source };
         let not_empty = |found| Err(RestoreError::NotEmpty { directory: directory.clone(), found });
@@ -326,19 +329,22 @@ fn check_empty(config: &NodeConfig) -> Result<(), RestoreError> {
             if is_log_name(&name) && entry.path().is_dir() {
                 return not_empty(format!("the log {name}"));
             }
-            if name == "meta.properties"
-                && String::from_utf8_lossy(&fs::read(entry.path()).map_err(failed)?)
-                    .contains("cluster.id")
-            {
+            if name != "meta.properties" {
+                continue;
+            }
+            let meta = fs::read(entry.path()).map_err(failed)?;
+            if String::from_utf8_lossy(&meta).contains("cluster.id") {
                 return not_empty("the meta.properties of a cluster".to_owned());
             }
-        }
-        let path = directory.join(QUORUM_DIRECTORY);
-        if path.join("CURRENT").exists() {
-            let loaded = RocksStore::open(&path).and_then(|store| store.load());
-            if loaded.map_err(|source| ProcessError::Store { path, source })?.identity.is_some() {
-                return not_empty("the metadata store of a cluster".to_owned());
+            if let Ok(MetaProperties { node_id, .. }) = MetaProperties::decode(&meta)
+                && node_id != config.node_id
+                && directory == config.metadata_home()
+            {
+                return not_empty(format!("the meta.properties of node {node_id}"));
             }
+        }
+        if locked.stored_identity(directory)?.is_some() {
+            return not_empty("the metadata store of a cluster".to_owned());
         }
     }
     Ok(())
@@ -352,35 +358,33 @@ fn directory_id(config: &NodeConfig) -> Result<DirectoryId, ProcessError> {
     Ok(super::new_directory_id(&mut rng))
 }
 
-/// Locks the metadata directory, and gives it `directory_id` unless it has an ID.
+/// Gives the metadata directory `directory_id`, unless it has an ID.
 fn claim_home(
     config: &NodeConfig,
+    directories: &mut Identified<'_>,
     directory_id: DirectoryId,
-) -> Result<(LogDirectory, Member), RestoreError> {
-    let (home, node_id) = (config.metadata_home(), config.node_id);
-    let failed = |source| ProcessError::Directory { path: home.to_owned(), source };
-    let dir = StdDir::create(home).map_err(failed)?;
-    let directory = LogDirectory::open(Arc::new(dir)).map_err(|it| failed(io::Error::other(it)))?;
-    let directory_id = match directory.meta() {
-        Some(meta) if meta.node_id == node_id => meta.directory_id,
-        Some(MetaProperties { node_id: NodeId(other), .. }) => {
-            let found = format!("the meta.properties of node {other}");
-            return Err(RestoreError::NotEmpty { directory: home.to_owned(), found });
+) -> Result<Member, RestoreError> {
+    let (dir, node_id) = (directories.home()?, config.node_id);
+    // If the directory was missing, another restore may have completed before this one had the lock.
+    check_empty(config, directories.locked())?;
+    let claimed = directories.keeping_owner(|| -> io::Result<_> {
+        let directory = LogDirectory::open(dir).map_err(io::Error::other)?;
+        if let Some(meta) = directory.meta().filter(|meta| meta.node_id == node_id) {
+            return Ok(meta.directory_id);
         }
-        None => {
-            // The node adds the cluster ID when it starts with the store.
-            let meta = MetaProperties { cluster_id: None, node_id, directory_id };
-            directory.set_meta(meta).map_err(|it| failed(io::Error::other(it)))?;
-            directory_id
-        }
-    };
-    // Another restore may have completed before this one had the lock.
-    check_empty(config)?;
-    Ok((directory, Member { node_id, directory_id }))
+        // The node adds the cluster ID when it starts with the store.
+        let meta = MetaProperties { cluster_id: None, node_id, directory_id };
+        directory.set_meta(meta).map_err(io::Error::other)?;
+        Ok(directory_id)
+    })?;
+    let path = config.metadata_home().to_owned();
+    let directory_id = claimed.map_err(|source| ProcessError::Directory { path, source })?;
+    Ok(Member { node_id, directory_id })
 }
 
 fn write_store(
     home: &Path,
+    directories: &Identified<'_>,
     cluster_id: ClusterId,
     member: Member,
     plan: &Plan,
@@ -392,9 +396,9 @@ fn write_store(
         fs::remove_dir_all(unused).map_err(failed)?;
     }
     let (term, last_peer_id) = (plan.header.term, plan.header.last_peer_id);
-    let written = RocksStore::open(&staging).and_then(|store| {
-        quorum::restore(&store, cluster_id, member, &plan.image, term, last_peer_id)
-    });
+    let store = directories.open_store(STAGING_DIRECTORY)?;
+    let written = quorum::restore(&store, cluster_id, member, &plan.image, term, last_peer_id);
+    drop(store);
     written.map_err(|source| ProcessError::Store { path: staging.clone(), source })?;
     fs::rename(&staging, &path).and_then(|()| fs::File::open(home)?.sync_all()).map_err(failed)
 }

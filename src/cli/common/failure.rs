@@ -607,9 +607,12 @@ pub(in crate::cli) fn next_step(failure: &Failure) -> Option<String> {
             }
         }
         Failure::Node(ProcessError::Store { .. } | ProcessError::Directory { .. })
-        | Failure::Recover(RecoverError::Process(ProcessError::Store { .. })) => {
-            storage_advice::for_message(&with_causes(failure))?
-        }
+        | Failure::Recover(RecoverError::Process(
+            ProcessError::Store { .. } | ProcessError::Directory { .. },
+        ))
+        | Failure::Restore(RestoreError::Process(
+            ProcessError::Store { .. } | ProcessError::Directory { .. },
+        )) => storage_advice::for_message(&with_causes(failure))?,
         Failure::Node(ProcessError::Start(error))
             if matches!(**error, StartError::Directory(_)) =>
         {

@@ -3,6 +3,7 @@
 pub(crate) mod directories;
 pub(crate) mod full_disk;
 pub(crate) mod returning_disk;
+mod slips;
 mod sole_replica;
 pub(crate) mod stalls;
 pub(crate) mod storage;

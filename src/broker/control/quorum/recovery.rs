@@ -75,6 +75,12 @@ impl Survey {
         format!("lose-all-after-{last_index}-of-term-{last_term}-in-{}", identity.cluster_id)
     }
 
+    /// Fails unless `text` is [`Self::confirmation`].
+    pub(crate) fn confirm(&self, text: &str) -> Result<(), RecoverError> {
+        let wanted = self.confirmation();
+        if text == wanted { Ok(()) } else { Err(RecoverError::NotConfirmed { wanted }) }
+    }
+
     /// Those that vote, of both halves of the configuration.
     #[must_use]
     pub fn voters(&self) -> Vec<(u64, Member)> {
@@ -88,16 +94,18 @@ impl Survey {
 /// # Errors
 /// Where nothing can be recovered from it.
 pub fn survey(store: &dyn Store) -> Result<Survey, RecoverError> {
-    look_at(&store.load()?)
+    look_at(store, &store.load()?)
 }
 
-fn look_at(loaded: &Loaded) -> Result<Survey, RecoverError> {
+fn look_at(store: &dyn Store, loaded: &Loaded) -> Result<Survey, RecoverError> {
     let identity = loaded.identity.ok_or(RecoverError::Unused)?;
     let applied = &loaded.applied;
     if applied.index == 0 {
         return Err(RecoverError::Empty);
     }
-    if applied.configuration.is_sole_voter(identity.peer_id) {
+    // The backup of a sole voter needs a recovery to take over an object store that is ahead of it.
+    let has_bucket = || last_image(store).is_ok_and(|image| image.remote_store_id().is_some());
+    if applied.configuration.is_sole_voter(identity.peer_id) && !has_bucket() {
         return Err(RecoverError::SoleVoter);
     }
     let last = loaded.tail.last().map(|entry| (entry.term, entry.index));
@@ -155,11 +163,8 @@ fn recover_and_append(
     batches: &[Batch],
 ) -> Result<Identity, RecoverError> {
     let loaded = store.load()?;
-    let survey = look_at(&loaded)?;
-    let wanted = survey.confirmation();
-    if confirmation != wanted {
-        return Err(RecoverError::NotConfirmed { wanted });
-    }
+    let survey = look_at(store, &loaded)?;
+    survey.confirm(confirmation)?;
     let highest = survey.configuration.last_peer_id.max(survey.identity.peer_id);
     let identity = Identity { peer_id: next_life(highest), ..survey.identity };
     let voters = BTreeMap::from([(identity.peer_id, identity.member)]);

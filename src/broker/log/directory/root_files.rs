@@ -7,16 +7,19 @@
 //! Invariant: all temporary files of a write are synced before the first is renamed. If a crash
 //! leaves the files different, a temporary file therefore remains, and no damage is reported.
 
-use std::{io, sync::atomic::Ordering};
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering},
+};
 
 use parking_lot::Mutex;
 use tracing::error;
 
 use super::checkpoint::{
-    CLEANER, HIGH_WATERMARKS, LOG_STARTS, META_PROPERTIES, MOVED, RECOVERY_POINTS,
+    CLEANER, HIGH_WATERMARKS, LOG_STARTS, META_PROPERTIES, MOVED, MetaProperties, RECOVERY_POINTS,
 };
 use crate::log::{
-    error::{LogError, Operation},
+    error::{LogError, Operation, StorageError},
     fs::{
         dir::{Dir, Open, is_media_error, read_all, replace_all},
         disk::Disk,
@@ -82,14 +85,18 @@ fn is_missing(read: &io::Result<Vec<u8>>) -> bool {
 }
 
 impl Stored {
-    /// Changes nothing. Fails for errors that are not damage, such as a missing permission.
-    pub(in crate::log) fn read(dir: &dyn Dir, name: &'static str) -> io::Result<Self> {
+    /// Changes nothing. Fails for errors that are not damage, such as a missing permission, with the
+    /// path of the file that has the error.
+    pub(in crate::log) fn read(
+        dir: &dyn Dir,
+        name: &'static str,
+    ) -> Result<Self, (String, io::Error)> {
         let (mut files, mut was_interrupted) = (Vec::new(), false);
         for path in copies_of(name).into_iter().chain(kafka_path(name)) {
             let read = read_all(dir, &path);
             let is_missing = is_missing(&read);
             match read {
-                Err(error) if !is_missing && !is_media_error(&error) => return Err(error),
+                Err(error) if !is_missing && !is_media_error(&error) => return Err((path, error)),
                 read => {
                     was_interrupted |= dir.open(&format!("{path}.tmp"), Open::Existing).is_ok();
                     files.push((path, read));
@@ -130,6 +137,29 @@ impl Stored {
     }
 }
 
+/// The identity of a directory that is not open. Changes nothing. Also fails if another root file
+/// would keep the directory from opening.
+pub(crate) fn read_meta(dir: &dyn Dir) -> Result<Option<MetaProperties>, LogError> {
+    let absolute = |path: &str| format!("{}/{path}", dir.location());
+    let failed = |(path, error): (String, io::Error)| StorageError {
+        operation: Operation::Read,
+        path: absolute(&path),
+        source: Arc::new(error),
+    };
+    NAMES.iter().try_for_each(|name| Stored::read(dir, name).map(drop)).map_err(failed)?;
+    let mut stored = Stored::read(dir, META_PROPERTIES).map_err(failed)?;
+    let content = match (stored.newest(), stored.files.pop()) {
+        (Some(newest), _) => newest.content,
+        (None, Some((path, read))) if !is_missing(&read) => {
+            read.map_err(|error| failed((path, error)))?
+        }
+        (None, _) => return Ok(None),
+    };
+    let corrupt =
+        |damage| LogError::Corrupt { path: absolute(META_PROPERTIES), position: 0, damage };
+    MetaProperties::decode(&content).map(Some).map_err(corrupt)
+}
+
 /// The current version of each of [`NAMES`]. Each lock is held over that file's I/O.
 #[derive(Debug, Default)]
 pub(in crate::log) struct RootFiles([Mutex<Option<Version>>; NAMES.len()]);
@@ -141,13 +171,18 @@ impl RootFiles {
 }
 
 impl Disk {
+    fn read_stored(&self, name: &'static str) -> Result<Stored, LogError> {
+        let stored = self.run(Operation::Read, name, |dir| Ok(Stored::read(dir, name)))?;
+        stored.map_err(|(path, error)| self.failed(Operation::Read, &path, error))
+    }
+
     /// Reads a root file while the directory opens, and rebuilds its damaged parts. If no copy is
     /// intact, a checkpoint counts as empty, which is safe: logs are then validated in full.
     pub(in crate::log) fn read_root(
         &self,
         name: &'static str,
     ) -> Result<Option<Vec<u8>>, LogError> {
-        let stored = self.run(Operation::Read, name, |dir| Stored::read(dir, name))?;
+        let stored = self.read_stored(name)?;
         // Only metadata level 4 writes copies, and a level is never lowered.
         self.repairs.fetch_or(stored.has_copies(), Ordering::AcqRel);
         let had_copies = stored.has_copies() || (stored.exists() && self.state().has_all_copies);
@@ -235,8 +270,7 @@ impl Disk {
         for name in NAMES {
             let current = self.root_files.of(name).lock();
             if let Some(version) = current.as_ref().filter(|version| version.sequence > 0) {
-                let stored = self.run(Operation::Read, name, |dir| Stored::read(dir, name))?;
-                self.rebuild_root(&stored, version)?;
+                self.rebuild_root(&self.read_stored(name)?, version)?;
             }
         }
         Ok(())

@@ -5,7 +5,7 @@ use std::{
     io::IoSlice,
     os::{
         fd::{AsFd, BorrowedFd},
-        unix::fs::{FileExt, OpenOptionsExt as _},
+        unix::fs::{FileExt, MetadataExt as _, OpenOptionsExt as _},
     },
     path::{Path, PathBuf},
     sync::{Arc, OnceLock},
@@ -14,8 +14,8 @@ use std::{
 use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 use rustix::fs::{FallocateFlags, FlockOperation};
 
-use super::dir::{Capacity, Dir, Entry, File, Lock, Open, Space};
-use crate::base::descriptors;
+use super::dir::{Capacity, Dir, Entry, File, Lock, Open, Space, is_media_error};
+use crate::{base::descriptors, log::checkpoint::META_PROPERTIES};
 
 /// The most parts that one vectored write takes on Linux.
 const MAX_PARTS: usize = 1024;
@@ -32,22 +32,37 @@ pub struct StdDir {
     /// The root, open since the directory was locked, if `syncfs` is reliable on it. `syncfs` reports
     /// the write errors since its descriptor was opened.
     volume: OnceLock<fs::File>,
+    /// The lock of [`Self::locked`].
+    held: Option<Arc<StdLock>>,
 }
 
 impl StdDir {
-    /// The directory at `root`, made with its parents where it is missing.
+    /// The directory at `root`, which is created with its parents if it is missing.
     ///
     /// # Errors
-    /// Where it cannot be made or resolved.
+    /// If it cannot be created or resolved.
     pub fn create(root: &Path) -> io::Result<Self> {
-        fs::create_dir_all(root)?;
+        let root = std::path::absolute(root)?;
+        let missing = root.ancestors().take_while(|path| !path.exists()).count();
+        fs::create_dir_all(&root).map_err(|error| name_owner(&root, error))?;
+        // Only a sync of its parent makes a new directory durable (fsync(2)). That needs read access.
+        let mut parents = root.ancestors().skip(1).take(missing).flat_map(fs::File::open);
+        parents.try_for_each(|parent| parent.sync_all())?;
         Ok(Self::at(&root.canonicalize()?))
     }
 
     /// The directory at `root`, whether it is there or not.
     #[must_use]
     pub fn at(root: &Path) -> Self {
-        Self { root: root.to_owned(), is_writable: true, volume: OnceLock::new() }
+        Self { root: root.to_owned(), is_writable: true, volume: OnceLock::new(), held: None }
+    }
+
+    /// The existing directory at `root`, locked until it is dropped. Creates and changes nothing.
+    /// Fails with `WouldBlock` if it is in use. Unless `is_writable`, other readers are admitted.
+    pub(crate) fn locked(root: &Path, is_writable: bool) -> io::Result<Self> {
+        let root = root.canonicalize().map_err(|error| name_owner(root, error))?;
+        let held = Some(Arc::new(StdLock::new(&root, is_writable)?));
+        Ok(Self { is_writable, held, ..Self::at(&root) })
     }
 
     /// Like [`Self::at`], but opens files without write access.
@@ -72,7 +87,7 @@ impl Dir for StdDir {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => options.open(&path),
             opened => opened,
         };
-        Ok(Arc::new(StdFile(file?)))
+        Ok(Arc::new(StdFile(file.map_err(|error| name_owner(&path, error))?)))
     }
 
     #[cfg(target_os = "linux")]
@@ -110,7 +125,9 @@ impl Dir for StdDir {
 
     fn list(&self, path: &str) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::new();
-        for entry in fs::read_dir(self.path(path))? {
+        // An entry that is added or removed meanwhile may or may not be listed (POSIX, `readdir`).
+        let path = self.path(path);
+        for entry in fs::read_dir(&path).map_err(|error| name_owner(&path, error))? {
             let entry = entry?;
             // A name that is not UTF-8 is listed too, so that its directory does not look empty.
             let name = entry.file_name().to_string_lossy().into_owned();
@@ -134,9 +151,15 @@ impl Dir for StdDir {
         let Some(volume) = self.volume.get() else {
             return Ok(rustix::fs::syncfs(fs::File::open(&self.root)?)?);
         };
+        // `syncfs` may leave data in the disk's cache: XFS flushes that only if it has metadata to
+        // log, and ext4 without a journal writes metadata after its flush. The `fsync` of a regular
+        // file always flushes it, but that of a directory does not (`xfs_dir_fsync`).
+        let file = match fs::File::open(self.path(META_PROPERTIES)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound || is_media_error(&error) => None,
+            opened => Some(opened?),
+        };
         rustix::fs::syncfs(volume)?;
-        // Without a file system journal, `syncfs` writes metadata after it has flushed the disk's cache.
-        volume.sync_all()
+        file.as_ref().unwrap_or(volume).sync_all()
     }
 
     fn has_reliable_sync_all(&self) -> bool {
@@ -161,14 +184,18 @@ impl Dir for StdDir {
     }
 
     fn lock(&self) -> io::Result<Box<dyn Lock>> {
-        let path = self.root.join(".lock");
-        let file = fs::OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
-        rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
+        let lock = match &self.held {
+            Some(lock) => Arc::clone(lock),
+            None => Arc::new(StdLock::new(&self.root, true)?),
+        };
+        if lock.file.get().is_none() {
+            lock.lock_file(&self.root, fs::OpenOptions::new().write(true).create(true))?;
+        }
         let root = fs::File::open(&self.root)?;
         if is_reliable_volume(&root) {
             self.volume.get_or_init(|| root);
         }
-        Ok(Box::new(StdLock { _file: file }))
+        Ok(Box::new(lock))
     }
 
     fn space(&self) -> io::Result<Space> {
@@ -253,12 +280,67 @@ fn is_reliable_volume(root: &fs::File) -> bool {
     version >= [5, 8] && matches!(kind, Ok(Ok(EXT4 | XFS)))
 }
 
-#[derive(Debug)]
-struct StdLock {
-    _file: fs::File,
+/// Adds the owner of `path`, or of the directory that should hold it, to a lack of permission.
+pub(crate) fn name_owner(path: &Path, error: io::Error) -> io::Error {
+    if error.kind() != io::ErrorKind::PermissionDenied {
+        return error;
+    }
+    let user = rustix::process::geteuid().as_raw();
+    let found =
+        path.ancestors().find_map(|path| Some((path.display(), path.metadata().ok()?.uid())));
+    let remedy = match found {
+        Some((path, owner)) if owner != user => format!(
+            "{path} belongs to user {owner}, but this process runs as user {user}. Run it as the \
+             owner, or run `chown -R {user}` on the node's directories"
+        ),
+        Some((path, _)) => format!("check the mode of {path}"),
+        None => return error,
+    };
+    io::Error::new(error.kind(), format!("{error}; {remedy}"))
 }
 
-impl Lock for StdLock {}
+/// Locks a directory twice. The lock on the directory itself needs no new file, and outlasts the
+/// removal of `.lock`. The lock on that file excludes releases up to 0.4.0, and also works on NFS.
+///
+/// Both are `flock` locks, which belong to one open file. Unlike `fcntl` locks, they also exclude this
+/// process, and stay if it closes another descriptor of the file (flock(2)).
+#[derive(Debug)]
+struct StdLock {
+    _directory: fs::File,
+    file: OnceLock<fs::File>,
+    operation: FlockOperation,
+}
+
+impl StdLock {
+    /// Does not create `.lock`.
+    fn new(root: &Path, is_exclusive: bool) -> io::Result<Self> {
+        let operation = match is_exclusive {
+            true => FlockOperation::NonBlockingLockExclusive,
+            false => FlockOperation::NonBlockingLockShared,
+        };
+        let directory = fs::File::open(root).map_err(|error| name_owner(root, error))?;
+        // Any other error means that the file system cannot lock a directory.
+        if rustix::fs::flock(&directory, operation) == Err(rustix::io::Errno::WOULDBLOCK) {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        let lock = Self { _directory: directory, file: OnceLock::new(), operation };
+        // On NFS, an exclusive lock needs write access.
+        match lock.lock_file(root, fs::OpenOptions::new().read(!is_exclusive).write(is_exclusive)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => Ok(lock),
+        }
+    }
+
+    fn lock_file(&self, root: &Path, options: &fs::OpenOptions) -> io::Result<()> {
+        let path = root.join(".lock");
+        let file = options.open(&path).map_err(|error| name_owner(&path, error))?;
+        rustix::fs::flock(&file, self.operation)?;
+        self.file.get_or_init(|| file);
+        Ok(())
+    }
+}
+
+impl Lock for Arc<StdLock> {}
 
 #[derive(Debug)]
 struct StdFile(fs::File);
@@ -313,6 +395,7 @@ impl File for StdFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
+        // Covers a new length and the writes through other descriptors, but not the name (fsync(2)).
         self.0.sync_data()
     }
 
@@ -381,6 +464,18 @@ mod tests {
     fn a_volume_without_a_size_is_not_full() {
         let space = StdDir::read_only(Path::new("/proc")).space();
         assert_eq!(space.unwrap_err().kind(), io::ErrorKind::Unsupported);
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_volume_sync_ends_with_the_sync_of_a_file() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = StdDir::at(root.path());
+        dir.volume.set(fs::File::open(root.path()).unwrap()).unwrap();
+        dir.sync_all().unwrap();
+        // `fsync` rejects this device, which shows that it was called.
+        std::os::unix::fs::symlink("/dev/null", root.path().join(META_PROPERTIES)).unwrap();
+        assert_eq!(dir.sync_all().unwrap_err().kind(), io::ErrorKind::InvalidInput);
     }
 
     #[test]

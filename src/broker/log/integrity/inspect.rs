@@ -53,7 +53,7 @@ fn inspect_root_file(
     name: &'static str,
     needs_copies: bool,
 ) -> io::Result<Problems> {
-    let stored = Stored::read(dir, name)?;
+    let stored = Stored::read(dir, name).map_err(|(_, error)| error)?;
     Ok(match stored.newest() {
         Some(_) if stored.was_interrupted => Vec::new(),
         Some(newest) => stored.differences(&newest),

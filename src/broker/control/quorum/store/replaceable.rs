@@ -43,7 +43,7 @@ pub(crate) type FreeSpace = Box<dyn Fn() -> bool + Send + Sync>;
 pub(crate) struct ReplaceableStore {
     path: PathBuf,
     buffer_bytes: usize,
-    /// `None` while damage or a full disk keeps it from opening.
+    /// `None` before the first call, and while damage or a full disk keeps it from opening.
     store: RwLock<Option<RocksStore>>,
     /// Whether a call has lacked space since the database was opened.
     needs_reopen: AtomicBool,
@@ -60,25 +60,25 @@ impl std::fmt::Debug for ReplaceableStore {
 impl ReplaceableStore {
     #[cfg(test)]
     pub(crate) fn open(path: &Path) -> Result<Self, StoreError> {
-        Self::open_with(path, &BudgetConfig::resolve(crate::config::BrokerLayers::DEFAULTS))
+        let memory = BudgetConfig::resolve(crate::config::BrokerLayers::DEFAULTS);
+        let store = Self::new(path, &memory);
+        match store.load() {
+            Err(error) if !error.is_damage() && !error.is_no_space() => Err(error),
+            _ => Ok(store),
+        }
     }
 
-    /// Like [`RocksStore::open`], but damage and a full disk are reported by [`Store::load`].
-    pub(crate) fn open_with(path: &Path, memory: &BudgetConfig) -> Result<Self, StoreError> {
-        let buffer_bytes = memory.cache_bytes(BUFFER_BYTES);
-        let has_space = has_space(path, OPEN_MIN_BYTES + wal_bytes(path));
-        let store = match has_space.then(|| RocksStore::reopen(path, buffer_bytes, None)) {
-            Some(Err(error)) if error.is_damage() || error.is_no_space() => None,
-            opened => opened.transpose()?,
-        };
-        Ok(Self {
+    /// The first call opens or creates the store, and reports damage or a full disk. The caller must
+    /// hold the lock of the directory that contains `path`.
+    pub(crate) fn new(path: &Path, memory: &BudgetConfig) -> Self {
+        Self {
             path: path.to_owned(),
-            buffer_bytes,
-            store: RwLock::new(store),
-            needs_reopen: AtomicBool::new(!has_space),
+            buffer_bytes: memory.cache_bytes(BUFFER_BYTES),
+            store: RwLock::default(),
+            needs_reopen: AtomicBool::new(!has_space(path, OPEN_MIN_BYTES + wal_bytes(path))),
             unfinished: Mutex::default(),
             free_space: Box::new(|| false),
-        })
+        }
     }
 
     /// Calls `free_space` before it gives up for lack of disk space.

@@ -8,7 +8,7 @@
 //! Where nothing is to be deleted, no deletion is written: it would lie over the files that a
 //! snapshot brings next, and have them compacted.
 
-use std::{path::Path, sync::Arc};
+use std::{fs, path::Path, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
@@ -94,13 +94,36 @@ pub(super) struct Unfinished {
     unsynced: Mutex<Option<u64>>,
 }
 
+impl Unfinished {
+    fn new(path: &Path, family: Options) -> Arc<Self> {
+        let staging = Mutex::new(Staging::new(path, family));
+        Arc::new(Self { staging, unsynced: Mutex::default() })
+    }
+}
+
 impl RocksStore {
     /// Opens the store in `path`, or creates it. A store that fails verification is not changed.
     ///
     /// # Errors
-    /// Where the directory cannot be made, another process holds it, or it cannot be read.
+    /// If the directory cannot be created or read, or another process has the store open.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
         Self::reopen(path, BUFFER_BYTES, None)
+    }
+
+    /// Opens the store without changing a file, or returns `None` if it was never written. This takes
+    /// no lock, so the caller must keep writers out. Calls that write fail.
+    pub(crate) fn open_read_only(path: &Path) -> Result<Option<Self>, StoreError> {
+        if !path.try_exists()? {
+            return Ok(None);
+        }
+        let db = verify(path, Position::read(path))?;
+        Ok(db.map(|db| Self::new(db, Unfinished::new(path, Options::default()))))
+    }
+
+    fn new(db: DB, unfinished: Arc<Unfinished>) -> Self {
+        let cursor = Cursor { generation: 1, applied_index: 0, truncated: (0, 0), last_index: 0 };
+        let (synced, cursor) = (Synced::new(db.path()), Mutex::new(cursor));
+        Self { db: Arc::new(db), synced, cursor, unfinished }
     }
 
     /// Like [`Self::open`], and continues the work of this process's earlier instance.
@@ -109,27 +132,23 @@ impl RocksStore {
         buffer_bytes: usize,
         earlier: Option<Arc<Unfinished>>,
     ) -> Result<Self, StoreError> {
-        std::fs::create_dir_all(path)?;
+        if !path.is_dir() {
+            fs::create_dir_all(path)?;
+            // RocksDB syncs its directory, but not the entry in the parent (fsync(2)).
+            fs::File::open(path.join(".."))?.sync_all()?;
+        }
         verify(path, Position::read(path))?;
         let (options, family) = options(buffer_bytes)?;
         let families = FAMILIES.map(|name| ColumnFamilyDescriptor::new(name, family.clone()));
         let db = DB::open_cf_descriptors(&options, path, families)?;
-        let synced = Synced::new(path);
-        let cursor = Cursor { generation: 1, applied_index: 0, truncated: (0, 0), last_index: 0 };
         let is_first = earlier.is_none();
-        let unfinished = match earlier {
-            Some(unfinished) => unfinished,
-            None => {
-                let staging = Mutex::new(Staging::new(path, family)?);
-                Arc::new(Unfinished { staging, unsynced: Mutex::default() })
-            }
-        };
-        let store = Self { db: Arc::new(db), synced, cursor: Mutex::new(cursor), unfinished };
+        let store = Self::new(db, earlier.unwrap_or_else(|| Unfinished::new(path, family)));
         // RocksDB has rewritten the recovered log as synced tables, under a new manifest.
         store.synced.note(store.db.latest_sequence_number());
         let generation = store.restore_cursor()?;
         if is_first {
             // A snapshot whose transfer a crash cut short leaves what was staged.
+            store.unfinished.staging.lock().remove_file()?;
             store.forget_images(0, generation)?;
             store.forget_images(generation + 1, u32::MAX)?;
         }
@@ -189,7 +208,7 @@ impl RocksStore {
         }
         // Otherwise a flush or a compaction could delete a file that is about to be read.
         self.db.disable_file_deletions()?;
-        let verified = verify(self.db.path(), self.synced.position());
+        let verified = verify(self.db.path(), self.synced.position()).map(drop);
         verified.and(self.db.enable_file_deletions().map_err(StoreError::from))
     }
 

@@ -31,11 +31,13 @@ pub(super) struct Staging {
 
 impl Staging {
     /// Nothing is staged. `options` are those of the image's column family in the database at `path`.
-    pub(super) fn new(path: &Path, options: Options) -> Result<Self, StoreError> {
-        let file = path.join(FILE_NAME);
-        // One that a crash left.
-        remove(&file)?;
-        Ok(Self { file, options, rest: Pairs::new(), rest_bytes: 0 })
+    pub(super) fn new(path: &Path, options: Options) -> Self {
+        Self { file: path.join(FILE_NAME), options, rest: Pairs::new(), rest_bytes: 0 }
+    }
+
+    /// Removes the file that a crash may have left.
+    pub(super) fn remove_file(&self) -> io::Result<()> {
+        remove(&self.file)
     }
 
     /// Adds pairs to the image of `generation`, which come after all that it has. A failure changes

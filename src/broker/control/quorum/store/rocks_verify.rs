@@ -43,7 +43,8 @@ pub(super) fn is_damage(error: &rocksdb::Error) -> bool {
 }
 
 /// Checks that the store in `path` has everything up to `synced`, and verifies its checksums.
-pub(super) fn verify(path: &Path, synced: Position) -> Result<(), StoreError> {
+/// Returns the read-only database, unless the store was never written.
+pub(super) fn verify(path: &Path, synced: Position) -> Result<Option<DB>, StoreError> {
     let mut is_used = synced.sequence > 0;
     for entry in fs::read_dir(path)? {
         let path = entry?.path();
@@ -59,7 +60,7 @@ pub(super) fn verify(path: &Path, synced: Position) -> Result<(), StoreError> {
     }
     // A crash may have interrupted the creation of the store.
     if !is_used {
-        return Ok(());
+        return Ok(None);
     }
     let (mut options, family) = options(BUFFER_BYTES)?;
     options.create_if_missing(false);
@@ -87,7 +88,7 @@ pub(super) fn verify(path: &Path, synced: Position) -> Result<(), StoreError> {
         }
         pairs.status()?;
     }
-    Ok(())
+    Ok(Some(db))
 }
 
 #[cfg(test)]
