@@ -89,17 +89,23 @@ fn metrics_are_exported() {
         thread::sleep(Duration::from_secs(10));
     }
 
-    let mut snapshot = Snapshot::load("metrics.txt");
-    eventually(|| {
-        for node in 1..=3 {
-            let (_, text) = cluster.http(node, "GET /metrics", "")?;
-            for entry in metric_entries(&text) {
-                snapshot.insert(entry);
+    for (route, name) in [
+        ("GET /metrics", "metrics.txt"),
+        ("GET /metrics/detail", "metrics-detail.txt"),
+        ("GET /metrics/kafka", "metrics-kafka.txt"),
+    ] {
+        let mut snapshot = Snapshot::load(name);
+        eventually(|| {
+            for node in 1..=3 {
+                let (_, text) = cluster.http(node, route, "")?;
+                for entry in metric_entries(&text) {
+                    snapshot.insert(entry);
+                }
             }
-        }
-        snapshot.check("")
-    });
-    snapshot.finish();
+            snapshot.check("")
+        });
+        snapshot.finish();
+    }
 }
 
 pub(crate) fn metric_entries(text: &str) -> Vec<String> {

@@ -15,6 +15,7 @@ HERE = Path(__file__).parent
 
 # Accepted, but not listed as a flag or a flag's value by --help.
 HIDDEN = [
+    "apply --plan",
     *(f"completions {shell}" for shell in ("bash", "elvish", "fish", "powershell", "zsh")),
     "connect status",
     "consume --idle VALUE",
@@ -23,26 +24,38 @@ HIDDEN = [
     "consume --isolation-level read-uncommitted",
     "feature finalise",
     "feature finalize",
+    "kafka-console-consumer --consumer.config VALUE",
+    "kafka-console-consumer --consumer-property VALUE",
+    "kafka-console-consumer --property VALUE",
+    "kafka-console-producer --broker-list VALUE",
+    "kafka-console-producer --producer.config VALUE",
+    "kafka-console-producer --producer-property VALUE",
+    "kafka-console-producer --property VALUE",
+    "kafka-get-offsets --broker-list VALUE",
     "node decommission --patience VALUE",
     "produce --acks leader",
     "produce --acks none",
     "server --any-service-port",
     "server --end-with-parent",
+    "server --ready-line VALUE",
     "topic delete-records --offset-json-file VALUE",
     "topic elect-leaders --path-to-json-file VALUE",
     "topic reassign --lift-throttles",
     "topic reassign --reassignment-json-file VALUE",
 ]
-HIDDEN_IN_TOOLS = {"chaos": ["damage --here", "link --here", "sim --here"], "raft-tests": []}
+HIDDEN_IN_TOOLS = {"chaos": ["damage --here", "link --here", "sim --here", "zones --here"], "raft-tests": []}
 
 # Strings that only look like a metric or a user's variable.
 NOT_SURFACE = {"ottla_client", "ottla_login", "ottla_rows", "ottla_session", "ottla_signals", "ottla_sink_progress"}
+NOT_SURFACE |= {f"ottla_{name}" for name in ("binlog", "dropped", "overtaken", "selection", "server", "tables", "transaction")}
 NOT_SURFACE |= {"process_id", "CACHE", "KAFKA", "OTTLA_UPDATE_DOCS", "REGISTRY_URLS"}
 
 OPTION = re.compile(r"^ {2,6}(?:(-\w), )?(--[\w-]+)( <)?(.*(?:\n {8,}.*)*)", re.MULTILINE)
 
 # Matches `GET "/path"` in a table, `.route(MethodFilter::GET, "/path"` and `.route(get, "/path"`.
 ROUTE = re.compile(r'(?:^ +|\.route\((?:\w+::)?)(GET|POST|PUT|PATCH|DELETE|get|post),? "(/[^"]*|)"', re.MULTILINE)
+# Matches axum's `.route("/path", get(`.
+PLAIN_ROUTE = re.compile(r'\.route\("(/[^"]*)", (get|post)\(')
 METRIC = re.compile(r'"((?:ottla|process)_[a-z_]+)"')
 
 
@@ -76,6 +89,12 @@ def commands(binary: str, command: list[str]) -> Iterator[str]:
             yield from commands(binary, [*command, name])
 
 
+def kafka_scripts(binary: str, src: Path) -> Iterator[str]:
+    """The first argument can select one of Kafka's scripts, but --help does not list them."""
+    for name in re.findall(r'"(kafka-[a-z-]+)" => self\.run_as', sources(src / "cli" / "kafka_scripts")):
+        yield from commands(binary, [name])
+
+
 def config_keys(binary: str, sources: str) -> Iterator[str]:
     # The full listing omits internal keys, but they can be requested by name.
     internal = re.findall(r'^ +internal "([^"]+)":', sources, re.MULTILINE)
@@ -103,6 +122,11 @@ def sources(*directories: Path) -> str:
 
 def routes(directory: Path) -> Iterator[str]:
     return (f"{method.upper()} {path or '/'}" for method, path in ROUTE.findall(sources(directory)))
+
+
+def operator_routes(directory: Path) -> Iterator[str]:
+    yield from routes(directory)
+    yield from (f"{method.upper()} {path}" for path, method in PLAIN_ROUTE.findall(sources(directory)))
 
 
 def registry_routes(directory: Path) -> Iterator[str]:
@@ -170,11 +194,11 @@ def main() -> None:
     binary, checkout = sys.argv[1:]
     src, servers = Path(checkout, "src"), ["connect", "sql"]
     node = sources(*(it for it in src.iterdir() if it.is_dir() and it.name not in servers))
-    add_to_snapshot("commands.txt", [*commands(binary, []), *HIDDEN, *doctor_findings(binary)])
+    add_to_snapshot("commands.txt", [*commands(binary, []), *HIDDEN, *doctor_findings(binary), *kafka_scripts(binary, src)])
     add_to_snapshot("config-keys.txt", config_keys(binary, node))
     add_to_snapshot("config-keys-unlisted.txt", unlisted_keys(src))
     add_to_snapshot("metric-names.txt", METRIC.findall(node))
-    add_to_snapshot("http-routes.txt", routes(src / "broker"))
+    add_to_snapshot("http-routes.txt", operator_routes(src / "broker"))
     add_to_snapshot("http-routes-console.txt", console_routes(src / "console"))
     add_to_snapshot("http-routes-registry.txt", registry_routes(src / "registry"))
     for server in servers:
