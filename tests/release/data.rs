@@ -64,6 +64,16 @@ fn three_nodes_of_9bbe448_open() {
     check_fixture("9bbe448-3-nodes", 3, 4);
 }
 
+#[test]
+fn one_node_of_9d890c8_opens() {
+    check_fixture("9d890c8-1-node", 1, 5);
+}
+
+#[test]
+fn three_nodes_of_9d890c8_open() {
+    check_fixture("9d890c8-3-nodes", 3, 5);
+}
+
 /// One principal wrote the fixture, so a rejection must report that it holds all of the budget's use.
 #[test]
 fn producers_and_groups_at_metadata_version_4_keep_their_owner() {

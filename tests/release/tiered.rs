@@ -2,15 +2,18 @@
 
 use std::{fs, path::Path};
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::{
     cluster::{Cluster, Ports, current_binary, eventually, run_json},
     data::{check_contents, fixture_file, read_expected, unpack},
+    routes::items,
 };
 
 const LEVEL_4: &str = "metadata-version-4-tiered";
 const RELEASE_0_3: &str = "9bbe448-tiered";
+/// Only a tail has the newest records of its topic `table` in the store.
+const RELEASE_0_4: &str = "9d890c8-tiered";
 
 /// Writes the node's config for this directory, and returns the ports in it.
 fn configure(dir: &Path) -> Ports {
@@ -28,7 +31,7 @@ fn configure(dir: &Path) -> Ports {
 }
 
 /// Starts the node, and checks the fixture's contents and that its deleted topic can return.
-fn check(name: &str, dir: &Path, ports: Ports) {
+fn check(name: &str, dir: &Path, ports: Ports) -> Cluster {
     let cluster = Cluster::spawn(&current_binary(), dir, "server node.properties", ports);
     check_contents(&cluster, &read_expected(&fixture_file(name, "jsonl")));
     eventually(|| cluster.command("topic restore deleted"));
@@ -37,21 +40,52 @@ fn check(name: &str, dir: &Path, ports: Ports) {
     let values = ["deleted 1", "deleted 2", "deleted 3", "new"].map(|it| json!({ "value": it }));
     let consume = "consume deleted --from-beginning --until-end".to_owned();
     check_contents(&cluster, &[(consume, json!(values))]);
+    cluster
+}
+
+/// What a restore would return.
+fn plan_restore(dir: &Path) -> Result<Value, String> {
+    let command = "cluster restore --config node.properties --dry-run";
+    Ok(run_json(&current_binary(), dir, command)?.remove(0))
+}
+
+/// Writes to the fixture's compacted topic, and waits until the store has that record too.
+fn check_copy_continues(cluster: &Cluster, dir: &Path) {
+    let end_offset = || {
+        let plan = plan_restore(dir)?;
+        let table = items(&plan["topics"]).find(|topic| topic["topic"] == "table");
+        let end_offset = table.and_then(|table| table["partitions"][0]["end_offset"].as_i64());
+        end_offset.ok_or_else(|| format!("the store lacks the topic: {plan}"))
+    };
+    let before = eventually(end_offset);
+    fs::write(dir.join("input"), "key-new:new").expect("write the input");
+    cluster.must("produce table --key-separator : --file input");
+    eventually(|| {
+        let after = end_offset()?;
+        (after == before + 1).then_some(()).ok_or(format!("the copy of {before} ends at {after}"))
+    });
 }
 
 fn check_node_opens(name: &str) {
     let dir = unpack(name);
     assert!(!dir.path().join("data/events-0/00000000000000000010.log").exists(), "it is evicted");
-    check(name, dir.path(), configure(dir.path()));
+    let cluster = check(name, dir.path(), configure(dir.path()));
+    check_copy_continues(&cluster, dir.path());
 }
 
 fn check_store_restores(name: &str) {
     let dir = unpack(name);
     fs::remove_dir_all(dir.path().join("data")).expect("remove the data directory");
     let ports = configure(dir.path());
-    run_json(&current_binary(), dir.path(), "cluster restore --config node.properties")
-        .expect("restore the cluster");
-    check(name, dir.path(), ports);
+    let mut restore = "cluster restore --config node.properties".to_owned();
+    if name == RELEASE_0_4 {
+        // Without the token, the command would watch the fixture's heartbeat for seconds.
+        let plan = plan_restore(dir.path()).expect("plan the restore");
+        restore = format!("{restore} --force {}", plan["force_token"].as_str().expect("a token"));
+    }
+    run_json(&current_binary(), dir.path(), &restore).expect("restore the cluster");
+    let cluster = check(name, dir.path(), ports);
+    check_copy_continues(&cluster, dir.path());
 }
 
 #[test]
@@ -72,4 +106,14 @@ fn a_tiered_node_of_9bbe448_opens() {
 #[test]
 fn a_store_of_9bbe448_restores() {
     check_store_restores(RELEASE_0_3);
+}
+
+#[test]
+fn a_tiered_node_of_9d890c8_opens() {
+    check_node_opens(RELEASE_0_4);
+}
+
+#[test]
+fn a_store_of_9d890c8_restores() {
+    check_store_restores(RELEASE_0_4);
 }

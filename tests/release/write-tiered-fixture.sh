@@ -63,6 +63,16 @@ is_uploaded() {
     bucket_has ".topics[] | select(.topic == \"$1\") | .partitions[0].end_offset >= $2"
 }
 
+# Whether only a tail has the records of the topic `table` from offset FIRST to offset END.
+is_in_tail() {
+    local status=0
+    is_uploaded table "$2" || return 1
+    mv bucket/tails held-tails
+    bucket_has ".topics[] | select(.topic == \"table\") | .partitions[0].end_offset == $1" || status=1
+    mv held-tails bucket/tails
+    return "$status"
+}
+
 is_evicted() {
     local segments=("data/$1-0"/*.log)
     [[ ${segments[0]} == */$(printf %020d "$2").log ]]
@@ -140,7 +150,13 @@ produce retiered 4 6
 eventually is_evicted retiered 6
 ottla topic delete deleted
 eventually bucket_has '.topics | any(.topic == "deleted" and .records == "skipped")'
+
+# A quiet copy gets a tail only if its uploads are less frequent than the backups.
+ottla config set --brokers ottla.remote.backup.interval.ms=5000 ottla.remote.upload.interval.ms=3600000
+produce table 6 8
+eventually is_uploaded table 8
 stop
+is_in_tail 5 8 || fail "the newest records of the topic table are not in a tail"
 mv held "$offsets"
 
 rm -rf data/quorum/LOG*

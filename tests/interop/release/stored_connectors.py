@@ -29,8 +29,6 @@ PORT_REFERENCE = "${env:OTTLA_TEST_POSTGRES_PORT}"
 # Beyond the WAL of a new server of any PostgreSQL version.
 FIRST_LSN = 0x5000000
 SETTINGS = {
-    "group.id": "workers",
-    **{f"{store}.storage.topic": f"workers-{store}" for store in ("config", "offset", "status")},
     "ottla.connect.secret.key": SECRET_KEY,
     "ottla.connect.allowed.directories": str(FILES),
     "config.providers": "env",
@@ -42,8 +40,9 @@ SETTINGS = {
 class FixtureWorker(Worker):
     """Runs in the directory of the files, and with the real clock, which S3's signatures need."""
 
-    def __init__(self) -> None:
-        super().__init__(group_settings(ADMIN | SETTINGS), ("operator", PASSWORD))
+    def __init__(self, group: str = "workers", user: str = "operator") -> None:
+        topics = {f"{store}.storage.topic": f"{group}-{store}" for store in ("config", "offset", "status")}
+        super().__init__(group_settings(ADMIN | SETTINGS | topics | {"group.id": group}), (user, PASSWORD))
 
     def command(self) -> list[str]:
         port = f"OTTLA_TEST_POSTGRES_PORT={SERVER['port']}"

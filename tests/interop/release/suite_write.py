@@ -23,7 +23,7 @@ from support import WORK
 
 BROKER_AREAS = ["security", "schemas", "link", "groups", "queues", "transactions", "journal"]
 # These are clients, so the number of nodes does not affect what they store.
-CLIENT_AREAS = ["connectors", "queries", "values"]
+CLIENT_AREAS = ["connectors", "mysql", "iceberg", "queries", "values"]
 
 
 def write() -> None:
