@@ -1,6 +1,6 @@
 """Compares the public Rust items with the lists. Reads the output of `cargo metadata` from stdin.
 
-Usage: check.py JSON_DIRECTORY LIST_DIRECTORY [--add | --release]
+Usage: check.py JSON_DIRECTORY LIST_DIRECTORY MANUAL_DIRECTORY [--add | --release]
 """
 
 import gc
@@ -11,15 +11,18 @@ from itertools import groupby
 from pathlib import Path
 
 from facts import Fact, describe
+from manual import undocumented, user_pages
 from workspace import FORMAT_VERSION, Json, load, parse
 
 UNKNOWN_FORMAT = 3
 BROKEN = """\
 These changes break callers of a release. Restore each item, for example with a `pub use` or with a
 deprecated adapter around a private successor. Do not edit released/."""
-UNLISTED = """\
-These public items are new, and the next release makes them permanent, even with #[doc(hidden)]. Make
-them private, or run `tests/release/rust_api/run --add` and commit unreleased.txt."""
+UNDOCUMENTED = """\
+These public items are new, and the manual does not document them for users. The next release would make
+them permanent, even with #[doc(hidden)]. Make each private, or move it to an internal crate. If users
+need it, document it as tests/release/README.md describes."""
+UNLISTED = "These public items are new. Run `tests/release/rust_api/run --add`, and commit unreleased.txt."
 STALE = "These entries of unreleased.txt no longer apply. Run `tests/release/rust_api/run --add`."
 
 
@@ -62,7 +65,7 @@ def record_release(lists: Path, current: set[Fact]) -> None:
     (lists / "unreleased.txt").write_text("")
 
 
-def main(json_directory: str, list_directory: str, mode: str = "") -> int:
+def main(json_directory: str, list_directory: str, manual_directory: str, mode: str = "") -> int:
     lists, crates = Path(list_directory), dict(libraries(json.load(sys.stdin)))
     released, unreleased = read(lists.glob("released/*.txt")), read(lists.glob("unreleased.txt"))
     documents = {name: parse(Path(json_directory, f"{name}.json")) for name in crates}
@@ -86,6 +89,10 @@ def main(json_directory: str, list_directory: str, mode: str = "") -> int:
         paths = {path for path, _ in lost}
         now = as_text(fact for fact in added if fact[0] in paths) or "missing\n"
         print(f"{BROKEN}\n\nReleased:\n{as_text(lost)}\nNow:\n{now}")
+        return 1
+    # The first release has nothing to add to.
+    if released and (rejected := undocumented(user_pages(Path(manual_directory)), released, current)):
+        print(f"{UNDOCUMENTED}\n\n{as_text(rejected)}")
         return 1
     if mode == "--release":
         record_release(lists, current)
