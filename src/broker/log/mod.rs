@@ -30,6 +30,13 @@ mod segment;
 mod tests;
 mod write;
 
+// A thread must not read a lock that it is already reading: the second read waits for any writer
+// that has arrived meanwhile (`parking_lot::RwLock`). Tests use a lock that asserts this.
+#[cfg(not(test))]
+use parking_lot::RwLock;
+#[cfg(test)]
+use tests::rw_lock::RwLock;
+
 pub use checkpoint::MetaProperties;
 pub(crate) use cleanup::compact::CompactionPause;
 pub use cleanup::compact::{Compact, Dirtiness};

@@ -17,9 +17,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 
 use super::{
+    RwLock,
     config::LogConfig,
     directory::space::unless_no_space,
     epochs::{EpochStart, Epochs},

@@ -17,10 +17,11 @@ mod walk;
 
 use std::sync::{Arc, atomic::AtomicBool};
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 
 use self::files::Files;
 use super::{
+    RwLock,
     checkpoint::LEADER_EPOCHS,
     config::LogConfig,
     epochs::Epochs,

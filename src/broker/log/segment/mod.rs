@@ -18,7 +18,7 @@ pub(super) mod txn_index;
 
 use std::{collections::BTreeMap, io, io::IoSlice, sync::Arc};
 
-use parking_lot::{Mutex, ReentrantMutex, RwLock};
+use parking_lot::{Mutex, ReentrantMutex};
 
 pub(crate) use self::files::{Kind, path};
 use self::{
@@ -28,6 +28,7 @@ use self::{
     txn_index::TxnIndex,
 };
 use super::{
+    RwLock,
     directory::space::Critical,
     error::{LogError, Operation},
     fs::{

@@ -600,7 +600,8 @@ fn compaction_reports_damage_and_rewrites_nothing() {
         let log = create(&directory, config());
         (0..3).for_each(|key| overwrite(&log, key));
         log.flush().unwrap();
-        let (base, size) = (log.state.read().segments[1].base, log.size_bytes());
+        let base = log.state.read().segments[1].base;
+        let size = log.size_bytes();
         dir.corrupt(&format!("t-0/{:020}.log", base.0), position, 2);
         finish(begin(&log, NOW_MS, max_map_bytes)).unwrap_err();
         assert_eq!(log.damaged_ranges()[0].offsets.start, base);

@@ -20,6 +20,7 @@ mod positions;
 mod producer_budget;
 mod root_files;
 mod rot;
+pub(super) mod rw_lock;
 mod sole_replica;
 mod timestamps;
 mod transactions;

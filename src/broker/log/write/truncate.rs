@@ -67,7 +67,8 @@ impl Log {
         if self.evicted_offsets().is_some_and(|evicted| offset < evicted.end) {
             return self.truncate_history(offset, None, keep_files);
         }
-        let (at, synced) = (self.state.read().segment_at(offset), self.recovery_point());
+        let at = self.state.read().segment_at(offset);
+        let synced = self.recovery_point();
         let (segment, discarded_end) = (&segments[at], keep_files.then_some(end));
         let (position, end) = self.find_cut(segment, offset)?;
         if end <= start {
