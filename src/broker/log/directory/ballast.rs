@@ -5,7 +5,7 @@
 
 use std::io;
 
-use crate::log::fs::dir::Dir;
+use crate::log::fs::dir::{Dir, Open};
 
 /// In the root of a log directory.
 const BALLAST: &str = "ottla-ballast";
@@ -28,8 +28,18 @@ fn path(number: u64) -> String {
 
 /// Deletes one file. Returns false if none is left.
 pub(crate) fn release(dir: &dyn Dir) -> bool {
-    let last = files(dir).ok().and_then(|mut files| files.pop());
-    last.is_some_and(|number| dir.remove_file(&path(number)).is_ok())
+    let Some(last) = files(dir).ok().and_then(|mut files| files.pop()).map(path) else {
+        return false;
+    };
+    // XFS frees a deleted file's blocks in the background (`xfs_inodegc_queue`), so a caller that
+    // checks the free space would delete many more files. A truncation frees them immediately. If it
+    // fails, the deletion still works. The length check protects the target of a symbolic link.
+    if let Ok(file) = dir.open(&last, Open::Existing)
+        && file.len_bytes().is_ok_and(|len_bytes| len_bytes == 0)
+    {
+        drop(file.set_len(0));
+    }
+    dir.remove_file(&last).is_ok()
 }
 
 /// Allocates the missing files, using at most `spare_bytes`, and returns whether all exist. With

@@ -175,6 +175,19 @@ fn the_ballast_lets_a_directory_open_and_delete_after_another_program_fills_its_
 }
 
 #[test]
+fn one_ballast_file_is_enough_if_the_volume_frees_deleted_files_late() {
+    let dir = SimDir::new();
+    dir.set_capacity(Some(256 * MIB));
+    let directory = directory(&dir);
+    directory.poll_space(None);
+    dir.sync_all().unwrap();
+    dir.defer_freeing();
+    fill(&dir, "other");
+    directory.disk.check_space().unwrap();
+    assert_eq!(dir.list("ottla-ballast").unwrap().len(), 63);
+}
+
+#[test]
 fn a_disk_quota_stops_producers_until_it_is_raised() {
     let dir = SimDir::new();
     dir.set_capacity(Some(128 * MIB));

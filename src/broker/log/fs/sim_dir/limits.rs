@@ -21,11 +21,18 @@ impl SimDir {
     pub(crate) fn set_quota(&self, bytes: Option<u64>) {
         self.0.lock().quota_bytes = bytes;
     }
+
+    #[cfg(test)]
+    pub(in crate::log) fn defer_freeing(&self) {
+        self.0.lock().defers_freeing = true;
+    }
 }
 
 impl State {
     pub(super) fn used_bytes(&self) -> u64 {
-        let files = self.live.values().filter_map(|node| match node {
+        let durable = self.defers_freeing.then_some(&self.durable).into_iter().flatten();
+        let removed = durable.filter(|(path, _)| !self.live.contains_key(*path));
+        let files = self.live.iter().chain(removed).filter_map(|(_, node)| match node {
             Node::File(inode) => Some(&self.inodes[*inode]),
             Node::Dir => None,
         });

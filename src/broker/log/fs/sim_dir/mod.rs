@@ -69,6 +69,8 @@ struct State {
     capacity_inodes: Option<u64>,
     /// A limit that [`Dir::space`] does not show.
     quota_bytes: Option<u64>,
+    /// Whether a removed file occupies space until its removal is durable. XFS frees it late too.
+    defers_freeing: bool,
     faults: Vec<SimFault>,
     /// See [`SimDir::fail_next_sync`].
     failing_sync: Option<String>,
@@ -665,6 +667,7 @@ impl File for SimFile {
                 inode.note_written(len_bytes as usize..usize::MAX);
             }
             inode.live.resize(len_bytes as usize, 0);
+            inode.allocated_bytes = inode.allocated_bytes.min(len_bytes);
             inode.unsynced = true;
         })
     }
