@@ -2,6 +2,10 @@
 //!
 //! Invariant: the cache and the pins stay within their shares of the open file limit. Eviction only
 //! drops the cache's reference, so a file stays open while a reader uses it.
+//!
+//! A file may be closed with unsynced writes, and reopened for its sync. Linux reports a write error
+//! that no sync has seen to the new descriptor (`errseq_sample`), unless it has evicted the inode
+//! meanwhile. Only verification finds the lost batches then.
 
 use std::sync::{
     Arc,

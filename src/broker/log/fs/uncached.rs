@@ -44,9 +44,45 @@ impl ReadAt for Uncached {
     }
 }
 
-/// Reads with one system call. `File::read_at` would continue after the short read at the end of the
-/// file, from a position that direct I/O rejects.
 fn read_blocks(file: &dyn File, position: u64, blocks: &mut [u8]) -> io::Result<usize> {
     let Some(descriptor) = file.descriptor() else { return file.read_at(position, blocks) };
-    Ok(rustix::io::retry_on_intr(|| rustix::io::pread(descriptor, &mut *blocks, position))?)
+    fill_aligned(blocks, |rest, skipped| {
+        let read = || rustix::io::pread(descriptor, &mut *rest, position + skipped as u64);
+        Ok(rustix::io::retry_on_intr(read)?)
+    })
+}
+
+/// A short read is not always the end of the file (read(2)): the page cache returns the pages before
+/// an unreadable one, and only the next read fails. A read that ends within a block is the end, and
+/// direct I/O would reject a read from there (open(2)).
+fn fill_aligned(
+    blocks: &mut [u8],
+    mut read: impl FnMut(&mut [u8], usize) -> io::Result<usize>,
+) -> io::Result<usize> {
+    let mut total = 0;
+    while total < blocks.len() && total.is_multiple_of(BLOCK_BYTES) {
+        match read(&mut blocks[total..], total)? {
+            0 => break,
+            count => total += count,
+        }
+    }
+    Ok(total)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fill(results: Vec<io::Result<usize>>) -> io::Result<usize> {
+        let mut results = results.into_iter();
+        fill_aligned(&mut vec![0; 3 * BLOCK_BYTES], |_, _| results.next().unwrap())
+    }
+
+    #[test]
+    fn only_an_empty_or_unaligned_read_is_the_end_of_the_file() {
+        assert_eq!(fill(vec![Ok(BLOCK_BYTES), Ok(2 * BLOCK_BYTES)]).unwrap(), 3 * BLOCK_BYTES);
+        assert_eq!(fill(vec![Ok(BLOCK_BYTES), Ok(0)]).unwrap(), BLOCK_BYTES);
+        assert_eq!(fill(vec![Ok(BLOCK_BYTES + 1)]).unwrap(), BLOCK_BYTES + 1);
+        assert!(fill(vec![Ok(BLOCK_BYTES), Err(rustix::io::Errno::IO.into())]).is_err());
+    }
 }
