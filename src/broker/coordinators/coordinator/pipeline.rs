@@ -193,6 +193,13 @@ impl<S: Shard> Pipeline<S> {
         self.complete(continuations, Err(failure), now);
     }
 
+    /// Of the responses that wait for a commit, keeps only those for which `keep` holds.
+    pub(super) fn retain_replies(&mut self, keep: impl Fn(Token) -> bool) {
+        for chunk in self.in_flight.iter_mut().chain(&mut self.waiting) {
+            chunk.replies.retain(|(_, (token, _))| keep(*token));
+        }
+    }
+
     /// Responses that are due.
     pub fn take_replies(&mut self) -> Vec<Reply<S>> {
         mem::take(&mut self.out)

@@ -21,6 +21,8 @@ use crate::{
 
 /// Requests handled between two looks at the log.
 const REQUESTS_PER_TURN: usize = 256;
+/// How often the responses to callers that have timed out are dropped.
+const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Task<S: Shard> {
     pub(super) partition: PartitionIndex,
@@ -169,6 +171,7 @@ impl<S: Shard> Task<S> {
 
     fn take_in(&mut self, first: Command<S>, pipeline: &mut Pipeline<S>, waiting: &mut Waiting<S>) {
         let now = self.now();
+        waiting.purge(pipeline, now);
         let mut next = Some(first);
         for left in (0..REQUESTS_PER_TURN).rev() {
             let Some(Command { request, sender, reply }) = next else { return };
@@ -195,12 +198,13 @@ impl<S: Shard> Task<S> {
 /// Callers by token.
 struct Waiting<S: Shard> {
     next: u64,
+    next_purge: Duration,
     replies: HashMap<Token, oneshot::Sender<Result<S::Response, Failure>>>,
 }
 
 impl<S: Shard> Default for Waiting<S> {
     fn default() -> Self {
-        Self { next: 0, replies: HashMap::default() }
+        Self { next: 0, next_purge: Duration::ZERO, replies: HashMap::default() }
     }
 }
 
@@ -215,6 +219,16 @@ impl<S: Shard> Waiting<S> {
         let token = self.next_token();
         self.replies.insert(token, reply);
         token
+    }
+
+    /// Drops the responses whose callers have timed out. They would otherwise accumulate while an
+    /// append hangs, each with its request's buffer, which any slice of a `Bytes` keeps allocated.
+    fn purge(&mut self, pipeline: &mut Pipeline<S>, now: Now) {
+        if now.monotonic >= self.next_purge {
+            self.next_purge = now.monotonic + PURGE_INTERVAL;
+            self.replies.retain(|_, reply| !reply.is_closed());
+            pipeline.retain_replies(|token| self.replies.contains_key(&token));
+        }
     }
 
     fn answer(&mut self, replies: Vec<(Token, Result<S::Response, Failure>)>) {

@@ -34,6 +34,7 @@ struct MemLog {
     end: parking_lot::Mutex<i64>,
     appends: AtomicU32,
     slow_load: AtomicBool,
+    is_hung: AtomicBool,
     next_error: parking_lot::Mutex<Option<AppendError>>,
 }
 
@@ -41,6 +42,9 @@ impl ShardLog for MemLog {
     fn append(&self, batch: Bytes) -> BoxFuture<'_, Result<(), AppendError>> {
         Box::pin(async move {
             tokio::time::sleep(Duration::from_millis(5)).await;
+            while self.is_hung.load(Ordering::Relaxed) {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
             if let Some(error) = self.next_error.lock().take() {
                 return Err(error);
             }
@@ -146,6 +150,34 @@ async fn what_was_committed_is_there_after_leadership_came_back() {
     assert_eq!(fetch(&groups, "g").await, Ok(7));
     // News of the leadership before this one comes late.
     groups.resigned(P0, LeaderEpoch(2));
+    assert_eq!(fetch(&groups, "g").await, Ok(7));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hung_log_keeps_no_buffer_of_a_request_that_has_timed_out() {
+    let (groups, log) = (groups(), Arc::new(MemLog::default()));
+    groups.elected(P0, LeaderEpoch(1), Arc::clone(&log) as _);
+    until_loaded(&groups).await;
+    log.is_hung.store(true, Ordering::Relaxed);
+    let buffer = Bytes::from(vec![b't'; 1 << 10]);
+    let topic = OffsetCommitRequestTopic::default()
+        .with_name(StrBytes::from_utf8(buffer.slice(..1)).unwrap().into())
+        .with_partitions(vec![OffsetCommitRequestPartition::default()]);
+    let request = OffsetCommitRequest::default()
+        .with_group_id(text("g").into())
+        .with_generation_id_or_member_epoch(-1)
+        .with_topics(vec![topic]);
+    let timed_out = groups.call("g", Request::CommitOffsets { request, version: 9 }).await;
+    assert_eq!(timed_out, Err(Failure::CoordinatorNotAvailable));
+
+    // The response to a caller that still waits must survive the next purge.
+    let recover = async {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        fetch(&groups, "g").await.unwrap();
+        assert!(buffer.is_unique());
+        log.is_hung.store(false, Ordering::Relaxed);
+    };
+    assert_eq!(tokio::join!(commit(&groups, "g", 7), recover).0, Ok(()));
     assert_eq!(fetch(&groups, "g").await, Ok(7));
 }
 
