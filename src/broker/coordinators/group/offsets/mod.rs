@@ -283,10 +283,11 @@ impl Cx<'_> {
     }
 
     /// Decides `changes` that need not be in one batch.
-    pub(super) fn write_split(&mut self, mut changes: Vec<Change>) {
-        while !changes.is_empty() {
-            let rest = changes.split_off(changes.len().min(RECORDS_PER_ATOM));
-            self.write(std::mem::replace(&mut changes, rest));
+    pub(super) fn write_split(&mut self, changes: Vec<Change>) {
+        // Not `Vec::split_off`, which would copy the remainder for every batch.
+        let mut changes = changes.into_iter();
+        while !changes.as_slice().is_empty() {
+            self.write(changes.by_ref().take(RECORDS_PER_ATOM).collect());
         }
     }
 }
