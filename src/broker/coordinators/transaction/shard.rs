@@ -400,6 +400,7 @@ impl Shard for TransactionShard {
 
     fn revert(&mut self, checkpoint: &Entries, _: Failure, now: Now, _: &mut Effects<Self>) {
         let rejected = mem::replace(&mut self.entries, checkpoint.clone());
+        // Needs imbl 7.0.2: an earlier `diff` can miss a change after shared nodes (its changelog).
         for item in rejected.diff(checkpoint) {
             let (DiffItem::Add(id, _)
             | DiffItem::Remove(id, _)

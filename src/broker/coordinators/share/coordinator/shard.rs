@@ -514,6 +514,7 @@ impl Shard for ShareShard {
 
     fn revert(&mut self, checkpoint: &Contents, _: Failure, _: Now, _: &mut Effects<Self>) {
         let rejected = mem::replace(&mut self.contents, checkpoint.clone()).entries;
+        // Needs imbl 7.0.2: an earlier `diff` can miss a change after shared nodes (its changelog).
         for item in rejected.diff(&checkpoint.entries) {
             let (DiffItem::Add(key, _)
             | DiffItem::Remove(key, _)
