@@ -42,6 +42,8 @@ use crate::{
 
 /// The longest name, which leaves room for a partition's number in a file name.
 const NAME_MAX: usize = 249;
+/// Linux's `NAME_MAX`. A longer name for a partition's directory would take its log directory offline.
+const FILE_NAME_MAX: usize = 255;
 /// Kafka's own log of metadata, which no topic may shadow.
 const METADATA_TOPIC: &str = "__cluster_metadata";
 
@@ -583,6 +585,14 @@ pub(super) fn plan_partitions(
 ) -> Result<Vec<Record>, Refusal> {
     let (image, name, current) = (view.image, &*topic.name, topic.partitions.len());
     let additional = wanted.count as usize - current;
+    if format!("{name}-{}", wanted.count - 1).len() > FILE_NAME_MAX {
+        let message = format!(
+            "Topic {name} cannot have {} partitions: their directory names would exceed \
+             {FILE_NAME_MAX} bytes. Use fewer partitions, or a topic with a shorter name.",
+            wanted.count
+        );
+        return Err(Refusal::new(ResponseError::InvalidPartitions, message));
+    }
     usage.check(image, name, additional)?;
     if wanted.assignments.is_some() {
         tenants::check_assignment(author)?;

@@ -148,6 +148,23 @@ fn partitions_are_added_and_each_topic_is_answered() {
 }
 
 #[test]
+fn a_partition_whose_directory_name_would_be_too_long_is_not_added() {
+    let (mut world, name) = (World::with_brokers(1), "a".repeat(249));
+    world.create_one(topic(&name, 1, 1));
+    let more = CreatePartitionsTopic::default()
+        .with_name(TopicName(text(&name)))
+        .with_count(100_001)
+        .with_assignments(None);
+    let request = CreatePartitionsRequest::default().with_topics(vec![more]);
+    let Response::CreatePartitions(response) = world.submit(Request::CreatePartitions(request))
+    else {
+        panic!("not a CreatePartitions response");
+    };
+    assert_eq!(response.results[0].error_code, ResponseError::InvalidPartitions.code());
+    assert!(response.results[0].error_message.as_ref().unwrap().contains("exceed 255 bytes"));
+}
+
+#[test]
 fn leaders_followers_and_racks_are_even() {
     let mut world = World::with_brokers(4);
     world.create_one(topic("even", 24, 2));
