@@ -1,6 +1,6 @@
 //! Connects a node to its object store, and keeps the store's claim and the metadata in agreement.
 
-use std::{sync::Arc, time::Duration};
+use std::{fmt, fs, io, sync::Arc, time::Duration};
 
 use rand::{RngExt, rngs::StdRng};
 use tokio::{
@@ -12,10 +12,14 @@ use tracing::{debug, info, warn};
 use super::{NodeSeams, StartError};
 use crate::{
     backup::{self, Duty},
-    bucket::{CLAIM_LEASE, Expected, Keeper, Remote, SetupError, Status, Store},
+    bucket::{
+        BucketError, CLAIM_LEASE, ErrorKind, Expected, HeartbeatWriter, Keeper, Metadata, Position,
+        Remote, Reply, SetupError, Status, Store,
+    },
     cluster::{Cluster, Controllers},
     config::{NodeConfig, REMOTE_URL, RemoteConfig, RemoteStoreConfig},
     controller::Request,
+    log::Dir,
     metadata::{ConfigResource, MetadataImage, RemoteRequest, features},
     quorum::Handle,
 };
@@ -74,14 +78,22 @@ pub(super) async fn start(
         seams.bucket.clone().map_or_else(|| store.open(), Ok).map_err(RemoteError::from)?;
     let keeper =
         metrics::with_local_recorder(&seams.registry, || Keeper::new(bucket, rng.random()));
+    let home = seams.metadata.iter().chain(&seams.directories).next().cloned();
+    let (node, unique) = (config.node_id, rng.random::<u64>());
+    let lock = seams.log_io.run(move || lock_id(&*home?)).await.ok().flatten();
+    let lock = lock.map_or_else(|| format!("{unique:x}"), |lock| format!("{node}-{lock}"));
+    let (controllers, handle) = (cluster.controllers(), quorum.clone());
+    let metadata = Arc::new(QuorumMetadata { config: config.clone(), controllers, quorum: handle });
+    let writer = HeartbeatWriter { node, lock, clock: Arc::clone(&seams.clock), metadata };
+    let keeper = keeper.with_heartbeat(writer.clone());
     let remote = keeper.remote();
     info!(%store, "using an object store");
     if let Some(warning) = store.warning() {
         warn!("{warning}");
     }
     tasks.spawn(keep(keeper, store.fingerprint(), cluster.controllers(), quorum.clone()));
-    let (node, handle, clock) = (config.clone(), quorum.clone(), Arc::clone(&seams.clock));
-    tasks.spawn(backup::beat(remote.clone(), config.node_id, clock, move || duty(&node, &handle)));
+    let handle = quorum.clone();
+    tasks.spawn(backup::beat(remote.clone(), writer, rng.random(), move || duty(&handle)));
     if !image.supports_tiering() {
         let (name, level) = (features::METADATA_VERSION, features::TIERING);
         warn!("{REMOTE_URL} is unused until {name} is {level}: run `ottla feature upgrade`");
@@ -95,16 +107,76 @@ pub(super) async fn start(
     Ok(Some(remote))
 }
 
-/// This node's part in the heartbeat, and `ottla.remote.backup.interval.ms`.
-fn duty(config: &NodeConfig, quorum: &Handle) -> (Duty, Duration) {
-    let (image, status) = (quorum.image(), quorum.status());
-    let duty = match status.raft.leader {
-        _ if image.metadata_version() < features::RESTORE_CHECKS => Duty::None,
+/// The same value in a later process proves that this one has ended. Blocks.
+///
+/// Linux gives no other file the device and inode of an open one, and the kernel's boot ID tells
+/// hosts apart. A copy or a snapshot of the directory therefore has another value.
+fn lock_id(home: &dyn Dir) -> Option<String> {
+    let file = match home.identify(".lock") {
+        // A simulated directory is locked without a file.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Some(home.location()),
+        identified => identified.ok()??.0,
+    };
+    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    Some(format!("{}-{file:x}", boot.trim()))
+}
+
+/// This node's part in the heartbeat.
+fn duty(quorum: &Handle) -> Duty {
+    let status = quorum.status();
+    match status.raft.leader {
+        _ if quorum.image().metadata_version() < features::RESTORE_CHECKS => Duty::None,
         _ if status.is_leader() => Duty::Leader,
         Some(_) => Duty::None,
         None => Duty::Leaderless,
-    };
-    (duty, intervals(config, &image).0)
+    }
+}
+
+/// Keeps the heartbeat's token in the metadata log.
+#[derive(Debug)]
+struct QuorumMetadata {
+    config: NodeConfig,
+    controllers: Controllers,
+    quorum: Handle,
+}
+
+impl Metadata for QuorumMetadata {
+    fn position(&self) -> Position {
+        let (image, status) = (self.quorum.image(), self.quorum.status());
+        let term = status.raft.leader.map_or(0, |_| status.raft.term);
+        Position { generation: image.remote_generation(), token: image.heartbeat_token(), term }
+    }
+
+    fn backup_interval(&self) -> Duration {
+        intervals(&self.config, &self.quorum.image()).0
+    }
+
+    fn catch_up(&self) -> Reply<'_, ()> {
+        Box::pin(async move {
+            let read = time::timeout(REQUEST_TIMEOUT, self.quorum.read_index()).await;
+            read.map_err(no_quorum)?.map(drop).map_err(no_quorum)
+        })
+    }
+
+    fn has_tokens(&self) -> bool {
+        self.quorum.image().metadata_version() >= features::HEARTBEAT_TOKENS
+    }
+
+    fn replace_token(&self, previous: u64, token: u64) -> Reply<'_, ()> {
+        Box::pin(async move {
+            let request = RemoteRequest::heartbeat(previous, token).into_request();
+            let deadline = Instant::now() + REQUEST_TIMEOUT;
+            let sent = self.controllers.request(Request::AlterPartition(request), None, deadline);
+            let (_, index) = sent.await.map_err(no_quorum)?;
+            time::timeout_at(deadline, self.quorum.wait_applied(index)).await.map_err(no_quorum)?;
+            Ok(())
+        })
+    }
+}
+
+fn no_quorum(error: impl fmt::Display) -> BucketError {
+    let what = "cannot compare the object store's heartbeat with the metadata quorum";
+    BucketError::new(ErrorKind::Unavailable, format!("{what}: {error}"))
 }
 
 /// The cluster's intervals between backups, and between uploads.
@@ -147,6 +219,9 @@ async fn keep(mut keeper: Keeper, location: String, controllers: Controllers, qu
                 Ok(Some(_)) if Instant::now() < next_check => {}
                 _ => break,
             }
+        }
+        if recorded(&quorum.image()) != seen {
+            pause = FIRST_RETRY;
         }
     }
 }

@@ -18,7 +18,7 @@ use crate::{
     metadata::{
         ConfigResource, Deletion, MetadataImage, OFFSETS_TOPIC, Purge, Record, RemoteRequest,
         TRANSACTION_TOPIC, Topic, features,
-        remote::{incarnation_record, store_record},
+        remote::{heartbeat_record, incarnation_record, store_record},
     },
 };
 
@@ -58,6 +58,16 @@ pub(super) fn decide(
         && let Some(id) = image.remote_store_id()
     {
         draft.add_alone(store_record(Some(id), raised));
+    }
+    if let Some(token) = request.heartbeat_token {
+        if image.metadata_version() < features::HEARTBEAT_TOKENS {
+            return reject(ResponseError::UnsupportedVersion);
+        }
+        let previous = image.heartbeat_token();
+        if previous != request.previous_heartbeat_token || token <= previous {
+            return reject(ResponseError::InvalidUpdateVersion);
+        }
+        draft.add_alone(heartbeat_record(token));
     }
     for purge in request.purges() {
         let Some(before) = draft.image().remote_deletion(purge).cloned() else { continue };

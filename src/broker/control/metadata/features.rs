@@ -18,9 +18,9 @@ use crate::metadata::{
 pub const METADATA_VERSION: &str = "ottla.metadata.version";
 /// The level that every release reads.
 pub const METADATA_VERSION_MIN: i32 = 1;
-/// The newest level that this release reads. Levels up to 4 are released and closed: a new record,
-/// field or file format needs level 5.
-pub const METADATA_VERSION_MAX: i32 = 5;
+/// The newest level that this release reads. Levels up to 5 are released and closed: a new record,
+/// field or file format needs level 6.
+pub const METADATA_VERSION_MAX: i32 = 6;
 /// The first level with ACLs, users, delegation tokens and quotas, and at which requests to the
 /// controller carry the client's principal.
 pub const SECURITY: i32 = 3;
@@ -67,6 +67,8 @@ const EVICTED_AGE: i32 = 5;
 pub(super) const CONTROLLER_ONLY_NODES: i32 = 5;
 /// The first level at which a quorum recovery makes each leader compare its log with the bucket.
 pub(crate) const COMPARED_RECOVERY: i32 = 5;
+/// The first level at which the object store's heartbeat has a token, which excludes a cluster's copies.
+pub(crate) const HEARTBEAT_TOKENS: i32 = 6;
 
 /// Kafka's feature for transactions. Level 2 is the protocol of KIP-890.
 // Differs from Kafka: level 0 means no transactions at all.

@@ -29,6 +29,8 @@ use crate::{base::TopicId, config::REMOTE_STORAGE_ENABLE, service::ServiceName};
 const STORE: &str = "#remote.store";
 const INCARNATION: &str = "#remote.incarnation";
 const DELETION: &str = "#remote.deletion";
+/// From level 6.
+const HEARTBEAT: &str = "#remote.heartbeat";
 /// An event that is never stored.
 const SKIP_EPOCHS: &str = "#remote.skip.epochs";
 /// Skipped in a recovery, so that a new leader epoch is above those in the logs and manifests.
@@ -63,6 +65,7 @@ pub(crate) struct Deletion {
 pub(super) struct RemoteState {
     /// The token or the whole store ID, and the generation.
     store: Option<(Arc<str>, u64)>,
+    heartbeat_token: u64,
     incarnations: OrdMap<TopicId, u64>,
     deletions: OrdMap<Purge, Deletion>,
 }
@@ -71,6 +74,7 @@ pub(super) struct RemoteState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Key {
     Store,
+    Heartbeat,
     Incarnation(TopicId),
     Deletion(Purge),
 }
@@ -118,6 +122,11 @@ pub(crate) fn store_record(store_id: Option<&str>, generation: u64) -> Record {
 pub(crate) fn incarnation_record(topic: TopicId, incarnation: u64) -> Record {
     let directory = Purge { topic, incarnation: None }.directory();
     record(INCARNATION, directory, (incarnation > 0).then(|| incarnation.to_string()))
+}
+
+/// Sets the token of the store's heartbeat.
+pub(crate) fn heartbeat_record(token: u64) -> Record {
+    record(HEARTBEAT, "/".to_owned(), Some(token.to_string()))
 }
 
 fn record(name: &str, resource_name: String, value: Option<String>) -> Record {
@@ -189,6 +198,11 @@ impl MetadataImage {
         self.remote.incarnations.get(&topic).copied().unwrap_or(0)
     }
 
+    /// The newest token that this cluster may have written to the store's heartbeat, or 0.
+    pub(crate) const fn heartbeat_token(&self) -> u64 {
+        self.remote.heartbeat_token
+    }
+
     pub(crate) fn remote_purges(&self) -> impl Iterator<Item = (Purge, &Deletion)> {
         self.remote.deletions.iter().map(|(purge, deletion)| (*purge, deletion))
     }
@@ -209,7 +223,8 @@ impl MetadataImage {
     pub(super) fn remote_writes(&self) -> impl Iterator<Item = Write> {
         let incarnations = self.remote.incarnations.keys().copied().map(Key::Incarnation);
         let deletions = self.remote.deletions.keys().copied().map(Key::Deletion);
-        let keys = [Key::Store].into_iter().chain(incarnations).chain(deletions);
+        let heartbeat = (self.heartbeat_token() > 0).then_some(Key::Heartbeat);
+        let keys = [Key::Store].into_iter().chain(heartbeat).chain(incarnations).chain(deletions);
         keys.map(|key| self.write_remote(key))
     }
 
@@ -219,6 +234,7 @@ impl MetadataImage {
                 let id = self.remote.store.as_ref().map(|(id, _)| &**id);
                 store_record(id, self.remote_generation())
             }
+            Key::Heartbeat => heartbeat_record(self.heartbeat_token()),
             Key::Incarnation(topic) => incarnation_record(topic, self.remote_incarnation(topic)),
             Key::Deletion(purge) => purge.to_record(self.remote_deletion(purge)),
         };
@@ -272,6 +288,10 @@ impl MetadataDelta {
                 let (generation, id) = value.split_once(' ')?;
                 self.after.remote.store = Some((id.into(), generation.parse().ok()?));
                 self.remote.insert(Key::Store);
+            }
+            (HEARTBEAT, Some(token)) => {
+                self.after.remote.heartbeat_token = token.parse().ok()?;
+                self.remote.insert(Key::Heartbeat);
             }
             (SKIP_EPOCHS, Some(count)) => self.skip_leader_epochs(count.parse().ok()?),
             (INCARNATION, _) => {
@@ -344,6 +364,11 @@ pub(crate) struct RemoteRequest {
     /// Raise the generation to this one, which the claim offers to a fenced cluster.
     #[prost(uint64, optional, tag = "20")]
     pub(crate) generation: Option<u64>,
+    /// Raise the heartbeat's token to this one, if it is still `previous_heartbeat_token`.
+    #[prost(uint64, optional, tag = "21")]
+    pub(crate) heartbeat_token: Option<u64>,
+    #[prost(uint64, tag = "22")]
+    pub(crate) previous_heartbeat_token: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -365,6 +390,10 @@ impl RemoteRequest {
 
     pub(crate) fn resume(generation: u64) -> Self {
         Self { generation: Some(generation), ..Self::default() }
+    }
+
+    pub(crate) fn heartbeat(previous_heartbeat_token: u64, token: u64) -> Self {
+        Self { heartbeat_token: Some(token), previous_heartbeat_token, ..Self::default() }
     }
 
     /// Sets [`Deletion::since_ms`], unless it is set.

@@ -1,8 +1,8 @@
 //! Chooses the metadata that a backup holds.
 //!
-//! It leaves out what a restore has no use for: brokers, leaders, ISRs and reassignments. Without an
-//! encryption key it also leaves out the secrets. A link's credentials stay, because the link's own
-//! key has encrypted them.
+//! It leaves out what a restore has no use for: brokers, leaders, ISRs, reassignments and the
+//! heartbeat's token. Without an encryption key it also leaves out the secrets. A link's credentials
+//! stay, because the link's own key has encrypted them.
 
 use std::collections::BTreeSet;
 
@@ -12,12 +12,13 @@ use crate::{
     metadata::{
         Batch, ConfigResourceType, MetadataImage, Record,
         records::{ConfigRecord, PartitionRecord},
+        remote::heartbeat_record,
     },
 };
 
 /// The records of a backup, and a description of each kind of secret that they lack.
 pub(super) fn select(image: &MetadataImage, with_secrets: bool) -> (Batch, Vec<String>) {
-    let mut records = image.records();
+    let (mut records, token) = (image.records(), heartbeat_record(image.heartbeat_token()));
     records.retain_mut(|record| match record {
         Record::RegisterBroker(_) | Record::Request(_) | Record::VoterExclusion(_) => false,
         Record::Partition(partition) => {
@@ -31,7 +32,7 @@ pub(super) fn select(image: &MetadataImage, with_secrets: bool) -> (Batch, Vec<S
             pin.previous_replicas.clear();
             true
         }
-        _ => true,
+        other => *other != token,
     });
     let omitted = if with_secrets { Vec::new() } else { remove_secrets(&mut records) };
     (Batch { metadata_version: image.metadata_version(), records }, omitted)

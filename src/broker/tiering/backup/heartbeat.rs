@@ -1,42 +1,27 @@
-//! `heartbeat.json`, which a running cluster keeps changing, and the watch that precedes a restore.
+//! The task that keeps changing `heartbeat.json`, and the watch that precedes a restore.
 //!
 //! The quorum's leader writes it. Without a leader, each node writes it unless another one has since
 //! its last read, so one writer remains. A restore compares versions over time on its own monotonic
 //! clock. Wall clocks matter only for a prefix without a current heartbeat.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::debug;
 
 use super::{Error, Survey, catalog, retry};
-use crate::{
-    base::{Clock, NodeId},
-    bucket::{Bucket, BucketError, CLAIM_KEY, Condition, Remote, Version, get_if_exists},
+use crate::bucket::{
+    Bucket, CLAIM_KEY, HEARTBEAT_KEY, Heartbeat, HeartbeatWriter, Remote, STALE_INTERVALS, Version,
+    get_if_exists, interval_for,
 };
 
-pub(super) const HEARTBEAT_KEY: &str = "heartbeat.json";
-const FORMAT: u32 = 1;
-const INTERVAL_MIN: Duration = Duration::from_millis(250);
-const INTERVAL_MAX: Duration = Duration::from_secs(15);
-/// After so many intervals a heartbeat is stale. A change of the writer can take two.
-const STALE_INTERVALS: u32 = 4;
+/// Each token is an entry in the metadata log, so most heartbeats repeat the last one.
+const BEATS_PER_TOKEN: u64 = 4;
 /// The longest watch of a prefix without a current heartbeat.
 const WATCH_MAX: Duration = Duration::from_mins(15);
 /// How long the last requests of a cluster that has just died may take to arrive.
 const SETTLE_MAX: Duration = Duration::from_secs(2);
-
-#[derive(Debug, Serialize, Deserialize)]
-struct Beat {
-    format: u32,
-    node: u32,
-    /// Changes the content even if the clock stands still.
-    count: u64,
-    interval_ms: u64,
-    written_ms: i64,
-}
 
 /// What a node knows of its quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,47 +32,35 @@ pub(crate) enum Duty {
     None,
 }
 
-fn interval_for(backup_interval: Duration) -> Duration {
-    (backup_interval / STALE_INTERVALS).clamp(INTERVAL_MIN, INTERVAL_MAX)
-}
-
-/// Runs until it is dropped. `duty` also returns `ottla.remote.backup.interval.ms`.
+/// Runs until it is dropped.
 pub(crate) async fn beat(
     remote: Remote,
-    node: NodeId,
-    clock: Arc<dyn Clock>,
-    duty: impl Fn() -> (Duty, Duration),
+    writer: HeartbeatWriter,
+    seed: u64,
+    duty: impl Fn() -> Duty,
 ) {
-    let mut seen = None;
-    for count in 0.. {
-        let bucket = remote.wait().await.bucket;
-        let (duty, backup_interval) = duty();
-        let interval = interval_for(backup_interval);
-        let (next, interval_ms) = (Instant::now() + interval, interval.as_millis() as u64);
-        let beat =
-            Beat { format: FORMAT, node: node.0, count, interval_ms, written_ms: clock.wall_ms() };
-        let known = seen.take().filter(|_| duty == Duty::Leaderless);
+    let (mut rng, mut seen) = (SmallRng::seed_from_u64(seed), None);
+    for count in 1_u64.. {
+        let (bucket, duty) = (remote.wait().await.bucket, duty());
+        let next = Instant::now() + interval_for(writer.metadata.backup_interval());
+        let known: Option<Heartbeat> = seen.take();
+        let write = async {
+            let found = Heartbeat::read(&*bucket).await?;
+            let is_current = found.position().is_current(writer.metadata.position());
+            match duty {
+                Duty::Leader if !is_current || count.is_multiple_of(BEATS_PER_TOKEN) => {
+                    writer.advance(&*bucket, found, rng.random()).await
+                }
+                Duty::Leaderless if known.is_some_and(|it| it != found) => Ok(found),
+                _ => writer.repeat(&*bucket, &found).await,
+            }
+        };
         if duty != Duty::None {
             // The bucket reports a failure that lasts.
-            let written = beat.write(&*bucket, known).await;
-            seen = written.inspect_err(|error| debug!(%error, "cannot write the heartbeat")).ok();
+            seen =
+                write.await.inspect_err(|error| debug!(%error, "cannot write the heartbeat")).ok();
         }
         sleep_until(next).await;
-    }
-}
-
-impl Beat {
-    /// Returns the object's content. Writes nothing if that is no longer the `known` one.
-    async fn write(&self, bucket: &dyn Bucket, known: Option<Bytes>) -> Result<Bytes, BucketError> {
-        if let Some(known) = known
-            && let Some(found) = get_if_exists(bucket, HEARTBEAT_KEY).await?
-            && found.bytes != known
-        {
-            return Ok(found.bytes);
-        }
-        let bytes = Bytes::from(serde_json::to_vec(self).expect("numbers are valid JSON"));
-        bucket.put(HEARTBEAT_KEY, vec![bytes.clone()], Condition::Always).await?;
-        Ok(bytes)
     }
 }
 
@@ -110,14 +83,12 @@ impl Watch {
         (backup_interval, upload_interval): (Duration, Duration),
         now_ms: i64,
     ) -> Result<Self, Error> {
-        let object = retry(|| get_if_exists(bucket, HEARTBEAT_KEY)).await?;
-        let beat = object.and_then(|it| serde_json::from_slice::<Beat>(&it.bytes).ok());
+        let beat = retry(|| Heartbeat::read(bucket)).await?.beat();
         let since = |from_ms: i64, to_ms: i64| {
             Duration::from_millis(to_ms.saturating_sub(from_ms).max(0).unsigned_abs())
         };
-        if let Some(beat) = beat.filter(|it| it.format == FORMAT) {
-            let interval =
-                Duration::from_millis(beat.interval_ms).clamp(INTERVAL_MIN, INTERVAL_MAX);
+        if let Some(beat) = beat {
+            let interval = beat.interval();
             let (duration, last_write_ms) =
                 (interval * STALE_INTERVALS, beat.written_ms.max(data_ms));
             if since(beat.written_ms, data_ms) <= duration {

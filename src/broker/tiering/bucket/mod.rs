@@ -4,6 +4,7 @@
 //! [`Remote`], which yields it only for a claimed store, and to writers only after a probe. Only what
 //! the chaos suite and the integration tests need is public.
 
+mod admission;
 pub mod check;
 mod checksum;
 mod claim;
@@ -12,6 +13,7 @@ mod credentials;
 mod directory;
 mod error;
 mod failures;
+mod heartbeat;
 mod http;
 mod location;
 mod metered;
@@ -30,6 +32,9 @@ pub(crate) use claim::{CLAIM_KEY, StoredClaim};
 pub use claim::{Claim, ClaimError};
 pub use error::{BucketError, ErrorKind};
 use futures::future::BoxFuture;
+pub(crate) use heartbeat::{
+    HEARTBEAT_KEY, Heartbeat, HeartbeatWriter, Metadata, Position, STALE_INTERVALS, interval_for,
+};
 pub use location::{SetupError, Store};
 pub(crate) use probe::{probe, probe_as};
 pub(crate) use remote::{CLAIM_LEASE, Expected, Keeper};

@@ -3,8 +3,10 @@
 //!
 //! Invariants:
 //! - The handle yields no bucket until the claim matches the store ID in the cluster's metadata.
-//! - A write or a deletion starts only within [`CLAIM_LEASE`] of a read that showed a valid claim.
-//! - The keeper writes nothing to a prefix that belongs to another cluster.
+//! - A write or a deletion starts only within [`CLAIM_LEASE`] of a read that showed a valid claim,
+//!   and a heartbeat that [admits](Admission) this process.
+//! - The keeper writes nothing to a prefix that belongs to another cluster, or to another copy of
+//!   this one.
 
 use std::{fmt, ops::Range, sync::Arc, time::Duration};
 
@@ -15,8 +17,12 @@ use tokio::{sync::watch, time::Instant};
 use tracing::{error, info, warn};
 
 use super::{
-    Bucket, BucketError, Claim, ClaimError, Condition, Entry, ErrorKind, Object, Reply,
-    SharedBucket, StoredClaim, Version, failures::Failures, metered::Metered, probe::probe_as,
+    Bucket, BucketError, Claim, ClaimError, Condition, Entry, ErrorKind, HeartbeatWriter, Object,
+    Reply, SharedBucket, StoredClaim, Version,
+    admission::{Admission, Verdict},
+    failures::Failures,
+    metered::Metered,
+    probe::probe_as,
 };
 
 /// How long a node may write after it has read a valid claim.
@@ -29,14 +35,15 @@ const STATE: &str = "ottla_remote_store_state";
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Status {
-    /// No check has finished, or the cluster's metadata does not record the store yet.
+    /// No check has finished, the cluster's metadata does not record the store yet, or another copy
+    /// of the cluster may still use it.
     Starting,
     Ready,
     /// The check failed, and may succeed later.
     Unavailable(ClaimError),
     /// The credentials, the URL or the store are wrong.
     Rejected(ClaimError),
-    /// A restore or a recovery has replaced this cluster, which may only read.
+    /// A restore, a recovery or another copy of this cluster has the store. This one may only read.
     Fenced(ClaimError),
 }
 
@@ -71,7 +78,10 @@ impl Status {
 impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Starting => f.write_str("the object store has not been claimed yet"),
+            Self::Starting => f.write_str(
+                "the node has not claimed the object store yet, or still checks that no copy of \
+                 this cluster uses it",
+            ),
             Self::Ready => f.write_str("the object store is ready"),
             Self::Unavailable(error) | Self::Rejected(error) | Self::Fenced(error) => error.fmt(f),
         }
@@ -244,6 +254,8 @@ pub(crate) struct Expected {
 pub(crate) struct Keeper {
     remote: Remote,
     rng: SmallRng,
+    /// `None` only in tests of the claim.
+    admission: Option<Admission>,
     is_probed: bool,
     /// Whether the last read of the claim showed the store that the metadata records.
     is_own_store: bool,
@@ -264,6 +276,7 @@ impl Keeper {
         let keeper = Self {
             remote: Remote(Arc::new(guarded)),
             rng: SmallRng::seed_from_u64(seed),
+            admission: None,
             is_probed: false,
             is_own_store: false,
             offered_generation: None,
@@ -271,6 +284,12 @@ impl Keeper {
         };
         keeper.show(&Status::Starting);
         keeper
+    }
+
+    /// Also requires that no other copy of the cluster uses the store.
+    #[must_use]
+    pub(crate) fn with_heartbeat(self, writer: HeartbeatWriter) -> Self {
+        Self { admission: Some(Admission::new(writer)), ..self }
     }
 
     #[must_use]
@@ -292,19 +311,21 @@ impl Keeper {
             (state.status.clone(), state.access)
         };
         let mut unrecorded = None;
+        let read_only = if self.is_own_store { Access::Read } else { Access::None };
         let (status, access) = match result {
-            Ok(id) if expected.store_id.as_ref() == Some(&id) => {
+            Ok(Ok(id)) if expected.store_id.as_ref() == Some(&id) => {
                 (Status::Ready, Access::WriteUntil(started + CLAIM_LEASE))
             }
-            Ok(id) => {
+            Ok(Ok(id)) => {
                 unrecorded = Some(id);
+                if let Some(admission) = &mut self.admission {
+                    admission.is_new = true;
+                }
                 (Status::Starting, Access::None)
             }
+            Ok(Err(status)) => (status, read_only),
             Err(error @ ClaimError::Fenced { .. }) => (Status::Fenced(error), Access::Read),
-            Err(error) if error.is_permanent() => (
-                Status::Rejected(error),
-                if self.is_own_store { Access::Read } else { Access::None },
-            ),
+            Err(error) if error.is_permanent() => (Status::Rejected(error), read_only),
             Err(_) if matches!(before, Status::Fenced(_)) => return None,
             Err(error) => (Status::Unavailable(error), access),
         };
@@ -334,8 +355,9 @@ impl Keeper {
         }
     }
 
-    /// Returns the ID of the store, once it has a claim of this cluster's generation.
-    async fn verify(&mut self, expected: &Expected) -> Result<String, ClaimError> {
+    /// Returns the ID of the store, once it has a claim of this cluster's generation, or else the
+    /// status of a process that the heartbeat does not admit.
+    async fn verify(&mut self, expected: &Expected) -> Result<Result<String, Status>, ClaimError> {
         let bucket = Arc::clone(&self.remote.0.bucket);
         (self.is_own_store, self.offered_generation) = (false, None);
         let Expected { cluster_id, token, store_id, generation, location, may_move } =
@@ -364,7 +386,7 @@ impl Keeper {
             let store_id = format!("{token}.{location}.{:016x}", self.rng.random::<u64>());
             let claim = Claim { cluster_id, store_id, generation };
             claim.write(&*bucket, Condition::Absent).await?;
-            return Ok(claim.store_id);
+            return Ok(Ok(claim.store_id));
         };
         claim.check_cluster(&cluster_id)?;
         let has_token = claim.store_id.split('.').next() == Some(&token);
@@ -372,7 +394,12 @@ impl Keeper {
             return Err(ClaimError::OtherStore);
         }
         if claim.generation > generation {
-            self.offered_generation = (resumes == Some(generation)).then_some(claim.generation);
+            // The offer is for the copy of the cluster that the restore has fenced.
+            if resumes == Some(generation)
+                && !matches!(self.inspect(false).await?, Verdict::Barred(Status::Fenced(_)))
+            {
+                self.offered_generation = Some(claim.generation);
+            }
             return Err(ClaimError::Fenced { found: claim.generation, generation });
         }
         self.is_own_store = expected.store_id.as_ref() == Some(&claim.store_id);
@@ -380,12 +407,29 @@ impl Keeper {
         if self.is_own_store && self.remote.readable().is_err() {
             self.remote.0.state.send_modify(|state| state.access = Access::Read);
         }
+        let is_restored = is_unused && resumes.is_none() && claim.generation == generation;
+        let free = match self.inspect(is_restored).await? {
+            Verdict::Barred(status) => return Ok(Err(status)),
+            Verdict::Free(found) if self.is_own_store => Some(found),
+            Verdict::Free(_) | Verdict::Admitted => None,
+        };
         self.probe(&*bucket).await?;
         if claim.generation < generation || is_unused {
             let raised = Claim { generation, ..claim.clone() };
             raised.write(&*bucket, Condition::Matches(version)).await?;
         }
-        Ok(claim.store_id)
+        if let Some((admission, found)) = self.admission.as_mut().zip(free)
+            && !admission.take(&*bucket, found, self.rng.random()).await?
+        {
+            return Ok(Err(Status::Starting));
+        }
+        Ok(Ok(claim.store_id))
+    }
+
+    async fn inspect(&mut self, is_restored: bool) -> Result<Verdict, BucketError> {
+        let Some(admission) = &mut self.admission else { return Ok(Verdict::Admitted) };
+        admission.is_restored |= is_restored;
+        admission.inspect(&*self.remote.0.bucket).await
     }
 
     async fn probe(&mut self, bucket: &dyn Bucket) -> Result<(), ClaimError> {

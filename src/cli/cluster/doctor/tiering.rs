@@ -149,7 +149,8 @@ fn store(object: &str, node: &NodeState, out: &mut Diagnosis) {
         Some("starting") => (
             Fault::StoreUnused,
             "the node has not claimed the object store yet, so it uploads nothing",
-            "check again in a minute; the claim needs a quorum leader and a response from the store",
+            "check again in two minutes; the claim needs a quorum leader, a response from the store, \
+             and the end of any other process's heartbeat",
         ),
         Some("rejected") => (
             Fault::StoreRejected,
@@ -160,10 +161,11 @@ fn store(object: &str, node: &NodeState, out: &mut Diagnosis) {
         ),
         Some("fenced") => (
             Fault::StoreFenced,
-            "a restore or a quorum recovery has replaced this cluster, so the node uploads nothing \
-             and its disks fill",
-            "move the clients to the cluster that replaced this one, and stop this node; if the \
-             restore was a mistake, run 'ottla cluster unfence' instead",
+            "a restore, a quorum recovery or another copy of this cluster has the object store, so \
+             the node uploads nothing and its disks fill",
+            "move the clients to the cluster that has the store, and stop this node; if a restore \
+             was a mistake, run 'ottla cluster unfence' instead; if this backup is to replace that \
+             cluster, stop both and run 'ottla quorum recover'",
         ),
         Some(_) => (
             Fault::StoreUnavailable,
@@ -173,9 +175,7 @@ fn store(object: &str, node: &NodeState, out: &mut Diagnosis) {
              automatically",
         ),
     };
-    // The error of a fenced node repeats the cause.
-    let error = node.error.as_ref().filter(|_| fault != Fault::StoreFenced);
-    out.report(fault, object, with_error(cause, error) + &time_left(node), next);
+    out.report(fault, object, with_error(cause, node.error.as_ref()) + &time_left(node), next);
 }
 
 /// The end of a cause that stops eviction.

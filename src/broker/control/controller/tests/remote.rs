@@ -237,3 +237,16 @@ fn the_first_store_is_recorded_and_replaced_only_without_tiered_topics() {
     }
     assert_eq!(world.image.remote_store_id(), Some(&*second));
 }
+
+#[test]
+fn the_heartbeat_token_rises_only_from_the_one_that_the_request_names() {
+    let mut world = World::with_store(Release::THIS);
+    for (previous, token, is_accepted) in
+        [(0, 0, false), (0, 5, true), (0, 6, false), (5, 5, false), (5, 4, false), (5, 7, true)]
+    {
+        let error = world.remote(RemoteRequest::heartbeat(previous, token));
+        assert_eq!(error == 0, is_accepted, "{previous} to {token}");
+    }
+    assert_eq!(world.image.heartbeat_token(), 7);
+    assert_ne!(World::with_store(Release(5)).remote(RemoteRequest::heartbeat(0, 5)), 0);
+}

@@ -1,6 +1,7 @@
 //! Backups and restores against a simulated bucket and simulated disks.
 
 mod backups;
+mod copies;
 mod install;
 mod plan;
 mod safety;

@@ -11,14 +11,11 @@ use tokio::{
 
 use super::*;
 use crate::{
-    backup::{
-        Duty, Leadership, Retrying, Unfence, Uploader, Watch, beat, format::Manifests,
-        heartbeat::HEARTBEAT_KEY,
-    },
+    backup::{Duty, Leadership, Retrying, Unfence, Uploader, Watch, beat, format::Manifests},
     base::{Blocking, TokioClock},
     bucket::{
-        CLAIM_KEY, Claim, ClaimError, Expected, Faults, Keeper, Remote, SharedBucket, Status,
-        StoredClaim, probe, throttling_s3,
+        CLAIM_KEY, Claim, ClaimError, Expected, Faults, HEARTBEAT_KEY, Heartbeat, Keeper, Remote,
+        SharedBucket, Status, StoredClaim, probe, throttling_s3,
     },
     metadata::OFFSETS_TOPIC,
 };
@@ -28,9 +25,8 @@ const YEAR_MS: i64 = 365 * 86_400_000;
 const FIXTURE: &str = "../../tests/release/fixtures/metadata-version-5-restore.txt";
 
 fn node(bucket: &SimulatedBucket, id: u32, duty: Duty) -> JoinHandle<()> {
-    let (remote, clock) =
-        (Remote::ready(Arc::new(bucket.clone()), 1), TokioClock::starting_at(TAKEN_MS));
-    tokio::spawn(beat(remote, NodeId(id), clock, move || (duty, MINUTE)))
+    let writer = copies::Quorum::new().writer(id, "lock");
+    tokio::spawn(beat(Remote::ready(Arc::new(bucket.clone()), 1), writer, 1, move || duty))
 }
 
 /// What changed during a watch with the default intervals, and how many seconds that took.
@@ -46,7 +42,7 @@ async fn a_heartbeat_blocks_a_restore_until_it_stops_whatever_the_clocks_show() 
         let bucket = SimulatedBucket::new(1);
         let nodes = [node(&bucket, 1, Duty::Leader), node(&bucket, 2, Duty::None)];
         sleep(MINUTE - Duration::from_secs(1)).await;
-        assert_eq!(bucket.requests(), 4);
+        assert_eq!(bucket.requests(), 4 * 2, "a read and a write per interval");
         assert_eq!(watch(&bucket, TAKEN_MS, now_ms).await, (Some(HEARTBEAT_KEY), 17));
         nodes.iter().for_each(JoinHandle::abort);
         assert_eq!(watch(&bucket, TAKEN_MS, now_ms).await, (None, 62));
@@ -316,9 +312,11 @@ async fn the_formats_of_level_5_are_written_and_read() {
     let text = std::fs::read_to_string(FIXTURE).unwrap();
     let [heartbeat, claim, header] = Vec::from_iter(text.lines())[..] else { panic!("{text}") };
     let bucket = SimulatedBucket::new(1);
-    let _node = node(&bucket, 3, Duty::Leader);
-    sleep(Duration::from_secs(1)).await;
+    let writer = copies::Quorum::new().below_level_6().writer(3, "lock");
+    writer.advance(&bucket, Heartbeat::read(&bucket).await.unwrap(), 0).await.unwrap();
     assert_eq!(bucket.peek(HEARTBEAT_KEY).unwrap(), heartbeat);
+    put(&bucket, HEARTBEAT_KEY, heartbeat.to_owned().into()).await;
+    assert_eq!(Heartbeat::read(&bucket).await.unwrap().beat().unwrap().written_ms, TAKEN_MS);
 
     put(&bucket, CLAIM_KEY, claim.to_owned().into()).await;
     let stored = StoredClaim::read(&bucket).await.unwrap().unwrap();
