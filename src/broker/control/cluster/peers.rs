@@ -75,10 +75,25 @@ impl Cluster {
     }
 }
 
-/// What keeps a leader in office, or makes one, never waits for entries.
-fn class(message: &Message) -> MessageClass {
-    match message.get_msg_type() {
-        MessageType::MsgAppend if !message.entries.is_empty() => MessageClass::Log,
+/// Heartbeats and votes never wait for entries. An empty append must follow the entries before it, or
+/// the follower rejects it and receives them again. `MsgTimeoutNow` must follow the commit index that
+/// makes its receiver a voter.
+const fn class(message: &Message) -> MessageClass {
+    match message.msg_type {
+        MessageType::MsgAppend | MessageType::MsgTimeoutNow => MessageClass::Log,
         _ => MessageClass::Urgent,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_that_must_follow_entries_share_their_stream() {
+        let of = |msg_type| class(&Message { msg_type, ..Message::default() });
+        assert_eq!(of(MessageType::MsgAppend), MessageClass::Log);
+        assert_eq!(of(MessageType::MsgTimeoutNow), MessageClass::Log);
+        assert_eq!(of(MessageType::MsgHeartbeat), MessageClass::Urgent);
     }
 }

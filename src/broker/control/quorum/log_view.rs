@@ -22,6 +22,9 @@ use super::{
 
 /// Fetches of older entries that may be under way at once.
 const FETCHES_MAX: usize = 16;
+/// Appends that may wait for one fetch. Each heartbeat response of a lagging peer adds one, and also
+/// retries one that was dropped.
+const WAITING_MAX: usize = 256;
 
 /// A range of older entries that the core needs from the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -236,7 +239,7 @@ impl LogView {
             return Err(Error::Store(StorageError::Unavailable));
         }
         if let Some(waiting) = wants.fetching.get_mut(&low) {
-            waiting.push(context);
+            waiting.extend((waiting.len() < WAITING_MAX).then_some(context));
         } else if wants.fetching.len() < FETCHES_MAX {
             wants.fetching.insert(low, vec![context]);
             wants.new_fetches.push(Fetch { low, high, max_bytes });

@@ -15,6 +15,7 @@
 //!   entries before it has them on disk (thesis 10.2.1), but not before its term and vote are
 //!   there: a sole voter needs no other's vote, and could after a crash lead the same term with
 //!   other entries.
+//! - The steps and messages that wait for the disk are bounded, however long a write takes.
 //! - Election timeouts come from the seeded generator alone, one per change of term or role. The
 //!   library's own draw is overwritten after every input.
 
@@ -24,6 +25,7 @@ mod history;
 #[cfg(test)]
 mod hostile_tests;
 mod inbound;
+mod large_appends;
 mod members;
 mod output;
 mod point;
@@ -49,7 +51,9 @@ pub use self::{
         PeerProgress, Proposed,
     },
 };
-use self::{evidence::Evidence, point::snapshot_at, rollback::Rollback};
+use self::{
+    evidence::Evidence, large_appends::LargeAppends, point::snapshot_at, rollback::Rollback,
+};
 pub(crate) use self::{history::History, rollback::Integrity};
 pub use super::log_view::{Fetch, SnapshotWanted};
 use super::{
@@ -107,6 +111,7 @@ pub struct Core {
     /// Sets the reads of this life of the node apart from all others.
     read_prefix: [u8; 16],
     rollback: Rollback,
+    large_appends: LargeAppends,
     effects: Effects,
 }
 
@@ -169,6 +174,7 @@ impl Core {
             unapplied_bytes: 0,
             installing: None,
             rollback: Rollback::load(&loaded.hard_state),
+            large_appends: LargeAppends::default(),
             effects: Effects::default(),
             raw,
             config,
@@ -387,8 +393,12 @@ impl Core {
         if self.is_stale_rejection(&message) {
             return Ok(());
         }
+        if kind == MessageType::MsgAppendResponse && message.reject {
+            self.large_appends.handle_loss(from);
+        }
         let is_append = kind == MessageType::MsgAppend && !message.entries.is_empty();
-        if is_append && self.unapplied_bytes > self.config.apply_backlog_max_bytes {
+        let has_backlog = self.unapplied_bytes > self.config.apply_backlog_max_bytes;
+        if is_append && (has_backlog || self.disk_hangs()) {
             return Ok(()); // The leader sends it again.
         }
         if is_append && self.config.bug.is(Bug::ApplyPastCommit) {
@@ -496,6 +506,7 @@ impl Core {
 
     /// A message to the peer was not delivered.
     pub fn unreachable(&mut self, peer_id: u64) {
+        self.large_appends.handle_loss(peer_id);
         self.raw.report_unreachable(peer_id);
         self.after_input();
     }

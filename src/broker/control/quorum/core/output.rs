@@ -2,20 +2,28 @@
 
 use bytes::Bytes;
 use raft::{
-    INVALID_ID, Ready,
+    INVALID_ID, ReadState, Ready,
     eraftpb::{Entry, EntryType, Message, MessageType},
 };
 
 use super::{Apply, Bug, Committed, Core, Effects, Pending, point::point_of};
 use crate::quorum::{log_sizes::size_bytes, store::Write};
 
+/// The bound on pending steps, as a multiple of the leader's window of appends.
+const PENDING_WINDOWS: usize = 4;
+
 impl Core {
     /// What to do since the last call.
     #[must_use]
     pub fn take_effects(&mut self) -> Effects {
-        while self.raw.has_ready() {
+        // raft-rs keeps a record of every `Ready` until it is persisted, and does not limit them.
+        let pending_max = PENDING_WINDOWS * self.config.inflight_messages_max;
+        while self.pending.len() < pending_max && self.raw.has_ready() {
             let ready = self.raw.ready();
             self.process(ready);
+        }
+        if self.pending.len() >= pending_max {
+            self.defer_ready(pending_max);
         }
         let mut effects = std::mem::take(&mut self.effects);
         effects.fetches = self.raw.store().take_fetches();
@@ -23,28 +31,36 @@ impl Core {
         effects
     }
 
-    fn process(&mut self, mut ready: Ready) {
-        let number = ready.number();
-        let write = self.write_of(&mut ready);
-        for state in ready.take_read_states() {
+    /// Emits only what depends on no write. Entries and the hard state stay in the library, and the
+    /// next `Ready` covers them all. Raft tolerates the loss of the messages beyond `held_max`.
+    fn defer_ready(&mut self, held_max: usize) {
+        let reads = std::mem::take(&mut self.raw.raft.read_states);
+        self.emit_reads(reads);
+        let mut messages = std::mem::take(&mut self.raw.raft.msgs);
+        self.send_before_write(&mut messages);
+        messages.drain(..messages.len().saturating_sub(held_max));
+        self.raw.raft.msgs = messages;
+    }
+
+    fn emit_reads(&mut self, reads: Vec<ReadState>) {
+        for state in reads {
             let context = state.request_ctx.strip_prefix(&self.read_prefix);
             if let Some(Ok(context)) = context.map(<[u8; 8]>::try_from) {
                 self.effects.reads.push((u64::from_be_bytes(context), state.index));
             }
         }
+    }
+
+    fn process(&mut self, mut ready: Ready) {
+        let number = ready.number();
+        let write = self.write_of(&mut ready);
+        self.emit_reads(ready.take_read_states());
         let hard_state = self.raw.raft.hard_state();
         let (vote, commit) = ((hard_state.term, hard_state.vote), hard_state.commit);
         let mut messages = ready.take_messages();
+        messages.extend(ready.take_persisted_messages());
+        self.send_before_write(&mut messages);
         self.attach_evidence(&mut messages);
-        if vote == self.durable_vote {
-            self.effects.messages.append(&mut messages);
-        }
-        let mut waiting = ready.take_persisted_messages();
-        self.attach_evidence(&mut waiting);
-        if vote == self.durable_vote && !self.disk_hangs() {
-            self.answer_heartbeats(&mut waiting);
-        }
-        messages.extend(waiting);
         if self.config.bug.is(Bug::SendBeforePersist) {
             self.effects.messages.append(&mut messages);
         }
@@ -79,15 +95,26 @@ impl Core {
         }
     }
 
-    /// An answer to a heartbeat promises no more than the term, which is on disk: it leaves before
-    /// what the disk is at, so that nobody takes a busy disk for a node that is gone.
-    fn answer_heartbeats(&mut self, waiting: &mut Vec<Message>) {
-        let is_answer = |m: &mut Message| m.get_msg_type() == MessageType::MsgHeartbeatResponse;
-        for mut answer in waiting.extract_if(.., is_answer) {
-            // The leader takes it for one that no crash takes back.
-            answer.commit = answer.commit.min(self.durable_commit);
-            self.effects.messages.push(answer);
+    /// Sends and removes the messages that need only a durable term and vote: all of a leader's, and
+    /// a follower's heartbeat responses, so that a busy disk does not look like a dead node.
+    fn send_before_write(&mut self, messages: &mut Vec<Message>) {
+        if (self.term(), self.vote()) != self.durable_vote {
+            return;
         }
+        let mut early = Vec::new();
+        if self.is_leader() {
+            early = std::mem::take(messages);
+            early.retain(|message| self.large_appends.admit(message, self.ticks, &self.config));
+        } else if !self.disk_hangs() {
+            let is_response = |m: &mut Message| m.msg_type == MessageType::MsgHeartbeatResponse;
+            for mut response in messages.extract_if(.., is_response) {
+                // The leader assumes that this commit index survives a crash.
+                response.commit = response.commit.min(self.durable_commit);
+                early.push(response);
+            }
+        }
+        self.attach_evidence(&mut early);
+        self.effects.messages.append(&mut early);
     }
 
     /// What must be durable before this step counts. A new commit index alone is not written: it

@@ -367,3 +367,95 @@ fn a_current_rejection_rewinds_a_follower_to_its_hint() {
     reject(&mut core, 2, last, (matched, term));
     assert_eq!(appends_to(&mut core, 2), [matched]);
 }
+
+/// The steps and messages that wait for the disk.
+fn held(core: &Core) -> usize {
+    let messages: usize = core.pending.iter().map(|step| step.messages.len()).sum();
+    core.pending.len() + messages + core.raw.raft.msgs.len()
+}
+
+#[test]
+fn a_follower_whose_disk_hangs_holds_a_bounded_backlog_and_then_recovers() {
+    let mut core = follow(2);
+    let write = core.take_effects().writes.remove(0);
+    let last = core.status().last_index;
+    let run = |core: &mut Core, terms: std::ops::Range<u64>| {
+        // Each new term needs a write, and each heartbeat a response.
+        for term in terms.flat_map(|term| [term; 4]) {
+            core.tick();
+            core.step(message(MessageType::MsgHeartbeat, 2, 1, term)).unwrap();
+            assert!(core.take_effects().messages.iter().all(|message| message.term == 2));
+        }
+        held(core)
+    };
+    assert_eq!(run(&mut core, 2..200), run(&mut core, 200..400));
+    let mut append = message(MessageType::MsgAppend, 2, 1, 399);
+    (append.index, append.log_term) = (last, 2);
+    append.entries = vec![Entry { index: last + 1, term: 399, ..Entry::default() }].into();
+    core.step(append.clone()).unwrap();
+    assert_eq!(core.status().last_index, last);
+
+    core.persisted(core.pending.back().unwrap().number.max(write.number));
+    on_a_fast_disk(&mut core);
+    assert_eq!((core.durable_vote.0, held(&core)), (399, 0));
+    core.step(append).unwrap();
+    assert_eq!(on_a_fast_disk(&mut core)[0].index, last + 1);
+}
+
+#[test]
+fn a_deferred_entry_is_acknowledged_only_after_its_own_write() {
+    let mut core = follow(2);
+    let first = core.take_effects().writes.remove(0);
+    for _ in 0..300 {
+        core.step(message(MessageType::MsgHeartbeat, 2, 1, 2)).unwrap();
+        assert_eq!(core.take_effects().messages.len(), 1, "a busy disk silenced the follower");
+    }
+    let last = core.status().last_index;
+    let mut append = message(MessageType::MsgAppend, 2, 1, 2);
+    (append.index, append.log_term) = (last, 2);
+    append.entries = vec![Entry { index: last + 1, term: 2, ..Entry::default() }].into();
+    core.step(append).unwrap();
+    assert!(core.take_effects().is_empty());
+
+    let acknowledged = |effects: &Effects| effects.messages.iter().map(|m| m.index).max();
+    core.persisted(first.number);
+    let effects = core.take_effects();
+    assert_eq!(acknowledged(&effects), Some(last));
+    core.persisted(effects.writes[0].number);
+    assert_eq!(acknowledged(&core.take_effects()), Some(last + 1));
+}
+
+#[test]
+fn a_sole_voter_whose_disk_hangs_serves_reads_with_a_bounded_backlog() {
+    let mut core = voter_of(1, 1, 7);
+    on_a_fast_disk(&mut core);
+    core.propose(vec![1]).unwrap();
+    let mut run = |contexts: std::ops::Range<u64>| {
+        for context in contexts {
+            core.tick();
+            core.read_index(context);
+            assert_eq!(core.take_effects().reads, [(context, core.commit())]);
+        }
+        held(&core)
+    };
+    assert_eq!(run(0..500), run(500..1_000));
+}
+
+#[test]
+fn heartbeat_responses_repeat_a_large_probe_only_after_an_election_timeout() {
+    let mut core = voter(1, 7);
+    lead(&mut core);
+    core.propose(vec![0; 500_000]).unwrap();
+    let probes = |core: &mut Core, ticks| -> usize {
+        let round = |_| {
+            core.tick();
+            core.step(message(MessageType::MsgHeartbeatResponse, 2, 1, core.term())).unwrap();
+            appends_to(core, 2).len()
+        };
+        (0..ticks).map(round).sum()
+    };
+    assert_eq!(probes(&mut core, 10), 1);
+    assert_eq!(probes(&mut core, 2), 1);
+    core.unreachable(2);
+    assert_eq!(probes(&mut core, 2), 1);
+}
