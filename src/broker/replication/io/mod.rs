@@ -121,6 +121,11 @@ impl DirectoryIo {
     pub(super) fn stores(&self, log: &Log) -> bool {
         self.disk == log.disk_id()
     }
+
+    /// Whether an append or a flush has been unfinished for [`HANG_TIMEOUT`].
+    pub(super) fn hangs(&self) -> bool {
+        self.queues.lock().oldest_job().is_some_and(|scheduled| scheduled.elapsed() > HANG_TIMEOUT)
+    }
 }
 
 impl Partitions {
@@ -171,8 +176,7 @@ impl Partitions {
     /// Whether a write to some log directory hangs.
     #[must_use]
     pub fn disk_hangs(&self) -> bool {
-        let mut oldest = self.shared.io.iter().filter_map(|io| io.queues.lock().oldest_job());
-        oldest.any(|scheduled| scheduled.elapsed() > HANG_TIMEOUT)
+        self.shared.io.iter().any(|io| io.hangs())
     }
 
     /// Enables repair and receipts at their metadata levels, and applies the bound of the quarantine.

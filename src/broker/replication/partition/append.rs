@@ -66,6 +66,16 @@ impl PendingAppend {
             && self.epoch.is_none()
             && self.check.is_none()
     }
+
+    /// Whether it is a marker, a dead letter or an audit batch whose writer has timed out. Such a
+    /// writer retries with a new append, and no request's memory limits those.
+    fn is_abandoned(&self) -> bool {
+        self.carrier.memory.is_none()
+            && self.acks == Acks::All
+            && self.epoch.is_none()
+            && self.origin != Origin::Mirror
+            && self.reply.is_closed()
+    }
 }
 
 /// The result of one append.
@@ -132,6 +142,10 @@ impl Partition {
         }
         let append = PendingAppend { batches, carrier, acks, origin, epoch, check, reply };
         self.io().arrivals.add(append.size_bytes());
+        let would_grow = inner.pending.len() == inner.pending.capacity();
+        if would_grow && !inner.pending.is_empty() && self.io().hangs() {
+            inner.pending.retain(|append| !append.is_abandoned());
+        }
         inner.pending.push_back(append);
         if !inner.writing && !inner.held {
             self.schedule_append(inner);

@@ -86,18 +86,29 @@ impl Partition {
     /// Schedules a flush after `flush.ms`.
     fn start_flush_timer(self: &Arc<Self>, inner: &mut Inner) {
         let flush_ms = u64::try_from(inner.config.flush_ms).unwrap_or(0);
-        if inner.config.flush_ms == i64::MAX || std::mem::replace(&mut inner.flush_timer, true) {
+        if inner.config.flush_ms == i64::MAX || inner.flush_timer.is_some() {
             return;
         }
         let partition = Arc::downgrade(self);
-        tokio::spawn(async move {
+        let timer = tokio::spawn(async move {
             tokio::time::sleep(Duration::from_millis(flush_ms)).await;
             if let Some(partition) = partition.upgrade() {
                 let mut inner = partition.inner.lock();
-                inner.flush_timer = false;
+                inner.flush_timer = None;
                 partition.start_flush(&mut inner);
             }
         });
+        inner.flush_timer = Some(timer.abort_handle());
+    }
+
+    /// Flushes immediately, because the unflushed records may be older than the new `flush.ms`.
+    pub(super) fn handle_flush_ms_changed(self: &Arc<Self>, inner: &mut Inner) {
+        if let Some(timer) = inner.flush_timer.take() {
+            timer.abort();
+        }
+        if self.log().log_end_offset() > inner.flushed {
+            self.start_flush(inner);
+        }
     }
 
     /// Starts a flush unless one is in flight.

@@ -49,7 +49,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::{task::AbortHandle, time::Instant};
 
 pub use self::append::Carrier;
 pub(super) use self::deletion::StartCheckpoints;
@@ -189,8 +189,8 @@ struct Inner {
     /// Until then, producers may have batches in flight to a previous leader.
     new_leader_until_ms: u64,
     flushing: bool,
-    /// A flush by `flush.ms` is due.
-    flush_timer: bool,
+    /// The task that starts a flush after `flush.ms`.
+    flush_timer: Option<AbortHandle>,
     flushed: Offset,
     /// The end of what is known to be committed, in whatever role.
     high_watermark: Offset,
@@ -273,7 +273,7 @@ impl Partition {
             may_be_restored: log.local_start_offset() < log.log_end_offset(),
             new_leader_until_ms: 0,
             flushing: false,
-            flush_timer: false,
+            flush_timer: None,
             flushed,
             high_watermark,
             uncommitted_bytes: 0,

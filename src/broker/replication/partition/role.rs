@@ -106,7 +106,10 @@ impl Partition {
     }
 
     fn configure(self: &Arc<Self>, inner: &mut Inner, config: Arc<TopicConfig>) {
-        inner.config = config;
+        let former = std::mem::replace(&mut inner.config, config);
+        if former.flush_ms != inner.config.flush_ms {
+            self.handle_flush_ms_changed(inner);
+        }
         match &mut inner.role {
             Role::Idle => {}
             Role::Leading(_) => self.count_own(inner),

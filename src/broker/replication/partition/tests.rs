@@ -12,7 +12,7 @@ use tokio::time;
 
 use super::{Acks, AppendError, Assignment, Carrier, Partition, ReadRequest, Source, Standing};
 use crate::{
-    base::{Blocking, BrokerEpoch, LeaderEpoch, NodeId, Offset},
+    base::{Blocking, BrokerEpoch, FurtherDelay, LeaderEpoch, NodeId, Offset},
     captured_logs::CapturedLogs,
     config::TopicConfig,
     log::{Append, LostTail, Origin, SimDir},
@@ -136,6 +136,60 @@ async fn a_follower_flushes_once_flush_ms_has_passed() {
         pause(2).await;
         assert_eq!(unflushed(&partition), 0);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lower_flush_ms_applies_without_waiting_for_the_old_timer() {
+    let config =
+        |flush_ms| TopicConfig { flush_messages: 1_000_000, flush_ms, ..TopicConfig::default() };
+    for (former_ms, leads) in [(3_600_000, true), (3_600_000, false), (i64::MAX, false)] {
+        let partition = follower(config(former_ms));
+        partition.answered(session(&partition), Answer::Agreed);
+        let assign = |flush_ms| {
+            let (leader, broker_epoch) = (NodeId(2), BrokerEpoch(1));
+            let assignment = if leads {
+                Assignment::Lead(registration(4, &[NODE]), Vec::new())
+            } else {
+                Assignment::Follow { leader, leader_epoch: EPOCH, broker_epoch }
+            };
+            partition.assign(assignment, Arc::new(config(flush_ms)));
+        };
+        assign(former_ms);
+        for base in [0, 1] {
+            if leads {
+                tests::append(&partition).await;
+            } else {
+                push(&partition, base, batch(base, 1), 0, 0);
+            }
+            pause(10).await;
+            assert_eq!(unflushed(&partition), 1);
+            assign(200);
+            pause(201).await;
+            assert_eq!(unflushed(&partition), 0, "{former_ms} {leads} {base}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn retries_of_internal_writers_do_not_accumulate_while_the_disk_hangs() {
+    let delay = FurtherDelay::default();
+    let disk = Blocking::slowed(1, Duration::ZERO, delay.clone());
+    let partition = replica(&SimDir::new(), TopicConfig::default(), disk);
+    partition.assign(Assignment::Lead(registration(1, &[NODE]), Vec::new()), partition.config());
+    delay.set(Duration::from_secs(3_600));
+    let append = |memory, origin| {
+        partition.append(vec![tests::batch()], Carrier { bytes: 1, memory }, Acks::All, origin)
+    };
+    // A client's records are written even if it has disconnected.
+    drop(append(Some(Arc::new(())), Origin::Client));
+    let awaited = append(None, Origin::Coordinator);
+    for _ in 0..100 {
+        pause(11_000).await;
+        drop(append(None, Origin::Coordinator));
+    }
+    assert!(partition.inner.lock().pending.len() <= 4);
+    delay.set(Duration::ZERO);
+    assert_eq!(awaited.await.unwrap().unwrap().base_offset, Offset(1));
 }
 
 #[tokio::test(start_paused = true)]
