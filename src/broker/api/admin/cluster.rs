@@ -63,7 +63,7 @@ pub(in crate::api) async fn elect_leaders(
     context: &RequestContext,
     request: ElectLeadersRequest,
 ) -> ElectLeadersResponse {
-    let timeout_ms = request.timeout_ms;
+    let mut timeout_ms = request.timeout_ms;
     let deadline = Instant::now() + Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
     loop {
         let response = context.forward(request.clone(), timeout_ms).await;
@@ -72,6 +72,8 @@ pub(in crate::api) async fn elect_leaders(
         if !is_early || Instant::now() + ELECTION_RETRY >= deadline {
             return response;
         }
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        timeout_ms = i32::try_from(remaining.as_millis()).unwrap_or(timeout_ms);
         sleep(ELECTION_RETRY).await;
     }
 }

@@ -186,8 +186,10 @@ pub(in crate::api) async fn start(
     }
     context.partitions.stages().validate.record(arrived.elapsed());
     let (context, listener) = (context.shared.clone(), Arc::clone(&context.caller.listener));
+    // A quota may delay the first poll of the future, and that counts against the timeout.
+    let deadline = time::Instant::now() + timeout;
     async move {
-        let deadline = time::sleep(timeout);
+        let deadline = time::sleep_until(deadline);
         tokio::pin!(deadline);
         let (mut outcomes, mut moved) = (Vec::with_capacity(started.len()), Vec::new());
         // The last append usually completes last, so waiting for it first wakes the task once.

@@ -1,11 +1,15 @@
 //! Producer ids: InitProducerId and DescribeProducers.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 use kafka_protocol::messages::{
     AllocateProducerIdsRequest, DescribeProducersRequest, DescribeProducersResponse,
     InitProducerIdRequest, InitProducerIdResponse,
     describe_producers_response::{PartitionResponse, ProducerState, TopicResponse},
+};
+use tokio::{
+    sync::Mutex,
+    time::{Instant, timeout},
 };
 use uuid::Uuid;
 
@@ -27,7 +31,14 @@ const ALLOCATE_TIMEOUT_MS: i32 = 5_000;
 
 /// Ids that the controller gave to this node and that no producer has yet (KIP-730).
 #[derive(Debug, Default)]
-pub(in crate::api) struct ProducerIds(tokio::sync::Mutex<std::ops::Range<i64>>);
+pub(in crate::api) struct ProducerIds(Mutex<Block>);
+
+#[derive(Debug, Default)]
+struct Block {
+    ids: Range<i64>,
+    /// When and why an allocation last failed.
+    failure: Option<(Instant, WireError)>,
+}
 
 impl ProducerIds {
     /// An id that no producer has had.
@@ -35,27 +46,43 @@ impl ProducerIds {
         // Controller failures are temporary, but the Java client treats most of their codes as fatal.
         let retriable =
             |error| WireError { code: ResponseError::CoordinatorLoadInProgress, ..error };
-        self.allocate(context).await.map_err(retriable)
+        self.take(allocate(context)).await.map_err(retriable)
     }
 
-    async fn allocate(&self, context: &Context) -> Result<ProducerId, WireError> {
-        let mut block = self.0.lock().await;
-        if let Some(id) = block.next() {
-            return Ok(ProducerId(id));
+    /// Runs `allocate` if the block is used up. The producers that wait meanwhile share its outcome.
+    /// With one deadline for the lock and the call, a long queue would leave no call enough time.
+    async fn take(
+        &self,
+        allocate: impl Future<Output = Result<Range<i64>, WireError>>,
+    ) -> Result<ProducerId, WireError> {
+        let arrived = Instant::now();
+        let wait = Duration::from_millis(ALLOCATE_TIMEOUT_MS.unsigned_abs().into());
+        let locked = timeout(wait, self.0.lock()).await;
+        let mut block = locked.map_err(|_| ResponseError::RequestTimedOut)?;
+        if block.ids.is_empty() {
+            if let Some((_, error)) = block.failure.as_ref().filter(|(at, _)| *at > arrived) {
+                return Err(error.clone());
+            }
+            let allocated = allocate.await;
+            block.failure = allocated.clone().err().map(|error| (Instant::now(), error));
+            block.ids = allocated?;
         }
-        let image = context.image();
-        let epoch = image.broker(context.node_id()).map_or(-1, |broker| broker.epoch.0);
-        let request = AllocateProducerIdsRequest::default()
-            .with_broker_id(context.node_id().wire().into())
-            .with_broker_epoch(epoch);
-        let response = context.call_controller(request, None, ALLOCATE_TIMEOUT_MS).await?;
-        if let Some(error) = ResponseError::try_from_code(response.error_code) {
-            return Err(error.into());
-        }
-        let start = response.producer_id_start.0;
-        *block = start..start + i64::from(response.producer_id_len);
-        block.next().map(ProducerId).ok_or(ResponseError::CoordinatorNotAvailable.into())
+        block.ids.next().map(ProducerId).ok_or(ResponseError::CoordinatorNotAvailable.into())
     }
+}
+
+/// Requests a block of ids from the controller.
+async fn allocate(context: &Context) -> Result<Range<i64>, WireError> {
+    let epoch = context.image().broker(context.node_id()).map_or(-1, |broker| broker.epoch.0);
+    let request = AllocateProducerIdsRequest::default()
+        .with_broker_id(context.node_id().wire().into())
+        .with_broker_epoch(epoch);
+    let response = context.call_controller(request, None, ALLOCATE_TIMEOUT_MS).await?;
+    if let Some(error) = ResponseError::try_from_code(response.error_code) {
+        return Err(error.into());
+    }
+    let start = response.producer_id_start.0;
+    Ok(start..start + i64::from(response.producer_id_len))
 }
 
 /// InitProducerId 0–5.
@@ -146,4 +173,36 @@ pub(in crate::api) async fn describe_producers(
         TopicResponse::default().with_name(topic.name).with_partitions(partitions)
     });
     DescribeProducersResponse::default().with_topics(topics.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::join_all;
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn producers_that_wait_for_one_allocation_share_its_outcome() {
+        let ids = &ProducerIds::default();
+        // Six producers arrive 100 ms apart, and each allocation takes five seconds.
+        let run = |outcome: Result<Range<i64>, WireError>| {
+            join_all((0..6).map(move |index| {
+                let outcome = outcome.clone();
+                async move {
+                    sleep(Duration::from_millis(100 * index)).await;
+                    let arrived = Instant::now();
+                    let allocate = async {
+                        sleep(Duration::from_secs(5)).await;
+                        outcome
+                    };
+                    let id = ids.take(allocate).await;
+                    assert!(arrived.elapsed() <= Duration::from_secs(5));
+                    id.ok().map(|id| id.0)
+                }
+            }))
+        };
+        assert_eq!(run(Err(ResponseError::NotController.into())).await, [None; 6]);
+        assert_eq!(run(Ok(10..20)).await, [10, 11, 12, 13, 14, 15].map(Some));
+    }
 }
