@@ -12,7 +12,7 @@ use crate::{
     },
     base::{LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId, TopicPartition},
     config::RACK_AWARE_SELECTOR,
-    metadata::{self, records::BrokerEndpoint},
+    metadata::{self, MetadataImage, records::BrokerEndpoint},
     protocol::{ResponseError, StrBytes},
     replication::{Partition, Source},
     security::{Operation, Resource},
@@ -29,6 +29,14 @@ pub(crate) struct TopicRef {
 }
 
 impl TopicRef {
+    /// Copies the name. A slice would keep the whole request allocated, and a Produce request stops
+    /// counting against `queued.max.request.bytes` before its response is sent.
+    fn new(image: &MetadataImage, by_id: bool, id: Uuid, name: &str) -> Self {
+        let found = if by_id { image.topic(TopicId(id)) } else { image.topic_by_name(name) };
+        let (name, id) = found.map_or((name, TopicId(id)), |topic| (&*topic.name, topic.id));
+        Self { by_id, name: StrBytes::from_string(name.to_owned()), id }
+    }
+
     /// Whether a response's entry is this topic's.
     pub(crate) fn names(&self, name: &str, id: Uuid) -> bool {
         if self.by_id { self.id.0 == id } else { &*self.name == name }
@@ -65,15 +73,7 @@ impl RequestContext {
 impl Context {
     /// Completes what a request says of a topic with what the image says.
     pub(crate) fn topic_ref(&self, by_id: bool, id: Uuid, name: &StrBytes) -> TopicRef {
-        let image = self.image();
-        let found = if by_id { image.topic(TopicId(id)) } else { image.topic_by_name(name) };
-        match found {
-            Some(topic) => {
-                let name = StrBytes::from_string(topic.name.to_string());
-                TopicRef { by_id, name, id: topic.id }
-            }
-            None => TopicRef { by_id, name: name.clone(), id: TopicId(id) },
-        }
+        TopicRef::new(&self.image(), by_id, id, name)
     }
 
     /// The partition, if this node leads it.
@@ -171,5 +171,22 @@ impl Context {
             })
         };
         partition.nearest(is_near, from)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    #[test]
+    fn an_unknown_topic_does_not_keep_its_request_allocated() {
+        let request = Bytes::from(b"unknown, and the records".to_vec());
+        let name = StrBytes::from_utf8(request.slice(..7)).unwrap();
+        let topic = TopicRef::new(&MetadataImage::default(), false, Uuid::nil(), &name);
+        drop(name);
+        assert_eq!(&*topic.name, "unknown");
+        assert!(request.is_unique());
     }
 }
