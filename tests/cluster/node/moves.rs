@@ -1,6 +1,6 @@
 //! Replicas that move between the log directories of a node which goes on serving them.
 
-use std::time::Duration;
+use std::{fs, time::Duration};
 
 use kafka_protocol::{
     messages::{
@@ -14,11 +14,13 @@ use ottla::{
     client::{Lane, Resource, Target},
     log::{Dir as _, SimFault, SimOperation},
 };
+use tempfile::TempDir;
 use tokio::time::timeout;
 
 use crate::{
     common::{LONG, Machine, TestCluster, TestNode, eventually},
     node::faults::{SETTINGS, all, numbers, records, write},
+    quorum::operator_commands::process::{Cluster, block_on, current_binary},
 };
 
 const FIRST: &str = "/simulated";
@@ -214,4 +216,25 @@ async fn a_wish_that_cannot_be_met_is_refused_or_remembered() {
     }
     assert!(machine.first().list("").unwrap().iter().all(|entry| !entry.name.ends_with("-stray")));
     served.stop().await;
+}
+
+#[test]
+fn a_wrong_path_is_logged_once_per_request() {
+    let dir = TempDir::new().unwrap();
+    let cluster = Cluster::start(&current_binary(), dir.path(), 1);
+    let topic = AlterReplicaLogDirTopic::default()
+        .with_name(TopicName("t".into()))
+        .with_partitions((0..5_000).collect());
+    let wrong = AlterReplicaLogDir::default().with_path("/nowhere".into()).with_topics(vec![topic]);
+    let request = AlterReplicaLogDirsRequest::default().with_dirs(vec![wrong]);
+    let call = async { cluster.client().call(Target::Node(1), Lane::GENERAL, &request).await };
+    let response = block_on(call).unwrap();
+    let partitions = response.results[0].partitions.iter();
+    assert_eq!(partitions.filter(|one| one.error_code == LOG_DIR_NOT_FOUND).count(), 5_000);
+
+    cluster.stop();
+    let log = fs::read_to_string(dir.path().join("stderr.log")).unwrap();
+    let lines: Vec<_> = log.lines().filter(|line| line.contains("cannot move")).collect();
+    assert_eq!(lines.len(), 1);
+    assert!(lines[0].contains("more=4999"), "{}", lines[0]);
 }

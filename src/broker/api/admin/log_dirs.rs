@@ -44,44 +44,58 @@ pub(in crate::api) async fn alter_replica_log_dirs(
         }
     }
     let mut results = Vec::with_capacity(wanted.len());
+    // The first failure of each error code, and how many replicas have that code.
+    let mut failures = BTreeMap::new();
     for (topic, partitions) in wanted {
         let mut altered = Vec::with_capacity(partitions.len());
         for (index, path) in partitions {
-            let error_code = alter_one(context, &topic, PartitionIndex(index), path).await;
-            let result = AlterReplicaLogDirPartitionResult::default().with_partition_index(index);
-            altered.push(result.with_error_code(error_code.map_or(0, |error| error.code())));
+            let mut result =
+                AlterReplicaLogDirPartitionResult::default().with_partition_index(index);
+            if let Err((code, error)) =
+                alter_one(context, &topic, PartitionIndex(index), path).await
+            {
+                result.error_code = code.code();
+                let first = || ((topic.clone(), index, path, error), 0_usize);
+                failures.entry(code.code()).or_insert_with(first).1 += 1;
+            }
+            altered.push(result);
         }
         let result = AlterReplicaLogDirTopicResult::default().with_topic_name(topic);
         results.push(result.with_partitions(altered));
     }
+    for ((topic, partition, path, error), count) in failures.into_values() {
+        tracing::warn!(
+            topic = topic.as_str(), partition, path, %error, more = count - 1,
+            "cannot move the replica to another log directory"
+        );
+    }
     AlterReplicaLogDirsResponse::default().with_results(results)
 }
 
-/// Why a replica does not move, if it does not.
+/// Starts the move of one replica.
 async fn alter_one(
     context: &Context,
     topic: &str,
     index: PartitionIndex,
     path: &str,
-) -> Option<ResponseError> {
+) -> Result<(), (ResponseError, MoveError)> {
     let image = context.image();
     let known = image.topic_by_name(topic);
     let id = known
         .filter(|known| known.partition(index).is_some())
         .map(|known| TopicPartition { topic: known.id, partition: index });
-    let error = context.partitions.move_replica(topic, id, index, path).await.err()?;
-    tracing::warn!(
-        topic, partition = %index, path, %error,
-        "cannot move the replica to another log directory"
-    );
-    Some(match error {
+    let Err(error) = context.partitions.move_replica(topic, id, index, path).await else {
+        return Ok(());
+    };
+    let code = match error {
         MoveError::NoDirectory { .. } => ResponseError::LogDirNotFound,
         MoveError::Offline { .. } | MoveError::Log(_) => ResponseError::KafkaStorageError,
         MoveError::NoReplica if id.is_none() => ResponseError::UnknownTopicOrPartition,
         MoveError::NoReplica => ResponseError::ReplicaNotAvailable,
         MoveError::NameTooLong => ResponseError::InvalidTopicException,
         MoveError::Stopped(_) => ResponseError::UnknownServerError,
-    })
+    };
+    Err((code, error))
 }
 
 /// DescribeLogDirs 1–5. With the tag of [`lags`], leaders report the lag of their followers. With
