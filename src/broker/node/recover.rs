@@ -202,7 +202,8 @@ pub async fn recover_cluster(
     let own = survey.identity.member;
     let voters = survey.voters();
     let available = voters.iter().filter(|(_, voter)| *voter == own || running.contains(voter));
-    if available.count() > voters.len() / 2 {
+    // A sole voter gets here only to take over an object store.
+    if voters.len() > 1 && available.count() > voters.len() / 2 {
         return Err(RecoveryError::MajorityRemains(own.node_id));
     }
     let image = quorum::last_image(&stopped.store).map_err(RecoverError::from)?;

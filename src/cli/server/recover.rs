@@ -55,6 +55,12 @@ pub(in crate::cli) async fn run(args: &RecoverArgs, out: &mut Out) -> Result<(),
     print_partitions(&recovery, args, out)?;
     let lost =
         if args.lost.is_empty() { String::new() } else { format!(" --lost {}", ids(&args.lost)) };
+    if survivor.voters.len() == 1 && survivor.voters[0].node == survivor.node {
+        warn(
+            "this node is the only voter, so it needs a recovery only if it runs on a backup that \
+             is to take over the object store; that fences the original",
+        );
+    }
     out.note(&format!(
         "
 Recover only if a majority of the voters is permanently lost. If you can restart them, do that.

@@ -1,5 +1,6 @@
 //! `ottla cluster restore` and `ottla topic restore`, with real processes and a directory store.
 
+mod copies;
 mod tails;
 
 use std::{collections::BTreeMap, fs, path::Path, process::Stdio, time::Duration};
