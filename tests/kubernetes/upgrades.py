@@ -12,7 +12,7 @@ from release import Release
 from scenarios import broker_config, expect_members, start_load
 
 # Release 0.1.0 has no chart.
-COMMITS = {"0.2.0": "01075c9", "0.3.0": "9bbe448"}
+COMMITS = {"0.2.0": "01075c9", "0.3.0": "9bbe448", "0.4.0": "9d890c8"}
 PINNED = {"image": {"repository": "released", "tag": "0.3.0"}}
 
 
@@ -57,4 +57,16 @@ def suite(kubelet: Kubelet) -> Iterator[str]:
         expect(readiness_route(release), "/servingz", "the route")
         expect(release.nodes("rack"), dict(enumerate(ZONES)), "racks")
         expect(broker_config(release, "replica.selector.class").split(".")[-1], "RackAwareReplicaSelector", "the selector")
+        load.verify()
+
+    yield "the chart of 0.4.0 upgrades under load, and its brokers keep their racks"
+    values = {"image": {"repository": "released", "tag": "0.4.0"}}
+    with Release(kubelet, "previous", values) as release, ExitStack() as stack:
+        install(release, "0.4.0")
+        racks = release.nodes("rack")
+        release.create_topic("orders", 3, 3)
+        load = start_load(stack, {"bootstrap.servers": f"{release.host}:9092"})
+        release.upgrade(image={})
+        expect_members(release, 3)
+        expect(release.nodes("rack"), racks, "racks")
         load.verify()

@@ -14,6 +14,7 @@ from confluent_kafka import (
     Producer,
     TopicPartition,
 )
+from mysql_database import MySqlDatabase
 from topics import CLIENT, parse
 
 PARTITIONS = 3
@@ -116,6 +117,14 @@ def group_reader(topic: str, protocol: str) -> Iterator[list[int]]:
                 raise KafkaException(error)
         new = [record for record in records if not record.error() and is_new(record.partition(), record.offset())]
         yield [parse(record.value())["n"] for record in new]
+
+
+def table_writer(database: MySqlDatabase) -> Iterator[list[int]]:
+    """Inserts rows into the table `numbers`, two in each transaction."""
+    with database.connect() as connection:
+        for number in itertools.count(step=2):
+            connection.cursor().execute(f"INSERT INTO numbers VALUES ({number}), ({number + 1})")
+            yield [number, number + 1]
 
 
 def file_writer(path: Path) -> Iterator[list[int]]:

@@ -1,8 +1,10 @@
-"""Upgrades a cluster that the last release bootstrapped, with its workers and SQL servers, under load.
+"""Upgrades a tiered cluster that the last release bootstrapped, with its workers and SQL servers, under load.
 
-A connector reads numbers from a file, and a SQL query counts them. The checks examine the outcome.
+Connectors read numbers from a file and from MySQL, and copy a topic to an Iceberg table. A SQL query counts
+the file's numbers. The checks examine the outcome.
 """
 
+import json
 import os
 import subprocess
 import sys
@@ -12,17 +14,21 @@ from pathlib import Path
 import load
 from checks import BOOTSTRAP, expect, expect_true
 from confluent_kafka import Consumer, TopicPartition
+from lakes import Lake, read_pyiceberg
 from load import PARTITIONS, Client
+from mysql_database import FLAVORS, MySqlDatabase
 from nodes import Nodes
 from server import Server, service_settings
 from support import WORK, expect_same, run_suite, wait_for
-from topics import CLIENT, create_topic, parse, read, read_until
+from topics import CLIENT, create_topic, end_offsets, parse, payload, read, read_until
 from workers import FILE_SOURCE, FILES, STRING_CONVERTER, Worker, group_settings
 
 OLD_NODE, NEW_NODE = os.environ["OTTLA_RELEASED_BIN"], os.environ["OTTLA_BIN"]
 OLD_WORKER, NEW_WORKER = str(Path(OLD_NODE).with_name("ottla-connect")), os.environ["OTTLA_CONNECT_BIN"]
 OLD_SERVER, NEW_SERVER = str(Path(OLD_NODE).with_name("ottla-sql")), os.environ["OTTLA_SQL_BIN"]
 PROTOCOLS = ["classic", "consumer"]
+# A segment that is still being written is not evicted.
+TIERED = "remote.storage.enable=true local.retention.ms=1 segment.ms=2000"
 STATEMENTS = f"""
 CREATE STREAM lines (n INT) WITH (KAFKA_TOPIC='lines', VALUE_FORMAT='JSON');
 CREATE TABLE totals AS SELECT n % {PARTITIONS} AS k, COUNT(*) AS seen, LATEST_BY_OFFSET(n) AS n
@@ -36,13 +42,34 @@ def output(*command: str) -> str:
     return done.stdout
 
 
+def ottla(command: str) -> str:
+    return output(NEW_NODE, *command.split(), "-b", BOOTSTRAP)
+
+
+def await_eviction() -> None:
+    """Waits until the tiered topic's present records are only in the object store."""
+    ends = wait_for("the end offsets", lambda: end_offsets(["tiered"]))
+
+    def probe() -> bool:
+        [topic] = json.loads(ottla("topic describe tiered -o json"))
+        remote = {one["partition"]: one.get("remote") or {} for one in topic["partitions"]}
+        starts = {partition: state.get("local_start_offset") or 0 for partition, state in remote.items()}
+        is_evicted = all(starts[partition] >= end for (_, partition), end in ends.items())
+        expect_true(is_evicted, f"the local logs start at {starts}, and ended at {ends}")
+        return True
+
+    wait_for("uploads and eviction", probe, 240)
+
+
 class Deployment:
     """Three nodes, two workers and two SQL servers, which start on the release, and their clients."""
 
     def __init__(self, stack: ExitStack) -> None:
         self.nodes = stack.enter_context(Nodes())
-        for topic in ("idempotent", "transactional", "lines"):
+        for topic in ("idempotent", "transactional", "lines", "tiered"):
             create_topic(topic, PARTITIONS)
+        ottla("config set --brokers ottla.remote.upload.interval.ms=1000")
+        wait_for("tiered storage", lambda: ottla(f"config set --topic tiered {TIERED}") or True)
         group, service = group_settings(), service_settings()
         self.workers = [Worker(group) for _ in range(2)]
         self.servers = [Server(service) for _ in range(2)]
@@ -52,22 +79,36 @@ class Deployment:
             stack.enter_context(server)
         source = {"connector.class": FILE_SOURCE, "file": str(FILES / "lines"), "topic": "lines"}
         self.workers[0].create("lines", source | {"value.converter": STRING_CONVERTER})
+        self.database, self.lake = MySqlDatabase(FLAVORS[0]), Lake("directory")
+        self.database.sql("CREATE TABLE numbers (n int PRIMARY KEY)")
+        self.workers[0].create("mysql", self.database.cdc_config())
+        # With a task on each worker, both releases commit to one ledger.
+        sink = {"tasks.max": "2", "iceberg.control.commit.interval-ms": "1000"}
+        self.workers[0].create("iceberg", self.lake.sink_config("idempotent") | sink)
         self.servers[0].execute(STATEMENTS, {"cache.max.bytes.buffering": "0"})
         self.writers = {
             "idempotent": Client(load.idempotent_writer("idempotent")),
             "transactional": Client(load.transactional_writer("transactional")),
             "lines": Client(load.file_writer(FILES / "lines")),
+            "tiered": Client(load.idempotent_writer("tiered")),
+            "rows": Client(load.table_writer(self.database)),
         }
         self.readers = {protocol: Client(load.group_reader("idempotent", protocol)) for protocol in PROTOCOLS}
         self.await_progress()
 
     def await_progress(self) -> None:
-        """Waits until every client, the connector and the query have handled new records."""
+        """Waits until the clients, the connectors, the query and tiered storage have handled new records."""
         clients = self.writers | self.readers
         targets = {name: client.count() + 30 for name, client in clients.items()}
         for name in clients:
             wait_for(f"progress of {name}", lambda n=name: clients[n].count() >= targets[n], 240)
         read_until("TOTALS", lambda records: len(records) >= targets["lines"], 240)
+        read_until(self.database.topic("numbers"), lambda records: len(records) >= targets["rows"], 240)
+        self.lake.await_rows(targets["idempotent"])
+        await_eviction()
+        # Each leader thereby reads what both releases have uploaded.
+        numbers = sorted(parse(record.value())["n"] for record in read("tiered", targets["tiered"]))
+        expect_same(numbers[: targets["tiered"]], range(targets["tiered"]), "the tiered records")
 
     def replace_node(self, index: int, binary: str, crash: bool = False) -> None:
         self.nodes.await_healthy()
@@ -77,7 +118,7 @@ class Deployment:
         self.nodes.commands[index][0] = binary
         self.nodes.restart(index)
         # A restarted node leads no partition until an election.
-        wait_for("preferred leaders", lambda: output(NEW_NODE, "topic", "elect-leaders", "--all", "-b", BOOTSTRAP))
+        wait_for("preferred leaders", lambda: ottla("topic elect-leaders --all"))
         self.await_progress()
 
     def replace_services(self, index: int) -> None:
@@ -104,7 +145,7 @@ class Deployment:
         self.replace_node(2, NEW_NODE)
         self.replace_node(0, NEW_NODE)
         self.replace_services(1)
-        wait_for("the finalized upgrade", lambda: output(NEW_NODE, "feature", "upgrade", "-b", BOOTSTRAP))
+        wait_for("the finalized upgrade", lambda: ottla("feature upgrade"))
         self.await_progress()
         self.expect_running(NEW_NODE, NEW_WORKER, NEW_SERVER)
 
@@ -138,9 +179,28 @@ def groups() -> None:
         expect_same(by_partition(reader.finish()), by_partition(written["idempotent"]), protocol)
 
 
-def connector() -> None:
-    """the connector writes every line once"""
+def tiered_records() -> None:
+    """every tiered record is evicted, and read from the object store once, in order"""
+    await_eviction()
+    expect_same(by_partition(stored("tiered")), by_partition(written["tiered"]), "the records")
+
+
+def file_source() -> None:
+    """the file source writes every line once"""
     expect_same(sorted(stored("lines")), written["lines"], "the lines")
+
+
+def mysql_source() -> None:
+    """the MySQL source writes every row once, in order"""
+    records = read(deployment.database.topic("numbers"), len(written["rows"]))
+    expect_same([payload(record)["after"]["n"] for record in records], written["rows"], "the rows")
+
+
+def iceberg_sink() -> None:
+    """the Iceberg table has every record once"""
+    snapshot = deployment.lake.await_rows(len(written["idempotent"]))
+    rows = read_pyiceberg(deployment.lake.table(), snapshot)
+    expect_same(sorted(row["n"] for row in rows), written["idempotent"], "the rows")
 
 
 def query() -> None:
@@ -161,7 +221,7 @@ def replicas() -> None:
     output(NEW_NODE, "log", "verify", "--cluster", *(f"--dir={WORK}/ottla/node-{node}" for node in (1, 2, 3)))
 
 
-CHECKS = [idempotent_writes, transactions, groups, connector, query, replicas]
+CHECKS = [idempotent_writes, transactions, groups, tiered_records, file_source, mysql_source, iceberg_sink, query, replicas]
 
 if __name__ == "__main__":
     for old, new in [(OLD_NODE, NEW_NODE), (OLD_WORKER, NEW_WORKER), (OLD_SERVER, NEW_SERVER)]:
