@@ -68,7 +68,8 @@ impl Admission {
             (self.is_admitted, self.is_restored) = (false, false);
             return Ok(fenced(AHEAD));
         }
-        self.is_admitted |= stored.is_current(own) || !metadata.has_tokens();
+        // A recovered backup can be below the level of an original that still runs.
+        self.is_admitted |= stored.is_current(own) || !metadata.has_tokens() && stored.token == 0;
         if self.is_admitted {
             return Ok(Verdict::Admitted);
         }

@@ -274,6 +274,18 @@ async fn a_node_writes_below_level_6_and_through_the_upgrade_but_an_upgraded_cop
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_recovered_backup_below_level_6_does_not_fence_a_running_original() {
+    let (bucket, quorum) = (claimed_bucket(1).await, Quorum::new());
+    let backup = quorum.copy().below_level_6();
+    let original = Process::leader(&bucket, &quorum, "a");
+    assert_eq!(original.state_after(MINUTE).await, "ready");
+    backup.0.lock().position.generation = 2;
+    let recovered = Process::leader(&bucket, &backup, "c");
+    assert_eq!(original.state_after(5 * MINUTE).await, "ready");
+    recovered.assert_fenced("another running process");
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_formats_of_level_6_are_written_and_read() {
     let text =
         include_str!("../../../../../tests/release/fixtures/metadata-version-6-heartbeat.txt");
