@@ -101,10 +101,15 @@ impl<'a> Locked<'a> {
     /// RocksDB names no owner in its errors, and fails on a permission only after its first writes.
     fn check_access(&self, store: &Path) -> io::Result<()> {
         let entries = fs::read_dir(store).into_iter().flatten().flatten();
-        // RocksDB never reads its own log and options files back.
-        let is_read = |name: &str| !name.starts_with("LOG") && !name.starts_with("OPTIONS");
+        // Other files, such as an operator's notes, do not keep the store from opening.
+        let is_read = |name: &str| {
+            let (number, kind) = name.split_once('.').unwrap_or_default();
+            ["CURRENT", "IDENTITY"].contains(&name)
+                || name.strip_prefix("MANIFEST-").is_some_and(|rest| rest.parse::<u64>().is_ok())
+                || number.parse::<u64>().is_ok() && ["sst", "log"].contains(&kind)
+        };
         let files = entries.filter(|entry| is_read(&entry.file_name().to_string_lossy()));
-        let files = files.map(|entry| entry.path()).filter(|path| path.is_file());
+        let files = files.map(|entry| entry.path());
         let write = if self.is_writable { Access::WRITE_OK } else { Access::empty() };
         let written = [store.to_owned(), store.join("LOCK")].map(|path| (path, write));
         for (path, access) in written.into_iter().chain(files.map(|path| (path, Access::empty()))) {
@@ -263,10 +268,21 @@ impl<'a> Identified<'a> {
     }
 
     /// Runs an offline command's `write`. If root runs it, the new files get the node's owner, who
-    /// could not start the node otherwise. `write` must close the store that it opens.
+    /// could not start the node otherwise. Other users cannot give files away, and are rejected.
+    /// `write` must close the store that it opens.
     pub(super) fn keeping_owner<T>(&self, write: impl FnOnce() -> T) -> Result<T, ProcessError> {
+        let (home, user) = (self.locked.config.metadata_home(), geteuid().as_raw());
+        if let Ok(owner) = fs::metadata(home.join(META_PROPERTIES)).map(|file| file.uid())
+            && user != 0
+            && ![0, user].contains(&owner)
+        {
+            let cause = format!(
+                "it belongs to user {owner}, who may not be able to use the files that user {user} \
+                 would write. Run the command as user {owner}, or as root"
+            );
+            return Err(unusable(home, io::Error::other(cause)));
+        }
         let Some(owner) = self.owner_other_than_root() else { return Ok(write()) };
-        let home = self.locked.config.metadata_home();
         let files_of_root = || -> BTreeSet<PathBuf> {
             let folders = ["", QUORUM_DIRECTORY, STAGING_DIRECTORY].map(|name| home.join(name));
             let entries = folders.iter().flat_map(fs::read_dir).flatten().flatten();

@@ -324,11 +324,15 @@ fn every_offline_command_and_dry_run_has_a_row() {
 #[tokio::test]
 async fn a_topic_never_displaces_a_nested_directory_of_the_node() {
     let mut site = Site::new().await;
-    let layout = "log.dirs=voter,voter/disk-0/a/b\nmetadata.log.dir=voter/metadata-0";
+    let layout =
+        "log.dirs=voter,voter/disk-0/a/b,voter/linked-0/link\nmetadata.log.dir=voter/metadata-0";
     site.configure("voter", &format!("node.id=1\nottla.bootstrap.voters=1\n{layout}"));
+    fs::create_dir_all(site.path("voter/linked-0")).unwrap();
+    fs::create_dir(site.path("elsewhere")).unwrap();
+    std::os::unix::fs::symlink(site.path("elsewhere"), site.path("voter/linked-0/link")).unwrap();
     let node = site.start("voter", "").await;
     // Each new log goes to the directory with the fewest, which is the outer one while they are equal.
-    for topic in ["metadata", "disk"] {
+    for topic in ["metadata", "disk", "linked"] {
         site.expect(&format!("topic create {topic} -p 1"), Succeeds).await;
         let error = site.logged("voter", &format!("voter/{topic}-0: a log needs"), "error").await;
         assert!(error.contains("Use another topic name"), "{error}");
@@ -392,6 +396,13 @@ mod as_root {
         let plan = site.expect(recover, Succeeds).await;
         assert_unchanged(&before, &snapshot(&site.path("node")), recover);
         let token = plan.rsplit_once("--confirm ").unwrap().1.trim();
+        // A third user with access to every file.
+        site.wrapper = "setpriv --reuid=65533 --regid=65534 --clear-groups \
+                        --inh-caps=+dac_override --ambient-caps=+dac_override";
+        site.expect(&format!("{recover} --confirm {token}"), Fails("as user 65534, or as root"))
+            .await;
+        assert_unchanged(&before, &snapshot(&site.path("node")), "a third user's recovery");
+        site.wrapper = "env";
         site.expect(&format!("{recover} --confirm {token}"), Succeeds).await;
         assert_owned_by_user(&site.path("node"));
         site.wrapper = AS_USER;
@@ -403,6 +414,8 @@ mod as_root {
         site.configure("new", "node.id=7\nlog.dirs=new");
         site.expect("cluster restore -c new.properties", Succeeds).await;
         assert_owned_by_user(&site.path("new"));
+        site.expect("remote check -c new.properties", Succeeds).await;
+        assert_owned_by_user(&site.path("bucket"));
     }
 
     #[tokio::test]

@@ -142,13 +142,17 @@ fn is_log_entry(entry: &Entry) -> bool {
     !entry.is_dir && is_log_file(&entry.name)
 }
 
-/// Whether the directory `path` with these `entries` may have a lock file, at any depth.
+/// Whether the directory `path` with these `entries` may have a lock file, at any depth. A symbolic
+/// link is listed like a file, and is not searched, because it can lead anywhere.
 fn may_hold_lock(dir: &dyn Dir, path: &str, entries: &[Entry], depth: u8) -> bool {
     entries.iter().any(|entry| {
         let path = format!("{path}/{}", entry.name);
+        if !entry.is_dir {
+            let is_link = || !is_log_file(&entry.name) && dir.list(&path).is_ok();
+            return LOCK_FILES.contains(&entry.name.as_str()) || is_link();
+        }
         let is_plain = |entries: Vec<Entry>| !may_hold_lock(dir, &path, &entries, depth + 1);
-        LOCK_FILES.contains(&entry.name.as_str())
-            || entry.is_dir && (depth == NESTING_MAX || !dir.list(&path).is_ok_and(is_plain))
+        depth == NESTING_MAX || !dir.list(&path).is_ok_and(is_plain)
     })
 }
 

@@ -13,7 +13,7 @@ use std::{
     fs::{self, File, Metadata, TryLockError},
     io::{self, Write as _},
     ops::Range,
-    os::unix::fs::{FileExt, MetadataExt},
+    os::unix::fs::{FileExt, MetadataExt, lchown},
     path::{Path, PathBuf},
     sync::{Arc, Once},
     thread,
@@ -170,6 +170,7 @@ impl Files {
         when: &Condition,
     ) -> Result<Version, Failure> {
         let mut file = File::create_new(upload)?;
+        self.keep_owner(upload)?;
         body.iter().try_for_each(|part| file.write_all(part))?;
         file.sync_all()?;
         let path = self.root.join(key);
@@ -183,7 +184,9 @@ impl Files {
         let earliest = previous.map(|time| time + Duration::from_micros(1));
         file.set_modified(earliest.map_or_else(now, |earliest| earliest.max(now())))?;
         let version = version(&file.metadata()?);
-        fs::create_dir_all(path.parent().unwrap_or(&self.root))?;
+        let parent = path.parent().unwrap_or(&self.root);
+        fs::create_dir_all(parent)?;
+        self.keep_owner(parent)?;
         fs::rename(upload, &path)?;
         drop(lock);
         self.sync_directories(&path).map_err(Failure::Unsynced)?;
@@ -243,6 +246,7 @@ impl Files {
     /// Excludes every other thread and process until the file is dropped.
     fn lock(&self) -> io::Result<File> {
         let file = File::options().create(true).append(true).open(self.root.join(LOCK))?;
+        self.keep_owner(&self.root.join(LOCK))?;
         for _ in 0..LOCK_ATTEMPTS {
             match file.try_lock() {
                 Ok(()) => return Ok(file),
@@ -251,6 +255,21 @@ impl Files {
             }
         }
         Err(io::Error::other("another process holds the directory's lock"))
+    }
+
+    /// Gives what root has created on the way to `path` to the owner of the bucket, whose nodes could
+    /// not use it after root's `ottla remote check` or restore otherwise.
+    fn keep_owner(&self, path: &Path) -> io::Result<()> {
+        if !rustix::process::geteuid().is_root() {
+            return Ok(());
+        }
+        let owner = fs::metadata(&self.root)?;
+        for path in path.ancestors().take_while(|path| *path != self.root && owner.uid() != 0) {
+            if fs::symlink_metadata(path)?.uid() == 0 {
+                lchown(path, Some(owner.uid()), Some(owner.gid()))?;
+            }
+        }
+        Ok(())
     }
 
     fn sync_directories(&self, path: &Path) -> io::Result<()> {
