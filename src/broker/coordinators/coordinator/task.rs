@@ -23,6 +23,9 @@ use crate::{
 const REQUESTS_PER_TURN: usize = 256;
 /// How often the responses to callers that have timed out are dropped.
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
+/// How far requests that cannot be put off, such as joins, may exceed `max_pending_bytes`. They would
+/// otherwise add records for as long as an append hangs.
+const URGENT_EXCESS_BYTES: usize = 16 << 20;
 
 pub(super) struct Task<S: Shard> {
     pub(super) partition: PartitionIndex,
@@ -178,8 +181,8 @@ impl<S: Shard> Task<S> {
             if self.metadata.has_changed().unwrap_or(false) {
                 self.apply_metadata(pipeline);
             }
-            let is_full = pipeline.pending_bytes() >= self.settings.max_pending_bytes;
-            if is_full && S::can_be_put_off(&request) {
+            let excess = if S::can_be_put_off(&request) { 0 } else { URGENT_EXCESS_BYTES };
+            if pipeline.pending_bytes() >= self.settings.max_pending_bytes.saturating_add(excess) {
                 drop(reply.send(Err(Failure::CoordinatorNotAvailable)));
             } else {
                 let token = waiting.admit(reply);

@@ -182,6 +182,30 @@ async fn a_hung_log_keeps_no_buffer_of_a_request_that_has_timed_out() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_hung_log_ends_up_rejecting_even_urgent_requests() {
+    let groups = groups_with(Settings { max_pending_bytes: 1, ..Settings::default() });
+    let log = Arc::new(MemLog::default());
+    groups.elected(P0, LeaderEpoch(1), Arc::clone(&log) as _);
+    until_loaded(&groups).await;
+    log.is_hung.store(true, Ordering::Relaxed);
+    let partition = OffsetCommitRequestPartition::default()
+        .with_committed_metadata(Some(text(&"m".repeat(4_000))));
+    let topic = OffsetCommitRequestTopic::default()
+        .with_name(text("t").into())
+        .with_partitions((0..4_500).map(|at| partition.clone().with_partition_index(at)).collect());
+    let request = OffsetCommitRequest::default()
+        .with_group_id(text("large").into())
+        .with_generation_id_or_member_epoch(-1)
+        .with_topics(vec![topic]);
+    groups.call("large", Request::CommitOffsets { request, version: 9 }).await.unwrap_err();
+    assert_eq!(fetch(&groups, "g").await, Err(Failure::CoordinatorNotAvailable));
+
+    log.is_hung.store(false, Ordering::Relaxed);
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    fetch(&groups, "g").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn commits_that_arrive_together_share_a_batch() {
     let (groups, log) = (groups(), Arc::new(MemLog::default()));
     groups.elected(P0, LeaderEpoch(1), Arc::clone(&log) as _);
