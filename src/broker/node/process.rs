@@ -238,6 +238,9 @@ async fn serve(
     let mut interrupt =
         signal(SignalKind::interrupt()).map_err(system("install the SIGINT handler"))?;
     let hangup = signal(SignalKind::hangup()).map_err(system("install the SIGHUP handler"))?;
+    // A write beyond `ulimit -f` kills the process unless this is caught. It then fails (write(2)).
+    let file_size = SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw());
+    let _file_size = signal(file_size).map_err(system("install the SIGXFSZ handler"))?;
     let listeners = bind(&config)?;
     let (registry, readiness) = (Registry::new(), Readiness::new(READINESS));
     registry.on_render(Box::new(process_metrics));
