@@ -107,7 +107,7 @@ obstacle() {
   until [ -e "$existing/" ]; do existing=${existing%/*}; done
   find_mount "$1"
   if ! [[ -r $existing && -w $existing && -x $existing ]]; then
-    echo "user $EUID cannot write to $existing; mount it read-write, and make that user its owner"
+    echo "user $EUID cannot write to $existing; mount it read-write, make that user its owner, and set OTTLA_LOG_DIRS=$1"
   elif [[ $1 != "$log_dir" && ($mount == /tmp || ${mounts[$mount]} == temporary) ]]; then
     echo "the mount on $mount is for temporary files; set OTTLA_LOG_DIRS=$1 to store the data there"
   else
@@ -139,8 +139,9 @@ choose() {
   for candidate in "${candidates[@]}"; do
     has_ottlas_data "$candidate" || continue
     if [ -n "$chosen" ] && [ ! "$chosen" -ef "$candidate" ]; then
-      echo "error: both $chosen and $candidate have Ottla's data; set OTTLA_LOG_DIRS to this node's directories" >&2
-      exit 2
+      # Release 0.4.0 starts with such mounts, in the default directory.
+      echo "warning: both $chosen and $candidate have Ottla's data; set OTTLA_LOG_DIRS to this node's directories" >&2
+      chosen='' && return
     fi
     chosen=${chosen:-$candidate}
   done

@@ -113,7 +113,8 @@ chooses_among_several_mounts() {
   write_records -v second:/var/lib/kafka/data
   has_records "${both[@]}" -v named/_data:/var/lib/ottla
   cp -a "$work/volumes/second/." "$work/volumes/first/data"
-  does_not_start 'both /bitnami/kafka/data and /var/lib/kafka/data' "${both[@]}"
+  chooses /var/lib/ottla "${both[@]}"
+  reported 'both /bitnami/kafka/data and /var/lib/kafka/data'
 }
 
 passes_over_unfit_mounts() {
