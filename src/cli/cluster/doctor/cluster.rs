@@ -61,8 +61,9 @@ fn voters(voters: &[Voter], out: &mut Diagnosis) {
                      more failure(s)"
                 ),
                 format!(
-                    "start the node, and check its /readyz and its UDP connectivity; if it is \
-                     permanently lost, run 'ottla quorum remove-voter {node}' and add another voter"
+                    "start the node, and check its /readyz and its UDP connectivity; if its disk is \
+                     lost, start it with the same node.id and empty directories; if a spare node \
+                     replaces it, run 'ottla quorum remove-voter {node}' and add that node"
                 ),
             );
         } else if *lag > VOTER_LAG_MAX {
@@ -149,8 +150,9 @@ pub(super) fn nodes(facts: &Facts, out: &mut Diagnosis) {
             ),
             _ => (
                 "the node is fenced and does not respond at its advertised address",
-                "start the node, or check its /readyz if it is running; if it is permanently lost, \
-                 run 'ottla node unregister ID'",
+                "start the node, or check its /readyz if it is running; if its disk is lost, start \
+                 it with the same node.id and empty directories; if other nodes can take its \
+                 replicas, run 'ottla node unregister ID'",
             ),
         };
         let next = node.quorum_problem.as_deref().unwrap_or(next);
