@@ -4,6 +4,8 @@
 //! and a thread of its own, and only [`flush`] waits for the reader. Once the log has started, a
 //! server must not write to either stream in another way.
 
+#![expect(clippy::disallowed_methods, reason = "waits for a real reader, and is never simulated")]
+
 mod escape;
 mod queue;
 #[cfg(test)]
@@ -46,7 +48,10 @@ pub const DROPPED_METRIC: (&str, &str) =
 const FLUSH_STEPS: [(&[Class], Duration); 3] = [
     (&[], Duration::from_secs(2)),
     (&[Class::Ordinary], Duration::from_secs(1)),
-    (&[Class::AuditEvent, Class::AuditChange, Class::Error], Duration::from_secs(2)),
+    (
+        &[Class::Ordinary, Class::AuditEvent, Class::AuditChange, Class::Error],
+        Duration::from_secs(2),
+    ),
 ];
 /// How long text for standard output waits for the log lines that precede it.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(1);

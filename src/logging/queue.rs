@@ -23,8 +23,8 @@ use tracing_subscriber::fmt::{
 
 /// The bound of each [`Class`].
 pub(crate) const MAX_BYTES: [usize; 5] = [4 << 20, 1 << 20, 8 << 20, 16 << 20, 1 << 20];
-/// The errors that a flush never drops. Other threads may log a few after the fatal one.
-const LAST_ERRORS: usize = 4;
+/// The newest lines show why the process exits. Other threads may log a few after a fatal error.
+const LAST_LINES: usize = 4;
 /// A reader that stays too slow must not spend its time on reports of dropped lines.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_BACKOFF: Duration = Duration::from_millis(5);
@@ -159,7 +159,9 @@ impl Queue {
             let mut state = self.state.lock();
             for &class in *classes {
                 let count = state.lines[class as usize].partition_point(|it| it.sequence < mark);
-                let kept = if class == Class::Error { LAST_ERRORS } else { 0 };
+                // The last errors always stay, and other last lines until errors have to go.
+                let keeps = class == Class::Error || !classes.contains(&Class::Error);
+                let kept = if keeps { LAST_LINES } else { 0 };
                 (kept..count).for_each(|_| state.drop_oldest(class));
             }
             drop(state);

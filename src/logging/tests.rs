@@ -102,6 +102,18 @@ fn a_flush_gives_up_the_backlog_for_the_last_errors() {
 }
 
 #[test]
+fn a_slow_reader_gets_the_last_lines_of_a_clean_stop() {
+    let (queue, resume, output) = stalled();
+    for number in 0..6 {
+        queue.push(Class::Ordinary, format!("{number}\n").as_bytes());
+    }
+    queue.flush(&[(FLUSH_STEPS[1].0, Duration::ZERO)]);
+    drop(resume);
+    assert!(queue.flush(&WAIT));
+    assert_eq!(lines_of(&output).join(","), "first,dropped 2 0,2,3,4,5");
+}
+
+#[test]
 fn a_failed_write_is_counted_and_a_write_that_would_block_is_repeated() {
     use io::ErrorKind::{BrokenPipe, Interrupted, StorageFull, WouldBlock};
     let results = [Err(WouldBlock), Ok(2), Err(Interrupted), Ok(2), Ok(1), Err(StorageFull)];
