@@ -12,36 +12,51 @@ use crate::{
     snapshot::{Snapshot, binary, is_recording},
 };
 
-const SNAPSHOT: &str = "logger-names.txt";
+/// The oldest first. Modules move between releases, and names are only comparable within a release.
+const SNAPSHOTS: [&str; 2] = ["logger-names.txt", "logger-names-0.4.0.txt"];
 
 /// An entry is the target that a module's events had in a release.
 #[test]
 fn logger_names_lead_to_modules_that_log() {
     let targets = event_targets();
     if is_recording() {
-        let mut snapshot = Snapshot::load(SNAPSHOT);
-        for name in snapshot.released().iter().chain(&targets).cloned().collect::<Vec<_>>() {
-            snapshot.insert(name);
+        let [earlier @ .., mut newest] = SNAPSHOTS.map(Snapshot::load);
+        let is_new = |name: &&String| earlier.iter().all(|old| !old.released().contains(*name));
+        let new_names = targets.iter().filter(is_new);
+        for name in newest.released().iter().chain(new_names).cloned().collect::<Vec<_>>() {
+            newest.insert(name);
         }
-        snapshot.finish();
+        newest.finish();
     }
-    Snapshot::check_each(SNAPSHOT, |name| {
-        let module = target_of(name);
-        targets.iter().any(|it| *it == module || it.starts_with(&format!("{module}::")))
-    });
+    for snapshot in SNAPSHOTS {
+        Snapshot::check_each(snapshot, |name| {
+            let module = target_of(name);
+            targets.iter().any(|it| *it == module || it.starts_with(&format!("{module}::")))
+        });
+    }
 }
 
 /// A directive matches by prefix, so `ottla::tier` also selects `ottla::tier_writer`.
 #[test]
 fn a_logger_and_its_parents_select_what_they_did() {
-    let snapshot = Snapshot::load(SNAPSHOT);
-    let modules: Vec<_> = snapshot.released().iter().map(|it| (it, target_of(it))).collect();
+    let snapshots = SNAPSHOTS.map(Snapshot::load);
     // These modules log nothing themselves, but their names are prefixes of others that do.
     let mut loggers = BTreeSet::from(["ottla", "ottla_broker::share", "ottla_broker::tier"]);
-    for name in snapshot.released() {
-        loggers.extend(name.match_indices("::").map(|(end, _)| &name[..end]));
-        loggers.insert(name);
+    let mut checked = BTreeSet::new();
+    for snapshot in &snapshots {
+        for name in snapshot.released() {
+            loggers.extend(name.match_indices("::").map(|(end, _)| &name[..end]));
+            loggers.insert(name);
+        }
+        // A logger keeps the meaning that it had in its first release.
+        check_selection(loggers.difference(&checked).copied(), snapshot.released());
+        checked.clone_from(&loggers);
     }
+}
+
+/// Checks that each logger selects exactly those of `names` that start with it.
+fn check_selection<'a>(loggers: impl Iterator<Item = &'a str>, names: &BTreeSet<String>) {
+    let modules: Vec<_> = names.iter().map(|it| (it, target_of(it))).collect();
     for logger in loggers {
         let public = logger.replace("ottla_broker::", "ottla::");
         let filter: Targets = to_targets(&format!("warn,{public}=debug")).parse().unwrap();
