@@ -49,22 +49,22 @@ fn a_logger_and_its_parents_select_what_they_did() {
             loggers.insert(name);
         }
         // A logger keeps the meaning that it had in its first release.
-        check_selection(loggers.difference(&checked).copied(), snapshot.released());
+        check_selection(loggers.difference(&checked).copied().collect(), snapshot.released());
         checked.clone_from(&loggers);
     }
 }
 
 /// Checks that each logger selects exactly those of `names` that start with it.
-fn check_selection<'a>(loggers: impl Iterator<Item = &'a str>, names: &BTreeSet<String>) {
+fn check_selection(loggers: Vec<&str>, names: &BTreeSet<String>) {
     let modules: Vec<_> = names.iter().map(|it| (it, target_of(it))).collect();
     for logger in loggers {
         let public = logger.replace("ottla_broker::", "ottla::");
-        let filter: Targets = to_targets(&format!("warn,{public}=debug")).parse().unwrap();
+        let filter: Targets = to_targets(&format!("warn,{public}=debug")).parse().expect(logger);
         // The modules that moved to `ottla_service` were released under both names.
         let in_worker = moved(logger).filter(|it| it.starts_with("ottla_connect"));
         let filter = filter.with_targets(in_worker.map(|it| (it, LevelFilter::DEBUG)));
         let level = |target: &str, level: LevelFilter| {
-            filter.would_enable(target, &level.into_level().unwrap())
+            filter.would_enable(target, &level.into_level().expect("a level"))
         };
         for (name, target) in &modules {
             assert!(level(target, LevelFilter::WARN), "{public}=debug silences {target}");

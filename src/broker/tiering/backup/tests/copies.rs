@@ -297,8 +297,8 @@ async fn the_formats_of_level_6_are_written_and_read() {
     assert_eq!(bucket.peek(HEARTBEAT_KEY).unwrap(), heartbeat);
     assert_eq!(Heartbeat::read(&bucket).await.unwrap().position().token, token);
 
-    let written = crate::metadata::remote::heartbeat_record(token);
-    let crate::metadata::Record::Config(config) = &written else { panic!("{written:?}") };
+    let written = remote::heartbeat_record(token);
+    let Record::Config(config) = &written else { panic!("{written:?}") };
     let value = config.value.as_deref().unwrap();
     assert_eq!(format!("{} {} {value}", config.resource_name, config.name), record);
 }
