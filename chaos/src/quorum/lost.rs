@@ -175,7 +175,7 @@ impl Run {
 
     async fn refuses_while_alive(&mut self) -> Result<(), QuorumError> {
         // It runs, and holds its store.
-        self.refused(None, "cannot open the metadata store").await?;
+        self.refused(None, "another process is using the directory").await?;
         self.nodes.stop(SURVIVOR).await?;
         self.make(2, "without-the-survivor").await?;
         self.report.refused_alive = self.refused(None, "the metadata quorum is available").await?;
