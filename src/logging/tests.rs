@@ -223,11 +223,18 @@ fn a_fatal_panic_reaches_a_slow_reader_after_the_earlier_lines() {
     }
     assert_eq!(child.wait().unwrap().signal(), Some(Signal::ABORT.as_raw()));
     let lines: Vec<_> = text.lines().collect();
-    let [written @ .., report, panic] = &lines[..] else { panic!("{text}") };
-    for (number, line) in written.iter().enumerate() {
-        assert!(line.trim_end().ends_with(&format!(" {number}")), "{line}");
+    let [earlier @ .., panic] = &lines[..] else { panic!("{text}") };
+    // A report stands in the place of the lines that it counts.
+    let mut number = 0;
+    for line in earlier {
+        if let Some((_, counts)) = line.split_once(" lines=") {
+            number += counts.strip_suffix(" audit_lines=0").unwrap().parse::<usize>().unwrap();
+        } else {
+            assert!(line.trim_end().ends_with(&format!(" {number}")), "{line}");
+            number += 1;
+        }
     }
-    assert!(report.ends_with(&format!("lines={} audit_lines=0", CHILD_LINES - written.len())));
+    assert!(number == CHILD_LINES && earlier.len() < CHILD_LINES, "{number}");
     assert!(panic.contains("panicked at") && panic.ends_with(r": bad\ninput"), "{panic}");
 }
 

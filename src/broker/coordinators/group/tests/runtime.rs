@@ -189,15 +189,16 @@ async fn a_hung_log_ends_up_rejecting_even_urgent_requests() {
     until_loaded(&groups).await;
     log.is_hung.store(true, Ordering::Relaxed);
     let partition = OffsetCommitRequestPartition::default()
-        .with_committed_metadata(Some(text(&"m".repeat(4_000))));
-    let topic = OffsetCommitRequestTopic::default()
-        .with_name(text("t").into())
-        .with_partitions((0..4_500).map(|at| partition.clone().with_partition_index(at)).collect());
+        .with_committed_metadata(Some(text(&"m".repeat(1_500))));
+    let topic = OffsetCommitRequestTopic::default().with_name(text("t").into()).with_partitions(
+        (0..12_000).map(|at| partition.clone().with_partition_index(at)).collect(),
+    );
     let request = OffsetCommitRequest::default()
         .with_group_id(text("large").into())
         .with_generation_id_or_member_epoch(-1)
         .with_topics(vec![topic]);
-    groups.call("large", Request::CommitOffsets { request, version: 9 }).await.unwrap_err();
+    let timed_out = groups.call("large", Request::CommitOffsets { request, version: 9 }).await;
+    assert_eq!(timed_out, Err(Failure::CoordinatorNotAvailable));
     assert_eq!(fetch(&groups, "g").await, Err(Failure::CoordinatorNotAvailable));
 
     log.is_hung.store(false, Ordering::Relaxed);
