@@ -2,7 +2,7 @@
 """Stands in for the binary SLOWED_BIN, and stops each of its nodes for a tenth of the time.
 
 It checks that `scripts/compare --against` detects a slowdown on a machine. The clients and the disk continue during a
-pause, so the throughput can fall by less than a tenth.
+pause, so it must be far longer than a sync: with pauses of 10 ms, the throughput falls by only about 2 %.
 """
 
 import os
@@ -11,7 +11,7 @@ import sys
 import time
 from contextlib import suppress
 
-PERIOD_S, PAUSE_S = 0.1, 0.01
+PERIOD_S, PAUSE_S = 1.0, 0.1
 
 
 def pause_repeatedly(pidfd: int) -> None:
