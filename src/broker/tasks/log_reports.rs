@@ -13,7 +13,7 @@ use crate::{
         controller::{Request, Response},
         metadata::{LogReports, Takeover},
     },
-    replication::Partitions,
+    replication::{Partitions, ResignationCause},
 };
 
 /// The partitions in one request, which is then at most about 400 KiB.
@@ -33,7 +33,9 @@ impl LogReporter {
     /// Runs until it is aborted.
     pub(crate) async fn run(self) {
         loop {
-            let pending = self.partitions.leaderless().len() + self.partitions.resigning().len();
+            let resigning =
+                ResignationCause::ALL.map(|cause| self.partitions.resigning(cause).len());
+            let pending = self.partitions.leaderless().len() + resigning.iter().sum::<usize>();
             let requests = u32::try_from(pending.div_ceil(REQUEST_MAX)).unwrap_or(u32::MAX);
             tokio::select! {
                 () = self.partitions.wait_for_reports() => {}
@@ -49,10 +51,14 @@ impl LogReporter {
         if self.controllers.defers_log_reports() {
             return None;
         }
-        for ids in self.partitions.resigning().chunks(REQUEST_MAX) {
-            let resignations = ids.iter().copied().map(Into::into).collect();
-            self.send(&LogReports { resignations, ..LogReports::default() }).await?;
-            self.partitions.handle_resigned(ids);
+        for cause in ResignationCause::ALL {
+            let keeps_majority = cause == ResignationCause::Disk;
+            for ids in self.partitions.resigning(cause).chunks(REQUEST_MAX) {
+                let resignations = ids.iter().copied().map(Into::into).collect();
+                self.send(&LogReports { resignations, keeps_majority, ..LogReports::default() })
+                    .await?;
+                self.partitions.handle_resigned(cause, ids);
+            }
         }
         let mut index = 0;
         for partitions in self.partitions.leaderless().chunks(REQUEST_MAX) {

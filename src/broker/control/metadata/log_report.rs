@@ -17,11 +17,15 @@ pub struct LogReports {
     /// The logs of leaderless partitions.
     #[prost(message, repeated, tag = "1")]
     pub logs: Vec<LogReport>,
-    /// The replicas that resign because they are being repaired.
+    /// The replicas that resign because they are being repaired, or because of their disks.
     #[prost(message, repeated, tag = "2")]
     pub(crate) resignations: Vec<PartitionId>,
     #[prost(message, repeated, tag = "3")]
     pub(crate) takeovers: Vec<Takeover>,
+    /// Whether the resignations must leave a majority of the replicas in the ISR. Never stored, and
+    /// ignored by a controller before release 0.5.
+    #[prost(bool, tag = "4")]
+    pub(crate) keeps_majority: bool,
 }
 
 /// A follower's request to lead, because it has records that the object store has lost.

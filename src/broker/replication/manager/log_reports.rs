@@ -1,5 +1,5 @@
 //! Tracks what this node has to report to the controller: the logs of its leaderless partitions, and
-//! the replicas that resign for a repair or for lack of space.
+//! the replicas that resign for a repair or because of their disks.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -21,11 +21,31 @@ const REPORTED_EPOCHS: usize = 16;
 #[derive(Debug, Default)]
 pub(in crate::replication) struct Pending {
     leaderless: Mutex<BTreeSet<TopicPartition>>,
-    resigning: Mutex<BTreeSet<TopicPartition>>,
+    repairing: Mutex<BTreeSet<TopicPartition>>,
+    on_faulty_disks: Mutex<BTreeSet<TopicPartition>>,
     added: Notify,
 }
 
+/// Why a replica resigns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ResignationCause {
+    Repair,
+    /// Its disk is full or hangs.
+    Disk,
+}
+
+impl ResignationCause {
+    pub(crate) const ALL: [Self; 2] = [Self::Repair, Self::Disk];
+}
+
 impl Pending {
+    const fn resigning(&self, cause: ResignationCause) -> &Mutex<BTreeSet<TopicPartition>> {
+        match cause {
+            ResignationCause::Repair => &self.repairing,
+            ResignationCause::Disk => &self.on_faulty_disks,
+        }
+    }
+
     pub(in crate::replication) fn set_leaderless(&self, id: TopicPartition, is_leaderless: bool) {
         self.set(&self.leaderless, id, is_leaderless);
     }
@@ -44,13 +64,13 @@ impl Partitions {
     /// While a replica is being repaired, it resigns and does not try to rejoin the ISR.
     pub(crate) fn set_repairing(&self, id: TopicPartition, is_repairing: bool) {
         if self.lookup(id).is_some_and(|partition| partition.set_repairing(is_repairing)) {
-            self.reports.set(&self.reports.resigning, id, is_repairing);
+            self.reports.set(&self.reports.repairing, id, is_repairing);
         }
     }
 
     /// Requests that another replica leads. This one can rejoin the ISR as a follower.
     pub(crate) fn resign(&self, id: TopicPartition) {
-        self.reports.set(&self.reports.resigning, id, true);
+        self.reports.set(&self.reports.on_faulty_disks, id, true);
     }
 
     pub(crate) fn is_repairing(&self, id: TopicPartition) -> bool {
@@ -73,14 +93,14 @@ impl Partitions {
         leaderless.iter().filter_map(|id| self.lookup(*id)).collect()
     }
 
-    pub(crate) fn resigning(&self) -> Vec<TopicPartition> {
-        self.reports.resigning.lock().iter().copied().collect()
+    pub(crate) fn resigning(&self, cause: ResignationCause) -> Vec<TopicPartition> {
+        self.reports.resigning(cause).lock().iter().copied().collect()
     }
 
     /// Each repair resigns once, so that two damaged replicas do not pass the leadership back and forth.
-    pub(crate) fn handle_resigned(&self, ids: &[TopicPartition]) {
+    pub(crate) fn handle_resigned(&self, cause: ResignationCause, ids: &[TopicPartition]) {
         for id in ids {
-            self.reports.set(&self.reports.resigning, *id, false);
+            self.reports.set(self.reports.resigning(cause), *id, false);
         }
     }
 }

@@ -98,13 +98,17 @@ fn alter_one(
 /// successors fail.
 fn resign(change: &mut Change<'_>, leader: NodeId) {
     let partition = change.partition;
-    let settled = partition.replicas.len().saturating_sub(partition.adding_replicas.len());
-    let quorum = partition.min_isr(change.rules.min_isr).max(settled / 2 + 1).max(2);
     change.barred = Some(leader);
-    if change.isr.len() < quorum {
+    if change.isr.len() < quorum(partition, change.rules.min_isr) {
         change.preferred = change.isr.first().copied();
         change.isr = partition.isr.to_vec();
     }
+}
+
+/// The fewest ISR members that a leader with a slow or faulty disk or link may leave behind.
+pub(super) fn quorum(partition: &Partition, min_isr: usize) -> usize {
+    let settled = partition.replicas.len().saturating_sub(partition.adding_replicas.len());
+    partition.min_isr(min_isr).max(settled / 2 + 1).max(2)
 }
 
 /// The ISR that a leader may have.

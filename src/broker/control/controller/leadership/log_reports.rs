@@ -19,6 +19,7 @@ use tracing::warn;
 use super::{
     election::{Change, Rules},
     evidence::{Evidence, Replica},
+    isr::quorum,
 };
 use crate::control::{
     controller::{
@@ -70,7 +71,10 @@ impl Reports {
         };
         let (mut draft, mut rules) = (Draft::new(view.image), RulesByTopic::default());
         for at in reports.resignations.into_iter().map(TopicPartition::from) {
-            if let Some(record) = resign(draft.image(), at, broker.id, rules.of(view, at.topic)) {
+            let rules = rules.of(view, at.topic);
+            if let Some(record) =
+                resign(draft.image(), at, broker.id, rules, reports.keeps_majority)
+            {
                 draft.add_alone(record);
             }
         }
@@ -208,13 +212,15 @@ impl Reports {
     }
 }
 
-/// Moves the leadership off a damaged or full replica, and removes it from the ISR unless writes need
-/// it. Its acknowledgements stay valid, because any damage is below its log end.
+/// Moves the leadership off a replica, and removes it from the ISR unless writes need it or, with
+/// `keeps_majority`, a majority does. Its acknowledgements stay valid, because any damage is below its
+/// log end.
 fn resign(
     image: &MetadataImage,
     at: TopicPartition,
     node: NodeId,
     rules: Rules,
+    keeps_majority: bool,
 ) -> Option<PartitionChangeRecord> {
     let partition = image.partition(at).filter(|partition| partition.isr.contains(&node))?;
     let others: Vec<_> = partition.isr.iter().copied().filter(|other| *other != node).collect();
@@ -222,8 +228,12 @@ fn resign(
     if available == 0 {
         return None;
     }
-    let isr =
-        if available >= partition.min_isr(rules.min_isr) { others } else { partition.isr.to_vec() };
+    let needed = if keeps_majority {
+        quorum(partition, rules.min_isr)
+    } else {
+        partition.min_isr(rules.min_isr)
+    };
+    let isr = if available >= needed { others } else { partition.isr.to_vec() };
     let change = Change { isr, barred: Some(node), ..Change::of(at, partition, image, rules) };
     let mut record = change.build()?;
     // A new epoch ends the replica's subscription, so that the leader does not add it back.

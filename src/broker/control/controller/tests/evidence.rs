@@ -389,6 +389,17 @@ fn a_damaged_replica_resigns_without_blocking_writes() {
 }
 
 #[test]
+fn a_leader_with_a_faulty_disk_leaves_a_majority_in_the_isr() {
+    let mut world = cluster(&[1, 2, 3], "1");
+    for (id, leader) in [(1, 2), (2, 3)] {
+        let resignations = vec![world.at("a", 0).into()];
+        let reports = LogReports { resignations, keeps_majority: true, ..LogReports::default() };
+        world.send_reports(id, &reports);
+        assert_eq!((world.elected(), world.partition("a", 0).isr), (Some(leader), nodes(&[2, 3])));
+    }
+}
+
+#[test]
 fn only_an_in_sync_follower_of_the_current_leader_takes_over() {
     let mut world = cluster(&[1, 2, 3], "2");
     let epoch = world.partition("a", 0).leader_epoch.0;
