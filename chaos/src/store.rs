@@ -185,8 +185,15 @@ impl Store {
         seen.extend(keys.iter().cloned());
         keys.truncate(DAMAGED_MAX);
         keys.extend(rng.random_bool(0.25).then(|| manifest.clone()));
+        // Only uploads of chunks are corrupted, so the manifest shows what the store can verify.
+        let has_checksums = !matches!(self.bucket.verified_size(&manifest).await, Ok(None));
         for key in keys {
             let object = self.bucket.get(&key, None).await?;
+            // A corrupted upload must keep its wrong checksum. Rewritten, it would pass for verified,
+            // and there would be no intact version to restore after the nodes have evicted it.
+            if has_checksums && self.bucket.verified_size(&key).await?.is_none() {
+                continue;
+            }
             let (intact, mut bytes) = (object.bytes.to_vec(), object.bytes.to_vec());
             let at = rng.random_range(0..bytes.len());
             let damaged = match rng.random_range(0..4) {
