@@ -8,6 +8,7 @@ mod rule;
 
 use std::{future::pending, sync::Arc};
 
+use ottla_core::base::Planted;
 use tokio::{
     sync::watch,
     time::{Instant, sleep_until},
@@ -31,6 +32,9 @@ pub(crate) async fn run<H: Handler>(
     server: Arc<Server<H>>,
     readiness: Readiness,
 ) {
+    if Planted::of_process(&[((), "replaced-node-keeps-serving")]).is(()) {
+        return pending().await;
+    }
     // The evidence from before the first unfencing is outdated.
     let mut fenced_at = lifecycle.fenced_at.subscribe();
     let mut state = State::default();

@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use ottla_core::base::{LeaderEpoch, NodeId, TopicPartition};
+use ottla_core::base::{LeaderEpoch, NodeId, Planted, TopicPartition};
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
 
@@ -32,6 +32,24 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const FULL_HOLD: Duration = Duration::from_secs(6);
 /// An append normally goes to memory, so this is far beyond any load.
 const APPEND_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// Bugs that `chaos bugs --gray` must find.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Bug {
+    HungLeaderStays,
+    CutLeaderStays,
+}
+
+impl Bug {
+    /// Always false without the `planted-bugs` feature.
+    fn is_planted(self) -> bool {
+        let names = [
+            (Self::HungLeaderStays, "hung-leader-never-resigns"),
+            (Self::CutLeaderStays, "cut-leader-never-resigns"),
+        ];
+        Planted::of_process(&names).is(self)
+    }
+}
 
 pub(crate) struct Resignations {
     pub(crate) node: NodeId,
@@ -57,7 +75,8 @@ impl Resignations {
             let is_full = had_space_at.elapsed() > FULL_HOLD;
             if !is_full && !self.partitions.appends_hang(APPEND_TIMEOUT) {
                 resigned.clear();
-            } else if self.published.image().supports_repair() {
+            } else if self.published.image().supports_repair() && !Bug::HungLeaderStays.is_planted()
+            {
                 self.leave_disks(is_full, &mut resigned).await;
                 sleep(PROBE_TIMEOUT).await;
             }
@@ -146,7 +165,8 @@ impl Resignations {
             for replica in replicas {
                 // If the leadership returns while the fault lasts, the others have it too.
                 let Some(epoch) = replica.leader_epoch() else { continue };
-                let may_resign = resigned.get(&replica.id()).is_none_or(|first| *first == epoch);
+                let may_resign = resigned.get(&replica.id()).is_none_or(|first| *first == epoch)
+                    && !Bug::CutLeaderStays.is_planted();
                 if replica.handle_unreachable(&unreachable, may_resign) {
                     resigned.insert(replica.id(), epoch);
                 }
