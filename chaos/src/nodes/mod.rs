@@ -2,12 +2,12 @@
 //! network of the suite.
 
 mod operator;
+mod ports;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io,
-    net::{Ipv4Addr, TcpListener, UdpSocket},
     os::unix::process::ExitStatusExt as _,
     path::{Path, PathBuf},
     process::{ExitStatus, Stdio},
@@ -25,6 +25,7 @@ use tokio::{
 };
 
 pub(crate) use self::operator::Watcher;
+use self::ports::PortBlock;
 use crate::{
     certificates::Certificates,
     clock::Clocks,
@@ -94,6 +95,8 @@ pub(crate) struct Nodes {
     directory: PathBuf,
     places: BTreeMap<u32, Place>,
     running: BTreeMap<u32, Child>,
+    /// Empty if the network assigns the ports.
+    _ports: Vec<PortBlock>,
     /// None where nothing is between them.
     network: Option<Network>,
     /// None where they use directories of this machine.
@@ -124,26 +127,9 @@ pub(crate) struct Nodes {
 impl Nodes {
     /// With room for nodes 1 to `count`, none of which runs yet.
     pub(crate) fn prepare(binary: &Path, directory: &Path, count: u32) -> io::Result<Self> {
-        // Held all at once, so that they differ.
-        let mut held = Vec::new();
-        let mut places = BTreeMap::new();
-        for node in 1..=count {
-            let tcp = [(); 3].map(|()| TcpListener::bind(("127.0.0.1", 0)));
-            let [kafka, http, registry] = tcp;
-            let (kafka, http, registry) = (kafka?, http?, registry?);
-            let cluster = UdpSocket::bind(("127.0.0.1", 0))?;
-            let place = Place {
-                host: Ipv4Addr::LOCALHOST.into(),
-                told: Ipv4Addr::LOCALHOST.into(),
-                kafka: kafka.local_addr()?.port(),
-                http: http.local_addr()?.port(),
-                registry: registry.local_addr()?.port(),
-                cluster: cluster.local_addr()?.port(),
-            };
-            places.insert(node, place);
-            held.push((kafka, http, registry, cluster));
-        }
-        Ok(Self::at(places, None, binary, directory))
+        let blocks = ports::reserve(count as usize)?;
+        let places = (1..=count).zip(blocks.iter().map(PortBlock::place)).collect();
+        Ok(Self { _ports: blocks, ..Self::at(places, None, binary, directory) })
     }
 
     /// The same, each node in its place of `network`, which has room for `count`.
@@ -168,6 +154,7 @@ impl Nodes {
             directory: directory.to_owned(),
             places,
             running: BTreeMap::new(),
+            _ports: Vec::new(),
             network,
             disks: None,
             has_two_directories: false,
