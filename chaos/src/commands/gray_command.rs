@@ -20,7 +20,7 @@ use clap::Args;
 
 use crate::{
     COULD_NOT_RUN, Place, REPORTS,
-    commands::{children, simulate::in_parallel},
+    commands::{children, seeds::Seeds, simulate::in_parallel},
     show, unless_ended, until_ended,
 };
 
@@ -40,12 +40,8 @@ pub(crate) struct GrayArgs {
     /// Simulate the cluster instead of starting real processes; a seed replays a run exactly
     #[arg(long)]
     sim: bool,
-    /// Number of seeds to run for each case
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
-    seeds: u64,
-    /// First seed
-    #[arg(long, default_value_t = 0)]
-    seed: u64,
+    #[command(flatten)]
+    seeds: Seeds,
     /// Combine each case with a second one, which the seed chooses
     #[arg(long)]
     pairs: bool,
@@ -138,8 +134,6 @@ pub(crate) fn run(args: GrayArgs) -> anyhow::Result<bool> {
 }
 
 fn jobs(args: &GrayArgs, table: &toml::Table) -> anyhow::Result<Vec<Job>> {
-    let end =
-        args.seed.checked_add(args.seeds).context("the last seed is too large; lower --seed")?;
     let all: Vec<String> = table.keys().cloned().collect();
     let mut jobs = Vec::new();
     for case in if args.cases.is_empty() { &all } else { &args.cases } {
@@ -149,7 +143,7 @@ fn jobs(args: &GrayArgs, table: &toml::Table) -> anyhow::Result<Vec<Job>> {
         let later =
             all.iter().cycle().skip(all.iter().take_while(|name| *name != case).count() + 1);
         let partners: Vec<&String> = later.take(all.len() - 1).collect();
-        for seed in args.seed..end {
+        for seed in args.seeds.range()? {
             let partner = partners[(seed % partners.len() as u64) as usize];
             let name = if args.pairs { format!("{case}+{partner}") } else { case.clone() };
             let mut nodes = 3;

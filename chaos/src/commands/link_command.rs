@@ -3,7 +3,6 @@
 use std::{
     ffi::OsStr,
     fs,
-    ops::Range,
     path::{Path, PathBuf},
     process::{Child, Output, Stdio},
 };
@@ -17,7 +16,7 @@ use clap::Args;
 
 use crate::{
     Place,
-    commands::{children, simulate::in_parallel},
+    commands::{children, seeds::Seeds, simulate::in_parallel},
     show, unless_ended, until_ended,
 };
 
@@ -26,12 +25,8 @@ pub(crate) struct LinkArgs {
     /// Simulate the clusters instead of starting real processes; a seed replays a run exactly
     #[arg(long)]
     sim: bool,
-    /// Number of seeds to run
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
-    seeds: u64,
-    /// First seed
-    #[arg(long, default_value_t = 0)]
-    seed: u64,
+    #[command(flatten)]
+    seeds: Seeds,
     /// Number of simulated seeds to run in parallel
     #[arg(long, default_value_t = 2)]
     jobs: usize,
@@ -59,10 +54,6 @@ fn seconds(text: &str) -> Result<f64, String> {
 }
 
 impl LinkArgs {
-    fn seed_range(&self) -> Range<u64> {
-        self.seed..self.seed.saturating_add(self.seeds)
-    }
-
     fn config(&self, seed: u64) -> LinkConfig {
         LinkConfig::new(seed, self.seconds, self.ending)
     }
@@ -90,7 +81,7 @@ pub(crate) fn run(args: &LinkArgs) -> anyhow::Result<bool> {
     for seed in &failed {
         println!("seed {seed} fails; reproduce with: chaos {}", args.words(*seed));
     }
-    println!("{} of {} seeds passed", args.seeds - failed.len() as u64, args.seeds);
+    println!("{} of {} seeds passed", args.seeds.count - failed.len() as u64, args.seeds.count);
     Ok(failed.is_empty())
 }
 
@@ -107,7 +98,7 @@ fn run_directory(dir: &Path, is_simulated: bool, seed: u64) -> PathBuf {
 fn run_all_live(args: &LinkArgs) -> anyhow::Result<Vec<u64>> {
     let binary = kill::binary()?;
     let mut failed = Vec::new();
-    for seed in args.seed_range() {
+    for seed in args.seeds.range()? {
         let place = Place::new(args.dir.as_deref())?;
         let directory = run_directory(&place.path, false, seed);
         ensure!(!directory.exists(), "{} exists; remove it or change --dir", directory.display());
@@ -129,16 +120,16 @@ fn run_all_live(args: &LinkArgs) -> anyhow::Result<Vec<u64>> {
 }
 
 fn simulate_here(args: &LinkArgs, pki: &Path) -> anyhow::Result<bool> {
-    let config = args.config(args.seed);
+    let config = args.config(args.seeds.first);
     let (report, trace) = link::simulate(config, pki, args.trace)?;
     trace.lines().iter().for_each(|line| println!("{line}"));
-    println!("seed {}, {}: {:?}, {trace:?}", args.seed, config.ending.name(), report.counts);
+    println!("seed {}, {}: {:?}, {trace:?}", args.seeds.first, config.ending.name(), report.counts);
     if !report.anomalies.is_empty() {
         report.timeline.iter().for_each(|line| println!("  {line}"));
     }
     show_failure(&report);
     if let Some(dir) = &args.dir {
-        save(&report, &report_file(dir, true, args.seed))?;
+        save(&report, &report_file(dir, true, args.seeds.first))?;
     }
     Ok(report.anomalies.is_empty())
 }
@@ -158,16 +149,21 @@ fn simulate_all(args: &LinkArgs, scratch: &Path) -> anyhow::Result<Vec<u64>> {
         children::start(&mut command).context("cannot start a simulation process")
     };
     let mut failed = Vec::new();
-    in_parallel(args.seed_range(), args.jobs, start, |seed, Output { status, stdout, stderr }| {
-        print!("{}", String::from_utf8_lossy(&stdout));
-        let errors = String::from_utf8_lossy(&stderr);
-        ensure!(status.code() != Some(crate::COULD_NOT_RUN.into()), "seed {seed}: {errors}");
-        if !status.success() {
-            eprintln!("{errors}seed {seed}: {status}");
-            failed.push(seed);
-        }
-        Ok(())
-    })?;
+    in_parallel(
+        args.seeds.range()?,
+        args.jobs,
+        start,
+        |seed, Output { status, stdout, stderr }| {
+            print!("{}", String::from_utf8_lossy(&stdout));
+            let errors = String::from_utf8_lossy(&stderr);
+            ensure!(status.code() != Some(crate::COULD_NOT_RUN.into()), "seed {seed}: {errors}");
+            if !status.success() {
+                eprintln!("{errors}seed {seed}: {status}");
+                failed.push(seed);
+            }
+            Ok(())
+        },
+    )?;
     Ok(failed)
 }
 

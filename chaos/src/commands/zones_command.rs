@@ -2,7 +2,6 @@
 
 use std::{
     fs,
-    ops::Range,
     path::{Path, PathBuf},
     process::{self, Child, Stdio},
 };
@@ -16,7 +15,7 @@ use clap::Args;
 
 use crate::{
     COULD_NOT_RUN, Output, Place,
-    commands::{children, simulate::in_parallel},
+    commands::{children, seeds::Seeds, simulate::in_parallel},
     unless_ended, until_ended,
 };
 
@@ -25,12 +24,8 @@ pub(crate) struct ZonesArgs {
     /// Simulate the cluster instead of starting real processes; a seed replays a run exactly
     #[arg(long)]
     sim: bool,
-    /// Number of seeds to run
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
-    seeds: u64,
-    /// First seed
-    #[arg(long, default_value_t = 0)]
-    seed: u64,
+    #[command(flatten)]
+    seeds: Seeds,
     #[command(flatten)]
     options: Options,
     /// Number of simulations to run in parallel
@@ -52,10 +47,6 @@ pub(crate) struct ZonesArgs {
 }
 
 impl ZonesArgs {
-    fn seed_range(&self) -> Range<u64> {
-        self.seed..self.seed + self.seeds
-    }
-
     fn plan(&self, seed: u64) -> anyhow::Result<Plan> {
         Plan::new(&self.options, seed, self.sim)
     }
@@ -72,8 +63,7 @@ impl ZonesArgs {
 
 /// Returns whether every seed passed.
 pub(crate) fn run(args: ZonesArgs) -> anyhow::Result<bool> {
-    let (seeds, output) = (args.seeds, args.output);
-    ensure!(args.seed.checked_add(seeds).is_some(), "the last seed is too large; lower --seed");
+    let (seeds, output) = (args.seeds.count, args.output);
     let failed = if args.sim {
         let scratch = Place::new(None)?;
         let at = scratch.path;
@@ -101,7 +91,7 @@ fn print_progress(line: &str) {
 fn run_all_live(args: &ZonesArgs) -> anyhow::Result<Vec<Plan>> {
     let binary = kill::binary()?;
     let mut failed = Vec::new();
-    for seed in args.seed_range() {
+    for seed in args.seeds.range()? {
         let (plan, place) = (args.plan(seed)?, Place::new(args.dir.as_deref())?);
         let directory = std::path::absolute(place.path.join(format!("zones-seed-{seed}")))?;
         ensure!(!directory.exists(), "{} exists; remove it or change --dir", directory.display());
@@ -116,7 +106,8 @@ fn run_all_live(args: &ZonesArgs) -> anyhow::Result<Vec<Plan>> {
 }
 
 fn simulate_here(args: &ZonesArgs, pki: &Path) -> anyhow::Result<bool> {
-    let (report, trace) = zones::simulate(&args.plan(args.seed)?, pki, args.trace, print_progress)?;
+    let (report, trace) =
+        zones::simulate(&args.plan(args.seeds.first)?, pki, args.trace, print_progress)?;
     trace.lines().iter().for_each(|line| println!("{line}"));
     args.show(&report)
 }
@@ -136,14 +127,14 @@ fn simulate_all(args: &ZonesArgs, scratch: &Path) -> anyhow::Result<Vec<Plan>> {
         children::start(&mut command).context("cannot start a simulation process")
     };
     let mut failed = Vec::new();
-    in_parallel(args.seed_range(), args.jobs, start, |seed, output| {
+    in_parallel(args.seeds.range()?, args.jobs, start, |seed, output| {
         let process::Output { status, stdout, stderr } = output;
         let timeline = String::from_utf8_lossy(&stderr);
         ensure!(status.code() != Some(COULD_NOT_RUN.into()), "seed {seed}: {timeline}");
         if !status.success() {
             eprintln!("{timeline}seed {seed}: {status}");
             failed.push(args.plan(seed)?);
-        } else if args.seeds == 1 {
+        } else if args.seeds.count == 1 {
             eprint!("{timeline}");
         }
         print!("{}", String::from_utf8_lossy(&stdout));
