@@ -67,6 +67,13 @@ struct Job {
     is_simulated: bool,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Passed,
+    Skipped,
+    Failed,
+}
+
 impl Job {
     fn scenario(&self) -> Scenario {
         let (name, description) = (format!("gray/{}", self.name), "A node half fails".to_owned());
@@ -78,18 +85,23 @@ impl Job {
         format!("scripts/chaos gray {}{sim} --seed {}", self.name, self.seed)
     }
 
-    /// Prints the verdict, and keeps the report of a failed run. Returns whether it passed.
-    fn conclude(&self, report: &Report, ops: &[Op], dir: &Path) -> anyhow::Result<bool> {
+    /// A simulation's parent process also recognises a skipped run by this line.
+    fn skipped_line(&self) -> String {
+        format!("{}, seed {}: skipped", self.name, self.seed)
+    }
+
+    /// Prints the verdict, and keeps the report of a failed run.
+    fn conclude(&self, report: &Report, ops: &[Op], dir: &Path) -> anyhow::Result<Verdict> {
         let Self { name, seed, .. } = self;
         let stall = format!("longest stall {:.1} s", report.longest_gap_ms as f64 / 1_000.0);
         match (report.holds(), report.events.is_empty()) {
-            (true, true) => println!("{name}, seed {seed}: skipped"),
+            (true, true) => println!("{}", self.skipped_line()),
             (true, false) => println!("{name}, seed {seed}: passed, {stall}"),
             (false, _) => println!("{name}, seed {seed}: FAILED, {stall}"),
         }
         report.left_out.iter().for_each(|reason| println!("  skipped: {reason}"));
         if report.holds() {
-            return Ok(true);
+            return Ok(if report.events.is_empty() { Verdict::Skipped } else { Verdict::Passed });
         }
         for event in &report.events {
             println!("  {} ms: {}, node {:?}", event.from_ms, event.what, event.nodes);
@@ -102,7 +114,7 @@ impl Job {
         fs::write(dir.join("report.html"), report.to_html(ops))?;
         history::write_ops(&dir.join("history.jsonl"), ops)?;
         println!("  report: {}; reproduce with: {}", dir.display(), report.repeat);
-        Ok(false)
+        Ok(Verdict::Failed)
     }
 }
 
@@ -114,22 +126,30 @@ pub(crate) fn run(args: GrayArgs) -> anyhow::Result<bool> {
         return Ok(true);
     }
     let jobs = jobs(&args, &table)?;
-    let count = jobs.len();
-    let failed = if args.sim {
+    let verdicts = if args.sim {
         let scratch = Place::new(None)?;
         let at = scratch.path;
         if args.here {
-            return unless_ended(move || simulate_here(&args, &jobs[0], &at))?;
+            let verdict = unless_ended(move || simulate_here(&args, &jobs[0], &at))??;
+            return Ok(verdict != Verdict::Failed);
         }
         unless_ended(move || simulate_all(&args, &jobs, &at))??
     } else {
-        let mut failed = 0;
-        for job in &jobs {
-            failed += usize::from(!run_live(&args, job)?);
-        }
-        failed
+        jobs.iter().map(|job| run_live(&args, job)).collect::<anyhow::Result<Vec<_>>>()?
     };
-    println!("{failed} of {count} runs failed");
+    summarize(&verdicts)
+}
+
+/// Returns whether no run failed, or an error if none injected a fault.
+fn summarize(verdicts: &[Verdict]) -> anyhow::Result<bool> {
+    let count = |wanted: Verdict| verdicts.iter().filter(|verdict| **verdict == wanted).count();
+    let (failed, skipped) = (count(Verdict::Failed), count(Verdict::Skipped));
+    ensure!(
+        skipped < verdicts.len(),
+        "nothing was tested, because no run could inject its faults; provide what the `skipped` \
+         lines name, or choose other cases"
+    );
+    println!("{failed} of {} runs failed, {skipped} skipped", verdicts.len());
     Ok(failed == 0)
 }
 
@@ -158,7 +178,7 @@ fn jobs(args: &GrayArgs, table: &toml::Table) -> anyhow::Result<Vec<Job>> {
     Ok(jobs)
 }
 
-fn run_live(args: &GrayArgs, job: &Job) -> anyhow::Result<bool> {
+fn run_live(args: &GrayArgs, job: &Job) -> anyhow::Result<Verdict> {
     let place = Place::new(None)?;
     let config = RunConfig {
         binary: kill::binary()?,
@@ -174,19 +194,20 @@ fn run_live(args: &GrayArgs, job: &Job) -> anyhow::Result<bool> {
         seed: job.seed,
         repeat: job.repeat(),
     };
-    let passed = match until_ended(run::run(&config, |line| eprintln!("  {line}")))? {
+    let verdict = match until_ended(run::run(&config, |line| eprintln!("  {line}")))? {
         Ok(outcome) => job.conclude(&outcome.report, &outcome.ops, &args.dir)?,
         // Dead seeds can keep the cluster from forming, and the other cases should still run.
         Err(error) => {
             let error = anyhow::Error::from(error);
             println!("{}, seed {}: FAILED to run: {error:#}", job.name, job.seed);
-            false
+            Verdict::Failed
         }
     };
-    Ok(place.keep_unless(passed))
+    place.keep_unless(verdict != Verdict::Failed);
+    Ok(verdict)
 }
 
-fn simulate_here(args: &GrayArgs, job: &Job, pki: &Path) -> anyhow::Result<bool> {
+fn simulate_here(args: &GrayArgs, job: &Job, pki: &Path) -> anyhow::Result<Verdict> {
     let config = ClusterConfig {
         seed: job.seed,
         nodes: job.nodes,
@@ -201,8 +222,8 @@ fn simulate_here(args: &GrayArgs, job: &Job, pki: &Path) -> anyhow::Result<bool>
     job.conclude(&outcome.report, &outcome.ops, &args.dir)
 }
 
-/// Runs each job in its own process, as `chaos sim` does. Returns how many failed.
-fn simulate_all(args: &GrayArgs, jobs: &[Job], scratch: &Path) -> anyhow::Result<usize> {
+/// Runs each job in its own process, as `chaos sim` does.
+fn simulate_all(args: &GrayArgs, jobs: &[Job], scratch: &Path) -> anyhow::Result<Vec<Verdict>> {
     let start = |index: u64| -> anyhow::Result<Child> {
         let Job { name, seed, .. } = &jobs[index as usize];
         let mut command = children::this_program()?;
@@ -217,17 +238,34 @@ fn simulate_all(args: &GrayArgs, jobs: &[Job], scratch: &Path) -> anyhow::Result
             .stderr(Stdio::piped());
         children::start(&mut command).context("cannot start a simulation process")
     };
-    let mut failed = 0;
+    let mut verdicts = Vec::new();
     in_parallel(0..jobs.len() as u64, args.jobs, start, |index, output| {
         let (job, status) = (&jobs[index as usize], output.status);
         let errors = String::from_utf8_lossy(&output.stderr);
         ensure!(status.code() != Some(COULD_NOT_RUN.into()), "{}: {errors}", job.repeat());
-        print!("{}", String::from_utf8_lossy(&output.stdout));
+        let printed = String::from_utf8_lossy(&output.stdout);
+        print!("{printed}");
         if !matches!(status.code(), Some(0 | 1)) {
             println!("{}, seed {}: FAILED, {status}\n{errors}", job.name, job.seed);
         }
-        failed += usize::from(!status.success());
+        verdicts.push(match (status.success(), printed.contains(&job.skipped_line())) {
+            (true, true) => Verdict::Skipped,
+            (true, false) => Verdict::Passed,
+            (false, _) => Verdict::Failed,
+        });
         Ok(())
     })?;
-    Ok(failed)
+    Ok(verdicts)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn skipping_every_run_is_an_error() {
+        assert!(summarize(&[Verdict::Skipped, Verdict::Skipped]).is_err());
+        assert!(summarize(&[Verdict::Skipped, Verdict::Passed]).unwrap());
+        assert!(!summarize(&[Verdict::Skipped, Verdict::Failed]).unwrap());
+    }
 }
