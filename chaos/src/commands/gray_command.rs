@@ -26,6 +26,8 @@ use crate::{
 
 /// The library reads the faults and bounds. This command needs only the names and sizes.
 const CASES: &str = include_str!("../../gray-cases.toml");
+/// The simulation skips these cases, so `--pairs` spends no seed on them.
+const LIVE_ONLY: [&str; 2] = ["dead-seeds", "unread-log"];
 /// Low enough for unoptimised nodes on two cores to have a steady latency.
 const LIVE_RECORDS_PER_SECOND: u32 = 200;
 
@@ -42,7 +44,7 @@ pub(crate) struct GrayArgs {
     sim: bool,
     #[command(flatten)]
     seeds: Seeds,
-    /// Combine each case with a second one, which the seed chooses
+    /// Run one pair of cases per seed, in rotation, instead of each case with every seed
     #[arg(long)]
     pairs: bool,
     /// Number of simulations to run in parallel
@@ -154,28 +156,44 @@ fn summarize(verdicts: &[Verdict]) -> anyhow::Result<bool> {
 }
 
 fn jobs(args: &GrayArgs, table: &toml::Table) -> anyhow::Result<Vec<Job>> {
-    let all: Vec<String> = table.keys().cloned().collect();
-    let mut jobs = Vec::new();
-    for case in if args.cases.is_empty() { &all } else { &args.cases } {
-        let parts = case.split('+').count() + usize::from(args.pairs);
-        ensure!(parts <= 2, "{case}: at most two cases run at once; remove one, or --pairs");
-        // Starts behind the case itself, so that one seed gives each case another partner.
-        let later =
-            all.iter().cycle().skip(all.iter().take_while(|name| *name != case).count() + 1);
-        let partners: Vec<&String> = later.take(all.len() - 1).collect();
-        for seed in args.seeds.range()? {
-            let partner = partners[(seed % partners.len() as u64) as usize];
-            let name = if args.pairs { format!("{case}+{partner}") } else { case.clone() };
-            let mut nodes = 3;
-            for part in name.split('+') {
-                let unknown = || format!("unknown case {part}; use one of {}", all.join(", "));
-                let least = table.get(part).with_context(unknown)?.get("nodes");
-                nodes = least.and_then(toml::Value::as_integer).unwrap_or(0).max(nodes);
-            }
-            jobs.push(Job { name, seed, nodes: u32::try_from(nodes)?, is_simulated: args.sim });
-        }
+    let all: Vec<&str> = table.keys().map(String::as_str).collect();
+    let mut eligible = all.clone();
+    if args.sim && args.pairs {
+        eligible.retain(|case| !LIVE_ONLY.contains(case));
     }
-    Ok(jobs)
+    let named: Vec<&str> = args.cases.iter().map(String::as_str).collect();
+    let cases = if named.is_empty() { &eligible } else { &named };
+    let job = |name: String, seed: u64| -> anyhow::Result<Job> {
+        let parts = name.split('+').count();
+        ensure!(parts <= 2, "{name}: at most two cases run at once; remove one, or --pairs");
+        let mut nodes = 3;
+        for part in name.split('+') {
+            let unknown = || format!("unknown case {part}; use one of {}", all.join(", "));
+            let least = table.get(part).with_context(unknown)?.get("nodes");
+            nodes = least.and_then(toml::Value::as_integer).unwrap_or(0).max(nodes);
+        }
+        Ok(Job { name, seed, nodes: u32::try_from(nodes)?, is_simulated: args.sim })
+    };
+    // Rejects a misspelt case even if no seed chooses it.
+    for case in cases {
+        job((*case).to_owned(), 0)?;
+    }
+    let seeds = args.seeds.range()?;
+    if args.pairs {
+        return seeds.map(|seed| job(pair(cases, &eligible, seed), seed)).collect();
+    }
+    let runs = cases.iter().flat_map(|case| seeds.clone().map(move |seed| (*case, seed)));
+    runs.map(|(case, seed)| job(case.to_owned(), seed)).collect()
+}
+
+/// Consecutive seeds rotate over `cases`, and each round moves on to every case's next partner.
+/// The pair depends only on the seed, so several processes can split a range of seeds.
+fn pair(cases: &[&str], partners: &[&str], seed: u64) -> String {
+    let (round, index) = (seed / cases.len() as u64, seed % cases.len() as u64);
+    let case = cases[index as usize];
+    let own = partners.iter().position(|partner| *partner == case).unwrap_or(0);
+    let distance = 1 + (round % (partners.len() as u64 - 1)) as usize;
+    format!("{case}+{}", partners[(own + distance) % partners.len()])
 }
 
 fn run_live(args: &GrayArgs, job: &Job) -> anyhow::Result<Verdict> {
@@ -260,7 +278,21 @@ fn simulate_all(args: &GrayArgs, jobs: &[Job], scratch: &Path) -> anyhow::Result
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
+
+    #[test]
+    fn seeds_cover_every_pair_before_one_repeats() {
+        let cases = ["a", "b", "c", "d"];
+        let names: Vec<String> = (0..12).map(|seed| pair(&cases, &cases, seed)).collect();
+        assert_eq!(names[..6], ["a+b", "b+c", "c+d", "d+a", "a+c", "b+d"]);
+        assert_eq!(names.iter().collect::<BTreeSet<_>>().len(), 12);
+        assert_eq!(
+            [0, 1, 2, 3].map(|seed| pair(&["c"], &cases, seed)),
+            ["c+d", "c+a", "c+b", "c+d"]
+        );
+    }
 
     #[test]
     fn skipping_every_run_is_an_error() {
