@@ -32,6 +32,9 @@ pub(crate) struct BugsArgs {
     /// Plant the bugs of damage repair instead, in the simulation
     #[arg(long, conflicts_with_all = ["workload", "link"])]
     damage: bool,
+    /// Plant the bugs of half-failed nodes instead, in the simulation
+    #[arg(long, conflicts_with_all = ["workload", "link", "damage"])]
+    gray: bool,
     /// Maximum number of runs per bug
     #[arg(long, default_value_t = 10)]
     runs: u64,
@@ -112,6 +115,19 @@ const DAMAGE: [(&str, &str); 4] = [
     ("repair-stops-early", "closed-segment:remove/follower/clean"),
 ];
 
+/// Every violation of liveness is [`Kind::Unavailable`], so only its message identifies it.
+const STALL: &str = "stalled for";
+const LATENCY: &str = "the median write takes";
+const ISR_CHANGES: &str = "the ISR changed";
+
+/// The bugs that `chaos gray` must find, each with its case and the violations that reveal it.
+const GRAY: [(&str, &str, &[&str]); 4] = [
+    ("slow-return-without-backoff", "flapping-disk", &[ISR_CHANGES]),
+    ("replaced-node-keeps-serving", "hung-metadata-sync", &[STALL]),
+    ("cut-leader-never-resigns", "cut-from-followers", &[STALL]),
+    ("hung-leader-never-resigns", "hung-data-write", &[STALL, LATENCY]),
+];
+
 /// What a node logs when it enables a bug.
 const CONFESSION: &str = "an injected bug is enabled";
 
@@ -134,12 +150,13 @@ fn all(args: &BugsArgs, scratch: &Path) -> anyhow::Result<bool> {
     };
     let known: Vec<_> = match in_simulation {
         _ if args.damage => DAMAGE.map(|(name, _)| name).to_vec(),
+        _ if args.gray => GRAY.map(|(name, ..)| name).to_vec(),
         Some(bugs) => bugs.iter().map(|(name, _)| *name).collect(),
         None => [&PLANTED.map(|it| it.0)[..], &SIMULATED.map(|it| it.0)].concat(),
     };
     if !known.iter().any(|name| wanted(name)) {
         bail!(
-            "unknown bug; use one of {}, another --workload, --link or --damage",
+            "unknown bug; use one of {}, another --workload, --link, --damage or --gray",
             known.join(", ")
         );
     }
@@ -151,6 +168,9 @@ fn all(args: &BugsArgs, scratch: &Path) -> anyhow::Result<bool> {
             let seed = args.seed + run - 1;
             let (kinds, place) = if args.damage {
                 (damaged(bug, DAMAGE[index].1, seed, scratch)?, format!("seed {seed}"))
+            } else if args.gray {
+                let (_, case, violations) = GRAY[index];
+                (half_failed(bug, case, violations, seed, scratch)?, format!("{case}, seed {seed}"))
             } else if let Some(bugs) = in_simulation {
                 (simulated(args, bug, bugs[index].1, seed, scratch)?, format!("seed {seed}"))
             } else if let Some((_, kinds)) = SIMULATED.iter().find(|(name, _)| *name == bug) {
@@ -252,6 +272,50 @@ fn damaged(bug: &str, cell: &str, seed: u64, scratch: &Path) -> anyhow::Result<V
         Some(_) => check_enabled(bug, &output)?,
         // An assertion aborted the simulation.
         None => kinds.extend([Kind::NodeFailed]),
+    }
+    if !kinds.is_empty() && !run(None)?.status.success() {
+        bail!("`chaos {words}` also fails without a planted bug");
+    }
+    Ok(kinds.into_iter().collect())
+}
+
+/// The kinds of the `expected` violations in one seed of a gray case. The same seed must pass
+/// without the bug.
+fn half_failed(
+    bug: &str,
+    case: &str,
+    expected: &[&str],
+    seed: u64,
+    scratch: &Path,
+) -> anyhow::Result<Vec<Kind>> {
+    let directory = tempfile::tempdir_in(scratch)?;
+    let words = format!("gray {case} --sim --seed {seed}");
+    let run = |bug: Option<&str>| {
+        let mut command = children::this_program()?;
+        command
+            .args(words.split(' '))
+            .args(["--here", "--trace", "--dir"])
+            .arg(directory.path())
+            .envs(bug.map(|bug| ("OTTLA_PLANTED_BUG", bug)))
+            .env("TMPDIR", scratch)
+            .stdout(Stdio::piped());
+        anyhow::Ok(children::output(children::start(&mut command)?)?)
+    };
+    let planted = run(Some(bug))?;
+    if !matches!(planted.status.code(), Some(0 | 1)) {
+        bail!("`chaos {words}` reached no verdict with {bug}: {}", planted.status);
+    }
+    check_enabled(bug, &String::from_utf8_lossy(&planted.stdout))?;
+    let mut kinds = BTreeSet::new();
+    // Only a failed run leaves a report.
+    for entry in fs::read_dir(directory.path())? {
+        let report: Verdict =
+            serde_json::from_slice(&fs::read(entry?.path().join("report.json"))?)?;
+        for anomaly in report.anomalies {
+            if expected.iter().any(|phrase| anomaly.says.contains(*phrase)) {
+                kinds.insert(anomaly.kind);
+            }
+        }
     }
     if !kinds.is_empty() && !run(None)?.status.success() {
         bail!("`chaos {words}` also fails without a planted bug");
