@@ -3,14 +3,14 @@
 //! A *probe* is an end offset of the leader's log. The replica is *late* if it acknowledges a probe
 //! long after a quorum did, both in absolute terms and compared with the time that the quorum took.
 //! So a partition whose replicas are all slow has no late one. A replica is *slow* once it has been
-//! late for [`PATIENCE_MS`] without a timely probe in between.
+//! late for [`SLOW_AFTER_MS`] without a timely probe in between.
 
 use ottla_core::base::Offset;
 
 /// A replica is late only if it trails the quorum by this many times the quorum's own latency.
 const RATIO: u64 = 10;
-const PATIENCE_MS: u64 = 1_000;
-/// The most that one acknowledged probe counts, so that a pause of the leader makes nobody slow.
+const SLOW_AFTER_MS: u64 = 1_000;
+/// The most that one acknowledged probe counts, so that a pause of the leader makes no replica slow.
 const PROBE_MAX_MS: u64 = 400;
 /// After such a pause, timers fire before the waiting acknowledgements are read. So an overdue probe
 /// counts only if it is still open this much later.
@@ -61,7 +61,7 @@ pub(super) struct Pace {
     probe: Option<Probe>,
     /// The last time at which that is timely. Known once a quorum has acknowledged it.
     due_ms: Option<u64>,
-    /// When the leader first saw that the probe had used up its patience.
+    /// When the leader first saw that the probe had been open for too long.
     overdue_ms: Option<u64>,
     /// How long it has trailed the quorum since its last timely probe.
     debt_ms: u64,
@@ -85,7 +85,7 @@ impl Pace {
 
     pub(super) fn is_slow(&self, now_ms: u64) -> bool {
         let is_overdue = self.overdue_ms.is_some_and(|seen_ms| now_ms >= seen_ms + CONFIRM_MS);
-        self.is_unreachable || self.debt_ms >= PATIENCE_MS || is_overdue
+        self.is_unreachable || self.debt_ms >= SLOW_AFTER_MS || is_overdue
     }
 
     /// Whether it is slow, and was so before, unlike a new replica that is still catching up.
@@ -101,7 +101,7 @@ impl Pace {
 
     /// When [`Self::is_slow`] may change without an input.
     pub(super) fn verdict_ms(&self) -> Option<u64> {
-        self.overdue_ms.map(|seen_ms| seen_ms + CONFIRM_MS).or_else(|| self.patience_end_ms())
+        self.overdue_ms.map(|seen_ms| seen_ms + CONFIRM_MS).or_else(|| self.slow_from_ms())
     }
 
     /// When [`Self::keeps_up`] may change without an input.
@@ -132,7 +132,7 @@ impl Pace {
             let latency_ms = quorum_ms.saturating_sub(probe.appended_ms);
             quorum_ms.saturating_add(floor_ms.max(RATIO * latency_ms))
         });
-        if self.patience_end_ms().is_some_and(|end_ms| now_ms >= end_ms) {
+        if self.slow_from_ms().is_some_and(|end_ms| now_ms >= end_ms) {
             self.overdue_ms.get_or_insert(now_ms);
         }
     }
@@ -177,8 +177,8 @@ impl Pace {
         (self.probe, self.due_ms, self.overdue_ms) = (probe, None, None);
     }
 
-    fn patience_end_ms(&self) -> Option<u64> {
-        let end_ms = self.probe?.quorum_ms? + PATIENCE_MS.saturating_sub(self.debt_ms);
+    fn slow_from_ms(&self) -> Option<u64> {
+        let end_ms = self.probe?.quorum_ms? + SLOW_AFTER_MS.saturating_sub(self.debt_ms);
         Some(end_ms.max(self.due_ms?.saturating_add(1)))
     }
 

@@ -7,7 +7,7 @@
 //! # Invariants
 //! - Peers and firewalls see the address and port of the shared socket.
 //! - These sockets take no datagram from the shared one, because they are bound to a multicast group
-//!   that nobody joins. Linux then selects the source address as for a wildcard (`__inet_bind`).
+//!   that no socket joins. Linux then selects the source address as for a wildcard (`__inet_bind`).
 //! - A dead host delays only the datagrams that are addressed to it.
 
 use std::{
