@@ -77,7 +77,7 @@ impl Shortage {
 pub(in crate::log) struct Reserve {
     /// `None` derives it from the volume's size.
     configured_bytes: Option<u64>,
-    /// Everything is admitted before the first measurement.
+    /// Without a measurement, only a failed write stops producers.
     capacity: Option<Capacity>,
     admitted_bytes: u64,
     /// `admitted_bytes` when the measurement started.
@@ -199,7 +199,7 @@ impl Reserve {
     /// Counts `bytes` as used, unless `writer` may not write them.
     pub(in crate::log) fn admit(&mut self, writer: Writer, bytes: u64) -> Result<(), Shortage> {
         if self.capacity.is_none() {
-            return Ok(());
+            return self.shortage.filter(|_| writer == Writer::Producer).map_or(Ok(()), Err);
         }
         if writer == Writer::Producer {
             // One large batch must not stop all producers, nor take the followers' part.
@@ -292,6 +292,16 @@ mod tests {
         assert_eq!(reserve.admitted_bytes(), 98 * MIB);
         reserve.handle_exhausted();
         assert_eq!(fill(&mut reserve, Writer::Reclaim), 1);
+    }
+
+    #[test]
+    fn a_volume_without_a_size_stops_producers_after_a_failed_write() {
+        let mut reserve = Reserve::default();
+        reserve.handle_exhausted();
+        assert_eq!(reserve.admit(Writer::Producer, 1), Err(Shortage::Exhausted));
+        assert_eq!(reserve.admit(Writer::Internal, 1), Ok(()));
+        reserve.handle_recovered();
+        assert_eq!(reserve.admit(Writer::Producer, 1), Ok(()));
     }
 
     #[test]
