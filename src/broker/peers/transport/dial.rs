@@ -26,6 +26,7 @@ use ottla_core::{
     config::Address,
 };
 use parking_lot::Mutex;
+use rand::RngExt as _;
 use tokio::time::timeout;
 
 use super::{
@@ -193,8 +194,10 @@ async fn connect(
     };
     let from_listener =
         || connect_from(shared, &shared.endpoint, remote, name, profile, &on_listener_response);
-    // Not before a timeout, so that a peer that is merely slow gets no second handshake.
-    if !spare_ports.is_silent(remote) {
+    // Not before a timeout, so that a peer that is merely slow gets no second handshake. If many are
+    // silent, the cause is rarely one flow, so only some of their attempts test that.
+    let factor = shared.backlog.factor(profile.lane);
+    if !spare_ports.is_silent(remote) || !shared.rng.lock().random_ratio(1, factor) {
         let connected = from_listener().await;
         if !listener_works.load(Relaxed) {
             spare_ports.record_silence(remote);

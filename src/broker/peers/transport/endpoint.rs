@@ -21,6 +21,7 @@ use tokio::{
 use super::{
     MessageClass, PeerInfo, Seams, Service, StreamClass, TransportConfig,
     address_book::AddressBook,
+    backlog::Backlog,
     congestion,
     dial::{self, Candidate},
     error::{CallError, CloseCode, ConnectError, OpenError, RefuseError, StartError, TlsError},
@@ -62,6 +63,7 @@ pub(super) struct Shared {
     pub(super) endpoint: Endpoint,
     pub(super) spread: Spread,
     pub(super) spare_ports: SparePorts,
+    pub(super) backlog: Backlog,
     mtu: MtuLimits,
     pub(super) tls: ArcSwap<Tls>,
     pub(super) dns: DnsCache,
@@ -177,6 +179,7 @@ impl Transport {
         let shared = Arc::new(Shared {
             spread: Spread::new(&options, extra_endpoints),
             spare_ports,
+            backlog: Backlog::default(),
             mtu,
             request_memory: Arc::new(Semaphore::new(config.request_memory_bytes)),
             incarnations: Incarnations::new(config.keep_alive),

@@ -1,11 +1,11 @@
 //! Who is at the other end: certificates, then the first frame, each against the other.
 
-use std::{any::Any, net::SocketAddr, sync::Arc, time::Duration};
+use std::{any::Any, net::SocketAddr, sync::Arc};
 
 use ottla_core::{base::NodeId, config::Address};
 use quinn::{Connection, ConnectionError, Endpoint};
 use rustls::pki_types::CertificateDer;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::{
     PeerInfo, congestion,
@@ -52,7 +52,7 @@ pub(super) async fn connect_from(
         Some(name) if name != remote.to_string() => format!("{name} ({remote})"),
         _ => remote.to_string(),
     };
-    let config = shared.tls.load().client(remote, profile);
+    let config = shared.tls.load().client(remote, profile, shared.backlog.factor(profile.lane));
     let mut connecting = match endpoint.connect_with(config, remote, super::tls::SERVER_NAME) {
         Ok(connecting) => connecting,
         Err(source) => return Err(ConnectError::Endpoint { address, source }),
@@ -60,7 +60,7 @@ pub(super) async fn connect_from(
     let has_responded = tokio::select! {
         biased;
         _ = connecting.handshake_data() => true,
-        () = sleep_while_running(shared.config.connect_timeout) => false,
+        () = connect_timeout(shared, profile.lane) => false,
     };
     if !has_responded {
         return Err(ConnectError::TimedOut { address });
@@ -86,10 +86,10 @@ pub(super) async fn connect_from(
 }
 
 /// Sleeps in steps, so that a delay in scheduling this node does not count as the peer's silence.
-async fn sleep_while_running(duration: Duration) {
+async fn connect_timeout(shared: &Shared, lane: Lane) {
     const STEPS: u32 = 5;
     for _ in 0..STEPS {
-        sleep(duration / STEPS).await;
+        shared.backlog.sleep(lane, shared.config.connect_timeout / STEPS).await;
     }
 }
 

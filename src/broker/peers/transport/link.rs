@@ -233,6 +233,7 @@ impl Link {
                 None => Profile::of(self.lane),
             };
             let has_responded = AtomicBool::new(false);
+            let mut unanswered = (self.index == 0).then(|| shared.backlog.enter(self.lane));
             let dialed = tokio::select! {
                 biased;
                 dialed = self.dial(&shared, profile, &has_responded) => dialed,
@@ -242,6 +243,7 @@ impl Link {
             self.has_failed_dial.store(dialed.is_err(), Relaxed);
             let (error, wait) = match dialed {
                 Ok(session) => {
+                    unanswered = None;
                     let since = Instant::now();
                     failure_log = FailureLog::default();
                     let ended = self.hold(&shared, session).await;
@@ -256,6 +258,7 @@ impl Link {
                 Err(error) => {
                     shared.metrics.dialed_failure(error.label());
                     failure_log.record(&self, &error);
+                    unanswered = unanswered.filter(|_| !error.is_refusal());
                     let wait = pause.next(&shared, error.is_refusal());
                     (error, wait)
                 }
@@ -269,9 +272,10 @@ impl Link {
                 shared.service.unreachable(self.node);
             }
             tokio::select! {
-                () = time::sleep(wait) => {}
+                () = shared.backlog.sleep(self.lane, wait) => {}
                 () = self.wake.notified() => {}
             }
+            drop(unanswered);
         }
     }
 

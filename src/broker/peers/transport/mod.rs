@@ -7,7 +7,8 @@
 //! for control (Raft messages, requests) and one for bulk (replicas, snapshots), so that neither waits
 //! for the other's windows. A connection is *pinned*, or else dialed on first use and closed when it is
 //! unused (`link`). It goes to whichever address of the peer responds first (`dial`), from the
-//! cluster port unless the network drops that flow (`spare_ports`).
+//! cluster port unless the network drops that flow (`spare_ports`). Dials slow down while many are
+//! unanswered (`backlog`).
 //! The first frame on each connection identifies the node and
 //! its protocol versions (`hello`), and is checked against the certificate. Replica streams may use
 //! extra bulk connections (`spread`). A node that runs a service dials one more connection for it.
@@ -37,6 +38,7 @@
 //! RFC 9000, 9001, 9002 (QUIC); RFC 8446 (TLS 1.3).
 
 mod address_book;
+mod backlog;
 mod byte_stream;
 mod cause;
 mod congestion;

@@ -172,10 +172,17 @@ impl Tls {
         config
     }
 
-    /// For a connection to `remote`.
-    pub(super) fn client(&self, remote: SocketAddr, profile: Profile) -> quinn::ClientConfig {
+    /// For a connection to `remote`, whose first packet is retransmitted `slowdown` times later than
+    /// usual.
+    pub(super) fn client(
+        &self,
+        remote: SocketAddr,
+        profile: Profile,
+        slowdown: u32,
+    ) -> quinn::ClientConfig {
         let mut config = quinn::ClientConfig::new(Arc::clone(&self.client) as _);
         let mut transport = transport(profile, self.liveness);
+        transport.initial_rtt(INITIAL_RTT * slowdown);
         self.mtu.apply(&mut transport, remote, Some(profile.lane));
         config.transport_config(Arc::new(transport));
         config

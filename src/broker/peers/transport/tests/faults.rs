@@ -341,3 +341,33 @@ fn a_node_that_stops_says_so_and_takes_nothing_more() {
     });
     sim.run().unwrap();
 }
+
+#[test]
+fn many_silent_peers_are_redialed_at_a_bounded_rate_and_delay_no_live_one() {
+    const SILENT: std::ops::Range<u32> = 3..43;
+    let pki = Pki::new();
+    let (ours, theirs) = (Arc::<Seen>::default(), Arc::<Seen>::default());
+    let mut sim = sim(12);
+    node(&mut sim, &pki, 2, &[], &theirs);
+    for node in SILENT {
+        sim.host(host(node), std::future::pending);
+    }
+    let credentials = pki.credentials(1);
+    sim.client(host(1), async move {
+        let transport = start(&credentials, &ours, 1).await;
+        transport.set_peers(book(&Vec::from_iter(SILENT)));
+        sleep(Duration::from_secs(10)).await;
+        let before = ours.unreachable.lock().len();
+        sleep(Duration::from_secs(10)).await;
+        // A single silent peer is dialed about six times.
+        let attempts = ours.unreachable.lock().len() - before;
+        assert!((1..=60).contains(&attempts), "{attempts} attempts");
+
+        transport.set_peers(book(&Vec::from_iter(2..SILENT.end)));
+        chatter(&transport);
+        let connected = next_message(&theirs).await;
+        assert!(connected < Duration::from_millis(100), "after {connected:?}");
+        Ok(())
+    });
+    sim.run().unwrap();
+}

@@ -41,7 +41,7 @@ impl Raw {
 
     async fn dial(&self) -> Result<Connection, ConnectionError> {
         let remote = SocketAddr::new(turmoil::lookup(host(2)), PORT);
-        let config = self.tls.client(remote, tls::Profile::of(Lane::Control));
+        let config = self.tls.client(remote, tls::Profile::of(Lane::Control), 1);
         self.endpoint.connect_with(config, remote, tls::SERVER_NAME).unwrap().await
     }
 
