@@ -48,6 +48,10 @@ const IN_FLIGHT_MAX: usize = 256;
 
 /// The least time between two ticks.
 const TICK_MIN_MS: u64 = 10;
+/// The most. So a stall of the controller takes at most this much from a broker's lease.
+const TICK_MAX_MS: u64 = 1_000;
+/// A timer that is later than this shows a stall.
+const STALL: Duration = Duration::from_millis(250);
 
 /// What the driver drives: the controller's core.
 pub trait Decider: Send + 'static {
@@ -322,12 +326,20 @@ where
                 return;
             }
             let timer = self.timer();
+            let due = timer.max(Instant::now());
             let takes = !self.draining && self.in_flight.len() < IN_FLIGHT_MAX;
             tokio::select! {
                 biased;
-                result = next_done(&mut self.in_flight) => self.ended(result),
-                changed = status.changed() => if changed.is_err() { return },
+                result = next_done(&mut self.in_flight) => {
+                    self.skip_stall(due);
+                    self.ended(result);
+                }
+                changed = status.changed() => {
+                    self.skip_stall(due);
+                    if changed.is_err() { return }
+                }
                 () = tokio::time::sleep_until(timer), if takes && self.term.is_some() => {
+                    self.skip_stall(due);
                     if self.tick().await.is_err() { return }
                 }
                 waiting = self.inbox.recv(), if takes => {
@@ -342,10 +354,18 @@ where
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
+    /// Stops the controller's clock for the time since `due`, in which it read no heartbeat because
+    /// it was stalled or waited for the quorum. No lease must expire over that.
+    fn skip_stall(&mut self, due: Instant) {
+        let late = due.elapsed();
+        if late > STALL {
+            self.started += late;
+        }
+    }
+
     fn timer(&self) -> Instant {
         let due_ms = self.term.as_ref().and_then(|term| term.decider.next_tick_ms());
-        // Where nothing is due, once in a while costs nothing.
-        let due_ms = due_ms.unwrap_or(u64::MAX).min(self.now_ms().saturating_add(10_000));
+        let due_ms = due_ms.unwrap_or(u64::MAX).min(self.now_ms().saturating_add(TICK_MAX_MS));
         self.started + Duration::from_millis(due_ms.max(self.last_tick_ms + TICK_MIN_MS))
     }
 

@@ -18,10 +18,11 @@ use crate::control::{
 const KEY: &str = "message.max.bytes";
 
 /// Counts up one setting, by what the image says it is; a request of 0 only reads it, and one of
-/// [`TORN`] has a second entry that is refused.
+/// [`TORN`] has a second entry that is refused. [`TIME`] reads the controller's clock.
 struct Counter;
 
 const TORN: usize = usize::MAX;
+const TIME: usize = TORN - 1;
 const TOO_LARGE: usize = 2 << 20;
 
 fn value(image: &MetadataImage) -> u64 {
@@ -46,7 +47,7 @@ impl Decider for Counter {
         &mut self,
         image: &MetadataImage,
         size_bytes: usize,
-        _: u64,
+        now_ms: u64,
         _: &mut dyn Rng,
     ) -> (Vec<Batch>, u64) {
         let next = value(image) + 1;
@@ -61,6 +62,7 @@ impl Decider for Counter {
         };
         match size_bytes {
             0 => (Vec::new(), value(image)),
+            TIME => (Vec::new(), now_ms),
             TORN => (vec![batch(1), batch(TOO_LARGE)], next),
             _ => (vec![batch(size_bytes)], next),
         }
@@ -123,6 +125,16 @@ async fn requests_in_flight_see_each_other_and_answers_are_applied() {
     assert_eq!(answers, (1..=300).collect::<Vec<_>>());
     assert_eq!(client.request(0, None, soon()).await, Ok(300));
     assert_ne!(quorum.handle().image().as_ref(), &MetadataImage::empty());
+}
+
+#[tokio::test]
+async fn a_stall_of_the_controller_does_not_count_against_leases() {
+    const STALL_MS: u64 = 3_600_000;
+    let (_quorum, client) = leading().await;
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_millis(STALL_MS)).await;
+    tokio::time::resume();
+    assert!(client.request(TIME, None, soon()).await.unwrap() < STALL_MS);
 }
 
 #[tokio::test]
