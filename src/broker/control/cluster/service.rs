@@ -96,12 +96,6 @@ impl Service for Plane {
         let Some(cluster) = self.cluster() else { return };
         cluster.handle_unreachable(node);
         cluster.set_reachable(node, false);
-        let Some(quorum) = cluster.quorum() else { return };
-        for (peer_id, member) in &quorum.status().configuration.members {
-            if member.node_id == node {
-                quorum.unreachable(*peer_id);
-            }
-        }
     }
 }
 

@@ -126,8 +126,8 @@ impl Cluster {
             if now >= measured + ROUND_TRIP_INTERVAL {
                 (round_trips, measured) = (self.round_trips(), now);
             }
-            let verdict =
-                detector.poll(&self.unfenced_peers(quorum, former_heard, &round_trips), now);
+            let peers = self.unfenced_peers(quorum, former_heard, &round_trips);
+            let verdict = detector.poll(&peers, quorum.slowness(), now);
             while let Some(Ok(node)) = probes.try_join_next() {
                 probed.remove(&node);
             }
@@ -170,20 +170,20 @@ impl Cluster {
         let members = status.configuration.members.iter();
         let voters = members.filter(|(peer, _)| status.configuration.is_voter(**peer));
         let voters: BTreeSet<_> = voters.map(|(_, member)| member.node_id).collect();
-        let suspects = self.suspects();
+        let exits = self.exits();
         let unfenced = image.nodes().filter(|one| !one.fenced && one.id != self.node_id());
         let peers = unfenced.map(|one| {
             let heard = self.0.contacts.last_heard(one.id);
-            // Its last message may be processed after the loss of the connection.
-            let lost = suspects.get(&one.id).copied().filter(|at| heard <= Some(*at + GRACE));
+            // Its last message may be processed after its exit is noticed.
+            let exit = exits.get(&one.id).copied().filter(|at| heard <= Some(*at + GRACE));
             let deposed = former_heard.filter(|(node, at)| *node == one.id && heard <= Some(*at));
             Peer {
                 node: one.id,
                 epoch: one.epoch,
                 is_voter: voters.contains(&one.id),
                 heard,
-                missing_since: deposed.map(|(_, at)| at).or(lost),
-                is_disconnected: lost.is_some(),
+                missing_since: deposed.map(|(_, at)| at).or(exit),
+                has_exited: exit.is_some(),
                 round_trip: round_trips.get(&one.id).copied().unwrap_or_default(),
             }
         });

@@ -22,6 +22,7 @@ use super::{
     machine::Machine,
     metrics::Metrics,
     raftpb::{Message, StateRole},
+    slowness::Slowness,
 };
 use crate::control::metadata::MetadataImage;
 
@@ -144,6 +145,7 @@ pub(super) struct Shared<M: Machine> {
     /// Places for linearizable reads that the loop has not answered.
     pub(super) reads: Semaphore,
     pub(super) election_timeout: Duration,
+    pub(super) slowness: Mutex<Slowness>,
     pub(super) integrity: Mutex<Integrity>,
     /// The peer that this node voted for in the current term, or 0.
     pub(super) vote: AtomicU64,
@@ -228,6 +230,11 @@ impl<M: Machine> Handle<M> {
     /// The shortest time that this node waits for a silent leader. The longest is twice that.
     pub(crate) fn election_timeout(&self) -> Duration {
         self.shared.election_timeout
+    }
+
+    /// The time by which this node's recent [slowness](super::slowness) extends its timeouts.
+    pub(crate) fn slowness(&self) -> Duration {
+        self.shared.slowness.lock().extension(tokio::time::Instant::now())
     }
 
     /// The quorum at a glance.

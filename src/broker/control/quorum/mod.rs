@@ -43,6 +43,7 @@ mod logger;
 mod machine;
 mod metrics;
 mod recovery;
+pub(crate) mod slowness;
 pub mod store;
 
 pub(crate) use self::{

@@ -24,6 +24,8 @@ pub(in crate::control::cluster) struct Contacts {
     connected: Mutex<BTreeSet<NodeId>>,
     /// When a connection was lost, for each node that has not responded to a probe since.
     suspects: Mutex<BTreeMap<NodeId, Instant>>,
+    /// When the `exit_watch` last saw each node exit. QUIC also loses connections to overload.
+    exits: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 impl Contacts {
@@ -56,15 +58,40 @@ impl Cluster {
         suspects.clone()
     }
 
+    /// The suspects whose processes seem to have exited, and when.
+    pub(super) fn exits(&self) -> BTreeMap<NodeId, Instant> {
+        let suspects = self.suspects();
+        let mut exits = self.0.contacts.exits.lock();
+        exits.retain(|node, at| suspects.contains_key(node) && at.elapsed() < SUSPICION_MAX);
+        exits.clone()
+    }
+
+    pub(super) fn handle_exit(&self, node: NodeId) {
+        self.suspect(node);
+        self.0.contacts.exits.lock().insert(node, Instant::now());
+        self.report_unreachable(node);
+    }
+
+    /// Tells Raft that messages do not reach `node`.
+    fn report_unreachable(&self, node: NodeId) {
+        let Some(quorum) = self.quorum() else { return };
+        for (peer_id, member) in &quorum.status().configuration.members {
+            if member.node_id == node {
+                quorum.unreachable(*peer_id);
+            }
+        }
+    }
+
     /// A failure to connect is no evidence, because only the path from this node may be blocked.
     pub(in crate::control::cluster) fn handle_unreachable(&self, node: NodeId) {
         let was_connected = self.0.contacts.connected.lock().remove(&node);
         if was_connected {
             self.suspect(node);
         }
+        self.report_unreachable(node);
     }
 
-    pub(super) fn suspect(&self, node: NodeId) {
+    fn suspect(&self, node: NodeId) {
         let Some(quorum) = self.quorum() else { return };
         if quorum.image().broker(node).is_some_and(|broker| broker.is_active()) {
             self.0.contacts.suspects.lock().insert(node, Instant::now());

@@ -1,15 +1,17 @@
 //! Decides which silent nodes to fence, and when. No I/O; the time is an argument.
 //!
-//! A node's timeout is the configured one, extended to at most [`STRETCH_MAX`] times that by:
-//! - twice its round-trip time, which a retransmission takes;
-//! - its recent delays that ended before it was fenced;
-//! - the recent delays of the detector's own timer, which show a starved machine;
-//! - until its first response to a new leader, the time that the other nodes needed to connect.
+//! A node's timeout is the configured one, extended by the larger of:
+//! - what is known of that node: its recent delays that ended before it was fenced, and twice its
+//!   round-trip time, which a retransmission takes. This gives at most [`OWN_STRETCH_MAX`] times the
+//!   timeout, so a single slow node is still fenced;
+//! - what points to the observer or the network: this node's `slowness`, or the extension that over a
+//!   third of the nodes have.
 //!
-//! Only the first applies to a node whose connection has closed.
+//! It grows further, up to [`STRETCH_MAX`] times:
+//! - until the node's first response to a new leader, by the time that the others needed to connect;
+//! - while most of the cluster is silent for no known reason.
 //!
-//! The maximum applies while most of the cluster is silent for no known reason, because the cause is
-//! then more likely on this node.
+//! Only the round-trip time counts for a node whose process has exited.
 //!
 //! Nodes that fail together were last heard at different times. An expired node therefore waits for
 //! the other overdue ones, for at most one more configured timeout.
@@ -19,17 +21,13 @@ use std::{collections::BTreeMap, time::Duration};
 use ottla_core::base::{BrokerEpoch, NodeId};
 use tokio::time::Instant;
 
-const STRETCH_MAX: u32 = 4;
-/// The longest silence of a healthy node: the interval between heartbeats to a learner.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
+use crate::control::quorum::slowness::{Delay, HEARTBEAT_INTERVAL, JITTER};
+
+const OWN_STRETCH_MAX: u32 = 4;
+/// With the default settings, just below the broker's session timeout.
+const STRETCH_MAX: u32 = 16;
 /// On average, a learner that fails was last heard this much earlier than a voter.
 const LEARNER_ALLOWANCE: Duration = Duration::from_millis(50);
-/// A delay up to this long is normal.
-const JITTER: Duration = Duration::from_millis(50);
-/// A timeout grows by this multiple of a delay beyond [`JITTER`].
-const DELAY_FACTOR: u32 = 4;
-/// How long a delay extends timeouts.
-const DELAY_MEMORY: Duration = Duration::from_secs(30);
 /// The least time that a new leader gives a node to respond.
 pub(super) const GRACE: Duration = Duration::from_millis(150);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -45,8 +43,8 @@ pub(super) struct Peer {
     pub(super) heard: Option<Instant>,
     /// Since when it is known to be missing, which may be before this node became the leader.
     pub(super) missing_since: Option<Instant>,
-    /// Whether a connection to it has closed, so that overload does not explain its silence.
-    pub(super) is_disconnected: bool,
+    /// Whether its process has exited, so that overload does not explain its silence.
+    pub(super) has_exited: bool,
     pub(super) round_trip: Duration,
 }
 
@@ -60,30 +58,21 @@ pub(super) struct Verdict {
     pub(super) next_poll: Instant,
 }
 
-/// The longest recent delay, as the time by which it extends a timeout.
-#[derive(Debug, Clone, Copy, Default)]
-struct Delay(Option<(Duration, Instant)>);
-
-impl Delay {
-    fn record(&mut self, delay: Duration, now: Instant) {
-        let extension = DELAY_FACTOR * delay.saturating_sub(JITTER);
-        if extension > self.extension(now) {
-            self.0 = Some((extension, now));
-        }
-    }
-
-    fn extension(&self, now: Instant) -> Duration {
-        let recent = self.0.filter(|(_, at)| now < *at + DELAY_MEMORY);
-        recent.map_or(Duration::ZERO, |(extension, _)| extension)
-    }
-}
-
 /// What the previous poll saw of a node.
 #[derive(Debug, Clone, Copy, Default)]
 struct History {
     heard: Option<Instant>,
     silence: Duration,
     delay: Delay,
+}
+
+/// The signs that the cause of a silence is this node or the network.
+#[derive(Debug, Clone, Copy)]
+struct Observer {
+    slowness: Duration,
+    /// The extension that over a third of the nodes have, which is more than one zone.
+    common: Duration,
+    is_outnumbered: bool,
 }
 
 /// The failure detector of one term of leadership.
@@ -93,7 +82,6 @@ pub(super) struct Detector {
     elected: Instant,
     /// Since when this node has been leading without a stall.
     listening_since: Instant,
-    own_delay: Delay,
     /// How long after the election the latest first response arrived.
     connect_time: Duration,
     histories: BTreeMap<(NodeId, BrokerEpoch), History>,
@@ -101,14 +89,12 @@ pub(super) struct Detector {
 
 impl Detector {
     pub(super) fn new(timeout: Duration, now: Instant) -> Self {
-        let (own_delay, histories) = (Delay::default(), BTreeMap::new());
         Self {
             timeout,
             elected: now,
             listening_since: now,
-            own_delay,
             connect_time: Duration::ZERO,
-            histories,
+            histories: BTreeMap::new(),
         }
     }
 
@@ -118,19 +104,21 @@ impl Detector {
 
     /// Records that the timer of a poll fired `late`.
     pub(super) fn handle_wakeup(&mut self, late: Duration, now: Instant) {
-        self.own_delay.record(late, now);
         if late > GRACE {
             // This process stalled, and sent no heartbeats meanwhile.
             self.listening_since = now;
         }
     }
 
-    pub(super) fn poll(&mut self, peers: &[Peer], now: Instant) -> Verdict {
+    /// `slowness` is this node's own.
+    pub(super) fn poll(&mut self, peers: &[Peer], slowness: Duration, now: Instant) -> Verdict {
         self.record_silences(peers, now);
         let is_unexplained =
             |peer: &&Peer| peer.missing_since.is_none() && self.is_overdue(peer, now);
         let is_outnumbered = 2 * peers.iter().filter(is_unexplained).count() > peers.len() + 1;
-        let deadline = |peer: &Peer| self.deadline(peer, is_outnumbered, now);
+        let observer =
+            Observer { slowness, common: self.common_extension(peers, now), is_outnumbered };
+        let deadline = |peer: &Peer| self.deadline(peer, observer, now);
         let overdue = || peers.iter().filter(|peer| self.is_overdue(peer, now));
         let mut verdict = Verdict {
             expired: Vec::new(),
@@ -188,20 +176,35 @@ impl Detector {
         now > self.silent_since(peer) + HEARTBEAT_INTERVAL + JITTER
     }
 
-    fn deadline(&self, peer: &Peer, is_outnumbered: bool, now: Instant) -> Instant {
+    /// What a node's own record adds to its timeout, without a limit.
+    fn own_extension(&self, peer: &Peer, now: Instant) -> Duration {
         let history = self.histories.get(&(peer.node, peer.epoch));
-        let delay = history.map_or(Duration::ZERO, |history| history.delay.extension(now));
-        let allowance = if peer.is_voter { Duration::ZERO } else { LEARNER_ALLOWANCE };
-        let mut extension = peer.round_trip * 2;
-        if !peer.is_disconnected {
-            extension += allowance + delay.max(self.own_delay.extension(now));
+        2 * peer.round_trip + history.map_or(Duration::ZERO, |history| history.delay.extension(now))
+    }
+
+    fn common_extension(&self, peers: &[Peer], now: Instant) -> Duration {
+        let mut all: Vec<_> = peers.iter().map(|peer| self.own_extension(peer, now)).collect();
+        all.sort_unstable_by(|one, other| other.cmp(one));
+        all.get(peers.len().div_ceil(3)).copied().unwrap_or_default()
+    }
+
+    fn deadline(&self, peer: &Peer, observer: Observer, now: Instant) -> Instant {
+        let own_max = (OWN_STRETCH_MAX - 1) * self.timeout;
+        let mut extension = (2 * peer.round_trip).min(own_max);
+        if !peer.has_exited {
+            let allowance = if peer.is_voter { Duration::ZERO } else { LEARNER_ALLOWANCE };
+            let own = self.own_extension(peer, now).min(own_max);
+            extension = own.max(extension + observer.slowness).max(observer.common) + allowance;
         }
-        if peer.missing_since.is_none() && peer.heard < Some(self.elected) {
-            extension += self.connect_time;
+        if peer.missing_since.is_none() {
+            if peer.heard < Some(self.elected) {
+                extension += self.connect_time;
+            }
+            if observer.is_outnumbered {
+                extension += own_max;
+            }
         }
-        let max = (STRETCH_MAX - 1) * self.timeout;
-        let is_doubtful = is_outnumbered && peer.missing_since.is_none();
-        let extension = if is_doubtful { max } else { extension.min(max) };
+        let extension = extension.min((STRETCH_MAX - 1) * self.timeout);
         (self.silent_since(peer) + self.timeout).max(self.listening_since + GRACE) + extension
     }
 }
@@ -218,6 +221,7 @@ mod tests {
     struct Term {
         detector: Detector,
         peers: Vec<Peer>,
+        slowness: Duration,
         start: Instant,
     }
 
@@ -230,11 +234,11 @@ mod tests {
                 is_voter: true,
                 heard: None,
                 missing_since: None,
-                is_disconnected: false,
+                has_exited: false,
                 round_trip: Duration::ZERO,
             };
             let peers = (0..peers).map(peer).collect();
-            Self { detector: Detector::new(ms(500), start), peers, start }
+            Self { detector: Detector::new(ms(500), start), peers, slowness: Duration::ZERO, start }
         }
 
         /// Runs for 40 s, in which a node responds every 100 ms unless `is_silent(node, ms)`.
@@ -251,7 +255,7 @@ mod tests {
                 if now < next_poll {
                     continue;
                 }
-                let verdict = self.detector.poll(&self.peers, now);
+                let verdict = self.detector.poll(&self.peers, self.slowness, now);
                 next_poll = verdict.next_poll;
                 let nodes: Vec<_> = verdict.expired.iter().map(|(peer, _)| peer.node.0).collect();
                 self.peers.retain(|peer| !nodes.contains(&peer.node.0));
@@ -299,13 +303,17 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_network_and_a_starved_machine_extend_the_timeout_up_to_four_times() {
-        for (round_trip, late, at) in
-            [(70, 0, 1_640), (0, 50, 1_500), (0, 150, 1_900), (900, 900, 3_000)]
-        {
+    fn one_slow_link_extends_the_timeout_up_to_four_times_and_a_slow_observer_further() {
+        for (round_trip, slowness, at) in [
+            (70, 0, 1_640),
+            (900, 0, 3_000),
+            (0, 400, 1_900),
+            (900, 2_000, 5_000),
+            (0, 9_000, 9_000),
+        ] {
             let mut term = Term::new(2);
             term.peers[0].round_trip = ms(round_trip);
-            term.detector.handle_wakeup(ms(late), term.start);
+            term.slowness = ms(slowness);
             assert_eq!(term.run(|node, at| node == 0 && at > 1_000), [(at, vec![0])]);
         }
     }
@@ -313,13 +321,30 @@ mod tests {
     #[test]
     fn a_starved_machine_does_not_delay_the_fencing_of_a_node_that_has_exited() {
         let mut term = Term::new(2);
-        term.peers[0].is_disconnected = true;
-        term.detector.handle_wakeup(ms(900), term.start);
+        term.peers[0].has_exited = true;
+        term.slowness = ms(2_000);
         assert_eq!(term.run(|node, at| node == 0 && at > 1_000), [(1_500, vec![0])]);
     }
 
     #[test]
-    fn a_silent_majority_gets_the_longest_timeout() {
+    fn near_misses_of_more_than_a_zone_extend_the_timeout_of_every_node() {
+        let decisions = |delayed: u32| {
+            Term::new(98).run(|node, at| match node {
+                97 => matches!(at, 3_100..3_800),
+                _ => node < delayed && matches!(at, 1_100..1_500),
+            })
+        };
+        assert_eq!(decisions(33), [(3_500, vec![97])]);
+        assert!(decisions(40).is_empty());
+    }
+
+    #[test]
+    fn a_new_leader_waits_beyond_four_timeouts_while_nodes_keep_connecting() {
+        assert!(Term::new(98).run(|node, at| at < 60 * u64::from(node)).is_empty());
+    }
+
+    #[test]
+    fn a_silent_majority_gets_four_times_the_timeout() {
         assert!(Term::new(8).run(|node, at| node < 6 && matches!(at, 1_100..2_900)).is_empty());
         let decisions = Term::new(8).run(|node, at| node < 6 && at > 1_000);
         assert_eq!(decisions, [(3_000, Vec::from_iter(0..6))]);

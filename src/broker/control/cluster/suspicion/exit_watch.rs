@@ -114,7 +114,7 @@ impl Cluster {
                 Ok(Ok(mut stream)) => {
                     // A node never writes, so any result means that the connection is over.
                     let _ = stream.read_u8().await;
-                    self.suspect(node);
+                    self.handle_exit(node);
                     if started.elapsed() > 2 * CONNECT_TIMEOUT {
                         backoff = BACKOFF_MIN;
                     }

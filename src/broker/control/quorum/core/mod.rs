@@ -21,6 +21,7 @@
 
 mod bug;
 mod evidence;
+mod extension;
 mod history;
 #[cfg(test)]
 mod hostile_tests;
@@ -52,7 +53,8 @@ pub use self::{
     },
 };
 use self::{
-    evidence::Evidence, large_appends::LargeAppends, point::snapshot_at, rollback::Rollback,
+    evidence::Evidence, extension::Extension, large_appends::LargeAppends, point::snapshot_at,
+    rollback::Rollback,
 };
 pub(crate) use self::{history::History, rollback::Integrity};
 pub use super::log_view::{Fetch, SnapshotWanted};
@@ -86,6 +88,7 @@ pub struct Core {
     config: CoreConfig,
     rng: SmallRng,
     timeout_ticks: usize,
+    extension: Extension,
     term_and_role: (u64, StateRole),
     configuration: Configuration,
     pending: VecDeque<Pending>,
@@ -159,6 +162,7 @@ impl Core {
         let mut core = Self {
             term_and_role: (0, StateRole::Follower),
             timeout_ticks: 0,
+            extension: Extension::default(),
             rng,
             ticks: 0,
             heard: BTreeMap::new(),
@@ -318,7 +322,7 @@ impl Core {
         if !self.is_leader() && self.must_not_campaign() {
             return;
         }
-        self.raw.tick();
+        self.tick_raft();
         self.forget_silent_leader();
         self.after_input();
         self.give_way();
@@ -326,9 +330,10 @@ impl Core {
 
     /// The library leaves it to those to miss a leader who may take its place.
     fn forget_silent_leader(&mut self) {
+        let timeout_ticks = 2 * self.config.election_ticks + self.extension.ticks();
         let raft = &mut self.raw.raft;
         let follows = raft.state == StateRole::Follower && raft.leader_id != raft::INVALID_ID;
-        let is_silent = raft.election_elapsed >= 2 * self.config.election_ticks;
+        let is_silent = raft.election_elapsed >= timeout_ticks;
         if follows && is_silent && !raft.promotable() {
             raft.become_follower(raft.term, raft::INVALID_ID);
         }
@@ -404,6 +409,7 @@ impl Core {
         if is_append && self.config.bug.is(Bug::ApplyPastCommit) {
             message.commit = message.index + message.entries.len() as u64;
         }
+        self.corroborate(kind);
         let result = self.raw.step(message);
         if let Some(evidence) = &evidence {
             self.learn(from, kind, term, evidence);
@@ -507,6 +513,9 @@ impl Core {
     /// A message to the peer was not delivered.
     pub fn unreachable(&mut self, peer_id: u64) {
         self.large_appends.handle_loss(peer_id);
+        if peer_id == self.raw.raft.leader_id {
+            self.extension.waive();
+        }
         self.raw.report_unreachable(peer_id);
         self.after_input();
     }
@@ -595,6 +604,7 @@ impl Core {
         let now = (self.raw.raft.term, self.raw.raft.state);
         if now != self.term_and_role {
             self.term_and_role = now;
+            self.extension.restart();
             self.draw_timeout();
         }
         self.raw.raft.set_randomized_election_timeout(self.timeout_ticks);

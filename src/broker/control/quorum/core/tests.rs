@@ -91,6 +91,53 @@ fn leave_to_campaign_counts_for_the_term_that_was_asked_for() {
     assert_eq!(core.role(), StateRole::Candidate);
 }
 
+/// The ticks until `core` changes its role.
+fn ticks_in_role(core: &mut Core) -> usize {
+    let role = core.role();
+    let is_over = |_: &usize| {
+        core.tick();
+        on_a_fast_disk(core);
+        core.role() != role
+    };
+    (1..1_000).find(is_over).unwrap()
+}
+
+/// A follower of peer 2 whose timeouts are extended by `ticks`.
+fn slow_follower(ticks: usize) -> Core {
+    let mut core = voter(1, 7);
+    core.extend_timeouts(ticks);
+    core.step(message(MessageType::MsgHeartbeat, 2, 1, 2)).unwrap();
+    core
+}
+
+#[test]
+fn a_slow_follower_campaigns_later_unless_it_has_other_evidence() {
+    let usual = ticks_in_role(&mut slow_follower(0));
+    assert_eq!(ticks_in_role(&mut slow_follower(30)), usual + 30);
+    let mut disconnected = slow_follower(30);
+    disconnected.unreachable(2);
+    assert_eq!(ticks_in_role(&mut disconnected), usual);
+    let mut asked = slow_follower(30);
+    asked.step(message(MessageType::MsgRequestPreVote, 3, 1, 3)).unwrap();
+    assert_eq!(ticks_in_role(&mut asked), usual);
+}
+
+#[test]
+fn a_slow_leader_waits_longer_for_a_majority() {
+    let leads_for = |ticks| {
+        let mut core = voter(1, 7);
+        ticks_in_role(&mut core);
+        for kind in [MessageType::MsgRequestPreVoteResponse, MessageType::MsgRequestVoteResponse] {
+            core.step(message(kind, 2, 1, 2)).unwrap();
+            on_a_fast_disk(&mut core);
+        }
+        assert!(core.is_leader());
+        core.extend_timeouts(ticks);
+        ticks_in_role(&mut core)
+    };
+    assert_eq!(leads_for(30), 4 * leads_for(0));
+}
+
 #[test]
 fn no_two_reads_have_the_same_context() {
     let context = |peer, seed| {

@@ -384,6 +384,7 @@ fn handle<M: Machine>(
         inbound_bytes: AtomicU64::new(0),
         reads: Semaphore::new(READS_MAX),
         election_timeout,
+        slowness: parking_lot::Mutex::default(),
         integrity: core.integrity().into(),
         vote: AtomicU64::new(core.vote()),
         metrics: OnceLock::new(),

@@ -212,14 +212,24 @@ impl<M: Machine> Turn<M> {
     }
 
     fn run_ticks(&mut self, batch: u32) {
-        let due = self.ticker.take_due(batch, Instant::now());
+        let now = Instant::now();
+        let late = now.saturating_duration_since(self.ticker.deadline(batch));
+        let due = self.ticker.take_due(batch, now);
+        if due == 0 {
+            return;
+        }
+        let extension = {
+            let mut slowness = self.shared.slowness.lock();
+            slowness.handle_late_timer(late, now);
+            slowness.extension(now)
+        };
+        self.core
+            .extend_timeouts((extension.as_millis() / tick_of(&self.config).as_millis()) as usize);
         for _ in 0..due {
             self.tick();
         }
-        if due > 0 {
-            self.is_status_stale = true;
-            self.publish_integrity();
-        }
+        self.is_status_stale = true;
+        self.publish_integrity();
     }
 
     fn tick(&mut self) {
@@ -300,10 +310,14 @@ impl<M: Machine> Turn<M> {
             metrics.count_received(&message);
         }
         let from = message.from;
+        let (kind, is_voter) = (message.get_msg_type(), self.core.configuration().is_voter(from));
         // A learner's response can only mark it as active, which the next tick publishes.
-        self.is_status_stale |= message.get_msg_type() != MessageType::MsgHeartbeatResponse
-            || self.core.configuration().is_voter(from);
-        if message.get_msg_type() == MessageType::MsgSnapshot {
+        self.is_status_stale |= kind != MessageType::MsgHeartbeatResponse || is_voter;
+        if is_voter && matches!(kind, MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse)
+        {
+            self.shared.slowness.lock().handle_heartbeat(message.term, Instant::now());
+        }
+        if kind == MessageType::MsgSnapshot {
             tracing::warn!(from, "rejected a snapshot that has no metadata image");
             return;
         }
