@@ -14,6 +14,9 @@ from .results import load
 RECORDED = {
     # A development build against itself, on two cores that compilers and tests kept busy.
     "equal-busy.json": "no difference found",
+    # A `fast` build against itself, and against itself under slowed.py, on two cores.
+    "equal-quiet.json": "no difference found",
+    "slowed.json": "new is slower",
 }
 
 
