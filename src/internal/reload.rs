@@ -47,9 +47,8 @@ impl<V: Clone + PartialEq> Reload<V> {
         if when == When::Always {
             return true;
         }
-        if *found == self.loaded {
-            // The change was undone, for example by pointing a symbolic link back.
-            self.rejected = None;
+        // If a rejected change was undone, as by pointing a symbolic link back, a load reports that.
+        if *found == self.loaded && self.rejected.is_none() {
             return false;
         }
         let backs_off = |(version, at): &(V, Instant)| version == found && now - *at < self.retry;
@@ -107,6 +106,7 @@ mod tests {
     fn a_rejection_ends_with_a_load_or_when_the_change_is_undone() {
         let (mut reload, now) = start(Duration::ZERO);
         assert!(reload.record(1, &FAILED, now) && reload.is_rejected());
+        assert!(reload.poll(&0, When::Settled, now) && reload.record(0, &LOADED, now));
         assert!(!reload.poll(&0, When::Settled, now) && !reload.is_rejected());
         assert!(reload.record(1, &FAILED, now) && reload.poll(&1, When::Changed, now));
         assert!(reload.record(1, &LOADED, now) && !reload.is_rejected());
