@@ -387,6 +387,8 @@ fn tls_files_are_reloaded_once_they_have_settled_and_only_if_they_are_valid() {
     assert_eq!((polls(), tls.expiry_seconds()), ([None; 3], first));
     replace("not a key");
     assert_eq!((polls(), tls.expiry_seconds()), ([None, Some(false), None], first));
+    issue(2001);
+    assert_eq!((polls(), tls.expiry_seconds()), ([None, Some(false), None], first));
     let second = issue(2101);
     assert_eq!((polls(), tls.expiry_seconds()), ([None, Some(true), None], second));
 }

@@ -11,9 +11,9 @@ use tracing::{error, info};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use crate::{
-    base::Blocking,
+    base::{Blocking, Clock as _, SystemClock},
     security::{Principal, Properties},
-    tls::{self, FileValues, MappingError, PrincipalMapper, Stamp, TlsError},
+    tls::{self, CertificateInfo, FileValues, MappingError, PrincipalMapper, Stamp, TlsError},
 };
 
 /// The interval between polls of the files.
@@ -44,6 +44,7 @@ struct Shared {
 #[derive(Debug)]
 struct Loaded {
     config: Arc<ServerConfig>,
+    certificate: Option<CertificateInfo>,
     expiry_seconds: Option<i64>,
 }
 
@@ -104,7 +105,14 @@ impl Tls {
         let (found, now) = (values.stamp(properties), now.into_std());
         let is_due = reload.lock().poll(&found, When::Settled, now);
         // Reads without the lock, so that a slow disk does not block the metrics.
-        let outcome = is_due.then(|| Loaded::read(properties, values))?;
+        let outcome = is_due.then(|| Loaded::read(properties, values))?.and_then(|loaded| {
+            // An expired certificate that is in use must not block a change to the trust store.
+            let is_new = |new: &&CertificateInfo| Some(*new) != current.lock().certificate.as_ref();
+            if let Some(new) = loaded.certificate.as_ref().filter(is_new) {
+                new.check_validity(SystemClock.wall_ms())?;
+            }
+            Ok(loaded)
+        });
         let mut reload = reload.lock();
         let should_log = reload.record(found, &outcome, now);
         should_log.then_some(outcome.map(|loaded| *current.lock() = loaded))
@@ -128,6 +136,7 @@ impl Loaded {
         let server = tls::server_config(&values.read(properties)?)?;
         let chain = server.chain.iter().filter_map(|der| X509Certificate::from_der(der).ok());
         let expiry_seconds = chain.map(|(_, one)| one.validity().not_after.timestamp()).min();
-        Ok(Self { config: server.config, expiry_seconds })
+        let certificate = server.chain.first().and_then(|der| CertificateInfo::parse(der));
+        Ok(Self { config: server.config, certificate, expiry_seconds })
     }
 }

@@ -82,6 +82,10 @@ impl CertificateInfo {
         {
             return Err(ReplacementError::AlternativeName(name.clone()));
         }
+        self.check_validity(now_ms)
+    }
+
+    pub(crate) const fn check_validity(&self, now_ms: i64) -> Result<(), ReplacementError> {
         if now_ms > self.not_after_ms {
             Err(ReplacementError::Expired)
         } else if now_ms < self.not_before_ms {
