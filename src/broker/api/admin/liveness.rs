@@ -80,7 +80,7 @@ impl Context {
         }
     }
 
-    /// The newest image, once none of the brokers that a response would name is suspect, or after
+    /// The newest image, once none of the brokers that a response would name is suspect, or has been so for
     /// [`SUSPICION_MAX`]. In a healthy cluster it returns immediately, without calling `named`.
     pub(in crate::api) async fn settled_image(
         &self,
@@ -103,7 +103,8 @@ impl Context {
             for node in nodes {
                 let is_suspect = probes_all || suspects.contains_key(&node);
                 if is_suspect && !is_gone(&image, node) && settled.insert(node) {
-                    waits.push(self.settle(node, arrived + SUSPICION_MAX));
+                    let since = suspects.get(&node).map_or(arrived, |since| arrived.min(*since));
+                    waits.push(self.settle(node, since + SUSPICION_MAX));
                 }
             }
             if waits.is_empty() {
