@@ -68,6 +68,7 @@ pub(super) struct Pace {
     /// When it was last late.
     late_ms: Option<u64>,
     removals: u32,
+    was_fenced: bool,
     joined_ms: u64,
     /// When it subscribed, until its first acknowledgement. That needs no disk, so it shows the
     /// replica's distance.
@@ -162,12 +163,18 @@ impl Pace {
         (self.joined_ms, self.debt_ms) = (now_ms, 0);
     }
 
-    /// The replica has left the ISR. A fenced one is the controller's to hold back.
+    /// The replica has left the ISR. Its repeated fencing counts too, because the controller cannot
+    /// hold a broker back while any partition needs it.
     pub(super) fn handle_left(&mut self, is_active: bool, now_ms: u64) {
         if now_ms.saturating_sub(self.joined_ms) >= STABLE_MS {
-            self.removals = 0;
+            (self.removals, self.was_fenced) = (0, false);
         }
-        if is_active && self.is_slow(now_ms) {
+        let counts = if is_active {
+            self.is_slow(now_ms)
+        } else {
+            std::mem::replace(&mut self.was_fenced, true)
+        };
+        if counts {
             self.removals = self.removals.saturating_add(1);
             self.late_ms = Some(now_ms);
         }

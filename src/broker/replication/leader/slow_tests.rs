@@ -214,6 +214,25 @@ fn a_fault_that_comes_and_goes_backs_off() {
 }
 
 #[test]
+fn a_follower_that_is_fenced_repeatedly_returns_later_each_time() {
+    let mut run = Run::new(3, 2);
+    let waits_s = [(); 4].map(|()| {
+        let mut fenced = run.leader.registration().clone();
+        let active = fenced.active.clone();
+        fenced.active.remove(&NodeId(3));
+        fenced.isr.remove(&NodeId(3));
+        fenced.partition_epoch.0 += 1;
+        run.leader.handle_registration(fenced.clone(), run.now_ms);
+        run.leader.handle_registration(Registration { active, ..fenced }, run.now_ms);
+        let fenced_ms = run.now_ms;
+        let (returned_ms, isr) = run.run(&[2, 2, 2], 10_000).requests.pop().unwrap();
+        assert_eq!(isr, [1, 2, 3]);
+        (returned_ms - fenced_ms) / 1_000
+    });
+    assert_eq!(waits_s, [0, 2, 4, 8]);
+}
+
+#[test]
 fn a_follower_returns_during_its_backoff_if_the_quorum_needs_it() {
     let mut run = Run::new(3, 2);
     for _ in 0..4 {
