@@ -382,7 +382,7 @@ impl<'a> Poll<'a> {
     async fn read_cold(&mut self, mut cold: ColdReads) {
         cold.retain(|(io, _)| !self.stalled.iter().any(|stalled| Arc::ptr_eq(stalled, io)));
         let jobs = cold.into_iter().map(|(io, reads)| async move {
-            let job = io.read.run(move || {
+            let job = io.read_records(move || {
                 let mut bytes = 0;
                 let read = |ColdRead { visit, replica, request, space }| {
                     let read = replica.fetch_blocking(space.after(bytes).limit(request));

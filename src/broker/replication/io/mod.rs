@@ -19,7 +19,7 @@ use std::{
 
 use futures::future::join_all;
 use ottla_core::{
-    base::{Blocking, PoolUsage, TopicPartition},
+    base::{Blocking, BlockingStopped, PoolUsage, TopicPartition},
     config::{BudgetConfig, RepairConfig},
 };
 use parking_lot::Mutex;
@@ -58,6 +58,8 @@ const READ_THREADS: usize = 8;
 const BACKGROUND_THREADS: usize = 4;
 /// How long a request or task waits for the free space of a directory.
 const SPACE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest that a read of records takes on a working disk, with its wait for a thread.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A log directory with its thread pools.
 #[derive(Debug)]
@@ -86,6 +88,7 @@ pub(crate) struct DirectoryIo {
     quarantine_bytes: AtomicU64,
     pub(super) start_checkpoints: StartCheckpoints,
     space_queries: StallDetector,
+    record_reads: StallDetector,
     stalled_at: Mutex<Option<Instant>>,
     /// The replicas that may have segments to remove before the next periodic check, and whether
     /// their records are to expire by time too.
@@ -122,6 +125,7 @@ impl DirectoryIo {
             background: pool("bg", BACKGROUND_THREADS),
             start_checkpoints: StartCheckpoints::default(),
             space_queries: StallDetector::new(SPACE_TIMEOUT),
+            record_reads: StallDetector::new(READ_TIMEOUT),
             retention_requests: Mutex::default(),
         })
     }
@@ -137,6 +141,19 @@ impl DirectoryIo {
 
     pub(super) fn appends_hang(&self, timeout: Duration) -> bool {
         self.queues.lock().oldest_append().is_some_and(|scheduled| scheduled.elapsed() > timeout)
+    }
+
+    /// Whether an append has been unfinished for `append_timeout`, or a read of records hangs.
+    pub(super) fn holds_clients(&self, append_timeout: Duration) -> bool {
+        self.appends_hang(append_timeout) || self.record_reads.is_stalled()
+    }
+
+    /// Reads records for a consumer or a coordinator. If that hangs, this node's leaders resign.
+    pub(crate) async fn read_records<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, BlockingStopped> {
+        self.record_reads.run(&self.read, job).await
     }
 }
 
@@ -203,16 +220,18 @@ impl Partitions {
         self.shared.io.iter().any(|io| io.hangs())
     }
 
-    /// Whether an append to some log directory has been unfinished for `timeout`.
-    pub(crate) fn appends_hang(&self, timeout: Duration) -> bool {
-        self.shared.io.iter().any(|io| io.appends_hang(timeout))
+    /// Whether some log directory [holds its clients](DirectoryIo::holds_clients).
+    pub(crate) fn disk_holds_clients(&self, append_timeout: Duration) -> bool {
+        self.shared.io.iter().any(|io| io.holds_clients(append_timeout))
     }
 
     /// Samples the disks for [`Self::has_stalled`].
     pub(crate) fn note_stalls(&self) {
         for io in &self.shared.io {
             let oldest = io.queues.lock().oldest_job();
-            if oldest.is_some_and(|scheduled| scheduled.elapsed() > STALL_TIME) {
+            if oldest.is_some_and(|scheduled| scheduled.elapsed() > STALL_TIME)
+                || io.record_reads.is_stalled()
+            {
                 *io.stalled_at.lock() = Some(Instant::now());
             }
         }

@@ -18,12 +18,12 @@ impl Partition {
         self.inner.lock().role.leader().into_iter().flat_map(Leader::absent_followers).collect()
     }
 
-    /// Whether it leads on a disk whose appends hang, and the other ISR members are a quorum.
+    /// Whether it leads on a disk whose appends or reads hang, and the other ISR members are a quorum.
     pub(crate) fn hangs_beside_quorum(&self, timeout: Duration) -> bool {
         let is_judged = self.shared.slow_policy.lock().threshold_ms.is_some();
         let can_leave = |leader: &Leader| leader.registration().isr.len() > leader.quorum();
         is_judged
-            && self.io().appends_hang(timeout)
+            && self.io().holds_clients(timeout)
             && self.inner.lock().role.leader().is_some_and(can_leave)
     }
 

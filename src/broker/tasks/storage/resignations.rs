@@ -4,7 +4,7 @@
 //! | Fault | The leader resigns if |
 //! |---|---|
 //! | Its disk is full | Every other ISR member has just reported that it is healthy and has space |
-//! | Its appends hang | The same, and they are a quorum |
+//! | Its appends or reads hang | The same, and they are a quorum |
 //! | It cannot connect to followers | They are a quorum, and the controller still hears from them |
 //!
 //! So nodes that all have the same fault keep their leaderships, or pass them on only once.
@@ -73,7 +73,7 @@ impl Resignations {
                 had_space_at = Instant::now();
             }
             let is_full = had_space_at.elapsed() > FULL_HOLD;
-            if !is_full && !self.partitions.appends_hang(APPEND_TIMEOUT) {
+            if !is_full && !self.partitions.disk_holds_clients(APPEND_TIMEOUT) {
                 resigned.clear();
             } else if self.published.image().supports_repair() && !Bug::HungLeaderStays.is_planted()
             {
