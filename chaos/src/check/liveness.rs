@@ -16,8 +16,6 @@ pub(crate) type Window = Range<u64>;
 
 /// The process of the clients that are connected only to the faulty node.
 pub(crate) const PINNED: Process = 50;
-/// How soon writes must have their usual latency again.
-const RECOVERY_US: u64 = 3_000_000;
 /// Latency is judged by its median in each such interval.
 const INTERVAL_US: u64 = 1_000_000;
 /// A median counts as usual up to this factor, plus this margin for a busy machine.
@@ -105,8 +103,8 @@ pub(crate) fn stalls(
     (longest, anomalies)
 }
 
-/// The partitions whose writes are still slower than before the fault after [`RECOVERY_US`].
-pub(crate) fn slow_writes(ops: &[Op], window: &Window) -> Vec<Anomaly> {
+/// The partitions whose writes are still slower than before the fault after `recovery_us`.
+pub(crate) fn slow_writes(ops: &[Op], window: &Window, recovery_us: u64) -> Vec<Anomaly> {
     // By partition, when each record was due and how long it took.
     let mut writes: BTreeMap<Partition, Vec<(u64, u64)>> = BTreeMap::new();
     for op in patient(ops) {
@@ -123,7 +121,7 @@ pub(crate) fn slow_writes(ops: &[Op], window: &Window) -> Vec<Anomaly> {
             latencies.get(latencies.len() / 2).copied()
         };
         let usual_us = median(window.start.saturating_sub(2 * INTERVAL_US)..window.start)?;
-        let mut starts = (window.start + RECOVERY_US..window.end).step_by(INTERVAL_US as usize);
+        let mut starts = (window.start + recovery_us..window.end).step_by(INTERVAL_US as usize);
         starts.find_map(|start| {
             let median_us = median(start..start + INTERVAL_US)?;
             (median_us > USUAL_FACTOR * usual_us + USUAL_MARGIN_US).then(|| {
@@ -237,7 +235,7 @@ mod tests {
             let mut ops = each_second(0..0, |at| send(1, 0, at, 20_000));
             let latency_us = |at: u64| if slow.contains(&at) { SECOND } else { 20_000 };
             ops.extend(each_second(0..0, |at| send(1, 1, at, latency_us(at))));
-            let anomalies = slow_writes(&ops, &FAULT);
+            let anomalies = slow_writes(&ops, &FAULT, 3_000_000);
             anomalies.iter().filter_map(|anomaly| anomaly.partition).collect::<Vec<_>>()
         };
         assert!(slow_partitions(FAULT.start..13 * SECOND).is_empty());

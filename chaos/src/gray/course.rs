@@ -120,8 +120,8 @@ pub(crate) async fn run<B: Backend, P: FnMut(String)>(
     }
     let (longest_stall, mut anomalies) = liveness::stalls(&progress, &window, bound);
     if let [case] = plan.0.as_slice() {
-        if case.latency_recovers {
-            anomalies.extend(liveness::slow_writes(history.ops(), &window));
+        if let Some(seconds) = case.recovery_seconds {
+            anomalies.extend(liveness::slow_writes(history.ops(), &window, seconds * 1_000_000));
         }
         anomalies.extend(liveness::flapping(&seen, case.isr_changes, case.leader_changes));
         if seen.is_empty() {

@@ -42,8 +42,8 @@ struct Case {
     flaps: bool,
     /// The longest time in which a client may make no progress on a partition.
     stall_seconds: u64,
-    /// Whether writes must return to their usual latency.
-    latency_recovers: bool,
+    /// How soon writes must have their usual latency again, if they must.
+    recovery_seconds: Option<u64>,
     /// The most changes per partition.
     isr_changes: usize,
     leader_changes: usize,
@@ -58,7 +58,7 @@ impl Default for Case {
             flaps: false,
             // Three seconds to replace the node, and five for its clients to leave it.
             stall_seconds: 8,
-            latency_recovers: false,
+            recovery_seconds: None,
             isr_changes: 6,
             leader_changes: 4,
         }
