@@ -196,7 +196,7 @@ async fn connect(
         || connect_from(shared, &shared.endpoint, remote, name, profile, &on_listener_response);
     // Not before a timeout, so that a peer that is merely slow gets no second handshake. If many are
     // silent, the cause is rarely one flow, so only some of their attempts test that.
-    let factor = shared.backlog.factor(profile.lane);
+    let factor = shared.backlog.factor();
     if !spare_ports.is_silent(remote) || !shared.rng.lock().random_ratio(1, factor) {
         let connected = from_listener().await;
         if !listener_works.load(Relaxed) {

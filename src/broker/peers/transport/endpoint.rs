@@ -153,7 +153,7 @@ impl Transport {
         }
         let mut rng = SmallRng::seed_from_u64(seams.seed);
         // The address only matters for connections that override it anyway.
-        let server = tls.server(SocketAddr::from(([0, 0, 0, 0], 0)));
+        let server = tls.server(SocketAddr::from(([0, 0, 0, 0], 0)), 1);
         let meter = Meter::default();
         let standby = match runtimes.handle(Workload::Control) {
             Some(_) => seams.socket.for_standby()?,

@@ -52,7 +52,7 @@ pub(super) async fn connect_from(
         Some(name) if name != remote.to_string() => format!("{name} ({remote})"),
         _ => remote.to_string(),
     };
-    let config = shared.tls.load().client(remote, profile, shared.backlog.factor(profile.lane));
+    let config = shared.tls.load().client(remote, profile, shared.backlog.retransmission_factor());
     let mut connecting = match endpoint.connect_with(config, remote, super::tls::SERVER_NAME) {
         Ok(connecting) => connecting,
         Err(source) => return Err(ConnectError::Endpoint { address, source }),
@@ -60,7 +60,7 @@ pub(super) async fn connect_from(
     let has_responded = tokio::select! {
         biased;
         _ = connecting.handshake_data() => true,
-        () = connect_timeout(shared, profile.lane) => false,
+        () = connect_timeout(shared) => false,
     };
     if !has_responded {
         return Err(ConnectError::TimedOut { address });
@@ -86,10 +86,10 @@ pub(super) async fn connect_from(
 }
 
 /// Sleeps in steps, so that a delay in scheduling this node does not count as the peer's silence.
-async fn connect_timeout(shared: &Shared, lane: Lane) {
+async fn connect_timeout(shared: &Shared) {
     const STEPS: u32 = 5;
     for _ in 0..STEPS {
-        shared.backlog.sleep(lane, shared.config.connect_timeout / STEPS).await;
+        shared.backlog.sleep(shared.config.connect_timeout / STEPS).await;
     }
 }
 

@@ -100,7 +100,7 @@ pub(super) async fn accept(shared: Arc<Shared>) {
 async fn serve(shared: Arc<Shared>, incoming: Incoming, place: Place) {
     let remote = incoming.remote_address();
     let step_timeout = shared.config.handshake_step_timeout();
-    let config = Arc::new(shared.tls.load().server(remote));
+    let config = Arc::new(shared.tls.load().server(remote, shared.backlog.retransmission_factor()));
     let migration = Migration::default();
     let connecting = async { migration.attach(|| incoming.accept_with(config))?.await };
     let connection = match timeout(step_timeout, connecting).await {

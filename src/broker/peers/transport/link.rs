@@ -24,7 +24,9 @@ use tokio::{
 use tracing::{debug, info, warn};
 
 use super::{
-    MessageClass, PeerInfo, dial,
+    MessageClass, PeerInfo,
+    backlog::Entry,
+    dial,
     endpoint::Shared,
     error::{CloseCode, ConnectError, StreamError},
     handshake::Session,
@@ -206,6 +208,7 @@ impl Link {
     pub(super) async fn run(self: Arc<Self>, shared: Arc<Shared>) {
         let mut pause = Pause::new(&shared);
         let mut failure_log = FailureLog::default();
+        let mut unanswered = None;
         loop {
             if self.is_over(&shared) {
                 let error = match shared.is_stopped() {
@@ -217,6 +220,7 @@ impl Link {
             }
             if !self.pinned.load(Relaxed) && !self.wanted.load(Relaxed) {
                 self.state.send_replace(State::Idle);
+                unanswered = None;
                 // Whoever wanted it before could not see that it is idle.
                 if !self.pinned.load(Relaxed) && !self.wanted.load(Relaxed) {
                     self.wake.notified().await;
@@ -233,7 +237,9 @@ impl Link {
                 None => Profile::of(self.lane),
             };
             let has_responded = AtomicBool::new(false);
-            let mut unanswered = (self.index == 0).then(|| shared.backlog.enter(self.lane));
+            if self.index == 0 {
+                unanswered.get_or_insert_with(|| shared.backlog.enter());
+            }
             let dialed = tokio::select! {
                 biased;
                 dialed = self.dial(&shared, profile, &has_responded) => dialed,
@@ -259,6 +265,7 @@ impl Link {
                     shared.metrics.dialed_failure(error.label());
                     failure_log.record(&self, &error);
                     unanswered = unanswered.filter(|_| !error.is_refusal());
+                    unanswered.iter_mut().for_each(Entry::record_failure);
                     let wait = pause.next(&shared, error.is_refusal());
                     (error, wait)
                 }
@@ -271,11 +278,13 @@ impl Link {
             if self.lane == Lane::Control {
                 shared.service.unreachable(self.node);
             }
+            // The quorum needs the pinned connections first.
+            let is_pinned = self.pinned.load(Relaxed);
             tokio::select! {
-                () = shared.backlog.sleep(self.lane, wait) => {}
+                () = time::sleep(wait), if is_pinned => {}
+                () = shared.backlog.sleep(wait) => {}
                 () = self.wake.notified() => {}
             }
-            drop(unanswered);
         }
     }
 

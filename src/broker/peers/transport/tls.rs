@@ -153,13 +153,14 @@ impl Tls {
         })
     }
 
-    /// For a connection from `remote`.
-    pub(super) fn server(&self, remote: SocketAddr) -> ServerConfig {
+    /// For a connection from `remote`. `slowdown` is as for [`Self::client`].
+    pub(super) fn server(&self, remote: SocketAddr, slowdown: u32) -> ServerConfig {
         let mut config = ServerConfig::with_crypto(Arc::clone(&self.server) as _);
         // With equal intervals both sides would ping at the same time. The dialer's ping suffices.
         let keep_alive = self.liveness.keep_alive + KEEP_ALIVE_LAG;
         let mut transport =
             transport(Profile::of(Lane::Control), Liveness { keep_alive, ..self.liveness });
+        transport.initial_rtt(INITIAL_RTT * slowdown);
         self.mtu.apply(&mut transport, remote, None);
         config
             .transport_config(Arc::new(transport))
@@ -242,7 +243,6 @@ fn transport(profile: Profile, liveness: Liveness) -> TransportConfig {
         .send_window(u64::from(window))
         .max_concurrent_bidi_streams(VarInt::from_u32(PEER_STREAMS_MAX))
         .max_concurrent_uni_streams(VarInt::from_u32(PEER_MESSAGE_STREAMS_MAX))
-        .initial_rtt(INITIAL_RTT)
         .keep_alive_interval(Some(liveness.keep_alive))
         .max_idle_timeout(IdleTimeout::try_from(liveness.idle).ok())
         .datagram_receive_buffer_size(Some(DATAGRAM_BUFFER_BYTES))
