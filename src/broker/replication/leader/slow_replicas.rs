@@ -18,6 +18,9 @@ use super::{
     pace::{Pace, Peers},
 };
 
+/// A new topic or a failover makes many followers connect at once, which can take this long.
+const FIRST_SUBSCRIPTION_MS: u64 = 5_000;
+
 /// The cluster's settings for slow replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SlowPolicy {
@@ -73,6 +76,14 @@ impl Leader {
     pub(crate) fn absent_followers(&self) -> impl Iterator<Item = NodeId> + '_ {
         let absent = self.followers.iter().filter(|(_, follower)| follower.session.is_none());
         absent.map(|(node, _)| *node).filter(|node| self.registration.active.contains_key(node))
+    }
+
+    /// The absent followers that have subscribed before, or have had the time for it.
+    pub(crate) fn overdue_followers(&self, now_ms: u64) -> impl Iterator<Item = NodeId> + '_ {
+        self.absent_followers().filter(move |node| {
+            let follower = &self.followers[node];
+            follower.newest.is_some() || now_ms >= follower.met_ms + FIRST_SUBSCRIPTION_MS
+        })
     }
 
     pub(crate) fn set_slow_policy(&mut self, policy: SlowPolicy) {

@@ -257,6 +257,19 @@ fn an_unreachable_follower_leaves_an_idle_partition_only_if_a_quorum_remains() {
 }
 
 #[test]
+fn a_follower_is_overdue_once_it_has_lost_its_subscription_or_had_time_for_the_first() {
+    let mut run = Run::new(3, 2);
+    run.leader.handle_unsubscribed(NodeId(3), Session(1), 0);
+    let mut grown = run.leader.registration().clone();
+    grown.replicas.insert(NodeId(4));
+    grown.active.insert(NodeId(4), BrokerEpoch(1));
+    grown.partition_epoch.0 += 1;
+    run.leader.handle_registration(grown, 0);
+    let overdue = |now_ms| Vec::from_iter(run.leader.overdue_followers(now_ms).map(|node| node.0));
+    assert_eq!([overdue(4_999), overdue(5_000)], [vec![3], vec![3, 4]]);
+}
+
+#[test]
 fn a_reassignment_neither_readmits_a_slow_replica_nor_removes_a_new_one() {
     let mut run = Run::new(4, 2);
     run.leader.set_adding(&[NodeId(4)]);

@@ -18,6 +18,17 @@ impl Partition {
         self.inner.lock().role.leader().into_iter().flat_map(Leader::absent_followers).collect()
     }
 
+    /// See [`Leader::overdue_followers`]. Empty unless this replica leads.
+    pub(crate) fn overdue_followers(&self) -> Vec<NodeId> {
+        let (inner, now_ms) = (self.inner.lock(), self.shared.now_ms());
+        inner
+            .role
+            .leader()
+            .into_iter()
+            .flat_map(|leader| leader.overdue_followers(now_ms))
+            .collect()
+    }
+
     /// Whether it leads on a disk whose appends or reads hang, and the other ISR members are a quorum.
     pub(crate) fn hangs_beside_quorum(&self, timeout: Duration) -> bool {
         let is_judged = self.shared.slow_policy.lock().threshold_ms.is_some();

@@ -143,9 +143,14 @@ impl Resignations {
         loop {
             sleep_until(started + LINK_INTERVAL).await;
             started = Instant::now();
+            // Without the controller, this node cannot know that the others are still active. Its
+            // probes would only add handshakes to an overload.
+            if self.partitions.is_out_of_touch() {
+                continue;
+            }
             let replicas = self.partitions.all();
             let mut suspects: BTreeSet<_> =
-                replicas.iter().flat_map(|replica| replica.absent_followers()).collect();
+                replicas.iter().flat_map(|replica| replica.overdue_followers()).collect();
             // They stay suspects after a resignation, because the fault lasts as long as they fail.
             suspects.extend(&failed_before);
             let image = self.published.image();
@@ -157,7 +162,6 @@ impl Resignations {
             if failed_before.is_empty() {
                 resigned.clear();
             }
-            // Without the controller, this node cannot know that the others are still active.
             if unreachable.is_empty() || self.partitions.is_out_of_touch() {
                 continue;
             }
