@@ -279,9 +279,11 @@ impl Transport {
             link.retire();
         }
         for node in nodes {
+            // Only a connection between voters is pinned in both lanes.
+            let is_urgent = is_pinned(node, Lane::Bulk);
             for lane in [Lane::Control, Lane::Bulk] {
                 if is_pinned(node, lane) {
-                    self.shared.link(node, lane).pin();
+                    self.shared.link(node, lane).pin(is_urgent);
                 } else if let Some(link) = self.shared.peers.lock().links.get(&(node, lane, 0)) {
                     link.unpin();
                 }

@@ -39,6 +39,8 @@ use super::{
 
 /// The longest pause where it needs somebody to set things right.
 const REFUSED_BACKOFF: Duration = Duration::from_secs(5);
+/// All members have a pinned link to the same few nodes. Together they redial one once per such interval.
+const SHARED_REDIAL_SPACING: Duration = Duration::from_millis(100);
 /// A connection that lived so long was sound: it is dialed anew at once.
 const SOUND: Duration = Duration::from_secs(1);
 /// An attempt that is so young is left alone: two nodes that dial each other would disturb each other
@@ -71,6 +73,8 @@ pub(super) struct Link {
     state: watch::Sender<State>,
     /// Kept up without being asked for.
     pinned: AtomicBool,
+    /// Whether its pauses stay short while it is pinned, because an election may need it.
+    is_urgent: AtomicBool,
     /// Set by each use. Cleared by a failure, and by each check for disuse.
     wanted: AtomicBool,
     retired: AtomicBool,
@@ -95,6 +99,7 @@ impl Link {
             has_failed_dial: AtomicBool::new(false),
             state: watch::channel(State::Idle).0,
             pinned: AtomicBool::new(false),
+            is_urgent: AtomicBool::new(false),
             wanted: AtomicBool::new(false),
             retired: AtomicBool::new(false),
             wake: Notify::new(),
@@ -125,7 +130,8 @@ impl Link {
     }
 
     /// Keeps the connection open even while it is unused.
-    pub(super) fn pin(&self) {
+    pub(super) fn pin(&self, is_urgent: bool) {
+        self.is_urgent.store(is_urgent, Relaxed);
         // A wake-up would restart a handshake in progress.
         if !self.pinned.swap(true, Relaxed) && !matches!(*self.state.borrow(), State::Connecting) {
             self.wake.notify_one();
@@ -257,7 +263,7 @@ impl Link {
                         pause.reset();
                     }
                     let Some(error) = ended else { continue };
-                    (error, pause.next(&shared, false))
+                    (error, pause.next(&shared, self.longest_pause(&shared)))
                 }
                 // Nobody is missed any more.
                 Err(_) if self.is_over(&shared) => continue,
@@ -266,7 +272,10 @@ impl Link {
                     failure_log.record(&self, &error);
                     unanswered = unanswered.filter(|_| !error.is_refusal());
                     unanswered.iter_mut().for_each(Entry::record_failure);
-                    let wait = pause.next(&shared, error.is_refusal());
+                    let longest = self.longest_pause(&shared);
+                    let longest =
+                        if error.is_refusal() { longest.max(REFUSED_BACKOFF) } else { longest };
+                    let wait = pause.next(&shared, longest);
                     (error, wait)
                 }
             };
@@ -278,7 +287,6 @@ impl Link {
             if self.lane == Lane::Control {
                 shared.service.unreachable(self.node);
             }
-            // The quorum needs the pinned connections first.
             let is_pinned = self.pinned.load(Relaxed);
             tokio::select! {
                 () = time::sleep(wait), if is_pinned => {}
@@ -286,6 +294,13 @@ impl Link {
                 () = self.wake.notified() => {}
             }
         }
+    }
+
+    /// The backlog extends the pauses of a link that is not pinned.
+    fn longest_pause(&self, shared: &Shared) -> Duration {
+        let is_shared = self.pinned.load(Relaxed) && !self.is_urgent.load(Relaxed);
+        let members = if is_shared { shared.peer_count() as u32 } else { 0 };
+        shared.config.backoff_max.max(SHARED_REDIAL_SPACING * members)
     }
 
     async fn dial(
@@ -467,9 +482,8 @@ impl Pause {
         self.next = Duration::ZERO;
     }
 
-    fn next(&mut self, shared: &Shared, refused: bool) -> Duration {
+    fn next(&mut self, shared: &Shared, longest: Duration) -> Duration {
         let now = self.next;
-        let longest = if refused { REFUSED_BACKOFF } else { shared.config.backoff_max };
         self.next = (now * 2).clamp(shared.config.backoff_min, longest);
         shared.rng.lock().random_range(now / 2..=now)
     }
