@@ -5,7 +5,7 @@
 //! those of elections, and those of the failure detector. It outlasts terms, so that a new leader
 //! does not repeat the mistakes of the last one.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::Instant;
 
@@ -21,6 +21,8 @@ const MARGIN_MAX: Duration = Duration::from_millis(1_500);
 const DELAY_MEMORY: Duration = Duration::from_secs(30);
 /// A longer gap between heartbeats is an outage, and a longer stall of this node counts as this long.
 const DELAY_MAX: Duration = Duration::from_secs(4);
+/// Unanswered campaigns that are remembered.
+const CAMPAIGNS_MAX: usize = 32;
 
 /// The longest recent delay, as the time by which it extends a timeout.
 #[derive(Debug, Clone, Copy, Default)]
@@ -47,6 +49,8 @@ pub(super) struct Slowness {
     delay: Delay,
     /// The term and the time of the last heartbeat.
     heartbeat: Option<(u64, Instant)>,
+    /// When this node requested votes in its latest terms, unless a voter has responded.
+    campaigns: BTreeMap<u64, Instant>,
 }
 
 impl Slowness {
@@ -60,6 +64,21 @@ impl Slowness {
         let last = self.heartbeat.replace((term, now)).filter(|(last, _)| *last == term);
         if let Some(gap) = last.map(|(_, at)| now - at).filter(|gap| *gap <= DELAY_MAX) {
             self.delay.record(gap.saturating_sub(HEARTBEAT_INTERVAL), now);
+        }
+    }
+
+    pub(super) fn handle_campaign(&mut self, term: u64, now: Instant) {
+        self.campaigns.entry(term).or_insert(now);
+        if self.campaigns.len() > CAMPAIGNS_MAX {
+            self.campaigns.pop_first();
+        }
+    }
+
+    /// A steady queue delays every packet, but leaves no gaps. Without a leader, only the first
+    /// response to a campaign shows it.
+    pub(super) fn handle_vote(&mut self, term: u64, now: Instant) {
+        if let Some(asked) = self.campaigns.remove(&term) {
+            self.delay.record((now - asked).min(DELAY_MAX).saturating_sub(HEARTBEAT_INTERVAL), now);
         }
     }
 
@@ -89,6 +108,16 @@ mod tests {
         let gaps = [250, 400, 2_250, 4_001].map(|gap_ms| after_gap(gap_ms, 1));
         assert_eq!(gaps, [0, 600, 3_500, 0]);
         assert_eq!(after_gap(900, 2), 0);
+    }
+
+    #[test]
+    fn the_first_vote_of_an_abandoned_campaign_shows_the_round_trip() {
+        let (mut slowness, start) = (Slowness::default(), Instant::now());
+        slowness.handle_campaign(2, start);
+        slowness.handle_campaign(3, start + ms(900));
+        slowness.handle_vote(2, start + ms(1_250));
+        slowness.handle_vote(2, start + ms(3_000));
+        assert_eq!(slowness.extension(start + ms(3_000)), ms(2_500));
     }
 
     #[test]

@@ -313,9 +313,14 @@ impl<M: Machine> Turn<M> {
         let (kind, is_voter) = (message.get_msg_type(), self.core.configuration().is_voter(from));
         // A learner's response can only mark it as active, which the next tick publishes.
         self.is_status_stale |= kind != MessageType::MsgHeartbeatResponse || is_voter;
-        if is_voter && matches!(kind, MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse)
-        {
-            self.shared.slowness.lock().handle_heartbeat(message.term, Instant::now());
+        match kind {
+            MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse if is_voter => {
+                self.shared.slowness.lock().handle_heartbeat(message.term, Instant::now());
+            }
+            MessageType::MsgRequestVoteResponse => {
+                self.shared.slowness.lock().handle_vote(message.term, Instant::now());
+            }
+            _ => {}
         }
         if kind == MessageType::MsgSnapshot {
             tracing::warn!(from, "rejected a snapshot that has no metadata image");
@@ -442,6 +447,9 @@ impl<M: Machine> Turn<M> {
 
     fn send(&mut self, mut messages: Vec<Message>) {
         messages.retain(|message| self.is_needed(message));
+        for request in messages.iter().filter(|one| one.msg_type == MessageType::MsgRequestVote) {
+            self.shared.slowness.lock().handle_campaign(request.term, Instant::now());
+        }
         let is_snapshot = |m: &Message| m.get_msg_type() == MessageType::MsgSnapshot;
         let (snapshots, messages): (Vec<_>, Vec<_>) = messages.into_iter().partition(is_snapshot);
         if let Some(metrics) = self.shared.metrics.get() {
