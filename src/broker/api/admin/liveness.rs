@@ -31,8 +31,8 @@ use crate::{
 /// How long a response waits for a broker that missed its last probe, or while this node is isolated:
 /// the client is then better served by another node. Longer than a round trip to a distant broker.
 const SHORT_WAIT: Duration = Duration::from_millis(100);
-/// Until a heartbeat has failed too, a response that names more brokers probes only the suspects.
-/// Every controller election would otherwise connect all nodes to each other.
+/// Unless this node is isolated, a response that names more brokers probes only the suspects. Every
+/// election, and a controller that is slow to respond, would otherwise connect all nodes to each other.
 const ELECTION_PROBES_MAX: usize = 8;
 
 /// Unfenced brokers that missed their last probe.
@@ -98,8 +98,9 @@ impl Context {
             }
             let mut waits = Vec::new();
             let nodes = named(&image);
-            let probes_all = !has_controller
-                && (nodes.len() <= ELECTION_PROBES_MAX || self.partitions.is_out_of_touch());
+            let is_isolated =
+                self.partitions.is_out_of_touch() && self.quorum.status().leader().is_none();
+            let probes_all = !has_controller && (nodes.len() <= ELECTION_PROBES_MAX || is_isolated);
             for node in nodes {
                 let is_suspect = probes_all || suspects.contains_key(&node);
                 if is_suspect && !is_gone(&image, node) && settled.insert(node) {
