@@ -16,6 +16,8 @@ use crate::control::cluster::Cluster;
 pub(crate) const SUSPICION_MAX: Duration = Duration::from_secs(3);
 /// The same without the failure detector, when a broker is fenced only after its session timeout.
 const UNDETECTED_SUSPICION_MAX: Duration = Duration::from_secs(30);
+/// How long an exit counts. On a saturated machine the next controller can take many seconds.
+const EXIT_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(in crate::control::cluster) struct Contacts {
@@ -44,7 +46,14 @@ impl Contacts {
 
     /// Ends the suspicion that arose before `at`, when the node is known to have served.
     pub(super) fn handle_alive(&self, node: NodeId, at: Instant) {
-        self.suspects.lock().retain(|suspect, since| *suspect != node || *since > at);
+        for nodes in [&self.suspects, &self.exits] {
+            nodes.lock().retain(|suspect, since| *suspect != node || *since > at);
+        }
+    }
+
+    /// The node's cluster port accepts connections again.
+    pub(super) fn handle_listening(&self, node: NodeId) {
+        self.exits.lock().remove(&node);
     }
 }
 
@@ -58,11 +67,10 @@ impl Cluster {
         suspects.clone()
     }
 
-    /// The suspects whose processes seem to have exited, and when.
+    /// The nodes whose processes seem to have exited, and when.
     pub(super) fn exits(&self) -> BTreeMap<NodeId, Instant> {
-        let suspects = self.suspects();
         let mut exits = self.0.contacts.exits.lock();
-        exits.retain(|node, at| suspects.contains_key(node) && at.elapsed() < SUSPICION_MAX);
+        exits.retain(|_, at| at.elapsed() < EXIT_MAX);
         exits.clone()
     }
 

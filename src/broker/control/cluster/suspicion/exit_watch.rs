@@ -112,6 +112,7 @@ impl Cluster {
             let started = Instant::now();
             match timeout(CONNECT_TIMEOUT, TcpStream::connect((host.as_str(), port))).await {
                 Ok(Ok(mut stream)) => {
+                    self.0.contacts.handle_listening(node);
                     // A node never writes, so any result means that the connection is over.
                     let _ = stream.read_u8().await;
                     self.handle_exit(node);

@@ -7,27 +7,25 @@ use raft::eraftpb::MessageType;
 
 use super::Core;
 
+/// For how many election timeouts after the leader's connection closes there is no extension. That
+/// covers a split vote.
+const WAIVED_ELECTIONS: u64 = 6;
+
 #[derive(Debug, Default)]
 pub(super) struct Extension {
     ticks: usize,
-    /// Set while there is other evidence than silence that the leader has failed.
-    is_waived: bool,
+    /// Set while another voter suspects the leader too.
+    is_corroborated: bool,
+    /// The tick until which the leader's closed connection waives it.
+    waived_until: u64,
     /// The ticks by which a leader has postponed its next check for a majority.
     postponed_ticks: usize,
 }
 
 impl Extension {
-    pub(super) const fn ticks(&self) -> usize {
-        if self.is_waived { 0 } else { self.ticks }
-    }
-
-    pub(super) const fn waive(&mut self) {
-        self.is_waived = true;
-    }
-
     /// The term or the role has changed.
     pub(super) const fn restart(&mut self) {
-        (self.is_waived, self.postponed_ticks) = (false, 0);
+        (self.is_corroborated, self.postponed_ticks) = (false, 0);
     }
 }
 
@@ -36,19 +34,30 @@ impl Core {
         self.extension.ticks = ticks;
     }
 
+    pub(super) fn extension_ticks(&self) -> usize {
+        let Extension { ticks, is_corroborated, waived_until, .. } = self.extension;
+        let is_waived = is_corroborated || self.ticks < waived_until;
+        if is_waived && !self.is_leader() { 0 } else { ticks }
+    }
+
+    pub(super) const fn handle_leader_lost(&mut self) {
+        self.extension.waived_until =
+            self.ticks + WAIVED_ELECTIONS * self.config.election_ticks as u64;
+    }
+
     /// Another voter's suspicion confirms this node's own, and a heartbeat refutes both.
     pub(super) fn corroborate(&mut self, received: MessageType) {
-        let follows = !self.is_leader() && self.raw.raft.leader_id != raft::INVALID_ID;
+        let knows_leader = self.raw.raft.leader_id != raft::INVALID_ID;
         match received {
-            MessageType::MsgRequestPreVote if follows => self.extension.waive(),
-            MessageType::MsgHeartbeat => self.extension.is_waived = false,
+            MessageType::MsgRequestPreVote if knows_leader => self.extension.is_corroborated = true,
+            MessageType::MsgHeartbeat => self.extension.is_corroborated = false,
             _ => {}
         }
     }
 
     /// raft 0.7.0 accepts no timeout beyond twice the configured one, so this moves its counter.
     pub(super) fn tick_raft(&mut self) {
-        let (is_leader, extension_ticks) = (self.is_leader(), self.extension.ticks());
+        let (is_leader, extension_ticks) = (self.is_leader(), self.extension_ticks());
         let raft = &mut self.raw.raft;
         let elapsed = raft.election_elapsed + 1;
         if !is_leader {

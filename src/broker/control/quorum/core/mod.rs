@@ -330,7 +330,7 @@ impl Core {
 
     /// The library leaves it to those to miss a leader who may take its place.
     fn forget_silent_leader(&mut self) {
-        let timeout_ticks = 2 * self.config.election_ticks + self.extension.ticks();
+        let timeout_ticks = 2 * self.config.election_ticks + self.extension_ticks();
         let raft = &mut self.raw.raft;
         let follows = raft.state == StateRole::Follower && raft.leader_id != raft::INVALID_ID;
         let is_silent = raft.election_elapsed >= timeout_ticks;
@@ -514,7 +514,7 @@ impl Core {
     pub fn unreachable(&mut self, peer_id: u64) {
         self.large_appends.handle_loss(peer_id);
         if peer_id == self.raw.raft.leader_id {
-            self.extension.waive();
+            self.handle_leader_lost();
         }
         self.raw.report_unreachable(peer_id);
         self.after_input();
