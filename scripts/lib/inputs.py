@@ -30,7 +30,7 @@ ROOT = Path(__file__).resolve().parents[2]
 TABLE = tomllib.loads(Path(__file__).with_name("inputs.toml").read_text())
 COMMENT = re.compile(rb"\s*(//|/?\*|#(?!\[))")
 # A file name that ends a string or a shell word. Of a computed name only the end matches, such as ".md".
-PAGE_NAME = re.compile(rb"""[\w-]*\.md(?=["'`\s]|$)""")
+PAGE_NAME = re.compile(rb"""(?:\$\w+)?([\w-]*\.md)(?=["'`\s);|&<>]|$)""")
 
 file_digest = cache(digest)
 
@@ -42,8 +42,14 @@ def text_digest(text: str) -> str:
 def read_json(path: Path) -> dict[str, Any]:
     try:
         return dict(json.loads(path.read_text()))
-    except (FileNotFoundError, ValueError):
+    except (FileNotFoundError, TypeError, ValueError):
         return {}
+
+
+def read_record(path: Path) -> dict[str, Any]:
+    """A damaged record counts as none, so the next run replaces it."""
+    found = read_json(path)
+    return found if all(isinstance(found.get(key), dict) for key in ("inputs", "passed")) else {}
 
 
 def write_json(path: Path, value: object) -> None:
@@ -116,9 +122,13 @@ class Tree:
         return sources(ROOT)
 
     @cached_property
-    def files(self) -> dict[str, Path]:
+    def paths(self) -> dict[str, Path]:
         untracked = git_files(ROOT, "--others", "--exclude-standard") if (ROOT / ".git").exists() else set()
-        return {name: path for name in self.sources | untracked if (path := ROOT / name).is_file()}
+        return {name: ROOT / name for name in self.sources | untracked}
+
+    @cached_property
+    def files(self) -> dict[str, Path]:
+        return {name: path for name, path in self.paths.items() if path.is_file()}
 
     @cached_property
     def binaries(self) -> dict[str, Path]:
@@ -132,7 +142,11 @@ class Tree:
     @cached_property
     def without_binaries(self) -> dict[str, Path | str]:
         pages = {f"named:{name}": path for name, path in self.files.items() if name.endswith(".md")}
-        return {**self.files, **pages, **self.context, "file-names": text_digest("\0".join(sorted(self.files)))}
+        # A dangling link, or one to a directory, has no content. Any step may come across it.
+        others = (path for name, path in sorted(self.paths.items()) if name not in self.files and path.is_symlink())
+        links = text_digest("\0".join(f"{path.relative_to(ROOT)}\0{path.readlink()}" for path in others))
+        names = text_digest("\0".join(sorted(self.files)))
+        return {**self.files, **pages, **self.context, "file-names": names, "symbolic-links": links}
 
     def inputs(self, subject: str) -> dict[str, Path | str]:
         """Returns the file or the value of each input."""
@@ -219,7 +233,7 @@ def check(tree: Tree, subjects: list[str], selection: str, pending_file: Path, f
         inputs = tree.inputs(subject)
         before = stamps(inputs)
         digests = {name: tree.digest(name, value) for name, value in inputs.items()}
-        last = read_json(tree.record_path(subject))
+        last = read_record(tree.record_path(subject))
         passed = last["passed"] if last.get("inputs") == digests else {}
         if selection in passed and not force:
             unchanged.append(f"{subject} {passed[selection]}\n")
@@ -240,7 +254,7 @@ def record(tree: Tree, pending_file: Path, results: list[list[str]]) -> None:
     pending = json.loads(pending_file.read_text())
     for subject, before in pending["subjects"].items():
         outcomes = [outcome for name, outcome in results if name == subject.split(":", 1)[-1]]
-        last = read_json(tree.record_path(subject))
+        last = read_record(tree.record_path(subject))
         if changes := differences(before["stamps"], stamps(tree.inputs(subject))):
             print(f"changed while {subject} ran, so it will run again: {changes}", file=sys.stderr)
         elif set(outcomes) <= {"ok"} and last.get("inputs") == before["inputs"]:

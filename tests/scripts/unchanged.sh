@@ -110,6 +110,25 @@ changed_pages() {
   runs 'broker docs kafka_tool link' scripts unit link
 }
 
+computed_pages() {
+  local command
+  for command in ': $(cat docs/other.md)' 'page=other; : "docs/$page.md"'; do
+    put_suite "$SAMPLE/tests/interop/link/run" link "$command"
+    runs link link
+    echo 3 >>"$SAMPLE/docs/other.md"
+    runs link link
+  done
+}
+
+odd_inputs() {
+  runs secure --force secure
+  ln -s nowhere "$SAMPLE/docs/dangling"
+  runs secure secure
+  echo '{"passed": {}}' >"$work/sample-cache/passed/secure.json"
+  runs secure secure
+  runs '' secure
+}
+
 changed_script() {
   echo : >>"$SAMPLE/tests/interop/secure/run"
   runs 'docs link lint secure'
@@ -212,9 +231,11 @@ test_unchanged_steps() {
   check 'a new file, a removed file and a variable rerun a step' unknown_inputs
   check '--force, CI=true and OTTLA_BIN run an unchanged step' forced_runs
   check 'a step runs again after a failure, a skipped check, or an edit while it ran' unrecorded_steps
+  check 'a dangling link reruns a step, and a damaged record is replaced' odd_inputs
   check 'only the test binary that failed runs again' failed_binary
   check 'a filter that no longer matches a test fails' lost_test
   check 'rustdoc skips a library without an example, until it gets one' new_examples
   check 'a run builds once, and again if a step has replaced a program' replaced_program
   check '--long selects the long form of a step' long_forms
+  check 'a page with a computed name reruns the suite that reads it' computed_pages
 }
