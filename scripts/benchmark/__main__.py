@@ -16,6 +16,7 @@ from pathlib import Path
 
 from . import machine, testbed
 from .builds import BuildReport
+from .intervals import MIN_ROUNDS
 from .page import write_page
 from .report import Report
 from .results import ETHERNET, LOOPBACK, NETWORKS, BenchmarkError, Run, load
@@ -82,7 +83,9 @@ def resolve_commit(checkout: Path, name: str) -> str | None:
     """The hash of the commit with that name, if there is one."""
     command = ["git", "-C", str(checkout), "rev-parse", "--quiet", "--verify", "--end-of-options", f"{name}^{{commit}}"]
     with suppress(OSError, subprocess.CalledProcessError):
-        return subprocess.check_output(command, stderr=subprocess.DEVNULL, text=True).strip()
+        found = subprocess.check_output(command, stderr=subprocess.DEVNULL, text=True).strip()
+        # Git also verifies an exclusion, such as ^HEAD.
+        return None if found.startswith("^") else found
     return None
 
 
@@ -156,6 +159,8 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     others = [name for name in options.selection if BY_NAME[name].kind not in LOAD_KINDS]
     if options.compares_builds and others:
         parser.error(f"--against and --alone run only throughput and latency rows; leave out {', '.join(others)}")
+    if options.against and options.needs and options.rounds < MIN_ROUNDS:
+        print(f"warning: there will be no verdict; set ROUNDS to at least {MIN_ROUNDS}", file=sys.stderr)
     if options.pairs and not options.against:
         parser.error("--pairs needs --against")
     if options.pairs and options.pairs > 1:

@@ -114,6 +114,8 @@ class Comparison:
         ratios, has_failed = self.ratios(self.headline), any(rounds.errors for rounds in self.builds.values())
         if has_failed:
             return "no verdict, because not every measurement completed"
+        if not ratios and self.pairs(self.headline):
+            return "no verdict, because a round measured zero"
         if len(ratios) < MIN_ROUNDS:
             return f"no verdict; set ROUNDS to at least {MIN_ROUNDS}"
         interval = Interval.of(ratios)

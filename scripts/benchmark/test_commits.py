@@ -121,8 +121,8 @@ class Building(unittest.TestCase):
         self.assertFalse((self.build / "binaries").exists())
 
     def test_only_names_of_commits_resolve(self) -> None:
-        found = [resolve_commit(self.checkout, name) for name in ("HEAD~1", "HEAD:Cargo.toml", "absent", "--all")]
-        self.assertEqual(found, [self.first, None, None, None])
+        found = [resolve_commit(self.checkout, name) for name in ("HEAD~1", "HEAD:Cargo.toml", "absent", "--all", "^HEAD")]
+        self.assertEqual(found, [self.first, None, None, None, None])
 
     def test_a_table_after_the_profiles_is_not_lost(self) -> None:
         self.write("Cargo.toml", f"{self.manifest}{PROFILE}[features]\n")
