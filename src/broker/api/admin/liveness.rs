@@ -80,7 +80,7 @@ impl Context {
         }
     }
 
-    /// The newest image, once none of the brokers that a response would name is suspect, or has been so for
+    /// The newest image, once none of the brokers that a response would name is suspect, or after
     /// [`SUSPICION_MAX`]. In a healthy cluster it returns immediately, without calling `named`.
     pub(in crate::api) async fn settled_image(
         &self,
@@ -104,8 +104,10 @@ impl Context {
             for node in nodes {
                 let is_suspect = probes_all || suspects.contains_key(&node);
                 if is_suspect && !is_gone(&image, node) && settled.insert(node) {
-                    let since = suspects.get(&node).map_or(arrived, |since| arrived.min(*since));
-                    waits.push(self.settle(node, since + SUSPICION_MAX));
+                    let longest = arrived + SUSPICION_MAX;
+                    let end =
+                        suspects.get(&node).map(|since| *since + self.cluster.suspicion_max());
+                    waits.push(self.settle(node, end.map_or(longest, |end| end.min(longest))));
                 }
             }
             if waits.is_empty() {

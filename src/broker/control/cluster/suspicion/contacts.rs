@@ -60,11 +60,16 @@ impl Contacts {
 impl Cluster {
     /// The nodes that may just have exited, and since when. Empty in a healthy cluster.
     pub(crate) fn suspects(&self) -> BTreeMap<NodeId, Instant> {
-        let has_detector = !self.0.config.suspicion_timeout.is_zero();
-        let max = if has_detector { SUSPICION_MAX } else { UNDETECTED_SUSPICION_MAX };
+        let max = self.suspicion_max();
         let mut suspects = self.0.contacts.suspects.lock();
         suspects.retain(|_, since| since.elapsed() < max);
         suspects.clone()
+    }
+
+    /// How long a node stays suspect unless it responds.
+    pub(crate) fn suspicion_max(&self) -> Duration {
+        let has_detector = !self.0.config.suspicion_timeout.is_zero();
+        if has_detector { SUSPICION_MAX } else { UNDETECTED_SUSPICION_MAX }
     }
 
     /// The nodes whose processes seem to have exited, and when.
