@@ -291,6 +291,12 @@ impl Transport {
         }
     }
 
+    /// Whether `node` has just closed its control connection because it was stopping.
+    pub(crate) fn has_peer_stopped(&self, node: NodeId) -> bool {
+        let link = self.shared.peers.lock().links.get(&(node, Lane::Control, 0)).cloned();
+        link.is_some_and(|link| link.has_peer_stopped())
+    }
+
     /// Takes note of where a node is that need not be connected to now.
     pub fn learn(&self, node: NodeId, address: Address) {
         self.shared.address_book(|book| book.learn(node, address));

@@ -117,6 +117,15 @@ impl Link {
         self.state.borrow().clone()
     }
 
+    /// Whether the peer closed the last connection because it was stopping.
+    pub(super) fn has_peer_stopped(&self) -> bool {
+        matches!(
+            &*self.state.borrow(),
+            State::Down(ConnectError::Ended { source: ConnectionError::ApplicationClosed(close), .. })
+                if close.error_code == CloseCode::Stopped.code()
+        )
+    }
+
     /// Whether the latest attempt to connect failed.
     pub(super) fn has_failed_dial(&self) -> bool {
         self.has_failed_dial.load(Relaxed)

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use ottla_core::base::NodeId;
+use ottla_core::base::{BrokerEpoch, NodeId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -26,8 +26,9 @@ pub(in crate::control::cluster) struct Contacts {
     connected: Mutex<BTreeSet<NodeId>>,
     /// When a connection was lost, for each node that has not responded to a probe since.
     suspects: Mutex<BTreeMap<NodeId, Instant>>,
-    /// When the `exit_watch` last saw each node exit. QUIC also loses connections to overload.
-    exits: Mutex<BTreeMap<NodeId, Instant>>,
+    /// When each node said that it stops, or the `exit_watch` saw it exit, and in which broker epoch.
+    /// Other lost connections do not count, because overload causes them too.
+    exits: Mutex<BTreeMap<NodeId, (Instant, BrokerEpoch)>>,
 }
 
 impl Contacts {
@@ -46,9 +47,8 @@ impl Contacts {
 
     /// Ends the suspicion that arose before `at`, when the node is known to have served.
     pub(super) fn handle_alive(&self, node: NodeId, at: Instant) {
-        for nodes in [&self.suspects, &self.exits] {
-            nodes.lock().retain(|suspect, since| *suspect != node || *since > at);
-        }
+        self.suspects.lock().retain(|suspect, since| *suspect != node || *since > at);
+        self.exits.lock().retain(|exited, (since, _)| *exited != node || *since > at);
     }
 
     /// The node's cluster port accepts connections again.
@@ -75,13 +75,21 @@ impl Cluster {
     /// The nodes whose processes seem to have exited, and when.
     pub(super) fn exits(&self) -> BTreeMap<NodeId, Instant> {
         let mut exits = self.0.contacts.exits.lock();
-        exits.retain(|_, at| at.elapsed() < EXIT_MAX);
-        exits.clone()
+        exits.retain(|node, (at, epoch)| {
+            at.elapsed() < EXIT_MAX && self.epoch_of(*node) == Some(*epoch)
+        });
+        exits.iter().map(|(node, (at, _))| (*node, *at)).collect()
+    }
+
+    fn epoch_of(&self, node: NodeId) -> Option<BrokerEpoch> {
+        Some(self.quorum()?.image().broker(node)?.epoch)
     }
 
     pub(super) fn handle_exit(&self, node: NodeId) {
         self.suspect(node);
-        self.0.contacts.exits.lock().insert(node, Instant::now());
+        if let Some(epoch) = self.epoch_of(node) {
+            self.0.contacts.exits.lock().insert(node, (Instant::now(), epoch));
+        }
         self.report_unreachable(node);
     }
 
@@ -98,6 +106,9 @@ impl Cluster {
     /// A failure to connect is no evidence, because only the path from this node may be blocked.
     pub(in crate::control::cluster) fn handle_unreachable(&self, node: NodeId) {
         let was_connected = self.0.contacts.connected.lock().remove(&node);
+        if self.transport().is_some_and(|transport| transport.has_peer_stopped(node)) {
+            return self.handle_exit(node);
+        }
         if was_connected {
             self.suspect(node);
         }
