@@ -41,8 +41,10 @@ impl<B: Copy> Planted<B> {
     #[must_use]
     pub fn of_process(all: &[(B, &'static str)]) -> Self {
         static TOLD: std::sync::Once = std::sync::Once::new();
-        let wanted = std::env::var("OTTLA_PLANTED_BUG").unwrap_or_default();
-        let Some((bug, name)) = all.iter().find(|(_, name)| *name == wanted) else {
+        // Read once, because the leaders check for their bugs at every append.
+        static WANTED: std::sync::LazyLock<String> =
+            std::sync::LazyLock::new(|| std::env::var("OTTLA_PLANTED_BUG").unwrap_or_default());
+        let Some((bug, name)) = all.iter().find(|(_, name)| *name == *WANTED) else {
             return Self::NONE;
         };
         TOLD.call_once(|| tracing::warn!(bug = name, "an injected bug is enabled on this node"));
