@@ -119,13 +119,15 @@ const DAMAGE: [(&str, &str); 4] = [
 const STALL: &str = "stalled for";
 const LATENCY: &str = "the median write takes";
 const ISR_CHANGES: &str = "the ISR changed";
+const ELECTIONS: &str = "the quorum lost its leader";
 
 /// The bugs that `chaos gray` must find, each with its case and the violations that reveal it.
-const GRAY: [(&str, &str, &[&str]); 4] = [
+const GRAY: [(&str, &str, &[&str]); 5] = [
     ("slow-return-without-backoff", "flapping-disk", &[ISR_CHANGES]),
     ("replaced-node-keeps-serving", "hung-metadata-sync", &[STALL]),
     ("cut-leader-never-resigns", "cut-from-followers", &[STALL]),
     ("hung-leader-never-resigns", "hung-data-write", &[STALL, LATENCY]),
+    ("timeouts-ignore-delays", "saturated-everywhere", &[ELECTIONS]),
 ];
 
 /// What a node logs when it enables a bug.

@@ -151,12 +151,13 @@ impl<B: Backend, P: FnMut(String)> Driver<'_, B, P> {
         self.backend.leads().controller
     }
 
-    /// Injects all faults together, and ends them after `lasts`.
+    /// Injects all faults together, and ends them after `lasts`. Also returns how often the quorum
+    /// lost its leader meanwhile.
     pub(crate) async fn inject(
         &mut self,
         mut injections: Vec<Injection>,
         lasts: Duration,
-    ) -> Result<Window, B::Error> {
+    ) -> Result<(Window, usize), B::Error> {
         // A killed process exits only once its disk responds.
         injections.sort_by_key(|injection| injection.fault != GrayFault::HostOff);
         let (started, from_ms) = (Instant::now(), self.now_ms());
@@ -167,6 +168,7 @@ impl<B: Backend, P: FnMut(String)> Driver<'_, B, P> {
             self.done.events.push(event);
         }
         let mut is_active = vec![false; injections.len()];
+        let (mut controller, mut controller_losses) = (self.controller(), 0);
         loop {
             let elapsed = started.elapsed();
             for (index, injection) in injections.iter().enumerate() {
@@ -188,11 +190,13 @@ impl<B: Backend, P: FnMut(String)> Driver<'_, B, P> {
                 break;
             }
             self.backend.are_alive()?;
+            let previous = std::mem::replace(&mut controller, self.controller());
+            controller_losses += usize::from(previous.is_some() && previous != controller);
             sleep(TICK).await;
         }
         let to_ms = from_ms + lasts.as_millis() as u64;
         self.done.events.iter_mut().for_each(|event| event.to_ms = Some(to_ms));
-        Ok(from_ms * 1_000..to_ms * 1_000)
+        Ok((from_ms * 1_000..to_ms * 1_000, controller_losses))
     }
 
     /// Starts a fault for the `remaining` time, or ends it.

@@ -86,13 +86,14 @@ pub(crate) async fn run<B: Backend, P: FnMut(String)>(
     let nodes: Vec<u32> = (1..=stage.addresses.len() as u32).collect();
     let topic = stage.load.topic.as_str();
     let before = placements(&stage.client(1, Arc::clone(&stage.connect)), topic).await;
-    let chosen = before.zip(driver.controller()).and_then(|(before, controller)| {
-        choose(plan, &before, controller, &nodes, stage.load.seed)
-    });
+    let Some((before, controller)) = before.zip(driver.controller()) else {
+        return Ok(Verdict::no_work("the cluster has no controller or returns no metadata"));
+    };
+    let chosen = choose(plan, &before, controller, &nodes, stage.load.seed);
     let Some(Choice { injections, faulty, pinned }) = chosen else {
-        return Ok(Verdict::no_work(
-            "no partition has the leader and followers that the case needs",
-        ));
+        let reason = "no partition has the leader and followers that it needs; try another seed";
+        driver.leave_out(format!("the case: {reason}"));
+        return Ok(Verdict::default());
     };
     let pinned = pinned.map(|(node, partition)| PinnedClients::start(&stage, node, partition));
     sleep(WARM_UP).await;
@@ -102,8 +103,8 @@ pub(crate) async fn run<B: Backend, P: FnMut(String)>(
     let observer = stage.client(healthy, Arc::clone(&stage.connect));
     let lasts = Duration::from_secs(plan.0.iter().map(|case| case.seconds).max().unwrap_or(0));
     let mut seen = Vec::new();
-    let window = tokio::select! {
-        window = driver.inject(injections, lasts) => window?,
+    let (window, controller_losses) = tokio::select! {
+        injected = driver.inject(injections, lasts) => injected?,
         never = observe(&observer, topic, &mut seen) => match never {},
     };
     let mut progress = liveness::Progress::new();
@@ -124,6 +125,13 @@ pub(crate) async fn run<B: Backend, P: FnMut(String)>(
             anomalies.extend(liveness::slow_writes(history.ops(), &window, seconds * 1_000_000));
         }
         anomalies.extend(liveness::flapping(&seen, case.isr_changes, case.leader_changes));
+        if controller_losses > case.controller_losses {
+            let message = format!(
+                "the quorum lost its leader {controller_losses} times; the bound is {}",
+                case.controller_losses
+            );
+            anomalies.push(Anomaly::of_cluster(Kind::Unavailable, message));
+        }
         if seen.is_empty() {
             let message = format!("node {healthy} returned no metadata during the fault");
             anomalies.push(Anomaly::of_cluster(Kind::Unavailable, message));

@@ -47,6 +47,8 @@ struct Case {
     /// The most changes per partition.
     isr_changes: usize,
     leader_changes: usize,
+    /// How often the quorum may lose its leader.
+    controller_losses: usize,
 }
 
 impl Default for Case {
@@ -61,6 +63,7 @@ impl Default for Case {
             recovery_seconds: None,
             isr_changes: 6,
             leader_changes: 4,
+            controller_losses: 2,
         }
     }
 }

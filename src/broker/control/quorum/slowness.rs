@@ -7,6 +7,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use ottla_core::base::Planted;
 use tokio::time::Instant;
 
 /// The longest silence of a healthy node: the interval between heartbeats to a learner.
@@ -30,6 +31,9 @@ pub(crate) struct Delay(Option<(Duration, Instant)>);
 
 impl Delay {
     pub(crate) fn record(&mut self, delay: Duration, now: Instant) {
+        if Planted::of_process(&[((), "timeouts-ignore-delays")]).is(()) {
+            return;
+        }
         let excess = delay.saturating_sub(JITTER);
         let extension = (DELAY_FACTOR * excess).min(excess + MARGIN_MAX);
         if extension > self.extension(now) {

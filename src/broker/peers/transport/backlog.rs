@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use ottla_core::base::Planted;
 use tokio::time::sleep;
 
 /// This many unanswered peers slow nothing down. Each further group adds one to the factor.
@@ -49,6 +50,9 @@ impl Drop for Entry<'_> {
 }
 
 fn factor_of(links: &AtomicU32) -> u32 {
+    if Planted::of_process(&[((), "dials-without-backoff")]).is(()) {
+        return 1;
+    }
     links.load(Relaxed).div_ceil(GROUP).clamp(1, FACTOR_MAX)
 }
 

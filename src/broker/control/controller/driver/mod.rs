@@ -27,6 +27,7 @@ use std::{
 
 use bytes::Bytes;
 use metrics::{Histogram, describe_histogram, histogram};
+use ottla_core::base::Planted;
 use prost::Message as _;
 use rand::{Rng, rngs::SmallRng};
 use tokio::{
@@ -358,7 +359,7 @@ where
     /// it was stalled or waited for the quorum. No lease must expire over that.
     fn skip_stall(&mut self, due: Instant) {
         let late = due.elapsed();
-        if late > STALL {
+        if late > STALL && !Planted::of_process(&[((), "leases-count-stalls")]).is(()) {
             self.started += late;
         }
     }
