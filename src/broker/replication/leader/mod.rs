@@ -315,6 +315,13 @@ impl Leader {
     pub fn handle_registration(&mut self, registration: Registration, now_ms: u64) -> bool {
         self.now_ms = now_ms;
         assert_eq!(registration.leader_epoch, self.registration.leader_epoch, "another epoch");
+        for (node, follower) in &mut self.followers {
+            if registration.active.contains_key(node)
+                && !self.registration.active.contains_key(node)
+            {
+                follower.pace.handle_unfenced(now_ms);
+            }
+        }
         if registration.partition_epoch > self.registration.partition_epoch {
             for (node, follower) in &mut self.followers {
                 match (self.registration.isr.contains(node), registration.isr.contains(node)) {

@@ -180,6 +180,13 @@ impl Pace {
         }
     }
 
+    /// The back-off after repeated fencing starts now, or a slow broker would spend all of it fenced.
+    pub(super) const fn handle_unfenced(&mut self, now_ms: u64) {
+        if self.was_fenced && self.removals > 0 {
+            self.late_ms = Some(now_ms);
+        }
+    }
+
     const fn set_probe(&mut self, probe: Option<Probe>) {
         (self.probe, self.due_ms, self.overdue_ms) = (probe, None, None);
     }

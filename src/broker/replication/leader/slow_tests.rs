@@ -223,11 +223,12 @@ fn a_follower_that_is_fenced_repeatedly_returns_later_each_time() {
         fenced.isr.remove(&NodeId(3));
         fenced.partition_epoch.0 += 1;
         run.leader.handle_registration(fenced.clone(), run.now_ms);
+        run.run(&[2, 2, 2], 9_000);
         run.leader.handle_registration(Registration { active, ..fenced }, run.now_ms);
-        let fenced_ms = run.now_ms;
+        let unfenced_ms = run.now_ms;
         let (returned_ms, isr) = run.run(&[2, 2, 2], 10_000).requests.pop().unwrap();
         assert_eq!(isr, [1, 2, 3]);
-        (returned_ms - fenced_ms) / 1_000
+        (returned_ms - unfenced_ms) / 1_000
     });
     assert_eq!(waits_s, [0, 2, 4, 8]);
 }
