@@ -33,6 +33,8 @@ tags! {
     RESTORE_REQUEST = 10_010 in [AlterPartition];
     /// The brokers that the failure detector found silent. It never leaves the process.
     SILENT_BROKERS = 10_000 in [BrokerHeartbeat];
+    /// Present and empty while a log directory of the broker is full or hangs.
+    FAULTY_DISK = 10_001 in [BrokerHeartbeat];
 
     // Requests of clients and commands.
 

@@ -5,6 +5,7 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use kafka_protocol::messages::{
     BrokerHeartbeatRequest, BrokerRegistrationRequest,
     broker_registration_request::{Feature, Listener as RegisteredListener},
@@ -14,6 +15,7 @@ use ottla_core::{
     config::{Address, SecurityProtocol},
     protocol::{ResponseError, StrBytes},
 };
+use ottla_internal::tags;
 use tokio::{
     sync::watch,
     time::{self, Instant},
@@ -366,13 +368,16 @@ impl Lifecycle {
         let offline = directories.iter().filter(|directory| directory.failure().is_some());
         let offline = offline.filter_map(|directory| Some(directory.meta()?.directory_id.0));
         let applied = i64::try_from(self.published.image().applied_index()).unwrap_or(i64::MAX);
-        let request = BrokerHeartbeatRequest::default()
+        let mut request = BrokerHeartbeatRequest::default()
             .with_broker_id(self.config.node_id().wire().into())
             .with_broker_epoch(epoch.0)
             .with_current_metadata_offset(applied)
             .with_want_fence(self.wants_fence())
             .with_want_shut_down(want_shut_down)
             .with_offline_log_dirs(offline.collect());
+        if self.partitions.has_faulty_disk() {
+            request.unknown_tagged_fields.insert(tags::FAULTY_DISK, Bytes::new());
+        }
         let (response, index) = self.call_controller(Request::BrokerHeartbeat(request)).await?;
         let Response::BrokerHeartbeat(response) = response else {
             return Err(RegistrationError::Refused(ResponseError::UnknownServerError));

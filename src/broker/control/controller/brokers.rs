@@ -347,6 +347,8 @@ impl Controller {
         };
         let (id, was_alive) = (broker.id, self.is_alive(image, broker.id));
         self.renew(image, id, broker.epoch, now_ms);
+        let has_faulty_disk = request.unknown_tagged_fields.contains_key(&tags::FAULTY_DISK);
+        self.upkeep.handle_disk_status(id, has_faulty_disk);
         let applied = u64::try_from(request.current_metadata_offset).unwrap_or(0);
         let caught_up = self.leases.get_mut(&id).is_some_and(|lease| {
             lease.applied = applied;

@@ -96,6 +96,7 @@ pub struct Partitions {
     pub(super) placed: Mutex<BTreeMap<TopicPartition, (DirectoryId, u64)>>,
     pub(super) moves: Moves,
     pub(super) reports: Pending,
+    has_faulty_disk: AtomicBool,
     /// The bytes in the whole cluster of each tenant that has a storage limit.
     pub(super) tenant_usage: RwLock<BTreeMap<String, u64>>,
 }
@@ -155,6 +156,7 @@ impl Partitions {
             placed: Mutex::default(),
             moves: Moves::default(),
             reports: Pending::default(),
+            has_faulty_disk: AtomicBool::new(false),
             tenant_usage: RwLock::default(),
         }
     }
@@ -201,6 +203,15 @@ impl Partitions {
     /// While set, every leader rejects appends, which it would later truncate. Takes no lock.
     pub(crate) fn set_replaced(&self, is_replaced: bool) {
         self.shared.is_replaced.store(is_replaced, Ordering::Relaxed);
+    }
+
+    /// Whether a log directory was full or hung at the last check. Takes no lock.
+    pub(crate) fn has_faulty_disk(&self) -> bool {
+        self.has_faulty_disk.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_faulty_disk(&self, is_faulty: bool) {
+        self.has_faulty_disk.store(is_faulty, Ordering::Relaxed);
     }
 
     /// Whether the replica should be here but its log directory has failed.

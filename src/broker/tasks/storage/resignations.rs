@@ -5,9 +5,10 @@
 //! |---|---|
 //! | Its disk is full | Every other ISR member has just reported that it is healthy and has space |
 //! | Its appends or reads hang | The same, and they are a quorum |
-//! | It cannot connect to followers | They are a quorum, and the controller still hears from them |
+//! | It cannot connect to followers | A quorum remains only without it, and the controller still hears from them |
 //!
-//! So nodes that all have the same fault keep their leaderships, or pass them on only once.
+//! So nodes that all have the same fault keep their leaderships, or pass them on only once. While a
+//! disk is faulty, the node's heartbeats keep the controller from moving leaderships back to it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -73,7 +74,9 @@ impl Resignations {
                 had_space_at = Instant::now();
             }
             let is_full = had_space_at.elapsed() > FULL_HOLD;
-            if !is_full && !self.partitions.disk_holds_clients(APPEND_TIMEOUT) {
+            let is_faulty = is_full || self.partitions.disk_holds_clients(APPEND_TIMEOUT);
+            self.partitions.set_faulty_disk(is_faulty);
+            if !is_faulty {
                 resigned.clear();
             } else if self.published.image().supports_repair() && !Bug::HungLeaderStays.is_planted()
             {

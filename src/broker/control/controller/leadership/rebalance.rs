@@ -6,6 +6,9 @@
 //! raises that epoch, so an unstable replica is passed over. The delay doubles each time that one
 //! replica gets the same leadership again, which covers a replica that fails only while it leads.
 //!
+//! No leadership moves to a broker whose disk is full or hangs. A quorum may need it in the ISR, but it
+//! cannot copy the leader's log, so the leader would truncate the `acks=1` records that it lacks.
+//!
 //! The state is soft: a new controller starts every delay again. Partitions are scanned only if the
 //! metadata has changed or a move is waiting.
 
@@ -49,6 +52,8 @@ pub(super) struct Rebalance {
     /// The moves that were possible at the last scan.
     waiting: BTreeMap<TopicPartition, Waiting>,
     history: BTreeMap<TopicPartition, History>,
+    /// The brokers whose last heartbeat reported a faulty disk.
+    faulty: BTreeSet<NodeId>,
     /// The unknown zones that were logged.
     unknown_zones: BTreeSet<String>,
 }
@@ -80,6 +85,14 @@ impl Rebalance {
     /// When [`Self::tick`] has something to do.
     pub(super) fn due_ms(&self) -> u64 {
         self.check_due_ms.min(self.scan_due_ms)
+    }
+
+    pub(super) fn handle_disk_status(&mut self, node: NodeId, is_faulty: bool) {
+        if is_faulty {
+            self.faulty.insert(node);
+        } else {
+            self.faulty.remove(&node);
+        }
     }
 
     /// Returns the number of leaderships that moved.
@@ -124,6 +137,8 @@ impl Rebalance {
                 let Some(leader) = better_leader(image, &zones, at, partition) else { continue };
                 let epoch = partition.partition_epoch;
                 let same = before.get(&at).filter(|one| (one.leader, one.epoch) == (leader, epoch));
+                // The delay starts once the disk works, so that the replica can catch up.
+                let same = same.filter(|_| !self.faulty.contains(&leader));
                 let since_ms = same.map_or(now_ms, |one| one.since_ms);
                 self.waiting.insert(at, Waiting { leader, epoch, since_ms });
             }
@@ -137,8 +152,8 @@ impl Rebalance {
         for (&at, &Waiting { leader, since_ms, .. }) in &self.waiting {
             let history = self.history.get(&at).filter(|history| history.leader == leader);
             let moves = history.map_or(0, |history| history.moves);
-            if now_ms.saturating_sub(since_ms) < delay_ms.saturating_mul(2u64.saturating_pow(moves))
-            {
+            let delay_ms = delay_ms.saturating_mul(2u64.saturating_pow(moves));
+            if now_ms.saturating_sub(since_ms) < delay_ms || self.faulty.contains(&leader) {
                 continue;
             }
             let Some(partition) = view.image.partition(at) else { continue };

@@ -56,6 +56,15 @@ impl Upkeep {
         self.balancer.handle_return(node);
     }
 
+    /// A broker's heartbeat reports whether one of its log directories is full or hangs.
+    pub(in crate::control::controller) fn handle_disk_status(
+        &mut self,
+        node: NodeId,
+        is_faulty: bool,
+    ) {
+        self.rebalance.handle_disk_status(node, is_faulty);
+    }
+
     /// A broker that was not registered has registered.
     pub(in crate::control::controller) fn handle_join(&mut self, now_ms: u64) {
         self.substitutes.handle_join(now_ms);

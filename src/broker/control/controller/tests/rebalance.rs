@@ -68,6 +68,24 @@ fn a_replica_that_keeps_leaving_the_isr_does_not_lead_early() {
 }
 
 #[test]
+fn no_leadership_returns_to_a_broker_while_its_disk_is_faulty() {
+    let mut world = balanced(&[]);
+    world.restart_cleanly(1);
+    // This outlasts the periodic check.
+    for _ in 0..310 {
+        world.beat(1, |mut request| {
+            request
+                .unknown_tagged_fields
+                .insert(ottla_internal::tags::FAULTY_DISK, Vec::new().into());
+            request
+        });
+        world.live(1_000, &[2, 3]);
+        assert_eq!(world.leader_id("a"), 2);
+    }
+    assert!(matches!(world.seconds_to_balance(60), Some(10..=20)));
+}
+
+#[test]
 fn the_delay_doubles_while_a_replica_keeps_losing_its_leadership() {
     let mut world = balanced(&[]);
     for expected in [20, 35, 65] {
