@@ -122,12 +122,13 @@ const ISR_CHANGES: &str = "the ISR changed";
 const ELECTIONS: &str = "the quorum lost its leader";
 
 /// The bugs that `chaos gray` must find, each with its case and the violations that reveal it.
-const GRAY: [(&str, &str, &[&str]); 5] = [
+const GRAY: [(&str, &str, &[&str]); 6] = [
     ("slow-return-without-backoff", "flapping-disk", &[ISR_CHANGES]),
     ("replaced-node-keeps-serving", "hung-metadata-sync", &[STALL]),
     ("cut-leader-never-resigns", "cut-from-followers", &[STALL]),
     ("hung-leader-never-resigns", "hung-data-write", &[STALL, LATENCY]),
     ("timeouts-ignore-delays", "saturated-everywhere", &[ELECTIONS]),
+    ("slow-metadata-disk-counts-as-hung", "slow-metadata-sync", &[ISR_CHANGES]),
 ];
 
 /// What a node logs when it enables a bug.

@@ -31,6 +31,7 @@ mod members;
 mod output;
 mod point;
 mod rollback;
+mod slow_writes;
 #[cfg(test)]
 mod tests;
 mod types;
@@ -54,7 +55,7 @@ pub use self::{
 };
 use self::{
     evidence::Evidence, extension::Extension, large_appends::LargeAppends, point::snapshot_at,
-    rollback::Rollback,
+    rollback::Rollback, slow_writes::SlowWrites,
 };
 pub(crate) use self::{history::History, rollback::Integrity};
 pub use super::log_view::{Fetch, SnapshotWanted};
@@ -115,6 +116,7 @@ pub struct Core {
     read_prefix: [u8; 16],
     rollback: Rollback,
     large_appends: LargeAppends,
+    slow_writes: SlowWrites,
     effects: Effects,
 }
 
@@ -137,6 +139,7 @@ impl Core {
         let configuration = loaded.applied.configuration.clone();
         let durable_vote = (hard_state.term, hard_state.vote);
         let commit = hard_state.commit;
+        let slow_writes = SlowWrites::new(config.election_ticks);
         let view = LogView::new(loaded, hard_state, configuration.conf_state.clone());
         let raft_config = Config {
             id: config.peer_id,
@@ -179,6 +182,7 @@ impl Core {
             installing: None,
             rollback: Rollback::load(&loaded.hard_state),
             large_appends: LargeAppends::default(),
+            slow_writes,
             effects: Effects::default(),
             raw,
             config,
@@ -340,9 +344,13 @@ impl Core {
     }
 
     fn disk_hangs(&self) -> bool {
-        let patience = DISK_ELECTIONS * self.config.election_ticks as u64;
+        self.is_write_overdue(0)
+    }
+
+    fn is_write_overdue(&self, extension_ticks: u64) -> bool {
+        let timeout_ticks = DISK_ELECTIONS * self.config.election_ticks as u64 + extension_ticks;
         let oldest = self.pending.iter().find(|step| step.is_write);
-        oldest.is_some_and(|step| self.ticks - step.since >= patience)
+        oldest.is_some_and(|step| self.ticks - step.since >= timeout_ticks)
     }
 
     /// A leader whose disk hangs commits through others, but applies nothing: one of them takes over.

@@ -105,7 +105,7 @@ impl Core {
         if self.is_leader() {
             early = std::mem::take(messages);
             early.retain(|message| self.large_appends.admit(message, self.ticks, &self.config));
-        } else if !self.disk_hangs() {
+        } else if !self.is_write_overdue(self.slow_writes.extension_ticks(self.ticks)) {
             let is_response = |m: &mut Message| m.msg_type == MessageType::MsgHeartbeatResponse;
             for mut response in messages.extract_if(.., is_response) {
                 // The leader assumes that this commit index survives a crash.
@@ -152,6 +152,9 @@ impl Core {
         let mut last = None;
         while let Some(step) = self.pending.pop_front_if(|p| p.number <= number || !p.is_write) {
             last = Some(step.number);
+            if step.is_write {
+                self.slow_writes.record(step.since, self.ticks);
+            }
             self.durable_vote = step.vote;
             self.durable_commit = step.commit;
             self.effects.messages.extend(step.messages);

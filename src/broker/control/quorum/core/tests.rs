@@ -298,6 +298,35 @@ fn a_busy_disk_does_not_silence_a_follower() {
 }
 
 #[test]
+fn a_slow_write_that_completed_lets_a_follower_respond_for_longer_during_the_next() {
+    let mut core = follow(2);
+    let election_ticks = core.config.election_ticks;
+    // Completes a write after `elections` timeouts. Returns for how many of them the core responded.
+    let mut write_for = |elections: usize| {
+        let last = core.status().last_index;
+        let mut append = message(MessageType::MsgAppend, 2, 1, 2);
+        (append.index, append.log_term) = (last, 2);
+        append.entries = vec![Entry { index: last + 1, term: 2, ..Entry::default() }].into();
+        core.step(append).unwrap();
+        drop(core.take_effects());
+        let responds = |_: &usize| {
+            core.step(message(MessageType::MsgHeartbeat, 2, 1, 2)).unwrap();
+            let has_responded = !core.take_effects().messages.is_empty();
+            core.tick();
+            has_responded
+        };
+        let ticks = (0..elections * election_ticks).filter(responds).count();
+        core.persisted(core.pending.back().unwrap().number);
+        on_a_fast_disk(&mut core);
+        ticks / election_ticks
+    };
+    assert_eq!([2, 20, 20].map(&mut write_for), [2, 7, 12]);
+    // Quick writes let the extension expire.
+    assert_eq!([1; 61].map(&mut write_for), [1; 61]);
+    assert_eq!(write_for(20), 5);
+}
+
+#[test]
 fn only_a_term_that_is_on_disk_is_promised() {
     let mut core = follow(2);
     drop(core.take_effects());
