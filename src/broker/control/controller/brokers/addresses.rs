@@ -6,11 +6,16 @@
 //!
 //! An address belongs to a broker that is active or starting, so a node can replace a fenced one. A
 //! broker that keeps an address of its previous registration is always accepted: it may have shared
-//! that address for long, behind a proxy. Names are compared, and never resolved.
+//! that address for long, behind a proxy. If two active brokers then share their addresses, the balancer
+//! moves no replica to either. Names are compared, and never resolved.
 //!
 //! State owned: the incarnation whose rejection was last logged, per node.
 
-use std::{collections::BTreeMap, fmt, net::IpAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    net::IpAddr,
+};
 
 use kafka_protocol::{ResponseError, messages::BrokerRegistrationRequest};
 use ottla_core::base::{NodeId, host_port};
@@ -99,6 +104,25 @@ impl Controller {
             ResponseError::DuplicateBrokerRegistration
         })
     }
+}
+
+/// The active brokers whose client addresses all belong to other active ones, as after a node has
+/// registered during the restart of the owner. Clients can reach at most one of each such pair.
+pub(in crate::control::controller) fn sharing_brokers(image: &MetadataImage) -> BTreeSet<NodeId> {
+    let addresses = |broker: &Broker| -> BTreeSet<String> {
+        let listeners = broker.endpoints.iter().filter(|one| one.name != CLUSTER_LISTENER);
+        listeners.map(|one| canonical(&one.host, one.port)).collect()
+    };
+    let active = image.brokers().filter(|broker| broker.is_active());
+    let active: Vec<_> = active.map(|broker| (broker.id, addresses(broker))).collect();
+    let mut owners = BTreeMap::<&str, usize>::new();
+    for address in active.iter().flat_map(|(_, own)| own) {
+        *owners.entry(address).or_default() += 1;
+    }
+    let shares_all = |own: &BTreeSet<String>| {
+        !own.is_empty() && own.iter().all(|address| owners[address.as_str()] > 1)
+    };
+    active.iter().filter(|(_, own)| shares_all(own)).map(|(node, _)| *node).collect()
 }
 
 /// Whether any client listener of `broker` has this [`canonical`] address.

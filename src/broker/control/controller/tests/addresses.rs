@@ -82,6 +82,24 @@ fn a_node_replaces_a_fenced_broker_and_both_may_restart_at_that_address() {
 }
 
 #[test]
+fn a_copy_that_registered_while_the_owner_restarted_gets_no_replica_until_it_is_corrected() {
+    let mut world = World::new();
+    world.start_at(1, &[("one", 9092)]);
+    world.start_at(2, &[("two", 9092)]);
+    for number in 0..6 {
+        world.create_unpinned(&format!("t{number}"), &[2]);
+    }
+    world.fence_together(&[1]);
+    world.start_at(3, &[("one", 9092)]);
+    world.start_at(1, &[("one", 9092)]);
+    world.live(400_000, &[1, 2, 3]);
+    assert_eq!(world.image.replica_count(NodeId(3)), 0);
+    world.start_at(3, &[("three", 9092)]);
+    world.live(400_000, &[1, 2, 3]);
+    assert_ne!(world.image.replica_count(NodeId(3)), 0);
+}
+
+#[test]
 fn crashed_brokers_swap_their_addresses_once_their_leases_expire() {
     let mut world = World::new();
     world.start_at(1, &[("one", 9092)]);

@@ -165,6 +165,7 @@ pub(in crate::control::controller) struct Balancer {
     skipped_scans: u32,
     shortage_warned_ms: Option<u64>,
     stuck_warned_ms: Option<u64>,
+    sharing_warned_ms: Option<u64>,
 }
 
 impl Balancer {
@@ -381,6 +382,13 @@ impl Balancer {
                      the fewest replicas needs the space (see ottla node move-replica)"
                 );
             }
+        }
+        if !scan.sharing.is_empty() && is_due(&mut self.sharing_warned_ms) {
+            tracing::warn!(
+                nodes = ?scan.sharing.iter().map(|node| node.0).collect::<Vec<_>>(),
+                "the balancer moves no replica to brokers that have the same client address. Give \
+                 each its own address in advertised.listeners, and restart it"
+            );
         }
         // A broker that has not reported its free space yet may be able to take the replicas.
         let mut brokers = self.premises.brokers.values();

@@ -3,7 +3,7 @@
 //! The planner drains a broker that is marked, unregistered, or offline beyond its grace period
 //! (`away`). It leaves a leaderless partition alone, because no new replica could catch up.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ottla_core::{
     base::{NodeId, TopicPartition},
@@ -16,6 +16,7 @@ use crate::control::{
     controller::{
         View,
         balance::{self, Move, Node, Replicas, Rooms, Shortage, Stance},
+        brokers::addresses::sharing_brokers,
         leadership::{
             upkeep::{STATE_TOPIC_REPLICAS, partitions},
             zones::LeaderZones,
@@ -37,12 +38,20 @@ pub(super) struct Scan {
     /// The replicas that must move, but that no broker can take.
     pub(super) stuck: Vec<(TopicPartition, NodeId)>,
     pub(super) shortages: Vec<Shortage>,
+    /// The brokers that get no replicas, because they share their client addresses.
+    pub(super) sharing: BTreeSet<NodeId>,
 }
 
 impl Balancer {
     pub(super) fn plan(&self, view: &View<'_>, sizes: &Sizes, now_ms: u64) -> Scan {
         let image = view.image;
-        let nodes = self.nodes(image, sizes, now_ms);
+        let sharing = sharing_brokers(image);
+        let mut nodes = self.nodes(image, sizes, now_ms);
+        for (id, node) in &mut nodes {
+            if node.stance == Stance::Takes && sharing.contains(id) {
+                node.stance = Stance::Keeps;
+            }
+        }
         let partitions = self.partitions(view, &nodes, sizes, now_ms);
         let zones = zones_by_topic(view);
         let spreads = !self.awaits_racks(now_ms);
@@ -62,7 +71,7 @@ impl Balancer {
         };
         let mut queue: Vec<Queued> = next.plan.moves.into_iter().filter_map(queued).collect();
         queue.sort_by_key(|queued| queued.urgency);
-        Scan { queue, stuck: next.plan.stuck, shortages }
+        Scan { queue, stuck: next.plan.stuck, shortages, sharing }
     }
 
     /// All brokers, and the unregistered ones to which replicas are still assigned.
