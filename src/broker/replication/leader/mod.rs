@@ -401,6 +401,7 @@ impl Leader {
             follower.next = subscribe.log_end_offset;
             follower.told = None;
             follower.mark = (now_ms, self.log_end_offset);
+            self.restart_probes();
         }
         // What waited for its former subscription waits for nothing now.
         self.advance();

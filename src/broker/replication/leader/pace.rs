@@ -36,6 +36,13 @@ impl Probe {
         Self { end, appended_ms, quorum_ms: None }
     }
 
+    /// A replica has subscribed. The time in which no quorum was connected is not a quorum's latency.
+    pub(super) const fn restart_without_quorum(&mut self, now_ms: u64) {
+        if self.quorum_ms.is_none() {
+            self.appended_ms = now_ms;
+        }
+    }
+
     /// A quorum has acknowledged the records before `quorum_end`.
     pub(super) fn handle_quorum(&mut self, quorum_end: Option<Offset>, now_ms: u64) {
         if quorum_end >= Some(self.end) {
@@ -146,6 +153,10 @@ impl Pace {
         if restart.is_some() && (self.removals == 0 || self.overdue_ms.is_none()) {
             self.set_probe(restart);
         }
+    }
+
+    pub(super) const fn probe_mut(&mut self) -> Option<&mut Probe> {
+        self.probe.as_mut()
     }
 
     pub(super) fn handle_acknowledged(&mut self, now_ms: u64) {

@@ -102,6 +102,14 @@ impl Leader {
         self.registration.min_isr().max(settled / 2 + 1).max(2)
     }
 
+    /// Whether the active replicas are a quorum without this one, but not without `lost` followers.
+    pub(crate) fn is_cut_from_quorum(&self, lost: usize) -> bool {
+        let active =
+            self.followers.keys().filter(|node| self.registration.active.contains_key(node));
+        let (followers, quorum) = (active.count(), self.quorum());
+        followers >= quorum && followers + 1 < quorum + lost
+    }
+
     /// Sets the replicas that a reassignment is adding.
     pub(crate) fn set_adding(&mut self, adding: &[NodeId]) {
         adding.clone_into(&mut self.adding);
@@ -141,6 +149,15 @@ impl Leader {
         self.pace.update(Some(self.acknowledged), peers);
         for follower in self.followers.values_mut() {
             follower.pace.update(follower.acknowledged, peers);
+        }
+    }
+
+    /// See [`Probe::restart_without_quorum`](super::pace::Probe::restart_without_quorum).
+    pub(super) fn restart_probes(&mut self) {
+        let paces = self.followers.values_mut().map(|follower| &mut follower.pace);
+        let probes = paces.chain([&mut self.pace]).filter_map(Pace::probe_mut);
+        for probe in probes.chain(&mut self.latest) {
+            probe.restart_without_quorum(self.now_ms);
         }
     }
 

@@ -245,6 +245,38 @@ fn a_follower_returns_during_its_backoff_if_the_quorum_needs_it() {
 }
 
 #[test]
+fn a_hung_follower_leaves_soon_after_a_restarted_one_has_restored_the_quorum() {
+    let mut run = Run::new(3, 2);
+    run.leader.handle_unsubscribed(NodeId(2), Session(1), 0);
+    assert!(run.run(&[2, HUNG, HUNG], 10_000).requests.is_empty());
+    let subscribe = Subscribe {
+        session: Session(1),
+        broker_epoch: BrokerEpoch(2),
+        leader_epoch: LeaderEpoch(0),
+        log_end_offset: run.leader.log_end_offset(),
+        last_epoch: LeaderEpoch(0),
+    };
+    let mut registration = run.leader.registration().clone();
+    registration.active.insert(NodeId(2), BrokerEpoch(2));
+    run.leader.handle_registration(registration, run.now_ms);
+    let log = Epochs { start: 0, end: subscribe.log_end_offset.0, starts: vec![(0, 0)] };
+    assert_eq!(
+        run.leader.handle_subscribe(NodeId(2), &subscribe, &log, run.now_ms),
+        Answer::Agreed
+    );
+    assert_eq!(run.run(&[2, 2, HUNG], 1_500).isrs(), [[1, 2]]);
+}
+
+#[test]
+fn a_leader_is_cut_off_if_only_the_others_are_a_quorum() {
+    let cases =
+        [(3, 2, 1), (3, 2, 2), (3, 3, 2), (2, 1, 1), (4, 2, 1), (4, 2, 2), (5, 2, 2), (5, 2, 3)];
+    let is_cut =
+        |(replicas, min_isr, lost)| Run::new(replicas, min_isr).leader.is_cut_from_quorum(lost);
+    assert_eq!(cases.map(is_cut), [false, true, false, false, false, true, false, true]);
+}
+
+#[test]
 fn an_unreachable_follower_leaves_an_idle_partition_only_if_a_quorum_remains() {
     for (lost, expected) in [(&[3][..], &[[1, 2]][..]), (&[2, 3], &[])] {
         let mut run = Run::new(3, 1);

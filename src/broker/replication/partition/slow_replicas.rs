@@ -53,7 +53,7 @@ impl Partition {
             leader.handle_unreachable(nodes);
             let lost: Vec<_> = leader.absent_followers().filter(|id| nodes.contains(id)).collect();
             let registration = leader.registration();
-            if !may_resign || lost.len() < leader.quorum() {
+            if !may_resign || !leader.is_cut_from_quorum(lost.len()) {
                 return false;
             }
             // A single successor is no quorum, so the ISR keeps this replica, which leads again if
