@@ -156,7 +156,7 @@ fn summary(blocker: &Blocker) -> String {
 }
 
 /// Requests one verdict. During an upgrade, it looks for a broker whose release has the check.
-async fn check(client: &Client, request: Request) -> Result<Verdict, Failure> {
+pub(super) async fn check(client: &Client, request: Request) -> Result<Verdict, Failure> {
     let mut result = retrying!(client, client.deadline(), send(client, Target::Any, request));
     if matches!(result, Ok(None)) {
         for broker in client.describe_brokers().await?.iter().filter(|broker| !broker.fenced) {

@@ -144,8 +144,9 @@ pub(super) fn nodes(facts: &Facts, out: &mut Diagnosis) {
         }
     }
     for node in facts.nodes.iter().filter(|node| node.fenced) {
-        let (cause, next) = match node.contact {
-            Contact::Reached => (
+        let (cause, next) = match (&node.contact, node.rejection.as_deref()) {
+            (_, Some(reason)) => ("the node is running, but is fenced and rejects clients", reason),
+            (Contact::Reached, _) => (
                 "the node is running but fenced, so it leads no partition",
                 "check the node's /readyz and its log: it may be starting, stuck, have a hung disk \
                  or be unable to reach the controller over UDP",

@@ -116,6 +116,8 @@ pub(super) struct Node {
     pub(super) features: Fact<Vec<Feature>>,
     /// The cause and the next step, if the node knows no quorum leader.
     pub(super) quorum_problem: Option<String>,
+    /// What a fenced node that rejects clients has told its peers.
+    pub(super) rejection: Option<String>,
 }
 
 impl Node {
@@ -141,6 +143,7 @@ impl Node {
             settings: Err(gap.clone()),
             features: Err(gap),
             quorum_problem: None,
+            rejection: None,
         }
     }
 

@@ -7,7 +7,12 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use ottla_broker::cluster::{damage::Report, tiering, zones::Zones};
+use ottla_broker::cluster::{
+    can_stop::{Kind, Request},
+    damage::Report,
+    tiering,
+    zones::Zones,
+};
 use ottla_client::{
     BrokerDescription, Client, ClientConfig, ClientError, ClientSecurity, Connect, Directory, Lane,
     NodeDescription, Resource, Target, WireError,
@@ -30,6 +35,7 @@ use super::{
     slow_nodes::Slowness,
 };
 use crate::{
+    cluster::can_stop,
     common::quorum,
     placement,
     topic::{damage::request, remote},
@@ -40,6 +46,8 @@ const CONCURRENT_NODES: usize = 64;
 /// A report is requested again while its clock sample has a larger error than this.
 const GOOD_CLOCK_ERROR_MS: u64 = 100;
 const REPORT_ATTEMPTS: usize = 3;
+/// The survey waits for stopped nodes, which must not slow the doctor down much.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Fails only if no bootstrap server lists the nodes.
 pub(super) async fn facts(
@@ -74,7 +82,25 @@ pub(super) async fn facts(
         }
     }
     facts.nodes.sort_by_key(|node| node.id);
+    explain_rejections(client, &mut facts.nodes, step.min(SURVEY_TIMEOUT)).await;
     Ok(facts)
+}
+
+/// A fenced node that rejects clients looks stopped, but still responds to the survey of `node can-stop`.
+/// Without that response, the doctor reports it as it does a stopped one.
+async fn explain_rejections(client: &Client, nodes: &mut [Node], limit: Duration) {
+    let is_closed = |node: &Node| node.fenced && matches!(node.contact, Contact::Unreachable(_));
+    let healthy = nodes.iter().find(|node| !node.fenced).map(|node| node.id.unsigned_abs());
+    let Some(healthy) = healthy.filter(|_| nodes.iter().any(is_closed)) else { return };
+    let mut request = Request::default();
+    request.node = healthy;
+    request.timeout_ms = u32::try_from(limit.as_millis() / 10 * 9).ok();
+    let Ok(Ok(verdict)) = timeout(limit, can_stop::check(client, request)).await else { return };
+    for node in nodes.iter_mut().filter(|node| is_closed(node)) {
+        let cause = (Kind::NotReady, Some(node.id.unsigned_abs()));
+        let blocker = verdict.blockers.iter().find(|one| (one.kind, one.node) == cause);
+        node.rejection = blocker.map(|blocker| blocker.message.clone());
+    }
 }
 
 /// Ends a next step after a timeout. The console, which has no such flag, removes it.
@@ -236,6 +262,7 @@ impl Inspector<'_> {
             settings,
             features,
             quorum_problem,
+            rejection: None,
         }
     }
 

@@ -85,6 +85,7 @@ fn node(id: i32) -> Node {
         ])),
         features: Ok(vec![feature]),
         quorum_problem: None,
+        rejection: None,
     }
 }
 
@@ -306,6 +307,10 @@ const CASES: &[Case] = &[
         f.voters().push(Voter { node: 4, is_active: true, lag: 0 });
     }),
     (NodeFenced, "node 2", "running but fenced", |f| f.nodes[1].fenced = true),
+    (NodeFenced, "node 2", "check its disks", |f| {
+        f.disconnect(true, Contact::Unreachable("x".into()));
+        f.nodes[1].rejection = Some("check its disks".into());
+    }),
     (NodeFenced, "node 2", "start the node", |f| f.disconnect(true, Contact::Unreachable("x".into()))),
     (NodeFenced, "node 2", "running but fenced", |f| {
         f.slow_down("network");
