@@ -428,7 +428,9 @@ fn describe(
         ),
         Kind::CatchingUp => (
             format!("node {node} is still catching up on {count} partition(s)"),
-            "wait; 'ottla cluster status' shows its lag".to_owned(),
+            "wait while its lag in 'ottla cluster status' falls; otherwise 'ottla doctor --only nodes' \
+             names the slow disk or link"
+                .to_owned(),
         ),
         Kind::Reassigning => (
             format!("{count} partition(s) wait for the reassignment of their replica on node {node}"),
