@@ -50,9 +50,10 @@ impl Writers {
     /// Returns how to end a remaining writer, or `None` if all have ended.
     pub(super) async fn update(&mut self, session: &Session) -> Result<Option<String>, Fault> {
         if let Some(second) = self.second {
+            // MariaDB rounds a statement's age down, so its start can appear to be a second later.
             let sql = format!(
                 "SELECT id FROM information_schema.processlist
-                 WHERE UNIX_TIMESTAMP() - time <= {second} AND info NOT LIKE 'select%'
+                 WHERE UNIX_TIMESTAMP() - time <= {second} + 1 AND info NOT LIKE 'select%'
                    AND LEFT(info, 4096) REGEXP '(^|[^a-z_])(insert|update|replace|load)[^a-z_]'"
             );
             if let Some(id) = session.number(&sql).await? {

@@ -210,6 +210,10 @@ mod long {
                 let keys = "mode=timestamp | timestamp.column.name=at";
                 let mut task = start(&db, keys, &SourceOffsets::new()).await;
                 expect_wait(&mut task).await;
+                // The wait must continue when the server's clock reaches the next second.
+                while db.sql(&format!("{blocked} AND time >= 2")).await.is_empty() {
+                    expect_wait(&mut task).await;
+                }
                 db.sql("DO RELEASE_LOCK(DATABASE())").await;
                 assert_eq!(ids(&next(&mut task).await.unwrap()), [1, 2]);
             };
