@@ -2,9 +2,8 @@
 //!
 //! Every return of such a broker puts it back into ISRs, and every relapse then stalls writes and
 //! moves leaders. From its third fencing in a row it is held for 1 s, then 2 s, and so on up to
-//! `ottla.broker.unfence.backoff.max.ms`, counted from the fencing. A hold is also at least twice as
-//! long as the previous absence, or it would be over before a slow broker is ready to return. A minute
-//! without being fenced ends the series.
+//! `ottla.broker.unfence.backoff.max.ms`, counted from the fencing. A minute without being fenced
+//! ends the series.
 //!
 //! Damping never costs availability: a hold ends early if a partition needs the broker. A restart
 //! is a new broker epoch with no history, so restarts are never delayed.
@@ -37,8 +36,6 @@ pub(super) struct Damping {
 struct History {
     epoch: BrokerEpoch,
     fencings: u32,
-    /// How long it stayed fenced the last time that it returned.
-    absence_ms: u64,
     state: State,
 }
 
@@ -80,20 +77,19 @@ impl Damping {
     /// Records that `broker` is fenced other than by a controlled shutdown.
     pub(super) fn handle_fence(&mut self, broker: &Broker, now_ms: u64) {
         let history = self.histories.get(&broker.id).filter(|known| known.epoch == broker.epoch);
-        let (earlier, absence_ms) = match history.map(|history| (history.state, history)) {
+        let earlier = match history.map(|history| (history.state, history.fencings)) {
             // The same fencing is decided again, because the quorum rejected the proposal.
             Some((State::Fenced { .. }, _)) => return,
-            Some((State::Unfenced { since_ms }, history))
+            Some((State::Unfenced { since_ms }, fencings))
                 if now_ms.saturating_sub(since_ms) < STABLE_MS =>
             {
-                (history.fencings, history.absence_ms)
+                fencings
             }
-            _ => (0, 0),
+            _ => 0,
         };
         let state = State::Fenced { since_ms: now_ms, is_held: false };
         let fencings = earlier.saturating_add(1);
-        self.histories
-            .insert(broker.id, History { epoch: broker.epoch, fencings, absence_ms, state });
+        self.histories.insert(broker.id, History { epoch: broker.epoch, fencings, state });
     }
 
     /// Whether a fenced broker that is ready to return may be unfenced now. If so, the caller must
@@ -104,7 +100,7 @@ impl Damping {
             return true;
         };
         let State::Fenced { since_ms, is_held } = history.state else { return true };
-        let until_ms = since_ms.saturating_add(hold_ms(view, history));
+        let until_ms = since_ms.saturating_add(hold_ms(view, history.fencings));
         if now_ms < until_ms && !is_needed(view, broker.id) {
             if !is_held {
                 self.holds.increment(1);
@@ -122,7 +118,6 @@ impl Damping {
         if is_held {
             info!(broker = %broker.id, early = now_ms < until_ms, "unfencing a flapping broker");
         }
-        history.absence_ms = now_ms.saturating_sub(since_ms);
         history.state = State::Unfenced { since_ms: now_ms };
         true
     }
@@ -135,12 +130,11 @@ impl Damping {
     }
 }
 
-fn hold_ms(view: &View<'_>, history: &History) -> u64 {
-    let Some(doublings) = history.fencings.checked_sub(FREE_FENCINGS + 1) else { return 0 };
+fn hold_ms(view: &View<'_>, fencings: u32) -> u64 {
+    let Some(doublings) = fencings.checked_sub(FREE_FENCINGS + 1) else { return 0 };
     let max = view.with_broker_layers(|layers| layers.find("ottla.broker.unfence.backoff.max.ms"));
     let max_ms = max.value.and_then(|value| u64::try_from(value.as_integer()?).ok()).unwrap_or(0);
-    let least_ms = FIRST_HOLD_MS.saturating_mul(2u64.saturating_pow(doublings));
-    least_ms.max(history.absence_ms.saturating_mul(2)).min(max_ms)
+    FIRST_HOLD_MS.saturating_mul(2u64.saturating_pow(doublings)).min(max_ms)
 }
 
 /// Whether no other broker is active, or `node` has a replica of a partition that is leaderless or

@@ -44,17 +44,6 @@ fn the_hold_doubles_up_to_its_limit_and_ends_after_a_stable_minute() {
 }
 
 #[test]
-fn a_broker_that_is_slow_to_return_is_held_beyond_that_time() {
-    let mut world = World::with_brokers(3);
-    let holds = [(); 5].map(|()| {
-        world.fence(3);
-        world.now_ms += 4_000;
-        world.hold_ms(3)
-    });
-    assert_eq!(holds, [0, 0, 4_000, 12_000, 26_000]);
-}
-
-#[test]
 fn expired_leases_count_as_well() {
     let mut world = World::with_brokers(2);
     let mut holds = Vec::new();
