@@ -7,7 +7,8 @@
 //! An address belongs to a broker that is active or starting, so a node can replace a fenced one. A
 //! broker that keeps an address of its previous registration is always accepted: it may have shared
 //! that address for long, behind a proxy. If two active brokers then share their addresses, the balancer
-//! moves no replica to either. Names are compared, and never resolved.
+//! uses them only for repairs and drains that have no other target. Names are compared, and never
+//! resolved.
 //!
 //! State owned: the incarnation whose rejection was last logged, per node.
 
@@ -18,7 +19,7 @@ use std::{
 };
 
 use kafka_protocol::{ResponseError, messages::BrokerRegistrationRequest};
-use ottla_core::base::{NodeId, host_port};
+use ottla_core::base::{NodeId, Planted, host_port};
 use tracing::warn;
 
 use crate::control::{
@@ -109,6 +110,9 @@ impl Controller {
 /// The active brokers whose client addresses all belong to other active ones, as after a node has
 /// registered during the restart of the owner. Clients can reach at most one of each such pair.
 pub(in crate::control::controller) fn sharing_brokers(image: &MetadataImage) -> BTreeSet<NodeId> {
+    if Planted::of_process(&[((), "balancer-ignores-shared-addresses")]).is(()) {
+        return BTreeSet::new();
+    }
     let addresses = |broker: &Broker| -> BTreeSet<String> {
         let listeners = broker.endpoints.iter().filter(|one| one.name != CLUSTER_LISTENER);
         listeners.map(|one| canonical(&one.host, one.port)).collect()

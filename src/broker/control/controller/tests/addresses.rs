@@ -100,6 +100,22 @@ fn a_copy_that_registered_while_the_owner_restarted_gets_no_replica_until_it_is_
 }
 
 #[test]
+fn a_broker_that_shares_its_address_takes_a_replica_that_no_other_can() {
+    let mut world = World::new();
+    for (id, host) in [(1, "one"), (2, "two"), (4, "four")] {
+        world.start_at(id, &[(host, 9092)]);
+    }
+    world.create_unpinned("t", &[2, 1, 4]);
+    world.fence_together(&[1]);
+    world.start_at(3, &[("one", 9092)]);
+    world.start_at(1, &[("one", 9092)]);
+    let request = UnregisterBrokerRequest::default().with_broker_id(BrokerId(4));
+    world.submit(Request::UnregisterBroker(request));
+    world.live(60_000, &[1, 2, 3]);
+    assert_eq!(world.image.replica_count(NodeId(3)), 1);
+}
+
+#[test]
 fn crashed_brokers_swap_their_addresses_once_their_leases_expire() {
     let mut world = World::new();
     world.start_at(1, &[("one", 9092)]);

@@ -386,8 +386,8 @@ impl Balancer {
         if !scan.sharing.is_empty() && is_due(&mut self.sharing_warned_ms) {
             tracing::warn!(
                 nodes = ?scan.sharing.iter().map(|node| node.0).collect::<Vec<_>>(),
-                "the balancer moves no replica to brokers that have the same client address. Give \
-                 each its own address in advertised.listeners, and restart it"
+                "the balancer avoids brokers that have the same client address. Give each its own \
+                 address in advertised.listeners, and restart it"
             );
         }
         // A broker that has not reported its free space yet may be able to take the replicas.

@@ -38,7 +38,7 @@ pub(super) struct Scan {
     /// The replicas that must move, but that no broker can take.
     pub(super) stuck: Vec<(TopicPartition, NodeId)>,
     pub(super) shortages: Vec<Shortage>,
-    /// The brokers that get no replicas, because they share their client addresses.
+    /// The brokers that share their client addresses. They get only replicas that no other can take.
     pub(super) sharing: BTreeSet<NodeId>,
 }
 
@@ -46,7 +46,8 @@ impl Balancer {
     pub(super) fn plan(&self, view: &View<'_>, sizes: &Sizes, now_ms: u64) -> Scan {
         let image = view.image;
         let sharing = sharing_brokers(image);
-        let mut nodes = self.nodes(image, sizes, now_ms);
+        let all_nodes = self.nodes(image, sizes, now_ms);
+        let mut nodes = all_nodes.clone();
         for (id, node) in &mut nodes {
             if node.stance == Stance::Takes && sharing.contains(id) {
                 node.stance = Stance::Keeps;
@@ -59,7 +60,16 @@ impl Balancer {
             let is_pinned = |at: &TopicPartition| image.is_pinned(*at);
             balance::plan_next(nodes, &partitions, &zones, is_pinned, spreads, QUEUE_MAX)
         };
-        let next = plan_over(&nodes);
+        let mut next = plan_over(&nodes);
+        if !sharing.is_empty() && !next.plan.stuck.is_empty() {
+            // A copy that clients may not reach is better than none.
+            let stuck: BTreeSet<_> = next.plan.stuck.iter().map(|(at, _)| *at).collect();
+            let mut repairs = plan_over(&all_nodes).plan;
+            repairs.moves.retain(|planned| stuck.contains(&planned.key));
+            next.plan.moves.retain(|planned| !stuck.contains(&planned.key));
+            next.plan.moves.extend(repairs.moves);
+            next.plan.stuck = repairs.stuck;
+        }
         let mut shortages = Vec::new();
         if next.is_short_of_space {
             let wanted = plan_over(&balance::unbounded(&nodes)).plan;
