@@ -336,7 +336,7 @@ impl Log {
     /// [`Self::apply_retention`].
     pub fn raise_start(&self, to: Offset) {
         let mut state = self.state.write();
-        state.log_start_offset = state.log_start_offset.max(to.min(state.log_end_offset));
+        state.log_start_offset = to.min(state.log_end_offset).max(state.log_start_offset);
     }
 
     /// Removes old segments by `retention.ms` and `retention.bytes`, never beyond

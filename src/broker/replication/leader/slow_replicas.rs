@@ -44,6 +44,8 @@ pub(super) enum SlowBug {
     RemoveFromQuorum,
     /// A slow follower joins the ISR as soon as it has caught up.
     ReturnWithoutBackoff,
+    /// The time without a connected quorum counts as the quorum's latency.
+    OutageCountsAsLatency,
 }
 
 impl SlowBug {
@@ -53,6 +55,7 @@ impl SlowBug {
             (Self::CommitBeforeRemoval, "slow-commit-before-removal"),
             (Self::RemoveFromQuorum, "slow-remove-from-quorum"),
             (Self::ReturnWithoutBackoff, "slow-return-without-backoff"),
+            (Self::OutageCountsAsLatency, "outage-counts-as-latency"),
         ];
         Planted::of_process(&names).is(self)
     }
@@ -154,6 +157,9 @@ impl Leader {
 
     /// See [`Probe::restart_without_quorum`](super::pace::Probe::restart_without_quorum).
     pub(super) fn restart_probes(&mut self) {
+        if SlowBug::OutageCountsAsLatency.is_planted() {
+            return;
+        }
         let paces = self.followers.values_mut().map(|follower| &mut follower.pace);
         let probes = paces.chain([&mut self.pace]).filter_map(Pace::probe_mut);
         for probe in probes.chain(&mut self.latest) {

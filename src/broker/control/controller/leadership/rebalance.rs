@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ottla_core::{
-    base::{NodeId, PartitionEpoch, TopicPartition},
+    base::{NodeId, PartitionEpoch, Planted, TopicPartition},
     config::Source,
 };
 use tracing::warn;
@@ -88,7 +88,8 @@ impl Rebalance {
     }
 
     pub(super) fn handle_disk_status(&mut self, node: NodeId, is_faulty: bool) {
-        if is_faulty {
+        let is_ignored = Planted::of_process(&[((), "leadership-returns-to-faulty-disk")]).is(());
+        if is_faulty && !is_ignored {
             self.faulty.insert(node);
         } else {
             self.faulty.remove(&node);
