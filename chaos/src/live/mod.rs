@@ -55,6 +55,12 @@ pub(crate) async fn bootstrap(nodes: &mut Nodes, voters: u32) -> Result<(), Node
         nodes.start(*node, &voters)?;
     }
     nodes.bootstrap(&voters).await?;
+    if let Some(seeds) = nodes.later_seeds.take() {
+        nodes.leader().await?;
+        nodes.stop_all().await?;
+        nodes.set("ottla.seeds", &seeds);
+        voters.iter().try_for_each(|node| nodes.start(*node, &voters))?;
+    }
     nodes.leader().await.map(drop)
 }
 

@@ -120,6 +120,8 @@ pub(crate) struct Nodes {
     serve_registry: bool,
     /// What all nodes are told besides.
     further: Vec<(String, String)>,
+    /// Replaces the seeds once the cluster exists, because a bootstrap needs every seed to respond.
+    pub(crate) later_seeds: Option<String>,
     /// Set if the nodes differ. Its seeds replace those that a node is started with.
     topology: Option<Topology>,
 }
@@ -168,6 +170,7 @@ impl Nodes {
             clean_exit_required: false,
             serve_registry: false,
             further: Vec::new(),
+            later_seeds: None,
             topology: None,
         }
     }

@@ -26,7 +26,7 @@ pub(super) fn prepare(plan: &Plan, nodes: &mut Nodes, count: u32) -> Result<(), 
         // The further addresses are in the suite's own subnet, where no host has them.
         let places = (1..=count + DEAD_SEEDS).map(|node| network.place(node));
         let seeds: Vec<_> = places.map(|seed| format!("{}:{}", seed.told, seed.cluster)).collect();
-        nodes.set("ottla.seeds", &seeds.join(","));
+        nodes.later_seeds = Some(seeds.join(","));
     }
     Ok(())
 }
