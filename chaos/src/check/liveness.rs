@@ -103,8 +103,14 @@ pub(crate) fn stalls(
     (longest, anomalies)
 }
 
-/// The partitions whose writes are still slower than before the fault after `recovery_us`.
-pub(crate) fn slow_writes(ops: &[Op], window: &Window, recovery_us: u64) -> Vec<Anomaly> {
+/// The partitions whose writes are still slower than before the fault after `recovery_us`. If the
+/// fault `is_latent`, that time counts from the partition's first slow interval.
+pub(crate) fn slow_writes(
+    ops: &[Op],
+    window: &Window,
+    recovery_us: u64,
+    is_latent: bool,
+) -> Vec<Anomaly> {
     // By partition, when each record was due and how long it took.
     let mut writes: BTreeMap<Partition, Vec<(u64, u64)>> = BTreeMap::new();
     for op in patient(ops) {
@@ -121,19 +127,20 @@ pub(crate) fn slow_writes(ops: &[Op], window: &Window, recovery_us: u64) -> Vec<
             latencies.get(latencies.len() / 2).copied()
         };
         let usual_us = median(window.start.saturating_sub(2 * INTERVAL_US)..window.start)?;
-        let mut starts = (window.start + recovery_us..window.end).step_by(INTERVAL_US as usize);
-        starts.find_map(|start| {
-            let median_us = median(start..start + INTERVAL_US)?;
-            (median_us > USUAL_FACTOR * usual_us + USUAL_MARGIN_US).then(|| {
-                let message = format!(
-                    "{} s into the fault, the median write takes {} ms instead of {} ms",
-                    (start - window.start) / 1_000_000,
-                    median_us / 1_000,
-                    usual_us / 1_000
-                );
-                Anomaly::at(Kind::Unavailable, *partition, message, &[])
-            })
-        })
+        let intervals = window.clone().step_by(INTERVAL_US as usize);
+        let mut slow = intervals
+            .filter_map(|start| Some((start, median(start..start + INTERVAL_US)?)))
+            .filter(|(_, median_us)| *median_us > USUAL_FACTOR * usual_us + USUAL_MARGIN_US)
+            .peekable();
+        let onset_us = if is_latent { slow.peek()?.0 } else { window.start };
+        let (start, median_us) = slow.find(|(start, _)| *start >= onset_us + recovery_us)?;
+        let message = format!(
+            "{} s into the fault, the median write takes {} ms instead of {} ms",
+            (start - window.start) / 1_000_000,
+            median_us / 1_000,
+            usual_us / 1_000
+        );
+        Some(Anomaly::at(Kind::Unavailable, *partition, message, &[]))
     });
     slow.collect()
 }
@@ -231,16 +238,18 @@ mod tests {
 
     #[test]
     fn writes_must_return_to_their_usual_latency_in_each_partition() {
-        let slow_partitions = |slow: Window| {
+        let slow_partitions = |slow: Window, is_latent: bool| {
             let mut ops = each_second(0..0, |at| send(1, 0, at, 20_000));
             let latency_us = |at: u64| if slow.contains(&at) { SECOND } else { 20_000 };
             ops.extend(each_second(0..0, |at| send(1, 1, at, latency_us(at))));
-            let anomalies = slow_writes(&ops, &FAULT, 3_000_000);
+            let anomalies = slow_writes(&ops, &FAULT, 3_000_000, is_latent);
             anomalies.iter().filter_map(|anomaly| anomaly.partition).collect::<Vec<_>>()
         };
-        assert!(slow_partitions(FAULT.start..13 * SECOND).is_empty());
-        assert_eq!(slow_partitions(FAULT.start..14 * SECOND), [1]);
-        assert_eq!(slow_partitions(30 * SECOND..31 * SECOND), [1]);
+        assert!(slow_partitions(FAULT.start..13 * SECOND, false).is_empty());
+        assert_eq!(slow_partitions(FAULT.start..14 * SECOND, false), [1]);
+        assert_eq!(slow_partitions(30 * SECOND..31 * SECOND, false), [1]);
+        assert!(slow_partitions(30 * SECOND..33 * SECOND, true).is_empty());
+        assert_eq!(slow_partitions(30 * SECOND..34 * SECOND, true), [1]);
     }
 
     #[test]

@@ -122,7 +122,12 @@ pub(crate) async fn run<B: Backend, P: FnMut(String)>(
     let (longest_stall, mut anomalies) = liveness::stalls(&progress, &window, bound);
     if let [case] = plan.0.as_slice() {
         if let Some(seconds) = case.recovery_seconds {
-            anomalies.extend(liveness::slow_writes(history.ops(), &window, seconds * 1_000_000));
+            anomalies.extend(liveness::slow_writes(
+                history.ops(),
+                &window,
+                seconds * 1_000_000,
+                case.is_latent,
+            ));
         }
         anomalies.extend(liveness::flapping(&seen, case.isr_changes, case.leader_changes));
         if controller_losses > case.controller_losses {

@@ -44,6 +44,9 @@ struct Case {
     stall_seconds: u64,
     /// How soon writes must have their usual latency again, if they must.
     recovery_seconds: Option<u64>,
+    /// Whether the fault does no harm until the node next uses that disk, so that recovery counts
+    /// from the first slow writes.
+    is_latent: bool,
     /// The most changes per partition.
     isr_changes: usize,
     leader_changes: usize,
@@ -61,6 +64,7 @@ impl Default for Case {
             // Three seconds to replace the node, and five for its clients to leave it.
             stall_seconds: 8,
             recovery_seconds: None,
+            is_latent: false,
             isr_changes: 6,
             leader_changes: 4,
             controller_losses: 2,
