@@ -10,6 +10,7 @@ mod captured_logs;
 mod channels;
 mod control;
 mod coordinators;
+mod handoff;
 mod limits;
 pub mod log;
 pub mod node;

@@ -33,6 +33,10 @@ pub(crate) const CORE: &[Rule] = &[
 /// import only modules that precede it.
 #[rustfmt::skip]
 pub(crate) const BROKER: &[(&str, &[Rule])] = &[
+    ("handoff", &[
+        // Lets a thread continue with the next step of a write, instead of waking another.
+        ("handoff", ""),
+    ]),
     ("limits", &[
         // Memory budgets for the state that clients create, divided between principals.
         ("budget", "base protocol security config"),
@@ -48,7 +52,7 @@ pub(crate) const BROKER: &[(&str, &[Rule])] = &[
         // Creates, validates and reloads node certificates; issues them from the cluster secret.
         ("cert", "base config"),
         // QUIC endpoint, peer identities, Raft messages, requests, streams.
-        ("transport", "base config cert"),
+        ("transport", "base config handoff cert"),
     ]),
     ("control", &[
         // Records, image, delta, key-value encoding, invariants.
@@ -101,8 +105,8 @@ pub(crate) const BROKER: &[(&str, &[Rule])] = &[
     ("replication", &[
         // Leader and follower cores, replica streams, appends, flushes, delayed requests, replica
         // manager.
-        ("replication", "base protocol service link config log transport metadata coordinator \
-            tier tier_reader"),
+        ("replication", "base protocol service link config handoff log transport metadata \
+            coordinator tier tier_reader"),
     ]),
     ("channels", &[
         // Routes partition registrations to transaction coordinators, and markers to partition

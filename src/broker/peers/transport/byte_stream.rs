@@ -8,7 +8,7 @@ use std::{
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::{Stream, StreamReceiver, StreamSender};
+use super::{Stream, StreamError, StreamReceiver, StreamSender};
 
 /// Like a socket, it delivers what was written even after it is dropped.
 #[derive(Debug)]
@@ -25,18 +25,35 @@ impl Stream {
     }
 }
 
+fn io_error(error: StreamError) -> io::Error {
+    let kind = match error {
+        StreamError::Connection(_) | StreamError::Closed => io::ErrorKind::NotConnected,
+        _ => io::ErrorKind::ConnectionReset,
+    };
+    io::Error::new(kind, error)
+}
+
 impl<G: Unpin> AsyncRead for ByteStream<G> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if let Some(chunk) = self.receiver.buffered() {
-            let bytes = chunk.len().min(buffer.remaining());
-            buffer.put_slice(&chunk.split_to(bytes));
-            return Poll::Ready(Ok(()));
+        let mut outcome = Poll::Ready(Ok(()));
+        let filled_before = buffer.filled().len();
+        while buffer.remaining() > 0 {
+            match self.receiver.stream.poll_chunk(cx, buffer.remaining()) {
+                Poll::Ready(Ok(Some(chunk))) => {
+                    buffer.put_slice(&chunk.split_to(chunk.len().min(buffer.remaining())));
+                }
+                ended => {
+                    outcome = ended.map(|ended| ended.map(drop).map_err(io_error));
+                    break;
+                }
+            }
         }
-        AsyncRead::poll_read(Pin::new(&mut self.receiver.stream), cx, buffer)
+        // The next read returns an error again.
+        if buffer.filled().len() > filled_before { Poll::Ready(Ok(())) } else { outcome }
     }
 }
 
@@ -50,7 +67,7 @@ impl<G: Unpin> AsyncWrite for ByteStream<G> {
         if bytes.is_empty() {
             return Poll::Ready(Ok(0));
         }
-        AsyncWrite::poll_write(Pin::new(&mut self.sender.stream), cx, bytes)
+        self.sender.stream.poll_write(cx, bytes).map_err(io_error)
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {

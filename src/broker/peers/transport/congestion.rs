@@ -22,13 +22,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use quinn::{
-    Connection,
-    congestion::{Controller, ControllerFactory, Cubic, CubicConfig},
-};
+use quinn::congestion::{Controller, ControllerFactory, Cubic, CubicConfig};
 use quinn_proto::RttEstimator;
 
-use super::{endpoint::Shared, socket::BUFFER_BYTES};
+use super::{endpoint::Shared, quic::Connection, socket::BUFFER_BYTES};
 
 /// What may be in flight before the first acknowledgement; quinn's default of ten packets would
 /// cost a large message several round trips.
@@ -61,9 +58,9 @@ pub(super) fn handle_report(connection: &Connection, report: &[u8]) {
 }
 
 fn peer_buffer(connection: &Connection) -> Option<Arc<PeerBuffer>> {
-    // quinn returns a clone of the controller, which shares this with the original.
-    let controller = connection.congestion_state().into_any().downcast::<CappedCubic>().ok()?;
-    Some(controller.buffer)
+    // Only a clone of the controller can be downcast. It shares this with the original.
+    let controller = connection.inspect(|proto| proto.congestion_state().clone_box());
+    Some(controller.into_any().downcast::<CappedCubic>().ok()?.buffer)
 }
 
 /// Reports to the leaders that send to this node how many share a socket, if its buffer is small.
@@ -90,7 +87,7 @@ pub(super) async fn report_senders(shared: Arc<Shared>) {
             let report = Bytes::from(vec![count_senders(received, buffer_bytes)]);
             for connection in connections {
                 // Fails for an older release. The next report replaces a lost one.
-                let _ = connection.send_datagram(report.clone());
+                connection.send_datagram(report.clone());
             }
         }
     }

@@ -10,7 +10,6 @@ use ottla_core::{
     config::Address,
 };
 use parking_lot::Mutex;
-use quinn::{Connection, Endpoint};
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 use tokio::{
     sync::Semaphore,
@@ -32,8 +31,8 @@ use super::{
     link::{self, Link},
     metrics::Metrics,
     mtu::MtuLimits,
+    quic::{Connection, Endpoint, Meter},
     request, resolve,
-    runtime::{Meter, Metered},
     spare_ports::SparePorts,
     spread::{self, Options, Spread},
     stream::{Class, Stream, StreamReceiver, StreamSender},
@@ -155,27 +154,14 @@ impl Transport {
         // The address only matters for connections that override it anyway.
         let server = tls.server(SocketAddr::from(([0, 0, 0, 0], 0)), 1);
         let meter = Meter::default();
-        let standby = match runtimes.handle(Workload::Control) {
-            Some(_) => seams.socket.for_standby()?,
-            None => None,
+        let mut start = |index, server, socket| {
+            let config = tls::endpoint(credentials, index, rng.random());
+            Endpoint::start(config, server, socket, runtimes.clone(), meter.clone())
         };
-        let runtime = Metered::new(meter.clone(), runtimes.clone(), &seams.socket, standby.clone());
-        let endpoint = Endpoint::new_with_abstract_socket(
-            tls::endpoint(credentials, 0, rng.random()),
-            Some(server),
-            standby.map_or_else(|| seams.socket.into_quinn(), |socket| socket as _),
-            runtime,
-        )?;
-        let mut extra_endpoints = Vec::new();
-        for (socket, index) in options.sockets.drain(..).zip(1..) {
-            let runtime = Metered::new(meter.clone(), runtimes.clone(), &socket, None);
-            extra_endpoints.push(Endpoint::new_with_abstract_socket(
-                tls::endpoint(credentials, index, rng.random()),
-                None,
-                socket.into_quinn(),
-                runtime,
-            )?);
-        }
+        let endpoint = start(0, Some(server), seams.socket)?;
+        let extra_sockets = options.sockets.drain(..).zip(1..);
+        let extra_endpoints = extra_sockets.map(|(socket, index)| start(index, None, socket));
+        let extra_endpoints = extra_endpoints.collect::<Result<_, _>>()?;
         let shared = Arc::new(Shared {
             spread: Spread::new(&options, extra_endpoints),
             spare_ports,

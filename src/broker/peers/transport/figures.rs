@@ -38,7 +38,7 @@ impl LinkStatus {
         let (mut rtt_seconds, mut error) = (None, None);
         match link.state() {
             State::Up(session) => {
-                rtt_seconds = Some(session.connection.rtt().as_secs_f64());
+                rtt_seconds = Some(session.connection.stats().path.rtt.as_secs_f64());
             }
             State::Down(reason) => error = Some(reason),
             State::Idle | State::Connecting => {}

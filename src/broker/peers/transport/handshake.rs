@@ -2,17 +2,19 @@
 
 use std::{any::Any, net::SocketAddr, sync::Arc};
 
+use bytes::Bytes;
 use ottla_core::{base::NodeId, config::Address};
-use quinn::{Connection, ConnectionError, Endpoint};
+use quinn::ConnectionError;
 use rustls::pki_types::CertificateDer;
 use tokio::time::timeout;
 
 use super::{
     PeerInfo, congestion,
     endpoint::Shared,
-    error::{CloseCode, ConnectError, RefuseError},
+    error::{CloseCode, ConnectError, RefuseError, StreamError},
     hello::{HEAD_BYTES, Hello, HelloError, Lane, VERSIONS},
     incarnations,
+    quic::{Connection, Endpoint, Flush, RecvStream},
     tls::Profile,
 };
 use crate::peers::cert::{Identity, IdentityError};
@@ -53,26 +55,27 @@ pub(super) async fn connect_from(
         _ => remote.to_string(),
     };
     let config = shared.tls.load().client(remote, profile, shared.backlog.retransmission_factor());
-    let mut connecting = match endpoint.connect_with(config, remote, super::tls::SERVER_NAME) {
+    let connecting = match endpoint.connect(config, remote, super::tls::SERVER_NAME) {
         Ok(connecting) => connecting,
         Err(source) => return Err(ConnectError::Endpoint { address, source }),
     };
     let has_responded = tokio::select! {
         biased;
-        _ = connecting.handshake_data() => true,
+        () = connecting.responded() => true,
         () = connect_timeout(shared) => false,
     };
     if !has_responded {
         return Err(ConnectError::TimedOut { address });
     }
     on_response();
-    let connection = match timeout(shared.config.handshake_step_timeout(), connecting).await {
-        Ok(Ok(connection)) => connection,
-        Ok(Err(ConnectionError::TimedOut)) | Err(_) => {
-            return Err(ConnectError::TimedOut { address });
-        }
-        Ok(Err(source)) => return Err(ConnectError::Ended { address, source }),
-    };
+    let connection =
+        match timeout(shared.config.handshake_step_timeout(), connecting.established()).await {
+            Ok(Ok(connection)) => connection,
+            Ok(Err(ConnectionError::TimedOut)) | Err(_) => {
+                return Err(ConnectError::TimedOut { address });
+            }
+            Ok(Err(source)) => return Err(ConnectError::Ended { address, source }),
+        };
     match certified(shared, &connection) {
         Ok(node) => Ok(Authenticated {
             node,
@@ -170,8 +173,8 @@ async fn exchange_hellos(
 ) -> Result<Session, RefuseError> {
     let (mut send, mut recv) = connection.open_bi().await.map_err(RefuseError::Ended)?;
     let ended = |_| RefuseError::Ended(reason(connection));
-    send.write_all(&ours.encode()).await.map_err(ended)?;
-    let theirs = read_hello(connection, &mut recv).await?;
+    send.write_all(&mut [Bytes::from(ours.encode())], Flush::Later).await.map_err(ended)?;
+    let theirs = read_hello(&mut recv).await?;
     if theirs.node_id == shared.node_id() && theirs.directory_id == shared.config.directory_id {
         return Err(RefuseError::Oneself(theirs.node_id));
     }
@@ -197,7 +200,7 @@ pub(super) async fn welcome(
 ) -> Result<Welcomed, RefuseError> {
     let certified = certified(shared, connection)?;
     let (mut send, mut recv) = connection.accept_bi().await.map_err(RefuseError::Ended)?;
-    let theirs = read_hello(connection, &mut recv).await?;
+    let theirs = read_hello(&mut recv).await?;
     let found = shared.node_id();
     if let Some(expected) = theirs.expects.filter(|expected| *expected != found) {
         return Err(RefuseError::WrongNode { expected, found });
@@ -216,7 +219,7 @@ pub(super) async fn welcome(
     }
     let ours = Hello { lane, ..shared.hello() };
     let ended = |_| RefuseError::Ended(reason(connection));
-    send.write_all(&ours.encode()).await.map_err(ended)?;
+    send.write_all(&mut [Bytes::from(ours.encode())], Flush::Later).await.map_err(ended)?;
     Ok(Welcomed { peer: Arc::new(peer), index, is_from_listener })
 }
 
@@ -275,14 +278,10 @@ fn check(
     })
 }
 
-async fn read_hello(
-    connection: &Connection,
-    recv: &mut quinn::RecvStream,
-) -> Result<Hello, RefuseError> {
-    use quinn::ReadExactError::{FinishedEarly, ReadError};
+async fn read_hello(recv: &mut RecvStream) -> Result<Hello, RefuseError> {
     let failed = |error| match error {
-        FinishedEarly(_) | ReadError(quinn::ReadError::Reset(_)) => HelloError::Truncated.into(),
-        ReadError(_) => RefuseError::Ended(reason(connection)),
+        StreamError::Connection(reason) => RefuseError::Ended(reason),
+        _ => HelloError::Truncated.into(),
     };
     let mut head = [0; HEAD_BYTES];
     recv.read_exact(&mut head).await.map_err(failed)?;

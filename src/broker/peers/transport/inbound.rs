@@ -8,7 +8,7 @@ use std::{
 
 use ottla_core::base::{HashMap, Workload};
 use parking_lot::Mutex;
-use quinn::{Connection, ConnectionError, Incoming, TransportErrorCode};
+use quinn::{ConnectionError, TransportErrorCode};
 use tokio::{task::JoinSet, time::timeout};
 use tracing::{debug, info, warn};
 
@@ -18,8 +18,8 @@ use super::{
     error::{CloseCode, RefuseError, StreamCode, is_rejection},
     handshake::{self, Welcomed},
     hello::Lane,
+    quic::{Connection, Incoming, RecvStream, SendStream},
     request,
-    runtime::Migration,
     stream::{Class, Stream, StreamReceiver, StreamSender},
 };
 
@@ -82,9 +82,8 @@ pub(super) async fn accept(shared: Arc<Shared>) {
         };
         let Some(incoming) = incoming else { return };
         let is_busy = handshakes.count() >= HANDSHAKES_PER_ADDRESS_MAX;
-        if is_busy && !incoming.remote_address_validated() && incoming.may_retry() {
-            // Cannot fail, as it may.
-            let _ = incoming.retry();
+        if is_busy && incoming.may_retry() {
+            incoming.retry();
             continue;
         }
         let Some(place) = handshakes.enter(incoming.remote_address().ip().to_canonical()) else {
@@ -101,8 +100,7 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, place: Place) {
     let remote = incoming.remote_address();
     let step_timeout = shared.config.handshake_step_timeout();
     let config = Arc::new(shared.tls.load().server(remote, shared.backlog.retransmission_factor()));
-    let migration = Migration::default();
-    let connecting = async { migration.attach(|| incoming.accept_with(config))?.await };
+    let connecting = async { incoming.accept(config)?.established().await };
     let connection = match timeout(step_timeout, connecting).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return failed(&shared, remote, &RefuseError::Ended(error)),
@@ -137,10 +135,10 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, place: Place) {
     } else {
         let _window = (peer.lane == Lane::Bulk).then(|| {
             let window = shared.spread.send_windows.reserve(shared.peer_count());
-            connection.set_send_window(window.bytes.into());
+            connection.configure(|proto| proto.set_send_window(window.bytes.into()));
             window
         });
-        migration.start();
+        connection.move_to_data_runtime();
         let bulk = (Arc::clone(&shared), Arc::clone(&peer), connection.clone());
         let serve = async move { streams(&bulk.0, &bulk.1, &bulk.2).await };
         shared.runtimes.run(Workload::Data, serve).await;
@@ -232,7 +230,7 @@ async fn class(shared: &Shared, peer: &PeerInfo, receiver: &mut StreamReceiver) 
     class
 }
 
-async fn messages(shared: &Shared, peer: &Arc<PeerInfo>, stream: quinn::RecvStream) {
+async fn messages(shared: &Shared, peer: &Arc<PeerInfo>, stream: RecvStream) {
     let mut receiver = StreamReceiver::new(stream);
     let Some(class) = class(shared, peer, &mut receiver).await else { return };
     let Class::Messages(MessageClass::Urgent | MessageClass::Log) = class else {
@@ -254,12 +252,7 @@ async fn messages(shared: &Shared, peer: &Arc<PeerInfo>, stream: quinn::RecvStre
     }
 }
 
-async fn exchange(
-    shared: &Arc<Shared>,
-    peer: Arc<PeerInfo>,
-    send: quinn::SendStream,
-    recv: quinn::RecvStream,
-) {
+async fn exchange(shared: &Arc<Shared>, peer: Arc<PeerInfo>, send: SendStream, recv: RecvStream) {
     let (mut sender, mut receiver) = (StreamSender::new(send), StreamReceiver::new(recv));
     match class(shared, &peer, &mut receiver).await {
         Some(class @ Class::Request) => {

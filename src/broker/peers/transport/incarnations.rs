@@ -20,13 +20,14 @@ use std::{
 
 use ottla_core::base::{DirectoryId, NodeId};
 use parking_lot::Mutex;
-use quinn::{Connection, ConnectionError};
+use quinn::ConnectionError;
 use tokio::time::{Instant, sleep};
 
 use super::{
     PeerInfo,
     error::{CloseCode, ConnectError, RefuseError, USED_TWICE},
     hello::Lane,
+    quic::Connection,
 };
 
 /// The interval between checks of an incumbent while a handshake waits.

@@ -32,6 +32,7 @@ use super::{
     handshake::Session,
     hello::Lane,
     queue::Queue,
+    quic::Flush,
     spread,
     stream::{Class, StreamSender},
     tls::Profile,
@@ -436,9 +437,8 @@ impl Link {
         session: &Session,
         class: MessageClass,
     ) -> Result<std::convert::Infallible, StreamError> {
-        let stream = session.connection.open_uni().await?;
-        let _ = stream.set_priority(Class::Messages(class).priority());
-        let mut sender = StreamSender::new(stream);
+        let mut sender = StreamSender::new(session.connection.open_uni().await?);
+        sender.set_priority(Class::Messages(class).priority());
         sender.write(&mut [Bytes::copy_from_slice(&[Class::Messages(class).byte()])]).await?;
         let (mut messages, mut frames) = (Vec::new(), Vec::new());
         loop {
@@ -450,7 +450,7 @@ impl Link {
                 heads.put_u32(message.len() as u32);
                 frames.extend([heads.split().freeze(), message]);
             }
-            sender.write(&mut frames).await?;
+            sender.stream.write_all(&mut frames, Flush::Now).await?;
             frames.clear();
         }
     }
@@ -463,7 +463,7 @@ async fn keep_alive(shared: &Shared, session: &Session) {
     let interval = shared.config.keep_alive;
     loop {
         time::sleep(until_next_multiple(shared.clock.wall_ms(), interval)).await;
-        if session.connection.send_datagram(Bytes::new()).is_err() {
+        if !session.connection.send_datagram(Bytes::new()) {
             std::future::pending::<()>().await;
         }
     }

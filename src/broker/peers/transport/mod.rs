@@ -31,7 +31,7 @@
 //!
 //! # What it must not do
 //! Interpret what it carries, read a clock, or draw a random number other than from the seed. (The
-//! TLS library draws its keys from the system, and `runtime` reads what processor time was taken, for
+//! TLS library draws its keys from the system, and `quic::meter` reads what processor time was taken, for
 //! whoever looks at figures; nothing else that is observable depends on them.)
 //!
 //! # References
@@ -55,13 +55,12 @@ mod link;
 mod metrics;
 mod mtu;
 mod queue;
+mod quic;
 mod request;
 mod resolve;
-mod runtime;
 mod socket;
 mod spare_ports;
 mod spread;
-mod standby;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -80,6 +79,7 @@ use ottla_core::{
 };
 use tokio::time::Instant;
 
+pub(crate) use self::frames::FrameBatch;
 #[doc(hidden)]
 pub use self::spread::Options;
 pub use self::{
@@ -95,7 +95,6 @@ pub use self::{
     stream::{Stream, StreamReceiver, StreamSender},
     traffic::Traffic,
 };
-pub(crate) use self::{frames::FrameBatch, runtime::run_inline};
 
 /// How the transport runs.
 #[derive(Debug, Clone)]

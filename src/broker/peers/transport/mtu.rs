@@ -14,7 +14,7 @@ use super::hello::Lane;
 pub(super) const MINIMUM: u16 = 1200;
 /// An MTU of 1,500 less the IPv6 and UDP headers.
 pub(super) const ETHERNET: u16 = 1452;
-/// Ten of these fill one `sendmsg`, and quinn batches no more than ten.
+/// The most that every release accepts. Ten of these fill one `sendmsg`.
 const LOOPBACK: u16 = 6500;
 /// An MTU of 9,000 less the IPv6 and UDP headers. No node sends or accepts more.
 pub(super) const JUMBO: u16 = 8952;

@@ -1,39 +1,40 @@
 //! Where datagrams go: the system's UDP, or a simulation.
-//!
-//! Only this file, `udp` and `standby` implement quinn's traits for sockets.
 
 use std::{
     fmt, io,
-    io::IoSliceMut,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket},
-    pin::Pin,
     sync::Arc,
-    task::{Context, Poll, ready},
+    task::{Context, Poll},
 };
 
 use metrics::{describe_gauge, gauge};
-use quinn::{
-    AsyncUdpSocket, UdpPoller,
-    udp::{RecvMeta, Transmit},
-};
+use quinn::udp::Transmit;
 use socket2::{Domain, Protocol, Type};
 use tracing::warn;
 
-use super::{standby::StandbySocket, udp::SystemSocket};
+use super::{
+    mtu,
+    udp::{Full, RECEIVE_MAX_BYTES, SystemSocket},
+};
 
 /// The size requested for each socket buffer, so that a burst of a whole congestion window is not
 /// dropped. The kernel grants at most `net.core.rmem_max` and `net.core.wmem_max`.
 pub(super) const BUFFER_BYTES: usize = 4 << 20;
 
+/// The most that one `sendmsg` takes: 65,535 bytes less the IPv6 and UDP headers.
+const SEND_MAX_BYTES: usize = 65_487;
+
 /// A UDP socket.
 #[derive(Clone)]
 pub struct Socket {
-    inner: Arc<dyn AsyncUdpSocket>,
-    /// The same socket, unless it is simulated.
-    pub(super) system: Option<Arc<SystemSocket>>,
+    pub(super) kind: Kind,
     buffers: Option<Buffers>,
-    /// A second descriptor of a system socket, which no runtime polls.
-    direct: Option<Arc<UdpSocket>>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) enum Kind {
+    System(Arc<SystemSocket>),
+    Simulated(Arc<dyn Datagrams>),
 }
 
 /// The buffer sizes that the kernel granted.
@@ -102,8 +103,7 @@ pub trait Datagrams: fmt::Debug + Send + Sync + 'static {
 }
 
 impl Socket {
-    /// Binds a system socket. `[::]` serves both IPv6 and IPv4. Must be called within a tokio
-    /// runtime.
+    /// Binds a system socket. `[::]` serves both IPv6 and IPv4.
     ///
     /// # Errors
     /// If the address cannot be bound.
@@ -135,15 +135,16 @@ impl Socket {
         }
         let buffers = Some(Buffers::request(&socket, buffer_bytes)?);
         socket.bind(&address.into())?;
-        let direct = Some(Arc::new(socket.try_clone()?.into()));
-        let system = Arc::new(SystemSocket::new(UdpSocket::from(socket))?);
-        Ok(Self { inner: Arc::clone(&system) as _, system: Some(system), buffers, direct })
+        Ok(Self {
+            kind: Kind::System(Arc::new(SystemSocket::new(UdpSocket::from(socket))?)),
+            buffers,
+        })
     }
 
     /// A socket of a simulation.
     #[must_use]
     pub fn simulated(datagrams: impl Datagrams) -> Self {
-        Self { inner: Arc::new(Simulated(datagrams)), system: None, buffers: None, direct: None }
+        Self { kind: Kind::Simulated(Arc::new(datagrams)), buffers: None }
     }
 
     pub(crate) const fn is_system(&self) -> bool {
@@ -160,67 +161,50 @@ impl Socket {
     /// # Errors
     /// Where the system does not say.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.inner.local_addr()
+        match &self.kind {
+            Kind::System(socket) => socket.local_addr(),
+            Kind::Simulated(socket) => socket.local_addr(),
+        }
     }
 
-    /// This socket with support for a standby task; `None` for a simulated socket.
-    pub(super) fn for_standby(&self) -> io::Result<Option<Arc<StandbySocket>>> {
-        let wrap = |direct| StandbySocket::new(Arc::clone(&self.inner), direct);
-        self.direct.clone().map(wrap).transpose()
+    /// Whether the kernel may fragment datagrams, which rules out probing for the path's MTU.
+    pub(super) fn may_fragment(&self) -> bool {
+        matches!(&self.kind, Kind::System(socket) if socket.may_fragment())
     }
 
-    pub(super) fn into_quinn(self) -> Arc<dyn AsyncUdpSocket> {
-        self.inner
+    /// The size of a buffer that holds any received message.
+    pub(super) fn message_max_bytes(&self) -> usize {
+        if self.is_system() { RECEIVE_MAX_BYTES } else { mtu::JUMBO.into() }
+    }
+
+    /// How many datagrams of `datagram_bytes` one [`Self::send`] takes.
+    pub(super) fn datagrams_max(&self, datagram_bytes: u16) -> usize {
+        let fitting = SEND_MAX_BYTES / usize::from(datagram_bytes);
+        match &self.kind {
+            Kind::System(socket) => fitting.min(socket.segments_max()),
+            Kind::Simulated(_) => fitting,
+        }
+    }
+
+    /// Sends the datagrams at the start of `buffer` that `transmit` describes. Never waits.
+    pub(super) fn send(&self, transmit: &quinn_proto::Transmit, buffer: &[u8]) -> Result<(), Full> {
+        let quinn_proto::Transmit { destination, segment_size, src_ip, size, .. } = *transmit;
+        let contents = &buffer[..size];
+        match &self.kind {
+            Kind::System(socket) => {
+                socket.send(&Transmit { destination, ecn: None, contents, segment_size, src_ip })
+            }
+            Kind::Simulated(socket) => {
+                let datagrams = contents.chunks(segment_size.unwrap_or(size).max(1));
+                datagrams.for_each(|datagram| socket.send(destination, datagram));
+                Ok(())
+            }
+        }
     }
 }
 
 impl fmt::Debug for Socket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Socket").field(&self.local_addr().ok()).finish()
-    }
-}
-
-#[derive(Debug)]
-struct Simulated<D>(D);
-
-#[derive(Debug)]
-struct AlwaysWritable;
-
-impl UdpPoller for AlwaysWritable {
-    fn poll_writable(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl<D: Datagrams> AsyncUdpSocket for Simulated<D> {
-    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(AlwaysWritable)
-    }
-
-    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let size = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
-        for datagram in transmit.contents.chunks(size) {
-            self.0.send(transmit.destination, datagram);
-        }
-        Ok(())
-    }
-
-    fn poll_recv(
-        &self,
-        cx: &mut Context<'_>,
-        buffers: &mut [IoSliceMut<'_>],
-        meta: &mut [RecvMeta],
-    ) -> Poll<io::Result<usize>> {
-        let (len, addr) = ready!(self.0.poll_receive(cx, &mut buffers[0]))?;
-        meta[0] = RecvMeta { addr, len, stride: len.max(1), ecn: None, dst_ip: None };
-        Poll::Ready(Ok(1))
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.0.local_addr()
-    }
-
-    fn may_fragment(&self) -> bool {
-        false
     }
 }

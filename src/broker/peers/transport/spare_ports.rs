@@ -11,14 +11,14 @@ use std::{collections::BTreeSet, io, net::SocketAddr};
 
 use ottla_core::base::LogLimit;
 use parking_lot::Mutex;
-use quinn::{Endpoint, EndpointConfig};
+use quinn::EndpointConfig;
 use tokio::{
     runtime::{self, Handle},
     time::Instant,
 };
 use tracing::warn;
 
-use super::{Socket, endpoint::Shared, mtu, runtime::Metered};
+use super::{Socket, endpoint::Shared, mtu, quic::Endpoint};
 
 /// The most silent addresses that are remembered.
 const SILENT_MAX: usize = 4096;
@@ -123,7 +123,7 @@ impl SparePorts {
     }
 }
 
-/// quinn closes an endpoint's socket when it has no handle and no connection.
+/// An endpoint closes its socket when it has no handle and no connection.
 fn close_unused(ports: &mut Vec<Port>) {
     ports.retain(|port| Instant::now() < port.dials_until || port.endpoint.open_connections() > 0);
 }
@@ -132,9 +132,8 @@ fn bind(shared: &Shared) -> io::Result<Endpoint> {
     let mut address = shared.endpoint.local_addr()?;
     address.set_port(0);
     let socket = Socket::bind(address)?;
-    let runtime = Metered::new(shared.meter.clone(), shared.runtimes.clone(), &socket, None);
     // Its keys are random, because no restarted node returns to this port.
     let mut config = EndpointConfig::default();
     config.max_udp_payload_size(mtu::JUMBO).expect("within what QUIC allows");
-    Endpoint::new_with_abstract_socket(config, None, socket.into_quinn(), runtime)
+    Endpoint::start(config, None, socket, shared.runtimes.clone(), shared.meter.clone())
 }

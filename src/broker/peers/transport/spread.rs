@@ -1,6 +1,6 @@
 //! Spreads replica streams over several bulk connections to a peer.
 //!
-//! quinn processes a connection under one lock and reads a socket in one task, and networks route by
+//! A connection has one lock and a socket has one reader, and networks route by
 //! UDP 4-tuple. One connection therefore uses one core, one NIC queue and one network path.
 //!
 //! Bulk connection 0 carries every other stream class. The extra connections are
@@ -15,7 +15,6 @@ use ottla_core::{
     config::{BudgetConfig, NodeConfig},
 };
 use parking_lot::Mutex;
-use quinn::Endpoint;
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -25,6 +24,7 @@ use super::{
     error::ConnectError,
     handshake::{self, Session},
     hello::{BULK_CONNECTIONS_MAX, Hello, Lane},
+    quic::Endpoint,
     tls::Profile,
     windows::{self, Windows},
 };

@@ -1,6 +1,10 @@
 //! Streams, which carry bytes or frames (`frames`).
 
-use std::sync::Arc;
+use std::{
+    future::poll_fn,
+    sync::Arc,
+    task::{Poll, ready},
+};
 
 use bytes::Bytes;
 
@@ -10,6 +14,7 @@ use super::{
     frames::{self, FrameBatch, FrameDecoder},
     handshake::Session,
     hello::Lane,
+    quic::{Flush, RecvStream, SendStream},
     spread::Lease,
 };
 
@@ -81,14 +86,14 @@ pub struct Stream {
 /// ended.
 #[derive(Debug)]
 pub struct StreamSender {
-    pub(super) stream: quinn::SendStream,
+    pub(super) stream: SendStream,
     finished: bool,
     /// Keeps a connection that this node dialed from being closed as unused.
     pub(super) _session: Option<Arc<Session>>,
 }
 
 impl StreamSender {
-    pub(super) const fn new(stream: quinn::SendStream) -> Self {
+    pub(super) const fn new(stream: SendStream) -> Self {
         Self { stream, finished: false, _session: None }
     }
 
@@ -98,11 +103,7 @@ impl StreamSender {
     /// # Errors
     /// Where the peer or the connection ended it.
     pub async fn write(&mut self, parts: &mut [Bytes]) -> Result<(), StreamError> {
-        // quinn waits for ever for room for an empty part.
-        for run in parts.split_mut(Bytes::is_empty).filter(|run| !run.is_empty()) {
-            self.stream.write_all_chunks(run).await?;
-        }
-        Ok(())
+        self.stream.write_all(parts, Flush::Later).await
     }
 
     /// Writes `parts` as one frame.
@@ -117,9 +118,9 @@ impl StreamSender {
         self.write(&mut chunks).await
     }
 
-    /// Writes and clears `batch`, with one call to quinn unless flow control intervenes.
+    /// Writes and clears `batch`, and sends its packets on this thread.
     pub(crate) async fn write_batch(&mut self, batch: &mut FrameBatch) -> Result<(), StreamError> {
-        self.write(batch.chunks()).await?;
+        self.stream.write_all(batch.chunks(), Flush::Now).await?;
         batch.clear();
         Ok(())
     }
@@ -127,8 +128,7 @@ impl StreamSender {
     /// Says that all is written. What was written is delivered all the same.
     pub fn finish(&mut self) {
         self.finished = true;
-        // Fails only where the peer has stopped it, which is as good.
-        let _ = self.stream.finish();
+        self.stream.finish();
     }
 
     /// Waits until the peer has acknowledged everything, or does not want it.
@@ -136,22 +136,16 @@ impl StreamSender {
     /// # Errors
     /// Where the peer stopped reading, or the connection was lost.
     pub async fn acknowledged(&mut self) -> Result<(), StreamError> {
-        match self.stream.stopped().await {
-            Ok(None) => Ok(()),
-            Ok(Some(code)) => Err(StreamError::of_code(code)),
-            Err(quinn::StoppedError::ConnectionLost(error)) => Err(error.into()),
-            Err(quinn::StoppedError::ZeroRttRejected) => Err(StreamError::Closed),
-        }
+        self.stream.acknowledged().await
     }
 
-    pub(super) fn set_priority(&self, priority: i32) {
-        // Fails only where the peer has stopped it already.
-        let _ = self.stream.set_priority(priority);
+    pub(super) fn set_priority(&mut self, priority: i32) {
+        self.stream.set_priority(priority);
     }
 
     pub(super) fn reset(&mut self, code: StreamCode) {
         self.finished = true;
-        let _ = self.stream.reset(code.code());
+        self.stream.reset(code.code());
     }
 }
 
@@ -166,27 +160,21 @@ impl Drop for StreamSender {
 /// The reading side. Dropped, it tells the peer to stop.
 #[derive(Debug)]
 pub struct StreamReceiver {
-    pub(super) stream: quinn::RecvStream,
-    /// `chunks[next..]` were read from quinn and are not consumed yet.
-    chunks: Vec<Bytes>,
-    next: usize,
+    pub(super) stream: RecvStream,
     decoder: FrameDecoder,
     _lease: Option<Lease>,
     /// As in [`StreamSender`].
     pub(super) _session: Option<Arc<Session>>,
 }
 
-/// The most chunks that one read takes under the connection's lock.
-const READ_CHUNKS: usize = 32;
-
 impl StreamReceiver {
-    pub(super) fn new(stream: quinn::RecvStream) -> Self {
+    pub(super) fn new(stream: RecvStream) -> Self {
         Self::leased(stream, None)
     }
 
-    pub(super) fn leased(stream: quinn::RecvStream, lease: Option<Lease>) -> Self {
+    pub(super) fn leased(stream: RecvStream, lease: Option<Lease>) -> Self {
         let decoder = FrameDecoder::default();
-        Self { stream, chunks: Vec::new(), next: 0, decoder, _lease: lease, _session: None }
+        Self { stream, decoder, _lease: lease, _session: None }
     }
 
     /// Some bytes, at most `max_bytes`; `None` at the end.
@@ -194,10 +182,11 @@ impl StreamReceiver {
     /// # Errors
     /// Where the peer or the connection ended it.
     pub async fn read(&mut self, max_bytes: usize) -> Result<Option<Bytes>, StreamError> {
-        if let Some(chunk) = self.buffered() {
-            return Ok(Some(chunk.split_to(chunk.len().min(max_bytes))));
-        }
-        Ok(self.stream.read_chunk(max_bytes, true).await?.map(|chunk| chunk.bytes))
+        poll_fn(|cx| {
+            let chunk = ready!(self.stream.poll_chunk(cx, max_bytes))?;
+            Poll::Ready(Ok(chunk.map(|chunk| chunk.split_to(chunk.len().min(max_bytes)))))
+        })
+        .await
     }
 
     /// The next frame, of at most `max_bytes`; `None` at the end. A small frame may share a receive
@@ -206,33 +195,19 @@ impl StreamReceiver {
     /// # Errors
     /// If the frame is too large or truncated, or the stream or its connection was closed.
     pub async fn read_frame(&mut self, max_bytes: usize) -> Result<Option<Bytes>, StreamError> {
-        loop {
-            while self.buffered().is_some() {
-                if let Some(frame) = self.decoder.decode(&mut self.chunks[self.next], max_bytes)? {
-                    return Ok(Some(frame));
+        poll_fn(|cx| {
+            while let Some(chunk) = ready!(self.stream.poll_chunk(cx, usize::MAX))? {
+                if let Some(frame) = self.decoder.decode(chunk, max_bytes)? {
+                    return Poll::Ready(Ok(Some(frame)));
                 }
             }
-            self.next = 0;
-            self.chunks.resize(READ_CHUNKS, Bytes::new());
-            let Some(read) = self.stream.read_chunks(&mut self.chunks).await? else {
-                let is_truncated = self.decoder.is_within_frame();
-                return if is_truncated { Err(StreamError::Truncated) } else { Ok(None) };
-            };
-            self.chunks.truncate(read);
-        }
-    }
-
-    /// The first chunk with unconsumed bytes. Releases the buffers of those before it.
-    pub(super) fn buffered(&mut self) -> Option<&mut Bytes> {
-        while let Some(chunk) = self.chunks.get_mut(self.next).filter(|chunk| chunk.is_empty()) {
-            *chunk = Bytes::new();
-            self.next += 1;
-        }
-        self.chunks.get_mut(self.next)
+            let is_truncated = self.decoder.is_within_frame();
+            Poll::Ready(if is_truncated { Err(StreamError::Truncated) } else { Ok(None) })
+        })
+        .await
     }
 
     pub(super) fn stop(&mut self, code: StreamCode) {
-        // Fails only where it has ended already.
-        let _ = self.stream.stop(code.code());
+        self.stream.stop(code.code());
     }
 }

@@ -14,7 +14,7 @@ use std::{
 
 use ottla_core::base::Clock;
 use quinn::{
-    EndpointConfig, IdleTimeout, ServerConfig, TimeSource, TransportConfig, VarInt,
+    Dir, EndpointConfig, IdleTimeout, ServerConfig, TimeSource, TransportConfig, VarInt,
     crypto::rustls::{QuicClientConfig, QuicServerConfig},
 };
 use quinn_proto::HashedConnectionIdGenerator;
@@ -38,6 +38,7 @@ use super::{
     error::TlsError,
     hello::Lane,
     mtu::{self, MtuLimits},
+    quic::Connection,
 };
 use crate::peers::cert::Credentials;
 
@@ -223,11 +224,13 @@ pub(super) fn endpoint(credentials: &Credentials, index: usize, seed: [u8; 32]) 
 
 /// Raises the limits of a connection of the service lane. The accepting side learns the lane only
 /// from the first frame.
-pub(super) fn widen_for_services(connection: &quinn::Connection) {
-    connection.set_receive_window(VarInt::from_u32(SERVICE_WINDOW_BYTES));
-    if connection.side().is_server() {
-        connection.set_max_concurrent_bi_streams(VarInt::from_u32(SERVICE_STREAMS_MAX));
-    }
+pub(super) fn widen_for_services(connection: &Connection) {
+    connection.configure(|proto| {
+        proto.set_receive_window(VarInt::from_u32(SERVICE_WINDOW_BYTES));
+        if proto.side().is_server() {
+            proto.set_max_concurrent_streams(Dir::Bi, VarInt::from_u32(SERVICE_STREAMS_MAX));
+        }
+    });
 }
 
 fn transport(profile: Profile, liveness: Liveness) -> TransportConfig {

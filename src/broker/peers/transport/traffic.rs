@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 
 use ottla_core::base::NodeId;
 use parking_lot::Mutex;
-use quinn::Connection;
 
-use super::hello::Lane;
+use super::{hello::Lane, quic::Connection};
 
 /// A peer, and what connections with it are for.
 type Way = (NodeId, Lane);

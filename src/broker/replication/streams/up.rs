@@ -21,9 +21,8 @@ use tracing::debug;
 
 use super::StreamEnd;
 use crate::{
-    peers::transport::{
-        FrameBatch, OpenError, Stream, StreamClass, StreamReceiver, StreamSender, run_inline,
-    },
+    handoff::run_inline,
+    peers::transport::{FrameBatch, OpenError, Stream, StreamClass, StreamReceiver, StreamSender},
     replication::{
         Budget, Partition, Partitions,
         subscription::{Answer, Session, Subscribe},

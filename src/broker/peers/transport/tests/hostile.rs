@@ -26,7 +26,7 @@ impl Raw {
         let endpoint = Endpoint::new_with_abstract_socket(
             tls::endpoint(credentials, 0, [7; 32]),
             None,
-            SimUdp::bind(OUR_PORT).await.into_quinn(),
+            quinn_socket::wrap(SimUdp::bind(OUR_PORT).await),
             Arc::new(TokioRuntime),
         );
         Self {

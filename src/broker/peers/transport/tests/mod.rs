@@ -2,11 +2,13 @@
 
 mod addresses;
 mod copies;
+mod driver;
 mod faults;
 mod hostile;
 mod identity;
 mod lifetime;
 mod networks;
+mod quinn_socket;
 mod sockets;
 mod spread;
 mod traffic;

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use tokio::runtime::Builder;
 
 use super::*;
-use crate::captured_logs::CapturedLogs;
+use crate::{captured_logs::CapturedLogs, handoff::run_inline};
 
 /// `net.core.rmem_max` on most kernels.
 const DEFAULT_RMEM_MAX: usize = 212_992;
@@ -92,17 +92,17 @@ async fn leaders_learn_how_many_of_them_share_a_small_buffer() {
     }
     let mut pipes = Vec::new();
     for (leader, (_, dialed)) in leaders.iter().zip(follower.shared().dialed_bulk_connections()) {
-        pipes.push(leader.open_uni().await.unwrap());
+        pipes.push(StreamSender::new(leader.open_uni().await.unwrap()));
         tokio::spawn(async move {
-            let mut pipe = dialed.accept_uni().await.unwrap();
-            while let Ok(Some(_)) = pipe.read_chunk(usize::MAX, true).await {}
+            let mut pipe = StreamReceiver::new(dialed.accept_uni().await.unwrap());
+            while let Ok(Some(_)) = pipe.read(usize::MAX).await {}
         });
     }
-    let (deadline, block) = (hang_guard(), vec![1; 64 << 10]);
+    let (deadline, block) = (hang_guard(), Bytes::from(vec![1; 64 << 10]));
     while leaders.iter().any(|leader| congestion::reported_senders(leader) != Some(5)) {
         assert!(Instant::now() < deadline, "the follower has not reported five senders");
         for pipe in &mut pipes {
-            pipe.write_all(&block).await.unwrap();
+            pipe.write(&mut [block.clone()]).await.unwrap();
         }
         sleep(Duration::from_millis(100)).await;
     }

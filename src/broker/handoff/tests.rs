@@ -1,0 +1,91 @@
+//! Which thread polls a future, and when, with channels in place of streams.
+
+use std::{
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    task::{Context, Poll, Wake, Waker},
+};
+
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+
+use super::*;
+
+#[derive(Default)]
+struct Wakes(AtomicUsize);
+
+impl Wake for Wakes {
+    fn wake(self: Arc<Self>) {
+        self.0.fetch_add(1, Relaxed);
+    }
+}
+
+/// A task that runs only when the test polls it.
+struct Manual(Pin<Box<dyn Future<Output = ()>>>, Arc<Wakes>);
+
+impl Manual {
+    fn start(future: impl Future<Output = ()> + 'static) -> Self {
+        let mut task = Self(Box::pin(future), Arc::default());
+        assert!(task.poll().is_pending());
+        task
+    }
+
+    fn poll(&mut self) -> Poll<()> {
+        self.1.0.store(0, Relaxed);
+        self.0.as_mut().poll(&mut Context::from_waker(&Waker::from(Arc::clone(&self.1))))
+    }
+
+    fn is_woken(&self) -> bool {
+        self.1.0.load(Relaxed) > 0
+    }
+}
+
+/// An inline future that forwards to `to`, and the channel that feeds it.
+fn forwarder(to: UnboundedSender<()>) -> (UnboundedSender<()>, Manual) {
+    let (input, mut from) = unbounded_channel::<()>();
+    let forward = async move { while from.recv().await.is_some() && to.send(()).is_ok() {} };
+    (input, Manual::start(run_inline(forward)))
+}
+
+fn reader() -> (UnboundedSender<()>, Manual, UnboundedReceiver<()>) {
+    let (to_log, frames) = unbounded_channel();
+    let (input, task) = forwarder(to_log);
+    (input, task, frames)
+}
+
+#[test]
+fn the_waking_thread_polls_the_future_only_if_it_offers_to() {
+    let (input, task, frames) = reader();
+    poll_woken(|| (0..3).for_each(|_| input.send(()).unwrap()));
+    assert_eq!((frames.len(), task.is_woken()), (3, false));
+    input.send(()).unwrap();
+    assert_eq!((frames.len(), task.is_woken()), (3, true));
+}
+
+#[test]
+fn what_an_inline_poll_wakes_runs_in_its_own_task() {
+    let (second_input, mut second, frames) = reader();
+    let (input, first) = forwarder(second_input);
+    poll_woken(|| input.send(()).unwrap());
+    assert_eq!((first.is_woken(), second.is_woken(), frames.len()), (false, true, 0));
+    assert!(second.poll().is_pending());
+    assert_eq!(frames.len(), 1);
+}
+
+#[test]
+fn a_future_that_finishes_inline_completes_its_task() {
+    let (input, mut task, mut frames) = reader();
+    frames.close();
+    poll_woken(|| input.send(()).unwrap());
+    assert!(task.is_woken());
+    assert!(task.poll().is_ready());
+}
+
+#[test]
+fn a_cancelled_task_drops_its_future_although_a_waker_remains() {
+    let (_input, task, frames) = reader();
+    drop(task);
+    assert!(frames.is_closed());
+}
