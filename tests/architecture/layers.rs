@@ -123,7 +123,7 @@ pub(crate) const BROKER: &[(&str, &[Rule])] = &[
     ]),
     ("api", &[
         // The request pipeline, the API table and the handlers.
-        ("api", "base protocol security service link config budget quota log metadata \
+        ("api", "base protocol security service link config handoff budget quota log metadata \
             quorum controller cluster net audit auth coordinator share group \
             transaction observability telemetry bucket tier tier_reader backup \
             replication txn_channel share_channel share_leader"),

@@ -89,3 +89,35 @@ fn a_cancelled_task_drops_its_future_although_a_waker_remains() {
     drop(task);
     assert!(frames.is_closed());
 }
+
+impl Wakeup for Wakes {
+    fn wake(self: Arc<Self>) {
+        self.0.fetch_add(1, Relaxed);
+    }
+}
+
+#[test]
+fn a_batch_wakes_each_target_once_and_holds_back_no_other_thread() {
+    let (first, second) = (Arc::<Wakes>::default(), Arc::<Wakes>::default());
+    let counts = || [&first, &second].map(|target| target.0.load(Relaxed));
+    let batch = Batch::start();
+    [&first, &second, &first].into_iter().for_each(wake_after_batch);
+    assert_eq!(counts(), [0, 0]);
+    std::thread::scope(|scope| drop(scope.spawn(|| wake_after_batch(&first))));
+    assert_eq!(counts(), [1, 0]);
+    drop(batch);
+    assert_eq!(counts(), [2, 1]);
+    wake_after_batch(&second);
+    assert_eq!(counts(), [2, 2]);
+}
+
+#[test]
+fn a_batched_future_wakes_its_targets_before_it_waits() {
+    let target = Arc::<Wakes>::default();
+    let woken = Arc::clone(&target);
+    let _task = Manual::start(batched(Box::pin(async move {
+        (0..3).for_each(|_| wake_after_batch(&woken));
+        std::future::pending().await
+    })));
+    assert_eq!(target.0.load(Relaxed), 1);
+}

@@ -3,7 +3,11 @@
 //! A request's batches are appended before the connection's next request starts. The response is sent
 //! when the partitions have acknowledged them.
 
-use std::{pin::Pin, sync::Arc, time::Duration};
+use std::{
+    pin::{Pin, pin},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::future::{self, Either};
 use kafka_protocol::messages::{
@@ -36,6 +40,7 @@ use crate::{
         pipeline::{error::WireError, reply, request::RequestContext},
     },
     control::metadata::{ConfigResource, MetadataImage},
+    handoff::batched,
     log::Origin,
     replication::{Acks, AppendError, Appended, Destination, Partition, TopicRequest},
 };
@@ -95,6 +100,14 @@ impl Targets {
 /// metadata to catch up. The returned future yields the response. With `acks=0` there is none, and a
 /// failure closes the connection.
 pub(in crate::api) async fn start(
+    context: &RequestContext,
+    request: ProduceRequest,
+) -> impl Future<Output = reply::Outcome> + Send + use<> {
+    // An appender that started with the first partition would commit the request in several parts.
+    batched(pin!(append(context, request))).await
+}
+
+async fn append(
     context: &RequestContext,
     request: ProduceRequest,
 ) -> impl Future<Output = reply::Outcome> + Send + use<> {

@@ -88,7 +88,7 @@ impl Dir for StdDir {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => options.open(&path),
             opened => opened,
         };
-        Ok(Arc::new(StdFile(file.map_err(|error| name_owner(&path, error))?)))
+        Ok(Arc::new(StdFile::new(file.map_err(|error| name_owner(&path, error))?)))
     }
 
     #[cfg(target_os = "linux")]
@@ -101,7 +101,7 @@ impl Dir for StdDir {
         };
         // Elsewhere the open may succeed although writes then fail or are not faster.
         match self.volume.get().map(|_| rustix::fs::open(self.path(path), flags, Mode::empty())) {
-            Some(Ok(file)) if is_usable(file.as_fd()) => Ok(Arc::new(StdFile(file.into()))),
+            Some(Ok(file)) if is_usable(file.as_fd()) => Ok(Arc::new(StdFile::new(file.into()))),
             _ => self.open(path, Open::Existing),
         }
     }
@@ -365,7 +365,22 @@ impl StdLock {
 impl Lock for Arc<StdLock> {}
 
 #[derive(Debug)]
-struct StdFile(fs::File);
+struct StdFile {
+    file: fs::File,
+    /// It never changes while the file is open, and the journal checks it before each commit.
+    #[cfg(target_os = "linux")]
+    id: OnceLock<u128>,
+}
+
+impl StdFile {
+    const fn new(file: fs::File) -> Self {
+        Self {
+            file,
+            #[cfg(target_os = "linux")]
+            id: OnceLock::new(),
+        }
+    }
+}
 
 impl File for StdFile {
     fn write_at(&self, mut position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
@@ -373,7 +388,7 @@ impl File for StdFile {
         IoSlice::advance_slices(&mut rest, 0);
         while !rest.is_empty() {
             let some = &rest[..rest.len().min(MAX_PARTS)];
-            match rustix::io::pwritev(&self.0, some, position) {
+            match rustix::io::pwritev(&self.file, some, position) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => {
                     position += written as u64;
@@ -389,7 +404,7 @@ impl File for StdFile {
     fn read_at(&self, mut position: u64, mut buffer: &mut [u8]) -> io::Result<usize> {
         let mut total = 0;
         while !buffer.is_empty() {
-            match self.0.read_at(buffer, position) {
+            match self.file.read_at(buffer, position) {
                 Ok(0) => break,
                 Ok(read) => {
                     total += read;
@@ -404,21 +419,21 @@ impl File for StdFile {
     }
 
     fn len_bytes(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        Ok(self.file.metadata()?.len())
     }
 
     fn modified_ms(&self) -> Option<i64> {
-        let modified = self.0.metadata().ok()?.modified().ok()?;
+        let modified = self.file.metadata().ok()?.modified().ok()?;
         i64::try_from(modified.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis()).ok()
     }
 
     fn set_len(&self, len_bytes: u64) -> io::Result<()> {
-        self.0.set_len(len_bytes)
+        self.file.set_len(len_bytes)
     }
 
     fn sync_data(&self) -> io::Result<()> {
         // Covers a new length and the writes through other descriptors, but not the name (fsync(2)).
-        self.0.sync_data()
+        self.file.sync_data()
     }
 
     fn is_cached(&self, position: u64, length: usize) -> bool {
@@ -426,13 +441,13 @@ impl File for StdFile {
         let page = |position: u64| position / PAGE_BYTES;
         let last = end.checked_sub(1).filter(|last| page(*last) != page(position));
         let probes = (position..end).step_by(PROBE_STEP_BYTES).chain(last);
-        probes.into_iter().all(|position| is_cached(&self.0, position))
+        probes.into_iter().all(|position| is_cached(&self.file, position))
     }
 
     #[cfg(target_os = "linux")]
     fn read_cached_at(&self, position: u64, buffer: &mut [u8]) -> bool {
         let (length, flags) = (buffer.len(), rustix::io::ReadWriteFlags::NOWAIT);
-        match rustix::io::preadv2(&self.0, &mut [io::IoSliceMut::new(buffer)], position, flags) {
+        match rustix::io::preadv2(&self.file, &mut [io::IoSliceMut::new(buffer)], position, flags) {
             // Such a file system cannot tell, and `is_cached` also assumes the best.
             Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => {
                 self.read_at(position, buffer).is_ok_and(|read| read == length)
@@ -446,17 +461,20 @@ impl File for StdFile {
         // A partial last page stays, or the next append would have to read it back.
         if let Some(len) = std::num::NonZeroU64::new(len_bytes - len_bytes % PAGE_BYTES) {
             // Only advice: a failure leaves the pages cached.
-            let _ = rustix::fs::fadvise(&self.0, 0, Some(len), rustix::fs::Advice::DontNeed);
+            let _ = rustix::fs::fadvise(&self.file, 0, Some(len), rustix::fs::Advice::DontNeed);
         }
     }
 
     #[cfg(target_os = "linux")]
     fn id(&self) -> Option<u128> {
-        identify(self.0.as_fd(), Path::new("")).ok().map(|(id, _)| id)
+        self.id.get().copied().or_else(|| {
+            let (id, _) = identify(self.file.as_fd(), Path::new("")).ok()?;
+            Some(*self.id.get_or_init(|| id))
+        })
     }
 
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
-        Some(self.0.as_fd())
+        Some(self.file.as_fd())
     }
 }
 

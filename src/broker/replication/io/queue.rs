@@ -5,6 +5,9 @@
 //! that commit itself, which saves a thread hand-off. Only commits are paced (`pacer`). Appends and
 //! pushes never wait for that, so the pauses of a leader and of its followers overlap.
 //!
+//! These threads also send what their work has made due, if it is small: an appender the leader's pushes,
+//! and a flush the follower's acknowledgements.
+//!
 //! Each partition has at most one append and one flush per role queued, which bounds the queues.
 
 use std::{
@@ -21,12 +24,15 @@ use tokio::time::Instant;
 
 use super::{DirectoryIo, FLUSH_THREADS, costs::Costs, pacer::Pacer};
 use crate::{
+    handoff::{Batch, Wakeup, wake_after_batch},
     log::{Log, LogDirectory, LogError},
     replication::partition::{FlushRequest, Partition},
 };
 
 /// An appender starts the requested flushes after at most this many partitions.
 const APPEND_BATCH_MAX: usize = 1_024;
+/// An appender encrypts and sends up to this much for the followers. The data runtime sends more.
+const INLINE_PUSH_MAX_BYTES: usize = 64 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Queues {
@@ -106,17 +112,23 @@ impl Queues {
     }
 }
 
-impl DirectoryIo {
-    /// Queues a call of [`Partition::write_pending`].
-    pub(in crate::replication) fn schedule_append(self: &Arc<Self>, partition: Arc<Partition>) {
+impl Wakeup for DirectoryIo {
+    /// Starts appenders. A second one starts only if more than one partition waits.
+    fn wake(self: Arc<Self>) {
         self.update(None, |queues| {
-            queues.appends.push_back((partition, Instant::now()));
-            // Another appender starts only if the running ones have fallen behind.
-            if queues.appenders < self.appenders_max.min(queues.appends.len()) {
+            while queues.appenders < self.appenders_max.min(queues.appends.len()) {
                 queues.appenders += 1;
                 queues.due.push(Job::Append);
             }
         });
+    }
+}
+
+impl DirectoryIo {
+    /// Queues a call of [`Partition::write_pending`].
+    pub(in crate::replication) fn schedule_append(self: &Arc<Self>, partition: Arc<Partition>) {
+        self.queues.lock().appends.push_back((partition, Instant::now()));
+        wake_after_batch(self);
     }
 
     /// Queues a flush, which ends with [`FlushRequest::complete`].
@@ -176,8 +188,13 @@ impl DirectoryIo {
         if let Some((_, queued)) = partitions.first() {
             self.stages.append_queue.record(started - *queued);
             self.costs.lock().handle_append_waited(started - *queued);
-            partitions.iter().for_each(|(partition, _)| partition.write_pending());
+            let batch = Batch::start();
+            let led_bytes: usize =
+                partitions.iter().map(|(partition, _)| partition.write_pending()).sum();
             self.stages.append.record(started.elapsed());
+            if led_bytes <= INLINE_PUSH_MAX_BYTES {
+                batch.continue_here();
+            }
         }
         self.update(Some((Job::Append, number)), |queues| {
             queues.start_syncers();
@@ -220,7 +237,7 @@ impl DirectoryIo {
         });
         let (duration, was_concurrent) = (started.elapsed(), self.arrivals.any_after(started));
         self.stages.journal.record(duration);
-        let mut rejected = Vec::new();
+        let (mut rejected, batch) = (Vec::new(), Batch::start());
         for (index, request) in requests.into_iter().enumerate() {
             match &committed {
                 Ok(is_durable) if is_durable.get(index) == Some(&true) => request.complete(Ok(())),
@@ -228,6 +245,7 @@ impl DirectoryIo {
                 Err(error) => request.complete(Err(error.clone())),
             }
         }
+        batch.continue_here();
         self.update(Some((Job::Commit, number)), |queues| {
             if !rejected.is_empty() {
                 queues.syncs.extend(rejected);
@@ -283,6 +301,7 @@ impl DirectoryIo {
         if !logs.is_empty() {
             self.stages.segment_sync.record(started.elapsed());
         }
+        let batch = Batch::start();
         for ((request, log), outcome) in requests.into_iter().zip(logs).zip(outcomes) {
             match outcome {
                 // The log has moved to another directory.
@@ -292,6 +311,7 @@ impl DirectoryIo {
                 outcome => request.complete(outcome),
             }
         }
+        batch.continue_here();
         self.update(Some((Job::Sync, number)), |queues| {
             if queues.syncs.is_empty() {
                 queues.syncers -= 1;

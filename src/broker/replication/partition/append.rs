@@ -190,13 +190,15 @@ impl Partition {
         self.io().schedule_append(Arc::clone(self));
     }
 
-    /// Writes the queued appends. Blocks.
-    pub(in crate::replication) fn write_pending(self: &Arc<Self>) {
+    /// Writes the queued appends, and returns the size of those that it took as the leader. Blocks.
+    pub(in crate::replication) fn write_pending(self: &Arc<Self>) -> usize {
         let mut inner = self.inner.lock();
         self.log().set_flushes_each_append(inner.config.flush_messages <= 1);
         if let Some(replicated) = inner.replicated.take() {
-            return self.write_replicated(inner, replicated);
+            self.write_replicated(inner, replicated);
+            return 0;
         }
+        let mut led_bytes = 0;
         // Under constant load there is no idle moment at which to start the next leader epoch.
         self.take_up_role(&mut inner);
         if !inner.held {
@@ -204,6 +206,7 @@ impl Partition {
             let is_new_leader = self.shared.now_ms() < inner.new_leader_until_ms;
             let (mut pending, config) =
                 (std::mem::take(&mut inner.pending), Arc::clone(&inner.config));
+            led_bytes = pending.iter().map(PendingAppend::size_bytes).sum();
             inner.replies_in_write.extend(pending.iter_mut().filter_map(|one| one.reply.take()));
             let outcomes = MutexGuard::unlocked(&mut inner, || {
                 self.write_all(pending, leader_epoch, is_new_leader, &config)
@@ -217,6 +220,7 @@ impl Partition {
             self.count_own(&mut inner);
         }
         self.finish_writing(inner);
+        led_bytes
     }
 
     /// Ends a change to the log, and continues with what has queued meanwhile.

@@ -22,6 +22,7 @@ use super::{
     writer::Writer,
 };
 use crate::{
+    handoff::{run_inline, wake_after_batch},
     peers::transport::{Stream, StreamClass, StreamReceiver},
     replication::{
         Budget, Partition, Partitions,
@@ -52,7 +53,7 @@ pub(in crate::replication) struct Downstream {
     pub(in crate::replication) reads_histories: bool,
     /// How often `Outbox::later` was emptied. Changed under the lock.
     later_round: AtomicU64,
-    pub(super) wake: Notify,
+    pub(super) wake: Arc<Notify>,
     pub(super) throttles: Arc<Throttles>,
 }
 
@@ -114,9 +115,11 @@ pub(in crate::replication) async fn serve(
     let Stream { sender, receiver, .. } = stream;
     // Two tasks, since neither side may wait for the other.
     let mut tasks = JoinSet::new();
-    tasks.spawn(Arc::clone(&down).read(receiver, partitions));
+    tasks.spawn(run_inline(Arc::clone(&down).read(receiver, partitions)));
     let writing = Arc::clone(&down);
-    tasks.spawn(async move { Writer::new(&writing, reports_log_starts).run(sender).await });
+    tasks.spawn(run_inline(
+        async move { Writer::new(&writing, reports_log_starts).run(sender).await },
+    ));
     if let Some(Ok(Err(end))) = tasks.join_next().await {
         debug!(%node, ?class, %end, "a follower's replication stream closed");
     }
@@ -140,7 +143,7 @@ impl Downstream {
             high_watermark_delay: HIGH_WATERMARK_DELAY,
             reads_histories: true,
             later_round: AtomicU64::new(0),
-            wake: Notify::new(),
+            wake: Arc::default(),
             throttles,
         }
     }
@@ -184,14 +187,8 @@ impl Downstream {
 
     /// Gives a subscription a turn as soon as possible.
     pub(in crate::replication) fn queue(&self, session: Session, priority: Priority) {
-        let mut outbox = self.outbox.lock();
-        // The writer sleeps only when the queue is empty, so only a first entry wakes it.
-        let is_first = outbox.ready.is_empty();
-        outbox.ready.push(session, priority);
-        drop(outbox);
-        if is_first {
-            self.wake.notify_one();
-        }
+        self.outbox.lock().ready.push(session, priority);
+        wake_after_batch(&self.wake);
     }
 
     /// Gives a subscription a turn after the high watermark delay. `round` is the subscription's own

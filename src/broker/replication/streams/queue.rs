@@ -25,10 +25,6 @@ pub(super) struct SendQueue {
 }
 
 impl SendQueue {
-    pub(super) fn is_empty(&self) -> bool {
-        self.in_sync.is_empty() && self.lagging.is_empty()
-    }
-
     pub(super) fn push(&mut self, session: Session, priority: Priority) {
         match priority {
             Priority::InSync => self.in_sync.push_back(session),

@@ -21,7 +21,7 @@ use tracing::debug;
 
 use super::StreamEnd;
 use crate::{
-    handoff::run_inline,
+    handoff::{batched, run_inline, wake_after_batch},
     peers::transport::{FrameBatch, OpenError, Stream, StreamClass, StreamReceiver, StreamSender},
     replication::{
         Budget, Partition, Partitions,
@@ -74,7 +74,7 @@ pub(in crate::replication) struct Upstream {
     node: NodeId,
     class: StreamClass,
     state: Mutex<State>,
-    wake: Notify,
+    wake: Arc<Notify>,
     throttles: Arc<Throttles>,
 }
 
@@ -124,7 +124,7 @@ impl Upstreams {
         };
         let shard = (0..self.shards.load(Ordering::Relaxed)).min_by_key(subscriptions).unwrap_or(0);
         let stream = streams.entry((node, class, shard)).or_insert_with(|| {
-            let (state, wake) = (Mutex::default(), Notify::new());
+            let (state, wake) = (Mutex::default(), Arc::default());
             let throttles = Arc::clone(&self.throttles);
             let stream = Arc::new(Upstream { node, class, state, wake, throttles });
             self.tasks.lock().spawn(Arc::clone(&stream).run(Arc::clone(&self.opener)));
@@ -172,13 +172,9 @@ impl Upstream {
     pub(in crate::replication) fn acknowledge(&self, session: Session, end: Offset) {
         let mut state = self.state.lock();
         if state.sessions.contains_key(&session) {
-            // The writer takes all acknowledgements together, so only the first one wakes it.
-            let is_first = state.acknowledged.is_empty();
             state.acknowledged.insert(session, end);
             drop(state);
-            if is_first {
-                self.wake.notify_one();
-            }
+            wake_after_batch(&self.wake);
         }
     }
 
@@ -244,8 +240,8 @@ impl Upstream {
         let Stream { sender, receiver, .. } = stream;
         // Two tasks, since neither side may wait for the other.
         let mut tasks = JoinSet::new();
-        tasks.spawn(run_inline(Arc::clone(self).read(receiver)));
-        tasks.spawn(Arc::clone(self).write(sender, broker_epoch, reads_log_starts));
+        tasks.spawn(run_inline(batched(Box::pin(Arc::clone(self).read(receiver)))));
+        tasks.spawn(run_inline(Arc::clone(self).write(sender, broker_epoch, reads_log_starts)));
         let end = tokio::select! {
             biased;
             end = tasks.join_next() => end,
