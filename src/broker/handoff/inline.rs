@@ -5,20 +5,24 @@
 //!
 //! # Invariants
 //! - Each wake-up is followed by a poll, in the task or on the waking thread.
-//! - An inline poll starts no other, so a thread does a bounded amount of work for others.
+//! - An inline poll starts no other, and a loop that waits with [`next_round`] runs once in it. So a
+//!   thread does a bounded amount of work for others.
 //! - The future is dropped with its own task, and no poll outlasts that.
 
 use std::{
     cell::RefCell,
     future::poll_fn,
-    pin::Pin,
+    pin::{Pin, pin},
     sync::Arc,
     task::{Context, Poll, Wake, Waker},
 };
 
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::{
+    sync::{Notify, oneshot},
+    task::yield_now,
+};
 
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -90,6 +94,13 @@ pub(crate) async fn run_inline<T: Send + 'static>(
         Owner(Arc::new(Inline { future: Mutex::new(Some(future)), owner: AtomicWaker::new() }));
     poll_fn(|cx| owner.poll(cx.waker())).await;
     output.try_recv().expect("a finished future has sent its output")
+}
+
+/// Waits for `signal` between two rounds of an inline future's loop. If it was signalled during the
+/// last round, the future's own task continues, or other threads could keep this one here forever.
+pub(crate) async fn next_round(signal: &Notify) {
+    let mut signalled = pin!(signal.notified());
+    if signalled.as_mut().enable() { yield_now().await } else { signalled.await }
 }
 
 /// Calls `wake`, and then polls the inline futures that it has woken. They wait for it, so it must

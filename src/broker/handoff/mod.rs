@@ -10,5 +10,5 @@ mod tests;
 
 pub(crate) use self::{
     batch::{Batch, Wakeup, batched, wake_after_batch},
-    inline::{poll_woken, run_inline},
+    inline::{next_round, poll_woken, run_inline},
 };

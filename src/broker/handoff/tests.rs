@@ -75,6 +75,21 @@ fn what_an_inline_poll_wakes_runs_in_its_own_task() {
 }
 
 #[test]
+fn a_loop_that_is_signalled_during_each_round_returns_to_its_own_task() {
+    let (signal, rounds) = (Arc::new(tokio::sync::Notify::new()), Arc::new(AtomicUsize::new(0)));
+    let (own_signal, own_rounds) = (Arc::clone(&signal), Arc::clone(&rounds));
+    let task = Manual::start(run_inline(async move {
+        while own_rounds.load(Relaxed) < 100 {
+            next_round(&own_signal).await;
+            own_rounds.fetch_add(1, Relaxed);
+            own_signal.notify_one();
+        }
+    }));
+    poll_woken(|| signal.notify_one());
+    assert_eq!((rounds.load(Relaxed), task.is_woken()), (1, true));
+}
+
+#[test]
 fn a_future_that_finishes_inline_completes_its_task() {
     let (input, mut task, mut frames) = reader();
     frames.close();
@@ -117,7 +132,7 @@ fn a_batched_future_wakes_its_targets_before_it_waits() {
     let woken = Arc::clone(&target);
     let _task = Manual::start(batched(Box::pin(async move {
         (0..3).for_each(|_| wake_after_batch(&woken));
-        std::future::pending().await
+        std::future::pending::<()>().await;
     })));
     assert_eq!(target.0.load(Relaxed), 1);
 }

@@ -224,7 +224,7 @@ fn run(
         launchers,
         ready,
     ));
-    // First, because its connections use a socket of the data runtime.
+    // First, because its connections use an endpoint that the data runtime closes.
     control.shutdown_timeout(LEFT_MAX);
     // Neither a disk nor a name server that hangs may keep the process.
     data.shutdown_timeout(LEFT_MAX);

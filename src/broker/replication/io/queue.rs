@@ -31,7 +31,7 @@ use crate::{
 
 /// An appender starts the requested flushes after at most this many partitions.
 const APPEND_BATCH_MAX: usize = 1_024;
-/// An appender encrypts and sends up to this much for the followers. The data runtime sends more.
+/// After appending up to this much, an appender makes one write to each follower's stream itself.
 const INLINE_PUSH_MAX_BYTES: usize = 64 << 10;
 
 #[derive(Debug, Default)]

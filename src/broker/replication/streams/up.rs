@@ -21,7 +21,7 @@ use tracing::debug;
 
 use super::StreamEnd;
 use crate::{
-    handoff::{batched, run_inline, wake_after_batch},
+    handoff::{batched, next_round, run_inline, wake_after_batch},
     peers::transport::{FrameBatch, OpenError, Stream, StreamClass, StreamReceiver, StreamSender},
     replication::{
         Budget, Partition, Partitions,
@@ -360,7 +360,7 @@ impl Upstream {
             sender.write_batch(&mut batch).await?;
             tokio::select! {
                 biased;
-                () = self.wake.notified() => {}
+                () = next_round(&self.wake) => {}
                 _ = rates.changed() => {}
                 () = until(credit_at) => {}
             }

@@ -12,6 +12,7 @@ use super::{
     reads::Reads,
 };
 use crate::{
+    handoff::next_round,
     peers::transport::{FrameBatch, StreamError, StreamSender},
     replication::{
         Partition,
@@ -67,7 +68,7 @@ impl<'a> Writer<'a> {
                 Filled::Idle(at) => tokio::select! {
                     biased;
                     read = self.reads.finished() => self.add_read(read)?,
-                    () = stream.wake.notified() => {}
+                    () = next_round(&stream.wake) => {}
                     _ = rates.changed() => {}
                     () = until(at) => {}
                 },

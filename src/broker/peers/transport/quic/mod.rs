@@ -20,7 +20,7 @@
 //!   no other's packets.
 //! - Each change of a connection is followed by a transmit, on the same thread or by its driver.
 //! - The driver's timer expires no later than the connection's next timeout.
-//! - The control runtime polls no inline future, and decrypts no bulk data.
+//! - The control runtime polls no inline future, and leaves a data connection's bulk to its driver.
 
 mod buffers;
 mod connection;

@@ -197,7 +197,7 @@ impl Core {
             // The acknowledgement and the flow control credit of their reads then share a packet.
             state.attendants += 1;
             MutexGuard::unlocked(state, || {
-                poll_woken(|| readable.into_iter().for_each(Waker::wake))
+                poll_woken(|| readable.into_iter().for_each(Waker::wake));
             });
             state.attendants -= 1;
         }
