@@ -105,9 +105,9 @@ create_conda_environment() {
 need_rdkafka_performance() {
   local version build sources
   version=$(crate_version rdkafka-sys)
-  RDKAFKA_PERFORMANCE=$CACHE/rdkafka_performance-${version#*+}
+  RDKAFKA_PERFORMANCE=$CACHE/rdkafka_performance-tls-${version#*+}
   if [ -x "$RDKAFKA_PERFORMANCE" ]; then return; fi
-  apt_install build-essential || return 1
+  apt_install build-essential libssl-dev || return 1
   local registry=${CARGO_HOME:-$HOME/.cargo}/registry
   if ! compgen -G "$registry/cache/*/rdkafka-sys-$version.crate" >/dev/null; then
     need_cargo && command cargo fetch --locked --manifest-path "$ROOT/Cargo.toml" || return 1
@@ -117,9 +117,9 @@ need_rdkafka_performance() {
   build=$(mktemp -d "$CACHE/librdkafka.XXXXXX")
   if ! (
     tar -xzf "${sources[0]}" -C "$build" && cd "$build"/*/librdkafka &&
-      ./configure --disable-{ssl,gssapi,curl,zlib,zstd,lz4-ext,debug-symbols} &&
+      ./configure --enable-ssl --disable-{gssapi,curl,zlib,zstd,lz4-ext,debug-symbols} &&
       make -j "$(nproc)" -C src librdkafka.a &&
-      cc -O2 -Isrc examples/rdkafka_performance.c src/librdkafka.a -lm -ldl -lpthread -o "$build/tool"
+      cc -O2 -Isrc examples/rdkafka_performance.c src/librdkafka.a -lssl -lcrypto -lm -ldl -lpthread -o "$build/tool"
   ) >"$build/log" 2>&1; then
     tail -n 20 "$build/log" >&2
     rm -rf "$build"

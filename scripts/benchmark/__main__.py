@@ -25,6 +25,7 @@ from .rows import (
     BY_NAME,
     COLUMNS,
     DEFAULTS,
+    EQUAL,
     LOAD_KINDS,
     PAGE_ROWS,
     ROWS,
@@ -37,7 +38,6 @@ from .rows import (
 ROOT = Path(__file__).parents[2]
 COLUMN_NAMES = [column.name for column in COLUMNS]
 SIZES = "1000,10000,25000,50000"
-WARM_UP_S = 60
 # SECONDS_PER_RUN and ROUNDS. An interval needs many rounds, and their number and that of the pairs are best even.
 DEFAULT_LENGTH, DEFAULT_LENGTH_AGAINST = (5, 2), (4, 12)
 
@@ -122,7 +122,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     add("--xfs", action="store_true", help="put the data on XFS, on a loop device in TMPDIR; needs root")
     add("--go-linger", metavar="MS", type=at_least(0), help="replaces franz-go's default linger of 10 ms")
     add("--lead-in", metavar="SECONDS", type=at_least(0), help="the load before each measurement; default: by row")
-    add("--warm-up", metavar="SECONDS", type=at_least(0), default=WARM_UP_S, help="for the JVMs; default: %(default)s")
+    add("--warm-up", metavar="SECONDS", type=at_least(0), help="for the JVMs; default: until Kafka's compiler is quiet")
     add("--sizes", type=sizes, default=SIZES, help="the partition counts of the row scale; default: %(default)s")
     add("--perf", metavar="DIRECTORY", type=Path, help="profile Ottla's nodes during each load with perf record")
     add("--output", metavar="FILE", type=Path, help="for the raw results; default: a new file in OTTLA_CACHE/compare")
@@ -191,6 +191,7 @@ def needs(options: argparse.Namespace) -> list[str]:
         "franz-go": any(row.go for row in loads),
         "cluster-plane": Kind.QUIC in kinds,
         "ottla": "ottla" in options.systems and bool(kinds - {Kind.MACHINE, Kind.QUIC}),
+        "openssl": any(EQUAL.name in columns for columns in options.selection.values()),
         "perf": bool(options.perf),
         "xfs": options.xfs,
     }
@@ -211,7 +212,7 @@ def command_line(options: argparse.Namespace) -> str:
     for name, default in (("columns", columns), ("systems", systems), ("sizes", sizes(SIZES))):
         if getattr(options, name) != default:
             words += [f"--{name}", ",".join(map(str, getattr(options, name)))]
-    words += ["--warm-up", str(options.warm_up)] if options.warm_up != WARM_UP_S else []
+    words += [] if options.warm_up is None else ["--warm-up", str(options.warm_up)]
     for flag, values in (("--set", options.set), ("--set-new", options.set_new), ("--set-base", options.set_base)):
         words += [word for value in values for word in (flag, value)]
     for flag, value in (("--go-linger", options.go_linger), ("--lead-in", options.lead_in)):

@@ -16,6 +16,7 @@ from typing import Self
 
 from .results import BenchmarkError
 from .rows import Row
+from .tls import Certificates
 from .usage import MIB
 
 REPORT_INTERVAL_MS = "100"
@@ -239,6 +240,12 @@ class Tools:
     go_linger_ms: int | None = None
     # The JVM of each Java tool.
     hosts: dict[str, Program] = field(default_factory=dict)
+    # If set, producers and consumers use TLS.
+    certificates: Certificates | None = None
+
+    @property
+    def java_security(self) -> list[str]:
+        return self.certificates.java_settings() if self.certificates else []
 
     def compile(self) -> None:
         sources = map(str, Path(__file__).parent.glob("*.java"))
@@ -263,6 +270,8 @@ class Tools:
 
     def rdkafka(self, name: str, bootstrap: str, topic: str, options: list[str], settings: list[str]) -> Client:
         command = ["stdbuf", "-oL", self.rdkafka_performance, "-b", bootstrap, "-t", topic, *options]
+        if self.certificates:
+            settings = [*settings, *map("=".join, self.certificates.rdkafka_settings().items())]
         # -T 0 disables librdkafka's statistics, whose cost grows with the number of partitions.
         command += ["-u", "-i", REPORT_INTERVAL_MS, "-T", "0", *(f"-X{setting}" for setting in settings)]
         return ProcessClient(name, parse_rdkafka, command)
@@ -285,12 +294,14 @@ class Tools:
         return self.rdkafka("the librdkafka consumer", bootstrap, topic, arguments, ["fetch.queue.backoff.ms=1"])
 
     def franz(self, name: str, bootstrap: str, topic: str, *options: str) -> Client:
-        return ProcessClient(name, parse_franz, [self.franz_load, "-brokers", bootstrap, "-topic", topic, *options])
+        command = [self.franz_load, "-brokers", bootstrap, "-topic", topic, *options]
+        return ProcessClient(name, parse_franz, command + ([f"-ca={self.certificates.ca}"] if self.certificates else []))
 
     def franz_producers(self, bootstrap: str, topic: str, row: Row, *flags: str) -> Client:
         """One process, with a client for each of the row's producers."""
         options = [f"-producers={row.producers}", f"-record-bytes={row.record_bytes}", f"-rate={row.rate}", *flags]
-        options += [] if self.go_linger_ms is None else [f"-linger-ms={self.go_linger_ms}"]
+        linger_ms = self.go_linger_ms if row.linger_ms else 0
+        options += [] if linger_ms is None else [f"-linger-ms={linger_ms}"]
         return self.franz("the franz-go producer", bootstrap, topic, *options)
 
     def franz_consumer(self, bootstrap: str, topic: str, *flags: str) -> Client:
@@ -312,13 +323,15 @@ class Tools:
             settings.append(f"buffer.memory={JAVA_BUFFER_BYTES + row.partitions * row.batch_bytes}")
         if row.rate:
             settings.append("interceptor.classes=LatencyProbe")
-        arguments += ["--command-property", *settings]
+        arguments += ["--command-property", *settings, *self.java_security]
         return self.hosted("the Java producer", parse_probe if row.rate else parse_java, "produce", arguments)
 
     def java_consumer(self, bootstrap: str, topic: str) -> Client:
         arguments = ["--bootstrap-server", bootstrap, "--topic", topic, "--group", f"compare-{time.monotonic_ns()}"]
         arguments += ["--from-latest", "--num-records", str(10**11), "--timeout", "600000"]
-        arguments += ["--command-property", "interceptor.classes=LatencyProbe"]
+        # Unlike the producer's tool, this one takes one setting per flag.
+        for setting in ("interceptor.classes=LatencyProbe", *self.java_security):
+            arguments += ["--command-property", setting]
         return self.hosted("the Java consumer", parse_probe, "consume", arguments)
 
     def share_consumers(self, bootstrap: str, topic: str, group: str, count: int) -> Client:

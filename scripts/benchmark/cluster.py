@@ -25,14 +25,15 @@ from confluent_kafka.admin import (
 )
 
 from .results import BenchmarkError
-from .rows import DEFAULT_POLICY, FLUSH, NO_FLUSH, Row
+from .rows import DEFAULT_POLICY, FLUSH, FLUSH_TLS, NO_FLUSH, Row
 from .testbed import with_peer_host
+from .tls import Certificates
 from .usage import MIB, cpu_seconds
 
 LIB = Path(__file__).parents[1] / "lib.sh"
 TIMEOUT_S = 120
 QUIET = {"log_level": 0}
-FLUSH_MESSAGES = {FLUSH: "1", NO_FLUSH: str(2**63 - 1)}
+FLUSH_MESSAGES = {FLUSH: "1", FLUSH_TLS: "1", NO_FLUSH: str(2**63 - 1)}
 # Kafka's controller rejects a request that needs more than 10,000 metadata records.
 PARTITIONS_PER_REQUEST = 5000
 # These shorten the pauses between measurements and have no effect during one.
@@ -70,6 +71,8 @@ class Cluster:
         self.topics_created = 0
         # KEY=VALUE settings for the next start of a node, in addition to those of its build.
         self.settings: list[str] = []
+        # If set, the next start of a node enables TLS.
+        self.certificates: Certificates | None = None
         script = 'set -e; . "$0"; configure_cluster "$@"; printf "%s\\n" "$BOOTSTRAP" "${NODE_COMMANDS[@]}"'
         command = ["bash", "-c", script, str(LIB), system, str(nodes), str(self.directory)]
         environment = os.environ | ({"OTTLA_BIN": build.binary} if build else {})
@@ -104,7 +107,8 @@ class Cluster:
         return sum(map(cpu_seconds, self.pids))
 
     def start_node(self, node: int) -> None:
-        command = self.commands[node - 1] + [word for setting in self.settings for word in ("--override", setting)]
+        settings = self.settings + (self.certificates.node_settings(self.system) if self.certificates else [])
+        command = self.commands[node - 1] + [word for setting in settings for word in ("--override", setting)]
         with (self.directory / f"node-{node}.out").open("ab") as log:
             self.processes[node] = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
@@ -123,7 +127,8 @@ class Cluster:
         """Replaces the admin client. Its short backoffs keep it from adding to the times that are measured."""
         servers = [address for node, address in enumerate(self.bootstrap.split(","), 1) if node != without]
         backoffs = {"reconnect.backoff.ms": 20, "reconnect.backoff.max.ms": 20, "retry.backoff.ms": 20}
-        self.admin = AdminClient({"bootstrap.servers": ",".join(servers)} | backoffs | QUIET)
+        security = self.certificates.rdkafka_settings() if self.certificates else {}
+        self.admin = AdminClient({"bootstrap.servers": ",".join(servers)} | backoffs | security | QUIET)
 
     def start(self) -> None:
         self.launch()

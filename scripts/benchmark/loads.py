@@ -17,6 +17,7 @@ from .machine import evict
 from .results import BenchmarkError, Metrics
 from .rows import Kind, Row
 from .stages import NodeMetrics
+from .steady_state import Compilers, Writeback
 from .throttle import Throttle
 from .usage import GIB, MIB, Meter, is_client_limited
 
@@ -29,6 +30,8 @@ BACKLOG_MIB_PER_SECOND_OF_RUN = 150
 KEEPING_UP = 0.9
 FIRST_RECORDS_PER_PARTITION = 8
 FRANZ_BUFFER_RECORDS = 50_000
+# The longest wait for a load's writes to reach the disk. It ends earlier if the measurement would lack space.
+WRITEBACK_LIMIT_S = 90
 
 
 def percentiles(latencies_us: list[int]) -> Metrics:
@@ -67,6 +70,8 @@ class Load:
     profile: Path | None = None
     # Also counts system calls and reads the nodes' metrics, both of which slow the nodes slightly.
     detailed: bool = False
+    # Extends the lead-in of a throughput row until the writes reach the disk.
+    awaits_writeback: bool = False
 
     def measure(self) -> Metrics:
         self.cluster.set_policy(self.topic, self.policy)
@@ -105,6 +110,23 @@ class Load:
         end = time.monotonic() + self.lead_in_s
         self.wait("the lead-in", lambda: time.monotonic() >= end, clients)
 
+    def await_writeback(self, clients: list[Client]) -> bool:
+        """Returns false if the writes still stay in the page cache."""
+        directory, writeback = self.cluster.directory, Writeback()
+        deadline, is_steady = time.monotonic() + WRITEBACK_LIMIT_S, False
+        least_free_bytes = (shutil.disk_usage(directory).free + RESERVED_BYTES) / 2
+
+        def has_ended() -> bool:
+            nonlocal is_steady
+            is_steady = writeback.sample(time.monotonic(), directory)
+            return is_steady or time.monotonic() >= deadline or shutil.disk_usage(directory).free < least_free_bytes
+
+        self.wait("the writes to reach the disk", has_ended, clients)
+        return is_steady
+
+    def compilers(self) -> Compilers:
+        return Compilers(self.cluster.pids if self.cluster.system == "kafka" else [])
+
     @contextmanager
     def profiled(self) -> Iterator[None]:
         if not self.profile:
@@ -138,7 +160,11 @@ class Load:
         clients = producers + consumers
         pids = [client.pid for client in clients]
         self.lead_in(clients)
+        flags: Metrics = {}
+        if self.awaits_writeback and row.kind is Kind.THROUGHPUT:
+            flags["unwritten"] = not self.await_writeback(clients)
         with self.profiled():
+            compilers = self.compilers()
             node_metrics = NodeMetrics(self.cluster.metrics_urls if self.detailed else [])
             counters = Counters(self.cluster.pids, self.cluster.directory, perf)
             meter, start = Meter(self.cluster.pids, pids), time.monotonic()
@@ -149,6 +175,7 @@ class Load:
             window = Window(start, time.monotonic())
             # The cost per GiB is scaled below, once the reports that follow the window have arrived.
             metrics = meter.metrics(window.seconds, GIB) | counters.stop() | node_metrics.stop()
+            metrics |= flags | compilers.metrics(metrics["broker_cores"] * window.seconds)
         # A row with a length of its own is about that length.
         if window.seconds < (self.seconds if row.seconds else self.seconds / 4):
             raise BenchmarkError(DISK_FULL)
@@ -242,7 +269,7 @@ class Load:
         }
 
     def read_backlog(self, stack: ExitStack) -> Metrics:
-        """Writes a backlog and reads it repeatedly, each time from disk if the row also has a producer."""
+        """Writes a backlog and reads it repeatedly, beside a producer if the row has a rate."""
         row, cluster, bootstrap = self.row, self.cluster, self.cluster.bootstrap
         records = self.write_backlog()
         writers = []
@@ -255,9 +282,10 @@ class Load:
 
         passes: list[Window] = []
         with self.profiled():
+            compilers = self.compilers()
             meter, start = Meter(cluster.pids, [writer.pid for writer in writers]), time.monotonic()
             while not passes or time.monotonic() < start + self.seconds:
-                if writers:
+                if row.from_disk:
                     for directory in cluster.log_directories(self.topic):
                         for segment in directory.glob("*.log"):
                             evict(segment)
@@ -270,8 +298,10 @@ class Load:
             written = Window(start, time.monotonic()).records(writers)
             metrics = meter.metrics(seconds, read_bytes + written * row.record_bytes)
         metrics |= {"mib_per_s": read_bytes / MIB / seconds, "client_limited": is_client_limited(metrics)}
-        if writers:
+        metrics |= compilers.metrics(metrics["broker_cores"] * seconds)
+        if row.from_disk:
             metrics["cached"] = metrics["broker_disk_read_mib_per_s"] < metrics["mib_per_s"] / 2
+        if writers:
             acks = writers[0].progress
             metrics |= percentiles([us for one in passes for us in acks.latencies_us(one.start, one.end)])
         return metrics

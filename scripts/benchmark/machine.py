@@ -6,7 +6,8 @@ import socket
 import subprocess
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 
@@ -17,6 +18,7 @@ from .usage import GIB, MIB, read_field
 DATAGRAMS = {1452: "Ethernet", 6500: "loopback only"}
 PAGE_BYTES = 4096
 DISK_WRITE_PATHS = ("Write to disk, one sync at the end", "Write to disk, a sync after each 1 MiB")
+DISK_READ_PATH = "Read from disk"
 
 
 def describe() -> str:
@@ -55,7 +57,14 @@ def copy_over_tcp(block: bytes, blocks: int) -> None:
         thread.join()
 
 
-def limits(work: Path, blocks: int) -> Iterator[tuple[str, Metrics]]:
+def disk_limit(work: Path, mib: int, of_reads: bool) -> float:
+    """The MiB/s of one thread that writes `mib` and syncs once, or that reads them back from the disk."""
+    wanted = DISK_READ_PATH if of_reads else DISK_WRITE_PATHS[0]
+    with closing(limits(work, mib)) as paths:
+        return next(metrics["mib_per_s"] for path, metrics in paths if path == wanted)
+
+
+def limits(work: Path, blocks: int) -> Generator[tuple[str, Metrics], None, None]:
     """Moves `blocks` MiB over each path with one thread per side."""
     path, block, size = work / "limit", os.urandom(MIB), blocks * MIB
 
@@ -79,7 +88,7 @@ def limits(work: Path, blocks: int) -> Iterator[tuple[str, Metrics]]:
         path.unlink()
         yield "Write to disk, one sync at the end", timed(size, lambda: write(block, blocks, sync_last=True))
         evict(path)
-        yield "Read from disk", timed(size, read)
+        yield DISK_READ_PATH, timed(size, read)
         path.unlink()
         for name, data in (("1 MiB", block), ("4 KiB", block[:PAGE_BYTES])):
             started = time.monotonic()

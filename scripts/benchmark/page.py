@@ -1,6 +1,6 @@
 """Writes the tables of docs/benchmarks.md, which shows a few rows and few metrics of each.
 
-Kafka's JIT compiler is still busy after the warm-up, so of Kafka under load the page publishes only the memory.
+Of a Kafka whose JIT compiler was busy, or not observed, the page publishes only the memory.
 """
 
 import re
@@ -8,22 +8,31 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
+from .ratios import disk_limit
 from .report import Report
 from .results import BenchmarkError, Cell, Measurement, Rounds, Run, find_cell, save
-from .rows import BY_NAME, DEFAULTS, LOAD_KINDS, PAGE_ROWS, UNFLUSHED, Kind, Row
+from .rows import BY_NAME, DEFAULTS, EQUAL, LOAD_KINDS, PAGE_ROWS, UNFLUSHED, Kind, Row
 from .tables import MISSING, figure, legend, number, table
 
 # The directory beside the page for the raw results.
 ASSETS = "benchmarks"
 MEMORY = "broker_rss_mib"
+EQUAL_RATIO = "Ratio with equal guarantees"
 Cells = list[tuple[Row, Cell]]
 
 
 def publishable(measurement: Measurement) -> Measurement:
-    """Drops the metrics that depend on a warm JVM."""
-    if measurement.system != "kafka" or BY_NAME[measurement.row].kind not in LOAD_KINDS:
+    """Drops the metrics that depend on a warm JVM, unless it was warm."""
+    is_warm = not measurement.metrics.get("cold", True)
+    if is_warm or measurement.system != "kafka" or BY_NAME[measurement.row].kind not in LOAD_KINDS:
         return measurement
     return replace(measurement, metrics={name: value for name, value in measurement.metrics.items() if name == MEMORY})
+
+
+def equal_ratio(row: Row, cell: Cell, metric: str) -> str:
+    """The ratio with equal guarantees, from the same run."""
+    equal = find_cell([cell.run], row.name, EQUAL)
+    return number(equal.ratio(metric) if equal else None)
 
 
 def measured_columns(header: list[str], lines: list[list[str]]) -> list[str]:
@@ -70,18 +79,29 @@ class Page:
                 yield f"From [run {index}](#method) ({run.testbed}){rows}."
 
     def throughput(self, cells: Cells) -> Iterator[str]:
-        lines = [[row.title, figure(cell.ottla, "mib_per_s", True)] for row, cell in cells]
-        yield from measured_columns(["Load", "MiB/s"], lines)
+        lines = [
+            [
+                row.title,
+                *(figure(side, "mib_per_s", True) for side in (cell.ottla, cell.kafka)),
+                *(number(cell.ratio(metric)) for metric in ("mib_per_s", "broker_cpu_s_per_gib")),
+                equal_ratio(row, cell, "mib_per_s"),
+                number(disk_limit(row, cell)),
+            ]
+            for row, cell in cells
+        ]
+        yield from measured_columns(["Load", "MiB/s", "Kafka", "Ratio", "CPU ratio", EQUAL_RATIO, "Disk limit"], lines)
         yield from (*Report.failures(cells), *self.sources(cells))
 
     def latency(self, cells: Cells) -> Iterator[str]:
-        header = ["Load", "p50", "p50, no flush", "p99"]
+        header = ["Load", "p50", "p50, no flush", "p99", "Kafka p50", "Kafka p99", f"{EQUAL_RATIO}, p50"]
         lines, shown = [], list(cells)
         for row, cell in cells:
             if unflushed := find_cell([cell.run], row.name, UNFLUSHED):
                 shown.append((row, unflushed))
             without_flush = figure(unflushed.ottla if unflushed else Rounds([]), "p50_ms", True)
-            lines.append([row.title, figure(cell.ottla, "p50_ms", True), without_flush, figure(cell.ottla, "p99_ms")])
+            ottla = [figure(cell.ottla, "p50_ms", True), without_flush, figure(cell.ottla, "p99_ms")]
+            kafka = [figure(cell.kafka, "p50_ms", True), figure(cell.kafka, "p99_ms")]
+            lines.append([row.title, *ottla, *kafka, equal_ratio(row, cell, "p50_ms")])
         yield from measured_columns(header, lines)
         yield from (*Report.failures(shown), *self.sources(cells))
 

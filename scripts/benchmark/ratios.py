@@ -1,7 +1,7 @@
 """The figures that claims rest on: the ratio in each round, and a load's share of the disk's limit."""
 
 from .machine import DISK_WRITE_PATHS
-from .results import Cell, Rounds, divide, find_latest
+from .results import DISK_LIMIT, Cell, Rounds, divide, find_latest
 from .rows import Kind, Row
 from .tables import MISSING, number, table
 
@@ -40,11 +40,21 @@ def round_table(cells: list[tuple[Row, Cell]]) -> list[str]:
     return [EXPLANATION, table(["Load", *CLAIMS], lines)] if lines else []
 
 
-def disk_share(row: Row, cell: Cell) -> str:
-    """Each system's replica bytes per second, relative to the fastest way to disk in the same run's `machine` row."""
+def disk_limit(row: Row, cell: Cell) -> float | None:
+    """The row's MiB/s at which the disk would be saturated. Older results have only the limits of the `machine` row."""
+    if not row.has_disk_limit:
+        return None
+    limit = Rounds(find_latest([cell.run], row.name)).part(DISK_LIMIT).median("mib_per_s")
+    if row.from_disk:
+        return limit
     machine = Rounds(find_latest([cell.run], "machine"))
-    limit = max(machine.part(path).median("mib_per_s") or 0 for path in DISK_WRITE_PATHS)
-    if not limit or row.kind is not Kind.THROUGHPUT or row.compression != "none" or row.disk_operations:
+    limit = limit or max(machine.part(path).median("mib_per_s") or 0 for path in DISK_WRITE_PATHS)
+    return limit / cell.run.nodes if limit else None
+
+
+def disk_share(row: Row, cell: Cell) -> str:
+    """Each system's throughput relative to `disk_limit`."""
+    if not (limit := disk_limit(row, cell)):
         return MISSING
-    rates = (side.median("written_mib_per_s") for _, side in cell.sides())
-    return " / ".join(MISSING if rate is None else f"{rate * cell.run.nodes / limit:.0%}" for rate in rates)
+    rates = (side.median("mib_per_s" if row.from_disk else "written_mib_per_s") for _, side in cell.sides())
+    return " / ".join(MISSING if rate is None else f"{rate / limit:.0%}" for rate in rates)

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from .ratios import disk_share, round_table
+from .ratios import disk_limit, disk_share, round_table
 from .results import BenchmarkError, Cell, Rounds, Run, divide, find_cell, find_latest
 from .rows import COLUMNS, DEFAULTS, ROWS, Column, Kind, Row
 from .tables import MISSING, failures, figure, legend, number, table
@@ -76,7 +76,7 @@ class Report:
     def comparison(cells: list[tuple[Row, Cell]], metrics: dict[str, str], with_clients: bool) -> str:
         first = next(iter(metrics))
         header = ["Load", *(name for unit in metrics.values() for name in (f"Kafka {unit}", "Ottla", "Ratio"))]
-        header += ["Spread", "Client cores", "Share of disk"] if with_clients else ["Spread"]
+        header += ["Spread", "Client cores", "Disk limit", "Share of disk"] if with_clients else ["Spread"]
         lines = []
         for row, cell in cells:
             line = [row.title + (", until the ack" if row.kind is Kind.BACKLOG and first == "p50_ms" else "")]
@@ -86,7 +86,7 @@ class Report:
             line.append(spread(cell, first))
             if with_clients:
                 line.append(" / ".join(figure(side, "client_cores") for _, side in cell.sides()))
-                line.append(disk_share(row, cell))
+                line += [number(disk_limit(row, cell)), disk_share(row, cell)]
             lines.append(line)
         return table(header, lines)
 

@@ -10,6 +10,8 @@ from .rows import Column
 FORMAT = 1
 ETHERNET, LOOPBACK = "ethernet", "loopback"
 NETWORKS = {ETHERNET: "MTU 1,500", LOOPBACK: "plain loopback"}
+# The part of a row that measures the disk alone.
+DISK_LIMIT = "disk limit"
 Metrics = dict[str, float]
 
 

@@ -8,6 +8,8 @@ SYSTEMS = ("kafka", "ottla")
 # The Ottla build that `--against` names. It takes Kafka's place as the other system.
 BASE = "base"
 FLUSH, NO_FLUSH = "flush", "no-flush"
+# Also encrypts the connections of clients and between nodes, so it needs clusters of its own.
+FLUSH_TLS = "flush-tls"
 DEFAULT_POLICY = {"kafka": NO_FLUSH, "ottla": FLUSH}
 
 
@@ -26,13 +28,14 @@ class Column:
 DEFAULTS = Column("defaults", "Both on their defaults", DEFAULT_POLICY)
 UNFLUSHED = Column("no-flush", "Both without flush", dict.fromkeys(SYSTEMS, NO_FLUSH))
 FLUSHED = Column("flush", "Both with flush", dict.fromkeys(SYSTEMS, FLUSH))
-COLUMNS = (DEFAULTS, UNFLUSHED, FLUSHED)
+EQUAL = Column("equal", "Both with flush and TLS", dict.fromkeys(SYSTEMS, FLUSH_TLS))
+COLUMNS = (DEFAULTS, UNFLUSHED, FLUSHED, EQUAL)
 
 
 class Kind(Enum):
     # Producers write as fast as they can. Consumers, if any, read the tail.
     THROUGHPUT = auto()
-    # A consumer reads a backlog. If the row has a rate, it reads from disk while a producer writes.
+    # A consumer reads a backlog. If the row has a rate, a producer writes meanwhile.
     BACKLOG = auto()
     # A producer writes at a fixed rate. The latency is end to end if there is a consumer.
     LATENCY = auto()
@@ -65,7 +68,10 @@ class Row:
     compression: str = "none"
     # Records per second, or 0 for no limit.
     rate: int = 0
+    # franz-go keeps its default unless this is 0.
     linger_ms: int = 5
+    # Whether the backlog is evicted from the page cache before each read.
+    from_disk: bool = False
     # The Java producer's batch.size.
     batch_bytes: int = 16 << 10
     # Replaces SECONDS_PER_RUN, unless it is 0.
@@ -80,6 +86,12 @@ class Row:
     @property
     def depends_on_flush(self) -> bool:
         return self.kind in (Kind.THROUGHPUT, Kind.LATENCY) or self.rate > 0
+
+    @property
+    def has_disk_limit(self) -> bool:
+        """Whether the disk's bandwidth bounds the row's throughput."""
+        is_plain = self.compression == "none" and not self.disk_operations
+        return (self.kind is Kind.THROUGHPUT and is_plain) or (self.from_disk and not self.rate)
 
     @property
     def runs_in_bursts(self) -> bool:
@@ -97,6 +109,7 @@ _LATENCY = replace(_KEYED, name="latency-6", title="5,000/s, 6 partitions", kind
 _GO = Row("go-6", "1 KiB, 6 partitions", Kind.THROUGHPUT, go=True, keyed=True)
 _GO_LATENCY = replace(_GO, name="go-e2e-6", title="5,000/s, 6 partitions", kind=Kind.LATENCY, rate=5000, consumers=1)
 _QUEUE = Row("share-1-consumer", "Share group, 1 consumer", Kind.QUEUE, java=True, consumers=1, opt_in=True)
+_READ_OLD = Row("read-old", "Backlog from disk", Kind.BACKLOG, consumers=1, from_disk=True)
 _LIMITED = {"partitions": 100, "disk_operations": 3000, "opt_in": True}
 
 # In the order in which they run. Rows that end with a new cluster come last, so that Kafka warms up once.
@@ -109,7 +122,8 @@ ROWS = (
     vary(_PRODUCE, "tail-1-consumer", "Tail reads, 1 consumer", consumers=1),
     vary(_PRODUCE, "tail-10-consumers", "Tail reads, 10 consumers", consumers=10),
     Row("read-page-cache", "Backlog from the page cache", Kind.BACKLOG, consumers=1),
-    Row("read-disk", "Backlog from disk during writes", Kind.BACKLOG, consumers=1, java=True, rate=10_000),
+    _READ_OLD,
+    vary(_READ_OLD, "read-disk", "Backlog from disk during writes", java=True, rate=10_000),
     _QUEUE,
     vary(_QUEUE, "share-32-consumers", "Share group, 32 consumers", consumers=32),
     vary(_PRODUCE, "produce-java", "Java, no keys", java=True),
@@ -126,6 +140,7 @@ ROWS = (
     vary(_GO, "go-100B", "100 B, 6 partitions", record_bytes=100),
     vary(_GO, "go-100", "1 KiB, 100 partitions", partitions=100),
     vary(_GO, "go-16-producers", "1 KiB, 100 partitions, 16 producers", partitions=100, producers=16),
+    vary(_GO_LATENCY, "go-unbatched", "500/s, unbatched", rate=500, linger_ms=0),
     _GO_LATENCY,
     vary(_GO_LATENCY, "go-e2e-100", "5,000/s, 100 partitions", partitions=100),
     vary(_GO, "go-iops-100", "1 KiB, 100 partitions, 3,000 IOPS", **_LIMITED),
@@ -146,8 +161,9 @@ BY_NAME = {row.name: row for row in ROWS}
 # The rows of docs/benchmarks.md, in its order.
 PAGE_ROWS = (
     *("go-6", "go-100B", "go-100", "go-16-producers", "go-1000", "go-iops-100", "keyed-6", "read-page-cache"),
-    *("go-e2e-6", "go-e2e-100", "go-iops-e2e-100", "start-up", "failover", "machine"),
+    *("read-old", "go-unbatched", "go-e2e-6", "go-e2e-100", "go-iops-e2e-100", "start-up", "failover", "machine"),
 )
+PAGE_EQUAL_ROWS = ("go-6", "go-100B", "go-100", "go-16-producers", "go-1000", "go-unbatched", "go-e2e-6")
 PAGE_UNFLUSHED_ROWS = ("go-e2e-6", "go-e2e-100")
 
 # The load names of release e26cc3e, each with its rows and column.
@@ -191,8 +207,19 @@ def select(loads: str, columns: list[str]) -> dict[str, list[str]]:
 def page_cells(selection: dict[str, list[str]]) -> dict[str, list[str]]:
     """The part of a selection that docs/benchmarks.md shows."""
     shown = {(name, DEFAULTS.name) for name in PAGE_ROWS} | {(name, UNFLUSHED.name) for name in PAGE_UNFLUSHED_ROWS}
+    shown |= {(name, EQUAL.name) for name in PAGE_EQUAL_ROWS}
     kept = {name: [one for one in columns if (name, one) in shown] for name, columns in selection.items()}
     return {name: columns for name, columns in kept.items() if columns}
+
+
+def passes(selection: dict[str, list[str]]) -> list[tuple[bool, dict[str, list[str]]]]:
+    """Divides a selection by whether its clusters use TLS, so that Kafka warms up only once for each kind."""
+    found = []
+    for has_tls in (False, True):
+        part = {name: [one for one in names if (one == EQUAL.name) == has_tls] for name, names in selection.items()}
+        if part := {name: columns for name, columns in part.items() if columns}:
+            found.append((has_tls, part))
+    return found
 
 
 @dataclass(frozen=True)
@@ -212,6 +239,7 @@ def schedule(systems: list[str], columns: list[str], rounds: int, by_system: boo
         system: list(dict.fromkeys(column.policy[software(system)] for column in COLUMNS if column.name in columns))
         for system in systems
     }
-    order = [(system, policy) for index in range(2) for system in systems for policy in policies[system][index:][:1]]
+    indexes = range(len(COLUMNS))
+    order = [(system, policy) for index in indexes for system in systems for policy in policies[system][index:][:1]]
     steps = [Step(*cell, number + 1) for number in range(rounds) for cell in order[:: -1 if number % 2 else 1]]
     return sorted(steps, key=lambda step: systems.index(step.system)) if by_system else steps

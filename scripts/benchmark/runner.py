@@ -20,8 +20,9 @@ from .clients import Tools
 from .cluster import RETENTION_SETTING, Build, Cluster
 from .counters import await_idle_disk
 from .loads import RESERVED_BYTES, Load
-from .results import ETHERNET, BenchmarkError, Measurement, Run, save
-from .rows import BASE, BY_NAME, DEFAULT_POLICY, Kind, Row, Step, schedule, software
+from .results import DISK_LIMIT, ETHERNET, BenchmarkError, Measurement, Run, save
+from .rows import BASE, BY_NAME, DEFAULT_POLICY, FLUSH_TLS, Kind, Row, Step, passes, schedule, software
+from .tls import Certificates
 from .usage import GIB
 
 # From this many partitions, creating and deleting a topic takes longer than measuring. A system then runs all
@@ -34,7 +35,12 @@ TAIL_WARM_UP, KEYED_WARM_UP = BY_NAME["tail-1-consumer"], BY_NAME["keyed-100"]
 LATENCY_WARM_UP = replace(BY_NAME["latency-6"], linger_ms=0)
 WARM_UP_ROWS = (TAIL_WARM_UP, KEYED_WARM_UP, LATENCY_WARM_UP)
 # The same for a run whose loads all use franz-go, which then needs no other client.
-GO_WARM_UP_ROWS = (BY_NAME["go-6"], BY_NAME["go-100"], BY_NAME["go-e2e-100"])
+GO_WARM_UP_ROWS = (BY_NAME["go-6"], BY_NAME["go-100"], replace(BY_NAME["go-e2e-100"], linger_ms=0))
+WARM_UP_S = 60
+# Unless --warm-up is given, Kafka then repeats a load in passes of this length until its compiler is quiet.
+COMPILER_PASS_S = 10
+COMPILER_LIMIT_S = 600
+DISK_LIMIT_MIB = 512
 BURST_LEAD_IN_S = 1
 FAILURES = (BenchmarkError, KafkaException, OSError, subprocess.SubprocessError)
 PROGRESS_METRICS = ("mib_per_s", "p50_ms", "p99_ms", "broker_cpu_s_per_gib", "start_s", "new_leaders_s", "create_s")
@@ -96,7 +102,7 @@ class Runner:
             if self.run.builds:
                 cluster.save_image()
                 self.imaged[system] = cluster
-        cluster.settings = self.settings
+        cluster.settings, cluster.certificates = self.settings, self.tools.certificates
         self.clusters[system] = cluster
         return cluster
 
@@ -109,10 +115,11 @@ class Runner:
 
     def warm_up(self, system: str, row: Row) -> None:
         """Warms up the cluster, and the Java clients that `row` needs."""
-        cluster, seconds = self.running(system), self.options.warm_up / len(WARM_UP_ROWS)
+        total_s = WARM_UP_S if self.options.warm_up is None else self.options.warm_up
+        cluster, seconds = self.running(system), total_s / len(WARM_UP_ROWS)
+        rows = WARM_UP_ROWS if "librdkafka" in self.options.tools else GO_WARM_UP_ROWS
         loads: dict[Row, float] = {}
         if not cluster.warm and not self.run.builds:
-            rows = WARM_UP_ROWS if "librdkafka" in self.options.tools else GO_WARM_UP_ROWS
             # Ottla needs only its first writes, which allocate files and buffers.
             loads = dict.fromkeys(rows, seconds) if system == "kafka" else {rows[0]: min(seconds, 2)}
         client_load = LATENCY_WARM_UP if row.rate else KEYED_WARM_UP
@@ -124,10 +131,32 @@ class Runner:
         for load, length in loads.items() if seconds else ():
             self.log(f"warming up {system} with {load.name} for {length:.0f} s")
             topic = cluster.create_topic(load.partitions)
-            Load(self.tools, cluster, load, topic, DEFAULT_POLICY[cluster.system], length, 0).measure()
+            Load(self.tools, cluster, load, topic, self.usual_policy(cluster), length, 0).measure()
             cluster.delete_topic(topic)
             self.warm_clients.add(load)
+        if system == "kafka" and self.options.warm_up is None:
+            # Only many small requests make the request path hot enough to be compiled in full.
+            if not cluster.warm:
+                self.await_compiler(cluster, rows[-1])
+            if row.kind is not Kind.QUEUE:
+                partitions = min(row.partitions, KEYED_WARM_UP.partitions)
+                self.await_compiler(cluster, replace(row, partitions=partitions, seconds=0, disk_operations=0))
         cluster.warm = True
+
+    @staticmethod
+    def usual_policy(cluster: Cluster) -> str:
+        return FLUSH_TLS if cluster.certificates else DEFAULT_POLICY[cluster.system]
+
+    def await_compiler(self, cluster: Cluster, row: Row) -> None:
+        """Repeats the load until the JIT compiler is quiet. If it never is, the measurements are marked as cold."""
+        deadline = time.monotonic() + COMPILER_LIMIT_S
+        while time.monotonic() < deadline:
+            topic = cluster.create_topic(row.partitions)
+            metrics = Load(self.tools, cluster, row, topic, self.usual_policy(cluster), COMPILER_PASS_S, 1).measure()
+            cluster.delete_topic(topic)
+            self.log(f"warming up kafka with {row.name}: its compiler takes {metrics.get('compiler_share', 0):.0%}")
+            if not metrics.get("cold"):
+                return
 
     def run_all(self) -> None:
         hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
@@ -135,38 +164,45 @@ class Runner:
         if "java" in self.options.tools:
             self.tools.compile()
         try:
-            for name, columns in self.run.selection.items():
-                row = BY_NAME[name]
-                by_system = row.partitions >= MANY_PARTITIONS and not self.run.builds
-                steps = schedule(self.options.systems, columns, self.options.rounds, by_system)
-                self.use_settings([RETENTION_SETTING] if row.retained_bytes else [])
-                if reason := self.obstacle(row):
-                    for step in steps:
-                        self.record(Measurement(name, step.system, step.policy, step.round, error=reason, skipped=True))
-                elif row.kind in (Kind.MACHINE, Kind.QUIC):
-                    self.run_machine(row)
-                elif row.kind is Kind.SCALE:
-                    for system in self.options.systems:
-                        self.run_scale(row, system)
-                elif row.kind in (Kind.START_UP, Kind.FAILOVER):
-                    self.run_lifecycle(row, steps)
-                elif self.options.pairs > 1 and row.runs_in_bursts:
-                    self.run_in_bursts(row, steps)
-                elif self.run.builds:
-                    self.run_isolated(row, steps)
-                else:
-                    self.run_load(row, steps)
+            for has_tls, selection in passes(self.run.selection):
+                self.discard_all()
+                self.tools.certificates = Certificates.create(self.work) if has_tls else None
+                for name, columns in selection.items():
+                    self.run_row(BY_NAME[name], columns)
         finally:
             self.tools.close()
-            for system in list(self.clusters):
-                self.discard(system)
+            self.discard_all()
+
+    def run_row(self, row: Row, columns: list[str]) -> None:
+        by_system = row.partitions >= MANY_PARTITIONS and not self.run.builds
+        steps = schedule(self.options.systems, columns, self.options.rounds, by_system)
+        self.use_settings([RETENTION_SETTING] if row.retained_bytes else [])
+        if reason := self.obstacle(row):
+            for step in steps:
+                self.record(Measurement(row.name, step.system, step.policy, step.round, error=reason, skipped=True))
+        elif row.kind in (Kind.MACHINE, Kind.QUIC):
+            self.run_machine(row)
+        elif row.kind is Kind.SCALE:
+            for system in self.options.systems:
+                self.run_scale(row, system)
+        elif row.kind in (Kind.START_UP, Kind.FAILOVER):
+            self.run_lifecycle(row, steps)
+        elif self.options.pairs > 1 and row.runs_in_bursts:
+            self.run_in_bursts(row, steps)
+        elif self.run.builds:
+            self.run_isolated(row, steps)
+        else:
+            self.run_load(row, steps)
+
+    def discard_all(self) -> None:
+        for system in list(self.clusters):
+            self.discard(system)
 
     def use_settings(self, settings: list[str]) -> None:
         """Discards the clusters that run with other settings."""
         if settings != self.settings:
             self.settings = settings
-            for system in list(self.clusters):
-                self.discard(system)
+            self.discard_all()
 
     def obstacle(self, row: Row) -> str | None:
         """Why this machine cannot run the row, if it cannot."""
@@ -230,8 +266,7 @@ class Runner:
             with self.attempt(measurement):
                 self.run_round(row, measurement, [first.system, second.system])
                 has_failed = False
-            for system in list(self.clusters):
-                self.discard(system)
+            self.discard_all()
 
     def run_round(self, row: Row, measurement: Measurement, systems: list[str]) -> None:
         def turns(pair: int = 0) -> Iterator[str]:
@@ -273,6 +308,7 @@ class Runner:
         cluster, profile = self.clusters[measurement.system], self.profile_path(measurement)
         seconds, detailed = row.seconds or self.options.seconds, bool(self.run.builds)
         load = Load(self.tools, cluster, row, topic, measurement.policy, seconds, lead_in_s, profile, detailed)
+        load.awaits_writeback = self.options.lead_in is None and not self.run.builds
         self.record(replace(measurement, metrics=load.measure()))
 
     def run_load(self, row: Row, steps: list[Step]) -> None:
@@ -281,6 +317,11 @@ class Runner:
             first = next(step for step in steps if step.system == system)
             with self.attempt(Measurement(row.name, system, first.policy)):
                 self.warm_up(system, row)
+        if row.has_disk_limit:
+            limit = Measurement(row.name, "", part=DISK_LIMIT)
+            with self.attempt(limit):
+                mib_per_s = machine.disk_limit(self.work, DISK_LIMIT_MIB, row.from_disk)
+                self.record(replace(limit, metrics={"mib_per_s": mib_per_s}))
         for index, step in enumerate(steps):
             measurement = Measurement(row.name, step.system, step.policy, step.round)
             if step.system not in self.clusters:
@@ -340,8 +381,7 @@ class Runner:
 
     def run_scale(self, row: Row, system: str) -> None:
         """Runs once, on a new cluster that has the machine to itself."""
-        for other in list(self.clusters):
-            self.discard(other)
+        self.discard_all()
         base = Measurement(row.name, system, DEFAULT_POLICY[system])
         limit = lifecycle.kafka_partition_limit() if system == "kafka" else sys.maxsize
         sizes = [size for size in self.options.sizes if size <= limit]

@@ -10,6 +10,8 @@ MARKS = {
     "client_limited": ("†", "The client was the limit."),
     "behind": ("‡", "The system fell behind the offered rate, or the consumers behind the producer."),
     "cached": ("§", "Less than half of the backlog came from disk."),
+    "cold": ("¶", "The JIT compiler was still busy."),
+    "unwritten": ("‖", "The writes stayed in the page cache."),
 }
 
 

@@ -9,7 +9,7 @@ from . import clients, machine, usage
 from .page import write_page
 from .report import Report
 from .results import BenchmarkError, Measurement, Run, load, save
-from .rows import BY_NAME, COLUMNS, RELEASED_NAMES, SYSTEMS, schedule, select
+from .rows import BY_NAME, COLUMNS, RELEASED_NAMES, SYSTEMS, passes, schedule, select
 
 ALL_COLUMNS = [column.name for column in COLUMNS]
 
@@ -58,8 +58,13 @@ class Selection(unittest.TestCase):
     def test_columns_limit_released_names_too(self) -> None:
         self.assertEqual({tuple(columns) for columns in select(".", ["defaults"]).values()}, {("defaults",)})
 
+    def test_the_column_with_tls_runs_last_and_only_for_rows_that_write(self) -> None:
+        plain = {"read-old": ["defaults"], "go-6": ["defaults"]}
+        found = passes(select("go-6$|read-old", ["defaults", "equal"]))
+        self.assertEqual(found, [(False, plain), (True, {"go-6": ["equal"]})])
+
     def test_systems_alternate_and_columns_share_measurements(self) -> None:
-        steps = [(step.system, step.policy) for step in schedule(list(SYSTEMS), ALL_COLUMNS, 2, by_system=False)]
+        steps = [(step.system, step.policy) for step in schedule(list(SYSTEMS), ALL_COLUMNS[:3], 2, by_system=False)]
         first = [("kafka", "no-flush"), ("ottla", "flush"), ("kafka", "flush"), ("ottla", "no-flush")]
         self.assertEqual(steps, first + first[::-1])
 
@@ -129,7 +134,7 @@ class Rendering(unittest.TestCase):
 
     def test_a_line_has_medians_their_ratio_marks_and_the_spread(self) -> None:
         line = first_line([self.defaults], "defaults")
-        self.assertEqual((line[:3], line[-3]), (["100", "250†", "2.50"], "±20%"))
+        self.assertEqual((line[:3], line[-4]), (["100", "250†", "2.50"], "±20%"))
         self.assertIn("† The client was the limit.", Report([self.defaults]).sections["defaults"])
 
     def test_a_ratio_never_mixes_runs(self) -> None:

@@ -54,7 +54,7 @@ class Options(unittest.TestCase):
     def test_builds_run_the_short_franz_go_rows_without_a_jvm(self) -> None:
         options = parse(AGAINST)
         self.assertEqual((options.systems, options.tools), ([BASE, "ottla"], ["confluent-kafka", "franz-go", "ottla"]))
-        self.assertEqual(list(options.selection.values()), [["defaults"]] * 8)
+        self.assertEqual(list(options.selection.values()), [["defaults"]] * 9)
 
     def test_kafka_and_java_rows_need_a_jvm(self) -> None:
         for arguments in (["go-6"], ["keyed-6", "--alone"], ["failover", "--systems", "ottla"]):

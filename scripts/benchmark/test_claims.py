@@ -4,14 +4,15 @@ import os
 import shutil
 import tempfile
 import unittest
+from dataclasses import replace
 from pathlib import Path
 
 from .__main__ import parse
 from .machine import DISK_WRITE_PATHS
-from .page import Page, write_page
+from .page import Page, publishable, write_page
 from .report import Report
-from .results import ETHERNET, BenchmarkError, Measurement, Run, load
-from .rows import DEFAULT_POLICY, PAGE_ROWS
+from .results import DISK_LIMIT, ETHERNET, BenchmarkError, Measurement, Run, load
+from .rows import DEFAULT_POLICY, FLUSH_TLS, PAGE_EQUAL_ROWS, PAGE_ROWS
 from .test_benchmark import run_of
 from .throttle import Throttle
 
@@ -47,7 +48,9 @@ class Claims(unittest.TestCase):
         paths = zip((*DISK_WRITE_PATHS, "Write to the page cache"), (600, 300, 2000), strict=True)
         machine = [Measurement("machine", "", part=path, metrics={"mib_per_s": rate}) for path, rate in paths]
         written = rounds("go-6", "written_mib_per_s", kafka=[100], ottla=[170])
-        self.assertIn("| 50% / 85% |", section(run_of(["defaults"], *machine, *written)))
+        self.assertIn("| 200 | 50% / 85% |", section(run_of(["defaults"], *machine, *written)))
+        own = Measurement("go-6", "", part=DISK_LIMIT, metrics={"mib_per_s": 300})
+        self.assertIn("| 100 | 100% / 170% |", section(run_of(["defaults"], *machine, own, *written)))
         self.assertNotIn("%", section(run_of(["defaults"], *machine), run_of(["defaults"], *written)))
 
 
@@ -58,7 +61,9 @@ class Publishing(unittest.TestCase):
 
     def test_the_option_selects_what_the_page_shows(self) -> None:
         unflushed = {name: ["defaults", "no-flush"] for name in ("go-e2e-6", "go-e2e-100")}
-        self.assertEqual(parse(["--page"]).selection, {name: ["defaults"] for name in PAGE_ROWS} | unflushed)
+        unflushed["go-e2e-6"].append("equal")
+        expected = {name: ["defaults", *["equal"] * (name in PAGE_EQUAL_ROWS)] for name in PAGE_ROWS}
+        self.assertEqual(parse(["--page"]).selection, expected | unflushed)
         self.assertEqual(parse(["5", "2", "3", "go-e2e", "--page"]).selection, unflushed)
 
     def test_each_row_names_its_run(self) -> None:
@@ -76,14 +81,14 @@ class Publishing(unittest.TestCase):
         self.assertIn("partitions | 3.00 | 2.00 |", self.shown("latency", together))
         self.assertNotIn("no flush", self.shown("latency", together, run_of(["defaults"], *flushed)))
 
-    def test_of_kafka_under_load_only_the_memory_is_published(self) -> None:
+    def test_of_a_kafka_that_may_be_cold_only_the_memory_is_published(self) -> None:
         directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
         page = Path(shutil.copy(DOCS / "benchmarks.md", directory))
         speed = dict.fromkeys(("mib_per_s", "p50_ms", "p99_ms", "broker_cpu_s_per_gib"), 777.0)
         measurements = rounds("failover", "new_leaders_s", kafka=[8], ottla=[2])
         for row in ("go-6", "go-e2e-6"):
             kafka, ottla = rounds(row, "broker_rss_mib", kafka=[400], ottla=[44])
-            kafka.metrics |= speed
+            kafka.metrics |= speed | ({"cold": True} if row == "go-6" else {})
             ottla.metrics |= dict.fromkeys(speed, 7.0)
             measurements += [kafka, ottla]
         write_page([run_of(["defaults"], *measurements)], page)
@@ -91,6 +96,15 @@ class Publishing(unittest.TestCase):
         self.assertIn("| 44.0 | 0.11 |", text)
         self.assertIn("| 8.00 | 2.00 | 0.25 |", text)
         self.assertNotIn("777", text + (directory / "benchmarks" / "results.json").read_text())
+
+    def test_a_warm_kafka_is_published_with_both_ratios(self) -> None:
+        measurements = rounds("go-6", "mib_per_s", kafka=[100], ottla=[120])
+        measurements += [replace(one, policy=FLUSH_TLS, metrics={"mib_per_s": 50}) for one in measurements]
+        measurements[3].metrics["mib_per_s"] = 90
+        for one in measurements:
+            one.metrics["cold"] = False
+        run = run_of(["defaults", "equal"], *map(publishable, measurements))
+        self.assertIn("partitions | 120 | 100 | 1.20 | 1.80 |", self.shown("throughput", run))
 
     def test_the_page_is_short_and_matches_its_stored_results(self) -> None:
         page = Path(shutil.copy(DOCS / "benchmarks.md", self.enterContext(tempfile.TemporaryDirectory())))

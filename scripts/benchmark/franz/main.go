@@ -12,6 +12,8 @@ package main
 import (
 	"bufio"
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/binary"
 	"flag"
 	"fmt"
@@ -46,6 +48,7 @@ var (
 	rate        = flag.Int("rate", 0, "records per second and producer; 0 for no limit")
 	lingerMs    = flag.Int("linger-ms", -1, "the producers' linger; negative for franz-go's default")
 	bursts      = flag.Bool("bursts", false, "produce only when standard input requests it")
+	caFile      = flag.String("ca", "", "enables TLS, and trusts the certificates in this PEM file")
 )
 
 type progress struct {
@@ -77,6 +80,17 @@ func (p *progress) report() {
 }
 
 func connect(options ...kgo.Opt) *kgo.Client {
+	if *caFile != "" {
+		roots := x509.NewCertPool()
+		pem, err := os.ReadFile(*caFile)
+		if err != nil {
+			log.Fatalf("cannot read -ca: %v", err)
+		}
+		if !roots.AppendCertsFromPEM(pem) {
+			log.Fatalf("%s contains no PEM certificate", *caFile)
+		}
+		options = append(options, kgo.DialTLSConfig(&tls.Config{RootCAs: roots}))
+	}
 	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(strings.Split(*brokers, ",")...))...)
 	if err != nil {
 		log.Fatalf("cannot create a client: %v", err)
