@@ -21,7 +21,18 @@ from .cluster import RETENTION_SETTING, Build, Cluster
 from .counters import await_idle_disk
 from .loads import RESERVED_BYTES, Load
 from .results import DISK_LIMIT, ETHERNET, BenchmarkError, Measurement, Run, save
-from .rows import BASE, BY_NAME, DEFAULT_POLICY, FLUSH_TLS, Kind, Row, Step, passes, schedule, software
+from .rows import (
+    BASE,
+    BY_NAME,
+    DEFAULT_POLICY,
+    FLUSH_TLS,
+    Kind,
+    Row,
+    Step,
+    passes,
+    schedule,
+    software,
+)
 from .tls import Certificates
 from .usage import GIB
 
