@@ -2,7 +2,6 @@
 
 use std::{any::Any, net::SocketAddr, sync::Arc};
 
-use bytes::Bytes;
 use ottla_core::{base::NodeId, config::Address};
 use quinn::ConnectionError;
 use rustls::pki_types::CertificateDer;
@@ -173,7 +172,7 @@ async fn exchange_hellos(
 ) -> Result<Session, RefuseError> {
     let (mut send, mut recv) = connection.open_bi().await.map_err(RefuseError::Ended)?;
     let ended = |_| RefuseError::Ended(reason(connection));
-    send.write_all(&mut [Bytes::from(ours.encode())], Flush::Later).await.map_err(ended)?;
+    send.write_all(&mut [ours.encode()], Flush::Later).await.map_err(ended)?;
     let theirs = read_hello(&mut recv).await?;
     if theirs.node_id == shared.node_id() && theirs.directory_id == shared.config.directory_id {
         return Err(RefuseError::Oneself(theirs.node_id));
@@ -219,7 +218,7 @@ pub(super) async fn welcome(
     }
     let ours = Hello { lane, ..shared.hello() };
     let ended = |_| RefuseError::Ended(reason(connection));
-    send.write_all(&mut [Bytes::from(ours.encode())], Flush::Later).await.map_err(ended)?;
+    send.write_all(&mut [ours.encode()], Flush::Later).await.map_err(ended)?;
     Ok(Welcomed { peer: Arc::new(peer), index, is_from_listener })
 }
 
