@@ -61,6 +61,8 @@ impl Core {
         let raft = &mut self.raw.raft;
         let elapsed = raft.election_elapsed + 1;
         if !is_leader {
+            // The random part grows too, or slow voters would split the vote in most terms.
+            let extension_ticks = extension_ticks * self.timeout_ticks / self.config.election_ticks;
             if (self.timeout_ticks..self.timeout_ticks + extension_ticks).contains(&elapsed) {
                 raft.election_elapsed = elapsed;
                 return;

@@ -334,7 +334,7 @@ impl Core {
 
     /// The library leaves it to those to miss a leader who may take its place.
     fn forget_silent_leader(&mut self) {
-        let timeout_ticks = 2 * self.config.election_ticks + self.extension_ticks();
+        let timeout_ticks = 2 * (self.config.election_ticks + self.extension_ticks());
         let raft = &mut self.raw.raft;
         let follows = raft.state == StateRole::Follower && raft.leader_id != raft::INVALID_ID;
         let is_silent = raft.election_elapsed >= timeout_ticks;

@@ -113,7 +113,8 @@ fn slow_follower(ticks: usize) -> Core {
 #[test]
 fn a_slow_follower_campaigns_later_unless_it_has_other_evidence() {
     let usual = ticks_in_role(&mut slow_follower(0));
-    assert_eq!(ticks_in_role(&mut slow_follower(30)), usual + 30);
+    // Three times the least timeout, so the random part grows by the same factor.
+    assert_eq!(ticks_in_role(&mut slow_follower(30)), 4 * usual);
     let mut disconnected = slow_follower(30);
     disconnected.unreachable(2);
     assert_eq!(ticks_in_role(&mut disconnected), usual);
