@@ -1,6 +1,7 @@
 //! Finds group and transaction coordinators, and remembers them between calls.
 
 use kafka_protocol::{
+    ResponseError,
     messages::{ApiKey, FindCoordinatorRequest},
     protocol::{Message as _, Request, VersionRange},
 };
@@ -49,6 +50,10 @@ impl Client {
             Some(found) => (found.error_code, &found.error_message, found.node_id),
             None => (response.error_code, &response.error_message, response.node_id),
         };
+        if code == ResponseError::CoordinatorNotAvailable.code() {
+            // This broker may be isolated, so the next attempt asks another.
+            self.invalidate();
+        }
         ClientError::check(api, code, words(message), || key.to_owned())?;
         Ok(node.0)
     }

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use kafka_protocol::{
     messages::{
-        ApiVersionsRequest, BrokerHeartbeatRequest, BrokerId, ProduceRequest,
+        ApiVersionsRequest, BrokerHeartbeatRequest, BrokerId, FindCoordinatorRequest,
+        ProduceRequest,
         produce_request::{PartitionProduceData, TopicProduceData},
     },
     records::{Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType},
@@ -167,4 +168,27 @@ async fn an_isolated_leader_closes_only_the_connections_whose_writes_it_rejects(
     assert!(receive(&mut writer).await.is_none());
     assert_eq!(call(&mut idle, &ApiVersionsRequest::default(), 0).await.error_code, 0);
     leader.assert_serves().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_isolated_node_closes_the_connection_of_a_client_that_seeks_its_coordinator() {
+    let cluster = TestCluster::new(3);
+    let nodes = cluster.three(&[]).await;
+    let request = FindCoordinatorRequest::default().with_key(StrBytes::from("g"));
+    let mut connection = nodes[0].connect().await;
+    let find = async {
+        while call(&mut connection, &request, 3).await.error_code != 0 {}
+        nodes[0].cluster().transport().cloned().expect("it has one").stop().await;
+        let partitions = &nodes[0].node.context().partitions;
+        eventually("it is out of touch", || partitions.is_out_of_touch().then_some(())).await;
+        loop {
+            let code = call(&mut connection, &request, 3).await.error_code;
+            if code != 0 {
+                return code;
+            }
+        }
+    };
+    let code = timeout(LONG, find).await.expect("it names no coordinator");
+    assert_eq!(code, ResponseError::CoordinatorNotAvailable.code());
+    assert!(receive(&mut connection).await.is_none());
 }

@@ -93,9 +93,12 @@ pub(in crate::api) async fn find_coordinator(
     }
     let image = context.image();
     let find = |key: &str| match find_leader(&image, topic.clone()?, key, listener) {
-        Ok(found) if found.is_cut_off(context) => Err(unavailable(
-            "This node is isolated from the cluster, and the coordinator may have changed",
-        )),
+        Ok(found) if found.is_cut_off(context) => {
+            context.caller.dismiss();
+            Err(unavailable(
+                "This node is isolated from the cluster, and the coordinator may have changed",
+            ))
+        }
         found => found,
     };
     let found = keys

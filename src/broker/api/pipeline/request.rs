@@ -3,7 +3,10 @@
 use std::{
     net::SocketAddr,
     ops::Deref,
-    sync::{Arc, atomic::AtomicBool},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use ottla_core::{
@@ -42,8 +45,14 @@ pub(in crate::api) struct Caller {
     pub(in crate::api) fetches: ConnectionFetches,
     pub(in crate::api) shares: Arc<ShareConnection>,
     pub(in crate::api) software: Arc<ClientSoftware>,
-    /// Set to close the connection after the responses that are due.
     pub(in crate::api) is_dismissed: Arc<AtomicBool>,
+}
+
+impl Caller {
+    /// Closes the connection after the responses that are due, so that the client asks another broker.
+    pub(in crate::api) fn dismiss(&self) {
+        self.is_dismissed.store(true, Ordering::Relaxed);
+    }
 }
 
 /// The first argument of every handler. It dereferences to the node's [`Context`].

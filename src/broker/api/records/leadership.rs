@@ -13,7 +13,7 @@
 //! it leads. All other producers receive `NOT_LEADER_OR_FOLLOWER` with the new leader (KIP-951) after
 //! leadership has moved, and retry there.
 
-use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 use ottla_core::base::{LeaderEpoch, NodeId, PartitionIndex, ProducerId, TopicId, TopicPartition};
 use tokio::time::timeout;
@@ -163,7 +163,7 @@ impl Context {
             self.partitions.lookup(id).is_some_and(|replica| replica.is_cut_off())
         };
         if partitions.iter().any(is_cut_off) {
-            caller.is_dismissed.store(true, Ordering::Relaxed);
+            caller.dismiss();
         }
     }
 
