@@ -44,17 +44,49 @@ struct Topic {
 /// What a new topic has.
 const HOURS: u32 = 168;
 
-impl Specification for Topic {
-    type State = Option<Self>;
-    type Operation = Asked;
+/// A topic during the search for an order.
+///
+/// The search would try every subset of the changes of unknown outcome between two other operations.
+/// Whatever such a subset does, a deletion, a creation, a growth and a new config do in this order, or
+/// some of them. So only those are tried, and the others take effect after the end.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+struct Search {
+    topic: Option<Topic>,
+    /// The [`rank`] of the last operation, or zero if its outcome is known.
+    rank: u8,
+    has_ended: bool,
+}
 
-    fn init() -> Option<Self> {
-        None
+impl Specification for Search {
+    type State = Self;
+    /// `None` follows all operations whose outcome is known.
+    type Operation = Option<Asked>;
+
+    fn init() -> Self {
+        Self::default()
     }
 
-    fn apply(asked: &Asked, topic: &Option<Self>) -> (bool, Option<Self>) {
-        let (expected, after) = decided(asked.change, *topic);
-        (asked.answer == Answer::Unknown || asked.answer == expected, after)
+    fn apply(asked: &Option<Asked>, state: &Self) -> (bool, Self) {
+        let Some(asked) = asked.filter(|_| !state.has_ended) else {
+            return (true, Self { has_ended: true, ..*state });
+        };
+        let (expected, topic) = decided(asked.change, state.topic);
+        if asked.answer == Answer::Unknown {
+            let rank = rank(asked.change);
+            (topic != state.topic && rank > state.rank, Self { topic, rank, ..*state })
+        } else {
+            (asked.answer == expected, Self { topic, rank: 0, ..*state })
+        }
+    }
+}
+
+const fn rank(change: Change) -> u8 {
+    match change {
+        Change::Look | Change::Read => 0,
+        Change::Delete => 1,
+        Change::Create { .. } => 2,
+        Change::Grow { .. } => 3,
+        Change::Configure { .. } => 4,
     }
 }
 
@@ -118,16 +150,20 @@ pub(super) fn check(ops: &[Op]) -> Vec<Anomaly> {
 }
 
 fn is_linearizable(calls: &[Call]) -> bool {
-    let mut actions = Vec::new();
+    let end = (u64::MAX - 1, calls.len());
+    let mut actions = vec![
+        ((end.0, 0), (end.1, Action::Call(None))),
+        ((end.0, 1), (end.1, Action::Response(None))),
+    ];
     for (process, call) in calls.iter().enumerate() {
-        actions.push(((call.began_us, 0), (process, Action::Call(call.asked))));
+        actions.push(((call.began_us, 0), (process, Action::Call(Some(call.asked)))));
         // Where an end and a beginning share their moment, each may be the earlier one.
         let ended_us = call.ended_us.unwrap_or(u64::MAX);
-        actions.push(((ended_us, 1), (process, Action::Response(call.asked))));
+        actions.push(((ended_us, 1), (process, Action::Response(Some(call.asked)))));
     }
     actions.sort_by_key(|(at, _)| *at);
     let actions: Vec<_> = actions.into_iter().map(|(_, action)| action).collect();
-    actions.is_empty() || WGLChecker::<Topic>::is_linearizable(Actions::from_actions(actions))
+    WGLChecker::<Search>::is_linearizable(Actions::from_actions(actions))
 }
 
 /// What a topic was when an answer began that is told of much later, if that is beyond doubt.
@@ -275,6 +311,19 @@ mod tests {
             asked(3, 7, Change::Look, Answer::Exists),
         ];
         assert_eq!(kinds(&at_once), []);
+    }
+
+    #[test]
+    fn many_changes_of_unknown_outcome_do_not_exhaust_the_search() {
+        let changes = [CREATE, CONFIGURE, Change::Grow { partitions: 3 }, Change::Delete];
+        let unknown =
+            (0..40).map(|at| asked(at, at + 1, changes[at as usize % 4], Answer::Unknown));
+        let mut ops: Vec<_> = unknown.collect();
+        ops.push(asked(50, 51, Change::Read, Answer::Is { partitions: 3, hours: 5 }));
+        assert_eq!(kinds(&ops), []);
+        ops.last_mut().unwrap().what =
+            asked(0, 0, Change::Read, Answer::Is { partitions: 4, hours: 5 }).what;
+        assert_eq!(kinds(&ops), [Kind::NotLinearizable]);
     }
 
     #[test]
