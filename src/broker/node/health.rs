@@ -77,7 +77,7 @@ fn faults(node: NodeId, image: &MetadataImage, partitions: &Partitions) -> Vec<R
     for id in image.partitions_of(node) {
         let Some(registered) = image.partition(id) else { continue };
         let Some(replica) = partitions.lookup(id).filter(|replica| !replica.is_offline()) else {
-            if partitions.is_postponed(id) {
+            if partitions.is_full(id) && partitions.is_postponed(id) {
                 faults.push(ReplicaFault::new(id, node, Fault::Full));
             } else if registered.isr.contains(&node) {
                 faults.push(ReplicaFault::new(id, node, Fault::Offline));

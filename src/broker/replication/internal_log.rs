@@ -53,7 +53,7 @@ impl InternalLog {
             slice.read_at(0, &mut bytes).map_err(|_| ReadError::Storage)?;
             Ok(Some(Bytes::from(bytes)))
         };
-        self.partition.io().read_records(read).await.unwrap_or(Err(ReadError::Storage))
+        self.partition.io().reader.run(read).await.unwrap_or(Err(ReadError::Storage))
     }
 }
 

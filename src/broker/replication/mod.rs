@@ -32,7 +32,6 @@ mod rejections;
 pub(crate) mod repair;
 mod space;
 mod stages;
-mod stall;
 mod streams;
 pub mod subscription;
 mod tail;
@@ -49,6 +48,7 @@ pub use alter::AskController;
 pub use bug::Bug;
 pub use internal_log::InternalLog;
 pub(crate) use io::{DirectoryIo, HANG_TIMEOUT};
+pub(crate) use manager::Obstacle;
 pub use manager::directories::Misplaced;
 #[doc(hidden)]
 pub(crate) use manager::log_reports::ResignationCause;
@@ -64,7 +64,6 @@ pub use partition::{
 pub(crate) use partition::{Offsets, PartitionRead, ReadRequest, Records, TxnGuard, TxnProtocol};
 pub(crate) use rejections::Destination;
 pub(crate) use space::{SPACE_RETRY, with_space};
-pub(crate) use stall::StallDetector;
 pub use streams::Opener;
 pub use throttle::Budget;
 pub(crate) use topic_traffic::{RequestCounts, TopicRequest};

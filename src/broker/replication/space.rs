@@ -44,7 +44,8 @@ pub(super) fn lacks_space(error: &log::AppendError) -> bool {
 impl Partitions {
     /// Whether the replica would reject a produce request for lack of disk space.
     pub(crate) fn is_full(&self, id: TopicPartition) -> bool {
-        self.lookup(id).map_or_else(|| self.is_postponed(id), |one| one.log().is_volume_full())
+        let lacks_log = || self.obstacle(id) == Some(super::Obstacle::FullDisk);
+        self.lookup(id).map_or_else(lacks_log, |one| one.log().is_volume_full())
     }
 
     pub(crate) fn set_tenant_usage(&self, bytes: BTreeMap<String, u64>) {

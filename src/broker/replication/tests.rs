@@ -158,6 +158,14 @@ pub(crate) fn image(topic: TopicId, count: i32) -> MetadataImage {
 }
 
 pub(crate) async fn opened(dirs: &[SimDir], image: &MetadataImage) -> Partitions {
+    opened_on(Blocking::inline(), dirs, image).await
+}
+
+pub(super) async fn opened_on(
+    blocking: Blocking,
+    dirs: &[SimDir],
+    image: &MetadataImage,
+) -> Partitions {
     let settings = [("node.id", "1"), ("log.dirs", "/simulated-a,/simulated-b")];
     let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned()));
     let directories = dirs.iter().zip(DIRECTORY..).map(|(dir, id)| {
@@ -172,7 +180,7 @@ pub(crate) async fn opened(dirs: &[SimDir], image: &MetadataImage) -> Partitions
         node: Arc::new(NodeConfig::from_settings(settings.into()).unwrap()),
         directories: directories.collect(),
         clock: TokioClock::starting_at(NOW_MS),
-        blocking: Blocking::inline(),
+        blocking,
         metrics: Metrics::new(),
         incarnation: INCARNATION,
         opener: nowhere(),

@@ -23,7 +23,7 @@ use crate::{
 };
 
 const READ_INDEX_RETRY: Duration = Duration::from_secs(1);
-/// How often logs that lacked disk space are created again.
+/// How often logs that had to wait for their disks are created again.
 const POSTPONED_RETRY: Duration = Duration::from_secs(1);
 
 /// The coordinator shards that this node leads.

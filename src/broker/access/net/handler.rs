@@ -20,6 +20,7 @@ use ottla_core::{
 use tokio::time::Instant;
 
 use super::{activity::Activity, admission::Admit, budget::RequestMemory};
+use crate::limits::stall::RecordReader;
 
 /// Answers the requests of client connections.
 pub trait Handler: Send + Sync + 'static {
@@ -307,13 +308,19 @@ impl fmt::Debug for Part {
 #[derive(Debug, Clone, Default)]
 pub struct Response {
     parts: Vec<Part>,
+    /// The owners of its records' [`RecordSource::read_threads`], which notice a read that hangs.
+    readers: Vec<Arc<RecordReader>>,
 }
 
 impl Response {
     /// A response that consists of `parts`, in order.
     #[must_use]
     pub fn new(parts: Vec<Part>) -> Self {
-        Self { parts }
+        Self::with_readers(parts, Vec::new())
+    }
+
+    pub(crate) const fn with_readers(parts: Vec<Part>, readers: Vec<Arc<RecordReader>>) -> Self {
+        Self { parts, readers }
     }
 
     /// Adds a piece at the end.
@@ -333,8 +340,8 @@ impl Response {
         self.len() == 0
     }
 
-    pub(super) fn into_parts(self) -> Vec<Part> {
-        self.parts
+    pub(super) fn into_parts(self) -> (Vec<Part>, Vec<Arc<RecordReader>>) {
+        (self.parts, self.readers)
     }
 }
 

@@ -20,7 +20,7 @@ use bytes::{Buf, Bytes};
 use ottla_core::base::{Blocking, BlockingStopped};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt},
-    time::{Instant, timeout_at},
+    time::{Instant, timeout, timeout_at},
 };
 
 use super::{
@@ -29,6 +29,7 @@ use super::{
     handler::{Part, RecordSource, Response},
     stream::Outgoing,
 };
+use crate::limits::stall::{READ_WAIT_MAX, RecordReader};
 
 /// How much of a response is kept for a slow client when buffers are scarce.
 const PROBE_BYTES: usize = 4 << 10;
@@ -50,6 +51,9 @@ pub(super) enum WriteError {
     TooLarge(u64),
     #[error("records could not be read: {0}")]
     Records(#[source] io::Error),
+    /// A response that has started cannot omit its records, so only closing releases the client.
+    #[error("a log directory's disk does not respond, and the client must find another replica")]
+    DiskHangs,
     #[error(transparent)]
     Stopped(#[from] BlockingStopped),
     #[error(transparent)]
@@ -73,7 +77,7 @@ pub(super) async fn write_response<S: AsyncRead + AsyncWrite + Unpin>(
     let length = response.len();
     let prefix = i32::try_from(length).map_err(|_| WriteError::TooLarge(length))?.to_be_bytes();
     let started = Instant::now();
-    let mut cursor = Cursor::new(prefix, response.into_parts(), stream.sends_files());
+    let mut cursor = Cursor::new(prefix, response, stream.sends_files());
     let total = length + PREFIX_BYTES as u64;
     let mut written = 0;
     while written < total {
@@ -123,6 +127,7 @@ async fn send<S>(
 /// A place within a response.
 struct Cursor {
     parts: Vec<Part>,
+    readers: Vec<Arc<RecordReader>>,
     sends_files: bool,
     part: usize,
     /// Within that part.
@@ -130,9 +135,10 @@ struct Cursor {
 }
 
 impl Cursor {
-    fn new(prefix: [u8; PREFIX_BYTES], mut parts: Vec<Part>, sends_files: bool) -> Self {
+    fn new(prefix: [u8; PREFIX_BYTES], response: Response, sends_files: bool) -> Self {
+        let (mut parts, readers) = response.into_parts();
         parts.insert(0, Part::Bytes(Bytes::copy_from_slice(&prefix)));
-        Self { parts, sends_files, part: 0, position: 0 }
+        Self { parts, readers, sends_files, part: 0, position: 0 }
     }
 
     /// Moves to `position` within the response and its prefix.
@@ -210,7 +216,7 @@ impl Cursor {
             }
         }
         if let Some(buffer) = step.buffer.take() {
-            step.buffer = Some(read_cold(cold, buffer, &means.blocking).await?);
+            step.buffer = Some(read_cold(cold, buffer, &self.readers, &means.blocking).await?);
         }
         Ok(step)
     }
@@ -227,6 +233,7 @@ struct ColdRead {
 async fn read_cold(
     mut reads: Vec<ColdRead>,
     mut buffer: Buffer,
+    readers: &[Arc<RecordReader>],
     default: &Blocking,
 ) -> Result<Buffer, WriteError> {
     while let Some(first) = reads.first().map(|read| Arc::clone(&read.records)) {
@@ -236,13 +243,19 @@ async fn read_cold(
         };
         let mut job = vec![reads.remove(0)];
         job.extend(reads.extract_if(.., shares_threads));
-        let read = threads.run(move || -> io::Result<Buffer> {
+        let read = move || -> io::Result<Buffer> {
             for ColdRead { records, position, range } in job {
                 records.read_at(position, &mut buffer[range])?;
             }
             Ok(buffer)
-        });
-        buffer = read.await?.map_err(WriteError::Records)?;
+        };
+        let read = match readers.iter().find(|reader| std::ptr::eq(&reader.threads, threads)) {
+            Some(reader) => {
+                timeout(READ_WAIT_MAX, reader.run(read)).await.map_err(|_| WriteError::DiskHangs)?
+            }
+            None => threads.run(read).await,
+        };
+        buffer = read?.map_err(WriteError::Records)?;
     }
     Ok(buffer)
 }
@@ -364,6 +377,7 @@ impl Piece {
 mod tests {
     use std::time::Duration;
 
+    use ottla_core::base::FurtherDelay;
     use tokio::io::{BufWriter, duplex};
 
     use super::*;
@@ -378,6 +392,41 @@ mod tests {
         let sent =
             write_response(&mut stream, Bytes::from_static(b"response").into(), &means).await;
         assert!(matches!(sent, Err(WriteError::TooSlow)), "{sent:?}");
+    }
+
+    struct Cold(Arc<RecordReader>);
+
+    impl RecordSource for Cold {
+        fn len(&self) -> u64 {
+            100
+        }
+
+        fn read_at(&self, _: u64, _: &mut [u8]) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn is_cached(&self, _: u64, _: usize) -> bool {
+            false
+        }
+
+        fn read_threads(&self) -> Option<&Blocking> {
+            Some(&self.0.threads)
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_read_that_hangs_fails_the_response_and_marks_its_disk() {
+        let delay = FurtherDelay::default();
+        delay.set(READ_WAIT_MAX * 2);
+        let reader = Arc::new(RecordReader::new(Blocking::slowed(1, Duration::ZERO, delay)));
+        let parts = vec![Part::Records(Arc::new(Cold(Arc::clone(&reader))))];
+        let response = Response::with_readers(parts, vec![Arc::clone(&reader)]);
+        let (_client, socket) = duplex(1_000);
+        let pace = Pace { grace: Duration::from_secs(30), bytes_per_second: 4096 };
+        let means = Means { pool: Pool::new(1), blocking: Blocking::inline(), pace };
+        let sent = write_response(&mut split(socket, None).1, response, &means).await;
+        assert!(matches!(sent, Err(WriteError::DiskHangs)), "{sent:?}");
+        assert!(reader.is_stalled());
     }
 
     /// 100 copies of a byte, which are in memory unless they have threads.
@@ -417,7 +466,8 @@ mod tests {
         }
         let pace = Pace { grace: Duration::from_secs(30), bytes_per_second: 4096 };
         let means = Means { pool: Pool::new(1), blocking: Blocking::inline(), pace };
-        let mut step = Cursor::new([0; PREFIX_BYTES], parts, true).fill(&means).await.unwrap();
+        let mut step =
+            Cursor::new([0; PREFIX_BYTES], Response::new(parts), true).fill(&means).await.unwrap();
         let mut written = Vec::new();
         step.write(&mut written, &means.pool).await.unwrap();
         assert!(step.is_done());

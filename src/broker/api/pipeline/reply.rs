@@ -17,7 +17,7 @@ use crate::{
     access::net::{CloseReason, Part, RecordSource, Reply, Response},
     api::records::fetch::FileRecords,
     channels::share_leader::Piece,
-    limits::quota::throttle_time_ms,
+    limits::{quota::throttle_time_ms, stall::RecordReader},
     replication::Records,
 };
 
@@ -54,7 +54,7 @@ impl RequestContext {
             Outcome::Fetch(response) => {
                 self.error_counts.count_fetch(key, &response);
                 fetch_response::encode(version, correlation_id, response)
-                    .map(|parts| from_parts(parts, FileRecords))
+                    .map(|parts| from_parts(parts, FileRecords, Records::reader))
             }
             Outcome::ShareFetch(response, records) => {
                 for partition in response.responses.iter().flat_map(|topic| &topic.partitions) {
@@ -62,7 +62,7 @@ impl RequestContext {
                     self.error_counts.count(Some(key), partition.acknowledge_error_code);
                 }
                 share_fetch_response::encode(version, correlation_id, &response, records)
-                    .map(|parts| from_parts(parts, identity))
+                    .map(|parts| from_parts(parts, identity, |piece| piece.records.reader()))
             }
             Outcome::Silent => return Reply::Silent,
             Outcome::Close(reason) => return Reply::Close(reason),
@@ -105,13 +105,22 @@ fn throttle(meter: &Meter, outcome: &mut Outcome) {
 fn from_parts<R, S: RecordSource>(
     parts: Vec<fetch_response::Part<R>>,
     source: fn(R) -> S,
+    reader: fn(&R) -> &Arc<RecordReader>,
 ) -> Response {
+    let mut readers = Vec::new();
+    for part in &parts {
+        if let fetch_response::Part::Records(records) = part
+            && !readers.iter().any(|known| Arc::ptr_eq(known, reader(records)))
+        {
+            readers.push(Arc::clone(reader(records)));
+        }
+    }
     let parts = parts.into_iter().enumerate().map(|(index, part)| match part {
         fetch_response::Part::Bytes(bytes) if index == 0 => Part::Bytes(without_length(bytes)),
         fetch_response::Part::Bytes(bytes) => Part::Bytes(bytes),
         fetch_response::Part::Records(records) => Part::Records(Arc::new(source(records))),
     });
-    Response::new(parts.collect())
+    Response::with_readers(parts.collect(), readers)
 }
 
 /// Removes the length prefix, which the connection adds.

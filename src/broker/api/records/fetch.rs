@@ -73,7 +73,7 @@ impl RecordSource for FileRecords {
     }
 
     fn read_threads(&self) -> Option<&Blocking> {
-        Some(self.0.read_threads())
+        Some(&self.0.reader().threads)
     }
 
     fn file(&self) -> Option<(BorrowedFd<'_>, u64)> {

@@ -26,9 +26,6 @@ use crate::{
     },
 };
 
-/// How long a fetch waits for a log directory. The response then omits that directory's records.
-// Differs from Kafka: there, the fetch waits for the disk without a limit.
-const DISK_WAIT_MAX: Duration = Duration::from_secs(10);
 /// How often a fetch reads partitions whose records did not fit behind those of other directories.
 const ROUNDS_MAX: usize = 3;
 
@@ -378,11 +375,12 @@ impl<'a> Poll<'a> {
         cold
     }
 
-    /// Reads all directories concurrently. None knows how much space the others take.
+    /// Reads all directories concurrently. None knows how much space the others take. The
+    /// response omits the records of one that takes too long.
     async fn read_cold(&mut self, mut cold: ColdReads) {
         cold.retain(|(io, _)| !self.stalled.iter().any(|stalled| Arc::ptr_eq(stalled, io)));
         let jobs = cold.into_iter().map(|(io, reads)| async move {
-            let job = io.read_records(move || {
+            let job = io.reader.run(move || {
                 let mut bytes = 0;
                 let read = |ColdRead { visit, replica, request, space }| {
                     let read = replica.fetch_blocking(space.after(bytes).limit(request));
@@ -394,7 +392,7 @@ impl<'a> Poll<'a> {
                 };
                 reads.into_iter().filter_map(read).collect::<Vec<_>>()
             });
-            let reads = time::timeout(DISK_WAIT_MAX, job).await.ok().and_then(Result::ok);
+            let reads = time::timeout(io.reader.wait_max(), job).await.ok().and_then(Result::ok);
             (io, reads)
         });
         for (io, reads) in join_all(jobs).await {

@@ -96,9 +96,13 @@ impl Context {
                 Err(ResponseError::KafkaStorageError.into())
             }
             Some(_) => Err(ResponseError::NotLeaderOrFollower.into()),
-            None if self.partitions.is_postponed(id) => Err(WireError::new(
+            None if self.partitions.is_full(id) => Err(WireError::new(
                 ResponseError::KafkaStorageError,
                 "the disk is full, so the partition's log is not created yet; free disk space",
+            )),
+            None if self.partitions.is_postponed(id) => Err(WireError::new(
+                ResponseError::KafkaStorageError,
+                "the disk is slow, so the partition's log is not created yet; retry",
             )),
             None if self.partitions.is_offline(id) => Err(ResponseError::KafkaStorageError.into()),
             None => Err(ResponseError::NotLeaderOrFollower.into()),

@@ -76,7 +76,7 @@ impl RecordSource for Piece {
     }
 
     fn read_threads(&self) -> Option<&Blocking> {
-        Some(self.records.read_threads())
+        Some(&self.records.reader().threads)
     }
 
     fn file(&self) -> Option<(BorrowedFd<'_>, u64)> {

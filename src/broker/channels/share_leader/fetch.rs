@@ -14,14 +14,13 @@ use crate::{
         StateError,
         partition::{Acquire, AcquiredRange},
     },
+    limits::stall::READ_WAIT_MAX,
     replication::Partition,
 };
 
 /// How long a partition whose records are being read keeps its turn before later ones. Otherwise
 /// partitions with cached records would starve it.
 const TURN_MAX: Duration = Duration::from_millis(100);
-/// How long a fetch without records waits for a log directory.
-const DISK_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The replica of a partition that the member may read, if this node leads it.
 pub(crate) type Target = Result<Arc<Partition>, StateError>;
@@ -146,8 +145,8 @@ impl<'a> Fetch<'a> {
             let is_done = is_over || is_enough || self.is_urgent;
             let until = match (waits_for(Wait::Read), is_done) {
                 (true, _) if has_turns => Some(started + TURN_MAX),
-                (true, true) if self.records == 0 && now < started + DISK_WAIT_MAX => {
-                    Some(started + DISK_WAIT_MAX)
+                (true, true) if self.records == 0 && now < started + READ_WAIT_MAX => {
+                    Some(started + READ_WAIT_MAX)
                 }
                 (_, true) => return,
                 (_, false) => held_until,

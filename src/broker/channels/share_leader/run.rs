@@ -69,7 +69,7 @@ impl Run {
             return Ok(Some(run));
         }
         let io = Arc::clone(replica.io());
-        let read = io.read.run(move || {
+        let read = io.reader.run(move || {
             let fill = |records: &Records, at, buffer: &mut [u8]| {
                 records.read_cached_at(at, buffer) || records.read_at(at, buffer).is_ok()
             };

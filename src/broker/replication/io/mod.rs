@@ -19,7 +19,7 @@ use std::{
 
 use futures::future::join_all;
 use ottla_core::{
-    base::{Blocking, BlockingStopped, PoolUsage, TopicPartition},
+    base::{Blocking, PoolUsage, TopicPartition},
     config::{BudgetConfig, RepairConfig},
 };
 use parking_lot::Mutex;
@@ -32,12 +32,10 @@ use self::{
     queue::{Arrivals, Queues},
     writeback::Writeback,
 };
-use super::{
-    Partitions, StallDetector, partition::StartCheckpoints, stages::Stages,
-    tail_cache::memory_scale,
-};
+use super::{Partitions, partition::StartCheckpoints, stages::Stages, tail_cache::memory_scale};
 use crate::{
     control::metadata::{ConfigResource, MetadataImage},
+    limits::stall::{RecordReader, StallDetector},
     log::{DiskId, Log, LogDirectory, Space},
 };
 
@@ -58,8 +56,6 @@ const READ_THREADS: usize = 8;
 const BACKGROUND_THREADS: usize = 4;
 /// How long a request or task waits for the free space of a directory.
 const SPACE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest that a read of records takes on a working disk, with its wait for a thread.
-const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A log directory with its thread pools.
 #[derive(Debug)]
@@ -73,6 +69,8 @@ pub(crate) struct DirectoryIo {
     pub(crate) flush: Blocking,
     /// Reads and lookups that may miss the page cache.
     pub(crate) read: Blocking,
+    /// The same threads, for the reads that a client or a follower waits for.
+    pub(crate) reader: Arc<RecordReader>,
     /// Compaction, retention, checkpoints, and loading, creating, moving and deleting logs.
     pub(crate) background: Blocking,
     appenders_max: usize,
@@ -88,7 +86,6 @@ pub(crate) struct DirectoryIo {
     quarantine_bytes: AtomicU64,
     pub(super) start_checkpoints: StartCheckpoints,
     space_queries: StallDetector,
-    record_reads: StallDetector,
     stalled_at: Mutex<Option<Instant>>,
     /// The replicas that may have segments to remove before the next periodic check, and whether
     /// their records are to expire by time too.
@@ -105,6 +102,7 @@ impl DirectoryIo {
     ) -> Arc<Self> {
         let pool = |name: &str, threads| like.sibling(&format!("dir{index}-{name}"), threads);
         let appenders_max = (like.parallelism() / 2).clamp(1, APPENDERS_MAX);
+        let read = pool("read", READ_THREADS);
         Arc::new(Self {
             directory: Arc::downgrade(directory),
             disk: directory.disk_id(),
@@ -121,11 +119,11 @@ impl DirectoryIo {
             backlog: Arc::default(),
             has_journal: AtomicBool::new(false),
             quarantine_bytes: AtomicU64::new(u64::MAX),
-            read: pool("read", READ_THREADS),
+            reader: Arc::new(RecordReader::new(read.clone())),
+            read,
             background: pool("bg", BACKGROUND_THREADS),
             start_checkpoints: StartCheckpoints::default(),
             space_queries: StallDetector::new(SPACE_TIMEOUT),
-            record_reads: StallDetector::new(READ_TIMEOUT),
             retention_requests: Mutex::default(),
         })
     }
@@ -145,15 +143,7 @@ impl DirectoryIo {
 
     /// Whether an append has been unfinished for `append_timeout`, or a read of records hangs.
     pub(super) fn holds_clients(&self, append_timeout: Duration) -> bool {
-        self.appends_hang(append_timeout) || self.record_reads.is_stalled()
-    }
-
-    /// Reads records for a consumer or a coordinator. If that hangs, this node's leaders resign.
-    pub(crate) async fn read_records<T: Send + 'static>(
-        &self,
-        job: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, BlockingStopped> {
-        self.record_reads.run(&self.read, job).await
+        self.appends_hang(append_timeout) || self.reader.is_stalled()
     }
 }
 
@@ -230,7 +220,7 @@ impl Partitions {
         for io in &self.shared.io {
             let oldest = io.queues.lock().oldest_job();
             if oldest.is_some_and(|scheduled| scheduled.elapsed() > STALL_TIME)
-                || io.record_reads.is_stalled()
+                || io.reader.is_stalled()
             {
                 *io.stalled_at.lock() = Some(Instant::now());
             }

@@ -98,11 +98,9 @@ impl Leader {
         }
     }
 
-    /// The fewest ISR members that the removal of a slow replica may leave. At least two, so that a
-    /// single successor never replaces the ISR.
+    /// The fewest ISR members that the removal of a slow replica may leave.
     pub(crate) fn quorum(&self) -> usize {
-        let settled = self.registration.replicas.len().saturating_sub(self.adding.len());
-        self.registration.min_isr().max(settled / 2 + 1).max(2)
+        self.registration.quorum(self.adding.len())
     }
 
     /// Whether the active replicas are a quorum without this one, but not without `lost` followers.

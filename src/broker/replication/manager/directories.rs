@@ -103,7 +103,7 @@ impl Partitions {
     }
 
     /// The directory that has a replica's log, or that gets it: the one that the image names, or else
-    /// the one with the fewest logs. A log that does not exist yet is added to `pending`.
+    /// the responsive one with the fewest logs. A log that does not exist yet is added to `pending`.
     pub(in crate::replication) fn place(
         &self,
         id: TopicPartition,
@@ -159,7 +159,9 @@ impl Partitions {
         if let Some(chosen) = chosen {
             return Ok(Arc::clone(chosen));
         }
-        let emptiest = self.working_directories().min_by_key(|directory| pending.total(directory));
+        let emptiest = self.working_directories().min_by_key(|directory| {
+            (self.overdue.uses_directory(directory), pending.total(directory))
+        });
         Ok(Arc::clone(emptiest.unwrap_or(&directories[0])))
     }
 

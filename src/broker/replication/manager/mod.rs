@@ -4,6 +4,7 @@ pub(super) mod directories;
 mod found;
 pub(super) mod log_reports;
 pub(super) mod moves;
+mod overdue;
 pub(super) mod reconcile;
 #[cfg(test)]
 mod reconcile_tests;
@@ -32,7 +33,7 @@ use tokio::{sync::watch, time::Instant};
 use tracing::{error, warn};
 use uuid::Uuid;
 
-use self::{log_reports::Pending, moves::Moves, replicas::Replicas};
+use self::{log_reports::Pending, moves::Moves, overdue::Overdue, replicas::Replicas};
 use super::{
     Metrics, Misplaced, Opener, Partition,
     alter::IsrQuestions,
@@ -76,6 +77,14 @@ pub enum OpenError {
     Stopped(#[from] BlockingStopped),
 }
 
+/// Why a new replica's log is not created yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Obstacle {
+    FullDisk,
+    /// See `overdue`.
+    SlowDisk,
+}
+
 /// The replicas of this node.
 pub struct Partitions {
     pub(super) config: PartitionsConfig,
@@ -86,8 +95,9 @@ pub struct Partitions {
     pub(super) compacted: Mutex<BTreeSet<TopicPartition>>,
     /// Replicas that the image gives to this node and that no directory can serve.
     pub(super) offline: RwLock<BTreeSet<TopicPartition>>,
-    /// New replicas whose logs wait for disk space.
-    pub(super) postponed: Mutex<BTreeSet<TopicPartition>>,
+    /// New replicas whose logs cannot be created yet.
+    postponed: Mutex<BTreeMap<TopicPartition, Obstacle>>,
+    overdue: Overdue,
     /// The logs that are there were looked for: what appears from now on is new.
     pub(super) opened: AtomicBool,
     pub(super) failures: Arc<watch::Sender<usize>>,
@@ -150,6 +160,7 @@ impl Partitions {
             compacted: Mutex::default(),
             offline: RwLock::default(),
             postponed: Mutex::default(),
+            overdue: Overdue::default(),
             opened: AtomicBool::new(false),
             failures,
             misplaced: watch::Sender::default(),
@@ -220,13 +231,27 @@ impl Partitions {
         self.offline.read().contains(&id)
     }
 
-    /// Whether the replica's log is not created yet for lack of disk space.
-    pub(crate) fn is_postponed(&self, id: TopicPartition) -> bool {
-        self.postponed.lock().contains(&id)
+    /// Why the replica's log is not created yet, if it is postponed.
+    pub(crate) fn obstacle(&self, id: TopicPartition) -> Option<Obstacle> {
+        self.postponed.lock().get(&id).copied()
     }
 
+    pub(crate) fn is_postponed(&self, id: TopicPartition) -> bool {
+        self.obstacle(id).is_some()
+    }
+
+    /// Whether [`Self::create_postponed`] has work.
     pub(crate) fn has_postponed(&self) -> bool {
-        !self.postponed.lock().is_empty()
+        !self.postponed.lock().is_empty() || !self.overdue.is_empty()
+    }
+
+    /// Whether a new replica waits for a slow disk.
+    pub(crate) fn has_overdue_replica(&self) -> bool {
+        self.postponed.lock().values().any(|obstacle| *obstacle == Obstacle::SlowDisk)
+    }
+
+    fn is_starting(&self) -> bool {
+        !self.opened.load(Ordering::Relaxed)
     }
 
     pub(super) fn offline_ids(&self) -> Vec<TopicPartition> {

@@ -453,6 +453,9 @@ impl Partitions {
                 continue;
             }
             let topic = partition.topic();
+            if self.overdue.uses_name(&(Arc::clone(topic), id.partition)) {
+                continue;
+            }
             // Where it is noted as moved before its copy has taken over, it is in use.
             let elsewhere = left.iter().filter(|one| {
                 one.has_moved(topic, id.partition) && one.meta().map(|it| it.directory_id) != said
@@ -496,9 +499,14 @@ impl Partitions {
             let here = gone.iter().filter(|(one, _)| Arc::ptr_eq(one, directory));
             let names: Vec<String> = here.map(|(_, name)| name.clone()).collect();
             if !names.is_empty() {
-                let (pool, directory) = (&self.io_of(directory).background, Arc::clone(directory));
-                pool.run(move || names.iter().for_each(|name| remove_left(&directory, name)))
-                    .await?;
+                let logs = names.iter().filter_map(|name| split(name));
+                let logs = logs.map(|(topic, index)| (topic.into(), index)).collect();
+                let own = Arc::clone(directory);
+                let remove = move || {
+                    names.iter().for_each(|name| remove_left(&own, name));
+                    Vec::new()
+                };
+                self.change_logs(directory, logs, remove).await?;
             }
         }
         Ok(())

@@ -18,8 +18,11 @@ use tokio::task::coop::consume_budget;
 use tracing::{error, warn};
 
 use super::{
+    Obstacle,
     directories::{PendingLogs, PlaceError},
     found::FoundLog,
+    moves::remove_left,
+    overdue::{LogName, delete_named},
     topic_configs::TopicConfigs,
 };
 use crate::{
@@ -44,13 +47,16 @@ const RECOVERY_THREADS_MAX: usize = 64;
 const NEW_LOG_BYTES: u64 = 16 << 10;
 
 /// A replica whose log is to be created, or taken from those that were loaded.
-struct NewReplica {
-    id: TopicPartition,
+pub(super) struct NewReplica {
+    pub(super) id: TopicPartition,
     topic: Arc<str>,
     config: Arc<LogConfig>,
     /// It is the partition's only replica, and its registered directory is missing.
     is_only: bool,
 }
+
+/// A new replica's log and its checkpointed high watermark.
+pub(super) type Creation = (Result<(Arc<Log>, Offset), CreateError>, NewReplica);
 
 impl Partitions {
     /// Opens the logs that are there, deletes those whose topic is gone, and takes up what the image
@@ -154,11 +160,32 @@ impl Partitions {
         Ok(())
     }
 
-    /// Creates the logs that lacked disk space, as far as they fit now.
+    /// Creates the logs that had to wait for their disks, as far as that is possible now.
     pub(crate) async fn create_postponed(&self, image: &MetadataImage) -> Result<(), OpenError> {
         let configs = TopicConfigs::new(&self.config.node, image);
-        let ids: Vec<_> = self.postponed.lock().iter().copied().collect();
+        let ids: Vec<_> = self.postponed.lock().keys().copied().collect();
+        for creation in self.finish_overdue().await? {
+            self.handle_created(&configs, creation);
+        }
         self.take_up(image, &configs, ids).await
+    }
+
+    /// Whether the replica's log waits for a slow disk, and the other ISR members are a quorum.
+    pub(crate) fn is_overdue_beside_quorum(
+        &self,
+        image: &MetadataImage,
+        id: TopicPartition,
+    ) -> bool {
+        if self.obstacle(id) != Some(Obstacle::SlowDisk) {
+            return false;
+        }
+        let (Some(topic), Some(registered)) = (image.topic(id.topic), image.partition(id)) else {
+            return false;
+        };
+        let config = TopicConfigs::new(&self.config.node, image).topic(&topic.name);
+        let quorum =
+            registration(image, registered, &config).quorum(registered.adding_replicas.len());
+        self.shared.slow_policy.lock().threshold_ms.is_some() && registered.isr.len() > quorum
     }
 
     fn apply_slow_policy(&self, image: &MetadataImage) {
@@ -260,7 +287,15 @@ impl Partitions {
             let Some(directory) = registered.directory(node) else { continue };
             let is_only = *registered.replicas == [node] && self.has_lost(image, directory);
             let (topic, config) = (Arc::clone(&topic.name), configs.log(&topic.name));
+            if self.overdue.uses_name(&(Arc::clone(&topic), id.partition)) {
+                self.postponed.lock().insert(id, Obstacle::SlowDisk);
+                continue;
+            }
             let directory = match self.place(id, &topic, directory, &mut pending) {
+                Ok(directory) if self.overdue.uses_directory(&directory) => {
+                    self.postponed.lock().insert(id, Obstacle::SlowDisk);
+                    continue;
+                }
                 Ok(directory) => directory,
                 Err(error) => {
                     self.mark_offline(id, &topic, &error);
@@ -276,11 +311,11 @@ impl Partitions {
                 None => placed.push((directory, vec![replica])),
             }
         }
-        let is_starting = !self.opened.load(Ordering::Relaxed);
+        let is_starting = self.is_starting();
         let mut jobs = Vec::new();
         for (directory, batch) in placed {
-            let (pool, directories) =
-                (&self.io_of(&directory).background, [Arc::clone(&directory)]);
+            let (ids, names): (Vec<_>, _) = batch.iter().map(|one| (one.id, one.name())).unzip();
+            let target = Arc::clone(&directory);
             let job = move || {
                 if is_starting {
                     directory.measure_space();
@@ -290,41 +325,42 @@ impl Partitions {
             };
             jobs.push(async move {
                 if is_starting {
-                    with_space(pool, &directories, job).await
-                } else {
-                    pool.run(job).await
+                    let pool = &self.io_of(&target).background;
+                    return with_space(pool, std::slice::from_ref(&target), job).await;
                 }
+                let created = self.change_logs(&target, names, job).await?;
+                if created.is_none() {
+                    self.postponed.lock().extend(ids.iter().map(|id| (*id, Obstacle::SlowDisk)));
+                }
+                Ok(created.unwrap_or_default())
             });
         }
         for created in join_all(jobs).await {
-            for (log, NewReplica { id, topic, .. }) in created? {
-                match log {
-                    Err(CreateError::Log(error)) if error.is_no_space() => {
-                        if self.postponed.lock().insert(id)
-                            && let Some(more) = self.shared.full_disks.permits()
-                        {
-                            let partition = id.partition;
-                            warn!(%topic, %partition, %error, more, "a new log waits for disk space");
-                        }
-                    }
-                    Ok((log, high_watermark)) => {
-                        let (config, shared) = (configs.topic(&topic), Arc::clone(&self.shared));
-                        self.offline.write().remove(&id);
-                        self.postponed.lock().remove(&id);
-                        self.online.insert(Partition::new(
-                            id,
-                            topic,
-                            log,
-                            high_watermark,
-                            config,
-                            shared,
-                        ));
-                    }
-                    Err(error) => self.mark_offline(id, &topic, &error.into()),
-                }
-            }
+            created?.into_iter().for_each(|creation| self.handle_created(configs, creation));
         }
         Ok(())
+    }
+
+    fn handle_created(&self, configs: &TopicConfigs<'_>, (log, replica): Creation) {
+        let NewReplica { id, topic, .. } = replica;
+        match log {
+            Err(CreateError::Log(error)) if error.is_no_space() => {
+                let former = self.postponed.lock().insert(id, Obstacle::FullDisk);
+                if former != Some(Obstacle::FullDisk)
+                    && let Some(more) = self.shared.full_disks.permits()
+                {
+                    let partition = id.partition;
+                    warn!(%topic, %partition, %error, more, "a new log waits for disk space");
+                }
+            }
+            Ok((log, high_watermark)) => {
+                let (config, shared) = (configs.topic(&topic), Arc::clone(&self.shared));
+                self.offline.write().remove(&id);
+                self.postponed.lock().remove(&id);
+                self.online.insert(Partition::new(id, topic, log, high_watermark, config, shared));
+            }
+            Err(error) => self.mark_offline(id, &topic, &error.into()),
+        }
     }
 
     fn mark_offline(&self, id: TopicPartition, topic: &str, error: &PlaceError) {
@@ -396,7 +432,7 @@ impl Partitions {
         let gone = self.online.extract(&is_gone);
         self.compacted.lock().retain(|id| !is_gone(id));
         self.offline.write().retain(|id| !is_gone(id));
-        self.postponed.lock().retain(|id| !is_gone(id));
+        self.postponed.lock().retain(|id, _| !is_gone(id));
         self.misplaced.send_if_modified(|misplaced| {
             misplaced.retain(|id, _| !is_gone(id));
             false
@@ -417,11 +453,14 @@ impl Partitions {
             };
             let gone: Vec<_> = gone.iter().filter(has_files).cloned().collect();
             if !gone.is_empty() {
-                let (pool, directory) = (&self.io_of(directory).background, Arc::clone(directory));
-                deletions.push(pool.run(move || delete_logs(&directory, &gone)));
+                let (names, own) = (gone.iter().map(|one| name_of(one)), Arc::clone(directory));
+                deletions.push(self.change_logs(directory, names.collect(), move || {
+                    delete_logs(&own, &gone);
+                    Vec::new()
+                }));
             }
         }
-        Ok(join_all(deletions).await.into_iter().collect::<Result<(), _>>()?)
+        Ok(join_all(deletions).await.into_iter().try_for_each(|deleted| deleted.map(drop))?)
     }
 
     fn apply_configs(
@@ -452,6 +491,10 @@ impl Partitions {
 }
 
 impl NewReplica {
+    pub(super) fn name(&self) -> LogName {
+        (Arc::clone(&self.topic), self.id.partition)
+    }
+
     /// Returns the log and its checkpointed high watermark. Blocks.
     fn create(
         &self,
@@ -510,18 +553,18 @@ fn registration(
 
 /// Deletes what `directory` has of the logs of `gone`. Blocks.
 fn delete_logs(directory: &LogDirectory, gone: &[Arc<Partition>]) {
-    let mut held = Vec::new();
-    let mut errors = Vec::new();
+    let mut held = BTreeSet::new();
     for partition in gone {
         let (topic, index) = (partition.topic(), partition.id().partition);
-        errors.extend(directory.delete_moved(&format!("{topic}-{index}")).err());
+        remove_left(directory, &format!("{topic}-{index}"));
         let log = directory.log(topic, index);
         if log.is_some_and(|log| Arc::ptr_eq(&log, &partition.log())) {
-            held.push((&**topic, index));
+            held.insert(name_of(partition));
         }
     }
-    errors.extend(directory.delete_all(&held).err());
-    for error in errors {
-        warn!(directory = directory.location(), %error, "logs could not be deleted");
-    }
+    delete_named(directory, &held);
+}
+
+fn name_of(partition: &Partition) -> LogName {
+    (Arc::clone(partition.topic()), partition.id().partition)
 }

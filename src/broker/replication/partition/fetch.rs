@@ -2,10 +2,11 @@
 
 use std::{io, os::fd::BorrowedFd, sync::Arc};
 
-use ottla_core::base::{Blocking, LeaderEpoch, NodeId, Offset};
+use ottla_core::base::{LeaderEpoch, NodeId, Offset};
 
 use super::{Inner, Partition, role::Role};
 use crate::{
+    limits::stall::RecordReader,
     log::{AbortedTxn, CachedRead, CachedSlice, FileSlice, LogError, ReadLimits, ResponseSlice},
     replication::{
         io::DirectoryIo,
@@ -176,7 +177,7 @@ impl Records {
         }
     }
 
-    /// Fills `buffer` from `position` on. Blocks, so it belongs on [`Self::read_threads`].
+    /// Fills `buffer` from `position` on. Blocks, so it belongs on [`Self::reader`].
     pub(crate) fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<()> {
         match &self.batches {
             Batches::Local { slice, .. } => slice.read_at(position, buffer),
@@ -212,8 +213,8 @@ impl Records {
         }
     }
 
-    pub(crate) fn read_threads(&self) -> &Blocking {
-        &self.io.read
+    pub(crate) fn reader(&self) -> &Arc<RecordReader> {
+        &self.io.reader
     }
 }
 

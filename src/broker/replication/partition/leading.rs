@@ -108,7 +108,7 @@ impl<'a> LogRead<'a> {
     pub(in crate::replication) async fn run(self) -> FinishedRead<'a> {
         let partition = Arc::clone(&self.partition);
         let (from, end, max_bytes) = (self.pushing.from, self.end, self.permit.max_bytes());
-        let read = self.io.read.run(move || partition.read_batches(from, end, max_bytes)).await;
+        let read = self.io.reader.run(move || partition.read_batches(from, end, max_bytes)).await;
         FinishedRead(self, read.unwrap_or(Err(Refusal::NotLeader)))
     }
 }

@@ -38,6 +38,11 @@ impl Partition {
             && self.inner.lock().role.leader().is_some_and(can_leave)
     }
 
+    /// Whether its disk's reads hang. Any other ISR member is then a better leader.
+    pub(crate) fn reads_hang(&self) -> bool {
+        self.shared.slow_policy.lock().threshold_ms.is_some() && self.io().reader.is_stalled()
+    }
+
     /// See [`Leader::resign`]. Returns `false` unless this replica leads.
     pub(crate) fn resign(self: &Arc<Self>, successors: BTreeSet<NodeId>) -> bool {
         self.tell_leader(|leader| leader.resign(successors)).unwrap_or(false)

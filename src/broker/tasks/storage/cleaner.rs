@@ -40,8 +40,9 @@ use crate::{
         cluster::view::DynamicConfig,
         metadata::{OFFSETS_TOPIC, TRANSACTION_TOPIC},
     },
+    limits::stall::StallDetector,
     log::{Compact, CompactError, Compacted, Compaction, Damage, Dirtiness, LogConfig, LogError},
-    replication::{Partition, Partitions, StallDetector},
+    replication::{Partition, Partitions},
 };
 
 /// How soon changed settings are taken up.

@@ -4,7 +4,8 @@
 //! | Fault | The leader resigns if |
 //! |---|---|
 //! | Its disk is full | Every other ISR member has just reported that it is healthy and has space |
-//! | Its appends or reads hang | The same, and they are a quorum |
+//! | Its appends hang, or the creation of its log | The same, and they are a quorum |
+//! | Its reads hang | Some other ISR member has reported that. It stays in the ISR unless those are a quorum. |
 //! | It cannot connect to followers | A quorum remains only without it, and the controller still hears from them |
 //!
 //! So nodes that all have the same fault keep their leaderships, or pass them on only once. While a
@@ -74,7 +75,9 @@ impl Resignations {
                 had_space_at = Instant::now();
             }
             let is_full = had_space_at.elapsed() > FULL_HOLD;
-            let is_faulty = is_full || self.partitions.disk_holds_clients(APPEND_TIMEOUT);
+            let is_faulty = is_full
+                || self.partitions.disk_holds_clients(APPEND_TIMEOUT)
+                || self.partitions.has_overdue_replica();
             self.partitions.set_faulty_disk(is_faulty);
             if !is_faulty {
                 resigned.clear();
@@ -97,17 +100,20 @@ impl Resignations {
         resigned.retain(|id, (epoch, _)| {
             image.partition(*id).is_some_and(|p| p.leader_epoch == *epoch)
         });
-        let is_faulty = |id| {
+        let may_leave_isr = |id| {
             let replica = self.partitions.lookup(id);
             (is_full && self.partitions.is_full(id))
                 || replica.is_some_and(|replica| replica.hangs_beside_quorum(APPEND_TIMEOUT))
+                || self.partitions.is_overdue_beside_quorum(&image, id)
         };
-        let mut led: Vec<_> = image
+        let reads_hang = |id| self.partitions.lookup(id).is_some_and(|one| one.reads_hang());
+        let led: Vec<_> = image
             .partitions_of(self.node)
             .filter_map(|id| Some((id, image.partition(id)?)))
             .filter(|(_, one)| one.leader == Some(self.node) && one.isr.len() > 1)
             .filter(|(id, _)| {
-                resigned.get(id).is_none_or(|(_, is_last)| !is_last) && is_faulty(*id)
+                resigned.get(id).is_none_or(|(_, is_last)| !is_last)
+                    && (may_leave_isr(*id) || reads_hang(*id))
             })
             .collect();
         let others = |isr: &[NodeId]| -> BTreeSet<NodeId> {
@@ -117,26 +123,31 @@ impl Resignations {
         // A slow successor is better than a full leader, but not better than a hung one.
         let deadline = Instant::now() + PROBE_TIMEOUT;
         let faulty = self.cluster.faulty_replicas(peers, !is_full, deadline).await;
-        led.retain(|(id, one)| {
-            let is_healthy = |peer| faulty.get(&peer).is_some_and(|faulty| !faulty.contains(id));
-            others(&one.isr).into_iter().all(is_healthy) && is_faulty(*id)
-        });
-        if !led.is_empty() {
+        let mut count = 0;
+        for (id, one) in led {
+            let mut successors = others(&one.isr);
+            successors.retain(|peer| faulty.get(peer).is_some_and(|faulty| !faulty.contains(&id)));
+            let leaves_isr = successors.len() + 1 == one.isr.len() && may_leave_isr(id);
+            let has_successor = leaves_isr || !successors.is_empty() && reads_hang(id);
+            let replica = self.partitions.lookup(id).filter(|_| !resigned.contains_key(&id));
+            let is_requested =
+                has_successor && replica.is_some_and(|replica| replica.resign(successors));
+            // A log report needs neither a log, nor metadata level 6, nor the current partition epoch.
+            if leaves_isr && !is_requested {
+                self.partitions.resign(id);
+            }
+            if leaves_isr || is_requested {
+                resigned.insert(id, (one.leader_epoch, !is_requested));
+                count += 1;
+            }
+        }
+        if count > 0 {
             warn!(
-                partitions = led.len(),
+                partitions = count,
                 disk = if is_full { "full" } else { "unresponsive" },
                 "moving leaderships from a disk of this node to other replicas: check the disks, \
                  their free space and the kernel log (dmesg)"
             );
-        }
-        for (id, one) in led {
-            let replica = self.partitions.lookup(id).filter(|_| !resigned.contains_key(&id));
-            let is_requested = replica.is_some_and(|replica| replica.resign(others(&one.isr)));
-            // A log report needs neither a log, nor metadata level 6, nor the current partition epoch.
-            if !is_requested {
-                self.partitions.resign(id);
-            }
-            resigned.insert(id, (one.leader_epoch, !is_requested));
         }
     }
 

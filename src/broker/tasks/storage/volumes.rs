@@ -10,9 +10,10 @@ use parking_lot::Mutex;
 use tokio::{task::JoinSet, time};
 
 use crate::{
+    limits::stall::StallDetector,
     log::{Capacity, Dir},
     observability::{Registry, Render},
-    replication::{Partitions, StallDetector},
+    replication::Partitions,
 };
 
 /// The pause between two queries, and how long one may take.

@@ -19,7 +19,8 @@ use crate::{
         cluster::reports::log_offsets::{OffsetRanges, Position, Positions, Reported, Timestamps},
         metadata::MetadataImage,
     },
-    replication::{Partition, Partitions, StallDetector},
+    limits::stall::StallDetector,
+    replication::{Partition, Partitions},
 };
 
 /// How long a request waits for reads.

@@ -1,11 +1,52 @@
 //! Detects that a log directory has stopped completing jobs, so that a task which serves all
-//! directories can skip it.
+//! directories can skip it, and its leaders can resign.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use ottla_core::base::{Blocking, BlockingStopped};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
+
+/// The longest that a read of records takes on a working disk, with its wait for a thread.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a request waits for a read. By then the disk's leaders have resigned, so the client's
+/// next request finds another replica.
+// Differs from Kafka: there, a fetch waits for the disk without a limit.
+pub(crate) const READ_WAIT_MAX: Duration = READ_TIMEOUT.saturating_add(Duration::from_secs(1));
+
+/// The same once a read hangs, when the client may need the response to learn of the new leader.
+const STALLED_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The threads that read a log directory's records for clients and followers.
+#[derive(Debug)]
+pub(crate) struct RecordReader {
+    pub(crate) threads: Blocking,
+    stalls: StallDetector,
+}
+
+impl RecordReader {
+    pub(crate) fn new(threads: Blocking) -> Self {
+        Self { threads, stalls: StallDetector::new(READ_TIMEOUT) }
+    }
+
+    /// Whether a read hangs. The leaders in this directory then resign.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.stalls.is_stalled()
+    }
+
+    /// How long a fetch that can respond without its records waits for them.
+    pub(crate) fn wait_max(&self) -> Duration {
+        if self.is_stalled() { STALLED_WAIT_MAX } else { READ_WAIT_MAX }
+    }
+
+    /// Runs `job` and waits for it without a limit.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, BlockingStopped> {
+        self.stalls.run(&self.threads, job).await
+    }
+}
 
 /// Tracks the jobs that run through it. Clones share them.
 #[derive(Debug, Clone)]
