@@ -42,6 +42,8 @@ pub(crate) const BROKER: &[(&str, &[Rule])] = &[
         ("budget", "base protocol security config"),
         // Token buckets that turn a client's usage into a delay.
         ("quota", "security config"),
+        // Notices that a disk's jobs hang, and limits the wait for them.
+        ("stall", "base"),
     ]),
     ("log", &[
         // `Dir` trait, segments, indexes, producer state, epochs, the journal, recovery,
@@ -68,7 +70,7 @@ pub(crate) const BROKER: &[(&str, &[Rule])] = &[
     ]),
     ("access", &[
         // Listeners, TLS, connections, limits, response writing.
-        ("net", "base protocol security tls service config"),
+        ("net", "base protocol security tls service config stall"),
         // Audit events: filtering, folding, rate limits, encoding.
         ("audit", "base security config metadata"),
         // The server side of the SASL mechanisms, password checks.
@@ -105,8 +107,8 @@ pub(crate) const BROKER: &[(&str, &[Rule])] = &[
     ("replication", &[
         // Leader and follower cores, replica streams, appends, flushes, delayed requests, replica
         // manager.
-        ("replication", "base protocol service link config handoff log transport metadata \
-            coordinator tier tier_reader"),
+        ("replication", "base protocol service link config handoff stall log transport \
+            metadata coordinator tier tier_reader"),
     ]),
     ("channels", &[
         // Routes partition registrations to transaction coordinators, and markers to partition
@@ -118,20 +120,20 @@ pub(crate) const BROKER: &[(&str, &[Rule])] = &[
         ("share_channel", "base protocol security config budget metadata quorum controller \
             cluster coordinator share replication"),
         // Delivers records to share groups: sessions, waiting fetches, reads and state writes.
-        ("share_leader", "base protocol service config budget log metadata cluster share \
-            observability replication share_channel"),
+        ("share_leader", "base protocol service config budget stall log metadata cluster \
+            share observability replication share_channel"),
     ]),
     ("api", &[
         // The request pipeline, the API table and the handlers.
-        ("api", "base protocol security service link config handoff budget quota log metadata \
-            quorum controller cluster net audit auth coordinator share group \
+        ("api", "base protocol security service link config handoff budget quota stall log \
+            metadata quorum controller cluster net audit auth coordinator share group \
             transaction observability telemetry bucket tier tier_reader backup \
             replication txn_channel share_channel share_leader"),
     ]),
     ("tasks", &[
         // Background tasks: registration and heartbeats, listener changes, applying metadata, log
         // maintenance, scrub, repair, metrics collection.
-        ("tasks", "base protocol security tls service config budget log transport \
+        ("tasks", "base protocol security tls service config budget stall log transport \
             metadata quorum controller cluster net audit coordinator group \
             observability bucket tier replication txn_channel share_channel"),
         // Drives uploads, eviction and the purge of deleted topics.

@@ -20,7 +20,7 @@ use bytes::{Buf, Bytes};
 use ottla_core::base::{Blocking, BlockingStopped};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt},
-    time::{Instant, timeout, timeout_at},
+    time::{Instant, timeout_at},
 };
 
 use super::{
@@ -29,7 +29,7 @@ use super::{
     handler::{Part, RecordSource, Response},
     stream::Outgoing,
 };
-use crate::limits::stall::{READ_WAIT_MAX, RecordReader};
+use crate::limits::stall::RecordReader;
 
 /// How much of a response is kept for a slow client when buffers are scarce.
 const PROBE_BYTES: usize = 4 << 10;
@@ -250,9 +250,7 @@ async fn read_cold(
             Ok(buffer)
         };
         let read = match readers.iter().find(|reader| std::ptr::eq(&reader.threads, threads)) {
-            Some(reader) => {
-                timeout(READ_WAIT_MAX, reader.run(read)).await.map_err(|_| WriteError::DiskHangs)?
-            }
+            Some(reader) => reader.run_in_time(read).await.ok_or(WriteError::DiskHangs)?,
             None => threads.run(read).await,
         };
         buffer = read?.map_err(WriteError::Records)?;
@@ -381,7 +379,7 @@ mod tests {
     use tokio::io::{BufWriter, duplex};
 
     use super::*;
-    use crate::access::net::stream::split;
+    use crate::{access::net::stream::split, limits::stall::READ_WAIT_MAX};
 
     #[tokio::test(start_paused = true)]
     async fn a_response_that_stays_in_the_stream_buffer_times_out() {

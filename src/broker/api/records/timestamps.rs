@@ -91,7 +91,7 @@ async fn on_read_threads<T: Send + 'static>(
     job: impl FnOnce(&Partition) -> Result<T, WireError> + Send + 'static,
 ) -> Result<T, WireError> {
     let searched = Arc::clone(partition);
-    let outcome = partition.io().reader.run(move || job(&searched)).await;
+    let outcome = partition.io().read.run(move || job(&searched)).await;
     outcome.map_err(|_| WireError::from(ResponseError::NotLeaderOrFollower))?
 }
 

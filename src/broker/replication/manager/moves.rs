@@ -4,12 +4,18 @@
 //! [`log::swap`]. The controller is told afterwards; what the old directory has left is kept until
 //! the image says that the replica is in the new one, so that a crash never brings the old one back.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use ottla_core::base::{BlockingStopped, PartitionIndex, TopicPartition};
 use parking_lot::{Mutex, RwLock};
+use tokio::time::{Instant, timeout_at};
 use tracing::{error, info, warn};
 
+use super::overdue::name_of;
 use crate::{
     control::metadata::MetadataImage,
     log::{self, CopyError, CopyTurn, Log, LogConfig, LogDirectory, SwapError},
@@ -238,8 +244,17 @@ impl Partitions {
 
     async fn give_up_move(&self, one: &Arc<Move>, why: &str) -> Result<(), BlockingStopped> {
         let _busy = one.busy.lock().await;
+        match self.abort_move(one, why) {
+            Some(remove) => self.io_of(&one.to).background.run(remove).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the job that removes the future replica, unless the move has ended. The caller holds
+    /// the move's `busy` lock.
+    fn abort_move(&self, one: &Arc<Move>, why: &str) -> Option<impl FnOnce() + Send + use<>> {
         if !self.moves.forget(one) {
-            return Ok(());
+            return None;
         }
         let (to, future) = (Arc::clone(&one.to), Arc::clone(&one.future));
         info!(
@@ -248,24 +263,32 @@ impl Partitions {
             why,
             "aborted a log directory move"
         );
-        let pool = &self.io_of(&one.to).background;
-        if let Err(error) = pool.run(move || to.drop_future(&future)).await? {
-            warn!(%error, "cannot remove the future replica of an aborted move");
-        }
-        Ok(())
+        Some(move || {
+            if let Err(error) = to.drop_future(&future) {
+                warn!(%error, "cannot remove the future replica of an aborted move");
+            }
+        })
     }
 
-    /// Gives up the moves of replicas that are not this node's any more.
-    pub(in crate::replication) async fn give_up_moves(
+    /// Aborts the moves of replicas that have left this node. Returns those whose step in progress
+    /// takes longer than `wait`.
+    pub(super) async fn give_up_moves(
         &self,
-        is_gone: impl Fn(&TopicPartition) -> bool,
-    ) -> Result<(), BlockingStopped> {
-        for one in self.moves() {
-            if is_gone(&one.partition.id()) {
-                self.give_up_move(&one, "the replica is no longer assigned to this node").await?;
+        gone: &BTreeSet<TopicPartition>,
+        wait: Duration,
+    ) -> Result<BTreeSet<TopicPartition>, BlockingStopped> {
+        let (deadline, mut moving) = (Instant::now() + wait, BTreeSet::new());
+        for one in self.moves().iter().filter(|one| gone.contains(&one.partition.id())) {
+            let Ok(_busy) = timeout_at(deadline, one.busy.lock()).await else {
+                moving.insert(one.partition.id());
+                continue;
+            };
+            let why = "the replica is no longer assigned to this node";
+            if let Some(remove) = self.abort_move(one, why) {
+                self.remove_logs(&one.to, [name_of(&one.partition)].into(), remove).await?;
             }
         }
-        Ok(())
+        Ok(moving)
     }
 
     /// Takes the next step of a move.
@@ -445,7 +468,6 @@ impl Partitions {
             return Ok(());
         }
         let node = self.config.node.node_id;
-        let mut gone = Vec::new();
         for id in ids {
             let said = image.partition(*id).and_then(|partition| partition.directory(node));
             let Some(partition) = self.lookup(*id) else { continue };
@@ -453,18 +475,20 @@ impl Partitions {
                 continue;
             }
             let topic = partition.topic();
-            if self.overdue.uses_name(&(Arc::clone(topic), id.partition)) {
+            if self.overdue.uses_name(&name_of(&partition)) {
                 continue;
             }
             // Where it is noted as moved before its copy has taken over, it is in use.
             let elsewhere = left.iter().filter(|one| {
                 one.has_moved(topic, id.partition) && one.meta().map(|it| it.directory_id) != said
             });
-            gone.extend(
-                elsewhere.map(|one| (Arc::clone(one), format!("{topic}-{}", id.partition))),
-            );
+            for directory in elsewhere {
+                let (own, name) = (Arc::clone(directory), format!("{topic}-{}", id.partition));
+                let remove = move || remove_left(&own, &name);
+                self.remove_logs(directory, [name_of(&partition)].into(), remove).await?;
+            }
         }
-        self.remove_moved(gone).await
+        Ok(())
     }
 
     /// Lets go of what lies in directories that replicas have left which are not this node's any
@@ -499,14 +523,9 @@ impl Partitions {
             let here = gone.iter().filter(|(one, _)| Arc::ptr_eq(one, directory));
             let names: Vec<String> = here.map(|(_, name)| name.clone()).collect();
             if !names.is_empty() {
-                let logs = names.iter().filter_map(|name| split(name));
-                let logs = logs.map(|(topic, index)| (topic.into(), index)).collect();
-                let own = Arc::clone(directory);
-                let remove = move || {
-                    names.iter().for_each(|name| remove_left(&own, name));
-                    Vec::new()
-                };
-                self.change_logs(directory, logs, remove).await?;
+                let (pool, directory) = (&self.io_of(directory).background, Arc::clone(directory));
+                pool.run(move || names.iter().for_each(|name| remove_left(&directory, name)))
+                    .await?;
             }
         }
         Ok(())

@@ -20,20 +20,24 @@ use tracing::warn;
 use super::reconcile::Creation;
 use crate::{
     log::{DiskId, LogDirectory},
-    replication::Partitions,
+    replication::{Partition, Partitions},
 };
 
 /// Several times what a working disk needs for one job's logs.
-const WAIT_MAX: Duration = Duration::from_secs(3);
-/// The wait while a job of another directory is overdue, because both may be on the same device.
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(3);
+/// The wait while other work is postponed already, because its disk may be this one.
 const FURTHER_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The topic and partition of a log.
 pub(super) type LogName = (Arc<str>, PartitionIndex);
 
-/// The overdue jobs of all log directories.
+/// The overdue work of all log directories.
 #[derive(Default)]
-pub(super) struct Overdue(Mutex<Vec<Job>>);
+pub(super) struct Overdue {
+    jobs: Mutex<Vec<Job>>,
+    /// The replicas whose deletion waits for a step of their move between directories.
+    pub(super) moving: Mutex<Vec<Arc<Partition>>>,
+}
 
 struct Job {
     directory: DiskId,
@@ -43,15 +47,16 @@ struct Job {
 
 impl Overdue {
     pub(super) fn is_empty(&self) -> bool {
-        self.0.lock().is_empty()
+        self.jobs.lock().is_empty() && self.moving.lock().is_empty()
     }
 
     pub(super) fn uses_directory(&self, directory: &LogDirectory) -> bool {
-        self.0.lock().iter().any(|job| job.directory == directory.disk_id())
+        self.jobs.lock().iter().any(|job| job.directory == directory.disk_id())
     }
 
     pub(super) fn uses_name(&self, name: &LogName) -> bool {
-        self.0.lock().iter().any(|job| job.names.contains(name))
+        self.jobs.lock().iter().any(|job| job.names.contains(name))
+            || self.moving.lock().iter().any(|replica| name_of(replica) == *name)
     }
 }
 
@@ -69,7 +74,7 @@ impl Partitions {
         if self.is_starting() || Planted::of_process(&[((), "metadata-waits-for-disk")]).is(()) {
             return outcome.await.map(Some);
         }
-        let wait = if self.overdue.is_empty() {
+        let wait = if !self.has_postponed() {
             WAIT_MAX
         } else if self.overdue.uses_directory(directory) {
             Duration::ZERO
@@ -86,41 +91,57 @@ impl Partitions {
                  this lasts, check the disk and the kernel log (dmesg)"
             );
         }
-        self.overdue.0.lock().push(Job { directory: directory.disk_id(), names, outcome });
+        self.overdue.jobs.lock().push(Job { directory: directory.disk_id(), names, outcome });
         Ok(None)
     }
 
-    /// Removes the overdue jobs that have finished. Returns the logs that they have created for
-    /// replicas that this node still has.
+    /// [`Self::change_logs`] for a job that creates none.
+    pub(super) async fn remove_logs(
+        &self,
+        directory: &LogDirectory,
+        names: BTreeSet<LogName>,
+        remove: impl FnOnce() + Send + 'static,
+    ) -> Result<(), BlockingStopped> {
+        let job = move || {
+            remove();
+            Vec::new()
+        };
+        self.change_logs(directory, names, job).await.map(drop)
+    }
+
+    /// Removes the overdue jobs that have finished. Returns their outcomes for the replicas
+    /// that this node still has.
     pub(super) async fn finish_overdue(&self) -> Result<Vec<Creation>, BlockingStopped> {
         let (mut finished, mut created) = (Vec::new(), Vec::new());
-        self.overdue.0.lock().retain_mut(|job| {
-            let Some(outcome) = (&mut job.outcome).now_or_never() else { return true };
+        self.overdue.jobs.lock().retain_mut(|job| {
+            let Some(outcome) = (&mut job.outcome).now_or_never() else {
+                // It may never return from a directory that has failed, and can change nothing there.
+                return self.working_directories().any(|one| one.disk_id() == job.directory);
+            };
             finished.push((job.directory, outcome));
             false
         });
         for (disk, outcome) in finished {
             let mut abandoned = BTreeSet::new();
-            // A creation that has failed is repeated, and then reports its error.
-            for (log, replica) in outcome?.into_iter().filter(|(log, _)| log.is_ok()) {
+            for (log, replica) in outcome? {
                 if self.is_postponed(replica.id) {
                     created.push((log, replica));
-                } else {
+                } else if log.is_ok() {
                     abandoned.insert(replica.name());
                 }
             }
             let directory = self.directories().iter().find(|one| one.disk_id() == disk);
             if let Some(directory) = directory.filter(|_| !abandoned.is_empty()) {
                 let (own, names) = (Arc::clone(directory), abandoned.clone());
-                let delete = move || {
-                    delete_named(&own, &names);
-                    Vec::new()
-                };
-                self.change_logs(directory, abandoned, delete).await?;
+                self.remove_logs(directory, abandoned, move || delete_named(&own, &names)).await?;
             }
         }
         Ok(created)
     }
+}
+
+pub(super) fn name_of(partition: &Partition) -> LogName {
+    (Arc::clone(partition.topic()), partition.id().partition)
 }
 
 /// Blocks.

@@ -7,6 +7,7 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
+    time::Duration,
 };
 
 use futures::{StreamExt, future::join_all, stream};
@@ -22,7 +23,7 @@ use super::{
     directories::{PendingLogs, PlaceError},
     found::FoundLog,
     moves::remove_left,
-    overdue::{LogName, delete_named},
+    overdue::{LogName, WAIT_MAX, delete_named, name_of},
     topic_configs::TopicConfigs,
 };
 use crate::{
@@ -164,6 +165,8 @@ impl Partitions {
     pub(crate) async fn create_postponed(&self, image: &MetadataImage) -> Result<(), OpenError> {
         let configs = TopicConfigs::new(&self.config.node, image);
         let ids: Vec<_> = self.postponed.lock().keys().copied().collect();
+        let moving = std::mem::take(&mut *self.overdue.moving.lock());
+        self.delete_replicas(moving, Duration::ZERO).await?;
         for creation in self.finish_overdue().await? {
             self.handle_created(&configs, creation);
         }
@@ -288,12 +291,17 @@ impl Partitions {
             let is_only = *registered.replicas == [node] && self.has_lost(image, directory);
             let (topic, config) = (Arc::clone(&topic.name), configs.log(&topic.name));
             if self.overdue.uses_name(&(Arc::clone(&topic), id.partition)) {
-                self.postponed.lock().insert(id, Obstacle::SlowDisk);
+                self.postpone_for_slow_disk(id);
                 continue;
             }
             let directory = match self.place(id, &topic, directory, &mut pending) {
+                Ok(directory) if directory.failure().is_some() && self.is_postponed(id) => {
+                    let location = directory.location();
+                    self.mark_offline(id, &topic, &PlaceError::Hidden { location });
+                    continue;
+                }
                 Ok(directory) if self.overdue.uses_directory(&directory) => {
-                    self.postponed.lock().insert(id, Obstacle::SlowDisk);
+                    self.postpone_for_slow_disk(id);
                     continue;
                 }
                 Ok(directory) => directory,
@@ -330,7 +338,7 @@ impl Partitions {
                 }
                 let created = self.change_logs(&target, names, job).await?;
                 if created.is_none() {
-                    self.postponed.lock().extend(ids.iter().map(|id| (*id, Obstacle::SlowDisk)));
+                    ids.into_iter().for_each(|id| self.postpone_for_slow_disk(id));
                 }
                 Ok(created.unwrap_or_default())
             });
@@ -339,6 +347,11 @@ impl Partitions {
             created?.into_iter().for_each(|creation| self.handle_created(configs, creation));
         }
         Ok(())
+    }
+
+    /// A disk that was full at the last attempt still counts as full.
+    fn postpone_for_slow_disk(&self, id: TopicPartition) {
+        self.postponed.lock().entry(id).or_insert(Obstacle::SlowDisk);
     }
 
     fn handle_created(&self, configs: &TopicConfigs<'_>, (log, replica): Creation) {
@@ -437,13 +450,22 @@ impl Partitions {
             misplaced.retain(|id, _| !is_gone(id));
             false
         });
+        self.delete_replicas(gone, WAIT_MAX).await
+    }
+
+    /// Waits up to `move_wait` for the steps of their moves between directories.
+    async fn delete_replicas(
+        &self,
+        mut gone: Vec<Arc<Partition>>,
+        move_wait: Duration,
+    ) -> Result<(), OpenError> {
         if gone.is_empty() {
             return Ok(());
         }
-        self.give_up_moves(&is_gone).await?;
-        for partition in &gone {
-            partition.rest();
-        }
+        let ids = gone.iter().map(|replica| replica.id()).collect();
+        let moving = self.give_up_moves(&ids, move_wait).await?;
+        gone.iter().for_each(|replica| replica.rest());
+        self.overdue.moving.lock().extend(gone.extract_if(.., |one| moving.contains(&one.id())));
         // A directory that has none of their files is not waited for.
         let mut deletions = Vec::new();
         for directory in self.directories() {
@@ -454,13 +476,12 @@ impl Partitions {
             let gone: Vec<_> = gone.iter().filter(has_files).cloned().collect();
             if !gone.is_empty() {
                 let (names, own) = (gone.iter().map(|one| name_of(one)), Arc::clone(directory));
-                deletions.push(self.change_logs(directory, names.collect(), move || {
-                    delete_logs(&own, &gone);
-                    Vec::new()
-                }));
+                let names = names.collect();
+                deletions
+                    .push(self.remove_logs(directory, names, move || delete_logs(&own, &gone)));
             }
         }
-        Ok(join_all(deletions).await.into_iter().try_for_each(|deleted| deleted.map(drop))?)
+        Ok(join_all(deletions).await.into_iter().collect::<Result<(), _>>()?)
     }
 
     fn apply_configs(
@@ -563,8 +584,4 @@ fn delete_logs(directory: &LogDirectory, gone: &[Arc<Partition>]) {
         }
     }
     delete_named(directory, &held);
-}
-
-fn name_of(partition: &Partition) -> LogName {
-    (Arc::clone(partition.topic()), partition.id().partition)
 }

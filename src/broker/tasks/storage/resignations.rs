@@ -89,7 +89,7 @@ impl Resignations {
         }
     }
 
-    /// Resigns at most twice per leader epoch, because the disk can keep this node's metadata stale.
+    /// Leaves an ISR at most twice per leader epoch, because the disk can keep this node's metadata stale.
     /// `resigned` has the epoch, and whether the last attempt has been made.
     async fn leave_disks(
         &self,
@@ -129,7 +129,8 @@ impl Resignations {
             successors.retain(|peer| faulty.get(peer).is_some_and(|faulty| !faulty.contains(&id)));
             let leaves_isr = successors.len() + 1 == one.isr.len() && may_leave_isr(id);
             let has_successor = leaves_isr || !successors.is_empty() && reads_hang(id);
-            let replica = self.partitions.lookup(id).filter(|_| !resigned.contains_key(&id));
+            let is_last = leaves_isr && resigned.contains_key(&id);
+            let replica = self.partitions.lookup(id).filter(|_| !is_last);
             let is_requested =
                 has_successor && replica.is_some_and(|replica| replica.resign(successors));
             // A log report needs neither a log, nor metadata level 6, nor the current partition epoch.

@@ -126,3 +126,23 @@ async fn a_move_that_meets_damage_waits_for_the_repair() {
     assert!(matches!(partitions.step(&one).await, Ok(Stepped::Ended)));
     assert_eq!(dirs[1].backup().content(path), Some(&*intact));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_step_that_hangs_delays_only_the_deletion_of_its_replica() {
+    for finishes_move in [false, true] {
+        let (_dirs, partitions, one) = about_to_end().await;
+        let (busy, without) = (one.busy.lock().await, image(AT.topic, 0));
+        partitions.reconcile(&without).await.unwrap();
+        partitions.create_postponed(&without).await.unwrap();
+        assert!(partitions.all().is_empty() && partitions.has_postponed());
+
+        drop(busy);
+        if finishes_move {
+            assert!(matches!(partitions.step(&one).await, Ok(Stepped::Ended)));
+        }
+        partitions.create_postponed(&without).await.unwrap();
+        assert!(partitions.moves().is_empty() && !partitions.has_postponed());
+        let is_empty = |one: &Arc<LogDirectory>| one.logs().is_empty() && one.moved().is_empty();
+        assert!(partitions.directories().iter().all(is_empty));
+    }
+}

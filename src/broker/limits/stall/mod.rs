@@ -5,17 +5,20 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use ottla_core::base::{Blocking, BlockingStopped};
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The longest that a read of records takes on a working disk, with its wait for a thread.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a request waits for a read. By then the disk's leaders have resigned, so the client's
-/// next request finds another replica.
+/// How long a request waits for a read. The extra second usually lets the disk's leaders resign, so
+/// that the client's next request finds another replica.
 // Differs from Kafka: there, a fetch waits for the disk without a limit.
 pub(crate) const READ_WAIT_MAX: Duration = READ_TIMEOUT.saturating_add(Duration::from_secs(1));
 
 /// The same once a read hangs, when the client may need the response to learn of the new leader.
 const STALLED_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// Each read that waits behind a hung one may hold a response buffer.
+const STALLED_READS_MAX: usize = 16;
 
 /// The threads that read a log directory's records for clients and followers.
 #[derive(Debug)]
@@ -32,6 +35,19 @@ impl RecordReader {
     /// Whether a read hangs. The leaders in this directory then resign.
     pub(crate) fn is_stalled(&self) -> bool {
         self.stalls.is_stalled()
+    }
+
+    /// Like [`Self::run`], for a response that has started. Returns `None` if the disk hangs.
+    pub(crate) async fn run_in_time<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<Result<T, BlockingStopped>> {
+        if self.is_stalled() && self.stalls.jobs.lock().unfinished.len() >= STALLED_READS_MAX {
+            // The client would otherwise reconnect in a loop.
+            sleep(STALLED_WAIT_MAX).await;
+            return None;
+        }
+        timeout(READ_WAIT_MAX, self.run(job)).await.ok()
     }
 
     /// How long a fetch that can respond without its records waits for them.
@@ -118,9 +134,19 @@ impl StallDetector {
 #[cfg(test)]
 mod tests {
     use ottla_core::base::FurtherDelay;
-    use tokio::time::sleep;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn responses_queue_few_reads_behind_one_that_hangs() {
+        let delay = FurtherDelay::default();
+        delay.set(Duration::from_secs(3_600));
+        let reader = RecordReader::new(Blocking::slowed(1, Duration::ZERO, delay));
+        for _ in 0..2 * STALLED_READS_MAX {
+            assert_eq!(reader.run_in_time(|| ()).await, None);
+        }
+        assert_eq!(reader.stalls.jobs.lock().unfinished.len(), STALLED_READS_MAX);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_stalled_directory_is_waited_for_once_and_used_again_when_it_recovers() {
