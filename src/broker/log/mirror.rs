@@ -126,7 +126,7 @@ impl Log {
         let is_evicted = |offset| self.before_evicted(offset) < offset;
         match open.filter(|open| open.offset <= offset && is_evicted(open.offset)) {
             Some(open) => {
-                let (_cutting, _writer) = (self.cutting.lock(), self.writer.lock());
+                let (_files, _appender) = (self.lock_files(), self.appender());
                 self.check_open()?;
                 self.truncate_history(open.offset, Some(open.producers), false)?;
             }
@@ -154,7 +154,7 @@ impl Log {
         if former == epochs {
             return Ok(());
         }
-        let (_cutting, _writer) = (self.cutting.lock(), self.writer.lock());
+        let (_files, _appender) = (self.lock_files(), self.appender());
         self.check_open()?;
         let _critical = self.disk.critical()?;
         let has_moved = former.mirrored_below != epochs.mirrored_below;
@@ -167,7 +167,7 @@ impl Log {
             self.forget_local_producers()?;
         }
         // A concurrent flush would write the former epochs to the manifest.
-        let flushing = self.flushing.lock();
+        let flusher = self.flusher();
         if self.keeps_manifest() {
             let changed = || Manifest { mirror: epochs, ..self.describe(false) };
             self.manifest.write(&self.disk, &self.name, changed)?;
@@ -175,7 +175,7 @@ impl Log {
         self.disk.replace(&format!("{}/{MIRROR}", self.name), epochs.encode().as_bytes())?;
         let mut state = self.state.write();
         (state.mirror, state.opened_clean_at) = (epochs, None);
-        drop(flushing);
+        drop(flusher);
         if !needs_replay {
             return Ok(());
         }

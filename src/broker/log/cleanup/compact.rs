@@ -153,9 +153,9 @@ impl Log {
         if !is_needed() {
             return Ok(());
         }
-        let _writer = self.writer.lock();
+        let appender = self.appender();
         self.check_open()?;
-        if is_needed() { self.roll(self.log_end_offset(), now_ms) } else { Ok(()) }
+        if is_needed() { appender.roll(self.log_end_offset(), now_ms) } else { Ok(()) }
     }
 
     pub(crate) fn clean_to(&self) -> Offset {

@@ -281,7 +281,7 @@ impl Compaction {
         // The batches that are left may not say where an epoch began.
         log.checkpoint_epochs()?;
         let aborted = {
-            let _cutting = log.cutting.lock();
+            let _files = log.lock_files();
             log.check_open()?;
             log.aborted_transactions(log.local_start_offset(), plan.end)?
         };
@@ -468,7 +468,7 @@ impl Compaction {
         files: [Arc<dyn File>; 4],
     ) -> Result<bool, LogError> {
         let log = Arc::clone(self.log());
-        let _cutting = log.cutting.lock();
+        let _files = log.lock_files();
         log.check_open()?;
         let base = fresh.base;
         // One that was cut may have grown again since: the newest record of a key may be another.
@@ -484,7 +484,7 @@ impl Compaction {
     /// Everything below `end` is clean on disk.
     fn finish(&mut self, end: Offset) -> Result<Step, LogError> {
         let log = Arc::clone(self.log());
-        let _cutting = log.cutting.lock();
+        let _files = log.lock_files();
         log.check_open()?;
         if !self.was_cut() {
             log.disk.raise_cleaner_point(&log.name, end)?;
@@ -539,7 +539,7 @@ impl Group {
 
 impl Source {
     fn open(log: &Log, segment: &Arc<Segment>) -> Result<Self, LogError> {
-        let _cutting = log.cutting.lock();
+        let _files = log.lock_files();
         log.check_open()?;
         Ok(Self { scan: log.verified_scan(segment)?, path: segment.path(Kind::Log).into() })
     }

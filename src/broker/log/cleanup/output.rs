@@ -50,7 +50,7 @@ impl Output {
         suffix: &str,
     ) -> Result<Option<Self>, LogError> {
         // Its names may be those of a successor's output by now.
-        let _cutting = log.cutting.lock();
+        let _files = log.lock_files();
         log.check_open()?;
         let mut files = Vec::with_capacity(4);
         for cleaned in paths(log, base, suffix) {
@@ -151,12 +151,12 @@ fn paths(log: &Log, base: Offset, suffix: &str) -> [String; 4] {
 
 /// Removes the files of an output that nobody needs.
 pub(in crate::log) fn remove_cleaned(log: &Log, base: Offset) -> Result<(), LogError> {
-    let _cutting = log.cutting.lock();
+    let _files = log.lock_files();
     log.check_open()?;
     remove_cleaned_held(log, base)
 }
 
-/// [`remove_cleaned`] for whoever holds `cutting`, of a log that is open.
+/// [`remove_cleaned`] for whoever holds the files' lock, of a log that is open.
 pub(in crate::log) fn remove_cleaned_held(log: &Log, base: Offset) -> Result<(), LogError> {
     for cleaned in paths(log, base, CLEANED) {
         log.disk.run(Operation::Remove, &cleaned, |dir| dir.remove_file(&cleaned))?;

@@ -28,7 +28,7 @@ pub(in crate::log) const PATCH: &str = ".patch";
 
 impl Log {
     /// Puts `fresh`, whose synced files end in `suffix`, in the place of the closed segments at `old`.
-    /// Raises the generation by one. The caller holds `cutting`.
+    /// Raises the generation by one. The caller holds the files' lock.
     pub(in crate::log) fn swap_segments(
         &self,
         old: Range<usize>,
@@ -41,7 +41,7 @@ impl Log {
         fresh.pin(files);
         let fresh = Arc::new(fresh);
         let old: Vec<_> = {
-            let _writer = self.writer.lock();
+            let _appender = self.appender();
             let mut state = self.state.write();
             state.generation += 1;
             state.segments.splice(old, [Arc::clone(&fresh)]).collect()

@@ -138,7 +138,7 @@ impl Log {
 
     /// Takes over what a copy of the records does not bring along.
     fn adopt(&self, from: &Self) {
-        let _writer = self.writer.lock();
+        let _appender = self.appender();
         let mut state = self.state.write();
         let source = from.state.read();
         state.adopt_log_start(source.log_start_offset);

@@ -11,7 +11,7 @@ use std::{
     fmt, io,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
 };
 
@@ -42,8 +42,6 @@ use crate::log::{
 /// Up to this many files are synced one by one. For more, a sync of the whole volume is faster,
 /// although it also writes unrelated data.
 pub(in crate::log) const SYNCED_EACH: usize = 100;
-/// The same on a disk that is short of operations.
-const SYNCED_EACH_WHEN_SAVING: usize = 16;
 
 type OnOffline = Box<dyn Fn(&LogError) + Send + Sync>;
 type OnDamage = Arc<dyn Fn(&str) + Send + Sync>;
@@ -71,7 +69,8 @@ pub(crate) struct Disk {
     pub(in crate::log) journal: Journal,
     pub(in crate::log) buffering: Buffering,
     volume_sync: Mutex<()>,
-    pub(in crate::log) saves_operations: AtomicBool,
+    /// [`SYNCED_EACH`], or less while the disk is short of operations.
+    pub(in crate::log) synced_each_max: AtomicUsize,
     pub(crate) recovery_points: Checkpoint,
     pub(crate) cleaner_points: Checkpoint,
     pub(crate) log_starts: Checkpoint,
@@ -137,7 +136,7 @@ impl Disk {
             journal: Journal::default(),
             buffering: Buffering::default(),
             volume_sync: Mutex::default(),
-            saves_operations: AtomicBool::new(false),
+            synced_each_max: AtomicUsize::new(SYNCED_EACH),
             recovery_points: Checkpoint::new(RECOVERY_POINTS),
             cleaner_points: Checkpoint::new(CLEANER),
             log_starts: Checkpoint::new(LOG_STARTS),
@@ -318,9 +317,7 @@ impl Disk {
 
     /// Whether [`Self::sync_together`] syncs this many files. Does no I/O.
     pub(in crate::log) fn syncs_together(&self, files: usize) -> bool {
-        let saves = self.saves_operations.load(Ordering::Relaxed);
-        let each_max = if saves { SYNCED_EACH_WHEN_SAVING } else { SYNCED_EACH };
-        files > each_max && self.dir.has_reliable_sync_all()
+        files > self.synced_each_max.load(Ordering::Relaxed) && self.dir.has_reliable_sync_all()
     }
 
     /// Syncs the whole volume if that is safe, and faster than syncing `files` files. Returns whether

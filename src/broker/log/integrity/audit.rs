@@ -113,7 +113,7 @@ impl Audit {
             return Ok(());
         }
         self.catch_up(log)?;
-        let writer = log.writer.try_lock_for(WRITER_WAIT);
+        let writer = log.try_appender(WRITER_WAIT);
         let writer = writer.ok_or_else(|| LogError::Closed(Arc::clone(&log.name)))?;
         self.catch_up(log)?;
         let is_usable = |it: &AbortReplay| self.knows_open_transactions || !it.has_abort_markers();

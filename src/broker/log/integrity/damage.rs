@@ -124,7 +124,7 @@ impl Log {
         &self,
         change: impl FnOnce(Option<LostTail>) -> Option<LostTail>,
     ) -> Result<(), LogError> {
-        let _flushing = self.flushing.lock();
+        let _flusher = self.flusher();
         self.check_open()?;
         let lost_tail = change(self.lost_tail());
         let _critical =

@@ -69,7 +69,7 @@ impl<T> Stored<T> {
 impl Log {
     /// Compares the log's small files with its state, and rewrites those that are wrong. Blocks.
     pub(crate) fn scrub_files(&self) -> Result<(), LogError> {
-        let _cutting = self.cutting.lock();
+        let _files = self.lock_files();
         self.check_open()?;
         self.scrub_snapshots()?;
         let (topic_id, mirror) = (self.topic_id(), self.mirror_epochs());
@@ -80,7 +80,7 @@ impl Log {
         if mirror != MirrorEpochs::NONE {
             self.scrub_file(MIRROR, MirrorEpochs::decode, &mirror, &mirror.encode())?;
         }
-        let _flushing = self.flushing.lock();
+        let _flusher = self.flusher();
         let epochs = self.epochs_with_records();
         let is_due = self.has_new_epochs() || self.epochs_dirty.load(Ordering::Acquire);
         if !is_due && epochs.latest().is_some() {

@@ -105,9 +105,9 @@ impl LogDirectory {
     pub(crate) fn save_producer_owners(&self) {
         self.disk.has_unsaved_owners.swap(false, Ordering::AcqRel);
         for log in self.logs() {
-            match log.cutting.try_lock() {
+            match log.try_lock_files(std::time::Duration::ZERO) {
                 // The log was closed, or the directory has logged its failure.
-                Some(_cutting) => drop(log.save_producer_owners()),
+                Some(_files) => drop(log.save_producer_owners()),
                 None => self.disk.has_unsaved_owners.store(true, Ordering::Release),
             }
         }
@@ -115,7 +115,7 @@ impl LogDirectory {
 }
 
 impl Log {
-    /// The caller holds `cutting`. If the disk is full, a later call writes the file.
+    /// The caller holds the files' lock. If the disk is full, a later call writes the file.
     pub(in crate::log) fn save_producer_owners(&self) -> Result<(), LogError> {
         self.check_open()?;
         let update = self.producer_charges.lock().take_update(&self.disk);

@@ -47,7 +47,7 @@ pub(in crate::log) struct Replay<'a> {
 }
 
 impl Log {
-    /// The caller holds `cutting`.
+    /// The caller holds the files' lock.
     pub(in crate::log) fn replay(&self, snapshots: Vec<Offset>) -> Replay<'_> {
         let state = self.state.read();
         Replay {
@@ -61,7 +61,7 @@ impl Log {
         }
     }
 
-    /// Sets the producer state to that of the log's end. The caller holds `cutting` and `writer`.
+    /// Sets the producer state to that of the log's end. The caller holds the files' lock and the `Appender`.
     pub(in crate::log) fn rebuild_producers(&self, snapshots: Vec<Offset>) -> Result<(), LogError> {
         let (end, mut producers, undo) = {
             let mut state = self.state.write();
@@ -86,12 +86,12 @@ impl Log {
     }
 
     /// Rebuilds producer state that was unknown, after a damaged segment was replaced or deleted. The
-    /// caller holds `cutting`.
+    /// caller holds the files' lock.
     pub(in crate::log) fn restore_producers(&self) -> Result<(), LogError> {
         if self.state.read().producers.is_known() {
             return Ok(());
         }
-        let _writer = self.writer.lock();
+        let _appender = self.appender();
         self.rebuild_producers(self.snapshots()?)
     }
 

@@ -137,7 +137,7 @@ impl Log {
     /// Durably removes the producer snapshots that precede a marker which compaction is about to
     /// remove. A replay from one of them would leave the marker's transaction open permanently.
     pub(in crate::log) fn remove_snapshots_up_to(&self, marker: Offset) -> Result<(), LogError> {
-        let _cutting = self.cutting.lock();
+        let _files = self.lock_files();
         self.check_open()?;
         self.remove_snapshots(|at| at <= marker)?;
         self.disk.run(Operation::Sync, &self.name, |dir| dir.sync_dir(&self.name))

@@ -37,7 +37,10 @@ use super::{
     partition::{Log, State},
     producers::{Producers, undo::Undo},
     segment::{Kind, Segment, path},
-    write::durable::{DirChanges, Durable},
+    write::{
+        durable::{DirChanges, Durable},
+        locks::WriteLocks,
+    },
 };
 
 /// What is known of a log before it is opened.
@@ -221,9 +224,7 @@ impl Log {
             disk: Arc::clone(disk),
             config: RwLock::new(config),
             end_at_open: state.log_end_offset,
-            cutting: Mutex::new(()),
-            writer: Mutex::new(()),
-            flushing: Mutex::new(()),
+            locks: WriteLocks::default(),
             compacting: AtomicBool::new(false),
             patching: AtomicBool::new(false),
             state: StateLock::new(state),

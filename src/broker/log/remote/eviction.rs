@@ -163,7 +163,7 @@ impl Log {
         high_watermark: Offset,
         now_ms: i64,
     ) -> Result<u64, LogError> {
-        let _cutting = self.cutting.lock();
+        let _files = self.lock_files();
         self.check_open()?;
         self.check_can_evict()?;
         if self.epoch_at(copy.end.plus(-1)) != Some(copy.last_epoch)
@@ -180,9 +180,9 @@ impl Log {
             state.log_end_offset == below && state.active().base.max(state.local_start()) < below
         };
         if covers_active() {
-            let _writer = self.writer.lock();
+            let appender = self.appender();
             if covers_active() {
-                self.roll(below, now_ms)?;
+                appender.roll(below, now_ms)?;
             }
         }
         let (base, bytes) = {
@@ -211,7 +211,7 @@ impl Log {
     }
 
     /// Writes the producer snapshot at a segment's base if it is unusable and the earlier segments
-    /// still allow a replay. The caller holds `cutting`.
+    /// still allow a replay. The caller holds the files' lock.
     fn ensure_snapshot(&self, base: Offset) -> Result<(), LogError> {
         if self.snapshot_at(base).is_some() {
             return self.sync_snapshot(base);

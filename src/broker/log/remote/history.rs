@@ -217,7 +217,7 @@ impl Log {
         if self.mirror_epochs() == MirrorEpochs::NONE {
             self.set_mirror_epochs(history.mirror)?;
         }
-        let (_cutting, _writer) = (self.cutting.lock(), self.writer.lock());
+        let (_files, _appender) = (self.lock_files(), self.appender());
         self.check_open()?;
         let mut history = history.clone();
         let mirrored_below = self.mirror_epochs().mirrored_below;
@@ -228,7 +228,7 @@ impl Log {
     }
 
     /// Empties a log that has evicted records, and starts it at `offset` without a history. The
-    /// caller holds `cutting` and `writer`.
+    /// caller holds the files' lock and the `Appender`.
     pub(in crate::log) fn drop_history(
         &self,
         offset: Offset,
@@ -239,8 +239,8 @@ impl Log {
     }
 
     /// Truncates the log to `offset`, which is evicted. Without the `producers` at that offset, only
-    /// the transactions that are still open at the local start are known. The caller holds `cutting`
-    /// and `writer`.
+    /// the transactions that are still open at the local start are known. The caller holds the files' lock
+    /// and the `Appender`.
     pub(in crate::log) fn truncate_history(
         &self,
         offset: Offset,
@@ -262,13 +262,13 @@ impl Log {
     }
 
     /// Moves a log without local records to the end of `history`. Writing the manifest is the commit
-    /// point: a log without segments opens at its manifest's local start. The caller holds `cutting`
-    /// and `writer`.
+    /// point: a log without segments opens at its manifest's local start. The caller holds the files' lock
+    /// and the `Appender`.
     fn restart_with(&self, history: History) -> Result<(), LogError> {
         let History { start, end, epochs, producers, incarnation, .. } = history;
         let (disk, name) = (&*self.disk, &*self.name);
         let _critical = disk.critical()?;
-        let _flushing = self.flushing.lock();
+        let flusher = self.flusher();
         let snapshot = (start < end || producers.len() > 0).then(|| producers.encode());
         let evicted_below = if start < end { end } else { Offset::ZERO };
         let manifest = Manifest {
@@ -313,6 +313,6 @@ impl Log {
         let mut state = self.state.write();
         (state.is_starting_over, state.generation) = (false, state.generation + 1);
         drop(state);
-        self.flush_locked().map(drop)
+        flusher.flush().map(drop)
     }
 }

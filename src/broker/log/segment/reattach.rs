@@ -39,10 +39,10 @@ impl Log {
         if !segments_from(offset).iter().any(|segment| segment.is_detached(disk)) {
             return Ok(());
         }
-        let Some(_cutting) = self.cutting.try_lock_for(LOCK_WAIT) else { return Ok(()) };
-        let Some(_writer) = self.writer.try_lock_for(LOCK_WAIT) else { return Ok(()) };
+        let Some(_files) = self.try_lock_files(LOCK_WAIT) else { return Ok(()) };
+        let Some(_appender) = self.try_appender(LOCK_WAIT) else { return Ok(()) };
         // These also write buffers, and must not do so through a replaced handle.
-        let _buffers = (self.flushing.lock(), disk.buffering.switching.lock());
+        let _buffers = (self.flusher(), disk.buffering.switching.lock());
         self.check_open()?;
         // The whole directory may be an older copy, so the next flush rewrites its small files.
         self.note_summaries_changed();

@@ -495,7 +495,7 @@ fn a_volume_that_reports_no_size_is_compacted() {
     for value in 0..3 {
         log.append(&[keyed(&[(1, Some(vec![value]))], None, 0)], client()).unwrap();
     }
-    log.roll(log.log_end_offset(), NOW_MS).unwrap();
+    log.appender().roll(log.log_end_offset(), NOW_MS).unwrap();
     compact(&log, NOW_MS, 1 << 20);
     assert_eq!(rows(&log), [(2, (1, Some(vec![2])))]);
 }

@@ -108,7 +108,7 @@ fn no_torn_rewrite_of_a_partly_filled_block_harms_its_flushed_records() {
 #[test]
 fn a_roll_and_a_clean_shutdown_remove_the_padding_durably() {
     let endings: [fn(&Follower); 2] = [
-        |it| it.log.roll(it.log.log_end_offset(), NOW_MS).unwrap(),
+        |it| it.log.appender().roll(it.log.log_end_offset(), NOW_MS).unwrap(),
         |it| it.directory.close().unwrap(),
     ];
     for (end, seed) in endings.iter().flat_map(|end| (0..12).map(move |seed| (end, seed))) {
@@ -134,7 +134,6 @@ fn on_a_real_file_system_reads_and_changes_of_role_see_every_direct_write() {
     for (count, size) in (1..=20).zip([300, 20_000, 700, 5_000].into_iter().cycle()) {
         follower.log.set_unread(count % 3 != 0);
         follower.append(size);
-        follower.log.write_blocks().unwrap();
         follower.log.flush().unwrap();
         assert_eq!(read_all(&follower.log).len(), count);
     }
@@ -144,15 +143,13 @@ fn on_a_real_file_system_reads_and_changes_of_role_see_every_direct_write() {
 }
 
 #[test]
-fn a_journaled_log_writes_whole_blocks_and_a_full_budget_uses_the_page_cache() {
+fn a_journaled_log_keeps_its_batches_in_the_buffer_until_the_budget_is_full() {
     let dir = SimDir::new();
     let mut follower = Follower::flushed(&dir, &[]);
     follower.append(3_000);
-    assert!(!follower.log.is_direct_write_due());
     follower.append(7_000);
-    assert!(follower.log.is_direct_write_due());
-    follower.log.write_blocks().unwrap();
-    assert!(content(&dir) == follower.bytes[..2 * BLOCK] && follower.buffered_bytes() < BLOCK);
+    commit(&follower.directory, &follower.log).unwrap();
+    assert!(content(&dir).is_empty() && follower.buffered_bytes() > 10_000);
     for _ in 0..20 {
         follower.append(20_000);
         commit(&follower.directory, &follower.log).unwrap();
@@ -183,10 +180,11 @@ fn a_file_that_has_replaced_the_segment_gets_no_direct_write() {
     let mut follower = Follower::flushed(&dir, &[1_000]);
     dir::replace(&dir, SEGMENT, b"another file").unwrap();
     follower.append(10_000);
-    follower.log.write_blocks().unwrap();
+    // As if the file were replaced just after a flush has checked it.
+    follower.log.flusher().flush().unwrap();
     assert_eq!(content(&dir), b"another file");
     follower.log.flush().unwrap();
-    assert!(content(&dir) == follower.bytes);
+    assert!(content(&dir).starts_with(&follower.bytes));
 }
 
 #[test]

@@ -61,7 +61,6 @@ enum Step {
     Buffer(bool),
     /// The logs become followers with direct writes, or leaders.
     Follow(bool),
-    WriteBlocks(usize),
     /// A sync of one log's segments, as the background does it.
     Sync(usize),
     /// The process dies, and the page cache survives.
@@ -87,8 +86,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => Just(Step::Check),
         4 => prop::bool::weighted(0.8).prop_map(Step::Buffer),
         2 => prop::bool::weighted(0.7).prop_map(Step::Follow),
-        2 => (0..LOGS).prop_map(Step::WriteBlocks),
-        3 => (0..LOGS).prop_map(Step::Sync),
+        5 => (0..LOGS).prop_map(Step::Sync),
         1 => Just(Step::Kill),
         2 => (0..LOGS, 1..6usize).prop_map(|(log, back)| Step::Truncate(log, back)),
         1 => (0..LOGS).prop_map(Step::Recreate),
@@ -166,7 +164,6 @@ impl World {
             }
             Step::Buffer(buffers) => self.directory.set_buffering(buffers).ok()?,
             Step::Follow(follows) => self.follows = follows,
-            Step::WriteBlocks(at) => logs[at].write_blocks().ok()?,
             Step::Sync(at) => {
                 logs[at].flush().ok()?;
                 self.models[at].durable = self.models[at].records.len();

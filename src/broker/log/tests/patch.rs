@@ -294,7 +294,7 @@ fn aborted_records_that_a_patch_brings_back_stay_hidden() {
     let empty =
         build(BatchOptions { base_offset, leader_epoch, ..BatchOptions::default() }, &[], 0);
     replica.log.append(&[empty], how).unwrap();
-    replica.log.roll(Offset(6), NOW_MS).unwrap();
+    replica.log.appender().roll(Offset(6), NOW_MS).unwrap();
     replica.log.append(&peer.batches(Offset(6)..END), how).unwrap();
     let replica = replica.restart(Stop::Clean, |dir| dir.remove(&file(Offset(0), ".log")));
     assert_eq!(replica.heal(&peer), 6);

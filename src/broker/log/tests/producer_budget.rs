@@ -112,7 +112,7 @@ fn retries_of_skipped_producers_are_rejected_after_further_restarts() {
             if is_clean {
                 directory.close().unwrap();
             } else {
-                log.roll(log.log_end_offset(), NOW_MS).unwrap();
+                log.appender().roll(log.log_end_offset(), NOW_MS).unwrap();
                 // Recovery then starts from the new segment's snapshot.
                 produce(&log, "alice", batch_at(450, 1, NOW_MS)).unwrap();
                 log.flush().unwrap();
@@ -248,7 +248,7 @@ fn keyed(producer: i64, timestamps_ms: &[i64]) -> Bytes {
 fn append_and_compact(log: &Arc<Log>, batch: Bytes) {
     log.append(&[batch], client()).unwrap();
     let stable_offset = log.log_end_offset();
-    log.roll(stable_offset, NOW_MS).unwrap();
+    log.appender().roll(stable_offset, NOW_MS).unwrap();
     log.flush().unwrap();
     let how = Compact { now_ms: NOW_MS, stable_offset, max_map_bytes: 1 << 20 };
     let mut compaction = log.begin_compaction(how).unwrap();

@@ -16,7 +16,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{direct::DirectWrites, write_buffer::BufferBudget};
+use super::{append::Appender, direct::DirectWrites, write_buffer::BufferBudget};
 use crate::log::{
     directory::LogDirectory,
     error::{LogError, Operation},
@@ -96,16 +96,9 @@ impl Segment {
     }
 }
 
-impl Log {
-    /// Sets whether a flush follows every append and precedes its acknowledgement. Otherwise the
-    /// append has to reach the page cache, so that it survives the process.
-    #[doc(hidden)]
-    pub fn set_flushes_each_append(&self, flushes: bool) {
-        self.flushes_each_append.store(flushes, Ordering::Relaxed);
-    }
-
+impl Appender<'_> {
     /// Leaves `size` bytes of unchanged batches in the buffer for a direct write, if that is possible.
-    pub(in crate::log) fn buffer_replicated(
+    pub(super) fn buffer_replicated(
         &self,
         segment: &Segment,
         batches: &[Bytes],
@@ -121,7 +114,7 @@ impl Log {
     }
 
     /// Adds `size` bytes to the end of the active segment, in its buffer or its file.
-    pub(in crate::log) fn write_active(
+    pub(super) fn write_active(
         &self,
         segment: &Segment,
         parts: &mut [IoSlice<'_>],
@@ -142,6 +135,15 @@ impl Log {
         }
         segment.write_buffer(&self.disk)?;
         segment.write(&self.disk, parts)
+    }
+}
+
+impl Log {
+    /// Sets whether a flush follows every append and precedes its acknowledgement. Otherwise the
+    /// append has to reach the page cache, so that it survives the process.
+    #[doc(hidden)]
+    pub fn set_flushes_each_append(&self, flushes: bool) {
+        self.flushes_each_append.store(flushes, Ordering::Relaxed);
     }
 
     /// Writes the buffered appends to the active segment's file, and removes any padding.

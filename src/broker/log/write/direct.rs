@@ -1,8 +1,8 @@
 //! Writes the buffered batches of a follower's log to its segment, past the page cache.
 //!
 //! A direct write waits for the disk, so appenders never do one. They leave a follower's batches in
-//! the write buffer, and the threads that sync write them, for many logs concurrently. If a direct
-//! write is not possible, the batches stay in the buffer and later go through the page cache.
+//! the write buffer, and the segment's next sync writes them. If a direct write is not possible, or
+//! the buffers' budget runs out first, the batches go through the page cache.
 
 use std::{
     io,
@@ -14,7 +14,10 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::journal::{Bug, is_planted};
+use super::{
+    flush::Flusher,
+    journal::{Bug, is_planted},
+};
 use crate::log::{
     directory::{LogDirectory, space::is_no_space},
     error::{LogError, Operation},
@@ -28,7 +31,7 @@ use crate::log::{
 const WRITE_MIN_BYTES: u64 = 32 << 10;
 /// That limit is at most this fraction of the journal's size, which also bounds the buffers.
 const WRITE_MIN_DIVISOR: u64 = 4_096;
-/// The largest write. A buffer of half this size is always due.
+/// The largest write.
 const WRITE_MAX_BYTES: usize = 1 << 20;
 /// That limit is at most this fraction of the buffers' budget, because each thread needs a copy.
 const WRITE_MAX_DIVISOR: usize = 32;
@@ -43,14 +46,6 @@ pub(in crate::log) struct DirectWrites {
     count: AtomicU64,
     /// Memory for aligned copies: at most one for each thread that writes.
     pub(super) spare: Mutex<Vec<Vec<u8>>>,
-}
-
-/// How much of a buffer a direct write takes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Extent {
-    /// Everything, with padding.
-    All,
-    WholeBlocks,
 }
 
 impl LogDirectory {
@@ -80,37 +75,17 @@ impl Log {
         let min_bytes = self.disk.buffering.direct.min_bytes.load(Ordering::Relaxed);
         (min_bytes > 0 && self.avoids_page_cache()).then_some(min_bytes)
     }
+}
 
+impl Flusher<'_> {
     fn direct_max_bytes(&self) -> usize {
         let budget_bytes = self.disk.buffering.budget.max_bytes.load(Ordering::SeqCst);
         (budget_bytes / WRITE_MAX_DIVISOR).clamp(1, WRITE_MAX_BYTES).next_multiple_of(BLOCK_BYTES)
     }
 
-    /// Whether its newest batches wait in the buffer for a direct write. Does no I/O.
-    pub(crate) fn awaits_direct_write(&self) -> bool {
-        self.direct_min_bytes().is_some() && self.state.read().active().buffer.start().is_some()
-    }
-
-    /// Whether the buffer is large, or is among the larger ones while their budget runs out.
-    /// Does no I/O.
-    pub(crate) fn is_direct_write_due(&self) -> bool {
-        let Some(min_bytes) = self.direct_min_bytes() else { return false };
-        let due_bytes = self.disk.buffering.budget.share_bytes().min(self.direct_max_bytes() / 2);
-        let buffered = self.state.read().active().buffer.bytes();
-        buffered.end - buffered.start >= min_bytes.max(due_bytes as u64)
-    }
-
-    /// Writes the buffer's whole blocks directly, if they are enough, and does not sync them. Blocks.
-    pub(crate) fn write_blocks(&self) -> Result<(), LogError> {
-        // A flush in progress writes the buffer itself.
-        let Some(_flushing) = self.flushing.try_lock() else { return Ok(()) };
-        let active = Arc::clone(self.state.read().active());
-        self.write_direct(&active, Extent::WholeBlocks).map(drop)
-    }
-
-    /// Syncs the batches that the active segment has now. The caller holds `flushing`.
+    /// Syncs the batches that the active segment has now.
     pub(super) fn sync_active(&self, active: &Segment) -> Result<(), LogError> {
-        match self.write_direct(active, Extent::All)? {
+        match self.write_direct(active)? {
             // Batches that have arrived meanwhile stay in the buffer, for the next flush. A direct
             // write can stay in the disk's cache (open(2)), which the sync flushes (`xfs_file_fsync`).
             Some(file) => active.sync_with(&self.disk, Kind::Log, || file.sync_data()),
@@ -118,12 +93,8 @@ impl Log {
         }
     }
 
-    /// Returns the segment's file if the write took place. The caller holds `flushing`.
-    fn write_direct(
-        &self,
-        segment: &Segment,
-        extent: Extent,
-    ) -> Result<Option<Arc<dyn File>>, LogError> {
+    /// Returns the segment's file if the write took place.
+    fn write_direct(&self, segment: &Segment) -> Result<Option<Arc<dyn File>>, LogError> {
         let (disk, buffered) = (&*self.disk, segment.buffer.bytes());
         if self.direct_min_bytes().is_none_or(|min| buffered.end - buffered.start < min)
             || is_planted(Bug::SyncWithoutBuffer)
@@ -145,7 +116,7 @@ impl Log {
         memory.resize(max_bytes + BLOCK_BYTES, 0);
         let aligned = memory.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
         let blocks = &mut memory[aligned..aligned + max_bytes];
-        let written = segment.buffer.write_direct((&*file, &*direct), extent, blocks);
+        let written = segment.buffer.write_direct((&*file, &*direct), blocks);
         spare.lock().push(memory);
         // A read now gets these batches from the disk, so it must verify them.
         segment.state.lock().recent = RecentAppends::default();

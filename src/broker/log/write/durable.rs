@@ -100,6 +100,11 @@ impl Log {
         state.durable.offset.max(state.recovery_point)
     }
 
+    /// The bytes that the next flush makes durable, or 0 if it must sync more than the active segment.
+    pub(crate) fn unflushed_bytes(&self) -> u64 {
+        self.state.read().unflushed().map_or(0, |unflushed| unflushed.bytes.len() as u64)
+    }
+
     /// About how many bytes a sync of the active segment would write. Does no I/O.
     pub(crate) fn unsynced_bytes(&self) -> u64 {
         let state = self.state.read();

@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    ops::Deref,
     sync::{Arc, atomic::Ordering},
 };
 
@@ -18,6 +19,90 @@ use crate::log::{
     partition::Log,
     segment::{Kind, Segment, path},
 };
+
+/// The exclusive right to sync a log's files. See `locks` for the order.
+pub(in crate::log) struct Flusher<'a> {
+    pub(super) log: &'a Log,
+    pub(super) _guard: MutexGuard<'a, ()>,
+}
+
+impl Deref for Flusher<'_> {
+    type Target = Log;
+
+    fn deref(&self) -> &Log {
+        self.log
+    }
+}
+
+impl Flusher<'_> {
+    /// See [`Log::flush`].
+    pub(in crate::log) fn flush(&self) -> Result<Offset, LogError> {
+        let (unsynced, end, generation) = {
+            let state = self.state.read();
+            if state.recovery_point == state.log_end_offset
+                && !self.epochs_dirty.load(Ordering::Acquire)
+                && self.dir_changes.unsynced().is_none()
+                && !self.is_manifest_stale(state.segments.len())
+            {
+                return Ok(state.log_end_offset);
+            }
+            // The segment that ends at the recovery point was closed after it was flushed.
+            let from = state.segment_at(state.recovery_point.plus(-1));
+            let unsynced = state.segments[from..].to_vec();
+            (unsynced, state.end(), state.generation)
+        };
+        // Recovery finds the active segment's epochs in its batches. So a new leader's first writes
+        // wait for one sync, and not for three.
+        if unsynced.len() > 1 || self.epochs_dirty.load(Ordering::Acquire) {
+            self.write_epochs()?;
+        }
+        for (at, segment) in unsynced.iter().enumerate() {
+            let synced = if at + 1 == unsynced.len() {
+                self.sync_active(segment)
+            } else {
+                self.sync_closed(segment, unsynced[at + 1].base)
+            };
+            if let Err(error) = synced {
+                // A segment that was truncated away, deleted or replaced meanwhile needs no sync.
+                if self.has_segment(segment) || self.disk.failure().is_some() {
+                    return Err(error);
+                }
+            }
+        }
+        if let Some(changes) = self.dir_changes.unsynced() {
+            self.sync_entries()?;
+            self.dir_changes.synced(changes);
+        }
+        if let Some((active, closed)) = unsynced.split_last() {
+            self.release_pages(closed, active, end.position);
+        }
+        let flushed = self.advance_recovery_point(&end, generation);
+        if unsynced.len() > 1 || self.is_manifest_stale(self.segment_count()) {
+            // It stays stale, and listing less than the log has is safe.
+            unless_no_space(self.write_manifest())?;
+        }
+        Ok(flushed)
+    }
+
+    /// Writes the leader epochs, if they have changed.
+    fn write_epochs(&self) -> Result<(), LogError> {
+        let [dirty, behind] =
+            [&self.epochs_dirty, &self.epochs_behind].map(|is| is.swap(false, Ordering::AcqRel));
+        if !dirty && !behind {
+            return Ok(());
+        }
+        let epochs = self.epochs_with_records();
+        let path = format!("{}/{LEADER_EPOCHS}", self.name);
+        self.disk.replace(&path, epochs.encode().as_bytes()).inspect_err(|_| {
+            self.epochs_dirty.fetch_or(dirty, Ordering::AcqRel);
+            self.epochs_behind.fetch_or(behind, Ordering::AcqRel);
+        })
+    }
+
+    fn has_segment(&self, segment: &Arc<Segment>) -> bool {
+        self.state.read().segments.iter().any(|one| Arc::ptr_eq(one, segment))
+    }
+}
 
 impl Segment {
     /// Runs a sync of one of its files, in turn with the others.
@@ -43,64 +128,15 @@ impl Log {
     /// Where the disk fails.
     pub fn flush(&self) -> Result<Offset, LogError> {
         self.reattach(self.recovery_point())?;
-        let _flushing = self.flushing.lock();
+        let flusher = self.flusher();
         self.check_open()?;
-        self.flush_locked()
+        flusher.flush()
     }
 
     /// Whether segments were closed since the last flush, or the manifest is outdated.
     pub(crate) fn has_unflushed_segments(&self) -> bool {
         let state = self.state.read();
         state.recovery_point < state.active().base || self.is_manifest_stale(state.segments.len())
-    }
-
-    /// [`Self::flush`] for one who holds its lock.
-    pub(in crate::log) fn flush_locked(&self) -> Result<Offset, LogError> {
-        let (unsynced, end, generation) = {
-            let state = self.state.read();
-            if state.recovery_point == state.log_end_offset
-                && !self.epochs_dirty.load(Ordering::Acquire)
-                && self.dir_changes.unsynced().is_none()
-                && !self.is_manifest_stale(state.segments.len())
-            {
-                return Ok(state.log_end_offset);
-            }
-            // The segment that ends at the recovery point was closed after it was flushed.
-            let from = state.segment_at(state.recovery_point.plus(-1));
-            let unsynced = state.segments[from..].to_vec();
-            (unsynced, state.end(), state.generation)
-        };
-        // After a crash the active segment is read whole, and its batches say their epochs. So a new
-        // leader's first writes wait for one sync, as all others do, and not for three.
-        if unsynced.len() > 1 || self.epochs_dirty.load(Ordering::Acquire) {
-            self.write_epochs()?;
-        }
-        for (at, segment) in unsynced.iter().enumerate() {
-            let synced = if at + 1 == unsynced.len() {
-                self.sync_active(segment)
-            } else {
-                self.sync_closed(segment, unsynced[at + 1].base)
-            };
-            if let Err(error) = synced {
-                // One that was cut off, deleted or replaced meanwhile need not be on disk.
-                if self.has_segment(segment) || self.disk.failure().is_some() {
-                    return Err(error);
-                }
-            }
-        }
-        if let Some(changes) = self.dir_changes.unsynced() {
-            self.sync_entries()?;
-            self.dir_changes.synced(changes);
-        }
-        if let Some((active, closed)) = unsynced.split_last() {
-            self.release_pages(closed, active, end.position);
-        }
-        let flushed = self.advance_recovery_point(&end, generation);
-        if unsynced.len() > 1 || self.is_manifest_stale(self.segment_count()) {
-            // It stays stale, and listing less than the log has is safe.
-            unless_no_space(self.write_manifest())?;
-        }
-        Ok(flushed)
     }
 
     /// Syncs `partition.metadata` and the names of the log and its files.
@@ -131,7 +167,7 @@ impl Log {
     /// log needs a flush of its own.
     fn before_volume_sync(&self) -> Option<(LogEnd, u64, Option<u64>)> {
         self.reattach(self.recovery_point()).ok()?;
-        let _flushing = self.flushing.lock();
+        let _flusher = self.flusher();
         let (before, active) = {
             let state = self.state.read();
             let is_simple = !state.closed
@@ -153,25 +189,10 @@ impl Log {
     /// # Errors
     /// Where the disk fails.
     pub fn checkpoint_epochs(&self) -> Result<(), LogError> {
-        // What a cut under way has dropped may be back after a crash.
-        let (_cutting, _flushing) = (self.cutting.lock(), self.flushing.lock());
+        // The epochs that a truncation in progress has removed may return after a crash.
+        let (_files, flusher) = (self.lock_files(), self.flusher());
         self.check_open()?;
-        self.write_epochs()
-    }
-
-    /// Writes the leader epochs, if they have changed. For one who holds `flushing`.
-    fn write_epochs(&self) -> Result<(), LogError> {
-        let [dirty, behind] =
-            [&self.epochs_dirty, &self.epochs_behind].map(|is| is.swap(false, Ordering::AcqRel));
-        if !dirty && !behind {
-            return Ok(());
-        }
-        let epochs = self.epochs_with_records();
-        let path = format!("{}/{LEADER_EPOCHS}", self.name);
-        self.disk.replace(&path, epochs.encode().as_bytes()).inspect_err(|_| {
-            self.epochs_dirty.fetch_or(dirty, Ordering::AcqRel);
-            self.epochs_behind.fetch_or(behind, Ordering::AcqRel);
-        })
+        flusher.write_epochs()
     }
 
     /// An epoch without records is not stored, because records of the previous one may still follow.
@@ -180,10 +201,6 @@ impl Log {
         let mut epochs = state.epochs.clone();
         epochs.truncate_from_end(state.log_end_offset);
         epochs
-    }
-
-    fn has_segment(&self, segment: &Arc<Segment>) -> bool {
-        self.state.read().segments.iter().any(|one| Arc::ptr_eq(one, segment))
     }
 
     pub(in crate::log) fn sync_closed(
@@ -233,7 +250,7 @@ impl Log {
     /// Where the disk fails; the next start recovers then.
     pub(in crate::log) fn finish(&self, sync: bool) -> Result<bool, LogError> {
         self.reattach(Offset::ZERO)?;
-        let _halted = self.halt();
+        let halted = self.halt();
         self.check_open()?;
         self.save_producer_owners()?;
         if !self.is_changed() {
@@ -248,10 +265,10 @@ impl Log {
         let producers = self.state.read().producers.snapshot();
         self.write_snapshot(end, producers)?;
         let has_manifest = self.manifest.exists() || (self.disk.repairs() && end > Offset::ZERO);
-        self.write_epochs()?;
+        halted.flusher.write_epochs()?;
         if sync {
             // Each one makes others wait who write to the same disk: the records are mostly there.
-            self.flush_locked()?;
+            halted.flusher.flush()?;
             self.sync_beside(&active, end)?;
             if has_manifest {
                 self.manifest.write(&self.disk, &self.name, || self.describe(true))?;
@@ -260,7 +277,7 @@ impl Log {
             }
         } else if !self.disk.syncs_together(usize::MAX) {
             // The journal is about to be removed, and a volume sync is not trusted with its records.
-            self.flush_locked()?;
+            halted.flusher.flush()?;
         }
         if has_manifest && !sync {
             self.stage_manifest()?;
@@ -275,11 +292,6 @@ impl Log {
         drop(self.commit_manifest());
         let mut state = self.state.write();
         state.recovery_point = state.log_end_offset;
-    }
-
-    /// Keeps out all who change the log or go by the names of its files.
-    pub(in crate::log) fn halt(&self) -> [MutexGuard<'_, ()>; 3] {
-        [self.cutting.lock(), self.writer.lock(), self.flushing.lock()]
     }
 
     /// Refuses everything from now on and lets go of the files: what is under way finds none by its
@@ -303,9 +315,9 @@ impl LogDirectory {
         self.disk.syncs_together(logs)
     }
 
-    /// Sets whether the disk is short of operations, so that fewer logs justify a sync of the volume.
-    pub(crate) fn set_saves_operations(&self, saves: bool) {
-        self.disk.saves_operations.store(saves, Ordering::Relaxed);
+    /// Sets the most logs that are synced one by one instead of with their volume.
+    pub(crate) fn set_synced_each_max(&self, logs: usize) {
+        self.disk.synced_each_max.store(logs, Ordering::Relaxed);
     }
 
     /// [`Log::flush`] for each of `logs`, with one sync of the volume if there are many.

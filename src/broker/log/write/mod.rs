@@ -1,10 +1,12 @@
-//! How appends become durable: write buffers, the journal and flushes. Also truncation.
+//! The write side of a log: appends, write buffers, the journal, flushes and truncation.
 
+pub(super) mod append;
 pub(super) mod buffering;
 pub(super) mod direct;
 pub(super) mod durable;
 mod file_end;
 pub(super) mod flush;
 pub(super) mod journal;
+pub(super) mod locks;
 pub(super) mod truncate;
 pub(super) mod write_buffer;

@@ -32,12 +32,12 @@ impl Log {
     }
 
     fn truncate(&self, offset: Offset, keep_files: bool) -> Result<(), LogError> {
-        let (_cutting, _writer) = (self.cutting.lock(), self.writer.lock());
+        let (_files, _appender) = (self.lock_files(), self.appender());
         self.check_open()?;
         self.truncate_locked(offset, keep_files)
     }
 
-    /// The caller holds `cutting` and `writer`.
+    /// The caller holds the files' lock and the `Appender`.
     pub(in crate::log) fn truncate_locked(
         &self,
         offset: Offset,
@@ -75,7 +75,7 @@ impl Log {
             return self.start_over(start, keep_files);
         }
         // A flush must not open a new segment's files while their names are the damaged one's.
-        let flushing = position.is_none().then(|| self.flushing.lock());
+        let flusher = position.is_none().then(|| self.flusher());
         let is_shortened = position.is_some_and(|position| position < segment.size_bytes());
         self.truncate_state(segment, at, position, end);
         self.discard_journaled(if keep_files { &segments } else { &segments[..=at] }, synced)?;
@@ -104,11 +104,11 @@ impl Log {
         self.disk.run(Operation::Sync, &self.name, |dir| dir.sync_dir(&self.name))?;
         active.sync_batches(&self.disk)?;
         self.rebuild_producers(self.snapshots()?)?;
-        if flushing.is_some() {
+        if let Some(flusher) = &flusher {
             let producers = self.state.read().producers.snapshot();
             self.write_snapshot(end, producers)?;
             self.note_summaries_changed();
-            self.flush_locked()?;
+            flusher.flush()?;
         }
         Ok(())
     }
@@ -221,7 +221,7 @@ impl Log {
     /// # Errors
     /// Where the disk fails.
     pub fn truncate_fully_and_start_at(&self, offset: Offset) -> Result<(), LogError> {
-        let (_cutting, _writer) = (self.cutting.lock(), self.writer.lock());
+        let (_files, _appender) = (self.lock_files(), self.appender());
         self.check_open()?;
         self.start_over(offset, false)
     }
@@ -229,7 +229,7 @@ impl Log {
     /// Like [`Self::truncate_fully_and_start_at`], but renames the segments to `*.discarded` instead
     /// of deleting them. Only an operator removes such files.
     pub(crate) fn discard_and_start_at(&self, offset: Offset) -> Result<(), LogError> {
-        let (_cutting, _writer) = (self.cutting.lock(), self.writer.lock());
+        let (_files, _appender) = (self.lock_files(), self.appender());
         self.check_open()?;
         self.start_over(offset, true)
     }
@@ -243,7 +243,7 @@ impl Log {
         }
         let _critical = self.disk.critical()?;
         // A flush would open the new segment's files, whose names may still be the old one's.
-        let _flushing = self.flushing.lock();
+        let _flusher = self.flusher();
         let (end, synced) = (self.log_end_offset(), self.recovery_point());
         let old = {
             let mut state = self.state.write();
@@ -317,7 +317,7 @@ impl Log {
     /// # Errors
     /// `OffsetOutOfRange` where `to` lies beyond `high_watermark`; else where the disk fails.
     pub fn delete_records(&self, to: Offset, high_watermark: Offset) -> Result<Offset, LogError> {
-        let _cutting = self.cutting.lock();
+        let _files = self.lock_files();
         self.check_open()?;
         {
             let mut state = self.state.write();
@@ -358,10 +358,10 @@ impl Log {
         if by_time {
             self.confirm_expiry(now_ms, high_watermark)?;
         }
-        let _cutting = self.cutting.lock();
+        let _files = self.lock_files();
         self.check_open()?;
         self.measure_deleted();
-        let writer = self.writer.lock();
+        let appender = self.appender();
         self.check_open()?;
         let config = self.config();
         let before = self.segment_count();
@@ -371,7 +371,7 @@ impl Log {
                 let end = self.log_end_offset();
                 if expired == before {
                     // The active segment has expired too: an empty one takes its place.
-                    self.roll(end, now_ms)?;
+                    appender.roll(end, now_ms)?;
                 }
                 let mut state = self.state.write();
                 let start = state.segments[expired].base;
@@ -388,9 +388,9 @@ impl Log {
         };
         if has_dead_records {
             // Only a closed segment can be removed, now or by the next deletion.
-            self.roll(end, now_ms)?;
+            appender.roll(end, now_ms)?;
         }
-        drop(writer);
+        drop(appender);
         self.remove_below_start()
     }
 
@@ -402,7 +402,7 @@ impl Log {
         first.deleted_bytes.min(first.size_bytes).into()
     }
 
-    /// Finds the log start offset in its segment. The caller holds `cutting`.
+    /// Finds the log start offset in its segment. The caller holds the files' lock.
     fn measure_deleted(&self) {
         let (segment, start) = {
             let state = self.state.read();
@@ -450,7 +450,7 @@ impl Log {
     }
 
     /// Removes segments that lie wholly below the log start offset; returns how many. For whoever
-    /// holds `cutting`.
+    /// holds the files' lock.
     fn remove_below_start(&self) -> Result<usize, LogError> {
         self.remove_below(Offset::ZERO)
     }

@@ -1,5 +1,5 @@
 //! Holds a segment's newest bytes in memory, so that many small appends share one write to its file,
-//! and so that an appender does not wait for a `direct` write.
+//! and so that a follower's next sync can write them `direct`ly.
 //!
 //! The journal makes the buffered bytes durable. [`BufferedFile`] presents the file and its buffer as
 //! one file, so readers need not know where the bytes are.
@@ -20,15 +20,14 @@ use std::{
     },
 };
 
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::{
-    direct::Extent,
     file_end::FileEnd,
     journal::{Bug, is_planted},
 };
-use crate::log::fs::dir::{BLOCK_BYTES, File};
+use crate::log::fs::dir::File;
 
 /// The memory that an append takes in addition to its bytes.
 const CHUNK_OVERHEAD_BYTES: usize = 64;
@@ -40,21 +39,12 @@ pub(in crate::log) struct BufferBudget {
     /// Whether buffers accept appends.
     pub(in crate::log) is_open: AtomicBool,
     used_bytes: AtomicUsize,
-    /// The number of buffers that have bytes.
-    buffers: AtomicUsize,
 }
 
 impl BufferBudget {
     /// After `is_open` was cleared, a result of 0 stays valid until it is set again.
     pub(in crate::log) fn used_bytes(&self) -> usize {
         self.used_bytes.load(SeqCst)
-    }
-
-    /// The size from which a buffer should make room: the average, once half of the budget is used.
-    pub(super) fn share_bytes(&self) -> usize {
-        let used = self.used_bytes();
-        let is_tight = used > self.max_bytes.load(SeqCst) / 2;
-        if is_tight { used / self.buffers.load(SeqCst).max(1) } else { usize::MAX }
     }
 
     fn try_reserve(&self, bytes: usize) -> bool {
@@ -143,9 +133,6 @@ impl WriteBuffer {
         let mut chunks = self.chunks.lock();
         assert!(chunks.back().is_none_or(|last| last.end() == position), "a buffer has no gaps");
         for bytes in parts {
-            if chunks.is_empty() {
-                self.budget.buffers.fetch_add(1, SeqCst);
-            }
             let chunk = Chunk { position, bytes };
             position = chunk.end();
             chunks.push_back(chunk);
@@ -186,18 +173,15 @@ impl WriteBuffer {
     pub(super) fn write_direct(
         &self,
         files: (&dyn File, &dyn File),
-        extent: Extent,
         blocks: &mut [u8],
     ) -> io::Result<bool> {
         let mut end = self.writing.lock();
         // A snapshot, so that appends do not wait for the copy.
         let chunks = self.chunks.lock().clone();
         let Some((first, last)) = chunks.front().zip(chunks.back()) else { return Ok(false) };
-        let rest = if extent == Extent::All { 0 } else { last.end() % BLOCK_BYTES as u64 };
-        let bytes = first.position..last.end() - rest;
+        let bytes = first.position..last.end();
         let read = |position: u64, into: &mut [u8]| _ = copy(&chunks, position, into);
-        let is_written =
-            !bytes.is_empty() && end.write_direct(files, bytes.clone(), blocks, read)?;
+        let is_written = end.write_direct(files, bytes.clone(), blocks, read)?;
         if is_written {
             self.remove_before(bytes.end);
         }
@@ -215,24 +199,13 @@ impl WriteBuffer {
         self.remove_before(u64::MAX);
     }
 
+    /// `position` is the end of a chunk, or beyond all.
     fn remove_before(&self, position: u64) {
         let mut chunks = self.chunks.lock();
         let count = chunks.partition_point(|chunk| chunk.end() <= position);
         self.budget.release(chunks.drain(..count).map(|chunk| chunk.memory_bytes()).sum());
         if count > 0 && chunks.is_empty() {
-            self.budget.buffers.fetch_sub(1, SeqCst);
             chunks.shrink_to_fit();
-        }
-        if let Some(first) = chunks.front_mut().filter(|first| first.position < position) {
-            let written = (position - first.position) as usize;
-            first.bytes.advance(written);
-            first.position = position;
-            self.budget.release(written);
-        }
-        // The rest of the block may share its memory with the batches that were written.
-        let is_in_block = |chunk: &&mut Chunk| chunk.end() - position < BLOCK_BYTES as u64;
-        for chunk in chunks.iter_mut().take_while(is_in_block) {
-            chunk.bytes = Bytes::copy_from_slice(&chunk.bytes);
         }
     }
 }

@@ -1,8 +1,7 @@
 //! The I/O threads of one log directory. A slow disk delays only the jobs of its own directory.
 
 mod backlog;
-mod costs;
-mod pacer;
+mod policy;
 mod queue;
 #[cfg(test)]
 mod tests;
@@ -26,12 +25,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 pub(super) use self::backlog::BacklogShare;
-use self::{
-    backlog::Backlog,
-    costs::Costs,
-    queue::{Arrivals, Queues},
-    writeback::Writeback,
-};
+use self::{backlog::Backlog, policy::Policy, queue::Queues, writeback::Writeback};
 use super::{Partitions, partition::StartCheckpoints, stages::Stages, tail_cache::memory_scale};
 use crate::{
     control::metadata::{ConfigResource, MetadataImage},
@@ -48,8 +42,6 @@ const STALL_MEMORY: Duration = Duration::from_secs(30);
 const APPENDERS_MAX: usize = 4;
 /// Syncs of several files overlap in the file system, so more threads than cores pay off.
 const FLUSH_THREADS: usize = 8;
-/// The direct writes that are in flight for journaled logs.
-const DIRECT_THREADS: usize = 4;
 /// The write buffers of a node take this much for each GiB of its memory limit.
 const BUFFER_UNIT_BYTES: usize = 16 << 20;
 const READ_THREADS: usize = 8;
@@ -76,8 +68,7 @@ pub(crate) struct DirectoryIo {
     appenders_max: usize,
     /// Never held over I/O.
     queues: Mutex<Queues>,
-    pub(super) arrivals: Arrivals,
-    costs: Mutex<Costs>,
+    policy: Mutex<Policy>,
     writeback: Mutex<Writeback>,
     stages: Stages,
     pub(super) backlog: Arc<Backlog>,
@@ -108,11 +99,10 @@ impl DirectoryIo {
             disk: directory.disk_id(),
             // One more thread each, for the journal's commits and for reclaiming its files.
             write: pool("write", appenders_max + 1),
-            flush: pool("flush", FLUSH_THREADS + DIRECT_THREADS + 1),
+            flush: pool("flush", FLUSH_THREADS + 1),
             appenders_max,
             queues: Mutex::default(),
-            arrivals: Arrivals::new(),
-            costs: Mutex::default(),
+            policy: Mutex::default(),
             writeback: Mutex::default(),
             stalled_at: Mutex::default(),
             stages: stages.clone(),
@@ -276,9 +266,11 @@ impl Partitions {
             let (high, low) = self.config.incarnation.as_u64_pair();
             let memory = BudgetConfig::resolve(self.config.node.layers(&(), &()));
             let buffer_bytes = memory_scale(&memory) * BUFFER_UNIT_BYTES / self.shared.io.len();
+            let own = Arc::clone(io);
             io.flush.spawn(move || {
                 // A failure takes the directory offline, which logs it.
                 drop(directory.enable_journal(bytes, high ^ low));
+                own.policy.lock().plan().apply_to(&directory);
                 directory.enable_direct_writes(buffer_bytes as u64);
             });
         }

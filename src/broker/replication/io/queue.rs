@@ -2,7 +2,7 @@
 //!
 //! An appender takes many partitions at once. The flushes that they request start when it has
 //! finished them all, so that they share one journal commit. An appender with nothing left to do runs
-//! that commit itself, which saves a thread hand-off. Only commits are paced (`pacer`). Appends and
+//! that commit itself, which saves a thread hand-off. `policy` may delay a commit. Appends and
 //! pushes never wait for that, so the pauses of a leader and of its followers overlap.
 //!
 //! These threads also send what their work has made due, if it is small: an appender the leader's pushes,
@@ -12,20 +12,19 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    thread,
+    sync::Arc,
     time::Duration,
 };
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
-use super::{DirectoryIo, FLUSH_THREADS, costs::Costs, pacer::Pacer};
+use super::{
+    DirectoryIo, FLUSH_THREADS,
+    policy::{Flush, Plan, Policy},
+};
 use crate::{
     handoff::{Batch, Wakeup, wake_after_batch},
-    log::{Log, LogDirectory, LogError},
+    log::{LogDirectory, LogError},
     replication::partition::{FlushRequest, Partition},
 };
 
@@ -42,7 +41,6 @@ pub(super) struct Queues {
     /// Flushes through the journal.
     commits: Vec<FlushRequest>,
     is_committing: bool,
-    pacer: Pacer,
     /// Flushes of a log's own files.
     syncs: VecDeque<FlushRequest>,
     syncers: usize,
@@ -58,31 +56,6 @@ enum Job {
     Append,
     Commit,
     Sync,
-}
-
-/// The records that reach a directory's replicas, from producers and from leaders.
-#[derive(Debug)]
-pub(in crate::replication) struct Arrivals {
-    origin: Instant,
-    /// The time of the latest, in nanoseconds after `origin`.
-    latest_ns: AtomicU64,
-    /// Their size since the last commit started.
-    bytes: AtomicU64,
-}
-
-impl Arrivals {
-    pub(super) fn new() -> Self {
-        Self { origin: Instant::now(), latest_ns: AtomicU64::new(0), bytes: AtomicU64::new(0) }
-    }
-
-    pub(in crate::replication) fn add(&self, bytes: usize) {
-        self.latest_ns.store(self.origin.elapsed().as_nanos() as u64, Relaxed);
-        self.bytes.fetch_add(bytes as u64, Relaxed);
-    }
-
-    fn any_after(&self, time: Instant) -> bool {
-        self.origin + Duration::from_nanos(self.latest_ns.load(Relaxed)) > time
-    }
 }
 
 impl Queues {
@@ -187,7 +160,7 @@ impl DirectoryIo {
         };
         if let Some((_, queued)) = partitions.first() {
             self.stages.append_queue.record(started - *queued);
-            self.costs.lock().handle_append_waited(started - *queued);
+            self.policy.lock().handle_append_waited(started - *queued);
             let batch = Batch::start();
             let led_bytes: usize =
                 partitions.iter().map(|(partition, _)| partition.write_pending()).sum();
@@ -208,35 +181,18 @@ impl DirectoryIo {
     }
 
     fn commit(self: &Arc<Self>, number: u64) {
-        let pause = self.queues.lock().pacer.pause(Instant::now());
-        if !pause.is_zero() {
-            // Commits take no time in a simulation, so it never pauses.
-            thread::sleep(pause);
-            self.stages.pacing.record(pause);
-        }
-        let (started, bytes) = (Instant::now(), self.arrivals.bytes.swap(0, Relaxed));
-        let requests = {
-            let mut queues = self.queues.lock();
-            if !pause.is_zero() {
-                queues.pacer.handle_paused(self.arrivals.any_after(started - pause / 2));
-            }
-            queues.pacer.handle_started(started, bytes);
-            std::mem::take(&mut queues.commits)
-        };
+        let (started, requests) = (Instant::now(), std::mem::take(&mut self.queues.lock().commits));
         self.note_flush_started(&requests);
         let logs: Vec<_> = requests.iter().map(FlushRequest::log).collect();
         let committed = self.directory.upgrade().map_or(Ok(Vec::new()), |directory| {
             let journaled_bytes = directory.journaled_bytes();
             let committed = directory.commit(&logs);
-            let bytes = directory.journaled_bytes() - journaled_bytes;
-            self.adapt(&directory, |costs| {
-                costs.handle_committed(bytes, started.elapsed(), started);
-            });
+            let flush = flush_of(&requests, directory.journaled_bytes() - journaled_bytes);
+            self.tell_policy(|policy| policy.handle_committed(flush, started, Instant::now()));
             self.write_back(&directory, &logs);
             committed
         });
-        let (duration, was_concurrent) = (started.elapsed(), self.arrivals.any_after(started));
-        self.stages.journal.record(duration);
+        self.stages.journal.record(started.elapsed());
         let (mut rejected, batch) = (Vec::new(), Batch::start());
         for (index, request) in requests.into_iter().enumerate() {
             match &committed {
@@ -246,15 +202,27 @@ impl DirectoryIo {
             }
         }
         batch.continue_here();
+        let pause = self.policy.lock().pause(Instant::now());
         self.update(Some((Job::Commit, number)), |queues| {
             if !rejected.is_empty() {
                 queues.syncs.extend(rejected);
                 queues.start_syncers();
             }
-            queues.is_committing = false;
-            queues.pacer.handle_committed(duration, bytes, was_concurrent);
-            queues.start_commit();
+            // If no flush has queued meanwhile, the writers wait for this one, and a pause gathers nothing.
+            if pause.is_zero() || queues.commits.is_empty() {
+                queues.is_committing = false;
+                queues.start_commit();
+            } else {
+                tokio::spawn(Arc::clone(self).commit_after(pause));
+            }
         });
+    }
+
+    async fn commit_after(self: Arc<Self>, pause: Duration) {
+        let started = Instant::now();
+        sleep(pause).await;
+        self.stages.pacing.record(started.elapsed());
+        self.update(None, |queues| queues.due.push(Job::Commit));
     }
 
     fn note_flush_started(&self, requests: &[FlushRequest]) {
@@ -263,25 +231,15 @@ impl DirectoryIo {
         }
     }
 
-    /// Syncs a log's own files, and adapts the choice of the journal to what that has cost. Blocks.
-    pub(super) fn sync_log(&self, log: &Log) -> Result<(), LogError> {
-        let (bytes, started) = (log.unsynced_bytes(), Instant::now());
-        log.flush()?;
-        if let Some(directory) = self.directory.upgrade().filter(|_| bytes > 0) {
-            let (concurrent, now) = (self.queues.lock().syncers, Instant::now());
-            self.adapt(&directory, |costs| {
-                costs.handle_synced(bytes, now - started, concurrent, now);
-            });
+    /// Passes an event to the policy, and any new plan to the directory.
+    fn tell_policy(&self, tell: impl FnOnce(&mut Policy)) {
+        let mut policy = self.policy.lock();
+        let former = policy.plan();
+        tell(&mut policy);
+        let plan = policy.plan();
+        if let Some(directory) = self.directory.upgrade().filter(|_| plan != former) {
+            plan.apply_to(&directory);
         }
-        Ok(())
-    }
-
-    /// Updates the costs, and applies the result to the directory.
-    fn adapt(&self, directory: &LogDirectory, update: impl FnOnce(&mut Costs)) {
-        let mut costs = self.costs.lock();
-        update(&mut costs);
-        directory.set_journal_append_max(costs.journal_max_bytes());
-        directory.set_saves_operations(costs.saves_operations());
     }
 
     fn sync(self: &Arc<Self>, number: u64) {
@@ -294,10 +252,16 @@ impl DirectoryIo {
         let logs: Vec<_> = requests.iter().map(FlushRequest::log).collect();
         let started = Instant::now();
         self.note_flush_started(&requests);
+        let bytes = logs.iter().map(|log| log.unflushed_bytes()).sum();
         let outcomes = match together {
             Some(directory) => directory.flush_all(&logs),
-            None => logs.iter().map(|log| self.sync_log(log)).collect(),
+            None => logs.iter().map(|log| log.flush().map(drop)).collect(),
         };
+        // The first sync of a new or rolled log also creates files, and so is no measure of the disk.
+        if bytes > 0 {
+            let flush = flush_of(&requests, bytes);
+            self.tell_policy(|policy| policy.handle_flushed(flush, Instant::now()));
+        }
         if !logs.is_empty() {
             self.stages.segment_sync.record(started.elapsed());
         }
@@ -320,4 +284,15 @@ impl DirectoryIo {
             }
         });
     }
+}
+
+impl Plan {
+    pub(super) fn apply_to(self, directory: &LogDirectory) {
+        directory.set_journal_append_max(self.journal_max_bytes);
+        directory.set_synced_each_max(self.synced_each_max);
+    }
+}
+
+fn flush_of(requests: &[FlushRequest], bytes: u64) -> Flush {
+    Flush { bytes, delay: requests.iter().map(FlushRequest::age).max().unwrap_or_default() }
 }

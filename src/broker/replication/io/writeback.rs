@@ -5,10 +5,8 @@
 //! with pauses: each whenever it has gathered enough, and the rest when their file is retired. They are
 //! synced together only if the other file fills up faster than that.
 //!
-//! This also leaves few dirty pages for a burst of the kernel's own writeback.
-//!
-//! A log with direct writes has no dirty pages. Its buffer is written when it is due, and it is synced
-//! only when its file is retired. So is every log if the disk is short of operations.
+//! This also leaves few dirty pages for a burst of the kernel's own writeback. A disk that is short of
+//! operations cannot afford it (`policy`).
 
 use std::{
     collections::BTreeMap,
@@ -17,14 +15,11 @@ use std::{
     time::Duration,
 };
 
-use futures::{StreamExt as _, stream};
 use tokio::time::{Instant, sleep};
 
-use super::{DIRECT_THREADS, DirectoryIo};
+use super::DirectoryIo;
 use crate::log::{Log, LogDirectory};
 
-/// A log is due once it has this many bytes that only the journal has synced.
-const UNSYNCED_MAX_BYTES: u64 = 256 << 10;
 /// A pause takes this many times as long as the sync before it. Under a high load, each log therefore
 /// gathers more before its turn.
 const PAUSE_SYNCS: u32 = 3;
@@ -41,9 +36,6 @@ pub(super) struct Writeback {
     is_running: bool,
     /// The logs to sync.
     due: Turns,
-    /// The logs whose buffers are due for a direct write, and the number of jobs that write them.
-    full: Turns,
-    writers: usize,
     /// Whether the recovery points are written once the retired file is free.
     checkpoints: bool,
 }
@@ -73,11 +65,8 @@ impl Turns {
 impl DirectoryIo {
     /// Starts the work that is due after `logs` were committed.
     pub(super) fn write_back(self: &Arc<Self>, directory: &LogDirectory, logs: &[Arc<Log>]) {
-        logs.iter().filter(|log| log.is_direct_write_due()).for_each(|log| self.write_soon(log));
-        let is_gradual = !self.costs.lock().saves_operations();
-        let is_due = |log: &&Arc<Log>| {
-            is_gradual && log.unsynced_bytes() >= UNSYNCED_MAX_BYTES && !log.awaits_direct_write()
-        };
+        let due_bytes = self.policy.lock().plan().writeback_bytes;
+        let is_due = |log: &&Arc<Log>| due_bytes.is_some_and(|due| log.unsynced_bytes() >= due);
         let due: Vec<_> = logs.iter().filter(is_due).collect();
         if due.is_empty() && !directory.has_retired_journal() {
             return;
@@ -86,33 +75,6 @@ impl DirectoryIo {
         due.into_iter().for_each(|log| state.due.add(log));
         if !std::mem::replace(&mut state.is_running, true) {
             tokio::spawn(Arc::clone(self).run_writeback());
-        }
-    }
-
-    /// Queues a direct write of the log's buffer.
-    fn write_soon(self: &Arc<Self>, log: &Arc<Log>) {
-        let mut state = self.writeback.lock();
-        state.full.add(log);
-        if state.writers < DIRECT_THREADS.min(state.full.logs.len()) {
-            state.writers += 1;
-            let io = Arc::clone(self);
-            self.flush.spawn(move || io.write_full_buffers());
-        }
-    }
-
-    fn write_full_buffers(&self) {
-        let next = || {
-            let mut state = self.writeback.lock();
-            let next = state.full.pop();
-            state.writers -= usize::from(next.is_none());
-            next
-        };
-        for log in std::iter::from_fn(next).filter_map(|log| log.upgrade()) {
-            // The writes before it may have made enough room.
-            if log.is_direct_write_due() {
-                // A failure takes the directory offline, which logs it.
-                drop(log.write_blocks());
-            }
         }
     }
 
@@ -147,44 +109,29 @@ impl DirectoryIo {
         let Ok(logs) = self.flush.run(move || directory.retired_logs()).await else { return false };
         let fill = || self.directory.upgrade().map_or(100, |it| it.journal_fill_percent());
         let count = logs.len() as u64;
-        let is_gradual = !self.costs.lock().saves_operations();
-        let mut logs = logs.into_iter();
-        for done in (0..count).filter(|_| is_gradual) {
+        let is_gradual = self.policy.lock().plan().writeback_bytes.is_some();
+        for (done, log) in (0..).zip(logs).filter(|_| is_gradual) {
             let scheduled = DEADLINE_PERCENT * done / count;
             if fill() > scheduled + SLACK_PERCENT {
                 break;
             }
-            let Some(log) = logs.next() else { break };
             let duration = self.sync_in_background(log).await;
             if fill() <= scheduled {
                 sleep(duration * PAUSE_SYNCS).await;
             }
         }
-        self.write_buffers(logs.collect()).await;
         let is_freed = self.reclaim().await;
         // Most of them were just synced, and the others become due again with their next commit.
         self.writeback.lock().due.logs.clear();
         is_freed
     }
 
-    /// Writes the buffers that a sync of the volume would otherwise move to the page cache.
-    async fn write_buffers(&self, logs: Vec<Weak<Log>>) {
-        let write = |log: Weak<Log>| async move {
-            if let Some(log) = log.upgrade().filter(|log| log.awaits_direct_write()) {
-                // A failure takes the directory offline, which logs it.
-                drop(self.flush.run(move || log.write_blocks()).await);
-            }
-        };
-        stream::iter(logs).for_each_concurrent(DIRECT_THREADS, write).await;
-    }
-
     /// Returns how long the sync took.
-    async fn sync_in_background(self: &Arc<Self>, log: Weak<Log>) -> Duration {
-        let io = Arc::clone(self);
+    async fn sync_in_background(&self, log: Weak<Log>) -> Duration {
         let sync = move || {
             let started = Instant::now();
             // A failure takes the directory offline, which logs it, or fails `reclaim` too.
-            drop(log.upgrade().map(|log| io.sync_log(&log)));
+            drop(log.upgrade().map(|log| log.flush()));
             started.elapsed()
         };
         let duration = self.flush.run(sync).await.unwrap_or_default();

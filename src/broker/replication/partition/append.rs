@@ -150,7 +150,6 @@ impl Partition {
         }
         let reply = Some(reply);
         let append = PendingAppend { batches, carrier, acks, origin, epoch, check, reply };
-        self.io().arrivals.add(append.size_bytes());
         let would_grow = inner.pending.len() == inner.pending.capacity();
         if would_grow && !inner.pending.is_empty() && self.io().hangs() {
             inner.pending.retain(|append| !append.is_abandoned());

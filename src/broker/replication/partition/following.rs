@@ -151,7 +151,6 @@ impl Partition {
             if is_queued && !inner.held {
                 let new = || BacklogShare::new(Arc::clone(&self.io().backlog));
                 inner.backlog.get_or_insert_with(new).add(bytes);
-                self.io().arrivals.add(bytes);
             }
         }
         self.follow_on(inner);

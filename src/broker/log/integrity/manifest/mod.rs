@@ -72,7 +72,7 @@ fn stamps(entries: &[Entry]) -> impl Iterator<Item = Stamp> {
 /// Writes a log's manifest.
 #[derive(Debug, Default)]
 pub(in crate::log) struct ManifestFile {
-    /// Held over each write. Taken after the log's other mutexes and before its `state`.
+    /// Held over each write.
     stamps: Mutex<Stamps>,
     exists: AtomicBool,
     /// Whether the next flush must write it.
@@ -248,7 +248,7 @@ impl Log {
     }
 
     /// Rewrites the manifest if it is stale or not the one that was last written. The caller holds
-    /// `cutting` and `flushing`, also while it lists `entries`: `readdir` can miss a stamp that is being
+    /// the files' lock and the `Flusher`, also while it lists `entries`: `readdir` can miss a stamp that is being
     /// renamed (POSIX).
     pub(in crate::log) fn scrub_manifest(&self, entries: &[Entry]) -> Result<(), LogError> {
         let (name, written) = (&*self.name, self.manifest.stamps.lock().written);

@@ -103,13 +103,13 @@ impl Log {
         range: Range<Offset>,
         now_ms: i64,
     ) -> Result<Patch, PatchError> {
-        let cutting = self.cutting.lock();
+        let files = self.lock_files();
         let (old, end) = self.seal_damaged(range.start, now_ms)?;
         let mut replay = self.replay(self.snapshots()?);
         replay.advance_to(old.base)?;
         let producers = replay.producers;
         let epochs = self.state.read().epochs.clone();
-        drop(cutting);
+        drop(files);
         let Survey { file, intact_parts, runs, missing } = self.survey(&old, end)?;
         old.state.lock().intact_parts = intact_parts;
         if self.patching.swap(true, Ordering::AcqRel) {
@@ -145,7 +145,7 @@ impl Log {
         offset: Offset,
         now_ms: i64,
     ) -> Result<(Arc<Segment>, Offset), PatchError> {
-        let writer = self.writer.lock();
+        let appender = self.appender();
         self.check_open()?;
         let state = self.state.read();
         let span = state.spans().find(|(it, end)| (it.base..*end).contains(&offset));
@@ -154,9 +154,9 @@ impl Log {
         let (old, is_active) = (Arc::clone(old), Arc::ptr_eq(old, state.active()));
         drop(state);
         if is_active {
-            self.roll(end, now_ms)?;
+            appender.roll(end, now_ms)?;
         }
-        drop(writer);
+        drop(appender);
         self.note_summaries_changed();
         self.flush()?;
         Ok((old, end))
@@ -241,7 +241,7 @@ impl Patch {
             // The source may have removed the transaction's marker.
             log.remove_snapshots_up_to(base)?;
         }
-        let _cutting = log.cutting.lock();
+        let _files = log.lock_files();
         let at = self.place()?;
         let _critical = log.disk.critical()?;
         log.disk.discard_journaled(&log.name, self.end, || Ok(()))?;
@@ -371,8 +371,8 @@ impl Patch {
 impl Drop for Patch {
     fn drop(&mut self) {
         let log = &self.log;
-        let cutting = (self.written_bytes > 0).then(|| log.cutting.lock());
-        if cutting.is_some() && log.check_open().is_ok() {
+        let files = (self.written_bytes > 0).then(|| log.lock_files());
+        if files.is_some() && log.check_open().is_ok() {
             for file in Kind::ALL.map(|kind| self.old.path(kind) + PATCH) {
                 // A failure takes the directory offline, which logs it.
                 drop(log.disk.run(Operation::Remove, &file, |dir| dir.remove_file(&file)));

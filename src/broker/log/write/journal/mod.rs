@@ -51,7 +51,7 @@ use crate::log::{
 const FILES: [&str; 2] = ["ottla-journal.0", "ottla-journal.1"];
 /// The bound for [`Disk::discard_journaled`] that covers a whole log.
 pub(in crate::log) const ALL_SEGMENTS: Offset = Offset(i64::MAX);
-/// A log with more unflushed bytes syncs its segment, which is cheaper than writing them twice.
+/// A log with more unflushed bytes syncs its segment, until the directory gets another limit.
 const APPEND_DEFAULT_MAX_BYTES: u64 = 256 << 10;
 /// The highest value of that limit; see [`LogDirectory::set_journal_append_max`].
 const APPEND_MAX_BYTES: u64 = 1 << 20;

@@ -1,0 +1,62 @@
+//! The locks of a log. A thread takes them in this order:
+//!
+//! | Lock | Held to | Over I/O |
+//! |---|---|---|
+//! | [`Log::lock_files`] | Remove or replace files, or rely on their names for long. Appends do not wait for it. | Yes |
+//! | [`Appender`] | Append, roll, or otherwise change the end | Yes |
+//! | [`Flusher`] | Sync. A second flush must not count the work of the first as done before it is. | Yes |
+//! | The manifest's | Write the manifest | Yes |
+//! | The journal's `writer` | Write a frame | Yes |
+//! | `state` | Read or publish offsets, segments, epochs and producers | No |
+//! | `producer_charges` | Count the producers against their budget | No |
+//!
+//! The directory's `switching` follows the `Flusher`. A move between directories locks the source's
+//! end before the copy's. No lock is taken while `config` or `topic_id` is held.
+
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+
+use super::{append::Appender, flush::Flusher};
+use crate::log::partition::Log;
+
+/// The first three locks.
+#[derive(Debug, Default)]
+pub(in crate::log) struct WriteLocks {
+    files: Mutex<()>,
+    appending: Mutex<()>,
+    flushing: Mutex<()>,
+}
+
+/// Keeps out every thread that changes the log or relies on the names of its files.
+pub(in crate::log) struct Halted<'a> {
+    _files: MutexGuard<'a, ()>,
+    _appender: Appender<'a>,
+    pub(super) flusher: Flusher<'a>,
+}
+
+impl Log {
+    pub(in crate::log) fn lock_files(&self) -> MutexGuard<'_, ()> {
+        self.locks.files.lock()
+    }
+
+    pub(in crate::log) fn try_lock_files(&self, wait: Duration) -> Option<MutexGuard<'_, ()>> {
+        self.locks.files.try_lock_for(wait)
+    }
+
+    pub(in crate::log) fn appender(&self) -> Appender<'_> {
+        Appender { log: self, _guard: self.locks.appending.lock() }
+    }
+
+    pub(in crate::log) fn try_appender(&self, wait: Duration) -> Option<Appender<'_>> {
+        self.locks.appending.try_lock_for(wait).map(|_guard| Appender { log: self, _guard })
+    }
+
+    pub(in crate::log) fn flusher(&self) -> Flusher<'_> {
+        Flusher { log: self, _guard: self.locks.flushing.lock() }
+    }
+
+    pub(in crate::log) fn halt(&self) -> Halted<'_> {
+        Halted { _files: self.lock_files(), _appender: self.appender(), flusher: self.flusher() }
+    }
+}
