@@ -29,8 +29,11 @@ use crate::{
 };
 
 /// How long a response waits for a broker that missed its last probe, or while this node is isolated:
-/// the client is then better served by another node. Longer than a round trip to a distant broker.
+/// the client is then better served by another node.
 const SHORT_WAIT: Duration = Duration::from_millis(100);
+/// Every wait lasts at least this many round trips. A broker behind a slow link would otherwise miss
+/// all probes after the first that it has missed.
+const ROUND_TRIPS_MIN: u32 = 2;
 /// Unless this node is isolated, a response that names more brokers probes only the suspects. Every
 /// election, and a controller that is slow to respond, would otherwise connect all nodes to each other.
 const ELECTION_PROBES_MAX: usize = 8;
@@ -130,13 +133,18 @@ impl Context {
     /// Waits until a broker responds to a probe, is fenced, or the timeout expires.
     async fn settle(&self, node: NodeId, deadline: Instant) {
         let is_brief = self.out_of_reach.has(node) || self.partitions.is_out_of_touch();
-        let soon = Instant::now() + SHORT_WAIT;
-        let deadline = if is_brief { soon } else { deadline.max(soon) };
+        let started = Instant::now();
+        let soon = started + SHORT_WAIT;
+        let expiry = async {
+            sleep_until(if is_brief { soon } else { deadline.max(soon) }).await;
+            let round_trip = self.cluster.round_trips().get(&node).copied().unwrap_or_default();
+            sleep_until(started + SUSPICION_MAX.min(ROUND_TRIPS_MIN * round_trip)).await;
+        };
         let probe = self.probes.join_or_start(node, || probe(self.cluster.clone(), node));
         let is_out = tokio::select! {
             () = probe => false,
             () = self.published.wait_until(|image| is_gone(image, node)) => false,
-            () = sleep_until(deadline) => true,
+            () = expiry => true,
         };
         self.out_of_reach.note(node, is_out);
     }

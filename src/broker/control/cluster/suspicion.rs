@@ -190,7 +190,8 @@ impl Cluster {
         peers.collect()
     }
 
-    fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
+    /// The round-trip time of each open control connection.
+    pub(crate) fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
         let links = self.transport().map(Transport::links).unwrap_or_default();
         let control = links.into_iter().filter(|link| link.lane == Lane::Control);
         control
