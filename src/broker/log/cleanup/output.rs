@@ -156,7 +156,7 @@ pub(in crate::log) fn remove_cleaned(log: &Log, base: Offset) -> Result<(), LogE
     remove_cleaned_held(log, base)
 }
 
-/// [`remove_cleaned`] for whoever holds the files' lock, of a log that is open.
+/// [`remove_cleaned`] for a caller that holds the files' lock. The log must be open.
 pub(in crate::log) fn remove_cleaned_held(log: &Log, base: Offset) -> Result<(), LogError> {
     for cleaned in paths(log, base, CLEANED) {
         log.disk.run(Operation::Remove, &cleaned, |dir| dir.remove_file(&cleaned))?;

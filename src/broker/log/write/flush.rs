@@ -119,13 +119,13 @@ impl Segment {
 }
 
 impl Log {
-    /// Makes everything that is in the log now survive a power cut; returns up to where.
+    /// Makes the log's current records durable, and returns their end offset.
     ///
-    /// Goes on beside appends and reads. A failure takes the directory offline: what a failed sync
-    /// left behind is unknown.
+    /// Appends and reads continue meanwhile. A failure takes the directory offline, because the
+    /// state of the files is then unknown.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// If the disk fails.
     pub fn flush(&self) -> Result<Offset, LogError> {
         self.reattach(self.recovery_point())?;
         let flusher = self.flusher();
