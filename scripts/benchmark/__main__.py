@@ -24,6 +24,7 @@ from .rows import (
     BASE,
     BY_NAME,
     COLUMNS,
+    CURVE_ROWS,
     DEFAULTS,
     EQUAL,
     LOAD_KINDS,
@@ -148,7 +149,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
         options.loads = "^go-" if options.compares_builds else "."
     try:
         whole_page = options.page and options.loads == "."
-        options.selection = select("|".join(PAGE_ROWS) if whole_page else options.loads, options.columns)
+        options.selection = select("|".join(PAGE_ROWS + CURVE_ROWS) if whole_page else options.loads, options.columns)
     except re.error as error:
         parser.error(f"LOADS is not a regular expression: {error}")
     if options.page:

@@ -1,4 +1,4 @@
-"""Writes the tables of docs/benchmarks.md, which shows a few rows and few metrics of each.
+"""Writes the tables and the plot of docs/benchmarks.md, which shows a few rows and few metrics of each.
 
 Of a Kafka whose JIT compiler was busy, or not observed, the page publishes only the memory.
 """
@@ -8,14 +8,30 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
+from .plot import curves, draw
 from .ratios import disk_limit
 from .report import Report
 from .results import BenchmarkError, Cell, Measurement, Rounds, Run, find_cell, save
-from .rows import BY_NAME, DEFAULTS, EQUAL, LOAD_KINDS, PAGE_ROWS, UNFLUSHED, Kind, Row
+from .rows import (
+    BY_NAME,
+    CURVE_ROWS,
+    DEFAULTS,
+    EQUAL,
+    LOAD_KINDS,
+    PAGE_ROWS,
+    UNFLUSHED,
+    Kind,
+    Row,
+)
 from .tables import MISSING, figure, legend, number, table
 
-# The directory beside the page for the raw results.
+# The directory beside the page for the raw results and the plot.
 ASSETS = "benchmarks"
+PLOT = "latency.svg"
+PLOT_BLOCKS = [
+    f"![End-to-end latency against offered load]({ASSETS}/{PLOT})",
+    "The plot has the load with 6 partitions at other rates. At a hollow point, the system fell behind the offered rate.",
+]
 MEMORY = "broker_rss_mib"
 EQUAL_RATIO = "Ratio with equal guarantees"
 Cells = list[tuple[Row, Cell]]
@@ -49,11 +65,14 @@ class Page:
         report = Report(runs)
         found = ((BY_NAME[name], find_cell(runs, name, DEFAULTS)) for name in PAGE_ROWS)
         cells = [(row, cell) for row, cell in found if cell]
-        self.runs = [run for run in runs if any(cell.run is run for _, cell in cells)]
+        plotted = [find_cell(runs, name, DEFAULTS) for name in CURVE_ROWS]
+        shown = [cell for _, cell in cells] + [cell for cell in plotted if cell]
+        self.runs = [run for run in runs if any(cell.run is run for cell in shown)]
 
         def of(*kinds: Kind) -> Cells:
             return [(row, cell) for row, cell in cells if row.kind in kinds]
 
+        self.curves = curves(self.runs)
         saturated = of(Kind.THROUGHPUT, Kind.BACKLOG)
         # The limits describe the machine of the throughput rows.
         machine = [
@@ -64,7 +83,7 @@ class Page:
         self.sections = {
             "runs": ["\n".join(f"{index}. {run.description}" for index, run in enumerate(self.runs, 1))],
             "throughput": list(self.throughput(saturated)),
-            "latency": list(self.latency(of(Kind.LATENCY))),
+            "latency": [*self.latency(of(Kind.LATENCY)), *(PLOT_BLOCKS if self.curves else [])],
             "costs": self.costs(of(*LOAD_KINDS)),
             "lifecycle": [*report.sections["lifecycle"], *self.sources(of(Kind.START_UP, Kind.FAILOVER))],
             "machine": Report(machine).sections["machine"],
@@ -129,10 +148,15 @@ def replace_section(text: str, name: str, content: str) -> str:
 
 
 def write_page(runs: list[Run], path: Path) -> None:
-    """Replaces every marked section and the raw results, so that the page shows only `runs`."""
+    """Replaces every marked section, the raw results and the plot, so that the page shows only `runs`."""
     runs = [replace(run, measurements=list(map(publishable, run.measurements))) for run in runs]
     page, text = Page(runs), path.read_text()
     for name, blocks in page.sections.items():
         text = replace_section(text, name, "\n\n".join(blocks) or "Not measured.")
     save(runs, path.with_name(ASSETS) / "results.json")
+    plot = path.with_name(ASSETS) / PLOT
+    if page.curves:
+        plot.write_text(draw(page.curves))
+    else:
+        plot.unlink(missing_ok=True)
     path.write_text(text)

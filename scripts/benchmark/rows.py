@@ -111,6 +111,10 @@ _GO_LATENCY = replace(_GO, name="go-e2e-6", title="5,000/s, 6 partitions", kind=
 _QUEUE = Row("share-1-consumer", "Share group, 1 consumer", Kind.QUEUE, java=True, consumers=1, opt_in=True)
 _READ_OLD = Row("read-old", "Backlog from disk", Kind.BACKLOG, consumers=1, from_disk=True)
 _LIMITED = {"partitions": 100, "disk_operations": 3000, "opt_in": True}
+_OTHER_RATES = [
+    vary(_GO_LATENCY, f"go-load-{rate // 1000}k", f"{rate:,}/s, 6 partitions", rate=rate, opt_in=True)
+    for rate in (1_000, 15_000, 30_000, 60_000)
+]
 
 # In the order in which they run. Rows that end with a new cluster come last, so that Kafka warms up once.
 ROWS = (
@@ -142,6 +146,7 @@ ROWS = (
     vary(_GO, "go-16-producers", "1 KiB, 100 partitions, 16 producers", partitions=100, producers=16),
     vary(_GO_LATENCY, "go-unbatched", "500/s, unbatched", rate=500, linger_ms=0),
     _GO_LATENCY,
+    *_OTHER_RATES,
     vary(_GO_LATENCY, "go-e2e-100", "5,000/s, 100 partitions", partitions=100),
     vary(_GO, "go-iops-100", "1 KiB, 100 partitions, 3,000 IOPS", **_LIMITED),
     vary(_GO_LATENCY, "go-iops-e2e-100", "5,000/s, 100 partitions, 3,000 IOPS", **_LIMITED),
@@ -163,6 +168,8 @@ PAGE_ROWS = (
     *("go-6", "go-100B", "go-100", "go-16-producers", "go-1000", "go-iops-100", "keyed-6", "read-page-cache"),
     *("read-old", "go-unbatched", "go-e2e-6", "go-e2e-100", "go-iops-e2e-100", "start-up", "failover", "machine"),
 )
+# The points of the page's plot, by rate.
+CURVE_ROWS = tuple(row.name for row in sorted((_GO_LATENCY, *_OTHER_RATES), key=lambda row: row.rate))
 PAGE_EQUAL_ROWS = ("go-6", "go-100B", "go-100", "go-16-producers", "go-1000", "go-unbatched", "go-e2e-6")
 PAGE_UNFLUSHED_ROWS = ("go-e2e-6", "go-e2e-100")
 
@@ -206,7 +213,8 @@ def select(loads: str, columns: list[str]) -> dict[str, list[str]]:
 
 def page_cells(selection: dict[str, list[str]]) -> dict[str, list[str]]:
     """The part of a selection that docs/benchmarks.md shows."""
-    shown = {(name, DEFAULTS.name) for name in PAGE_ROWS} | {(name, UNFLUSHED.name) for name in PAGE_UNFLUSHED_ROWS}
+    shown = {(name, DEFAULTS.name) for name in PAGE_ROWS + CURVE_ROWS}
+    shown |= {(name, UNFLUSHED.name) for name in PAGE_UNFLUSHED_ROWS}
     shown |= {(name, EQUAL.name) for name in PAGE_EQUAL_ROWS}
     kept = {name: [one for one in columns if (name, one) in shown] for name, columns in selection.items()}
     return {name: columns for name, columns in kept.items() if columns}

@@ -6,13 +6,14 @@ import tempfile
 import unittest
 from dataclasses import replace
 from pathlib import Path
+from xml.etree import ElementTree
 
 from .__main__ import parse
 from .machine import DISK_WRITE_PATHS
 from .page import Page, publishable, write_page
 from .report import Report
 from .results import DISK_LIMIT, ETHERNET, BenchmarkError, Measurement, Run, load
-from .rows import DEFAULT_POLICY, FLUSH_TLS, PAGE_EQUAL_ROWS, PAGE_ROWS
+from .rows import CURVE_ROWS, DEFAULT_POLICY, FLUSH_TLS, PAGE_EQUAL_ROWS, PAGE_ROWS
 from .test_benchmark import run_of
 from .throttle import Throttle
 
@@ -62,7 +63,7 @@ class Publishing(unittest.TestCase):
     def test_the_option_selects_what_the_page_shows(self) -> None:
         unflushed = {name: ["defaults", "no-flush"] for name in ("go-e2e-6", "go-e2e-100")}
         unflushed["go-e2e-6"].append("equal")
-        expected = {name: ["defaults", *["equal"] * (name in PAGE_EQUAL_ROWS)] for name in PAGE_ROWS}
+        expected = {name: ["defaults", *["equal"] * (name in PAGE_EQUAL_ROWS)] for name in PAGE_ROWS + CURVE_ROWS}
         self.assertEqual(parse(["--page"]).selection, expected | unflushed)
         self.assertEqual(parse(["5", "2", "3", "go-e2e", "--page"]).selection, unflushed)
 
@@ -105,6 +106,27 @@ class Publishing(unittest.TestCase):
             one.metrics["cold"] = False
         run = run_of(["defaults", "equal"], *map(publishable, measurements))
         self.assertIn("partitions | 120 | 100 | 1.20 | 1.80 |", self.shown("throughput", run))
+
+    def test_the_plot_marks_a_system_that_fell_behind_and_omits_a_cold_kafka(self) -> None:
+        directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        page, plot = Path(shutil.copy(DOCS / "benchmarks.md", directory)), directory / "benchmarks" / "latency.svg"
+        measurements = []
+        for row, latency_ms in (("go-load-60k", 100), ("go-load-1k", 1), ("go-e2e-6", 10)):
+            kafka, ottla = rounds(row, "p50_ms", kafka=[5], ottla=[latency_ms])
+            kafka.metrics["cold"], ottla.metrics["behind"] = row == "go-load-1k", latency_ms == 100
+            measurements += [kafka, ottla]
+        write_page([run_of(["defaults"], *measurements)], page)
+        self.assertIn("](benchmarks/latency.svg)", page.read_text())
+        circles = [one.attrib for one in ElementTree.parse(plot).findall("{*}circle")]
+        self.assertEqual([one["fill"] == "white" for one in circles], [False, False, True, False, False])
+        (first_x, first_y), (middle_x, middle_y), (last_x, last_y) = (
+            (float(one["cx"]), float(one["cy"])) for one in circles[:3]
+        )
+        self.assertTrue(first_x < middle_x < last_x and first_y > last_y)
+        self.assertAlmostEqual(middle_y, (first_y + last_y) / 2, delta=0.1)
+
+        write_page([run_of(["defaults"], *measurements[:2])], page)
+        self.assertFalse(plot.exists() or "latency.svg" in page.read_text())
 
     def test_the_page_is_short_and_matches_its_stored_results(self) -> None:
         page = Path(shutil.copy(DOCS / "benchmarks.md", self.enterContext(tempfile.TemporaryDirectory())))
