@@ -14,7 +14,8 @@ use std::{
 
 use ottla_core::base::Clock;
 use quinn::{
-    Dir, EndpointConfig, IdleTimeout, ServerConfig, TimeSource, TransportConfig, VarInt,
+    AckFrequencyConfig, Dir, EndpointConfig, IdleTimeout, ServerConfig, TimeSource,
+    TransportConfig, VarInt,
     crypto::rustls::{QuicClientConfig, QuicServerConfig},
 };
 use quinn_proto::HashedConnectionIdGenerator;
@@ -185,6 +186,14 @@ impl Tls {
         let mut config = quinn::ClientConfig::new(Arc::clone(&self.client) as _);
         let mut transport = transport(profile, self.liveness);
         transport.initial_rtt(INITIAL_RTT * slowdown);
+        if profile.lane == Lane::Control {
+            // The response to a Raft message uses the peer's own connection, so no packet would carry
+            // a delayed acknowledgement. Its timer would only wake both nodes once more. quinn does not
+            // repeat this request if it is lost, which costs only those wake-ups.
+            let mut immediately = AckFrequencyConfig::default();
+            immediately.ack_eliciting_threshold(VarInt::from_u32(0));
+            transport.ack_frequency_config(Some(immediately));
+        }
         self.mtu.apply(&mut transport, remote, Some(profile.lane));
         config.transport_config(Arc::new(transport));
         config
