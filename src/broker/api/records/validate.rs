@@ -48,6 +48,15 @@ pub(in crate::api) struct ValidationSlots {
     copies: Semaphore,
 }
 
+impl ValidationSlots {
+    /// Yields even if a slot is free. That ends the request's batch of wake-ups (`handoff`), for which
+    /// other producers of its earlier partitions would wait too.
+    async fn acquire_expensive(&self) -> Option<SemaphorePermit<'_>> {
+        yield_now().await;
+        self.expensive.acquire().await.ok()
+    }
+}
+
 impl Default for ValidationSlots {
     fn default() -> Self {
         let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
@@ -171,7 +180,7 @@ impl<'a> Validator<'a> {
         let validated = match started {
             Ok(Validation::Done { validated, .. }) => Ok(validated),
             Ok(Validation::Expensive(rest)) => {
-                let _slot = self.context.validation_slots.expensive.acquire().await;
+                let _slot = self.context.validation_slots.acquire_expensive().await;
                 rest.finish_with_copy(copy)
             }
             Err(rejected) => Err(rejected),
@@ -203,7 +212,7 @@ impl<'a> Validator<'a> {
         limits: RecordLimits,
         max_bytes: usize,
     ) -> Result<(), ProduceError> {
-        let _slot = self.context.validation_slots.expensive.acquire().await;
+        let _slot = self.context.validation_slots.acquire_expensive().await;
         let mut largest = 0;
         run_blocking_inline(|| {
             batch.scan(limits, |record| largest = record.body_bytes.max(largest))
