@@ -73,6 +73,13 @@ pub(crate) fn progress(ops: &[Op]) -> Progress {
         };
         progress.entry((who, *partition)).or_default().extend(op.ended_us.filter(|_| has_advanced));
     }
+    // The group may form only during the fault, and a partition that it never reads has no poll.
+    if ops.iter().any(|op| matches!(op.what, What::Assigned { .. })) {
+        let partitions: BTreeSet<Partition> = progress.keys().map(|(_, index)| *index).collect();
+        for partition in partitions {
+            progress.entry((Who::Group, partition)).or_default();
+        }
+    }
     progress
 }
 
@@ -234,6 +241,15 @@ mod tests {
         let member = |at: u64| poll(4 + u32::from(at > FAULT.start), Reading::InGroup, at, true);
         assert_eq!(judge(&each_second(11..28, member)), (0, Vec::new()));
         assert_eq!(judge(&each_second(11..29, member)).1.len(), 1);
+    }
+
+    #[test]
+    fn a_partition_that_the_group_never_reads_has_stalled() {
+        let mut ops = each_second(0..0, |at| send(1, 1, at, 0));
+        ops.extend(each_second(0..0, |at| poll(4, Reading::InGroup, at, true)));
+        let what = What::Assigned { partitions: vec![0, 1] };
+        ops.push(Op { process: 4, began_us: 0, ended_us: Some(0), what });
+        assert_eq!(judge(&ops).1, ["the group stalled for 30.0s; the bound is 18s"]);
     }
 
     #[test]
