@@ -58,10 +58,11 @@ const PLANTED: [(&str, &str, u32); 6] = [
 /// The bugs that the default workload must find in the simulation, whose small journal is reused
 /// within a run. Each comes with the anomalies that reveal it. A partition whose replicas have all
 /// lost records is unavailable.
-const SIMULATED: [(&str, &[Kind]); 2] = [
-    ("sync-without-write-buffer", &[Kind::LostWrite, Kind::LostRead, Kind::Unavailable]),
-    ("rewrite-block-without-records", &[Kind::LostWrite, Kind::Diverged, Kind::NodeFailed]),
-];
+const SIMULATED: [(&str, &[Kind]); 1] =
+    [("sync-without-write-buffer", &[Kind::LostWrite, Kind::LostRead, Kind::Unavailable])];
+
+/// A bug of release 0.4.0 whose code no longer exists. Its name stays valid for scripts.
+const RETIRED: &str = "rewrite-block-without-records";
 
 /// The same for the transactional workload.
 const TRANSACTIONAL: [(&str, &[Kind]); 4] = [
@@ -158,6 +159,10 @@ fn all(args: &BugsArgs, scratch: &Path) -> anyhow::Result<bool> {
         None => [&PLANTED.map(|it| it.0)[..], &SIMULATED.map(|it| it.0)].concat(),
     };
     if !known.iter().any(|name| wanted(name)) {
+        if wanted(RETIRED) {
+            println!("{RETIRED} was skipped, because segments get no direct writes");
+            return Ok(true);
+        }
         bail!(
             "unknown bug; use one of {}, another --workload, --link, --damage or --gray",
             known.join(", ")

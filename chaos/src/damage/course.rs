@@ -29,7 +29,7 @@ const OWNERS_SAVE_DELAY: Duration = Duration::from_millis(1_500);
 /// How many more steps are written for a file that is missing or a sync that has not failed yet.
 const EXTRA_STEPS_MAX: u32 = 24;
 const EXTRA_STEP_INTERVAL: Duration = Duration::from_millis(500);
-/// Enough writes, and for long enough, that followers start their direct writes.
+/// Enough writes, and for long enough, that the nodes start to buffer appends.
 const BUSY_WRITES: u32 = 60;
 const BUSY_INTERVAL: Duration = Duration::from_millis(35);
 
@@ -124,7 +124,7 @@ impl<S: Storage> Course<'_, S> {
         Ok(())
     }
 
-    /// Makes the stop find followers with buffered batches and padded segments.
+    /// Makes the stop find nodes with buffered batches.
     async fn keep_busy(&mut self) -> Checked {
         for _ in 0..BUSY_WRITES {
             self.cluster.run("send", self.workload.send()).await?;

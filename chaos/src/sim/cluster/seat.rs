@@ -586,7 +586,7 @@ impl Seat {
 }
 
 /// What the jobs of a log directory's pool do. A simulated job cannot wait halfway, so all of it waits
-/// for any of these. Appends share a pool with the journal's syncs, and syncs with direct writes.
+/// for any of these. Appends share a pool with the journal's syncs, and a sync writes the buffer.
 fn log_operations(pool: &str) -> &'static [Operation] {
     match pool.strip_prefix("dir").and_then(|rest| rest.split_once('-')) {
         None => &[],

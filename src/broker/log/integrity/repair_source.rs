@@ -104,7 +104,7 @@ impl RepairSource<'_> {
         if offset <= range.start && bytes.contains(&position) {
             bytes.start = position;
         }
-        segment.complete_file(disk)?;
+        segment.write_buffer(disk)?;
         let file = SuspectFile::open(disk, segment.path(Kind::Log))?;
         // After a repair or a truncation, the name belongs to another file.
         if !self.spans(&range)?.first().is_some_and(|(it, _)| Arc::ptr_eq(it, &segment)) {

@@ -110,7 +110,7 @@ struct Opening<'a> {
     /// Set if this start found the loss.
     lost_tail: Option<LostTail>,
     recovery: Recovery,
-    /// Whether the truncated bytes look like the padding of a direct write.
+    /// Whether the truncated bytes look like the padding of release 0.4.0's direct writes.
     is_padding_cut: bool,
 }
 

@@ -1,9 +1,9 @@
 //! Tells a corrupted batch from a torn write, beyond the offset that is known to be flushed.
 //!
 //! A crash leaves a file short, or leaves zeros in sectors that were not written. It cannot change
-//! other bytes. A bad batch that a crash could explain counts as torn, and so does the padding of a
-//! direct write. With `data=writeback`, a crash can also expose old data (ext4(5)), which then counts
-//! as corruption.
+//! other bytes. A bad batch that a crash could explain counts as torn, and so do the zeros with which
+//! release 0.4.0 pads a follower's active segment. With `data=writeback`, a crash can also expose old
+//! data (ext4(5)), which then counts as corruption.
 
 use ottla_core::{base::Offset, protocol::batch::HEADER_BYTES};
 

@@ -502,7 +502,7 @@ impl Segment {
 
     /// Completes the files, because no more batches follow.
     pub(crate) fn finish(&self, disk: &Disk) -> Result<(), LogError> {
-        self.complete_file(disk)?;
+        self.write_buffer(disk)?;
         {
             let mut state = self.state.lock();
             self.push_time(&mut state);
@@ -565,7 +565,9 @@ impl Segment {
         let _turn = self.syncing.lock();
         for kind in kinds {
             let file = self.file(disk, *kind)?;
-            self.sync_with(disk, *kind, || file.sync_data())?;
+            disk.check()?;
+            file.sync_data()
+                .map_err(|error| disk.failed(Operation::Sync, &self.path(*kind), error))?;
         }
         Ok(())
     }

@@ -67,7 +67,7 @@ impl Segment {
     }
 
     fn reattach(&self, disk: &Disk) -> Result<(), LogError> {
-        self.complete_file(disk)?;
+        self.write_buffer(disk)?;
         // Exclusive, so that no reader caches a handle of a replaced file.
         let access = self.access.write();
         for kind in Kind::ALL.into_iter().filter(|_| matches!(*access, Access::ByName)) {

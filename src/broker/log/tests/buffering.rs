@@ -89,6 +89,18 @@ fn only_a_busy_directory_buffers_and_only_appends_that_a_flush_follows() {
 }
 
 #[test]
+fn large_appends_make_only_a_followers_directory_busy() {
+    for (origin, change) in [(Origin::Replication, None), (Origin::Client, Some(false))] {
+        let (directory, log) = buffering(&SimDir::new(), 16 << 20);
+        for _ in 0..4 {
+            let batch = as_replicated(&log, &batch(&[vec![1; 128 << 10]], None), LeaderEpoch(1));
+            log.append(&[batch], Append { origin, ..client() }).unwrap();
+        }
+        assert_eq!(directory.adapt_buffering(), change, "{origin:?}");
+    }
+}
+
+#[test]
 fn a_directory_buffers_only_once_replay_notices_a_missing_journal() {
     let directory = directory_below_level_4(&SimDir::new());
     directory.enable_journal(16 << 20, 1).unwrap();

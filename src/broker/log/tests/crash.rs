@@ -20,8 +20,8 @@ enum Step {
     },
     Elect,
     Flush,
-    /// A flush of a follower. With a seed, the power fails between its direct write and its sync.
-    FlushDirectly {
+    /// A flush of a busy follower. With a seed, the power fails between its write and its sync.
+    FlushBuffered {
         seed: Option<u64>,
     },
     Commit,
@@ -46,7 +46,7 @@ fn step() -> impl Strategy<Value = Step> {
             }),
         2 => Just(Step::Elect),
         1 => Just(Step::Flush),
-        4 => prop::option::weighted(0.3, any::<u64>()).prop_map(|seed| Step::FlushDirectly { seed }),
+        4 => prop::option::weighted(0.3, any::<u64>()).prop_map(|seed| Step::FlushBuffered { seed }),
         5 => Just(Step::Commit),
         1 => Just(Step::Checkpoint),
         1 => Just(Step::CheckpointEpochs),
@@ -122,7 +122,7 @@ impl World {
                 assert_eq!(end, self.log.log_end_offset());
                 self.model.flushed = self.model.records.len();
             }
-            Step::FlushDirectly { seed } => self.flush_directly(*seed),
+            Step::FlushBuffered { seed } => self.flush_buffered(*seed),
             Step::Commit => {
                 commit_and_buffer(self.directory.as_ref().unwrap(), &self.log).unwrap();
                 self.model.flushed = self.model.records.len();
@@ -156,12 +156,11 @@ impl World {
         }
     }
 
-    fn flush_directly(&mut self, crash_seed: Option<u64>) {
+    fn flush_buffered(&mut self, crash_seed: Option<u64>) {
         let directory = self.directory.as_ref().unwrap();
         directory.enable_journal(32 << 10, 1).unwrap();
-        directory.enable_direct_writes(u64::MAX);
-        // A node buffers only from level 4.
-        self.log.set_unread(self.is_level_4);
+        directory.set_buffer_memory(u64::MAX);
+        self.log.set_unread(true);
         set_buffering(directory, &self.log, true).unwrap();
         let Some(seed) = crash_seed else { return self.step(&Step::Flush) };
         let path_contains = self.log.state.read().active().path(segment::Kind::Log);

@@ -59,7 +59,7 @@ enum Step {
     /// What a node does every second.
     Check,
     Buffer(bool),
-    /// The logs become followers with direct writes, or leaders.
+    /// The logs become followers with larger buffers, or leaders.
     Follow(bool),
     /// A sync of one log's segments, as the background does it.
     Sync(usize),
@@ -129,10 +129,9 @@ impl World {
             self.directory.enable_receipts();
         }
         if self.follows {
-            self.directory.enable_direct_writes(u64::MAX);
+            self.directory.set_buffer_memory(u64::MAX);
         }
-        // A node buffers only from level 4.
-        logs.iter().for_each(|log| log.set_unread(self.follows && self.has_receipts));
+        logs.iter().for_each(|log| log.set_unread(self.follows));
         match *step {
             Step::Append(at, size) => {
                 self.written += 1;

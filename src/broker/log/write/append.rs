@@ -184,9 +184,10 @@ impl Appender<'_> {
         // An abort changes two files.
         let _critical = (!staged.aborted.is_empty()).then(|| self.disk.critical()).transpose()?;
         segment.note_append(how.now_ms);
-        if how.origin != Origin::Replication || !self.buffer_replicated(&segment, batches, size) {
-            self.write_active(&segment, &mut parts.map(IoSlice::new).collect::<Vec<_>>(), size)?;
+        if how.origin == Origin::Replication {
+            self.count_replicated(size);
         }
+        self.write_active(&segment, &mut parts.map(IoSlice::new).collect::<Vec<_>>(), size)?;
         Ok(self.publish(config, &segment, headers, staged)?)
     }
 

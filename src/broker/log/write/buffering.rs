@@ -13,14 +13,13 @@ use std::{
     },
 };
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{append::Appender, direct::DirectWrites, write_buffer::BufferBudget};
+use super::{append::Appender, write_buffer::BufferBudget};
 use crate::log::{
     directory::LogDirectory,
     error::{LogError, Operation},
-    fs::{dir::File, disk::Disk},
+    fs::disk::Disk,
     integrity::damage::unless_corrupt,
     partition::Log,
     segment::{Kind, Segment},
@@ -31,22 +30,27 @@ const APPEND_MAX_BYTES: u64 = 16 << 10;
 /// A buffer is written once it has this size.
 const BUFFER_MAX_BYTES: u64 = 64 << 10;
 /// The buffers take this fraction of the journal's size, up to [`BUDGET_MAX_BYTES`], until
-/// [`LogDirectory::enable_direct_writes`] sets their budget.
+/// [`LogDirectory::set_buffer_memory`] sets their budget.
 const JOURNAL_DIVISOR: u64 = 16;
 const BUDGET_MAX_BYTES: u64 = 16 << 20;
+/// With that, they take at most this fraction of the journal's size.
+const JOURNAL_DIVISOR_MIN: u64 = 4;
 /// A directory is busy with this many appends between two calls of `adapt_buffering`.
 const BUSY_APPENDS: u64 = 100;
+/// A follower merges many of its leader's appends into one, so each part of this size counts as one.
+/// A small journal lowers it to this fraction of its size.
+const COUNTED_BYTES: u64 = 32 << 10;
+const COUNTED_DIVISOR: u64 = 4_096;
 
 /// The buffering of one log directory.
 #[derive(Debug, Default)]
 pub(in crate::log) struct Buffering {
     pub(in crate::log) budget: Arc<BufferBudget>,
-    /// The appends since the last call of `adapt_buffering` that a buffer could have taken. A large one
-    /// counts as several.
+    /// The appends since the last call of `adapt_buffering` that a buffer could have taken. A follower's
+    /// large ones count too, because checkpoints treat a busy directory gently.
     appends: AtomicU64,
     pub(in crate::log) switching: Mutex<()>,
-    pub(super) journal_bytes: AtomicU64,
-    pub(super) direct: DirectWrites,
+    journal_bytes: AtomicU64,
 }
 
 impl Buffering {
@@ -70,47 +74,16 @@ impl Segment {
         let written = self.buffer.write_to(&*file);
         written.map_err(|error| disk.failed(Operation::Write, &self.path(Kind::Log), error))
     }
-
-    /// Makes the file hold exactly the segment's batches: writes the buffer, and durably removes any
-    /// padding.
-    pub(in crate::log) fn complete_file(&self, disk: &Disk) -> Result<(), LogError> {
-        let Some(file) = self.written_file_to_trim(disk)? else { return Ok(()) };
-        self.sync_with(disk, Kind::Log, || self.buffer.file_end().trim_durably(&*file))
-    }
-
-    /// Like [`Self::complete_file`], but leaves the sync to its next call.
-    fn complete_file_unsynced(&self, disk: &Disk) -> Result<(), LogError> {
-        let Some(file) = self.written_file_to_trim(disk)? else { return Ok(()) };
-        disk.run(Operation::Truncate, &self.path(Kind::Log), |_| {
-            self.buffer.file_end().trim(&*file)
-        })
-    }
-
-    /// Writes the buffer, and returns the file if it may have padding.
-    fn written_file_to_trim(&self, disk: &Disk) -> Result<Option<Arc<dyn File>>, LogError> {
-        self.write_buffer(disk)?;
-        if !self.buffer.file_end().needs_trim() {
-            return Ok(None);
-        }
-        unless_corrupt(disk, self.unbuffered_file(disk, Kind::Log))
-    }
 }
 
 impl Appender<'_> {
-    /// Leaves `size` bytes of unchanged batches in the buffer for a direct write, if that is possible.
-    pub(super) fn buffer_replicated(
-        &self,
-        segment: &Segment,
-        batches: &[Bytes],
-        size: u64,
-    ) -> bool {
-        let flushes = self.flushes_each_append.load(Ordering::Relaxed);
-        let Some(min_bytes) = self.direct_min_bytes().filter(|_| flushes) else { return false };
-        let is_buffered = segment.buffer.push_shared(segment.size_bytes().into(), batches);
-        // `write_active` counts a small append that is not buffered here.
-        let count = (size / min_bytes).max(u64::from(is_buffered || size > APPEND_MAX_BYTES));
-        self.disk.buffering.appends.fetch_add(count, Ordering::Relaxed);
-        is_buffered
+    /// Counts a follower's append of `size` bytes towards a busy directory.
+    pub(super) fn count_replicated(&self, size: u64) {
+        let Buffering { appends, journal_bytes, .. } = &self.disk.buffering;
+        if self.flushes_each_append.load(Ordering::Relaxed) {
+            let share_bytes = journal_bytes.load(Ordering::Relaxed) / COUNTED_DIVISOR;
+            appends.fetch_add(size / share_bytes.clamp(1, COUNTED_BYTES), Ordering::Relaxed);
+        }
     }
 
     /// Adds `size` bytes to the end of the active segment, in its buffer or its file.
@@ -146,17 +119,10 @@ impl Log {
         self.flushes_each_append.store(flushes, Ordering::Relaxed);
     }
 
-    /// Writes the buffered appends to the active segment's file, and removes any padding.
+    /// Writes the buffered appends to the active segment's file.
     pub(in crate::log) fn write_buffer(&self) -> Result<(), LogError> {
-        self.complete_active(Segment::complete_file)
-    }
-
-    fn complete_active(
-        &self,
-        complete: impl FnOnce(&Segment, &Disk) -> Result<(), LogError>,
-    ) -> Result<(), LogError> {
         let active = Arc::clone(self.state.read().active());
-        match complete(&active, &self.disk) {
+        match active.write_buffer(&self.disk) {
             // The segment or the log was removed meanwhile.
             Err(LogError::Closed(_)) => Ok(()),
             written => written,
@@ -165,6 +131,17 @@ impl Log {
 }
 
 impl LogDirectory {
+    /// Limits the write buffers to `memory_bytes`, once the journal is enabled. Does no I/O.
+    pub(crate) fn set_buffer_memory(&self, memory_bytes: u64) {
+        let Buffering { budget, journal_bytes, .. } = &self.disk.buffering;
+        let journal_share = journal_bytes.load(Ordering::SeqCst) / JOURNAL_DIVISOR_MIN;
+        budget.max_bytes.store(memory_bytes.min(journal_share) as usize, Ordering::SeqCst);
+    }
+
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.disk.buffering.budget.used_bytes()
+    }
+
     /// Whether appends are buffered, which also means that the directory is busy. Does no I/O.
     pub(crate) fn is_buffering(&self) -> bool {
         self.disk.buffering.budget.is_open.load(Ordering::SeqCst)
@@ -196,10 +173,7 @@ impl LogDirectory {
         }
         budget.is_open.store(buffers, Ordering::SeqCst);
         if !buffers {
-            self.logs()
-                .iter()
-                .try_for_each(|log| log.complete_active(Segment::complete_file_unsynced))?;
-            self.disk.buffering.direct.spare.lock().clear();
+            self.logs().iter().try_for_each(|log| log.write_buffer())?;
             // Otherwise an append was in flight, and the next call finishes this.
             if budget.used_bytes() == 0 {
                 self.disk.update_state(|state| state.may_buffer = false)?;

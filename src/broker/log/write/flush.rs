@@ -1,7 +1,6 @@
 //! Syncs the files of logs: flushes that bypass the journal, and the clean shutdown.
 
 use std::{
-    io,
     ops::Deref,
     sync::{Arc, atomic::Ordering},
 };
@@ -15,7 +14,7 @@ use crate::log::{
     directory::{LogDirectory, space::unless_no_space},
     epochs::Epochs,
     error::{LogError, Operation},
-    fs::{dir::Open, disk::Disk},
+    fs::dir::Open,
     partition::Log,
     segment::{Kind, Segment, path},
 };
@@ -58,7 +57,7 @@ impl Flusher<'_> {
         }
         for (at, segment) in unsynced.iter().enumerate() {
             let synced = if at + 1 == unsynced.len() {
-                self.sync_active(segment)
+                segment.sync_batches(&self.disk)
             } else {
                 self.sync_closed(segment, unsynced[at + 1].base)
             };
@@ -101,20 +100,6 @@ impl Flusher<'_> {
 
     fn has_segment(&self, segment: &Arc<Segment>) -> bool {
         self.state.read().segments.iter().any(|one| Arc::ptr_eq(one, segment))
-    }
-}
-
-impl Segment {
-    /// Runs a sync of one of its files, in turn with the others.
-    pub(in crate::log) fn sync_with(
-        &self,
-        disk: &Disk,
-        kind: Kind,
-        sync: impl FnOnce() -> io::Result<()>,
-    ) -> Result<(), LogError> {
-        let _turn = self.syncing.lock();
-        disk.check()?;
-        sync().map_err(|error| disk.failed(Operation::Sync, &self.path(kind), error))
     }
 }
 

@@ -2,9 +2,7 @@
 
 pub(super) mod append;
 pub(super) mod buffering;
-pub(super) mod direct;
 pub(super) mod durable;
-mod file_end;
 pub(super) mod flush;
 pub(super) mod journal;
 pub(super) mod locks;

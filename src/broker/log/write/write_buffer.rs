@@ -1,5 +1,4 @@
-//! Holds a segment's newest bytes in memory, so that many small appends share one write to its file,
-//! and so that a follower's next sync can write them `direct`ly.
+//! Holds a segment's newest bytes in memory, so that many small appends share one write to its file.
 //!
 //! The journal makes the buffered bytes durable. [`BufferedFile`] presents the file and its buffer as
 //! one file, so readers need not know where the bytes are.
@@ -21,12 +20,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
-use super::{
-    file_end::FileEnd,
-    journal::{Bug, is_planted},
-};
+use super::journal::{Bug, is_planted};
 use crate::log::fs::dir::File;
 
 /// The memory that an append takes in addition to its bytes.
@@ -68,11 +64,11 @@ pub(in crate::log) struct WriteBuffer {
     /// Never held over I/O.
     chunks: Mutex<VecDeque<Chunk>>,
     /// Held while the file is changed.
-    writing: Mutex<FileEnd>,
+    writing: Mutex<()>,
     budget: Arc<BufferBudget>,
 }
 
-/// The bytes of one append or batch.
+/// The bytes of one append.
 #[derive(Debug, Clone)]
 struct Chunk {
     position: u64,
@@ -101,7 +97,7 @@ impl WriteBuffer {
     }
 
     /// The positions of the buffered bytes.
-    pub(super) fn bytes(&self) -> Range<u64> {
+    fn bytes(&self) -> Range<u64> {
         let chunks = self.chunks.lock();
         chunks.front().zip(chunks.back()).map_or(0..0, |(first, last)| first.position..last.end())
     }
@@ -115,34 +111,31 @@ impl WriteBuffer {
         }
         let mut bytes = Vec::with_capacity(len_bytes);
         parts.iter().for_each(|part| bytes.extend_from_slice(part));
-        self.add(position, [bytes.into()]);
-        true
-    }
-
-    /// Like [`Self::push`], without a copy. The batches must not keep other memory alive.
-    pub(super) fn push_shared(&self, position: u64, batches: &[Bytes]) -> bool {
-        let memory_bytes = batches.iter().map(|batch| batch.len() + CHUNK_OVERHEAD_BYTES).sum();
-        let fits = self.budget.try_reserve(memory_bytes);
-        if fits {
-            self.add(position, batches.iter().cloned());
-        }
-        fits
-    }
-
-    fn add(&self, mut position: u64, parts: impl IntoIterator<Item = Bytes>) {
         let mut chunks = self.chunks.lock();
         assert!(chunks.back().is_none_or(|last| last.end() == position), "a buffer has no gaps");
-        for bytes in parts {
-            let chunk = Chunk { position, bytes };
-            position = chunk.end();
-            chunks.push_back(chunk);
-        }
+        chunks.push_back(Chunk { position, bytes: bytes.into() });
+        true
     }
 
     /// Copies the buffered part of a read. Returns how many bytes before it must come from the file,
     /// and how many were copied.
     pub(in crate::log) fn read_at(&self, position: u64, into: &mut [u8]) -> (usize, usize) {
-        copy(&self.chunks.lock(), position, into)
+        let chunks = self.chunks.lock();
+        let start = chunks.front().map_or(u64::MAX, |first| first.position);
+        let in_file = start.saturating_sub(position).min(into.len() as u64) as usize;
+        let mut filled = in_file;
+        // Commits and consumers at the tail read the newest chunks.
+        let first = chunks.iter().rposition(|chunk| chunk.position <= position).unwrap_or(0);
+        for chunk in chunks.range(first..).filter(|chunk| chunk.end() > position) {
+            if filled == into.len() {
+                break;
+            }
+            let bytes = &chunk.bytes[(position + filled as u64 - chunk.position) as usize..];
+            let length = bytes.len().min(into.len() - filled);
+            into[filled..filled + length].copy_from_slice(&bytes[..length]);
+            filled += length;
+        }
+        (in_file, filled - in_file)
     }
 
     /// Writes the buffered bytes to their file. After an error they stay in the buffer.
@@ -150,11 +143,11 @@ impl WriteBuffer {
         if self.start().is_none() {
             return Ok(());
         }
-        let mut end = self.writing.lock();
+        let _writing = self.writing.lock();
         let chunks: Vec<_> = self.chunks.lock().iter().cloned().collect();
         let Some((first, last)) = chunks.first().zip(chunks.last()) else { return Ok(()) };
         let mut parts: Vec<_> = chunks.iter().map(|chunk| IoSlice::new(&chunk.bytes)).collect();
-        end.write_cached(file, first.position, &mut parts)?;
+        file.write_at(first.position, &mut parts)?;
         self.remove_before(last.end());
         Ok(())
     }
@@ -166,31 +159,8 @@ impl WriteBuffer {
         position: u64,
         parts: &mut [IoSlice<'_>],
     ) -> io::Result<()> {
-        self.writing.lock().write_cached(file, position, parts)
-    }
-
-    /// Like [`Self::write_to`], with [`FileEnd::write_direct`]. Returns whether it wrote anything.
-    pub(super) fn write_direct(
-        &self,
-        files: (&dyn File, &dyn File),
-        blocks: &mut [u8],
-    ) -> io::Result<bool> {
-        let mut end = self.writing.lock();
-        // A snapshot, so that appends do not wait for the copy.
-        let chunks = self.chunks.lock().clone();
-        let Some((first, last)) = chunks.front().zip(chunks.back()) else { return Ok(false) };
-        let bytes = first.position..last.end();
-        let read = |position: u64, into: &mut [u8]| _ = copy(&chunks, position, into);
-        let is_written = end.write_direct(files, bytes.clone(), blocks, read)?;
-        if is_written {
-            self.remove_before(bytes.end);
-        }
-        Ok(is_written)
-    }
-
-    /// The end of the file. Waits for a write in progress.
-    pub(super) fn file_end(&self) -> MutexGuard<'_, FileEnd> {
-        self.writing.lock()
+        let _writing = self.writing.lock();
+        file.write_at(position, parts)
     }
 
     /// Drops the buffered bytes, whose file is gone.
@@ -210,25 +180,6 @@ impl WriteBuffer {
     }
 }
 
-/// See [`WriteBuffer::read_at`].
-fn copy(chunks: &VecDeque<Chunk>, position: u64, into: &mut [u8]) -> (usize, usize) {
-    let start = chunks.front().map_or(u64::MAX, |first| first.position);
-    let in_file = start.saturating_sub(position).min(into.len() as u64) as usize;
-    let mut filled = in_file;
-    // Commits and consumers at the tail read the newest chunks.
-    let first = chunks.iter().rposition(|chunk| chunk.position <= position).unwrap_or(0);
-    for chunk in chunks.range(first..).filter(|chunk| chunk.end() > position) {
-        if filled == into.len() {
-            break;
-        }
-        let bytes = &chunk.bytes[(position + filled as u64 - chunk.position) as usize..];
-        let length = bytes.len().min(into.len() - filled);
-        into[filled..filled + length].copy_from_slice(&bytes[..length]);
-        filled += length;
-    }
-    (in_file, filled - in_file)
-}
-
 impl Drop for WriteBuffer {
     fn drop(&mut self) {
         self.clear();
@@ -245,7 +196,7 @@ pub(in crate::log) struct BufferedFile {
 impl File for BufferedFile {
     fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
         self.buffer.write_to(&*self.file)?;
-        self.buffer.writing.lock().write_cached(&*self.file, position, parts)
+        self.buffer.write_past(&*self.file, position, parts)
     }
 
     fn read_at(&self, position: u64, into: &mut [u8]) -> io::Result<usize> {
@@ -265,10 +216,8 @@ impl File for BufferedFile {
 
     fn set_len(&self, len_bytes: u64) -> io::Result<()> {
         self.buffer.write_to(&*self.file)?;
-        let mut end = self.buffer.writing.lock();
-        self.file.set_len(len_bytes)?;
-        *end = FileEnd::default();
-        Ok(())
+        let _writing = self.buffer.writing.lock();
+        self.file.set_len(len_bytes)
     }
 
     fn sync_data(&self) -> io::Result<()> {

@@ -271,7 +271,7 @@ impl Partitions {
                 // A failure takes the directory offline, which logs it.
                 drop(directory.enable_journal(bytes, high ^ low));
                 own.policy.lock().plan().apply_to(&directory);
-                directory.enable_direct_writes(buffer_bytes as u64);
+                directory.set_buffer_memory(buffer_bytes as u64);
             });
         }
     }

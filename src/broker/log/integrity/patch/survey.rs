@@ -58,7 +58,7 @@ impl Log {
         end: Offset,
     ) -> Result<Survey, LogError> {
         let summary = segment.summary().filter(|summary| summary.end == end);
-        segment.complete_file(&self.disk)?;
+        segment.write_buffer(&self.disk)?;
         let file = SuspectFile::open(&self.disk, segment.path(Kind::Log))?;
         // The name of a closed log may belong to another log.
         self.check_open()?;

@@ -64,15 +64,12 @@ pub(in crate::log) enum Bug {
     AcknowledgeBeforeSync,
     /// A segment's sync leaves out its write buffer.
     SyncWithoutBuffer,
-    /// A direct write fills the start of a partly filled block with zeros.
-    RewriteWithoutRecords,
 }
 
 pub(in crate::log) fn is_planted(bug: Bug) -> bool {
     let names = [
         (Bug::AcknowledgeBeforeSync, "acknowledge-before-journal-sync"),
         (Bug::SyncWithoutBuffer, "sync-without-write-buffer"),
-        (Bug::RewriteWithoutRecords, "rewrite-block-without-records"),
     ];
     Planted::of_process(&names).is(bug)
 }
