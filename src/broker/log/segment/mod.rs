@@ -560,18 +560,6 @@ impl Segment {
         state.offsets.len_bytes().max(state.times.len_bytes())
     }
 
-    /// Makes the given files survive a power cut.
-    pub(crate) fn sync(&self, disk: &Disk, kinds: &[Kind]) -> Result<(), LogError> {
-        let _turn = self.syncing.lock();
-        for kind in kinds {
-            let file = self.file(disk, *kind)?;
-            disk.check()?;
-            file.sync_data()
-                .map_err(|error| disk.failed(Operation::Sync, &self.path(*kind), error))?;
-        }
-        Ok(())
-    }
-
     /// Headers from `position` on, up to what is published.
     pub(crate) fn scan(&self, disk: &Disk, position: u32) -> Result<Scan, LogError> {
         let end = u64::from(self.size_bytes());

@@ -14,7 +14,7 @@ use crate::log::{
     directory::{LogDirectory, space::unless_no_space},
     epochs::Epochs,
     error::{LogError, Operation},
-    fs::dir::Open,
+    fs::{dir::Open, disk::Disk},
     partition::Log,
     segment::{Kind, Segment, path},
 };
@@ -100,6 +100,20 @@ impl Flusher<'_> {
 
     fn has_segment(&self, segment: &Arc<Segment>) -> bool {
         self.state.read().segments.iter().any(|one| Arc::ptr_eq(one, segment))
+    }
+}
+
+impl Segment {
+    /// Makes the given files durable.
+    pub(crate) fn sync(&self, disk: &Disk, kinds: &[Kind]) -> Result<(), LogError> {
+        let _turn = self.syncing.lock();
+        for kind in kinds {
+            let file = self.file(disk, *kind)?;
+            disk.check()?;
+            file.sync_data()
+                .map_err(|error| disk.failed(Operation::Sync, &self.path(*kind), error))?;
+        }
+        Ok(())
     }
 }
 
