@@ -9,7 +9,7 @@
 
 mod report;
 
-use std::{path::PathBuf, time::Duration};
+use std::{ops::Range, path::PathBuf, time::Duration};
 
 use ottla_client::{Acks, ClientConfig, Compression, NewTopic, Producer, ProducerConfig, Record};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
@@ -69,8 +69,8 @@ struct Run<'a> {
     report: Report,
 }
 
-/// Samples of the total bytes that the new node has received.
-type Arrivals = Vec<(Instant, f64)>;
+/// Each scrape of the new node's received bytes, with the time from its request to its response.
+type Arrivals = Vec<(Range<Instant>, f64)>;
 
 /// Runs the scenario and reports each phase to `progress`.
 ///
@@ -261,8 +261,9 @@ impl<'a> Run<'a> {
         loop {
             looks.tick().await;
             self.nodes.are_alive()?;
+            let requested = Instant::now();
             if let Some(bytes) = self.nodes.metric(ADDED, RECEIVED).await {
-                arrivals.push((Instant::now(), bytes));
+                arrivals.push((requested..Instant::now(), bytes));
             }
             look += 1;
             if !look.is_multiple_of(10) {
@@ -287,16 +288,18 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// The most that arrived in any second, less what the load brings.
+    /// The highest rate over any second, without the load's share. A window includes both of its
+    /// scrapes, because a slow one would otherwise shorten it and raise the rate.
     fn fastest(&self, arrivals: &Arrivals) -> u64 {
         let mut most = 0.0_f64;
         let second = Duration::from_secs(1);
-        for (at, (from, had)) in arrivals.iter().enumerate() {
-            let Some((to, has)) = arrivals[at..].iter().find(|(to, _)| *to - *from >= second)
+        for (at, (first, bytes_before)) in arrivals.iter().enumerate() {
+            let mut later = arrivals[at..].iter();
+            let Some((last, bytes)) = later.find(|(last, _)| last.start >= first.end + second)
             else {
                 break;
             };
-            most = most.max((has - had) / (*to - *from).as_secs_f64());
+            most = most.max((bytes - bytes_before) / (last.end - first.start).as_secs_f64());
         }
         let load =
             u64::from(self.config.records_per_second) * self.records.load.filling_bytes as u64;
