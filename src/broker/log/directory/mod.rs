@@ -45,7 +45,7 @@ use super::{
     error::{LogError, Operation},
     fs::{
         dir::{Dir, Lock, Space},
-        disk::{Disk, DiskId, SYNCED_EACH},
+        disk::{Disk, DiskId},
     },
     partition::Log,
     recovery::{Checkpointed, Recovery, Redundancy},
@@ -606,7 +606,7 @@ impl LogDirectory {
     }
 
     fn close_logs(&self, logs: &[Arc<Log>]) -> Result<(), LogError> {
-        let each = logs.iter().filter(|log| log.is_changed()).count() <= SYNCED_EACH;
+        let each = !self.disk.syncs_together(logs.iter().filter(|log| log.is_changed()).count());
         let mut written = false;
         for log in logs {
             written |= log.finish(each)?;

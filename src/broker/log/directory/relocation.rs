@@ -90,7 +90,7 @@ impl<'a> Relocations<'a> {
             // The checkpoints may still have an earlier log of the same name.
             logs.iter().try_for_each(|(name, _)| to.forget(name))?;
             // A move to another volume is a copy, which need not have been synced.
-            to.disk.sync_volume()?;
+            to.disk.sync_logs(&logs.iter().map(|(name, _)| *name).collect::<Vec<_>>())?;
             for (source, target) in from.disk.checkpoints().into_iter().zip(to.disk.checkpoints()) {
                 let known = source.offsets.lock().clone();
                 let offset = |&(name, _): &(&str, _)| Some((name.to_owned(), *known.get(name)?));

@@ -329,6 +329,26 @@ impl Disk {
         self.sync_volume().map(|()| true)
     }
 
+    /// Syncs every file of these logs, including what other processes wrote. Without a reliable sync
+    /// of the volume, that takes a sync of each file.
+    pub(in crate::log) fn sync_logs(&self, names: &[impl AsRef<str>]) -> Result<(), LogError> {
+        // Even an unreliable one leaves less for the files' syncs to write.
+        self.sync_volume()?;
+        if self.dir.has_reliable_sync_all() {
+            return Ok(());
+        }
+        for name in names.iter().map(AsRef::as_ref) {
+            let entries = self.run_optional(Operation::Sync, name, |dir| dir.list(name))?;
+            for entry in entries.iter().flatten().filter(|entry| !entry.is_dir) {
+                let path = format!("{name}/{}", entry.name);
+                let sync = |dir: &dyn Dir| dir.open(&path, Open::Existing)?.sync_data();
+                self.run_optional(Operation::Sync, &path, sync)?;
+            }
+            self.run_optional(Operation::Sync, name, |dir| dir.sync_dir(name))?;
+        }
+        self.run(Operation::Sync, "", |dir| dir.sync_dir(""))
+    }
+
     /// Syncs the whole volume. The system reports a write error to only one of several concurrent
     /// syncs, so they take turns, and the later ones find the directory offline.
     pub(in crate::log) fn sync_volume(&self) -> Result<(), LogError> {

@@ -26,6 +26,7 @@ mod timestamps;
 mod transactions;
 mod undo;
 mod verification;
+mod volume_sync;
 
 use std::sync::Arc;
 

@@ -42,6 +42,21 @@ fn block_range(block: usize, len: usize) -> Range<usize> {
     clamp(&(block * BLOCK_BYTES..(block + 1) * BLOCK_BYTES), len)
 }
 
+impl SimDir {
+    /// Flips the bits of `mask` in one stored byte. Does nothing if that byte does not exist.
+    pub fn corrupt(&self, path: &str, position: usize, mask: u8) {
+        let mut state = self.0.lock();
+        if let Some(Node::File(inode)) = state.live.get(path).copied() {
+            let inode = &mut state.inodes[inode];
+            for content in [&mut inode.live, &mut inode.durable] {
+                if let Some(byte) = content.get_mut(position) {
+                    *byte ^= mask;
+                }
+            }
+        }
+    }
+}
+
 #[doc(hidden)]
 impl SimDir {
     /// Overwrites the part of `range` that lies within the file with zeros.

@@ -29,6 +29,11 @@ impl SimDir {
     }
 
     #[cfg(test)]
+    pub(in crate::log) fn ignore_sync_all(&self) {
+        self.0.lock().ignores_sync_all = true;
+    }
+
+    #[cfg(test)]
     pub(in crate::log) fn defer_freeing(&self) {
         self.0.lock().defers_freeing = true;
     }

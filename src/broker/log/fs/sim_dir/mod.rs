@@ -73,6 +73,8 @@ struct State {
     hides_size: bool,
     /// Whether a removed file occupies space until its removal is durable. XFS frees it late too.
     defers_freeing: bool,
+    /// Whether a sync of the volume does nothing, as on FUSE.
+    ignores_sync_all: bool,
     faults: Vec<SimFault>,
     /// See [`SimDir::fail_next_sync`].
     failing_sync: Option<String>,
@@ -352,19 +354,6 @@ impl SimDir {
         self.0.lock().hold = Some(Arc::new(Mutex::new(until)));
         held
     }
-
-    /// Flips bits of one stored byte, behind everyone's back.
-    pub fn corrupt(&self, path: &str, position: usize, mask: u8) {
-        let mut state = self.0.lock();
-        if let Some(Node::File(inode)) = state.live.get(path).copied() {
-            let inode = &mut state.inodes[inode];
-            for content in [&mut inode.live, &mut inode.durable] {
-                if let Some(byte) = content.get_mut(position) {
-                    *byte ^= mask;
-                }
-            }
-        }
-    }
 }
 
 fn not_found() -> io::Error {
@@ -499,6 +488,9 @@ impl Dir for SimDir {
         let mut state = self.0.lock();
         state.take_descriptor()?;
         state.fault(SimOperation::Sync, "")?;
+        if state.ignores_sync_all {
+            return Ok(());
+        }
         if state.fail_writeback(|_| true) {
             return Err(io_error());
         }
@@ -508,7 +500,7 @@ impl Dir for SimDir {
     }
 
     fn has_reliable_sync_all(&self) -> bool {
-        true
+        !self.0.lock().ignores_sync_all
     }
 
     fn cache_id(&self) -> Option<u128> {

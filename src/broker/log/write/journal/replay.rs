@@ -192,7 +192,9 @@ impl<'a> Replay<'a> {
         logs.clone().try_for_each(|(.., targets)| targets.close(is_synced))?;
         if !self.survey.damage.is_empty() {
             // The page cache may have the only copy of what the journal has lost.
-            disk.sync_volume()?;
+            let logs = self.relocations.logs_of(self.directory).into_iter();
+            let logs = logs.filter(|(_, other)| Arc::ptr_eq(&other.disk, &home.disk));
+            disk.sync_logs(&logs.map(|(name, _)| name).collect::<Vec<_>>())?;
         }
         // If this start is interrupted, the next one hands the former directory's points over again.
         for disk in [disk, &*self.directory.disk] {
