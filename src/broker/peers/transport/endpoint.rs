@@ -147,9 +147,7 @@ impl Transport {
         let is_ipv6 = seams.socket.local_addr()?.is_ipv6();
         let spare_ports = SparePorts::new(&seams.socket);
         let buffers = seams.socket.buffers();
-        if let Some(buffers) = buffers {
-            buffers.report();
-        }
+        seams.socket.report();
         let mut rng = SmallRng::seed_from_u64(seams.seed);
         // The address only matters for connections that override it anyway.
         let server = tls.server(SocketAddr::from(([0, 0, 0, 0], 0)), 1);

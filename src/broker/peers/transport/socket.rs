@@ -58,7 +58,7 @@ impl Buffers {
     }
 
     /// Publishes the sizes as metrics, and warns if either is less than requested.
-    pub(super) fn report(self) {
+    fn report(self) {
         let Self { receive_bytes, send_bytes } = self;
         describe_gauge!(
             "ottla_cluster_udp_buffer_bytes",
@@ -149,6 +149,14 @@ impl Socket {
 
     pub(crate) const fn is_system(&self) -> bool {
         self.buffers.is_some()
+    }
+
+    /// Publishes the metrics of a system socket.
+    pub(super) fn report(&self) {
+        if let (Kind::System(socket), Some(buffers)) = (&self.kind, self.buffers) {
+            buffers.report();
+            socket.report();
+        }
     }
 
     /// `None` for a simulated socket.

@@ -6,6 +6,7 @@
 //! - It sets no ECN mark. Some routers drop marked packets, and quinn stops marking only after an
 //!   acknowledgement (RFC 9000, 13.4.2).
 
+mod offload;
 mod overflow;
 
 use std::{
@@ -17,13 +18,14 @@ use std::{
     time::Duration,
 };
 
+use parking_lot::RwLock;
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use tokio::{
     io::{Interest, unix::AsyncFd},
     time::{Sleep, sleep},
 };
 
-use self::overflow::Overflow;
+use self::{offload::Offload, overflow::Overflow};
 
 /// The most that the kernel merges into one received message (GRO).
 pub(super) const RECEIVE_MAX_BYTES: usize = 64 << 10;
@@ -34,14 +36,22 @@ const FULL_PAUSE: Duration = Duration::from_millis(1);
 #[derive(Debug)]
 pub(super) struct SystemSocket {
     socket: UdpSocket,
-    state: UdpSocketState,
+    state: RwLock<UdpSocketState>,
+    offload: Offload,
     overflow: Overflow,
 }
 
 impl SystemSocket {
     pub(super) fn new(socket: UdpSocket) -> io::Result<Self> {
         let state = UdpSocketState::new((&socket).into())?;
-        Ok(Self { state, overflow: Overflow::new(socket.local_addr()?), socket })
+        let offload = Offload::new(state.max_gso_segments() > 1);
+        let overflow = Overflow::new(socket.local_addr()?);
+        Ok(Self { socket, state: RwLock::new(state), offload, overflow })
+    }
+
+    /// Registers the socket's metric with the current recorder.
+    pub(super) fn report(&self) {
+        self.offload.report();
     }
 
     pub(super) fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -50,29 +60,42 @@ impl SystemSocket {
 
     /// The most datagrams that one call sends. It is 1 without segmentation offload (GSO).
     pub(super) fn segments_max(&self) -> usize {
-        self.state.max_gso_segments()
+        let segments = self.state.read().max_gso_segments();
+        if segments == 1 {
+            // quinn-udp has no other way to turn it on. The new state sets the same socket options.
+            self.offload.retry(|| {
+                let renewed = UdpSocketState::new((&self.socket).into());
+                renewed.is_ok_and(|state| {
+                    let is_on = state.max_gso_segments() > 1;
+                    *self.state.write() = state;
+                    is_on
+                })
+            });
+        }
+        segments
     }
 
     pub(super) fn may_fragment(&self) -> bool {
-        self.state.may_fragment()
+        self.state.read().may_fragment()
     }
 
     /// Sends without waiting. Other errors count as loss, and quinn-udp logs them.
     pub(super) fn send(&self, transmit: &Transmit<'_>) -> Result<(), Full> {
         self.overflow.close_unused();
-        if self.state.send((&self.socket).into(), transmit).is_ok() {
+        if self.state.read().send((&self.socket).into(), transmit).is_ok() {
             return Ok(());
         }
         let Some((own, transmit)) = self.overflow.route(&self.socket, transmit) else {
             return Err(Full::of(&self.socket));
         };
-        self.state.send((&*own).into(), &transmit).map_err(|_| Full::of(&own))
+        self.state.read().send((&*own).into(), &transmit).map_err(|_| Full::of(&own))
     }
 
     /// Reads without waiting, and returns the number of messages.
     pub(super) fn receive(&self, buffers: &mut [IoSliceMut<'_>], metas: &mut [RecvMeta]) -> usize {
         loop {
-            match self.state.recv((&self.socket).into(), buffers, metas) {
+            let received = self.state.read().recv((&self.socket).into(), buffers, metas);
+            match received {
                 Ok(messages) => return messages,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return 0,
                 // It concerns one datagram, and others may follow.
@@ -141,6 +164,26 @@ mod tests {
     use futures::FutureExt as _;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn offload_returns_after_a_rejected_send_with_growing_pauses() {
+        let socket = SystemSocket::new(UdpSocket::bind("127.0.0.1:0").unwrap()).unwrap();
+        let supported = socket.segments_max();
+        assert!(supported > 1);
+        // The kernel rejects port 0 with EINVAL, and sends nothing.
+        let destination = "127.0.0.1:0".parse().unwrap();
+        let (contents, segment_size) = (&[0; 200], Some(100));
+        for pause_s in [60, 120] {
+            let transmit =
+                Transmit { destination, ecn: None, contents, segment_size, src_ip: None };
+            socket.send(&transmit).unwrap();
+            for seconds in [pause_s - 1, 1, 0] {
+                assert_eq!(socket.segments_max(), 1);
+                tokio::time::advance(Duration::from_secs(seconds)).await;
+            }
+            assert_eq!(socket.segments_max(), supported);
+        }
+    }
 
     #[tokio::test]
     async fn the_wait_for_a_send_buffer_yields_and_ends_even_without_a_descriptor() {
