@@ -6,7 +6,10 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        atomic::{
+            AtomicBool, AtomicU64,
+            Ordering::{Acquire, Relaxed, Release},
+        },
     },
     time::Duration,
 };
@@ -143,7 +146,7 @@ impl Link {
     pub(super) fn pin(&self, is_urgent: bool) {
         self.is_urgent.store(is_urgent, Relaxed);
         // A wake-up would restart a handshake in progress.
-        if !self.pinned.swap(true, Relaxed) && !matches!(*self.state.borrow(), State::Connecting) {
+        if !self.pinned.swap(true, Release) && !matches!(*self.state.borrow(), State::Connecting) {
             self.wake.notify_one();
         }
     }
@@ -308,7 +311,8 @@ impl Link {
 
     /// The backlog extends the pauses of a link that is not pinned.
     fn longest_pause(&self, shared: &Shared) -> Duration {
-        let is_shared = self.pinned.load(Relaxed) && !self.is_urgent.load(Relaxed);
+        // `pinned` publishes `is_urgent`.
+        let is_shared = self.pinned.load(Acquire) && !self.is_urgent.load(Relaxed);
         let members = if is_shared { shared.peer_count() as u32 } else { 0 };
         shared.config.backoff_max.max(SHARED_REDIAL_SPACING * members)
     }
