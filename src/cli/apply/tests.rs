@@ -83,6 +83,20 @@ fn any_name_survives_an_export() {
 }
 
 #[test]
+fn json_may_escape_a_character_as_a_surrogate_pair() {
+    let name = |text: &str| {
+        let document = super::yaml::parse(text)?;
+        Ok::<_, super::error::Problem>(document.map("")?["name"].text("")?.to_owned())
+    };
+    for escaped in [r"a-\ud842\udfb7", r"\u00e9\uD83D\uDE00\ud83d\ude00\n", r"\\ud842\\udfb7\/"] {
+        let expected: String = serde_json::from_str(&format!("\"{escaped}\"")).unwrap();
+        assert_eq!(name(&format!("{{\n\t\"name\": \"{escaped}\"\n}}")).unwrap(), expected);
+    }
+    assert_eq!(name(r"name: '\ud842\udfb7'").unwrap(), r"\ud842\udfb7");
+    assert!(name(r#"{"name": "\ud842"}"#).is_err());
+}
+
+#[test]
 fn pruning_keeps_what_has_another_owner() {
     let mut state = state_of(
         "

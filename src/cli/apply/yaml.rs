@@ -2,7 +2,7 @@
 //!
 //! A scalar stays text until its reader chooses a type, so `no`, `1.10` and `007` keep their spelling.
 
-use std::collections::BTreeMap;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use saphyr_parser::{Event, Parser, ScalarStyle, StrInput};
 
@@ -101,8 +101,9 @@ pub(super) fn parse(text: &str) -> Result<Node, Problem> {
     if let Some(index) = text.lines().position(|line| line.contains('\0')) {
         return Err(Problem::new(Some(index + 1), "found a NUL character; save the file as UTF-8"));
     }
+    let text = join_surrogates(text);
     let mut reader =
-        Reader { parser: Parser::new_from_str(text), anchors: BTreeMap::new(), bytes: 0 };
+        Reader { parser: Parser::new_from_str(&text), anchors: BTreeMap::new(), bytes: 0 };
     let mut document = None;
     loop {
         match reader.event()? {
@@ -118,6 +119,31 @@ pub(super) fn parse(text: &str) -> Result<Node, Problem> {
         }
     }
     document.ok_or_else(|| Problem::new(Some(1), "the file is empty; 'ottla export' writes one"))
+}
+
+/// JSON escapes a character above U+FFFF as a surrogate pair (RFC 8259, section 7), which the YAML
+/// parser rejects. Rewrites those of a JSON document as YAML's `\UXXXXXXXX`.
+fn join_surrogates(text: &str) -> Cow<'_, str> {
+    if !text.contains("\\u") || serde_json::from_str::<serde::de::IgnoredAny>(text).is_err() {
+        return Cow::Borrowed(text);
+    }
+    let unit = |escape: &str| u16::from_str_radix(escape.strip_prefix("\\u")?.get(..4)?, 16).ok();
+    let pair = |escapes: &str| {
+        let first = char::decode_utf16([unit(escapes)?, unit(escapes.get(6..)?)?]).next()?;
+        first.ok().filter(|character| character.len_utf16() == 2)
+    };
+    let (mut joined, mut rest) = (String::with_capacity(text.len()), text);
+    // In valid JSON, a backslash starts an escape, and an ASCII character follows it.
+    while let Some(start) = rest.find('\\') {
+        let character = pair(&rest[start..]);
+        let end = start + if character.is_some() { 12 } else { 2 };
+        match character {
+            Some(it) => joined.extend([&rest[..start], &format!("\\U{:08X}", u32::from(it))]),
+            None => joined.push_str(&rest[..end]),
+        }
+        rest = &rest[end..];
+    }
+    Cow::Owned(joined + rest)
 }
 
 struct Reader<'a> {
