@@ -45,5 +45,8 @@ async fn the_listener_reports_its_own_errors_in_confluents_format() {
     // Only a write creates the topic.
     assert_eq!(registry.get("/subjects").await.ok(), json!([]));
     assert!(node.node.context().image().topic_by_name("_schemas").is_none());
+    let unknown =
+        r#"ottla_request_errors_total{api="Metadata",error="UNKNOWN_TOPIC_OR_PARTITION"}"#;
+    assert!(node.metric(unknown).is_none_or(|count| count == 0.0));
     node.stop().await;
 }
