@@ -34,18 +34,20 @@ fn cgroup_limit(root: &Path) -> Option<u64> {
     let groups = read(&root.join("proc/self/cgroup"))?;
     let limit_of = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-        let (mount, file) = match controllers {
-            "" => ("", "memory.max"),
+        let (mount, files): (_, &[_]) = match controllers {
+            // Above `memory.high` the kernel throttles the process until it is nearly stopped.
+            "" => ("", &["memory.max", "memory.high"]),
             _ if controllers.split(',').any(|one| one == "memory") => {
-                (controllers, "memory.limit_in_bytes")
+                (controllers, &["memory.limit_in_bytes"])
             }
             _ => return None,
         };
         let mount = root.join("sys/fs/cgroup").join(mount);
         // In a container the mount's root is often the cgroup itself, whatever its path says.
         let groups = Path::new(group.trim_start_matches('/')).ancestors();
+        let paths = groups.flat_map(|one| files.iter().map(move |file| one.join(file)));
         // Version 2 writes "max" for no limit.
-        groups.filter_map(|one| read(&mount.join(one).join(file))?.trim().parse::<u64>().ok()).min()
+        paths.filter_map(|path| read(&mount.join(path))?.trim().parse::<u64>().ok()).min()
     };
     groups.lines().filter_map(limit_of).min()
 }

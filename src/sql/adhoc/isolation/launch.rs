@@ -185,7 +185,7 @@ async fn tail(stderr: Option<ChildStderr>) -> String {
 fn cause(status: ExitStatus, stderr: &str, limits: Limits) -> Error {
     if stderr.contains("has overflowed its stack") {
         Error::statement("the query is nested too deeply, and overflowed its stack; split it")
-    } else if memory::reports_exhaustion(stderr) {
+    } else if memory::reports_exhaustion(stderr) || status.code() == Some(memory::OVER_LIMIT) {
         memory::exceeded(limits)
     } else if status.code() == Some(memory::CONTAINER_FULL) {
         memory::container_full()

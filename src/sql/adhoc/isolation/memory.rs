@@ -1,7 +1,7 @@
 //! The operating system's limits on the memory of a query's process and of the server.
 
 use std::{
-    fs, io,
+    fs, hint, io,
     path::{Path, PathBuf},
     process,
     sync::atomic::{AtomicUsize, Ordering},
@@ -23,9 +23,11 @@ const POOLS: usize = 4;
 const BASE_BYTES: usize = 256 << 20;
 /// The exit code of a child that stops because its cgroup is nearly full.
 pub(super) const CONTAINER_FULL: i32 = 3;
+/// The exit code of a child that stops because it exceeds a limit that the kernel does not enforce.
+pub(super) const OVER_LIMIT: i32 = 4;
 /// More than the queries of a server can fill between two checks of their cgroup.
 const CGROUP_MARGIN_BYTES: usize = 256 << 20;
-const CGROUP_INTERVAL: Duration = Duration::from_millis(5);
+const WATCH_INTERVAL: Duration = Duration::from_millis(5);
 const STATUS: &str = "/proc/self/status";
 /// Rows with a lower cost are admitted without a check.
 const SMALL_ROWS_BYTES: usize = 16 << 20;
@@ -42,18 +44,41 @@ pub(super) const fn process_bytes(limits: Limits) -> usize {
 pub(super) fn confine(limits: Limits) -> io::Result<()> {
     let bytes = process_bytes(limits).saturating_add(threads::stack_bytes(limits.parallelism));
     let inherited = getrlimit(Resource::Data).current.unwrap_or(u64::MAX);
-    let limit = Some(inherited.min(bytes as u64));
+    let bytes = usize::try_from(inherited).map_or(bytes, |inherited| inherited.min(bytes));
+    let limit = Some(bytes as u64);
     setrlimit(Resource::Data, Rlimit { current: limit, maximum: limit })?;
-    let cgroups = Cgroups::own();
-    if cgroups.kill_together() {
-        thread::Builder::new().name("sql-cgroup".into()).spawn(move || {
-            while !cgroups.are_endangered_by(counter(STATUS, "RssAnon:").unwrap_or(usize::MAX)) {
-                thread::sleep(CGROUP_INTERVAL);
+    // gVisor applies the limit only to `brk`.
+    let unenforced = can_reserve(bytes).then_some(bytes);
+    let cgroups = Some(Cgroups::own()).filter(Cgroups::kill_together);
+    if unenforced.is_some() || cgroups.is_some() {
+        thread::Builder::new().name("sql-memory".into()).spawn(move || {
+            loop {
+                if let Some(code) = reason_to_exit(unenforced, cgroups.as_ref()) {
+                    process::exit(code);
+                }
+                thread::sleep(WATCH_INTERVAL);
             }
-            process::exit(CONTAINER_FULL);
         })?;
     }
     Ok(())
+}
+
+/// Touches no page, so it uses only address space.
+pub(super) fn can_reserve(bytes: usize) -> bool {
+    let mut probe = Vec::<u8>::new();
+    let is_reserved = probe.try_reserve_exact(bytes).is_ok();
+    hint::black_box(probe);
+    is_reserved
+}
+
+/// The exit code of this process, if it exceeds `limit` or endangers `cgroups`.
+pub(super) fn reason_to_exit(limit: Option<usize>, cgroups: Option<&Cgroups>) -> Option<i32> {
+    // gVisor has only the second.
+    let resident = counter(STATUS, "RssAnon:").or_else(|| counter(STATUS, "VmRSS:"));
+    if resident.zip(limit).is_some_and(|(resident, limit)| resident > limit) {
+        return Some(OVER_LIMIT);
+    }
+    cgroups?.are_endangered_by(resident.unwrap_or(usize::MAX)).then_some(CONTAINER_FULL)
 }
 
 /// Whether a message is that of a failed allocation, in Rust's or Arrow's words.
@@ -169,7 +194,9 @@ impl Cgroups {
             &["anon", "shmem", "sock", "kernel_stack", "pagetables", "slab_unreclaimable"];
         const PINNED_IN_V1: &[&str] = &["total_rss", "total_shmem"];
         let free = |directory: &PathBuf| {
-            let (limit, counters) = match number(directory, "memory.max") {
+            // Above `memory.high` the kernel throttles the server too.
+            let limits = ["memory.max", "memory.high"].map(|file| number(directory, file));
+            let (limit, counters) = match limits.into_iter().flatten().min() {
                 Some(limit) => (limit, PINNED),
                 None => (number(directory, "memory.limit_in_bytes")?, PINNED_IN_V1),
             };

@@ -185,6 +185,13 @@ async fn a_type_may_nest_more_deeply_than_json() {
 }
 
 #[test]
+fn a_query_watches_a_limit_that_the_kernel_does_not_enforce() {
+    assert!(memory::can_reserve(1 << 20) && !memory::can_reserve(1 << 60));
+    assert_eq!(memory::reason_to_exit(Some(1), None), Some(memory::OVER_LIMIT));
+    assert_eq!(memory::reason_to_exit(Some(1 << 60), None), None);
+}
+
+#[test]
 fn the_largest_query_stops_before_its_cgroup_is_full() {
     const MIB: usize = 1 << 20;
     let root = tempfile::tempdir().unwrap();
@@ -205,6 +212,9 @@ fn the_largest_query_stops_before_its_cgroup_is_full() {
     assert!(cgroups.kill_together());
     assert_eq!(cgroups.free_bytes(), Some((348 * MIB, 2048 * MIB)));
     assert!(!cgroups.are_endangered_by(1000 * MIB));
+    write("pod/server/memory.high", (1100 * MIB).to_string());
+    assert_eq!(cgroups.free_bytes(), Some((100 * MIB, 1100 * MIB)));
+    write("pod/server/memory.high", "max".into());
     write("pod/memory.stat", stat(1900));
     assert!(cgroups.are_endangered_by(1000 * MIB) && !cgroups.are_endangered_by(50 * MIB));
 
