@@ -79,7 +79,7 @@ fn non_ascii_text_in_a_security_value_gets_a_warning() {
 #[test]
 fn the_jvms_trust_store_serves_listeners_that_have_none() {
     let options = "-Djavax.net.ssl.trustStore=/jvm -Djavax.net.ssl.trustStorePassword=hunter2";
-    let loaded = environment(&[
+    let loaded = upgraded(&[
         ("KAFKA_OPTS", options),
         ("KAFKA_LISTENERS", "A://h:1,B://h:2,C://h:3"),
         ("KAFKA_LISTENER_SECURITY_PROTOCOL_MAP", "A:SSL,B:SSL,C:SASL_SSL"),

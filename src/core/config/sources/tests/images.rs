@@ -19,8 +19,16 @@ fn scram_users(config: &NodeConfig) -> Vec<String> {
 }
 
 #[test]
+fn a_change_is_named_only_on_data_from_before_it() {
+    for files in [&[][..], &["meta.properties", "ottla-copy.0.meta.properties"]] {
+        let loaded = on_directory(files, &[("KAFKA_CFG_NUM_PARTITIONS", "2")]).unwrap();
+        assert_eq!(loaded.warnings, [""; 0]);
+    }
+}
+
+#[test]
 fn bitnamis_spelling_sets_keys_and_is_named_as_a_change() {
-    let loaded = environment(&[
+    let loaded = upgraded(&[
         ("KAFKA_CFG_LISTENERS", "SASL_SSL://h:1,CONTROLLER://:9093"),
         ("KAFKA_CFG_CONTROLLER_QUORUM_VOTERS", "1@:9093"),
         ("KAFKA_CFG_LISTENER_NAME_SASL_SSL_SASL_ENABLED_MECHANISMS", "SCRAM-SHA-512"),
@@ -255,7 +263,7 @@ fn bitnami_finds_its_files_in_the_mounted_directory() {
     let password = format!("{root}/password");
     fs::write(&password, "hunter2\n").unwrap();
     let with = |more: Pairs<'_>| {
-        environment(&[&[BITNAMI_TLS, ("KAFKA_MOUNTED_CONF_DIR", root)], more].concat())
+        upgraded(&[&[BITNAMI_TLS, ("KAFKA_MOUNTED_CONF_DIR", root)], more].concat())
     };
 
     let jks = with(&[("KAFKA_CERTIFICATE_PASSWORD_FILE", &password)]).unwrap();
@@ -292,7 +300,7 @@ fn bitnamis_users_log_in_with_plain_and_scram() {
             ("KAFKA_INTER_BROKER_USER", "peer"),
             ("KAFKA_INTER_BROKER_PASSWORD", "p"),
         ];
-        environment(&[&common, more].concat())
+        upgraded(&[&common, more].concat())
     };
     let loaded = with(&[]).unwrap();
     assert_eq!(plain_users(&loaded, "CLIENT"), ["ann=hunter2", "bob=b=\""]);

@@ -17,7 +17,7 @@ fn with_file(text: &str, more: Pairs<'_>) -> Result<Loaded, String> {
         ("KAFKA_LISTENER_SECURITY_PROTOCOL_MAP", "A:SASL_PLAINTEXT,B:SASL_PLAINTEXT"),
         ("KAFKA_SASL_ENABLED_MECHANISMS", "PLAIN"),
     ];
-    environment(&[&common, more].concat())
+    upgraded(&[&common, more].concat())
 }
 
 #[test]

@@ -57,6 +57,21 @@ fn environment(variables: Pairs<'_>) -> Result<Loaded, String> {
     sources(variables, &[NODE_ID]).load().map_err(|error| error.to_string())
 }
 
+/// Like [`environment`], on a log directory that has these files.
+fn on_directory(files: &[&str], variables: Pairs<'_>) -> Result<Loaded, String> {
+    let directory = TempDir::new().unwrap();
+    for file in files {
+        fs::write(directory.path().join(file), "").unwrap();
+    }
+    let overrides = [NODE_ID, ("log.dirs", directory.path().to_str().unwrap())];
+    sources(variables, &overrides).load().map_err(|error| error.to_string())
+}
+
+/// Like [`environment`], on the data of release 0.2.0.
+fn upgraded(variables: Pairs<'_>) -> Result<Loaded, String> {
+    on_directory(&["meta.properties"], variables)
+}
+
 #[track_caller]
 fn assert_warns(loaded: &Loaded, parts: &[&str]) {
     let has_all = |warning: &String| parts.iter().all(|part| warning.contains(part));
@@ -336,6 +351,8 @@ fn the_memory_limit_is_the_lowest_of_the_cgroups_and_the_machine() {
     assert_eq!(limit("0::/\n", &[("memory.max", GIB)]), Some(1 << 30));
     let nested = [("a/b/memory.max", "max\n"), ("a/memory.max", GIB), ("memory.max", "2147483648")];
     assert_eq!(limit("0::/a/b\n", &nested), Some(1 << 30));
+    let throttled = [("a/memory.max", "2147483648"), ("a/memory.high", GIB)];
+    assert_eq!(limit("0::/a\n", &throttled), Some(1 << 30));
     assert_eq!(limit(v1, &[(v1_file, GIB)]), Some(1 << 30));
     assert_eq!(limit(v1, &[(v1_file, "9223372036854771712\n")]), Some(4 << 30));
     assert_eq!(limit("0::/\n", &[("memory.max", "max\n")]), Some(4 << 30));
