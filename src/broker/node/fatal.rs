@@ -58,9 +58,14 @@ pub(super) fn hook() -> FatalHook {
                 Command::new(program).args(env::args_os().skip(1)).env(RESTARTED, "1").exec();
             error!(program = %program.display(), %error, "cannot restart");
         }
-        let remedy = "restart the node, after fixing its disk if that failed. Change no \
-                      files: the node repairs a damaged metadata store from the other voters when \
-                      it starts, and keeps its partition logs";
+        let remedy = if matches!(fatal, Fatal::Store(_)) {
+            "restart the node, after fixing its disk if that failed. Change no files: the node \
+             repairs a damaged metadata store from the other voters when it starts, and keeps its \
+             partition logs"
+        } else {
+            "if other nodes run a newer release, upgrade this node. Otherwise restart it, change \
+             no files, and report the cause as a bug"
+        };
         error!(cause, remedy, "fatal error in the metadata quorum; exiting");
         ottla_logging::flush();
         process::abort();
