@@ -166,7 +166,8 @@ pub(crate) const ONLY_IN: &[(&str, &str, &str)] = &[
 
 /// The code that does no I/O and reads no clock, as a path in `src` and the exceptions below it.
 pub(crate) const WITHOUT_IO: &[(&str, &[&str])] = &[
-    ("core/security", &[]),
+    // The commands write that file, and the node reads it.
+    ("core/security", &["scram/first_users"]),
     ("core/protocol/shape", &[]),
     ("core/protocol/validate", &[]),
     ("broker/limits/quota", &[]),

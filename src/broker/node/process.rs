@@ -411,6 +411,7 @@ fn seams(
         release: Release::THIS,
         tls_files,
         bucket: None,
+        first_users: Some(config.metadata_home().to_owned()),
     })
 }
 

@@ -3,7 +3,7 @@
 //! [`Seams`] is released and cannot gain a field, so the node works with [`NodeSeams`]. Add a new seam
 //! there, and to [`ExtraSeams`] if a simulation must replace it.
 
-use std::sync::Arc;
+use std::{path::PathBuf, sync::Arc};
 
 use ottla_core::{
     base::{Blocking, Clock},
@@ -40,6 +40,8 @@ pub(super) struct NodeSeams {
     /// The TLS settings and the object store's access key that were read from files.
     pub(super) tls_files: FileValues,
     pub(super) bucket: Option<SharedBucket>,
+    /// The directory in which `kafka-storage format` may have left users.
+    pub(super) first_users: Option<PathBuf>,
 }
 
 impl From<(Seams, ExtraSeams)> for NodeSeams {
@@ -61,6 +63,7 @@ impl From<(Seams, ExtraSeams)> for NodeSeams {
             release: seams.release,
             tls_files: FileValues::default(),
             bucket: extra.bucket,
+            first_users: None,
         }
     }
 }

@@ -1,18 +1,17 @@
-//! Creates the users of `ottla.bootstrap.superuser.name` and `ottla.bootstrap.scram.users`, each
-//! once per cluster. Both kinds use the same request, which grants no rights.
+//! Creates the users of `ottla.bootstrap.superuser.name`, `ottla.bootstrap.scram.users` and
+//! `kafka-storage format`, each once per cluster. All use the same request, which grants no rights.
 //!
 //! A user is an ordinary change to the metadata and not part of the bootstrap entry, which must be
 //! identical on every voter. Each node with the setting requests it, and the controller applies the
 //! first request. From then on no node reads the password file.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fs, io, path::PathBuf, sync::Arc, time::Duration};
 
 use ottla_core::{
-    base::Blocking,
     config::NodeConfig,
     security::{
         Secret,
-        scram::{ITERATIONS_MIN, ScramCredential, ScramHash},
+        scram::{ITERATIONS_MIN, ScramCredential, ScramHash, first_users},
     },
 };
 use tokio::{
@@ -21,7 +20,7 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use super::StartError;
+use super::{NodeSeams, StartError};
 use crate::{
     access::auth::Authenticator,
     control::{
@@ -41,12 +40,13 @@ impl PendingUser {
     /// Hashes the passwords of the users that `image` lacks. The superuser comes first.
     ///
     /// # Errors
-    /// If the superuser's password is needed and cannot be read.
+    /// If the superuser's password is needed and cannot be read, or the formatted users cannot.
     pub(super) async fn prepare(
         config: &Arc<NodeConfig>,
         image: &MetadataImage,
-        blocking: &Blocking,
+        seams: &NodeSeams,
     ) -> Result<Vec<Self>, StartError> {
+        let blocking = &seams.log_io;
         let mut users: Vec<(String, BTreeMap<ScramHash, Secret>)> = Vec::new();
         let name = config.bootstrap_superuser_name();
         if let Some(name) = name.filter(|name| !image.has_bootstrapped_superuser(name)) {
@@ -68,19 +68,34 @@ impl PendingUser {
         }
         let mut pending = Vec::new();
         for (name, passwords) in users {
-            pending.push(blocking.run(move || Self::new(name, &passwords)).await?);
+            pending.push(blocking.run(move || Self::hashing(name, &passwords)).await?);
+        }
+        let Some(directory) = seams.first_users.clone() else { return Ok(pending) };
+        let path = directory.join(first_users::FILE);
+        let formatted = blocking.run(move || first_users::read(&directory)).await?;
+        let formatted =
+            formatted.map_err(|cause| StartError::Security(Unreadable { path, cause }.into()))?;
+        for (name, credentials) in formatted {
+            if pending.iter().any(|configured| configured.0.name == name) {
+                warn!(user = name, "the configured password wins over that of kafka-storage");
+            } else if !image.has_bootstrapped_superuser(&name) {
+                pending.push(Self::new(name, credentials));
+            }
         }
         Ok(pending)
     }
 
     /// A user that already exists needs no password.
-    fn new(name: String, passwords: &BTreeMap<ScramHash, Secret>) -> Self {
-        let record = |(&hash, password): (&ScramHash, &Secret)| {
-            let credential =
-                ScramCredential::from_password(hash, password.expose(), ITERATIONS_MIN);
-            UserScramCredentialRecord::new(&name, hash, Some(&credential))
+    fn hashing(name: String, passwords: &BTreeMap<ScramHash, Secret>) -> Self {
+        let credential = |(&hash, password): (&ScramHash, &Secret)| {
+            (hash, ScramCredential::from_password(hash, password.expose(), ITERATIONS_MIN))
         };
-        let credentials = passwords.iter().map(record).collect();
+        Self::new(name, passwords.iter().map(credential).collect())
+    }
+
+    fn new(name: String, credentials: BTreeMap<ScramHash, ScramCredential>) -> Self {
+        let record = |(hash, one)| UserScramCredentialRecord::new(&name, hash, Some(&one));
+        let credentials = credentials.into_iter().map(record).collect();
         Self(BootstrapSuperuserRequest { name, credentials })
     }
 
@@ -120,6 +135,32 @@ impl PendingUser {
         published.wait_until(|image| image.has_bootstrapped_superuser(user)).await;
         info!(user, "the bootstrap user exists; its configured password is no longer needed");
     }
+}
+
+/// Deletes the file of `kafka-storage format`, so that no later start depends on it. Call it after
+/// [`PendingUser::create`]. The file stays if the users still wait for a higher metadata version.
+pub(super) async fn remove_file(
+    seams: &NodeSeams,
+    image: &MetadataImage,
+) -> Result<(), StartError> {
+    let Some(directory) = seams.first_users.as_ref().filter(|_| is_supported(image)) else {
+        return Ok(());
+    };
+    let path = directory.join(first_users::FILE);
+    let remove = move || match fs::remove_file(&path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            warn!(path = %path.display(), %error, "cannot delete this file; it is no longer needed");
+        }
+        _ => {}
+    };
+    Ok(seams.log_io.run(remove).await?)
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("cannot read the first users from {}: {cause}", path.display())]
+struct Unreadable {
+    path: PathBuf,
+    cause: io::Error,
 }
 
 /// No client could log in, not even to raise the metadata version.

@@ -192,7 +192,8 @@ async fn no_option_is_ignored_silently() {
         ("console-consumer @ --topic t --value-deserializer Long", 1, "use 'ottla consume'"),
         ("console-producer @ --topic t --property parse.keys=true", 0, "script: parse.keys"),
         ("storage format -g -t $(kafka-storage random-uuid) -c tuned", 0, "nothing was formatted"),
-        ("storage format -t x -c tuned --add-scram y", 1, "ottla.bootstrap.scram.users"),
+        ("storage format -t x -c tuned --add-scram y", 1, "invalid --add-scram"),
+        ("storage format -t -x -c tuned -N --feature a=1", 0, "--feature has no effect"),
         ("reassign-partitions @ --list", 1, "use 'ottla topic reassign'"),
     ] {
         scripts.run(&format!("kafka-{script}")).await.reports(code, message);

@@ -71,6 +71,37 @@ async fn a_member_of_a_cluster_needs_no_password_file_for_its_superuser() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_users_of_kafka_storage_are_created_at_the_first_start_only() {
+    let mut shell = shell_with_stock_file();
+    let variables = "export KAFKA_LISTENERS=PLAINTEXT://127.0.0.1:0,CONTROLLER://:9093 \
+                     KAFKA_ADVERTISED_LISTENERS=PLAINTEXT://127.0.0.1:0 OTTLA_HTTP_LISTENER= \
+                     OTTLA_LOG_DIRS=data";
+    let format = |name: &str| {
+        format!(
+            "{variables}; ottla kafka-storage format -g -t id -c server.properties \
+             -S 'SCRAM-SHA-512=[name={name},password=hunter2,iterations=8192]'"
+        )
+    };
+    let server = format!("{variables}; exec ottla server server.properties");
+    for name in ["ann", "bob"] {
+        shell.run(&format(name)).await.reports(0, "");
+    }
+    let stored = shell.run("stat -c %a data/ottla-first-users; cat data/*").await.ok();
+    assert!(stored.starts_with("600\n") && !stored.contains("hunter2"), "{stored}");
+    start(&mut shell, &server).await.kill().await.unwrap();
+
+    shell.run(&format("cy")).await.reports(0, "no user was added");
+    shell.run("test ! -e data/ottla-first-users").await.ok();
+    let mut node = start(&mut shell, &server).await;
+    let describe =
+        format!("ottla kafka-configs -b {} --describe --entity-type users", shell.bootstrap);
+    let users = shell.run(&describe).await.ok();
+    assert!(["'ann'", "'bob'", "iterations=8192"].iter().all(|it| users.contains(it)), "{users}");
+    assert!(!users.contains("'cy'"), "{users}");
+    node.kill().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn startup_topics_exist_when_the_node_is_ready_and_are_never_changed() {
     let mut shell = shell_with_stock_file();
     let server = "KAFKA_LISTENERS=PLAINTEXT://127.0.0.1:0,CONTROLLER://:9093 \

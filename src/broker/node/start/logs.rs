@@ -60,7 +60,7 @@ impl Startup {
         }
         compare_min_isr(config, &image);
         superuser::check_login_is_possible(config, &image, &security.authenticator)?;
-        let first_users = PendingUser::prepare(config, &image, &seams.log_io).await?;
+        let first_users = PendingUser::prepare(config, &image, seams).await?;
         let rollback = RollbackCheck::new(directories.all(), &image, config.node_id);
         if !directories.logs().iter().all(|one| one.log.was_clean()) {
             let (cluster, image) = (cluster.clone(), Arc::clone(&image));

@@ -30,7 +30,9 @@ use ottla_core::{
 use rand::{SeedableRng, rngs::StdRng};
 use tokio::{sync::watch, task::JoinSet};
 
-use super::{Node, NodeSeams, StartError, check::check_config, readiness::SERVING, startup_topics};
+use super::{
+    Node, NodeSeams, StartError, check::check_config, readiness::SERVING, startup_topics, superuser,
+};
 use crate::{
     access::net::{Listener, ListenerControl},
     control::{
@@ -135,6 +137,7 @@ impl Startup {
             user.create(handles.published.clone(), handles.cluster.controllers(), &mut self.tasks)
                 .await;
         }
+        superuser::remove_file(&self.seams, &handles.published.image()).await?;
         let (published, controllers) = (handles.published.clone(), handles.cluster.controllers());
         startup_topics::create(&self.config, published, controllers, &mut self.tasks).await;
         self.seams.readiness.set(REGISTRATION, Ok(()));
