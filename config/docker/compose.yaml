@@ -17,7 +17,8 @@ x-node: &node
   depends_on:
     secret:
       condition: service_completed_successfully
-  restart: on-failure:20
+  # Unlike on-failure, this also starts the nodes after a restart of the engine or the machine.
+  restart: unless-stopped
   # Docker's default of 10 s can interrupt a controlled shutdown.
   stop_grace_period: 3m
   healthcheck:

@@ -50,6 +50,7 @@ advertises_the_published_ports() {
 }
 
 test_docker() {
+  check 'compose: the nodes return after a reboot' equals unless-stopped compose '[.services[].restart // empty] | unique[]'
   check_on_new_hosts 'compose: the secret is generated once' generates_the_secret_once
   check 'compose: the health check passes once the cluster has formed' starts_healthy_services
   check 'compose: the cluster serves kcat' serves_kcat
