@@ -15,10 +15,10 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,targe
 
 # archive.sh reads the packages and settings of this stage. Add files in install.sh.
 FROM debian:bookworm-slim
-# The CA certificates verify OAuth providers and TLS listeners. Many health checks call nc.
+# The CA certificates verify OAuth providers and TLS listeners. tini is PID 1. Health checks call the rest.
 # hadolint ignore=DL3008
 RUN apt-get update \
- && apt-get install -y --no-install-recommends ca-certificates netcat-openbsd \
+ && apt-get install -y --no-install-recommends ca-certificates curl net-tools netcat-openbsd procps tini wget \
  && rm -rf /var/lib/apt/lists/*
 RUN --mount=target=/src --mount=from=build,source=/out,target=/out bash /src/config/docker/install.sh /out /
 ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin

@@ -7,6 +7,8 @@
 set -euo pipefail
 shopt -s nullglob
 
+# shellcheck source=config/docker/lib.sh
+. /usr/local/libexec/ottla/lib.sh
 BINARY=/usr/local/bin/ottla
 DEFAULT=/var/lib/ottla
 # The data directories of Bitnami's image, of Confluent's, and of apache/kafka without and with variables.
@@ -14,10 +16,24 @@ KAFKA_DIRECTORIES=(/bitnami/kafka/data /var/lib/kafka/data /tmp/kraft-combined-l
 # The source of a volume of Docker or Podman. An anonymous volume has a random name.
 VOLUME='/volumes/[^/]+/_data$'
 ANONYMOUS_VOLUME='/[0-9a-f]{64}/_data$'
+# The files that the images of Confluent and Bitnami generate from their variables.
+GENERATED='^(--config=)?(/etc/kafka/kafka|/opt/bitnami/kafka/config/server)\.properties$'
+
+# Sets `arguments`, in which the node's file replaces a generated one. Here the node reads the variables itself.
+replace_generated_file() {
+  local index
+  arguments=("$@")
+  for index in "${!arguments[@]}"; do
+    if [[ ${arguments[index]} =~ $GENERATED && ! -e ${arguments[index]#--config=} ]]; then
+      select_config
+      arguments[index]=${arguments[index]%%/*}$config
+    fi
+  done
+}
 
 # Sets `file` and `overrides`. Fails unless the command reads a node's directories from its configuration.
 parse_command() {
-  local words=()
+  local words=() adds_users=false
   file='' overrides=()
   while [ $# != 0 ]; do
     case $1 in
@@ -27,6 +43,9 @@ parse_command() {
       -c*) file=${1#-c} && file=${file#=} ;;
       --override) overrides+=("$1" "${2:-}") && shift ;;
       --override=*) overrides+=("$1") ;;
+      -[gsN] | --ignore-formatted | --standalone | --no-initial-controllers) [[ ${words[0]:-} == kafka-storage* ]] || shift ;;
+      -S | --add-scram) adds_users=true && shift ;;
+      -S* | --add-scram=*) adds_users=true ;;
       -- | --*=* | --any-service-port | --dry-run | --end-with-parent) ;;
       -? | --*) shift ;;
       -*) ;;
@@ -36,6 +55,7 @@ parse_command() {
   done
   case "${words[*]:0:2} " in
     'server '* | 'kafka-server-start'*) file=${words[1]:-$file} ;;
+    'kafka-storage'*' format ') "$adds_users" ;;
     'config check ') file=${words[2]:-} ;;
     'cluster restore ' | 'debug bundle ' | 'quorum recover ') [ -n "$file" ] ;;
     *) return 1 ;;
@@ -115,16 +135,10 @@ obstacle() {
   fi
 }
 
-# setting KEY: prints a value from `settings`, the output of `config check`.
-setting() {
-  local pattern="\"key\": *\"$1\",[[:space:]]*\"value\": *\"([^\"]*)\""
-  if [[ $settings =~ $pattern ]]; then echo "${BASH_REMATCH[1]}"; fi
-}
-
 # Whether log.dirs comes from one of the image's own files.
 is_image_default() {
   local pattern='"key": *"log.dirs",[^}]*"source": *"file"'
-  [[ $settings =~ $pattern && $(realpath -- "$file") == /usr/share/ottla/* ]] && cmp -s "$file" "$file.dist"
+  [[ $settings =~ $pattern ]] && is_unchanged "$file"
 }
 
 # Sets `chosen` to a mounted directory, unless the data belongs in the default one.
@@ -165,6 +179,11 @@ warn_of_unused() {
   done
 }
 
+run_under_init "$@"
+if [[ ${1:-} == kafka-storage* || ${1:-} == kafka-server-start* ]]; then
+  replace_generated_file "$@"
+  set -- "${arguments[@]}"
+fi
 parse_command "$@" || exec "$BINARY" "$@"
 read_mounts
 candidates=() chosen=''

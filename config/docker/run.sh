@@ -1,67 +1,71 @@
 #!/bin/bash
-# The image's default command: chooses the node's file and starts it. See docs/kafka-images.md.
+# The image's default command: runs the user's start-up scripts, chooses the node's file and starts it. See docs/kafka-images.md.
 #
 #   /etc/kafka/docker/run [NAME=VALUE…]
 set -euo pipefail
 
-DEFAULTS=/usr/share/ottla/server.properties
-MOUNTED=/mnt/shared/config/server.properties
-SINGLE_NODE=/usr/share/ottla/single-node.properties
+# shellcheck source=config/docker/lib.sh
+. /usr/local/libexec/ottla/lib.sh
+INIT_SCRIPTS=/docker-entrypoint-initdb.d
 # Testcontainers' modules wait for one of these two lines of Kafka's log.
 READY_LINE='for Kafka tools: Transitioning from RECOVERY to RUNNING; Kafka Server started'
-# Parts of names, so that most misspelled variables count too.
-CLUSTER_WORDS='NODE|BROKER_?ID|ROLE|CONTROLLER|QUORUM|VOTER|SEED|CLUSTER|ZOOKEEPER|RACK'
 
-die() {
-  echo "error: $*" >&2
-  exit 2
-}
-
-# Sets `evidence` to whatever suggests that this node is, or was meant to be, a member of a cluster.
-find_evidence() {
-  local name file
-  evidence=()
-  for name in "${!KAFKA_@}" "${!OTTLA_@}" "${!CLUSTER_ID@}"; do
-    if [[ $name =~ $CLUSTER_WORDS ]] || [[ $name =~ REPLICATION_FACTOR|INSYNC|MIN_ISR && ${!name} != 1 ]]; then
-      evidence+=("$name")
+# Runs the steps of the other images' `run` that a user has edited, usually to add `kafka-storage format`.
+run_edited_steps() {
+  local step
+  for step in /etc/{kafka/docker/configure,confluent/docker/{configure,ensure}}; do
+    if [ ! -s "$step" ] || cmp -s "$step" "$OWN_FILES/step.dist"; then continue; fi
+    if ! grep -qE '(^|[[:space:]])d?ub[[:space:]]' "$step"; then
+      bash -e "$step" || die "$step failed, so the node does not start"
+    elif grep -q -e --add-scram "$step"; then
+      die "$step adds users, but needs dub or ub, which this image lacks; keep only its 'kafka-storage format' line"
+    else
+      warn "$step is not run, because it needs dub or ub, which this image lacks. The node reads its variables itself"
     fi
   done
-  [ -r /etc/ottla ] || evidence+=(/etc/ottla)
-  for file in /etc/ottla/* {/opt,}/bitnami/kafka/config/server.properties \
-    {/etc/kafka{,/docker,/kraft},/opt/kafka/config{,/kraft}}/{server,kafka}.properties; do
-    if [ -e "$file" ]; then evidence+=("$file"); fi
+}
+
+# As in Bitnami's image, these run once, and before the node starts.
+run_init_scripts() {
+  local script home settings
+  compgen -G "$INIT_SCRIPTS/*" >/dev/null || [ ! -r "$INIT_SCRIPTS" ] || return 0
+  # The node reports an invalid configuration.
+  settings=$(ottla config check --output json "$config" 2>/dev/null) || return 0
+  home=$(setting metadata.log.dir) home=${home:-$(setting log.dirs)} home=${home:-$(setting log.dir)}
+  if [ -e "${home%%,*}/quorum" ]; then
+    echo "the scripts in $INIT_SCRIPTS are not run, because the node has started before" >&2
+    return
+  fi
+  [ -r "$INIT_SCRIPTS" ] || die "user $EUID cannot read $INIT_SCRIPTS; make it readable, or remove the mount"
+  for script in "$INIT_SCRIPTS"/*; do
+    if [[ $script != *.sh ]]; then
+      warn "$script is not run, because its name does not end in .sh"
+      continue
+    fi
+    echo "running $script" >&2
+    if [ -x "$script" ]; then "$script"; else bash -e "$script"; fi || die "$script failed, so the node does not start"
   done
 }
 
-# has_variable PATTERN: whether the name of a node's variable matches.
-has_variable() {
-  [[ "${!KAFKA_*} ${!OTTLA_*} " =~ $1\  ]]
+warn_of_what_has_no_effect() {
+  local file name
+  for file in $(users_files); do
+    [ "$file" = "$config" ] || warn "$file is not read. Mount it in /mnt/shared/config, or use the command 'server $file'"
+  done
+  for name in {HOSTNAME,PORT,RACK}_COMMAND CUSTOM_INIT_SCRIPT; do
+    [ -z "${!name:-}" ] || warn "$name is not run. Compute the variables in a command that ends with 'exec $0'"
+  done
 }
 
-for setting in "$@"; do
-  [[ $setting =~ ^[A-Za-z_][A-Za-z0-9_]*= ]] ||
+run_under_init "$@"
+for assignment in "$@"; do
+  [[ $assignment =~ ^[A-Za-z_][A-Za-z0-9_]*= ]] ||
     die "$0 takes only NAME=VALUE; pass a file or options to 'ottla server' instead"
-  export "${setting?}"
+  export "${assignment?}"
 done
-if grep -qs -e --add-scram /etc/confluent/docker/{configure,ensure}; then
-  die "Ottla does not run 'kafka-storage format --add-scram'; set OTTLA_BOOTSTRAP_SCRAM_USERS instead"
-fi
-# Some versions of Testcontainers for .NET end this list with a comma.
-if [[ ${KAFKA_ADVERTISED_LISTENERS:-} == *, ]]; then KAFKA_ADVERTISED_LISTENERS=${KAFKA_ADVERTISED_LISTENERS%,}; fi
-
-if ! cmp -s "$DEFAULTS" "$DEFAULTS.dist"; then
-  config=$DEFAULTS
-elif [ -e "$MOUNTED" ] || [ -L "$MOUNTED" ] || [ ! -x "${MOUNTED%/*}" ]; then
-  config=$MOUNTED
-else
-  config=$DEFAULTS
-  find_evidence
-  if [ "${#evidence[@]}" = 0 ]; then
-    echo 'no cluster is configured, so this is node 1 of a one-node cluster' >&2
-    config=$SINGLE_NODE
-    has_variable _LISTENERS || export OTTLA_ADVERTISED_LISTENERS=PLAINTEXT://localhost:9092
-  elif ! has_variable '(NODE|BROKER)_ID'; then
-    echo "not starting a one-node cluster, because of ${evidence[*]}; set the node's id and its quorum" >&2
-  fi
-fi
+# In the other images, `launch` is the last step of `run`.
+if [ "${0##*/}" != launch ]; then run_edited_steps; fi
+select_config
+warn_of_what_has_no_effect
+run_init_scripts
 exec ottla server "$config" --ready-line "$READY_LINE"

@@ -49,10 +49,10 @@ become_container() {
   exec chroot . "${@:3}"
 }
 
-# run_container HOST [OPTION…] [--] [ARGUMENT…]: as `docker run`, with the options -e, -v, --entrypoint,
+# run_container HOST [OPTION…] [--] [ARGUMENT…]: as `docker run`, with the options -e, -u, -v, --entrypoint,
 # --read-only and --tmpfs. The source of a volume is a path in $work/volumes.
 run_container() {
-  local host=$1 dir=$work/containers/$1 variables=() entrypoint command
+  local host=$1 dir=$work/containers/$1 variables=() user=("${AS_USER[@]}") entrypoint command
   shift
   rm -rf "$dir"
   mkdir -p "$dir"/{upper,work,root}
@@ -62,6 +62,7 @@ run_container() {
   while [ $# != 0 ]; do
     case $1 in
       -e) variables+=("$2") && shift ;;
+      -u) user[1]=--reuid=${2%:*} user[2]=--regid=${2#*:} && shift ;;
       -v) echo "$work/volumes/$2" >>"$dir/mounts" && shift ;;
       --entrypoint) entrypoint=("$2") command=() && shift ;;
       --tmpfs) echo "tmpfs:$2" >>"$dir/mounts" && shift ;;
@@ -75,7 +76,7 @@ run_container() {
   # shellcheck disable=SC2016 # expanded on the host
   on "$host" sh -c 'echo $$ >"$0"; exec "$@"' "$dir/launcher" unshare --mount --ipc --pid --fork --kill-child \
     bash -euc "$(declare -f become_container); become_container \"\$@\"" - "$BUNDLE/rootfs" "$dir" \
-    "${AS_USER[@]}" "${variables[@]}" "${entrypoint[@]}" "${command[@]}"
+    "${user[@]}" "${variables[@]}" "${entrypoint[@]}" "${command[@]}"
 }
 
 # start_container HOST [OPTION…] [ARGUMENT…]: as `docker run -d`.

@@ -168,6 +168,7 @@ test_image() {
   check_on_new_hosts 'image: the single node takes listeners and topics' tunes_the_single_node
   check_on_new_hosts 'image: a half-configured member does not start alone' never_starts_a_member_alone
   test_volumes
+  test_layout
   test_testcontainers
   check_on_new_hosts 'image: three nodes create their topic, and survive the stop of one' runs_three_nodes
   check "image: a member's volume does not become a one-node cluster" does_not_serve_a_members_volume_alone

@@ -66,15 +66,9 @@ starts_for_node() {
   serves_after '^ready: ' 9093
 }
 
-reports_a_user_that_it_cannot_create() {
-  fails_with OTTLA_BOOTSTRAP_SCRAM_USERS run_container 1 sh -c \
-    "echo 'kafka-storage format --add-scram user' >>$CONFLUENT/configure; timeout 120 $CONFLUENT/run"
-}
-
 test_testcontainers() {
   local language
   for language in java dotnet go python node; do
     check_on_new_hosts "image: Testcontainers' start for $language" "starts_for_$language"
   done
-  check_on_new_hosts 'image: a user for kafka-storage stops the start' reports_a_user_that_it_cannot_create
 }

@@ -1,0 +1,115 @@
+# shellcheck shell=bash
+# Functions that the image's scripts share. Sourced, not run.
+
+OWN_FILES=/usr/share/ottla
+# Parts of names, so that most misspelled variables count too.
+CLUSTER_WORDS='NODE|BROKER_?ID|ROLE|CONTROLLER|QUORUM|VOTER|SEED|CLUSTER|ZOOKEEPER|RACK'
+# Bitnami's variables that hold a command, each with the variable that gets its output.
+COMMAND_VARIABLES=({KAFKA_,}BROKER_ID_COMMAND=KAFKA_CFG_BROKER_ID KAFKA_NODE_ID_COMMAND=KAFKA_CFG_NODE_ID
+  KAFKA_CONTROLLER_QUORUM_VOTERS_COMMAND=KAFKA_CFG_CONTROLLER_QUORUM_VOTERS)
+
+die() {
+  echo "error: $*" >&2
+  exit 2
+}
+
+warn() {
+  echo "warning: $*" >&2
+}
+
+# run_under_init ARGUMENT…: if this script is PID 1, starts it again under tini.
+# PID 1 ignores each signal that it does not handle, such as an early SIGTERM or its own abort, and must reap orphans.
+run_under_init() {
+  if [ $$ = 1 ]; then exec tini -- "$0" "$@"; fi
+}
+
+# has_variable PATTERN: whether the name of a node's variable matches.
+has_variable() {
+  [[ "${!KAFKA_*} ${!OTTLA_*} " =~ $1\  ]]
+}
+
+# is_unchanged FILE: whether it is one of the image's own configuration files.
+is_unchanged() {
+  local file
+  file=$(realpath -m -- "$1")
+  case $file in
+    "$OWN_FILES"/*) cmp -s "$file" "$file.dist" ;;
+    /opt/kafka/config/*) cmp -s "$file" "$OWN_FILES/stock.properties.dist" ;;
+    *) return 1 ;;
+  esac
+}
+
+# Prints the files in the configuration directories of Kafka's images that a user has put there.
+users_files() {
+  local file
+  for file in {/opt,}/bitnami/kafka/config/server.properties \
+    {/etc/kafka{,/docker,/kraft},/opt/kafka/config{,/kraft}}/{server,kafka}.properties; do
+    if [ -e "$file" ] && ! is_unchanged "$file"; then echo "$file"; fi
+  done
+}
+
+# Sets `evidence` to whatever suggests that this node is, or was meant to be, a member of a cluster.
+find_evidence() {
+  local name file
+  evidence=()
+  for name in "${!KAFKA_@}" "${!OTTLA_@}" "${!CLUSTER_ID@}"; do
+    if [[ $name =~ $CLUSTER_WORDS ]] || [[ $name =~ REPLICATION_FACTOR|INSYNC|MIN_ISR && ${!name} != 1 ]]; then
+      evidence+=("$name")
+    fi
+  done
+  [ -r /etc/ottla ] || evidence+=(/etc/ottla)
+  for file in /etc/ottla/* $(users_files); do
+    if [ -e "$file" ]; then evidence+=("$file"); fi
+  done
+}
+
+# Replaces each of COMMAND_VARIABLES with the variable that it computes.
+run_command_variables() {
+  local pair name target value pattern
+  for pair in "${COMMAND_VARIABLES[@]}"; do
+    name=${pair%=*} target=${pair#*=} pattern='(NODE|BROKER)_ID'
+    if [[ $target != *_ID ]]; then pattern=QUORUM_VOTERS; fi
+    if [ -z "${!name:-}" ]; then
+      :
+    elif has_variable "$pattern"; then
+      # Release 0.4.0 ran no command, so an existing node has the variable's value.
+      warn "$name is not run, because another variable sets its value"
+    else
+      value=$(bash -c "${!name}") || value=''
+      [ -n "$value" ] || die "$name failed or printed nothing; correct it, or set $target"
+      export "$target=$value"
+    fi
+    unset "$name"
+  done
+}
+
+# Sets `config` to the node's file, and exports the variables that the image derives.
+select_config() {
+  local mounted=/mnt/shared/config/server.properties file
+  run_command_variables
+  # Some versions of Testcontainers for .NET end this list with a comma.
+  if [[ ${KAFKA_ADVERTISED_LISTENERS:-} == *, ]]; then KAFKA_ADVERTISED_LISTENERS=${KAFKA_ADVERTISED_LISTENERS%,}; fi
+  config=$OWN_FILES/server.properties
+  if ! is_unchanged "$config"; then return; fi
+  if [ -e "$mounted" ] || [ -L "$mounted" ] || [ ! -x "${mounted%/*}" ]; then config=$mounted && return; fi
+  # With an id from another kind of variable, release 0.4.0 started without Bitnami's file.
+  if has_variable 'KAFKA_CFG_[^ ]*' || ! has_variable '(NODE|BROKER)_ID'; then
+    for file in {"${KAFKA_MOUNTED_CONF_DIR:-/bitnami/kafka/config}",/opt/bitnami/kafka/config}/server.properties; do
+      if [ -e "$file" ]; then config=$file && return; fi
+    done
+  fi
+  find_evidence
+  if [ "${#evidence[@]}" = 0 ]; then
+    echo 'no cluster is configured, so this is node 1 of a one-node cluster' >&2
+    config=$OWN_FILES/single-node.properties
+    has_variable _LISTENERS || export OTTLA_ADVERTISED_LISTENERS=PLAINTEXT://localhost:9092
+  elif ! has_variable '(NODE|BROKER)_ID'; then
+    echo "not starting a one-node cluster, because of ${evidence[*]}; set the node's id and its quorum" >&2
+  fi
+}
+
+# setting KEY: prints a value from `settings`, the output of `ottla config check --output json`.
+setting() {
+  local pattern="\"key\": *\"$1\",[[:space:]]*\"value\": *\"([^\"]*)\""
+  if [[ ${settings:-} =~ $pattern ]]; then echo "${BASH_REMATCH[1]}"; fi
+}
