@@ -63,14 +63,12 @@ impl SystemSocket {
         let segments = self.state.read().max_gso_segments();
         if segments == 1 {
             // quinn-udp has no other way to turn it on. The new state sets the same socket options.
-            self.offload.retry(|| {
-                let renewed = UdpSocketState::new((&self.socket).into());
-                renewed.is_ok_and(|state| {
-                    let is_on = state.max_gso_segments() > 1;
+            let renew = || {
+                if let Ok(state) = UdpSocketState::new((&self.socket).into()) {
                     *self.state.write() = state;
-                    is_on
-                })
-            });
+                }
+            };
+            self.offload.retry(|| self.state.read().max_gso_segments() > 1, renew);
         }
         segments
     }

@@ -43,13 +43,15 @@ impl Offload {
         self.publish(self.is_supported);
     }
 
-    /// Call while offload is off. Runs `enable` when an attempt is due; it returns whether it worked.
-    pub(super) fn retry(&self, enable: impl FnOnce() -> bool) {
+    /// Call while offload is off. Runs `enable` when an attempt is due.
+    pub(super) fn retry(&self, is_on: impl Fn() -> bool, enable: impl FnOnce()) {
         if !self.is_supported {
             return;
         }
         let (mut retry, now) = (self.retry.lock(), Instant::now());
         match retry.at {
+            // Another thread has just turned it on.
+            _ if is_on() => {}
             None => {
                 warn!(
                     retry_s = retry.pause.as_secs(),
@@ -61,7 +63,8 @@ impl Offload {
                 *retry = Retry { at: Some(now + retry.pause), pause: retry.pause * 2 };
             }
             Some(at) if at <= now => {
-                self.publish(enable());
+                enable();
+                self.publish(is_on());
                 retry.at = None;
             }
             Some(_) => {}
