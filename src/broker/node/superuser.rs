@@ -138,7 +138,8 @@ impl PendingUser {
 }
 
 /// Deletes the file of `kafka-storage format`, so that no later start depends on it. Call it after
-/// [`PendingUser::create`]. The file stays if the users still wait for a higher metadata version.
+/// [`PendingUser::create`], with an image from before. The file stays if the users may still wait for a
+/// higher metadata version.
 pub(super) async fn remove_file(
     seams: &NodeSeams,
     image: &MetadataImage,

@@ -133,11 +133,12 @@ impl Startup {
         let (lifecycle, failures) = self
             .register(&handles, &control.directories, endpoints.clone(), logs.incarnation)
             .await?;
+        let image_before_users = handles.published.image();
         for user in logs.first_users {
             user.create(handles.published.clone(), handles.cluster.controllers(), &mut self.tasks)
                 .await;
         }
-        superuser::remove_file(&self.seams, &handles.published.image()).await?;
+        superuser::remove_file(&self.seams, &image_before_users).await?;
         let (published, controllers) = (handles.published.clone(), handles.cluster.controllers());
         startup_topics::create(&self.config, published, controllers, &mut self.tasks).await;
         self.seams.readiness.set(REGISTRATION, Ok(()));
