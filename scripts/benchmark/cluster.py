@@ -232,7 +232,8 @@ class Cluster:
         operation = AlterConfigOpType.DELETE if policy == DEFAULT_POLICY[self.system] else AlterConfigOpType.SET
         entry = ConfigEntry("flush.messages", FLUSH_MESSAGES[policy], incremental_operation=operation)
         change = ConfigResource(ResourceType.TOPIC, topic, incremental_configs=[entry])
-        results_of(self.admin.incremental_alter_configs([change]))
+        # The broker that validates the change may not know a new topic yet.
+        self.until("a change of flush.messages", lambda: results_of(self.admin.incremental_alter_configs([change])), 0.1)
 
         def applied() -> bool:
             (configs,) = results_of(self.admin.describe_configs([ConfigResource(ResourceType.TOPIC, topic)]))
