@@ -19,7 +19,8 @@ download() {
   if have curl; then
     curl --fail --silent --show-error --location --proto-redir "$redirects" --output "$work/$1" --url "$address/$1"
   else
-    wget -q -O "$work/$1" -- "$address/$1"
+    # wget cannot forbid a redirect to http.
+    wget -nv -O "$work/$1" -- "$address/$1"
   fi || die "cannot download $1; check that $address is the address of a release"
 }
 
