@@ -2,6 +2,9 @@
 # Functions that the image's scripts share. Sourced, not run.
 
 OWN_FILES=/usr/share/ottla
+# shellcheck disable=SC2034 # the default data directory, for the scripts
+DEFAULT=/var/lib/ottla
+BITNAMI_VARIABLE='KAFKA_CFG_[^ ]*'
 # Parts of names, so that most misspelled variables count too.
 CLUSTER_WORDS='NODE|BROKER_?ID|ROLE|CONTROLLER|QUORUM|VOTER|SEED|CLUSTER|ZOOKEEPER|RACK'
 # Bitnami's variables that hold a command, each with the variable that gets its output.
@@ -17,10 +20,10 @@ warn() {
   echo "warning: $*" >&2
 }
 
-# run_under_init ARGUMENT…: if this script is PID 1, starts it again under tini.
+# run_under_init ARGUMENT…: if the calling script is PID 1, and not sourced, starts it again under tini.
 # PID 1 ignores each signal that it does not handle, such as an early SIGTERM or its own abort, and must reap orphans.
 run_under_init() {
-  if [ $$ = 1 ]; then exec tini -- "$0" "$@"; fi
+  if [[ $$ = 1 && ${BASH_SOURCE[1]} == "$0" ]]; then exec tini -- "$0" "$@"; fi
 }
 
 # has_variable PATTERN: whether the name of a node's variable matches.
@@ -63,17 +66,19 @@ find_evidence() {
   done
 }
 
-# Replaces each of COMMAND_VARIABLES with the variable that it computes.
+# Replaces each of COMMAND_VARIABLES with the variable that it computes, unless a variable or the file `config` has the value.
+# Release 0.4.0 ran no command, and its nodes must keep their id and their voters.
 run_command_variables() {
-  local pair name target value pattern
+  local pair name target value keys
   for pair in "${COMMAND_VARIABLES[@]}"; do
-    name=${pair%=*} target=${pair#*=} pattern='(NODE|BROKER)_ID'
-    if [[ $target != *_ID ]]; then pattern=QUORUM_VOTERS; fi
+    name=${pair%=*} target=${pair#*=} keys='(NODE|BROKER).ID'
+    if [[ $target != *_ID ]]; then keys='(VOTERS|SEEDS|QUORUM.BOOTSTRAP.SERVERS)'; fi
     if [ -z "${!name:-}" ]; then
       :
-    elif has_variable "$pattern"; then
-      # Release 0.4.0 ran no command, so an existing node has the variable's value.
-      warn "$name is not run, because another variable sets its value"
+    elif has_variable "$keys" || grep -qisE "^[^#=]*${keys}[[:space:]]*[=:]" "$config"; then
+      warn "$name is not run, because the configuration already has its value"
+    elif [ "$name" = BROKER_ID_COMMAND ] && ! has_variable "$BITNAMI_VARIABLE"; then
+      warn "$name is not run without a KAFKA_CFG_* variable; rename it to KAFKA_NODE_ID_COMMAND"
     else
       value=$(bash -c "${!name}") || value=''
       [ -n "$value" ] || die "$name failed or printed nothing; correct it, or set $target"
@@ -83,21 +88,27 @@ run_command_variables() {
   done
 }
 
-# Sets `config` to the node's file, and exports the variables that the image derives.
-select_config() {
+# Sets `config` to the file that a user has mounted, or else to the image's defaults.
+find_file() {
   local mounted=/mnt/shared/config/server.properties file
-  run_command_variables
-  # Some versions of Testcontainers for .NET end this list with a comma.
-  if [[ ${KAFKA_ADVERTISED_LISTENERS:-} == *, ]]; then KAFKA_ADVERTISED_LISTENERS=${KAFKA_ADVERTISED_LISTENERS%,}; fi
   config=$OWN_FILES/server.properties
   if ! is_unchanged "$config"; then return; fi
   if [ -e "$mounted" ] || [ -L "$mounted" ] || [ ! -x "${mounted%/*}" ]; then config=$mounted && return; fi
   # With an id from another kind of variable, release 0.4.0 started without Bitnami's file.
-  if has_variable 'KAFKA_CFG_[^ ]*' || ! has_variable '(NODE|BROKER)_ID'; then
+  if has_variable "$BITNAMI_VARIABLE" || ! has_variable '(NODE|BROKER)_ID'; then
     for file in {"${KAFKA_MOUNTED_CONF_DIR:-/bitnami/kafka/config}",/opt/bitnami/kafka/config}/server.properties; do
       if [ -e "$file" ]; then config=$file && return; fi
     done
   fi
+}
+
+# Sets `config` to the node's file, and exports the variables that the image derives.
+select_config() {
+  find_file
+  run_command_variables
+  # Some versions of Testcontainers for .NET end this list with a comma.
+  if [[ ${KAFKA_ADVERTISED_LISTENERS:-} == *, ]]; then KAFKA_ADVERTISED_LISTENERS=${KAFKA_ADVERTISED_LISTENERS%,}; fi
+  is_unchanged "$config" || return 0
   find_evidence
   if [ "${#evidence[@]}" = 0 ]; then
     echo 'no cluster is configured, so this is node 1 of a one-node cluster' >&2

@@ -10,7 +10,6 @@ shopt -s nullglob
 # shellcheck source=config/docker/lib.sh
 . /usr/local/libexec/ottla/lib.sh
 BINARY=/usr/local/bin/ottla
-DEFAULT=/var/lib/ottla
 # The data directories of Bitnami's image, of Confluent's, and of apache/kafka without and with variables.
 KAFKA_DIRECTORIES=(/bitnami/kafka/data /var/lib/kafka/data /tmp/kraft-combined-logs /tmp/kafka-logs)
 # The source of a volume of Docker or Podman. An anonymous volume has a random name.
@@ -20,11 +19,13 @@ ANONYMOUS_VOLUME='/[0-9a-f]{64}/_data$'
 GENERATED='^(--config=)?(/etc/kafka/kafka|/opt/bitnami/kafka/config/server)\.properties$'
 
 # Sets `arguments`, in which the node's file replaces a generated one. Here the node reads the variables itself.
+# Bitnami's scripts name theirs as $KAFKA_CONF_FILE, which is empty here.
 replace_generated_file() {
   local index
   arguments=("$@")
   for index in "${!arguments[@]}"; do
-    if [[ ${arguments[index]} =~ $GENERATED && ! -e ${arguments[index]#--config=} ]]; then
+    if [[ ${arguments[index]} =~ $GENERATED && ! -e ${arguments[index]#--config=} ]] ||
+      [[ ${arguments[index]} == --config= || ${arguments[index - 1]}:${arguments[index]} =~ ^(-c|--config):$ ]]; then
       select_config
       arguments[index]=${arguments[index]%%/*}$config
     fi
@@ -188,7 +189,8 @@ parse_command "$@" || exec "$BINARY" "$@"
 read_mounts
 candidates=() chosen=''
 for directory in "${KAFKA_DIRECTORIES[@]}"; do add_candidate "$directory"; done
-[[ ${#candidates[@]} != 0 || "${!KAFKA_*} ${!OTTLA_*} ${overrides[*]} " =~ _LOG_DIR\ |log\.dir= ]] || exec "$BINARY" "$@"
+[[ ${#candidates[@]} != 0 || $(realpath -m -- "${file:-.}") == /opt/kafka/config/* ||
+  "${!KAFKA_*} ${!OTTLA_*} ${overrides[*]} " =~ _LOG_DIR\ |log\.dir= ]] || exec "$BINARY" "$@"
 
 # Only the binary knows every way to set a key. A pipe cannot be read twice.
 if [ -p "$file" ] || ! settings=$("$BINARY" config check --output json "${overrides[@]}" -- ${file:+"$file"} 2>/dev/null); then
@@ -200,6 +202,9 @@ if [ -z "$metadata_dir" ] && { [ -z "$log_dirs$log_dir" ] || is_image_default; }
 if [ -n "$chosen" ]; then
   export OTTLA_LOG_DIRS=$chosen
   echo "the data is in $chosen, because that directory is on a mount" >&2
+elif [ "$log_dirs" != "$DEFAULT" ] && is_image_default; then
+  log_dirs=$DEFAULT
+  export OTTLA_LOG_DIRS=$DEFAULT
 fi
 warn_of_unused "${chosen:-${log_dirs:-${log_dir:-$DEFAULT}}}${metadata_dir:+,$metadata_dir}"
 exec "$BINARY" "$@"

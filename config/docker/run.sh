@@ -10,13 +10,24 @@ INIT_SCRIPTS=/docker-entrypoint-initdb.d
 # Testcontainers' modules wait for one of these two lines of Kafka's log.
 READY_LINE='for Kafka tools: Transitioning from RECOVERY to RUNNING; Kafka Server started'
 
+# Whether the node of `config` has data. Fails too if the configuration is invalid.
+has_started() {
+  local home settings
+  settings=$(ottla config check --output json "$config" 2>/dev/null) || return 1
+  home=$(setting metadata.log.dir) home=${home:-$(setting log.dirs)} home=${home:-$(setting log.dir)} home=${home:-$DEFAULT}
+  [ -e "${home%%,*}/quorum" ]
+}
+
 # Runs the steps of the other images' `run` that a user has edited, usually to add `kafka-storage format`.
 run_edited_steps() {
   local step
   for step in /etc/{kafka/docker/configure,confluent/docker/{configure,ensure}}; do
     if [ ! -s "$step" ] || cmp -s "$step" "$OWN_FILES/step.dist"; then continue; fi
     if ! grep -qE '(^|[[:space:]])d?ub[[:space:]]' "$step"; then
-      bash -e "$step" || die "$step failed, so the node does not start"
+      bash -e "$step" && continue
+      # Release 0.4.0 ran no step, and its nodes must still start.
+      (select_config 2>/dev/null && has_started) || die "$step failed, so the node does not start"
+      warn "$step failed. The node starts anyway, because it has started before"
     elif grep -q -e --add-scram "$step"; then
       die "$step adds users, but needs dub or ub, which this image lacks; keep only its 'kafka-storage format' line"
     else
@@ -25,14 +36,12 @@ run_edited_steps() {
   done
 }
 
-# As in Bitnami's image, these run once, and before the node starts.
+# As in Bitnami's image, these run once, and before the node starts. What they export does not reach the node there either.
 run_init_scripts() {
-  local script home settings
+  local script
   compgen -G "$INIT_SCRIPTS/*" >/dev/null || [ ! -r "$INIT_SCRIPTS" ] || return 0
-  # The node reports an invalid configuration.
-  settings=$(ottla config check --output json "$config" 2>/dev/null) || return 0
-  home=$(setting metadata.log.dir) home=${home:-$(setting log.dirs)} home=${home:-$(setting log.dir)}
-  if [ -e "${home%%,*}/quorum" ]; then
+  # The scripts may create a file that the configuration needs, so they also run if it is invalid.
+  if has_started; then
     echo "the scripts in $INIT_SCRIPTS are not run, because the node has started before" >&2
     return
   fi
@@ -64,7 +73,7 @@ for assignment in "$@"; do
   export "${assignment?}"
 done
 # In the other images, `launch` is the last step of `run`.
-if [ "${0##*/}" != launch ]; then run_edited_steps; fi
+if [ "${BASH_SOURCE[0]##*/}" != launch ]; then run_edited_steps; fi
 select_config
 warn_of_what_has_no_effect
 run_init_scripts

@@ -58,9 +58,10 @@ creates_the_users_of_kafka_storage() {
   logs_in_as_ann
   start_container 1 "${SCRAM[@]}" sh -c "kafka-storage.sh $ADD_ANN --standalone -c $stock && kafka-server-start.sh $stock"
   logs_in_as_ann
+  test -d "$work/containers/1/-var-lib-ottla/quorum"
   # In a container of its own, on the volume of the node.
   run_container 1 "${SCRAM[@]}" -v data:/bitnami/kafka sh -c \
-    "$bitnami/setup.sh && kafka-storage.sh $ADD_ANN --config=/opt/bitnami/kafka/config/server.properties"
+    "$bitnami/setup.sh && kafka-storage.sh $ADD_ANN --config \"\$KAFKA_CONF_FILE\""
   start_container 1 "${SCRAM[@]}" -v data:/bitnami/kafka --entrypoint "$bitnami/entrypoint.sh" "$bitnami/run.sh"
   logs_in_as_ann
 }
@@ -106,6 +107,27 @@ names_what_it_does_not_honour() {
   logs 1 'configure is not run'
 }
 
+# Release 0.4.0 ran none of these.
+starts_an_existing_node_in_spite_of_old_scripts() {
+  local node=(-v data:/var/lib/ottla -v config:/mnt/shared/config:ro)
+  local ignored=(-e 'KAFKA_NODE_ID_COMMAND=echo 2' -v init:/docker-entrypoint-initdb.d -v ensure:/etc/confluent/docker/ensure)
+  put_file config/server.properties 'node.id = 1' ottla.bootstrap.voters=1 advertised.listeners=PLAINTEXT://127.0.0.1:9092
+  put_file init/1.sh false
+  put_file ensure false
+  does_not_start 'ensure failed, so' "${node[@]}" "${ignored[@]}"
+  write_records "${node[@]}"
+  has_records "${node[@]}" "${ignored[@]}"
+  has_records -v data:/var/lib/ottla -e 'BROKER_ID_COMMAND=echo 2'
+  has_records -v data:/var/lib/ottla bash -c '. /etc/kafka/docker/launch'
+}
+
+honours_an_edit_of_the_stock_file() {
+  local stock=/opt/kafka/config/kraft/server.properties
+  own_directory other
+  write_records -v other:/data sh -c "sed -i 's|=/tmp/kraft-combined-logs|=/data|' $stock && exec kafka-server-start.sh $stock"
+  test -d "$work/volumes/other/orders-0"
+}
+
 has_the_signals_of_an_ordinary_process() {
   put_file init/wait.sh 'echo waiting; tail -f /dev/null'
   start_container 1 -v init:/docker-entrypoint-initdb.d
@@ -126,5 +148,7 @@ test_layout() {
   check_on_new_hosts 'image: init scripts run before the first start' runs_init_scripts_once
   check_on_new_hosts "image: it runs Bitnami's commands and reads its file" computes_variables_and_reads_bitnamis_file
   check_on_new_hosts 'image: it names a file, step or variable that has no effect' names_what_it_does_not_honour
+  check_on_new_hosts 'image: scripts that 0.4.0 ignored stop no existing node' starts_an_existing_node_in_spite_of_old_scripts
+  check_on_new_hosts "image: the usual edit of Kafka's stock file moves the data" honours_an_edit_of_the_stock_file
   check_on_new_hosts 'image: an early SIGTERM stops it, and an abort exits with 134' has_the_signals_of_an_ordinary_process
 }
