@@ -19,8 +19,9 @@ use tokio::time::Instant;
 /// Only detects hangs; no test depends on how long a step takes.
 const HANG_GUARD: Duration = Duration::from_secs(90);
 
+/// `OTTLA_EMULATED_BIN` selects a build for another architecture, which the kernel must be able to start.
 pub(crate) fn current_binary() -> PathBuf {
-    env!("CARGO_BIN_EXE_ottla").into()
+    std::env::var_os("OTTLA_EMULATED_BIN").unwrap_or(env!("CARGO_BIN_EXE_ottla").into()).into()
 }
 
 /// Polls `attempt` until it succeeds. Panics with its last error if it never does.
