@@ -144,12 +144,6 @@ pub trait Host: fmt::Debug + Send + Sync + 'static {
         deadline: Instant,
     ) -> BoxFuture<'_, Result<Option<NodeId>, HostError>>;
 
-    /// Whether the state topic is missing from this node's metadata, which may be stale. Unlike a
-    /// Metadata request, this does not count as an error in the node's metrics.
-    fn lacks_state_topic(&self) -> bool {
-        false
-    }
-
     /// The cluster link that mirrors the state topic, until its promotion starts. The topic is
     /// read-only meanwhile. The result is current after [`Self::state_topic_leader`].
     fn state_topic_link(&self) -> Option<String> {

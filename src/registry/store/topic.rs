@@ -100,11 +100,7 @@ impl Topic {
         let request = MetadataRequest::default()
             .with_topics(Some(vec![MetadataRequestTopic::default().with_name(Some(name()))]))
             .with_allow_auto_topic_creation(false);
-        let location = if self.host.lacks_state_topic() {
-            None
-        } else {
-            location(&self.local.call_local(&request).await?)?
-        };
+        let location = location(&self.local.call_local(&request).await?)?;
         self.seen.send_if_modified(|seen| std::mem::replace(seen, location.clone()) != location);
         Ok(location)
     }

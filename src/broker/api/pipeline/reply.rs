@@ -4,7 +4,7 @@
 use std::{convert::identity, sync::Arc};
 
 use bytes::Bytes;
-use kafka_protocol::messages::ResponseKind;
+use kafka_protocol::messages::{ApiKey, ResponseKind};
 use ottla_core::protocol::{
     api::{self, Body},
     fetch_response::{self, FetchResponse},
@@ -14,7 +14,7 @@ use tracing::error;
 
 use super::{meter::Meter, request::RequestContext, table};
 use crate::{
-    access::net::{CloseReason, Part, RecordSource, Reply, Response},
+    access::net::{CloseReason, Origin, Part, RecordSource, Reply, Response},
     api::records::fetch::FileRecords,
     channels::share_leader::Piece,
     limits::{quota::throttle_time_ms, stall::RecordReader},
@@ -41,10 +41,14 @@ impl RequestContext {
             throttle(meter, &mut outcome);
         }
         let Self { key, version, correlation_id, .. } = *self;
+        // A service polls for its state topic, which does not exist until the first write.
+        let is_poll = matches!(self.caller.origin, Origin::Service(_)) && key == ApiKey::Metadata;
         let encode = |body| {
             api::encode_response_body(key, version, correlation_id, &body).map(|frame| {
                 let response = without_length(frame);
-                self.error_counts.count_response(key, version, &response);
+                if !is_poll {
+                    self.error_counts.count_response(key, version, &response);
+                }
                 response.into()
             })
         };

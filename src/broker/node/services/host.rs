@@ -246,10 +246,6 @@ impl Host for NodeHost {
         })
     }
 
-    fn lacks_state_topic(&self) -> bool {
-        self.published.image().topic_by_name(self.name.state_topic()).is_none()
-    }
-
     fn state_topic_link(&self) -> Option<String> {
         let image = self.published.image();
         let topic = image.topic_by_name(self.name.state_topic())?;
