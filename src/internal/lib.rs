@@ -3,6 +3,7 @@
 //! A release freezes every public item of the other crates. The items here may change, so no other
 //! crate may re-export them or use them in a public signature.
 
+pub mod first_users;
 pub mod messages;
 pub mod reload;
 pub mod stalls;

@@ -166,8 +166,7 @@ pub(crate) const ONLY_IN: &[(&str, &str, &str)] = &[
 
 /// The code that does no I/O and reads no clock, as a path in `src` and the exceptions below it.
 pub(crate) const WITHOUT_IO: &[(&str, &[&str])] = &[
-    // The commands write that file, and the node reads it.
-    ("core/security", &["scram/first_users"]),
+    ("core/security", &[]),
     ("core/protocol/shape", &[]),
     ("core/protocol/validate", &[]),
     ("broker/limits/quota", &[]),

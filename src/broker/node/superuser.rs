@@ -11,9 +11,10 @@ use ottla_core::{
     config::NodeConfig,
     security::{
         Secret,
-        scram::{ITERATIONS_MIN, ScramCredential, ScramHash, first_users},
+        scram::{ITERATIONS_MIN, ScramCredential, ScramHash},
     },
 };
+use ottla_internal::first_users::{self, Credential};
 use tokio::{
     task::JoinSet,
     time::{self, Instant},
@@ -75,11 +76,16 @@ impl PendingUser {
         let formatted = blocking.run(move || first_users::read(&directory)).await?;
         let formatted =
             formatted.map_err(|cause| StartError::Security(Unreadable { path, cause }.into()))?;
-        for (name, credentials) in formatted {
+        for (name, mut stored) in formatted {
             if pending.iter().any(|configured| configured.0.name == name) {
                 warn!(user = name, "the configured password wins over that of kafka-storage");
             } else if !image.has_bootstrapped_superuser(&name) {
-                pending.push(Self::new(name, credentials));
+                let credentials = ScramHash::ALL.into_iter().filter_map(|hash| {
+                    let Credential { salt, stored_key, server_key, iterations } =
+                        stored.remove(hash.name())?;
+                    Some((hash, ScramCredential { salt, stored_key, server_key, iterations }))
+                });
+                pending.push(Self::new(name, credentials.collect()));
             }
         }
         Ok(pending)

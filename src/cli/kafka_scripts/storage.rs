@@ -13,11 +13,10 @@ use ottla_core::{
     config::Sources,
     security::{
         random_bytes,
-        scram::{
-            ITERATIONS_MAX, ITERATIONS_MIN, ScramCredential, ScramHash, first_users, random_salt,
-        },
+        scram::{ITERATIONS_MAX, ITERATIONS_MIN, ScramCredential, ScramHash, random_salt},
     },
 };
+use ottla_internal::first_users::{self, Credential};
 
 use super::Script;
 use crate::common::{
@@ -117,8 +116,9 @@ fn add_users(config: &Path, arguments: &[String], out: &mut Out) -> Result<(), F
     }
     let failed = |source| Failure::File { path: home.join(first_users::FILE), source };
     let mut users = first_users::read(home).map_err(failed)?;
-    for (name, hash, credential) in added {
-        users.entry(name).or_default().insert(hash, credential);
+    for (name, hash, ScramCredential { salt, stored_key, server_key, iterations }) in added {
+        let credential = Credential { salt, stored_key, server_key, iterations };
+        users.entry(name).or_default().insert(hash.name(), credential);
     }
     first_users::write(home, &users).map_err(failed)?;
     out.note(&format!("The first start in {} creates the users.", home.display()))

@@ -3,7 +3,6 @@
 //! As in Kafka, there is no SASLprep and no channel binding.
 
 mod exchange;
-pub mod first_users;
 #[cfg(test)]
 mod tests;
 

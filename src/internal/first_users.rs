@@ -13,14 +13,22 @@ use std::{
 
 use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 
-use super::{ScramCredential, ScramHash};
-
 /// The file's name, in the directory of the metadata store.
 pub const FILE: &str = "ottla-first-users";
 const VERSION: &str = "version 1";
+/// The mechanisms of this version, and the length of their keys.
+const MECHANISMS: [(&str, usize); 2] = [("SCRAM-SHA-256", 32), ("SCRAM-SHA-512", 64)];
+
+/// What a server stores for a SCRAM user (RFC 5802). It has no `Debug`, because the keys are secret.
+pub struct Credential {
+    pub salt: Vec<u8>,
+    pub stored_key: Vec<u8>,
+    pub server_key: Vec<u8>,
+    pub iterations: u32,
+}
 
 /// Credentials by user and mechanism.
-pub type FirstUsers = BTreeMap<String, BTreeMap<ScramHash, ScramCredential>>;
+pub type FirstUsers = BTreeMap<String, BTreeMap<&'static str, Credential>>;
 
 /// Reads the users in `directory`. A missing file has none.
 ///
@@ -54,10 +62,10 @@ pub fn write(directory: &Path, users: &FirstUsers) -> io::Result<()> {
 fn encode(users: &FirstUsers) -> String {
     let mut lines = vec![VERSION.to_owned()];
     for (name, credentials) in users {
-        for (hash, ScramCredential { salt, stored_key, server_key, iterations }) in credentials {
+        for (mechanism, Credential { salt, stored_key, server_key, iterations }) in credentials {
             let fields = [salt.as_slice(), stored_key, server_key, name.as_bytes()];
             let fields = fields.map(|field| BASE64.encode(field)).join(" ");
-            lines.push(format!("{} {iterations} {fields}", hash.name()));
+            lines.push(format!("{mechanism} {iterations} {fields}"));
         }
     }
     lines.join("\n") + "\n"
@@ -71,16 +79,19 @@ fn decode(text: &str) -> Option<FirstUsers> {
         let [mechanism, iterations, salt, stored_key, server_key, name] = fields[..] else {
             return None;
         };
-        let hash = ScramHash::ALL.into_iter().find(|hash| hash.name() == mechanism)?;
+        let (mechanism, key_bytes) = MECHANISMS.into_iter().find(|known| known.0 == mechanism)?;
         let bytes = |field: &str| BASE64.decode(field).ok();
-        let key = |field: &str| bytes(field).filter(|key| key.len() == hash.output_bytes());
-        let credential = ScramCredential {
+        let key = |field: &str| bytes(field).filter(|key| key.len() == key_bytes);
+        let credential = Credential {
             salt: bytes(salt)?,
             stored_key: key(stored_key)?,
             server_key: key(server_key)?,
             iterations: iterations.parse().ok()?,
         };
-        users.entry(String::from_utf8(bytes(name)?).ok()?).or_default().insert(hash, credential);
+        users
+            .entry(String::from_utf8(bytes(name)?).ok()?)
+            .or_default()
+            .insert(mechanism, credential);
     }
     Some(users)
 }
@@ -90,17 +101,19 @@ mod tests {
     use super::*;
 
     const FIXTURE: &str =
-        include_str!("../../../../tests/release/fixtures/metadata-version-6-first-users.txt");
+        include_str!("../../tests/release/fixtures/metadata-version-6-first-users.txt");
 
     #[test]
     fn the_stored_format_is_stable_and_a_cut_line_is_damage() {
         let users = decode(FIXTURE).unwrap();
-        for hash in ScramHash::ALL {
-            assert!(users["ann b"][&hash].matches_password(hash, "pencil"));
-        }
+        let Credential { salt, stored_key, server_key, iterations } =
+            &users["ann b"]["SCRAM-SHA-256"];
+        assert_eq!((salt.as_slice(), *iterations), (b"salt".as_slice(), 4096));
+        assert!(BASE64.encode(stored_key).starts_with("u+iL"));
+        assert!(BASE64.encode(server_key).starts_with("elQh"));
         assert_eq!(encode(&users), FIXTURE);
         for end in (0..FIXTURE.len()).filter(|end| !FIXTURE[..*end].ends_with('\n')) {
-            assert_eq!(decode(&FIXTURE[..end]), None, "{end}");
+            assert!(decode(&FIXTURE[..end]).is_none(), "{end}");
         }
     }
 }
