@@ -13,6 +13,7 @@ SPRING_KAFKA_VERSION=4.2.0
 FLINK_VERSION=2.2.1
 FLINK_KAFKA_VERSION=5.0.0-2.2
 AVRO_VERSION=1.12.1
+TESTCONTAINERS_VERSION=2.0.5
 MDBOOK_VERSION=0.5.2
 MERMAID_VERSION=12.4.0
 PYTHON_CLIENTS=(
@@ -358,6 +359,12 @@ need_kafka_tiered_jar() {
 need_avro_jars() {
   export AVRO_LIB=$CACHE/avro-$AVRO_VERSION
   need_java && maven_fetch "$AVRO_LIB" "org.apache.avro:avro:$AVRO_VERSION"
+}
+
+# Fetches Testcontainers' Kafka module into TESTCONTAINERS_LIB.
+need_testcontainers_jars() {
+  export TESTCONTAINERS_LIB=$CACHE/testcontainers-$TESTCONTAINERS_VERSION
+  need_java && maven_fetch "$TESTCONTAINERS_LIB" "org.testcontainers:testcontainers-kafka:$TESTCONTAINERS_VERSION"
 }
 
 # Adds Kafka Streams and Spring Kafka, and sets JAVA_LIBS to a class path with all jars. Kafka's come

@@ -9,21 +9,33 @@ BUNDLE=$work/bundle
 
 # image FILTER: queries the image's configuration.
 image() {
-  jq -r ".config | $1" "$work/image.json"
+  jq -r ".config | $1" "$BUNDLE/image.json"
 }
 
-# Writes and unpacks the image once, and sets ARCHIVE and IMAGE_NAME.
-need_image() {
-  if [ -d "$BUNDLE" ]; then return; fi
-  apt_install curl kcat skopeo umoci
+# Writes the image once, and sets ARCHIVE and IMAGE_NAME.
+need_archive() {
+  if [ -n "${ARCHIVE:-}" ]; then return; fi
+  apt_install curl kcat
   OTTLA_FORMATS=image "$ROOT/scripts/package" "$work/archive" >/dev/null
   ARCHIVE=$(echo "$work"/archive/*.oci.tar)
+  # shellcheck disable=SC2034 # for the checks
   IMAGE_NAME=$("$OTTLA_BIN" --version | tr ' +' :_)
+}
+
+# unpack_image ARCHIVE DIRECTORY: a container starts from the directory that BUNDLE names.
+unpack_image() {
+  apt_install skopeo umoci
   mkdir "$work/layout"
-  tar -C "$work/layout" -xf "$ARCHIVE"
-  umoci unpack --image "$work/layout:$IMAGE_NAME" "$BUNDLE"
-  skopeo inspect --config "oci:$work/layout" >"$work/image.json"
+  tar -C "$work/layout" -xf "$1"
+  umoci unpack --image "$work/layout:$(umoci list --layout "$work/layout")" "$2"
+  skopeo inspect --config "oci:$work/layout" >"$2/image.json"
   rm -r "$work/layout"
+}
+
+need_image() {
+  if [ -d "$BUNDLE" ]; then return; fi
+  need_archive
+  unpack_image "$ARCHIVE" "$BUNDLE"
   mapfile -t AS_USER < <(jq -r '.process | "setpriv", "--reuid=\(.user.uid)", "--regid=\(.user.gid)", "--clear-groups",
     "--bounding-set=-all", "--no-new-privs", "env", "-i", "-C", .cwd, .env[]' "$BUNDLE/config.json")
 }

@@ -12,9 +12,9 @@ cgroup=$(findmnt --first-only --noheadings --types cgroup2 --output TARGET || tr
 cgroup=${cgroup:+$cgroup$(sed -n 's/^0:://p' /proc/self/cgroup)/ottla-test-$$}
 launchers=() inits=()
 
-# await COMMAND…: repeats a command until it succeeds, for at most two minutes.
+# await COMMAND…: repeats a command until it succeeds, for at most `await_s` seconds (120).
 await() {
-  local deadline=$((SECONDS + 120))
+  local deadline=$((SECONDS + ${await_s:-120}))
   until "$@" >"$work/probe" 2>&1; do
     if [ "$SECONDS" -ge "$deadline" ]; then
       echo "timed out: $*"
