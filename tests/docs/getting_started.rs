@@ -5,7 +5,7 @@ use std::{
     io::{BufRead as _, BufReader},
     net::{TcpListener, UdpSocket},
     path::Path,
-    process::{Child, Command, Stdio},
+    process::{Child, Command, Output, Stdio},
 };
 
 use crate::markdown::{Page, in_repository};
@@ -44,7 +44,7 @@ fn free_ports(count: u16) -> u16 {
 }
 
 /// A running `ottla dev`. Dropping it shuts the cluster down.
-struct DevCluster {
+pub(crate) struct DevCluster {
     process: Child,
     kafka_port: u16,
     http_port: u16,
@@ -53,8 +53,14 @@ struct DevCluster {
 }
 
 impl DevCluster {
-    /// Runs `line` on free ports. Returns `None` if the cluster exits before it is ready.
-    fn start(directory: &Path, line: &str) -> Option<Self> {
+    /// Runs `line` on free ports, and waits until the cluster is ready.
+    pub(crate) fn start(directory: &Path, line: &str) -> Self {
+        (0..START_ATTEMPTS)
+            .find_map(|_| Self::try_start(directory, line))
+            .unwrap_or_else(|| panic!("`{line}` exited before it was ready"))
+    }
+
+    fn try_start(directory: &Path, line: &str) -> Option<Self> {
         let kafka_port = free_ports(3 * MAX_NODES);
         let cluster_port = kafka_port + MAX_NODES;
         let http_port = cluster_port + MAX_NODES;
@@ -79,14 +85,19 @@ impl DevCluster {
         None
     }
 
-    /// Runs `line` against this cluster and returns its standard output.
-    fn run(&self, directory: &Path, line: &str) -> String {
-        let output = shell(directory, line)
+    /// Runs `line` against this cluster.
+    pub(crate) fn output(&self, directory: &Path, line: &str) -> Output {
+        shell(directory, line)
             .env("OTTLA_BOOTSTRAP", format!("127.0.0.1:{}", self.kafka_port))
             .env("OTTLA_HTTP", format!("127.0.0.1:{}", self.http_port))
             .env("OTTLA_CONNECT", &self.connect_url)
             .output()
-            .expect("a shell");
+            .expect("a shell")
+    }
+
+    /// Runs `line`, which must succeed, and returns its standard output.
+    fn run(&self, directory: &Path, line: &str) -> String {
+        let output = self.output(directory, line);
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "`{line}` failed ({}):\n{stderr}", output.status);
         String::from_utf8_lossy(&output.stdout).into_owned()
@@ -115,12 +126,13 @@ fn the_ottla_commands_succeed() {
         if line.starts_with("ottla dev") {
             // The page stops one cluster before it starts the next in the same directory.
             drop(cluster.take());
-            cluster = (0..START_ATTEMPTS).find_map(|_| DevCluster::start(directory.path(), line));
-            assert!(cluster.is_some(), "`{line}` exited before it was ready");
+            cluster = Some(DevCluster::start(directory.path(), line));
             continue;
         }
         let running = cluster.as_ref().expect("the page starts with `ottla dev`");
-        let output = running.run(directory.path(), line);
+        // Kafka's scripts take their address only from the command line.
+        let line = line.replace(":9092", &format!(":{}", running.kafka_port));
+        let output = running.run(directory.path(), &line);
         if line.starts_with("ottla consume") {
             assert!(output.contains("one coffee"), "`{line}` printed:\n{output}");
             consumers += 1;

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod backup;
+mod basics;
 mod cluster;
 mod full_disk;
 mod getting_started;

@@ -20,7 +20,7 @@ pub(crate) struct Page {
     /// Every line outside a code block.
     pub(crate) prose: String,
     /// The language and the text of each code block.
-    blocks: Vec<(String, String)>,
+    pub(crate) blocks: Vec<(String, String)>,
 }
 
 impl Page {
