@@ -11,11 +11,13 @@ from pathlib import Path
 from .links import add_repository_files, broken_links
 
 ENTRY = re.compile(r"^( *)- \[(.+?)\]\(([^)]+)\)", re.MULTILINE)
+# These sections of the index are for contributors. In the search, their pages would displace the guides.
+UNSEARCHED_SECTIONS = {"Internals", "Contribute"}
 
 
-def write_contents(source: Path) -> list[str]:
-    """Derives mdBook's SUMMARY.md, and a page for each section, from the index. Returns the listed pages."""
-    pages = ["README.md"]
+def write_contents(source: Path) -> dict[str, str]:
+    """Derives mdBook's SUMMARY.md, and a page for each section, from the index. Returns each listed page's section."""
+    pages = {"README.md": ""}
     summary = ["[Ottla](README.md)", "[All pages](docs/README.md)", ""]
     (source / "contents").mkdir()
     for section in (source / "docs/README.md").read_text("utf-8").split("\n## ")[1:]:
@@ -24,8 +26,9 @@ def write_contents(source: Path) -> list[str]:
         (source / page).write_text("# " + section.replace("](", "](../docs/"), "utf-8")
         summary.append(f"- [{heading}]({page})")
         for indent, title, target in ENTRY.findall(section):
-            pages.append(posixpath.normpath(f"docs/{target}"))
-            summary.append(f"  {indent}- [{title}]({pages[-1]})")
+            listed = posixpath.normpath(f"docs/{target}")
+            pages[listed] = heading
+            summary.append(f"  {indent}- [{title}]({listed})")
     (source / "SUMMARY.md").write_text("\n".join(summary) + "\n", "utf-8")
     return pages
 
@@ -33,13 +36,18 @@ def write_contents(source: Path) -> list[str]:
 def stage(root: Path, mermaid: Path, book: Path) -> None:
     source = book / "src"
     shutil.copytree(root / "docs", source / "docs")
-    for page in write_contents(source):
+    pages = write_contents(source)
+    for page in pages:
         # Some pages are outside docs. mdBook reports those that do not exist.
         if (root / page).is_file() and not (source / page).exists():
             (source / page).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(root / page, source / page)
     for name in ("book.toml", "site.css", "diagrams.js"):
         shutil.copy(Path(__file__).with_name(name), book)
+    with (book / "book.toml").open("a", encoding="utf-8") as settings:
+        for page, section in pages.items():
+            if section in UNSEARCHED_SECTIONS:
+                settings.write(f'[output.html.search.chapter."{page}"]\nenable = false\n')
     (source / "mermaid").mkdir()
     for name in ("dist/mermaid.tiny.js", "LICENSE", "THIRD_PARTY_NOTICES"):
         shutil.copy(mermaid / name, source / "mermaid")

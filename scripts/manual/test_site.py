@@ -7,6 +7,7 @@ from pathlib import Path
 
 from .build import build
 from .links import Page
+from .search import misses, search
 
 FILES = {
     "README.md": "# Home\n\n[Index](docs/README.md)\n",
@@ -48,6 +49,19 @@ class SiteTest(unittest.TestCase):
         ]:
             with self.subTest(guide):
                 self.assertIn(problem, "\n".join(self.build(guide)))
+
+    def test_the_search_leaves_out_the_pages_for_contributors(self):
+        sections = "\n## Internals\n\n- [Log](log.md)\n\n## Contribute\n\n- [Tests](../tests/README.md)\n"
+        files = {**FILES, "docs/log.md": "# Log\n\nSegments\n", "tests/README.md": "# Tests\n\nSegments\n"}
+        files["docs/README.md"] += sections
+        self.assertEqual(self.build("Segments", files), [])
+        self.assertEqual(search(self.site, ["segment", "tombstone"]), [["docs/guide.html"], []])
+
+    def test_a_search_misses_if_its_page_is_not_among_the_first_results(self):
+        files = {**FILES, "README.md": "# Home\n" + "\n## Segments\n\nSegments\n" * 3}
+        self.assertEqual(self.build("Segments and tombstones", files), [])
+        missed = misses(self.site, {"tombstones": "guide.md", "segments": "guide.md"})
+        self.assertEqual([text.split()[0] for text in missed], ["'segments'"])
 
     def test_an_entry_without_a_page_is_reported(self):
         files = {**FILES, "docs/README.md": FILES["docs/README.md"] + "- [Gone](gone.md)\n"}
