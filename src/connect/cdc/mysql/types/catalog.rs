@@ -12,7 +12,8 @@ use crate::{
     mysql::{Client, Row, quote_literal, quote_table},
 };
 
-const NO_SUCH_TABLE: u16 = 1146;
+/// The errors for an unknown database, a table without a privilege, and an unknown table.
+const NO_TABLE: [u16; 3] = [1049, 1142, 1146];
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Definition {
@@ -41,6 +42,16 @@ impl Catalog {
         database: &str,
         table: &str,
     ) -> Result<Option<Definition>> {
+        // The binlog has a DDL statement before its commit is visible. This query comes first
+        // because it waits for that statement's metadata lock, which MySQL's information_schema
+        // does not. It also lists the keys in the table's order.
+        let sql = format!("SHOW INDEX FROM {}", quote_table(database, table)?);
+        let parts = match client.query(&sql).await {
+            Err(failure) if failure.code().is_some_and(|code| NO_TABLE.contains(&code)) => {
+                return Ok(None);
+            }
+            parts => parts?,
+        };
         let query = format!(
             "SELECT COLUMN_NAME, COLUMN_TYPE, IS_NULLABLE, COLUMN_DEFAULT, EXTRA, CHARACTER_SET_NAME \
              FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = {} AND TABLE_NAME = {} \
@@ -62,15 +73,7 @@ impl Catalog {
             };
             columns.push(Column::from_catalog(row, charset, client.server().is_mariadb()));
         }
-        if columns.is_empty() {
-            return Ok(None);
-        }
-        // Unlike information_schema, this lists the keys in the table's order.
-        match client.query(&format!("SHOW INDEX FROM {}", quote_table(database, table)?)).await {
-            Ok(parts) => Ok(Some(with_keys(columns, &parts, &virtual_columns))),
-            Err(failure) if failure.code() == Some(NO_SUCH_TABLE) => Ok(None),
-            Err(failure) => Err(failure.into()),
-        }
+        Ok((!columns.is_empty()).then(|| with_keys(columns, &parts, &virtual_columns)))
     }
 
     /// Describes a table as it was when the server logged `map`, with one column for each cell.

@@ -32,6 +32,27 @@ async fn ddl_has_records_in_the_schema_change_topic() {
     }
 }
 
+/// The delay holds each commit back after the binlog has its statement.
+#[tokio::test]
+#[ignore = "needs MySQL or MariaDB"]
+async fn a_schema_change_has_the_structure_that_its_commit_has_not_made_visible_yet() {
+    for like in testing::servers() {
+        let server = OwnServer::start(&like, &[]).await;
+        let mut db = Fixture::new(&server.settings, TABLE, "include.schema.changes=true").await;
+        let mut task = db.start().await;
+        db.drain(&mut task).await;
+        if !db.is_mariadb() {
+            db.sql("SET GLOBAL binlog_group_commit_sync_delay = 1000000").await;
+        }
+        let mut session = db.session().await;
+        for (ddl, columns) in [("CREATE TABLE b (id int)", 1), ("ALTER TABLE b ADD n int", 2)] {
+            tokio::join!(testing::run(&mut session, ddl), db.next_records(&mut task));
+            let change = &payload(&db.records.last().unwrap().value)["tableChanges"][0];
+            assert_eq!(change["table"]["columns"].as_array().map(Vec::len), Some(columns), "{ddl}");
+        }
+    }
+}
+
 #[tokio::test]
 #[ignore = "needs MySQL or MariaDB"]
 async fn filters_masks_and_custom_keys_apply_to_the_snapshot_and_the_stream() {
