@@ -5,10 +5,11 @@
 //! passes it each table's columns before their first row, and the DDL that its stream has.
 //!
 //! Invariant: a column that reveals more than a hidden one is accepted only if its values cannot
-//! have come from that one, or if `ottla.reviewed.columns` names it. It does not hold for a copy
-//! into a column of another name, which looks like any write of the application.
+//! have come from that one, or if `ottla.reviewed.columns` names it or its unidentified table. It
+//! does not hold for values that are written to a known column, as any application may do.
 //! `docs/internals/connect.md` has the argument, and `tests` checks it on a model.
 
+pub(super) mod numbers;
 #[cfg(test)]
 pub(super) mod tests;
 
@@ -24,8 +25,11 @@ use flate2::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{names::Patterns, settings::unused::MAX_LISTED};
-use crate::api::{Error, Result, SourceOffset};
+use super::{
+    names::Patterns,
+    settings::{Common, unused::MAX_LISTED},
+};
+use crate::api::{Error, Report, Result, SourceOffset};
 
 pub(super) const REVIEWED_KEY: &str = "ottla.reviewed.columns";
 /// A stored format: [`Memory`] as JSON, compressed with zlib, in Base64.
@@ -46,9 +50,10 @@ type Exposure = Box<dyn Fn(&str) -> usize + Send + Sync>;
 pub(super) struct Layout {
     pub oid: u32,
     pub columns: Vec<(String, u16)>,
-    /// The tables above a partition or an inheritance child, whose exclusions apply to it too.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub ancestors: Vec<String>,
+    /// The tables whose exclusions apply to it too: those above a partition or an inheritance
+    /// child, and the partitions that exclude one of its columns.
+    #[serde(rename = "ancestors", default, skip_serializing_if = "Vec::is_empty")]
+    pub relatives: Vec<String>,
 }
 
 impl Layout {
@@ -56,21 +61,27 @@ impl Layout {
         Self { columns: names.into_iter().map(|name| (name, 0)).collect(), ..Self::default() }
     }
 
-    /// Whether this is the same table as `part`, and has all of its columns in the same order.
-    pub(super) fn contains(&self, part: &Self) -> bool {
-        let mut own = self.columns.iter();
-        self.oid == part.oid && part.columns.iter().all(|column| own.any(|it| it == column))
+    /// Each column of the table `id` as `schema.table.column`.
+    pub(super) fn column_ids(&self, id: &str) -> impl Iterator<Item = String> {
+        self.names().map(move |name| format!("{id}.{name}"))
     }
 
-    /// Whether PostgreSQL's catalog no longer had the table.
-    pub(super) fn is_dropped(&self) -> bool {
-        self.oid != 0 && self.columns.iter().all(|(_, number)| *number == 0)
+    fn names(&self) -> impl Iterator<Item = &String> + Clone {
+        self.columns.iter().map(|(name, _)| name)
     }
 
-    /// Whether the numbers are known, and fit the order of the columns.
-    fn has_numbers(&self) -> bool {
-        self.columns.iter().all(|(_, number)| *number != 0)
-            && self.columns.is_sorted_by_key(|(_, number)| *number)
+    fn has_number(&self, number: u16) -> bool {
+        number != 0 && self.columns.iter().any(|(_, it)| *it == number)
+    }
+
+    /// The columns of a `later` layout of the same table that may be the one with this number.
+    fn successors<'a>(&self, number: u16, later: &'a Self) -> Vec<&'a String> {
+        let is_found = later.has_number(number);
+        let may_be_same = |other: u16| match number {
+            0 => !self.has_number(other),
+            _ => other == if is_found { number } else { 0 },
+        };
+        later.columns.iter().filter(|it| may_be_same(it.1)).map(|(name, _)| name).collect()
     }
 
     fn position(&self, name: &str) -> Option<usize> {
@@ -121,6 +132,25 @@ impl Known {
     fn has_removed(&self, name: &str) -> bool {
         self.altered.as_ref().is_some_and(|altered| altered.removed.contains(&name.to_lowercase()))
     }
+
+    /// The columns of a `later` layout that may be the one at `was_at`, judged by names and DDL.
+    fn successors<'a>(&self, was_at: usize, later: &'a Layout) -> Vec<&'a String> {
+        let (own, _) = &self.layout.columns[was_at];
+        let is_reordered = self.altered.as_ref().is_some_and(|altered| altered.is_reordered);
+        let at = later.position(own);
+        let may_be_same = |(index, name): &(usize, &String)| {
+            match self.layout.position(name).filter(|_| !self.has_removed(name)) {
+                // A renamed column keeps its place, or moves up. One that is added follows it.
+                None => is_reordered || at.is_none_or(|at| *index <= at.max(was_at)),
+                Some(old) => {
+                    let has_passed = at.is_some_and(|at| (old < was_at) != (*index < at));
+                    has_passed && !is_reordered && !self.has_removed(own)
+                }
+            }
+        };
+        let suspects = later.names().enumerate().filter(may_be_same).map(|(_, name)| name);
+        suspects.filter(|name| !self.has_added(name)).collect()
+    }
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -132,8 +162,9 @@ struct Memory {
     /// Those of `names` that a rename has given to hidden values.
     #[serde(default)]
     renamed: BTreeSet<String>,
-    /// By OID, the tables with hidden columns whose names other tables have taken.
-    displaced: BTreeMap<u32, (String, Layout)>,
+    /// Whether the stream has skipped DDL, which may have renamed a column of an uncaptured copy.
+    #[serde(default)]
+    has_skipped: bool,
 }
 
 pub(super) struct Guard {
@@ -153,16 +184,25 @@ impl Guard {
         Self { exposure: None, reviewed, included, memory, field: None }
     }
 
-    pub(super) fn new(
+    pub(super) fn open(
+        settings: &Common,
+        exposure: Exposure,
+        offset: Option<&SourceOffset>,
+    ) -> Result<Self> {
+        let Some(reviewed) = settings.reviewed_columns.clone() else { return Ok(Self::off()) };
+        Self::new(exposure, reviewed, settings.columns.include.clone(), offset)
+    }
+
+    fn new(
         exposure: Exposure,
         reviewed: Patterns,
         included: Patterns,
         offset: Option<&SourceOffset>,
     ) -> Result<Self> {
-        let Memory { tables, mut names, renamed, displaced } = read(offset)?;
+        let mut memory = read(offset)?;
         // The config may hide other columns than before.
-        names.retain(|_, origin| exposure(origin) < WHOLE);
-        let memory = Memory { tables: BTreeMap::new(), names, renamed, displaced };
+        memory.names.retain(|_, origin| exposure(origin) < WHOLE);
+        let tables = std::mem::take(&mut memory.tables);
         let mut guard = Self { exposure: Some(exposure), reviewed, included, memory, field: None };
         tables.into_iter().for_each(|(id, known)| guard.remember(id, known));
         Ok(guard)
@@ -177,17 +217,17 @@ impl Guard {
         self.exposure.is_some() && self.field.is_none()
     }
 
-    /// Whether the table was accepted with these columns and perhaps more, or nothing is guarded.
+    /// Whether the table was accepted with these columns in this order, and perhaps with more.
     pub(super) fn has_accepted(&self, id: &str, part: &Layout) -> bool {
-        let known = self.memory.tables.get(id);
-        self.exposure.is_none()
-            || known.is_some_and(|it| it.history != History::Replaced && it.layout.contains(part))
+        self.memory.tables.get(id).is_some_and(|Known { layout, history, .. }| {
+            let mut own = layout.names();
+            *history != History::Replaced && part.names().all(|name| own.any(|it| it == name))
+        })
     }
 
-    /// The ancestors with which the table was last accepted.
-    pub(super) fn ancestors(&self, oid: u32) -> Vec<String> {
-        let mut layouts = self.memory.tables.values().map(|known| &known.layout);
-        layouts.find(|layout| layout.oid == oid).map(|it| it.ancestors.clone()).unwrap_or_default()
+    /// The relatives with which the table was last accepted.
+    pub(super) fn relatives(&self, oid: u32) -> Vec<String> {
+        self.by_oid(oid).map(|layout| layout.relatives.clone()).unwrap_or_default()
     }
 
     pub(super) fn add_to_offset(&mut self, offset: &mut SourceOffset) -> Result<()> {
@@ -205,6 +245,35 @@ impl Guard {
         self.remember(id, Known::new(layout, history));
     }
 
+    /// Follows the trusted tables. Reports the `patterns` that hide none of the `columns`, and
+    /// returns the columns of trusted tables that such patterns spell out.
+    pub(super) fn report_unmatched(
+        &self,
+        patterns: &[&Patterns],
+        columns: &[String],
+        report: &Report,
+    ) -> Vec<String> {
+        let unmatched = patterns.iter().flat_map(|it| it.unmatched(columns));
+        let mut unmatched = Vec::from_iter(unmatched.map(|it| (it, it.replace(r"\.", "."))));
+        unmatched.retain(|(_, literal)| !self.is_reviewed(literal));
+        if !unmatched.is_empty() {
+            let listed = Vec::from_iter(unmatched.iter().take(MAX_LISTED).map(|(text, _)| *text));
+            let message = format!(
+                "'{}' hid no column when the task first read the catalog; if a column or its table \
+                 was renamed before, the records have its values, so hide the new name and delete \
+                 them; otherwise dismiss this",
+                listed.join("', '")
+            );
+            report.set_past_problem("hidden_columns", message);
+        }
+        let is_spelled_out = |(table, name): (&str, &str)| {
+            name.chars().all(|it| it.is_alphanumeric() || it == '_')
+                && self.memory.tables.keys().any(|id| id.eq_ignore_ascii_case(table))
+        };
+        let literals = unmatched.into_iter().map(|(_, literal)| literal);
+        literals.filter(|it| it.rsplit_once('.').is_some_and(is_spelled_out)).collect()
+    }
+
     /// Follows the last DDL that precedes the trusted catalog.
     pub(super) fn handle_backlog_end(&mut self) {
         for known in self.memory.tables.values_mut().filter(|it| it.history == History::Ahead) {
@@ -218,27 +287,9 @@ impl Guard {
             return Ok(());
         }
         self.check(id, layout)?;
-        let mut layout = layout.clone();
-        let former = self.memory.tables.get(id).map(|it| it.layout.clone()).unwrap_or_default();
-        let is_hidden = |name: &str| self.exposure(id, &former, name) < WHOLE;
-        let hidden = former.columns.iter().filter(|(name, _)| is_hidden(name));
-        let hidden = Vec::from_iter(hidden.map(|(_, number)| *number));
-        if former.oid == layout.oid {
-            // The numbers come from the catalog, which may be ahead of the stream. A hidden column
-            // therefore keeps its number, unless it has the values of another hidden one.
-            for (name, number) in &mut layout.columns {
-                let is_kept = *number == 0 || is_hidden(name) && !hidden.contains(number);
-                let old = former.position(name).map(|at| former.columns[at].1);
-                *number = old.filter(|it| is_kept && *it != 0).unwrap_or(*number);
-            }
-        } else if former.oid != 0 && !hidden.is_empty() {
-            self.memory.displaced.insert(former.oid, (id.to_owned(), former));
-        }
-        let known = Known::new(layout, History::Unexplained);
+        let known = Known::new(layout.clone(), History::Unexplained);
         if self.memory.tables.get(id) != Some(&known) {
-            let oid = known.layout.oid;
-            self.memory.displaced.remove(&oid);
-            let renamed = self.memory.tables.values_mut().filter(|it| it.layout.oid == oid);
+            let renamed = self.memory.tables.values_mut().filter(|it| it.layout.oid == layout.oid);
             renamed.for_each(|it| it.layout.oid = 0);
             self.remember(id.to_owned(), known);
         }
@@ -247,63 +298,49 @@ impl Guard {
 
     /// Fails unless the table's rows may be published with this layout.
     pub(super) fn check(&self, id: &str, layout: &Layout) -> Result<()> {
-        let own = self.memory.tables.get(id).filter(|it| it.layout.oid == layout.oid);
-        let names = layout.columns.iter().map(|(name, _)| name);
-        let unlisted = names.filter(|name| !self.is_listed(id, layout.oid, name));
-        let named = unlisted.filter_map(|name| Some((name, self.origin(id, layout.oid, name)?)));
-        self.reject(id, layout, named)?;
-        if let Some((former_id, former)) = self.memory.displaced.get(&layout.oid) {
-            self.compare(former_id, &Known::new(former.clone(), History::Replaced), id, layout)?;
-        }
+        let unlisted = layout.names().filter(|name| !self.is_listed(id, layout.oid, name));
+        let origin = |name| Some((name, self.origin(id, layout.oid, String::as_str(name))?));
+        self.reject(id, layout, unlisted.clone().filter_map(origin))?;
         for (former_id, former) in &self.memory.tables {
-            let is_predecessor = if former_id == id {
-                former.history != History::Ahead
-            } else if layout.oid != 0 && former.layout.oid == layout.oid {
-                true
-            } else {
-                own.is_none() && self.is_copy(former_id, &former.layout, layout)
-            };
-            if is_predecessor {
+            let is_same = layout.oid != 0 && former.layout.oid == layout.oid;
+            if is_same || former_id == id && former.history != History::Ahead {
                 self.compare(former_id, former, id, layout)?;
             }
+        }
+        if !self.is_explained(id, layout.oid)
+            && !self.is_reviewed(id)
+            && let Some(origin) = self.most_hidden(self.memory.names.values().cloned())
+        {
+            let own = unlisted.filter(|name| !self.is_inherited(layout, name));
+            self.reject(id, layout, own.map(|name| (name, origin.clone()))).map_err(|error| {
+                error.context(format_args!(
+                    "{id} is new to the task (unless it is a copy of a table with hidden columns, \
+                     add {id} to {REVIEWED_KEY})"
+                ))
+            })?;
         }
         Ok(())
     }
 
+    /// Fails if a partition excludes a column that its rows have under the name of the table `id`.
+    pub(super) fn check_partition(&self, id: &str, layout: &Layout, partition: &str) -> Result<()> {
+        let names = layout.names().filter(|_| self.included.is_empty());
+        self.reject(id, layout, names.map(|name| (name, format!("{partition}.{name}"))))
+    }
+
     /// Accepts the catalog's tables after the stream has skipped a part of the log, with its DDL.
-    /// If a table with hidden columns has changed, their values may be in any unknown column.
+    /// Hidden values may now be in any unknown column.
     pub(super) fn handle_skip(&mut self, tables: &BTreeMap<String, Layout>) -> Result<()> {
-        let changed =
-            self.memory.tables.iter().filter(|(id, it)| tables.get(*id) != Some(&it.layout));
-        let hidden = changed.flat_map(|(id, it)| {
-            it.layout.columns.iter().map(move |(name, _)| format!("{id}.{name}"))
-        });
-        if let Some(origin) = self.most_hidden(hidden) {
-            for (id, layout) in tables {
-                let names = layout.columns.iter().map(|(name, _)| name);
-                let unknown = names.filter(|name| !self.is_known(id, layout.oid, name));
+        if let Some(origin) = self.most_hidden(self.memory.names.values().cloned()) {
+            for (id, layout) in tables.iter().filter(|(id, _)| !self.is_reviewed(id)) {
+                let unknown = layout.names().filter(|name| !self.is_known(id, layout.oid, name));
                 self.reject(id, layout, unknown.map(|name| (name, origin.clone())))?;
             }
         }
         self.handle_backlog_end();
         self.memory.tables.values_mut().for_each(|known| known.altered = None);
-        self.field = None;
+        (self.memory.has_skipped, self.field) = (true, None);
         tables.iter().try_for_each(|(id, layout)| self.accept(id, layout))
-    }
-
-    /// Notes the present names of the hidden columns, which a copy of their table would have.
-    /// `tables` are all in the catalog, with their numbers.
-    pub(super) fn handle_catalog(&mut self, tables: impl IntoIterator<Item = Layout>) {
-        let present = BTreeMap::from_iter(tables.into_iter().map(|it| (it.oid, it.columns)));
-        let mut renamed = Vec::new();
-        let named = self.memory.tables.iter().map(|(id, it)| (id, &it.layout));
-        for (id, layout) in named.chain(self.memory.displaced.values().map(|it| (&it.0, &it.1))) {
-            for (new, number) in present.get(&layout.oid).into_iter().flatten() {
-                let old = layout.columns.iter().find(|it| it.1 == *number && it.0 != *new);
-                renamed.extend(old.map(|(old, _)| (new, self.config_name(id, layout, old))));
-            }
-        }
-        renamed.into_iter().for_each(|(new, origin)| self.add_new_name(new, origin));
     }
 
     /// Follows the creation of a captured table.
@@ -323,7 +360,7 @@ impl Guard {
         let known = self.memory.tables.get(id).filter(|known| known.history != History::Replaced);
         let altered = known.filter(|_| may_reorder || !columns.is_empty()).map(|known| {
             let is_traced = |old: &str| {
-                let mut names = known.layout.columns.iter().map(|(name, _)| name.to_lowercase());
+                let mut names = known.layout.names().map(|name| name.to_lowercase());
                 known.has_added(old)
                     || !known.has_removed(old) && names.any(|name| name == old.to_lowercase())
             };
@@ -356,7 +393,8 @@ impl Guard {
             origins.extend(self.memory.tables.keys().map(|table| format!("{table}.{old}")));
         }
         let Some(origin) = self.most_hidden(origins) else { return };
-        self.add_new_name(new, origin);
+        self.memory.renamed.insert(new.to_lowercase());
+        self.add_name(new, origin);
         if let Some(known) = self.memory.tables.get_mut(id) {
             known.layout.columns.retain(|(name, _)| name.to_lowercase() != new.to_lowercase());
         }
@@ -386,7 +424,9 @@ impl Guard {
     /// The `schema.table.column` that decides how much the records have of a column.
     fn config_name(&self, id: &str, layout: &Layout, name: &str) -> String {
         let own = format!("{id}.{name}");
-        let inherited = self.most_hidden(layout.ancestors.iter().map(|it| format!("{it}.{name}")));
+        // An include list does not reach a table's relatives, because it must name them anyway.
+        let relatives = layout.relatives.iter().filter(|_| self.included.is_empty());
+        let inherited = self.most_hidden(relatives.map(|it| format!("{it}.{name}")));
         inherited.filter(|_| self.exposure_of(&own) == WHOLE).unwrap_or(own)
     }
 
@@ -401,6 +441,37 @@ impl Guard {
     fn most_hidden(&self, columns: impl IntoIterator<Item = String>) -> Option<String> {
         let all = columns.into_iter().map(|column| (self.exposure_of(&column), column));
         all.filter(|(exposure, _)| *exposure < WHOLE).min().map(|(_, column)| column)
+    }
+
+    /// `name` is a `schema.table` or a `schema.table.column`.
+    fn is_reviewed(&self, name: &str) -> bool {
+        self.reviewed.position(name).is_some()
+    }
+
+    fn by_oid(&self, oid: u32) -> Option<&Layout> {
+        self.memory.tables.values().map(|known| &known.layout).find(|layout| layout.oid == oid)
+    }
+
+    /// Whether the guard knows the table, or has followed all DDL that can have led to it. Any
+    /// other table may be a copy in which hidden values have any name, and any place.
+    fn is_explained(&self, id: &str, oid: u32) -> bool {
+        let Memory { tables, has_skipped, .. } = &self.memory;
+        match tables.get(id) {
+            _ if oid != 0 => self.by_oid(oid).is_some(),
+            Some(Known { layout, history, .. }) => {
+                !has_skipped || *history != History::Replaced && !layout.columns.is_empty()
+            }
+            // A trusted catalog that is ahead of the stream lacks the tables that are gone by then.
+            None => tables.values().any(|known| known.history == History::Ahead),
+        }
+    }
+
+    /// Whether a new partition or child has the column in common with a known parent or sibling.
+    fn is_inherited(&self, layout: &Layout, name: &str) -> bool {
+        self.memory.tables.iter().any(|(id, known)| {
+            let mut family = known.layout.relatives.iter().chain([id]);
+            family.any(|it| layout.relatives.contains(it)) && known.layout.position(name).is_some()
+        })
     }
 
     /// Whether this table, and not a former one of its name, was accepted with the column.
@@ -435,76 +506,49 @@ impl Guard {
         self.most_hidden(sources.map(|source| format!("{source}.{name}")).chain(named))
     }
 
-    /// Whether `layout` differs from `former` only in hidden columns, and shares more than a key.
-    fn is_copy(&self, former_id: &str, former: &Layout, layout: &Layout) -> bool {
-        let pairs = || former.columns.iter().zip(&layout.columns).map(|(a, b)| (&a.0, &b.0));
-        former.columns.len() == layout.columns.len()
-            && pairs().filter(|(old, new)| old == new).count() > 1
-            && pairs().all(|(old, new)| old == new || self.exposure(former_id, former, old) < WHOLE)
-    }
-
     /// Fails if the differences between two layouts may have moved the values of a hidden column.
     fn compare(&self, former_id: &str, known: &Known, id: &str, layout: &Layout) -> Result<()> {
         let former = &known.layout;
         let is_same = layout.oid != 0 && layout.oid == former.oid;
-        let is_dropped = is_same && layout.is_dropped();
-        let is_numbered = is_same && !is_dropped;
-        let is_reordered = known.altered.as_ref().is_some_and(|altered| altered.is_reordered);
         let mut missing = Vec::new();
         for (was_at, (hidden, number)) in former.columns.iter().enumerate() {
-            let (origin, at) =
-                (self.config_name(former_id, former, hidden), layout.position(hidden));
+            let origin = self.config_name(former_id, former, hidden);
             if self.exposure_of(&origin) == WHOLE {
                 continue;
-            } else if is_same && at.is_some() {
-                // A partition that is detached loses the exclusions of its ancestors.
-                self.reject(id, layout, [(hidden, origin.clone())].into_iter())?;
             }
-            let is_intact = at == Some(was_at) && layout.columns[was_at].1 == *number;
-            if is_numbered && *number != 0 && is_intact {
-                continue;
-            }
-            let is_removed = known.has_removed(hidden);
-            let may_have_values = |(index, (name, number)): &(usize, &(String, u16))| {
-                // A renamed column keeps its place, or moves up. One that is added follows it.
-                let is_in_reach = is_reordered || at.is_none_or(|at| *index <= at.max(was_at));
-                let old = former.position(name).filter(|_| !known.has_removed(name));
-                let Some(old) = old else { return is_in_reach };
-                let has_passed = at.is_some_and(|at| (old < was_at) != (*index < at));
-                if is_numbered && *number != 0 {
-                    return is_in_reach && former.columns[old].1 != *number;
-                }
-                has_passed && !is_reordered && !is_removed || is_numbered && is_in_reach
+            let reject = |names: &[&String]| {
+                self.reject(id, layout, names.iter().map(|name| (*name, origin.clone())))
             };
-            let suspects = layout.columns.iter().enumerate().filter(may_have_values);
-            let suspects = suspects.map(|(_, (name, _))| name).filter(|it| !known.has_added(it));
-            let suspects = Vec::from_iter(suspects);
-            self.reject(id, layout, suspects.iter().map(|name| (*name, origin.clone())))?;
-
-            // An include list hides columns that nobody has named, so a proven drop needs no review.
-            let is_proven = !self.included.is_empty()
-                && is_numbered
-                && former.has_numbers()
-                && layout.columns.iter().all(|(_, other)| other != number);
-            let is_missing = at.is_none() && suspects.is_empty() && !is_removed && !is_proven;
-            if (is_missing || is_dropped) && self.reviewed.position(&origin).is_none() {
+            let is_named = layout.position(hidden).is_some();
+            if is_same && is_named {
+                // A partition that is detached loses the exclusions of its ancestors.
+                reject(&[hidden])?;
+            }
+            let suspects = if is_same {
+                former.successors(*number, layout)
+            } else {
+                known.successors(was_at, layout)
+            };
+            // The same names in the same order can be other columns, which only the numbers show.
+            let is_unproven =
+                is_same && !layout.has_number(*number) && layout.names().eq(former.names());
+            if !is_unproven {
+                reject(&suspects)?;
+            } else if !self.is_reviewed(id) {
+                reject(&suspects).map_err(|error| {
+                    error.context(format_args!(
+                        "{id} or one of its columns was dropped before the task read its rows \
+                         (unless a hidden column was renamed, add {id} to {REVIEWED_KEY})"
+                    ))
+                })?;
+            }
+            // An include list hides every column that it omits, so a proven drop needs no review.
+            let is_excused = known.has_removed(hidden) || is_same && !self.included.is_empty();
+            if !is_named && suspects.is_empty() && !is_excused && !self.is_reviewed(&origin) {
                 missing.push(origin);
             }
         }
-        missing.truncate(MAX_LISTED);
-        match missing.join(", ") {
-            missing if missing.is_empty() => Ok(()),
-            // The same names in the same order can be other columns, which only the numbers show.
-            missing if is_dropped => Err(Error::fatal(format!(
-                "{id} was dropped before the task read its last rows, so the catalog cannot show \
-                 whether a hidden column was renamed; if none was, add {missing} to {REVIEWED_KEY}"
-            ))),
-            missing => Err(Error::fatal(format!(
-                "{id} lacks the column {missing}, which the config hides, so another column may \
-                 have its values; if it was dropped, or that column is now hidden too, add \
-                 {missing} to {REVIEWED_KEY}"
-            ))),
-        }
+        reject_missing(missing)
     }
 
     /// Fails if one of the table's `suspects` reveals more than the column that it is paired with.
@@ -519,7 +563,7 @@ impl Guard {
                 self.exposure(id, layout, name.as_ref()) > self.exposure_of(origin)
             })
             .map(|(name, origin)| (format!("{id}.{}", name.as_ref()), origin))
-            .filter(|(column, _)| self.reviewed.position(column).is_none());
+            .filter(|(column, _)| !self.is_reviewed(column));
         let (columns, origins): (Vec<_>, BTreeSet<_>) = exposed.take(MAX_LISTED).unzip();
         if columns.is_empty() {
             return Ok(());
@@ -528,7 +572,7 @@ impl Guard {
         Err(Error::fatal(format!(
             "the config hides {origins}, whose values may be in {columns} after a rename or a copy; \
              hide the new name in the same way, or add it to {REVIEWED_KEY} to publish its values; \
-             a reset of the offsets would also publish them"
+             do not reset the offsets, which can also publish them"
         )))
     }
 
@@ -546,13 +590,6 @@ impl Guard {
         self.change(&id, |it| *it = known);
     }
 
-    fn add_new_name(&mut self, name: &str, origin: String) {
-        if self.exposure_of(&origin) < WHOLE {
-            self.memory.renamed.insert(name.to_lowercase());
-            self.add_name(name, origin);
-        }
-    }
-
     fn add_name(&mut self, name: &str, origin: String) {
         let (name, exposure) = (name.to_lowercase(), self.exposure_of(&origin));
         if exposure < self.memory.names.get(&name).map_or(WHOLE, |it| self.exposure_of(it)) {
@@ -560,6 +597,19 @@ impl Guard {
         }
         self.field = None;
     }
+}
+
+/// Fails if there are hidden `columns` that their tables lack.
+pub(super) fn reject_missing(mut columns: Vec<String>) -> Result<()> {
+    if columns.is_empty() {
+        return Ok(());
+    }
+    columns.truncate(MAX_LISTED);
+    let missing = columns.join(", ");
+    Err(Error::fatal(format!(
+        "the table lacks the column {missing}, which the config hides, so another column may have \
+         its values; if none has, or that column is now hidden too, add {missing} to {REVIEWED_KEY}"
+    )))
 }
 
 /// Checks the part of an offset that has the columns.

@@ -2,7 +2,10 @@
 
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
-use super::*;
+use super::{
+    numbers::{Attribute, State, identify},
+    *,
+};
 
 /// The tables whose names start with `x` are not captured. Few names make their reuse likely.
 const TABLES: [&str; 6] = ["a", "b", "c", "_a_gho", "x1", "x2"];
@@ -17,6 +20,8 @@ struct Column {
     name: &'static str,
     number: u16,
     is_secret: bool,
+    /// The number of the step that has last changed it.
+    changed_at: u32,
 }
 
 #[derive(Clone)]
@@ -24,6 +29,7 @@ struct Table {
     oid: u32,
     last_number: u16,
     columns: Vec<Column>,
+    dropped: Vec<Column>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -52,9 +58,10 @@ pub(in crate::cdc) struct Model {
 impl Model {
     pub(in crate::cdc) fn new(seed: u64, has_ddl: bool) -> Self {
         let table = |oid, names: &[&'static str]| {
-            let column = |(name, number)| Column { name, number, is_secret: name == "card" };
+            let column =
+                |(name, number)| Column { name, number, is_secret: name == "card", changed_at: 0 };
             let columns: Vec<_> = names.iter().copied().zip(1..).map(column).collect();
-            Table { oid, last_number: columns.len() as u16, columns }
+            Table { oid, last_number: columns.len() as u16, columns, dropped: Vec::new() }
         };
         let tables = [("a", table(1, &["id", "note", "card", "p"])), ("b", table(2, &["id", "q"]))];
         let rng = StdRng::seed_from_u64(seed);
@@ -97,7 +104,7 @@ impl Model {
             ("p" | "q", _) => Step::Add(table, two),
             _ => Step::Drop(table, own),
         };
-        match rng.random_range(0..14) {
+        match rng.random_range(0..16) {
             0..4 => vec![Step::Write(table)],
             4 | 5 => vec![change(table)],
             6 => vec![Step::Rename(table, own, one), Step::Add(table, own)],
@@ -108,14 +115,10 @@ impl Model {
                 Step::Rename(table, "swap", one),
             ],
             9 => vec![Step::Move(table, other)],
-            // Without DDL, a column that is renamed in an uncaptured copy is the exempt case,
-            // unless the copy replaces a table that the guard knows.
-            10 if self.has_ddl => vec![Step::Copy(table, other)],
-            10 => vec![Step::Copy(table, other), Step::Write(other), Step::DropTable(other)],
+            10 => vec![Step::Copy(table, other)],
             // An online schema change.
-            11 if !self.has_ddl && table.starts_with('x') => Vec::new(),
             11 => vec![
-                if self.has_ddl { Step::Restart } else { Step::Write(table) },
+                Step::Restart,
                 Step::Copy(table, other),
                 change(other),
                 Step::Write(other),
@@ -124,6 +127,19 @@ impl Model {
                 Step::Write(table),
             ],
             12 => vec![Step::DropTable(table)],
+            // Two columns change their names, and get them back after a row.
+            13 => {
+                let swap = [(own, "swap"), (one, own), ("swap", one)];
+                let swap = swap.map(|(old, new)| Step::Rename(table, old, new));
+                [&swap[..], &[Step::Write(table)], &swap].concat()
+            }
+            // A column is renamed in an uncaptured copy, which is captured later.
+            14 => vec![
+                Step::Copy(table, "x1"),
+                Step::Rename("x1", own, one),
+                Step::Move("x1", other),
+                Step::Write(other),
+            ],
             _ => vec![Step::Restart],
         }
     }
@@ -131,6 +147,7 @@ impl Model {
     /// Returns `None` if the step does not fit the database.
     fn apply(&mut self, step: Step) -> Option<String> {
         self.writes += 1;
+        let changed_at = self.writes;
         let find = |table: &Table, name| table.columns.iter().position(|it| it.name == name);
         Some(match step {
             Step::Write(name) => {
@@ -143,18 +160,19 @@ impl Model {
                 let table = self.tables.get_mut(name).filter(|it| find(it, column).is_none())?;
                 table.last_number += 1;
                 let number = table.last_number;
-                table.columns.push(Column { name: column, number, is_secret: false });
+                table.columns.push(Column { name: column, number, is_secret: false, changed_at });
                 format!("ALTER TABLE {name} ADD {column} text")
             }
             Step::Drop(name, column) => {
                 let table = self.tables.get_mut(name)?;
-                table.columns.remove(find(table, column).filter(|at| *at > 0)?);
+                let dropped = table.columns.remove(find(table, column).filter(|at| *at > 0)?);
+                table.dropped.push(Column { changed_at, ..dropped });
                 format!("ALTER TABLE {name} DROP COLUMN {column}")
             }
             Step::Rename(name, old, new) => {
                 let table = self.tables.get_mut(name).filter(|it| find(it, new).is_none())?;
                 let at = find(table, old).filter(|at| *at > 0)?;
-                table.columns[at].name = new;
+                (table.columns[at].name, table.columns[at].changed_at) = (new, changed_at);
                 format!("ALTER TABLE {name} RENAME COLUMN {old} TO {new}")
             }
             Step::Move(_, to) | Step::Copy(_, to) if self.tables.contains_key(to) => return None,
@@ -166,9 +184,12 @@ impl Model {
             Step::Copy(from, to) => {
                 let columns = self.tables.get(from)?.columns.iter().zip(1..);
                 let columns: Vec<_> =
-                    columns.map(|(it, number)| Column { number, ..*it }).collect();
+                    columns.map(|(it, number)| Column { number, changed_at, ..*it }).collect();
                 let last_number = columns.len() as u16;
-                self.tables.insert(to, Table { oid: self.writes, last_number, columns });
+                self.tables.insert(
+                    to,
+                    Table { oid: self.writes, last_number, columns, dropped: Vec::new() },
+                );
                 let rows = format!("INSERT INTO {to} SELECT * FROM {from}");
                 match (self.has_ddl, self.writes % 2) {
                     (true, 0) => format!("CREATE TABLE {to} LIKE {from}; {rows}"),
@@ -185,13 +206,27 @@ impl Model {
         })
     }
 
+    /// PostgreSQL's present catalog, for a slot that has no row from before the step `horizon`.
+    fn attributes(&self, oid: u32, horizon: u32) -> Vec<Attribute> {
+        let Some(table) = self.tables.values().find(|it| it.oid == oid) else { return Vec::new() };
+        let attribute =
+            |it: &Column, state| Attribute { name: it.name.to_owned(), number: it.number, state };
+        let state =
+            |it: &Column| if it.changed_at < horizon { State::Settled } else { State::Recent };
+        let live = table.columns.iter().map(|it| attribute(it, state(it)));
+        let dropped = table.dropped.iter().filter(|it| it.changed_at >= horizon);
+        let mut all = Vec::from_iter(live.chain(dropped.map(|it| attribute(it, State::Uncertain))));
+        all.sort_by_key(|it| it.number);
+        all
+    }
+
     fn layout(&self, table: &str) -> Layout {
         let Table { oid, columns, .. } = &self.tables[table];
         let column = |it: &Column| (it.name.to_owned(), if self.has_ddl { 0 } else { it.number });
         Layout {
             oid: if self.has_ddl { 0 } else { *oid },
             columns: columns.iter().map(column).collect(),
-            ancestors: Vec::new(),
+            relatives: Vec::new(),
         }
     }
 }
@@ -249,7 +284,8 @@ enum Bug {
     None,
     ForgetsAtRestart,
     IgnoresRenames,
-    IgnoresNumbers,
+    NumbersByName,
+    TrustsNewTables,
 }
 
 /// Returns how many rows were published, or the steps that led to a secret among them.
@@ -257,24 +293,21 @@ fn simulate(seed: u64, has_ddl: bool, bug: Bug) -> Result<usize, Vec<Step>> {
     let (mut model, mut steps, mut rows) = (Model::new(seed, has_ddl), Vec::new(), 0);
     let mut lists = [BTreeSet::from(["a.card".to_owned()]), BTreeSet::new()];
     let is_captured = |table: &str| !table.starts_with('x');
-    let layout = |model: &Model, table: &str| match (model.layout(table), bug) {
-        (layout, Bug::IgnoresNumbers) => {
-            Layout::of_names(layout.columns.into_iter().map(|it| it.0))
-        }
-        (layout, _) => layout,
-    };
     let start = |model: &Model, lists: &[BTreeSet<String>; 2], offset: Option<&SourceOffset>| {
         let [hidden, reviewed] = lists.clone().map(|it| Vec::from_iter(it).join(","));
-        let mut guard = guard(&hidden, &reviewed, offset);
+        let tables = if bug == Bug::TrustsNewTables { r",\w+" } else { "" };
+        let mut guard = guard(&hidden, &(reviewed + tables), offset);
         if guard.is_blank() {
             for table in model.tables.keys().filter(|it| is_captured(it)) {
-                guard.trust((*table).to_owned(), layout(model, table), false);
+                guard.trust((*table).to_owned(), model.layout(table), false);
             }
         }
         guard
     };
     let mut guard = start(&model, &lists, None);
-    for _ in 0..40 {
+    // PostgreSQL's task reads the rows of its backlog with the catalog of a later time.
+    let (mut backlog, mut horizon) = (Vec::new(), 1);
+    for _ in 0..60 {
         let (step, _) = model.step();
         steps.push(step);
         match step {
@@ -295,25 +328,42 @@ fn simulate(seed: u64, has_ddl: bool, bug: Bug) -> Result<usize, Vec<Step>> {
             Step::DropTable(table) => guard.handle_drop(|id| id == table),
             Step::Copy(..) | Step::Write(_) => {}
         }
-        let (Step::Write(table) | Step::Copy(_, table)) = step else { continue };
-        let mut secrets = model.secrets();
-        secrets.retain(|it| it.starts_with(&format!("{table}.")));
-        if !is_captured(table) {
+        if let Step::Write(table) | Step::Copy(_, table) = step
+            && is_captured(table)
+        {
+            let mut secrets = model.secrets();
+            secrets.retain(|it| it.starts_with(&format!("{table}.")));
+            backlog.push((table, model.layout(table), secrets));
+        }
+        if !has_ddl && !model.rng.random_bool([1.0, 0.3, 0.1][seed as usize % 3]) {
             continue;
         }
-        if !has_ddl {
-            guard.handle_catalog(model.tables.keys().map(|it| layout(&model, it)));
+        for (table, written, secrets) in backlog.drain(..) {
+            let mut layout = written.clone();
+            if !has_ddl {
+                let horizon = if bug == Bug::NumbersByName { u32::MAX } else { horizon };
+                let attributes = model.attributes(written.oid, horizon);
+                layout.columns =
+                    identify(&Vec::from_iter(written.names().map(String::as_str)), &attributes);
+                let mut pairs =
+                    written.columns.iter().map(|it| (it, layout.position(&it.0).unwrap()));
+                let is_right = pairs.all(|(it, at)| [0, it.1].contains(&layout.columns[at].1));
+                assert!(is_right || bug == Bug::NumbersByName, "seed {seed}: {steps:?}");
+            }
+            while let Err(error) = guard.accept(table, &layout) {
+                review(&error, "", &secrets, &mut lists);
+                guard = start(&model, &lists, Some(&stored(&mut guard)));
+            }
+            if !secrets.is_subset(&lists[0]) {
+                return Err(steps);
+            }
+            rows += 1;
+            if !std::mem::take(&mut lists[1]).is_empty() {
+                guard = start(&model, &lists, Some(&stored(&mut guard)));
+            }
         }
-        while let Err(error) = guard.accept(table, &layout(&model, table)) {
-            review(&error, "", &secrets, &mut lists);
-            guard = start(&model, &lists, Some(&stored(&mut guard)));
-        }
-        if !secrets.is_subset(&lists[0]) {
-            return Err(steps);
-        }
-        rows += 1;
-        if !std::mem::take(&mut lists[1]).is_empty() {
-            guard = start(&model, &lists, Some(&stored(&mut guard)));
+        if model.rng.random_bool(0.3) {
+            horizon = model.writes + 1;
         }
     }
     Ok(rows)
@@ -330,11 +380,26 @@ fn no_sequence_of_schema_changes_publishes_a_hidden_value() {
     }
 }
 
+mod long {
+    use super::*;
+
+    #[test]
+    fn no_sequence_of_many_publishes_a_hidden_value() {
+        for (seed, has_ddl) in (300..2000).flat_map(|seed| [(seed, true), (seed, false)]) {
+            let result = simulate(seed, has_ddl, Bug::None);
+            assert!(result.is_ok(), "seed {seed}, has_ddl {has_ddl}: {result:?}");
+        }
+    }
+}
+
 #[test]
 fn the_simulation_finds_planted_bugs() {
-    for (has_ddl, bug) in
-        [(true, Bug::ForgetsAtRestart), (true, Bug::IgnoresRenames), (false, Bug::IgnoresNumbers)]
-    {
+    for (has_ddl, bug) in [
+        (true, Bug::ForgetsAtRestart),
+        (true, Bug::IgnoresRenames),
+        (false, Bug::NumbersByName),
+        (false, Bug::TrustsNewTables),
+    ] {
         assert!((0..300).any(|seed| simulate(seed, has_ddl, bug).is_err()), "{bug:?}");
     }
 }
@@ -348,7 +413,7 @@ fn layout(oid: u32, columns: &str) -> Layout {
     Layout {
         oid,
         columns: columns.split(' ').zip(1..).map(column).collect(),
-        ancestors: Vec::new(),
+        relatives: Vec::new(),
     }
 }
 
@@ -368,10 +433,10 @@ fn a_layout_is_rejected_only_if_it_may_have_hidden_values() {
         ("a", 1, "id renamed card", None),
         ("a", 1, "id card:3", None),
         ("a", 1, "id note other", None),
-        ("a", 9, "id note card", None),
         ("b", 2, "id card added", None),
-        ("c", 9, "id title", None),
-        ("c", 9, "id note title price", None),
+        ("a", 9, "id note card", Some("a is new")),
+        ("c", 9, "id title", Some("c is new")),
+        ("c", 0, "id title", Some("c is new")),
         ("a", 1, "id note", Some("lacks the column a.card")),
         ("a", 1, "id note number", Some("a.number")),
         ("a", 1, "id note short", Some("a.short")),
@@ -416,13 +481,13 @@ fn ddl_explains_only_the_changes_that_it_names() {
 }
 
 #[test]
-fn the_review_of_a_dropped_column_covers_no_other_column() {
+fn the_review_of_a_drop_covers_no_new_name() {
     for (reviewed, columns, expected) in [
         ("a.card", "id note", None),
-        ("a.card", "id note w:0", Some("a.w")),
-        ("", "id:0 note:0 card:0", Some("was dropped before")),
-        ("a.card", "id:0 note:0 card:0", None),
-        ("a.card", "id:0 card:0 note:0", Some("a.note")),
+        ("a.card,a", "id note w:0", Some("a.w")),
+        ("a.card", "id:0 note:0 card:0", Some("was dropped before")),
+        ("a", "id:0 note:0 card:0", None),
+        ("a", "id:0 card:0 note:0", Some("a.note")),
     ] {
         let mut guard = guard("a.card", reviewed, None);
         guard.trust("a".into(), layout(1, "id note card"), false);
@@ -456,22 +521,59 @@ fn an_include_list_stops_for_moved_values_and_not_for_a_shared_name() {
 }
 
 #[test]
-fn a_table_is_recognized_after_another_has_taken_its_name() {
-    let mut first = guard("a.card", "", None);
-    first.trust("a".into(), layout(1, "id card"), false);
-    first.accept("a", &layout(2, "id card")).unwrap();
-    let second = guard("a.card", "", Some(&stored(&mut first)));
-    assert!(second.check("b", &layout(1, "id number")).is_err());
-    assert!(second.check("b", &layout(3, "id number")).is_ok());
+fn a_new_table_needs_a_review_unless_it_is_a_partition_of_a_known_one() {
+    for (reviewed, relatives, columns, expected) in [
+        ("c", "", "id title", None),
+        ("c.id,c.title", "", "id title", None),
+        ("c", "", "id card", Some("c.card")),
+        ("", "a", "id card", None),
+        ("", "x", "id n", None),
+        ("", "x", "id n own", Some("c.own")),
+        ("", "y", "id n", Some("c is new")),
+    ] {
+        let related = |oid, columns, relatives: &str| Layout {
+            relatives: relatives.split_whitespace().map(str::to_owned).collect(),
+            ..layout(oid, columns)
+        };
+        let mut guard = guard("a.card", reviewed, None);
+        guard.trust("a".into(), layout(1, "id card"), false);
+        guard.trust("b".into(), related(2, "id n", "x"), false);
+        assert_outcome(guard.check("c", &related(3, columns, relatives)), expected, columns);
+    }
 }
 
 #[test]
-fn after_a_skipped_log_any_new_column_is_suspect_if_a_hidden_one_may_have_moved() {
-    for (first, is_accepted) in [(("a", "id card"), true), (("c", "key number"), false)] {
-        let mut guard = guard("a.card", "", None);
-        guard.trust("a".into(), layout(0, "id card"), true);
-        let tables = [first, ("b", "n")].map(|(id, columns)| (id.to_owned(), layout(0, columns)));
-        assert_eq!(guard.handle_skip(&tables.into()).is_ok(), is_accepted);
+fn after_a_skipped_log_any_new_column_and_any_later_table_is_suspect() {
+    let tables =
+        |columns| [("a", "id card"), ("b", columns)].map(|it| (it.0.to_owned(), layout(0, it.1)));
+    let mut first = guard("a.card", "", None);
+    tables("id").into_iter().for_each(|(id, layout)| first.trust(id, layout, true));
+    assert_outcome(first.handle_skip(&tables("id n").into()), Some("b.n"), "a new column");
+    first.handle_skip(&tables("id").into()).unwrap();
+    let mut second = guard("a.card", "", Some(&stored(&mut first)));
+    second.handle_create("c");
+    second.handle_move("x1", false, "b");
+    for table in ["b", "c"] {
+        assert_outcome(second.check(table, &layout(0, "id n")), Some("is new"), table);
+    }
+}
+
+#[test]
+fn a_pattern_that_hides_nothing_is_reported() {
+    for (patterns, reviewed, missing, is_reported) in [
+        ("a.card", "", "", false),
+        (r"a\.gone,a.card", "", "a.gone", true),
+        ("a.gone", "a.gone", "", false),
+        ("a.gone.*,b.card", "", "", true),
+    ] {
+        let (mut guard, report) = (guard("a.card", reviewed, None), Report::default());
+        guard.trust("a".into(), layout(1, "card"), false);
+        let found = guard.report_unmatched(
+            &[&Patterns::parse(patterns).unwrap()],
+            &["a.card".into()],
+            &report,
+        );
+        assert_eq!((&*found.join(","), !report.problems().is_empty()), (missing, is_reported));
     }
 }
 
@@ -484,11 +586,10 @@ fn a_stored_field_keeps_its_tables_and_names() {
         Uxi6KAprQVpmURsLLbKUy7oeDRx97hNfoYJdpMspoI8kh5DTwK2iraqaL/T5K/0dtSUBtR8csagq9wW1/mXUAEah\
         CP6F9Id1uRd6YpqGonNaWIggB0xdOpf9NEZaPu+ZErty4YAh0zjKoIhdeeRJWAHOijGIQ9cQPzsaz+dHdtGvilnz\
         iLl6j1kgC/kGTcOkY4q/gq3HO/ownTY=";
-    let guard = guard("a.card", "", Some(&offset(field)));
+    let guard = guard("a.card", "c,d", Some(&offset(field)));
     assert!(guard.check("a", &layout(7, "id card")).is_ok() && !guard.is_blank());
     assert!(guard.check("a", &layout(7, "id")).is_err());
     assert!(guard.check("c", &layout(8, "number")).is_err());
-    assert!(guard.check("c", &layout(5, "other")).is_err());
     assert!(guard.check("d", &layout(6, "id n:3")).is_ok());
     assert!(guard.check("d", &layout(6, "id card")).is_err());
     assert!(check_offset(&offset("AAAA")).is_err() && check_offset(&SourceOffset::new()).is_ok());

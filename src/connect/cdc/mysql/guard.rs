@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
+    catalog,
     gaps::original_table,
     settings::{Origin, Settings},
     stream::{Action, Ddl, Effect, Name, has_word},
@@ -10,8 +11,8 @@ use super::{
     task::State,
 };
 use crate::{
-    api::{Result, SourceOffset},
-    cdc::hidden::{Guard, Layout},
+    api::{Report, Result, SourceOffset},
+    cdc::hidden::{self, Guard, Layout},
     mysql::Client,
 };
 
@@ -19,21 +20,38 @@ pub(super) async fn open(
     client: &mut Client,
     settings: &Arc<Settings>,
     offset: Option<&SourceOffset>,
+    report: &Report,
 ) -> Result<Guard> {
-    let Some(reviewed) = settings.reviewed_columns.clone() else { return Ok(Guard::off()) };
     let own = settings.clone();
-    let exposure = Box::new(move |column: &str| own.exposure(column));
-    let mut guard = Guard::new(exposure, reviewed, settings.columns.include.clone(), offset)?;
-    if guard.is_blank() {
-        let has_backlog = offset.is_some() || settings.origin == Origin::Earliest;
-        for (id, layout) in layouts(client, settings).await? {
-            // Only its name reveals the copy of an online schema change that is in progress.
-            if id.rsplit('.').next().and_then(original_table).is_none() {
-                guard.trust(id, layout, has_backlog);
-            }
+    let mut guard =
+        Guard::open(settings, Box::new(move |column: &str| own.exposure(column)), offset)?;
+    if !guard.is_blank() {
+        return Ok(guard);
+    }
+    let has_backlog = offset.is_some() || settings.origin == Origin::Earliest;
+    let mut columns = Vec::new();
+    for (id, layout) in layouts(client, settings).await? {
+        columns.extend(layout.column_ids(&id));
+        // Only its name reveals the copy of an online schema change that is in progress.
+        if id.rsplit('.').next().and_then(original_table).is_none() {
+            guard.trust(id, layout, has_backlog);
         }
     }
-    Ok(guard)
+    let mut patterns = Vec::from_iter(settings.masks.0.iter().map(|(patterns, _)| patterns));
+    patterns.push(&settings.columns.exclude);
+    let mut missing = Vec::new();
+    for column in guard.report_unmatched(&patterns, &columns, report) {
+        let mut parts = column.split('.').map(str::to_owned);
+        let [database, table] = [(); 2].map(|()| parts.next().unwrap_or_default());
+        // A connector that has run with this config must also run after an upgrade. A user who
+        // cannot read the table's definition may merely lack the privilege to see the column.
+        if offset.is_none()
+            && catalog::create_statement(client, &Name { database, table }).await?.is_some()
+        {
+            missing.push(column);
+        }
+    }
+    hidden::reject_missing(missing).map(|()| guard)
 }
 
 /// Precedes the rows of a snapshot that replaces a part of the binlog.
@@ -104,7 +122,7 @@ pub(super) async fn layouts(
     settings: &Settings,
 ) -> Result<BTreeMap<String, Layout>> {
     let mut tables = BTreeMap::from_iter(
-        (super::catalog::captured(client, settings).await?.iter())
+        (catalog::captured(client, settings).await?.iter())
             .map(|it| (it.name.id(), Layout::default())),
     );
     let sql = "SELECT TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME FROM information_schema.COLUMNS

@@ -172,7 +172,7 @@ impl Runner {
                 offset,
                 tables.iter().map(|it| it.name.id()).collect(),
             )?,
-            guard: guard::open(lookup.client().await?, &settings, offset).await?,
+            guard: guard::open(lookup.client().await?, &settings, offset, report).await?,
             obstacle: None,
             is_catalog_stale: true,
             topics: BTreeMap::new(),

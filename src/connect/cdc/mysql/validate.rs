@@ -189,7 +189,7 @@ async fn check_tables(
     let mut columns = Vec::new();
     if unused::needs_columns(settings) || !settings.masks.0.is_empty() {
         for (id, layout) in guard::layouts(client, settings).await? {
-            columns.extend(layout.columns.iter().map(|(name, _)| format!("{id}.{name}")));
+            columns.extend(layout.column_ids(&id));
         }
     }
     let ids: Vec<_> = tables.iter().map(|it| it.name.id()).collect();

@@ -8,13 +8,15 @@ use super::{
     connection::Connection,
     pgoutput::{Attribute, Relation, malformed},
     settings::Settings,
-    table::{Column, Description, Table},
+    table::{Column, Description},
     types::{PgType, PgTypes},
-    watch::GENERATED_COLUMNS_VERSION,
 };
 use crate::{
     api::Result,
-    cdc::hidden::{Guard, Layout},
+    cdc::hidden::{
+        Guard, Layout,
+        numbers::{self, State},
+    },
     postgres::{quote_literal, quote_table},
 };
 
@@ -135,28 +137,15 @@ pub(super) async fn describe_relation(
     guard: &Guard,
     relation: &Relation,
 ) -> Result<Description> {
-    let (current, whole) = columns(connection, settings, relation.oid).await?;
-    let numbered = |Attribute { name, .. }: &Attribute| {
-        let found = whole.columns.iter().find(|(other, _)| other == name);
-        found.cloned().unwrap_or_else(|| (name.clone(), 0))
-    };
-    let is_remembered = whole.is_dropped() && inherits_exclusions(settings);
-    let mut logged = Layout {
-        oid: relation.oid,
-        columns: relation.attributes.iter().map(numbered).collect(),
-        ancestors: if is_remembered {
-            guard.ancestors(relation.oid)
-        } else {
-            whole.ancestors.clone()
-        },
-    };
-    // Unlike a snapshot, the WAL lacks generated columns and those that the publication omits.
-    let layout = if whole.contains(&logged) {
-        whole
-    } else {
-        add_unlogged(connection, &mut logged).await?;
-        logged
-    };
+    let (current, mut layout) = columns(connection, settings, relation.oid).await?;
+    if settings.reviewed_columns.is_some() {
+        if layout.columns.is_empty() {
+            layout.relatives = guard.relatives(relation.oid);
+        }
+        let attributes = attributes(connection, settings, relation.oid).await?;
+        let logged = relation.attributes.iter().map(|attribute| &*attribute.name);
+        layout.columns = numbers::identify(&Vec::from_iter(logged), &attributes);
+    }
     let column = |attribute: &Attribute| {
         let found = current.iter().find(|column| {
             (&column.attribute.name, column.attribute.type_oid)
@@ -188,55 +177,69 @@ pub(super) async fn describe_relation(
     })
 }
 
-/// Adds the columns that the WAL has never had. No column becomes a generated one later.
-async fn add_unlogged(connection: &mut Connection, layout: &mut Layout) -> Result<()> {
-    let sql = format!(
-        "SELECT attname, attnum FROM pg_attribute
-         WHERE attrelid = {} AND attgenerated <> '' AND NOT attisdropped
-           AND current_setting('server_version_num')::int < {GENERATED_COLUMNS_VERSION}",
-        layout.oid
-    );
-    for [name, number] in connection.query(&sql).await? {
-        let (number, columns) = (parse(&number)?, &mut layout.columns);
-        if columns.iter().all(|(logged, _)| *logged != name) {
-            let previous = columns.iter().rposition(|(_, other)| (1..number).contains(other));
-            columns.insert(previous.map_or(0, |at| at + 1), (name, number));
-        }
-    }
-    Ok(())
-}
-
-/// Fails unless the guard accepts a table's columns.
-pub(super) async fn accept(
+/// A table's attributes, except those that were dropped before all rows that the slot still has.
+async fn attributes(
     connection: &mut Connection,
     settings: &Settings,
-    guard: &mut Guard,
-    table: &Table,
-) -> Result<()> {
-    if !guard.has_accepted(&table.id, &table.description.layout) {
-        let present = layouts(connection, settings).await?;
-        guard.handle_catalog(present.into_iter().map(|(_, _, layout)| layout));
-    }
-    guard.accept(&table.id, &table.description.layout)
+    oid: u32,
+) -> Result<Vec<numbers::Attribute>> {
+    // Every change that the slot can still decode saw the transactions before its catalog_xmin.
+    // Column lists exist from version 15 and pubgencols from 18, so they are read through JSON.
+    let sql = format!(
+        "SELECT attname, attnum,
+                attisdropped OR coalesce(age(a.xmax) <= horizon, a.xmax::text <> '0'),
+                coalesce(nullif(to_jsonb(r) -> 'prattrs', 'null') @> to_jsonb(attnum),
+                         attgenerated::text IN ('', to_jsonb(p) ->> 'pubgencols')),
+                age(a.xmin) > horizon
+         FROM pg_attribute a
+         LEFT JOIN (SELECT age(catalog_xmin) AS horizon FROM pg_replication_slots
+                    WHERE slot_name = {}) slot ON true
+         LEFT JOIN pg_publication p ON pubname = {}
+         LEFT JOIN pg_publication_rel r ON (prpubid, prrelid) = (p.oid, attrelid)
+         WHERE attrelid = {oid} AND attnum > 0
+           AND (attisdropped AND age(a.xmin) > horizon) IS NOT TRUE
+         ORDER BY attnum",
+        quote_literal(&settings.slot)?,
+        quote_literal(&settings.publication)?
+    );
+    let attribute = |[name, number, may_be_gone, is_logged, is_settled]: [String; 5]| {
+        let state = match (may_be_gone == "t", is_logged == "t", is_settled == "t") {
+            (true, _, _) => State::Uncertain,
+            (_, false, _) => State::Unlogged,
+            (_, _, true) => State::Settled,
+            _ => State::Recent,
+        };
+        Ok(numbers::Attribute { name, number: parse(&number)?, state })
+    };
+    connection.query(&sql).await?.into_iter().map(attribute).collect()
 }
 
-/// An include list does not reach a table's descendants, because it must name them anyway.
-fn inherits_exclusions(settings: &Settings) -> bool {
-    settings.columns.include.is_empty() && !settings.columns.exclude.is_empty()
-}
-
-/// An expression for [`Layout::ancestors`] as JSON.
-fn ancestors_sql(settings: &Settings, oid: impl Display) -> String {
-    if !inherits_exclusions(settings) {
-        return "NULL".to_owned();
-    }
+/// An expression for [`relatives`]: each table above this one, and each of its partitions.
+fn family_sql(oid: impl Display) -> String {
     format!(
         "(WITH RECURSIVE above (id) AS (
               SELECT inhparent FROM pg_inherits WHERE inhrelid = {oid}
-              UNION SELECT inhparent FROM above JOIN pg_inherits ON inhrelid = id)
-          SELECT json_agg(s.nspname || '.' || p.relname ORDER BY id)
-          FROM above JOIN pg_class p ON p.oid = id JOIN pg_namespace s ON s.oid = p.relnamespace)"
+              UNION SELECT inhparent FROM above JOIN pg_inherits ON inhrelid = id),
+          below (id) AS (
+              SELECT inhrelid FROM pg_inherits WHERE inhparent = {oid}
+              UNION SELECT inhrelid FROM below JOIN pg_inherits ON inhparent = id)
+          SELECT json_agg(json_build_array(s.nspname || '.' || p.relname, is_above) ORDER BY id)
+          FROM (SELECT id, true AS is_above FROM above UNION SELECT id, false FROM below) family
+          JOIN pg_class p ON p.oid = id JOIN pg_namespace s ON s.oid = p.relnamespace
+          WHERE is_above OR p.relispartition)"
     )
+}
+
+/// [`Layout::relatives`]. One partition for each column is enough, and there may be thousands.
+fn relatives(settings: &Settings, family: &str, columns: &[(String, u16)]) -> Result<Vec<String>> {
+    let (above, below): (Vec<_>, Vec<_>) =
+        json_list::<(String, bool)>(family)?.into_iter().partition(|(_, is_above)| *is_above);
+    let excluding = columns.iter().filter_map(|(name, _)| {
+        below
+            .iter()
+            .find(|(id, _)| settings.columns.exclude.position(&format!("{id}.{name}")).is_some())
+    });
+    Ok(above.iter().chain(BTreeSet::from_iter(excluding)).map(|(id, _)| id.clone()).collect())
 }
 
 /// The schema, the name and the columns of each table.
@@ -250,27 +253,27 @@ pub(super) async fn layouts(
                  FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped), {}
          FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
          WHERE relkind IN ('r', 'p') AND relpersistence <> 't'",
-        ancestors_sql(settings, "c.oid")
+        family_sql("c.oid")
     );
     let rows =
         connection.query(&sql).await.map_err(|error| error.context("cannot list columns"))?;
-    let layout = |[oid, schema, name, columns, ancestors]: [String; 5]| {
-        let (columns, ancestors) = (json_list(&columns)?, json_list(&ancestors)?);
-        Ok((schema, name, Layout { oid: parse(&oid)?, columns, ancestors }))
+    let layout = |[oid, schema, name, columns, family]: [String; 5]| {
+        let columns = json_list(&columns)?;
+        let relatives = relatives(settings, &family, &columns)?;
+        Ok((schema, name, Layout { oid: parse(&oid)?, columns, relatives }))
     };
     rows.into_iter().map(layout).collect()
 }
 
-async fn columns(
+/// A table's present columns.
+pub(super) async fn columns(
     connection: &mut Connection,
     settings: &Settings,
     oid: u32,
 ) -> Result<(Vec<Column>, Layout)> {
-    let mut ancestors = Vec::new();
-    if inherits_exclusions(settings) {
-        let [list] =
-            connection.query_one(&format!("SELECT {}", ancestors_sql(settings, oid))).await?;
-        ancestors = json_list(&list)?;
+    let mut family = String::new();
+    if !settings.columns.include.is_empty() || !settings.columns.exclude.is_empty() {
+        [family] = connection.query_one(&format!("SELECT {}", family_sql(oid))).await?;
     }
     let sql = format!(
         "SELECT attname, atttypid, atttypmod, attnotnull OR typnotnull,
@@ -290,8 +293,10 @@ async fn columns(
         Ok((column, numbered))
     };
     let rows = connection.query(&sql).await?;
-    let (described, columns) = rows.into_iter().map(column).collect::<Result<_>>()?;
-    Ok((described, Layout { oid, columns, ancestors }))
+    let (described, columns): (Vec<_>, Vec<_>) =
+        rows.into_iter().map(column).collect::<Result<_>>()?;
+    let relatives = relatives(settings, &family, &columns)?;
+    Ok((described, Layout { oid, columns, relatives }))
 }
 
 /// A query for the columns of a table's primary key, or else of a unique index that covers all rows.

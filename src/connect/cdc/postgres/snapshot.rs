@@ -197,7 +197,7 @@ impl Snapshot {
     async fn select(&mut self, captured: &Captured, emitter: &mut Emitter) -> Result<()> {
         let description = catalog::describe(&mut self.connection, &self.settings, captured).await?;
         let table = Table::new(description, &self.settings)?;
-        catalog::accept(&mut self.connection, &self.settings, &mut emitter.guard, &table).await?;
+        emitter.guard.accept(&table.id, &table.description.layout)?;
         // The user needs no privilege on an excluded column.
         let column = |(index, name): (usize, &String)| {
             if table.uses(index) { quote_identifier(name) } else { Ok("NULL".to_owned()) }
@@ -279,7 +279,8 @@ fn emit_deletes(
     Ok(())
 }
 
-/// Blocks `TRUNCATE` and table rewrites, after which an older snapshot would see no rows.
+/// Blocks `TRUNCATE` and table rewrites, after which an older snapshot would see no rows, and
+/// renames, after which the names in its catalog would select other values, perhaps hidden ones.
 pub(super) async fn lock(connection: &mut Connection, tables: &[Captured]) -> Result<()> {
     let mut sql = String::new();
     for table in tables {
@@ -287,12 +288,23 @@ pub(super) async fn lock(connection: &mut Connection, tables: &[Captured]) -> Re
         let _ = write!(sql, "SELECT FROM {} LIMIT 0;", table.sql()?);
     }
     connection.execute(&sql).await.map_err(|error| error.context("cannot start the snapshot"))?;
-    let sql = "SELECT relname FROM pg_class c JOIN pg_locks ON relation = c.oid
-               WHERE pid = pg_backend_pid() AND relkind = 'r' AND relfilenode <> 0
-                 AND relfilenode <> pg_relation_filenode(c.oid) LIMIT 1";
-    match connection.query(sql).await?.pop() {
+    // The functions read the present catalog, and the tables show it as of the snapshot.
+    let sql = format!(
+        "SELECT relname FROM pg_class c JOIN pg_locks ON relation = c.oid
+         WHERE pid = pg_backend_pid() AND relkind = 'r' AND relfilenode <> 0
+           AND relfilenode <> pg_relation_filenode(c.oid)
+         UNION ALL
+         SELECT relname FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
+         JOIN pg_namespace n ON n.oid = relnamespace
+         WHERE attrelid = ANY ('{{{}}}'::oid[]) AND attnum > 0 AND NOT attisdropped
+           AND ARRAY[nspname, relname, attname]::text[] IS DISTINCT FROM
+               (pg_identify_object_as_address('pg_class'::regclass, attrelid, attnum)).object_names
+         LIMIT 1",
+        Vec::from_iter(tables.iter().map(|table| table.oid.to_string())).join(",")
+    );
+    match connection.query(&sql).await?.pop() {
         Some([name]) => Err(Error::retriable(format!(
-            "the table '{name}' was truncated or rewritten while the snapshot started"
+            "the table '{name}' was altered, truncated or rewritten while the snapshot started"
         ))),
         None => Ok(()),
     }

@@ -54,6 +54,8 @@ pub(super) struct Stream {
     /// The tables that have had no row since their description. The server also describes a
     /// partition whose rows it sends under the root's name.
     unchecked: BTreeSet<u32>,
+    /// The table of the last description, until the next change.
+    described: Option<(u32, String)>,
     deferred: DeferredKeys,
     /// The open transaction, until a lookup has waited for it to be visible.
     unawaited: Option<u32>,
@@ -103,6 +105,7 @@ impl Stream {
             environment,
             tables: BTreeMap::new(),
             unchecked: BTreeSet::new(),
+            described: None,
             deferred: DeferredKeys::default(),
             unawaited: None,
             unannounced: None,
@@ -244,9 +247,7 @@ impl Stream {
                 }
             }
             Message::Row { lsn, table, change } => {
-                if self.unchecked.remove(&table) {
-                    Box::pin(self.check_columns(table, emitter)).await?;
-                }
+                self.check_columns(table, emitter)?;
                 let (start, is_new) = self.start_change(lsn, emitter)?;
                 if is_new {
                     self.announce(table, lsn, Some(&change), emitter, signals);
@@ -267,6 +268,7 @@ impl Stream {
                 }
             }
             Message::Truncate { lsn, tables } => {
+                self.described = None;
                 let (start, is_new) = self.start_change(lsn, emitter)?;
                 for oid in tables {
                     if is_new {
@@ -334,7 +336,7 @@ impl Stream {
                     has_reloaded = true;
                     let relation = relation.clone();
                     self.load(relation, emitter).await?;
-                    Box::pin(self.check_columns(oid, emitter)).await?;
+                    self.check_columns(oid, emitter)?;
                 }
                 Err(mismatch) => table.relax(mismatch, &self.settings)?,
             }
@@ -345,6 +347,7 @@ impl Stream {
     async fn load(&mut self, relation: Relation, emitter: &mut Emitter) -> Result<()> {
         let is_captured = self.settings.captures(&relation.schema, &relation.name);
         let (oid, name) = (relation.oid, format!("{}.{}", relation.schema, relation.name));
+        self.described = Some((oid, name.clone()));
         let former = self.tables.get(&oid).and_then(Option::as_ref);
         emitter.arrivals.see(Seen {
             oid,
@@ -383,15 +386,21 @@ impl Stream {
         Ok(())
     }
 
-    /// Fails if the table's rows could reveal a hidden column.
-    async fn check_columns(&mut self, oid: u32, emitter: &mut Emitter) -> Result<()> {
-        self.side().await?;
-        match (&mut self.side, self.tables.get(&oid)) {
-            (Some(side), Some(Some((_, table)))) if table.is_emitted => {
-                catalog::accept(side, &self.settings, &mut emitter.guard, table).await
+    /// Precedes each row. Fails if the table's rows could reveal a hidden column.
+    fn check_columns(&mut self, oid: u32, emitter: &mut Emitter) -> Result<()> {
+        let described = self.described.take();
+        if self.unchecked.remove(&oid)
+            && let Some(Some((_, table))) = self.tables.get(&oid)
+            && table.is_emitted
+        {
+            let layout = &table.description.layout;
+            // The row's partition is described after its root. The catalog may no longer have it.
+            if let Some((_, partition)) = described.filter(|(other, _)| *other != oid) {
+                emitter.guard.check_partition(&table.id, layout, &partition)?;
             }
-            _ => Ok(()),
+            emitter.guard.accept(&table.id, layout)?;
         }
+        Ok(())
     }
 
     async fn side(&mut self) -> Result<&mut Connection> {

@@ -51,11 +51,11 @@ pub(super) struct Description {
 }
 
 impl Description {
-    /// Whether the column lists accept a column, under this table's name and its ancestors'.
+    /// Whether the column lists accept a column, under this table's name and its relatives'.
     pub(super) fn includes(&self, name: &str, settings: &Settings) -> bool {
         let is_excluded = |id| settings.columns.exclude.position(&format!("{id}.{name}")).is_some();
         settings.columns.accepts(&format!("{}.{}.{name}", self.schema, self.name))
-            && !self.layout.ancestors.iter().any(is_excluded)
+            && !self.layout.relatives.iter().any(is_excluded)
     }
 }
 

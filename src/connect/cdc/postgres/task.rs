@@ -33,7 +33,7 @@ use crate::{
         Environment, Report, Result, SourceBatch, SourceOffset, SourceOffsets, SourcePartition,
         SourceTask, TaskContext,
     },
-    cdc::hidden::Guard,
+    cdc::hidden::{self, Guard},
 };
 
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);
@@ -70,7 +70,8 @@ impl Task {
         let mut emitter = Emitter::new(settings.clone());
         let (sandbox, report) = (environment.sandbox.clone(), emitter.report.clone());
         let signals = Signals::new(settings.clone(), sandbox, report, offsets.get(&partition))?;
-        emitter.guard = open_guard(&settings, &environment, offsets.get(&partition)).await?;
+        emitter.guard =
+            open_guard(&settings, &environment, offsets.get(&partition), &emitter.report).await?;
         let mut watch = None;
         let (mut position, snapshot) = if settings.streams() {
             let report = emitter.report.clone();
@@ -136,8 +137,7 @@ impl Task {
             self.signals.end_scan();
         } else if !self.is_inside_transaction()
             && let Some(stream) = &mut self.stream
-            && let Some(is_reading) =
-                self.signals.read_chunk(&self.emitter.guard, Instant::now() + POLL_TIMEOUT).await
+            && let Some(is_reading) = self.signals.read_chunk(Instant::now() + POLL_TIMEOUT).await
         {
             // The stream may not get to send a status before the next chunk.
             stream.confirm(self.confirmed).await?;
@@ -273,19 +273,27 @@ async fn open_guard(
     settings: &Arc<Settings>,
     environment: &Environment,
     offset: Option<&SourceOffset>,
+    report: &Report,
 ) -> Result<Guard> {
-    let Some(reviewed) = settings.reviewed_columns.clone() else { return Ok(Guard::off()) };
     let own = settings.clone();
-    let exposure = Box::new(move |column: &str| own.exposure(column));
-    let mut guard = Guard::new(exposure, reviewed, settings.columns.include.clone(), offset)?;
+    let mut guard =
+        Guard::open(settings, Box::new(move |column: &str| own.exposure(column)), offset)?;
     if guard.is_blank() {
         let mut connection = Connection::open(settings, &environment.sandbox, Mode::Sql).await?;
+        let mut columns = Vec::new();
         for (schema, name, layout) in catalog::layouts(&mut connection, settings).await? {
+            let id = format!("{schema}.{name}");
+            columns.extend(layout.column_ids(&id));
             if settings.emits(&schema, &name) {
-                guard.trust(format!("{schema}.{name}"), layout, false);
+                guard.trust(id, layout, false);
             }
         }
         connection.close().await;
+        let missing = guard.report_unmatched(&[&settings.columns.exclude], &columns, report);
+        // A connector that has run with this config must also run after an upgrade.
+        if offset.is_none() {
+            hidden::reject_missing(missing)?;
+        }
     }
     Ok(guard)
 }

@@ -104,7 +104,7 @@ pub(in crate::cdc) const fn query_timeout() -> Key {
 pub(in crate::cdc) fn reviewed_columns() -> Key {
     patterns(
         REVIEWED_KEY,
-        "Columns that may be published although they may have replaced a hidden one.",
+        "Columns and new tables that may be published although they may have replaced a hidden one.",
     )
 }
 

@@ -10,7 +10,7 @@ use crate::{
 pub(in crate::cdc) const MAX_LISTED: usize = 10;
 pub(in crate::cdc) const NO_STREAM: &str = "snapshot.mode=initial_only streams no changes";
 pub(in crate::cdc) const RENAME_WARNING: &str =
-    "; if the column was renamed, a first start or a reset of the offsets publishes its values";
+    "; if the column was renamed, a first start or a reset of the offsets can publish its values";
 
 /// What only a stream reads.
 const STREAMING: &[&str] = &[

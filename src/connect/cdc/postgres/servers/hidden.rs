@@ -1,7 +1,15 @@
 //! Schema changes that move the values of an excluded column to another name.
 
 use super::*;
-use crate::cdc::hidden::tests::{SCHEMA, SECRET};
+use crate::cdc::{
+    hidden::tests::{SCHEMA, SECRET},
+    postgres::{
+        catalog,
+        connection::{Connection, Mode},
+        settings::Settings,
+        snapshot,
+    },
+};
 
 const EXCLUDED: &str = "column.exclude.list";
 const REVIEWED: &str = "ottla.reviewed.columns";
@@ -44,7 +52,7 @@ async fn a_new_name_for_excluded_values_stops_the_task_until_the_config_covers_i
         let values = values.replace('$', &format!("'{SECRET}'"));
         db.sql(&format!("{change}; INSERT INTO {table} VALUES (1, {values})")).await;
         assert_fatal(db.try_run().await, "ottla.reviewed.columns");
-        db.set(&[(EXCLUDED, "public.a.card,.*[.](w|note)")]);
+        db.set(&[(EXCLUDED, "public.a.card,.*[.](w|note)"), (REVIEWED, "public.d,.*[.]p")]);
         assert!(!db.try_run().await.unwrap().is_empty(), "{change}");
         db.finish().await;
     }
@@ -52,9 +60,134 @@ async fn a_new_name_for_excluded_values_stops_the_task_until_the_config_covers_i
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
+async fn a_copy_that_is_captured_later_needs_a_review() {
+    for (copy, tables) in [
+        ("CREATE TABLE x (LIKE a INCLUDING ALL); INSERT INTO x TABLE a", "public.[ax]"),
+        (
+            "CREATE TABLE x AS SELECT card, id FROM a; ALTER TABLE x ADD PRIMARY KEY (id)",
+            "public.x",
+        ),
+    ] {
+        let keys = [(EXCLUDED, "public.a.card"), ("table.include.list", "public.a")];
+        let mut db = Fixture::new(SCHEMA, &keys).await;
+        db.try_run().await.unwrap();
+        db.sql(&format!("{copy}; ALTER TABLE x RENAME card TO w; ALTER TABLE x ADD n int")).await;
+        db.try_run().await.unwrap();
+        db.set(&[("table.include.list", tables)]);
+        db.try_run().await.unwrap();
+        db.sql("UPDATE x SET n = 1").await;
+        assert_fatal(db.try_run().await, "public.x is new");
+        db.set(&[(EXCLUDED, "public.a.card,public.x.w"), (REVIEWED, "public.x")]);
+        let mut task = db.start().await;
+        assert_eq!(&*db.next_records(&mut task).await[0].topic, "p.public.x");
+        db.stop(task).await;
+    }
+}
+
+const SWAP: &str = "ALTER TABLE a RENAME card TO w; ALTER TABLE a RENAME note TO card; \
+    ALTER TABLE a RENAME w TO note";
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_rename_after_a_row_in_the_backlog_reveals_nothing() {
+    for change in [
+        format!("{SWAP}; UPDATE a SET p = ''; {SWAP}"),
+        // The row has the former names in their order, and so has the catalog.
+        "ALTER TABLE a DROP note, DROP p; ALTER TABLE a RENAME card TO note; \
+         ALTER TABLE a ADD card text, ADD p text; UPDATE a SET p = ''; \
+         ALTER TABLE a DROP card, DROP p; ALTER TABLE a RENAME note TO card"
+            .to_owned(),
+        // The new key makes the task read the unchanged value of note from the table.
+        format!("UPDATE a SET id = 1; {SWAP}"),
+    ] {
+        let sql = format!(
+            "{SCHEMA}; ALTER TABLE a ALTER note SET STORAGE EXTERNAL; \
+             UPDATE a SET note = repeat('n', 9000)"
+        );
+        let mut db = Fixture::new(&sql, &[(EXCLUDED, "public.a.card")]).await;
+        db.try_run().await.unwrap();
+        db.sql(&change).await;
+        assert_fatal(db.try_run().await, "public.a.note");
+        db.finish().await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_snapshot_starts_again_after_a_rename_that_precedes_its_lock() {
+    let db = Fixture::new(SCHEMA, &[]).await;
+    let settings = Settings::new(&db.parsed()).unwrap();
+    let sandbox = &db.environment.sandbox;
+    let mut connection = Connection::open(&settings, sandbox, Mode::Sql).await.unwrap();
+    for change in
+        [SWAP, "ALTER TABLE a RENAME TO x; ALTER TABLE b RENAME TO a; ALTER TABLE x RENAME TO b"]
+    {
+        connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ").await.unwrap();
+        let tables = catalog::captured(&mut connection, &settings).await.unwrap();
+        db.sql(change).await;
+        let result = snapshot::lock(&mut connection, &tables).await;
+        assert!(
+            matches!(&result, Err(Error::Retriable(text)) if text.contains("altered")),
+            "{result:?}"
+        );
+        connection.execute("ROLLBACK").await.unwrap();
+    }
+    db.finish().await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_column_that_is_older_than_the_backlog_is_identified_by_its_name() {
+    let mut db = Fixture::new(SCHEMA, &[(EXCLUDED, "public.a.card")]).await;
+    // The tests that run meanwhile can hold back the slot's first catalog_xmin.
+    let is_settled = "age(catalog_xmin) < \
+        (SELECT min(age(xmin)) FROM pg_attribute WHERE attrelid = 'a'::regclass)";
+    for _ in 0..MAX_POLLS {
+        db.try_run().await.unwrap();
+        if db.slot(is_settled).await == ["t"] {
+            break;
+        }
+        db.sql("CHECKPOINT").await;
+    }
+    db.sql("UPDATE a SET p = '1'; ALTER TABLE a DROP note, ADD n int; UPDATE a SET p = '2'").await;
+    assert_eq!(db.try_run().await.unwrap().len(), 2);
+    db.finish().await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_publication_may_omit_columns() {
+    for list in ["id, card, p", "id, note, p"] {
+        let sql = format!("{SCHEMA}; CREATE PUBLICATION own FOR TABLE a ({list})");
+        let keys = [(EXCLUDED, "public.a.(card|note)"), ("publication.name", "own")];
+        let mut db = Fixture::new(&sql, &keys).await;
+        db.set(&[("publication.autocreate.mode", "disabled")]);
+        db.try_run().await.unwrap();
+        db.sql("ALTER TABLE a RENAME p TO q; UPDATE a SET q = ''; ALTER TABLE a RENAME q TO p")
+            .await;
+        assert_eq!(summary(&db.try_run().await.unwrap()), ["a u {id:0} {id:0,q:}"]);
+        db.finish().await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_first_start_notices_a_pattern_that_hides_nothing() {
+    let sql = format!("{SCHEMA}; ALTER TABLE a RENAME card TO w");
+    let mut db = Fixture::new(&sql, &[(EXCLUDED, "public.a.card")]).await;
+    assert_fatal(db.try_run().await, "lacks the column public.a.card");
+    db.set(&[(EXCLUDED, "public.a.card,public.a.w,.*[.]pin"), (REVIEWED, "public.a.card")]);
+    let task = db.start().await;
+    assert!(task.report().unwrap().problems()["hidden_columns"].starts_with("'.*[.]pin' hid"));
+    db.stop(task).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn harmless_schema_changes_do_not_stop_the_task() {
     let sql = format!("{SCHEMA}; ALTER TABLE a ADD copy text GENERATED ALWAYS AS (card) STORED");
-    let mut db = Fixture::new(&sql, &[(EXCLUDED, "public.a.(card|copy)")]).await;
+    let keys = [(EXCLUDED, "public.a.(card|copy)"), (REVIEWED, "public.c")];
+    let mut db = Fixture::new(&sql, &keys).await;
     db.try_run().await.unwrap();
     db.sql(
         "INSERT INTO a VALUES (1); ALTER TABLE a ADD n int; CREATE TABLE c (id int, note text); \
@@ -94,14 +227,32 @@ async fn partitions_and_children_have_the_exclusions_of_their_ancestors() {
         assert!(db.try_run().await.unwrap().len() >= 2);
         db.sql("UPDATE a2 SET note = 'm'; DROP TABLE a2").await;
         if via_root == "false" {
-            assert_fatal(db.try_run().await, "add public.a.card to");
-            db.set(&[(REVIEWED, "public.a.card")]);
+            assert_fatal(db.try_run().await, "add public.a2 to");
+            db.set(&[(REVIEWED, "public.a2")]);
         }
         assert!(!db.try_run().await.unwrap().is_empty());
         db.sql("ALTER TABLE a1 DETACH PARTITION a11; UPDATE a11 SET note = 'm'").await;
         assert_fatal(db.run_until_error().await, "public.a11.card");
         db.finish().await;
     }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn rows_under_the_name_of_the_root_have_the_exclusions_of_its_partitions() {
+    let keys =
+        [(EXCLUDED, "public.(a11|b).card,public.a2.note"), ("publish.via.partition.root", "true")];
+    let mut db = Fixture::new(FAMILY, &keys).await;
+    assert!(summary(&db.try_run().await.unwrap()).contains(&"a r {id:0} {id:0,note:n}".into()));
+    db.sql(&format!("INSERT INTO a VALUES (1, 'n', '{SECRET}')")).await;
+    assert_eq!(summary(&db.try_run().await.unwrap()), ["a c {id:1} {id:1,note:n}"]);
+    db.sql(&format!(
+        "CREATE TABLE a2 PARTITION OF a DEFAULT; INSERT INTO a VALUES (2, '{SECRET}'); \
+         DROP TABLE a2"
+    ))
+    .await;
+    assert_fatal(db.try_run().await, "hides public.a2.note");
+    db.finish().await;
 }
 
 /// The WAL has the same names in the same order as before, and the catalog has no numbers.
@@ -135,13 +286,13 @@ mod long {
             db.try_run().await.unwrap();
             let (mut model, mut secrets) = (Model::new(seed, false), BTreeSet::new());
             let mut lists = [BTreeSet::from(["a.card".to_owned()]), BTreeSet::new()];
-            for _ in 0..40 {
+            for number in 1..=40 {
                 let (step, sql) = model.step();
                 println!("seed {seed}: {step:?}");
                 db.sql(&sql).await;
                 secrets.extend(model.secrets());
-                // The task keeps up, because a rename that is undone in its backlog is exempt.
-                if !matches!(step, Step::Write(_) | Step::Copy(..)) {
+                let keeps_up = seed % 2 == 0 && matches!(step, Step::Write(_) | Step::Copy(..));
+                if !keeps_up && !matches!(step, Step::Restart) && number < 40 {
                     continue;
                 }
                 records += loop {

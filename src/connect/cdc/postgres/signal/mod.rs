@@ -30,7 +30,6 @@ use super::{
 pub(super) use crate::cdc::signal::Job;
 use crate::{
     api::{Error, Report, Result, Sandbox, SourceOffset},
-    cdc::hidden::Guard,
     cdc::signal::{Execute, Queue, Received},
     postgres::quote_table,
 };
@@ -127,7 +126,7 @@ impl Signals {
 
     /// Reads a chunk if one is due. Returns `None` if none was, or else whether a query is still in
     /// flight, during which the stream must not be read.
-    pub(super) async fn read_chunk(&mut self, guard: &Guard, deadline: Instant) -> Option<bool> {
+    pub(super) async fn read_chunk(&mut self, deadline: Instant) -> Option<bool> {
         let job = self.queue.current()?.clone();
         let scan = self.scan.get_or_insert_with(|| {
             self.queue.begin_scan();
@@ -136,7 +135,7 @@ impl Signals {
         if scan.high_watermark().is_some() || Instant::now() < scan.next_read {
             return None;
         }
-        let (reason, is_reading) = match scan.read(&job, guard, deadline).await {
+        let (reason, is_reading) = match scan.read(&job, deadline).await {
             Ok(Outcome::Held) => (
                 "the changes of the table keep invalidating its chunks; use a blocking snapshot"
                     .to_owned(),

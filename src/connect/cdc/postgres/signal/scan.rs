@@ -20,7 +20,6 @@ use crate::{
     },
     cdc::{
         envelope::Mark,
-        hidden::Guard,
         signal::{Cursor, Job},
     },
 };
@@ -74,12 +73,7 @@ impl Scan {
     }
 
     /// Tries to get a chunk for the window. After an error, drop the scan.
-    pub(super) async fn read(
-        &mut self,
-        job: &Job,
-        guard: &Guard,
-        deadline: Instant,
-    ) -> Result<Outcome> {
+    pub(super) async fn read(&mut self, job: &Job, deadline: Instant) -> Result<Outcome> {
         if self.window.has_overflowed() {
             *self = Self::new(self.settings.clone(), self.sandbox.clone());
         }
@@ -104,8 +98,6 @@ impl Scan {
                 }
                 Step::Shrunk => {}
                 Step::Read(chunk, layout) => {
-                    // The chunk is ahead of the stream, so the guard must not remember its columns.
-                    guard.check(&layout.table.id, &layout.table.description.layout)?;
                     self.window.handle_chunk(chunk);
                     self.layout = Some(layout);
                 }
@@ -165,6 +157,8 @@ impl Scan {
 
     fn emit(&mut self, rows: &[Cells], lsn: Lsn, emitter: &mut Emitter) -> Result<()> {
         let table = &mut self.layout.as_mut().expect("a held chunk has a layout").table;
+        // The chunk may be ahead of the stream, so the guard must not remember its columns.
+        emitter.guard.check(&table.id, &table.description.layout)?;
         let none = Transaction::none(emitter.now_ms);
         let streamed = std::mem::replace(&mut emitter.transaction, none);
         emitter.is_replay = false;

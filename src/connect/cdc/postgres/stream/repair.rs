@@ -5,6 +5,7 @@ use super::Stream;
 use crate::{
     api::{Error, Result},
     cdc::postgres::{
+        catalog,
         deferred::Remains,
         envelope::Emitter,
         lookup::{self, Found},
@@ -109,6 +110,11 @@ impl Stream {
         let (mut side, table) = self.side.take().zip(self.table(oid)).ok_or_else(malformed)?;
         match lookup::find(&mut side, oid, table, row).await {
             Ok(found) => {
+                if found.is_some() && table.is_emitted && self.settings.reviewed_columns.is_some() {
+                    // The query has used the change's names, which may have hidden values by now.
+                    let (_, present) = catalog::columns(&mut side, &self.settings, oid).await?;
+                    emitter.guard.check(&table.id, &present)?;
+                }
                 self.side = Some(side);
                 let is_counted = found.is_some() && !emitter.is_replay;
                 emitter.report.add_altered("read_from_table", is_counted.into());

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// The first version that publishes generated columns, and rejects writes if it needs to and cannot.
-pub(in crate::cdc) const GENERATED_COLUMNS_VERSION: u32 = 180_000;
+pub(super) const GENERATED_COLUMNS_VERSION: u32 = 180_000;
 const SCHEMA_PUBLICATIONS_VERSION: u32 = 150_000;
 
 #[derive(Debug, Clone, Default)]

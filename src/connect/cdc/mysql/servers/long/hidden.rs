@@ -76,7 +76,9 @@ async fn a_rename_in_rare_syntax_or_outside_the_binlog_stops_the_task() {
             db.run().await;
             db.sql(&format!("{change}; UPDATE a SET p = ''")).await;
             assert_fatal(db.try_run().await, "a.w");
-            assert!(db.review().await[1].contains("a reset of the offsets publishes"));
+            assert!(db.review().await[1].contains("a reset of the offsets can publish"));
+            db.offsets.clear();
+            assert_fatal(db.try_run().await, "lacks the column");
         }
     }
 }

@@ -70,8 +70,11 @@ async fn a_table_or_column_that_the_snapshot_could_not_see_is_a_gap() {
             db.sql(&format!("INSERT INTO {table} VALUES (1, 1)")).await;
         }
         assert_eq!(db.drain(&mut task).await.len(), 3);
-        assert_eq!(problems(&task), ["a", "b"].map(|table| format!("gap.{}.{table}.*", db.name)));
-        assert!(task.report().unwrap().problems().values().all(|it| it.contains("GRANT SELECT")));
+        let mut gaps = task.report().unwrap().problems();
+        // The catalog does not show the excluded column.
+        assert!(gaps.remove("hidden_columns").is_some());
+        assert!(gaps.values().all(|it| it.contains("GRANT SELECT")));
+        assert!(gaps.into_keys().eq(["a", "b"].map(|table| format!("gap.{}.{table}.*", db.name))));
         assert_eq!(db.review().await[1].contains("foreign keys"), db.is_mariadb());
     }
 }
