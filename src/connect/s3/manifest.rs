@@ -214,11 +214,11 @@ mod tests {
     fn a_rewritten_log_gets_a_new_generation() {
         let text = concat!(
             r#"{"version":1,"epoch":1,"current":{"topic_id":null,"generation":1,"next_offset":5,"#,
-            r#""leader_epoch":2,"mark":{"offset":4,"timestamp_ms":9},"#,
+            r#""leader_epoch":2,"mark":{"offset":4,"digest":9},"#,
             r#""stale_offset":null},"earlier":[],"pending":[]}"#
         );
         let manifest = Manifest::default().claimed(None, None).committed(Vec::new(), 7.into());
-        let mark = Some(Mark { offset: 4, timestamp_ms: 9 });
+        let mark = Some(Mark { offset: 4, digest: 9 });
         let rewound = manifest.rewound(Position { offset: 5, epoch: Some(2), mark });
         assert_eq!(String::from_utf8(rewound.encode()).unwrap(), text);
         assert_eq!(Manifest::decode(text.as_bytes()), Some(rewound));

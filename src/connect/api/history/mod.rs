@@ -54,7 +54,7 @@ tokio::task_local! {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Mark {
     pub(crate) offset: i64,
-    pub(crate) timestamp_ms: i64,
+    pub(crate) digest: i64,
 }
 
 /// The next offset to consume, and the leader epoch of the records before it. An offset that a user

@@ -36,7 +36,7 @@ impl Log {
 
     fn mark(&self, offset: i64) -> Mark {
         let count = self.replaced.lock().iter().filter(|start| **start <= offset).count();
-        Mark { offset, timestamp_ms: count as i64 }
+        Mark { offset, digest: count as i64 }
     }
 
     pub(crate) fn epoch_of(&self, offset: i64) -> i32 {

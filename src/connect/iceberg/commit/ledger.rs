@@ -122,7 +122,7 @@ impl Ledger {
             let progress = ledger.sources.get_mut(&source);
             if let Some(progress) = progress.filter(|it| it.offset == Some(offset)) {
                 progress.epoch = Some(epoch);
-                progress.mark = mark.map(|(offset, timestamp_ms)| Mark { offset, timestamp_ms });
+                progress.mark = mark.map(|(offset, digest)| Mark { offset, digest });
             }
         }
         Ok(ledger)
@@ -131,7 +131,7 @@ impl Ledger {
     fn properties(&self) -> BTreeMap<String, String> {
         let mut topics = BTreeMap::<_, BTreeMap<_, _>>::new();
         for (Source { topic_id, partition }, progress) in &self.sources {
-            let mark = progress.mark.map(|mark| (mark.offset, mark.timestamp_ms));
+            let mark = progress.mark.map(|mark| (mark.offset, mark.digest));
             let epoch = progress.offset.zip(progress.epoch);
             let epoch = epoch.map(|(offset, epoch)| ("epochs", json!((offset, epoch, mark))));
             for (kind, value) in epoch.into_iter().chain([("offsets", json!(progress))]) {
@@ -259,7 +259,7 @@ mod tests {
         let mut stored =
             properties(&[(offsets, r#"{"0":{"offset":7}}"#), (epochs, r#"{"0":[7,3,[6,9]]}"#)]);
         let ledger = Ledger::read("c", &stored).unwrap();
-        let mark = Some(Mark { offset: 6, timestamp_ms: 9 });
+        let mark = Some(Mark { offset: 6, digest: 9 });
         assert_eq!(ledger.offsets()[&source(0)], Position { offset: 7, epoch: Some(3), mark });
         assert_eq!(ledger.properties(), stored);
 

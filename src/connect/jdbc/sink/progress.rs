@@ -259,7 +259,7 @@ impl Progress {
 }
 
 fn encode_position(position: api::Position) -> Option<String> {
-    let mark = position.mark.map(|mark| format!(":{}:{}", mark.offset, mark.timestamp_ms));
+    let mark = position.mark.map(|mark| format!(":{}:{}", mark.offset, mark.digest));
     Some(format!("{EPOCH}{}{}", position.epoch?, mark.unwrap_or_default()))
 }
 
@@ -267,7 +267,7 @@ fn decode_position(offset: i64, text: &str) -> api::Position {
     let mut parts = text.strip_prefix(EPOCH).unwrap_or_default().split(':');
     let epoch = parts.next().and_then(|part| part.parse().ok());
     let mut number = || parts.next()?.parse().ok();
-    let mark = number().zip(number()).map(|(offset, timestamp_ms)| Mark { offset, timestamp_ms });
+    let mark = number().zip(number()).map(|(offset, digest)| Mark { offset, digest });
     api::Position { offset, epoch, mark }
 }
 

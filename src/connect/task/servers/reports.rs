@@ -138,7 +138,7 @@ async fn only_another_record_at_its_offset_contradicts_a_mark() {
         [(0, 1, false), (1, 0, false), (1, 1, true), (2, 0, false), (2, 1, true)]
     {
         let ConsumedRecord { offset, timestamp_ms, .. } = records[index];
-        let mark = crate::api::Mark { offset, timestamp_ms: timestamp_ms + shift_ms };
+        let mark = crate::api::Mark { offset, digest: timestamp_ms + shift_ms };
         assert_eq!(sink::contradicts(&it.client, &partition, mark).await, Ok(expected), "{mark:?}");
     }
 }

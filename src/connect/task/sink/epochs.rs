@@ -70,7 +70,7 @@ pub(in crate::task) async fn contradicts(
     };
     let records = batch.raw_records().map_err(|error| Error::fatal(error).context(action))?;
     let record = records.iter().find(|record| record.offset.0 == mark.offset);
-    Ok(record.is_some_and(|record| record.timestamp_ms != mark.timestamp_ms))
+    Ok(record.is_some_and(|record| record.timestamp_ms != mark.digest))
 }
 
 /// The first batch that ends at `offset` or later, unless the log starts after that offset.

@@ -439,7 +439,7 @@ impl Runner {
         let bytes = consumed.key.iter().chain(&consumed.value).map(|it| it.len()).sum::<usize>();
         let next = consumed.offset + 1;
         self.history
-            .note(partition, Mark { offset: consumed.offset, timestamp_ms: consumed.timestamp_ms });
+            .note(partition, Mark { offset: consumed.offset, digest: consumed.timestamp_ms });
         match self.pipeline.incoming(partition, &consumed).await {
             Ok(Some(record)) => {
                 if self.dead_letters.is_some() {
