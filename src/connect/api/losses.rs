@@ -107,8 +107,6 @@ pub(crate) struct LossChanges {
     pub(crate) raised: BTreeMap<String, [String; 2]>,
     /// The message of every loss that has a copy, by key.
     pub(crate) copies: Option<BTreeMap<String, String>>,
-    /// The revision of the config under which the plugin has found `copies`.
-    pub(crate) revision: i64,
 }
 
 impl LossChanges {
@@ -138,18 +136,19 @@ impl LossChanges {
         }
     }
 
-    pub(crate) fn apply(&self, losses: &mut Losses, task: u32) {
+    /// `revision` is that of the config under which the plugin has found its copies.
+    pub(crate) fn apply(&self, losses: &mut Losses, task: u32, revision: i64) {
         losses.retain(|id, _| !self.resolved.contains(id));
         if let Some(copies) = &self.copies {
             copies.iter().for_each(|(key, message)| add(losses, key, message, task, true));
             let ids = BTreeSet::from_iter(copies.keys().map(|key| loss_id(key)));
             losses.retain(|id, loss| {
                 if ids.contains(id) {
-                    loss.revision = self.revision;
+                    loss.revision = revision;
                     return true;
                 }
                 let had_copy = std::mem::take(&mut loss.has_copy);
-                !had_copy || loss.revision != self.revision && !loss.is_dismissed
+                !had_copy || loss.revision != revision && !loss.is_dismissed
             });
         }
         for (key, messages) in &self.raised {
@@ -183,7 +182,7 @@ mod tests {
 
     /// Stores what the report has, passes it the dismissals, and returns what users see.
     fn sync(report: &Report, losses: &mut Losses) -> Vec<String> {
-        report.take_loss_changes().apply(losses, 0);
+        report.take_loss_changes().apply(losses, 0, 0);
         report.offer_dismissals(losses);
         losses.values().filter_map(Loss::text).collect()
     }
@@ -230,7 +229,7 @@ mod tests {
         let mut losses = Losses::new();
         let report = |losses: &mut Losses, revision, keys: &[&str]| {
             let copies = Some(copies(keys));
-            LossChanges { copies, revision, ..LossChanges::default() }.apply(losses, 0);
+            LossChanges { copies, ..LossChanges::default() }.apply(losses, 0, revision);
             BTreeSet::from_iter(losses.values().filter_map(Loss::text))
                 .into_iter()
                 .collect::<String>()

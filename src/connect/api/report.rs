@@ -154,7 +154,7 @@ impl Report {
     /// Does what the runtime does when a user dismisses every problem.
     pub(crate) fn dismiss_all(&self) {
         let mut losses = Losses::new();
-        self.take_loss_changes().apply(&mut losses, 0);
+        self.take_loss_changes().apply(&mut losses, 0, 0);
         losses.retain(|_, loss| loss.dismiss());
         self.offer_dismissals(&losses);
     }

@@ -19,7 +19,7 @@ use super::{
     publisher::{self, Publisher},
     shared::{STEP_TIMEOUT, Shared, within},
     state::State,
-    statuses::Statuses,
+    statuses::{Key, Statuses},
     supervisor,
     writer::{Writer, write},
 };
@@ -242,7 +242,8 @@ impl Herder {
         let _lock = self.lock(name).await?;
         write(&self.shared, Command::Delete { name: name.to_owned() }, |_| ()).await?;
         // The leader removes them too, but only if the connector is not created again first.
-        if let Err(error) = self.reset_topics(name).await.and(self.forget_inputs(name).await) {
+        let keys = |all: &Statuses| all.topic_keys(name).chain(all.input_keys(name)).collect();
+        if let Err(error) = self.remove_statuses(keys).await {
             tracing::warn!(connector = name, %error, "cannot reset the active topics");
         }
         Ok(())
@@ -287,20 +288,13 @@ impl Herder {
 
     /// Works on every worker, and succeeds for an unknown connector, as in Kafka Connect.
     pub async fn reset_topics(&self, name: &str) -> Result<()> {
-        self.shared.refresh().await?;
-        let entries = self.shared.read(|state| {
-            state.statuses.topic_keys(name).map(|key| Entry::tombstone(&key)).collect()
-        });
-        publisher::publish(&self.shared, entries).await
+        self.remove_statuses(|all| all.topic_keys(name).collect()).await
     }
 
-    /// A sink then takes each of its topics for one that it has never read.
-    async fn forget_inputs(&self, name: &str) -> Result<()> {
+    async fn remove_statuses(&self, keys: impl FnOnce(&Statuses) -> Vec<Key>) -> Result<()> {
         self.shared.refresh().await?;
-        let entries = self.shared.read(|state| {
-            state.statuses.input_keys(name).map(|key| Entry::tombstone(&key)).collect()
-        });
-        publisher::publish(&self.shared, entries).await
+        let keys = self.shared.read(|state| keys(&state.statuses));
+        publisher::publish(&self.shared, keys.iter().map(Entry::tombstone).collect()).await
     }
 
     /// The problems about lost data that no user has dismissed. A deleted connector may have some.
@@ -371,7 +365,7 @@ impl Herder {
         };
         leader::call("modifying offsets", change).await?;
         if entries.is_none() {
-            self.forget_inputs(name).await?;
+            self.remove_statuses(|all| all.input_keys(name).collect()).await?;
             self.dismiss(name, None).await?;
         }
         Ok(())

@@ -3,13 +3,7 @@
 //! Any worker writes them. Each loss has its own record, so concurrent changes of different losses
 //! do not conflict. A loss that races with its dismissal counts as the earlier of the two.
 
-use super::{
-    HerderError,
-    codec::Entry,
-    publisher::publish,
-    shared::{Shared, within},
-    statuses::Key,
-};
+use super::{HerderError, codec::Entry, publisher::publish, shared::Shared, statuses::Key};
 use crate::api::Losses;
 
 /// Applies `change` to the latest losses, and returns once the result is durable.
@@ -18,7 +12,7 @@ pub(super) async fn update(
     connector: &str,
     change: impl FnOnce(&mut Losses),
 ) -> Result<(), HerderError> {
-    within("reading the status topic", shared.status_reader.read_to_end()).await??;
+    shared.refresh_statuses().await?;
     let before = shared.read(|state| state.statuses.losses(connector));
     let mut after = Losses::clone(&before);
     change(&mut after);

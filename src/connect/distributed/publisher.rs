@@ -51,7 +51,7 @@ pub(super) async fn publish(shared: &Shared, entries: Vec<Entry>) -> Result<(), 
     let sent = within("writing to the status topic", send).await;
     sent.and_then(|sent| sent.map_err(failed))
         .inspect_err(|_| *shared.publisher.0.lock() = None)?;
-    within("reading the status topic", shared.status_reader.read_to_end()).await?
+    shared.refresh_statuses().await
 }
 
 pub(super) async fn run(shared: Arc<Shared>) {

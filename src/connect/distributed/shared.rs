@@ -56,11 +56,14 @@ impl Shared {
         self.check_config_topic()
     }
 
+    pub(super) async fn refresh_statuses(&self) -> Result<(), HerderError> {
+        within("reading the status topic", self.status_reader.read_to_end()).await?
+    }
+
     /// Reads the config and status topics to their ends.
     pub(super) async fn refresh(&self) -> Result<(), HerderError> {
-        let statuses = within("reading the status topic", self.status_reader.read_to_end());
-        let (configs, statuses) = tokio::join!(self.refresh_configs(), statuses);
-        configs.and(statuses?)
+        let (configs, statuses) = tokio::join!(self.refresh_configs(), self.refresh_statuses());
+        configs.and(statuses)
     }
 
     pub(super) fn check_config_topic(&self) -> Result<(), HerderError> {

@@ -5,10 +5,7 @@
 //! group member that wrote it, and only the report of the member that the plan names is shown.
 //! Generations are not compared, because they restart when an empty group expires.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +14,7 @@ use super::{
     codec::{DecodeError, Entry},
     configs::{Configs, Connector},
 };
-use crate::api::{KnownTopics, Losses, RunState, Status, TargetState, TaskId};
+use crate::api::{KnownTopic, KnownTopics, Loss, Losses, RunState, Status, TargetState, TaskId};
 
 /// How many members' reports are kept for one subject.
 const MAX_REPORTS: usize = 4;
@@ -47,15 +44,16 @@ pub(super) struct Report {
     pub stamp: i64,
 }
 
+type ByConnector<T> = BTreeMap<String, Arc<BTreeMap<String, T>>>;
+
 #[derive(Debug, Default)]
 pub(super) struct Statuses {
     /// In the order of the topic, with one report for each member.
     reports: BTreeMap<Subject, Vec<Report>>,
-    topics: BTreeMap<String, BTreeSet<String>>,
-    /// By connector. Like its offsets, they remain when a connector is deleted.
-    losses: BTreeMap<String, Arc<Losses>>,
-    /// By connector.
-    inputs: BTreeMap<String, KnownTopics>,
+    topics: ByConnector<()>,
+    /// Like its offsets, they remain when a connector is deleted.
+    losses: ByConnector<Loss>,
+    inputs: ByConnector<KnownTopic>,
 }
 
 impl Statuses {
@@ -73,37 +71,12 @@ impl Statuses {
                 None => drop(self.reports.remove(&subject)),
             },
             Key::Topic { connector, topic } => {
-                let mut topics = self.topics.remove(&connector).unwrap_or_default();
-                match entry.value {
-                    Some(_) => topics.insert(topic),
-                    None => topics.remove(&topic),
-                };
-                if !topics.is_empty() {
-                    self.topics.insert(connector, topics);
-                }
+                set(&mut self.topics, connector, topic, entry.value.as_ref().map(drop));
             }
             Key::Input { connector, topic } => {
-                let known = entry.value()?;
-                let mut inputs = self.inputs.remove(&connector).unwrap_or_default();
-                match known {
-                    Some(known) => inputs.insert(topic, known),
-                    None => inputs.remove(&topic),
-                };
-                if !inputs.is_empty() {
-                    self.inputs.insert(connector, inputs);
-                }
+                set(&mut self.inputs, connector, topic, entry.value()?);
             }
-            Key::Loss { connector, id } => {
-                let loss = entry.value()?;
-                let mut losses = self.losses.remove(&connector).unwrap_or_default();
-                match loss {
-                    Some(loss) => Arc::make_mut(&mut losses).insert(id, loss),
-                    None => Arc::make_mut(&mut losses).remove(&id),
-                };
-                if !losses.is_empty() {
-                    self.losses.insert(connector, losses);
-                }
-            }
+            Key::Loss { connector, id } => set(&mut self.losses, connector, id, entry.value()?),
         }
         Ok(())
     }
@@ -113,7 +86,7 @@ impl Statuses {
     }
 
     pub(super) fn inputs(&self, connector: &str) -> KnownTopics {
-        self.inputs.get(connector).cloned().unwrap_or_default()
+        self.inputs.get(connector).map(|it| KnownTopics::clone(it)).unwrap_or_default()
     }
 
     pub(super) fn input_keys(&self, connector: &str) -> impl Iterator<Item = Key> {
@@ -127,11 +100,11 @@ impl Statuses {
     }
 
     pub(super) fn topics(&self, connector: &str) -> impl Iterator<Item = &String> {
-        self.topics.get(connector).into_iter().flatten()
+        self.topics.get(connector).into_iter().flat_map(|topics| topics.keys())
     }
 
     pub(super) fn has_topic(&self, connector: &str, topic: &str) -> bool {
-        self.topics.get(connector).is_some_and(|topics| topics.contains(topic))
+        self.topics.get(connector).is_some_and(|topics| topics.contains_key(topic))
     }
 
     /// Whether the task's last worker reported that it has stopped the task.
@@ -211,6 +184,15 @@ impl Statuses {
         self.topics(connector)
             .map(move |topic| Key::Topic { connector: connector.to_owned(), topic: topic.clone() })
     }
+}
+
+fn set<T: Clone>(all: &mut ByConnector<T>, connector: String, key: String, value: Option<T>) {
+    let mut own = all.remove(&connector).unwrap_or_default();
+    match value {
+        Some(value) => Arc::make_mut(&mut own).insert(key, value),
+        None => Arc::make_mut(&mut own).remove(&key),
+    };
+    all.extend((!own.is_empty()).then_some((connector, own)));
 }
 
 fn is_running(report: &Report, plan: &Plan) -> bool {

@@ -10,7 +10,7 @@ use super::{
     configs::{Connector, TaskSet},
     losses,
     publisher::publish,
-    shared::{Shared, within},
+    shared::Shared,
     state::{Goal, State},
     statuses::{Key, Report, Subject},
 };
@@ -141,15 +141,14 @@ impl LossStore for Holder {
 
     fn store<'a>(&'a self, changes: &'a LossChanges) -> BoxFuture<'a, Result<()>> {
         Box::pin(async {
-            let apply = |losses: &mut Losses| changes.apply(losses, self.id.task);
+            let apply = |losses: &mut Losses| changes.apply(losses, self.id.task, self.revision);
             losses::update(&self.shared, &self.id.connector, apply).await.map_err(Error::retriable)
         })
     }
 
     fn known_topics(&self) -> BoxFuture<'_, Result<KnownTopics>> {
         Box::pin(async {
-            let read = within("reading the status topic", self.shared.status_reader.read_to_end());
-            read.await.and_then(|result| result).map_err(Error::retriable)?;
+            self.shared.refresh_statuses().await.map_err(Error::retriable)?;
             Ok(self.shared.read(|state| state.statuses.inputs(&self.id.connector)))
         })
     }

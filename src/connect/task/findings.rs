@@ -24,8 +24,6 @@ pub(super) struct Findings {
     watched: Vec<Watched>,
     /// Redacted. Without a store, they stay here until the task stops.
     pub(super) unstored: LossChanges,
-    /// See [`LossStore::revision`].
-    pub(super) revision: i64,
     /// The losses that this task shows, by ID.
     losses: BTreeMap<String, String>,
 }
@@ -68,15 +66,12 @@ impl Findings {
         for Watched { report, .. } in &self.watched {
             self.unstored.append(report.take_loss_changes(), &redact);
         }
-        if self.unstored.copies.is_some() {
-            self.unstored.revision = self.revision;
-        }
     }
 
     /// Shows this task's losses, whether they are stored yet or not, and passes dismissals on.
     pub(super) fn read_losses(&mut self, task: &TaskId, store: Option<&dyn LossStore>) {
         let mut losses: Losses = store.map(LossStore::losses).unwrap_or_default();
-        self.unstored.apply(&mut losses, task.task);
+        self.unstored.apply(&mut losses, task.task, store.map_or(0, LossStore::revision));
         self.watched.iter().for_each(|watched| watched.report.offer_dismissals(&losses));
         let own = losses.into_iter().filter(|(_, loss)| loss.task == task.task);
         let shown = own.filter_map(|(id, loss)| {

@@ -159,9 +159,7 @@ pub(super) fn redact(prepared: &Prepared, error: Error) -> Error {
 }
 
 fn truncate(mut message: String) -> String {
-    if let Some(end) = (MAX_TRACE_BYTES..message.len()).find(|at| message.is_char_boundary(*at)) {
-        message.truncate(end);
-    }
+    message.truncate(message.floor_char_boundary(MAX_TRACE_BYTES));
     message
 }
 
@@ -200,8 +198,6 @@ impl Reporter {
         let (incarnations, storing, reported) = Default::default();
         let counters = Arc::new(Counters::new(&id));
         let reporter = Self { id, counters, host, incarnations, store, storing, reported };
-        let revision = reporter.store.as_ref().map_or(0, |store| store.revision());
-        reporter.reported.lock().findings.revision = revision;
         reporter.show_problems(&mut reporter.reported.lock());
         reporter
     }
@@ -270,7 +266,7 @@ impl Reporter {
         // it seems to change nothing, because this worker may not have read its dismissal yet.
         let before = store.losses();
         let mut after = before.clone();
-        changes.apply(&mut after, self.id.task);
+        changes.apply(&mut after, self.id.task, store.revision());
         if after != before || !changes.raised.is_empty() {
             let stored = store.store(&changes).await;
             stored.map_err(|error| error.context("cannot store a problem about lost data"))?;

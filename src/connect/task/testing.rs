@@ -119,7 +119,7 @@ impl LossStore for Probe {
                 state.failed_stores += 1;
                 return Err(Error::retriable("the store is down"));
             }
-            changes.apply(&mut state.losses, 0);
+            changes.apply(&mut state.losses, 0, 0);
             Ok(())
         })
     }

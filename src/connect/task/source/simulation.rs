@@ -66,7 +66,7 @@ impl LossStore for Shared {
     fn store<'a>(&'a self, changes: &'a LossChanges) -> BoxFuture<'a, Result<()>> {
         Box::pin(async {
             self.step(10, 20).await?;
-            changes.apply(&mut self.0.lock().losses, 0);
+            changes.apply(&mut self.0.lock().losses, 0, 0);
             self.step(10, 20).await
         })
     }
