@@ -57,6 +57,14 @@ impl Loss {
         (!self.is_dismissed).then(|| sentence(&self.message) + &latest.unwrap_or_default())
     }
 
+    /// The [`text`](Self::text), and the command that dismisses it.
+    pub(crate) fn advice(&self, connector: &str, id: &str) -> Option<String> {
+        let is_plain = connector.chars().all(|c| c.is_alphanumeric() || "._-".contains(c));
+        let quoted = format!("'{}'", connector.replace('\'', r"'\''"));
+        let (text, name) = (self.text()?, if is_plain { connector } else { &quoted });
+        Some(format!("{text} To dismiss this, run: ottla connect problems {name} --dismiss {id}"))
+    }
+
     /// Returns whether the store must keep the loss, for the plugin that has a copy.
     pub(crate) const fn dismiss(&mut self) -> bool {
         self.is_dismissed = true;

@@ -12,6 +12,9 @@ use tokio::time::Instant;
 
 use super::{LossChanges, Losses, loss_id};
 
+/// Starts each problem in a trace. The console and the CLI tell problems from errors by it.
+pub(crate) const PROBLEM_PREFIX: &str = "Problem: ";
+
 /// The progress of a sink whose rows become visible in commits.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Commits {

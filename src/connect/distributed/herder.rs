@@ -459,12 +459,14 @@ fn describe(state: &State, name: &str) -> Result<ConnectorInfo> {
         let worker_url = plan.owner(&id).map(|(_, share)| share.url.clone());
         TaskInfo { id, config, status, worker_url }
     });
+    let mut status = statuses.connector_status(name, connector, plan);
+    status.trace = losses::trace(state, name, status.trace.take());
     Ok(ConnectorInfo {
         name: name.to_owned(),
         config: connector.config.clone(),
         revision: connector.revision,
         target: connector.target,
-        status: statuses.connector_status(name, connector, plan),
+        status,
         tasks: tasks.collect(),
         topics: statuses.topics(name).cloned().collect(),
     })

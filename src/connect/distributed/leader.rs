@@ -14,6 +14,7 @@ use super::{
     HerderError,
     codec::Entry,
     configs::{Command, Connector},
+    losses,
     publisher::publish,
     shared::{Shared, backoff},
     state::State,
@@ -81,6 +82,7 @@ impl Manager {
             biased;
             () = self.shared.until(|state| !self.is_current(state)) => {}
             () = self.manage() => {}
+            () = losses::count(&self.shared, &self.name) => {}
         }
         let subject = Subject::Connector(self.name.clone());
         self.shared.state.send_modify(|state| drop(state.reports.remove(&subject)));

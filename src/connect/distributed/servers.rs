@@ -376,9 +376,13 @@ async fn a_loss_stays_until_it_is_dismissed_or_the_offsets_are_reset() {
     // The plugin has returned no offset since.
     assert!(b.offsets(name).await.unwrap().iter().all(|entry| entry.offset == Some(done())));
 
+    assert_eq!(b.connector(name).await.unwrap().status.trace, None);
     b.set_target_state(name, TargetState::Stopped).await.unwrap();
+    let trace = cluster.shows(&b, "Stopped:").await.status.trace.unwrap();
+    assert!(trace.starts_with("Problem: ") && trace.contains("an event"), "{trace}");
     b.reset_offsets(name).await.unwrap();
     assert!(b.losses(name).await.unwrap().is_empty());
+    assert_eq!(b.connector(name).await.unwrap().status.trace, None);
     b.set_target_state(name, TargetState::Started).await.unwrap();
     cluster.has_problems(&b, Running, &format!("|{both}")).await;
     cluster.has_records(4).await;

@@ -21,7 +21,7 @@ use crate::{
 /// The limit of each step of a request.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
-const MAX_TRACE_BYTES: usize = 16 << 10;
+pub(super) const MAX_TRACE_BYTES: usize = 16 << 10;
 
 pub(super) struct Shared {
     pub settings: Settings,

@@ -5,10 +5,7 @@ use std::collections::BTreeMap;
 use indexmap::IndexSet;
 
 use super::metrics::{Counters, Outcome};
-use crate::api::{Commits, LossChanges, LossStore, Losses, Report, TaskId};
-
-/// Starts each problem in a task's trace. The console tells problems from errors by it.
-const PROBLEM_PREFIX: &str = "Problem: ";
+use crate::api::{Commits, LossChanges, LossStore, Losses, PROBLEM_PREFIX, Report, TaskId};
 
 struct Watched {
     report: Report,
@@ -75,8 +72,9 @@ impl Findings {
         self.watched.iter().for_each(|watched| watched.report.offer_dismissals(&losses));
         let own = losses.into_iter().filter(|(_, loss)| loss.task == task.task);
         let shown = own.filter_map(|(id, loss)| {
-            let advice = store.map(|_| dismissal_advice(&task.connector, &id));
-            Some((id, loss.text()? + &advice.unwrap_or_default()))
+            let text =
+                if store.is_some() { loss.advice(&task.connector, &id) } else { loss.text() };
+            Some((id, text?))
         });
         replace_and_log(task, &mut self.losses, shown.collect());
     }
@@ -104,11 +102,4 @@ fn replace_and_log(
     for problem in std::mem::replace(shown, current).into_values() {
         tracing::info!(%task, problem, "the task no longer has a problem");
     }
-}
-
-fn dismissal_advice(connector: &str, id: &str) -> String {
-    let is_plain = connector.chars().all(|c| c.is_alphanumeric() || "._-".contains(c));
-    let quoted = format!("'{}'", connector.replace('\'', r"'\''"));
-    let name = if is_plain { connector } else { &quoted };
-    format!(" To dismiss this, run: ottla connect problems {name} --dismiss {id}")
 }

@@ -379,7 +379,13 @@ def losses_are_reported() -> None:
             expect_true(f"ottla_connect_{series} 1" in scraped, f"{series} is not 1")
 
         path = f"/connectors/{name}/problems"
+        gauge = f"ottla_connect_task_problems{{{labels}}}"
         WORKER.ok("PUT", f"/connectors/{name}/stop")
+        status = f"/connectors/{name}/status"
+        wait_for("the connector's problem", lambda: "Problem: " in WORKER.ok("GET", status)["connector"].get("trace", ""))
+        # This waits until the task has exited.
+        WORKER.ok("PATCH", f"/connectors/{name}/offsets", WORKER.ok("GET", f"/connectors/{name}/offsets"))
+        wait_for("its count", lambda: f"{gauge} 1" in WORKER.ok("GET", "/metrics").splitlines())
         WORKER.ok("PUT", f"/connectors/{name}/resume")
         [problem] = WORKER.ok("GET", path)["problems"]
         advice = f"ottla connect problems {name} --dismiss {problem['id']}"
@@ -387,6 +393,7 @@ def losses_are_reported() -> None:
         statuses = [WORKER.call("DELETE", f"{path}/{problem['id']}").status for _ in range(2)]
         expect(statuses, [204, 404], "dismissing twice")
         wait_for("a clean status", lambda: "trace" not in WORKER.await_state(name)["tasks"][0])
+        wait_for("no count", lambda: f"{gauge} 0" in WORKER.ok("GET", "/metrics").splitlines())
 
 
 def unknown_classes_point_to_kafka_connect() -> None:
