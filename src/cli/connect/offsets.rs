@@ -147,6 +147,15 @@ async fn change(
         }
         // Kafka Connect reports here if the connector keeps further offsets in an external system.
         message = printable(response?["message"].as_str().unwrap_or_default());
+    } else if entries.is_none()
+        // Kafka Connect has no such path.
+        && let Ok(found) = client.get::<Value>(&name.path("/problems")).await
+        && let Some(count @ 1..) = found["problems"].as_array().map(Vec::len)
+    {
+        message += &format!(
+            " The reset also dismisses its {count} problem(s) about lost data, which 'ottla connect \
+             problems' lists."
+        );
     }
     let result = match (execute, &entries) {
         (false, _) => "planned",

@@ -112,7 +112,7 @@ pub(super) async fn list(client: &ConnectClient, out: &mut Out) -> Result<(), Fa
         failed: usize,
         /// Tasks that have not failed, but report an error.
         retrying: usize,
-        /// Tasks that report a problem, whether they run or retry.
+        /// Tasks that report a problem, whether they run or retry. A stopped connector counts as one.
         problems: usize,
         class: Option<&'a str>,
     }
@@ -122,6 +122,7 @@ pub(super) async fn list(client: &ConnectClient, out: &mut Out) -> Result<(), Fa
     for (name, Expanded { status, info }) in &all {
         let tasks = status.as_ref().map_or(&[][..], |status| &status.tasks);
         let count = |test: fn(&State) -> bool| tasks.iter().filter(|it| test(&it.state)).count();
+        let own_problems = status.as_ref().and_then(|it| it.connector.error_and_problems().1);
         rows.push(Row {
             name,
             kind: info["type"].as_str(),
@@ -130,7 +131,8 @@ pub(super) async fn list(client: &ConnectClient, out: &mut Out) -> Result<(), Fa
             running: count(|it| it.state == "RUNNING" && !it.has_error()),
             failed: count(|it| it.state == "FAILED"),
             retrying: count(|it| it.state != "FAILED" && it.has_error()),
-            problems: count(|it| it.error_and_problems().1.is_some()),
+            problems: count(|it| it.error_and_problems().1.is_some())
+                + usize::from(own_problems.is_some()),
             class: info["config"]["connector.class"].as_str(),
         });
     }
