@@ -12,6 +12,7 @@
 //! - A run receives records from a new leader only if that leader has every position that the run has
 //!   read or checked.
 
+mod mark;
 #[cfg(test)]
 pub(crate) mod model;
 
@@ -24,8 +25,8 @@ use std::{
 use futures::future::{BoxFuture, try_join_all};
 use ottla_client::Partition;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 
+pub(crate) use self::mark::Mark;
 use super::{Error, Report, Result};
 
 /// The ranges of offsets that are remembered for a partition. A lower offset gets no epoch.
@@ -48,13 +49,6 @@ const LOST_POSITION: &str = "the log did not lead to the sink's offsets, so the 
 tokio::task_local! {
     /// `SinkTask` and `TaskContext` are released, so neither can gain a private member for this.
     static STARTING: History;
-}
-
-/// Identifies a record that the sink has read. A stored format, in the S3 sink's manifest.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Mark {
-    pub(crate) offset: i64,
-    pub(crate) digest: i64,
 }
 
 /// The next offset to consume, and the leader epoch of the records before it. An offset that a user
@@ -83,6 +77,8 @@ pub(crate) struct EpochEnd {
 }
 
 pub(crate) trait Cluster: Send + Sync {
+    fn id(&self) -> Option<Arc<str>>;
+
     /// Finds where each position's epoch ends, or the current one for a position without any. It
     /// omits a partition that does not exist, or whose broker has no epochs.
     fn epoch_ends<'a>(
@@ -108,7 +104,7 @@ struct Known {
     ranges: BTreeMap<i64, (i64, i32)>,
     /// A leader epoch in which the log had all of `ranges`.
     checked_in: Option<i32>,
-    /// The latest records that the run has read, in order.
+    /// The latest records that the run has read, in order. These marks are not sealed.
     read: VecDeque<Mark>,
     /// The marks of the positions that the run has checked.
     checked: BTreeSet<Mark>,
@@ -133,10 +129,10 @@ impl Known {
         Some(Position { epoch: Some(*epoch), ..(*end).into() })
     }
 
-    fn mark_below(&self, offset: i64) -> Option<Mark> {
+    fn mark_below(&self, offset: i64, cluster_id: Option<&str>) -> Option<Mark> {
         let read = self.read.range(..self.read.partition_point(|mark| mark.offset < offset));
         let checked = self.checked.iter().rfind(|mark| mark.offset < offset);
-        read.last().max(checked).copied()
+        read.last().map(|mark| mark.sealed(cluster_id)).max(checked.copied())
     }
 }
 
@@ -167,13 +163,14 @@ impl History {
 
     /// What a sink stores for `offset`.
     pub(crate) fn position(&self, partition: &Partition, offset: i64) -> Position {
+        let cluster_id = self.cluster.as_ref().and_then(|cluster| cluster.id());
         let known = self.known.lock();
         let Some(known) = known.get(partition) else { return offset.into() };
         let range = known.ranges.range(offset..).find(|(_, (start, _))| *start < offset);
         Position {
             offset,
             epoch: range.map(|(_, (_, epoch))| *epoch),
-            mark: known.mark_below(offset),
+            mark: known.mark_below(offset, cluster_id.as_deref()),
         }
     }
 

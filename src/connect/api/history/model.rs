@@ -64,6 +64,10 @@ impl Log {
 }
 
 impl Cluster for Log {
+    fn id(&self) -> Option<Arc<str>> {
+        None
+    }
+
     fn epoch_ends<'a>(
         &'a self,
         positions: &'a Positions,

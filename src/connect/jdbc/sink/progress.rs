@@ -41,7 +41,7 @@ const COLUMNS: &str = "(id bigint PRIMARY KEY, connector text NOT NULL, topic te
 const MYSQL_COLUMNS: &str = "(id bigint PRIMARY KEY, connector text NOT NULL, topic text NOT NULL, \
     topic_id text NOT NULL, `partition` integer NOT NULL, group_offset bigint NOT NULL, \
     next_offset bigint NOT NULL) ENGINE = InnoDB CHARSET = utf8mb4 COLLATE = utf8mb4_bin";
-/// An epoch's row has `leader_epoch:EPOCH`, followed by `:OFFSET:TIMESTAMP` for a mark.
+/// An epoch's row has `leader_epoch:EPOCH`, followed by `:OFFSET:DIGEST` for a mark.
 const EPOCH: &str = "leader_epoch:";
 /// The pause before another attempt to create the table.
 const RETRY_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 60 });

@@ -1,6 +1,7 @@
 //! Problems and counts reach the status and the metrics, and untrusted task keys are checked.
 
 use super::*;
+use crate::api::Mark;
 
 impl Fixture {
     async fn trace(&self, expected: Option<&str>) {
@@ -134,11 +135,17 @@ async fn only_another_record_at_its_offset_contradicts_a_mark() {
     let (partition, records) = (Partition::new(it.name.as_str(), 0), it.records("").await);
     let deleted = it.client.delete_records(&[(partition.clone(), 1)].into()).await;
     assert!(deleted.values().all(Result::is_ok), "{deleted:?}");
-    for (index, shift_ms, expected) in
-        [(0, 1, false), (1, 0, false), (1, 1, true), (2, 0, false), (2, 1, true)]
-    {
+    for (index, shift_ms, value, expected) in [
+        (0, 1, "a", false),
+        (1, 0, "b", false),
+        (1, 1, "b", true),
+        (1, 0, "x", true),
+        (2, 0, "c", false),
+        (2, 1, "c", true),
+    ] {
         let ConsumedRecord { offset, timestamp_ms, .. } = records[index];
-        let mark = crate::api::Mark { offset, digest: timestamp_ms + shift_ms };
+        let mark = Mark::new(offset, timestamp_ms + shift_ms, [None, Some(value.as_bytes())]);
+        let mark = mark.sealed(it.client.view().cluster_id.as_deref());
         assert_eq!(sink::contradicts(&it.client, &partition, mark).await, Ok(expected), "{mark:?}");
     }
 }

@@ -33,6 +33,10 @@ pub(super) struct RunCluster {
 }
 
 impl Cluster for RunCluster {
+    fn id(&self) -> Option<Arc<str>> {
+        self.client.view().cluster_id.clone()
+    }
+
     fn epoch_ends<'a>(&'a self, positions: &'a Positions) -> BoxFuture<'a, Result<Ends>> {
         Box::pin(async move {
             let client = &self.client;
@@ -70,7 +74,10 @@ pub(in crate::task) async fn contradicts(
     };
     let records = batch.raw_records().map_err(|error| Error::fatal(error).context(action))?;
     let record = records.iter().find(|record| record.offset.0 == mark.offset);
-    Ok(record.is_some_and(|record| record.timestamp_ms != mark.digest))
+    let found = record.map(|it| {
+        Mark::new(mark.offset, it.timestamp_ms, [it.key.as_deref(), it.value.as_deref()])
+    });
+    Ok(found.is_some_and(|it| it.sealed(client.view().cluster_id.as_deref()) != mark))
 }
 
 /// The first batch that ends at `offset` or later, unless the log starts after that offset.

@@ -436,10 +436,10 @@ impl Runner {
         consumed: ConsumedRecord,
     ) -> Result<()> {
         let origin = Origin { partition: partition.clone(), offset: consumed.offset };
-        let bytes = consumed.key.iter().chain(&consumed.value).map(|it| it.len()).sum::<usize>();
+        let parts = [consumed.key.as_deref(), consumed.value.as_deref()];
+        let bytes = parts.into_iter().flatten().map(<[u8]>::len).sum::<usize>();
         let next = consumed.offset + 1;
-        self.history
-            .note(partition, Mark { offset: consumed.offset, digest: consumed.timestamp_ms });
+        self.history.note(partition, Mark::new(consumed.offset, consumed.timestamp_ms, parts));
         match self.pipeline.incoming(partition, &consumed).await {
             Ok(Some(record)) => {
                 if self.dead_letters.is_some() {
