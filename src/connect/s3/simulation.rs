@@ -188,7 +188,8 @@ async fn attempt(world: &Arc<World>, clock: Arc<dyn Clock>, bug: Option<PlantedB
         if bug == Some(PlantedBug::IgnoreRewrite) { History::default() } else { history.clone() };
     let mut task = Task::new(Settings::new(&config).unwrap(), bucket, clock, offered);
     let mut group = world.committed.lock().clone();
-    group.extend(history.check(&group).await?);
+    let rewound = history.check_group(group.clone()).await?;
+    group.extend(rewound);
     let partitions = (0..PARTITIONS).map(|index| Partition::new("t", index));
     let assigned: Vec<_> = (partitions.filter(|_| !world.is_fault(4)))
         .map(|partition| (partition.clone(), group.get(&partition).map(|it| it.offset)))

@@ -1,13 +1,15 @@
 //! Reads, alters and resets the offsets of a connector, for the REST API (KIP-875).
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use ottla_client::{Client, ClientError, Committed, Partition, WireError, group_offsets};
 use serde_json::{Value as Json, json};
+use tokio::time::timeout;
 
 use super::{
     OffsetEntry, Runtime, admin_client, guarded, init_producer, keys,
     overrides::ConsumerSettings,
+    sink::add_epochs,
     source::{offsets::OffsetStore, output::Writer},
 };
 use crate::{
@@ -17,6 +19,9 @@ use crate::{
     },
     topic_log::{self, client_error},
 };
+
+/// How long a change of a sink's offsets waits for the partitions' leaders.
+const EPOCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 type SourceChanges = BTreeMap<SourcePartition, Option<SourceOffset>>;
 type SinkChanges = BTreeMap<Partition, Option<i64>>;
@@ -202,7 +207,14 @@ async fn alter_sink(client: &Client, group: &str, changes: SinkChanges) -> Resul
             None => removals.push(partition),
         }
     }
-    client.commit(group, &commits).await.map_err(|error| group_error(group, &error))?;
+    // If this fails, the next task adds the epochs.
+    let mut dated = commits.clone();
+    drop(timeout(EPOCH_TIMEOUT, add_epochs(client, &mut dated)).await);
+    let mut result = client.commit(group, &dated).await;
+    if result.as_ref().is_err_and(|it| it.wire() == Some(WireError::OffsetMetadataTooLarge)) {
+        result = client.commit(group, &commits).await;
+    }
+    result.map_err(|error| group_error(group, &error))?;
     if removals.is_empty() {
         return Ok(());
     }

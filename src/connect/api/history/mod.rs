@@ -9,6 +9,8 @@
 //!   below that offset only if the log has lost the record.
 //! - A position's mark is of a record below its offset. Compaction and retention remove records, but
 //!   never put another at the same offset, so only a rewrite contradicts a mark.
+//! - A sink skips records only between its group's offset, which is restored with the log, and its own.
+//!   Unless a mark confirms the last of them, the run reports that it cannot verify them.
 //! - A run receives records from a new leader only if that leader has every position that the run has
 //!   read or checked.
 
@@ -22,7 +24,7 @@ use std::{
     sync::Arc,
 };
 
-use futures::future::{BoxFuture, try_join_all};
+use futures::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 use ottla_client::Partition;
 use parking_lot::Mutex;
 
@@ -45,6 +47,13 @@ const REWRITTEN: &str = "the log was rewritten, as by a restore or an unclean el
 const LOST_POSITION: &str = "the log did not lead to the sink's offsets, so the sink lacks any new \
     records below them. Stop the connector, and set the first offsets that it has not stored with \
     'ottla connect offsets'";
+const UNVERIFIED: &str = "the sink's destination already has the listed offsets, but the sink cannot \
+    verify that they still have the same records. That is harmless after a crash or an upgrade, and a \
+    restart of the task clears it. After a restore, the sink skips new records: stop the connector, and \
+    set the first offsets that it has not stored with 'ottla connect offsets'";
+const RESET: &str = "the group's offsets were beyond the end of the log, as after a restore, so \
+    auto.offset.reset has moved the sink. If it lacks records, stop the connector, and set its offsets \
+    with 'ottla connect offsets'. A restart of the task clears this";
 
 tokio::task_local! {
     /// `SinkTask` and `TaskContext` are released, so neither can gain a private member for this.
@@ -86,12 +95,13 @@ pub(crate) trait Cluster: Send + Sync {
         positions: &'a Positions,
     ) -> BoxFuture<'a, Result<BTreeMap<Partition, EpochEnd>>>;
 
-    /// Whether the log has another record at the mark's offset. It may have none.
-    fn contradicts<'a>(
+    /// Whether the log has the mark's record, or starts after it and so has none that the sink could
+    /// skip. `None` if compaction has removed the record.
+    fn confirms<'a>(
         &'a self,
         partition: &'a Partition,
         mark: Mark,
-    ) -> BoxFuture<'a, Result<bool>>;
+    ) -> BoxFuture<'a, Result<Option<bool>>>;
 
     /// Returns once the losses that the run has reported are durable.
     fn store_losses(&self) -> BoxFuture<'_, Result<()>>;
@@ -108,6 +118,8 @@ struct Known {
     read: VecDeque<Mark>,
     /// The marks of the positions that the run has checked.
     checked: BTreeSet<Mark>,
+    /// The group's position when the run opened the partition.
+    group: Option<Position>,
 }
 
 impl Known {
@@ -174,19 +186,49 @@ impl History {
         }
     }
 
+    /// Like [`Self::check`], for the group's positions. It precedes the check of the sink's own.
+    pub(crate) async fn check_group(&self, mut group: Positions) -> Result<Positions> {
+        for (partition, position) in &group {
+            self.known.lock().entry(partition.clone()).or_default().group = Some(*position);
+        }
+        group.retain(|_, position| position.epoch.is_some());
+        self.check(&group).await
+    }
+
+    fn group(&self, partition: &Partition) -> Position {
+        self.known.lock().get(partition).and_then(|known| known.group).unwrap_or_else(|| 0.into())
+    }
+
     /// Returns where the log was rewritten, for each stored position that it no longer has. The sink
     /// must replace those positions, and so store the records from there on. It fails if the log has
     /// lost records, and does not show which.
     pub(crate) async fn check(&self, stored: &Positions) -> Result<Positions> {
         let Some(cluster) = &self.cluster else { return Ok(Positions::new()) };
+        // Epochs rise with offsets, so the group's is valid for any offset up to its own.
+        let with_epoch = |(partition, own): (&Partition, &Position)| {
+            let group = self.group(partition);
+            let epoch = own.epoch.or(group.epoch.filter(|_| own.offset <= group.offset));
+            (partition.clone(), Position { epoch, ..*own })
+        };
+        let stored = &Positions::from_iter(stored.iter().map(with_epoch));
         let ends = cluster.epoch_ends(stored).await?;
         let survivor = |(partition, stored): (&Partition, &Position)| {
             let valid = ends.get(partition).map_or(Some(*stored), |end| surviving(*stored, end));
             Some((partition.clone(), valid?))
         };
         let mut valid: Positions = stored.iter().filter_map(survivor).collect();
-        for partition in self.contradicted(&**cluster, &valid).await? {
-            valid.remove(&partition);
+        let checks = Vec::from_iter(valid.iter().map(|it| self.confirms(it.0, it.1.mark)));
+        let results: Vec<_> = stream::iter(checks).buffered(CONCURRENT_MARKS).try_collect().await?;
+        let mut unverified = Vec::new();
+        for ((partition, own), is_same) in valid.clone().into_iter().zip(results) {
+            let skipped = self.group(&partition).offset..own.offset;
+            let is_last = own.mark.is_some_and(|mark| mark.offset == own.offset - 1);
+            let is_rewound = own.offset < stored[&partition].offset;
+            if is_same == Some(false) {
+                valid.remove(&partition);
+            } else if !(skipped.is_empty() || is_rewound || is_last && is_same == Some(true)) {
+                unverified.push((partition, skipped));
+            }
         }
         let lost = Vec::from_iter(stored.iter().filter(|it| !valid.contains_key(it.0)));
         if !lost.is_empty() {
@@ -204,6 +246,10 @@ impl History {
                 known.add(valid.offset - 1, valid.offset, epoch);
             }
         }
+        // This also happens without a loss, so it does not outlast the run.
+        for (key, problem) in self.describe("unverified", UNVERIFIED, unverified) {
+            self.report.set_problem(&key, problem);
+        }
         valid.retain(|partition, valid| valid.offset < stored[partition].offset);
         if !valid.is_empty() {
             let ranges = valid.iter().map(|(it, to)| (it.clone(), to.offset..stored[it].offset));
@@ -214,25 +260,12 @@ impl History {
         Ok(valid)
     }
 
-    /// The partitions whose log has another record than the position's mark.
-    async fn contradicted(
-        &self,
-        cluster: &dyn Cluster,
-        positions: &Positions,
-    ) -> Result<Vec<Partition>> {
-        let unchecked = Vec::from_iter(positions.iter().filter_map(|(partition, position)| {
-            let (mark, known) = (position.mark?, self.known.lock());
-            let is_checked = known.get(partition).is_some_and(|it| it.checked.contains(&mark));
-            (!is_checked).then_some((partition, mark))
-        }));
-        let mut contradicted = Vec::new();
-        for marks in unchecked.chunks(CONCURRENT_MARKS) {
-            let checks = Vec::from_iter(marks.iter().map(|it| cluster.contradicts(it.0, it.1)));
-            let results = marks.iter().zip(try_join_all(checks).await?);
-            contradicted
-                .extend(results.filter(|it| it.1).map(|((partition, _), _)| (*partition).clone()));
-        }
-        Ok(contradicted)
+    /// See [`Cluster::confirms`]. A run checks each mark once.
+    async fn confirms(&self, partition: &Partition, mark: Option<Mark>) -> Result<Option<bool>> {
+        let Some((cluster, mark)) = self.cluster.as_ref().zip(mark) else { return Ok(None) };
+        let is_checked =
+            self.known.lock().get(partition).is_some_and(|it| it.checked.contains(&mark));
+        if is_checked { Ok(Some(true)) } else { cluster.confirms(partition, mark).await }
     }
 
     /// Reports ranges of offsets that the sink has lost or skipped.
@@ -242,10 +275,18 @@ impl History {
         text: &str,
         ranges: Vec<(Partition, Range<i64>)>,
     ) {
-        let describe = |(partition, range): (Partition, Range<i64>)| {
-            (partition, format!("offsets {} to {}", range.start, range.end - 1))
-        };
-        self.report_partitions(kind, text, ranges.into_iter().map(describe).collect());
+        for (key, problem) in self.describe(kind, text, ranges) {
+            self.report.set_past_problem(&key, problem);
+        }
+    }
+
+    /// Reports that the log ends before the group's offset. A user may have set that offset.
+    pub(crate) fn report_reset(&self, partition: &Partition, offset: i64) {
+        for (key, problem) in
+            self.describe("reset", RESET, vec![(partition.clone(), offset..offset)])
+        {
+            self.report.set_problem(&key, problem);
+        }
     }
 
     /// Reports offsets that the log does not lead to, and returns the error for the task. The problem
@@ -257,25 +298,35 @@ impl History {
              rolled back, or the offset is beyond its end; stop the connector, and set the first offset \
              that it has not stored with 'ottla connect offsets'"
         ));
-        let offsets =
-            offsets.into_iter().map(|(partition, it)| (partition, format!("offset {it}")));
-        self.report_partitions("position", LOST_POSITION, offsets.collect());
+        let offsets = offsets.into_iter().map(|(partition, it)| (partition, it..it));
+        self.report_ranges("position", LOST_POSITION, offsets.collect());
         error
     }
 
+    /// Logs the ranges, and returns the problems that list them. An empty range stands for its start.
     /// A problem's key names its first partition, so that tasks do not replace each other's lists.
-    fn report_partitions(&self, kind: &str, text: &str, mut details: Vec<(Partition, String)>) {
-        details.sort_by(|a, b| a.0.cmp(&b.0));
-        for (partition, detail) in &details {
-            tracing::warn!(task = self.task, %partition, kind, detail, "the sink has lost data");
-        }
-        let topics = details.chunk_by(|a, b| a.0.topic == b.0.topic);
-        for listed in topics.flat_map(|topic| topic.chunks(MAX_LISTED)) {
-            let list = listed.iter().map(|(it, detail)| format!("{} ({detail})", it.partition));
-            let (first, list) = (&listed[0].0, Vec::from_iter(list).join(", "));
+    fn describe(
+        &self,
+        kind: &str,
+        text: &str,
+        mut ranges: Vec<(Partition, Range<i64>)>,
+    ) -> Vec<(String, String)> {
+        ranges.sort_by(|a, b| a.0.cmp(&b.0));
+        let item = |(partition, range): &(Partition, Range<i64>)| {
+            let detail = match range.is_empty() {
+                true => format!("offset {}", range.start),
+                false => format!("offsets {} to {}", range.start, range.end - 1),
+            };
+            tracing::warn!(task = self.task, %partition, kind, detail, "the sink may have lost data");
+            format!("{} ({detail})", partition.partition)
+        };
+        let problem = |listed: &[(Partition, Range<i64>)]| {
+            let (first, list) = (&listed[0].0, Vec::from_iter(listed.iter().map(item)).join(", "));
             let problem = format!("in topic '{}', {text}. Partitions: {list}", first.topic);
-            self.report.set_past_problem(&format!("{kind} {first}"), problem);
-        }
+            (format!("{kind} {first}"), problem)
+        };
+        let topics = ranges.chunk_by(|a, b| a.0.topic == b.0.topic);
+        topics.flat_map(|topic| topic.chunks(MAX_LISTED)).map(problem).collect()
     }
 
     /// Receives each record after [`Self::read`], and before the sink does.
@@ -309,11 +360,13 @@ impl History {
             && let Some(cluster) = &self.cluster
             && let Some(end) =
                 cluster.epoch_ends(&[(partition.clone(), furthest)].into()).await?.get(partition)
-            && surviving(furthest, end)
+            && let valid = surviving(furthest, end)
                 .ok_or_else(|| self.report_lost(vec![(partition.clone(), furthest.offset)]))?
-                .offset
-                < furthest.offset
+            && valid.offset < furthest.offset
         {
+            // The next run finds nothing if no stored offset has passed the rewrite.
+            let lost = (partition.clone(), valid.offset..furthest.offset);
+            self.report_ranges("rewritten", REWRITTEN, vec![lost]);
             return Err(Error::retriable(format!(
                 "the log of {partition} was rewritten below offset {}, so the task restarts",
                 furthest.offset
@@ -372,6 +425,7 @@ mod tests {
             (at(21, None), None),
         ] {
             let history = log.history();
+            history.check_group(at(20, None)).await.unwrap();
             assert_eq!(history.check(&stored).await.ok(), rewound, "{stored:?}");
             let is_reported = !history.report.problems().is_empty();
             assert_eq!(is_reported, rewound.is_none_or(|it| !it.is_empty()));
@@ -437,5 +491,48 @@ mod tests {
         log.read(&history, &partition, 0..2).await.unwrap();
         log.rewrite(9);
         assert!(matches!(log.read(&history, &partition, 2..4).await, Err(Error::Retriable(_))));
+        assert!(history.report.problems()["rewritten t-0"].ends_with("0 (offsets 9 to 9)"));
+    }
+
+    #[tokio::test]
+    async fn an_offset_without_an_epoch_takes_that_of_a_group_that_has_reached_it() {
+        let log = Log::new(20);
+        log.rewrite(5);
+        for (group, own, rewound) in [
+            (at(10, Some(0)), 10, at(5, Some(0))),
+            (at(10, Some(0)), 8, at(5, Some(0))),
+            (at(10, Some(1)), 10, Positions::new()),
+            (at(3, Some(0)), 10, Positions::new()),
+        ] {
+            let history = log.history();
+            history.check_group(group).await.unwrap();
+            assert_eq!(history.check(&at(own, None)).await, Ok(rewound));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_run_reports_the_offsets_that_it_skips_without_proof() {
+        let (log, partition) = (Log::new(20), Partition::new("t", 0));
+        log.compact(11);
+        for (group, own, mark, expected) in [
+            (Some(5), 10, Some(9), None),
+            (Some(10), 10, None, None),
+            (Some(12), 12, Some(11), None),
+            (None, 0, None, None),
+            (Some(5), 10, None, Some("5 to 9")),
+            (Some(5), 10, Some(4), Some("5 to 9")),
+            (Some(5), 12, Some(11), Some("5 to 11")),
+            (None, 10, None, Some("0 to 9")),
+        ] {
+            let history = log.history();
+            history.check_group(group.map(|it| at(it, Some(0))).unwrap_or_default()).await.unwrap();
+            let own = Position { mark: mark.map(|it| log.mark(it)), ..own.into() };
+            let stored = Positions::from([(partition.clone(), own)]);
+            assert_eq!(history.check(&stored).await, Ok(Positions::new()));
+            let problem = history.report.current_problems().remove("unverified t-0");
+            let list = problem.map(|it| it.split_once("Partitions: ").unwrap().1.to_owned());
+            assert_eq!(list, expected.map(|it| format!("0 (offsets {it})")), "{group:?} {own:?}");
+            assert!(history.report.take_loss_changes().raised.is_empty());
+        }
     }
 }

@@ -9,11 +9,13 @@ pub(crate) struct Log {
     starts: Arc<Mutex<Vec<i64>>>,
     /// Where each rewrite or restore has started.
     replaced: Arc<Mutex<Vec<i64>>>,
+    compacted: Arc<Mutex<BTreeSet<i64>>>,
 }
 
 impl Log {
     pub(crate) fn new(end: i64) -> Self {
-        Self { end, starts: Arc::new(vec![0].into()), replaced: Arc::default() }
+        let (replaced, compacted) = Default::default();
+        Self { end, starts: Arc::new(vec![0].into()), replaced, compacted }
     }
 
     /// The history of a new run.
@@ -34,7 +36,12 @@ impl Log {
         self.replaced.lock().push(offset);
     }
 
-    fn mark(&self, offset: i64) -> Mark {
+    /// Removes a record, as far as a mark can tell.
+    pub(super) fn compact(&self, offset: i64) {
+        self.compacted.lock().insert(offset);
+    }
+
+    pub(super) fn mark(&self, offset: i64) -> Mark {
         let count = self.replaced.lock().iter().filter(|start| **start <= offset).count();
         Mark { offset, digest: count as i64 }
     }
@@ -82,8 +89,9 @@ impl Cluster for Log {
         Box::pin(std::future::ready(Ok(ends.collect())))
     }
 
-    fn contradicts<'a>(&'a self, _: &'a Partition, mark: Mark) -> BoxFuture<'a, Result<bool>> {
-        Box::pin(std::future::ready(Ok(self.mark(mark.offset) != mark)))
+    fn confirms<'a>(&'a self, _: &'a Partition, mark: Mark) -> BoxFuture<'a, Result<Option<bool>>> {
+        let exists = !self.compacted.lock().contains(&mark.offset);
+        Box::pin(std::future::ready(Ok(exists.then(|| self.mark(mark.offset) == mark))))
     }
 
     fn store_losses(&self) -> BoxFuture<'_, Result<()>> {

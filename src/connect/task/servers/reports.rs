@@ -1,5 +1,7 @@
 //! Problems and counts reach the status and the metrics, and untrusted task keys are checked.
 
+use ottla_client::Committed;
+
 use super::*;
 use crate::api::Mark;
 
@@ -51,7 +53,7 @@ async fn a_sink_reports_records_that_were_deleted_before_it_read_them() {
         let it = Fixture::sink("", "a b c d").await;
         let partition = Partition::new(it.name.as_str(), 0);
         let group = format!("connect-{}", it.name);
-        let committed = [(partition.clone(), ottla_client::Committed::at(1))].into();
+        let committed = [(partition.clone(), Committed::at(1))].into();
         it.client.commit(&group, &committed).await.unwrap();
         let deleted = it.client.delete_records(&[(partition, start)].into()).await;
         assert!(deleted.values().all(Result::is_ok), "{deleted:?}");
@@ -146,6 +148,41 @@ async fn only_another_record_at_its_offset_contradicts_a_mark() {
         let ConsumedRecord { offset, timestamp_ms, .. } = records[index];
         let mark = Mark::new(offset, timestamp_ms + shift_ms, [None, Some(value.as_bytes())]);
         let mark = mark.sealed(it.client.view().cluster_id.as_deref());
-        assert_eq!(sink::contradicts(&it.client, &partition, mark).await, Ok(expected), "{mark:?}");
+        assert_eq!(
+            sink::confirms(&it.client, &partition, mark).await,
+            Ok(Some(!expected)),
+            "{mark:?}"
+        );
     }
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster"]
+async fn an_offset_gets_its_epoch_when_it_is_set_or_first_seen_unless_the_log_is_shorter() {
+    let it = Fixture::sink("", "a b").await;
+    let (partition, group) = (Partition::new(it.name.as_str(), 0), format!("connect-{}", it.name));
+    let has_epoch = async || {
+        let committed = it.client.committed(&group, None).await.unwrap();
+        committed[&partition].leader_epoch >= 0 && !committed[&partition].metadata.is_empty()
+    };
+    let named = json!({"kafka_topic": it.name, "kafka_partition": 0});
+    it.alter(named.clone(), json!({"kafka_offset": 2})).await.unwrap();
+    assert!(has_epoch().await);
+
+    // As release 0.4.0 commits. No record follows.
+    it.client.commit(&group, &[(partition.clone(), Committed::at(2))].into()).await.unwrap();
+    let task = it.start(0);
+    it.until(|state| state.owned.contains_key(&0)).await;
+    task.stop(TIMEOUT).await;
+    assert_eq!((has_epoch().await, it.offsets().await), (true, vec![2]));
+    assert!(it.probe.state.lock().statuses.iter().all(|(_, trace)| trace.is_none()));
+
+    it.alter(named, json!({"kafka_offset": 3})).await.unwrap();
+    assert!(!has_epoch().await);
+    let _task = it.start_stored();
+    let is_shown =
+        |trace: &str| trace.contains("beyond the end") && trace.ends_with("0 (offset 3)");
+    it.until(|state| state.statuses.iter().any(|it| it.1.as_deref().is_some_and(is_shown))).await;
+    it.until(|state| state.stored.len() == 2).await;
+    assert!(it.probe.state.lock().losses.is_empty());
 }

@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use futures::future::BoxFuture;
 use ottla_client::{
-    Client, ClientError, ConsumerConfig, Lane, Partition, RawBatch, Target, WireError, batches,
-    fetch, retrying,
+    Client, ClientError, Committed, ConsumerConfig, Lane, Partition, RawBatch, Target, WireError,
+    batches, fetch, retrying,
 };
 use ottla_core::base::TopicId;
 use ottla_core::protocol::{
@@ -16,6 +16,7 @@ use ottla_core::protocol::{
     },
 };
 
+use super::stamp::Stamp;
 use crate::{
     api::{Cluster, EpochEnd, Error, Mark, Position, Positions, Result},
     task::supervisor::Run,
@@ -38,21 +39,15 @@ impl Cluster for RunCluster {
     }
 
     fn epoch_ends<'a>(&'a self, positions: &'a Positions) -> BoxFuture<'a, Result<Ends>> {
-        Box::pin(async move {
-            let client = &self.client;
-            match retrying!(client, client.deadline(), request_ends(client, positions)) {
-                Err(ClientError::UnsupportedVersion { .. }) => Ok(Ends::new()),
-                ends => ends.map_err(|it| client_error(&it).context("cannot check leader epochs")),
-            }
-        })
+        Box::pin(epoch_ends(&self.client, positions))
     }
 
-    fn contradicts<'a>(
+    fn confirms<'a>(
         &'a self,
-        partition: &'a Partition,
+        at: &'a Partition,
         mark: Mark,
-    ) -> BoxFuture<'a, Result<bool>> {
-        Box::pin(contradicts(&self.client, partition, mark))
+    ) -> BoxFuture<'a, Result<Option<bool>>> {
+        Box::pin(confirms(&self.client, at, mark))
     }
 
     fn store_losses(&self) -> BoxFuture<'_, Result<()>> {
@@ -60,27 +55,62 @@ impl Cluster for RunCluster {
     }
 }
 
-/// See [`Cluster::contradicts`].
-pub(in crate::task) async fn contradicts(
+async fn epoch_ends(client: &Client, positions: &Positions) -> Result<Ends> {
+    match retrying!(client, client.deadline(), request_ends(client, positions)) {
+        Err(ClientError::UnsupportedVersion { .. }) => Ok(Ends::new()),
+        ends => ends.map_err(|it| client_error(&it).context("cannot check leader epochs")),
+    }
+}
+
+/// Gives a stamp and the current leader epoch to each of a group's offsets that lacks one, if the log
+/// has reached it. Returns those partitions. Only a stamp shows that an epoch is one of this topic.
+pub(in crate::task) async fn add_epochs(
+    client: &Client,
+    offsets: &mut BTreeMap<Partition, Committed>,
+) -> Result<Vec<Partition>> {
+    let view = client.view();
+    let stamp = |partition: &Partition| {
+        Some(Stamp::new(view.cluster_id.as_deref(), view.topic(&partition.topic)?.id)?.metadata())
+    };
+    let mut unknown = Positions::new();
+    for (partition, it) in offsets.iter_mut() {
+        if it.leader_epoch < 0 || stamp(partition).as_ref() != Some(&it.metadata) {
+            *it = Committed::at(it.offset);
+            unknown.insert(partition.clone(), it.offset.into());
+        }
+    }
+    let add = |(partition, EpochEnd { leader_epoch, end }): (Partition, EpochEnd)| {
+        let it = offsets.get_mut(&partition)?;
+        end.filter(|end| end.offset >= it.offset)?;
+        (it.leader_epoch, it.metadata) = (leader_epoch, stamp(&partition)?);
+        Some(partition)
+    };
+    Ok(epoch_ends(client, &unknown).await?.into_iter().filter_map(add).collect())
+}
+
+/// See [`Cluster::confirms`].
+pub(in crate::task) async fn confirms(
     client: &Client,
     partition: &Partition,
     mark: Mark,
-) -> Result<bool> {
+) -> Result<Option<bool>> {
     let action = format!("cannot check the record at offset {} of {partition}", mark.offset);
     let batch = retrying!(client, client.deadline(), batch_from(client, partition, mark.offset));
-    let batch = batch.map_err(|error| client_error(&error).context(&action))?;
-    let Some(batch) = batch.filter(|it| it.base_offset <= mark.offset) else {
-        return Ok(false);
+    let records = match batch {
+        Ok(Some(batch)) if batch.base_offset <= mark.offset => batch.raw_records(),
+        Ok(_) => return Ok(None),
+        Err(error) if error.wire() == Some(WireError::OffsetOutOfRange) => return Ok(Some(true)),
+        Err(error) => return Err(client_error(&error).context(action)),
     };
-    let records = batch.raw_records().map_err(|error| Error::fatal(error).context(action))?;
-    let record = records.iter().find(|record| record.offset.0 == mark.offset);
-    let found = record.map(|it| {
-        Mark::new(mark.offset, it.timestamp_ms, [it.key.as_deref(), it.value.as_deref()])
-    });
-    Ok(found.is_some_and(|it| it.sealed(client.view().cluster_id.as_deref()) != mark))
+    let records = records.map_err(|error| Error::fatal(error).context(action))?;
+    Ok(records.iter().find(|record| record.offset.0 == mark.offset).map(|it| {
+        let found =
+            Mark::new(mark.offset, it.timestamp_ms, [it.key.as_deref(), it.value.as_deref()]);
+        found.sealed(client.view().cluster_id.as_deref()) == mark
+    }))
 }
 
-/// The first batch that ends at `offset` or later, unless the log starts after that offset.
+/// The first batch that ends at `offset` or later.
 async fn batch_from(
     client: &Client,
     partition: &Partition,
@@ -102,7 +132,6 @@ async fn batch_from(
         }
         for data in response.responses.into_iter().flat_map(|topic| topic.partitions) {
             match data.error_code.err() {
-                Some(WireError::OffsetOutOfRange) => return Ok(None),
                 Some(error) => return refused(error),
                 // A new leader does not know yet that the record is committed.
                 None if data.high_watermark <= offset => {

@@ -31,8 +31,7 @@ use ottla_core::base::TopicId;
 use tokio::{sync::mpsc, time::Instant};
 
 #[cfg(test)]
-pub(super) use self::epochs::contradicts;
-pub(super) use self::incarnations::Incarnations;
+pub(super) use self::epochs::confirms;
 use self::{
     dead_letters::DeadLetters,
     epochs::RunCluster,
@@ -41,6 +40,7 @@ use self::{
     progress::Progress,
     stamp::Stamp,
 };
+pub(super) use self::{epochs::add_epochs, incarnations::Incarnations};
 use super::{
     overrides::ConsumerSettings,
     pipeline::{Failure, Pipeline, Stage},
@@ -239,7 +239,14 @@ impl Runner {
         refresh_topics(&self.client, partitions.iter()).await?;
         partitions.iter().try_for_each(|partition| self.check_identity(&partition.topic))?;
         let stale = self.remove_stale(&mut committed);
-        let rewound = self.rewind_committed(&mut committed).await?;
+        let dated = add_epochs(&self.client, &mut committed).await?;
+        let position = |(partition, it): (&Partition, &Committed)| {
+            let epoch = (it.leader_epoch >= 0).then_some(it.leader_epoch);
+            (partition.clone(), Position { epoch, ..it.offset.into() })
+        };
+        let group = committed.iter().map(position).collect();
+        let rewound = self.history.check_group(group).await?;
+        committed.extend(rewound.iter().map(|(it, to)| (it.clone(), Committed::at(to.offset))));
         let with_offset = |partition| {
             let offset = committed.get(&partition).map(|committed| committed.offset);
             (partition, offset)
@@ -264,7 +271,7 @@ impl Runner {
             let is_new = is_stale
                 || committed.is_none()
                     && self.run.reporter.incarnations.lock().is_recreated(&partition.topic);
-            let is_rewound = rewound.contains(&partition);
+            let is_rewound = rewound.contains_key(&partition);
             let default =
                 if is_new { 0 } else { committed.filter(|_| is_rewound).unwrap_or(assigned) };
             let own = seeks.get(&partition).copied().filter(|it| *it >= 0);
@@ -274,7 +281,9 @@ impl Runner {
             // skip the records in between. A stale offset must be replaced, even by the same number.
             let is_repeatable =
                 !is_stale && self.settings.consumer.reset != Some(OffsetSpec::Latest);
-            let committed = committed.or(is_repeatable.then_some(assigned)).filter(|_| !is_rewound);
+            // An offset that has gained an epoch is committed again, because no record may follow.
+            let is_current = !is_rewound && dated.binary_search(&partition).is_err();
+            let committed = committed.or(is_repeatable.then_some(assigned)).filter(|_| is_current);
             self.progress.assign(partition, start, committed, own.is_some());
         }
         Ok(())
@@ -293,23 +302,6 @@ impl Runner {
             self.show_recreation(&partition.topic);
         }
         stale
-    }
-
-    /// Lowers the offsets below which the log was rewritten, and returns their partitions. Only a
-    /// stamp shows that an offset's epoch is one of this topic.
-    async fn rewind_committed(
-        &mut self,
-        committed: &mut BTreeMap<Partition, Committed>,
-    ) -> Result<BTreeSet<Partition>> {
-        let position = |(partition, it): (&Partition, &Committed)| {
-            let position = Position { epoch: Some(it.leader_epoch), ..it.offset.into() };
-            let is_stamped = self.stamp(&partition.topic)?.metadata() == it.metadata;
-            (is_stamped && it.leader_epoch >= 0).then(|| (partition.clone(), position))
-        };
-        let positions = committed.iter().filter_map(position).collect();
-        let rewound = self.history.check(&positions).await?;
-        committed.extend(rewound.iter().map(|(it, to)| (it.clone(), Committed::at(to.offset))));
-        Ok(rewound.into_keys().collect())
     }
 
     /// Commits, and gives up `partitions`.

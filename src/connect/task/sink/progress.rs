@@ -65,7 +65,11 @@ impl Progress {
                 at.staged
             ))),
             Some(at) if at.is_own => Err(history.report_lost(vec![(partition.clone(), at.start)])),
-            _ => Ok(()),
+            Some(at) => {
+                history.report_reset(partition, at.start);
+                Ok(())
+            }
+            None => Ok(()),
         }
     }
 
