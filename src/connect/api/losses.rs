@@ -81,6 +81,8 @@ pub(crate) struct KnownTopic {
     /// Whether it has had another ID.
     pub(crate) is_recreated: bool,
     pub(crate) is_deleted: bool,
+    /// That of partition 0, rounded down so that few elections change it.
+    pub(crate) leader_epoch: Option<i32>,
 }
 
 /// By name.

@@ -234,7 +234,10 @@ fn only_the_owners_report_is_shown_and_the_owner_repairs_the_topic() {
 #[test]
 fn the_stored_form_of_a_sinks_topic_is_stable() {
     let key = r#"ottla:{"input":{"connector":"x","topic":"t"}}"#;
-    let value = r#"{"version":1,"data":{"stamp":"s","is_recreated":true,"is_deleted":false}}"#;
+    let value = concat!(
+        r#"{"version":1,"data":{"stamp":"s","is_recreated":true,"is_deleted":false,"#,
+        r#""leader_epoch":100}}"#
+    );
     let entry = Entry { key: key.into(), value: Some(value.into()) };
     let mut statuses = super::statuses::Statuses::default();
     statuses.apply(&entry).unwrap();

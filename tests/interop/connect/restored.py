@@ -1,16 +1,17 @@
-"""Sinks that store their own offsets, across a restore of their cluster from its object store."""
+"""Sinks across a restore of their cluster."""
 
 import json
 import os
 import shutil
 import signal
 import subprocess
+from pathlib import Path
 
 from checks import Failed, expect, expect_true, unique
 from lakes import Lake
 from storage import Directory
 from support import WORK, Json, free_port, spawn, wait_for
-from workers import Worker, group_settings
+from workers import FILE_SINK, FILES, STRING_CONVERTER, Worker, group_settings
 
 TOPIC = "orders"
 
@@ -67,9 +68,63 @@ class Node:
     def restore(self, *options: str) -> Json:
         return json.loads(self.offline("cluster", "restore", "--config", str(self.config), "-o", "json", *options))
 
-    def uploaded(self) -> list[int]:
-        topics = [topic for topic in self.restore("--dry-run")["topics"] if topic["topic"] == TOPIC]
+    def replace(self, bucket: Path) -> None:
+        """Loses the node's files, and restores them from a copy of its bucket."""
+        self.kill()
+        shutil.rmtree(self.home / "data")
+        shutil.rmtree(self.bucket)
+        bucket.rename(self.bucket)
+        self.restore("--force", self.restore("--dry-run")["force_token"])
+        self.start()
+
+    def copy_bucket(self) -> Path:
+        """Returns the bucket of a cluster that uploads nothing more."""
+        self.process.send_signal(signal.SIGSTOP)
+        copy = Path(shutil.copytree(self.bucket, self.home / "earlier"))
+        self.process.send_signal(signal.SIGCONT)
+        return copy
+
+    def uploaded(self, name: str = TOPIC) -> list[int]:
+        topics = [topic for topic in self.restore("--dry-run")["topics"] if topic["topic"] == name]
         return [partition["end_offset"] for topic in topics for partition in topic["partitions"]]
+
+
+def a_restore_of_the_groups_offsets_is_reported() -> None:
+    """a sink without offsets of its own reports a restore that has moved its group back with the log"""
+    node, file, rows = Node(), FILES / unique("restored"), [{"n": n} for n in range(6)]
+    settings = group_settings({"bootstrap.servers": node.address, "status.storage.partitions": "1"})
+    config = {"connector.class": FILE_SINK, "topics": TOPIC, "file": str(file), "value.converter": STRING_CONVERTER}
+
+    def expect_stored(count: int) -> None:
+        wait_for(f"{count} lines", lambda: file.exists() and len(file.read_text().splitlines()) == count)
+
+    def is_uploaded(topic: str) -> bool:
+        count = len(node.ottla("consume", topic, "--from-beginning", "--until-end", "-o", "json").splitlines())
+        return sum(node.uploaded(topic)) >= count
+
+    try:
+        node.ottla("topic", "create", TOPIC, "--partitions", "1", "--config", "remote.storage.enable=true")
+        node.produce(rows[:2])
+        with Worker(settings) as worker:
+            worker.create("file", config)
+            expect_stored(2)
+            worker.stop()
+        for topic in (TOPIC, settings["status.storage.topic"]):
+            wait_for(f"the upload of {topic}", lambda it=topic: is_uploaded(it))
+        earlier = node.copy_bucket()
+        node.produce(rows[2:4])
+        with Worker(settings) as worker:
+            expect_stored(4)
+            expect(worker.ok("GET", "/connectors/file/problems")["problems"], [], "the problems before the restore")
+
+        node.replace(earlier)
+        node.produce(rows[4:])
+        with Worker(settings) as worker:
+            wait_for("the last row", lambda: json.dumps(rows[-1]) in file.read_text())
+            [problem] = worker.ok("GET", "/connectors/file/problems")["problems"]
+            expect_true("as after a restore" in problem["message"] and TOPIC in problem["message"], str(problem))
+    finally:
+        node.kill()
 
 
 def sinks_continue_after_a_restore() -> None:
@@ -101,20 +156,12 @@ def sinks_continue_after_a_restore() -> None:
         worker = start_sinks()
         expect_stored(5)
         wait_for("the upload", lambda: node.uploaded() == [5])
-        # The copy is the bucket of a cluster that uploads nothing more.
-        node.process.send_signal(signal.SIGSTOP)
-        shutil.copytree(node.bucket, node.home / "earlier")
-        node.process.send_signal(signal.SIGCONT)
+        earlier = node.copy_bucket()
         node.produce(rows[5:10])
         expect_stored(10)
 
         worker.kill()
-        node.kill()
-        shutil.rmtree(node.home / "data")
-        shutil.rmtree(node.bucket)
-        (node.home / "earlier").rename(node.bucket)
-        node.restore("--force", node.restore("--dry-run")["force_token"])
-        node.start()
+        node.replace(earlier)
         node.produce(rows[10:22])
         worker = start_sinks()
         expect_stored(22)

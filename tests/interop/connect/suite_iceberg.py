@@ -42,7 +42,10 @@ from pyiceberg import transforms, types
 from pyiceberg.partitioning import PartitionField, PartitionSpec
 from pyiceberg.schema import Schema
 from pyiceberg.table.update import AddSnapshotUpdate
-from restored import sinks_continue_after_a_restore
+from restored import (
+    a_restore_of_the_groups_offsets_is_reported,
+    sinks_continue_after_a_restore,
+)
 from support import Json, Skipped, expect_same, run_suite, wait_for
 from topics import CLIENT, create_topic, produce, read
 from workers import Config, Worker, group_settings
@@ -508,6 +511,7 @@ CHECKS = [
     spark_reads_the_whole_history,
     upkeep_keeps_rows_and_history,
     sinks_continue_after_a_restore,
+    a_restore_of_the_groups_offsets_is_reported,
     tiered_records_are_backfilled,
     mistakes_are_reported_and_change_nothing,
     a_config_of_apaches_sink_runs,

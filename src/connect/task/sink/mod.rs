@@ -35,6 +35,7 @@ pub(super) use self::epochs::confirms;
 use self::{
     dead_letters::DeadLetters,
     epochs::RunCluster,
+    incarnations::Observed,
     inputs::{Inputs, TopicIds, refresh_topics},
     member::Member,
     progress::Progress,
@@ -59,6 +60,9 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The serialized size at which staged records are passed to the sink.
 const MAX_PUT_BYTES: usize = 4 << 20;
 const DELETED_TOPIC: &str = "deleted_topic";
+const RESTORED: &str = "the leader epochs of topics have leapt, as after a restore or a quorum recovery. \
+    The sink's destination may have records that the topics have lost. A new record replaces one that \
+    has the same key, as with keys that are made from offsets";
 const GAP: &str = "the sink skipped offsets, because the log no longer had its position. Raise the \
     topic's retention, or set consumer.override.auto.offset.reset=none to fail instead";
 
@@ -182,7 +186,8 @@ impl Runner {
         self.search_at =
             Instant::now() + self.inputs.interval(&topics, self.settings.metadata_max_age);
         if std::mem::replace(&mut self.has_searched, true) && topics == self.subscription {
-            return Ok(());
+            let is_known = self.compare(&topics).changes.is_empty();
+            return if is_known { Ok(()) } else { self.observe(&topics).await };
         }
         self.release(&self.progress.partitions()).await?;
         self.consumer.leave().await;
@@ -197,19 +202,26 @@ impl Runner {
         Ok(())
     }
 
+    fn compare(&self, topics: &TopicIds) -> Observed {
+        let view = self.client.view();
+        let existing = topics.iter().map(|(name, id)| {
+            let epoch = view.topic(name).and_then(|it| it.partition(0)).map(|it| it.leader_epoch);
+            (&**name, (Stamp::new(view.cluster_id.as_deref(), *id), epoch.filter(|it| *it >= 0)))
+        });
+        // A listed topic that is missing is a current problem instead.
+        let is_selected = |name: &str| self.inputs.matches_pattern(name);
+        self.run.reporter.incarnations.lock().compare(&existing.collect(), is_selected)
+    }
+
     /// Reports how `topics` differ from those that the connector last saw, and then stores them.
     async fn observe(&mut self, topics: &TopicIds) -> Result<()> {
-        let (run, cluster) = (Arc::clone(&self.run), self.client.view().cluster_id.clone());
+        let run = Arc::clone(&self.run);
         let (store, incarnations) = (&run.reporter.store, &run.reporter.incarnations);
         if let Some(store) = store {
             let known = store.known_topics().await?;
             incarnations.lock().0 = known;
         }
-        let stamps = topics.iter().map(|(name, id)| (&**name, Stamp::new(cluster.as_deref(), *id)));
-        // A listed topic that is missing is a current problem instead.
-        let observed = incarnations
-            .lock()
-            .compare(&stamps.collect(), |name| self.inputs.matches_pattern(name));
+        let observed = self.compare(topics);
         observed.recreated.iter().for_each(|topic| self.show_recreation(topic));
         if !observed.deleted.is_empty() {
             let topics = observed.deleted.join(", ");
@@ -220,6 +232,10 @@ impl Runner {
                  before you delete a topic. Topics: {topics}"
             );
             self.pipeline.report.set_past_problem(DELETED_TOPIC, problem);
+        }
+        if !observed.restored.is_empty() {
+            let problem = format!("{RESTORED}. Topics: {}", observed.restored.join(", "));
+            self.pipeline.report.set_past_problem("restored", problem);
         }
         if let Some(store) = store.as_ref().filter(|_| !observed.changes.is_empty()) {
             run.store_losses().await?;
