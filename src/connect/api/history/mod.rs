@@ -173,6 +173,14 @@ impl History {
         STARTING.try_with(Self::clone).unwrap_or_default()
     }
 
+    /// Returns once the losses that the run has reported are durable.
+    pub(crate) async fn store_losses(&self) -> Result<()> {
+        match &self.cluster {
+            Some(cluster) => cluster.store_losses().await,
+            None => Ok(()),
+        }
+    }
+
     /// What a sink stores for `offset`.
     pub(crate) fn position(&self, partition: &Partition, offset: i64) -> Position {
         let cluster_id = self.cluster.as_ref().and_then(|cluster| cluster.id());

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use jiff::tz::TimeZone;
 
-use super::{Flavor, values::placeholder::Placeholder};
+use super::Flavor;
 use crate::{
     api::{
         Config, ConfigDef, Importance, Key,
@@ -17,6 +17,7 @@ use crate::{
         session::Dialect,
         time,
     },
+    postgres::placeholder::Placeholder,
 };
 
 const PLACEHOLDER: &str = "unavailable.value.placeholder";

@@ -1,7 +1,6 @@
 //! Maps schemas to column types, and values to the text that PostgreSQL parses.
 
 pub(super) mod geometry;
-pub(super) mod placeholder;
 pub(super) mod precision;
 
 use std::{cell::Cell, fmt::Write as _};

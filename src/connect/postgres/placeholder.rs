@@ -1,19 +1,23 @@
 //! Recognizes what Debezium sends instead of a TOAST value that an update did not change.
 
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+
 use crate::api::Value;
 
-pub(in crate::jdbc::sink) struct Placeholder {
+pub(crate) struct Placeholder {
     bytes: Vec<u8>,
     text: String,
     /// The form of an hstore that is mapped to JSON.
     json: String,
     /// The element of a UUID array.
     uuid: String,
+    /// The bytes in JSON without a schema.
+    base64: String,
 }
 
 impl Placeholder {
     /// `setting` is text, or `hex:` and pairs of hexadecimal digits.
-    pub(in crate::jdbc::sink) fn new(setting: &str) -> Result<Self, String> {
+    pub(crate) fn new(setting: &str) -> Result<Self, String> {
         let bytes = setting.strip_prefix("hex:").map_or_else(|| Some(setting.into()), from_hex);
         let bytes = bytes.filter(|bytes| !bytes.is_empty());
         let bytes = bytes.ok_or("Expected pairs of hexadecimal digits after hex:")?;
@@ -23,14 +27,29 @@ impl Placeholder {
         let digest = from_hex(digest.trim_start_matches("md5")).and_then(|d| d.try_into().ok());
         let uuid = uuid::Builder::from_md5_bytes(digest.unwrap_or_default()).into_uuid();
         let json = serde_json::json!({ &text: &text }).to_string();
-        Ok(Self { bytes, text, json, uuid: uuid.to_string() })
+        Ok(Self {
+            base64: BASE64_STANDARD.encode(&bytes),
+            bytes,
+            text,
+            json,
+            uuid: uuid.to_string(),
+        })
     }
 
-    pub(in crate::jdbc::sink) fn text(&self) -> &str {
+    pub(crate) fn text(&self) -> &str {
         &self.text
     }
 
-    pub(in crate::jdbc::sink) fn matches(&self, value: &Value) -> bool {
+    /// Whether it matches a value without a schema, in which bytes have become text.
+    pub(crate) fn matches_untyped(&self, value: &Value) -> bool {
+        let text = match value {
+            Value::Array(elements) if elements.len() == 1 => elements[0].as_str(),
+            _ => value.as_str(),
+        };
+        text == Some(&self.base64) || self.matches(value)
+    }
+
+    pub(crate) fn matches(&self, value: &Value) -> bool {
         match value {
             Value::String(text) => **text == self.text || **text == self.json,
             Value::Bytes(bytes) => *bytes == self.bytes,
@@ -53,7 +72,7 @@ impl Placeholder {
     }
 }
 
-fn from_hex(text: &str) -> Option<Vec<u8>> {
+pub(crate) fn from_hex(text: &str) -> Option<Vec<u8>> {
     (0..text.len())
         .step_by(2)
         .map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok())
