@@ -1,9 +1,11 @@
-//! `IcebergSinkConnector`: appends each record once to Iceberg tables.
+//! `IcebergSinkConnector`: appends each record once to Iceberg tables, or keeps each key's current row.
 //!
 //! `docs/internals/iceberg.md` describes the design.
 
 mod catalog;
 mod commit;
+mod mirror;
+mod rows;
 mod sink;
 mod spec;
 mod upkeep;

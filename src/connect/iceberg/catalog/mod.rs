@@ -151,7 +151,6 @@ impl Catalog {
         let create = async {
             schema.assign_ids(0);
             let spec = PartitionSpec::parse(partition_by, &schema)?;
-            properties.remove("format-version");
             for (key, value) in NEW_TABLE_PROPERTIES {
                 properties.entry(key.into()).or_insert_with(|| value.into());
             }

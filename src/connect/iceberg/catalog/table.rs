@@ -134,7 +134,8 @@ impl Table {
         list.map_err(|error| error.context(format!("cannot read the manifest list '{path}'")))
     }
 
-    /// Visits the manifest lists, manifests and data files of every snapshot, of any branch and writer.
+    /// Visits the manifest lists, manifests, data files and delete files of every snapshot, of any
+    /// branch and writer.
     pub(crate) async fn visit_referenced(&self, mut visit: impl FnMut(&str)) -> Result<()> {
         let mut scanned = BTreeSet::new();
         for snapshots in self.metadata.snapshots.chunks(PARALLEL_REQUESTS) {
@@ -142,7 +143,7 @@ impl Table {
             let lists = try_join_all(snapshots.iter().map(|it| self.manifests(it))).await?;
             for manifest in lists.concat() {
                 visit(&manifest.path);
-                if !manifest.has_deletes && scanned.insert(manifest.path.clone()) {
+                if scanned.insert(manifest.path.clone()) {
                     let visit_entry = |entry: Entry| {
                         visit(&entry.file.path);
                         Ok(())

@@ -3,10 +3,7 @@
 //! All are in directories whose name depends on the table's UUID, the connector and the branch, so
 //! upkeep finds no other writer's files there.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
@@ -15,7 +12,7 @@ use crate::{
     api::{Error, Result},
     iceberg::{
         catalog::{Storage, Upload},
-        spec::{DataFile, Schema, Snapshot, TableMetadata},
+        spec::{DataFile, Snapshot, TableMetadata},
     },
 };
 
@@ -64,19 +61,23 @@ impl Layout {
     }
 }
 
-/// What a data file's name states.
+/// What the name of a data file or a delete file states.
 pub(crate) struct DataName<'a> {
     pub(crate) writer: &'a str,
     pub(crate) number: u64,
-    pub(crate) schema_id: i32,
+    /// `None` for a delete file. Release 0.4.0 cannot parse its name, and so never deletes it.
+    pub(crate) schema_id: Option<i32>,
 }
 
 impl<'a> DataName<'a> {
     pub(crate) fn parse(name: &'a str) -> Option<Self> {
         let (writer, rest) = name.strip_suffix(".parquet")?.split_once('-')?;
-        let (number, schema_id) = rest.split_once("-s")?;
+        let (number, schema_id) = match rest.split_once('-')? {
+            (number, "deletes") => (number, None),
+            (number, schema) => (number, Some(schema.strip_prefix('s')?.parse().ok()?)),
+        };
         u64::from_str_radix(writer, 16).ok().filter(|_| writer.len() == 16)?;
-        Some(Self { writer, number: number.parse().ok()?, schema_id: schema_id.parse().ok()? })
+        Some(Self { writer, number: number.parse().ok()?, schema_id })
     }
 }
 
@@ -111,7 +112,7 @@ pub(crate) struct NewFile {
     storage: Arc<dyn Storage>,
     location: String,
     lease: Lease,
-    schema_id: i32,
+    schema_id: Option<i32>,
     buffer: Vec<u8>,
     /// The mutex only makes the type `Sync`.
     upload: Option<Mutex<Box<dyn Upload>>>,
@@ -126,13 +127,14 @@ impl NewFile {
         layout: &Layout,
         writer: &str,
         numbers: &Arc<Mutex<Numbers>>,
-        schema_id: i32,
+        schema_id: Option<i32>,
     ) -> Self {
         let mut state = numbers.lock();
         let number = state.next;
         state.next += 1;
         state.open.insert(number);
-        let location = format!("{}/{writer}-{number:06}-s{schema_id}.parquet", layout.data);
+        let content = schema_id.map_or_else(|| "deletes".into(), |id| format!("s{id}"));
+        let location = format!("{}/{writer}-{number:06}-{content}.parquet", layout.data);
         let lease = Lease { number, numbers: numbers.clone() };
         Self {
             storage,
@@ -191,7 +193,7 @@ impl NewFile {
 pub(crate) struct WrittenFile {
     pub(crate) data: DataFile,
     lease: Lease,
-    schema_id: i32,
+    pub(super) schema_id: Option<i32>,
 }
 
 impl WrittenFile {
@@ -200,19 +202,12 @@ impl WrittenFile {
     }
 }
 
-/// Whether the table still has every column of the files, and requires no further value. A column
+/// Whether the table still has every column of these schemas, and requires no further value. A column
 /// that replaces a dropped one has another ID, and would be null in their rows.
-pub(super) fn has_columns_of(table: &TableMetadata, files: &[WrittenFile]) -> bool {
-    let columns = |it: &Schema| BTreeMap::from_iter(it.all_fields().map(|it| (it.id, it.required)));
-    let fits = |written: &Schema| {
-        let (old, new) = (columns(written), columns(table.schema()));
-        // The members of a new optional column may be required.
-        let parents = table.schema().all_fields().filter(|it| old.contains_key(&it.id));
-        let mut members = parents.flat_map(|it| it.kind.children()).chain(&table.schema().fields);
-        old.keys().all(|id| new.contains_key(id))
-            && members.all(|it| !it.required || old.get(&it.id) == Some(&true))
-    };
-    let mut written = BTreeSet::from_iter(files.iter().map(|file| file.schema_id));
+pub(super) fn has_columns_of(table: &TableMetadata, schema_ids: impl Iterator<Item = i32>) -> bool {
+    let mut written = BTreeSet::from_iter(schema_ids);
     written.remove(&table.current_schema_id);
-    written.into_iter().all(|id| table.schemas.iter().find(|it| it.id == id).is_some_and(fits))
+    written
+        .into_iter()
+        .all(|id| table.schemas.iter().any(|it| it.id == id && table.schema().holds_rows_of(it)))
 }

@@ -60,7 +60,7 @@ pub(crate) async fn write(
     ];
     let mut parquet = ArrowWriter::try_new(Vec::new(), arrow.clone(), None).unwrap();
     parquet.write(&RecordBatch::try_new(arrow, columns).unwrap()).unwrap();
-    let mut file = writer.new_file(writer.metadata().current_schema_id)?;
+    let mut file = writer.new_file(Some(writer.metadata().current_schema_id));
     file.write(&parquet.into_inner().unwrap()).await?;
     let data = DataFile {
         record_count: offsets.end - offsets.start,

@@ -6,7 +6,7 @@
 //! 1. The branch has each record below a source's offset once, and none from that offset on.
 //! 2. Only a source's owner moves its offset, and back only to where the log was rewritten.
 //! 3. A writer's operation is applied at most once.
-//! 4. A data file is never committed if its writer is not listed, or its number is below the floor.
+//! 4. A data or delete file is never committed if its writer is not listed, or its number is below the floor.
 
 use std::collections::BTreeMap;
 
@@ -28,6 +28,8 @@ pub(crate) struct Source {
 }
 
 pub(crate) type Offsets = BTreeMap<Source, Position>;
+/// The number of partitions of each topic that a mirror has rows from.
+pub(crate) type Topics = BTreeMap<String, i32>;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -57,7 +59,7 @@ struct WriterState {
 pub(super) enum Action<'a> {
     /// Takes over sources, which fences their earlier owners.
     Claim(&'a [Source]),
-    /// Adds files. Without offsets, they hold rows that the table already has. Without files, the
+    /// Adds or removes files. Without offsets, the table's rows stay the same. Without files, the
     /// offsets are where the log was rewritten.
     Append(&'a Offsets),
     /// Changes offsets, or removes all. It fences the sources' owners.
@@ -70,7 +72,8 @@ pub(super) struct Operation<'a> {
     /// Higher than that of the writer's earlier operations.
     pub(super) number: u64,
     pub(super) action: Action<'a>,
-    /// The lowest number among the operation's data files.
+    pub(super) topics: &'a Topics,
+    /// The lowest number among the files that the operation has, or that its attempts may write.
     pub(super) first_file: Option<u64>,
     /// The lowest number among the files that the writer still holds, and its next number.
     pub(super) open_files: (u64, u64),
@@ -90,6 +93,7 @@ pub(crate) struct Ledger {
     sources: BTreeMap<Source, Progress>,
     /// Exactly those that own a source.
     writers: BTreeMap<String, WriterState>,
+    pub(crate) topics: Topics,
 }
 
 impl Ledger {
@@ -110,7 +114,10 @@ impl Ledger {
     }
 
     pub(super) fn read(scope: &str, properties: &BTreeMap<String, String>) -> Result<Self> {
-        let mut ledger = Self { scope: scope.into(), sources: [].into(), writers: [].into() };
+        let key = format!("ottla.topics.{scope}");
+        let topics = properties.get(&key).map_or(Ok(Topics::new()), |it| parse(&key, it))?;
+        let mut ledger =
+            Self { scope: scope.into(), sources: [].into(), writers: [].into(), topics };
         let key = format!("ottla.writers.{scope}");
         if let Some(value) = properties.get(&key) {
             ledger.writers = parse(&key, value)?;
@@ -140,7 +147,8 @@ impl Ledger {
         }
         let topics = topics.iter().map(|((kind, id), it)| (format!("{kind}.{id}"), json!(it)));
         let writers = (!self.writers.is_empty()).then(|| ("writers".into(), json!(self.writers)));
-        (topics.chain(writers))
+        let counts = (!self.topics.is_empty()).then(|| ("topics".into(), json!(self.topics)));
+        (topics.chain(writers).chain(counts))
             .map(|(name, value)| (format!("ottla.{name}.{}", self.scope), value.to_string()))
             .collect()
     }
@@ -199,8 +207,12 @@ impl Ledger {
                     (progress.offset, progress.epoch) = (Some(position.offset), position.epoch);
                     progress.mark = position.mark;
                 }
+                for (topic, count) in operation.topics {
+                    let known = next.topics.entry(topic.clone()).or_default();
+                    *known = (*count).max(*known);
+                }
             }
-            Action::Reset(None) => next.sources.clear(),
+            Action::Reset(None) => (next.sources, next.topics) = Default::default(),
             Action::Reset(Some(changes)) => {
                 for (source, offset) in changes {
                     next.sources

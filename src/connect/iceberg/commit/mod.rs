@@ -2,27 +2,30 @@
 //!
 //! `ledger` holds the decisions and invariants, without I/O. `docs/internals/iceberg.md` has the proof.
 
-mod deletes;
 mod files;
 #[cfg(test)]
 pub(super) mod fixtures;
 mod handover;
 mod ledger;
+mod output;
+mod rewrite;
 #[cfg(test)]
 mod simulation;
 mod snapshot;
 mod writer;
 
 pub(super) use self::{
-    deletes::Deletes,
     files::{DataName, Layout},
     ledger::Ledger,
-    snapshot::{WRITER_KEY, select_merge},
+    output::{CONCURRENCY, Files, WORK_BYTES, never_data},
+    rewrite::{is_copy_on_write, rewrite, write_deletes},
+    snapshot::{Edit, WRITER_KEY, select_merge},
+    writer::{Plan, Work},
 };
 pub(crate) use self::{
     files::{NewFile, WrittenFile},
     handover::Handover,
-    ledger::{Offsets, Source},
+    ledger::{Offsets, Source, Topics},
     writer::TableWriter,
 };
 
@@ -38,6 +41,14 @@ pub(super) enum PlantedBug {
     IgnoreOtherWriters,
     /// Deletes files that their writer may still commit.
     DeleteUndecided,
+    /// Takes no delete file for referenced.
+    SweepDeleteFiles,
+    /// Commits a merge without the deletes that arrived while it ran.
+    DropLateDeletes,
+    /// After a conflict, does not search the files that are new.
+    SkipNewFiles,
+    /// After a conflict, reuses a delete file whose predecessor has changed.
+    ReuseDeleteFile,
 }
 
 /// Always empty outside tests.

@@ -1,18 +1,22 @@
 //! Writes the manifests and the manifest list of one attempt to commit.
 //!
-//! Small data manifests are merged on the way. All others, and every delete manifest, are carried
-//! over as they are.
+//! It rewrites the manifests that lose a file, and merges small ones of the same kinds on the way.
+//! All others are carried over as they are.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
-use super::{Deletes, Layout, Planted, PlantedBug};
+use super::Layout;
 use crate::{
     api::{Error, Result},
     iceberg::{
         catalog::Table,
+        rows::Stored,
         spec::{
-            Change, DataFile, Entry, MAIN, ManifestFile, ManifestWriter, RefKind, Snapshot,
-            SnapshotRef, Update, write_manifest_list,
+            Change, Content, DataFile, Entry, MAIN, ManifestFile, ManifestWriter, RefKind,
+            Snapshot, SnapshotRef, Update, write_manifest_list,
         },
     },
 };
@@ -21,6 +25,10 @@ use crate::{
 pub(crate) const WRITER_KEY: &str = "ottla.writer";
 const MIN_MERGED_MANIFESTS: usize = 3;
 const MANIFEST_BYTES: i64 = 2 << 20;
+/// A new manifest takes no further input once it has copied this much.
+const MAX_COPIED_BYTES: i64 = 8 << 20;
+const TOTALS: [&str; 6] =
+    ["data-files", "records", "files-size", "delete-files", "position-deletes", "equality-deletes"];
 
 /// Given ascending sizes, returns how many of the smallest files to merge into one.
 ///
@@ -50,20 +58,79 @@ pub(crate) fn select_merge(
     selected
 }
 
+/// How a snapshot's files differ from its parent's.
+#[derive(Default)]
+pub(crate) struct Edit {
+    pub(crate) added: Vec<DataFile>,
+    /// Paths, by the manifest that lists them.
+    removed: BTreeMap<Arc<str>, BTreeSet<String>>,
+    pub(crate) removes_all: bool,
+    /// Whether the table's rows stay the same.
+    pub(crate) keeps_rows: bool,
+}
+
+impl Edit {
+    pub(crate) fn adding<'a>(files: impl IntoIterator<Item = &'a DataFile>) -> Self {
+        Self { added: files.into_iter().cloned().collect(), ..Self::default() }
+    }
+
+    /// `file` must come from a listing of the parent.
+    pub(crate) fn remove(&mut self, file: &Stored) {
+        self.removed.entry(file.manifest.clone()).or_default().insert(file.path.clone());
+    }
+
+    fn changes(&self, manifest: &ManifestFile) -> bool {
+        self.removes_all || self.removed.contains_key(&*manifest.path)
+    }
+}
+
+/// Whether a manifest lists delete files, and its partition spec.
+type Kind = (bool, i32);
+
+fn kind_of(file: &DataFile) -> Kind {
+    (file.content != Content::Data, file.spec_id)
+}
+
+/// What a snapshot adds or removes, by the names of its summary.
+#[derive(Default)]
+struct Counts(BTreeMap<&'static str, i64>);
+
+impl Counts {
+    fn add(&mut self, file: &DataFile) {
+        let counts: &[_] = match file.content {
+            Content::Data => &[("data-files", 1), ("records", file.record_count)],
+            Content::PositionDeletes => &[
+                ("delete-files", 1),
+                ("position-delete-files", 1),
+                ("position-deletes", file.record_count),
+            ],
+            Content::EqualityDeletes => &[
+                ("delete-files", 1),
+                ("equality-delete-files", 1),
+                ("equality-deletes", file.record_count),
+            ],
+        };
+        for (name, count) in counts.iter().copied().chain([("files-size", file.size)]) {
+            let sum = self.0.entry(name).or_default();
+            *sum = sum.saturating_add(count);
+        }
+    }
+
+    fn of(&self, name: &str) -> i64 {
+        self.0.get(name).copied().unwrap_or(0)
+    }
+}
+
 pub(super) struct Draft<'a> {
     pub(super) table: &'a Table,
     pub(super) layout: Layout,
     pub(super) branch: &'a str,
-    pub(super) added: Vec<&'a DataFile>,
-    /// Files whose rows are in `added`.
-    pub(super) replaced: &'a [Entry],
-    pub(super) planted: Planted,
+    pub(super) edit: Edit,
 }
 
 impl Draft<'_> {
     /// Completes `snapshot`, which has its ID and time, and returns the change that adds it.
-    /// `None` if another writer has changed the replaced files.
-    pub(super) async fn write(&self, mut snapshot: Snapshot) -> Result<Option<Change>> {
+    pub(super) async fn write(&self, mut snapshot: Snapshot) -> Result<Change> {
         let metadata = &*self.table.metadata;
         let target = metadata.refs.get(self.branch).cloned().unwrap_or_default();
         if target.kind != RefKind::Branch {
@@ -72,9 +139,7 @@ impl Draft<'_> {
                 "'{branch}' is a tag of {table}; commit to a branch"
             )));
         }
-        // A new branch starts from the main one.
-        let base = if metadata.refs.contains_key(self.branch) { self.branch } else { MAIN };
-        let parent = metadata.head(base);
+        let parent = metadata.parent(self.branch);
         snapshot.parent_snapshot_id = parent.map(|parent| parent.snapshot_id);
         snapshot.sequence_number = metadata.last_sequence_number.saturating_add(1);
         // Readers reject a history whose times go back, as they do with skewed clocks.
@@ -82,128 +147,137 @@ impl Draft<'_> {
             snapshot.timestamp_ms.max(metadata.last_updated_ms.saturating_add(1));
         snapshot.schema_id = Some(metadata.current_schema_id);
         snapshot.manifest_list = self.layout.metadata_file(&snapshot, 0);
-        snapshot.summary.extend(self.summary(parent));
 
-        let mut kept = match parent {
+        let inherited = match parent {
             Some(parent) => self.table.manifests(parent).await?,
             None => Vec::new(),
         };
-        kept.retain(ManifestFile::has_live_files);
-        let Some(mut rewritten) = self.find_replaced(&kept).await? else { return Ok(None) };
-        let mut manifests = Vec::new();
-        for spec_id in BTreeSet::from_iter(self.added.iter().map(|file| file.spec_id)) {
-            rewritten.extend(self.find_small(&kept, spec_id, &rewritten)?);
-            let is_input =
-                |it: &mut ManifestFile| it.spec_id == spec_id && rewritten.contains(&it.path);
-            let inputs = Vec::from_iter(kept.extract_if(.., is_input));
-            let path = self.layout.metadata_file(&snapshot, manifests.len() + 1);
-            manifests.push(self.write_manifest(&snapshot, spec_id, &inputs, path).await?);
+        let (mut manifests, removed) = self.write_manifests(&snapshot, inherited).await?;
+        snapshot.summary.extend(self.summary(parent, &removed));
+        if let Some(first) = metadata.next_row_id() {
+            snapshot.assign_row_ids(first, &mut manifests);
         }
-        manifests.extend(kept);
         let list = write_manifest_list(&snapshot, &manifests)?;
         self.table.storage.write(&snapshot.manifest_list, list.into()).await?;
 
         let mut change = Change::new(metadata);
-        BTreeSet::from([base, self.branch]).iter().for_each(|it| change.require_ref(metadata, it));
+        change.require_ref(metadata, self.branch);
+        if self.branch != MAIN && !metadata.refs.contains_key(self.branch) {
+            change.require_ref(metadata, MAIN);
+        }
         let target = SnapshotRef { snapshot_id: snapshot.snapshot_id, ..target };
         change.updates = vec![
             Update::AddSnapshot { snapshot },
             Update::SetSnapshotRef { ref_name: self.branch.into(), target },
         ];
-        Ok(Some(change))
+        Ok(change)
     }
 
-    /// The paths of the manifests that list the replaced files, if all of them are unchanged.
-    async fn find_replaced(&self, manifests: &[ManifestFile]) -> Result<Option<BTreeSet<String>>> {
-        let mut missing = BTreeSet::from_iter(self.replaced.iter().map(|it| it.file.path.as_str()));
-        let oldest = self.replaced.iter().map(|entry| entry.sequence_number).min();
-        let deletes = Deletes::load(self.table, manifests, oldest).await?;
-        let (mut found, mut is_intact) = (BTreeSet::new(), true);
-        for manifest in manifests {
-            let numbers = manifest.min_sequence_number..=manifest.sequence_number;
-            let may_list = |it: &Entry| {
-                it.file.spec_id == manifest.spec_id && numbers.contains(&it.sequence_number)
-            };
-            if !missing.is_empty() && !manifest.has_deletes && self.replaced.iter().any(may_list) {
-                let visit = |entry: Entry| {
-                    if missing.remove(entry.file.path.as_str()) {
-                        found.insert(manifest.path.clone());
-                        is_intact &= !deletes.may_apply_to(&entry);
-                    }
-                    Ok(())
-                };
-                self.table.scan(manifest, visit).await?;
-            }
-        }
-        let is_valid = is_intact && missing.is_empty();
-        Ok((is_valid || self.planted.is(PlantedBug::IgnoreOtherWriters)).then_some(found))
-    }
-
-    fn find_small(
+    /// Returns all manifests of the snapshot, and what they no longer have.
+    async fn write_manifests(
         &self,
-        manifests: &[ManifestFile],
-        spec_id: i32,
-        taken: &BTreeSet<String>,
-    ) -> Result<Vec<String>> {
+        snapshot: &Snapshot,
+        mut kept: Vec<ManifestFile>,
+    ) -> Result<(Vec<ManifestFile>, Counts)> {
+        kept.retain(ManifestFile::has_live_files);
+        let mut kinds = BTreeSet::from_iter(self.edit.added.iter().map(kind_of));
+        kinds.extend(
+            kept.iter().filter(|it| self.edit.changes(it)).map(|it| (it.has_deletes, it.spec_id)),
+        );
+        let (mut manifests, mut removed) = (Vec::new(), Counts::default());
+        for kind in kinds {
+            let start = || ManifestWriter::new(&self.table.metadata, snapshot, kind.1, kind.0);
+            let (mut writer, mut copied) = (start()?, 0_i64);
+            self.edit
+                .added
+                .iter()
+                .filter(|it| kind_of(it) == kind)
+                .try_for_each(|it| writer.add(it))?;
+            for input in self.take_inputs(&mut kept, kind)? {
+                if copied >= MAX_COPIED_BYTES {
+                    let full = std::mem::replace(&mut writer, start()?);
+                    manifests.push(self.store(snapshot, full, manifests.len() + 1).await?);
+                    copied = 0;
+                }
+                copied = copied.saturating_add(input.length);
+                let paths = self.edit.removed.get(&*input.path);
+                let copy = |entry: Entry| {
+                    if self.edit.removes_all
+                        || paths.is_some_and(|it| it.contains(&entry.file.path))
+                    {
+                        removed.add(&entry.file);
+                        return writer.remove(&entry);
+                    }
+                    writer.keep(&entry)
+                };
+                self.table.scan(&input, copy).await?;
+            }
+            manifests.push(self.store(snapshot, writer, manifests.len() + 1).await?);
+        }
+        manifests.extend(kept);
+        Ok((manifests, removed))
+    }
+
+    /// Takes the manifests of one kind that lose a file, and the small ones that are due for a merge.
+    fn take_inputs(
+        &self,
+        manifests: &mut Vec<ManifestFile>,
+        kind: Kind,
+    ) -> Result<Vec<ManifestFile>> {
         let is_enabled =
             self.table.metadata.property("commit.manifest-merge.enabled")? != Some(false);
+        let has_kind = |it: &ManifestFile| (it.has_deletes, it.spec_id) == kind;
         let mut small = Vec::from_iter(manifests.iter().filter(|it| {
-            let is_plain = !it.has_deletes && it.key_metadata.is_none();
-            is_enabled && is_plain && it.spec_id == spec_id && !taken.contains(&it.path)
+            is_enabled && has_kind(it) && it.key_metadata.is_none() && !self.edit.changes(it)
         }));
         small.sort_by_key(|manifest| manifest.length);
         let sizes = small.iter().map(|manifest| manifest.length);
         small.truncate(select_merge(sizes, MIN_MERGED_MANIFESTS, MANIFEST_BYTES));
-        Ok(small.into_iter().map(|manifest| manifest.path.clone()).collect())
+        let small = BTreeSet::from_iter(small.into_iter().map(|manifest| manifest.path.clone()));
+        let is_input = |it: &mut ManifestFile| {
+            has_kind(it) && (self.edit.changes(it) || small.contains(&it.path))
+        };
+        Ok(manifests.extract_if(.., is_input).collect())
     }
 
-    async fn write_manifest(
+    async fn store(
         &self,
         snapshot: &Snapshot,
-        spec_id: i32,
-        inputs: &[ManifestFile],
-        path: String,
+        writer: ManifestWriter,
+        index: usize,
     ) -> Result<ManifestFile> {
-        let mut writer = ManifestWriter::new(&self.table.metadata, snapshot, spec_id, false)?;
-        self.added.iter().filter(|it| it.spec_id == spec_id).try_for_each(|it| writer.add(it))?;
-        let replaced = BTreeSet::from_iter(self.replaced.iter().map(|entry| &entry.file.path));
-        for input in inputs {
-            let copy = |entry: Entry| match replaced.contains(&entry.file.path) {
-                true => writer.remove(&entry),
-                false => writer.keep(&entry),
-            };
-            self.table.scan(input, copy).await?;
-        }
-        let (manifest, bytes) = writer.finish(path)?;
+        let (manifest, bytes) = writer.finish(self.layout.metadata_file(snapshot, index))?;
         self.table.storage.write(&manifest.path, bytes.into()).await?;
         Ok(manifest)
     }
 
-    fn summary(&self, parent: Option<&Snapshot>) -> BTreeMap<String, String> {
-        let operation = if self.replaced.is_empty() { "append" } else { "replace" };
-        let mut summary = BTreeMap::from([("operation".into(), operation.into())]);
-        let add = |[files, rows, bytes]: [i64; 3], file: &DataFile| {
-            [files + 1, rows.saturating_add(file.record_count), bytes.saturating_add(file.size)]
+    fn summary(&self, parent: Option<&Snapshot>, removed: &Counts) -> BTreeMap<String, String> {
+        let mut added = Counts::default();
+        self.edit.added.iter().for_each(|file| added.add(file));
+        let operation = match (added.of("data-files"), added.of("delete-files")) {
+            _ if self.edit.keeps_rows => "replace",
+            (_, 0) if removed.0.is_empty() => "append",
+            (0, _) => "delete",
+            _ => "overwrite",
         };
-        let added = self.added.iter().copied().fold([0; 3], add);
-        let removed = self.replaced.iter().map(|entry| &entry.file).fold([0; 3], add);
-        for (name, verb, added, removed) in [
-            ("data-files", "deleted", added[0], removed[0]),
-            ("records", "deleted", added[1], removed[1]),
-            ("files-size", "removed", added[2], removed[2]),
-            ("delete-files", "removed", 0, 0),
-            ("position-deletes", "removed", 0, 0),
-            ("equality-deletes", "removed", 0, 0),
-        ] {
+        let mut summary = BTreeMap::from([("operation".into(), operation.into())]);
+        for (name, count) in &added.0 {
+            summary.insert(format!("added-{name}"), count.to_string());
+        }
+        for (name, count) in &removed.0 {
+            let verb = if ["data-files", "records"].contains(name) { "deleted" } else { "removed" };
+            summary.insert(format!("{verb}-{name}"), count.to_string());
+        }
+        // Readers count rows by the totals, so one that the parent lacks stays unknown.
+        for name in TOTALS {
             let key = format!("total-{name}");
-            let before = parent.map_or(Some(0), |it| it.summary.get(&key)?.parse::<i64>().ok());
-            let total = before.and_then(|before| before.checked_add(added - removed));
+            let left = match parent.filter(|_| !self.edit.removes_all) {
+                Some(parent) => (parent.summary.get(&key).and_then(|it| it.parse::<i64>().ok()))
+                    .and_then(|before| before.checked_sub(removed.of(name))),
+                None => Some(0),
+            };
+            let total = left.filter(|it| *it >= 0).and_then(|it| it.checked_add(added.of(name)));
             summary.extend(total.map(|total| (key, total.to_string())));
-            for (verb, count) in
-                [("added", added), (verb, removed)].into_iter().filter(|it| it.1 > 0)
-            {
-                summary.insert(format!("{verb}-{name}"), count.to_string());
-            }
         }
         summary
     }

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use ottla_client::Partition;
 use ottla_core::base::{Clock, SystemClock};
 use parking_lot::Mutex;
@@ -16,7 +17,8 @@ use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tokio::sync::Notify;
 
 use super::{
-    Layout, Ledger, NewFile, Offsets, Planted, PlantedBug, Source, WRITER_KEY, WrittenFile,
+    Edit, Layout, Ledger, NewFile, Offsets, Planted, PlantedBug, Source, Topics, WRITER_KEY,
+    WrittenFile,
     files::{Numbers, has_columns_of},
     ledger::{Action, Decision, Operation},
     snapshot::Draft,
@@ -25,7 +27,7 @@ use crate::{
     api::{Error, History, Result},
     iceberg::{
         catalog::Table,
-        spec::{Change, DataFile, Entry, MAIN, Schema, Snapshot, TableMetadata, Update},
+        spec::{Change, DataFile, MAIN, Schema, Snapshot, TableMetadata, Update},
     },
 };
 
@@ -33,6 +35,35 @@ use crate::{
 const MAX_CONFLICTS: u32 = 100;
 const MAX_FAILURES: u32 = 6;
 const MAX_PAUSE_MS: u64 = 2_000;
+
+/// An operation whose effect depends on the snapshot that it follows.
+pub(crate) trait Plan: Sync {
+    /// Called in each attempt. `None` gives the operation up.
+    ///
+    /// The files that it writes need no lease: their numbers are above the floor that this operation
+    /// sets, and a later operation moves the branch, so that no attempt of this one can follow it.
+    fn edit<'a>(
+        &'a self,
+        table: &'a Table,
+        parent: Option<&'a Snapshot>,
+    ) -> BoxFuture<'a, Result<Option<Edit>>>;
+}
+
+/// What an operation does to the table's files.
+#[derive(Default)]
+pub(crate) struct Work<'a> {
+    /// The files that were written before the operation.
+    pub(crate) written: &'a [WrittenFile],
+    /// Without one, the operation adds `written`.
+    pub(crate) plan: Option<&'a dyn Plan>,
+    pub(crate) topics: Topics,
+}
+
+impl Work<'_> {
+    fn fits(&self, table: &TableMetadata) -> bool {
+        has_columns_of(table, self.written.iter().filter_map(|file| file.schema_id))
+    }
+}
 
 /// One run of a task has one for each table. Clones are the same writer.
 #[derive(Clone)]
@@ -45,6 +76,7 @@ struct Shared {
     table: Mutex<Table>,
     /// The number of the latest operation. The lock orders the task's and upkeep's changes.
     operations: tokio::sync::Mutex<u64>,
+    rewrites: tokio::sync::Mutex<()>,
     numbers: Arc<Mutex<Numbers>>,
     /// Set while an append is undecided. A later one would skip the records of one that failed.
     has_gap: AtomicBool,
@@ -88,6 +120,7 @@ impl TableWriter {
             branch: branch.into(),
             table: table.into(),
             operations: 0.into(),
+            rewrites: ().into(),
             numbers: Arc::default(),
             has_gap: false.into(),
             committed: Notify::new(),
@@ -151,7 +184,7 @@ impl TableWriter {
     /// Fences the earlier owners of `sources`, and returns those offsets that the table has.
     pub(crate) async fn claim(&self, sources: &[Source]) -> Result<Offsets> {
         if !sources.is_empty() {
-            self.run(Action::Claim(sources), &[], &[]).await?;
+            self.run(Action::Claim(sources), &Work::default()).await?;
         }
         let mut offsets = self.ledger(&self.metadata())?.offsets();
         offsets.retain(|source, _| sources.contains(source));
@@ -171,18 +204,19 @@ impl TableWriter {
         if rewound.is_empty() || self.0.planted.is(PlantedBug::IgnoreRewrite) {
             return Ok(offsets);
         }
-        if !self.run(Action::Append(&rewound), &[], &[]).await? {
+        if !self.run(Action::Append(&rewound), &Work::default()).await? {
             return Err(Error::retriable("another task has taken over a partition"));
         }
         offsets.extend(rewound);
         Ok(offsets)
     }
 
-    /// Starts a Parquet file. The writer must have claimed a source.
-    pub(crate) fn new_file(&self, schema_id: i32) -> Result<NewFile> {
+    /// Starts a Parquet file, which without a schema is a delete file. The writer must have claimed a
+    /// source.
+    pub(crate) fn new_file(&self, schema_id: Option<i32>) -> NewFile {
         let table = self.table();
         let layout = self.layout(&table.metadata);
-        Ok(NewFile::new(table.storage, &layout, self.id(), &self.0.numbers, schema_id))
+        NewFile::new(table.storage, &layout, self.id(), &self.0.numbers, schema_id)
     }
 
     /// Adds the files and advances the offsets, or does neither. `next` must have every source that
@@ -192,10 +226,15 @@ impl TableWriter {
         if files.is_empty() {
             return Ok(());
         }
+        self.advance(&Work { written: &files, ..Work::default() }, next).await
+    }
+
+    /// Like [`Self::commit`], for any change of the table's rows.
+    pub(crate) async fn advance(&self, work: &Work<'_>, next: &Offsets) -> Result<()> {
         if self.0.has_gap.swap(true, Ordering::SeqCst)
-            || !self.run(Action::Append(next), &files, &[]).await?
+            || !self.run(Action::Append(next), work).await?
         {
-            let cause = match has_columns_of(&self.metadata(), &files) {
+            let cause = match work.fits(&self.metadata()) {
                 true => "another one has taken over a partition or a commit has failed",
                 false => "a column of its pending rows was dropped or became required",
             };
@@ -210,10 +249,17 @@ impl TableWriter {
         Ok(())
     }
 
-    /// Replaces files with others that have the same rows and specs. Returns false if another writer
-    /// has removed one of them or deleted rows from it, or if this one is fenced.
-    pub(crate) async fn replace(&self, old: &[Entry], new: &[WrittenFile]) -> Result<bool> {
-        self.run(Action::Append(&Offsets::new()), new, old).await
+    /// Commits a plan that leaves the table's rows as they are. Returns false if the plan gives up, or
+    /// if this writer is fenced.
+    pub(crate) async fn replace(&self, written: &[WrittenFile], plan: &dyn Plan) -> Result<bool> {
+        let work = Work { written, plan: Some(plan), ..Work::default() };
+        self.run(Action::Append(&Offsets::new()), &work).await
+    }
+
+    /// With copy-on-write, commits and merges take turns. A commit would otherwise remove the inputs
+    /// of every merge on a busy table.
+    pub(crate) async fn turn_to_rewrite(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.0.rewrites.lock().await
     }
 
     /// `None` removes an offset, or in place of `changes` all of them. The rows stay.
@@ -221,7 +267,7 @@ impl TableWriter {
         &self,
         changes: Option<BTreeMap<Source, Option<i64>>>,
     ) -> Result<()> {
-        self.run(Action::Reset(changes.as_ref()), &[], &[]).await.map(drop)
+        self.run(Action::Reset(changes.as_ref()), &Work::default()).await.map(drop)
     }
 
     /// Commits what `plan` derives from the latest metadata, until it returns `None` or succeeds.
@@ -251,27 +297,25 @@ impl TableWriter {
             if added.is_empty() {
                 return Ok(Attempt::Decided(true));
             }
-            self.add_snapshot(&mut table, added, &[], summary, Vec::new()).await
+            self.add_snapshot(&mut table, Edit::adding(added), summary, Vec::new()).await
         };
         self.retry(attempt).await.map(drop)
     }
 
-    async fn run(
-        &self,
-        action: Action<'_>,
-        added: &[WrittenFile],
-        replaced: &[Entry],
-    ) -> Result<bool> {
+    async fn run(&self, action: Action<'_>, work: &Work<'_>) -> Result<bool> {
         let mut latest = self.0.operations.lock().await;
         *latest += 1;
+        let open_files = self.0.numbers.lock().range();
+        let first_written = work.written.iter().map(WrittenFile::number).min();
         let operation = Operation {
             writer: self.id(),
             number: *latest,
             action,
-            first_file: added.iter().map(WrittenFile::number).min(),
-            open_files: self.0.numbers.lock().range(),
+            topics: &work.topics,
+            first_file: first_written.or(work.plan.map(|_| open_files.1)),
+            open_files,
         };
-        self.retry(|| self.attempt(&operation, added, replaced)).await
+        self.retry(|| self.attempt(&operation, work)).await
     }
 
     async fn retry<F: Future<Output = Result<Attempt>>>(
@@ -299,7 +343,8 @@ impl TableWriter {
         }
     }
 
-    async fn refresh(&self) -> Result<Table> {
+    /// Loads the table's latest metadata.
+    pub(crate) async fn refresh(&self) -> Result<Table> {
         let mut table = self.table();
         table.refresh().await?;
         *self.0.table.lock() = table.clone();
@@ -312,12 +357,7 @@ impl TableWriter {
         Ok(if is_applied { Attempt::Decided(true) } else { Attempt::Conflict })
     }
 
-    async fn attempt(
-        &self,
-        operation: &Operation<'_>,
-        added: &[WrittenFile],
-        replaced: &[Entry],
-    ) -> Result<Attempt> {
+    async fn attempt(&self, operation: &Operation<'_>, work: &Work<'_>) -> Result<Attempt> {
         let mut table = self.refresh().await?;
         let ledger = self.ledger(&table.metadata)?;
         let next = match ledger.decide(operation, self.0.planted) {
@@ -325,18 +365,21 @@ impl TableWriter {
             Decision::Fenced => return Ok(Attempt::Decided(false)),
             Decision::Commit(next) => next,
         };
-        if replaced.is_empty() && !has_columns_of(&table.metadata, added) {
-            return Ok(Attempt::Decided(false));
-        }
-        let added = added.iter().map(|file| &file.data).collect();
-        self.add_snapshot(&mut table, added, replaced, [].into(), next.updates(&ledger)).await
+        let is_merge =
+            work.plan.is_some() && matches!(operation.action, Action::Append(it) if it.is_empty());
+        let edit = match work.plan {
+            _ if !is_merge && !work.fits(&table.metadata) => None,
+            Some(plan) => plan.edit(&table, table.metadata.parent(self.branch())).await?,
+            None => Some(Edit::adding(work.written.iter().map(|file| &file.data))),
+        };
+        let Some(edit) = edit else { return Ok(Attempt::Decided(false)) };
+        self.add_snapshot(&mut table, edit, [].into(), next.updates(&ledger)).await
     }
 
     async fn add_snapshot(
         &self,
         table: &mut Table,
-        added: Vec<&DataFile>,
-        replaced: &[Entry],
+        edit: Edit,
         mut summary: BTreeMap<String, String>,
         updates: Vec<Update>,
     ) -> Result<Attempt> {
@@ -344,11 +387,9 @@ impl TableWriter {
         let snapshot_id = self.new_snapshot_id();
         let snapshot =
             Snapshot { snapshot_id, timestamp_ms: self.now_ms(), summary, ..Snapshot::default() };
-        let (layout, planted) = (self.layout(&table.metadata), self.0.planted);
-        let draft = Draft { table, layout, branch: self.branch(), added, replaced, planted };
-        let Some(mut change) = draft.write(snapshot).await? else {
-            return Ok(Attempt::Decided(false));
-        };
+        let layout = self.layout(&table.metadata);
+        let mut change =
+            Draft { table, layout, branch: self.branch(), edit }.write(snapshot).await?;
         change.updates.extend(updates);
         self.send(table, &change).await
     }

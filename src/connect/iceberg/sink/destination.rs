@@ -12,27 +12,25 @@ use ottla_client::Partition;
 use tokio::time::Instant;
 
 use super::{
-    buffer::Pool,
-    encoder::Format,
     envelope::Input,
     evolve::{self, Names},
-    files::{Files, never_data},
     keys,
     layout::{Layout, Row},
-    options::WriteOptions,
+    mirror::{Mirror, Place},
     settings::Settings,
 };
 use crate::{
     api::{Error, History, Report, Result, SchemaCache},
     iceberg::{
+        self,
         catalog::{Catalog, Table, TableName},
-        commit::{Offsets, Source, TableWriter},
-        spec::{PartitionSpec, Schema, TableMetadata},
-        upkeep::Upkeep,
+        commit::{Files, Offsets, Source, TableWriter, never_data},
+        rows::Pool,
+        spec::{MAIN, NAME_MAPPING, PartitionSpec, Schema, TableMetadata},
+        upkeep::{Policy, Upkeep},
     },
 };
 
-const NAME_MAPPING: &str = "schema.name-mapping.default";
 /// How often a schema change may lose against other commits before the task restarts.
 const SCHEMA_ATTEMPTS: usize = 20;
 const MAX_FIELDS_OF_SCHEMAS: usize = 50_000;
@@ -40,7 +38,10 @@ const MAX_FIELDS_OF_SCHEMAS: usize = 50_000;
 const SCHEMA_MAX_AGE: Duration = Duration::from_secs(1);
 
 pub(super) struct Destination {
+    pub(super) layout: Layout,
+    /// The pending rows, unless the table is a mirror.
     pub(super) files: Files,
+    pub(super) mirror: Option<Mirror>,
     /// The record that [`Self::prepare`] has accepted.
     pub(super) row: Row,
     pub(super) pending_rows: u64,
@@ -66,11 +67,17 @@ impl Destination {
         report: &Report,
         pool: &Pool,
     ) -> Result<Self> {
-        let (metadata, branch) =
-            (table.metadata.clone(), settings.branch(&table.name().to_string()));
-        let format = format(&metadata, settings)?;
-        let writer = TableWriter::new(table, connector, branch);
+        let (metadata, name) = (table.metadata.clone(), table.name().to_string());
+        let (layout, format) =
+            (settings.layout(&metadata)?, Arc::new(settings.formats.current(&metadata)?));
+        let writer = TableWriter::new(table, connector, settings.branch(&name));
+        let policy =
+            Policy { formats: settings.formats.clone(), is_mirror: settings.changes.is_some() };
+        let mirror =
+            || Mirror::new(settings.keyed(&name), format.clone(), writer.clone(), report.clone());
         Ok(Self {
+            layout,
+            mirror: policy.is_mirror.then(mirror),
             files: Files::new(format, writer.clone(), pool.clone()),
             row: Row::default(),
             pending_rows: 0,
@@ -79,7 +86,7 @@ impl Destination {
             refreshed_at: Instant::now(),
             metadata,
             compared: SchemaCache::default(),
-            _upkeep: Upkeep::spawn(writer.clone(), report.clone()),
+            _upkeep: Upkeep::spawn(writer.clone(), policy, report.clone()),
             writer,
         })
     }
@@ -99,8 +106,28 @@ impl Destination {
         self.stored.get(&source).is_some_and(|next| offset < next.offset)
     }
 
+    /// The memory of the pending rows or changes.
+    pub(super) fn open_memory(&self) -> usize {
+        self.mirror.as_ref().map_or_else(|| self.files.open_memory(), Mirror::memory)
+    }
+
+    fn split(&mut self, input: &Input<'_>, place: Place<'_>) -> Result<()> {
+        match &mut self.mirror {
+            Some(mirror) => mirror.prepare(&self.layout, input, place, &mut self.row),
+            None => self.layout.split(input, &mut self.row),
+        }
+    }
+
     /// Converts a record to [`Self::row`]. If it fails, [`Self::adapt`] decides.
-    pub(super) fn prepare(&mut self, input: &Input<'_>, settings: &Settings) -> bool {
+    pub(super) fn prepare(
+        &mut self,
+        input: &mut Input<'_>,
+        place: Place<'_>,
+        settings: &Settings,
+    ) -> bool {
+        if let Some(mirror) = self.mirror.as_mut().filter(|_| settings.completes_keys()) {
+            mirror.keyed.complete(Some(&self.layout), input);
+        }
         let mut is_new = false;
         if let Some(schema) = input.value.schema.as_ref().filter(|_| settings.evolves) {
             let _ = self.compared.get_or_try_insert(schema, || {
@@ -110,22 +137,30 @@ impl Destination {
         }
         // Another writer may have changed the table while this one was idle.
         let is_stale = self.pending_rows == 0 && self.refreshed_at.elapsed() >= SCHEMA_MAX_AGE;
-        !is_new && !is_stale && self.files.format.layout.split(input, &mut self.row).is_ok()
+        !is_new && !is_stale && self.split(input, place).is_ok()
     }
 
     /// Like [`Self::prepare`], but follows and makes schema changes.
-    pub(super) async fn adapt(&mut self, input: &Input<'_>, settings: &Settings) -> Result<()> {
+    pub(super) async fn adapt(
+        &mut self,
+        input: &Input<'_>,
+        place: Place<'_>,
+        settings: &Settings,
+    ) -> Result<()> {
         if self.refreshed_at.elapsed() >= SCHEMA_MAX_AGE {
             self.writer.change(|_| Ok(None)).await.map_err(never_data)?;
             self.refreshed_at = Instant::now();
         }
         for _ in 0..SCHEMA_ATTEMPTS {
             self.follow(settings).await?;
-            let current = &self.files.format.layout;
-            let extended =
-                settings.evolves.then(|| evolve::extend(&current.schema, input, &current.names));
+            let current = &self.layout;
+            let extended = (settings.evolves && input.has_row())
+                .then(|| evolve::extend(&current.schema, input, &current.names));
             let Some(extended) = extended.filter(|it| it.fields != current.schema.fields) else {
-                return current.split(input, &mut self.row);
+                return match (self.split(input, place), &mut self.mirror) {
+                    (Err(error), Some(mirror)) => mirror.excuse(input, error),
+                    (result, _) => result,
+                };
             };
             evolve::check_names(&extended, &self.metadata.partition_specs)?;
             let candidate = Layout::new(extended, current.spec.clone(), current.names.clone())?;
@@ -133,7 +168,10 @@ impl Destination {
             check_growth(&self.metadata)?;
             let known = evolve::spark_warnings(&current.schema);
             let warnings = &evolve::spark_warnings(&candidate.schema) - &known;
-            if self.writer.update_schema(candidate.schema).await? {
+            if self.writer.update_schema(candidate.schema.clone()).await? {
+                if let Some(mirror) = &self.mirror {
+                    mirror.observe_schema(&self.layout, &candidate.schema, input);
+                }
                 warn(self.writer.table().name(), warnings);
             }
         }
@@ -153,21 +191,39 @@ impl Destination {
             )
         };
         if !Arc::ptr_eq(&latest, &self.metadata) && describe(&latest) != describe(&self.metadata) {
-            self.files.set_format(format(&latest, settings)?).await?;
+            self.layout = settings.layout(&latest)?;
+            let format = Arc::new(settings.formats.current(&latest)?);
+            if let Some(mirror) = &mut self.mirror {
+                mirror.set_format(format.clone())?;
+            }
+            self.files.set_format(format).await?;
         }
         self.metadata = latest;
         Ok(())
     }
 
-    /// Commits the pending rows, which are all rows of this table below `next`.
-    pub(super) async fn commit(&mut self, next: &Offsets, settings: &Settings) -> Result<()> {
+    /// Commits the pending rows, which are all rows of this table below `next`. Returns their number.
+    pub(super) async fn commit(
+        &mut self,
+        mut next: Offsets,
+        settings: &Settings,
+        history: &History,
+    ) -> Result<u64> {
         // During a replay for another table, this one is ahead.
-        let mut next = next.clone();
         next.retain(|source, next| !self.has(*source, next.offset - 1));
-        self.writer.commit(self.files.take_all().await?, &next).await?;
+        let held = self.mirror.as_ref().and_then(Mirror::held).map_or(0, |_| 1);
+        let rows = std::mem::replace(&mut self.pending_rows, held) - held;
+        match &mut self.mirror {
+            Some(mirror) => {
+                if !mirror.commit(&next, &settings.formats, history).await? {
+                    return Ok(rows);
+                }
+            }
+            None => self.writer.commit(self.files.take_all().await?, &next).await?,
+        }
         self.stored.extend(next);
-        (self.pending_rows, self.refreshed_at) = (0, Instant::now());
-        self.follow(settings).await
+        self.refreshed_at = Instant::now();
+        self.follow(settings).await.map(|()| rows)
     }
 }
 
@@ -189,19 +245,20 @@ pub(super) fn check_growth(table: &TableMetadata) -> Result<()> {
     )))
 }
 
-/// Fails if the sink cannot write to the table.
-pub(super) fn format(metadata: &TableMetadata, settings: &Settings) -> Result<Format> {
-    let names = Names::new(settings.rules, metadata.properties.get(NAME_MAPPING));
-    let layout = Layout::new(metadata.schema().clone(), metadata.spec().clone(), names);
-    let options = WriteOptions::new(settings.properties(&metadata.properties)).map_err(|it| {
-        Error::fatal(format!(
-            "{}. Change it, or set {}{}",
-            it.message,
-            keys::WRITE_PROPERTIES,
-            it.key
-        ))
-    })?;
-    Format::new(layout.map_err(Error::fatal)?, options)
+/// Fails if the sink is a mirror, and the table cannot be one.
+pub(super) async fn check_mirror(
+    table: &Table,
+    layout: &Layout,
+    settings: &Settings,
+) -> Result<()> {
+    if settings.changes.is_none() {
+        return Ok(());
+    }
+    let name = table.name().to_string();
+    if !settings.evolves {
+        settings.keyed(&name).check(layout)?;
+    }
+    iceberg::mirror::check(table, settings.branch(&name).unwrap_or(MAIN)).await.map_err(never_data)
 }
 
 /// Fails unless a table that does not exist may be created.
@@ -230,9 +287,14 @@ pub(super) async fn check_creation(
 pub(super) async fn create(
     catalog: &Catalog,
     name: &TableName,
-    input: &Input<'_>,
+    input: &mut Input<'_>,
     settings: &Settings,
 ) -> Result<Table> {
+    let mut keyed = settings.keyed(&name.to_string());
+    if settings.completes_keys() {
+        keyed.complete(None, input);
+    }
+    let input = &*input;
     let (names, terms) =
         (Names::new(settings.rules, None), settings.partition_by(&name.to_string()));
     let schema = evolve::create(input, &names);
@@ -243,6 +305,10 @@ pub(super) async fn create(
     split(&schema, PartitionSpec::default())?;
     let mut numbered = schema.clone();
     numbered.assign_ids(0);
+    if let Some(change) = &input.change {
+        let layout = Layout::new(numbered, PartitionSpec::default(), names.clone())?;
+        numbered = keyed.identify(&layout, change)?;
+    }
     // Differs from the Java sink, which creates the table without partitions.
     let spec = PartitionSpec::parse(&terms, &numbered).map_err(|error| {
         Error::fatal(format!(
@@ -255,5 +321,5 @@ pub(super) async fn create(
         catalog.create_namespace(name).await?;
     }
     warn(name, evolve::spark_warnings(&schema));
-    catalog.create_table(name, schema, &terms, settings.create_properties.clone()).await
+    catalog.create_table(name, numbered, &terms, settings.create_properties.clone()).await
 }

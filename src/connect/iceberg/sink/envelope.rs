@@ -1,17 +1,21 @@
 //! The top-level fields of a row: those of the record's value, and the optional columns for its
 //! key, headers and position.
 
-use std::collections::BTreeSet;
+use std::{borrow::Cow, collections::BTreeSet};
 
 use bytes::Bytes;
 
-use super::{keys, values};
+use super::{
+    change::{Change, Operation},
+    keys, values,
+};
 use crate::{
     api::{
         Config, Data, Error, Field, Header, Problem, Result, Schema, SchemaRef, SinkRecord, Type,
         Value, logical,
     },
     converter::{avro, json},
+    postgres::placeholder::Placeholder,
 };
 
 /// A value, and its schema if it has one.
@@ -53,6 +57,22 @@ impl<'a> Typed<'a> {
             .chain(entries.iter().filter_map(move |(key, it)| Some((key.as_str()?, self.item(it)))))
     }
 
+    pub(super) fn field(self, name: &str) -> Option<Self> {
+        self.fields().find(|field| field.0 == name).map(|it| it.1)
+    }
+
+    /// A nested field, by its names.
+    pub(super) fn find(self, path: &[String]) -> Option<Self> {
+        path.iter().try_fold(self, |parent, name| parent.field(name))
+    }
+
+    pub(super) fn is_placeholder(self, placeholder: &Placeholder) -> bool {
+        match self.schema {
+            Some(_) => placeholder.matches(self.member().value),
+            None => placeholder.matches_untyped(self.value),
+        }
+    }
+
     /// The member that is set if this is a union, and otherwise the value itself.
     pub(super) fn member(self) -> Self {
         let is_union = |it: &Schema| it.is_named(avro::UNION) || it.is_named(json::UNION);
@@ -82,15 +102,25 @@ impl<'a> Typed<'a> {
 }
 
 /// A record as the fields of a row.
-pub(super) struct Input<'a> {
+pub(in crate::iceberg) struct Input<'a> {
     /// Null if the value has a column of its own.
     pub(super) value: Data,
-    pub(super) added: Vec<(&'a str, Data)>,
+    pub(super) added: Vec<(Cow<'a, str>, Data)>,
+    /// `None` if the sink appends. Only an upsert has fields.
+    pub(super) change: Option<Change<'a>>,
 }
 
 impl Input<'_> {
+    pub(in crate::iceberg) fn operation(&self) -> Option<Operation> {
+        self.change.as_ref().map(|it| it.operation)
+    }
+
+    pub(super) fn has_row(&self) -> bool {
+        self.operation().is_none_or(|it| it == Operation::Upsert)
+    }
+
     pub(super) fn fields(&self) -> impl Iterator<Item = (&str, Typed<'_>)> {
-        let added = self.added.iter().map(|(name, data)| (*name, Typed::of(data)));
+        let added = self.added.iter().map(|(name, data)| (&**name, Typed::of(data)));
         Typed::of(&self.value).fields().chain(added)
     }
 }
@@ -165,7 +195,14 @@ impl Envelope {
         })
     }
 
-    pub(super) fn input(&self, SinkRecord { origin, mut record }: SinkRecord) -> Result<Input<'_>> {
+    pub(super) fn input<'a>(
+        &'a self,
+        SinkRecord { origin, mut record }: SinkRecord,
+        change: Option<Change<'a>>,
+    ) -> Result<Input<'a>> {
+        if change.as_ref().is_some_and(|it| it.operation != Operation::Upsert) {
+            return Ok(Input { value: Data::default(), added: Vec::new(), change });
+        }
         let is_whole = self.0.first().is_some_and(|it| it.content == Content::Value);
         if !is_whole && !Typed::of(&record.value).has_fields() {
             return Err(Error::data(format!(
@@ -188,9 +225,9 @@ impl Envelope {
                 Content::Offset => typed(Value::Int64(origin.offset)),
                 Content::Timestamp => typed(record.timestamp_ms.map_or(Value::Null, Value::Int64)),
             };
-            added.push((&**name, data));
+            added.push((Cow::Borrowed(&**name), data));
         }
-        Ok(Input { value: record.value, added })
+        Ok(Input { value: record.value, added, change })
     }
 }
 

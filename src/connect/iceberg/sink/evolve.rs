@@ -90,7 +90,7 @@ impl Index {
 /// The schema of a new table.
 pub(super) fn create(input: &Input<'_>, names: &Names) -> Schema {
     let mut fields = Evolver { names, identifiers: &[] }.fields(input.fields());
-    let is_added = |field: &&mut Field| input.added.iter().any(|(name, _)| *name == field.name);
+    let is_added = |field: &&mut Field| input.added.iter().any(|(name, _)| **name == *field.name);
     fields.iter_mut().filter(is_added).for_each(|field| field.required = false);
     Schema::new(fields)
 }
@@ -229,7 +229,11 @@ impl Evolver<'_> {
                 is_seen.push(true);
             }
         }
-        fields.iter_mut().zip(is_seen).filter(|it| !it.1).for_each(|it| self.relax(it.0));
+        fields
+            .iter_mut()
+            .zip(is_seen)
+            .filter(|it| !it.1 && it.0.write_default().is_none())
+            .for_each(|it| self.relax(it.0));
     }
 
     fn relax(&self, field: &mut Field) {

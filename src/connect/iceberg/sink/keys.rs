@@ -8,6 +8,7 @@ use crate::api::{
     KeyType::{Boolean, Int, List, Long, Password, String as Text},
     Problem, ignored_keys,
 };
+pub(super) use crate::iceberg::rows::WRITE_PROPERTIES;
 
 pub(super) const TABLES: &str = "iceberg.tables";
 pub(super) const DYNAMIC: &str = "iceberg.tables.dynamic-enabled";
@@ -19,7 +20,6 @@ pub(super) const EVOLVE: &str = "iceberg.tables.evolve-schema-enabled";
 pub(super) const FORCE_OPTIONAL: &str = "iceberg.tables.schema-force-optional";
 pub(super) const IGNORE_CASE: &str = "iceberg.tables.schema-case-insensitive";
 pub(super) const CREATE_PROPERTIES: &str = "iceberg.tables.auto-create-props.";
-pub(super) const WRITE_PROPERTIES: &str = "iceberg.tables.write-props.";
 /// Followed by a table's name and one of its keys.
 pub(super) const TABLE: &str = "iceberg.table.";
 pub(super) const INTERVAL: &str = "iceberg.control.commit.interval-ms";
@@ -30,6 +30,13 @@ pub(super) const WAREHOUSE: &str = "iceberg.catalog.warehouse";
 pub(super) const CREATE_NAMESPACES: &str = "ottla.namespaces.auto-create-enabled";
 pub(super) const UNKNOWN_FIELDS: &str = "ottla.unknown.fields";
 pub(super) const BUFFER_BYTES: &str = "ottla.buffer.bytes";
+pub(super) const MIRROR: &str = "ottla.mirror.enabled";
+pub(super) const PLACEHOLDER: &str = "ottla.unavailable.value.placeholder";
+pub(super) const UPSERT: &str = "iceberg.tables.upsert-mode-enabled";
+pub(super) const CDC_FIELD: &str = "iceberg.tables.cdc-field";
+pub(super) const ID_COLUMNS: &str = "iceberg.tables.default-id-columns";
+/// A table's key for the topic that it receives.
+pub(super) const OWN_TOPIC: &str = "ottla.topic";
 pub(super) const VALUE_COLUMN: &str = "ottla.column.value";
 pub(super) const KEY_COLUMN: &str = "ottla.column.key";
 pub(super) const HEADERS_COLUMN: &str = "ottla.column.headers";
@@ -50,24 +57,27 @@ const TUNING: &[&str] = &[
     "iceberg.kafka.*",
 ];
 
-const NO_UPSERTS: &str = "the sink only appends, and cannot upsert or delete rows. Append the \
-    changes to one table, and apply them to another with MERGE INTO";
+const NO_MIRROR: &str = "the sink appends unless ottla.mirror.enabled is true";
 const NO_HADOOP: &str = "the worker has no Hadoop; set the store's keys as iceberg.catalog.s3.*";
 
 pub(super) fn definition() -> ConfigDef {
     (ConfigDef::default().group("Catalog", catalog()).group("Tables", tables()))
         .group("Schemas", schemas())
+        .group("Mirror", mirror())
         .group("Columns", columns())
         .group("Commits", commits())
         .open(&["iceberg.catalog.*", "iceberg.tables.auto-create-props.*"])
         .open(&["iceberg.tables.write-props.*", "iceberg.table.*.route-regex"])
         .open(&["iceberg.table.*.partition-by", "iceberg.table.*.commit-branch"])
-        .open(&["iceberg.table.*.id-columns", "iceberg.tables.default-id-columns"])
+        .open(&["iceberg.table.*.id-columns", "iceberg.table.*.ottla.topic"])
         .tuning(TUNING)
-        .unsupported("iceberg.tables.upsert-mode-enabled", &["false"], NO_UPSERTS)
-        .unsupported("iceberg.tables.cdc-field", &[], NO_UPSERTS)
         .unsupported("iceberg.hadoop-conf-dir", &[], NO_HADOOP)
         .unsupported("iceberg.hadoop.*", &[], NO_HADOOP)
+}
+
+/// Whether the sink keeps each key's current row.
+pub(super) fn is_mirror(config: &Config) -> bool {
+    config.flag(MIRROR) || config.flag(UPSERT) || config.get(CDC_FIELD).is_some()
 }
 
 /// Warns about the keys that have no effect in this config.
@@ -80,7 +90,7 @@ pub(super) fn ignored(config: &Config) -> Vec<Problem> {
     };
     let (creates, evolves) = (config.flag(AUTO_CREATE), config.flag(EVOLVE));
     let not_created = &format!("{AUTO_CREATE} is not true");
-    ignore(true, &["iceberg.tables.default-id-columns"], NO_UPSERTS);
+    ignore(!is_mirror(config), &[ID_COLUMNS, PLACEHOLDER], NO_MIRROR);
     ignore(
         !creates,
         &[PARTITION_BY, CREATE_NAMESPACES, "iceberg.tables.auto-create-props.*"],
@@ -90,16 +100,22 @@ pub(super) fn ignored(config: &Config) -> Vec<Problem> {
     ignore(evolves, &[UNKNOWN_FIELDS], &format!("{EVOLVE} adds a column for each field"));
     let (is_dynamic, tables) = (config.flag(DYNAMIC), config.list(TABLES));
     for key in config.raw().keys() {
-        let table = key.strip_prefix(TABLE).and_then(|rest| rest.rsplit_once('.'));
+        let table = key.strip_prefix(TABLE).and_then(|rest| {
+            let with_topic = rest.strip_suffix(OWN_TOPIC).and_then(|it| it.strip_suffix('.'));
+            with_topic.map(|table| (table, OWN_TOPIC)).or_else(|| rest.rsplit_once('.'))
+        });
         let Some((table, option)) = table else { continue };
         let reason = match option {
-            "id-columns" => NO_UPSERTS,
+            "id-columns" if !is_mirror(config) => NO_MIRROR,
             _ if !is_dynamic && !tables.contains(&table) => {
                 "iceberg.tables does not list the table"
             }
             _ if is_dynamic && table != table.to_lowercase() => "routed names are in lower case",
-            "route-regex" if is_dynamic => "the route field names the table",
+            "route-regex" | OWN_TOPIC if is_dynamic => "the route field names the table",
             "route-regex" if config.get(ROUTE_FIELD).is_none() => "there is no route field",
+            "route-regex" if config.raw().contains_key(&format!("{TABLE}{table}.{OWN_TOPIC}")) => {
+                "the table receives its own topic"
+            }
             "partition-by" if !creates => not_created,
             _ => continue,
         };
@@ -160,6 +176,30 @@ fn schemas() -> [Key; 4] {
     ]
 }
 
+fn mirror() -> [Key; 5] {
+    [
+        flag(MIRROR, "Keeps each key's current row, from change events, rows and tombstones.")
+            .importance(High),
+        Key::new(
+            ID_COLUMNS,
+            List,
+            "The key columns, instead of identifier fields or the record's key.",
+        ),
+        flag(UPSERT, "Each record replaces the row with its key. Tombstones are skipped."),
+        Key::new(
+            CDC_FIELD,
+            Text,
+            "Like upsert mode, but a record deletes if this field starts with D.",
+        ),
+        Key::new(
+            PLACEHOLDER,
+            Text,
+            "The value that leaves a column unchanged. Match the source's.",
+        )
+        .default("__debezium_unavailable_value"),
+    ]
+}
+
 fn columns() -> [Key; 7] {
     [
         Key::new(VALUE_COLUMN, Text, "A column for the whole value, instead of one per field."),
@@ -178,7 +218,7 @@ fn commits() -> [Key; 4] {
             .default("300000")
             .range(0..=i32::MAX as i64)
             .importance(Medium),
-        Key::new(BUFFER_BYTES, Long, "The memory for all open files of a task.")
+        Key::new(BUFFER_BYTES, Long, "The memory for a task's open files, or pending changes.")
             .default("100663296")
             .range(1 << 20..=1 << 36),
         Key::new(GROUP, Text, "If set, it must name the connector's consumer group."),

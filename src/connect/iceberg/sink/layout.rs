@@ -1,11 +1,9 @@
 //! Checks a record against a table's schema, and splits it into the cells of Parquet's columns.
-//!
-//! A *cell* is a leaf's number (two bytes), a definition level, a repetition level and, unless it is
-//! null, the value. Rows wait as cells, so a table partition needs one buffer and no encoder.
 
 use std::{ops::Range, sync::Arc};
 
 use super::{
+    defaults,
     envelope::{Input, Typed},
     evolve::{self, Index, Names},
     keys,
@@ -13,42 +11,23 @@ use super::{
 };
 use crate::{
     api::{Error, Result, Value},
-    iceberg::spec::{Field, Literal, MAX_DEPTH, PartitionSpec, PartitionValues, Schema, Type},
+    iceberg::{
+        rows::{Key, Leaf, head},
+        spec::{Field, Literal, PartitionSpec, PartitionValues, Schema, Type},
+    },
+    postgres::placeholder::Placeholder,
 };
 
-const MAX_LEAVES: usize = 10_000;
 /// The largest row, as cells. A null struct in a list has a cell for each of its leaves.
 const MAX_ROW_BYTES: usize = 64 << 20;
-pub(super) const CELL_HEAD: usize = 4;
-
-/// A primitive column.
-pub(super) struct Leaf {
-    pub(super) id: i32,
-    pub(super) path: Arc<str>,
-    pub(super) kind: Type,
-    /// The definition level of a value.
-    pub(super) defined: u8,
-    pub(super) is_repeated: bool,
-    is_partition_source: bool,
-}
-
-impl Leaf {
-    /// The size of a value, or `None` if four bytes with its length precede it.
-    pub(super) const fn width(&self) -> Option<usize> {
-        match self.kind {
-            Type::Boolean => Some(1),
-            Type::Int | Type::Date | Type::Float => Some(4),
-            Type::Long | Type::Time | Type::Timestamp | Type::Timestamptz | Type::Double => Some(8),
-            Type::Decimal { .. } => Some(16),
-            _ => None,
-        }
-    }
-}
 
 struct Column {
     name: String,
     path: Arc<str>,
     is_required: bool,
+    is_partition_source: bool,
+    /// What it gets if the record has no such field.
+    default: Option<Value>,
     /// The definition level if it is not null, and the number of lists and maps around it.
     defined: u8,
     repeated: u8,
@@ -68,50 +47,85 @@ struct Group {
     index: Index,
 }
 
+impl Group {
+    fn find(&self, path: &str) -> Option<&Column> {
+        let column = |name| self.index.find(name).map(|position| &self.columns[position]);
+        column(path).or_else(|| {
+            path.match_indices('.').find_map(|(dot, _)| match &column(&path[..dot])?.shape {
+                Shape::Struct(members) => members.find(&path[dot + 1..]),
+                _ => None,
+            })
+        })
+    }
+
+    /// The column of a leaf outside lists and maps, and its value in `source` unless that is null.
+    fn value_of<'a>(&self, leaf: usize, source: Typed<'a>) -> Option<(&Column, Typed<'a>)> {
+        let position = self.columns.iter().position(|it| it.leaves.contains(&leaf))?;
+        let column = &self.columns[position];
+        let (_, value) =
+            source.fields().find(|(name, _)| self.index.find(name) == Some(position))?;
+        match &column.shape {
+            _ if value.value.is_null() => None,
+            Shape::Struct(members) => members.value_of(leaf, value),
+            _ => Some((column, value)),
+        }
+    }
+}
+
 /// Where a column is in the tree.
 #[derive(Clone, Copy, Default)]
 struct Place<'a> {
     parent: &'a str,
-    depth: usize,
     defined: u8,
     repeated: u8,
 }
 
 /// One record as cells. It is reused for the next.
 #[derive(Default)]
-pub(super) struct Row {
-    pub(super) cells: Vec<u8>,
+pub(in crate::iceberg) struct Row {
+    pub(in crate::iceberg) cells: Vec<u8>,
     pub(super) partition: PartitionValues,
     pub(super) losses: Losses,
+    /// The top-level columns for which a change has the placeholder. Each is null if it may be.
+    pub(in crate::iceberg) unchanged: Vec<i32>,
     /// The values of the partition's source columns, by field ID.
     sources: Vec<(i32, Literal)>,
     /// For each open struct, which columns have a value.
     is_seen: Vec<bool>,
 }
 
-pub(super) struct Layout {
+impl Row {
+    pub(super) fn clear(&mut self) {
+        self.cells.clear();
+        self.sources.clear();
+        self.partition.clear();
+        self.unchanged.clear();
+        self.is_seen.clear();
+        self.losses = Losses::default();
+    }
+}
+
+pub(in crate::iceberg) struct Layout {
     pub(super) schema: Schema,
     pub(super) spec: PartitionSpec,
     pub(super) names: Names,
-    pub(super) leaves: Vec<Leaf>,
+    pub(in crate::iceberg) leaves: Arc<[Leaf]>,
     root: Group,
 }
 
 impl Layout {
     pub(super) fn new(schema: Schema, spec: PartitionSpec, names: Names) -> Result<Self> {
-        let mut compiler = Compiler { names: &names, spec: &spec, leaves: Vec::new() };
+        let leaves = Leaf::all(&schema)?;
+        let mut compiler = Compiler { names: &names, spec: &spec, leaf_count: 0 };
         let root = compiler.group(&schema.fields, Place::default())?;
-        Ok(Self { leaves: compiler.leaves, schema, spec, names, root })
+        Ok(Self { leaves, schema, spec, names, root })
     }
 
     /// Replaces the content of `row`. An error means that the record does not fit.
     pub(super) fn split(&self, input: &Input<'_>, row: &mut Row) -> Result<()> {
-        row.cells.clear();
-        row.sources.clear();
-        row.partition.clear();
-        row.is_seen.clear();
-        row.losses = Losses::default();
-        self.group(&self.root, "", input.fields(), 0, row)?;
+        row.clear();
+        let placeholder = input.change.as_ref().map(|it| it.placeholder);
+        self.group(&self.root, "", input.fields(), placeholder, 0, row)?;
         for field in &self.spec.fields {
             let source = row.sources.iter().find(|(id, _)| *id == field.source_id);
             let value = source.map(|(_, literal)| field.transform.apply(literal));
@@ -126,17 +140,42 @@ impl Layout {
         Some(self.column(column, source, 0, &mut Row::default()))
     }
 
+    /// The leaves of a column, by its names through structs, joined with dots.
+    pub(super) fn find(&self, path: &str) -> Option<Range<usize>> {
+        self.root.find(path).map(|column| column.leaves.clone())
+    }
+
+    /// Whether `source` has a value for each column of the key.
+    pub(super) fn has_key(&self, key: &Key, source: Typed<'_>) -> bool {
+        key.numbers.iter().all(|number| self.root.value_of(*number, source).is_some())
+    }
+
+    /// Replaces `row` with the key's cells. It converts no other field, which a delete may lack.
+    pub(super) fn split_key(&self, key: &Key, source: Typed<'_>, row: &mut Row) -> Result<()> {
+        row.clear();
+        let mut values = key.numbers.iter().filter_map(|it| self.root.value_of(*it, source));
+        values.try_for_each(|(column, value)| self.column(column, value, 0, row))
+    }
+
+    /// Replaces `row` with the cell of one leaf, which is outside lists and maps.
+    pub(super) fn split_leaf(&self, number: usize, source: Typed<'_>, row: &mut Row) -> Result<()> {
+        row.clear();
+        let column = self.root.find(&self.leaves[number].path);
+        column.map_or(Ok(()), |column| self.column(column, source, 0, row))
+    }
+
     fn group<'a>(
         &self,
         group: &Group,
         path: &str,
         sources: impl Iterator<Item = (&'a str, Typed<'a>)>,
+        placeholder: Option<&Placeholder>,
         repeats: u8,
         row: &mut Row,
     ) -> Result<()> {
         let (base, mut expected) = (row.is_seen.len(), 0);
         row.is_seen.resize(base + group.columns.len(), false);
-        for (name, source) in sources {
+        for (name, mut source) in sources {
             let is_expected = group.columns.get(expected).is_some_and(|it| it.name == name);
             let position = if is_expected { Some(expected) } else { group.index.find(name) };
             let Some(position) = position else {
@@ -150,12 +189,19 @@ impl Layout {
                     "would receive two fields; rename one with a transform",
                 ));
             }
+            if placeholder.is_some_and(|it| source.is_placeholder(it)) {
+                row.unchanged.push(self.leaves[column.leaves.start].column());
+                if !column.is_required {
+                    source = Typed { schema: None, value: &Value::Null };
+                }
+            }
             self.column(column, source, repeats, row)?;
             expected = position + 1;
         }
         for (position, column) in group.columns.iter().enumerate() {
             if !row.is_seen[base + position] {
-                null(column, repeats, row)?;
+                let value = column.default.as_ref().unwrap_or(&Value::Null);
+                self.column(column, Typed { schema: None, value }, repeats, row)?;
             }
         }
         row.is_seen.truncate(base);
@@ -197,7 +243,7 @@ impl Layout {
         match (&column.shape, source.value) {
             (Shape::Leaf, _) => self.leaf(column, source.member(), repeats, row),
             (Shape::Struct(group), _) if source.has_fields() => {
-                self.group(group, &column.path, source.fields(), repeats, row)
+                self.group(group, &column.path, source.fields(), None, repeats, row)
             }
             (Shape::List(_), Value::Array(items)) if items.is_empty() => {
                 absent(column, column.defined, repeats, row)
@@ -226,7 +272,7 @@ impl Layout {
         let scalar = values::convert(&leaf.kind, source, &mut row.losses).map_err(|reason| {
             misfit(column, &format!("has the type {}, but the value {reason}", leaf.kind))
         })?;
-        if leaf.is_partition_source {
+        if column.is_partition_source {
             row.sources.push((leaf.id, scalar.literal(&leaf.kind)));
         }
         let cells = &mut row.cells;
@@ -245,10 +291,6 @@ impl Layout {
         }
         check_size(row)
     }
-}
-
-const fn head(leaf: usize, defined: u8, repeats: u8) -> [u8; CELL_HEAD] {
-    [leaf as u8, (leaf >> 8) as u8, defined, repeats]
 }
 
 fn null(column: &Column, repeats: u8, row: &mut Row) -> Result<()> {
@@ -285,7 +327,7 @@ fn join(parent: &str, name: &str) -> String {
 struct Compiler<'a> {
     names: &'a Names,
     spec: &'a PartitionSpec,
-    leaves: Vec<Leaf>,
+    leaf_count: usize,
 }
 
 impl Compiler<'_> {
@@ -301,14 +343,10 @@ impl Compiler<'_> {
     }
 
     fn column(&mut self, field: &Field, place: Place<'_>) -> Result<Column> {
-        let first = self.leaves.len();
-        if first >= MAX_LEAVES || place.depth >= MAX_DEPTH {
-            let limit = format!("a table is limited to {MAX_LEAVES} columns, {MAX_DEPTH} deep");
-            return Err(Error::data(limit));
-        }
+        let first = self.leaf_count;
         let path: Arc<str> = join(place.parent, &field.name).into();
         let (defined, repeated) = (place.defined + u8::from(!field.required), place.repeated);
-        let inner = Place { parent: &path, depth: place.depth + 1, defined, repeated };
+        let inner = Place { parent: &path, defined, repeated };
         let item = Place { defined: defined + 1, repeated: repeated + 1, ..inner };
         let shape = match &field.kind {
             Type::Struct(fields) => Shape::Struct(self.group(fields, inner)?),
@@ -316,20 +354,26 @@ impl Compiler<'_> {
             Type::Map(key, value) => {
                 Shape::Map(self.column(key, item)?.into(), self.column(value, item)?.into())
             }
-            kind => {
-                self.leaves.push(Leaf {
-                    id: field.id,
-                    path: path.clone(),
-                    kind: kind.clone(),
-                    defined,
-                    is_repeated: repeated > 0,
-                    is_partition_source: self.spec.fields.iter().any(|it| it.source_id == field.id),
-                });
+            _ => {
+                self.leaf_count += 1;
                 Shape::Leaf
             }
         };
-        let (name, is_required, leaves) =
-            (field.name.clone(), field.required, first..self.leaves.len());
-        Ok(Column { name, path, is_required, defined, repeated, leaves, shape })
+        let default = field.write_default().map(|json| {
+            let invalid =
+                || Error::data(format!("the column '{path}' has an invalid write-default"));
+            defaults::parse(json, &field.kind).ok_or_else(invalid)
+        });
+        Ok(Column {
+            name: field.name.clone(),
+            is_required: field.required,
+            is_partition_source: self.spec.fields.iter().any(|it| it.source_id == field.id),
+            default: default.transpose()?,
+            leaves: first..self.leaf_count,
+            path,
+            defined,
+            repeated,
+            shape,
+        })
     }
 }

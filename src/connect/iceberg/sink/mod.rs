@@ -1,17 +1,17 @@
-//! `IcebergSinkConnector`: appends each record once to its Iceberg tables.
+//! `IcebergSinkConnector`: appends each record once to its Iceberg tables, or mirrors each key's row.
 //!
-//! A record passes `envelope`, `layout` (with `values` and `evolve`), `files` and `encoder`. `task`
-//! states the invariants.
+//! A record passes `envelope` and `layout` (with `values` and `evolve`). A mirror's record first
+//! becomes a `change`, and `keyed` finds its key. `task` states the invariants.
 
-mod buffer;
+mod change;
+mod defaults;
 mod destination;
-mod encoder;
 mod envelope;
 mod evolve;
-mod files;
+mod keyed;
 mod keys;
 mod layout;
-mod options;
+mod mirror;
 mod settings;
 mod task;
 #[cfg(test)]
@@ -26,13 +26,13 @@ use ottla_core::base::TopicId;
 
 use self::{
     envelope::Typed,
-    options::WriteOptions,
     settings::Settings,
     task::{Task, in_table},
 };
 use super::{
     catalog::{self, Catalog, TableName},
     commit::TableWriter,
+    rows::{FORMAT, WriteOptions},
 };
 use crate::api::{
     Config, ConfigDef, Connector, Environment, Error, History, Problem, Result, SinkConnector,
@@ -68,7 +68,7 @@ async fn review(
     found: &mut Validation,
 ) -> Result<(), Problem> {
     let (settings, catalog) = open(config, environment)?;
-    found.warnings.extend(WriteOptions::ignored(&settings.write_properties));
+    found.warnings.extend(WriteOptions::ignored(&settings.formats.0));
     found.warnings.extend(catalog::unused_keys(&with_prefix(config.raw(), catalog::PREFIX)));
     // `ottla topic to-iceberg` reads the path from this message.
     found.warnings.extend(resolved_warehouse(config, environment)?.map(|path| {
@@ -97,12 +97,14 @@ async fn review_table(
     let Some(table) = catalog.load_table(&parsed).await? else {
         return destination::check_creation(catalog, &parsed, settings).await;
     };
-    let layout = destination::format(&table.metadata, settings)?.layout;
+    let layout = settings.layout(&table.metadata)?;
+    settings.formats.current(&table.metadata)?;
+    destination::check_mirror(&table, &layout, settings).await?;
     let warnings = evolve::spark_warnings(&layout.schema).into_iter();
     found
         .warnings
         .extend(warnings.map(|it| Problem::new(keys::TABLES, format!("table '{name}': {it}"))));
-    let format = table.metadata.properties.get(options::FORMAT);
+    let format = table.metadata.properties.get(FORMAT);
     if format.is_some_and(|it| !it.eq_ignore_ascii_case("parquet")) {
         let message =
             format!("table '{name}' prefers another file format, but the sink adds Parquet files");

@@ -1,35 +1,61 @@
 //! The sink's config in parsed form, and the checks that need no catalog.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::LazyLock,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::LazyLock, time::Duration};
 
 use regex::Regex;
 
-use super::{envelope::Envelope, evolve::Rules, keys, options::WriteOptions};
+use super::{
+    change::Changes,
+    envelope::{Envelope, Input},
+    evolve::{Names, Rules},
+    keyed::Keyed,
+    keys,
+    layout::Layout,
+};
 use crate::{
-    api::{Config, Problem, RawConfig, with_prefix},
-    iceberg::catalog::TableName,
+    api::{Config, Error, Problem, RawConfig, SinkRecord, with_prefix},
+    iceberg::{
+        catalog::TableName,
+        rows::{Formats, WriteOptions},
+        spec::{NAME_MAPPING, TableMetadata},
+    },
     transform::java_regex::JavaRegex,
 };
 
 const ISOLATION: &str = "consumer.override.isolation.level";
 const CONSUMER_GROUP: &str = "consumer.override.group.id";
+/// The default for a mirror. Each commit searches the table's keys, which takes seconds in a large one.
+const MIRROR_INTERVAL: Duration = Duration::from_secs(60);
 
-pub(super) struct Settings {
-    /// Each table's name, and the pattern of its route values. Empty if routing is dynamic.
-    pub(super) tables: Vec<(String, Option<JavaRegex>)>,
+/// Which records a listed table receives.
+pub(super) enum Selector {
+    All,
+    /// Those whose route field matches.
+    Route(JavaRegex),
+    /// Those that were consumed from this topic.
+    Topic(String),
+}
+
+impl Selector {
+    pub(super) fn may_receive(&self, topic: &str) -> bool {
+        !matches!(self, Self::Topic(own) if own != topic)
+    }
+}
+
+pub(in crate::iceberg) struct Settings {
+    /// Each table's name, and its records. Empty if routing is dynamic.
+    pub(super) tables: Vec<(String, Selector)>,
     /// The path of the route field. Empty if every record goes to all tables.
     pub(super) route: Vec<String>,
     pub(super) envelope: Envelope,
+    /// `None` if the sink appends.
+    pub(super) changes: Option<Changes>,
     pub(super) rules: Rules,
     pub(super) creates_tables: bool,
     pub(super) creates_namespaces: bool,
     pub(super) evolves: bool,
     pub(super) create_properties: RawConfig,
-    pub(super) write_properties: RawConfig,
+    pub(super) formats: Formats,
     pub(super) interval: Duration,
     pub(super) buffer_bytes: usize,
     pub(super) group: String,
@@ -37,7 +63,7 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    pub(super) fn new(config: &Config) -> Result<Self, Problem> {
+    pub(in crate::iceberg) fn new(config: &Config) -> Result<Self, Problem> {
         let group = consumer_group(config)?;
         let is_partitioning =
             |key: &&String| key.starts_with(keys::TABLE) && key.ends_with(".partition-by");
@@ -50,10 +76,23 @@ impl Settings {
             });
         let route = config.get(keys::ROUTE_FIELD).into_iter().flat_map(|it| it.split('.'));
         let evolves = config.flag(keys::EVOLVE);
+        let (changes, create_properties) = (Changes::new(config)?, create_properties?);
+        if changes.is_some()
+            && create_properties.get("format-version").is_some_and(|it| it.trim() != "2")
+        {
+            let message = "a mirror needs format version 2, for its position delete files; remove that property";
+            return Err(Problem::new(
+                format!("{}format-version", keys::CREATE_PROPERTIES),
+                message,
+            ));
+        }
+        let has_interval = config.raw().get(keys::INTERVAL).is_some_and(|it| !it.trim().is_empty());
+        let is_default = config.flag(keys::MIRROR) && !has_interval;
         Ok(Self {
             tables: tables(config)?,
             route: route.map(Into::into).collect(),
             envelope: Envelope::new(config)?,
+            changes,
             rules: Rules {
                 forces_optional: config.flag(keys::FORCE_OPTIONAL),
                 ignores_case: config.flag(keys::IGNORE_CASE),
@@ -62,9 +101,9 @@ impl Settings {
             creates_tables: config.flag(keys::AUTO_CREATE),
             creates_namespaces: config.flag(keys::CREATE_NAMESPACES),
             evolves,
-            create_properties: create_properties?,
-            write_properties: write_properties?,
-            interval: config.millis(keys::INTERVAL),
+            create_properties,
+            formats: Formats(write_properties?.into()),
+            interval: if is_default { MIRROR_INTERVAL } else { config.millis(keys::INTERVAL) },
             buffer_bytes: config.count(keys::BUFFER_BYTES),
             group,
             config: config.clone(),
@@ -75,13 +114,58 @@ impl Settings {
         self.tables.is_empty()
     }
 
-    /// The listed table at `position` if `route` selects it, or with dynamic routing `route` itself.
-    pub(super) fn routed<'a>(&'a self, position: usize, route: Option<&'a str>) -> Option<&'a str> {
+    /// The listed table at `position` if it receives the record, or with dynamic routing `route` itself.
+    pub(super) fn routed<'a>(
+        &'a self,
+        position: usize,
+        topic: &str,
+        route: Option<&'a str>,
+    ) -> Option<&'a str> {
         match self.tables.get(position) {
-            Some((name, Some(pattern))) => pattern.matches(route?).then_some(name),
-            Some((name, None)) => Some(name),
+            Some((name, Selector::Route(pattern))) => pattern.matches(route?).then_some(name),
+            Some((name, selector)) => selector.may_receive(topic).then_some(name),
             None => route,
         }
+    }
+
+    /// Whether a table may receive records of this topic, and so stores its offsets.
+    pub(super) fn may_receive(&self, table: &str, topic: &str) -> bool {
+        let listed = self.tables.iter().find(|(name, _)| name == table);
+        listed.is_none_or(|(_, selector)| selector.may_receive(topic))
+    }
+
+    /// A record as a row or a change. The inner error is the reason to skip it.
+    pub(in crate::iceberg) fn input(
+        &self,
+        mut record: SinkRecord,
+    ) -> Result<Result<Input<'_>, &'static str>, Error> {
+        let change = match &self.changes {
+            None if record.record.value.value.is_null() => Err("tombstone"),
+            None => Ok(None),
+            Some(changes) => changes.read(&mut record.record)?.map(Some),
+        };
+        match change {
+            Ok(change) => self.envelope.input(record, change).map(Ok),
+            Err(reason) => Ok(Err(reason)),
+        }
+    }
+
+    /// Whether a row takes the key columns that it lacks from the record's key.
+    pub(super) fn completes_keys(&self) -> bool {
+        self.changes.as_ref().is_some_and(|it| it.is_native)
+    }
+
+    /// Converts the changes of a mirror's table.
+    pub(in crate::iceberg) fn keyed(&self, table: &str) -> Keyed {
+        let names =
+            self.table_key(table, "id-columns", keys::ID_COLUMNS).unwrap_or_default().split(',');
+        Keyed::new(names.map(str::trim).filter(|it| !it.is_empty()).map(Into::into).collect())
+    }
+
+    /// How records become rows of the table's current schema.
+    pub(in crate::iceberg) fn layout(&self, table: &TableMetadata) -> Result<Layout, Error> {
+        let names = Names::new(self.rules, table.properties.get(NAME_MAPPING));
+        Layout::new(table.schema().clone(), table.spec().clone(), names).map_err(Error::fatal)
     }
 
     /// `None` if the key is set to an empty value.
@@ -91,17 +175,12 @@ impl Settings {
         self.config.get(keys::CONTROL_TOPIC).filter(|_| !is_cleared)
     }
 
-    pub(super) fn branch(&self, table: &str) -> Option<&str> {
+    pub(in crate::iceberg) fn branch(&self, table: &str) -> Option<&str> {
         self.table_key(table, "commit-branch", keys::BRANCH).filter(|it| !it.is_empty())
     }
 
     pub(super) fn partition_by(&self, table: &str) -> Vec<String> {
         terms(self.table_key(table, "partition-by", keys::PARTITION_BY).unwrap_or_default())
-    }
-
-    /// The properties that files are written with.
-    pub(super) fn properties(&self, table: &BTreeMap<String, String>) -> RawConfig {
-        table.clone().into_iter().chain(self.write_properties.clone()).collect()
     }
 
     /// An empty value of the table's own key overrides the default too.
@@ -135,7 +214,7 @@ fn consumer_group(config: &Config) -> Result<String, Problem> {
     }
 }
 
-fn tables(config: &Config) -> Result<Vec<(String, Option<JavaRegex>)>, Problem> {
+fn tables(config: &Config) -> Result<Vec<(String, Selector)>, Problem> {
     let (names, is_routed) = (config.list(keys::TABLES), config.get(keys::ROUTE_FIELD).is_some());
     let invalid = |key, message: &str| Err(Problem::new(key, message));
     match (names.is_empty(), config.flag(keys::DYNAMIC)) {
@@ -154,16 +233,30 @@ fn tables(config: &Config) -> Result<Vec<(String, Option<JavaRegex>)>, Problem> 
     }
     let table = |name: &str| {
         TableName::parse(name).map_err(|error| Problem::new(keys::TABLES, error))?;
+        let key = format!("{}{name}.{}", keys::TABLE, keys::OWN_TOPIC);
+        if let Some(topic) = config.raw().get(&key).map(|it| it.trim()) {
+            let listed = config.raw().get("topics").filter(|it| !it.trim().is_empty());
+            if topic.is_empty()
+                || listed.is_some_and(|it| it.split(',').all(|it| it.trim() != topic))
+            {
+                let message =
+                    format!("no record would reach '{name}'; name one of the connector's topics");
+                return Err(Problem::new(key, message));
+            }
+            return Ok((name.to_owned(), Selector::Topic(topic.into())));
+        }
         let key = format!("{}{name}.route-regex", keys::TABLE);
-        let pattern = match config.raw().get(&key) {
-            _ if !is_routed => None,
-            Some(it) => Some(JavaRegex::new(it).map_err(|error| Problem::new(&key, error))?),
+        let selector = match config.raw().get(&key) {
+            _ if !is_routed => Selector::All,
+            Some(it) => {
+                Selector::Route(JavaRegex::new(it).map_err(|error| Problem::new(&key, error))?)
+            }
             None => {
                 let message = format!("no record would reach '{name}'; set {key}");
                 return Err(Problem::new(key, message));
             }
         };
-        Ok((name.to_owned(), pattern))
+        Ok((name.to_owned(), selector))
     };
     names.into_iter().map(table).collect()
 }

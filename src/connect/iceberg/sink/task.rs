@@ -5,7 +5,8 @@
 //! - The group's offset never passes a row that some table has not committed. A task may therefore
 //!   resume there, and each table skips the records that it already has.
 //! - A record is appended to all its tables or to none.
-//! - `put` never commits, because the dead letters of its records are not durable yet.
+//! - `put` never commits, because the dead letters of its records are not durable yet. A mirror
+//!   cannot write files before its commit, so it asks for one when its buffer is full.
 //!
 //! An error that is not about one record ends the run, and the next run reads the offsets again.
 
@@ -21,30 +22,37 @@ use ottla_core::base::TopicId;
 use tokio::time::Instant;
 
 use super::{
-    buffer::Pool,
+    change::Operation,
     destination::{self, Destination},
     envelope::{Input, Typed},
-    files::{CONCURRENCY, never_data},
+    mirror::{Mirror, Place},
     settings::Settings,
     values::{self, Losses},
 };
 use crate::{
     api::{
-        Commits, Data, Error, History, Rejected, Report, Result, SinkOffsets, SinkRecord, SinkTask,
+        Commits, Data, Error, History, Origin, Rejected, Report, Result, SinkOffsets, SinkRecord,
+        SinkTask,
     },
     iceberg::{
         catalog::{Catalog, TableName},
-        commit::{Handover, Offsets, Source, TableWriter},
+        commit::{CONCURRENCY, Handover, Offsets, Source, TableWriter, never_data},
+        rows::Pool,
     },
+    topic_log::client_error,
 };
 
 /// The most tables that a task has open, and the most missing ones that it remembers.
 const MAX_TABLES: usize = 1000;
 /// A commit starts early once the entries of finished files take this much memory.
 const MAX_FINISHED_BYTES: usize = 8 << 20;
+/// How many mirrors a task commits concurrently. Each needs memory to search and write files.
+const CONCURRENT_MIRRORS: usize = 3;
 
 struct Owned {
     source: Source,
+    /// That of its topic.
+    partition_count: i32,
     /// Where the task has resumed.
     start: Option<i64>,
     /// The offset after the last record that was handled.
@@ -105,27 +113,31 @@ impl Task {
     }
 
     pub(super) fn open_memory(&self) -> usize {
-        self.tables.values().map(|table| table.files.open_memory()).sum()
+        self.tables.values().map(Destination::open_memory).sum()
     }
 
     async fn assign(&mut self, partitions: &[(Partition, Option<i64>)]) -> Result<SinkOffsets> {
-        self.commit().await?;
+        self.commit(false).await?;
         self.start_handover().await?;
-        let mut sources = BTreeMap::new();
         for (partition, _) in partitions {
             let source = source(&self.topic_ids, partition)?;
             self.owned.insert(
                 partition.clone(),
-                Owned { source, start: None, next: None, first_pending: None },
+                Owned { source, partition_count: 0, start: None, next: None, first_pending: None },
             );
-            sources.insert(partition.clone(), source);
+        }
+        let assigned = BTreeSet::from_iter(partitions.iter().map(|(partition, _)| partition));
+        for topic in BTreeSet::from_iter(assigned.iter().map(|it| &*it.topic)) {
+            self.count_partitions(topic);
         }
         let settings = self.settings.clone();
         if settings.is_dynamic() {
             self.tables.clear();
         }
         for (name, table) in &mut self.tables {
-            table.claim(&sources, &self.history).await.map_err(in_table(name))?;
+            let mut owned = Vec::from_iter(&self.owned);
+            owned.retain(|(partition, _)| assigned.contains(partition));
+            claim((name, table), owned, &settings, &self.history).await.map_err(in_table(name))?;
         }
         for (name, _) in &settings.tables {
             if !self.tables.contains_key(name) {
@@ -133,9 +145,10 @@ impl Task {
             }
         }
         let start = |(partition, committed): &(Partition, Option<i64>)| {
-            let stored =
-                |name| Some(self.tables.get(name)?.stored.get(&sources[partition])?.offset);
-            let everywhere = settings.tables.iter().map(|(name, _)| stored(name)).min().flatten();
+            let source = self.owned.get(partition)?.source;
+            let stored = |name| Some(self.tables.get(name)?.stored.get(&source)?.offset);
+            let tables = settings.tables.iter().filter(|it| it.1.may_receive(&partition.topic));
+            let everywhere = tables.map(|(name, _)| stored(name)).min().flatten();
             Some((partition.clone(), everywhere.max(*committed)?))
         };
         let starts: SinkOffsets = partitions.iter().filter_map(start).collect();
@@ -163,8 +176,8 @@ impl Task {
         Ok(())
     }
 
-    /// Opens a table, and returns its position. It creates the table only for a record.
-    async fn load(&mut self, name: &str, input: Option<&Input<'_>>) -> Result<Option<usize>> {
+    /// Opens a table, and returns its position. It creates the table only for a row.
+    async fn load(&mut self, name: &str, input: Option<&mut Input<'_>>) -> Result<Option<usize>> {
         let (catalog, settings) = (&self.catalog, &*self.settings);
         let parsed = TableName::parse(name).map_err(Error::data)?;
         // Catalogs differ in the characters that they allow, and a routed name is a record's fault.
@@ -182,7 +195,10 @@ impl Task {
             (None, Some(input)) => {
                 let table = destination::create(catalog, &parsed, input, settings).await?;
                 // A routed table may have had no earlier record.
-                if settings.route.is_empty() && self.owned.values().any(|it| it.start > Some(0)) {
+                let mut resumed = self.owned.iter().filter(|it| it.1.start > Some(0));
+                if settings.route.is_empty()
+                    && resumed.any(|it| settings.may_receive(name, &it.0.topic))
+                {
                     let problem = format!(
                         "table '{name}' is new, so it lacks any rows before the connector's offsets; \
                          if it was dropped or renamed, restore it, or fill a table with a new connector"
@@ -199,31 +215,36 @@ impl Task {
         };
         let mut table =
             Destination::new(table, &self.connector, settings, &self.report, &self.pool)?;
+        destination::check_mirror(&table.writer.table(), &table.layout, settings).await?;
         if let Some(handover) = &mut self.handover {
             handover.finish(&table.writer, &self.report).await.map_err(never_data)?;
         }
-        let sources = self.owned.iter().map(|(it, owned)| (it.clone(), owned.source)).collect();
-        table.claim(&sources, &self.history).await?;
+        claim((name, &mut table), self.owned.iter().collect(), settings, &self.history).await?;
         Ok(Some(self.tables.insert_full(name.into(), table).0))
     }
 
     /// The position of a table that is not open yet, or `None` if its records are skipped.
-    async fn discover(&mut self, name: &str, input: &Input<'_>) -> Result<Option<usize>> {
+    async fn discover(&mut self, name: &str, input: &mut Input<'_>) -> Result<Option<usize>> {
         if self.missing.len() >= MAX_TABLES || self.checked_at.elapsed() >= self.settings.interval {
             (self.missing, self.checked_at) = (BTreeSet::new(), Instant::now());
         }
         if self.missing.contains(name) {
             return Ok(None);
         }
-        let position = self.load(name, Some(input)).await.map_err(in_table(name))?;
-        self.missing.extend(position.is_none().then(|| name.to_owned()));
+        let row = input.has_row().then_some(input);
+        let position = self.load(name, row).await.map_err(in_table(name))?;
+        // After a delete that finds no table, the next row may still create it.
+        let stays_missing = position.is_none() && !self.settings.creates_tables;
+        self.missing.extend(stays_missing.then(|| name.to_owned()));
         Ok(position)
     }
 
-    fn source_of(&self, partition: &Partition) -> Result<Source> {
+    fn place_of<'a>(&self, Origin { partition, offset }: &'a Origin) -> Result<Place<'a>> {
         let closed =
             || Error::retriable(format!("received a record of {partition}, which is closed"));
-        Ok(self.owned.get(partition).ok_or_else(closed)?.source)
+        let Owned { source, partition_count, .. } =
+            *self.owned.get(partition).ok_or_else(closed)?;
+        Ok(Place { source, offset: *offset, topic: &partition.topic, partition_count })
     }
 
     async fn write_all(
@@ -234,9 +255,9 @@ impl Task {
         let (settings, mut rejected) = (self.settings.clone(), Vec::new());
         for record in records {
             let origin = record.origin.clone();
-            let source = self.source_of(&origin.partition)?;
+            let place = self.place_of(&origin)?;
             let before = self.commits.pending_rows;
-            match self.write(source, record, &settings).await {
+            match self.write(place, record, &settings).await {
                 Err(error @ Error::Data(_)) => {
                     rejected.push(Rejected { origin: origin.clone(), error });
                     if !tolerates_errors {
@@ -257,25 +278,55 @@ impl Task {
         Ok(rejected)
     }
 
+    /// A truncate depends on the number of partitions, which the client may not have learned yet.
+    async fn refresh_partition_count(&mut self, topic: &str) -> Result<i32> {
+        if let Some(client) = &self.client {
+            let refreshed = client.refresh(&[topic], false).await;
+            refreshed.map_err(|error| never_data(client_error(&error)))?;
+        }
+        Ok(self.count_partitions(topic))
+    }
+
+    /// Updates what the task knows about the size of a topic.
+    fn count_partitions(&mut self, topic: &str) -> i32 {
+        let view = self.client.as_ref().map(Client::view);
+        let listed =
+            view.as_ref().and_then(|it| it.topic(topic)).map_or(0, |it| it.partitions.len());
+        let mut owned = Vec::from_iter(self.owned.iter_mut().filter(|it| *it.0.topic == *topic));
+        let count = owned.iter().map(|it| it.0.partition + 1).fold(listed as i32, i32::max);
+        owned.iter_mut().for_each(|it| it.1.partition_count = count);
+        count
+    }
+
     async fn write(
         &mut self,
-        source: Source,
+        mut place: Place<'_>,
         record: SinkRecord,
         settings: &Settings,
     ) -> Result<()> {
-        if record.record.value.value.is_null() {
-            self.report.add_skipped("tombstone", 1);
-            return Ok(());
+        let route = route(&record.record.value, settings)?;
+        let mut input = match settings.input(record)? {
+            Ok(input) => input,
+            Err(reason) => {
+                self.report.add_skipped(reason, 1);
+                return Ok(());
+            }
+        };
+        if input.operation() == Some(Operation::Truncate) {
+            place.partition_count = Box::pin(self.refresh_partition_count(place.topic)).await?;
         }
-        let (offset, route) = (record.origin.offset, route(&record.record.value, settings)?);
-        let input = settings.envelope.input(record)?;
+        let common_columns = input.added.len();
         let mut is_routed = false;
         self.targets.clear();
         for candidate in 0..settings.tables.len().max(1) {
-            let Some(name) = settings.routed(candidate, route.as_deref()) else { continue };
+            let Some(name) = settings.routed(candidate, place.topic, route.as_deref()) else {
+                continue;
+            };
             is_routed = true;
+            // Each table has its own key columns.
+            input.added.truncate(common_columns);
             let position = match self.tables.get_index_of(name) {
-                None => Box::pin(self.discover(name, &input)).await?,
+                None => Box::pin(self.discover(name, &mut input)).await?,
                 known => known,
             };
             let Some(position) = position else {
@@ -283,7 +334,7 @@ impl Task {
                 continue;
             };
             let table = &mut self.tables[position];
-            if table.has(source, offset) {
+            if table.has(place.source, place.offset) {
                 continue;
             }
             if table.follows_java && !self.handover.as_ref().is_some_and(|it| it.has_offsets) {
@@ -294,32 +345,36 @@ impl Task {
                     settings.group
                 )));
             }
-            if !table.prepare(&input, settings) {
-                Box::pin(table.adapt(&input, settings)).await.map_err(in_table(name))?;
+            if !table.prepare(&mut input, place, settings) {
+                Box::pin(table.adapt(&input, place, settings)).await.map_err(in_table(name))?;
                 self.memory = self.open_memory();
             }
             self.targets.push(position);
         }
         if !is_routed {
-            self.report.add_skipped("no_route", 1);
+            let is_tombstone = input.operation() == Some(Operation::Tombstone);
+            self.report.add_skipped(if is_tombstone { "tombstone" } else { "no_route" }, 1);
         }
-        self.append().await
+        self.append(&input, place).await
     }
 
     /// Appends the prepared rows. No error is about the record any more.
-    async fn append(&mut self) -> Result<()> {
+    async fn append(&mut self, input: &Input<'_>, place: Place<'_>) -> Result<()> {
         for position in &self.targets {
             let table = &mut self.tables[*position];
             count_losses(&self.report, table.row.losses);
-            self.memory = self.memory.saturating_sub(table.files.open_memory());
-            if let Some(full) = table.files.append(&table.row) {
+            self.memory = self.memory.saturating_sub(table.open_memory());
+            if let (Some(mirror), Some(change)) = (&mut table.mirror, &input.change) {
+                mirror.apply(change, place, &table.row)?;
+            } else if let Some(full) = table.files.append(&table.row.partition, &table.row.cells) {
                 Box::pin(table.files.flush(full)).await?;
             }
-            self.memory += table.files.open_memory();
+            self.memory += table.open_memory();
             table.pending_rows += 1;
             self.commits.pending_rows += 1;
         }
         while self.memory > self.settings.buffer_bytes
+            && input.change.is_none()
             && let Some(largest) = self.tables.values_mut().max_by_key(|it| it.files.open_memory())
         {
             Box::pin(largest.files.relieve()).await?;
@@ -328,29 +383,36 @@ impl Task {
         Ok(())
     }
 
-    async fn commit(&mut self) -> Result<()> {
-        let position = |(partition, owned): (&Partition, &Owned)| {
-            Some((owned.source, self.history.position(partition, owned.next?)))
-        };
-        let next: Offsets = self.owned.iter().filter_map(position).collect();
-        let (next, settings) = (&next, &*self.settings);
+    /// With `may_hold`, the delete of a key change can stay pending.
+    async fn commit(&mut self, may_hold: bool) -> Result<()> {
+        let may_hold = may_hold && !self.has_too_many_tables();
+        let (settings, history) = (&*self.settings, &self.history);
         let mut commits = Vec::new();
         for (name, table) in self.tables.iter_mut().filter(|it| it.1.pending_rows > 0) {
+            table.mirror.as_mut().map_or(Ok(()), |mirror| mirror.release(!may_hold))?;
+            let held = table.mirror.as_ref().and_then(Mirror::held);
+            let position = |(partition, owned): (&Partition, &Owned)| {
+                let next = held.filter(|it| it.0 == owned.source).map(|it| it.1).or(owned.next);
+                let next = next.filter(|_| settings.may_receive(name, &partition.topic))?;
+                Some((owned.source, history.position(partition, next)))
+            };
+            let next: Offsets = self.owned.iter().filter_map(position).collect();
             commits.push(async move {
-                let rows = table.pending_rows;
-                table.commit(next, settings).await.map_err(in_table(name)).map(|()| rows)
+                table.commit(next, settings, history).await.map_err(in_table(name))
             });
         }
-        let mut commits = stream::iter(commits).buffer_unordered(CONCURRENCY);
+        let concurrency = if settings.changes.is_some() { CONCURRENT_MIRRORS } else { CONCURRENCY };
+        let mut commits = stream::iter(commits).buffer_unordered(concurrency);
         while let Some(rows) = commits.try_next().await? {
-            self.commits.count += 1;
+            self.commits.count += u64::from(rows > 0);
             self.commits.rows += rows;
             self.commits.pending_rows -= rows;
             self.report.set_commits(self.commits);
         }
         drop(commits);
         self.owned.values_mut().for_each(|it| it.first_pending = None);
-        (self.commits.pending_since, self.memory) = (None, 0);
+        self.commits.pending_since = (self.commits.pending_rows > 0).then(Instant::now);
+        self.memory = 0;
         self.report.set_commits(self.commits);
         if self.has_too_many_tables() {
             self.tables.drain(..self.tables.len() - MAX_TABLES / 2);
@@ -361,6 +423,23 @@ impl Task {
     fn has_too_many_tables(&self) -> bool {
         self.settings.is_dynamic() && self.tables.len() > MAX_TABLES
     }
+}
+
+/// Fences the earlier owners of those partitions that a table may receive records from.
+async fn claim(
+    (name, table): (&str, &mut Destination),
+    mut owned: Vec<(&Partition, &Owned)>,
+    settings: &Settings,
+    history: &History,
+) -> Result<()> {
+    owned.retain(|(partition, _)| settings.may_receive(name, &partition.topic));
+    let sources =
+        BTreeMap::from_iter(owned.iter().map(|(it, owned)| ((*it).clone(), owned.source)));
+    table.claim(&sources, history).await?;
+    let Some(mirror) = &table.mirror else { return Ok(()) };
+    let topics =
+        BTreeMap::from_iter(owned.iter().map(|(it, owned)| (&*it.topic, owned.partition_count)));
+    topics.into_iter().try_for_each(|(topic, count)| mirror.observe(topic, count))
 }
 
 pub(super) fn source(
@@ -383,10 +462,7 @@ pub(super) fn in_table(name: &str) -> impl FnOnce(Error) -> Error + use<'_> {
 
 /// The text of the route field, unless it is absent or null.
 fn route(value: &Data, settings: &Settings) -> Result<Option<String>> {
-    let mut found = Some(Typed::of(value)).filter(|_| !settings.route.is_empty());
-    for name in &settings.route {
-        found = found.and_then(|it| it.fields().find(|field| field.0 == name)).map(|it| it.1);
-    }
+    let found = Typed::of(value).find(&settings.route).filter(|_| !settings.route.is_empty());
     let text = found.filter(|it| !it.value.is_null()).map(values::text).transpose()?;
     Ok(text.map(|it| if settings.is_dynamic() { it.to_lowercase() } else { it.into_owned() }))
 }
@@ -431,6 +507,7 @@ impl SinkTask for Task {
         let finished: usize = self.tables.values().map(|it| it.files.finished_memory()).sum();
         self.commits.pending_since.is_some_and(|it| it.elapsed() >= self.settings.interval)
             || finished >= MAX_FINISHED_BYTES
+            || self.memory > self.settings.buffer_bytes
             || self.has_too_many_tables()
     }
 
@@ -447,10 +524,13 @@ impl SinkTask for Task {
                 owned.next = owned.next.max(consumed.get(partition).copied());
             }
             if std::mem::take(&mut self.is_last_commit) || self.wants_commit() {
-                self.commit().await?;
+                self.commit(true).await?;
             }
+            let held =
+                Vec::from_iter(self.tables.values().filter_map(|it| it.mirror.as_ref()?.held()));
             let durable = |(partition, owned): (&Partition, &Owned)| {
-                Some((partition.clone(), owned.first_pending.or(owned.next)?))
+                let held = held.iter().filter(|it| it.0 == owned.source).map(|it| it.1);
+                Some((partition.clone(), held.chain(owned.first_pending.or(owned.next)).min()?))
             };
             Ok(self.owned.iter().filter_map(durable).collect())
         })
@@ -458,6 +538,16 @@ impl SinkTask for Task {
 
     fn close<'a>(&'a mut self, partitions: &'a [Partition]) -> BoxFuture<'a, Result<()>> {
         let closed: Vec<_> = partitions.iter().filter_map(|it| self.owned.remove(it)).collect();
+        for table in self.tables.values_mut() {
+            if table
+                .mirror
+                .as_mut()
+                .is_some_and(|it| closed.iter().any(|owned| it.forget(owned.source)))
+            {
+                table.pending_rows -= 1;
+                self.commits.pending_rows -= 1;
+            }
+        }
         // Files mix partitions, so the rows of the others must be read again too.
         let result = if closed.iter().any(|it| it.first_pending.is_some()) {
             Err(Error::retriable(

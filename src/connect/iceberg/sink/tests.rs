@@ -9,12 +9,10 @@ use parquet::file::{reader::FileReader as _, serialized_reader::SerializedFileRe
 use super::{
     IcebergSink,
     destination::check_growth,
-    encoder::{Encoder, Format},
     envelope::{Input, Typed},
     evolve::{self, Names},
     keys,
     layout::{Layout, Row},
-    options::WriteOptions,
     task::Task,
     values::{self, Losses},
 };
@@ -23,6 +21,7 @@ use crate::{
     converter::{avro, json},
     iceberg::{
         catalog::TableName,
+        rows::{Encoder, Format, WriteOptions},
         spec::{self, Literal, PartitionSpec, Type as Kind},
     },
 };
@@ -34,7 +33,7 @@ fn data(text: &str) -> Data {
 }
 
 fn input(value: Data) -> Input<'static> {
-    Input { value, added: Vec::new() }
+    Input { value, added: Vec::new(), change: None }
 }
 
 fn partition() -> Partition {
@@ -250,11 +249,13 @@ fn a_file_has_nested_values_field_ids_and_statistics() {
     let mut schema = evolve::create(&input(data(texts[0])), &Names::default());
     schema.assign_ids(0);
     let [id, name, float] = ["id", "s.name", "f"].map(|path| schema.find(path).unwrap().id);
-    let layout = Layout::new(schema, PartitionSpec::default(), Names::default()).unwrap();
-    let format = Format::new(layout, WriteOptions::new(RawConfig::new()).unwrap()).unwrap();
-    let (mut encoder, mut row) = (Encoder::new(&format).unwrap(), Row::default());
+    let layout = Layout::new(schema.clone(), PartitionSpec::default(), Names::default()).unwrap();
+    let format =
+        Format::new(schema, PartitionSpec::default(), WriteOptions::new(RawConfig::new()).unwrap())
+            .unwrap();
+    let (mut encoder, mut row) = (Encoder::new(&format, &[]).unwrap(), Row::default());
     for text in texts {
-        format.layout.split(&input(data(text)), &mut row).unwrap();
+        layout.split(&input(data(text)), &mut row).unwrap();
         encoder.write(&format, std::slice::from_ref(&row.cells)).unwrap();
     }
     let (file, bytes) = (encoder.finish(&format).unwrap(), encoder.take_output());
@@ -532,10 +533,22 @@ async fn each_key_is_used_rejected_or_warned_about() {
             "",
             "",
         ),
-        (".upsert-mode-enabled=true", "the sink only appends", ""),
+        (".upsert-mode-enabled=true|.default-id-columns=flag", "", ""),
         ("name=second", "", "the connector 'c'"),
-        (".cdc-field=op", "the sink only appends", ""),
-        ("iceberg.table.db.t.id-columns=id", "", "the sink only appends"),
+        (
+            ".cdc-field=op|.default-id-columns=id|.evolve-schema-enabled=false",
+            "'id' has no column",
+            "",
+        ),
+        (
+            "ottla.mirror.enabled=true|.auto-create-props.format-version=3",
+            "needs format version 2",
+            "",
+        ),
+        ("ottla.mirror.enabled=true|ottla.unavailable.value.placeholder=hex:x", "hexadecimal", ""),
+        ("iceberg.table.db.t.ottla.topic=u|topics=t", "one of the connector's topics", ""),
+        ("iceberg.table.db.t.ottla.topic=t|topics=t", "", ""),
+        ("iceberg.table.db.t.id-columns=id", "", "the sink appends unless"),
         ("iceberg.control.commit.threads=1", "", "has no effect"),
         ("iceberg.hadoop.fs.s3a.endpoint=x", "no Hadoop", ""),
         ("iceberg.table.db.other.partition-by=a", "", "does not list the table"),
@@ -544,7 +557,7 @@ async fn each_key_is_used_rejected_or_warned_about() {
         (".write-props.write.orc.stripe-size-bytes=1", "", "has no effect"),
         (".default-partition-by=week(a)", "is not a partition field", ""),
         (".default-partition-by=day(a), hour(a)", "two time transforms", ""),
-        (".auto-create-props.format-version=3", "only format version 2", ""),
+        (".auto-create-props.format-version=1", "only format versions 2 and 3", ""),
         (".auto-create-props.ottla.upkeep.grace-ms=1h", "without a unit", ""),
         ("ottla.column.partition=_partition", "", "Iceberg reserves"),
         (".route-field=to", "no record would reach 'db.t'", ""),
@@ -556,7 +569,7 @@ async fn each_key_is_used_rejected_or_warned_about() {
         ("ottla.column.offset=o|.evolve-schema-enabled=false", "it has no column 'o'", ""),
         ("ottla.column.offset=o|ottla.column.key=O", "another key names the column", ""),
     ] {
-        let definition = keys::definition().open(&["name", "consumer.*"]);
+        let definition = keys::definition().open(&["name", "topics", "consumer.*"]);
         let mut raw = it.raw(keys);
         raw.retain(|key, _| !key.ends_with("upkeep.enabled"));
         let mut found = definition.validate(&raw);

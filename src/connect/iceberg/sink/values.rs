@@ -14,7 +14,10 @@ use super::envelope::Typed;
 use crate::{
     api::{Error, Result, Schema, Value, logical},
     converter::json,
-    iceberg::spec::{Literal, Type},
+    iceberg::{
+        rows::signed,
+        spec::{Literal, Type},
+    },
 };
 
 const DAY_NANOS: i128 = 86_400_000_000_000;
@@ -231,12 +234,6 @@ fn unscaled(source: Typed<'_>, scale: i32) -> Result<i128, &'static str> {
             scaled.and_then(|it| it.into_bigint_and_exponent().0.to_i128()).ok_or(INEXACT)
         }
     }
-}
-
-/// Reads big-endian two's complement of at most 16 bytes.
-pub(super) fn signed(bytes: &[u8]) -> i128 {
-    let sign = if bytes.first().is_some_and(|it| *it >= 0x80) { -1 } else { 0 };
-    bytes.iter().fold(sign, |number, byte| number << 8 | i128::from(*byte))
 }
 
 fn double(source: Typed<'_>) -> Result<f64, &'static str> {

@@ -44,6 +44,8 @@ pub(crate) struct DataFile {
     pub(crate) equality_ids: Vec<i32>,
     pub(crate) sort_order_id: Option<i32>,
     pub(crate) referenced_data_file: Option<String>,
+    /// From format 3 on. A new file inherits it from its manifest.
+    pub(crate) first_row_id: Option<i64>,
 }
 
 impl DataFile {
@@ -55,7 +57,11 @@ impl DataFile {
             + bounds.chain(values).map(|bytes| bytes + 64).sum::<usize>()
     }
 
-    pub(super) fn avro_schema(spec: &PartitionSpec, types: &[(i32, Type)]) -> Json {
+    pub(super) fn avro_schema(
+        spec: &PartitionSpec,
+        types: &[(i32, Type)],
+        has_lineage: bool,
+    ) -> Json {
         let map = |id, name, key: i32, kind: &str| {
             let fields = vec![required(key, "key", "int"), required(key + 1, "value", kind)];
             let items = record(&format!("k{key}_v{}", key + 1), fields);
@@ -64,7 +70,7 @@ impl DataFile {
         let partition = (spec.fields.iter().zip(types)).map(|(field, (id, kind))| {
             optional(*id, &avro_name(&field.name), avro_type(*id, kind))
         });
-        let fields = vec![
+        let mut fields = vec![
             required(134, "content", "int"),
             required(100, "file_path", "string"),
             required(101, "file_format", "string"),
@@ -83,10 +89,16 @@ impl DataFile {
             optional(140, "sort_order_id", "int"),
             optional(143, "referenced_data_file", "string"),
         ];
+        fields.extend(has_lineage.then(|| optional(142, "first_row_id", "long")));
         record("r2", fields)
     }
 
-    pub(super) fn write(&self, out: &mut Vec<u8>, types: &[(i32, Type)]) -> Result<()> {
+    pub(super) fn write(
+        &self,
+        out: &mut Vec<u8>,
+        types: &[(i32, Type)],
+        has_lineage: bool,
+    ) -> Result<()> {
         write_long(out, self.content as i64);
         write_bytes(out, self.path.as_bytes());
         write_bytes(out, self.other_format.as_deref().unwrap_or("PARQUET").as_bytes());
@@ -117,6 +129,9 @@ impl DataFile {
         write_optional_list(out, self.equality_ids.iter().map(|id| (*id).into()), write_long);
         write_optional(out, self.sort_order_id.map(i64::from), write_long);
         write_optional(out, self.referenced_data_file.as_deref().map(str::as_bytes), write_bytes);
+        if has_lineage {
+            write_optional(out, self.first_row_id, write_long);
+        }
         Ok(())
     }
 
@@ -152,6 +167,7 @@ impl DataFile {
             equality_ids: file.list(135)?,
             sort_order_id: file.optional(140)?,
             referenced_data_file: file.optional(143)?,
+            first_row_id: file.optional(142)?,
         })
     }
 }

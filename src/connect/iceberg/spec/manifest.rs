@@ -41,6 +41,7 @@ pub(crate) fn read_manifest(
 ) -> Result<()> {
     // Without the partition's type, as with an unknown transform, the rest is still of use.
     let types = table.partition_type(manifest.spec_id).unwrap_or_default();
+    let mut next_row_id = manifest.first_row_id;
     let read = read_file(bytes, |mut entry| {
         let status = match entry.required::<i32>(0)? {
             0 => Status::Existing,
@@ -51,12 +52,17 @@ pub(crate) fn read_manifest(
         // A manifest from format 1 has the sequence number 0, and so have all of its files.
         let inherits = status == Status::Added || manifest.sequence_number == 0;
         let inherited = inherits.then_some(manifest.sequence_number);
+        let mut file = DataFile::read(entry.required(2)?, manifest.spec_id, &types)?;
+        if file.first_row_id.is_none() {
+            file.first_row_id = next_row_id;
+            next_row_id = next_row_id.map(|id| id.saturating_add(file.record_count));
+        }
         visit(Entry {
             status,
             snapshot_id: entry.optional(1)?.unwrap_or(manifest.added_snapshot_id),
             sequence_number: entry.optional(3)?.or(inherited).ok_or_else(|| invalid_field(3))?,
             file_sequence_number: entry.optional(4)?.or(inherited),
-            file: DataFile::read(entry.required(2)?, manifest.spec_id, &types)?,
+            file,
         })
     });
     read.map_err(|error| error.context(format!("cannot read the manifest '{}'", manifest.path)))
@@ -67,6 +73,7 @@ pub(crate) struct ManifestWriter {
     types: Vec<(i32, Type)>,
     ranges: Vec<Option<(Literal, Literal)>>,
     manifest: ManifestFile,
+    has_lineage: bool,
 }
 
 impl ManifestWriter {
@@ -78,12 +85,13 @@ impl ManifestWriter {
         has_deletes: bool,
     ) -> Result<Self> {
         let (spec, types) = (table.spec_by_id(spec_id)?, table.partition_type(spec_id)?);
+        let has_lineage = table.next_row_id().is_some();
         let fields = vec![
             required(0, "status", "int"),
             optional(1, "snapshot_id", "long"),
             optional(3, "sequence_number", "long"),
             optional(4, "file_sequence_number", "long"),
-            required(2, "data_file", DataFile::avro_schema(spec, &types)),
+            required(2, "data_file", DataFile::avro_schema(spec, &types, has_lineage)),
         ];
         let schema = table.schema_of(spec);
         let metadata = [
@@ -91,7 +99,7 @@ impl ManifestWriter {
             ("schema-id", schema.id.to_string()),
             ("partition-spec", json!(spec.fields).to_string()),
             ("partition-spec-id", spec_id.to_string()),
-            ("format-version", "2".into()),
+            ("format-version", table.format_version().to_string()),
             ("content", if has_deletes { "deletes" } else { "data" }.into()),
         ];
         let summary = FieldSummary { contains_nan: Some(false), ..FieldSummary::default() };
@@ -106,7 +114,7 @@ impl ManifestWriter {
         };
         let schema = record("manifest_entry", fields).to_string();
         let file = FileWriter::new(&schema, Codec::Deflate, &metadata)?;
-        Ok(Self { file, ranges: vec![None; types.len()], types, manifest })
+        Ok(Self { file, ranges: vec![None; types.len()], types, manifest, has_lineage })
     }
 
     /// Records a file that this manifest's snapshot adds.
@@ -139,7 +147,7 @@ impl ManifestWriter {
         for number in [Some(snapshot_id), sequence_number, file_sequence_number] {
             write_optional(&mut self.file.block, number, write_long);
         }
-        file.write(&mut self.file.block, &self.types)?;
+        file.write(&mut self.file.block, &self.types, self.has_lineage)?;
         let counts = match status {
             Status::Added => &mut self.manifest.added,
             Status::Existing => &mut self.manifest.existing,

@@ -40,6 +40,8 @@ pub(crate) struct ManifestFile {
     pub(crate) deleted: Counts,
     pub(crate) partitions: Option<Vec<FieldSummary>>,
     pub(crate) key_metadata: Option<Vec<u8>>,
+    /// From format 3 on: the first row ID that its files inherit.
+    pub(crate) first_row_id: Option<i64>,
 }
 
 impl ManifestFile {
@@ -70,6 +72,7 @@ impl ManifestFile {
             deleted: Counts { files: record.required(506)?, rows: record.required(514)? },
             partitions: Some(summaries).filter(|summaries| !summaries.is_empty()),
             key_metadata: record.optional(519)?,
+            first_row_id: record.optional(520)?,
         })
     }
 
@@ -114,7 +117,7 @@ pub(crate) fn write_manifest_list(
         optional(510, "lower_bound", "bytes"),
         optional(511, "upper_bound", "bytes"),
     ];
-    let fields = vec![
+    let mut fields = vec![
         required(500, "manifest_path", "string"),
         required(501, "manifest_length", "long"),
         required(502, "partition_spec_id", "int"),
@@ -132,16 +135,23 @@ pub(crate) fn write_manifest_list(
         optional(519, "key_metadata", "bytes"),
     ];
     let parent = snapshot.parent_snapshot_id.map_or_else(|| "null".into(), |id| id.to_string());
-    let metadata = [
+    let mut metadata = vec![
         ("snapshot-id", snapshot.snapshot_id.to_string()),
         ("parent-snapshot-id", parent),
         ("sequence-number", snapshot.sequence_number.to_string()),
-        ("format-version", "2".into()),
+        ("format-version", if snapshot.first_row_id.is_some() { "3" } else { "2" }.into()),
     ];
+    if let Some(first) = snapshot.first_row_id {
+        fields.push(optional(520, "first_row_id", "long"));
+        metadata.push(("first-row-id", first.to_string()));
+    }
     let schema = record("manifest_file", fields).to_string();
     let mut file = FileWriter::new(&schema, Codec::Deflate, &metadata)?;
     for manifest in manifests {
         manifest.write(&mut file.block);
+        if snapshot.first_row_id.is_some() {
+            write_optional(&mut file.block, manifest.first_row_id, write_long);
+        }
         file.end_record()?;
     }
     file.finish()

@@ -5,12 +5,15 @@ use std::{collections::BTreeMap, str::FromStr};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value as Json, json};
 
-use super::{PartitionSpec, Schema, Type, partition::FIRST_FIELD_ID};
+use super::{ManifestFile, PartitionSpec, Schema, Type, partition::FIRST_FIELD_ID};
 use crate::api::{Error, Result};
 
 /// The branch that readers see by default.
 pub(crate) const MAIN: &str = "main";
-const FORMAT_VERSION: i64 = 2;
+/// The table property that gives field IDs to the names in files without any.
+pub(crate) const NAME_MAPPING: &str = "schema.name-mapping.default";
+const FORMAT_VERSION: &str = "format-version";
+pub(super) const NEXT_ROW_ID: &str = "next-row-id";
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -28,8 +31,28 @@ pub(crate) struct Snapshot {
     pub(crate) summary: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) schema_id: Option<i32>,
+    /// From format 3 on: the first of the row IDs that it assigns, and their number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) first_row_id: Option<i64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) added_rows: Option<i64>,
     #[serde(flatten)]
     pub(crate) other: Map<String, Json>,
+}
+
+impl Snapshot {
+    /// Gives row IDs from `first` on to each data manifest without any. Existing files get a share
+    /// too, because those of an upgraded table have none yet.
+    pub(crate) fn assign_row_ids(&mut self, first: i64, manifests: &mut [ManifestFile]) {
+        let mut next = first;
+        for manifest in
+            manifests.iter_mut().filter(|it| !it.has_deletes && it.first_row_id.is_none())
+        {
+            manifest.first_row_id = Some(next);
+            next = next.saturating_add(manifest.added.rows).saturating_add(manifest.existing.rows);
+        }
+        (self.first_row_id, self.added_rows) = (Some(first), Some(next.saturating_sub(first)));
+    }
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,7 +101,7 @@ pub(crate) struct TableMetadata {
 }
 
 impl TableMetadata {
-    /// An empty table.
+    /// An empty table. As in Iceberg's library, the property `format-version` selects its format.
     pub(crate) fn new(
         location: &str,
         schema: &Schema,
@@ -87,8 +110,11 @@ impl TableMetadata {
         now_ms: i64,
     ) -> Result<Self> {
         let last_partition_id = spec.fields.iter().map(|field| field.field_id).max();
+        let mut properties = properties.clone();
+        let has_lineage = properties.remove(FORMAT_VERSION).is_some_and(|it| it.trim() == "3");
         Self::parse(json!({
-            "format-version": FORMAT_VERSION, "table-uuid": uuid::Uuid::new_v4().to_string(),
+            FORMAT_VERSION: if has_lineage { 3 } else { 2 }, NEXT_ROW_ID: has_lineage.then_some(0),
+            "table-uuid": uuid::Uuid::new_v4().to_string(),
             "location": location, "last-sequence-number": 0, "last-updated-ms": now_ms,
             "last-column-id": schema.highest_id(), "schemas": [schema],
             "current-schema-id": schema.id, "partition-specs": [spec], "default-spec-id": spec.id,
@@ -100,15 +126,16 @@ impl TableMetadata {
 
     /// Fails if this connector cannot write to the table.
     pub(crate) fn parse(mut json: Json) -> Result<Self> {
-        let advice = match json["format-version"].as_i64() {
-            Some(FORMAT_VERSION) => None,
+        let advice = match json[FORMAT_VERSION].as_i64() {
+            Some(2 | 3) => None,
             Some(1) => Some("set its property format-version to 2"),
             _ => Some("write to another table"),
         };
         if let Some(advice) = advice {
-            let version = json["format-version"].as_i64().unwrap_or(0);
+            let version = json[FORMAT_VERSION].as_i64().unwrap_or(0);
             return Err(Error::fatal(format!(
-                "the table has format version {version}, and only version 2 is supported; {advice}"
+                "the table has format version {version}, and only versions 2 and 3 are supported; \
+                 {advice}"
             )));
         }
         json.as_object_mut().into_iter().for_each(|it| it.retain(|_, value| !value.is_null()));
@@ -124,11 +151,23 @@ impl TableMetadata {
         {
             return Err(invalid("it lacks the current schema or a referenced snapshot".into()));
         }
+        if table.format_version() > 2 && table.next_row_id().is_none() {
+            return Err(invalid(format!("it lacks {NEXT_ROW_ID}")));
+        }
         if table.properties.contains_key("encryption.key-id") {
             return Err(Error::fatal("encrypted tables are not supported; write to another table"));
         }
         table.partition_type(table.default_spec_id)?;
         Ok(table)
+    }
+
+    pub(crate) fn format_version(&self) -> i64 {
+        self.other.get(FORMAT_VERSION).and_then(Json::as_i64).unwrap_or(2)
+    }
+
+    /// `None` before format 3, which adds row lineage.
+    pub(crate) fn next_row_id(&self) -> Option<i64> {
+        self.other.get(NEXT_ROW_ID).filter(|_| self.format_version() > 2)?.as_i64()
     }
 
     pub(crate) fn schema(&self) -> &Schema {
@@ -179,6 +218,11 @@ impl TableMetadata {
     /// The snapshot that a branch or tag names.
     pub(crate) fn head(&self, name: &str) -> Option<&Snapshot> {
         self.snapshot(self.refs.get(name)?.snapshot_id)
+    }
+
+    /// The snapshot that a commit to a branch follows. A new branch starts from the main one.
+    pub(crate) fn parent(&self, branch: &str) -> Option<&Snapshot> {
+        self.head(branch).or_else(|| self.head(MAIN))
     }
 
     /// A branch's or tag's snapshot and its unexpired ancestors, newest first.

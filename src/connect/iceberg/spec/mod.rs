@@ -1,4 +1,4 @@
-//! Version 2 of Iceberg's table format, without I/O.
+//! Versions 2 and 3 of Iceberg's table format, without I/O.
 //!
 //! The reference is `format/spec.md` of Apache Iceberg.
 
@@ -21,7 +21,7 @@ pub(crate) use self::{
     literal::Literal,
     manifest::{Entry, ManifestWriter, read_manifest},
     manifest_list::{ManifestFile, read_manifest_list, write_manifest_list},
-    metadata::{MAIN, RefKind, Snapshot, SnapshotRef, TableMetadata},
+    metadata::{MAIN, NAME_MAPPING, RefKind, Snapshot, SnapshotRef, TableMetadata},
     partition::{PartitionSpec, PartitionValues},
     types::{Field, MAX_DEPTH, Schema, Type, decimal_bytes},
     update::{Change, Update},

@@ -155,6 +155,12 @@ pub(crate) struct PartitionField {
     pub(crate) transform: Transform,
 }
 
+impl PartitionField {
+    pub(crate) fn is_identity(&self) -> bool {
+        self.transform == Transform::Identity
+    }
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PartitionSpec {
     #[serde(rename = "spec-id")]

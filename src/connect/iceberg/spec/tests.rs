@@ -156,7 +156,7 @@ fn metadata_keeps_unknown_fields_and_rejects_other_versions() {
     }));
     let table = TableMetadata::parse(json.clone()).unwrap();
     assert_eq!((json!(table), table.schema().highest_id()), (json.clone(), 23));
-    for version in [1, 3] {
+    for version in [1, 4] {
         json["format-version"] = version.into();
         let error = TableMetadata::parse(json.clone()).unwrap_err().to_string();
         assert!(error.contains(&format!("format version {version}")), "{error}");

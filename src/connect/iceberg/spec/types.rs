@@ -1,6 +1,6 @@
 //! Types and schemas, whose fields have IDs, and their JSON form.
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value as Json, json};
@@ -141,7 +141,7 @@ impl TryFrom<Json> for Type {
 
     fn try_from(json: Json) -> Result<Self, String> {
         if let Some(text) = json.as_str() {
-            return Self::parse(text).ok_or_else(|| format!("format 2 has no type '{text}'"));
+            return Self::parse(text).ok_or_else(|| format!("the type '{text}' is not supported"));
         }
         let child = |name: &str| {
             let id = i32::deserialize(&json[format!("{name}-id")])?;
@@ -176,6 +176,11 @@ impl Field {
     pub(crate) fn new(id: i32, name: impl Into<String>, required: bool, kind: Type) -> Self {
         Self { id, name: name.into(), required, kind, doc: None, other: Map::new() }
     }
+
+    /// What a row without this field gets, in the specification's JSON form.
+    pub(crate) fn write_default(&self) -> Option<&Json> {
+        self.other.get("write-default").filter(|it| !it.is_null())
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -205,6 +210,18 @@ impl Schema {
 
     pub(crate) fn highest_id(&self) -> i32 {
         self.all_fields().map(|field| field.id).max().unwrap_or(0)
+    }
+
+    /// Whether it has every column of `old`, and requires no further value.
+    pub(crate) fn holds_rows_of(&self, old: &Self) -> bool {
+        let columns =
+            |it: &Self| BTreeMap::from_iter(it.all_fields().map(|it| (it.id, it.required)));
+        let (old, new) = (columns(old), columns(self));
+        // The members of a new optional column may be required.
+        let parents = self.all_fields().filter(|it| old.contains_key(&it.id));
+        let mut members = parents.flat_map(|it| it.kind.children()).chain(&self.fields);
+        old.keys().all(|id| new.contains_key(id))
+            && members.all(|it| !it.required || old.get(&it.id) == Some(&true))
     }
 
     /// Finds a field by its names through structs, joined with dots. A name may contain dots.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::{Value as Json, json};
 
-use super::{MAIN, Schema, Snapshot, SnapshotRef, TableMetadata};
+use super::{MAIN, Schema, Snapshot, SnapshotRef, TableMetadata, metadata::NEXT_ROW_ID};
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(tag = "type", rename_all_fields = "kebab-case")]
@@ -128,6 +128,11 @@ impl Update {
             Self::AddSnapshot { snapshot } => {
                 if snapshot.sequence_number <= table.last_sequence_number {
                     return None;
+                }
+                if let Some(next) = table.next_row_id() {
+                    let first = snapshot.first_row_id.filter(|first| *first >= next)?;
+                    let next = first.checked_add(snapshot.added_rows?)?;
+                    table.other.insert(NEXT_ROW_ID.into(), next.into());
                 }
                 table.last_sequence_number = snapshot.sequence_number;
                 table.last_updated_ms = table.last_updated_ms.max(snapshot.timestamp_ms);

@@ -118,6 +118,9 @@ fn restore(
         timestamp_ms: writer.now_ms().max(table.last_updated_ms),
         ..old.clone()
     };
+    if let Some(first) = table.next_row_id() {
+        snapshot.assign_row_ids(first, &mut []);
+    }
     snapshot.summary.retain(|key, _| key.starts_with("total-"));
     snapshot.summary.insert("operation".into(), "append".into());
     let target = SnapshotRef { snapshot_id: snapshot.snapshot_id, ..target.clone() };

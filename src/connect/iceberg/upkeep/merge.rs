@@ -1,176 +1,165 @@
-//! Rewrites Parquet files of one schema as one file, and combines their metrics.
+//! Rewrites groups of files as one file each, and replaces them in a table that may have changed since.
+//!
+//! A merged file has the live rows of its inputs in their order. A row that was deleted during the
+//! merge therefore has a known position in it, and the commit deletes it there.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
-use futures::future::try_join_all;
-use ottla_core::base::{contain_panic, run_blocking_inline};
-use parquet::{
-    arrow::{
-        ArrowWriter,
-        arrow_reader::{ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder},
-        arrow_writer::ArrowWriterOptions,
-    },
-    errors::ParquetError,
-    file::{metadata::ParquetMetaData, properties::WriterProperties},
-    schema::types::TypePtr,
-};
+use futures::future::BoxFuture;
 
+use super::Policy;
 use crate::{
-    api::{Error, Result},
+    api::Result,
     iceberg::{
-        catalog::{PARALLEL_REQUESTS, Table},
-        commit::{NewFile, WrittenFile},
-        spec::{DataFile, Entry, Literal, TableMetadata},
+        catalog::Table,
+        commit::{Edit, Plan, PlantedBug, TableWriter, WrittenFile, rewrite, write_deletes},
+        rows::{DeleteFile, Deletes, Listing, Positions, Stored},
+        spec::Snapshot,
     },
 };
 
-/// The inputs that are held in memory together.
-pub(super) const MAX_INPUT_BYTES: i64 = 32 << 20;
-const BATCH_BYTES: i64 = 1 << 20;
-const MAX_BATCH_ROWS: i64 = 4_096;
-const ROW_GROUP_BYTES: usize = 32 << 20;
+/// A file as a merge has read it.
+struct Input {
+    file: Stored,
+    delete_files: Vec<String>,
+    dropped: Positions,
+}
 
-#[derive(Default)]
-struct Merger(Option<(ArrowWriter<Vec<u8>>, TypePtr)>);
+struct Group {
+    inputs: Vec<Input>,
+    /// The position of its file, unless all rows were deleted.
+    output: Option<usize>,
+}
 
-impl Merger {
-    /// The first input gives the output its schema and its codec.
-    fn open(&mut self, input: Bytes) -> Result<ParquetRecordBatchReader, ParquetError> {
-        let reader = ParquetRecordBatchReaderBuilder::try_new(input)?;
-        let (schema, footer) = (reader.parquet_schema(), reader.metadata());
-        let columns = || footer.row_groups().iter().flat_map(|group| group.columns());
-        if self.0.is_none() {
-            let properties = (columns().take(1)).fold(WriterProperties::builder(), |it, column| {
-                it.set_compression(column.compression())
-            });
-            let options = (ArrowWriterOptions::new().with_properties(properties.build()))
-                .with_parquet_schema(schema.clone())
-                .with_skip_arrow_metadata(true);
-            let writer =
-                ArrowWriter::try_new_with_options(Vec::new(), reader.schema().clone(), options)?;
-            self.0 = Some((writer, schema.root_schema_ptr()));
-        }
-        if self.0.as_ref().is_some_and(|(_, first)| **first != *schema.root_schema()) {
-            return Err(ParquetError::General("its schema differs from that of the others".into()));
-        }
-        let bytes = columns().fold(1_i64, |sum, it| {
-            sum.saturating_add(
-                it.uncompressed_size().max(it.unencoded_byte_array_data_bytes().unwrap_or(0)),
-            )
-        });
-        let rows = footer.file_metadata().num_rows().saturating_mul(BATCH_BYTES) / bytes.max(1);
-        reader.with_batch_size(rows.clamp(1, MAX_BATCH_ROWS) as usize).build()
+/// The merges of one commit.
+pub(super) struct Merges<'a> {
+    writer: &'a TableWriter,
+    policy: &'a Policy,
+    groups: Vec<Group>,
+    outputs: Vec<WrittenFile>,
+}
+
+impl<'a> Merges<'a> {
+    pub(super) fn new(writer: &'a TableWriter, policy: &'a Policy) -> Self {
+        Self { writer, policy, groups: Vec::new(), outputs: Vec::new() }
     }
 
-    /// Copies a batch, and returns the output that is ready. `None` at the end of the input.
-    fn copy(
+    pub(super) fn is_empty(&self) -> bool {
+        self.groups.is_empty()
+    }
+
+    /// The size of the new files, and the memory for the positions of the dropped rows.
+    pub(super) fn sizes(&self) -> (i64, usize) {
+        let inputs = self.groups.iter().flat_map(|group| &group.inputs);
+        (
+            self.outputs.iter().map(|it| it.data.size).sum(),
+            inputs.map(|it| it.dropped.memory()).sum(),
+        )
+    }
+
+    /// Merges files of one partition. `deletes` must be of the snapshot that they were found in.
+    pub(super) async fn add(
         &mut self,
-        reader: &mut ParquetRecordBatchReader,
-    ) -> Result<Option<Vec<u8>>, ParquetError> {
-        let (Some(batch), Some((writer, _))) = (reader.next(), &mut self.0) else {
-            return Ok(None);
-        };
-        writer.write(&batch?)?;
-        if writer.memory_size() >= ROW_GROUP_BYTES {
-            writer.flush()?;
+        table: &Table,
+        deletes: &Deletes,
+        schema_id: i32,
+        files: Vec<Stored>,
+    ) -> Result<()> {
+        let mut inputs = Vec::new();
+        for file in files {
+            let dropped = deletes.positions(table, &file).await?;
+            inputs.push(Input { delete_files: paths(&deletes.of(&file)), dropped, file });
         }
-        // The writer counts its position itself, so its output may be taken.
-        Ok(Some(std::mem::take(writer.inner_mut())))
+        let format = self.policy.formats.rewritten(&table.metadata, schema_id)?;
+        let sources = Vec::from_iter(inputs.iter().map(|it| (&it.file, &it.dropped)));
+        let file = rewrite(self.writer, table, &format, &sources).await?;
+        self.groups.push(Group { inputs, output: file.as_ref().map(|_| self.outputs.len()) });
+        self.outputs.extend(file);
+        Ok(())
     }
 
-    fn finish(&mut self) -> Result<(ParquetMetaData, Vec<u8>), ParquetError> {
-        let (writer, _) = self.0.as_mut().ok_or(ParquetError::General("it has no input".into()))?;
-        Ok((writer.finish()?, std::mem::take(writer.inner_mut())))
+    /// Returns false if no merge is valid any more, or if the writer is fenced.
+    pub(super) async fn commit(self) -> Result<bool> {
+        self.writer.replace(&self.outputs, &self).await
     }
-}
 
-/// A damaged file can make the Parquet reader panic.
-fn step<T>(path: &str, work: impl FnOnce() -> Result<T, ParquetError>) -> Result<T> {
-    let failed = |why: &dyn fmt::Display| Error::fatal(format!("cannot merge '{path}': {why}"));
-    let result = run_blocking_inline(|| contain_panic(work));
-    result.map_err(|_| failed(&"the file is damaged"))?.map_err(|error| failed(&error))
-}
-
-/// `inputs` is not empty, and its files have one partition.
-pub(super) async fn merge(
-    table: &Table,
-    inputs: &[Entry],
-    mut output: NewFile,
-) -> Result<WrittenFile> {
-    let files = Vec::from_iter(inputs.iter().map(|entry| &entry.file));
-    let mut merger = Merger::default();
-    let largest = files.iter().fold(1, |largest, file| file.size.max(largest));
-    for batch in files.chunks(((MAX_INPUT_BYTES / largest) as usize).clamp(1, PARALLEL_REQUESTS)) {
-        let reads = Vec::from_iter(batch.iter().map(|file| table.storage.read(&file.path)));
-        for (file, bytes) in batch.iter().zip(try_join_all(reads).await?) {
-            let mut reader = step(&file.path, || merger.open(bytes))?;
-            while let Some(ready) = step(&file.path, || merger.copy(&mut reader))? {
-                output.write(&ready).await?;
-                tokio::task::yield_now().await;
+    async fn plan(&self, table: &Table, parent: Option<&Snapshot>) -> Result<Option<Edit>> {
+        let inputs =
+            Vec::from_iter(self.groups.iter().flat_map(|it| &it.inputs).map(|it| &it.file));
+        let oldest = inputs.iter().map(|it| it.sequence_number).min().unwrap_or(0);
+        let wanted = BTreeSet::from_iter(inputs.iter().map(|it| it.path.as_str()));
+        let listing =
+            Listing::read(table, parent, oldest, |it| wanted.contains(&*it.file.path)).await?;
+        let current = BTreeMap::from_iter(listing.files.iter().map(|it| (it.path.as_str(), it)));
+        let mut edit = Edit::default();
+        for group in &self.groups {
+            let Some(late) = self.late_deletes(table, group, &current, &listing.deletes).await?
+            else {
+                continue;
+            };
+            for file in group.inputs.iter().filter_map(|it| current.get(&*it.file.path)) {
+                edit.remove(file);
+                if self.policy.is_mirror {
+                    listing.deletes.of(file).iter().for_each(|it| edit.remove(&it.file));
+                }
+            }
+            edit.keeps_rows = true;
+            let Some(output) = group.output.map(|it| &self.outputs[it].data) else { continue };
+            edit.added.push(output.clone());
+            if !late.is_empty() && !self.writer.planted().is(PlantedBug::DropLateDeletes) {
+                let format = self.policy.formats.deletes(&table.metadata)?;
+                let target = (&*output.path, output.spec_id, &output.partition);
+                edit.added.extend(write_deletes(self.writer, &format, target, &late).await?);
             }
         }
+        Ok(edit.keeps_rows.then_some(edit))
     }
-    let (footer, rest) = step(&files[0].path, || merger.finish())?;
-    let mut data = combine(&files, &table.metadata);
-    if footer.file_metadata().num_rows() != data.record_count {
-        return Err(Error::fatal(format!(
-            "cannot merge '{}' and the other small files of its partition: they do not have the \
-             rows that their manifests state",
-            files[0].path
-        )));
-    }
-    for group in footer.row_groups() {
-        data.split_offsets
-            .extend(group.columns().first().map(|it| it.byte_range().0.cast_signed()));
-        for column in group.columns() {
-            let info = column.column_descr().self_type().get_basic_info();
-            if info.has_id() {
-                *data.column_sizes.entry(info.id()).or_default() += column.compressed_size();
-            }
+
+    /// The rows of a group's output that have been deleted since the merge read them. `None` if the
+    /// output cannot replace the inputs any more.
+    async fn late_deletes(
+        &self,
+        table: &Table,
+        group: &Group,
+        current: &BTreeMap<&str, &Stored>,
+        deletes: &Deletes,
+    ) -> Result<Option<Positions>> {
+        let (mut late, mut first) = (Positions::default(), 0);
+        if self.writer.planted().is(PlantedBug::IgnoreOtherWriters) {
+            return Ok(Some(late));
         }
-    }
-    output.write(&rest).await?;
-    output.finish(data).await
-}
-
-/// A metric is kept if it is known for every input.
-fn combine(files: &[&DataFile], table: &TableMetadata) -> DataFile {
-    let sum = |counts: fn(&DataFile) -> &BTreeMap<i32, i64>| {
-        let total =
-            |id| files.iter().try_fold(0_i64, |sum, it| sum.checked_add(*counts(it).get(id)?));
-        counts(files[0]).keys().filter_map(|id| Some((*id, total(id)?))).collect()
-    };
-    let bounds = |bounds: fn(&DataFile) -> &BTreeMap<i32, Vec<u8>>,
-                  pick: fn(Literal, Literal) -> Literal| {
-        let extreme = |id: i32| {
-            let kind = &table.schemas.iter().rev().find_map(|schema| schema.field(id))?.kind;
-            let values = files.iter().filter(|file| !has_no_values(file, id));
-            let values = values.map(|file| Literal::from_bytes(bounds(file).get(&id)?, kind));
-            Some(values.reduce(|a, b| Some(pick(a?, b?)))??.to_bytes())
-        };
-        let ids = BTreeSet::from_iter(files.iter().flat_map(|it| bounds(it).keys()));
-        ids.into_iter().filter_map(|id| Some((*id, extreme(*id)?))).collect()
-    };
-    DataFile {
-        spec_id: files[0].spec_id,
-        partition: files[0].partition.clone(),
-        record_count: files.iter().fold(0, |sum, file| sum.saturating_add(file.record_count)),
-        value_counts: sum(|file| &file.value_counts),
-        null_counts: sum(|file| &file.null_counts),
-        nan_counts: sum(|file| &file.nan_counts),
-        lower_bounds: bounds(|file| &file.lower_bounds, Ord::min),
-        upper_bounds: bounds(|file| &file.upper_bounds, Ord::max),
-        ..DataFile::default()
+        for input in &group.inputs {
+            // An upgrade to format 3 gives the inputs row IDs, which the output lacks.
+            let file = current.get(&*input.file.path);
+            let Some(file) = file.filter(|it| it.first_row_id == input.file.first_row_id) else {
+                return Ok(None);
+            };
+            let delete_files = deletes.of(file);
+            if !self.policy.may_merge(&table.metadata, &delete_files) {
+                return Ok(None);
+            }
+            if paths(&delete_files) != input.delete_files {
+                let deleted = deletes.positions(table, file).await?;
+                // A rollback can restore rows.
+                let Some(moved) = deleted.after_dropping(&input.dropped) else { return Ok(None) };
+                moved.for_each(|position| late.insert(first + position));
+            }
+            first += file.rows - input.dropped.len();
+        }
+        Ok(Some(late))
     }
 }
 
-/// Whether a column has only nulls and NaNs, and so needs no bounds.
-fn has_no_values(file: &DataFile, id: i32) -> bool {
-    let nans = file.nan_counts.get(&id).copied().unwrap_or(0);
-    let absent = file.null_counts.get(&id).map(|nulls| nulls.saturating_add(nans));
-    absent.is_some() && absent == file.value_counts.get(&id).copied()
+impl Plan for Merges<'_> {
+    fn edit<'a>(
+        &'a self,
+        table: &'a Table,
+        parent: Option<&'a Snapshot>,
+    ) -> BoxFuture<'a, Result<Option<Edit>>> {
+        Box::pin(self.plan(table, parent))
+    }
+}
+
+fn paths(files: &[&DeleteFile]) -> Vec<String> {
+    files.iter().map(|it| it.file.path.clone()).collect()
 }

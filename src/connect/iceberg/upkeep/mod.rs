@@ -1,5 +1,6 @@
-//! Keeps a table fast and small beside its writers and readers: merges small files, expires
-//! snapshots, and deletes this connector's unreferenced files. Commits merge manifests themselves.
+//! Keeps a table fast and small beside its writers and readers: merges small files, drops a
+//! mirror's deleted rows, expires snapshots, and deletes this connector's unreferenced files. Commits
+//! merge manifests themselves.
 //!
 //! Every step is safe in any number of tasks. One task runs them, only to avoid repeated work.
 
@@ -21,6 +22,7 @@ use tokio::{
 use self::sweep::Sweeper;
 use super::{
     commit::{TableWriter, WRITER_KEY},
+    rows::Formats,
     spec::TableMetadata,
 };
 use crate::api::{Error, Report, Result};
@@ -36,15 +38,24 @@ const EXPIRY_BATCH: usize = 10;
 /// Limits the memory of all merges in this process.
 static MERGES: Semaphore = Semaphore::const_new(1);
 
+/// What the connector's config decides about merges.
+#[derive(Clone, Default)]
+pub(crate) struct Policy {
+    pub(crate) formats: Formats,
+    /// A mirror deletes rows from every writer's files, so it also merges all of them.
+    pub(crate) is_mirror: bool,
+}
+
 /// The background task for one writer. It stops when this is dropped.
 pub(crate) struct Upkeep(JoinHandle<()>);
 
 impl Upkeep {
     /// A failure is shown in `report` until a later round succeeds.
-    pub(crate) fn spawn(writer: TableWriter, report: Report) -> Self {
+    pub(crate) fn spawn(writer: TableWriter, policy: Policy, report: Report) -> Self {
         Self(tokio::spawn(async move {
             let name = writer.table().name().clone();
-            let (key, mut rounds) = (format!("upkeep of {name}"), Rounds::new(writer.clone()));
+            let (key, mut rounds) =
+                (format!("upkeep of {name}"), Rounds::new(writer.clone(), policy));
             loop {
                 _ = timeout(IDLE_INTERVAL, writer.committed()).await;
                 match rounds.run(&MERGES).await {
@@ -67,6 +78,7 @@ impl Drop for Upkeep {
 
 pub(super) struct Rounds {
     writer: TableWriter,
+    policy: Policy,
     sweeper: Sweeper,
     /// The table's sequence number when it last had nothing to merge.
     merged_at: Option<i64>,
@@ -74,8 +86,8 @@ pub(super) struct Rounds {
 }
 
 impl Rounds {
-    pub(super) fn new(writer: TableWriter) -> Self {
-        Self { writer, sweeper: Sweeper::default(), merged_at: None, swept_at: None }
+    pub(super) fn new(writer: TableWriter, policy: Policy) -> Self {
+        Self { writer, policy, sweeper: Sweeper::default(), merged_at: None, swept_at: None }
     }
 
     /// Runs the steps that are due. One that fails does not prevent the others.
@@ -87,7 +99,7 @@ impl Rounds {
         }
         let mut merged = Ok(());
         if self.merged_at != Some(table.last_sequence_number) {
-            merged = compact::run(&self.writer, merges).await;
+            merged = compact::run(&self.writer, &self.policy, merges).await;
             self.merged_at = merged.is_ok().then_some(table.last_sequence_number);
         }
         if !is_enabled("gc.enabled")? {

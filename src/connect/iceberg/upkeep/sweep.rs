@@ -41,9 +41,14 @@ impl Sweeper {
         let last = table.metadata.last_sequence_number;
         metadata.retain(|name| Layout::sequence_number(name).is_some_and(|number| number <= last));
         let mut unused = BTreeSet::from_iter(data.into_iter().chain(metadata));
+        let skips_deletes = writer.planted().is(PlantedBug::SweepDeleteFiles);
         // If a snapshot cannot be read, nothing is deleted.
         table
-            .visit_referenced(|path| _ = layout.own_name(path).map(|it| unused.remove(it)))
+            .visit_referenced(|path| {
+                if !(skips_deletes && path.ends_with("-deletes.parquet")) {
+                    _ = layout.own_name(path).map(|it| unused.remove(it));
+                }
+            })
             .await?;
 
         let due = Vec::from_iter(unused.intersection(&self.marked).map(|name| {

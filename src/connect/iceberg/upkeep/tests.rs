@@ -14,7 +14,7 @@ use crate::iceberg::{
 
 /// Commits each record alone, with a round of upkeep after it.
 async fn fill(writer: &TableWriter, offsets: Range<i64>) {
-    let mut rounds = Rounds::new(writer.clone());
+    let mut rounds = Rounds::new(writer.clone(), Policy::default());
     writer.claim(&[source(0)]).await.unwrap();
     for offset in offsets {
         append(writer, 0, offset..offset + 1).await.unwrap();
@@ -44,7 +44,7 @@ async fn only_this_connectors_unreferenced_files_are_deleted() {
     fill(&writer, 0..9).await;
     let pending = write(&writer, 0, 9..10).await.unwrap();
     fill(&writer, 0..0).await;
-    let mut rounds = Rounds::new(writer.clone());
+    let mut rounds = Rounds::new(writer.clone(), Policy::default());
     for _ in 0..2 {
         rounds.run(&Semaphore::new(1)).await.unwrap();
     }
@@ -71,9 +71,10 @@ async fn merges_continue_if_the_small_files_exceed_the_memory() {
     }
     let memory = 12 * written[0].data.memory();
     writer.commit(written, &[(source(0), 33.into())].into()).await.unwrap();
-    let groups = compact::plan(&writer, &writer.table(), memory).await.unwrap();
+    let (groups, _) =
+        compact::plan(&writer, &Policy::default(), &writer.table(), memory).await.unwrap();
     assert_eq!(Vec::from_iter(groups.iter().map(|(_, files)| files.len())), [9]);
-    assert!(groups[0].1.iter().all(|it| it.file.partition == [Some(Literal::Long(3))]));
+    assert!(groups[0].1.iter().all(|it| it.partition == [Some(Literal::Long(3))]));
 }
 
 mod timed {

@@ -239,7 +239,7 @@ impl Rest {
             "name": name.name, "schema": table.schema(), "partition-spec": table.spec(),
             "properties": table.properties,
         });
-        body["properties"]["format-version"] = "2".into();
+        body["properties"]["format-version"] = table.format_version().to_string().into();
         let url = self.session().await?.namespace_url(&name.namespace, "/tables")?;
         let mut response = self.client.send(&url, Some(&body), None).await?;
         // Glue requires a location. Other catalogs choose one, and may reject the client's.

@@ -6,7 +6,8 @@
 use std::{
     fs::File,
     io::{self, Read, Write},
-    os::fd::OwnedFd,
+    ops::Range,
+    os::{fd::OwnedFd, unix::fs::FileExt as _},
     path::{Component, Path, PathBuf},
     sync::Arc,
 };
@@ -19,7 +20,7 @@ use rustix::{
     io::Errno,
 };
 
-use super::{MAX_READ_BYTES, Storage, Upload, too_large};
+use super::{MAX_READ_BYTES, Storage, Upload, too_large, too_short};
 use crate::{
     api::{Error, Result, Sandbox},
     file::{io_error, open_directory},
@@ -67,6 +68,13 @@ impl LocalFiles {
             let fd = parent.attempt("create", name, create)?.into();
             Ok(Directory { fd, path: parent.path.join(name) })
         })
+    }
+
+    /// The directory and the name of a file to read.
+    fn find<'a>(&self, location: &'a str) -> Result<(Directory, &'a str)> {
+        let (parent, name) = split(location)?;
+        let missing = || Error::retriable(format!("cannot read '{location}': it is missing"));
+        Ok((self.directory(parent)?.ok_or_else(missing)?, name))
     }
 
     fn create(&self, location: &str) -> Result<NewFile> {
@@ -152,14 +160,17 @@ impl Directory {
         self.entries(FileType::Directory)
     }
 
-    pub(crate) fn read(&self, name: &str, limit: usize) -> Result<Vec<u8>> {
-        let (path, mut bytes) = (self.path.join(name), Vec::new());
+    fn open_regular(&self, name: &str) -> Result<File> {
         if self.attempt("read", name, || self.kind(name))? != FileType::RegularFile {
+            let path = self.path.join(name);
             return Err(Error::fatal(format!("'{}' is not a regular file", path.display())));
         }
-        self.attempt("read", name, || {
-            self.open(name, OFlags::RDONLY)?.take(limit as u64 + 1).read_to_end(&mut bytes)
-        })?;
+        self.attempt("read", name, || self.open(name, OFlags::RDONLY))
+    }
+
+    pub(crate) fn read(&self, name: &str, limit: usize) -> Result<Vec<u8>> {
+        let (path, file, mut bytes) = (self.path.join(name), self.open_regular(name)?, Vec::new());
+        self.attempt("read", name, || file.take(limit as u64 + 1).read_to_end(&mut bytes))?;
         if bytes.len() > limit { Err(too_large(&path.to_string_lossy(), limit)) } else { Ok(bytes) }
     }
 
@@ -230,9 +241,25 @@ fn blocking<'a, T>(job: impl FnOnce() -> T + Send + 'a) -> BoxFuture<'a, T> {
 impl Storage for LocalFiles {
     fn read<'a>(&'a self, location: &'a str) -> BoxFuture<'a, Result<Bytes>> {
         blocking(move || {
-            let (parent, name) = split(location)?;
-            let missing = || Error::retriable(format!("cannot read '{location}': it is missing"));
-            Ok(self.directory(parent)?.ok_or_else(missing)?.read(name, MAX_READ_BYTES)?.into())
+            let (directory, name) = self.find(location)?;
+            Ok(directory.read(name, MAX_READ_BYTES)?.into())
+        })
+    }
+
+    fn read_range<'a>(
+        &'a self,
+        location: &'a str,
+        range: Range<u64>,
+    ) -> BoxFuture<'a, Result<Bytes>> {
+        blocking(move || {
+            let (directory, name) = self.find(location)?;
+            let mut bytes = vec![0; (range.end - range.start) as usize];
+            match directory.open_regular(name)?.read_exact_at(&mut bytes, range.start) {
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                    Err(too_short(location))
+                }
+                read => directory.attempt("read", name, || read).map(|()| bytes.into()),
+            }
         })
     }
 

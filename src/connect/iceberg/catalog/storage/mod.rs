@@ -9,6 +9,8 @@ mod local;
 mod objects;
 mod s3;
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
@@ -20,7 +22,7 @@ pub(super) use self::{
 };
 use crate::api::{Error, Result};
 
-/// The largest manifest or small data file that is read.
+/// The largest file that is read whole.
 const MAX_READ_BYTES: usize = 128 << 20;
 const RETRIES: usize = 3;
 
@@ -28,6 +30,13 @@ const RETRIES: usize = 3;
 pub(crate) trait Storage: Send + Sync {
     /// A missing file is a retriable error, because newer metadata may no longer name it.
     fn read<'a>(&'a self, location: &'a str) -> BoxFuture<'a, Result<Bytes>>;
+
+    /// Reads exactly this range, which is not empty.
+    fn read_range<'a>(
+        &'a self,
+        location: &'a str,
+        range: Range<u64>,
+    ) -> BoxFuture<'a, Result<Bytes>>;
 
     /// The file is durable when it returns.
     fn write<'a>(&'a self, location: &'a str, bytes: Bytes) -> BoxFuture<'a, Result<()>>;
@@ -52,6 +61,10 @@ pub(crate) trait Upload: Send {
 
 fn is_host_label(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|it| it.is_ascii_alphanumeric() || b"-._".contains(&it))
+}
+
+fn too_short(location: &str) -> Error {
+    Error::fatal(format!("cannot read '{location}': it is shorter than its manifest states"))
 }
 
 fn too_large(location: &str, limit: usize) -> Error {

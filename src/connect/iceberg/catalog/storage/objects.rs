@@ -1,6 +1,6 @@
 //! The files of a REST catalog's table: in S3, Azure Storage or Google Cloud Storage, or local.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use bytes::Bytes;
 use futures::{TryStreamExt, future::BoxFuture};
@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::{
     AccessSource, LocalFiles, MAX_READ_BYTES, Storage, Upload, access::Target, azure, gcs,
-    is_host_label, local_path, s3, too_large,
+    is_host_label, local_path, s3, too_large, too_short,
 };
 use crate::{
     api::{Error, Problem, Result},
@@ -127,6 +127,29 @@ impl Storage for ObjectFiles {
                     return Ok(bytes.into());
                 }
             }
+        })
+    }
+
+    fn read_range<'a>(
+        &'a self,
+        location: &'a str,
+        range: Range<u64>,
+    ) -> BoxFuture<'a, Result<Bytes>> {
+        Box::pin(async move {
+            let Some((store, path)) = self.locate(location).await? else {
+                return self.local.read_range(location, range).await;
+            };
+            let mut bytes = Vec::with_capacity((range.end - range.start) as usize);
+            for start in range.clone().step_by(RANGE_BYTES as usize) {
+                let end = range.end.min(start + RANGE_BYTES);
+                let part =
+                    store.get_range(&path, start..end).await.map_err(failed("read", location))?;
+                if part.len() as u64 != end - start {
+                    return Err(too_short(location));
+                }
+                bytes.extend_from_slice(&part);
+            }
+            Ok(bytes.into())
         })
     }
 

@@ -28,7 +28,7 @@ use crate::{
     iceberg::{
         catalog::{Table, TableName},
         spec::{PartitionSpec, TableMetadata},
-        upkeep::Rounds,
+        upkeep::{Policy, Rounds},
     },
 };
 
@@ -70,7 +70,7 @@ async fn consume(world: &World, writer: &TableWriter, partitions: &[i32]) -> Res
 async fn run_task(world: World, bug: Option<PlantedBug>) -> Result<()> {
     let writer = writer(&world, bug);
     let upkeep = async {
-        let mut rounds = Rounds::new(writer.clone());
+        let mut rounds = Rounds::new(writer.clone(), Policy::default());
         loop {
             _ = timeout(Duration::from_millis(100), writer.committed()).await;
             if let Err(error @ Error::Fatal(_)) = rounds.run(&Semaphore::new(1)).await {
@@ -90,7 +90,7 @@ async fn run_task(world: World, bug: Option<PlantedBug>) -> Result<()> {
 async fn finish(world: &World, bug: Option<PlantedBug>) -> Result<()> {
     let writer = writer(world, bug);
     consume(world, &writer, &Vec::from_iter(0..PARTITIONS)).await?;
-    let mut rounds = Rounds::new(writer.clone());
+    let mut rounds = Rounds::new(writer.clone(), Policy::default());
     for _ in 0..3 {
         rounds.run(&Semaphore::new(1)).await?;
     }

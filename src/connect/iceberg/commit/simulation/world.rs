@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     sync::Arc,
     time::Duration,
 };
@@ -301,6 +302,16 @@ impl Storage for World {
         let path = location.to_owned();
         let request = self.request(300, move |state| state.file(&path));
         Box::pin(async { request.await?.map_err(Error::retriable) })
+    }
+
+    fn read_range<'a>(
+        &'a self,
+        location: &'a str,
+        range: Range<u64>,
+    ) -> BoxFuture<'a, Result<Bytes>> {
+        Box::pin(async move {
+            Ok(self.read(location).await?.slice(range.start as usize..range.end as usize))
+        })
     }
 
     fn write<'a>(&'a self, location: &'a str, bytes: Bytes) -> BoxFuture<'a, Result<()>> {

@@ -12,7 +12,7 @@ use parquet::{
     errors::Result as ParquetResult,
     file::{
         metadata::{ColumnChunkMetaData, ParquetMetaData},
-        properties::WriterProperties,
+        properties::{WriterProperties, WriterPropertiesBuilder},
         statistics::Statistics,
         writer::SerializedFileWriter,
     },
@@ -20,54 +20,146 @@ use parquet::{
 };
 
 use super::{
-    layout::{CELL_HEAD, Layout, Leaf},
-    options::{Metrics, WriteOptions},
-    values::signed,
+    cells::{Leaf, array, cells, signed},
+    deletes,
+    options::{Metrics, WRITE_PROPERTIES, WriteOptions},
 };
 use crate::{
-    api::{Error, Result},
-    iceberg::spec::{DataFile, Field, Literal, Type, decimal_bytes},
+    api::{Error, RawConfig, Result},
+    iceberg::spec::{
+        Content, DataFile, Field, Literal, PartitionSpec, PartitionValues, Schema, TableMetadata,
+        Type, decimal_bytes,
+    },
 };
 
+/// The columns of row lineage, in format version 3.
+pub(crate) const ROW_ID: i32 = 2_147_483_540;
+pub(crate) const UPDATED_IN_ID: i32 = 2_147_483_539;
+/// A column gets no dictionary if almost none of its first values repeat. It then has several hundred
+/// thousand distinct ones, so the library would give the dictionary up only after filling it.
+const SAMPLE_VALUES: usize = 4096;
+const MAX_SAMPLE_REPEATS: usize = 16;
+const MAX_SAMPLE_BYTES: usize = 4 << 20;
 const BATCH_CELLS: usize = 4096;
 /// Strings are copied to blocks of this size, because the footer's statistics keep two alive.
 const BLOCK_BYTES: usize = 2048;
 /// An estimate of what the footer holds for a column of a row group.
 const CHUNK_BYTES: usize = 2 * BLOCK_BYTES + 1024;
 
+/// Derives the format of a table's files. It holds the properties that override the table's.
+#[derive(Clone, Default)]
+pub(crate) struct Formats(pub(crate) Arc<RawConfig>);
+
+impl Formats {
+    /// For new rows.
+    pub(crate) fn current(&self, table: &TableMetadata) -> Result<Format> {
+        Format::new(table.schema().clone(), table.spec().clone(), self.options(table)?)
+    }
+
+    /// For rows that move to another file, in which they must keep their lineage.
+    pub(crate) fn rewritten(&self, table: &TableMetadata, schema_id: i32) -> Result<Format> {
+        let schema = table.schemas.iter().find(|it| it.id == schema_id).cloned();
+        let mut schema =
+            schema.ok_or_else(|| Error::fatal(format!("the table has no schema {schema_id}")))?;
+        if table.next_row_id().is_some() {
+            let lineage = [(ROW_ID, "_row_id"), (UPDATED_IN_ID, "_last_updated_sequence_number")];
+            schema.fields.extend(lineage.map(|(id, name)| Field::new(id, name, false, Type::Long)));
+        }
+        Format::new(schema, PartitionSpec::default(), self.options(table)?)
+    }
+
+    /// For position deletes.
+    pub(crate) fn deletes(&self, table: &TableMetadata) -> Result<Format> {
+        let format =
+            Format::new(deletes::schema(), PartitionSpec::default(), self.options(table)?)?;
+        // Readers select row groups by the whole path.
+        let properties = format.properties.clone().set_statistics_truncate_length(None);
+        Ok(Format { content: Content::PositionDeletes, properties, ..format })
+    }
+
+    fn options(&self, table: &TableMetadata) -> Result<WriteOptions> {
+        let properties = table.properties.iter().chain(&*self.0);
+        let properties = properties.filter(|(key, _)| key.starts_with("write."));
+        WriteOptions::new(properties.map(|(k, v)| (k.clone(), v.clone())).collect()).map_err(|it| {
+            Error::fatal(format!("{}. Change it, or set {WRITE_PROPERTIES}{}", it.message, it.key))
+        })
+    }
+}
+
 /// What the files of one schema and partition spec share.
-pub(super) struct Format {
-    pub(super) layout: Layout,
-    pub(super) options: WriteOptions,
-    root: TypePtr,
-    properties: Arc<WriterProperties>,
+pub(crate) struct Format {
+    pub(crate) schema: Schema,
+    pub(crate) spec: PartitionSpec,
+    pub(crate) leaves: Arc<[Leaf]>,
+    pub(crate) options: WriteOptions,
+    pub(crate) content: Content,
+    columns: SchemaDescriptor,
+    properties: WriterPropertiesBuilder,
     metrics: Vec<Metrics>,
 }
 
 impl Format {
-    pub(super) fn new(layout: Layout, options: WriteOptions) -> Result<Self> {
-        let root = nodes(layout.schema.fields.iter().collect())
+    pub(crate) fn new(schema: Schema, spec: PartitionSpec, options: WriteOptions) -> Result<Self> {
+        let leaves = Leaf::all(&schema).map_err(Error::fatal)?;
+        let root = nodes(schema.fields.iter().collect())
             .and_then(|fields| Node::group_type_builder("table").with_fields(fields).build());
-        let root = Arc::new(root.map_err(failed)?);
-        let columns = SchemaDescriptor::new(root.clone());
-        let paths = layout.leaves.iter().zip(columns.columns());
-        let properties = options.parquet(paths.map(|(leaf, it)| (&*leaf.path, it.path()))).into();
-        let leaves = layout.leaves.iter().enumerate();
-        let metrics =
-            leaves.map(|(position, leaf)| options.metrics(position, &leaf.path)).collect();
-        Ok(Self { layout, options, root, properties, metrics })
+        let columns = SchemaDescriptor::new(Arc::new(root.map_err(failed)?));
+        let paths = leaves.iter().zip(columns.columns());
+        let properties = options.parquet(paths.map(|(leaf, it)| (&*leaf.path, it.path())));
+        let metrics = leaves.iter().enumerate().map(|(at, leaf)| options.metrics(at, &leaf.path));
+        let (metrics, content) = (metrics.collect(), Content::Data);
+        Ok(Self { schema, spec, leaves, options, content, columns, properties, metrics })
+    }
+
+    /// The table partition of a row.
+    pub(crate) fn partition(&self, row: &[u8]) -> Result<PartitionValues> {
+        let values = self.spec.fields.iter().map(|field| {
+            let cell =
+                cells(&self.leaves, row).find(|it| self.leaves[it.leaf].id == field.source_id);
+            let source = cell.and_then(|it| self.leaves[it.leaf].literal(it.value?));
+            source.map_or(Ok(None), |it| field.transform.apply(&it))
+        });
+        values.collect()
+    }
+
+    /// An estimate of the memory for a file's manifest entry.
+    pub(crate) fn entry_bytes(&self) -> usize {
+        4096 + self.leaves.len() * 256
+    }
+
+    /// The properties of a file that starts with these rows.
+    fn properties(&self, blocks: &[Vec<u8>]) -> WriterProperties {
+        let (mut samples, mut budget) = (vec![Vec::new(); self.leaves.len()], MAX_SAMPLE_BYTES);
+        for cell in blocks.iter().flat_map(|block| cells(&self.leaves, block)) {
+            let Some(rest) = budget.checked_sub(cell.bytes.len()) else { break };
+            let sample = &mut samples[cell.leaf];
+            sample.extend(cell.value.filter(|_| sample.len() < SAMPLE_VALUES));
+            budget = rest;
+        }
+        let mut properties = self.properties.clone();
+        for (mut sample, column) in samples.into_iter().zip(self.columns.columns()) {
+            if sample.len() < SAMPLE_VALUES {
+                continue;
+            }
+            sample.sort_unstable();
+            sample.dedup();
+            if sample.len() + MAX_SAMPLE_REPEATS >= SAMPLE_VALUES {
+                properties = properties.set_column_dictionary_enabled(column.path().clone(), false);
+            }
+        }
+        properties.build()
     }
 
     fn describe(&self, footer: &ParquetMetaData) -> DataFile {
         let groups = footer.row_groups();
         let mut file = DataFile {
-            spec_id: self.layout.spec.id,
+            content: self.content,
+            spec_id: self.spec.id,
             record_count: footer.file_metadata().num_rows(),
             split_offsets: groups.iter().map(|it| it.column(0).byte_range().0 as i64).collect(),
             ..DataFile::default()
         };
-        for (position, (leaf, metrics)) in self.layout.leaves.iter().zip(&self.metrics).enumerate()
-        {
+        for (position, (leaf, metrics)) in self.leaves.iter().zip(&self.metrics).enumerate() {
             let chunks: Vec<_> = groups.iter().map(|group| group.column(position)).collect();
             if *metrics != Metrics::None {
                 file.column_sizes
@@ -83,34 +175,33 @@ impl Format {
 }
 
 /// An open Parquet file.
-pub(super) struct Encoder(SerializedFileWriter<Vec<u8>>);
+pub(crate) struct Encoder(SerializedFileWriter<Vec<u8>>);
 
 impl Encoder {
-    pub(super) fn new(format: &Format) -> Result<Self> {
-        let (root, properties) = (format.root.clone(), format.properties.clone());
+    /// `first` has the rows that are written first.
+    pub(crate) fn new(format: &Format, first: &[Vec<u8>]) -> Result<Self> {
+        let (root, properties) =
+            (format.columns.root_schema_ptr(), format.properties(first).into());
         SerializedFileWriter::new(Vec::new(), root, properties).map(Self).map_err(failed)
     }
 
-    pub(super) fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         self.0.bytes_written()
     }
 
-    pub(super) fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         self.0.flushed_row_groups().len() * self.0.schema_descr().num_columns() * CHUNK_BYTES
     }
 
     /// Encodes blocks of whole rows as one row group.
-    pub(super) fn write(&mut self, format: &Format, blocks: &[Vec<u8>]) -> Result<()> {
-        let leaves = &format.layout.leaves;
-        let (mut starts, mut base) = (vec![Vec::new(); leaves.len()], 0);
-        for cells in blocks {
-            let mut at = 0;
-            while at < cells.len() {
-                let number = usize::from(u16::from_le_bytes(array(&cells[at..])));
-                starts[number].push((base + at) as u32);
-                at = value_range(&leaves[number], cells, at).map_or(at + CELL_HEAD, |it| it.end);
+    pub(crate) fn write(&mut self, format: &Format, blocks: &[Vec<u8>]) -> Result<()> {
+        let leaves = &*format.leaves;
+        let (mut starts, mut at) = (vec![Vec::new(); leaves.len()], 0);
+        for block in blocks {
+            for cell in cells(leaves, block) {
+                starts[cell.leaf].push(at as u32);
+                at += cell.bytes.len();
             }
-            base += at;
         }
         let mut group = self.0.next_row_group().map_err(failed)?;
         for (leaf, starts) in leaves.iter().zip(starts) {
@@ -123,31 +214,18 @@ impl Encoder {
     }
 
     /// Takes the bytes that are complete. The writer counts its position itself.
-    pub(super) fn take_output(&mut self) -> Vec<u8> {
+    pub(crate) fn take_output(&mut self) -> Vec<u8> {
         std::mem::take(self.0.inner_mut())
     }
 
     /// Writes the footer. The result lacks the path, the size and the partition.
-    pub(super) fn finish(&mut self, format: &Format) -> Result<DataFile> {
+    pub(crate) fn finish(&mut self, format: &Format) -> Result<DataFile> {
         Ok(format.describe(&self.0.finish().map_err(failed)?))
     }
 }
 
 fn failed(error: impl fmt::Display) -> Error {
     Error::fatal(format!("cannot encode a Parquet file: {error}"))
-}
-
-fn array<const N: usize>(bytes: &[u8]) -> [u8; N] {
-    *bytes.first_chunk().expect("a cell is complete")
-}
-
-/// Where the value of the cell at `at` is, if it has one.
-fn value_range(leaf: &Leaf, cells: &[u8], at: usize) -> Option<std::ops::Range<usize>> {
-    let start = at + CELL_HEAD;
-    (cells[at + 2] == leaf.defined).then(|| match leaf.width() {
-        Some(width) => start..start + width,
-        None => start + 4..start + 4 + u32::from_le_bytes(array(&cells[start..])) as usize,
-    })
 }
 
 /// The cells of one leaf.
@@ -217,7 +295,7 @@ impl Chunk<'_> {
             {
                 defined.push(i16::from(cell[2]));
                 repeats.push(i16::from(cell[3]));
-                values.extend(value_range(self.leaf, cell, 0).map(|it| read(&cell[it])));
+                values.extend(self.leaf.value_range(cell, 0).map(|it| read(&cell[it])));
             }
             writer.write_batch(&values, Some(&defined), Some(&repeats))?;
             values.clear();
@@ -323,7 +401,7 @@ fn add_statistics(
 }
 
 /// A lower and an upper bound. Parquet has truncated long ones.
-fn bounds(kind: &Type, statistics: &Statistics) -> Option<[Literal; 2]> {
+pub(super) fn bounds(kind: &Type, statistics: &Statistics) -> Option<[Literal; 2]> {
     let is_exact = statistics.min_is_exact() && statistics.max_is_exact();
     let literal = |bytes: &[u8]| {
         Some(match (kind, statistics) {

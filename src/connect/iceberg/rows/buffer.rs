@@ -11,7 +11,7 @@ const BLOCK_BYTES: usize = 8 << 10;
 
 /// A task's unused blocks. It never has more than the task has used at one time.
 #[derive(Clone, Default)]
-pub(super) struct Pool(Arc<Mutex<Vec<Vec<u8>>>>);
+pub(crate) struct Pool(Arc<Mutex<Vec<Vec<u8>>>>);
 
 impl Pool {
     fn take(&self, row_bytes: usize) -> Vec<u8> {
@@ -25,7 +25,7 @@ impl Pool {
         Vec::with_capacity(row_bytes)
     }
 
-    pub(super) fn recycle(&self, Cells { mut blocks, .. }: Cells) {
+    pub(crate) fn recycle(&self, Cells { mut blocks, .. }: Cells) {
         blocks.retain(|block| block.capacity() == BLOCK_BYTES);
         blocks.iter_mut().for_each(Vec::clear);
         self.0.lock().extend(blocks);
@@ -33,15 +33,15 @@ impl Pool {
 }
 
 #[derive(Default)]
-pub(super) struct Cells {
+pub(crate) struct Cells {
     /// Each has whole rows.
-    pub(super) blocks: Vec<Vec<u8>>,
-    pub(super) size: usize,
-    pub(super) memory: usize,
+    pub(crate) blocks: Vec<Vec<u8>>,
+    pub(crate) size: usize,
+    pub(crate) memory: usize,
 }
 
 impl Cells {
-    pub(super) fn push(&mut self, row: &[u8], pool: &Pool) {
+    pub(crate) fn push(&mut self, row: &[u8], pool: &Pool) {
         self.size += row.len();
         match self.blocks.last_mut() {
             Some(block) if block.capacity() - block.len() >= row.len() => {

@@ -1,29 +1,29 @@
 //! The uncommitted data files of one table: an open one for each table partition, and the finished.
 
+use std::sync::Arc;
+
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use indexmap::IndexMap;
 use ottla_core::base::run_blocking_inline;
 
-use super::{
-    buffer::{Cells, Pool},
-    encoder::{Encoder, Format},
-    layout::Row,
-};
+use super::{NewFile, TableWriter, WrittenFile};
 use crate::{
     api::{Error, Result},
     iceberg::{
-        commit::{NewFile, TableWriter, WrittenFile},
-        spec::{DataFile, PartitionValues},
+        rows::{Cells, Encoder, Format, Pool},
+        spec::{Content, DataFile, PartitionValues},
     },
 };
 
 /// How many files, or tables, a task writes concurrently.
-pub(super) const CONCURRENCY: usize = 8;
+pub(crate) const CONCURRENCY: usize = 8;
 /// Under memory pressure, fewer cells than this end their file instead of becoming a row group.
 const MIN_ROW_GROUP_BYTES: usize = 4 << 20;
+/// The memory for the cells that a commit or a merge encodes.
+pub(crate) const WORK_BYTES: usize = 16 << 20;
 
 /// The failure of a file or a catalog must not pass for that of one record, which could be skipped.
-pub(super) fn never_data(error: Error) -> Error {
+pub(crate) fn never_data(error: Error) -> Error {
     if let Error::Data(message) = error { Error::Fatal(message) } else { error }
 }
 
@@ -47,16 +47,29 @@ impl Open {
         writer: &TableWriter,
         pool: &Pool,
     ) -> Result<Box<(Encoder, NewFile)>> {
-        let mut output = match self.output.take() {
-            Some(output) => output,
-            None => (Encoder::new(format)?, writer.new_file(format.layout.schema.id)?).into(),
-        };
         let cells = std::mem::take(&mut self.cells);
-        if cells.size > 0 {
-            run_blocking_inline(|| output.0.write(format, &cells.blocks))?;
-        }
+        let output = run_blocking_inline(|| {
+            let mut output = match self.output.take() {
+                Some(output) => output,
+                None => {
+                    let schema_id = (format.content == Content::Data).then_some(format.schema.id);
+                    Box::new((Encoder::new(format, &cells.blocks)?, writer.new_file(schema_id)))
+                }
+            };
+            if cells.size > 0 {
+                output.0.write(format, &cells.blocks)?;
+            }
+            Ok(output)
+        });
         pool.recycle(cells);
-        Ok(output)
+        output
+    }
+
+    /// Writes the cells as a row group, and returns the file's size.
+    async fn flush(&mut self, format: &Format, writer: &TableWriter, pool: &Pool) -> Result<usize> {
+        let mut output = self.encode(format, writer, pool)?;
+        output.1.write(&output.0.take_output()).await?;
+        Ok(self.output.insert(output).0.size())
     }
 
     async fn finish(
@@ -73,8 +86,50 @@ impl Open {
     }
 }
 
-pub(super) struct Files {
-    pub(super) format: Format,
+/// One file of any size, whose rows keep the order in which they are pushed.
+pub(super) struct SingleFile<'a> {
+    format: &'a Format,
+    writer: &'a TableWriter,
+    pool: Pool,
+    open: Open,
+}
+
+impl<'a> SingleFile<'a> {
+    pub(super) fn new(format: &'a Format, writer: &'a TableWriter) -> Self {
+        Self { format, writer, pool: Pool::default(), open: Open::default() }
+    }
+
+    pub(super) fn push(&mut self, row: &[u8]) {
+        self.open.cells.push(row, &self.pool);
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.open.cells.memory >= WORK_BYTES
+            || self.open.cells.size >= self.format.options.row_group_bytes
+    }
+
+    pub(super) async fn flush(&mut self) -> Result<()> {
+        self.open.flush(self.format, self.writer, &self.pool).await.map(drop)
+    }
+
+    /// `None` if it has no row.
+    pub(super) async fn finish(
+        self,
+        spec_id: i32,
+        partition: &PartitionValues,
+    ) -> Result<Option<WrittenFile>> {
+        if self.open.cells.size == 0 && self.open.output.is_none() {
+            return Ok(None);
+        }
+        let mut file =
+            self.open.finish(partition.clone(), self.format, self.writer, &self.pool).await?;
+        file.data.spec_id = spec_id;
+        Ok(Some(file))
+    }
+}
+
+pub(crate) struct Files {
+    pub(crate) format: Arc<Format>,
     writer: TableWriter,
     pool: Pool,
     open: IndexMap<PartitionValues, Open>,
@@ -84,7 +139,7 @@ pub(super) struct Files {
 }
 
 impl Files {
-    pub(super) fn new(format: Format, writer: TableWriter, pool: Pool) -> Self {
+    pub(crate) fn new(format: Arc<Format>, writer: TableWriter, pool: Pool) -> Self {
         Self {
             format,
             writer,
@@ -97,43 +152,35 @@ impl Files {
     }
 
     /// The memory that [`Self::relieve`] can free.
-    pub(super) fn open_memory(&self) -> usize {
-        self.open_bytes + self.open.len() * self.entry_bytes()
+    pub(crate) fn open_memory(&self) -> usize {
+        self.open_bytes + self.open.len() * self.format.entry_bytes()
     }
 
     /// The memory that only a commit frees.
-    pub(super) fn finished_memory(&self) -> usize {
+    pub(crate) fn finished_memory(&self) -> usize {
         self.finished_bytes
     }
 
-    /// An estimate for a file's manifest entry.
-    fn entry_bytes(&self) -> usize {
-        4096 + self.format.layout.leaves.len() * 256
-    }
-
     /// Returns the position of the row's file if that needs [`Self::flush`].
-    pub(super) fn append(&mut self, row: &Row) -> Option<usize> {
-        let position = match self.open.get_index_of(&row.partition) {
+    pub(crate) fn append(&mut self, partition: &PartitionValues, row: &[u8]) -> Option<usize> {
+        let position = match self.open.get_index_of(partition) {
             Some(position) => position,
-            None => self.open.insert_full(row.partition.clone(), Open::default()).0,
+            None => self.open.insert_full(partition.clone(), Open::default()).0,
         };
         let (cells, options) = (&mut self.open[position].cells, &self.format.options);
         let before = cells.memory;
-        cells.push(&row.cells, &self.pool);
+        cells.push(row, &self.pool);
         self.open_bytes += cells.memory - before;
         (cells.size >= options.row_group_bytes.min(options.file_bytes)).then_some(position)
     }
 
     /// Writes a row group, and finishes the file if that reaches its target size.
-    pub(super) async fn flush(&mut self, position: usize) -> Result<()> {
+    pub(crate) async fn flush(&mut self, position: usize) -> Result<()> {
         let open = &mut self.open[position];
         self.open_bytes -= open.memory();
-        let mut output = open.encode(&self.format, &self.writer, &self.pool).map_err(never_data)?;
-        output.1.write(&output.0.take_output()).await.map_err(never_data)?;
-        let is_full = output.0.size() >= self.format.options.file_bytes;
-        open.output = Some(output);
+        let size = open.flush(&self.format, &self.writer, &self.pool).await.map_err(never_data)?;
         self.open_bytes += open.memory();
-        if is_full {
+        if size >= self.format.options.file_bytes {
             self.open.swap_indices(position, self.open.len() - 1);
             self.finish_from(self.open.len() - 1).await?;
         }
@@ -141,7 +188,7 @@ impl Files {
     }
 
     /// Frees memory of the largest files.
-    pub(super) async fn relieve(&mut self) -> Result<()> {
+    pub(crate) async fn relieve(&mut self) -> Result<()> {
         self.open.sort_by_cached_key(|_, open| open.memory());
         if self.open.last().is_some_and(|(_, open)| open.cells.size >= MIN_ROW_GROUP_BYTES) {
             return self.flush(self.open.len() - 1).await;
@@ -150,13 +197,13 @@ impl Files {
     }
 
     /// Finishes the open files, because the next rows have another format.
-    pub(super) async fn set_format(&mut self, format: Format) -> Result<()> {
+    pub(crate) async fn set_format(&mut self, format: Arc<Format>) -> Result<()> {
         self.finish_from(0).await?;
         self.format = format;
         Ok(())
     }
 
-    pub(super) async fn take_all(&mut self) -> Result<Vec<WrittenFile>> {
+    pub(crate) async fn take_all(&mut self) -> Result<Vec<WrittenFile>> {
         self.finish_from(0).await?;
         self.finished_bytes = 0;
         Ok(std::mem::take(&mut self.finished))
@@ -165,7 +212,7 @@ impl Files {
     async fn finish_from(&mut self, first: usize) -> Result<()> {
         let open: Vec<_> = self.open.drain(first..).collect();
         self.open_bytes -= open.iter().map(|(_, open)| open.memory()).sum::<usize>();
-        let (format, writer, pool) = (&self.format, &self.writer, &self.pool);
+        let (format, writer, pool) = (&*self.format, &self.writer, &self.pool);
         let uploads =
             stream::iter(open).map(|(values, open)| open.finish(values, format, writer, pool));
         let finished: Vec<_> =

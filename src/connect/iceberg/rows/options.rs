@@ -8,10 +8,11 @@ use parquet::{
     schema::types::ColumnPath,
 };
 
-use super::keys;
 use crate::api::{Problem, RawConfig};
 
-pub(super) const FORMAT: &str = "write.format.default";
+/// The prefix of the connector's keys that override these properties.
+pub(crate) const WRITE_PROPERTIES: &str = "iceberg.tables.write-props.";
+pub(crate) const FORMAT: &str = "write.format.default";
 const CODEC: &str = "write.parquet.compression-codec";
 const LEVEL: &str = "write.parquet.compression-level";
 const FILE_BYTES: &str = "write.target-file-size-bytes";
@@ -30,7 +31,7 @@ const MAX_ROW_GROUP_BYTES: usize = 32 << 20;
 
 /// What a manifest records about a column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Metrics {
+pub(crate) enum Metrics {
     None,
     Counts,
     /// With the longest bound of a string or a binary.
@@ -53,9 +54,9 @@ impl FromStr for Metrics {
     }
 }
 
-pub(super) struct WriteOptions {
-    pub(super) file_bytes: usize,
-    pub(super) row_group_bytes: usize,
+pub(crate) struct WriteOptions {
+    pub(crate) file_bytes: usize,
+    pub(crate) row_group_bytes: usize,
     parquet: WriterPropertiesBuilder,
     default_metrics: Option<Metrics>,
     inferred_metrics: usize,
@@ -64,7 +65,7 @@ pub(super) struct WriteOptions {
 
 impl WriteOptions {
     /// A problem's key is the property.
-    pub(super) fn new(properties: RawConfig) -> Result<Self, Problem> {
+    pub(crate) fn new(properties: RawConfig) -> Result<Self, Problem> {
         let size = |key, default: usize| {
             let size = parse::<std::num::NonZeroUsize>(&properties, key)?;
             Ok(size.map_or(default, usize::from))
@@ -91,12 +92,12 @@ impl WriteOptions {
     }
 
     /// Checks the properties that a config has under `prefix`.
-    pub(super) fn check(prefix: &str, properties: &RawConfig) -> Result<(), Problem> {
+    pub(crate) fn check(prefix: &str, properties: &RawConfig) -> Result<(), Problem> {
         if properties.get(FORMAT).is_some_and(|it| !it.trim().eq_ignore_ascii_case("parquet")) {
             return Err(Problem::new(format!("{prefix}{FORMAT}"), "the sink writes only Parquet"));
         }
-        if properties.get("format-version").is_some_and(|it| it.trim() != "2") {
-            let message = "only format version 2 is supported; remove that property";
+        if properties.get("format-version").is_some_and(|it| !["2", "3"].contains(&it.trim())) {
+            let message = "only format versions 2 and 3 are supported; remove that property";
             return Err(Problem::new(format!("{prefix}format-version"), message));
         }
         let checked = Self::new(properties.clone()).and_then(|_| check_upkeep(properties));
@@ -104,20 +105,20 @@ impl WriteOptions {
     }
 
     /// Warns about the write properties that the sink does not read.
-    pub(super) fn ignored(properties: &RawConfig) -> impl Iterator<Item = Problem> {
+    pub(crate) fn ignored(properties: &RawConfig) -> impl Iterator<Item = Problem> {
         let known = [FORMAT, CODEC, LEVEL, FILE_BYTES, ROW_GROUP_BYTES, PAGE_BYTES, PAGE_ROWS];
         let is_unknown = move |key: &&String| {
             !known.iter().chain(&[DICTIONARY_BYTES, METRICS, INFERRED_METRICS]).any(|it| it == key)
                 && ![COLUMN_METRICS, BLOOM_FILTER].iter().any(|it| key.starts_with(it))
         };
         properties.keys().filter(is_unknown).map(|key| {
-            let key = format!("{}{key}", keys::WRITE_PROPERTIES);
+            let key = format!("{WRITE_PROPERTIES}{key}");
             Problem::new(&key, format!("{key} has no effect in Ottla, and is ignored"))
         })
     }
 
     /// For the leaf at `position`.
-    pub(super) fn metrics(&self, position: usize, path: &str) -> Metrics {
+    pub(crate) fn metrics(&self, position: usize, path: &str) -> Metrics {
         let own = parse(&self.properties, &format!("{COLUMN_METRICS}{path}")).unwrap_or_default();
         let is_inferred = position < self.inferred_metrics;
         own.or(self.default_metrics).unwrap_or(if is_inferred {
@@ -128,17 +129,17 @@ impl WriteOptions {
     }
 
     /// `columns` has each leaf's path in the table and in the file.
-    pub(super) fn parquet<'a>(
+    pub(crate) fn parquet<'a>(
         &self,
         columns: impl Iterator<Item = (&'a str, &'a ColumnPath)>,
-    ) -> WriterProperties {
+    ) -> WriterPropertiesBuilder {
         let filtered = columns.filter(|(path, _)| {
             parse(&self.properties, &format!("{BLOOM_FILTER}{path}")) == Ok(Some(true))
         });
         let enable = |builder: WriterPropertiesBuilder, (_, column): (_, &ColumnPath)| {
             builder.set_column_bloom_filter_enabled(column.clone(), true)
         };
-        filtered.fold(self.parquet.clone(), enable).build()
+        filtered.fold(self.parquet.clone(), enable)
     }
 }
 
@@ -149,6 +150,7 @@ fn check_upkeep(properties: &RawConfig) -> Result<(), Problem> {
         "history.expire.min-snapshots-to-keep",
         "ottla.history.max-snapshots",
         "ottla.upkeep.grace-ms",
+        "ottla.upkeep.deleted-percent",
     ] {
         parse::<u64>(properties, key).map_err(|_| invalid(key, "give a number without a unit"))?;
     }

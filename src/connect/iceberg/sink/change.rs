@@ -1,0 +1,143 @@
+//! What a record does to a mirror: it is a row, a delete or a truncate. No I/O.
+
+use super::{envelope::Typed, keys};
+use crate::{
+    api::{Config, Data, Error, Problem, Record, Result, Schema, Value},
+    postgres::placeholder::Placeholder,
+};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::iceberg) enum Operation {
+    /// An insert too, because a snapshot or a replay repeats keys.
+    Upsert,
+    Delete,
+    Tombstone,
+    Truncate,
+}
+
+pub(in crate::iceberg) struct Change<'a> {
+    pub(in crate::iceberg) operation: Operation,
+    /// The record's key.
+    pub(super) key: Data,
+    /// The old row, of which only the key columns may be meaningful.
+    pub(super) before: Data,
+    /// Whether it was a Debezium envelope, whose key is that of the source table.
+    pub(super) is_envelope: bool,
+    /// Whether it is the delete, or the create that follows it, of a row whose key has changed.
+    pub(super) is_key_change: bool,
+    pub(super) placeholder: &'a Placeholder,
+}
+
+/// How a mirror reads its records.
+pub(super) struct Changes {
+    /// Whether it reads envelopes and tombstones, and takes missing key columns from the record's key.
+    /// Tabular's keys alone do none of this, because their configs rely on that.
+    pub(super) is_native: bool,
+    /// The path of the field with the operation. Empty if there is none.
+    cdc_field: Vec<String>,
+    placeholder: Placeholder,
+}
+
+impl Changes {
+    /// `None` if the sink appends.
+    pub(super) fn new(config: &Config) -> Result<Option<Self>, Problem> {
+        if !keys::is_mirror(config) {
+            return Ok(None);
+        }
+        let cdc_field = config.get(keys::CDC_FIELD).into_iter().flat_map(|it| it.split('.'));
+        Ok(Some(Self {
+            is_native: config.flag(keys::MIRROR),
+            cdc_field: cdc_field.map(Into::into).collect(),
+            placeholder: Placeholder::new(config.text(keys::PLACEHOLDER))
+                .map_err(|reason| Problem::new(keys::PLACEHOLDER, reason))?,
+        }))
+    }
+
+    /// Leaves the new row as the record's value. The inner error is the reason to skip the record.
+    pub(super) fn read(&self, record: &mut Record) -> Result<Result<Change<'_>, &'static str>> {
+        let mut value = std::mem::take(&mut record.value);
+        let envelope = envelope_op(Typed::of(&value)).filter(|_| self.is_native);
+        let operation = match envelope {
+            _ if value.value.is_null() && (!self.is_native || record.key.value.is_null()) => {
+                return Ok(Err("tombstone"));
+            }
+            _ if value.value.is_null() => Operation::Tombstone,
+            Some("c" | "r" | "u") => Operation::Upsert,
+            Some("d") => Operation::Delete,
+            Some("t") => Operation::Truncate,
+            Some("m") => return Ok(Err("logical_message")),
+            Some(_) => return Err(Error::data("the change event has an unknown op")),
+            None => self.operation_of_row(Typed::of(&value)),
+        };
+        let is_envelope = envelope.is_some();
+        let (before, header);
+        (before, record.value, header) = match (is_envelope, operation) {
+            (true, Operation::Upsert) => {
+                (take(&mut value, "before"), take(&mut value, "after"), OLD_KEY)
+            }
+            (true, _) => (take(&mut value, "before"), Data::default(), NEW_KEY),
+            (false, Operation::Upsert) => (Data::default(), value, OLD_KEY),
+            (false, _) => (value, Data::default(), NEW_KEY),
+        };
+        if operation == Operation::Upsert && record.value.value.is_null() {
+            return Err(Error::data("the change event has no 'after'"));
+        }
+        Ok(Ok(Change {
+            operation,
+            key: record.key.clone(),
+            before,
+            is_envelope,
+            is_key_change: record.headers.iter().any(|it| &*it.name == header),
+            placeholder: &self.placeholder,
+        }))
+    }
+
+    fn operation_of_row(&self, row: Typed<'_>) -> Operation {
+        let Some(root) = self.cdc_field.first() else { return Operation::Upsert };
+        let text = row.find(&self.cdc_field).and_then(|it| it.member().value.as_str());
+        let text = text.unwrap_or_default().trim();
+        // Tabular's sink inserts a row with any other letter, so a truncate must have no row.
+        let has_row = || row.fields().any(|(name, it)| name != root && !it.value.is_null());
+        match text {
+            "T" | "t" if !has_row() => Operation::Truncate,
+            _ if text.starts_with(['D', 'd']) => Operation::Delete,
+            _ => Operation::Upsert,
+        }
+    }
+}
+
+/// Debezium's headers on the delete event, and on the create event, of a key change.
+const NEW_KEY: &str = "__debezium.newkey";
+const OLD_KEY: &str = "__debezium.oldkey";
+
+/// The `op` of a Debezium envelope. Converters rename or drop its schema, so its fields identify it.
+fn envelope_op(value: Typed<'_>) -> Option<&str> {
+    let op = value.field("op")?.value.as_str()?;
+    let has = |name| value.field(name).is_some();
+    let is_named =
+        value.schema.and_then(|it| it.name.as_ref()).is_some_and(|it| it.ends_with("Envelope"));
+    // A JSON writer may omit null fields, and a truncate or a message has neither row.
+    let has_source = value.field("source").is_some_and(Typed::has_fields);
+    let is_envelope = match op {
+        _ if has("after") && (is_named || has("before")) => is_named || op.len() == 1,
+        "t" | "m" => has_source && has("ts_ms"),
+        _ => has_source && (has("after") || has("before")),
+    };
+    is_envelope.then_some(op)
+}
+
+/// Moves a field out of a struct or a JSON object.
+fn take(Data { schema, value }: &mut Data, name: &str) -> Data {
+    let field = schema.as_deref().and_then(|it: &Schema| it.field(name));
+    let taken = match value {
+        Value::Struct(values) => field.and_then(|(index, _)| values.get_mut(index)),
+        Value::Map(entries) => {
+            entries.iter_mut().find(|(key, _)| key.as_str() == Some(name)).map(|it| &mut it.1)
+        }
+        _ => None,
+    };
+    Data {
+        schema: field.map(|it| it.1.clone()),
+        value: taken.map(std::mem::take).unwrap_or_default(),
+    }
+}

@@ -1,0 +1,263 @@
+//! A task's pending changes of one mirror, and what it knows about their order.
+//!
+//! Kafka orders only the records of one partition. A truncate, and a key change with unchanged values,
+//! involve several keys, so they need a table whose records have one partition.
+
+use std::{sync::Arc, time::Duration};
+
+use indexmap::IndexSet;
+use tokio::time::Instant;
+
+use super::{
+    change::{Change, Operation},
+    envelope::{Input, Typed},
+    keyed::Keyed,
+    layout::{Layout, Row},
+};
+use crate::{
+    api::{Error, History, Report, Result},
+    iceberg::{
+        commit::{Offsets, Source, TableWriter, Topics, never_data},
+        mirror::{Batch, Overwrite},
+        rows::{Format, Formats, Key},
+        spec::{Field, Schema},
+    },
+};
+
+/// How long the delete of a key change waits for its create, which a transform may have dropped.
+const MAX_HOLD: Duration = Duration::from_secs(30);
+
+/// Where a record was consumed.
+#[derive(Clone, Copy)]
+pub(super) struct Place<'a> {
+    pub(super) source: Source,
+    pub(super) offset: i64,
+    pub(super) topic: &'a str,
+    pub(super) partition_count: i32,
+}
+
+/// The delete of a key change. The create that follows may need the row's unchanged values, so the
+/// delete stays out of the batch, and the table's offset stays before it.
+struct Held {
+    source: Source,
+    offset: i64,
+    key: Vec<u8>,
+    since: Instant,
+}
+
+pub(super) struct Mirror {
+    pub(super) keyed: Keyed,
+    writer: TableWriter,
+    report: Report,
+    batch: Batch,
+    held: Option<Held>,
+    /// The Kafka partitions and the topics of the pending changes.
+    sources: IndexSet<Source>,
+    topics: Topics,
+    /// The partition of the last change, if that was a delete, which its tombstone only repeats.
+    deleted_in: Option<Source>,
+    /// Why the prepared tombstone names no row.
+    unusable: Option<Error>,
+}
+
+impl Mirror {
+    pub(super) fn new(
+        keyed: Keyed,
+        format: Arc<Format>,
+        writer: TableWriter,
+        report: Report,
+    ) -> Self {
+        // The first change may select the key columns.
+        let batch =
+            Batch::new(format.clone(), Key { leaves: format.leaves.clone(), numbers: Vec::new() });
+        let (held, sources, topics, deleted_in, unusable) = Default::default();
+        Self { keyed, writer, report, batch, held, sources, topics, deleted_in, unusable }
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        self.batch.memory()
+    }
+
+    pub(super) fn set_format(&mut self, format: Arc<Format>) -> Result<()> {
+        self.batch.set_format(format)
+    }
+
+    /// The partition and the offset of a record that no commit includes yet.
+    pub(super) fn held(&self) -> Option<(Source, i64)> {
+        self.held.as_ref().map(|it| (it.source, it.offset))
+    }
+
+    /// Leaves a held record to the partition's next owner. Returns whether there was one.
+    pub(super) fn forget(&mut self, source: Source) -> bool {
+        self.held.take_if(|it| it.source == source).is_some()
+    }
+
+    /// Lets the next commit include the held delete: always, or if it has waited too long.
+    pub(super) fn release(&mut self, always: bool) -> Result<()> {
+        let Some(held) = self.held.take_if(|it| always || it.since.elapsed() >= MAX_HOLD) else {
+            return Ok(());
+        };
+        self.batch.delete(self.sources.insert_full(held.source).0 as u32, &held.key)
+    }
+
+    fn raise(&self, kind: &str, problem: &str) {
+        let name = self.writer.table().name().to_string();
+        self.report
+            .set_past_problem(&format!("{kind}.{name}"), format!("table '{name}': {problem}"));
+    }
+
+    /// Reports a topic that has gained partitions since the table received rows from it.
+    pub(super) fn observe(&self, topic: &str, partition_count: i32) -> Result<()> {
+        let stored = self.writer.ledger(&self.writer.metadata())?.topics;
+        let known = self.topics.get(topic).max(stored.get(topic));
+        if let Some(known) = known.filter(|known| **known < partition_count) {
+            self.raise("order", &format!(
+                "the topic '{topic}' has grown from {known} to {partition_count} partitions, so the order \
+                 of a key's changes is unknown, and an older one may have replaced a newer one. Compare \
+                 the table with its source. One partition avoids this"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Reports the new columns in which the source may have values for the table's older rows.
+    pub(super) fn observe_schema(&self, old: &Layout, new: &Schema, input: &Input<'_>) {
+        let present = input.fields().filter(|(name, _)| old.find(name).is_some()).count();
+        let may_be_renamed = input.value.schema.is_some() && present < old.schema.fields.len();
+        let has_values = |field: &Field| {
+            let schema = Typed::of(&input.value).field(&field.name).and_then(|it| it.schema);
+            may_be_renamed || schema.is_some_and(|it| !it.optional || it.default.is_some())
+        };
+        for Field { name, .. } in new.fields.iter().filter(|it| it.id == 0 && has_values(it)) {
+            self.raise(&format!("new_column.{name}"), &format!(
+                "its older rows are null in the new column '{name}', but the source may have values for \
+                 them, from a default or a renamed column. Unless the source sends these rows again, \
+                 request a snapshot of its table"
+            ));
+        }
+    }
+
+    /// Converts a change. An error means that it does not fit the table.
+    pub(super) fn prepare(
+        &mut self,
+        layout: &Layout,
+        input: &Input<'_>,
+        place: Place<'_>,
+        row: &mut Row,
+    ) -> Result<()> {
+        self.unusable = None;
+        if input.operation() == Some(Operation::Truncate) {
+            let stored = self.writer.ledger(&self.writer.metadata())?.topics;
+            let mut topics = stored.keys().chain(self.topics.keys());
+            if place.partition_count > 1 || topics.any(|topic| topic != place.topic) {
+                return Err(Error::data(
+                    "the record is a truncate, but the table's records have several partitions or \
+                     topics, so it is unknown which of them precede it; mirror one topic with one \
+                     partition to a new table",
+                ));
+            }
+        }
+        self.keyed.split(layout, input, row)
+    }
+
+    /// Accepts a tombstone whose key does not fit, because no row can have that key.
+    pub(super) fn excuse(&mut self, input: &Input<'_>, error: Error) -> Result<()> {
+        if !matches!((input.operation(), &error), (Some(Operation::Tombstone), Error::Data(_))) {
+            return Err(error);
+        }
+        self.unusable = Some(error);
+        Ok(())
+    }
+
+    /// Adds the prepared change. No error is about the record any more.
+    pub(super) fn apply(&mut self, change: &Change<'_>, place: Place<'_>, row: &Row) -> Result<()> {
+        let (source, is_new) = self.sources.insert_full(place.source);
+        if is_new && self.topics.get(place.topic) < Some(&place.partition_count) {
+            self.observe(place.topic, place.partition_count)?;
+            self.topics.insert(place.topic.into(), place.partition_count);
+        }
+        let is_delete = change.operation == Operation::Delete;
+        let follows_delete =
+            std::mem::replace(&mut self.deleted_in, is_delete.then_some(place.source))
+                == Some(place.source);
+        if let Some(error) = self.unusable.take() {
+            self.report.add_skipped("tombstone", 1);
+            if !follows_delete {
+                self.raise("tombstone", &format!(
+                    "a tombstone has deleted no row, because {error}. Unless a delete event precedes \
+                     each tombstone, deleted rows remain; give the records the table's key"
+                ));
+            }
+            return Ok(());
+        }
+        if let Some(key) = self.keyed.columns().filter(|_| self.batch.key().numbers.is_empty()) {
+            self.batch.set_key(key.clone());
+        }
+        self.add(change, place, source as u32, row).map_err(never_data)?;
+        if self.batch.take_unordered() {
+            self.raise("order", "a key has changes in several Kafka partitions, so their order is unknown, \
+                and an older one may have replaced a newer one. Compare the table with its source, and \
+                partition the records by the table's key");
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, change: &Change<'_>, place: Place<'_>, source: u32, row: &Row) -> Result<()> {
+        let held = self.held.as_ref().filter(|it| it.source == place.source);
+        let moved_from = match change.operation {
+            Operation::Tombstone if held.is_some_and(|it| it.key == self.keyed.key) => {
+                return Ok(());
+            }
+            Operation::Upsert if held.is_some() && change.is_key_change => self.held.take(),
+            _ => None,
+        };
+        self.release(true)?;
+        let Keyed { key, old_key, .. } = &self.keyed;
+        match change.operation {
+            Operation::Upsert => {
+                let old_key = moved_from.as_ref().map_or(old_key, |it| &it.key);
+                let origin = if old_key.is_empty() { key } else { old_key };
+                self.batch.upsert(source, (key, &row.cells), (origin, &row.unchanged))?;
+                if origin != key {
+                    self.batch.delete(source, origin)?;
+                }
+            }
+            // With several partitions, the next create may belong to another key change.
+            Operation::Delete if change.is_key_change && place.partition_count == 1 => {
+                let Place { source, offset, .. } = place;
+                self.held = Some(Held { source, offset, key: key.clone(), since: Instant::now() });
+            }
+            Operation::Delete | Operation::Tombstone => self.batch.delete(source, key)?,
+            Operation::Truncate => self.batch.truncate(),
+        }
+        Ok(())
+    }
+
+    /// Commits the pending changes, except a held one. Returns false if there are none.
+    pub(super) async fn commit(
+        &mut self,
+        next: &Offsets,
+        formats: &Formats,
+        history: &History,
+    ) -> Result<bool> {
+        if self.batch.is_empty() {
+            return Ok(false);
+        }
+        let overwrite = Overwrite::write(&self.writer, formats, self.batch.take()).await?;
+        if overwrite.unavailable.rows > 0 {
+            self.report.add_altered("unavailable_value", overwrite.unavailable.rows);
+            for column in &overwrite.unavailable.columns {
+                self.raise(&format!("unavailable_value.{column}"), &format!(
+                    "a row lacks its value in the column '{column}', because its change left the value \
+                     unchanged, and the table had no earlier row. Set REPLICA IDENTITY FULL on the \
+                     source table, and request a snapshot of it"
+                ));
+            }
+        }
+        // After the commit, no later run would find these problems again.
+        history.store_losses().await?;
+        self.sources.clear();
+        overwrite.commit(next, std::mem::take(&mut self.topics)).await.map_err(never_data)?;
+        Ok(true)
+    }
+}
