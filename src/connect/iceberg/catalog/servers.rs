@@ -23,7 +23,7 @@ use crate::iceberg::{
         fixtures::{append, assert_rows, create, files, properties, schema, source},
     },
     spec::{Change, DataFile, MAIN, RefKind, SnapshotRef, Update},
-    upkeep::Rounds,
+    upkeep::{Policy, Rounds},
 };
 
 fn variable(name: &str) -> String {
@@ -81,7 +81,7 @@ async fn lost_responses_a_second_writer_and_upkeep_keep_each_row_once() {
     tokio::join!(consume(&writer, 0), consume(&other, 1));
     assert!(commits.load(Ordering::SeqCst) > 11);
     assert_rows(&mut table, &[10, 10]).await;
-    let mut rounds = Rounds::new(writer.clone());
+    let mut rounds = Rounds::new(writer.clone(), Policy::default());
     for offset in 10..14 {
         append(&writer, 0, offset..offset + 1).await.unwrap();
         rounds.run(&Semaphore::new(1)).await.unwrap();
@@ -152,7 +152,7 @@ async fn a_tag_or_branch_that_is_created_during_expiry_keeps_its_rows() {
             Table::new(table.name(), (*table.metadata).clone(), tagger, table.storage.clone());
         let writer = TableWriter::new(racing, "a", None);
         writer.claim(&[source(0)]).await.unwrap();
-        let mut rounds = Rounds::new(writer.clone());
+        let mut rounds = Rounds::new(writer.clone(), Policy::default());
         for offset in 1..4 {
             append(&writer, 0, offset..offset + 1).await.unwrap();
             rounds.run(&Semaphore::new(1)).await.unwrap();
@@ -172,13 +172,21 @@ async fn a_tag_or_branch_that_is_created_during_expiry_keeps_its_rows() {
 #[ignore = "needs an Iceberg catalog"]
 async fn a_large_file_is_written_in_parts_and_read_in_ranges() {
     let table = create(&catalog(&[]), &unique_name(), &[]).await;
-    let mut file = TableWriter::new(table.clone(), "a", None).new_file(0).unwrap();
+    let mut file = TableWriter::new(table.clone(), "a", None).new_file(Some(0));
     let bytes = Vec::from_iter(0..=250).repeat(70_000);
     for chunk in bytes.chunks(3 << 20) {
         file.write(chunk).await.unwrap();
     }
     let written = file.finish(DataFile::default()).await.unwrap();
-    assert!(table.storage.read(&written.data.path).await.unwrap() == bytes);
+    let (path, size) = (&written.data.path, bytes.len() as u64);
+    assert!(table.storage.read(path).await.unwrap() == bytes);
+    assert!(
+        table.storage.read_range(path, 7..size - 1).await.unwrap() == bytes[7..bytes.len() - 1]
+    );
+    assert!(matches!(
+        table.storage.read_range(path, size - 1..size + 1).await,
+        Err(Error::Fatal(_))
+    ));
 }
 
 #[tokio::test]

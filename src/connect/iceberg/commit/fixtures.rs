@@ -43,25 +43,31 @@ pub(crate) async fn create(catalog: &Catalog, name: &str, pairs: &[(&str, &str)]
     catalog.create_table(&name, schema(), &[], properties(pairs)).await.unwrap()
 }
 
+/// A Parquet file with these field IDs and columns.
+pub(crate) fn encode(columns: Vec<(i32, ArrayRef)>) -> Vec<u8> {
+    let fields = columns.iter().map(|(id, column)| {
+        let field = arrow_schema::Field::new(id.to_string(), column.data_type().clone(), true);
+        field.with_metadata([("PARQUET:field_id".to_owned(), id.to_string())])
+    });
+    let arrow = Arc::new(arrow_schema::Schema::new(Vec::from_iter(fields)));
+    let mut parquet = ArrowWriter::try_new(Vec::new(), arrow.clone(), None).unwrap();
+    let columns = columns.into_iter().map(|it| it.1).collect();
+    parquet.write(&RecordBatch::try_new(arrow, columns).unwrap()).unwrap();
+    parquet.into_inner().unwrap()
+}
+
 /// Writes the records of one partition to a file.
 pub(crate) async fn write(
     writer: &TableWriter,
     partition: i32,
     offsets: Range<i64>,
 ) -> Result<WrittenFile> {
-    let fields = schema().fields.into_iter().map(|field| {
-        let id = [("PARQUET:field_id".to_owned(), field.id.to_string())];
-        arrow_schema::Field::new(field.name, arrow_schema::DataType::Int64, false).with_metadata(id)
-    });
-    let arrow = Arc::new(arrow_schema::Schema::new(Vec::from_iter(fields)));
-    let columns: Vec<ArrayRef> = vec![
-        Arc::new(Int64Array::from_iter_values(offsets.clone().map(|_| partition.into()))),
-        Arc::new(Int64Array::from_iter_values(offsets.clone())),
-    ];
-    let mut parquet = ArrowWriter::try_new(Vec::new(), arrow.clone(), None).unwrap();
-    parquet.write(&RecordBatch::try_new(arrow, columns).unwrap()).unwrap();
+    let partitions: ArrayRef =
+        Arc::new(Int64Array::from_iter_values(offsets.clone().map(|_| partition.into())));
+    let columns =
+        vec![(1, partitions), (2, Arc::new(Int64Array::from_iter_values(offsets.clone())))];
     let mut file = writer.new_file(Some(writer.metadata().current_schema_id));
-    file.write(&parquet.into_inner().unwrap()).await?;
+    file.write(&encode(columns)).await?;
     let data = DataFile {
         record_count: offsets.end - offsets.start,
         lower_bounds: [(2, Literal::Long(offsets.start).to_bytes())].into(),

@@ -70,7 +70,7 @@ pub(crate) struct Edit {
 }
 
 impl Edit {
-    pub(crate) fn adding<'a>(files: impl IntoIterator<Item = &'a DataFile>) -> Self {
+    pub(crate) fn adding<'a, I: IntoIterator<Item = &'a DataFile>>(files: I) -> Self {
         Self { added: files.into_iter().cloned().collect(), ..Self::default() }
     }
 

@@ -26,9 +26,9 @@ pub(super) struct Mapping {
 
 impl Mapping {
     /// `None` if no source is in the target's top-level column.
-    pub(super) fn new<'a>(
+    pub(super) fn new<'a, I: Iterator<Item = &'a [Step]>>(
         target: &Leaf,
-        sources: impl Iterator<Item = &'a [Step]>,
+        sources: I,
     ) -> Option<Self> {
         let steps = &target.steps;
         let shared = |it: &[Step]| it.iter().zip(steps).take_while(|(a, b)| a.id == b.id).count();

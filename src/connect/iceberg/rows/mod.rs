@@ -16,6 +16,8 @@ mod options;
 mod pages;
 mod positions;
 mod reader;
+#[cfg(test)]
+mod tests;
 
 pub(super) use self::{
     buffer::{Cells, Pool},

@@ -5,7 +5,11 @@
 //! another engine deletes rows and replaces a column. The log is rewritten. After each change, the
 //! table must have exactly the log's records below its offsets, and every file that a snapshot
 //! references. In the end no other file may remain.
+//!
+//! A mirror runs under the same faults, beside an engine that also compacts and expires. Each of its
+//! snapshots must have exactly the current row of each key.
 
+mod keys;
 mod world;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -18,7 +22,10 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use self::world::{CONNECTOR, PARTITIONS, RECORDS, State, World, label};
+use self::{
+    keys::Model,
+    world::{CONNECTOR, PARTITIONS, RECORDS, State, World, label},
+};
 use super::{
     Planted, PlantedBug, TableWriter,
     fixtures::{properties, schema, source, write},
@@ -27,6 +34,8 @@ use crate::{
     api::{Error, Result},
     iceberg::{
         catalog::{Table, TableName},
+        mirror::{Batch, Overwrite},
+        rows::{Formats, Key},
         spec::{PartitionSpec, TableMetadata},
         upkeep::{Policy, Rounds},
     },
@@ -51,26 +60,46 @@ async fn consume(world: &World, writer: &TableWriter, partitions: &[i32]) -> Res
     let stored = writer.resume(&sources, &history).await?;
     let mut next =
         super::Offsets::from_iter(sources.values().map(|it| (*it, 0.into())).chain(stored));
+    let (formats, is_mirror) = (Formats::default(), world.0.lock().model.is_some());
     while next.values().any(|it| it.offset < RECORDS) {
-        let mut files = Vec::new();
+        let (mut files, format) = (Vec::new(), Arc::new(formats.current(&writer.metadata())?));
+        let mut batch = Batch::new(format.clone(), Key::new(&format.leaves, &[1]).unwrap());
         for (partition, next) in
             sources.keys().zip(next.values_mut()).filter(|it| it.1.offset < RECORDS)
         {
-            let offsets = next.offset..next.offset + 1;
+            let count = if is_mirror { 1 + world.below(4) as i64 } else { 1 };
+            let offsets = next.offset..RECORDS.min(next.offset + count);
             let (_, epoch) = log.read(&history, partition, offsets.clone()).await?[0];
             *next = history.position(partition, offsets.end);
-            files.push(write(writer, label(partition.partition, epoch), offsets).await?);
+            if let Some(model) = &world.0.lock().model {
+                offsets
+                    .clone()
+                    .try_for_each(|it| model.feed(&mut batch, partition.partition, it))?;
+            }
+            if !is_mirror {
+                files.push(write(writer, label(partition.partition, epoch), offsets).await?);
+            }
             sleep(Duration::from_millis(world.below(150))).await;
         }
-        writer.commit(files, &next).await?;
+        match is_mirror {
+            true => {
+                Overwrite::write(writer, &formats, batch).await?.commit(&next, [].into()).await?
+            }
+            false => writer.commit(files, &next).await?,
+        }
     }
     Ok(())
+}
+
+fn rounds(world: &World, writer: &TableWriter) -> Rounds {
+    let is_mirror = world.0.lock().model.is_some();
+    Rounds::new(writer.clone(), Policy { is_mirror, ..Policy::default() })
 }
 
 async fn run_task(world: World, bug: Option<PlantedBug>) -> Result<()> {
     let writer = writer(&world, bug);
     let upkeep = async {
-        let mut rounds = Rounds::new(writer.clone(), Policy::default());
+        let mut rounds = rounds(&world, &writer);
         loop {
             _ = timeout(Duration::from_millis(100), writer.committed()).await;
             if let Err(error @ Error::Fatal(_)) = rounds.run(&Semaphore::new(1)).await {
@@ -90,7 +119,7 @@ async fn run_task(world: World, bug: Option<PlantedBug>) -> Result<()> {
 async fn finish(world: &World, bug: Option<PlantedBug>) -> Result<()> {
     let writer = writer(world, bug);
     consume(world, &writer, &Vec::from_iter(0..PARTITIONS)).await?;
-    let mut rounds = Rounds::new(writer.clone(), Policy::default());
+    let mut rounds = rounds(world, &writer);
     for _ in 0..3 {
         rounds.run(&Semaphore::new(1)).await?;
     }
@@ -109,13 +138,37 @@ async fn finish(world: &World, bug: Option<PlantedBug>) -> Result<()> {
     }
 }
 
-/// Returns the final files, and the number of merges.
-fn simulate(seed: u64, bug: Option<PlantedBug>) -> Result<(Vec<String>, usize), String> {
-    let properties =
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Append,
+    Mirror,
+}
+
+fn new_world(mode: Mode, seed: u64) -> World {
+    let mut properties =
         properties(&[("ottla.history.max-snapshots", "3"), ("ottla.upkeep.grace-ms", "0")]);
-    let table = TableMetadata::new("/t", &schema(), &PartitionSpec::default(), &properties, 0);
+    let (schema, terms, model) = match mode {
+        Mode::Append => (schema(), &[][..], None),
+        Mode::Mirror => (keys::schema(), &["zone"][..], Some(Model::new(seed))),
+    };
+    match (mode, seed % 5) {
+        (Mode::Mirror, 1) => properties.insert("ottla.upkeep.deleted-percent".into(), "60".into()),
+        (Mode::Mirror, 2) => properties.insert("write.delete.mode".into(), "copy-on-write".into()),
+        _ => None,
+    };
+    let spec = PartitionSpec::parse(terms, &schema).unwrap();
+    let table = TableMetadata::new("/t", &schema, &spec, &properties, 0);
     let table = TableMetadata { table_uuid: "t".into(), ..table.unwrap() };
-    let world = World(Arc::new(State::new(table, SmallRng::seed_from_u64(seed)).into()));
+    World(Arc::new(State::new(table, model, SmallRng::seed_from_u64(seed)).into()))
+}
+
+/// Returns the final files, and the number of merges.
+fn simulate(
+    mode: Mode,
+    seed: u64,
+    bug: Option<PlantedBug>,
+) -> Result<(Vec<String>, usize), String> {
+    let world = new_world(mode, seed);
     world.0.lock().files.insert(FOREIGN_FILE.into(), "".into());
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
@@ -126,7 +179,11 @@ fn simulate(seed: u64, bug: Option<PlantedBug>) -> Result<(Vec<String>, usize), 
             tasks.push(tokio::spawn(timeout(lifetime, run_task(world.clone(), bug))));
             for _ in 0..world.below(8) {
                 sleep(Duration::from_millis(world.below(500))).await;
-                if seed % 2 == 1 && world.below(3) == 0 {
+                if mode == Mode::Mirror {
+                    if seed % 4 > 0 && world.below(2) == 0 {
+                        world.0.lock().interfere()?;
+                    }
+                } else if seed % 2 == 1 && world.below(3) == 0 {
                     world.0.lock().erase()?;
                 } else if seed % 4 == 2 && world.below(5) == 0 {
                     world.0.lock().replace_column();
@@ -152,27 +209,41 @@ fn simulate(seed: u64, bug: Option<PlantedBug>) -> Result<(Vec<String>, usize), 
     Ok((state.files.keys().cloned().collect(), state.merges))
 }
 
-fn check_seeds(seeds: std::ops::Range<u64>) {
-    let merges = seeds.map(|seed| match simulate(seed, None) {
+fn check_seeds(mode: Mode, seeds: std::ops::Range<u64>) {
+    let merges = seeds.map(|seed| match simulate(mode, seed, None) {
         Ok((_, merges)) => merges,
-        Err(violation) => panic!("seed {seed}: {violation}"),
+        Err(violation) => panic!("{mode:?}, seed {seed}: {violation}"),
     });
     assert!(merges.sum::<usize>() > 0, "no seed merged files");
 }
 
-fn assert_found(bug: PlantedBug, symptom: &str) {
-    let is_found = |seed| simulate(seed, Some(bug)).is_err_and(|text| text.contains(symptom));
+fn assert_found(mode: Mode, bug: PlantedBug, symptom: &str) {
+    let is_found = |seed| simulate(mode, seed, Some(bug)).is_err_and(|text| text.contains(symptom));
     assert!((0..300).any(is_found), "{bug:?} was not found");
 }
 
 #[test]
 fn each_record_is_stored_once() {
-    check_seeds(0..4);
+    check_seeds(Mode::Append, 0..4);
+}
+
+#[test]
+fn each_key_has_its_current_row() {
+    check_seeds(Mode::Mirror, 0..4);
 }
 
 #[test]
 fn a_commit_that_is_applied_again_is_found() {
-    assert_found(PlantedBug::Reapply, "twice");
+    assert_found(Mode::Append, PlantedBug::Reapply, "twice");
+}
+
+#[test]
+fn a_sweep_of_live_delete_files_is_found() {
+    assert_found(
+        Mode::Mirror,
+        PlantedBug::SweepDeleteFiles,
+        "-deletes.parquet is referenced, but deleted",
+    );
 }
 
 mod long {
@@ -180,19 +251,34 @@ mod long {
 
     #[test]
     fn each_record_is_stored_once() {
-        check_seeds(4..300);
+        check_seeds(Mode::Append, 4..300);
+    }
+
+    #[test]
+    fn each_key_has_its_current_row() {
+        check_seeds(Mode::Mirror, 4..200);
     }
 
     #[test]
     fn a_seed_repeats_its_run() {
-        assert_eq!(simulate(1, None), simulate(1, None));
+        for mode in [Mode::Append, Mode::Mirror] {
+            assert_eq!(simulate(mode, 1, None), simulate(mode, 1, None));
+        }
     }
 
     #[test]
     fn planted_bugs_are_found() {
-        assert_found(PlantedBug::IgnoreRewrite, "rows and offsets differ");
-        assert_found(PlantedBug::IgnoreOwner, "stale task");
-        assert_found(PlantedBug::IgnoreOtherWriters, "after its deletion");
-        assert_found(PlantedBug::DeleteUndecided, "referenced, but deleted");
+        assert_found(Mode::Append, PlantedBug::IgnoreRewrite, "rows and offsets differ");
+        assert_found(Mode::Append, PlantedBug::IgnoreOwner, "stale task");
+        assert_found(Mode::Append, PlantedBug::IgnoreOtherWriters, "after its deletion");
+        assert_found(Mode::Append, PlantedBug::DeleteUndecided, "referenced, but deleted");
+    }
+
+    #[test]
+    fn planted_bugs_of_mirrors_are_found() {
+        use PlantedBug::{DropLateDeletes, IgnoreOtherWriters, ReuseDeleteFile, SkipNewFiles};
+        for bug in [DropLateDeletes, IgnoreOtherWriters, ReuseDeleteFile, SkipNewFiles] {
+            assert_found(Mode::Mirror, bug, "has two rows");
+        }
     }
 }

@@ -7,12 +7,14 @@ use std::{
     time::Duration,
 };
 
+use arrow_array::ArrayRef;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rand::{RngExt, rngs::SmallRng};
 use tokio::time::sleep;
 
+use super::keys::Model;
 use crate::{
     api::{Error, ModelLog, Position, Result},
     iceberg::{
@@ -48,6 +50,9 @@ pub(super) struct State {
     pub(super) has_faults: bool,
     pub(super) violation: Option<String>,
     pub(super) merges: usize,
+    /// Only for a mirror.
+    pub(super) model: Option<Model>,
+    pub(super) columns: BTreeMap<String, Vec<ArrayRef>>,
     /// The rows that another writer has deleted.
     erased: BTreeSet<Row>,
     /// The writer of each partition's latest claim.
@@ -58,8 +63,8 @@ pub(super) struct State {
 }
 
 impl State {
-    pub(super) fn new(table: TableMetadata, random: SmallRng) -> Self {
-        let (files, erased, owners, lists, manifests, rows) = Default::default();
+    pub(super) fn new(table: TableMetadata, model: Option<Model>, random: SmallRng) -> Self {
+        let (files, erased, owners, lists, manifests, rows, columns) = Default::default();
         let (has_faults, violation, merges) = (true, None, 0);
         Self {
             table,
@@ -69,6 +74,8 @@ impl State {
             has_faults,
             violation,
             merges,
+            model,
+            columns,
             erased,
             owners,
             lists,
@@ -77,11 +84,11 @@ impl State {
         }
     }
 
-    fn file(&self, path: &str) -> Result<Bytes, String> {
+    pub(super) fn file(&self, path: &str) -> Result<Bytes, String> {
         self.files.get(path).cloned().ok_or_else(|| format!("{path} is referenced, but deleted"))
     }
 
-    fn contents(&mut self, snapshot: &Snapshot) -> Result<ManifestList, String> {
+    pub(super) fn contents(&mut self, snapshot: &Snapshot) -> Result<ManifestList, String> {
         if !self.lists.contains_key(&snapshot.manifest_list) {
             let mut list = Vec::new();
             for manifest in read_manifest_list(&self.file(&snapshot.manifest_list)?).unwrap() {
@@ -108,8 +115,9 @@ impl State {
         for snapshot in self.table.snapshots.clone() {
             for (manifest, entries) in self.contents(&snapshot)? {
                 paths.insert(manifest.path);
-                let data = entries.iter().filter(|entry| entry.file.content == Content::Data);
-                paths.extend(data.map(|entry| entry.file.path.clone()));
+                // The delete files of `erase` exist only in their manifests.
+                let stored = entries.iter().filter(|entry| !entry.file.path.is_empty());
+                paths.extend(stored.map(|entry| entry.file.path.clone()));
             }
             paths.insert(snapshot.manifest_list);
         }
@@ -146,6 +154,9 @@ impl State {
 
     fn check(&mut self) -> Result<(), String> {
         self.referenced()?;
+        if self.model.is_some() {
+            return self.check_keys();
+        }
         let mut rows = self.erased.clone();
         for entry in self.visible()? {
             if let Some(row) =
@@ -166,7 +177,7 @@ impl State {
         self.violation = self.violation.take().or(result.err());
     }
 
-    fn commit(&mut self, change: &Change) -> Outcome {
+    pub(super) fn commit(&mut self, change: &Change) -> Outcome {
         let Some(next) = change.apply(&self.table, 0) else { return Outcome::Conflict };
         let before = Vec::from_iter((0..PARTITIONS).map(|partition| self.position(partition)));
         self.table = next;
@@ -183,6 +194,10 @@ impl State {
                 && summary.get(WRITER_KEY) != self.owners.get(&partition)
             {
                 self.record(Err(format!("a stale task has committed to partition {partition}")));
+            }
+            let offsets = before.offset..self.position(partition).offset;
+            if let Some(model) = &mut self.model {
+                model.advance(partition, offsets);
             }
             let owner = stored[partition.to_string()]["owner"].as_str();
             self.owners.extend(owner.map(|owner| (partition, owner.into())));

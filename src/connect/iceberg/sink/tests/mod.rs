@@ -1,5 +1,7 @@
 //! Tests of the connector on a directory warehouse. Other readers check the files in the suites.
 
+mod mirror;
+
 use std::{collections::BTreeMap, fs, path::PathBuf, sync::Arc};
 
 use ottla_client::Partition;
