@@ -408,7 +408,7 @@ def mistakes_are_reported_and_change_nothing() -> None:
         ({"iceberg.catalog.client.assume-role.arn": "role"}, "not supported"),
         ({"iceberg.tables": lake.name("v1")}, "format"),
         ({"iceberg.tables": lake.name("v2"), "ottla.column.offset": "flag"}, "has the type boolean"),
-        ({"iceberg.tables.upsert-mode-enabled": "true"}, "cannot upsert"),
+        ({"ottla.mirror.enabled": "true", "iceberg.tables.auto-create-props.format-version": "3"}, "format version 2"),
     ]:
         found = WORKER.validate(lake.sink_config("unused") | changes)
         errors = " ".join(error for key in found["configs"] for error in key["value"]["errors"])
