@@ -6,7 +6,7 @@
 //! 1. The branch has each record below a source's offset once, and none from that offset on.
 //! 2. Only a source's owner moves its offset, and back only to where the log was rewritten.
 //! 3. A writer's operation is applied at most once.
-//! 4. A data or delete file is never committed if its writer is not listed, or its number is below the floor.
+//! 4. A file is never committed if its writer is not listed, or its number is below the floor.
 
 use std::collections::BTreeMap;
 

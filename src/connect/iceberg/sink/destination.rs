@@ -31,6 +31,8 @@ use crate::{
     },
 };
 
+/// Upkeep rewrites a busy mirror every few commits, and each snapshot retains the files of its time.
+const MIRROR_HISTORY: (&str, &str) = ("ottla.history.max-snapshots", "100");
 /// How often a schema change may lose against other commits before the task restarts.
 const SCHEMA_ATTEMPTS: usize = 20;
 const MAX_FIELDS_OF_SCHEMAS: usize = 50_000;
@@ -321,5 +323,9 @@ pub(super) async fn create(
         catalog.create_namespace(name).await?;
     }
     warn(name, evolve::spark_warnings(&schema));
-    catalog.create_table(name, numbered, &terms, settings.create_properties.clone()).await
+    let mut properties = settings.create_properties.clone();
+    if input.change.is_some() {
+        properties.entry(MIRROR_HISTORY.0.into()).or_insert_with(|| MIRROR_HISTORY.1.into());
+    }
+    catalog.create_table(name, numbered, &terms, properties).await
 }

@@ -58,6 +58,8 @@ pub(super) struct Mirror {
     deleted_in: Option<Source>,
     /// Why the prepared tombstone names no row.
     unusable: Option<Error>,
+    /// Whether this run has reported records without a key.
+    has_keyless: bool,
 }
 
 impl Mirror {
@@ -70,8 +72,19 @@ impl Mirror {
         // The first change may select the key columns.
         let batch =
             Batch::new(format.clone(), Key { leaves: format.leaves.clone(), numbers: Vec::new() });
-        let (held, sources, topics, deleted_in, unusable) = Default::default();
-        Self { keyed, writer, report, batch, held, sources, topics, deleted_in, unusable }
+        let (held, sources, topics, deleted_in, unusable, has_keyless) = Default::default();
+        Self {
+            keyed,
+            writer,
+            report,
+            batch,
+            held,
+            sources,
+            topics,
+            deleted_in,
+            unusable,
+            has_keyless,
+        }
     }
 
     pub(super) fn memory(&self) -> usize {
@@ -111,11 +124,12 @@ impl Mirror {
         let stored = self.writer.ledger(&self.writer.metadata())?.topics;
         let known = self.topics.get(topic).max(stored.get(topic));
         if let Some(known) = known.filter(|known| **known < partition_count) {
-            self.raise("order", &format!(
-                "the topic '{topic}' has grown from {known} to {partition_count} partitions, so the order \
-                 of a key's changes is unknown, and an older one may have replaced a newer one. Compare \
-                 the table with its source. One partition avoids this"
-            ));
+            let problem = format!(
+                "the topic '{topic}' has grown from {known} to {partition_count} partitions, so \
+                 the order of a key's changes is unknown, and an older one may have replaced a \
+                 newer one. Compare the table with its source. One partition avoids this"
+            );
+            self.raise("order", &problem);
         }
         Ok(())
     }
@@ -129,11 +143,14 @@ impl Mirror {
             may_be_renamed || schema.is_some_and(|it| !it.optional || it.default.is_some())
         };
         for Field { name, .. } in new.fields.iter().filter(|it| it.id == 0 && has_values(it)) {
-            self.raise(&format!("new_column.{name}"), &format!(
-                "its older rows are null in the new column '{name}', but the source may have values for \
-                 them, from a default or a renamed column. Unless the source sends these rows again, \
-                 request a snapshot of its table"
-            ));
+            self.raise(
+                &format!("new_column.{name}"),
+                &format!(
+                    "its older rows are null in the new column '{name}', but the source may have \
+                     values for them, from a default or a renamed column. Unless the source sends \
+                     these rows again, request a snapshot of its table"
+                ),
+            );
         }
     }
 
@@ -176,6 +193,16 @@ impl Mirror {
             self.observe(place.topic, place.partition_count)?;
             self.topics.insert(place.topic.into(), place.partition_count);
         }
+        if place.partition_count > 1 && change.key.value.is_null() && !self.has_keyless {
+            self.has_keyless = true;
+            let problem = format!(
+                "the topic '{}' has several partitions and records without a key, so the order of a \
+                 row's changes is unknown unless the producer keeps them in one partition; give the \
+                 records the table's key",
+                place.topic
+            );
+            self.raise("order", &problem);
+        }
         let is_delete = change.operation == Operation::Delete;
         let follows_delete =
             std::mem::replace(&mut self.deleted_in, is_delete.then_some(place.source))
@@ -183,10 +210,14 @@ impl Mirror {
         if let Some(error) = self.unusable.take() {
             self.report.add_skipped("tombstone", 1);
             if !follows_delete {
-                self.raise("tombstone", &format!(
-                    "a tombstone has deleted no row, because {error}. Unless a delete event precedes \
-                     each tombstone, deleted rows remain; give the records the table's key"
-                ));
+                self.raise(
+                    "tombstone",
+                    &format!(
+                        "a tombstone has deleted no row, because {error}. Unless a delete event \
+                         precedes each tombstone, deleted rows remain; give the records the \
+                         table's key"
+                    ),
+                );
             }
             return Ok(());
         }
@@ -195,9 +226,12 @@ impl Mirror {
         }
         self.add(change, place, source as u32, row).map_err(never_data)?;
         if self.batch.take_unordered() {
-            self.raise("order", "a key has changes in several Kafka partitions, so their order is unknown, \
-                and an older one may have replaced a newer one. Compare the table with its source, and \
-                partition the records by the table's key");
+            self.raise(
+                "order",
+                "a key has changes in several Kafka partitions, so their order is unknown, and an \
+                 older one may have replaced a newer one. Compare the table with its source, and \
+                 partition the records by the table's key",
+            );
         }
         Ok(())
     }
@@ -247,11 +281,14 @@ impl Mirror {
         if overwrite.unavailable.rows > 0 {
             self.report.add_altered("unavailable_value", overwrite.unavailable.rows);
             for column in &overwrite.unavailable.columns {
-                self.raise(&format!("unavailable_value.{column}"), &format!(
-                    "a row lacks its value in the column '{column}', because its change left the value \
-                     unchanged, and the table had no earlier row. Set REPLICA IDENTITY FULL on the \
-                     source table, and request a snapshot of it"
-                ));
+                self.raise(
+                    &format!("unavailable_value.{column}"),
+                    &format!(
+                        "a row lacks its value in the column '{column}', because its change left \
+                         the value unchanged, and the table had no earlier row. Set REPLICA \
+                         IDENTITY FULL on the source table, and request a snapshot of it"
+                    ),
+                );
             }
         }
         // After the commit, no later run would find these problems again.

@@ -80,7 +80,7 @@ impl Settings {
         if changes.is_some()
             && create_properties.get("format-version").is_some_and(|it| it.trim() != "2")
         {
-            let message = "a mirror needs format version 2, for its position delete files; remove that property";
+            let message = "a mirror needs format version 2; remove that property";
             return Err(Problem::new(
                 format!("{}format-version", keys::CREATE_PROPERTIES),
                 message,
@@ -114,7 +114,7 @@ impl Settings {
         self.tables.is_empty()
     }
 
-    /// The listed table at `position` if it receives the record, or with dynamic routing `route` itself.
+    /// The listed table at `position` if it receives the record, or with dynamic routing `route`.
     pub(super) fn routed<'a>(
         &'a self,
         position: usize,

@@ -283,8 +283,13 @@ async fn an_unknown_order_is_reported_and_prevents_a_truncate() {
     run.task.open(&[(second.clone(), None)]).await.unwrap();
     run.put([event("u", 1, "")]).await;
     assert!(run.problems().is_empty());
-    run.put_in(second, [event("u", 1, "")]).await;
+    run.put_in(second.clone(), [event("u", 1, "")]).await;
     assert_eq!(run.problems(), ["order.db.t"]);
+
+    let mut run = it.run(MIRROR).await;
+    run.task.open(&[(second, None)]).await.unwrap();
+    run.put([record("null", "{'id': 1}")]).await;
+    assert!(run.task.report().unwrap().problems()["order.db.t"].contains("without a key"));
 }
 
 #[tokio::test]
@@ -303,6 +308,7 @@ async fn each_table_receives_its_own_topic_with_its_own_key() {
     assert_eq!([it.live().await, it.live_in("db.u").await], [["2"], ["3 b"]]);
     let properties = &it.table("db.u").await.metadata.properties;
     assert_eq!(properties.keys().filter(|it| it.starts_with("ottla.offsets.")).count(), 1);
+    assert_eq!(properties["ottla.history.max-snapshots"], "100");
     // The stored form, which later releases must read.
     assert_eq!(properties["ottla.topics.c"], r#"{"u":1}"#);
     assert_eq!(it.run(&keys).await.next, 7);
@@ -339,7 +345,8 @@ async fn an_update_of_configured_key_columns_deletes_the_old_row() {
     let it = Fixture::new();
     let mut run = it.run(&format!("{MIRROR}|.default-id-columns=name")).await;
     run.commit([event("c", 1, "'name': 'a', 'text': 'large'")]).await;
-    let update = "{'before': {'id': 1, 'name': 'a'}, 'after': {'id': 1, 'name': 'b', 'text': '~'}, 'source': {}, 'op': 'u'}";
+    let update = "{'before': {'id': 1, 'name': 'a'}, \
+                  'after': {'id': 1, 'name': 'b', 'text': '~'}, 'source': {}, 'op': 'u'}";
     run.commit([record("{'id': 1}", update)]).await;
     assert_eq!(it.live().await, ["1 b large"]);
 }
