@@ -1,10 +1,11 @@
-//! Kafka's single message transforms and predicates, and Debezium's most common transforms.
+//! Kafka's single message transforms and predicates, and the common ones for change events.
 //!
 //! Transforms change records in place, and derive each output schema once. Error messages name
 //! fields and types, but never quote a record's contents. A change of a value that the config does
 //! not evidently request is counted in the transform's [`Report`].
 
 mod cast;
+mod change_row;
 mod date_format;
 pub(crate) mod exact;
 mod extract;
@@ -66,6 +67,7 @@ pub fn register(catalog: &mut Catalog) {
     add!("TimestampRouter", route::TimestampRouter::definition, route::TimestampRouter::new);
     add!("ValueToKey", extract::ValueToKey::definition, extract::ValueToKey::new);
     catalog.transforms.extend(timestamp::PLUGINS);
+    catalog.transforms.push(change_row::PLUGIN);
     catalog.transforms.push(new_record_state::PLUGIN);
     catalog.transforms.push(outbox::PLUGIN);
     catalog.transforms.extend(logical_router::PLUGINS);

@@ -1,4 +1,4 @@
-// Regenerates the outputs in kafka.txt with Kafka's and Debezium's classes. Its header has the command.
+// Regenerates the outputs in kafka.txt with the original classes. Its header has the command.
 
 import com.fasterxml.jackson.databind.*;
 import com.fasterxml.jackson.databind.node.*;
@@ -84,7 +84,7 @@ public class RecordTransforms {
             out.add(line);
             if (parts[0].equals("data")) DATA.put(parts[1], parts[2]);
             if (!parts[0].equals("use")) continue;
-            String prefix = parts[1].startsWith("io.") ? "" : "org.apache.kafka.connect.transforms.";
+            String prefix = parts[1].matches("(io|org)\\..*") ? "" : "org.apache.kafka.connect.transforms.";
             plugin = Class.forName(prefix + parts[1]).getConstructor().newInstance();
             try {
                 ((org.apache.kafka.common.Configurable) plugin).configure(MAPPER.readValue(parts[2], Map.class));

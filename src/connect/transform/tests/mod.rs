@@ -1,5 +1,6 @@
 //! Replays `kafka.txt`, and tests what it does not cover.
 
+mod change_row;
 mod debezium;
 mod exact;
 mod losses;
