@@ -38,6 +38,17 @@ pub(crate) trait TableCatalog: Send + Sync {
     fn commit<'a>(&'a self, change: &'a Change) -> BoxFuture<'a, Result<Outcome>>;
 }
 
+pub(super) async fn read_metadata(storage: &dyn Storage, path: &str) -> Result<TableMetadata> {
+    let bytes = storage.read(path).await?;
+    let json = match bytes.starts_with(GZIP_MAGIC) {
+        true => serde_json::from_reader(BufReader::new(
+            GzDecoder::new(&*bytes).take(MAX_METADATA_BYTES as u64),
+        )),
+        false => serde_json::from_slice(&bytes),
+    };
+    TableMetadata::parse(json.map_err(|it| Error::fatal(format!("'{path}' is invalid: {it}")))?)
+}
+
 #[derive(Clone)]
 pub(crate) struct Table {
     pub(crate) metadata: Arc<TableMetadata>,
@@ -112,14 +123,7 @@ impl Table {
 
     /// Reads a file of the table's metadata log.
     pub(crate) async fn earlier_metadata(&self, path: &str) -> Result<TableMetadata> {
-        let bytes = self.storage.read(path).await?;
-        let json = match bytes.starts_with(GZIP_MAGIC) {
-            true => serde_json::from_reader(BufReader::new(
-                GzDecoder::new(&*bytes).take(MAX_METADATA_BYTES as u64),
-            )),
-            false => serde_json::from_slice(&bytes),
-        };
-        TableMetadata::parse(json.map_err(|it| Error::fatal(format!("'{path}' is invalid: {it}")))?)
+        read_metadata(&*self.storage, path).await
     }
 
     pub(crate) async fn manifests(&self, of: &Snapshot) -> Result<Vec<ManifestFile>> {
