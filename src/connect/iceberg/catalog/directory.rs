@@ -23,7 +23,6 @@ use crate::{
 /// Readers take the current version from it.
 const HINT: &str = "version-hint.text";
 const MAX_HINT_WRITES: usize = 10;
-const DEFAULT_PREVIOUS_VERSIONS: usize = 100;
 
 #[derive(Clone)]
 pub(super) struct Warehouse {
@@ -130,7 +129,7 @@ fn publish(directory: &Directory, version: u64, table: TableMetadata) -> Result<
         (present, hinted) = (versions(directory)?, Some(latest));
     }
     if table.property("write.metadata.delete-after-commit.enabled")? == Some(true) {
-        let oldest = version.saturating_sub(previous_versions(&table)? as u64);
+        let oldest = version.saturating_sub(table.previous_versions()? as u64);
         for old in present.into_iter().filter(|old| *old < oldest) {
             directory.delete(&file_name(old))?;
         }
@@ -139,11 +138,6 @@ fn publish(directory: &Directory, version: u64, table: TableMetadata) -> Result<
         true => Outcome::Applied(table.into()),
         false => Outcome::Unknown(Error::retriable("another writer committed at the same time")),
     })
-}
-
-fn previous_versions(table: &TableMetadata) -> Result<usize> {
-    let count = table.property("write.metadata.previous-versions-max")?;
-    Ok(count.unwrap_or(DEFAULT_PREVIOUS_VERSIONS).max(1))
 }
 
 /// A table's `metadata` directory.
@@ -167,13 +161,7 @@ impl Entry {
         let Some(mut next) = change.apply(&base, SystemClock.wall_ms()) else {
             return Ok(Outcome::Conflict);
         };
-        let kept = previous_versions(&next)?;
-        if let Some(log) = next.list("metadata-log") {
-            let file = self.path.join(file_name(version));
-            let file = file.to_string_lossy();
-            log.push(json!({"metadata-file": file, "timestamp-ms": base.last_updated_ms}));
-            log.drain(..log.len().saturating_sub(kept));
-        }
+        next.log_version(&self.path.join(file_name(version)).to_string_lossy(), &base)?;
         publish(&directory, version + 1, next)
     }
 }

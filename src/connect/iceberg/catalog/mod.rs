@@ -1,6 +1,8 @@
 //! Catalogs, which find tables and change their metadata atomically, and access to their files.
 
+mod client;
 mod directory;
+mod glue;
 mod properties;
 mod rest;
 #[cfg(test)]
@@ -15,9 +17,12 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 use ottla_core::base::{Clock, SystemClock, run_blocking_inline};
 
 use self::{
+    client::Failure,
     directory::Warehouse,
-    properties::Properties,
-    rest::{Failure, Rest},
+    glue::Glue,
+    properties::{CatalogType, Properties},
+    rest::Rest,
+    storage::{access_keys, region},
 };
 pub(crate) use self::{
     properties::{PREFIX, unused_keys},
@@ -25,7 +30,10 @@ pub(crate) use self::{
     table::{Outcome, PARALLEL_REQUESTS, Table, TableCatalog},
 };
 use super::spec::{PartitionSpec, Schema, TableMetadata};
-use crate::api::{Error, Problem, Result, Sandbox};
+use crate::{
+    api::{Error, Problem, Result, Sandbox},
+    s3::client::plain_url,
+};
 
 const MAX_NAME_BYTES: usize = 255;
 const MAX_LEVELS: usize = 16;
@@ -78,6 +86,7 @@ pub(crate) struct Catalog(Kind);
 #[derive(Clone)]
 enum Kind {
     Rest(Arc<Rest>),
+    Glue(Arc<Glue>),
     Directory(Warehouse),
 }
 
@@ -88,9 +97,12 @@ impl Catalog {
         sandbox: &Sandbox,
     ) -> Result<Self, Problem> {
         let properties = Properties::new(properties)?;
-        run_blocking_inline(|| match properties.is_rest()? {
-            true => Ok(Self(Kind::Rest(Rest::new(properties, sandbox)?.into()))),
-            false => Ok(Self(Kind::Directory(Warehouse::new(&properties, sandbox)?))),
+        run_blocking_inline(|| {
+            Ok(Self(match properties.catalog_type()? {
+                CatalogType::Rest => Kind::Rest(Rest::new(properties, sandbox)?.into()),
+                CatalogType::Glue => Kind::Glue(Glue::new(properties, sandbox)?.into()),
+                CatalogType::Directory => Kind::Directory(Warehouse::new(&properties, sandbox)?),
+            }))
         })
     }
 
@@ -98,6 +110,7 @@ impl Catalog {
     pub(crate) async fn check(&self) -> Result<()> {
         match &self.0 {
             Kind::Rest(rest) => rest.check().await,
+            Kind::Glue(glue) => glue.check().await,
             Kind::Directory(_) => Ok(()),
         }
     }
@@ -106,6 +119,7 @@ impl Catalog {
     pub(crate) async fn namespace_exists(&self, table: &TableName) -> Result<bool> {
         match &self.0 {
             Kind::Rest(rest) => rest.namespace_exists(&table.namespace).await,
+            Kind::Glue(glue) => glue.namespace_exists(table).await,
             Kind::Directory(_) => Ok(true),
         }
     }
@@ -113,6 +127,7 @@ impl Catalog {
     pub(crate) async fn create_namespace(&self, table: &TableName) -> Result<()> {
         match &self.0 {
             Kind::Rest(rest) => rest.create_namespace(&table.namespace).await,
+            Kind::Glue(glue) => glue.create_namespace(table).await,
             Kind::Directory(_) => Ok(()),
         }
     }
@@ -120,6 +135,7 @@ impl Catalog {
     pub(crate) async fn list_tables(&self) -> Result<Vec<TableName>> {
         match &self.0 {
             Kind::Rest(rest) => rest.list_tables().await,
+            Kind::Glue(glue) => glue.list_tables().await,
             Kind::Directory(warehouse) => run_blocking_inline(|| warehouse.list_tables()),
         }
     }
@@ -133,6 +149,7 @@ impl Catalog {
     pub(crate) async fn try_load_table(&self, name: &TableName) -> Result<Option<Table>, Failure> {
         let table = match &self.0 {
             Kind::Rest(rest) => rest.load_table(name).await,
+            Kind::Glue(glue) => glue.load_table(name).await,
             Kind::Directory(warehouse) => {
                 run_blocking_inline(|| warehouse.load_table(name)).map_err(Failure::from)
             }
@@ -157,6 +174,7 @@ impl Catalog {
             let table = TableMetadata::new("", &schema, &spec, &properties, SystemClock.wall_ms())?;
             match &self.0 {
                 Kind::Rest(rest) => rest.create_table(name, &table).await,
+                Kind::Glue(glue) => glue.create_table(name, table).await,
                 Kind::Directory(it) => run_blocking_inline(|| it.create_table(name, table)),
             }
         };
@@ -164,6 +182,19 @@ impl Catalog {
         let table = self.load_table(name).await?;
         table.ok_or_else(|| Error::retriable(format!("the new table {name} does not exist yet")))
     }
+}
+
+/// Checks the keys of the object stores, which only the first commit would use.
+fn check_store_keys(properties: &Properties, sandbox: &Sandbox) -> Result<(), Problem> {
+    access_keys(properties, "s3")?;
+    region(properties, &["client.region", "s3.region"])?;
+    let urls = ["s3.endpoint", "gcs.service.host", "adls.connection-string."];
+    for (key, url) in
+        properties.0.iter().filter(|(key, _)| urls.iter().any(|it| key.starts_with(it)))
+    {
+        plain_url(url, &format!("{PREFIX}{key}"), sandbox)?;
+    }
+    Ok(())
 }
 
 fn too_many_tables() -> Error {

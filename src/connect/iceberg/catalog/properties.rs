@@ -14,6 +14,10 @@ const SECRET_KEYS: &[&str] = &[
     "rest.auth.basic.password",
     "rest.secret-access-key",
     "rest.session-token",
+    "glue.secret-access-key",
+    "glue.session-token",
+    "client.secret-access-key",
+    "client.session-token",
     "s3.session-token",
     "s3.sse.key",
     "header.*",
@@ -35,6 +39,9 @@ const EXPIRY_KEYS: &[&str] = &[
 const COMMON_KEYS: &[&str] = &["type", "catalog-impl", "warehouse"];
 const REST_KEYS: &[&str] = &[
     "uri",
+    "credential",
+    "token",
+    "header.*",
     "prefix",
     "oauth2-server-uri",
     "scope",
@@ -47,6 +54,27 @@ const REST_KEYS: &[&str] = &[
     "rest.signing-region",
     "rest.signing-name",
     "rest.access-key-id",
+    "rest.secret-access-key",
+    "rest.session-token",
+    "rest.auth.basic.password",
+];
+const GLUE_KEYS: &[&str] = &[
+    "glue.id",
+    "glue.endpoint",
+    "glue.region",
+    "glue.skip-archive",
+    "glue.skip-name-validation",
+    "glue.access-key-id",
+    "glue.secret-access-key",
+    "glue.session-token",
+    "client.access-key-id",
+    "client.secret-access-key",
+    "client.session-token",
+    LOCKS,
+];
+const LOCKS: &str = "lock-impl";
+/// The keys of both kinds of remote catalog, other than secrets.
+const REMOTE_KEYS: &[&str] = &[
     "client.region",
     "s3.region",
     "s3.endpoint",
@@ -80,8 +108,28 @@ const PROTECTING_KEYS: &[&str] = &[
     "gcs.impersonate.*",
 ];
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum CatalogType {
+    Rest,
+    Glue,
+    Directory,
+}
+
+/// The values of `type` and `catalog-impl`.
+const CATALOGS: [(&str, &str, CatalogType); 3] = [
+    ("rest", "org.apache.iceberg.rest.RESTCatalog", CatalogType::Rest),
+    ("glue", "org.apache.iceberg.aws.glue.GlueCatalog", CatalogType::Glue),
+    ("hadoop", "org.apache.iceberg.hadoop.HadoopCatalog", CatalogType::Directory),
+];
+const HIVE: &str = "Hive's Thrift API is not supported, but Hive 4.1 and later have a REST endpoint \
+    for the same tables; set metastore.catalog.servlet.port on the metastore, and here \
+    iceberg.catalog.type=rest and iceberg.catalog.uri=http://HOST:PORT/iceberg";
+const OTHER: &str = "this catalog is not supported; set iceberg.catalog.type to rest, glue or \
+    hadoop. Reach another catalog, such as JDBC or Nessie, through a REST catalog server";
+
 fn is_used(key: &str) -> bool {
-    [COMMON_KEYS, REST_KEYS, SECRET_KEYS, STORE_KEYS].iter().any(|keys| is_listed(key, keys))
+    let all = [COMMON_KEYS, REST_KEYS, GLUE_KEYS, REMOTE_KEYS, SECRET_KEYS, STORE_KEYS];
+    all.iter().any(|keys| is_listed(key, keys))
 }
 
 fn is_listed(key: &str, patterns: &[&str]) -> bool {
@@ -97,13 +145,16 @@ pub(super) fn problem(key: &str, message: impl fmt::Display) -> Problem {
 /// Warnings about the keys that have no effect.
 pub(crate) fn unused_keys(given: &BTreeMap<String, String>) -> Vec<Problem> {
     let Ok(properties) = Properties::new(given) else { return Vec::new() };
-    let is_directory = properties.is_rest().is_ok_and(|is_rest| !is_rest);
+    let kind = properties.catalog_type().unwrap_or(CatalogType::Rest);
+    let (is_directory, is_glue) = (kind == CatalogType::Directory, kind == CatalogType::Glue);
     let Ok((method, is_signed)) = properties.authentication() else { return Vec::new() };
     let encryption = properties.choice("s3.sse.type", &["kms", "custom"]);
     let warn = |key: &String| {
         let reason = match key.as_str() {
             _ if !is_used(key) => "Ottla has no such key",
             _ if is_directory && !is_listed(key, COMMON_KEYS) => "the catalog is a directory",
+            _ if is_glue && is_listed(key, REST_KEYS) => "the catalog is Glue",
+            _ if !is_glue && is_listed(key, GLUE_KEYS) => "the catalog's type is not glue",
             "token" if properties.get("credential").is_some() => "credential gets the tokens",
             "token" | "credential" if method != "oauth2" => "rest.auth.type is not oauth2",
             "scope" | "audience" | "resource" | "oauth2-server-uri"
@@ -225,17 +276,37 @@ impl Properties {
         Ok((method, chosen == Some("sigv4") || self.flag("rest.sigv4-enabled")))
     }
 
-    pub(super) fn is_rest(&self) -> Result<bool, Problem> {
-        let classes =
-            ["org.apache.iceberg.rest.RESTCatalog", "org.apache.iceberg.hadoop.HadoopCatalog"];
-        let class = self.choice("catalog-impl", &classes)?.map(|class| class == classes[0]);
-        let kind = self.choice("type", &["rest", "hadoop"])?.map(|kind| kind == "rest");
+    pub(super) fn catalog_type(&self) -> Result<CatalogType, Problem> {
+        let named = |key: &str, is_class: bool| {
+            let Some(value) = self.get(key) else { return Ok(None) };
+            let found = CATALOGS.iter().find(|(name, class, _)| {
+                value.eq_ignore_ascii_case(if is_class { class } else { name })
+            });
+            let advice = if value.to_ascii_lowercase().contains("hive") { HIVE } else { OTHER };
+            found.map(|it| Some(it.2)).ok_or_else(|| problem(key, advice))
+        };
+        let (class, kind) = (named("catalog-impl", true)?, named("type", false)?);
         if class.zip(kind).is_some_and(|(class, kind)| class != kind) {
             return Err(problem(
                 "type",
                 "type and catalog-impl name different catalogs; remove one",
             ));
         }
-        Ok(class.or(kind).unwrap_or_else(|| self.get("uri").is_some()))
+        match (class.or(kind), self.get("uri")) {
+            // Hive is the Java library's default.
+            (None | Some(CatalogType::Rest), Some(uri)) if uri.starts_with("thrift:") => {
+                Err(problem("uri", HIVE))
+            }
+            (Some(CatalogType::Glue), _) if self.get(LOCKS).is_some() => {
+                let message = format!(
+                    "{PREFIX}{LOCKS} is not supported, and a writer with a lock could overwrite \
+                     this sink's commits; remove it from all writers, so that they use Glue's versions"
+                );
+                Err(problem(LOCKS, message))
+            }
+            (Some(kind), _) => Ok(kind),
+            (None, Some(_)) => Ok(CatalogType::Rest),
+            (None, None) => Ok(CatalogType::Directory),
+        }
     }
 }

@@ -14,13 +14,13 @@ use futures::future::BoxFuture;
 use tokio::sync::Semaphore;
 
 use super::{
-    tests::{check_commits, serve},
+    tests::{check_commits, check_lost_responses, serve},
     *,
 };
 use crate::iceberg::{
     commit::{
         TableWriter,
-        fixtures::{append, assert_rows, create, files, properties, schema, source},
+        fixtures::{append, assert_rows, create, properties, schema, source},
     },
     spec::{Change, DataFile, MAIN, RefKind, SnapshotRef, Update},
     upkeep::{Policy, Rounds},
@@ -68,28 +68,8 @@ async fn lossy_proxy(commits: Arc<AtomicUsize>) -> String {
 async fn lost_responses_a_second_writer_and_upkeep_keep_each_row_once() {
     let commits = Arc::new(AtomicUsize::new(0));
     let (lossy, name) = (catalog(&[("uri", &lossy_proxy(commits.clone()).await)]), unique_name());
-    let properties = [("ottla.history.max-snapshots", "3"), ("ottla.upkeep.grace-ms", "0")];
-    let mut table = create(&catalog(&[]), &name, &properties).await;
-    let writer = TableWriter::new(create(&lossy, &name, &[]).await, "a", None);
-    let other = TableWriter::new(table.clone(), "b", None);
-    let consume = async |writer: &TableWriter, partition| {
-        writer.claim(&[source(partition)]).await.unwrap();
-        for offset in 0..10 {
-            append(writer, partition, offset..offset + 1).await.unwrap();
-        }
-    };
-    tokio::join!(consume(&writer, 0), consume(&other, 1));
+    check_lost_responses(&catalog(&[]), &lossy, &name).await;
     assert!(commits.load(Ordering::SeqCst) > 11);
-    assert_rows(&mut table, &[10, 10]).await;
-    let mut rounds = Rounds::new(writer.clone(), Policy::default());
-    for offset in 10..14 {
-        append(&writer, 0, offset..offset + 1).await.unwrap();
-        rounds.run(&Semaphore::new(1)).await.unwrap();
-    }
-    assert_rows(&mut table, &[14, 10]).await;
-    assert_eq!((files(&mut table).await.len(), table.metadata.snapshots.len()), (14, 3));
-    let stored = table.storage.list(&writer.layout(&table.metadata).data).await.unwrap();
-    assert_eq!(stored.len(), 4, "{stored:?}");
 }
 
 /// Creates a tag and a branch on a snapshot just before it expires, and may lose that response.

@@ -9,14 +9,18 @@ use axum::{
 };
 use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
+use tokio::sync::Semaphore;
 
 use super::*;
 use crate::iceberg::{
     commit::{
         TableWriter,
-        fixtures::{append, assert_rows, create, directory_catalog, properties, schema, source},
+        fixtures::{
+            append, assert_rows, create, directory_catalog, files, properties, schema, source,
+        },
     },
     spec::{Change, Field, MAIN, Type},
+    upkeep::{Policy, Rounds},
 };
 
 /// Serves on loopback until the test's runtime ends.
@@ -60,6 +64,31 @@ pub(super) async fn check_commits(catalog: &Catalog, name: &str) {
     third.reset_offsets(None).await.unwrap();
     assert!(append(&second, 1, 2..3).await.is_err());
     assert_eq!(third.claim(&[source(0), source(1)]).await, Ok([].into()));
+}
+
+/// A task with upkeep commits through `lossy`, while another connector commits too.
+pub(super) async fn check_lost_responses(reliable: &Catalog, lossy: &Catalog, name: &str) {
+    let properties = [("ottla.history.max-snapshots", "3"), ("ottla.upkeep.grace-ms", "0")];
+    let mut table = create(reliable, name, &properties).await;
+    let writer = TableWriter::new(create(lossy, name, &[]).await, "a", None);
+    let other = TableWriter::new(table.clone(), "b", None);
+    let consume = async |writer: &TableWriter, partition| {
+        writer.claim(&[source(partition)]).await.unwrap();
+        for offset in 0..10 {
+            append(writer, partition, offset..offset + 1).await.unwrap();
+        }
+    };
+    tokio::join!(consume(&writer, 0), consume(&other, 1));
+    assert_rows(&mut table, &[10, 10]).await;
+    let mut rounds = Rounds::new(writer.clone(), Policy::default());
+    for offset in 10..14 {
+        append(&writer, 0, offset..offset + 1).await.unwrap();
+        rounds.run(&Semaphore::new(1)).await.unwrap();
+    }
+    assert_rows(&mut table, &[14, 10]).await;
+    assert_eq!((files(&mut table).await.len(), table.metadata.snapshots.len()), (14, 3));
+    let stored = table.storage.list(&writer.layout(&table.metadata).data).await.unwrap();
+    assert_eq!(stored.len(), 4, "{stored:?}");
 }
 
 #[tokio::test]
@@ -108,8 +137,7 @@ async fn a_directory_stays_inside_the_allowed_ones() {
 fn wrong_keys_are_named() {
     let rest = ("uri", "http://127.0.0.1:1");
     for (pairs, key) in [
-        (&[("type", "hive")][..], "type"),
-        (&[("type", "rest")], "uri"),
+        (&[("type", "rest")][..], "uri"),
         (&[("warehouse", "s3://bucket/lake")], "warehouse"),
         (&[("warehouse", "/not/allowed")], "warehouse"),
         (&[rest, ("client.assume-role.arn", "a")], "client.assume-role.arn"),
@@ -130,6 +158,22 @@ fn wrong_keys_are_named() {
         ("s3.remote-signing-enabled", "false"),
     ];
     assert_eq!(unused_keys(&properties(&[&[rest], &unused[..]].concat())).len(), unused.len());
+}
+
+#[test]
+fn an_unsupported_catalog_names_its_replacement() {
+    let hive = "metastore.catalog.servlet.port";
+    for (key, value, advice) in [
+        ("type", "hive", hive),
+        ("catalog-impl", "org.apache.iceberg.hive.HiveCatalog", hive),
+        ("uri", "thrift://127.0.0.1:1", hive),
+        ("type", "jdbc", "REST catalog server"),
+        ("catalog-impl", "org.apache.iceberg.nessie.NessieCatalog", "REST catalog server"),
+    ] {
+        let problem =
+            Catalog::new(&properties(&[(key, value)]), &Sandbox::default()).err().unwrap();
+        assert!(problem.key.ends_with(key) && problem.message.contains(advice), "{problem:?}");
+    }
 }
 
 /// The target and the headers of each request.

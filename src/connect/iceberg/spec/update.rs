@@ -6,6 +6,9 @@ use serde::Serialize;
 use serde_json::{Value as Json, json};
 
 use super::{MAIN, Schema, Snapshot, SnapshotRef, TableMetadata, metadata::NEXT_ROW_ID};
+use crate::api::Result;
+
+const DEFAULT_PREVIOUS_VERSIONS: usize = 100;
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(tag = "type", rename_all_fields = "kebab-case")]
@@ -178,5 +181,25 @@ impl TableMetadata {
     /// One of the optional lists that only a catalog changes, such as `metadata-log`.
     pub(crate) fn list(&mut self, key: &str) -> Option<&mut Vec<Json>> {
         self.other.entry(key).or_insert_with(|| json!([])).as_array_mut()
+    }
+
+    /// How many earlier metadata files the log keeps.
+    pub(crate) fn previous_versions(&self) -> Result<usize> {
+        let count = self.property("write.metadata.previous-versions-max")?;
+        Ok(count.unwrap_or(DEFAULT_PREVIOUS_VERSIONS).max(1))
+    }
+
+    /// Adds the `file` of the version `base` to the log, and returns the files that leave it.
+    pub(crate) fn log_version(&mut self, file: &str, base: &Self) -> Result<Vec<String>> {
+        let kept = self.previous_versions()?;
+        let Some(log) = self.list("metadata-log") else { return Ok(Vec::new()) };
+        log.push(json!({"metadata-file": file, "timestamp-ms": base.last_updated_ms}));
+        let removed = log.drain(..log.len().saturating_sub(kept));
+        Ok(removed.filter_map(|entry| entry["metadata-file"].as_str().map(String::from)).collect())
+    }
+
+    pub(crate) fn logs_version(&self, file: &str) -> bool {
+        let log = self.other.get("metadata-log").and_then(Json::as_array);
+        log.into_iter().flatten().any(|entry| entry["metadata-file"] == file)
     }
 }

@@ -9,12 +9,13 @@ use reqwest::{StatusCode, Url, header::HeaderValue};
 use serde_json::{Value as Json, json};
 use tokio::time::Instant;
 
-use super::{Failure, Rest, client::bearer};
+use super::Rest;
 use crate::{
     api::{Error, Result},
     iceberg::{
         catalog::{
-            Outcome, TableCatalog,
+            Failure, Outcome, TableCatalog,
+            client::bearer,
             properties::Properties,
             storage::{Access, AccessSource},
         },

@@ -1,6 +1,5 @@
 //! Iceberg's REST catalog. The reference is `open-api/rest-catalog-open-api.yaml` of Apache Iceberg.
 
-mod client;
 mod entry;
 
 use std::{fmt::Write, sync::Arc};
@@ -10,12 +9,12 @@ use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use tokio::sync::OnceCell;
 
-pub(super) use self::client::Failure;
-use self::{client::Client, entry::Entry};
+use self::entry::Entry;
 use super::{
-    MAX_LISTED, Table, TableName,
+    Failure, MAX_LISTED, Table, TableName, check_store_keys,
+    client::Client,
     properties::{PREFIX, Properties},
-    storage::{LocalFiles, ObjectFiles, access_keys, region},
+    storage::{LocalFiles, ObjectFiles},
     too_many_tables,
 };
 use crate::{
@@ -75,16 +74,7 @@ fn escape(text: &str) -> String {
 impl Rest {
     pub(super) fn new(configured: Properties, sandbox: &Sandbox) -> Result<Self, Problem> {
         let uri = plain_url(configured.required("uri")?, URI, sandbox)?;
-        access_keys(&configured, "s3")?;
-        region(&configured, &["client.region", "s3.region"])?;
-        for (key, url) in &configured.0 {
-            if ["s3.endpoint", "gcs.service.host", "adls.connection-string."]
-                .iter()
-                .any(|it| key.starts_with(it))
-            {
-                plain_url(url, &format!("{PREFIX}{key}"), sandbox)?;
-            }
-        }
+        check_store_keys(&configured, sandbox)?;
         let client = Client::new(&configured, &uri, sandbox)?;
         Ok(Self {
             client,

@@ -1,4 +1,4 @@
-//! Sends authenticated requests to a REST catalog: with a token, OAuth, a password or SigV4.
+//! Sends authenticated requests to a catalog: with a token, OAuth, a password or SigV4.
 
 use std::{fmt::Display, sync::Arc, time::Duration};
 
@@ -16,14 +16,14 @@ use reqwest::{
 use serde_json::Value as Json;
 use tokio::sync::Mutex;
 
+use super::{
+    MAX_METADATA_BYTES,
+    properties::{PREFIX, Properties, TRUSTED, problem},
+    storage::{access_keys, region},
+};
 use crate::{
     api::{Error, Problem, Result, Sandbox},
     http::{OAuth2, basic, exchange, is_denial, is_transient, origin, sensitive},
-    iceberg::catalog::{
-        MAX_METADATA_BYTES,
-        properties::{PREFIX, Properties, TRUSTED, problem},
-        storage::{access_keys, region},
-    },
     s3::client::{http_client, worker_credentials},
 };
 
@@ -32,9 +32,11 @@ const MAX_MESSAGE_CHARS: usize = 400;
 /// The message of a denial may quote these headers.
 const TOKEN_HEADERS: [&str; 3] =
     ["authorization", "original-authorization", "x-amz-security-token"];
+/// Names the operation in AWS's JSON protocol.
+const TARGET: HeaderName = HeaderName::from_static("x-amz-target");
 const RESERVED_HEADERS: [&str; 4] = ["host", "content-length", "transfer-encoding", "connection"];
 
-struct Signer {
+pub(super) struct Signer {
     credentials: AwsCredentialProvider,
     service: String,
     region: String,
@@ -47,6 +49,8 @@ pub(super) struct Client {
     signer: Option<Signer>,
     /// What an error message from the catalog must not repeat.
     secrets: Vec<Secret>,
+    /// The keys to check after a denial.
+    advice: &'static str,
 }
 
 pub(super) struct Response {
@@ -76,6 +80,11 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
+    /// For a name that the catalog would reject.
+    pub(super) const fn bad_request(error: Error) -> Self {
+        Self { error, status: Some(StatusCode::BAD_REQUEST) }
+    }
+
     pub(crate) fn is_bad_request(&self) -> bool {
         self.status == Some(StatusCode::BAD_REQUEST)
     }
@@ -128,11 +137,33 @@ impl Client {
         if !properties.has_store_keys() {
             headers.entry("x-iceberg-access-delegation").or_insert(vended);
         }
-        let secrets = properties
-            .secrets()
-            .map(|value| Secret::new(value.rsplit([':', ' ']).next().unwrap_or(value)));
-        let signer = is_signed.then(|| Signer::new(properties, &http, sandbox)).transpose()?;
-        Ok(Self { http, headers, oauth, signer, secrets: secrets.collect() })
+        let signer = is_signed.then(|| Signer::for_rest(properties, &http, sandbox)).transpose()?;
+        let advice = match signer {
+            Some(_) => "the access keys, rest.signing-name and rest.signing-region",
+            None => "credential, scope or token",
+        };
+        Ok(Self { http, headers, oauth, signer, secrets: secrets(properties), advice })
+    }
+
+    /// A client for [`Self::call`].
+    pub(super) fn for_aws(
+        properties: &Properties,
+        sandbox: &Sandbox,
+        advice: &'static str,
+        signer: impl FnOnce(&reqwest::Client) -> Result<Signer, Problem>,
+    ) -> Result<Self, Problem> {
+        let http = http_client(&format!("{PREFIX}{TRUSTED}"), properties.get(TRUSTED), sandbox)?;
+        let json = HeaderValue::from_static("application/x-amz-json-1.1");
+        let (headers, signer) =
+            (HeaderMap::from_iter([(CONTENT_TYPE, json)]), Some(signer(&http)?));
+        Ok(Self { http, headers, oauth: None, signer, secrets: secrets(properties), advice })
+    }
+
+    /// Sends a request of AWS's JSON protocol.
+    pub(super) async fn call(&self, url: &Url, target: &str, body: &Json) -> Result<Response> {
+        let mut headers = self.headers.clone();
+        headers.insert(TARGET, HeaderValue::from_str(target).map_err(Error::fatal)?);
+        self.exchange(url, headers, Some(body.to_string().into())).await
     }
 
     /// `token` replaces the catalog's authorization, unless the catalog rejects it.
@@ -165,6 +196,16 @@ impl Client {
         }
         let mut headers = self.headers.clone();
         headers.extend(token.map(|token| (AUTHORIZATION, token)));
+        self.exchange(url, headers, body).await
+    }
+
+    async fn exchange(
+        &self,
+        url: &Url,
+        mut headers: HeaderMap,
+        body: Option<Bytes>,
+    ) -> Result<Response> {
+        let is_aws = headers.contains_key(TARGET);
         let method = if body.is_some() { Method::POST } else { Method::GET };
         let body = body.unwrap_or_default();
         if let Some(signer) = &self.signer {
@@ -175,10 +216,13 @@ impl Client {
         let request = if body.is_empty() { request } else { request.body(body) };
         let (status, body) = exchange(request, url, MAX_METADATA_BYTES).await?;
         let json: Json = serde_json::from_slice(&body).unwrap_or_default();
-        if status.is_success() && !json.is_object() {
+        // In AWS's protocol, a result without members may have no body.
+        let is_valid = json.is_object() || is_aws && body.is_empty();
+        if status.is_success() && !is_valid {
+            let key = if is_aws { "glue.endpoint" } else { "uri" };
             return Err(Error::retriable(format!(
                 "the response of {} is not a JSON object of at most {MAX_METADATA_BYTES} bytes; \
-                 check {PREFIX}uri",
+                 check {PREFIX}{key}",
                 origin(url)
             )));
         }
@@ -197,22 +241,27 @@ impl Client {
         let secrets =
             self.secrets.iter().map(Secret::expose).chain(tokens).filter(|it| !it.is_empty());
         // Gateways and AWS reject a request in their own format.
-        let message = json["error"]["message"].as_str().or_else(|| json["message"].as_str());
+        let messages = [&json["error"]["message"], &json["message"], &json["Message"]];
+        let message = messages.into_iter().find_map(Json::as_str);
         let message = message.unwrap_or("no message").to_owned();
         let message = secrets.fold(message, |message, secret| message.replace(secret, "[hidden]"));
         let message = String::from_iter(message.chars().take(MAX_MESSAGE_CHARS));
         let returned = format!("the catalog {} returned {status}: {message}", origin(url));
         if is_denial(status) || status.as_u16() == 419 {
-            let keys = match self.signer {
-                Some(_) => "the access keys, rest.signing-name and rest.signing-region",
-                None => "credential, scope or token",
-            };
-            return Error::fatal(format!(
-                "{returned}; check {keys} under iceberg.catalog, and the user's rights"
-            ));
+            return self.denial(&returned);
         }
         if is_transient(status) { Error::retriable(returned) } else { Error::fatal(returned) }
     }
+
+    pub(super) fn denial(&self, cause: &impl Display) -> Error {
+        let keys = self.advice;
+        Error::fatal(format!("{cause}; check {keys} under iceberg.catalog, and the user's rights"))
+    }
+}
+
+fn secrets(properties: &Properties) -> Vec<Secret> {
+    let secret = |value: &str| Secret::new(value.rsplit([':', ' ']).next().unwrap_or(value));
+    properties.secrets().map(secret).collect()
 }
 
 pub(super) fn bearer(properties: &Properties) -> Option<HeaderValue> {
@@ -261,7 +310,7 @@ fn client_credentials(
 }
 
 impl Signer {
-    fn new(
+    fn for_rest(
         properties: &Properties,
         http: &reqwest::Client,
         sandbox: &Sandbox,
@@ -269,17 +318,31 @@ impl Signer {
         let service = region(properties, &["rest.signing-name"])?.unwrap_or("execute-api");
         let region = region(properties, &["rest.signing-region", "client.region"])?;
         let region = region.map_or_else(|| properties.required("rest.signing-region"), Ok)?;
-        let credentials = match access_keys(properties, "rest")?.or(access_keys(properties, "s3")?)
-        {
+        Self::new(properties, &["rest", "s3"], (service, region), http, sandbox)
+    }
+
+    /// Signs with the access keys of the first of `groups` that has any, or else with the worker's.
+    pub(super) fn new(
+        properties: &Properties,
+        groups: &[&str],
+        (service, region): (&str, &str),
+        http: &reqwest::Client,
+        sandbox: &Sandbox,
+    ) -> Result<Self, Problem> {
+        let keys = groups.iter().map(|group| access_keys(properties, group));
+        let (keys, group) = (keys.collect::<Result<Vec<_>, _>>()?, groups[0]);
+        let id = format!("{group}.access-key-id");
+        let credentials = match keys.into_iter().flatten().next() {
             Some(keys) => Arc::new(StaticCredentialProvider::new(keys)),
-            None if sandbox.cloud_credentials => worker_credentials(region, http, 3)
-                .map_err(|error| problem("rest.access-key-id", error))?,
+            None if sandbox.cloud_credentials => {
+                worker_credentials(region, http, 3).map_err(|error| problem(&id, error))?
+            }
             None => {
                 let advice = format!(
-                    "SigV4 needs {PREFIX}rest.access-key-id and {PREFIX}rest.secret-access-key, or \
+                    "SigV4 needs {PREFIX}{id} and {PREFIX}{group}.secret-access-key, or \
                      ottla.connect.cloud.credentials.enable=true on the worker"
                 );
-                return Err(problem("rest.access-key-id", advice));
+                return Err(problem(&id, advice));
             }
         };
         Ok(Self { credentials, service: service.into(), region: region.into() })
