@@ -363,11 +363,17 @@ fn split(list: Option<&str>) -> impl Iterator<Item = &str> {
 
 /// What to use in place of another vendor's plugin.
 fn replacement(class: &str) -> Option<&'static str> {
-    if class == "io.tabular.iceberg.connect.IcebergSinkConnector" {
-        return Some(
-            "use its successor org.apache.iceberg.connect.IcebergSinkConnector, which does not \
-             take over Tabular's offsets",
-        );
+    match class.split_once(".iceberg.connect.transforms.").map(|(_, name)| name) {
+        Some("DmsTransform") => {
+            return Some(
+                "Events of AWS DMS are not supported. Capture the database with this worker's \
+                 source for PostgreSQL or MySQL, and use DebeziumTransform",
+            );
+        }
+        Some("KafkaMetadataTransform") => {
+            return Some("Set the Iceberg sink's keys ottla.column.*, such as ottla.column.offset");
+        }
+        _ => {}
     }
     Some(match class.strip_prefix("io.confluent.connect.transforms.")?.split('$').next()? {
         "TombstoneHandler" => {
@@ -459,18 +465,15 @@ mod tests {
     }
 
     #[test]
-    fn the_error_for_tabulars_sink_names_its_successor() {
-        let keys = "connector.class=io.tabular.iceberg.connect.IcebergSinkConnector";
-        assert!(checked(SINK, keys).validation.errors[0].message.contains("org.apache.iceberg"));
-    }
-
-    #[test]
     fn the_error_for_an_unknown_transform_names_its_replacement() {
         let mut catalog = catalog(&Probe::default());
         crate::transform::register(&mut catalog);
         for (class, advice) in [
             ("Cast", "Append $Key or $Value"),
             ("Other", OTHER_PLUGINS),
+            ("io.tabular.iceberg.connect.transforms.DmsTransform", "AWS DMS are not supported"),
+            ("org.apache.iceberg.connect.transforms.DmsTransform", "AWS DMS are not supported"),
+            ("org.apache.iceberg.connect.transforms.KafkaMetadataTransform", "ottla.column."),
             ("io.confluent.connect.transforms.TombstoneHandler", "predicates.RecordIsTombstone"),
             ("io.confluent.connect.transforms.Flatten$Key", "kafka.connect.transforms.Flatten"),
             ("io.confluent.connect.transforms.ReplaceField$Value", "not nested"),

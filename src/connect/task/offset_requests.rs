@@ -93,8 +93,7 @@ impl Runtime {
                 return self.alter_source(connector, &prepared, None).await;
             }
             let client = admin_client(&prepared, connector).await?;
-            let deleted = client.delete_groups(&[group(connector, &prepared)?]).await;
-            deleted.into_iter().try_for_each(|(group, result)| unless_missing(&group, result))?;
+            remove_offsets(&client, &group(connector, &prepared)?, None).await?;
             self.notify_sink(connector, &prepared, &client, None).await
         })
         .await
@@ -110,6 +109,10 @@ impl Runtime {
     ) -> Result<()> {
         match self.parse(connector, prepared.config.clone())? {
             (ConnectorKind::Sink(sink), config) => {
+                let own = group(connector, prepared)?;
+                for group in sink.predecessor_groups(&config).iter().filter(|it| **it != own) {
+                    remove_offsets(client, group, changes.as_ref()).await?;
+                }
                 let topics =
                     client.view().topics.values().map(|it| (it.name.to_string(), it.id)).collect();
                 sink.alter_offsets_in(topics, connector, &config, &self.0.environment, changes)
@@ -219,6 +222,16 @@ async fn alter_sink(client: &Client, group: &str, changes: SinkChanges) -> Resul
         return Ok(());
     }
     unless_missing(group, group_offsets::delete_offsets(client, group, &removals).await)
+}
+
+/// Removes the offsets of the partitions in `changes`, or else the whole group.
+async fn remove_offsets(client: &Client, group: &str, changes: Option<&SinkChanges>) -> Result<()> {
+    if let Some(changes) = changes {
+        return alter_sink(client, group, changes.keys().map(|it| (it.clone(), None)).collect())
+            .await;
+    }
+    let deleted = client.delete_groups(&[group.to_owned()]).await;
+    deleted.into_iter().try_for_each(|(group, result)| unless_missing(&group, result))
 }
 
 fn unless_missing(group: &str, result: Result<(), ClientError>) -> Result<()> {

@@ -1,17 +1,20 @@
-//! Finishes the last commit of Apache's Java sink.
+//! Finishes the last commit of Apache's or Tabular's Java sink.
 //!
 //! That sink commits its group's offsets in the transaction that announces its files on a control
 //! topic, and adds the files to the table afterwards. If it stops in between, continuing from the
 //! group's offsets would lose their rows. Each of its snapshots records how far it has processed
 //! the control topic. The handover adds the later files, in a snapshot that advances this position.
 //! For a table without such a snapshot, the position is that of the sink's coordinator.
+//!
+//! Tabular's sink does all this in a control group, and copies the offsets to the connector's group
+//! in a later transaction. The connector's group may therefore be one commit behind.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
-use ottla_client::{Client, Consumer, ConsumerConfig, OffsetSpec, Partition};
+use ottla_client::{Client, Committed, Consumer, ConsumerConfig, OffsetSpec, Partition};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -40,9 +43,12 @@ struct Announced(i32, i64, DataFile);
 /// What a task knows about its connector's predecessor.
 pub(crate) struct Handover {
     client: Client,
+    /// The group of the Java sink's events and snapshots.
     group: String,
-    /// Whether the group has an offset in any partition.
+    /// Whether that group or the connector's has an offset in any partition.
     pub(crate) has_offsets: bool,
+    /// The control group's offsets of the partitions for which no task has committed one.
+    control_offsets: BTreeMap<Partition, i64>,
     /// The configured control topic, until it has been searched or needs no search.
     unsearched: Option<String>,
     /// The control topic, and the position of the coordinator's last complete commit.
@@ -52,25 +58,55 @@ pub(crate) struct Handover {
 }
 
 impl Handover {
-    pub(crate) async fn new(client: &Client, group: &str, topic: Option<&str>) -> Result<Self> {
+    /// The first of `control_groups` that has offsets is that of Tabular's sink.
+    pub(crate) async fn new(
+        client: &Client,
+        group: &str,
+        control_groups: &[String],
+        topic: Option<&str>,
+    ) -> Result<Self> {
         let offsets = client.committed(group, None).await.map_err(|error| client_error(&error))?;
         // The worker stamps a task's offsets, and a task has none before its handover is complete.
-        let is_complete = offsets.values().any(|it| it.metadata.starts_with("ottla."));
+        let is_own = |offset: &Committed| offset.metadata.starts_with("ottla.");
+        let (mut group, mut control) =
+            (control_groups.first().map_or(group, String::as_str), BTreeMap::new());
+        for candidate in control_groups {
+            // An open transaction would later add both offsets and files.
+            control = client.committed_stable(candidate, None).await.map_err(|error| {
+                client_error(&error).context(format!(
+                    "cannot read the offsets of Tabular's sink in the group '{candidate}' (if that \
+                     sink never ran, set iceberg.control.group-id to an empty value)"
+                ))
+            })?;
+            if !control.is_empty() {
+                group = candidate.as_str();
+                break;
+            }
+        }
+        let has_offsets = !offsets.is_empty() || !control.is_empty();
+        let is_complete = offsets.values().any(is_own);
+        control.retain(|partition, _| !offsets.get(partition).is_some_and(is_own));
         Ok(Self {
             client: client.clone(),
             group: group.into(),
-            has_offsets: !offsets.is_empty(),
-            unsearched: topic.filter(|_| !offsets.is_empty() && !is_complete).map(Into::into),
+            has_offsets,
+            control_offsets: control.into_iter().map(|(key, it)| (key, it.offset)).collect(),
+            unsearched: topic.filter(|_| has_offsets && !is_complete).map(Into::into),
             coordinator: None,
             tables: BTreeSet::new(),
         })
+    }
+
+    /// The offset below which Tabular's sink has announced every row.
+    pub(crate) fn control_offset(&self, partition: &Partition) -> Option<i64> {
+        self.control_offsets.get(partition).copied()
     }
 
     /// The tables that the Java sink may not have finished a commit to.
     pub(crate) async fn unfinished_tables(&mut self, report: &Report) -> Result<&BTreeSet<String>> {
         if let Some(topic) = self.unsearched.clone() {
             let context = format!(
-                "cannot search the topic '{topic}' for the last commit of Apache's sink (if that \
+                "cannot search the topic '{topic}' for the last commit of the Java sink (if that \
                  sink never ran, set iceberg.control.topic to an empty value)"
             );
             self.search(topic, report).await.map_err(|error| error.context(context))?;
@@ -133,7 +169,7 @@ impl Handover {
                 .await
         };
         let context =
-            format!("cannot finish the last commit of Apache's sink from the topic '{topic}'");
+            format!("cannot finish the last commit of the Java sink from the topic '{topic}'");
         finish.await.map_err(|error| error.context(context))
     }
 }
@@ -144,7 +180,7 @@ fn lacks_events(topic: &str) -> String {
 
 fn report_loss(report: &Report, tables: &str, cause: &str) {
     let advice = "its last rows may be missing; compare them with the topic";
-    let message = format!("Apache's sink wrote {tables}, but {cause}, so {advice}");
+    let message = format!("the Java sink wrote {tables}, but {cause}, so {advice}");
     report.set_past_problem(&format!("handover of {tables}"), message);
 }
 
@@ -243,7 +279,7 @@ async fn read_events(
     let mut consumer = Consumer::new(client.clone(), config);
     consumer.assign(ranges.iter().map(|(partition, (from, _))| (partition.clone(), *from)));
     let failed =
-        |why: String| Error::fatal(format!("{why}; run Apache's sink until it has committed"));
+        |why: String| Error::fatal(format!("{why}; run the Java sink until it has committed"));
     let mut read_at = Instant::now();
     while consumer.has_ready()
         || ranges

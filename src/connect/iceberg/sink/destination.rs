@@ -84,7 +84,8 @@ impl Destination {
             row: Row::default(),
             pending_rows: 0,
             stored: Offsets::new(),
-            follows_java: writer.has_java_commits(&settings.group),
+            follows_java: (settings.control_groups.iter().chain([&settings.group]))
+                .any(|group| writer.has_java_commits(group)),
             refreshed_at: Instant::now(),
             metadata,
             compared: SchemaCache::default(),

@@ -47,7 +47,6 @@ pub(super) const TIMESTAMP_COLUMN: &str = "ottla.column.timestamp";
 
 /// The Java sink's coordinator has no counterpart.
 const TUNING: &[&str] = &[
-    "iceberg.catalog",
     "iceberg.control.group-id-prefix",
     "iceberg.control.commit.timeout-ms",
     "iceberg.control.commit.threads",
@@ -71,6 +70,7 @@ pub(super) fn definition() -> ConfigDef {
         .open(&["iceberg.table.*.partition-by", "iceberg.table.*.commit-branch"])
         .open(&["iceberg.table.*.id-columns", "iceberg.table.*.ottla.topic"])
         .tuning(TUNING)
+        .merge(super::tabular::definition())
         .unsupported("iceberg.hadoop-conf-dir", &[], NO_HADOOP)
         .unsupported("iceberg.hadoop.*", &[], NO_HADOOP)
 }
@@ -137,7 +137,8 @@ fn flag(name: &'static str, doc: &'static str) -> Key {
 /// The most common keys. The catalog checks these and the others.
 fn catalog() -> [Key; 11] {
     [
-        Key::new("iceberg.catalog.type", Text, "rest, or hadoop for a directory.").importance(High),
+        Key::new("iceberg.catalog.type", Text, "rest, glue, or hadoop for a directory.")
+            .importance(High),
         Key::new(URI, Text, "The URL of the REST catalog.").importance(High),
         Key::new(WAREHOUSE, Text, "The catalog's warehouse, or the directory.").importance(High),
         Key::new("iceberg.catalog.credential", Password, "OAuth's CLIENT_ID:SECRET.")
@@ -222,7 +223,7 @@ fn commits() -> [Key; 4] {
             .default("100663296")
             .range(1 << 20..=1 << 36),
         Key::new(GROUP, Text, "If set, it must name the connector's consumer group."),
-        Key::new(CONTROL_TOPIC, Text, "The control topic of Apache's sink, for a handover.")
+        Key::new(CONTROL_TOPIC, Text, "The control topic of a Java sink, for a handover.")
             .default("control-iceberg"),
     ]
 }

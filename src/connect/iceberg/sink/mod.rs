@@ -13,6 +13,7 @@ mod keys;
 mod layout;
 mod mirror;
 mod settings;
+mod tabular;
 mod task;
 #[cfg(test)]
 mod tests;
@@ -55,6 +56,7 @@ fn resolved_warehouse(
 }
 
 fn open(config: &Config, environment: &Environment) -> Result<(Settings, Catalog), Problem> {
+    let config = &tabular::translate(config)?;
     let (settings, mut properties) =
         (Settings::new(config)?, with_prefix(config.raw(), catalog::PREFIX));
     properties.extend(resolved_warehouse(config, environment)?.map(|it| ("warehouse".into(), it)));
@@ -67,6 +69,8 @@ async fn review(
     environment: &Environment,
     found: &mut Validation,
 ) -> Result<(), Problem> {
+    let config = &tabular::translate(config)?;
+    found.warnings.extend(keys::ignored(config));
     let (settings, catalog) = open(config, environment)?;
     found.warnings.extend(WriteOptions::ignored(&settings.formats.0));
     found.warnings.extend(catalog::unused_keys(&with_prefix(config.raw(), catalog::PREFIX)));
@@ -134,7 +138,7 @@ async fn review_table(
 
 impl Connector for IcebergSink {
     fn classes(&self) -> &'static [&'static str] {
-        &["org.apache.iceberg.connect.IcebergSinkConnector"]
+        &["org.apache.iceberg.connect.IcebergSinkConnector", tabular::CLASS]
     }
 
     fn definition(&self) -> ConfigDef {
@@ -159,7 +163,7 @@ impl Connector for IcebergSink {
         environment: &'a Environment,
     ) -> BoxFuture<'a, Validation> {
         Box::pin(async {
-            let mut found = Validation { errors: Vec::new(), warnings: keys::ignored(config) };
+            let mut found = Validation { errors: Vec::new(), warnings: tabular::warnings(config) };
             let result = review(config, environment, &mut found).await;
             found.errors.extend(result.err());
             found
@@ -187,6 +191,10 @@ impl SinkConnector for IcebergSink {
 
     fn stores_exact_values(&self) -> bool {
         true
+    }
+
+    fn predecessor_groups(&self, config: &Config) -> Vec<String> {
+        tabular::control_groups(config.raw())
     }
 
     fn alter_offsets_in<'a>(

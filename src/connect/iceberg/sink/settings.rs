@@ -59,6 +59,8 @@ pub(in crate::iceberg) struct Settings {
     pub(super) interval: Duration,
     pub(super) buffer_bytes: usize,
     pub(super) group: String,
+    /// The groups that may have the offsets of Tabular's sink.
+    pub(super) control_groups: Vec<String>,
     config: Config,
 }
 
@@ -106,6 +108,7 @@ impl Settings {
             interval: if is_default { MIRROR_INTERVAL } else { config.millis(keys::INTERVAL) },
             buffer_bytes: config.count(keys::BUFFER_BYTES),
             group,
+            control_groups: super::tabular::control_groups(config.raw()),
             config: config.clone(),
         })
     }

@@ -149,7 +149,8 @@ impl Task {
             let stored = |name| Some(self.tables.get(name)?.stored.get(&source)?.offset);
             let tables = settings.tables.iter().filter(|it| it.1.may_receive(&partition.topic));
             let everywhere = tables.map(|(name, _)| stored(name)).min().flatten();
-            Some((partition.clone(), everywhere.max(*committed)?))
+            let inherited = self.handover.as_ref().and_then(|it| it.control_offset(partition));
+            Some((partition.clone(), everywhere.max(*committed).max(inherited)?))
         };
         let starts: SinkOffsets = partitions.iter().filter_map(start).collect();
         for (partition, owned) in &mut self.owned {
@@ -162,7 +163,13 @@ impl Task {
     async fn start_handover(&mut self) -> Result<()> {
         let (Some(client), None) = (&self.client, &self.handover) else { return Ok(()) };
         let settings = &self.settings;
-        let mut handover = Handover::new(client, &settings.group, settings.control_topic()).await?;
+        let mut handover = Handover::new(
+            client,
+            &settings.group,
+            &settings.control_groups,
+            settings.control_topic(),
+        )
+        .await?;
         if settings.is_dynamic() {
             for name in handover.unfinished_tables(&self.report).await?.clone() {
                 let Some(table) = self.catalog.load_table(&TableName::parse(&name)?).await? else {
@@ -339,7 +346,7 @@ impl Task {
             }
             if table.follows_java && !self.handover.as_ref().is_some_and(|it| it.has_offsets) {
                 return Err(Error::fatal(format!(
-                    "table '{name}' has rows from Apache's sink, but the group '{}' has no offsets, \
+                    "table '{name}' has rows from a Java sink, but the group '{}' has no offsets, \
                      so they would be stored again; copy the group's offsets to this cluster, or stop \
                      the connector and set them with 'ottla connect offsets'",
                     settings.group
