@@ -58,3 +58,11 @@ stop_iceberg_catalog() {
   wait "$ICEBERG_PID" 2>/dev/null || true
   ICEBERG_PID=
 }
+
+# Installs moto, which imitates AWS Glue, and the boto3 that PyIceberg's GlueCatalog needs. Sets GLUE_PACKAGES.
+need_moto() {
+  local PYTHON
+  pip_install "$CACHE/moto-venv" 'moto[glue]==5.2.7' flask==3.1.2 flask-cors==6.0.1 || return 1
+  GLUE_PACKAGES=$("$PYTHON" -c 'import site; print(site.getsitepackages()[0])')
+  export GLUE_PACKAGES
+}
