@@ -28,6 +28,8 @@ pub(super) struct Rules {
     pub(super) forces_optional: bool,
     pub(super) ignores_case: bool,
     pub(super) drops_unknown: bool,
+    /// Whether [`debezium_type`] applies.
+    pub(super) reads_debezium_types: bool,
 }
 
 /// Which names select a column.
@@ -202,6 +204,10 @@ impl Evolver<'_> {
                 _ => Some(Type::Long),
             };
         };
+        if let Some(kind) = debezium_type(schema).filter(|_| self.names.rules.reads_debezium_types)
+        {
+            return Some(kind);
+        }
         match &schema.kind {
             api::Type::Struct(_) => structure(),
             api::Type::Array(_) => list(&Value::Null),
@@ -300,6 +306,18 @@ fn widen(kind: &mut Type, is_new: bool, source: Typed<'_>) {
 
 fn precision(schema: &api::Schema) -> Option<u8> {
     schema.parameters.get(logical::PRECISION)?.parse().ok()
+}
+
+/// The type in which engines can use one of Debezium's, and which holds each of its values. A time
+/// of day keeps its number, because Spark cannot read the type `time`, and MySQL's can exceed a day.
+fn debezium_type(schema: &api::Schema) -> Option<Type> {
+    Some(match schema.name.as_deref()?.strip_prefix("io.debezium.")? {
+        "time.Date" => Type::Date,
+        "time.Timestamp" | "time.MicroTimestamp" => Type::Timestamp,
+        "time.ZonedTimestamp" => Type::Timestamptz,
+        "data.VariableScaleDecimal" => Type::String,
+        _ => return None,
+    })
 }
 
 /// The column type of a schema that is not a struct, an array or a map.

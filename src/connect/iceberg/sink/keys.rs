@@ -30,6 +30,7 @@ pub(super) const WAREHOUSE: &str = "iceberg.catalog.warehouse";
 pub(super) const CREATE_NAMESPACES: &str = "ottla.namespaces.auto-create-enabled";
 pub(super) const UNKNOWN_FIELDS: &str = "ottla.unknown.fields";
 pub(super) const BUFFER_BYTES: &str = "ottla.buffer.bytes";
+pub(super) const DEBEZIUM_TYPES: &str = "ottla.debezium.types.enabled";
 pub(super) const MIRROR: &str = "ottla.mirror.enabled";
 pub(super) const PLACEHOLDER: &str = "ottla.unavailable.value.placeholder";
 pub(super) const UPSERT: &str = "iceberg.tables.upsert-mode-enabled";
@@ -166,11 +167,12 @@ fn tables() -> [Key; 7] {
     ]
 }
 
-fn schemas() -> [Key; 4] {
+fn schemas() -> [Key; 5] {
     [
         flag(EVOLVE, "Adds columns, widens types and makes columns optional.").importance(High),
         flag(FORCE_OPTIONAL, "Makes every new column optional."),
         flag(IGNORE_CASE, "Matches fields and columns in any case."),
+        flag(DEBEZIUM_TYPES, "Gives Debezium's dates, timestamps and decimals usable columns."),
         Key::new(UNKNOWN_FIELDS, Text, "What a field without a column causes.")
             .default("fail")
             .choices(&["fail", "drop"]),

@@ -99,6 +99,7 @@ impl Settings {
                 forces_optional: config.flag(keys::FORCE_OPTIONAL),
                 ignores_case: config.flag(keys::IGNORE_CASE),
                 drops_unknown: !evolves && config.choice(keys::UNKNOWN_FIELDS) == "drop",
+                reads_debezium_types: config.flag(keys::DEBEZIUM_TYPES),
             },
             creates_tables: config.flag(keys::AUTO_CREATE),
             creates_namespaces: config.flag(keys::CREATE_NAMESPACES),

@@ -24,6 +24,8 @@ const DAY_NANOS: i128 = 86_400_000_000_000;
 const MILLI_NANOS: i128 = 1_000_000;
 /// The longest text, and the largest exponent, that is read as a number.
 const MAX_DIGITS: usize = 400;
+/// PostgreSQL's limit for the digits of a `numeric` on either side of the point.
+const MAX_VARIABLE_SCALE: u32 = 131_072;
 const INEXACT: &str = "would be rounded, or is out of range";
 const MISMATCH: &str = "has another type";
 
@@ -183,6 +185,13 @@ fn binary<'a>(kind: &Type, source: Typed<'a>) -> Result<Cow<'a, [u8]>, &'static 
 
 /// The unscaled value and the scale of a Connect decimal.
 fn decimal_bytes(source: Typed<'_>) -> Option<(&[u8], i32)> {
+    if let (Value::Struct(parts), Some(schema)) = (source.value, source.schema)
+        && schema.is_named("io.debezium.data.VariableScaleDecimal")
+        && let [Value::Int32(scale), Value::Bytes(bytes)] = &parts[..]
+        && scale.unsigned_abs() <= MAX_VARIABLE_SCALE
+    {
+        return Some((bytes, *scale));
+    }
     let Value::Bytes(bytes) = source.value else { return None };
     let schema = source.schema.filter(|it| it.is_named(logical::DECIMAL))?;
     Some((bytes, logical::scale(schema).ok()?))
@@ -267,6 +276,12 @@ fn nanos(kind: &Type, source: Typed<'_>, losses: &mut Losses) -> Result<i128, &'
         _ => (source.value, 0),
     };
     if let Value::String(text) = value {
+        // PostgreSQL's infinities get the values that they have in a MicroTimestamp.
+        match (kind, &**text) {
+            (Type::Timestamptz, "infinity") => return Ok(i128::from(i64::MAX) * 1000),
+            (Type::Timestamptz, "-infinity") => return Ok(i128::from(i64::MIN) * 1000),
+            _ => {}
+        }
         return parse_time(kind, text, losses).ok_or("is not a date or time in ISO 8601");
     }
     let unit = match source.schema.and_then(time_unit) {
