@@ -79,6 +79,11 @@ fn replication_keys() -> Vec<Key> {
             "When to read the existing rows. 'never' is the former name of 'no_data'.",
         )
         .importance(Importance::Medium),
+        flag(
+            "ottla.snapshot.added.tables",
+            "false",
+            "Whether an existing table gets a snapshot when the include lists gain it.",
+        ),
         choice(
             "offset.mismatch.strategy",
             &["no_validation", "trust_offset", "trust_slot", "trust_greater_lsn"],

@@ -42,6 +42,7 @@ pub(super) struct Settings {
     pub publication: String,
     pub publication_mode: PublicationMode,
     pub publishes_via_root: bool,
+    pub snapshots_added_tables: bool,
     /// Whether a slot that is ahead of the stored offset determines where the stream resumes.
     pub trusts_slot: bool,
     /// A digest of the filters of schemas, tables and columns.
@@ -99,6 +100,7 @@ impl Settings {
                 _ => PublicationMode::AllTables,
             },
             publishes_via_root: config.flag("publish.via.partition.root"),
+            snapshots_added_tables: config.flag("ottla.snapshot.added.tables"),
             trusts_slot: ["trust_slot", "trust_greater_lsn"]
                 .contains(&config.choice("offset.mismatch.strategy")),
             selection: names::digest(

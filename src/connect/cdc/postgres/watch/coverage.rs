@@ -47,6 +47,8 @@ pub(super) struct Source<'a> {
     pub filled: Vec<&'a Filled>,
     /// Whether such a column causes a snapshot.
     pub is_refilled: bool,
+    /// Whether it gets a snapshot when the user adds it to the config.
+    pub is_read_if_added: bool,
 }
 
 impl Source<'_> {
@@ -154,7 +156,19 @@ fn source<'a>(
             && !missing_columns.contains(&name)
     };
     let filled = leaf.filled.iter().filter(is_lost).collect();
-    Some(Source { leaf, target, entries, fault, missing_columns, filled, is_refilled })
+    let is_read_if_added = settings.snapshots_added_tables
+        && settings.snapshot_mode != SnapshotMode::NoData
+        && settings.snapshot_tables.accepts(&target.id());
+    Some(Source {
+        leaf,
+        target,
+        entries,
+        fault,
+        missing_columns,
+        filled,
+        is_refilled,
+        is_read_if_added,
+    })
 }
 
 /// The tables whose updates or deletes PostgreSQL rejects because of the main publication.

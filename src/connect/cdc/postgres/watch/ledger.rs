@@ -298,9 +298,10 @@ impl Ledger {
             let is_original = is_new && leaf.is_original && !seen.passed_over.contains(&leaf.oid);
             // OIDs increase, so such an entry is older than the table.
             let was_published = source.entries.iter().any(|entry| *entry < leaf.oid);
+            let is_added = !is_new && self.selection != seen.selection;
             let state = match source.is_covered() {
                 // The user has added it to the config, and decides about its snapshot.
-                true if !is_new && self.selection != seen.selection => current(source),
+                true if is_added && !source.is_read_if_added => current(source),
                 true if (is_original && was_published) || seen.empty.contains(&leaf.oid) => {
                     current(source)
                 }
