@@ -104,6 +104,7 @@ impl Worker {
         let app = Arc::new(App {
             startup: watch::Sender::new(Startup::Waiting(None)),
             peers: peers.map_err(WorkerError::PeerClient)?,
+            comparisons: rest::Comparisons::default(),
             url: advertised.to_string(),
             hosts: settings.rest_hosts(),
             exactly_once: settings.exactly_once(),

@@ -1,12 +1,14 @@
 //! Change data capture, with Debezium's config keys, records and offsets.
 //!
-//! `postgres` and `mysql` are the connectors. The other modules are what both need, and do no I/O.
+//! `postgres` and `mysql` are the connectors. The other modules are what both need, and do no I/O,
+//! except `reading`.
 
 mod envelope;
 mod hidden;
 mod mysql;
 mod names;
 mod postgres;
+mod reading;
 mod settings;
 mod signal;
 #[cfg(test)]
@@ -15,6 +17,7 @@ mod values;
 
 use std::sync::Arc;
 
+pub(crate) use self::reading::{Capture, CapturedTable, Reading};
 use crate::api::{Catalog, ConnectorKind};
 
 /// A batch ends once its rows took this many bytes on the wire.

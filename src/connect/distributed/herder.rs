@@ -210,6 +210,10 @@ impl Herder {
         self.shared.runtime.metrics(name)
     }
 
+    pub(crate) fn runtime(&self) -> &Runtime {
+        &self.shared.runtime
+    }
+
     pub(crate) fn detailed_metrics(&self, name: &str) -> Vec<DetailedMetrics> {
         self.shared.runtime.detailed_metrics(name)
     }

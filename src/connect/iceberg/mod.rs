@@ -4,6 +4,7 @@
 
 mod catalog;
 mod commit;
+pub(crate) mod compare;
 mod mirror;
 mod rows;
 mod sink;

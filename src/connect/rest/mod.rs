@@ -10,6 +10,7 @@ mod configs;
 mod connectors;
 mod error;
 mod gate;
+mod mirrors;
 mod peers;
 mod plugins;
 #[cfg(test)]
@@ -23,7 +24,7 @@ use ottla_core::http::{Access, Routes};
 use tokio::{sync::watch, time::timeout};
 
 use self::error::{ApiError, Reply};
-pub(crate) use self::peers::Peers;
+pub(crate) use self::{mirrors::Comparisons, peers::Peers};
 use crate::{
     api::{Catalog, Environment},
     distributed::Herder,
@@ -55,6 +56,7 @@ pub(crate) struct App {
     pub(crate) environment: Environment,
     pub(crate) security: Arc<Security>,
     pub(crate) peers: Peers,
+    pub(crate) comparisons: Comparisons,
     pub(crate) loggers: Loggers,
     pub(crate) metrics: PrometheusHandle,
     /// The advertised URL.
@@ -105,6 +107,7 @@ pub(crate) fn routes(app: &Arc<App>, is_https: bool) -> Routes<Security> {
         GET "/connector-plugins" READ => plugins::list;
         GET "/connector-plugins/{plugin}/config" READ => plugins::keys;
         PUT "/connector-plugins/{plugin}/config/validate" CHANGE => plugins::validate;
+        PUT "/connector-plugins/{plugin}/config/tables" CHANGE => mirrors::tables;
         GET "/connectors" READ => connectors::list;
         POST "/connectors" CHANGE => configs::create;
         GET "/connectors/{name}" READ => connectors::describe;
@@ -126,6 +129,8 @@ pub(crate) fn routes(app: &Arc<App>, is_https: bool) -> Routes<Security> {
         GET "/connectors/{name}/problems" READ => connectors::problems;
         DELETE "/connectors/{name}/problems" CHANGE => connectors::dismiss;
         DELETE "/connectors/{name}/problems/{id}" CHANGE => connectors::dismiss;
+        GET "/connectors/{name}/snapshot" READ => mirrors::snapshot;
+        PUT "/connectors/{name}/comparisons/{id}" CHANGE => mirrors::compare;
         GET "/connectors/{name}/offsets" READ => connectors::offsets;
         PATCH "/connectors/{name}/offsets" CHANGE => connectors::alter_offsets;
         DELETE "/connectors/{name}/offsets" CHANGE => connectors::reset_offsets;

@@ -135,12 +135,25 @@ impl Security {
         caller: &Principal,
         previous: Option<&StoredConfig>,
     ) -> Result<StoredConfig> {
-        let mut owner = None;
-        if self.access.is_secured().await? {
-            let is_user = self.needs_token(caller).await? && self.access.is_user(caller).await?;
-            self.clients(Some(owner.insert(Owner { principal: caller.clone(), is_user }))).await?;
+        let owner = self.owner(caller).await?;
+        if owner.is_some() {
+            self.clients(owner.as_ref()).await?;
         }
         Ok(self.seal(name, submission, owner.as_ref(), previous))
+    }
+
+    /// Clients with the rights that a connector of `caller` would have.
+    pub(crate) async fn clients_of(&self, caller: &Principal) -> Result<Arc<dyn Clients>> {
+        self.clients(self.owner(caller).await?.as_ref()).await
+    }
+
+    /// `None` on an unsecured cluster.
+    async fn owner(&self, caller: &Principal) -> Result<Option<Owner>> {
+        if !self.access.is_secured().await? {
+            return Ok(None);
+        }
+        let is_user = self.needs_token(caller).await? && self.access.is_user(caller).await?;
+        Ok(Some(Owner { principal: caller.clone(), is_user }))
     }
 
     pub(super) fn seal(

@@ -15,6 +15,7 @@ mod nulls;
 mod offset_requests;
 mod overrides;
 mod pipeline;
+mod replica;
 #[cfg(test)]
 mod servers;
 mod sink;
@@ -35,7 +36,6 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
-pub(crate) use self::metrics::DetailedMetrics;
 use self::{
     check::OTHER_PLUGINS,
     metrics::Counters,
@@ -47,6 +47,10 @@ pub use self::{
     metrics::TaskMetrics,
     nulls::null_warning,
     supervisor::TaskHandle,
+};
+pub(crate) use self::{
+    metrics::DetailedMetrics,
+    replica::{End, Way},
 };
 use crate::{
     api::{

@@ -253,6 +253,11 @@ impl Pipeline {
         Ok(record)
     }
 
+    /// The name of a field of the value after the transforms, unless one masks or excludes it.
+    pub(super) fn field_after<'a>(&'a self, name: &'a str) -> Option<&'a str> {
+        self.steps.iter().try_fold(name, |name, step| step.transform.plugin.field_after(name))
+    }
+
     /// Counts a record as skipped, or returns the error that ends the run. `record` identifies it.
     pub(super) fn tolerate(&self, failure: Failure, record: &str) -> Result<()> {
         let Failure { stage, class, error } = failure;

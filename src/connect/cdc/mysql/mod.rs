@@ -12,6 +12,7 @@ mod gaps;
 mod guard;
 mod incremental;
 mod position;
+pub(super) mod reading;
 mod roster;
 mod schema_changes;
 mod server;

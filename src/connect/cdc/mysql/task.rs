@@ -37,7 +37,7 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a batch waits for its first record.
 const BATCH_TIMEOUT: Duration = Duration::from_millis(400);
 const CATALOG_INTERVAL: Duration = Duration::from_secs(1);
-const SELECTION_FIELD: &str = "ottla_selection";
+pub(super) const SELECTION_FIELD: &str = "ottla_selection";
 /// The longest offset in an error. The runtime truncates an error to 8 KiB.
 const MAX_ADVISED_BYTES: usize = 6 << 10;
 
@@ -68,6 +68,42 @@ pub(super) struct State {
 }
 
 impl State {
+    pub(super) async fn open(
+        settings: Arc<Settings>,
+        environment: Environment,
+        offset: Option<&SourceOffset>,
+    ) -> Result<Self> {
+        let mut lookup = Lookup::new(settings.clone(), environment.sandbox.clone());
+        let tables = catalog::captured(lookup.client().await?, &settings).await?;
+        let emitter = Emitter::new(settings.clone());
+        let report = &emitter.output.report;
+        if settings.withholds_query {
+            let problem = "the records lack source.query, because a statement can quote a masked or \
+                           excluded value; remove include.query, or set ottla.reviewed.columns=.* \
+                           to publish statements anyway";
+            report.set_problem("include_query", problem);
+        }
+        let queue = Queue::new(&settings, report.clone(), offset, quote_table)?;
+        Ok(Self {
+            schema_topic: SchemaTopic::new(&emitter),
+            tracker: Tracker::new(Position::default()),
+            signals: Signals::new(queue, &settings),
+            gaps: Gaps::new(
+                report.clone(),
+                offset,
+                tables.iter().map(|it| it.name.id()).collect(),
+            )?,
+            guard: guard::open(lookup.client().await?, &settings, offset, report).await?,
+            obstacle: None,
+            is_catalog_stale: true,
+            topics: BTreeMap::new(),
+            settings,
+            environment,
+            emitter,
+            lookup,
+        })
+    }
+
     pub(super) fn is_batch_full(&self) -> bool {
         self.emitter.output.records.len() >= self.settings.max_batch_records
             || !self.signals.received.is_empty()
@@ -152,35 +188,7 @@ impl Runner {
     ) -> Result<Self> {
         let partition = SourcePartition::new(&json!({ "server": settings.prefix }));
         let offset = offsets.get(&partition);
-        let mut lookup = Lookup::new(settings.clone(), environment.sandbox.clone());
-        let tables = catalog::captured(lookup.client().await?, &settings).await?;
-        let emitter = Emitter::new(settings.clone());
-        let report = &emitter.output.report;
-        if settings.withholds_query {
-            let problem = "the records lack source.query, because a statement can quote a masked or \
-                           excluded value; remove include.query, or set ottla.reviewed.columns=.* \
-                           to publish statements anyway";
-            report.set_problem("include_query", problem);
-        }
-        let queue = Queue::new(&settings, report.clone(), offset, quote_table)?;
-        let state = State {
-            schema_topic: SchemaTopic::new(&emitter),
-            tracker: Tracker::new(Position::default()),
-            signals: Signals::new(queue, &settings),
-            gaps: Gaps::new(
-                report.clone(),
-                offset,
-                tables.iter().map(|it| it.name.id()).collect(),
-            )?,
-            guard: guard::open(lookup.client().await?, &settings, offset, report).await?,
-            obstacle: None,
-            is_catalog_stale: true,
-            topics: BTreeMap::new(),
-            settings,
-            environment,
-            emitter,
-            lookup,
-        };
+        let state = State::open(settings, environment, offset).await?;
         let mut runner = Self {
             state,
             partition,

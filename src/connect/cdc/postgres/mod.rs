@@ -15,6 +15,7 @@ mod failover;
 mod lookup;
 mod pgoutput;
 mod position;
+pub(super) mod reading;
 #[cfg(test)]
 mod servers;
 mod settings;

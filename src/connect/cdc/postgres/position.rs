@@ -14,6 +14,9 @@ use serde_json::Value as Json;
 
 use crate::api::{Error, Result, SourceOffset};
 
+/// The longer of the two headers of a WAL page.
+const PAGE_HEADER_BYTES: u64 = 40;
+
 /// A WAL location.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Lsn(pub u64);
@@ -24,6 +27,21 @@ impl Lsn {
         let (high, low) = text.split_once('/')?;
         let half = |text| u32::from_str_radix(text, 16).ok().map(u64::from);
         Some(Self(half(high)? << 32 | half(low)?))
+    }
+
+    /// For the WAL's insert position, the LSN that a stream reaches. On a new page, the position is
+    /// past the header, where no record ends. No whole record fits before it either.
+    pub(super) fn reachable(self, page_bytes: u64) -> Option<Self> {
+        let offset = self.0.checked_rem(page_bytes)?;
+        Some(if offset <= PAGE_HEADER_BYTES { Self(self.0 - offset) } else { self })
+    }
+
+    /// A stream has only flushed WAL. This statement's commit makes an idle server flush up to here.
+    pub(super) fn flush_sql(self) -> String {
+        format!(
+            "SELECT CASE WHEN pg_is_in_recovery() THEN 0
+                         WHEN pg_current_wal_flush_lsn() < '{self}' THEN txid_current() END"
+        )
     }
 
     /// The number in Debezium's records and offsets.

@@ -84,6 +84,15 @@ impl Snapshot {
         Self::open(connection, settings, Anchor::TemporarySlot, Some(selection)).await
     }
 
+    /// Reads some tables for a reader that no stream follows.
+    pub(super) async fn without_slot(
+        connection: Connection,
+        settings: Arc<Settings>,
+        selection: Selection,
+    ) -> Result<Self> {
+        Self::open(connection, settings, Anchor::None, Some(selection)).await
+    }
+
     async fn open(
         mut connection: Connection,
         settings: Arc<Settings>,

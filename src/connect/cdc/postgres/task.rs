@@ -269,7 +269,7 @@ impl SourceTask for Task {
     }
 }
 
-async fn open_guard(
+pub(super) async fn open_guard(
     settings: &Arc<Settings>,
     environment: &Environment,
     offset: Option<&SourceOffset>,

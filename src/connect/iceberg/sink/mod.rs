@@ -4,6 +4,7 @@
 //! becomes a `change`, and `keyed` finds its key. `task` states the invariants.
 
 mod change;
+mod compared;
 mod defaults;
 mod destination;
 mod envelope;
@@ -25,6 +26,8 @@ use futures::future::BoxFuture;
 use ottla_client::Partition;
 use ottla_core::base::TopicId;
 
+pub(crate) use self::compared::Lake;
+pub(super) use self::compared::{Converted, Mirrored};
 use self::{
     envelope::Typed,
     settings::Settings,

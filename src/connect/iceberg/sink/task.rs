@@ -468,7 +468,7 @@ pub(super) fn in_table(name: &str) -> impl FnOnce(Error) -> Error + use<'_> {
 }
 
 /// The text of the route field, unless it is absent or null.
-fn route(value: &Data, settings: &Settings) -> Result<Option<String>> {
+pub(super) fn route(value: &Data, settings: &Settings) -> Result<Option<String>> {
     let found = Typed::of(value).find(&settings.route).filter(|_| !settings.route.is_empty());
     let text = found.filter(|it| !it.value.is_null()).map(values::text).transpose()?;
     Ok(text.map(|it| if settings.is_dynamic() { it.to_lowercase() } else { it.into_owned() }))

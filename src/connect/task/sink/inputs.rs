@@ -17,13 +17,13 @@ const MISSING_TOPIC_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) type TopicIds = BTreeMap<Arc<str>, TopicId>;
 
-pub(super) enum Inputs {
+pub(in crate::task) enum Inputs {
     Names(Vec<String>),
     Pattern(Regex),
 }
 
 impl Inputs {
-    pub(super) fn new(config: &Config) -> Result<Self> {
+    pub(in crate::task) fn new(config: &Config) -> Result<Self> {
         Ok(match config.get("topics.regex") {
             Some(pattern) => {
                 Self::Pattern(keys::topic_pattern("topics.regex", pattern).map_err(Error::Fatal)?)
@@ -62,7 +62,7 @@ impl Inputs {
         }
     }
 
-    pub(super) fn matches_pattern(&self, topic: &str) -> bool {
+    pub(in crate::task) fn matches_pattern(&self, topic: &str) -> bool {
         matches!(self, Self::Pattern(pattern) if pattern.is_match(topic))
     }
 

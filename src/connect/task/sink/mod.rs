@@ -36,12 +36,12 @@ use self::{
     dead_letters::DeadLetters,
     epochs::RunCluster,
     incarnations::Observed,
-    inputs::{Inputs, TopicIds, refresh_topics},
+    inputs::{TopicIds, refresh_topics},
     member::Member,
     progress::Progress,
     stamp::Stamp,
 };
-pub(super) use self::{epochs::add_epochs, incarnations::Incarnations};
+pub(super) use self::{epochs::add_epochs, incarnations::Incarnations, inputs::Inputs};
 use super::{
     overrides::ConsumerSettings,
     pipeline::{Failure, Pipeline, Stage},

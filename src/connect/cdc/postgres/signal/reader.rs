@@ -26,8 +26,6 @@ use crate::{
 /// Chunks start small, because the size of the rows is unknown.
 const FIRST_CHUNK_ROWS: usize = 16;
 const MAX_KEY_BYTES: usize = 16 << 10;
-/// The longer of the two headers of a WAL page.
-const PAGE_HEADER_BYTES: u64 = 40;
 
 /// How the rows of a chunk are converted, and where the table continues after them.
 pub(super) struct Layout {
@@ -82,12 +80,7 @@ impl Reader {
         }
         let (visibility, high_watermark) = self.begin().await?;
         let read = self.read(job).await?;
-        // The stream has only flushed WAL. On an idle server, a commit makes it flush the rest.
-        let flush = format!(
-            "COMMIT; SELECT CASE WHEN pg_is_in_recovery() THEN 0
-                 WHEN pg_current_wal_flush_lsn() < '{high_watermark}' THEN txid_current() END"
-        );
-        self.connection.execute(&flush).await?;
+        self.connection.execute(&format!("COMMIT; {}", high_watermark.flush_sql())).await?;
         Ok(read.map_or(Step::Shrunk, |(rows, layout)| {
             Step::Read(Chunk { visibility, high_watermark, rows }, Box::new(layout))
         }))
@@ -136,11 +129,8 @@ impl Reader {
         };
         let running = running.split_terminator(',').map(xid).collect::<Result<_>>()?;
         let running = (is_standby != "t").then_some(running);
-        let Lsn(lsn) = Lsn::parse(&lsn).ok_or_else(malformed)?;
-        // On a new page, the position is past the header, where no record ends for the stream to
-        // reach. No whole record fits before it either.
-        let offset = lsn.checked_rem(parse(&page_bytes)?).ok_or_else(malformed)?;
-        let high_watermark = Lsn(if offset <= PAGE_HEADER_BYTES { lsn - offset } else { lsn });
+        let lsn = Lsn::parse(&lsn).ok_or_else(malformed)?;
+        let high_watermark = lsn.reachable(parse(&page_bytes)?).ok_or_else(malformed)?;
         Ok((Visibility { xmin: xid(xmin)?, xmax: xid(xmax)?, running }, high_watermark))
     }
 

@@ -15,7 +15,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
 use super::{advice::Problems, coverage::Source, inventory::Inventory, storage::Footprint};
-use crate::api::{Error, Result, SourceOffset, SourceOffsets, SourcePartition};
+use crate::{
+    api::{Error, Result, SourceOffset, SourceOffsets, SourcePartition},
+    cdc::postgres::settings::Settings,
+};
 
 /// A longer ledger gets offsets of its own, which are written only when it changes.
 const MAX_INLINE_BYTES: usize = 4 << 10;
@@ -432,6 +435,18 @@ pub(in crate::cdc) fn is_ledger_part(partition: &SourcePartition) -> bool {
     let fields = partition.to_json();
     let expected = fields["server"].as_str().zip(fields[FIELD].as_u64());
     expected.is_some_and(|(prefix, index)| *partition == part_partition(prefix, index))
+}
+
+/// Whether a stored ledger is of other tables than the config's, or has one that needs a snapshot.
+pub(in crate::cdc) fn is_behind(
+    settings: &Settings,
+    offset: &SourceOffset,
+    offsets: &SourceOffsets,
+) -> Result<bool> {
+    Ok(Ledger::load(&settings.prefix, offset, offsets)?.is_some_and(|ledger| {
+        ledger.selection != settings.selection
+            || ledger.tables.values().any(|entry| entry.state == State::Behind)
+    }))
 }
 
 /// Whether this connector has written the offset, rather than Debezium or a former release.

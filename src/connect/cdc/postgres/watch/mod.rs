@@ -23,7 +23,7 @@ use std::{
     time::Duration,
 };
 
-pub(super) use ledger::{ANY_TABLE, has_ledger, is_ledger_part};
+pub(super) use ledger::{ANY_TABLE, has_ledger, is_behind, is_ledger_part};
 pub(super) use start::{Start, review};
 use tokio::time::{Instant, timeout};
 

@@ -1,0 +1,142 @@
+//! MySQL's part of [`crate::cdc::reading`].
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use futures::future::BoxFuture;
+use tokio::time::Instant;
+
+use super::{
+    catalog::{self, Captured},
+    envelope::Emitter,
+    position::{Coordinates, Position},
+    server::{self, Facts},
+    settings::{Locking, Settings},
+    snapshot::Snapshot,
+    table::Table,
+    task::{SELECTION_FIELD, State},
+    types::Catalog,
+};
+use crate::{
+    api::{Config, Environment, Error, Record, Report, Result, SourceOffsets},
+    cdc::{
+        hidden::WHOLE,
+        names,
+        reading::{BATCH_TIMEOUT, CapturedTable, NO_KEY, Reading, partition},
+        signal::{Job, Queue},
+    },
+    mysql::quote_table,
+};
+
+pub(in crate::cdc) async fn tables(
+    config: &Config,
+    is_mariadb: bool,
+    environment: &Environment,
+) -> Result<Vec<CapturedTable>> {
+    let emitter = Emitter::new(Settings::new(config, is_mariadb)?.into());
+    let settings = &emitter.settings;
+    let client = &mut server::connect(settings, &environment.sandbox).await?;
+    let sql = "SELECT TABLE_SCHEMA, TABLE_NAME, TABLE_ROWS FROM information_schema.TABLES";
+    let mut estimates = BTreeMap::new();
+    for row in client.query(sql).await? {
+        estimates.insert(format!("{}.{}", row.string(0), row.string(1)), row.parse::<u64>(2));
+    }
+    let (mut tables, mut definitions) = (Vec::new(), Catalog::default());
+    for captured in catalog::captured(client, settings).await? {
+        let ((database, table), name) = (captured.parts(), captured.name.id());
+        let Some(definition) = definitions.table(client, database, table).await? else { continue };
+        let columns = Vec::from_iter(definition.columns.iter().map(|it| it.name.to_string()));
+        let custom = names::custom_key(settings, &name, columns.iter());
+        let key = custom.as_ref().unwrap_or(&definition.key).iter();
+        let key = Vec::from_iter(key.map(|index| columns[*index].clone()));
+        let field = |column: &String| {
+            let is_hidden = settings.exposure(&format!("{name}.{column}")) < WHOLE;
+            (settings.field_names.field(column), is_hidden)
+        };
+        let fields = columns.iter().map(field).collect();
+        let obstacle = match Table::new(captured.name.clone(), definition, &emitter) {
+            Err(error) => Some(format!("cannot be captured: {error}")),
+            Ok(table) => (custom.is_none() && !table.has_unique_key).then(|| NO_KEY.to_owned()),
+        };
+        let topic = names::table_topic(settings, database, table);
+        let rows = estimates.get(&name).copied().flatten().unwrap_or(0);
+        tables.push(CapturedTable { name, topic, key, rows, obstacle, fields });
+    }
+    Ok(tables)
+}
+
+/// The connector's position, unless a snapshot is due.
+fn position(settings: &Settings, offsets: &SourceOffsets) -> Result<Option<Position>> {
+    let Some(offset) = offsets.get(&partition(&settings.prefix)) else { return Ok(None) };
+    let is_behind = offset.get(SELECTION_FIELD).is_some_and(|it| *it != settings.selection)
+        || Queue::new(settings, Report::default(), Some(offset), quote_table)?.blocking().is_some();
+    Ok(Some(Position::from_offset(offset)?).filter(|it| !it.is_snapshot_pending && !is_behind))
+}
+
+pub(in crate::cdc) fn is_snapshot_complete(
+    config: &Config,
+    is_mariadb: bool,
+    offsets: &SourceOffsets,
+) -> Result<bool> {
+    Ok(position(&Settings::new(config, is_mariadb)?, offsets)?.is_some())
+}
+
+struct Rows {
+    state: State,
+    snapshot: Snapshot,
+    /// The binlog has every transaction that the snapshot sees before this place.
+    end: Option<Coordinates>,
+}
+
+pub(in crate::cdc) async fn open(
+    config: &Config,
+    is_mariadb: bool,
+    environment: &Environment,
+    offsets: &SourceOffsets,
+    names: &[String],
+) -> Result<Box<dyn Reading>> {
+    let mut settings = Settings::new(config, is_mariadb)?;
+    // No stream continues from the snapshot, so its exact place in the binlog does not matter.
+    (settings.locking, settings.emits_ddl) = (Locking::None, false);
+    let offset = offsets.get(&partition(&settings.prefix));
+    let mut state = State::open(Arc::new(settings), environment.clone(), offset).await?;
+    // The task shows the problems in its offset.
+    state.emitter.output.report = Report::default();
+    let tables = catalog::captured(state.lookup.client().await?, &state.settings).await?;
+    let job = |it: &Captured| {
+        let (schema, table) = (it.name.database.clone(), it.name.table.clone());
+        names.contains(&it.name.id()).then(|| Job { schema, table, ..Job::default() })
+    };
+    let jobs = Vec::from_iter(tables.iter().filter_map(job));
+    if jobs.len() != names.len() {
+        return Err(Error::fatal("the table is no longer captured"));
+    }
+    if names.iter().any(|name| state.settings.selects.contains_key(name)) {
+        let note = "the source's rows are those of snapshot.select.statement.overrides";
+        state.emitter.output.report.set_problem("select", note);
+    }
+    let (snapshot, mut end) = (Snapshot::begin(&state, jobs).await?, None);
+    if state.settings.streams() {
+        let client = state.lookup.client().await?;
+        end = Some(Facts::read(client).await?.end(client).await?.at);
+    }
+    Ok(Box::new(Rows { state, snapshot, end }))
+}
+
+impl Reading for Rows {
+    fn is_captured(&self, offsets: &SourceOffsets) -> Result<bool> {
+        let position = position(&self.state.settings, offsets)?;
+        Ok(position.is_some_and(|it| self.end.as_ref().is_none_or(|end| it.point.at >= *end)))
+    }
+
+    fn next(&mut self) -> BoxFuture<'_, Result<(Vec<Record>, bool)>> {
+        Box::pin(async {
+            let deadline = Instant::now() + BATCH_TIMEOUT;
+            let is_last = self.snapshot.read(&mut self.state, deadline).await?;
+            Ok((self.state.emitter.output.take_records(), is_last))
+        })
+    }
+
+    fn report(&self) -> &Report {
+        &self.state.emitter.output.report
+    }
+}

@@ -1,0 +1,151 @@
+//! PostgreSQL's part of [`crate::cdc::reading`].
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use tokio::time::Instant;
+
+use super::{
+    catalog::{self, Captured, parse},
+    connection::{Connection, Mode},
+    envelope::Emitter,
+    names,
+    pgoutput::malformed,
+    position::{Lsn, Position},
+    settings::Settings,
+    snapshot::Snapshot,
+    table::Table,
+    task::open_guard,
+    watch,
+};
+use crate::{
+    api::{Config, Environment, Error, Record, Report, Result, SourceOffsets},
+    cdc::reading::{BATCH_TIMEOUT, CapturedTable, NO_KEY, Reading, partition},
+};
+
+async fn emitted(connection: &mut Connection, settings: &Settings) -> Result<Vec<Captured>> {
+    let mut tables = catalog::without_duplicates(catalog::captured(connection, settings).await?);
+    tables.retain(|table| settings.emits(&table.schema, &table.name));
+    Ok(tables)
+}
+
+pub(in crate::cdc) async fn tables(
+    config: &Config,
+    environment: &Environment,
+) -> Result<Vec<CapturedTable>> {
+    let settings = &Settings::new(config)?;
+    let mut connection = Connection::open(settings, &environment.sandbox, Mode::Sql).await?;
+    let mut tables = Vec::new();
+    for captured in emitted(&mut connection, settings).await? {
+        let sql = format!(
+            "SELECT coalesce(sum(greatest(reltuples, 0)), 0)::int8, bool_or(relpersistence <> 'p'),
+                    bool_or(relreplident <> 'f' AND NOT EXISTS (
+                        SELECT FROM pg_index WHERE indrelid = c.oid AND indisvalid AND indimmediate
+                           AND CASE relreplident WHEN 'd' THEN indisprimary
+                                                 WHEN 'i' THEN indisreplident END))
+             FROM pg_class c WHERE relkind = 'r'
+              AND (c.oid = {0} OR c.oid IN (SELECT relid FROM pg_partition_tree({0})))",
+            captured.oid
+        );
+        let [rows, is_unlogged, lacks_identity] = connection.query_one(&sql).await?;
+        let description = catalog::describe(&mut connection, settings, &captured).await?;
+        let names = || description.columns.iter().map(|column| &*column.attribute.name);
+        let field =
+            |name| (settings.field_names.field(name), !description.includes(name, settings));
+        let fields = names().map(field).collect();
+        let is_nullable = description.is_key_nullable
+            && names::custom_key(settings, &captured.id(), names()).is_none();
+        let table = Table::new(description, settings);
+        let key = Vec::from_iter(table.iter().flat_map(Table::key_names).map(str::to_owned));
+        let obstacle = match table {
+            Err(error) => Some(format!("cannot be captured: {error}")),
+            Ok(_) if key.is_empty() || is_nullable => Some(NO_KEY.to_owned()),
+            Ok(_) if is_unlogged == "t" => Some(
+                "is unlogged, so the WAL lacks its changes; run ALTER TABLE … SET LOGGED".into(),
+            ),
+            Ok(_) => (lacks_identity == "t").then(|| {
+                "has no replica identity, so only its inserts are captured; add a primary key that \
+                 is not deferrable, or run ALTER TABLE … REPLICA IDENTITY FULL"
+                    .to_owned()
+            }),
+        };
+        let topic = names::table_topic(settings, &captured.schema, &captured.name);
+        let (name, rows) = (captured.id(), parse(&rows)?);
+        tables.push(CapturedTable { name, topic, key, rows, obstacle, fields });
+    }
+    connection.close().await;
+    Ok(tables)
+}
+
+/// The connector's position, unless a snapshot is due.
+fn position(settings: &Settings, offsets: &SourceOffsets) -> Result<Option<Position>> {
+    let Some(offset) = offsets.get(&partition(&settings.prefix)) else { return Ok(None) };
+    let is_behind = watch::is_behind(settings, offset, offsets)?;
+    Ok(Some(Position::from_offset(offset)?).filter(|it| !it.is_snapshot_pending && !is_behind))
+}
+
+pub(in crate::cdc) fn is_snapshot_complete(
+    config: &Config,
+    offsets: &SourceOffsets,
+) -> Result<bool> {
+    Ok(position(&Settings::new(config)?, offsets)?.is_some())
+}
+
+struct Rows {
+    settings: Arc<Settings>,
+    snapshot: Snapshot,
+    emitter: Emitter,
+    /// Every transaction that the snapshot sees has committed before this LSN.
+    end: Lsn,
+}
+
+pub(in crate::cdc) async fn open(
+    config: &Config,
+    environment: &Environment,
+    offsets: &SourceOffsets,
+    names: &[String],
+) -> Result<Box<dyn Reading>> {
+    let settings = Arc::new(Settings::new(config)?);
+    let mut emitter = Emitter::new(settings.clone());
+    let offset = offsets.get(&partition(&settings.prefix));
+    emitter.guard = open_guard(&settings, environment, offset, &emitter.report).await?;
+    let mut lookup = Connection::open(&settings, &environment.sandbox, Mode::Sql).await?;
+    let mut tables = emitted(&mut lookup, &settings).await?;
+    tables.retain(|table| names.contains(&table.id()));
+    if tables.len() != names.len() {
+        return Err(Error::fatal("the table is no longer captured"));
+    }
+    let connection = Connection::open(&settings, &environment.sandbox, Mode::Sql).await?;
+    let selection = tables.iter().map(|table| (table.oid, Vec::new())).collect();
+    let snapshot = Snapshot::without_slot(connection, settings.clone(), selection).await?;
+
+    // The insert position also covers commits that are visible before they are flushed.
+    let sql = "SELECT current_setting('wal_block_size'),
+                      CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn()
+                           ELSE pg_current_wal_insert_lsn() END";
+    let [page_bytes, lsn] = lookup.query_one(sql).await?;
+    let end = Lsn::parse(&lsn).and_then(|lsn| lsn.reachable(page_bytes.parse().ok()?));
+    let end = end.ok_or_else(malformed)?;
+    lookup.execute(&end.flush_sql()).await?;
+    lookup.close().await;
+    Ok(Box::new(Rows { settings, snapshot, emitter, end }))
+}
+
+impl Reading for Rows {
+    fn is_captured(&self, offsets: &SourceOffsets) -> Result<bool> {
+        let position = position(&self.settings, offsets)?;
+        Ok(position.is_some_and(|it| it.resume >= self.end || !self.settings.streams()))
+    }
+
+    fn next(&mut self) -> BoxFuture<'_, Result<(Vec<Record>, bool)>> {
+        Box::pin(async {
+            let deadline = Instant::now() + BATCH_TIMEOUT;
+            let is_last = self.snapshot.read(&mut self.emitter, deadline).await?;
+            Ok((self.emitter.take_records(), is_last))
+        })
+    }
+
+    fn report(&self) -> &Report {
+        &self.emitter.report
+    }
+}

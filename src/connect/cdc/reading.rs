@@ -1,0 +1,120 @@
+//! Lists and reads a connector's tables outside its task, for a mirror's plan and its comparison.
+//!
+//! A reading is a snapshot with the task's own code, so masks, column lists and the guard of hidden
+//! columns apply. It is one read-only transaction, without a replication slot or a write lock, and
+//! it ends when it is dropped.
+
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use serde::Serialize;
+
+use super::{mysql, postgres};
+use crate::api::{
+    Config, ConnectorKind, Environment, Record, Report, Result, SourceOffsets, SourcePartition,
+};
+
+/// The longest wait for a batch of a reading.
+pub(super) const BATCH_TIMEOUT: Duration = Duration::from_millis(500);
+pub(super) const NO_KEY: &str = "has no key that identifies each row; add a primary key, or name \
+                                 unique columns without nulls in the capture's message.key.columns";
+
+/// A table that has a topic.
+#[derive(Debug, Clone, Default, Serialize)]
+pub(crate) struct CapturedTable {
+    /// `schema.table`.
+    pub(crate) name: String,
+    /// Before any transform.
+    pub(crate) topic: String,
+    pub(crate) key: Vec<String>,
+    /// The database's estimate, or 0.
+    pub(crate) rows: u64,
+    /// Why the records cannot keep a copy current. It continues a sentence after the name.
+    pub(crate) obstacle: Option<String>,
+    /// The field of each column, and whether the config masks or excludes it.
+    #[serde(skip)]
+    pub(crate) fields: Vec<(String, bool)>,
+}
+
+/// The rows of some tables at one moment.
+pub(crate) trait Reading: Send {
+    /// Whether a connector with these offsets has written every change that the rows reflect.
+    fn is_captured(&self, offsets: &SourceOffsets) -> Result<bool>;
+
+    /// The next records, which may be none, and whether they are the last.
+    fn next(&mut self) -> BoxFuture<'_, Result<(Vec<Record>, bool)>>;
+
+    /// How the records differ from the rows.
+    fn report(&self) -> &Report;
+}
+
+/// A connector for change data capture.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Capture {
+    Postgres,
+    MySql { is_mariadb: bool },
+}
+
+impl Capture {
+    pub(crate) fn of(kind: &ConnectorKind) -> Option<Self> {
+        match *kind.connector().classes().first()? {
+            "io.debezium.connector.postgresql.PostgresConnector" => Some(Self::Postgres),
+            "io.debezium.connector.mysql.MySqlConnector" => Some(Self::MySql { is_mariadb: false }),
+            "io.debezium.connector.mariadb.MariaDbConnector" => {
+                Some(Self::MySql { is_mariadb: true })
+            }
+            _ => None,
+        }
+    }
+
+    pub(crate) async fn tables(
+        self,
+        config: &Config,
+        environment: &Environment,
+    ) -> Result<Vec<CapturedTable>> {
+        match self {
+            Self::Postgres => postgres::reading::tables(config, environment).await,
+            Self::MySql { is_mariadb } => {
+                mysql::reading::tables(config, is_mariadb, environment).await
+            }
+        }
+    }
+
+    /// Whether the offsets are of the config's present tables, and no table waits for a snapshot
+    /// that blocks the stream.
+    pub(crate) fn is_snapshot_complete(
+        self,
+        config: &Config,
+        offsets: &SourceOffsets,
+    ) -> Result<bool> {
+        match self {
+            Self::Postgres => postgres::reading::is_snapshot_complete(config, offsets),
+            Self::MySql { is_mariadb } => {
+                mysql::reading::is_snapshot_complete(config, is_mariadb, offsets)
+            }
+        }
+    }
+
+    /// `offsets` are the connector's, which have the columns that it has accepted.
+    pub(crate) async fn read(
+        self,
+        config: &Config,
+        environment: &Environment,
+        offsets: &SourceOffsets,
+        tables: &[String],
+    ) -> Result<Box<dyn Reading>> {
+        match self {
+            Self::Postgres => {
+                Box::pin(postgres::reading::open(config, environment, offsets, tables)).await
+            }
+            Self::MySql { is_mariadb } => {
+                Box::pin(mysql::reading::open(config, is_mariadb, environment, offsets, tables))
+                    .await
+            }
+        }
+    }
+}
+
+pub(super) fn partition(prefix: &str) -> SourcePartition {
+    SourcePartition::new(&serde_json::json!({ "server": prefix }))
+}

@@ -1,0 +1,195 @@
+//! A mirror's routing and conversions without its task, for a comparison. It writes nothing.
+
+use serde_json::{Value as Json, json};
+
+use super::{
+    IcebergSink,
+    change::Operation,
+    keyed::Keyed,
+    keys,
+    layout::{Layout, Row},
+    settings::Settings,
+    task::{in_table, route},
+};
+use crate::{
+    api::{Config, Connector as _, ConnectorKind, Data, Environment, Error, Result, SinkRecord},
+    iceberg::{
+        catalog::{Catalog, Table, TableName},
+        rows::{Key, Leaf},
+        spec::{MAIN, Snapshot},
+    },
+};
+
+/// The column that `DebeziumTransform` adds.
+const CHANGE_COLUMN: &str = "_cdc";
+
+/// The tables of an Iceberg sink.
+pub(crate) struct Lake {
+    settings: Settings,
+    catalog: Catalog,
+    /// The columns that describe a row's last record, which a snapshot does not repeat.
+    pub(in crate::iceberg) record_columns: Vec<String>,
+}
+
+impl Lake {
+    pub(crate) fn open(
+        kind: &ConnectorKind,
+        config: &Config,
+        environment: &Environment,
+    ) -> Result<Self> {
+        if kind.connector().classes() != IcebergSink.classes() {
+            return Err(Error::fatal("the connector is not an Iceberg sink"));
+        }
+        let (settings, catalog) =
+            super::open(config, environment).map_err(|it| Error::fatal(it.message))?;
+        let keys = [
+            keys::HEADERS_COLUMN,
+            keys::TOPIC_COLUMN,
+            keys::PARTITION_COLUMN,
+            keys::OFFSET_COLUMN,
+            keys::TIMESTAMP_COLUMN,
+            keys::CDC_FIELD,
+        ];
+        let names = keys.iter().filter_map(|key| config.get(key)).chain([CHANGE_COLUMN]);
+        Ok(Self { settings, catalog, record_columns: names.map(str::to_owned).collect() })
+    }
+
+    pub(crate) fn is_mirror(&self) -> bool {
+        self.settings.changes.is_some()
+    }
+
+    pub(in crate::iceberg) fn listed(&self) -> Vec<String> {
+        self.settings.tables.iter().map(|(name, _)| name.clone()).collect()
+    }
+
+    /// The name of each listed table, and the rows in its data files.
+    pub(crate) async fn describe(&self) -> Result<Json> {
+        let mut tables = Vec::new();
+        for name in self.listed() {
+            let table = self.load(&name).await.map_err(in_table(&name))?;
+            let rows = table.as_ref().and_then(Mirrored::snapshot).map_or(0, |snapshot| {
+                // A writer may omit the totals.
+                snapshot
+                    .summary
+                    .get("total-records")
+                    .and_then(|it| it.parse().ok())
+                    .unwrap_or(1_u64)
+            });
+            tables.push(json!({ "name": name, "rows": rows }));
+        }
+        Ok(tables.into())
+    }
+
+    pub(in crate::iceberg) fn routes_by_value(&self) -> bool {
+        !self.settings.route.is_empty()
+    }
+
+    /// The tables that receive a record with this topic and value.
+    pub(in crate::iceberg) fn targets(&self, topic: &str, value: &Data) -> Result<Vec<String>> {
+        let (settings, route) = (&self.settings, route(value, &self.settings)?);
+        let candidates = 0..settings.tables.len().max(1);
+        let names = candidates.filter_map(|it| settings.routed(it, topic, route.as_deref()));
+        Ok(names.map(str::to_owned).collect())
+    }
+
+    pub(in crate::iceberg) async fn load(&self, name: &str) -> Result<Option<Mirrored>> {
+        let Some(table) = self.catalog.load_table(&TableName::parse(name)?).await? else {
+            return Ok(None);
+        };
+        let (layout, keyed) = (self.settings.layout(&table.metadata)?, self.settings.keyed(name));
+        let branch = self.settings.branch(name).unwrap_or(MAIN).to_owned();
+        let is_filled = vec![false; layout.leaves.len()];
+        Ok(Some(Mirrored { table, layout, keyed, row: Row::default(), branch, is_filled }))
+    }
+}
+
+/// What a record is to a table.
+pub(in crate::iceberg) enum Converted {
+    Skipped,
+    Truncate,
+    /// With [`Mirrored::keys`]. An upsert also has its row.
+    Change,
+    /// An upsert of which only the key fits the table.
+    Unfit(Error),
+}
+
+/// One table as it was when it was loaded, and the last record that was converted for it.
+pub(in crate::iceberg) struct Mirrored {
+    pub(in crate::iceberg) table: Table,
+    layout: Layout,
+    keyed: Keyed,
+    row: Row,
+    branch: String,
+    /// For each leaf, whether a record has had its field.
+    pub(in crate::iceberg) is_filled: Vec<bool>,
+}
+
+impl Mirrored {
+    pub(in crate::iceberg) fn snapshot(&self) -> Option<&Snapshot> {
+        self.table.metadata.parent(&self.branch)
+    }
+
+    pub(in crate::iceberg) fn leaves(&self) -> &std::sync::Arc<[Leaf]> {
+        &self.layout.leaves
+    }
+
+    /// The leaves of a column, or none if the table lacks it.
+    pub(in crate::iceberg) fn find(&self, name: &str) -> std::ops::Range<usize> {
+        self.layout.find(name).unwrap_or_default()
+    }
+
+    /// The key that the records have selected. Without a record, it is the table's identifier fields,
+    /// or else the source's key `names`.
+    pub(in crate::iceberg) fn key(&self, names: &[String]) -> Key {
+        let (leaves, ids) = (self.leaves(), &self.layout.schema.identifier_field_ids);
+        let own = self.keyed.columns().cloned();
+        own.or_else(|| Key::new(leaves, ids).filter(|_| !ids.is_empty())).unwrap_or_else(|| Key {
+            leaves: leaves.clone(),
+            numbers: names.iter().flat_map(|name| self.find(name)).collect(),
+        })
+    }
+
+    /// The last record's key, and the one that its row had before, which may be empty.
+    pub(in crate::iceberg) fn keys(&self) -> [&[u8]; 2] {
+        [&self.keyed.key, &self.keyed.old_key]
+    }
+
+    pub(in crate::iceberg) fn cells(&self) -> &[u8] {
+        &self.row.cells
+    }
+
+    /// Whether the last row lacks a part of its record.
+    pub(in crate::iceberg) fn is_altered(&self) -> bool {
+        let losses = self.row.losses;
+        losses.time_truncated || losses.time_zone_dropped || losses.field_dropped
+    }
+
+    /// [`Error::Data`] means that not even the record's key fits the table.
+    pub(in crate::iceberg) fn convert(
+        &mut self,
+        lake: &Lake,
+        record: SinkRecord,
+    ) -> Result<Converted> {
+        let Ok(mut input) = lake.settings.input(record)? else { return Ok(Converted::Skipped) };
+        if input.operation() == Some(Operation::Truncate) {
+            return Ok(Converted::Truncate);
+        }
+        if lake.settings.completes_keys() {
+            self.keyed.complete(Some(&self.layout), &mut input);
+        }
+        if self.is_filled.contains(&false) {
+            for leaves in input.fields().filter_map(|(name, _)| self.layout.find(name)) {
+                self.is_filled[leaves].fill(true);
+            }
+        }
+        let Err(error) = self.keyed.split(&self.layout, &input, &mut self.row) else {
+            return Ok(Converted::Change);
+        };
+        // A delete converts only the key.
+        if let Some(change) = input.change.as_mut().filter(|it| it.operation == Operation::Upsert) {
+            (change.operation, change.before) =
+                (Operation::Delete, std::mem::take(&mut input.value));
+        }
+        self.keyed.split(&self.layout, &input, &mut self.row).map(|()| Converted::Unfit(error))
+    }
+}
