@@ -11,7 +11,7 @@ use reqwest::{Method, StatusCode, Url};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 
-use super::{ConnectError, printable};
+use super::{ConnectError, input::Config, printable};
 use crate::common::unreachable::report_slow;
 
 const RESPONSE_BYTES: usize = 64 << 20;
@@ -68,6 +68,14 @@ impl ConnectClient {
         self.send(Method::GET, path, None).await
     }
 
+    /// A connector's config, with its secrets masked. `None` if there is no such connector.
+    pub(super) async fn config(&self, name: &Name) -> Result<Option<Config>, ConnectError> {
+        match self.get(&name.path("/config")).await {
+            Err(error) if error.is_not_found() => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
     /// Sends a request whose response body does not matter.
     pub(super) async fn change(
         &self,
@@ -85,7 +93,9 @@ impl ConnectClient {
         body: Option<Value>,
     ) -> Result<T, ConnectError> {
         let body = body.map(|body| body.to_string().into_bytes()).unwrap_or_default();
-        let is_read = method == Method::GET || path.ends_with("/config/validate");
+        let is_read = method == Method::GET
+            || ["/config/validate", "/config/tables"].iter().any(|end| path.ends_with(end))
+            || path.contains("/comparisons/");
         let (method, body) = (&method, &body);
         let attempt = |worker: ServiceClient, path: String| async move {
             let response = worker.request(method.clone(), &path, body.clone(), RESPONSE_BYTES);

@@ -157,7 +157,7 @@ pub(super) async fn show(
 }
 
 /// Prints and returns the warnings. If there are errors, it fails, after printing them as JSON.
-async fn validate(
+pub(super) async fn validate(
     client: &ConnectClient,
     name: &Name,
     config: &Config,

@@ -35,6 +35,17 @@ pub(crate) enum ConnectError {
     NotStopped(String),
     #[error("the worker has no plugin {0}")]
     UnknownPlugin(String),
+    /// With one reason on each line.
+    #[error("cannot mirror these tables, and nothing has changed:{0}")]
+    NotMirrored(String),
+    #[error("{cause}\n  {remains}")]
+    HalfMirrored { cause: Box<Self>, remains: String },
+    #[error("connector {name} has failed: {}", printable_lines(trace))]
+    MirrorFailed { name: String, trace: String },
+    #[error("{0} table(s) differ from their source")]
+    Different(usize),
+    #[error("the comparison of {0} table(s) has no verdict")]
+    Undecided(usize),
 }
 
 impl ConnectError {
@@ -49,7 +60,8 @@ impl ConnectError {
     /// Whether the same request may succeed later.
     pub(super) fn is_temporary(&self) -> bool {
         match self {
-            Self::Unreachable { .. } | Self::OutcomeUnknown { .. } => true,
+            Self::Unreachable { .. } | Self::OutcomeUnknown { .. } | Self::Undecided(_) => true,
+            Self::HalfMirrored { cause, .. } => cause.is_temporary(),
             Self::Token(error) => error.kind() != io::ErrorKind::PermissionDenied,
             Self::Rejected { status, message } => match status.as_u16() {
                 // Only the message separates a rebalance from a duplicate name.
@@ -77,7 +89,19 @@ impl ConnectError {
                 "use an http:// URL, or give the worker an https listener"
             }
             Self::Tls { source, .. } => source.next_step(),
-            Self::Token(_) => return None,
+            Self::Token(_) | Self::NotMirrored(_) => return None,
+            Self::HalfMirrored { .. } => "remove the cause, and run the same command again",
+            Self::MirrorFailed { .. } => {
+                "both connectors remain; remove the cause, and run 'ottla connect restart NAME \
+                 --only-failed'"
+            }
+            Self::Different(_) => {
+                "run 'ottla connect problems' for both connectors; docs/connect/mirror.md describes \
+                 how to repair a table"
+            }
+            Self::Undecided(_) => {
+                "the notes above have the reasons; remove them, and compare again"
+            }
             Self::Exists(_) => {
                 "replace its config with 'ottla connect apply', or pass another --name"
             }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use ottla_client::Client;
+use ottla_client::{Client, Consumer, ConsumerConfig, OffsetSpec, Partition};
 use ottla_registry::{
     catalog::code,
     client::{RegistryError, VersionName},
@@ -21,7 +21,7 @@ use crate::{
     Shared,
     common::{
         failure::Failure,
-        output::{Out, printable},
+        output::{Out, printable, warn},
         service_url::CONNECT,
         times,
     },
@@ -29,12 +29,54 @@ use crate::{
     server::serve::setting,
 };
 
-const CLASS: &str = "org.apache.iceberg.connect.IcebergSinkConnector";
-const WAREHOUSE: &str = "iceberg.catalog.warehouse";
-const GROUP: &str = "consumer.override.group.id";
-const URI: &str = "iceberg.catalog.uri";
+pub(super) const CLASS: &str = "org.apache.iceberg.connect.IcebergSinkConnector";
+pub(super) const WAREHOUSE: &str = "iceberg.catalog.warehouse";
+pub(super) const GROUP: &str = "consumer.override.group.id";
+pub(super) const URI: &str = "iceberg.catalog.uri";
+pub(super) const TABLES: &str = "iceberg.tables";
+pub(super) const INTERVAL: &str = "iceberg.control.commit.interval-ms";
+pub(super) const MIRROR: &str = "ottla.mirror.enabled";
+pub(super) const DEBEZIUM_TYPES: &str = "ottla.debezium.types.enabled";
+pub(super) const CREATES_NAMESPACES: &str = "ottla.namespaces.auto-create-enabled";
+/// How long the command waits for a topic's first record.
+const SAMPLE_WAIT: Duration = Duration::from_secs(2);
 /// In the worker's warning about a relative warehouse, it precedes the absolute path.
 const RESOLVED: &str = "On this worker, it is ";
+
+/// Where a sink's tables are.
+#[derive(Debug, Args)]
+pub(super) struct Lake {
+    /// URL of an Iceberg REST catalog; without it, a directory on the worker is the warehouse
+    #[arg(long, value_name = "URL")]
+    pub(super) catalog: Option<String>,
+    /// The catalog's warehouse, or the directory (default: iceberg, in the worker's directory)
+    #[arg(long, value_name = "NAME|DIR")]
+    pub(super) warehouse: Option<String>,
+}
+
+impl Lake {
+    /// The keys that every sink of these commands has.
+    pub(super) fn sink_config(&self, name: &Name) -> Config {
+        let directory = self.catalog.is_none().then_some("iceberg");
+        let keys = [
+            ("name", Some(name.as_str())),
+            ("connector.class", Some(CLASS)),
+            ("consumer.override.auto.offset.reset", Some("earliest")),
+            ("iceberg.tables.auto-create-enabled", Some("true")),
+            // A missing namespace is more likely a mistyped one.
+            (CREATES_NAMESPACES, Some("false")),
+            // Unity Catalog rejects required fields in a struct, such as the key of a header.
+            ("iceberg.tables.schema-force-optional", Some("true")),
+            ("iceberg.tables.evolve-schema-enabled", Some("true")),
+            // DuckDB cannot read columns whose names differ only in case.
+            ("iceberg.tables.schema-case-insensitive", Some("true")),
+            ("iceberg.catalog.type", Some(if directory.is_some() { "hadoop" } else { "rest" })),
+            (URI, self.catalog.as_deref()),
+            (WAREHOUSE, self.warehouse.as_deref().or(directory)),
+        ];
+        keys.into_iter().filter_map(|(key, to)| Some((key.into(), to?.into()))).collect()
+    }
+}
 
 #[derive(Debug, Args)]
 pub(crate) struct ToIceberg {
@@ -43,24 +85,28 @@ pub(crate) struct ToIceberg {
     /// Table to create or append to (default: default.TOPIC, with '_' for '.' and '-')
     #[arg(long, value_name = "NAMESPACE.TABLE")]
     table: Option<String>,
-    /// URL of an Iceberg REST catalog; without it, a directory on the worker is the warehouse
-    #[arg(long, value_name = "URL")]
-    catalog: Option<String>,
-    /// The catalog's warehouse, or the directory (default: iceberg, in the worker's directory)
-    #[arg(long, value_name = "NAME|DIR")]
-    warehouse: Option<String>,
+    /// Keep the current row of each key, from change events or rows, instead of every record
+    #[arg(long)]
+    mirror: bool,
+    /// Columns that identify a row (default: the table's identifier fields, or the record's key)
+    #[arg(long, value_name = "COLUMN,...", requires = "mirror")]
+    id_columns: Option<String>,
+    #[command(flatten)]
+    lake: Lake,
     /// Partitioning of a new table, such as 'day(_timestamp), bucket(id, 16)'
     #[arg(long, value_name = "TERMS")]
     partition_by: Option<String>,
-    /// Format of the values (default: that of the subject TOPIC-value, or json without one)
+    /// Format of the values (default: that of the subject TOPIC-value, or else json; with
+    /// --mirror, that of the first record)
     #[arg(long, value_name = "FORMAT")]
     value_format: Option<Encoding>,
-    /// Format of the keys (default: that of the subject TOPIC-key, or bytes without one)
+    /// Format of the keys (default: that of the subject TOPIC-key, or else bytes; with --mirror,
+    /// that of the first record)
     #[arg(long, value_name = "FORMAT")]
     key_format: Option<Encoding>,
-    /// Longest time that a row waits for its commit
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = times::duration)]
-    commit_interval: Duration,
+    /// Longest time that a row waits for its commit (default: 10s, or 1m with --mirror)
+    #[arg(long, value_name = "DURATION", value_parser = times::duration)]
+    commit_interval: Option<Duration>,
     /// Send records that do not fit to this topic, instead of failing the task
     #[arg(long, value_name = "TOPIC")]
     dead_letter_topic: Option<String>,
@@ -81,14 +127,49 @@ pub(crate) struct ToIceberg {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Encoding {
+pub(super) enum Encoding {
     Avro,
     Protobuf,
     JsonSchema,
     /// JSON objects without a schema
     Json,
+    /// JSON with Kafka Connect's members "schema" and "payload"
+    ConnectJson,
     String,
     Bytes,
+}
+
+impl Encoding {
+    /// The format of a key or a value that has no registered schema.
+    fn of(sample: &[u8]) -> Self {
+        match serde_json::from_slice::<serde_json::Map<String, Value>>(sample) {
+            Ok(it) if it.len() == 2 && it.contains_key("schema") && it.contains_key("payload") => {
+                Self::ConnectJson
+            }
+            Ok(_) => Self::Json,
+            Err(_) if str::from_utf8(sample).is_ok() => Self::String,
+            Err(_) => Self::Bytes,
+        }
+    }
+
+    /// The keys that select the converter of `part`, and keep values as they are in the topic.
+    pub(super) fn converter(self, part: &str) -> Config {
+        const JSON: &str = "org.apache.kafka.connect.json.JsonConverter";
+        const KEEP_NULLS: (&str, &str) = ("replace.null.with.default", "false");
+        let (class, options): (_, &[_]) = match self {
+            Self::Avro => ("io.confluent.connect.avro.AvroConverter", &[]),
+            Self::Protobuf => ("io.confluent.connect.protobuf.ProtobufConverter", &[]),
+            Self::JsonSchema => ("io.confluent.connect.json.JsonSchemaConverter", &[KEEP_NULLS]),
+            // Records have defaults if the user enables schemas with `--set`.
+            Self::Json => (JSON, &[("schemas.enable", "false"), KEEP_NULLS]),
+            Self::ConnectJson => (JSON, &[("schemas.enable", "true"), KEEP_NULLS]),
+            Self::String => ("org.apache.kafka.connect.storage.StringConverter", &[]),
+            Self::Bytes => ("org.apache.kafka.connect.converters.ByteArrayConverter", &[]),
+        };
+        let options = options.iter().map(|(key, to)| (format!("{part}.converter.{key}"), *to));
+        let all = options.chain([(format!("{part}.converter"), class)]);
+        all.map(|(key, value)| (key, value.to_owned())).collect()
+    }
 }
 
 impl ToIceberg {
@@ -108,26 +189,51 @@ impl ToIceberg {
         }
     }
 
+    /// The formats of the value and the key, for parts without a registered schema.
+    async fn plain_formats(&self, client: &Client) -> Result<[Encoding; 2], Failure> {
+        if !self.mirror {
+            return Ok([Encoding::Json, Encoding::Bytes]);
+        }
+        let reset = Some(OffsetSpec::Earliest);
+        let config = ConsumerConfig { read_committed: true, reset, ..ConsumerConfig::default() };
+        let mut consumer = Consumer::new(client.clone(), config);
+        let count = client.topic(&self.topic).await?.partitions.len() as i32;
+        consumer.assign((0..count).map(|index| (Partition::new(&*self.topic, index), 0)));
+        while let Some(fetched) = consumer.poll(SAMPLE_WAIT).await? {
+            for record in fetched.raw_records()? {
+                // A truncate has no key, and a tombstone no value.
+                if let (Some(value), key) = (record.value, record.key) {
+                    let value = Encoding::of(&value);
+                    return Ok([value, key.map_or(value, |key| Encoding::of(&key))]);
+                }
+            }
+        }
+        // A capture writes this format, unless its config or its worker's has another.
+        warn(
+            "the topic has no record that shows its format, so the default is connect-json; for \
+             another, pass --value-format and --key-format",
+        );
+        Ok([Encoding::ConnectJson; 2])
+    }
+
     /// The keys that select the converters.
-    async fn converters(&self, shared: &Shared) -> Result<Config, Failure> {
-        let mut config = Config::new();
+    async fn converters(&self, client: &Client, shared: &Shared) -> Result<Config, Failure> {
+        let (mut config, mut plain) = (Config::new(), None);
         // A topic of plain values may be in a cluster without a registry.
-        let is_plain = |it| matches!(it, Encoding::Json | Encoding::String | Encoding::Bytes);
+        let is_plain =
+            |it| !matches!(it, Encoding::Avro | Encoding::Protobuf | Encoding::JsonSchema);
         let has_registry = !self.value_format.is_some_and(is_plain);
-        for (part, given, default) in [
-            ("value", self.value_format, Encoding::Json),
-            ("key", self.key_format, Encoding::Bytes),
-        ] {
+        for (index, part, given) in [(0, "value", self.value_format), (1, "key", self.key_format)] {
             let encoding = match given {
                 None if has_registry => self.registered(part, shared).await?,
                 given => given,
             };
-            let encoding = encoding.unwrap_or(default);
-            let (class, options) = converter(encoding);
-            config.insert(format!("{part}.converter"), class.into());
-            for (key, value) in options {
-                config.insert(format!("{part}.converter.{key}"), (*value).into());
-            }
+            let encoding = match (encoding, plain) {
+                (Some(encoding), _) => encoding,
+                (None, None) => plain.insert(self.plain_formats(client).await?)[index],
+                (None, Some(formats)) => formats[index],
+            };
+            config.extend(encoding.converter(part));
             if !is_plain(encoding) {
                 let urls = self.registry.locate(shared)?.0;
                 let urls = Vec::from_iter(urls.iter().map(|it| it.as_str().trim_end_matches('/')));
@@ -142,58 +248,32 @@ impl ToIceberg {
 
     fn config(&self, name: &Name, mut config: Config) -> Config {
         let default = format!("default.{}", self.topic.replace(['.', '-'], "_"));
-        let interval = self.commit_interval.as_millis().to_string();
-        let directory = self.catalog.is_none().then_some("iceberg");
+        let interval = self.commit_interval.or((!self.mirror).then_some(Duration::from_secs(10)));
+        let interval = interval.map(|it| it.as_millis().to_string());
         let dead_letters = self.dead_letter_topic.as_deref();
         let keys = [
-            ("name", Some(name.as_str())),
-            ("connector.class", Some(CLASS)),
-            ("topics", Some(&self.topic)),
-            ("consumer.override.auto.offset.reset", Some("earliest")),
-            ("iceberg.tables", Some(self.table.as_ref().unwrap_or(&default))),
-            ("iceberg.tables.auto-create-enabled", Some("true")),
-            // A missing namespace is more likely a mistyped one.
-            ("ottla.namespaces.auto-create-enabled", Some("false")),
-            // Unity Catalog rejects required fields in a struct, such as the key of a header.
-            ("iceberg.tables.schema-force-optional", Some("true")),
-            ("iceberg.tables.evolve-schema-enabled", Some("true")),
+            ("topics", Some(&*self.topic)),
+            (TABLES, Some(self.table.as_ref().unwrap_or(&default))),
+            (MIRROR, self.mirror.then_some("true")),
+            (DEBEZIUM_TYPES, self.mirror.then_some("true")),
+            ("iceberg.tables.default-id-columns", self.id_columns.as_deref()),
             ("iceberg.tables.default-partition-by", self.partition_by.as_deref()),
-            ("iceberg.control.commit.interval-ms", Some(&interval)),
-            ("iceberg.catalog.type", Some(if directory.is_some() { "hadoop" } else { "rest" })),
-            (URI, self.catalog.as_deref()),
-            (WAREHOUSE, self.warehouse.as_deref().or(directory)),
-            // DuckDB cannot read columns whose names differ only in case.
-            ("iceberg.tables.schema-case-insensitive", Some("true")),
+            (INTERVAL, interval.as_deref()),
             // Iceberg reserves `_partition`.
-            ("ottla.column.partition", Some("_kafka_partition")),
+            ("ottla.column.partition", (!self.mirror).then_some("_kafka_partition")),
             ("errors.tolerance", dead_letters.and(Some("all"))),
             ("errors.deadletterqueue.topic.name", dead_letters),
             ("errors.deadletterqueue.context.headers.enable", dead_letters.and(Some("true"))),
         ];
         config.extend(keys.into_iter().filter_map(|(key, to)| Some((key.into(), to?.into()))));
-        for part in ["key", "headers", "offset", "timestamp"] {
+        config.extend(self.lake.sink_config(name));
+        // A mirror has the columns of its source, and no others.
+        for part in ["key", "headers", "offset", "timestamp"].into_iter().filter(|_| !self.mirror) {
             config.insert(format!("ottla.column.{part}"), format!("_{part}"));
         }
         config.extend(self.set.iter().cloned());
         config.retain(|_, value| !value.is_empty());
         config
-    }
-}
-
-/// The class, and the options that keep values as they are in the topic.
-const fn converter(encoding: Encoding) -> (&'static str, &'static [(&'static str, &'static str)]) {
-    const KEEP_NULLS: (&str, &str) = ("replace.null.with.default", "false");
-    match encoding {
-        Encoding::Avro => ("io.confluent.connect.avro.AvroConverter", &[]),
-        Encoding::Protobuf => ("io.confluent.connect.protobuf.ProtobufConverter", &[]),
-        Encoding::JsonSchema => ("io.confluent.connect.json.JsonSchemaConverter", &[KEEP_NULLS]),
-        // Records have defaults if the user enables schemas with `--set`.
-        Encoding::Json => (
-            "org.apache.kafka.connect.json.JsonConverter",
-            &[("schemas.enable", "false"), KEEP_NULLS],
-        ),
-        Encoding::String => ("org.apache.kafka.connect.storage.StringConverter", &[]),
-        Encoding::Bytes => ("org.apache.kafka.connect.converters.ByteArrayConverter", &[]),
     }
 }
 
@@ -210,13 +290,14 @@ pub(crate) async fn run(
         Some(name) => name.clone(),
         None => format!("iceberg-{}", args.topic).parse().map_err(Failure::usage)?,
     };
-    let mut config = args.config(&name, args.converters(shared).await?);
-    check_group(client, workers, &name, &config).await?;
+    let mut config = args.config(&name, args.converters(client, shared).await?);
+    check_group(client, workers, &name, &config, "--set").await?;
     resolve_warehouse(workers, &mut config).await;
     let definition = Definition { config: config.clone(), initial_state: None };
     let (result, warnings) =
         configs::store(workers, &name, definition, false, args.dry_run, out).await?;
-    let (table, queries) = (config.get("iceberg.tables").cloned(), queries(&config));
+    let table = config.get(TABLES).cloned();
+    let queries = queries(&config, table.as_deref().unwrap_or_default());
     // The user's own keys can be secrets.
     config.retain(|key, _| args.set.iter().all(|(given, _)| given != key));
     if out.is_json() {
@@ -244,11 +325,12 @@ pub(crate) async fn run(
 
 /// Fails if a deleted connector has left offsets, because the table would lack the records before
 /// them. A group that the user has chosen is meant to be continued.
-async fn check_group(
+pub(super) async fn check_group(
     client: &Client,
     workers: &ConnectClient,
     name: &Name,
     config: &Config,
+    set_option: &str,
 ) -> Result<(), Failure> {
     let group = format!("connect-{}", name.as_str());
     if config.contains_key(GROUP) || client.committed(&group, None).await?.is_empty() {
@@ -258,7 +340,7 @@ async fn check_group(
         Err(error) if error.is_not_found() => Err(Failure::usage(format!(
             "an earlier connector has left offsets in the group '{group}', so this one would not read \
              the topic from its start. Run 'ottla group delete {group}' first, or continue from \
-             them with --set {GROUP}={group}"
+             them with {set_option} {GROUP}={group}"
         ))),
         found => Ok(found?),
     }
@@ -266,7 +348,7 @@ async fn check_group(
 
 /// Replaces a relative directory by the worker's absolute path. The validation that follows
 /// reports any failure.
-async fn resolve_warehouse(workers: &ConnectClient, config: &mut Config) {
+pub(super) async fn resolve_warehouse(workers: &ConnectClient, config: &mut Config) {
     if config.contains_key(URI) {
         return;
     }
@@ -279,9 +361,8 @@ async fn resolve_warehouse(workers: &ConnectClient, config: &mut Config) {
 }
 
 /// How DuckDB and PyIceberg read the table. A catalog's credentials are left to the user.
-fn queries(config: &Config) -> [String; 2] {
-    let text = |key| config.get(key).map_or("", String::as_str);
-    let (table, warehouse) = (text("iceberg.tables"), text(WAREHOUSE));
+pub(super) fn queries(config: &Config, table: &str) -> [String; 2] {
+    let warehouse = config.get(WAREHOUSE).map_or("", String::as_str);
     let sql = |text: &str| format!("'{}'", text.replace('\'', "''"));
     let Some(uri) = config.get(URI) else {
         let path = format!("{}/{}", warehouse.trim_end_matches('/'), table.replace('.', "/"));

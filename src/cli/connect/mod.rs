@@ -4,10 +4,12 @@
 //! validation warnings, task metrics and stored problems, are optional.
 
 mod client;
+mod compare;
 mod configs;
 mod error;
 pub(super) mod iceberg;
 mod input;
+mod mirror;
 mod offsets;
 mod report;
 
@@ -102,6 +104,10 @@ enum Command {
         #[arg(long, value_name = "ID")]
         dismiss: Option<Name>,
     },
+    /// Mirror tables of PostgreSQL, MySQL or MariaDB into Iceberg, or show or extend a mirror
+    Mirror(Box<mirror::MirrorArgs>),
+    /// Compare a mirror's Iceberg tables with their source; fails if they differ
+    Compare(compare::CompareArgs),
     /// Show, alter or reset a connector's offsets
     #[command(subcommand)]
     Offsets(offsets::Command),
@@ -122,6 +128,8 @@ pub(super) async fn run(args: ConnectArgs, shared: &Shared, out: &mut Out) -> Re
         Command::Apply(source) => return configs::submit(client, &source, true, out).await,
         Command::Update(args) => return configs::update(client, args, out).await,
         Command::Config(it) => return configs::show(client, &it.name, out).await,
+        Command::Mirror(args) => return mirror::run(&args, client, shared, out).await,
+        Command::Compare(args) => return compare::run(args, client, out).await,
         Command::Offsets(command) => return offsets::run(client, command, out).await,
         Command::Plugins { class: None } => return report::plugins(client, out).await,
         Command::Plugins { class: Some(class) } => return report::keys(client, &class, out).await,

@@ -20,18 +20,25 @@ const PROBLEM: &str = "\nProblem: ";
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Status {
-    name: String,
+    pub(super) name: String,
     #[serde(rename = "type")]
     kind: Option<String>,
     pub(super) connector: State,
     tasks: Vec<Task>,
 }
 
+impl Status {
+    /// The states of the connector and of its tasks.
+    pub(super) fn states(&self) -> impl Iterator<Item = &State> {
+        [&self.connector].into_iter().chain(self.tasks.iter().map(|task| &task.state))
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 pub(super) struct State {
     pub(super) state: String,
     worker_id: Option<String>,
-    trace: Option<String>,
+    pub(super) trace: Option<String>,
 }
 
 impl State {

@@ -1,0 +1,151 @@
+//! `connect compare`: lets a worker compare Iceberg tables with their source, and prints the result.
+
+use clap::Args;
+use reqwest::Method;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tokio::time::Instant;
+
+use super::{
+    ConnectError,
+    client::{ConnectClient, Name},
+    mirror,
+};
+use crate::common::{
+    failure::Failure,
+    output::{self, EVERY, Out, or_dash, printable, printable_lines},
+};
+
+#[derive(Debug, Args)]
+pub(super) struct CompareArgs {
+    /// Name of a mirror, or of an Iceberg sink that mirrors tables
+    name: Name,
+    /// The connector that captures the tables (default: the one that writes the sink's topics)
+    #[arg(long, value_name = "CONNECTOR")]
+    source: Option<Name>,
+    /// Compare only this table, by its name in the database or in Iceberg (repeatable)
+    #[arg(long)]
+    table: Vec<String>,
+    /// Do not compare this Iceberg column, such as one that a transform fills (repeatable)
+    #[arg(long, value_name = "COLUMN")]
+    ignore_column: Vec<String>,
+    /// Most keys to list for each table, up to 1000
+    #[arg(long, value_name = "COUNT", default_value_t = 20)]
+    #[arg(value_parser = clap::value_parser!(u16).range(..=1000))]
+    max_keys: u16,
+}
+
+#[derive(Deserialize)]
+struct Comparison {
+    /// `None` while it runs.
+    tables: Option<Vec<Table>>,
+    /// The table that it reads, and how many rows it has read of all tables.
+    current: String,
+    rows: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Table {
+    sources: Vec<String>,
+    iceberg_table: Option<String>,
+    result: String,
+    compared: u64,
+    in_flight: u64,
+    missing: u64,
+    extra: u64,
+    different: u64,
+    keys: Vec<Difference>,
+    notes: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Difference {
+    kind: String,
+    key: String,
+    columns: Vec<String>,
+}
+
+pub(super) async fn run(
+    args: CompareArgs,
+    workers: &ConnectClient,
+    out: &mut Out,
+) -> Result<(), Failure> {
+    let CompareArgs { name, mut source, table, ignore_column, max_keys } = args;
+    let [capture, mut sink] = mirror::connectors(name.as_str())?;
+    if source.is_none() && workers.config(&sink).await?.is_some() {
+        source = Some(capture);
+    } else {
+        sink = name.clone();
+    }
+    // Each request waits briefly for the result. The worker cancels the work if none follows.
+    let path = sink.path(&format!("/comparisons/{:032x}", rand::random::<u128>()));
+    let body = json!({
+        "source": source.as_ref().map(Name::as_str), "tables": table,
+        "ignored_columns": ignore_column, "max_keys": max_keys,
+    });
+    let (bar, mut reported_at) = (output::progress(None, "comparing"), Instant::now());
+    let tables = loop {
+        let Comparison { tables, current, rows } =
+            workers.send(Method::PUT, &path, Some(body.clone())).await?;
+        if let Some(tables) = tables {
+            break tables;
+        }
+        let line = format!("comparing {}; rows read:", printable(&current));
+        if bar.is_hidden() && reported_at.elapsed() >= EVERY {
+            reported_at = Instant::now();
+            output::tell(&bar, &format!("{line} {rows}"))?;
+        }
+        bar.set_message(line);
+        bar.set_position(rows);
+    };
+    bar.finish_and_clear();
+
+    let count = |result: &str| tables.iter().filter(|table| table.result == result).count();
+    let (result, outcome) = match (count("different"), count("undecided")) {
+        (0, 0) if count("consistent") > 0 => ("consistent", Ok(())),
+        (0, 0) if count("equal") > 0 => ("equal", Ok(())),
+        (0, 0) if count("empty") > 0 => ("empty", Ok(())),
+        (0, 0) => ("undecided", Err(ConnectError::Undecided(tables.len()))),
+        (0, undecided) => ("undecided", Err(ConnectError::Undecided(undecided))),
+        (different, _) => ("different", Err(ConnectError::Different(different))),
+    };
+    if out.is_json() {
+        out.json(&json!({ "name": name.as_str(), "result": result, "tables": tables }))?;
+    } else {
+        print(&tables, out)?;
+    }
+    Ok(outcome?)
+}
+
+fn print(tables: &[Table], out: &mut Out) -> Result<(), Failure> {
+    let columns = [
+        "table",
+        "iceberg-table",
+        "result",
+        "compared",
+        "in-flight",
+        "missing",
+        "extra",
+        "different",
+    ];
+    out.rows(tables, &columns, |it| {
+        let sources = Some(it.sources.join(",")).filter(|names| !names.is_empty());
+        let texts = [&or_dash(sources), &or_dash(it.iceberg_table.as_ref()), &it.result];
+        let counts = [it.compared, it.in_flight, it.missing, it.extra, it.different];
+        let texts = texts.into_iter().map(|text| printable(text));
+        texts.chain(counts.map(|count| count.to_string())).collect()
+    })?;
+    for table in tables.iter().filter(|it| !it.keys.is_empty() || !it.notes.is_empty()) {
+        let name = table.iceberg_table.clone().unwrap_or_else(|| table.sources.join(","));
+        out.note(&format!("\n{}:", printable(&name)))?;
+        for Difference { kind, key, columns } in &table.keys {
+            let columns =
+                Some(format!(" in {}", columns.join(", "))).filter(|_| !columns.is_empty());
+            out.note(&printable(&format!("  {kind:<9}  {key}{}", columns.unwrap_or_default())))?;
+        }
+        for note in &table.notes {
+            out.note(&format!("  Note: {}", printable_lines(note)))?;
+        }
+    }
+    Ok(())
+}

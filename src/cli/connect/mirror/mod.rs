@@ -1,0 +1,185 @@
+//! `connect mirror`: creates or extends the capture and the sink that keep a database's tables in
+//! Iceberg.
+//!
+//! A mirror is only its two connectors, `NAME-capture` and `NAME-iceberg`. The command keeps every
+//! key of theirs that no option sets, so a user may change them with `connect update`.
+
+mod database;
+mod plan;
+mod status;
+
+use std::{path::PathBuf, time::Duration};
+
+use clap::Args;
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use self::plan::{Action, Connector, Plan};
+use super::{
+    ConnectError,
+    client::{ConnectClient, Name},
+    iceberg::{self, Lake},
+};
+use crate::{
+    Shared,
+    common::{
+        failure::Failure,
+        output::{Out, printable},
+        times,
+    },
+    server::serve::setting,
+};
+
+#[derive(Debug, Args)]
+pub(super) struct MirrorArgs {
+    /// The database, as postgres://USER@HOST:PORT/DATABASE, or with mysql:// or mariadb://
+    #[arg(value_name = "DATABASE-URL")]
+    database: String,
+    /// Table to mirror, with or without its schema; '=NAME' names its Iceberg table (repeatable)
+    #[arg(long, value_name = "TABLE[=NAME]")]
+    table: Vec<String>,
+    /// File with the database's password (default: PGPASSWORD or MYSQL_PWD, or the URL's)
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+    /// Name of the mirror, which starts the names of its connectors and topics (default: the
+    /// database's)
+    #[arg(long)]
+    name: Option<String>,
+    #[command(flatten)]
+    lake: Lake,
+    /// Existing namespace for the Iceberg tables (default: the mirror's name, which is created)
+    #[arg(long)]
+    namespace: Option<String>,
+    /// Longest time that a change waits for its commit (default: 1m)
+    #[arg(long, value_name = "DURATION", value_parser = times::duration)]
+    commit_interval: Option<Duration>,
+    /// How long new topics keep a change, which limits how long the sink may stop (default: 7d)
+    #[arg(long, value_name = "DURATION", value_parser = times::duration)]
+    retention: Option<Duration>,
+    /// Set a key of the capture, such as column.exclude.list (repeatable)
+    #[arg(long, value_name = "KEY=VALUE", value_parser = setting)]
+    capture_set: Vec<(String, String)>,
+    /// Set a key of the sink, such as iceberg.catalog.credential (repeatable)
+    #[arg(long, value_name = "KEY=VALUE", value_parser = setting)]
+    sink_set: Vec<(String, String)>,
+    /// Check everything and show the plan without changing anything
+    #[arg(long)]
+    dry_run: bool,
+    /// Show the status without waiting until the snapshot is in Iceberg
+    #[arg(long)]
+    no_wait: bool,
+}
+
+/// The names of a mirror's capture and sink.
+pub(super) fn connectors(mirror: &str) -> Result<[Name; 2], Failure> {
+    let name = |role| format!("{mirror}-{role}").parse().map_err(Failure::usage);
+    Ok([name("capture")?, name("iceberg")?])
+}
+
+pub(super) async fn run(
+    args: &MirrorArgs,
+    workers: &ConnectClient,
+    shared: &Shared,
+    out: &mut Out,
+) -> Result<(), Failure> {
+    let client = &shared.client()?;
+    let plan = Plan::new(args, workers, client, out).await?;
+    let is_changed = [&plan.capture, &plan.sink].iter().any(|it| it.action() != Action::Keep);
+    if is_changed || args.dry_run {
+        plan.print(out)?;
+    }
+    let mut document = json!(plan);
+    if args.dry_run {
+        document["result"] = json!("valid");
+        return finish(&document, "\nDry run: the plan is valid, and nothing changed.", out);
+    }
+    execute(&plan, workers).await?;
+    let result = match plan.capture.action() {
+        Action::Create => "created",
+        _ if is_changed => "updated",
+        _ => "unchanged",
+    };
+    let separator = if is_changed { "\n" } else { "" };
+    out.note(&format!("{separator}mirror {}: {result}\n", plan.name))?;
+
+    let status = status::follow(&plan, workers, client, !args.no_wait).await?;
+    status.print(&plan, out)?;
+    let first = plan.tables.first().map_or("", |table| &table.iceberg_table);
+    let [duckdb, pyiceberg] = iceberg::queries(&plan.sink.config, first);
+    (document["result"], document["status"]) = (json!(result), json!(status));
+    document["queries"] = json!({ "duckdb": duckdb, "pyiceberg": pyiceberg });
+    let advice = format!(
+        "\nTo prove the copy, run 'ottla connect compare {}'. To query it:\n\n  DuckDB:    {}\n  \
+         PyIceberg: {}",
+        plan.name,
+        printable(&duckdb),
+        printable(&pyiceberg)
+    );
+    finish(&document, if is_changed { &advice } else { "" }, out)?;
+    Ok(status.failure().map_or(Ok(()), Err)?)
+}
+
+fn finish(document: &Value, text: &str, out: &mut Out) -> Result<(), Failure> {
+    match text {
+        _ if out.is_json() => out.json(document),
+        "" => Ok(()),
+        text => out.note(text),
+    }
+}
+
+/// Changes the sink first, because a sink without records has no effect and can be taken back. A
+/// capture creates a replication slot as soon as it runs.
+async fn execute(plan: &Plan, workers: &ConnectClient) -> Result<(), ConnectError> {
+    let Plan { capture, sink, .. } = plan;
+    let half =
+        |cause, remains: String| ConnectError::HalfMirrored { cause: Box::new(cause), remains };
+    store(sink, "RUNNING", workers).await?;
+    if let Err(cause) = store(capture, "STOPPED", workers).await {
+        // After any other error, the capture may have been stored.
+        let is_rejected =
+            matches!(&cause, ConnectError::Rejected { status, .. } if status.is_client_error());
+        let (method, path, body) = match &sink.existing {
+            _ if sink.action() == Action::Keep => return Err(cause),
+            None => (Method::DELETE, sink.name.path(""), None),
+            Some(config) => (Method::PUT, sink.name.path("/config"), Some(json!(config))),
+        };
+        let remains = match is_rejected && workers.change(method, &path, body).await.is_ok() {
+            true => "Nothing has changed.".to_owned(),
+            false => format!("{} has its new config, but {} may not.", sink.name, capture.name),
+        };
+        return Err(half(cause, remains));
+    }
+    if capture.action() != Action::Create {
+        return Ok(());
+    }
+    start(&capture.name, workers).await.map_err(|cause| {
+        let remains = format!(
+            "Both connectors exist, but {0} may be stopped and may have the offsets of a deleted \
+             connector; first run 'ottla connect delete {0}'.",
+            capture.name
+        );
+        half(cause, remains)
+    })
+}
+
+async fn store(it: &Connector, state: &str, workers: &ConnectClient) -> Result<(), ConnectError> {
+    let (method, path, body) = match it.action() {
+        Action::Keep => return Ok(()),
+        Action::Update => (Method::PUT, it.name.path("/config"), json!(it.config)),
+        Action::Create => {
+            let name = it.name.as_str();
+            let body = json!({ "name": name, "config": it.config, "initial_state": state });
+            (Method::POST, "/connectors".to_owned(), body)
+        }
+    };
+    workers.change(method, &path, Some(body)).await
+}
+
+/// Starts a new capture. With the offsets of a deleted one of its name, it would take no snapshot.
+async fn start(capture: &Name, workers: &ConnectClient) -> Result<(), ConnectError> {
+    let path = capture.path("/offsets");
+    if workers.get::<Value>(&path).await?["offsets"].get(0).is_some() {
+        workers.change(Method::DELETE, &path, None).await?;
+    }
+    workers.change(Method::PUT, &capture.path("/resume"), None).await
+}

@@ -1,0 +1,422 @@
+//! Derives a mirror's tables and both configs from the options and from what exists, and checks
+//! them. It changes nothing.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use ottla_client::{Client, NewTopic, WireError};
+use reqwest::Method;
+use serde::{Deserialize, Serialize, Serializer};
+use serde_json::{Value, json};
+
+use super::{
+    MirrorArgs,
+    database::{self, Database, IDENTITY, INCLUDED, PASSWORD, RETENTION},
+};
+use crate::{
+    common::{
+        failure::Failure,
+        output::{Out, printable},
+    },
+    connect::{
+        ConnectError,
+        client::{ConnectClient, Name},
+        configs::{self, Problem},
+        iceberg::{
+            self, CREATES_NAMESPACES, DEBEZIUM_TYPES, INTERVAL, MIRROR, TABLES, URI, WAREHOUSE,
+        },
+        input::Config,
+    },
+    security::password,
+};
+
+/// With `ottla_` before it and `_ottla_inserts` after it, the name is a PostgreSQL identifier.
+const MAX_NAME_BYTES: usize = 43;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Action {
+    Create,
+    Update,
+    Keep,
+}
+
+pub(super) struct Connector {
+    pub(super) name: Name,
+    pub(super) existing: Option<Config>,
+    pub(super) config: Config,
+    /// The keys whose values the plan does not show, because they may be secrets.
+    private: Vec<String>,
+}
+
+impl Connector {
+    /// `defaults` applies only to a new connector.
+    async fn load(name: Name, defaults: Config, workers: &ConnectClient) -> Result<Self, Failure> {
+        let existing = workers.config(&name).await?;
+        let mut config = existing.clone().unwrap_or(defaults);
+        config.insert("name".to_owned(), name.as_str().to_owned());
+        Ok(Self { name, existing, config, private: vec![PASSWORD.to_owned()] })
+    }
+
+    pub(super) fn action(&self) -> Action {
+        match &self.existing {
+            None => Action::Create,
+            Some(existing) if *existing == self.config => Action::Keep,
+            Some(_) => Action::Update,
+        }
+    }
+
+    pub(super) fn text(&self, key: &str) -> &str {
+        self.config.get(key).map_or("", String::as_str)
+    }
+
+    fn set_millis(&mut self, key: &str, value: Option<Duration>) {
+        self.config.extend(value.map(|it| (key.to_owned(), it.as_millis().to_string())));
+    }
+
+    /// Applies the user's own keys. An empty value removes its key.
+    fn set_own(&mut self, keys: &[(String, String)]) {
+        for (key, value) in keys {
+            match value.is_empty() {
+                true => self.config.remove(key),
+                false => self.config.insert(key.clone(), value.clone()),
+            };
+            self.private.push(key.clone());
+        }
+    }
+
+    /// Adds an item to a list. Returns whether it is new.
+    fn append(&mut self, key: &str, item: &str) -> bool {
+        let list = self.config.entry(key.to_owned()).or_default();
+        let is_new = !format!(",{list},").contains(&format!(",{item},"));
+        if is_new {
+            list.extend([if list.is_empty() { "" } else { "," }, item]);
+        }
+        is_new
+    }
+
+    /// Fails if an existing connector would read or write elsewhere.
+    fn check_unmoved(&self, keys: &[&str]) -> Result<(), Failure> {
+        let Some(existing) = &self.existing else { return Ok(()) };
+        let moved = keys.iter().find(|key| existing.get(**key) != self.config.get(**key));
+        moved.map_or(Ok(()), |key| {
+            Err(Failure::usage(format!(
+                "connector {} already exists with another {key}; pass another --name, or change \
+                 that key with 'ottla connect update'",
+                self.name
+            )))
+        })
+    }
+
+    /// The tables that the config reads or writes, as the worker finds them.
+    async fn tables(&self, workers: &ConnectClient) -> Result<Vec<Found>, ConnectError> {
+        #[derive(Deserialize)]
+        struct Body {
+            tables: Vec<Found>,
+        }
+        let class: Name =
+            self.text("connector.class").parse().unwrap_or_else(|_| self.name.clone());
+        let path = class.plugin_path("/config/tables");
+        Ok(workers.send::<Body>(Method::PUT, &path, Some(json!(self.config))).await?.tables)
+    }
+}
+
+impl Serialize for Connector {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut config = self.config.clone();
+        config.retain(|key, _| !self.private.contains(key));
+        let name = self.name.as_str();
+        json!({ "name": name, "action": self.action(), "config": config }).serialize(serializer)
+    }
+}
+
+/// A table in the worker's response. An Iceberg table has only a name and rows.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Found {
+    name: String,
+    topic: String,
+    key: Vec<String>,
+    rows: u64,
+    obstacle: Option<String>,
+}
+
+#[derive(Serialize)]
+pub(super) struct Table {
+    pub(super) table: String,
+    key: Vec<String>,
+    /// The database's own estimate, which is 0 if it has none.
+    pub(super) estimated_rows: u64,
+    pub(super) topic: String,
+    pub(super) iceberg_table: String,
+    pub(super) is_new: bool,
+}
+
+#[derive(Serialize)]
+pub(super) struct Plan {
+    pub(super) name: String,
+    database: String,
+    pub(super) tables: Vec<Table>,
+    pub(super) capture: Connector,
+    pub(super) sink: Connector,
+    warnings: Vec<Problem>,
+}
+
+impl Plan {
+    pub(super) async fn new(
+        args: &MirrorArgs,
+        workers: &ConnectClient,
+        client: &Client,
+        out: &mut Out,
+    ) -> Result<Self, Failure> {
+        let database = Database::parse(&args.database).map_err(Failure::usage)?;
+        let name = mirror_name(args.name.as_deref(), &database.name)?;
+        check_cluster(workers, client).await?;
+        let [capture, sink] = super::connectors(&name)?;
+        let mut capture =
+            Connector::load(capture, database.capture_defaults(&name), workers).await?;
+        capture.config.extend(database.login());
+        capture.set_millis(RETENTION, args.retention);
+        capture.set_own(&args.capture_set);
+        capture.check_unmoved(&IDENTITY)?;
+        if capture.existing.is_none() && args.table.is_empty() {
+            let message = format!("there is no mirror {name} yet; name its tables with --table");
+            return Err(Failure::usage(message));
+        }
+        // By table, whether the capture lacks it, and the name that the user has given to its copy.
+        let mut wanted = BTreeMap::new();
+        for text in &args.table {
+            let (table, copy) =
+                text.split_once('=').map_or((&**text, None), |it| (it.0, Some(it.1)));
+            let table = database.qualify(table);
+            let is_added = capture.append(INCLUDED, &database::pattern(&table));
+            wanted.entry(table).or_insert((is_added, copy));
+        }
+        let found = find_tables(args, &database, &mut capture, workers).await?;
+        let sink = load_sink(args, sink, workers).await?;
+        let (database, tables, warnings) = (database.to_string(), Vec::new(), Vec::new());
+        let mut plan = Self { name, database, tables, capture, sink, warnings };
+
+        let mut faults = Vec::new();
+        for table in wanted.keys().filter(|table| found.iter().all(|it| it.name != **table)) {
+            faults.push(format!(
+                "{table} is not a table that the user can see; check its schema, its case and the \
+                 user's grants"
+            ));
+        }
+        let namespace = plan.namespace(args);
+        for table in found {
+            let (is_added, copy) = wanted.get(&table.name).copied().unwrap_or_default();
+            if is_added {
+                faults.extend(check_topic(&table.topic, client).await?);
+            }
+            faults.extend(plan.add(table, copy, &namespace).err());
+        }
+        reject(&faults)?;
+        plan.validate(workers, client, out).await?;
+        Ok(plan)
+    }
+
+    /// The namespace of the tables that are added.
+    fn namespace(&self, args: &MirrorArgs) -> String {
+        let first = self.sink.text(TABLES).split(',').next().and_then(|it| it.rsplit_once('.'));
+        let given = args.namespace.as_deref().or(first.map(|(namespace, _)| namespace));
+        given.map_or_else(|| identifier(&self.name), str::to_owned)
+    }
+
+    /// Adds a table to the plan, and to the sink if that lacks it.
+    fn add(&mut self, found: Found, copy: Option<&str>, namespace: &str) -> Result<(), String> {
+        let Found { name: table, topic, key, rows, obstacle } = found;
+        let topic_key = |copy: &str| format!("iceberg.table.{copy}.ottla.topic");
+        let listed = Vec::from_iter(self.sink.text(TABLES).split(',').map(str::trim));
+        let known = listed.iter().find(|copy| self.sink.text(&topic_key(copy)) == topic);
+        let chosen = match copy {
+            Some(copy) if copy.contains(',') || copy.split('.').any(str::is_empty) => {
+                return Err(format!("'{copy}' cannot name an Iceberg table; write {table}=NAME"));
+            }
+            Some(copy) if copy.contains('.') => copy.to_owned(),
+            Some(copy) => format!("{namespace}.{copy}"),
+            None => {
+                let own = table.split_once('.').map_or(&*table, |(_, own)| own);
+                format!("{namespace}.{}", identifier(own))
+            }
+        };
+        let is_new = known.is_none();
+        let iceberg_table = match (known, obstacle) {
+            (Some(known), _) if copy.is_some() && **known != chosen => {
+                return Err(format!("{table} is already mirrored to {known}; omit '=NAME'"));
+            }
+            (Some(known), _) => (*known).to_owned(),
+            (None, Some(obstacle)) => return Err(format!("{table} {obstacle}")),
+            // Several catalogs and engines ignore case.
+            (None, None) if listed.iter().any(|other| other.eq_ignore_ascii_case(&chosen)) => {
+                return Err(format!(
+                    "{table} would share the Iceberg table {chosen} with another table; pass \
+                     --table {table}=NAME"
+                ));
+            }
+            (None, None) => chosen,
+        };
+        if is_new {
+            self.sink.append("topics", &topic);
+            self.sink.append(TABLES, &iceberg_table);
+            self.sink.config.insert(topic_key(&iceberg_table), topic.clone());
+        }
+        self.tables.push(Table { table, key, estimated_rows: rows, topic, iceberg_table, is_new });
+        Ok(())
+    }
+
+    async fn validate(
+        &mut self,
+        workers: &ConnectClient,
+        client: &Client,
+        out: &mut Out,
+    ) -> Result<(), Failure> {
+        if self.sink.action() == Action::Create {
+            iceberg::resolve_warehouse(workers, &mut self.sink.config).await;
+        }
+        for it in [&self.capture, &self.sink].into_iter().filter(|it| it.action() != Action::Keep) {
+            self.warnings.extend(configs::validate(workers, &it.name, &it.config, out).await?);
+        }
+        let is_new =
+            |name: &str| self.tables.iter().any(|it| it.is_new && it.iceberg_table == name);
+        if self.tables.iter().any(|table| table.is_new) {
+            let mut used = self.sink.tables(workers).await?;
+            used.retain(|table| table.rows > 0 && is_new(&table.name));
+            reject(&Vec::from_iter(used.iter().map(|Found { name, .. }| {
+                format!(
+                    "the Iceberg table {name} already has rows, which the mirror would replace or \
+                     keep as extra rows; drop it, or pass --namespace or --table TABLE=NAME"
+                )
+            })))?;
+        }
+        iceberg::check_group(client, workers, &self.sink.name, &self.sink.config, "--sink-set")
+            .await
+    }
+
+    pub(super) fn print(&self, out: &mut Out) -> Result<(), Failure> {
+        if out.is_json() {
+            return Ok(());
+        }
+        let Self { name, database, tables, capture, sink, .. } = self;
+        let lake = match sink.text(URI) {
+            "" => format!("directory {}", sink.text(WAREHOUSE)),
+            // The rest of a URL may have credentials.
+            uri => format!("catalog at {}", uri.rsplit('@').next().unwrap_or_default()),
+        };
+        let (database, lake) = (printable(database), printable(&lake));
+        out.note(&format!("Mirror:  {name}\nFrom:    {database}\nTo:      Iceberg {lake}"))?;
+        let step = |it: &Connector| {
+            format!("{} connector {}", format!("{:?}", it.action()).to_lowercase(), it.name)
+        };
+        out.note(&format!("Capture: {}", step(capture)))?;
+        if let (Action::Create, Some(slot)) = (capture.action(), capture.config.get("slot.name")) {
+            let [slot, publication] = [slot, capture.text("publication.name")].map(printable);
+            out.note(&format!(
+                "         with replication slot {slot} and publication {publication}"
+            ))?;
+        }
+        out.note(&format!("Sink:    {}\n", step(sink)))?;
+        out.rows(tables, &["table", "key", "topic", "iceberg-table", "action"], |it| {
+            let action = if it.is_new { "add" } else { "keep" };
+            [&*it.table, &it.key.join(","), &it.topic, &it.iceberg_table, action]
+                .map(printable)
+                .into()
+        })
+    }
+}
+
+fn reject(faults: &[String]) -> Result<(), ConnectError> {
+    let lines = String::from_iter(faults.iter().map(|fault| format!("\n  {}", printable(fault))));
+    if lines.is_empty() { Ok(()) } else { Err(ConnectError::NotMirrored(lines)) }
+}
+
+/// A name that every catalog and engine accepts without quotes.
+fn identifier(name: &str) -> String {
+    name.to_ascii_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "_")
+}
+
+fn mirror_name(given: Option<&str>, database: &str) -> Result<String, Failure> {
+    let name = given.map_or_else(|| identifier(database), str::to_owned);
+    let is_allowed = |c| matches!(c, 'a'..='z' | '0'..='9' | '_' | '-');
+    if (1..=MAX_NAME_BYTES).contains(&name.len()) && name.chars().all(is_allowed) {
+        return Ok(name);
+    }
+    Err(Failure::usage(format!(
+        "a mirror's name may have at most {MAX_NAME_BYTES} lower-case letters, digits, '_' and \
+         '-'; pass such a --name"
+    )))
+}
+
+/// The command checks topics and reads the lag in the cluster, so that must be the worker's.
+async fn check_cluster(workers: &ConnectClient, client: &Client) -> Result<(), Failure> {
+    let about: Value = workers.get("/").await?;
+    client.refresh(&[], false).await?;
+    if about["kafka_cluster_id"].as_str() == client.view().cluster_id.as_deref() {
+        return Ok(());
+    }
+    Err(Failure::usage(
+        "the worker belongs to another cluster than the bootstrap servers; correct --url or \
+         --bootstrap-server",
+    ))
+}
+
+/// Lists the captured tables. An existing capture keeps its password while that works, because a
+/// new one would restart it.
+async fn find_tables(
+    args: &MirrorArgs,
+    database: &Database,
+    capture: &mut Connector,
+    workers: &ConnectClient,
+) -> Result<Vec<Found>, Failure> {
+    let password = match &args.password_file {
+        Some(file) => Some(password::read_new(Some(file))?.expose().to_owned()),
+        None if args.capture_set.iter().any(|(key, _)| key == PASSWORD) => None,
+        None => database.password.clone().or(std::env::var(database.password_variable()).ok()),
+    };
+    if capture.existing.is_some() {
+        match capture.tables(workers).await {
+            Err(ConnectError::Rejected { .. }) if password.is_some() => {}
+            found => return Ok(found?),
+        }
+    }
+    capture.config.extend(password.map(|password| (PASSWORD.to_owned(), password)));
+    Ok(capture.tables(workers).await?)
+}
+
+async fn load_sink(
+    args: &MirrorArgs,
+    name: Name,
+    workers: &ConnectClient,
+) -> Result<Connector, Failure> {
+    let mut defaults = args.lake.sink_config(&name);
+    defaults.extend(database::converters());
+    defaults.insert(DEBEZIUM_TYPES.to_owned(), "true".to_owned());
+    defaults.insert(CREATES_NAMESPACES.to_owned(), args.namespace.is_none().to_string());
+    let mut sink = Connector::load(name, defaults, workers).await?;
+    sink.config.insert("connector.class".to_owned(), iceberg::CLASS.to_owned());
+    sink.config.insert(MIRROR.to_owned(), "true".to_owned());
+    for (key, value) in [(URI, &args.lake.catalog), (WAREHOUSE, &args.lake.warehouse)] {
+        sink.config.extend(value.clone().map(|value| (key.to_owned(), value)));
+    }
+    sink.set_millis(INTERVAL, args.commit_interval);
+    sink.set_own(&args.sink_set);
+    if sink.existing.is_some() && args.lake.warehouse.is_some() {
+        iceberg::resolve_warehouse(workers, &mut sink.config).await;
+    }
+    sink.check_unmoved(&["connector.class", MIRROR, URI, WAREHOUSE])?;
+    Ok(sink)
+}
+
+/// Why the capture must not write a new table to this topic. The sink would apply older records
+/// too, and the capture's settings apply only to a topic that it creates.
+async fn check_topic(topic: &str, client: &Client) -> Result<Option<String>, Failure> {
+    let new = NewTopic { name: topic.to_owned(), partitions: Some(1), ..NewTopic::default() };
+    Ok(match client.create_topic(&new, true).await {
+        Ok(_) => None,
+        Err(error) if error.wire() == Some(WireError::TopicAlreadyExists) => {
+            Some(format!("the topic {topic} already exists; delete it, or pass another --name"))
+        }
+        Err(error) if error.is_unreachable() => return Err(error.into()),
+        Err(error) => Some(format!("the topic {topic} cannot be created: {error}")),
+    })
+}

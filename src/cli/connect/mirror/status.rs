@@ -1,0 +1,208 @@
+//! How far a mirror's snapshot is, and how many changes its Iceberg tables lack.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use ottla_client::{Client, OffsetSpec, Partition, WireError};
+use serde::Serialize;
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use super::plan::{Action, Plan};
+use crate::{
+    common::{
+        failure::Failure,
+        output::{self, EVERY, Out, printable, printable_lines, warn},
+    },
+    connect::{ConnectError, client::ConnectClient, iceberg::GROUP, report},
+};
+
+const POLL: Duration = Duration::from_millis(500);
+const RESTART_WAIT: Duration = Duration::from_secs(5);
+
+/// The counts are of offsets, so they include the markers of the capture's transactions.
+#[derive(Default, Serialize)]
+struct Progress {
+    table: String,
+    captured: i64,
+    committed: i64,
+    lag: i64,
+    /// What retention has deleted before the sink committed it.
+    lost: i64,
+}
+
+#[derive(Serialize)]
+pub(super) struct Status {
+    is_snapshot_complete: bool,
+    /// How long the oldest change in the sink has waited for its commit.
+    commit_lag_ms: u64,
+    tables: Vec<Progress>,
+    connectors: [report::Status; 2],
+}
+
+impl Status {
+    async fn read(plan: &Plan, workers: &ConnectClient, client: &Client) -> Result<Self, Failure> {
+        let (capture, sink) = (&plan.capture.name, &plan.sink.name);
+        let connectors = [
+            workers.get(&capture.path("/status")).await?,
+            workers.get(&sink.path("/status")).await?,
+        ];
+        // Before the topics, which then have every row of a complete snapshot.
+        let snapshot: Value = workers.get(&capture.path("/snapshot")).await?;
+        let metrics: Value = workers.get(&sink.path("/metrics")).await?;
+        let tasks = metrics["tasks"].as_array().into_iter().flatten();
+        let commit_lag_ms = tasks.filter_map(|task| task["commits"]["lag_ms"].as_u64()).max();
+        let group = plan.sink.config.get(GROUP).cloned();
+        let group = group.unwrap_or_else(|| format!("connect-{}", sink.as_str()));
+        let committed = client.committed(&group, None).await?;
+
+        let topics = Vec::from_iter(plan.tables.iter().map(|table| &*table.topic));
+        client.refresh(&topics, false).await?;
+        let (view, mut partitions) = (client.view(), Vec::new());
+        for topic in topics {
+            // A table without rows has no topic yet.
+            if view.errors.get(topic) == Some(&WireError::TopicAuthorizationFailed) {
+                client.topic(topic).await?;
+            }
+            let count = view.topic(topic).map_or(0, |it| it.partitions.len() as i32);
+            partitions.extend((0..count).map(|index| Partition::new(topic, index)));
+        }
+        let specs = |spec| Vec::from_iter(partitions.iter().map(|it| (it.clone(), spec)));
+        let starts = client.list_offsets(&specs(OffsetSpec::Earliest)).await?;
+        let ends = client.list_stable_offsets(&specs(OffsetSpec::Latest)).await?;
+        let mut tables = Vec::new();
+        for table in &plan.tables {
+            let mut sum = Progress { table: table.table.clone(), ..Progress::default() };
+            for (partition, end) in ends.iter().filter(|(it, _)| *it.topic == *table.topic) {
+                let start = starts.get(partition).copied().flatten().unwrap_or(0);
+                let next = committed.get(partition).map_or(0, |it| it.offset);
+                sum.captured += end.unwrap_or(0);
+                sum.committed += next;
+                sum.lag += (end.unwrap_or(0) - next).max(0);
+                sum.lost += (start - next).max(0);
+            }
+            tables.push(sum);
+        }
+        let is_snapshot_complete = snapshot["complete"] == true;
+        Ok(Self {
+            is_snapshot_complete,
+            commit_lag_ms: commit_lag_ms.unwrap_or(0),
+            tables,
+            connectors,
+        })
+    }
+
+    pub(super) fn failure(&self) -> Option<ConnectError> {
+        self.connectors.iter().find_map(|connector| {
+            let failed = connector.states().find(|it| it.state == "FAILED")?;
+            let (name, trace) = (printable(&connector.name), failed.trace.clone());
+            Some(ConnectError::MirrorFailed { name, trace: trace.unwrap_or_default() })
+        })
+    }
+
+    /// The errors that tasks retry after, and their problems.
+    fn warnings(&self) -> impl Iterator<Item = String> {
+        self.connectors.iter().flat_map(|connector| {
+            let traces = connector.states().filter(|it| it.state != "FAILED");
+            traces.filter_map(|it| it.trace.as_deref()).map(|trace| {
+                format!("connector {}: {}", printable(&connector.name), printable_lines(trace))
+            })
+        })
+    }
+
+    pub(super) fn print(&self, plan: &Plan, out: &mut Out) -> Result<(), Failure> {
+        if out.is_json() {
+            return Ok(());
+        }
+        let [capture, sink] = self.connectors.each_ref().map(|connector| {
+            let other = connector.states().find(|it| it.state != "RUNNING");
+            printable(other.map_or("RUNNING", |it| &it.state))
+        });
+        let snapshot = if self.is_snapshot_complete { "complete" } else { "in progress" };
+        out.note(&format!(
+            "Capture:    {capture}\nSink:       {sink}\nSnapshot:   {snapshot}\nCommit lag: {:.1} s\n",
+            self.commit_lag_ms as f64 / 1000.0
+        ))?;
+        let rows = Vec::from_iter(self.tables.iter().zip(&plan.tables));
+        out.rows(
+            &rows,
+            &["table", "iceberg-table", "captured", "committed", "lag"],
+            |(it, table)| {
+                let names = [&*it.table, &table.iceberg_table].map(printable).into_iter();
+                names.chain([it.captured, it.committed, it.lag].map(|it| it.to_string())).collect()
+            },
+        )?;
+        out.legend("The numbers count the offsets of each table's topic.")
+    }
+}
+
+/// Returns the status. If a snapshot is due and `waits` is set, it first reports the progress until
+/// the snapshot is in Iceberg, or until a connector fails, is paused or is stopped.
+pub(super) async fn follow(
+    plan: &Plan,
+    workers: &ConnectClient,
+    client: &Client,
+    waits: bool,
+) -> Result<Status, Failure> {
+    let estimate: u64 = plan.tables.iter().map(|table| table.estimated_rows).sum();
+    let bar = output::progress(None, "snapshot");
+    let (mut shown, started, mut reported_at) = (BTreeSet::new(), Instant::now(), Instant::now());
+    let mut is_due = plan.tables.iter().any(|table| table.is_new);
+    // The end of each topic when the snapshot was complete.
+    let mut ends: Option<Vec<i64>> = None;
+    loop {
+        let status = Status::read(plan, workers, client).await?;
+        for warning in status.warnings().filter(|it| shown.insert(it.clone())) {
+            bar.suspend(|| warn(&warning));
+        }
+        let Status { is_snapshot_complete, tables, connectors, .. } = &status;
+        is_due |= !is_snapshot_complete || tables.iter().any(|it| it.committed == 0 && it.lag > 0);
+        if *is_snapshot_complete && ends.is_none() {
+            ends = Some(tables.iter().map(|it| it.captured).collect());
+        }
+        let left = |ends: &Vec<i64>| -> i64 {
+            tables.iter().zip(ends).map(|(it, end)| (end - it.committed).max(0)).sum()
+        };
+        let left = ends.as_ref().map(left);
+        let is_halted = |(it, planned): (&report::Status, bool)| {
+            // A new capture is created as stopped, and its status follows the resume.
+            !planned && ["PAUSED", "STOPPED"].contains(&&*it.connector.state)
+        };
+        let is_created = [&plan.capture, &plan.sink].map(|it| it.existing.is_none());
+        // The status of an updated connector may still have its former failure.
+        let is_restarting = started.elapsed() < RESTART_WAIT
+            && [&plan.capture, &plan.sink].iter().any(|it| it.action() == Action::Update);
+        if is_restarting && status.failure().is_some() {
+            sleep(POLL).await;
+            continue;
+        }
+        let is_over =
+            status.failure().is_some() || connectors.iter().zip(is_created).any(is_halted);
+        if !waits || !is_due || is_over || left == Some(0) {
+            bar.finish_and_clear();
+            for Progress { table, lost, .. } in tables.iter().filter(|it| it.lost > 0) {
+                warn(&format!(
+                    "retention has deleted {lost} offset(s) of {} that the sink had not committed; \
+                     run 'ottla connect compare {}'",
+                    printable(table),
+                    plan.name
+                ));
+            }
+            return Ok(status);
+        }
+        let captured: i64 = tables.iter().map(|it| it.captured).sum();
+        let (line, count) = match left {
+            Some(left) => {
+                ("snapshot read; records that wait for the next commit:".to_owned(), left)
+            }
+            None if estimate == 0 => ("snapshot in progress; records:".to_owned(), captured),
+            None => (format!("snapshot of about {estimate} rows in progress; records:"), captured),
+        };
+        if bar.is_hidden() && reported_at.elapsed() >= EVERY {
+            reported_at = Instant::now();
+            output::tell(&bar, &format!("{line} {count}"))?;
+        }
+        bar.set_message(line);
+        bar.set_position(count.unsigned_abs());
+        sleep(POLL).await;
+    }
+}
