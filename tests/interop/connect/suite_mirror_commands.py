@@ -1,0 +1,378 @@
+"""`ottla connect mirror`, `ottla topic to-iceberg --mirror` and `ottla connect compare`, as a user runs them."""
+
+import functools
+import json
+import os
+import subprocess
+import sys
+import threading
+from datetime import UTC, datetime
+from decimal import Decimal
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import pyarrow
+from checks import BOOTSTRAP, expect, expect_true, unique
+from database import SERVER, Database
+from lakes import CATALOG, CREDENTIAL, STORE, Lake, ordered, plain, read_duckdb
+from mysql_database import MySqlDatabase
+from support import WORK, run_suite, wait_for
+from topics import create_topic
+from workers import FILES, JSON_CONVERTER, Worker, group_settings
+
+WORKER = Worker(group_settings())
+QUICK = ["--commit-interval", "200ms", "--warehouse", str(FILES)]
+
+
+def run(*arguments, status=0, variables=None):
+    """Returns what the command prints to both outputs."""
+    command = [os.environ["OTTLA_BIN"], "--bootstrap-server", BOOTSTRAP, *arguments]
+    environment = os.environ | {"OTTLA_CONNECT": f"http://{WORKER.id}"} | (variables or {})
+    done = subprocess.run(command, capture_output=True, text=True, env=environment, check=False, timeout=300)
+    expect_true(status in (None, done.returncode), f"{arguments}: {done.returncode}: {done.stdout}{done.stderr}")
+    expect_true(SERVER["password"] not in done.stdout + done.stderr, "the output has the password")
+    return done.stdout, done.stderr
+
+
+def result(*arguments, **options):
+    return json.loads(run("--output", "json", *arguments, **options)[0])
+
+
+def mirror(database, *arguments, call=result, **options):
+    if isinstance(database, Database):
+        server, scheme, variable = SERVER, "postgres", "PGPASSWORD"
+    else:
+        server, scheme, variable = database.server, database.flavor, "MYSQL_PWD"
+    url = f"{scheme}://{server['user']}@{server['host']}:{server['port']}/{database.name}"
+    return call("connect", "mirror", url, *arguments, **{"variables": {variable: server["password"]}} | options)
+
+
+def verdicts(report):
+    return {table["iceberg_table"].partition(".")[2]: table["result"] for table in report["tables"]}
+
+
+def settled(name, *arguments):
+    """Compares until no change is in flight."""
+
+    def probe():
+        report = result("connect", "compare", name, *arguments, status=None)
+        return all(table["in_flight"] == 0 and table["result"] != "undecided" for table in report["tables"]) and report
+
+    return wait_for(f"a verdict on {name}", probe)
+
+
+def differences(report):
+    return [(key["kind"], key["key"], key["columns"]) for table in report["tables"] for key in table["keys"]]
+
+
+def directory(name):
+    lake = Lake("directory")
+    lake.namespace = name
+    return lake
+
+
+def connectors(name):
+    return [connector for connector in WORKER.ok("GET", "/connectors") if connector.startswith(name)]
+
+
+def remove(name):
+    for connector in connectors(name):
+        WORKER.ok("DELETE", f"/connectors/{connector}")
+
+
+def a_mirror_is_planned_created_and_extended():
+    """`mirror` plans, copies, repeats without a change and adds a table, and `compare` finds what PyIceberg changed"""
+    database, lake = Database(), Lake("rest")
+    database.sql(
+        """CREATE TABLE orders (id int PRIMARY KEY, price numeric(12, 2), note text);
+           INSERT INTO orders SELECT n, n / 4.0, 'n' || n FROM generate_series(1, 3000) n;
+           CREATE TABLE "Orders" (id int PRIMARY KEY);
+           CREATE TABLE "a,b (c)" (id uuid PRIMARY KEY, at timestamptz, local timestamp, clock time, free numeric,
+                                   span interval, doc jsonb, tags text[], data bytea);
+           INSERT INTO "a,b (c)" VALUES (gen_random_uuid(), '2024-01-02 03:04:05.678901+01', now(), now(),
+                                         1.000000000000000000001, '1 month', '{"a": 1}', '{a,NULL}',
+                                         convert_to(repeat('x', 2000000), 'UTF8'));
+           INSERT INTO "a,b (c)" VALUES (gen_random_uuid(), 'infinity', '-infinity');
+           CREATE TABLE parts (id int, day date, PRIMARY KEY (day, id)) PARTITION BY RANGE (day);
+           CREATE TABLE parts_all PARTITION OF parts DEFAULT;
+           INSERT INTO parts VALUES (1, '2024-02-29'), (2, '2024-03-01');
+           CREATE TABLE unused (id int PRIMARY KEY)"""
+    )
+    name, where = database.name, ["--catalog", CATALOG, "--namespace", lake.namespace, "--commit-interval", "200ms"]
+    keys = {"credential": CREDENTIAL} | STORE
+    where += [f"--sink-set=iceberg.catalog.{key}={value}" for key, value in keys.items()]
+    arguments = ["--table", "orders", "--table", "a,b (c)=typed", "--table", "unused", *where]
+
+    text, _ = mirror(database, *arguments, "--dry-run", call=run)
+    line = ["public.orders", "id", f"{name}.public.orders", lake.name("orders"), "add"]
+    expect_true(line in map(str.split, text.splitlines()), text)
+    expect_true(CREDENTIAL not in json.dumps(mirror(database, *arguments, "--dry-run")), "the plan has a secret")
+    expect((connectors(name), database.sql("SELECT FROM pg_publication")), ([], []), "after a dry run")
+
+    created = mirror(database, *arguments)
+    expect((created["result"], created["status"]["is_snapshot_complete"]), ("created", True), "the result")
+    rows = [{"id": n, "price": Decimal(n * 25).scaleb(-2), "note": f"n{n}"} for n in range(1, 3001)]
+    expect(ordered(read_duckdb(lake.table("orders"), None)), ordered(plain(rows)), "the rows when the command exits")
+    types = {field.name: str(field.field_type) for field in lake.table("typed").schema().fields}
+    expect([types[it] for it in ("at", "local", "clock")], ["timestamptz", "timestamp", "long"], "types")
+    found = lake.table("typed").scan("span = 'P0Y1M0DT0H0M0S'", ("free", "at")).to_arrow().to_pylist()
+    expect(found, [{"free": "1.000000000000000000001", "at": datetime(2024, 1, 2, 2, 4, 5, 678901, UTC)}], "values")
+    wanted = {"orders": "equal", "typed": "equal", "unused": "empty"}
+    expect(verdicts(result("connect", "compare", name)), wanted, "verdicts")
+
+    expect(mirror(database, "--table", "orders")["result"], "unchanged", "a repetition")
+    text, _ = mirror(database, call=run, variables={})
+    expect_true("unchanged" in text and "Snapshot:   complete" in text, text)
+    expect(mirror(database, "--table", "parts", variables={})["result"], "updated", "adding a table")
+    expect(len(read_duckdb(lake.table("parts"), None)), 2, "rows of the added table")
+    database.sql("TRUNCATE parts; INSERT INTO parts VALUES (3, '2025-01-01'); DELETE FROM orders WHERE id > 2000")
+    expect(verdicts(settled(name)), wanted | {"parts": "equal"}, "verdicts after changes")
+
+    WORKER.ok("PUT", f"/connectors/{name}-iceberg/pause")
+    WORKER.await_state(f"{name}-iceberg", "PAUSED")
+    table = lake.table("orders")
+    table.delete("id = 5 or id = 6")
+    forged = [rows[5] | {"note": "forged"}, rows[6], rows[2999]]
+    table.append(pyarrow.Table.from_pylist(forged, table.schema().as_arrow()))
+    database.sql("UPDATE orders SET note = 'in flight' WHERE id = 8")
+    report = result("connect", "compare", name, "--table", "public.orders", status=1)
+    found = [("missing", "id=5", []), ("extra", "id=7", []), ("extra", "id=3000", []), ("different", "id=6", ["note"])]
+    expect((differences(report), report["tables"][0]["in_flight"]), (found, 1), "differences")
+    text, _ = run("connect", "compare", name, "--max-keys", "1", status=1)
+    expect_true("id=5" in text and "id=6" not in text, text)
+    run("connect", "compare", name, "--table", "absent", status=1)
+    slots = database.sql("SELECT slot_name FROM pg_replication_slots WHERE database = current_database()")
+    expect(slots, [(f"ottla_{name}",)], "slots")
+    remove(name)
+
+
+def mistakes_change_nothing():
+    """`mirror` names each table that it cannot mirror, and a wrong password or catalog, and creates nothing"""
+    database = Database()
+    database.sql(
+        """CREATE TABLE good (id int PRIMARY KEY); INSERT INTO good VALUES (1);
+           CREATE TABLE keyless (id int); CREATE TABLE nullable (id int UNIQUE);
+           CREATE TABLE anonymous (id int UNIQUE NOT NULL); CREATE UNLOGGED TABLE unlogged (id int PRIMARY KEY);
+           CREATE SCHEMA other; CREATE TABLE other.good (id int PRIMARY KEY); CREATE TABLE taken (id int PRIMARY KEY)"""
+    )
+    name = database.name
+    create_topic(database.topic("taken"))
+    causes = {
+        "keyless": "keyless has no key",
+        "nullable": "nullable has no key",
+        "anonymous": "anonymous has no replica identity",
+        "unlogged": "unlogged is unlogged",
+        "absent": "absent is not a table",
+        "other.good": f"would share the Iceberg table {name}.good",
+        "taken": "taken already exists",
+    }
+    _, errors = mirror(database, *(f"--table={table}" for table in ["good", *causes]), *QUICK, call=run, status=1)
+    expect([cause for cause in causes.values() if cause not in errors], [], errors)
+    (WORK / name).write_text("wrong\n")
+    for arguments, status, cause in [
+        (["--password-file", str(WORK / name)], 1, "password"),
+        (["--catalog", CATALOG], 1, "iceberg.catalog.uri"),
+        (["--name", "No"], 2, "--name"),
+    ]:
+        _, errors = mirror(database, "--table", "good", *arguments, call=run, status=status)
+        expect_true(cause in errors, errors)
+    expect((connectors(name), database.sql("SELECT FROM pg_publication")), ([], []), "after the failures")
+
+    mirror(database, "--table", "good", *QUICK, call=run)
+    _, errors = mirror(database, "--table=good", "--name", f"{name}-2", "--namespace", name, *QUICK, call=run, status=1)
+    expect_true("already has rows" in errors, errors)
+    _, errors = mirror(database, "--warehouse", str(FILES / "other"), call=run, status=2)
+    expect_true("another iceberg.catalog.warehouse" in errors, errors)
+
+    # The deleted capture leaves its offsets and its slot, with which a new one would take no snapshot.
+    remove(name)
+    group = f"connect-{name}-iceberg"
+    wait_for("the group is deleted", lambda: run("group", "delete", group))
+    run("topic", "delete", database.topic("good"))
+    mirror(database, "--table", "good=again", *QUICK)
+    expect(read_duckdb(directory(name).table("again"), None), [{"id": 1}], "rows of the second mirror")
+    remove(name)
+
+
+class RejectingWorker(BaseHTTPRequestHandler):
+    """Forwards requests to the worker, but responds to the creation of a capture with `status`."""
+
+    status = 0
+
+    def respond(self):
+        body = self.rfile.read(int(self.headers.get("Content-Length", "0")))
+        status, content = self.status, {"error_code": self.status, "message": "no capture today"}
+        if self.command != "POST" or not json.loads(body)["name"].endswith("-capture"):
+            response = WORKER.call(self.command, self.path, body or None)
+            status, content = response.status, response.body
+        data = b"" if content is None else json.dumps(content).encode()
+        self.send_response(status)
+        self.send_header("Content-Length", str(len(data)))
+        self.end_headers()
+        self.wfile.write(data)
+
+    do_GET = do_PUT = do_POST = do_DELETE = respond
+
+    def log_message(self, *_):
+        pass
+
+
+def a_failure_half_way_is_undone_or_reported():
+    """`mirror` deletes its sink if the capture is rejected, and continues after a failure with an unknown outcome"""
+    database = Database()
+    database.sql("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)")
+    name = database.name
+    with ThreadingHTTPServer(("127.0.0.1", 0), RejectingWorker) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        url = f"--url=http://127.0.0.1:{server.server_port}"
+        for status, remains, left in [(400, "Nothing has changed", []), (500, "may not", [f"{name}-iceberg"])]:
+            RejectingWorker.status = status
+            _, errors = mirror(database, "--table", "t", *QUICK, url, call=run, status=1)
+            expect((remains in errors, connectors(name)), (True, left), errors)
+        server.shutdown()
+    expect(mirror(database, "--table", "t", *QUICK)["result"], "created", "the repetition")
+    expect(read_duckdb(directory(name).table("t"), None), [{"id": 1}], "rows")
+    remove(name)
+    # As the guide removes them.
+    wait_for("the slot is dropped", lambda: database.sql(f"SELECT pg_drop_replication_slot('ottla_{name}')"))
+    database.sql(f"DROP PUBLICATION ottla_{name}, ottla_{name}_ottla_inserts")
+
+
+def a_large_table_takes_a_second_pass():
+    """`compare` counts exactly in a table whose keys exceed its memory"""
+    database, count = Database(), 40_000
+    database.sql("CREATE TABLE t (id text PRIMARY KEY, n int)")
+    database.sql(f"INSERT INTO t SELECT lpad(n::text, 900), n FROM generate_series(1, {count}) n")
+    name = database.name
+    mirror(database, "--table", "t", *QUICK, "--capture-set=skipped.operations=u")
+    database.sql("UPDATE t SET n = 0 WHERE n <= 300")
+    table = result("connect", "compare", name, status=1)["tables"][0]
+    expect((table["compared"], table["different"], len(table["keys"])), (count, 300, 20), "counts")
+    remove(name)
+
+
+def a_busy_source_gets_a_verdict():
+    """under writes that repeat earlier values, `compare` reports changes in flight, and no difference"""
+    database, is_done = Database(), threading.Event()
+    database.sql("CREATE TABLE t (id int PRIMARY KEY, flag bool); INSERT INTO t SELECT generate_series(1, 500), true")
+    name = database.name
+    mirror(database, "--table", "t", *QUICK)
+
+    def write():
+        with database.connect() as connection:
+            connection.execute("SET synchronous_commit = off")
+            while not is_done.wait(0.01):
+                connection.execute("UPDATE t SET flag = NOT flag WHERE id <= 20")
+                connection.execute("DELETE FROM t WHERE id = 501")
+                connection.execute("INSERT INTO t VALUES (501, true)")
+
+    writer = threading.Thread(target=write)
+    writer.start()
+    try:
+        reports = [result("connect", "compare", name)["tables"][0] for _ in range(8)]
+    finally:
+        is_done.set()
+        writer.join()
+    expect_true(any(table["result"] == "consistent" for table in reports), f"nothing was in flight: {reports}")
+    expect_true(all(table["compared"] >= 480 for table in reports), f"rows were left out: {reports}")
+    expect(verdicts(settled(name)), {"t": "equal"}, "the verdict at rest")
+
+    WORKER.ok("PUT", f"/connectors/{name}-iceberg/pause")
+    WORKER.await_state(f"{name}-iceberg", "PAUSED")
+    for statement in ("UPDATE t SET flag = NULL WHERE id = 1", "UPDATE t SET flag = NULL", "TRUNCATE t"):
+        database.sql(statement)
+        expect(verdicts(result("connect", "compare", name, status=3)), {"t": "undecided"}, statement)
+    remove(name)
+
+
+def unlogged_changes_are_found(flavor):
+    database = MySqlDatabase(flavor)
+    database.sql(
+        """CREATE TABLE t (id BIGINT UNSIGNED, code VARCHAR(9), at DATETIME(6), secret TEXT, PRIMARY KEY (id, code));
+           INSERT INTO t VALUES (1, 'a', '0050-01-02 03:04:05.678901', 's'), (2, 'b', NULL, 's'),
+                                (18446744073709551615, 'c', NOW(), 's');
+           CREATE TABLE people (email VARCHAR(50) PRIMARY KEY, age INT);
+           INSERT INTO people VALUES ('ada@example.com', 36);
+           CREATE TABLE keyless (id INT)"""
+    )
+    name = database.name
+    _, errors = mirror(database, "--table", "keyless", *QUICK, call=run, status=1)
+    expect_true("keyless has no key" in errors, errors)
+    hidden = [f"column.exclude.list={name}.t.secret", f"column.mask.hash.SHA-256.with.salt.s={name}.people.email"]
+    mirror(database, "--table", "t", *QUICK, *(f"--capture-set={key}" for key in hidden))
+    mirror(database, "--table", "people")
+    expect(verdicts(result("connect", "compare", name)), {"t": "equal", "people": "equal"}, "verdicts")
+    database.sql(
+        """UPDATE t SET at = NOW() WHERE id = 1;
+           SET sql_log_bin = 0;
+           UPDATE t SET secret = 'other';
+           UPDATE t SET at = NOW() WHERE id = 2;
+           DELETE FROM t WHERE code = 'c';
+           INSERT INTO t VALUES (4, 'd', NULL, NULL);
+           INSERT INTO people VALUES ('bob@example.com', 1)"""
+    )
+    found = [
+        ("missing", 'id=4, code="d"', []),
+        ("extra", 'id=18446744073709551615, code="c"', []),
+        ("different", 'id=2, code="b"', ["at"]),
+        ("missing", "email=[hidden]", []),
+    ]
+    expect(sorted(differences(settled(name))), sorted(found), "differences")
+    remove(name)
+
+
+def on(flavor):
+    check = functools.partial(unlogged_changes_are_found, flavor)
+    check.__name__ = f"unlogged_changes_are_found_on_{flavor}"
+    check.__doc__ = f"on {flavor}, `compare` finds changes that the binlog lacks, and shows no hidden value"
+    return check
+
+
+def a_pair_by_hand_is_compared():
+    """`to-iceberg --mirror` follows a capture with transforms, and `compare` serves that pair"""
+    database, lake = Database(), Lake("directory")
+    database.sql(
+        """CREATE TABLE t (id int PRIMARY KEY, note text, old int); CREATE TABLE other (id int PRIMARY KEY);
+           INSERT INTO t VALUES (1, 'a', 1), (2, 'b', 2); INSERT INTO other VALUES (1)"""
+    )
+    topic, sink = unique("routed"), unique("sink")
+    transforms = {
+        "transforms": "route,flat",
+        "transforms.route.type": "org.apache.kafka.connect.transforms.RegexRouter",
+        "transforms.route.regex": r".*\.t",
+        "transforms.route.replacement": topic,
+        "transforms.flat.type": "io.debezium.transforms.ExtractNewRecordState",
+        "transforms.flat.add.fields": "lsn",
+        "transforms.flat.delete.tombstone.handling.mode": "tombstone",
+        "value.converter": JSON_CONVERTER,
+        "value.converter.replace.null.with.default": "false",
+    }
+    with WORKER.connector("capture", database.cdc_config(transforms)) as capture:
+        database.await_streaming()
+        options = ["--table", lake.name(), "--name", sink, "--registry", os.environ["REGISTRY_URLS"], *QUICK]
+        run("topic", "to-iceberg", topic, "--mirror", *options)
+        database.sql("ALTER TABLE t DROP old; UPDATE t SET note = 'c' WHERE id = 1; DELETE FROM t WHERE id = 2")
+        database.sql("INSERT INTO t VALUES (3, NULL)")
+        report = settled(sink, "--source", capture)
+        expect(differences(report), [("different", f"id={key}", ["__lsn"]) for key in (1, 3)], "differences")
+        tables = result("connect", "compare", sink, "--ignore-column", "__lsn")["tables"]
+        expect([table["result"] for table in tables], ["equal", "skipped"], str(tables))
+        expect_true("old, __lsn" in tables[0]["notes"][0], f"the notes omit a column: {tables}")
+        _, errors = run("connect", "compare", capture, status=1)
+        expect_true("is not an Iceberg sink" in errors, errors)
+        remove(sink)
+
+
+CHECKS = [
+    a_mirror_is_planned_created_and_extended,
+    mistakes_change_nothing,
+    a_failure_half_way_is_undone_or_reported,
+    a_large_table_takes_a_second_pass,
+    a_busy_source_gets_a_verdict,
+    on("mysql"),
+    on("mariadb"),
+    a_pair_by_hand_is_compared,
+]
+
+if __name__ == "__main__":
+    with WORKER:
+        sys.exit(run_suite(CHECKS, concurrency=2))
