@@ -479,11 +479,24 @@ def a_topic_becomes_an_iceberg_table() -> None:
     WORKER.ok("DELETE", path)
 
 
+def a_table_becomes_a_mirror() -> None:
+    """`connect mirror` copies a table into Iceberg, and `connect compare` finds it equal"""
+    database, worker = Database(), ["--url", f"http://{WORKER.id}"]
+    database.sql("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1), (2)")
+    url = "postgres://{user}:{password}@{host}:{port}/".format(**SERVER) + database.name
+    ottla("connect", "mirror", url, "--table", "t", "--warehouse", str(FILES), "--commit-interval", "1ms", *worker)
+    table = ottla("connect", "compare", database.name, *worker)["tables"][0]
+    expect((table["result"], table["compared"]), ("equal", 2), str(table))
+    for role in ("capture", "iceberg"):
+        WORKER.ok("DELETE", f"/connectors/{database.name}-{role}")
+
+
 CHECKS = [
     replication_survives_a_killed_worker,
     s3_objects_are_readable,
     s3_headers_keep_their_text,
     a_topic_becomes_an_iceberg_table,
+    a_table_becomes_a_mirror,
     registry_converters_are_readable,
     bad_records_fail_or_go_to_dead_letters,
     validation_reports_mistakes,

@@ -233,6 +233,38 @@ def java_files_configure_a_worker() -> None:
     expect_no_secret(worker.log.read_bytes(), "the log")
 
 
+def comparisons_have_their_callers_rights() -> None:
+    """a comparison needs Alter, and shows no key to a caller who may not read the topic"""
+    database, reader, operator = Database(), User(AclOperation.DESCRIBE), User(AclOperation.ALTER)
+    database.sql("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)")
+    sink = {
+        "connector.class": "IcebergSink",
+        "topics": database.topic("t"),
+        "iceberg.catalog.type": "hadoop",
+        "iceberg.catalog.warehouse": str(FILES),
+        "iceberg.tables": f"{database.name}.t",
+        "iceberg.tables.auto-create-enabled": "true",
+        "iceberg.control.commit.interval-ms": "1",
+        "ottla.mirror.enabled": "true",
+    }
+    with WORKER.connector("capture", database.cdc_config()) as source, WORKER.connector("mirror", sink) as name:
+
+        def compare(worker: Worker, headers: Config) -> Json:
+            path, body = f"/connectors/{name}/comparisons/{unique('id')}", {"source": source}
+            return wait_for("the result", lambda: worker.call("PUT", path, body, headers).body.get("tables"))[0]
+
+        wait_for("an equal table", lambda: compare(WORKER, {})["result"] == "equal")
+        acl = operator.acl(AclBinding, ResourceType.GROUP, f"connect-{name}", AclOperation.DESCRIBE)
+        acls = [acl, operator.acl(AclBinding, ResourceType.TOPIC, database.name, AclOperation.DESCRIBE)]
+        for created in ADMIN.create_acls(acls).values():
+            created.result(60)
+        for worker in WORKERS:
+            denied = worker.call("PUT", f"/connectors/{name}/comparisons/1", {}, reader.headers)
+            table = compare(worker, operator.headers)
+            expect((denied.status, table["result"], table["compared"]), (403, "undecided", 0), str(table))
+            expect_true("you need Read" in table["notes"][0], str(table))
+
+
 def expect_no_secret(data: bytes, what: str) -> None:
     for secret in (SERVER["password"], PASSWORD, "password-", SETTINGS["ottla.connect.secret.key"]):
         expect_true(secret.encode() not in data, f"{what} contains a secret")
@@ -245,6 +277,7 @@ CHECKS = [
     stored_secrets_are_encrypted,
     forged_task_configs_do_not_run,
     patch_does_not_sign_a_changed_config,
+    comparisons_have_their_callers_rights,
     java_files_configure_a_worker,
 ]
 
