@@ -36,19 +36,28 @@ need_spark() {
   export SPARK_CLASSPATH="$dir/*:$CACHE/iceberg-$ICEBERG_VERSION/iceberg-aws-bundle-$ICEBERG_VERSION.jar"
 }
 
+# Installs ClickHouse's engine as a Python library, in an environment of its own. Sets CLICKHOUSE_PYTHON.
+need_clickhouse() {
+  local PYTHON
+  pip_install "$CACHE/clickhouse-venv" chdb-core==26.9.0 || return 1
+  export CLICKHOUSE_PYTHON=$PYTHON
+}
+
 # start_iceberg_catalog DIRECTORY: starts a catalog whose warehouse is in the bucket of start_s3. It requires
 # OAuth, and vends the bucket's keys on request. Sets OTTLA_TEST_ICEBERG (the URL),
-# OTTLA_TEST_ICEBERG_CREDENTIAL (ID:SECRET) and ICEBERG_PID. The log is DIRECTORY/log.
+# OTTLA_TEST_ICEBERG_CREDENTIAL (ID:SECRET), ICEBERG_PID and ICEBERG_COMMAND (which starts it again). The log
+# is DIRECTORY/log.
 start_iceberg_catalog() {
   local dir=$1 port
   port=$(free_port)
   mkdir -p "$dir"
   export OTTLA_TEST_ICEBERG=http://127.0.0.1:$port OTTLA_TEST_ICEBERG_CREDENTIAL=ottla:oauth-$RANDOM-$RANDOM
   # The AWS SDK would otherwise ask the instance metadata service for what its settings lack.
-  AWS_EC2_METADATA_DISABLED=true java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xmx384m \
-    -Dorg.slf4j.simpleLogger.defaultLogLevel=warn -cp "$ICEBERG_CLASSPATH" \
-    "$ROOT/tests/interop/connect/java/IcebergCatalog.java" "$port" "$dir" >"$dir/log" 2>&1 &
-  export ICEBERG_PID=$!
+  local command=(env AWS_EC2_METADATA_DISABLED=true java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xmx384m
+    -Dorg.slf4j.simpleLogger.defaultLogLevel=warn -cp "$ICEBERG_CLASSPATH"
+    "$ROOT/tests/interop/connect/java/IcebergCatalog.java" "$port" "$dir")
+  "${command[@]}" >"$dir/log" 2>&1 &
+  export ICEBERG_PID=$! ICEBERG_COMMAND="${command[*]}"
   await_server "$ICEBERG_PID" "$dir/log" curl -sS --noproxy '*' --max-time 20 "$OTTLA_TEST_ICEBERG/v1/config"
 }
 

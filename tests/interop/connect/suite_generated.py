@@ -8,30 +8,17 @@ Each case ends with equal tables, or with a status or a validation error that na
 
 import re
 import sys
-import time
 
-import psycopg
-from checks import Failed, expect
+from checks import expect
 from database import Database
-from generated.case import STALL_SECONDS, Case, Rows, Suite
+from generated.case import Rows, Suite
 from generated.schema import GENERATED, Alteration, Schema, Table
-from generated.types import SETUP, TYPES, VECTORS
-from support import wait_for
-from topics import end_offsets
+from generated.sources import PostgresSourceCase, Template
+from generated.types import TYPES, VECTORS
 from workers import Config, Worker
 
 
-class Template(Database):
-    """What every database starts with. Copying it is cheaper than creating the extensions again."""
-
-    def __init__(self) -> None:
-        super().__init__("template")
-        self.has_vectors = bool(self.value("SELECT true FROM pg_available_extensions WHERE name = 'vector'"))
-        self.setup = SETUP + "CREATE EXTENSION vector;" * self.has_vectors
-        self.sql(self.setup)
-
-
-class PostgresCase(Case):
+class PostgresCase(PostgresSourceCase):
     """A source database, its copy, and the two connectors between them."""
 
     def __init__(self, seed: int, worker: Worker, template: Template) -> None:
@@ -53,19 +40,6 @@ class PostgresCase(Case):
         if self.layout == "replica":
             self.copy.sql(f"ALTER DATABASE {self.copy.name} SET session_replication_role = replica")
         self.execute([self.schema.insert(table) for table in self.schema.tables for _ in range(10)])
-
-    def execute(self, transactions: list[str], pause: float = 0) -> None:
-        for sql in transactions:
-            try:
-                self.session.execute(sql, prepare=False)
-                self.committed += 1
-                self.log(sql)
-            except (psycopg.IntegrityError, psycopg.errors.ObjectInUse):
-                self.session.execute("ROLLBACK")
-                self.rejected += 1
-            except psycopg.Error as error:
-                raise Failed(f"seed {self.seed}: the source rejects {sql[:300]}: {error}") from error
-            time.sleep(pause)
 
     def configs(self) -> list[Config]:
         random, prefix = self.random, self.source.name
@@ -128,23 +102,6 @@ class PostgresCase(Case):
     def attend(self, alteration: Alteration) -> None:
         self.try_in_copy(self.copy.sql, alteration.sql)
 
-    def alter_source(self, alteration: Alteration) -> None:
-        self.source.sql(alteration.sql)
-
-    def position(self) -> int:
-        return self.source.wal_position()
-
-    def source_backlog(self, position: int) -> str:
-        query = "SELECT confirmed_flush_lsn - '0/0' FROM pg_replication_slots WHERE slot_name = current_database()"
-        confirmed = max((lsn or 0 for (lsn,) in self.session.execute(query)), default=0)
-        if confirmed < position:
-            return f"the slot is at {confirmed}, before {position}"
-        offsets = [entry["offset"] for entry in self.worker.offsets(self.connectors[0])]
-        tables = str([offset.get("tables") for offset in offsets])
-        if not offsets or not offsets[0].get("snapshot_completed", True) or re.search('"behind"|"reading"', tables):
-            return f"a snapshot is due, after {end_offsets(self.topics)}"
-        return ""
-
     def await_drained(self) -> None:
         super().await_drained()
         self.generate_columns()
@@ -169,14 +126,6 @@ class PostgresCase(Case):
 
     def contents(self, table: Table) -> tuple[Rows, dict[str, Rows]]:
         return self.rows(self.source, table), {"copy": self.rows(self.copy, table)}
-
-    def remove(self) -> None:
-        super().remove()
-        # Until it is dropped, a slot counts against the server's limit.
-        slots = "FROM pg_replication_slots WHERE database = current_database()"
-        drop = f"SELECT pg_drop_replication_slot(slot_name) {slots}"
-        wait_for("the slot is dropped", lambda: not self.source.sql(drop), STALL_SECONDS)
-        self.session.close()
 
 
 if __name__ == "__main__":

@@ -8,36 +8,31 @@ a status or a validation error that names the reason.
 
 import itertools
 import sys
-import threading
-import time
 from collections.abc import Callable, Iterable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from typing import Any
 
-import pymysql
 import search
-from checks import Failed, expect
+from checks import expect
 from database import Database
-from generated.case import Case, Rows, Suite
-from generated.mysql import MySqlSchema, document
+from generated.case import Rows, Suite
+from generated.mysql import MySqlSchema
 from generated.schema import Table
+from generated.sources import (
+    STEADY,
+    MySqlSourceCase,
+    canonical,
+    mysql_rows,
+    postgres_rows,
+)
 from mysql_database import FLAVORS, MySqlDatabase
 from nodes import Nodes
 from servers import Postgres, Server
 from workers import Config, Worker
 
-# A duplicate key, or a missing or a referenced parent.
-REJECTIONS = (1062, 1451, 1452, 1761, 1762)
-# The client's own errors start at this number.
-LOST_CONNECTION = 2000
-# Held while a server is down, and for statements whose outcome must be known.
-STEADY = threading.RLock()
 
-
-class MySqlCase(Case):
+class MySqlCase(MySqlSourceCase):
     """A source database, its three copies, and the four connectors between them."""
-
-    schema: MySqlSchema
 
     def __init__(self, seed: int, worker: Worker) -> None:
         super().__init__(seed, worker, ["mysql", "postgres", "search"])
@@ -53,33 +48,6 @@ class MySqlCase(Case):
         if self.layout == "mirror":
             self.mysql.sql(self.schema.definition)
         self.execute([self.schema.insert(table) for table in self.schema.tables for _ in range(8)])
-
-    def execute(self, transactions: list[str], pause: float = 0) -> None:
-        session = None
-        for sql in transactions:
-            try:
-                if not session:
-                    with STEADY:
-                        session = self.source.connect()
-                        session.cursor().execute("SET sql_mode = 'STRICT_ALL_TABLES'")
-                for statement in sql.split(";\n"):
-                    session.cursor().execute(statement)
-                self.committed += 1
-                self.log(sql)
-            except pymysql.Error as error:
-                if error.args[0] in REJECTIONS:
-                    self.rejected += 1
-                elif error.args[0] >= LOST_CONNECTION:
-                    self.log(f"-- the server was killed during:\n{sql}")
-                else:
-                    raise Failed(f"seed {self.seed}: the source rejects {statement[:300]}: {error}") from error
-                with suppress(pymysql.Error):
-                    if session:
-                        session.rollback()
-                session = session if session and session.open else None
-            time.sleep(pause)
-        if session:
-            session.close()
 
     def configs(self) -> list[Config]:
         random, tables = self.random, [table.name for table in self.schema.tables]
@@ -116,24 +84,6 @@ class MySqlCase(Case):
                 # The task then creates the index again, with its mapping.
                 self.worker.ok("POST", f"/connectors/{self.connectors[-1]}/restart?includeTasks=true")
 
-    def alter_source(self, alteration: Any) -> None:
-        with STEADY:
-            self.source.sql(f"SET sql_mode = 'STRICT_ALL_TABLES';\n{alteration.sql}")
-
-    def position(self) -> tuple[str, int]:
-        """A change follows the position, so that the connector's offset passes it."""
-        with STEADY:
-            status = self.source.sql(f"SHOW {'BINARY LOG' if self.source.flavor == 'mysql' else 'BINLOG'} STATUS")
-            self.source.sql("INSERT INTO marker () VALUES ()")
-        return status[0][0], status[0][1]
-
-    def source_backlog(self, position: tuple[str, int]) -> str:
-        offset = next((entry["offset"] for entry in self.worker.offsets(self.connectors[0])), {})
-        if not offset or "snapshot" in offset or '"table"' in offset.get("ottla_signals", ""):
-            return f"a snapshot is due at {offset}"
-        reached = offset["file"], offset["pos"]
-        return f"the source is at {reached}, before {position}" if reached < position else ""
-
     def contents(self, table: Table) -> tuple[Rows, dict[str, Rows]]:
         types = self.schema.types_of(table)
 
@@ -150,28 +100,6 @@ class MySqlCase(Case):
             "index": by_key(search.documents(self.source.topic(table.name)).values()),
         }
         return by_key(mysql_rows(self.source, table.name)), copies
-
-
-def canonical(convert: Callable[[Any], Any], value: Any) -> Any:
-    """In a tuple, JSON's null differs from SQL's."""
-    return None if value is None else (document(value),) if convert is document else convert(value)
-
-
-def mysql_rows(database: MySqlDatabase, table: str) -> list[dict[str, Any]]:
-    where = f"table_schema = database() AND table_name = '{table}'"
-    types = dict(database.sql(f"SELECT column_name, data_type FROM information_schema.columns WHERE {where}"))
-    # The server prints a float with only six digits.
-    columns = ", ".join(f"CAST({name} AS DOUBLE)" if kind == "float" else name for name, kind in types.items())
-    rows = database.sql(f"SELECT {columns} FROM {table}") if types else []
-    return [dict(zip(types, row, strict=True)) for row in rows]
-
-
-def postgres_rows(database: Database, table: str) -> list[dict[str, Any]]:
-    query = "SELECT column_name, data_type FROM information_schema.columns WHERE table_name = %s"
-    types = dict(database.sql(query, table))
-    columns = ", ".join(f"{name}::text" if kind.startswith("json") else name for name, kind in types.items())
-    rows = database.sql(f"SELECT {columns} FROM {table}") if types else []
-    return [dict(zip(types, row, strict=True)) for row in rows]
 
 
 class MySqlSuite(Suite):
