@@ -1,9 +1,11 @@
-"""Configures the Iceberg sink, and reads its tables with PyIceberg, DuckDB, Iceberg's Java reader and Spark."""
+"""Configures the Iceberg sink, and reads tables with PyIceberg, DuckDB, Iceberg's Java reader, Spark and ClickHouse."""
 
 import functools
 import http.client
+import itertools
 import json
 import os
+import pickle
 import struct
 import subprocess
 import threading
@@ -17,6 +19,7 @@ from pathlib import Path
 from uuid import UUID
 
 import duckdb
+import pyarrow
 from checks import BOOTSTRAP, Failed, unique
 from pyiceberg.catalog.rest import RestCatalog
 from pyiceberg.exceptions import NoSuchTableError
@@ -123,9 +126,9 @@ class CatalogProxy(BaseHTTPRequestHandler):
 
     def respond(self) -> None:
         body = self.rfile.read(int(self.headers.get("Content-Length", "0")))
-        if response := (self.commit if b"add-snapshot" in body else self.forward)(body):
-            # The worker may have been killed.
-            with suppress(ConnectionError):
+        # The worker or the catalog may have been killed.
+        with suppress(ConnectionError, http.client.IncompleteRead):
+            if response := (self.commit if b"add-snapshot" in body else self.forward)(body):
                 self.send_response(response[0])
                 self.send_header("Content-Length", str(len(response[1])))
                 self.end_headers()
@@ -135,6 +138,23 @@ class CatalogProxy(BaseHTTPRequestHandler):
 
     def log_message(self, *_: object) -> None:
         pass
+
+
+class LossyCatalog(CatalogProxy):
+    """Every fourth successful commit gets no response, or status 504."""
+
+    commits = itertools.count(1)
+    lost = 0
+    # Set when a commit reaches the proxy.
+    arrival = threading.Event()
+
+    def commit(self, body: bytes) -> tuple[int, bytes] | None:
+        self.arrival.set()
+        response = self.forward(body)
+        if response[0] != 200 or next(self.commits) % 4:
+            return response
+        LossyCatalog.lost += 1
+        return None if LossyCatalog.lost % 2 else (504, b"")
 
 
 def ottla(*arguments: str) -> Json:
@@ -223,17 +243,56 @@ def read_java(table: Table, snapshot: int | None) -> list[Json]:
     raise Failed(f"the Java reader failed: {(WORK / 'java-reader.log').read_text()[-3000:]}")
 
 
-def read_spark(lake: Lake) -> dict[str, list[Json]]:
-    """Returns the rows of a batch read, and of a new streaming read. Each call starts Spark."""
-    python, script = os.environ["SPARK_PYTHON"], Path(__file__).parent / "spark_reader.py"
+class Engine:
+    """A query engine in a Python environment of its own. One process serves the whole suite, and exits with it."""
+
+    def __init__(self, name: str, variables: Config) -> None:
+        self.name, self.variables, self.lock = name, variables, threading.Lock()
+        self.log = WORK / f"{name}.log"
+        self.process: subprocess.Popen[bytes] | None = None
+
+    def call(self, function: str, *arguments: Json) -> Json:
+        """Runs a function of NAME_reader.py."""
+        with self.lock:
+            if not self.process:
+                script = Path(__file__).parent / f"{self.name}_reader.py"
+                command = [os.environ[f"{self.name.upper()}_PYTHON"], "-B", str(script)]
+                pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "cwd": WORK}
+                with self.log.open("ab") as log:
+                    self.process = subprocess.Popen(command, **pipes, stderr=log, env=os.environ | self.variables)
+            try:
+                pickle.dump((function, arguments), self.process.stdin)
+                self.process.stdin.flush()
+                result, error = pickle.load(self.process.stdout)
+            except (EOFError, BrokenPipeError):
+                self.process, result, error = None, None, f"it exited: {self.log.read_text()[-3000:]}"
+        if error:
+            raise Failed(f"{self.name} failed on {arguments[-1]:.300}: {error[:3000]}")
+        return result
+
+
+SPARK = Engine("spark", {"SPARK_LOCAL_IP": "127.0.0.1", "TZ": "UTC"})
+CLICKHOUSE = Engine("clickhouse", {"TZ": "UTC"})
+
+
+def spark(lake: Lake, text: str, function: str = "query") -> list[Json]:
+    """Runs a statement with the lake's catalog as the current one, and returns its rows."""
     properties = lake.properties | ({"io-impl": "org.apache.iceberg.aws.s3.S3FileIO"} if lake.catalog else {})
-    command = [python, str(script), os.environ["SPARK_CLASSPATH"], str(WORK / unique("spark")), lake.name()]
-    command += [f"{key}={value}" for key, value in properties.items()]
-    variables = os.environ | {"SPARK_LOCAL_IP": "127.0.0.1", "PYSPARK_PYTHON": python}
-    result = subprocess.run(command, capture_output=True, text=True, env=variables, cwd=WORK, check=False)
-    if result.returncode:
-        raise Failed(f"Spark failed: {result.stderr[-3000:]}")
-    return json.loads(result.stdout.splitlines()[-1])
+    return SPARK.call(function, properties, text)
+
+
+def read_spark(lake: Lake) -> dict[str, list[Json]]:
+    """Returns the rows of a batch read, and of a new streaming read."""
+    return {"batch": spark(lake, f"SELECT * FROM {lake.name()}"), "stream": spark(lake, lake.name(), "stream")}
+
+
+def clickhouse(table: Table, columns: str) -> pyarrow.Table:
+    """Selects from a table in the store. Text comes back as bytes, because ClickHouse has one type for both."""
+    url = table.location().replace("s3:/", STORE["s3.endpoint"])
+    metadata = table.metadata_location.removeprefix(f"{table.location()}/")
+    arguments = f"'{url}', '{STORE['s3.access-key-id']}', '{STORE['s3.secret-access-key']}'"
+    query = f"SELECT {columns} FROM icebergS3({arguments}, SETTINGS iceberg_metadata_file_path = '{metadata}')"
+    return pyarrow.ipc.open_file(CLICKHOUSE.call("query", query)).read_all()
 
 
 class JavaSink(JvmWorker):

@@ -1,28 +1,52 @@
-"""Prints a table's rows as Spark reads them, in a batch and as a stream. It runs in Spark's own environment.
+"""Runs statements and streaming reads in one Spark session for lakes.py, in Spark's own environment."""
 
-Usage: spark_reader.py JAR DIRECTORY TABLE [CATALOG_KEY=VALUE…]
-"""
-
-import json
+import os
 import sys
+import uuid
+from typing import Any
 
+from engine import serve
 from pyspark.sql import SparkSession
 
-jar, directory, name, *properties = sys.argv[1:]
-settings = {
-    "spark.driver.extraClassPath": jar,
+os.environ["PYSPARK_PYTHON"] = sys.executable
+SETTINGS = {
+    "spark.driver.extraClassPath": os.environ["SPARK_CLASSPATH"],
     "spark.driver.host": "127.0.0.1",
     "spark.driver.bindAddress": "127.0.0.1",
     "spark.driver.extraJavaOptions": "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC",
     "spark.ui.enabled": "false",
-    "spark.sql.warehouse.dir": f"{directory}/warehouse",
-    "spark.sql.catalog.lake": "org.apache.iceberg.spark.SparkCatalog",
-} | dict(f"spark.sql.catalog.lake.{pair}".split("=", 1) for pair in properties)
-spark = SparkSession.builder.master("local[1]").config(map=settings).getOrCreate()
-stream = spark.readStream.format("iceberg").load(f"lake.{name}").writeStream.format("memory").queryName("streamed")
-query = stream.option("checkpointLocation", f"{directory}/checkpoint").start()
-query.processAllAvailable()
-query.stop()
-tables = {"batch": f"lake.{name}", "stream": "streamed"}
-print(json.dumps({kind: [row.asDict(True) for row in spark.table(it).collect()] for kind, it in tables.items()}))
+    "spark.sql.extensions": "org.apache.iceberg.spark.extensions.IcebergSparkSessionExtensions",
+    # The tables are tiny, so planning and compiling would take longer than running.
+    "spark.sql.shuffle.partitions": "1",
+    "spark.sql.adaptive.enabled": "false",
+    "spark.sql.codegen.wholeStage": "false",
+}
+spark = SparkSession.builder.master("local[1]").config(map=SETTINGS).getOrCreate()
+
+
+def use_catalog(properties: dict[str, str]) -> None:
+    name = f"lake_{uuid.uuid5(uuid.NAMESPACE_OID, str(properties)).hex}"
+    spark.conf.set(f"spark.sql.catalog.{name}", "org.apache.iceberg.spark.SparkCatalog")
+    for key, value in (properties | {"cache-enabled": "false"}).items():
+        spark.conf.set(f"spark.sql.catalog.{name}.{key}", value)
+    spark.catalog.setCurrentCatalog(name)
+
+
+def query(catalog: dict[str, str], text: str) -> list[Any]:
+    use_catalog(catalog)
+    return [row.asDict(True) for row in spark.sql(text).collect()]
+
+
+def stream(catalog: dict[str, str], table: str) -> list[Any]:
+    """Returns the rows of a new streaming read."""
+    use_catalog(catalog)
+    name = f"stream_{uuid.uuid4().hex}"
+    writer = spark.readStream.format("iceberg").load(table).writeStream.format("memory").queryName(name)
+    running = writer.option("checkpointLocation", os.path.abspath(name)).start()
+    running.processAllAvailable()
+    running.stop()
+    return query(catalog, f"SELECT * FROM {name}")
+
+
+serve(query, stream)
 spark.stop()

@@ -16,7 +16,7 @@ from contextlib import ExitStack, suppress
 import pyarrow
 from checks import expect, expect_true, unique
 from confluent_kafka import KafkaException, Producer
-from lakes import CatalogProxy, Lake
+from lakes import Lake, LossyCatalog
 from nodes import Nodes
 from pyiceberg.exceptions import CommitFailedException
 from support import run_suite, wait_for
@@ -25,20 +25,6 @@ from workers import Worker, group_settings, task_owner
 
 ROUNDS = int(os.environ.get("FAULT_ROUNDS", "2"))
 PARTITIONS = 4
-
-
-class LossyCatalog(CatalogProxy):
-    """Every fourth successful commit gets no response, or status 504."""
-
-    commits = itertools.count(1)
-    lost = 0
-
-    def commit(self, body: bytes) -> tuple[int, bytes] | None:
-        response = self.forward(body)
-        if response[0] != 200 or next(self.commits) % 4:
-            return response
-        LossyCatalog.lost += 1
-        return None if LossyCatalog.lost % 2 else (504, b"")
 
 
 class Pipeline:

@@ -2,11 +2,10 @@ import jakarta.servlet.http.HttpServletRequest;
 import jakarta.servlet.http.HttpServletResponse;
 import java.io.IOException;
 import java.net.InetSocketAddress;
+import java.nio.charset.StandardCharsets;
 import java.util.HashMap;
 import java.util.Map;
-import java.util.Set;
 import java.util.UUID;
-import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Consumer;
 import org.apache.iceberg.jdbc.JdbcCatalog;
 import org.apache.iceberg.rest.HTTPRequest;
@@ -69,10 +68,12 @@ public final class IcebergCatalog {
         }
     }
 
-    /** Issues tokens for the client credentials, and requires one in every other request. */
+    /** Issues a token for the client credentials, and requires it in every other request. */
     @SuppressWarnings("serial")
     private static final class Authenticated extends RESTCatalogServlet {
-        private final Set<String> tokens = ConcurrentHashMap.newKeySet();
+        private static final String CREDENTIAL = System.getenv("OTTLA_TEST_ICEBERG_CREDENTIAL");
+        // Like a signed token, it stays valid across a restart. Spark would not request another.
+        private static final UUID TOKEN = UUID.nameUUIDFromBytes(CREDENTIAL.getBytes(StandardCharsets.UTF_8));
 
         Authenticated(RESTCatalogAdapter adapter) {
             super(adapter);
@@ -82,17 +83,15 @@ public final class IcebergCatalog {
         protected void service(HttpServletRequest request, HttpServletResponse response)
                 throws IOException, jakarta.servlet.ServletException {
             boolean wantsToken = request.getRequestURI().equals("/v1/oauth/tokens");
-            if (!wantsToken && tokens.contains(String.valueOf(request.getHeader("Authorization")))) {
+            if (!wantsToken && ("Bearer " + TOKEN).equals(request.getHeader("Authorization"))) {
                 super.service(request, response);
                 return;
             }
             response.setContentType("application/json");
             String credential = request.getParameter("client_id") + ":" + request.getParameter("client_secret");
-            if (wantsToken && credential.equals(System.getenv("OTTLA_TEST_ICEBERG_CREDENTIAL"))) {
-                String token = UUID.randomUUID().toString();
-                tokens.add("Bearer " + token);
+            if (wantsToken && credential.equals(CREDENTIAL)) {
                 response.getWriter().write(
-                        "{\"access_token\":\"" + token + "\",\"token_type\":\"bearer\",\"expires_in\":3600}");
+                        "{\"access_token\":\"" + TOKEN + "\",\"token_type\":\"bearer\",\"expires_in\":3600}");
                 return;
             }
             response.setStatus(HttpServletResponse.SC_UNAUTHORIZED);
