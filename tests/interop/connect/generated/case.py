@@ -36,6 +36,10 @@ class Case(ABC):
     schema: Schema
     # How the copy's tables are defined. With "created", the sink creates them.
     layout: str
+    # The time between transactions, in seconds.
+    pause = 0.05
+    # The share of schema changes that an operator repeats in the copy, if the sink cannot follow them.
+    attended_share = 0.95
 
     def __init__(self, seed: int, worker: Worker, sinks: list[str]) -> None:
         self.seed, self.worker, self.random = seed, worker, Random(seed)
@@ -102,7 +106,7 @@ class Case(ABC):
             return
         try:
             for _ in range(2):
-                self.execute([self.schema.transaction() for _ in range(TRANSACTIONS_PER_ROUND // 2)], 0.05)
+                self.execute([self.schema.transaction() for _ in range(TRANSACTIONS_PER_ROUND // 2)], self.pause)
                 if self.random.random() < 0.3:
                     self.alter()
         except Stopped as reason:
@@ -121,7 +125,7 @@ class Case(ABC):
         # A table has a record of its current columns before they change.
         self.touch()
         alteration = self.schema.alteration()
-        is_attended = not alteration.is_additive and self.random.random() < 0.95
+        is_attended = not alteration.is_additive and self.random.random() < self.attended_share
         if is_attended and (alteration.changes_columns or self.layout != "created"):
             self.await_drained()
             self.attend(alteration)
@@ -278,7 +282,7 @@ class Suite:
                     one.result()
                 # The next kill should meet tasks that are writing.
                 list(pool.map(Case.resume, cases))
-            list(pool.map(Case.judge, cases))
+            list(pool.map(lambda case: case.judge(), cases))
             for case in cases:
                 if case.verdict != EQUAL:
                     print(f"     SEEDS={case.seed} ({case.layout}) {case.verdict}: {case.detail[:900]}", flush=True)

@@ -149,12 +149,12 @@ class MySqlAlteration(Alteration):
 class MySqlSchema(Schema):
     """Each table also has the counter `rev`, because MySQL does not log an update that changes nothing."""
 
-    def __init__(self, random: Random) -> None:
+    def __init__(self, random: Random, types: list[MySqlType] = TYPES) -> None:
         # They belong only in the source, because each table has a topic of its own.
         self.foreign_keys: list[str] = []
         # MySQL logs no row for a cascade.
         self.has_cascades = random.random() < 0.03
-        super().__init__(random, list(TYPES))
+        super().__init__(random, list(types))
 
     def types_of(self, table: Table) -> dict[str, Any]:
         """Returns the type of each column, starting with the key."""
@@ -271,7 +271,7 @@ class MySqlSchema(Schema):
             return MySqlAlteration(sql, changes_columns=False, mysql=sql)
         if kind == "swap" and not has_children and not table.parent:
             return MySqlAlteration(self.swap(table), is_additive=True)
-        if kind == "truncate" and not has_children:
+        if kind == "truncate" and self.has_truncates and not has_children:
             return MySqlAlteration(f"TRUNCATE {table.name}", emptied=table.name)
         added = Column(self.new_name(), random.choice(self.types))
         added.is_required = kind == "default" and not added.type.large and self.chance(0.5)

@@ -71,6 +71,8 @@ class Alteration:
 class Schema:
     """A database's tables. Every choice comes from `random`."""
 
+    has_truncates = True
+
     def __init__(self, random: Random, types: list[Type]) -> None:
         self.random, self.types = random, types
         self.has_rare_values = random.random() < 0.1
@@ -184,7 +186,7 @@ class Schema:
                 return f"{update} n = (SELECT min(n) + max(n) FROM {table.name}) - n"
             case "delete":
                 return f"DELETE FROM {table.name} {where}"
-            case "truncate":
+            case "truncate" if self.has_truncates:
                 return f"TRUNCATE {table.name} CASCADE"
         return self.insert(table)
 
