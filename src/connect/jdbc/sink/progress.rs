@@ -103,21 +103,31 @@ impl Progress {
                 Some((row.number(0)?, (row.text(1).to_owned(), row.number(2)?, row.number(3)?)))
             }));
         }
-        let (mut stored, mut obsolete) = (Positions::new(), Vec::new());
+        let (mut stored, mut checked, mut obsolete) =
+            (Positions::new(), Positions::new(), Vec::new());
         for (partition, committed) in partitions {
             let id = locks::partition_key(&self.connector, partition, options);
             let committed = committed.unwrap_or(-1);
             self.positions.insert(partition.clone(), Position { id, committed, stored: None });
             let Some((topic_id, group_offset, next)) = entries.get(&id) else { continue };
-            if topic_id != self.topic_id(partition) || !(*group_offset..*next).contains(&committed)
-            {
-                obsolete.push(id);
+            let text = entries.get(&!id).filter(|row| row.2 == *next).map_or("", |row| &row.0);
+            let position = decode_position(*next, text);
+            let is_same_topic = topic_id == self.topic_id(partition);
+            if is_same_topic && (*group_offset..*next).contains(&committed) {
+                stored.insert(partition.clone(), position);
                 continue;
             }
-            let text = entries.get(&!id).filter(|row| row.2 == *next).map_or("", |row| &row.0);
-            stored.insert(partition.clone(), decode_position(*next, text));
+            obsolete.push(id);
+            // A restore also moves the group back, and only this entry may show the rewrite.
+            if is_same_topic && committed < *group_offset && position.epoch.is_some() {
+                checked.insert(partition.clone(), position);
+            }
         }
-        stored.extend(self.history.check(&stored).await?);
+        checked.extend(stored.clone());
+        let rewritten = self.history.check(&checked).await?;
+        for (partition, position) in &mut stored {
+            *position = rewritten.get(partition).copied().unwrap_or(*position);
+        }
         // The group may have passed a rewritten offset, if the task failed before it deleted the entry.
         let resumed = |(partition, next): (Partition, api::Position)| {
             let offset = next.offset.max(self.positions[&partition].committed);

@@ -85,6 +85,8 @@ pub(super) async fn check_rewritten_log(db: &Fixture) {
     log.restore(13);
     let mut task = log.history().offer(start(db, &CONFLUENT, UPSERT)).await;
     assert!(task.open(&[(partition(), Some(10))]).await.is_err());
+    // The restore has also moved the group below the offset that the entry was written with.
+    assert!(task.open(&[(partition(), Some(5))]).await.is_err());
     drop(task);
 
     log.rewrite(11);
