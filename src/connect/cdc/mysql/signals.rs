@@ -14,15 +14,13 @@ use super::{
 };
 use crate::{
     api::{Error, Result},
-    cdc::signal::{Job, Kind, Queue, Received},
+    cdc::signal::{Job, Kind, OWN_SIGNAL, Queue, Received},
 };
 
 /// Chunks start small, because the size of the rows is unknown.
 const FIRST_CHUNK_ROWS: usize = 16;
 /// The server's error for a write in a read-only transaction.
 const READ_ONLY_TRANSACTION: u16 = 1792;
-/// Stands for a signal's ID in the snapshots that the connector requests itself.
-pub(super) const OWN_SIGNAL: &str = "ottla";
 
 pub(super) struct Signals {
     pub queue: Queue,

@@ -14,7 +14,6 @@ use super::{
     schema_changes::SchemaChange,
     server::{self, Facts},
     settings::{Locking, Settings},
-    signals::OWN_SIGNAL,
     table::{Format, Table},
     task::State,
 };
@@ -24,7 +23,7 @@ use crate::{
         MAX_BATCH_BYTES,
         envelope::{Mark, Marks},
         names,
-        signal::Job,
+        signal::{Job, OWN_SIGNAL},
     },
     mysql::Client,
 };

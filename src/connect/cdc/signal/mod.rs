@@ -67,6 +67,9 @@ pub(super) fn check_offset(offset: &SourceOffset, quote: Quote) -> Result<()> {
     Progress::from_offset(offset, quote).map(drop)
 }
 
+/// Stands for a signal's ID in the snapshots that the connector requests itself.
+pub(super) const OWN_SIGNAL: &str = "ottla";
+
 /// The requested snapshots. It shows their failures and stalls in the task's status.
 pub(super) struct Queue {
     report: Report,
@@ -195,6 +198,16 @@ impl Queue {
 
     /// Queues a signal's tables, or reports why there are none.
     pub(super) fn add(&mut self, id: &str, kind: Kind, jobs: Result<Vec<Job>>) {
+        // No row can be deleted for the connector's own snapshot, so a new one replaces its failure.
+        for table in jobs.iter().flatten().map(Job::id) {
+            let is_named = |word: &str| {
+                word.strip_prefix(&table)
+                    .is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+            };
+            self.progress.failures.retain(|Failure { signal, reason }| {
+                signal != OWN_SIGNAL || !reason.split([' ', ',', ':']).any(is_named)
+            });
+        }
         match jobs.and_then(|jobs| self.progress.add(kind, jobs).map_err(Error::Fatal)) {
             Ok(()) => tracing::info!(signal = id, kind = "execute-snapshot", "followed a signal"),
             Err(error) => self.fail(id, &error.to_string()),
@@ -281,6 +294,12 @@ impl Queue {
     fn publish(&mut self) {
         (self.field, self.is_changed) = (self.progress.to_field(), true);
         let describe = |Failure { signal, reason }: &Failure| {
+            if signal == OWN_SIGNAL {
+                return format!(
+                    "A snapshot that the connector requested has failed: {reason}. Correct that, and \
+                     request the table's snapshot with a signal. "
+                );
+            }
             format!("The signal '{signal}' was not followed: {reason}. ")
         };
         let list: String = self.progress.failures.iter().rev().map(describe).collect();
@@ -288,7 +307,33 @@ impl Queue {
             self.report.clear_problem(FAILED);
         } else {
             let advice = "Insert a corrected signal, and delete the old row to clear this problem.";
-            self.report.set_problem(FAILED, list + advice);
+            let has_row = self.progress.failures.iter().any(|failure| failure.signal != OWN_SIGNAL);
+            let text = if has_row { list + advice } else { list.trim_end().to_owned() };
+            self.report.set_problem(FAILED, text);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_snapshot_clears_the_failure_of_one_that_had_no_signal() {
+        let mut queue = Queue {
+            report: Report::default(),
+            progress: Progress::default(),
+            field: None,
+            is_changed: false,
+            advanced: Instant::now(),
+            errors: 0,
+        };
+        queue.add(OWN_SIGNAL, Kind::Blocking, Err(Error::fatal("d.tt is new to the task")));
+        for (table, remains) in [("t", true), ("tt", false)] {
+            assert!(!queue.report.problems()[FAILED].contains("row"));
+            let job = Job { schema: "d".into(), table: table.into(), ..Job::default() };
+            queue.add("s", Kind::Incremental, Ok(vec![job]));
+            assert_eq!(queue.report.problems().contains_key(FAILED), remains);
         }
     }
 }
