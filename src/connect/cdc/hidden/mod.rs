@@ -9,22 +9,20 @@
 //! does not hold for values that are written to a known column, as any application may do.
 //! `docs/internals/connect.md` has the argument, and `tests` checks it on a model.
 
+pub(super) mod family;
+mod field;
 pub(super) mod numbers;
 #[cfg(test)]
 pub(super) mod tests;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    io::Read,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
-use base64::{Engine as _, prelude::BASE64_STANDARD};
-use flate2::{
-    Compression,
-    read::{ZlibDecoder, ZlibEncoder},
-};
 use serde::{Deserialize, Serialize};
 
+use self::{
+    family::Kin,
+    field::{FIELD, read, write},
+};
 use super::{
     names::Patterns,
     settings::{Common, unused::MAX_LISTED},
@@ -32,11 +30,6 @@ use super::{
 use crate::api::{Error, Report, Result, SourceOffset};
 
 pub(super) const REVIEWED_KEY: &str = "ottla.reviewed.columns";
-/// A stored format: [`Memory`] as JSON, compressed with zlib, in Base64.
-const FIELD: &str = "ottla_columns";
-/// An offset must fit in one record.
-const MAX_FIELD_BYTES: usize = 512 << 10;
-const MAX_JSON_BYTES: usize = 64 << 20;
 /// The exposure of a column that the config does not hide.
 pub(super) const WHOLE: usize = usize::MAX;
 
@@ -54,6 +47,12 @@ pub(super) struct Layout {
     /// child, and the partitions that exclude one of its columns.
     #[serde(rename = "ancestors", default, skip_serializing_if = "Vec::is_empty")]
     pub relatives: Vec<String>,
+    /// By OID.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub kin: BTreeMap<u32, Kin>,
+    /// Whether a later row may have a column that this one omits, and that the catalog has lost.
+    #[serde(skip)]
+    pub may_omit: bool,
 }
 
 impl Layout {
@@ -68,6 +67,10 @@ impl Layout {
 
     fn names(&self) -> impl Iterator<Item = &String> + Clone {
         self.columns.iter().map(|(name, _)| name)
+    }
+
+    fn is_identified(&self) -> bool {
+        self.columns.iter().all(|(_, number)| *number != 0)
     }
 
     fn has_number(&self, number: u16) -> bool {
@@ -118,6 +121,12 @@ struct Known {
     sources: BTreeSet<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     altered: Option<Altered>,
+    /// Whether a later layout of its family has the numbers that this one lacks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_superseded: bool,
+    /// How many of the last columns are hidden ones that only earlier rows had.
+    #[serde(default)]
+    omitted: usize,
 }
 
 impl Known {
@@ -225,9 +234,11 @@ impl Guard {
         })
     }
 
-    /// The relatives with which the table was last accepted.
-    pub(super) fn relatives(&self, oid: u32) -> Vec<String> {
-        self.by_oid(oid).map(|layout| layout.relatives.clone()).unwrap_or_default()
+    /// Gives a dropped table the relatives with which it was last accepted.
+    pub(super) fn restore_relatives(&self, layout: &mut Layout) {
+        if let Some(known) = self.by_oid(layout.oid) {
+            (layout.relatives, layout.kin) = (known.relatives.clone(), known.kin.clone());
+        }
     }
 
     pub(super) fn add_to_offset(&mut self, offset: &mut SourceOffset) -> Result<()> {
@@ -246,11 +257,13 @@ impl Guard {
     }
 
     /// Follows the trusted tables. Reports the `patterns` that hide none of the `columns`, and
-    /// returns the columns of trusted tables that such patterns spell out.
+    /// returns the columns that such patterns spell out, of trusted tables, of their relatives, and
+    /// of the tables `below` them.
     pub(super) fn report_unmatched(
         &self,
         patterns: &[&Patterns],
         columns: &[String],
+        below: &[String],
         report: &Report,
     ) -> Vec<String> {
         let unmatched = patterns.iter().flat_map(|it| it.unmatched(columns));
@@ -259,19 +272,20 @@ impl Guard {
         if !unmatched.is_empty() {
             let listed = Vec::from_iter(unmatched.iter().take(MAX_LISTED).map(|(text, _)| *text));
             let message = format!(
-                "'{}' hid no column when the task first read the catalog; if a column or its table \
-                 was renamed before, the records have its values, so hide the new name and delete \
-                 them; otherwise dismiss this",
+                "'{}' hid no column when the task first read the catalog. If a column or its table \
+                 was renamed before, hide the new name, and delete any records that have its values. \
+                 Otherwise dismiss this, as when the user merely has no privilege on the column",
                 listed.join("', '")
             );
             report.set_past_problem("hidden_columns", message);
         }
-        let is_spelled_out = |(table, name): (&str, &str)| {
-            name.chars().all(|it| it.is_alphanumeric() || it == '_')
-                && self.memory.tables.keys().any(|id| id.eq_ignore_ascii_case(table))
+        let is_guarded = |(table, _): (&str, &str)| {
+            let tables = self.memory.tables.iter();
+            let known = tables.flat_map(|(id, known)| known.layout.relatives.iter().chain([id]));
+            known.chain(below).any(|id| id.eq_ignore_ascii_case(table))
         };
         let literals = unmatched.into_iter().map(|(_, literal)| literal);
-        literals.filter(|it| it.rsplit_once('.').is_some_and(is_spelled_out)).collect()
+        literals.filter(|literal| spelled_out(literal).is_some_and(is_guarded)).collect()
     }
 
     /// Follows the last DDL that precedes the trusted catalog.
@@ -287,7 +301,22 @@ impl Guard {
             return Ok(());
         }
         self.check(id, layout)?;
-        let known = Known::new(layout.clone(), History::Unexplained);
+        self.supersede(layout);
+        let mut known =
+            Known::new(Layout { may_omit: false, ..layout.clone() }, History::Unexplained);
+        let may_omit = layout.oid != 0 && (layout.may_omit || !layout.is_identified());
+        // A hidden column that the row does not identify may be one that its publication omits.
+        for (former_id, Known { layout: former, .. }) in &self.memory.tables {
+            if may_omit && former.oid == layout.oid {
+                let is_open = |(name, number): &&(String, u16)| {
+                    !layout.has_number(*number)
+                        && !layout.columns.contains(&(name.clone(), 0))
+                        && self.exposure(former_id, former, name) < WHOLE
+                };
+                known.layout.columns.extend(former.columns.iter().filter(is_open).cloned());
+                known.omitted = known.layout.columns.len() - layout.columns.len();
+            }
+        }
         if self.memory.tables.get(id) != Some(&known) {
             let renamed = self.memory.tables.values_mut().filter(|it| it.layout.oid == layout.oid);
             renamed.for_each(|it| it.layout.oid = 0);
@@ -300,7 +329,9 @@ impl Guard {
     pub(super) fn check(&self, id: &str, layout: &Layout) -> Result<()> {
         let unlisted = layout.names().filter(|name| !self.is_listed(id, layout.oid, name));
         let origin = |name| Some((name, self.origin(id, layout.oid, String::as_str(name))?));
-        self.reject(id, layout, unlisted.clone().filter_map(origin))?;
+        let named = unlisted.clone().filter_map(origin);
+        self.reject(id, layout, named.filter(|(name, _)| !self.is_known_in_family(layout, name)))?;
+        self.check_family(id, layout)?;
         for (former_id, former) in &self.memory.tables {
             let is_same = layout.oid != 0 && former.layout.oid == layout.oid;
             if is_same || former_id == id && former.history != History::Ahead {
@@ -314,25 +345,23 @@ impl Guard {
             let own = unlisted.filter(|name| !self.is_inherited(layout, name));
             self.reject(id, layout, own.map(|name| (name, origin.clone()))).map_err(|error| {
                 error.context(format_args!(
-                    "{id} is new to the task (unless it is a copy of a table with hidden columns, \
-                     add {id} to {REVIEWED_KEY})"
+                    "{id} is new to the task (unless it is a copy or a former partition of a table \
+                     with hidden columns, add {id} to {REVIEWED_KEY})"
                 ))
             })?;
         }
         Ok(())
     }
 
-    /// Fails if a partition excludes a column that its rows have under the name of the table `id`.
-    pub(super) fn check_partition(&self, id: &str, layout: &Layout, partition: &str) -> Result<()> {
-        let names = layout.names().filter(|_| self.included.is_empty());
-        self.reject(id, layout, names.map(|name| (name, format!("{partition}.{name}"))))
-    }
-
     /// Accepts the catalog's tables after the stream has skipped a part of the log, with its DDL.
     /// Hidden values may now be in any unknown column.
     pub(super) fn handle_skip(&mut self, tables: &BTreeMap<String, Layout>) -> Result<()> {
         if let Some(origin) = self.most_hidden(self.memory.names.values().cloned()) {
-            for (id, layout) in tables.iter().filter(|(id, _)| !self.is_reviewed(id)) {
+            // The review of a table says that it is no copy, and nothing of a known one's columns.
+            let is_checked = |(id, layout): &(&String, &Layout)| {
+                !self.is_reviewed(id) || layout.names().any(|name| self.is_known(id, 0, name))
+            };
+            for (id, layout) in tables.iter().filter(is_checked) {
                 let unknown = layout.names().filter(|name| !self.is_known(id, layout.oid, name));
                 self.reject(id, layout, unknown.map(|name| (name, origin.clone())))?;
             }
@@ -438,9 +467,12 @@ impl Guard {
         self.exposure.as_ref().map_or(WHOLE, |exposure| exposure(column))
     }
 
+    /// The first of those that reveal least.
     fn most_hidden(&self, columns: impl IntoIterator<Item = String>) -> Option<String> {
         let all = columns.into_iter().map(|column| (self.exposure_of(&column), column));
-        all.filter(|(exposure, _)| *exposure < WHOLE).min().map(|(_, column)| column)
+        all.filter(|(exposure, _)| *exposure < WHOLE)
+            .min_by_key(|(exposure, _)| *exposure)
+            .map(|(_, column)| column)
     }
 
     /// `name` is a `schema.table` or a `schema.table.column`.
@@ -464,14 +496,6 @@ impl Guard {
             // A trusted catalog that is ahead of the stream lacks the tables that are gone by then.
             None => tables.values().any(|known| known.history == History::Ahead),
         }
-    }
-
-    /// Whether a new partition or child has the column in common with a known parent or sibling.
-    fn is_inherited(&self, layout: &Layout, name: &str) -> bool {
-        self.memory.tables.iter().any(|(id, known)| {
-            let mut family = known.layout.relatives.iter().chain([id]);
-            family.any(|it| layout.relatives.contains(it)) && known.layout.position(name).is_some()
-        })
     }
 
     /// Whether this table, and not a former one of its name, was accepted with the column.
@@ -529,21 +553,19 @@ impl Guard {
             } else {
                 known.successors(was_at, layout)
             };
-            // The same names in the same order can be other columns, which only the numbers show.
-            let is_unproven =
-                is_same && !layout.has_number(*number) && layout.names().eq(former.names());
-            if !is_unproven {
-                reject(&suspects)?;
-            } else if !self.is_reviewed(id) {
-                reject(&suspects).map_err(|error| {
-                    error.context(format_args!(
-                        "{id} or one of its columns was dropped before the task read its rows \
-                         (unless a hidden column was renamed, add {id} to {REVIEWED_KEY})"
-                    ))
-                })?;
-            }
+            reject(&suspects).map_err(|error| {
+                if !is_same || layout.has_number(*number) {
+                    return error;
+                }
+                error.context(format_args!(
+                    "the catalog cannot identify the columns of a row, because {id} or a column was \
+                     dropped before the task read it, or because columns have changed since"
+                ))
+            })?;
             // An include list hides every column that it omits, so a proven drop needs no review.
-            let is_excused = known.has_removed(hidden) || is_same && !self.included.is_empty();
+            let is_excused = known.has_removed(hidden)
+                || was_at + known.omitted >= former.columns.len()
+                || is_same && !self.included.is_empty();
             if !is_named && suspects.is_empty() && !is_excused && !self.is_reviewed(&origin) {
                 missing.push(origin);
             }
@@ -558,13 +580,23 @@ impl Guard {
         layout: &Layout,
         suspects: impl Iterator<Item = (impl AsRef<str>, String)>,
     ) -> Result<()> {
-        let exposed = suspects
-            .filter(|(name, origin)| {
-                self.exposure(id, layout, name.as_ref()) > self.exposure_of(origin)
-            })
+        let is_exposed =
+            |name: &str, origin: &str| self.exposure(id, layout, name) > self.exposure_of(origin);
+        self.require_review(id, suspects.filter(|(name, origin)| is_exposed(name.as_ref(), origin)))
+    }
+
+    /// Fails unless each column is reviewed. It is paired with the one whose values it may have.
+    fn require_review(
+        &self,
+        id: &str,
+        columns: impl Iterator<Item = (impl AsRef<str>, String)>,
+    ) -> Result<()> {
+        let exposed = columns
             .map(|(name, origin)| (format!("{id}.{}", name.as_ref()), origin))
             .filter(|(column, _)| !self.is_reviewed(column));
-        let (columns, origins): (Vec<_>, BTreeSet<_>) = exposed.take(MAX_LISTED).unzip();
+        let (mut columns, origins): (Vec<_>, BTreeSet<_>) = exposed.take(MAX_LISTED).unzip();
+        let mut listed = BTreeSet::new();
+        columns.retain(|column| listed.insert(column.clone()));
         if columns.is_empty() {
             return Ok(());
         }
@@ -599,11 +631,20 @@ impl Guard {
     }
 }
 
+/// The table and the column of a pattern without escapes, if it spells out the column.
+fn spelled_out(pattern: &str) -> Option<(&str, &str)> {
+    pattern
+        .rsplit_once('.')
+        .filter(|(_, name)| name.chars().all(|c| c.is_alphanumeric() || c == '_'))
+}
+
 /// Fails if there are hidden `columns` that their tables lack.
 pub(super) fn reject_missing(mut columns: Vec<String>) -> Result<()> {
     if columns.is_empty() {
         return Ok(());
     }
+    columns.sort();
+    columns.dedup();
     columns.truncate(MAX_LISTED);
     let missing = columns.join(", ");
     Err(Error::fatal(format!(
@@ -623,32 +664,4 @@ pub(super) fn hidden_order(column: &str) -> Error {
         "the config hides {column}, and the offset would have its values; set surrogate-key to \
          another column, or use a blocking snapshot"
     ))
-}
-
-fn read(offset: Option<&SourceOffset>) -> Result<Memory> {
-    let Some(field) = offset.and_then(|it| it.get(FIELD)) else { return Ok(Memory::default()) };
-    let decode = || {
-        let (bytes, mut json) = (BASE64_STANDARD.decode(field.as_str()?).ok()?, Vec::new());
-        ZlibDecoder::new(&*bytes).take(MAX_JSON_BYTES as u64).read_to_end(&mut json).ok()?;
-        serde_json::from_slice(&json).ok()
-    };
-    let invalid = || Error::fatal(format!("the offset's '{FIELD}' must be unchanged, or removed"));
-    decode().ok_or_else(invalid)
-}
-
-fn write(memory: &Memory) -> Result<String> {
-    let (json, mut bytes) = (serde_json::to_vec(memory).map_err(Error::fatal)?, Vec::new());
-    ZlibEncoder::new(&*json, Compression::default())
-        .read_to_end(&mut bytes)
-        .map_err(Error::fatal)?;
-    let field = BASE64_STANDARD.encode(bytes);
-    if field.len() > MAX_FIELD_BYTES || json.len() > MAX_JSON_BYTES {
-        return Err(Error::fatal(format!(
-            "the columns of {} tables exceed the 512 KiB of the offset's '{FIELD}'; if many are \
-             gone, remove that field; otherwise split the connector, or set {REVIEWED_KEY}=.* to \
-             stop following hidden columns",
-            memory.tables.len()
-        )));
-    }
-    Ok(field)
 }

@@ -10,11 +10,12 @@
 pub(in crate::cdc) enum State {
     /// It had its present name.
     Settled,
-    /// It may have had another name, or may have been added after the row.
+    /// It may have had another name, or may have been added after the row. The row may also lack
+    /// it because it was generated, or because the publication had another column list.
     Recent,
     /// It is dropped, or an open transaction may be dropping it. The row may have it or not.
     Uncertain,
-    /// The publication omits it.
+    /// It is a generated column that no publication can have.
     Unlogged,
 }
 
@@ -26,22 +27,22 @@ pub(in crate::cdc) struct Attribute {
 }
 
 /// Returns the `logged` columns and those that the row is known to lack, each with its number.
+/// The latter have their present names, so a name can occur twice.
 /// `attributes` are in the order of their numbers, without those that were dropped before the row.
 pub(in crate::cdc) fn identify(logged: &[&str], attributes: &[Attribute]) -> Vec<(String, u16)> {
-    let candidates = Vec::from_iter(attributes.iter().filter(|it| it.state != State::Unlogged));
-    let is_recent = |at: &usize| candidates.get(*at).is_some_and(|it| it.state == State::Recent);
-    let (mut columns, mut next) = (Vec::new(), Some(0));
-    for &name in logged {
-        let named = candidates.iter().position(|it| it.state == State::Settled && it.name == name);
-        // No statement reorders columns, so the successor of a known column is the next attribute.
-        let at = named.or(next.filter(is_recent));
-        columns.push((name.to_owned(), at.map_or(0, |at| candidates[at].number)));
-        next = at.map(|at| at + 1);
-    }
+    // No statement reorders columns, so each lies between its earliest and its latest place.
+    let earliest = places(logged.iter(), attributes.iter());
+    let latest = places(logged.iter().rev(), attributes.iter().rev());
+    let column = |((name, first), last): ((&&str, u16), u16)| {
+        ((*name).to_owned(), if first == last { first } else { 0 })
+    };
+    let mut columns =
+        Vec::from_iter(logged.iter().zip(earliest).zip(latest.into_iter().rev()).map(column));
     let is_complete = columns.iter().all(|(_, number)| *number != 0);
     for Attribute { name, number, state } in attributes {
-        let is_absent = *state == State::Unlogged || is_complete && *state != State::Uncertain;
-        if is_absent && columns.iter().all(|it| it.0 != *name && it.1 != *number) {
+        let is_absent = matches!(state, State::Settled | State::Unlogged)
+            || is_complete && *state == State::Recent;
+        if is_absent && columns.iter().all(|it| it.1 != *number) {
             columns.push((name.clone(), *number));
         }
     }
@@ -49,4 +50,25 @@ pub(in crate::cdc) fn identify(logged: &[&str], attributes: &[Attribute]) -> Vec
         columns.sort_by_key(|(_, number)| *number);
     }
     columns
+}
+
+/// Whether a row may lack a dropped attribute only because its publication omitted it.
+pub(in crate::cdc) fn may_omit(attributes: &[Attribute]) -> bool {
+    attributes.iter().any(|attribute| attribute.state == State::Uncertain)
+}
+
+/// The number of the first attribute that each name can be after those before it, or 0.
+fn places<'a>(
+    names: impl Iterator<Item = &'a &'a str>,
+    attributes: impl Iterator<Item = &'a Attribute> + Clone,
+) -> Vec<u16> {
+    let mut rest = attributes.clone();
+    let place = |name: &&str| {
+        let is_named = |it: &Attribute| it.state == State::Settled && it.name == *name;
+        let is_settled = attributes.clone().any(is_named);
+        let is_open = |it: &Attribute| matches!(it.state, State::Recent | State::Uncertain);
+        rest.find(|it| if is_settled { is_named(it) } else { is_open(it) })
+            .map_or(0, |it| it.number)
+    };
+    names.map(place).collect()
 }

@@ -226,7 +226,7 @@ impl Model {
         Layout {
             oid: if self.has_ddl { 0 } else { *oid },
             columns: columns.iter().map(column).collect(),
-            relatives: Vec::new(),
+            ..Layout::default()
         }
     }
 }
@@ -252,7 +252,7 @@ pub(in crate::cdc) fn review(
     }
 }
 
-fn guard(hidden: &str, reviewed: &str, offset: Option<&SourceOffset>) -> Guard {
+pub(super) fn guard(hidden: &str, reviewed: &str, offset: Option<&SourceOffset>) -> Guard {
     let hidden = Vec::from_iter(hidden.split(',').map(str::to_owned));
     let exposure = move |column: &str| match column {
         "a.short" => 3,
@@ -273,7 +273,7 @@ fn alter(guard: &mut Guard, table: &str, clauses: &str) {
     }
 }
 
-fn stored(guard: &mut Guard) -> SourceOffset {
+pub(super) fn stored(guard: &mut Guard) -> SourceOffset {
     let mut offset = SourceOffset::new();
     guard.add_to_offset(&mut offset).unwrap();
     offset
@@ -345,9 +345,10 @@ fn simulate(seed: u64, has_ddl: bool, bug: Bug) -> Result<usize, Vec<Step>> {
                 let attributes = model.attributes(written.oid, horizon);
                 layout.columns =
                     identify(&Vec::from_iter(written.names().map(String::as_str)), &attributes);
-                let mut pairs =
-                    written.columns.iter().map(|it| (it, layout.position(&it.0).unwrap()));
-                let is_right = pairs.all(|(it, at)| [0, it.1].contains(&layout.columns[at].1));
+                layout.may_omit = numbers::may_omit(&attributes);
+                let is_right = written.columns.iter().all(|(name, number)| {
+                    [0, *number].iter().any(|it| layout.columns.contains(&(name.clone(), *it)))
+                });
                 assert!(is_right || bug == Bug::NumbersByName, "seed {seed}: {steps:?}");
             }
             while let Err(error) = guard.accept(table, &layout) {
@@ -405,20 +406,16 @@ fn the_simulation_finds_planted_bugs() {
 }
 
 /// Each column has its place as its number, unless a colon precedes another.
-fn layout(oid: u32, columns: &str) -> Layout {
+pub(super) fn layout(oid: u32, columns: &str) -> Layout {
     let column = |(column, place): (&str, u16)| match column.split_once(':') {
         Some((name, number)) => (name.to_owned(), number.parse().unwrap()),
         None => (column.to_owned(), if oid == 0 { 0 } else { place }),
     };
-    Layout {
-        oid,
-        columns: columns.split(' ').zip(1..).map(column).collect(),
-        relatives: Vec::new(),
-    }
+    Layout { oid, columns: columns.split(' ').zip(1..).map(column).collect(), ..Layout::default() }
 }
 
 #[track_caller]
-fn assert_outcome(result: Result<()>, expected: Option<&str>, case: &str) {
+pub(super) fn assert_outcome(result: Result<()>, expected: Option<&str>, case: &str) {
     match (result.map_err(|error| error.to_string()), expected) {
         (Err(error), Some(expected)) if error.contains(expected) => {}
         (Ok(()), None) => {}
@@ -486,7 +483,8 @@ fn the_review_of_a_drop_covers_no_new_name() {
         ("a.card", "id note", None),
         ("a.card,a", "id note w:0", Some("a.w")),
         ("a.card", "id:0 note:0 card:0", Some("was dropped before")),
-        ("a", "id:0 note:0 card:0", None),
+        ("a", "id:0 note:0 card:0", Some("a.note")),
+        ("a.id,a.note", "id:0 note:0 card:0", None),
         ("a", "id:0 card:0 note:0", Some("a.note")),
     ] {
         let mut guard = guard("a.card", reviewed, None);
@@ -521,32 +519,10 @@ fn an_include_list_stops_for_moved_values_and_not_for_a_shared_name() {
 }
 
 #[test]
-fn a_new_table_needs_a_review_unless_it_is_a_partition_of_a_known_one() {
-    for (reviewed, relatives, columns, expected) in [
-        ("c", "", "id title", None),
-        ("c.id,c.title", "", "id title", None),
-        ("c", "", "id card", Some("c.card")),
-        ("", "a", "id card", None),
-        ("", "x", "id n", None),
-        ("", "x", "id n own", Some("c.own")),
-        ("", "y", "id n", Some("c is new")),
-    ] {
-        let related = |oid, columns, relatives: &str| Layout {
-            relatives: relatives.split_whitespace().map(str::to_owned).collect(),
-            ..layout(oid, columns)
-        };
-        let mut guard = guard("a.card", reviewed, None);
-        guard.trust("a".into(), layout(1, "id card"), false);
-        guard.trust("b".into(), related(2, "id n", "x"), false);
-        assert_outcome(guard.check("c", &related(3, columns, relatives)), expected, columns);
-    }
-}
-
-#[test]
 fn after_a_skipped_log_any_new_column_and_any_later_table_is_suspect() {
     let tables =
         |columns| [("a", "id card"), ("b", columns)].map(|it| (it.0.to_owned(), layout(0, it.1)));
-    let mut first = guard("a.card", "", None);
+    let mut first = guard("a.card", "b", None);
     tables("id").into_iter().for_each(|(id, layout)| first.trust(id, layout, true));
     assert_outcome(first.handle_skip(&tables("id n").into()), Some("b.n"), "a new column");
     first.handle_skip(&tables("id").into()).unwrap();
@@ -571,6 +547,7 @@ fn a_pattern_that_hides_nothing_is_reported() {
         let found = guard.report_unmatched(
             &[&Patterns::parse(patterns).unwrap()],
             &["a.card".into()],
+            &[],
             &report,
         );
         assert_eq!((&*found.join(","), !report.problems().is_empty()), (missing, is_reported));

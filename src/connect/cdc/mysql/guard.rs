@@ -40,7 +40,7 @@ pub(super) async fn open(
     let mut patterns = Vec::from_iter(settings.masks.0.iter().map(|(patterns, _)| patterns));
     patterns.push(&settings.columns.exclude);
     let mut missing = Vec::new();
-    for column in guard.report_unmatched(&patterns, &columns, report) {
+    for column in guard.report_unmatched(&patterns, &columns, &[], report) {
         let mut parts = column.split('.').map(str::to_owned);
         let [database, table] = [(); 2].map(|()| parts.next().unwrap_or_default());
         // A connector that has run with this config must also run after an upgrade. A user who

@@ -15,6 +15,7 @@ use crate::{
     api::Result,
     cdc::hidden::{
         Guard, Layout,
+        family::Kin,
         numbers::{self, State},
     },
     postgres::{quote_literal, quote_table},
@@ -140,11 +141,12 @@ pub(super) async fn describe_relation(
     let (current, mut layout) = columns(connection, settings, relation.oid).await?;
     if settings.reviewed_columns.is_some() {
         if layout.columns.is_empty() {
-            layout.relatives = guard.relatives(relation.oid);
+            guard.restore_relatives(&mut layout);
         }
         let attributes = attributes(connection, settings, relation.oid).await?;
         let logged = relation.attributes.iter().map(|attribute| &*attribute.name);
         layout.columns = numbers::identify(&Vec::from_iter(logged), &attributes);
+        layout.may_omit = numbers::may_omit(&attributes);
     }
     let column = |attribute: &Attribute| {
         let found = current.iter().find(|column| {
@@ -184,23 +186,21 @@ async fn attributes(
     oid: u32,
 ) -> Result<Vec<numbers::Attribute>> {
     // Every change that the slot can still decode saw the transactions before its catalog_xmin.
-    // Column lists exist from version 15 and pubgencols from 18, so they are read through JSON.
+    // The present publication says nothing of an earlier row. From version 18, it can have stored
+    // generated columns.
     let sql = format!(
         "SELECT attname, attnum,
                 attisdropped OR coalesce(age(a.xmax) <= horizon, a.xmax::text <> '0'),
-                coalesce(nullif(to_jsonb(r) -> 'prattrs', 'null') @> to_jsonb(attnum),
-                         attgenerated::text IN ('', to_jsonb(p) ->> 'pubgencols')),
+                attgenerated = ''
+                    OR attgenerated = 's' AND current_setting('server_version_num')::int >= 180000,
                 age(a.xmin) > horizon
          FROM pg_attribute a
          LEFT JOIN (SELECT age(catalog_xmin) AS horizon FROM pg_replication_slots
                     WHERE slot_name = {}) slot ON true
-         LEFT JOIN pg_publication p ON pubname = {}
-         LEFT JOIN pg_publication_rel r ON (prpubid, prrelid) = (p.oid, attrelid)
          WHERE attrelid = {oid} AND attnum > 0
            AND (attisdropped AND age(a.xmin) > horizon) IS NOT TRUE
          ORDER BY attnum",
-        quote_literal(&settings.slot)?,
-        quote_literal(&settings.publication)?
+        quote_literal(&settings.slot)?
     );
     let attribute = |[name, number, may_be_gone, is_logged, is_settled]: [String; 5]| {
         let state = match (may_be_gone == "t", is_logged == "t", is_settled == "t") {
@@ -214,32 +214,63 @@ async fn attributes(
     connection.query(&sql).await?.into_iter().map(attribute).collect()
 }
 
-/// An expression for [`relatives`]: each table above this one, and each of its partitions.
+/// A row of [`family_sql`]: the name, whether it is above, the OID, and any [`Kin::numbers`].
+type Member = (String, bool, u32, Option<Vec<(u16, u16)>>);
+
+/// An expression for [`layout`]: each table above this one, and each of its partitions.
 fn family_sql(oid: impl Display) -> String {
+    // No statement changes the system attribute -1, so it has the transaction that created its table.
     format!(
         "(WITH RECURSIVE above (id) AS (
               SELECT inhparent FROM pg_inherits WHERE inhrelid = {oid}
               UNION SELECT inhparent FROM above JOIN pg_inherits ON inhrelid = id),
-          below (id) AS (
-              SELECT inhrelid FROM pg_inherits WHERE inhparent = {oid}
-              UNION SELECT inhrelid FROM below JOIN pg_inherits ON inhparent = id)
-          SELECT json_agg(json_build_array(s.nspname || '.' || p.relname, is_above) ORDER BY id)
-          FROM (SELECT id, true AS is_above FROM above UNION SELECT id, false FROM below) family
+          below (id, is_attached) AS (
+              SELECT {oid}::oid, false
+              UNION SELECT inhrelid, is_attached OR NOT i.xmin = a.xmin
+              FROM below JOIN pg_inherits i ON inhparent = id
+              JOIN pg_attribute a ON attrelid = inhrelid AND attnum = -1)
+          SELECT json_agg(json_build_array(s.nspname || '.' || p.relname, is_above, id::int8,
+                     CASE WHEN is_kin THEN
+                         (SELECT json_agg(json_build_array(own.attnum, coalesce(other.attnum, 0))
+                                          ORDER BY own.attnum)
+                          FROM pg_attribute own
+                          LEFT JOIN pg_attribute other ON (other.attrelid, other.attname) = (id, own.attname)
+                          WHERE own.attrelid = {oid}
+                            AND own.attnum > 0 AND NOT own.attisdropped) END) ORDER BY id)
+          FROM (SELECT id, true AS is_above, true AS is_kin FROM above
+                UNION SELECT id, false, is_attached FROM below WHERE id <> {oid}) family
           JOIN pg_class p ON p.oid = id JOIN pg_namespace s ON s.oid = p.relnamespace
           WHERE is_above OR p.relispartition)"
     )
 }
 
-/// [`Layout::relatives`]. One partition for each column is enough, and there may be thousands.
-fn relatives(settings: &Settings, family: &str, columns: &[(String, u16)]) -> Result<Vec<String>> {
-    let (above, below): (Vec<_>, Vec<_>) =
-        json_list::<(String, bool)>(family)?.into_iter().partition(|(_, is_above)| *is_above);
+fn layout(
+    settings: &Settings,
+    oid: u32,
+    family: &str,
+    columns: Vec<(String, u16)>,
+) -> Result<Layout> {
+    let family: Vec<Member> = json_list(family)?;
+    let (above, below): (Vec<_>, Vec<_>) = family.iter().partition(|(_, is_above, ..)| *is_above);
+    // One partition for each column is enough, and there may be thousands.
     let excluding = columns.iter().filter_map(|(name, _)| {
         below
             .iter()
-            .find(|(id, _)| settings.columns.exclude.position(&format!("{id}.{name}")).is_some())
+            .find(|(id, ..)| settings.columns.exclude.position(&format!("{id}.{name}")).is_some())
     });
-    Ok(above.iter().chain(BTreeSet::from_iter(excluding)).map(|(id, _)| id.clone()).collect())
+    let relatives =
+        above.iter().chain(BTreeSet::from_iter(excluding)).map(|(id, ..)| id.clone()).collect();
+    let kin = family
+        .into_iter()
+        .filter_map(|(_, is_above, oid, numbers)| Some((oid, Kin { is_above, numbers: numbers? })));
+    Ok(Layout { oid, columns, relatives, kin: kin.collect(), may_omit: false })
+}
+
+/// The names of the tables that are above this one now.
+pub(super) async fn ancestors(connection: &mut Connection, oid: u32) -> Result<Vec<String>> {
+    let [family] = connection.query_one(&format!("SELECT {}", family_sql(oid))).await?;
+    let above = json_list::<Member>(&family)?.into_iter().filter(|(_, is_above, ..)| *is_above);
+    Ok(above.map(|(id, ..)| id).collect())
 }
 
 /// The schema, the name and the columns of each table.
@@ -257,12 +288,10 @@ pub(super) async fn layouts(
     );
     let rows =
         connection.query(&sql).await.map_err(|error| error.context("cannot list columns"))?;
-    let layout = |[oid, schema, name, columns, family]: [String; 5]| {
-        let columns = json_list(&columns)?;
-        let relatives = relatives(settings, &family, &columns)?;
-        Ok((schema, name, Layout { oid: parse(&oid)?, columns, relatives }))
+    let table = |[oid, schema, name, columns, family]: [String; 5]| {
+        Ok((schema, name, layout(settings, parse(&oid)?, &family, json_list(&columns)?)?))
     };
-    rows.into_iter().map(layout).collect()
+    rows.into_iter().map(table).collect()
 }
 
 /// A table's present columns.
@@ -295,8 +324,7 @@ pub(super) async fn columns(
     let rows = connection.query(&sql).await?;
     let (described, columns): (Vec<_>, Vec<_>) =
         rows.into_iter().map(column).collect::<Result<_>>()?;
-    let relatives = relatives(settings, &family, &columns)?;
-    Ok((described, Layout { oid, columns, relatives }))
+    Ok((described, layout(settings, oid, &family, columns)?))
 }
 
 /// A query for the columns of a table's primary key, or else of a unique index that covers all rows.

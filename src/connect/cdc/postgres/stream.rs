@@ -27,6 +27,7 @@ use super::{
 };
 use crate::{
     api::{Environment, Error, Result},
+    cdc::hidden::family::Partition,
     postgres::quote_identifier,
 };
 
@@ -247,7 +248,7 @@ impl Stream {
                 }
             }
             Message::Row { lsn, table, change } => {
-                self.check_columns(table, emitter)?;
+                self.check_columns(table, emitter).await?;
                 let (start, is_new) = self.start_change(lsn, emitter)?;
                 if is_new {
                     self.announce(table, lsn, Some(&change), emitter, signals);
@@ -336,7 +337,7 @@ impl Stream {
                     has_reloaded = true;
                     let relation = relation.clone();
                     self.load(relation, emitter).await?;
-                    self.check_columns(oid, emitter)?;
+                    self.check_columns(oid, emitter).await?;
                 }
                 Err(mismatch) => table.relax(mismatch, &self.settings)?,
             }
@@ -387,19 +388,27 @@ impl Stream {
     }
 
     /// Precedes each row. Fails if the table's rows could reveal a hidden column.
-    fn check_columns(&mut self, oid: u32, emitter: &mut Emitter) -> Result<()> {
+    async fn check_columns(&mut self, oid: u32, emitter: &mut Emitter) -> Result<()> {
         let described = self.described.take();
-        if self.unchecked.remove(&oid)
-            && let Some(Some((_, table))) = self.tables.get(&oid)
+        if !self.unchecked.contains(&oid) {
+            return Ok(());
+        }
+        // The row's partition is described after its root. The catalog may no longer have it.
+        let mut partition = None;
+        if let Some((oid, id)) = described.filter(|(other, _)| *other != oid) {
+            let ancestors = Box::pin(catalog::ancestors(self.side().await?, oid)).await?;
+            partition = Some(Partition { oid, id, ancestors });
+        }
+        if let Some(Some((_, table))) = self.tables.get(&oid)
             && table.is_emitted
         {
-            let layout = &table.description.layout;
-            // The row's partition is described after its root. The catalog may no longer have it.
-            if let Some((_, partition)) = described.filter(|(other, _)| *other != oid) {
-                emitter.guard.check_partition(&table.id, layout, &partition)?;
+            let (layout, excluded) = (&table.description.layout, &self.settings.columns.exclude);
+            if let Some(partition) = partition {
+                emitter.guard.check_partition(&table.id, layout, &partition, excluded)?;
             }
             emitter.guard.accept(&table.id, layout)?;
         }
+        self.unchecked.remove(&oid);
         Ok(())
     }
 

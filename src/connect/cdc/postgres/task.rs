@@ -7,7 +7,7 @@
 //!
 //! A table that appears later, or whose changes were missed, gets a snapshot in the same way.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use serde_json::json;
@@ -280,16 +280,22 @@ pub(super) async fn open_guard(
         Guard::open(settings, Box::new(move |column: &str| own.exposure(column)), offset)?;
     if guard.is_blank() {
         let mut connection = Connection::open(settings, &environment.sandbox, Mode::Sql).await?;
-        let mut columns = Vec::new();
-        for (schema, name, layout) in catalog::layouts(&mut connection, settings).await? {
+        let (mut columns, mut below) = (Vec::new(), Vec::new());
+        let tables = catalog::layouts(&mut connection, settings).await?;
+        let emitted = tables.iter().filter(|(schema, name, _)| settings.emits(schema, name));
+        let emitted = BTreeSet::from_iter(emitted.map(|(.., layout)| layout.oid));
+        for (schema, name, layout) in tables {
             let id = format!("{schema}.{name}");
             columns.extend(layout.column_ids(&id));
             if settings.emits(&schema, &name) {
                 guard.trust(id, layout, false);
+            } else if layout.kin.iter().any(|(oid, kin)| kin.is_above && emitted.contains(oid)) {
+                below.push(id);
             }
         }
         connection.close().await;
-        let missing = guard.report_unmatched(&[&settings.columns.exclude], &columns, report);
+        let missing =
+            guard.report_unmatched(&[&settings.columns.exclude], &columns, &below, report);
         // A connector that has run with this config must also run after an upgrade.
         if offset.is_none() {
             hidden::reject_missing(missing)?;

@@ -23,6 +23,20 @@ impl Fixture {
         result
     }
 
+    /// Runs until the columns of the table `a` are older than the slot's horizon.
+    async fn age_columns(&mut self) {
+        // The tests that run meanwhile can hold back the slot's first catalog_xmin.
+        let is_settled = "age(catalog_xmin) < \
+        (SELECT min(age(xmin)) FROM pg_attribute WHERE attrelid = 'a'::regclass)";
+        for _ in 0..MAX_POLLS {
+            self.try_run().await.unwrap();
+            if self.slot(is_settled).await == ["t"] {
+                break;
+            }
+            self.sql("CHECKPOINT").await;
+        }
+    }
+
     /// Polls beyond the end of the WAL, because the snapshot of a new table may start later.
     async fn run_until_error(&mut self) -> Result<()> {
         let mut task = self.try_start().await?;
@@ -139,16 +153,7 @@ async fn a_snapshot_starts_again_after_a_rename_that_precedes_its_lock() {
 #[ignore = "needs PostgreSQL"]
 async fn a_column_that_is_older_than_the_backlog_is_identified_by_its_name() {
     let mut db = Fixture::new(SCHEMA, &[(EXCLUDED, "public.a.card")]).await;
-    // The tests that run meanwhile can hold back the slot's first catalog_xmin.
-    let is_settled = "age(catalog_xmin) < \
-        (SELECT min(age(xmin)) FROM pg_attribute WHERE attrelid = 'a'::regclass)";
-    for _ in 0..MAX_POLLS {
-        db.try_run().await.unwrap();
-        if db.slot(is_settled).await == ["t"] {
-            break;
-        }
-        db.sql("CHECKPOINT").await;
-    }
+    db.age_columns().await;
     db.sql("UPDATE a SET p = '1'; ALTER TABLE a DROP note, ADD n int; UPDATE a SET p = '2'").await;
     assert_eq!(db.try_run().await.unwrap().len(), 2);
     db.finish().await;
@@ -162,7 +167,7 @@ async fn a_publication_may_omit_columns() {
         let keys = [(EXCLUDED, "public.a.(card|note)"), ("publication.name", "own")];
         let mut db = Fixture::new(&sql, &keys).await;
         db.set(&[("publication.autocreate.mode", "disabled")]);
-        db.try_run().await.unwrap();
+        db.age_columns().await;
         db.sql("ALTER TABLE a RENAME p TO q; UPDATE a SET q = ''; ALTER TABLE a RENAME q TO p")
             .await;
         assert_eq!(summary(&db.try_run().await.unwrap()), ["a u {id:0} {id:0,q:}"]);
@@ -188,7 +193,7 @@ async fn harmless_schema_changes_do_not_stop_the_task() {
     let sql = format!("{SCHEMA}; ALTER TABLE a ADD copy text GENERATED ALWAYS AS (card) STORED");
     let keys = [(EXCLUDED, "public.a.(card|copy)"), (REVIEWED, "public.c")];
     let mut db = Fixture::new(&sql, &keys).await;
-    db.try_run().await.unwrap();
+    db.age_columns().await;
     db.sql(
         "INSERT INTO a VALUES (1); ALTER TABLE a ADD n int; CREATE TABLE c (id int, note text); \
          INSERT INTO a VALUES (2); INSERT INTO c VALUES (1)",
@@ -227,8 +232,8 @@ async fn partitions_and_children_have_the_exclusions_of_their_ancestors() {
         assert!(db.try_run().await.unwrap().len() >= 2);
         db.sql("UPDATE a2 SET note = 'm'; DROP TABLE a2").await;
         if via_root == "false" {
-            assert_fatal(db.try_run().await, "add public.a2 to");
-            db.set(&[(REVIEWED, "public.a2")]);
+            assert_fatal(db.try_run().await, "public.a2.id, public.a2.note");
+            db.set(&[(REVIEWED, "public.a2.(id|note)")]);
         }
         assert!(!db.try_run().await.unwrap().is_empty());
         db.sql("ALTER TABLE a1 DETACH PARTITION a11; UPDATE a11 SET note = 'm'").await;
@@ -268,6 +273,128 @@ async fn the_last_rows_of_a_dropped_table_need_a_review() {
     .await;
     assert_fatal(db.try_run().await, "was dropped before");
     db.finish().await;
+}
+
+const PARTITIONED: &str = "CREATE TABLE a (id int PRIMARY KEY, note text, card text) \
+    PARTITION BY LIST (id); CREATE TABLE a1 PARTITION OF a FOR VALUES IN (0); \
+    INSERT INTO a VALUES (0, 'n', 's3cret')";
+const ALL_TABLES: (&str, &str) = (REVIEWED, r"public\.[^.]+");
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_new_partition_does_not_pass_a_rename_in_its_root() {
+    for (change, column) in [
+        ("ALTER TABLE a DROP note; ALTER TABLE a RENAME card TO note", "note"),
+        (SWAP, "note"),
+        ("ALTER TABLE a RENAME card TO w", "w"),
+    ] {
+        let keys = [(EXCLUDED, "public.a.card"), ("table.include.list", "public.a.+"), ALL_TABLES];
+        let mut db = Fixture::new(PARTITIONED, &keys).await;
+        db.try_run().await.unwrap();
+        db.sql(&format!(
+            "{change}; CREATE TABLE a2 PARTITION OF a DEFAULT; \
+             INSERT INTO a (id, {column}) VALUES (2, '{SECRET}')"
+        ))
+        .await;
+        assert_fatal(db.run_until_error().await, &format!("may be in public.a2.{column} "));
+        db.finish().await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_new_partition_may_have_a_new_column_and_a_name_that_another_table_hides() {
+    let sql = format!(
+        "{}; CREATE TABLE u (id int PRIMARY KEY, card text)",
+        PARTITIONED.replace(SECRET, "")
+    );
+    let mut db = Fixture::new(&sql, &[(EXCLUDED, "public.u.card")]).await;
+    db.try_run().await.unwrap();
+    db.sql(
+        "ALTER TABLE a ADD z int; CREATE TABLE a2 PARTITION OF a DEFAULT; INSERT INTO a VALUES (2)",
+    )
+    .await;
+    assert!(!db.try_run().await.unwrap().is_empty());
+    db.finish().await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn the_review_of_a_table_covers_no_rename() {
+    let mut db = Fixture::new(SCHEMA, &[(EXCLUDED, "public.a.card"), ALL_TABLES]).await;
+    db.try_run().await.unwrap();
+    db.sql(
+        "ALTER TABLE a DROP note, DROP p; ALTER TABLE a RENAME card TO note; \
+         ALTER TABLE a ADD card text, ADD p text; UPDATE a SET p = ''",
+    )
+    .await;
+    assert_fatal(db.try_run().await, "public.a.note");
+    db.finish().await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_later_column_list_says_nothing_of_an_earlier_row() {
+    for (before, after) in [("", "(id, note, p)"), ("(id, card, p)", "")] {
+        let sql = format!("{SCHEMA}; CREATE PUBLICATION own FOR TABLE a {before}");
+        let mut db =
+            Fixture::new(&sql, &[(EXCLUDED, "public.a.card"), ("publication.name", "own")]).await;
+        db.set(&[("publication.autocreate.mode", "disabled")]);
+        db.try_run().await.unwrap();
+        db.sql(&format!("{SWAP}; UPDATE a SET p = ''; {SWAP}")).await;
+        db.sql(&format!("ALTER PUBLICATION own SET TABLE a {after}")).await;
+        assert_fatal(db.try_run().await, "public.a.note");
+        db.finish().await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_first_start_notices_a_missing_column_of_an_uncaptured_relative() {
+    for (tables, column, via_root) in
+        [("public.a1", "public.a.card", "false"), ("public.a", "public.a1.card", "true")]
+    {
+        let sql = format!("{PARTITIONED}; ALTER TABLE a RENAME card TO w");
+        let keys = [
+            (EXCLUDED, column),
+            ("table.include.list", tables),
+            ("publish.via.partition.root", via_root),
+        ];
+        let mut db = Fixture::new(&sql, &keys).await;
+        assert_fatal(db.try_run().await, &format!("lacks the column {column}"));
+        db.finish().await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_row_under_the_name_of_the_root_keeps_the_exclusions_of_its_former_place() {
+    let middle = format!(
+        "CREATE TABLE m PARTITION OF a DEFAULT PARTITION BY LIST (id); \
+         CREATE TABLE leaf PARTITION OF m DEFAULT; INSERT INTO a VALUES (2, 'n', '{SECRET}')"
+    );
+    let attached = format!(
+        "ALTER TABLE u RENAME pin TO card; ALTER TABLE a ATTACH PARTITION u DEFAULT; \
+         INSERT INTO a VALUES (2, 'n', '{SECRET}')"
+    );
+    for (change, origin) in [
+        (format!("{middle}; ALTER TABLE a DETACH PARTITION m"), "hides public.m.card"),
+        (format!("{middle}; DROP TABLE m"), "hides public.m.card"),
+        (format!("{attached}; DROP TABLE u"), "public.u.pin"),
+        (attached, "public.u.pin"),
+    ] {
+        let sql = format!(
+            "{}; CREATE TABLE u (id int PRIMARY KEY, note text, pin text)",
+            PARTITIONED.replace(SECRET, "")
+        );
+        let keys =
+            [(EXCLUDED, "public.m.card,public.u.pin"), ("publish.via.partition.root", "true")];
+        let mut db = Fixture::new(&sql, &keys).await;
+        db.try_run().await.unwrap();
+        db.sql(&change).await;
+        assert_fatal(db.run_until_error().await, origin);
+        db.finish().await;
+    }
 }
 
 mod long {

@@ -1,0 +1,194 @@
+//! Follows a hidden column across PostgreSQL's partitions and inheritance children. No I/O.
+//!
+//! A rename reaches all tables of a family, but each has attribute numbers of its own, and the task
+//! may have seen the hidden column only in another one. Two layouts are therefore compared in the
+//! numbers of a table that both are related to.
+
+#[cfg(test)]
+mod tests;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Guard, Known, Layout, WHOLE};
+use crate::{api::Result, cdc::names::Patterns};
+
+/// A table above another, or a partition that existed before it was attached below it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::cdc) struct Kin {
+    pub is_above: bool,
+    /// Each column's number in the layout's table, and in this one, or 0 if this one lacks it.
+    /// The catalog has no entry for a dropped column.
+    pub numbers: Vec<(u16, u16)>,
+}
+
+/// The partition of a row that has its root's name.
+pub(in crate::cdc) struct Partition {
+    pub oid: u32,
+    pub id: String,
+    /// The tables that are above it now.
+    pub ancestors: Vec<String>,
+}
+
+impl Layout {
+    /// The OIDs of the table and its kin.
+    fn family(&self) -> impl Iterator<Item = u32> {
+        self.kin.keys().copied().chain([self.oid]).filter(|oid| *oid != 0)
+    }
+
+    fn is_related(&self, oid: u32) -> bool {
+        oid == self.oid || self.kin.contains_key(&oid)
+    }
+
+    /// The number that a column has in the related table `oid`, or 0.
+    fn number_in(&self, oid: u32, number: u16) -> u16 {
+        let Some(kin) = self.kin.get(&oid) else { return number };
+        kin.numbers.iter().find(|(own, _)| *own == number).map_or(0, |(_, other)| *other)
+    }
+
+    /// Whether each column is identified in each related table, or is known to be the table's own.
+    fn is_mapped(&self) -> bool {
+        let is_listed = |kin: &Kin, number| kin.numbers.iter().any(|(own, _)| *own == number);
+        let is_mapped = |number| self.kin.values().all(|kin| is_listed(kin, number));
+        self.is_identified() && self.columns.iter().all(|(_, number)| is_mapped(*number))
+    }
+
+    fn numbered_as(&self, oid: u32) -> Self {
+        let column = |(name, number): &(String, u16)| (name.clone(), self.number_in(oid, *number));
+        Self { columns: self.columns.iter().map(column).collect(), ..Self::default() }
+    }
+}
+
+impl Guard {
+    /// Fails if a column that is new to this table may be one that is hidden in a related table.
+    pub(super) fn check_family(&self, id: &str, layout: &Layout) -> Result<()> {
+        let own = self.by_oid(layout.oid);
+        let is_accepted = |oid, column: &(String, u16)| {
+            column.1 != 0
+                && own.is_some_and(|own| own.is_related(oid) && own.columns.contains(column))
+        };
+        if layout.family().all(|oid| layout.columns.iter().all(|column| is_accepted(oid, column))) {
+            return Ok(());
+        }
+        for (former_id, known, oid) in self.related(layout) {
+            let former = &known.layout;
+            let (earlier, later) = (former.numbered_as(oid), layout.numbered_as(oid));
+            for ((hidden, own_number), (_, number)) in former.columns.iter().zip(&earlier.columns) {
+                // A child's own column is not in the other tables.
+                let is_own =
+                    former.kin.get(&oid).is_some_and(|kin| kin.numbers.contains(&(*own_number, 0)));
+                let is_shared = *number != 0 || !is_own && !known.is_superseded;
+                let origin = self.config_name(former_id, former, hidden);
+                if !is_shared || self.exposure_of(&origin) == WHOLE {
+                    continue;
+                }
+                let successors = earlier.successors(*number, &later);
+                let suspects = layout.columns.iter().filter(|column| {
+                    let is_listed = column.0 == *hidden && self.is_listed(id, layout.oid, hidden);
+                    successors.contains(&&column.0) && !is_accepted(oid, column) && !is_listed
+                });
+                self.reject(id, layout, suspects.map(|(name, _)| (name, origin.clone())))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Follows the acceptance of a layout. If it has all numbers, its columns were checked against
+    /// the unidentified ones of its family, which would otherwise stop every later partition.
+    pub(super) fn supersede(&mut self, layout: &Layout) {
+        if !layout.is_mapped() || layout.may_omit {
+            return;
+        }
+        for known in self.memory.tables.values_mut().filter(|known| !known.layout.is_mapped()) {
+            if !known.is_superseded && known.layout.family().any(|oid| layout.is_related(oid)) {
+                (known.is_superseded, self.field) = (true, None);
+            }
+        }
+    }
+
+    /// The remembered layouts that have an ancestor's columns, each with the column's number there,
+    /// if this table has the column from that ancestor.
+    fn inherited<'a>(
+        &'a self,
+        layout: &'a Layout,
+        name: &str,
+    ) -> impl Iterator<Item = (&'a Layout, u32, u16)> + use<'a> {
+        let own = layout.position(name).map_or(0, |at| layout.columns[at].1);
+        self.related(layout).filter_map(move |(_, known, oid)| {
+            let number = layout.number_in(oid, own);
+            (layout.kin.get(&oid)?.is_above && number != 0).then_some((&known.layout, oid, number))
+        })
+    }
+
+    /// Whether a partition or child has the column from a table whose family the guard knows.
+    pub(super) fn is_inherited(&self, layout: &Layout, name: &str) -> bool {
+        self.inherited(layout, name).next().is_some()
+    }
+
+    /// Whether another table of the family was accepted with the same column under this name.
+    pub(super) fn is_known_in_family(&self, layout: &Layout, name: &str) -> bool {
+        self.inherited(layout, name).any(|(former, oid, number)| {
+            former
+                .position(name)
+                .is_some_and(|at| former.number_in(oid, former.columns[at].1) == number)
+        })
+    }
+
+    /// The other tables of the family, each with the OID of a table that both are related to.
+    fn related<'a>(
+        &'a self,
+        layout: &'a Layout,
+    ) -> impl Iterator<Item = (&'a String, &'a Known, u32)> {
+        let others = self.memory.tables.iter().filter(|(_, known)| known.layout.oid != layout.oid);
+        others.flat_map(move |(id, known)| {
+            let common = known.layout.family().filter(move |oid| layout.is_related(*oid));
+            common.map(move |oid| (id, known, oid))
+        })
+    }
+
+    /// Fails if a row has a column under the name of the root `id` that a table below it excludes.
+    pub(in crate::cdc) fn check_partition(
+        &self,
+        id: &str,
+        layout: &Layout,
+        partition: &Partition,
+        excluded: &Patterns,
+    ) -> Result<()> {
+        if !self.included.is_empty() {
+            return Ok(());
+        }
+        for table in partition.ancestors.iter().chain([&partition.id]) {
+            self.reject(id, layout, layout.names().map(|name| (name, format!("{table}.{name}"))))?;
+        }
+        if partition.ancestors.iter().any(|ancestor| ancestor == id) {
+            return Ok(());
+        }
+        // The partition has left the root, so the catalog no longer shows what was between them.
+        // That may be any table that the config names and the task has never seen.
+        let mut seen = Vec::new();
+        let mut origins = Vec::new();
+        for (known_id, Known { layout: known, .. }) in &self.memory.tables {
+            let tables = known.relatives.iter().chain([known_id]);
+            seen.extend(tables.flat_map(|table| known.column_ids(table)));
+            // It was a table of its own, and may have been altered before it was attached.
+            if known.oid == partition.oid && !known.is_related(layout.oid) {
+                let own = known.names().map(|name| self.config_name(known_id, known, name));
+                origins.extend(self.most_hidden(own).map(|origin| (None, origin)));
+            }
+        }
+        for pattern in excluded.unmatched(&seen) {
+            let literal = pattern.replace(r"\.", ".");
+            let name = super::spelled_out(&literal).map(|(_, name)| name.to_owned());
+            origins.push((name, literal));
+        }
+        let suspects = origins.iter().flat_map(|(only, origin)| {
+            let may_be_same = move |name: &&String| {
+                only.as_ref().is_none_or(|only| only.eq_ignore_ascii_case(name))
+            };
+            let exposed = layout.names().filter(|name| self.exposure(id, layout, name) > 0);
+            exposed.filter(may_be_same).map(move |name| (name, origin.clone()))
+        });
+        self.require_review(id, suspects).map_err(|error| {
+            error.context(format_args!("{} has left {id} since its row was written", partition.id))
+        })
+    }
+}
