@@ -44,3 +44,30 @@ pub(super) fn write(memory: &Memory) -> Result<String> {
     }
     Ok(field)
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// The fixture of the fields for partitions and column lists. Later releases must read it.
+    #[test]
+    fn a_stored_family_keeps_every_field() {
+        let layout = json!({
+            "oid": 8, "columns": [["id", 1], ["card", 2]], "ancestors": ["public.pay"],
+            "kin": {"7": {"is_above": true, "numbers": [[1, 1], [2, 3]]}},
+        });
+        let known = json!({
+            "layout": layout, "history": "Unexplained", "sources": [], "is_superseded": true,
+            "omitted": 1,
+        });
+        let stored = json!({
+            "tables": {"public.pay_1": known}, "names": {"card": "public.pay.card"}, "renamed": [],
+            "has_skipped": true,
+        });
+        let field = write(&serde_json::from_str(&stored.to_string()).unwrap()).unwrap();
+        let offset = SourceOffset::from_iter([(FIELD.to_owned(), field.into())]);
+        assert_eq!(json!(read(Some(&offset)).unwrap()), stored);
+    }
+}
