@@ -133,7 +133,10 @@ impl Gaps {
         };
         let emits = |name: &Name| settings.emits(&name.database, &name.table);
         let mut stale = Vec::new();
-        for (name, action) in changes {
+        // The server drops columns first, whatever the order of the clauses.
+        let (drops, others): (Vec<_>, Vec<_>) =
+            changes.iter().partition(|(_, it)| matches!(it, Action::Column { new: None, .. }));
+        for (name, action) in drops.into_iter().chain(others) {
             let id = name.id();
             if matches!(action, Action::Create | Action::RenameFrom(_)) && emits(name) {
                 self.roster.add(&id);

@@ -8,6 +8,7 @@ async fn replacing_a_column_a_key_or_a_table_is_a_gap() {
     for server in testing::servers() {
         for (steps, gap) in [
             (["ALTER TABLE a DROP n, ADD n int", ""], "a.*"),
+            (["ALTER TABLE a ADD n int, DROP n", ""], "a.*"),
             (["ALTER TABLE a DROP n", "ALTER TABLE a ADD N int"], "a.*"),
             (["DROP INDEX `PRIMARY` ON a", ""], "a"),
             (["CREATE TABLE b LIKE a", "RENAME TABLE a TO c, b TO a"], "a"),
