@@ -71,7 +71,8 @@ pub(super) struct Seen {
     pub oid: u32,
     pub name: String,
     pub is_captured: bool,
-    pub last_column: String,
+    /// The name and the type's OID of each column.
+    pub columns: Vec<(String, u32)>,
     /// Whether its columns differ from those that the stream has described before.
     pub is_altered: bool,
     /// A position before the commit of the change that follows.

@@ -354,7 +354,7 @@ impl Stream {
             oid,
             name,
             is_captured,
-            last_column: relation.attributes.last().map(|it| it.name.clone()).unwrap_or_default(),
+            columns: relation.attributes.iter().map(|it| (it.name.clone(), it.type_oid)).collect(),
             is_altered: former.is_some_and(|(it, _)| it.attributes != relation.attributes),
             commit: self.tracker.position().resume,
         });

@@ -1,5 +1,6 @@
 //! Tests of the connector against a real PostgreSQL server, and their harness.
 
+mod columns;
 mod copies;
 mod coverage;
 mod delivery;

@@ -11,7 +11,8 @@ use crate::{
 };
 
 const EXACT_COPY: &str = "Whether a header carries each value that its field cannot represent, and \
-                          a table gets a snapshot when a new column gives values to its rows.";
+                          a table gets a snapshot when ALTER TABLE changes its rows or their \
+                          columns' names.";
 
 pub(in crate::cdc) fn definition() -> ConfigDef {
     let definition = ConfigDef::default()

@@ -66,7 +66,8 @@ pub(super) struct Relation {
     pub generated: Vec<Generated>,
     /// The highest column number, which never decreases.
     pub columns: i16,
-    pub last_column: String,
+    /// If it is captured: the number, the name and the type's OID of each column, in order.
+    pub attributes: Vec<(i16, String, u32)>,
     pub filled: Vec<Filled>,
     /// If it is captured: the columns of the record key, and those in which rows can share a null.
     pub key: Vec<String>,
@@ -141,7 +142,7 @@ impl Inventory {
         let main = publication(connection, &settings.publication, version).await?;
         let inserts = publication(connection, &settings.insert_publication(), version).await?;
         let mut relations = relations(connection, settings).await?;
-        add_keys(connection, &mut relations, settings).await?;
+        add_columns(connection, &mut relations, settings).await?;
         let mut inventory = Self { version, relations, main, inserts };
         let is_source = |table: &Relation| {
             !table.is_partitioned && inventory.chain(table).iter().any(|it| it.is_captured)
@@ -223,8 +224,6 @@ async fn relations(
              FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND attgenerated <> ''
                                  AND NOT attisdropped),
             relnatts,
-            (SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND NOT attisdropped
-             ORDER BY attnum DESC LIMIT 1),
             (SELECT json_agg(json_build_array(attnum, attname,
                         atthasmissing AND atthasdef
                         AND adbin::text !~ '[{{](?!CONST|FUNCEXPR|RELABELTYPE)|:funcformat [^2]'))
@@ -246,10 +245,10 @@ async fn relations(
         WHERE (relkind IN ('r', 'p') OR relkind = 'f' AND relispartition)
           AND relpersistence <> 't' AND c.oid >= 16384"
     );
-    let rows = connection.query::<18>(&sql).await.map_err(|it| it.context("cannot list tables"))?;
+    let rows = connection.query::<17>(&sql).await.map_err(|it| it.context("cannot list tables"))?;
     let mut relations = BTreeMap::new();
     for [oid, schema_oid, schema, name, kind, logged, parent, rest @ ..] in rows {
-        let [flags @ .., generated, columns, last_column, filled, keys] = rest;
+        let [flags @ .., generated, columns, filled, keys] = rest;
         let filled = json::<Vec<_>>(&filled)?.unwrap_or_default().into_iter();
         let filled = filled.map(|(number, name, is_literal)| Filled { number, name, is_literal });
         let [
@@ -283,7 +282,6 @@ async fn relations(
             is_original: original,
             generated: generated.map(column).collect(),
             columns: parse(&columns)?,
-            last_column,
             filled: filled.collect(),
             ..Relation::default()
         };
@@ -303,26 +301,27 @@ fn is_one_of(relations: &BTreeMap<u32, Relation>, is_chosen: impl Fn(&Relation) 
     format!("c.oid IN (SELECT unnest('{{{}}}'::oid[]))", oids.join(","))
 }
 
-async fn add_keys(
+async fn add_columns(
     connection: &mut Connection,
     relations: &mut BTreeMap<u32, Relation>,
     settings: &Settings,
 ) -> Result<()> {
     let sql = format!(
-        "SELECT c.oid, ({}), (SELECT json_agg(attname) FROM pg_attribute
-                              WHERE {} AND attrelid = c.oid AND attnum > 0 AND NOT attisdropped)
+        "SELECT c.oid, ({}),
+            (SELECT json_agg(json_build_array(attnum, attname, atttypid::int8) ORDER BY attnum)
+             FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped)
          FROM pg_class c WHERE {}",
         key_query("c.oid"),
-        !settings.key_columns.is_empty(),
         is_one_of(relations, |relation| relation.is_captured)
     );
     for [oid, unique, columns] in connection.query(&sql).await? {
         let relation = relations.get_mut(&parse(&oid)?).ok_or_else(malformed)?;
         let id = relation.id();
-        relation.key = json_list(&columns)?;
-        relation
-            .key
-            .retain(|name| settings.key_columns.position(&format!("{id}.{name}")).is_some());
+        relation.attributes = json_list(&columns)?;
+        let is_custom =
+            |name: &&String| settings.key_columns.position(&format!("{id}.{name}")).is_some();
+        let names = relation.attributes.iter().map(|(_, name, _)| name);
+        relation.key = names.filter(is_custom).cloned().collect();
         if relation.key.is_empty() {
             for (name, is_nullable) in json_list::<(String, bool)>(&unique)? {
                 relation.nullable_key.extend(is_nullable.then(|| name.clone()));

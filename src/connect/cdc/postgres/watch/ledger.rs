@@ -14,7 +14,9 @@ use std::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
-use super::{advice::Problems, coverage::Source, inventory::Inventory, storage::Footprint};
+use super::{
+    advice::Problems, columns::Columns, coverage::Source, inventory::Inventory, storage::Footprint,
+};
 use crate::{
     api::{Error, Result, SourceOffset, SourceOffsets, SourcePartition},
     cdc::postgres::settings::Settings,
@@ -70,6 +72,8 @@ pub(super) struct Entry {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Ledger {
     pub tables: BTreeMap<u32, Entry>,
+    /// The columns of each table that has a topic, by OID.
+    pub layouts: BTreeMap<u32, Columns>,
     /// The highest OID of any table at the last check.
     pub newest: u32,
     revision: u32,
@@ -101,6 +105,9 @@ struct Stored {
     /// One for each entry.
     #[serde(default)]
     footprints: Vec<Footprint>,
+    /// Release 0.4.0 has none.
+    #[serde(default)]
+    layouts: BTreeMap<u32, Columns>,
 }
 
 /// What a check has found.
@@ -348,6 +355,7 @@ impl Ledger {
             entries: self.tables.iter().map(entry).collect(),
             columns: self.tables.values().map(|entry| entry.columns).collect(),
             footprints: self.tables.values().map(|entry| entry.footprint.clone()).collect(),
+            layouts: self.layouts.clone(),
         };
         let text = json!(stored).to_string();
         let gap = |(table, reason)| (format!("{GAP_PREFIX}{table}"), json!(reason));
@@ -387,6 +395,7 @@ impl Ledger {
             entries,
             columns,
             footprints,
+            layouts,
         } = stored.ok_or_else(|| {
             Error::fatal(format!(
                 "the offset's '{FIELD}' is damaged or incomplete; stop the connector, and \
@@ -407,6 +416,7 @@ impl Ledger {
         };
         Ok(Some(Self {
             tables: entries.into_iter().map(entry).collect(),
+            layouts,
             newest,
             revision,
             selection,

@@ -2,11 +2,12 @@
 //!
 //! A check reads the catalog (`inventory`), determines what arrives (`coverage`), repairs the
 //! publications that the connector manages (`publication`), records what was missed (`ledger`) and
-//! reports the rest (`advice`). `storage` and `rewrites` find the statements that change rows without
-//! logical changes. A check runs between two batches, so the offset of a batch has the ledger that
-//! belongs to its records.
+//! reports the rest (`advice`). `columns`, `storage` and `rewrites` find the statements that change
+//! rows without logical changes. A check runs between two batches, so the offset of a batch has the
+//! ledger that belongs to its records.
 
 mod advice;
+mod columns;
 mod coverage;
 mod inventory;
 mod ledger;
@@ -29,6 +30,7 @@ use tokio::time::{Instant, timeout};
 
 use self::{
     advice::Problems,
+    columns::Described,
     coverage::Source,
     inventory::Inventory,
     ledger::{Ledger, Observation, State},
@@ -73,6 +75,8 @@ pub(super) struct Watch {
     names: BTreeMap<u32, Arc<str>>,
     /// The last column of each captured table. Another one in the stream makes a check due.
     last_columns: BTreeMap<u32, String>,
+    /// For an exact copy: the descriptions in the stream that the ledger does not explain yet.
+    described: Vec<Described>,
     /// The new tables that have had changes under a name that is not captured.
     passed_over: BTreeSet<u32>,
     /// The end of the WAL when this task found a table, or else the LSN of its snapshot.
@@ -101,8 +105,18 @@ impl Watch {
         let mut is_urgent = false;
         for table in &seen {
             let last_column = self.last_columns.get(&table.oid);
-            if table.is_altered || last_column.is_some_and(|last| *last != table.last_column) {
+            let described = table.columns.last().map(|(name, _)| name);
+            if table.is_altered || last_column.is_some_and(|last| Some(last) != described) {
                 self.next_check = Instant::now();
+            }
+            let layout = self.ledger.layouts.get(&table.oid);
+            if self.settings.is_exact_copy
+                && table.is_captured
+                && layout.is_none_or(|layout| !layout.unknown(&table.columns).is_empty())
+            {
+                self.described.push((table.oid, table.columns.clone()));
+                // No offset may pass the description before the ledger has its consequence.
+                is_urgent |= layout.is_some();
             }
             match self.names.get(&table.oid) {
                 Some(name) => is_urgent |= **name != *table.name,
@@ -293,11 +307,14 @@ impl Watch {
         let seen = Observation { inventory, sources: &sources, selection, empty, passed_over };
         self.ledger.compare(&seen, is_own_change);
         self.ledger.adopt(&seen);
+        let described = std::mem::take(&mut self.described);
+        columns::compare(&mut self.ledger, &sources, &described, &self.settings);
         self.rewrites.compare(&mut self.ledger, &sources, now, &self.settings, &self.report);
         self.is_dirty = true;
         self.names = self.ledger.tables.values().map(|it| (it.target, it.name.clone())).collect();
-        self.last_columns =
-            sources.iter().map(|it| (it.target.oid, it.target.last_column.clone())).collect();
+        self.last_columns = (sources.iter())
+            .filter_map(|it| Some((it.target.oid, it.target.attributes.last()?.1.clone())))
+            .collect();
         self.passed_over.retain(|oid| *oid > self.ledger.newest);
         self.found_at.retain(|oid, _| self.ledger.tables.contains_key(oid));
 

@@ -79,6 +79,7 @@ impl Watch {
             is_dirty: true,
             names: BTreeMap::new(),
             last_columns: BTreeMap::new(),
+            described: Vec::new(),
             passed_over: BTreeSet::new(),
             found_at: BTreeMap::new(),
             wanted: BTreeMap::new(),

@@ -150,6 +150,26 @@ fn reads_the_stored_form() {
 }
 
 #[test]
+fn the_stored_columns_reveal_a_replaced_one() {
+    let mut inventory = inventory();
+    let attributes = vec![(1, "id".to_owned(), 23), (3, "v".to_owned(), 25)];
+    inventory.relations.insert(16400, Relation { columns: 3, attributes, ..table(16400, "a") });
+    let settings = &settings::for_tests();
+    // Release 0.4.0 stored no columns.
+    for (stored, expected) in [
+        (include_str!("offset.json"), &[][..]),
+        (include_str!("offset-columns.json"), &["gap.public.a.v"]),
+    ] {
+        let offset: SourceOffset = serde_json::from_str(stored).unwrap();
+        let mut ledger = Ledger::load("p", &offset, &SourceOffsets::new()).unwrap().unwrap();
+        columns::compare(&mut ledger, &coverage::sources(&inventory, settings), &[], settings);
+        assert_eq!(Vec::from_iter(ledger.gaps().into_keys()), expected);
+        assert_eq!(ledger.tables[&16400].state, State::Streaming);
+        assert!(restart(&ledger).layouts.keys().eq([&16400]));
+    }
+}
+
+#[test]
 fn a_gap_has_its_latest_reason() {
     let mut ledger = Ledger::default();
     ledger.add_gap("public.a", "one cause");

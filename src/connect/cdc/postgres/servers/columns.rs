@@ -1,0 +1,127 @@
+//! Statements that change a column's name or type, for which the stream has no rows.
+
+use super::*;
+use crate::cdc::hidden::tests::SECRET;
+
+const TABLE: &str =
+    "CREATE TABLE t (id int PRIMARY KEY, a varchar(9), b varchar(9), at timestamp, hidden int);
+    INSERT INTO t VALUES (1, 'a', 'b', NULL, 1)";
+const EXACT: (&str, &str) = ("ottla.exact.copy", "true");
+const SWAP: &str = "ALTER TABLE t RENAME a TO c; ALTER TABLE t RENAME b TO a;
+    ALTER TABLE t RENAME c TO b";
+const RETYPE: &str = "SET timezone = 'UTC'; ALTER TABLE t ALTER at TYPE timestamptz";
+
+impl Fixture {
+    /// Runs each step while the task is stopped, and returns the last task with all records.
+    async fn migrate(&mut self, script: &str, problems: &[&str]) -> (Task, Vec<Record>) {
+        let (mut records, mut task) = (Vec::new(), self.start().await);
+        self.drain(&mut task).await;
+        for sql in script.split('|') {
+            task.stop().await;
+            self.sql(sql).await;
+            task = self.start().await;
+            records.extend(self.drain(&mut task).await);
+        }
+        records.extend(self.settle(&mut task, problems).await);
+        (task, records)
+    }
+}
+
+fn count_reads(records: &[Record]) -> usize {
+    records.iter().filter(|record| payload(&record.value)["op"] == "r").count()
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn an_exact_copy_reads_a_table_again_after_a_column_changes() {
+    for script in [
+        "ALTER TABLE t DROP a|ALTER TABLE t ADD a text",
+        SWAP,
+        RETYPE,
+        "ALTER TABLE t RENAME a TO c",
+        "ALTER TABLE t ADD c int; UPDATE t SET c = 7; ALTER TABLE t DROP a;
+         ALTER TABLE t RENAME c TO a",
+        // No check finds these columns under their first names.
+        "ALTER TABLE t ADD c int, ADD e int; UPDATE t SET c = 7; ALTER TABLE t RENAME c TO d",
+        "ALTER TABLE t ADD c int; UPDATE t SET c = 7; ALTER TABLE t DROP c, ADD c int",
+        "ALTER TABLE t RENAME a TO c; UPDATE t SET c = 'c'; ALTER TABLE t RENAME c TO a",
+    ] {
+        let mut db = Fixture::new(TABLE, &[EXACT]).await;
+        let (task, records) = db.migrate(script, &[]).await;
+        assert_eq!(count_reads(&records), 1, "{script}");
+        db.assert_copy(&records, "t").await;
+        db.stop(task).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_running_exact_copy_follows_the_columns_of_a_partitioned_table() {
+    let sql = "CREATE TABLE t (id int PRIMARY KEY, a text, b text) PARTITION BY LIST (id);
+        CREATE TABLE t1 (b text, a text, id int NOT NULL); ALTER TABLE t ATTACH PARTITION t1 DEFAULT;
+        INSERT INTO t VALUES (1, 'a', 'b')";
+    let keys = [EXACT, ("publish.via.partition.root", "true")];
+    let (mut db, mut task) = Fixture::started(sql, &keys).await;
+    db.drain(&mut task).await;
+    db.sql(SWAP).await;
+    let mut records = db.next_records(&mut task).await;
+    db.sql("INSERT INTO t VALUES (2, 'c', 'd')").await;
+    records.extend(db.settle(&mut task, &[]).await);
+    assert_eq!(count_reads(&records), 1);
+    db.assert_copy(&records, "t").await;
+
+    // A snapshot does not delete the former keys.
+    db.sql("ALTER TABLE t RENAME id TO other").await;
+    let records = db.settle(&mut task, &["gap.public.t"]).await;
+    db.assert_copy(&records, "t").await;
+    db.stop(task).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_column_that_leaves_the_copy_right_causes_no_snapshot() {
+    let keys = [EXACT, ("column.exclude.list", "public.t.hidden")];
+    let mut db = Fixture::new(TABLE, &keys).await;
+    let script = "UPDATE t SET a = 'x'; ALTER TABLE t ALTER a TYPE text, ALTER b TYPE varchar(20)|\
+        UPDATE t SET a = 'y'; ALTER TABLE t DROP b|\
+        ALTER TABLE t ADD c int; UPDATE t SET c = 1|\
+        ALTER TABLE t ALTER hidden TYPE oid";
+    let (task, records) = db.migrate(script, &[]).await;
+    assert_eq!((records.len(), count_reads(&records)), (3, 0));
+    db.stop(task).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn the_snapshot_after_a_rename_does_not_publish_a_hidden_column() {
+    let sql = format!("{TABLE}; ALTER TABLE t ADD card text DEFAULT '{SECRET}'");
+    let mut db = Fixture::new(&sql, &[EXACT, ("column.exclude.list", "public.t.card")]).await;
+    db.run().await;
+    db.sql("ALTER TABLE t RENAME card TO other").await;
+    let mut task = db.start().await;
+    for _ in 0..MAX_POLLS {
+        if let Err(error) = db.poll(&mut task).await {
+            assert!(error.to_string().contains("public.t.other"), "{error}");
+            return db.stop(task).await;
+        }
+    }
+    panic!("the task has not stopped");
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_changed_column_without_a_snapshot_is_a_gap() {
+    let no_snapshot = [EXACT, ("snapshot.mode", "no_data")];
+    for (keys, script, problems) in [
+        (&[][..], "ALTER TABLE t DROP a|ALTER TABLE t ADD a text", &["gap.public.t.a"][..]),
+        (&[], SWAP, &["gap.public.t.a", "gap.public.t.b"]),
+        (&[], RETYPE, &["gap.public.t.at"]),
+        (&[], "ALTER TABLE t RENAME a TO c; ALTER TABLE t RENAME id TO other", &[]),
+        (&no_snapshot, "ALTER TABLE t RENAME a TO c", &["gap.public.t.c"]),
+    ] {
+        let mut db = Fixture::new(TABLE, keys).await;
+        let (task, records) = db.migrate(script, problems).await;
+        assert!(records.is_empty(), "{script}");
+        db.stop(task).await;
+    }
+}

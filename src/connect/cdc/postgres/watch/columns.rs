@@ -1,0 +1,167 @@
+//! Finds the columns that were renamed, replaced or retyped, for which the WAL has no rows. No I/O.
+//!
+//! A copy matches columns by name, and PostgreSQL by number. A check therefore compares the number
+//! and the type of each name with the ledger. What a column was between two checks is only in the
+//! stream's descriptions of its table.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    coverage::Source,
+    inventory::Relation,
+    ledger::{Ledger, State},
+    storage,
+};
+use crate::cdc::postgres::{names, settings::Settings};
+
+/// As many as a table can have columns, including the dropped ones.
+const MAX_FORMER_NAMES: usize = 1600;
+const TEXT: u32 = 25;
+const VARCHAR: u32 = 1043;
+
+/// A table's OID, and the name and the type's OID of each column that the stream has described.
+pub(super) type Described = (u32, Vec<(String, u32)>);
+
+/// What the ledger remembers of a table's columns. Names are digests.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Columns {
+    /// The highest number, including those of dropped columns.
+    highest: i16,
+    /// The number, the name and the type of each column, in order.
+    present: Vec<(i16, u32, u32)>,
+    /// The names that no column has any more, and under which a copy may keep values.
+    former: Vec<u32>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Change {
+    /// Another column has had its name.
+    Replaced,
+    Retyped,
+    Renamed,
+    /// It is new, and follows a column that was added and dropped since the last check.
+    MaybeReplaced,
+    /// The stream has described it with another name, type or position than any check has found.
+    Transient,
+}
+
+/// A change between `varchar` and `text`, or of a modifier, alters values only through a rewrite.
+const fn value_type(oid: u32) -> u32 {
+    if oid == VARCHAR { TEXT } else { oid }
+}
+
+impl Columns {
+    fn new(table: &Relation, known: Option<&Self>) -> Self {
+        let present: Vec<_> = (table.attributes.iter())
+            .map(|(number, name, oid)| (*number, names::digest([name]), value_type(*oid)))
+            .collect();
+        let mut former = Vec::new();
+        if let Some(known) = known {
+            former.extend(known.former.iter().copied().chain(known.present.iter().map(|it| it.1)));
+            former.retain(|name| present.iter().all(|it| it.1 != *name));
+            former.drain(..former.len().saturating_sub(MAX_FORMER_NAMES));
+        }
+        Self { highest: table.columns, present, former }
+    }
+
+    /// How a column of `now` differs from what its name has meant so far.
+    fn change(&self, now: &Self, (number, name, kind): (i16, u32, u32)) -> Option<Change> {
+        let is_dropped = |earlier: i16| now.present.iter().all(|it| it.0 != earlier);
+        match self.present.iter().find(|it| it.1 == name) {
+            Some(known) if known.0 != number => Some(Change::Replaced),
+            Some(known) => (known.2 != kind).then_some(Change::Retyped),
+            None if self.former.contains(&name) => Some(Change::Replaced),
+            None if number <= self.highest => Some(Change::Renamed),
+            None => (self.highest + 1..number).any(is_dropped).then_some(Change::MaybeReplaced),
+        }
+    }
+
+    /// The described columns that the table does not have with that type and in that order. The
+    /// stream may omit columns, and may still have those that a check has found to be gone.
+    pub(super) fn unknown<'a>(&self, described: &'a [(String, u32)]) -> Vec<&'a str> {
+        let (mut rest, mut unknown) = (&*self.present, Vec::new());
+        for (name, oid) in described {
+            let digest = names::digest([name]);
+            match rest.iter().position(|it| (it.1, it.2) == (digest, value_type(*oid))) {
+                Some(index) => rest = &rest[index + 1..],
+                None if self.former.contains(&digest) => {}
+                None => unknown.push(name.as_str()),
+            }
+        }
+        unknown
+    }
+}
+
+/// Call it before the ledger gets the tables' new footprints. `described` is older than `sources`.
+pub(super) fn compare(
+    ledger: &mut Ledger,
+    sources: &[Source<'_>],
+    described: &[Described],
+    settings: &Settings,
+) {
+    let (before, mut after) = (std::mem::take(&mut ledger.layouts), BTreeMap::new());
+    for source @ Source { leaf, target, .. } in sources {
+        let known = before.get(&target.oid);
+        let now = &*after.entry(target.oid).or_insert_with(|| Columns::new(target, known));
+        let Some(entry) = ledger.tables.get(&leaf.oid) else { continue };
+        let mut changes = Vec::new();
+        // A snapshot in progress is later than every change that the stream delivers before it.
+        if entry.state != State::Reading {
+            for (_, columns) in described.iter().filter(|(oid, _)| *oid == target.oid) {
+                changes.extend(now.unknown(columns).into_iter().map(|it| (it, Change::Transient)));
+            }
+        }
+        if let Some(known) = known.filter(|known| *known != now) {
+            let rewritten = match leaf.storage.change_since(&entry.footprint) {
+                storage::Change::Rewritten(columns) => columns,
+                storage::Change::None | storage::Change::Truncated => Vec::new(),
+            };
+            for ((_, name, _), column) in target.attributes.iter().zip(&now.present) {
+                // `rewrites` handles the types that change with a rewrite.
+                let is_own = |it: &Change| *it != Change::Retyped || !rewritten.contains(&&**name);
+                changes.extend(known.change(now, *column).filter(is_own).map(|it| (&**name, it)));
+            }
+        }
+        for (name, change) in changes {
+            note(ledger, source, name, change, settings);
+        }
+    }
+    ledger.layouts = after;
+}
+
+fn note(ledger: &mut Ledger, source: &Source<'_>, name: &str, change: Change, settings: &Settings) {
+    let (target, id) = (source.target, source.target.id());
+    let column = format!("{id}.{name}");
+    let Some(entry) = ledger.tables.get_mut(&source.leaf.oid) else { return };
+    // Earlier records are still right about a name that no other column has taken.
+    let is_wrong = matches!(change, Change::Replaced | Change::Retyped);
+    if !(is_wrong || settings.is_exact_copy)
+        || matches!(entry.state, State::Unread | State::Uncovered)
+        || !settings.emits(&target.schema, &target.name)
+    {
+        return;
+    }
+    let is_key = change != Change::Transient && target.key.iter().any(|key| key == name);
+    let is_sent = settings.columns.accepts(&column) && !source.missing_columns.contains(&name);
+    if source.is_refilled && (is_sent || is_key) {
+        entry.state = State::Behind;
+    } else if is_sent && !is_key && entry.state != State::Behind {
+        let cause = match change {
+            Change::Replaced => "took the name of another column",
+            Change::Retyped => "got another type",
+            Change::Renamed => "was renamed",
+            Change::MaybeReplaced => "may have taken the name of another column",
+            Change::Transient => "may have got another name or type",
+        };
+        let loss = format!(
+            "the values that existing rows have since the column {cause} (update those rows, or \
+             signal a snapshot)"
+        );
+        ledger.add_loss(&column, &loss);
+    }
+    if is_key {
+        ledger.add_gap(&id, "ALTER TABLE has changed the name or the type of a column of the key");
+    }
+}
