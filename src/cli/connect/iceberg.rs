@@ -43,9 +43,9 @@ const SAMPLE_WAIT: Duration = Duration::from_secs(2);
 /// In the worker's warning about a relative warehouse, it precedes the absolute path.
 const RESOLVED: &str = "On this worker, it is ";
 
-/// Where a sink's tables are.
+/// The options that select a sink's catalog and warehouse.
 #[derive(Debug, Args)]
-pub(super) struct Lake {
+pub(super) struct CatalogArgs {
     /// URL of an Iceberg REST catalog; without it, a directory on the worker is the warehouse
     #[arg(long, value_name = "URL")]
     pub(super) catalog: Option<String>,
@@ -54,7 +54,7 @@ pub(super) struct Lake {
     pub(super) warehouse: Option<String>,
 }
 
-impl Lake {
+impl CatalogArgs {
     /// The keys that every sink of these commands has.
     pub(super) fn sink_config(&self, name: &Name) -> Config {
         let directory = self.catalog.is_none().then_some("iceberg");
@@ -92,7 +92,7 @@ pub(crate) struct ToIceberg {
     #[arg(long, value_name = "COLUMN,...", requires = "mirror")]
     id_columns: Option<String>,
     #[command(flatten)]
-    lake: Lake,
+    destination: CatalogArgs,
     /// Partitioning of a new table, such as 'day(_timestamp), bucket(id, 16)'
     #[arg(long, value_name = "TERMS")]
     partition_by: Option<String>,
@@ -266,7 +266,7 @@ impl ToIceberg {
             ("errors.deadletterqueue.context.headers.enable", dead_letters.and(Some("true"))),
         ];
         config.extend(keys.into_iter().filter_map(|(key, to)| Some((key.into(), to?.into()))));
-        config.extend(self.lake.sink_config(name));
+        config.extend(self.destination.sink_config(name));
         // A mirror has the columns of its source, and no others.
         for part in ["key", "headers", "offset", "timestamp"].into_iter().filter(|_| !self.mirror) {
             config.insert(format!("ottla.column.{part}"), format!("_{part}"));

@@ -24,8 +24,8 @@ use crate::{
     api::{Error, Preparer as _, RunState},
     cdc::Capture,
     distributed::{ConnectorInfo, Herder},
-    iceberg::compare::{Comparison, Lake, Options, Progress},
-    task::{self, Checked, End, Way},
+    iceberg::compare::{Comparison, Options, Progress, SinkTables},
+    task::{self, Checked, ConnectorPair, DetachedConnector},
 };
 
 const TABLES_TIMEOUT: Duration = Duration::from_secs(30);
@@ -80,7 +80,7 @@ pub(super) async fn tables(call: Call) -> Reply {
     let listed = async {
         match Capture::of(&kind) {
             Some(capture) => Ok(json!(capture.tables(&config, &app.environment).await?)),
-            None => Lake::open(&kind, &config, &app.environment)?.describe().await,
+            None => SinkTables::open(&kind, &config, &app.environment)?.describe().await,
         }
     };
     match timeout(TABLES_TIMEOUT, listed).await {
@@ -93,11 +93,15 @@ pub(super) async fn tables(call: Call) -> Reply {
     }
 }
 
-async fn end(call: &Call, herder: &Herder, info: &ConnectorInfo) -> Result<End, ApiError> {
+async fn detach(
+    call: &Call,
+    herder: &Herder,
+    info: &ConnectorInfo,
+) -> Result<DetachedConnector, ApiError> {
     let ConnectorInfo { name, config, .. } = info;
     let prepared = call.app.security.prepare(name, config).await.map_err(rejection)?;
     let redact = Arc::clone(&prepared.redact);
-    End::new(herder.runtime(), name, prepared)
+    DetachedConnector::new(herder.runtime(), name, prepared)
         .map_err(|error| ApiError::bad_request(redact(&format!("connector {name}: {error}"))))
 }
 
@@ -108,8 +112,8 @@ fn rejection(error: Error) -> ApiError {
     }
 }
 
-fn capture(end: &End, name: &str) -> Result<Capture, ApiError> {
-    Capture::of(&end.kind).ok_or_else(|| {
+fn capture(source: &DetachedConnector, name: &str) -> Result<Capture, ApiError> {
+    Capture::of(&source.kind).ok_or_else(|| {
         ApiError::bad_request(format!("connector {name} captures no PostgreSQL or MySQL tables"))
     })
 }
@@ -117,7 +121,7 @@ fn capture(end: &End, name: &str) -> Result<Capture, ApiError> {
 /// Whether a capture's topics have the rows of all its tables.
 pub(super) async fn snapshot(call: Call) -> Reply {
     let herder = call.app.herder().await?;
-    let mut source = end(&call, &herder, &herder.connector(call.name()).await?).await?;
+    let mut source = detach(&call, &herder, &herder.connector(call.name()).await?).await?;
     let capture = capture(&source, call.name())?;
     let offsets = source.offsets().await;
     let is_complete = offsets.and_then(|it| capture.is_snapshot_complete(source.config(), &it));
@@ -165,10 +169,11 @@ async fn start(call: &Call, herder: &Herder, key: [String; 3]) -> Result<Arc<Job
     let options: Options = serde_json::from_value(call.object()?.into())
         .map_err(|error| ApiError::bad_request(format!("the body is malformed: {error}")))?;
     let sink_info = herder.connector(call.name()).await?;
-    let sink = end(call, herder, &sink_info).await?;
-    let lake = Lake::open(&sink.kind, sink.config(), sink.environment());
-    let lake = lake.map_err(|error| ApiError::bad_request(sink.redact(&error.to_string())))?;
-    if !lake.is_mirror() {
+    let sink = detach(call, herder, &sink_info).await?;
+    let sink_tables = SinkTables::open(&sink.kind, sink.config(), sink.environment());
+    let sink_tables =
+        sink_tables.map_err(|error| ApiError::bad_request(sink.redact(&error.to_string())))?;
+    if !sink_tables.is_mirror() {
         return Err(ApiError::bad_request(
             "the sink appends every record, so its tables are no copy of a source; compare a sink \
              with ottla.mirror.enabled=true",
@@ -178,10 +183,10 @@ async fn start(call: &Call, herder: &Herder, key: [String; 3]) -> Result<Arc<Job
         Some(name) => herder.connector(name).await?,
         None => find_source(herder, &sink_info).await?,
     };
-    let source = end(call, herder, &source_info).await?;
+    let source = detach(call, herder, &source_info).await?;
     let capture = capture(&source, &source_info.name)?;
     let clients = call.app.security.clients_of(&call.caller).await.map_err(rejection)?;
-    let way = Way::new(source, sink, &*clients).await.map_err(rejection)?;
+    let pair = ConnectorPair::new(source, sink, &*clients).await.map_err(rejection)?;
     let is_halted =
         |state| matches!(state, RunState::Paused | RunState::Stopped | RunState::Failed);
     let [is_source_halted, is_sink_halted] = [&source_info, &sink_info].map(|info| {
@@ -209,8 +214,15 @@ async fn start(call: &Call, herder: &Herder, key: [String; 3]) -> Result<Arc<Job
         all.insert(key.clone(), Arc::clone(&job));
     }
     let progress = job.progress.clone();
-    let comparison =
-        Comparison { way, capture, lake, options, is_source_halted, is_sink_halted, progress };
+    let comparison = Comparison {
+        pair,
+        capture,
+        sink_tables,
+        options,
+        is_source_halted,
+        is_sink_halted,
+        progress,
+    };
     let own = Arc::clone(&job);
     tokio::spawn(async move {
         let result = tokio::select! {

@@ -5,6 +5,7 @@
 //! `docs/connect/delivery.md` states the guarantees.
 
 mod check;
+mod detached;
 #[cfg(test)]
 mod examples;
 mod findings;
@@ -15,7 +16,6 @@ mod nulls;
 mod offset_requests;
 mod overrides;
 mod pipeline;
-mod replica;
 #[cfg(test)]
 mod servers;
 mod sink;
@@ -49,8 +49,8 @@ pub use self::{
     supervisor::TaskHandle,
 };
 pub(crate) use self::{
+    detached::{ConnectorPair, DetachedConnector},
     metrics::DetailedMetrics,
-    replica::{End, Way},
 };
 use crate::{
     api::{

@@ -18,7 +18,7 @@ use self::plan::{Action, Connector, Plan};
 use super::{
     ConnectError,
     client::{ConnectClient, Name},
-    iceberg::{self, Lake},
+    iceberg::{self, CatalogArgs},
 };
 use crate::{
     Shared,
@@ -46,7 +46,7 @@ pub(super) struct MirrorArgs {
     #[arg(long)]
     name: Option<String>,
     #[command(flatten)]
-    lake: Lake,
+    destination: CatalogArgs,
     /// Existing namespace for the Iceberg tables (default: the mirror's name, which is created)
     #[arg(long)]
     namespace: Option<String>,

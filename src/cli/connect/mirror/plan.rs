@@ -298,13 +298,13 @@ impl Plan {
             return Ok(());
         }
         let Self { name, database, tables, capture, sink, .. } = self;
-        let lake = match sink.text(URI) {
+        let destination = match sink.text(URI) {
             "" => format!("directory {}", sink.text(WAREHOUSE)),
             // The rest of a URL may have credentials.
             uri => format!("catalog at {}", uri.rsplit('@').next().unwrap_or_default()),
         };
-        let (database, lake) = (printable(database), printable(&lake));
-        out.note(&format!("Mirror:  {name}\nFrom:    {database}\nTo:      Iceberg {lake}"))?;
+        let (database, destination) = (printable(database), printable(&destination));
+        out.note(&format!("Mirror:  {name}\nFrom:    {database}\nTo:      Iceberg {destination}"))?;
         let step = |it: &Connector| {
             format!("{} connector {}", format!("{:?}", it.action()).to_lowercase(), it.name)
         };
@@ -388,19 +388,20 @@ async fn load_sink(
     name: Name,
     workers: &ConnectClient,
 ) -> Result<Connector, Failure> {
-    let mut defaults = args.lake.sink_config(&name);
+    let mut defaults = args.destination.sink_config(&name);
     defaults.extend(database::converters());
     defaults.insert(DEBEZIUM_TYPES.to_owned(), "true".to_owned());
     defaults.insert(CREATES_NAMESPACES.to_owned(), args.namespace.is_none().to_string());
     let mut sink = Connector::load(name, defaults, workers).await?;
     sink.config.insert("connector.class".to_owned(), iceberg::CLASS.to_owned());
     sink.config.insert(MIRROR.to_owned(), "true".to_owned());
-    for (key, value) in [(URI, &args.lake.catalog), (WAREHOUSE, &args.lake.warehouse)] {
+    for (key, value) in [(URI, &args.destination.catalog), (WAREHOUSE, &args.destination.warehouse)]
+    {
         sink.config.extend(value.clone().map(|value| (key.to_owned(), value)));
     }
     sink.set_millis(INTERVAL, args.commit_interval);
     sink.set_own(&args.sink_set);
-    if sink.existing.is_some() && args.lake.warehouse.is_some() {
+    if sink.existing.is_some() && args.destination.warehouse.is_some() {
         iceberg::resolve_warehouse(workers, &mut sink.config).await;
     }
     sink.check_unmoved(&["connector.class", MIRROR, URI, WAREHOUSE])?;

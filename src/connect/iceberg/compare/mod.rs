@@ -19,11 +19,11 @@ use self::{
     pass::Pass,
     tally::{Focus, Kind},
 };
-pub(crate) use super::sink::Lake;
+pub(crate) use super::sink::SinkTables;
 use crate::{
     api::{Data, Error, Result, SinkRecord},
     cdc::{Capture, CapturedTable, Reading},
-    task::Way,
+    task::ConnectorPair,
 };
 
 /// How long a pass waits for the capture. Equal tables need no wait, so the first one is brief. The
@@ -107,9 +107,9 @@ struct Source {
 }
 
 pub(crate) struct Comparison {
-    pub(crate) way: Way,
+    pub(crate) pair: ConnectorPair,
     pub(crate) capture: Capture,
-    pub(crate) lake: Lake,
+    pub(crate) sink_tables: SinkTables,
     pub(crate) options: Options,
     /// Whether each connector is paused or stopped, or has failed.
     pub(crate) is_source_halted: bool,
@@ -121,16 +121,16 @@ impl Comparison {
     /// No text in the result has a secret of either connector.
     pub(crate) async fn run(mut self) -> Result<Vec<TableResult>, String> {
         let results = self.compare_all().await;
-        let redact = |text: &str| self.way.sink.redact(&self.way.source.redact(text));
+        let redact = |text: &str| self.pair.sink.redact(&self.pair.source.redact(text));
         let mut results = results.map_err(|error| redact(&error.to_string()))?;
         results.iter_mut().flat_map(|it| &mut it.notes).for_each(|note| *note = redact(note));
         Ok(results)
     }
 
     async fn compare_all(&mut self) -> Result<Vec<TableResult>> {
-        let source = &self.way.source;
+        let source = &self.pair.source;
         let tables = self.capture.tables(source.config(), source.environment()).await?;
-        let listed = self.lake.listed().into_iter().map(|name| (name, Vec::new()));
+        let listed = self.sink_tables.listed().into_iter().map(|name| (name, Vec::new()));
         let (mut groups, mut unmatched) =
             (IndexMap::<_, Vec<Source>>::from_iter(listed), Vec::new());
         for table in tables {
@@ -180,8 +180,8 @@ impl Comparison {
     }
 
     async fn read(&mut self, tables: &[String]) -> Result<Box<dyn Reading>> {
-        let offsets = self.way.source.offsets().await?;
-        let source = &self.way.source;
+        let offsets = self.pair.source.offsets().await?;
+        let source = &self.pair.source;
         self.capture.read(source.config(), source.environment(), &offsets, tables).await
     }
 
@@ -197,7 +197,7 @@ impl Comparison {
             }
         };
         for record in records {
-            if let Some(record) = self.way.deliver(record).await? {
+            if let Some(record) = self.pair.deliver(record).await? {
                 return Ok(Some(Some(record)));
             }
         }
@@ -206,15 +206,16 @@ impl Comparison {
 
     async fn route(&mut self, table: CapturedTable) -> Result<Source> {
         let mut sample = None;
-        if self.way.has_transforms() || self.lake.routes_by_value() {
+        if self.pair.has_transforms() || self.sink_tables.routes_by_value() {
             sample = self.sample(std::slice::from_ref(&table.name)).await?.flatten();
         }
         let (topic, value) = sample.map_or_else(
             || (table.topic.clone(), Data::default()),
             |it| (it.origin.partition.topic.to_string(), it.record.value),
         );
-        let is_consumed = self.way.is_consumed(&topic);
-        let targets = if is_consumed { self.lake.targets(&topic, &value)? } else { Vec::new() };
+        let is_consumed = self.pair.is_consumed(&topic);
+        let targets =
+            if is_consumed { self.sink_tables.targets(&topic, &value)? } else { Vec::new() };
         Ok(Source { table, topic, targets })
     }
 

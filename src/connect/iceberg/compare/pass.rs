@@ -74,13 +74,13 @@ impl Pass {
         focus: Focus,
         wait: Duration,
     ) -> Result<Option<Self>> {
-        let starts = comparison.way.committed().await?;
-        let Some(table) = comparison.lake.load(name).await? else { return Ok(None) };
+        let starts = comparison.pair.committed().await?;
+        let Some(table) = comparison.sink_tables.load(name).await? else { return Ok(None) };
         let names = Vec::from_iter(sources.iter().map(|it| it.table.name.clone()));
         let mut reading = comparison.read(&names).await?;
         let deadline = Instant::now() + wait;
         let is_captured = loop {
-            let offsets = comparison.way.source.offsets().await?;
+            let offsets = comparison.pair.source.offsets().await?;
             let is_captured = reading.is_captured(&offsets)?;
             if is_captured || Instant::now() >= deadline {
                 break is_captured;
@@ -89,7 +89,8 @@ impl Pass {
         };
 
         let mut is_compared = vec![true; table.leaves().len()];
-        for name in comparison.lake.record_columns.iter().chain(&comparison.options.ignored_columns)
+        for name in
+            comparison.sink_tables.record_columns.iter().chain(&comparison.options.ignored_columns)
         {
             is_compared[table.find(name)].fill(false);
         }
@@ -106,7 +107,7 @@ impl Pass {
         let is_shown = |leaf: &Leaf| {
             let is_own = |name: &str| scan.table.find(name).any(|it| key.leaves[it].id == leaf.id);
             let shows = |source: &Source| {
-                let after = |name| comparison.way.field_after(name);
+                let after = |name| comparison.pair.field_after(name);
                 let fields = || source.table.fields.iter();
                 fields().any(|(name, is_hidden)| !is_hidden && after(name).is_some_and(is_own))
                     && !fields().any(|(name, is_hidden)| {
@@ -184,11 +185,11 @@ impl Scan {
     /// read the rows.
     async fn read_topics(
         &mut self,
-        Comparison { way, lake, .. }: &mut Comparison,
+        Comparison { pair, sink_tables, .. }: &mut Comparison,
         sources: &[Source],
         starts: &SinkOffsets,
     ) -> Result<bool> {
-        let mut visit = |record: SinkRecord| match self.table.convert(lake, record) {
+        let mut visit = |record: SinkRecord| match self.table.convert(sink_tables, record) {
             Ok(Converted::Truncate) => Err(Error::fatal("a truncate is in flight")),
             Ok(Converted::Change | Converted::Unfit(_))
                 if self.in_flight.len() >= MAX_IN_FLIGHT =>
@@ -205,7 +206,7 @@ impl Scan {
         };
         let mut all_exist = true;
         for topic in BTreeSet::from_iter(sources.iter().map(|it| &it.topic)) {
-            all_exist &= way.read(topic, starts, &mut visit).await?;
+            all_exist &= pair.read(topic, starts, &mut visit).await?;
         }
         // A record in flight may have a column that the source has dropped since.
         self.table.is_filled.fill(false);
@@ -214,7 +215,7 @@ impl Scan {
 
     async fn read_source(
         &mut self,
-        Comparison { way, lake, progress, .. }: &mut Comparison,
+        Comparison { pair, sink_tables, progress, .. }: &mut Comparison,
         sources: &[Source],
         reading: &mut dyn Reading,
     ) -> Result<()> {
@@ -225,12 +226,12 @@ impl Scan {
             (records, is_last) = reading.next().await?;
             progress.add(records.len());
             for record in records {
-                let converted = match way.deliver(record).await {
+                let converted = match pair.deliver(record).await {
                     Ok(Some(record)) => {
                         let topic = &*record.origin.partition.topic;
-                        let targets = lake
+                        let targets = sink_tables
                             .routes_by_value()
-                            .then(|| lake.targets(topic, &record.record.value));
+                            .then(|| sink_tables.targets(topic, &record.record.value));
                         let targets = targets.transpose()?;
                         let fits = |it: &Source| {
                             it.topic == topic && targets.iter().all(|own| *own == it.targets)
@@ -241,7 +242,7 @@ impl Scan {
                                  a comparison cannot follow",
                             ));
                         }
-                        self.table.convert(lake, record)
+                        self.table.convert(sink_tables, record)
                     }
                     other => other.map(|_| Converted::Skipped),
                 };

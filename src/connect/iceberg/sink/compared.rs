@@ -23,15 +23,15 @@ use crate::{
 /// The column that `DebeziumTransform` adds.
 const CHANGE_COLUMN: &str = "_cdc";
 
-/// The tables of an Iceberg sink.
-pub(crate) struct Lake {
+/// An Iceberg sink's catalog, and the settings that route records to its tables.
+pub(crate) struct SinkTables {
     settings: Settings,
     catalog: Catalog,
     /// The columns that describe a row's last record, which a snapshot does not repeat.
     pub(in crate::iceberg) record_columns: Vec<String>,
 }
 
-impl Lake {
+impl SinkTables {
     pub(crate) fn open(
         kind: &ConnectorKind,
         config: &Config,
@@ -167,14 +167,16 @@ impl Mirrored {
     /// [`Error::Data`] means that not even the record's key fits the table.
     pub(in crate::iceberg) fn convert(
         &mut self,
-        lake: &Lake,
+        sink_tables: &SinkTables,
         record: SinkRecord,
     ) -> Result<Converted> {
-        let Ok(mut input) = lake.settings.input(record)? else { return Ok(Converted::Skipped) };
+        let Ok(mut input) = sink_tables.settings.input(record)? else {
+            return Ok(Converted::Skipped);
+        };
         if input.operation() == Some(Operation::Truncate) {
             return Ok(Converted::Truncate);
         }
-        if lake.settings.completes_keys() {
+        if sink_tables.settings.completes_keys() {
             self.keyed.complete(Some(&self.layout), &mut input);
         }
         if self.is_filled.contains(&false) {

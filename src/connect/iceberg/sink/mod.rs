@@ -26,7 +26,7 @@ use futures::future::BoxFuture;
 use ottla_client::Partition;
 use ottla_core::base::TopicId;
 
-pub(crate) use self::compared::Lake;
+pub(crate) use self::compared::SinkTables;
 pub(super) use self::compared::{Converted, Mirrored};
 use self::{
     envelope::Typed,

@@ -1,4 +1,4 @@
-//! The way of a record from a source to a sink, outside their tasks, for a comparison of both ends.
+//! Runs the converters and transforms of a source and a sink outside their tasks, for a comparison.
 //!
 //! It produces nothing and commits nothing. A converter may register a schema, as the source's task
 //! would for the same record.
@@ -32,9 +32,9 @@ const POLL: Duration = Duration::from_secs(1);
 const READ_BIT: i32 = 1 << 3;
 
 /// A host that keeps a run out of its connector's status.
-struct Detached;
+struct SilentHost;
 
-impl TaskHost for Detached {
+impl TaskHost for SilentHost {
     fn status(&self, _: &TaskId, _: RunState, _: Option<String>) {}
 
     fn topic_used(&self, _: &TaskId, _: &str) {}
@@ -44,15 +44,15 @@ impl TaskHost for Detached {
     }
 }
 
-/// A connector with its converters and transforms.
-pub(crate) struct End {
+/// A connector's config, converters and transforms, without a running task.
+pub(crate) struct DetachedConnector {
     pub(crate) kind: ConnectorKind,
     run: Arc<Run>,
     pipeline: Pipeline,
     offsets: Option<OffsetStore>,
 }
 
-impl End {
+impl DetachedConnector {
     pub(crate) fn new(runtime: &Runtime, name: &str, prepared: Prepared) -> Result<Self> {
         let mut raw = prepared.config.clone();
         // A retry would count in the metrics of the connector's task.
@@ -61,7 +61,7 @@ impl End {
         let id = TaskId { connector: name.to_owned(), task: 0 };
         let run = Arc::new(Run {
             runtime: runtime.clone(),
-            reporter: Arc::new(Reporter::new(id, Arc::new(Detached), None)),
+            reporter: Arc::new(Reporter::new(id, Arc::new(SilentHost), None)),
             prepared,
             config,
             commands: watch::channel(Command::Run).1,
@@ -103,9 +103,10 @@ impl End {
     }
 }
 
-pub(crate) struct Way {
-    pub(crate) source: End,
-    pub(crate) sink: End,
+/// Converts a source's records as the sink would receive them, and reads the topics between the two.
+pub(crate) struct ConnectorPair {
+    pub(crate) source: DetachedConnector,
+    pub(crate) sink: DetachedConnector,
     /// Has the rights of the user who compares.
     client: Client,
     inputs: Inputs,
@@ -116,8 +117,12 @@ fn failed(Failure { stage, error, .. }: Failure) -> Error {
     error.context(format!("{} failed", stage.name()))
 }
 
-impl Way {
-    pub(crate) async fn new(source: End, sink: End, caller: &dyn Clients) -> Result<Self> {
+impl ConnectorPair {
+    pub(crate) async fn new(
+        source: DetachedConnector,
+        sink: DetachedConnector,
+        caller: &dyn Clients,
+    ) -> Result<Self> {
         let name = &sink.run.reporter.id.connector;
         let settings = ConsumerSettings::new(name, sink.config().raw())?;
         let client = caller.client(&format!("connector-comparison-{name}")).await?;
@@ -125,7 +130,7 @@ impl Way {
     }
 
     pub(crate) fn has_transforms(&self) -> bool {
-        [&self.source, &self.sink].iter().any(|end| !end.config().list("transforms").is_empty())
+        [&self.source, &self.sink].iter().any(|it| !it.config().list("transforms").is_empty())
     }
 
     pub(crate) fn is_consumed(&self, topic: &str) -> bool {
