@@ -12,13 +12,10 @@
 //! without such a record must have the same row on both sides, however the source is being written.
 //! If step 4 times out, equal rows are still equal, but a difference proves nothing.
 
-use std::{
-    collections::{BTreeSet, HashSet},
-    fmt::Write as _,
-    time::Duration,
-};
+use std::{collections::BTreeSet, fmt::Write as _, time::Duration};
 
 use bigdecimal::BigDecimal;
+use ottla_core::base::HashSet;
 use tokio::time::{Instant, sleep};
 
 use super::{

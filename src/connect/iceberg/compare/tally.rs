@@ -6,9 +6,10 @@
 
 use std::{
     cmp::Ordering,
-    collections::HashMap,
     hash::{BuildHasher as _, Hash, RandomState},
 };
+
+use ottla_core::base::HashMap;
 
 const BUCKETS: usize = 1 << 18;
 /// The memory for the keys that are followed.
