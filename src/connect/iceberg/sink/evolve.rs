@@ -28,7 +28,7 @@ pub(super) struct Rules {
     pub(super) forces_optional: bool,
     pub(super) ignores_case: bool,
     pub(super) drops_unknown: bool,
-    /// Whether [`debezium_type`] applies.
+    /// Whether [`debezium_type`] and [`values::convert_debezium`] apply.
     pub(super) reads_debezium_types: bool,
 }
 
@@ -311,6 +311,12 @@ fn precision(schema: &api::Schema) -> Option<u8> {
 /// The type in which engines can use one of Debezium's, and which holds each of its values. A time
 /// of day keeps its number, because Spark cannot read the type `time`, and MySQL's can exceed a day.
 fn debezium_type(schema: &api::Schema) -> Option<Type> {
+    if schema.is_named(logical::DECIMAL) {
+        let precision: u32 = schema.parameters.get(logical::PRECISION)?.parse().ok()?;
+        // A negative scale adds zeros before the point.
+        let zeros = logical::scale(schema).ok()?.min(0).unsigned_abs();
+        return (precision.saturating_add(zeros) > MAX_PRECISION.into()).then_some(Type::String);
+    }
     Some(match schema.name.as_deref()?.strip_prefix("io.debezium.")? {
         "time.Date" => Type::Date,
         "time.Timestamp" | "time.MicroTimestamp" => Type::Timestamp,

@@ -269,7 +269,11 @@ impl Layout {
 
     fn leaf(&self, column: &Column, source: Typed<'_>, repeats: u8, row: &mut Row) -> Result<()> {
         let leaf = &self.leaves[column.leaves.start];
-        let scalar = values::convert(&leaf.kind, source, &mut row.losses).map_err(|reason| {
+        let convert = match self.names.rules.reads_debezium_types {
+            true => values::convert_debezium,
+            false => values::convert,
+        };
+        let scalar = convert(&leaf.kind, source, &mut row.losses).map_err(|reason| {
             misfit(column, &format!("has the type {}, but the value {reason}", leaf.kind))
         })?;
         if column.is_partition_source {

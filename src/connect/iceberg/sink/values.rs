@@ -18,6 +18,7 @@ use crate::{
         rows::signed,
         spec::{Literal, Type},
     },
+    postgres::calendar::days_from_civil,
 };
 
 const DAY_NANOS: i128 = 86_400_000_000_000;
@@ -26,6 +27,9 @@ const MILLI_NANOS: i128 = 1_000_000;
 const MAX_DIGITS: usize = 400;
 /// PostgreSQL's limit for the digits of a `numeric` on either side of the point.
 const MAX_VARIABLE_SCALE: u32 = 131_072;
+/// The days with which Debezium represents PostgreSQL's infinite dates. Both have overflowed.
+const INFINITE_DATE: i32 = days_from_civil(-5_877_611, 6, 21) as i32;
+const MINUS_INFINITE_DATE: i32 = days_from_civil(-5_877_611, 6, 22) as i32;
 const INEXACT: &str = "would be rounded, or is out of range";
 const MISMATCH: &str = "has another type";
 
@@ -147,6 +151,45 @@ pub(super) fn convert<'a>(
     })
 }
 
+/// Like [`convert`], but also reads Debezium's decimals of variable scale, and PostgreSQL's
+/// infinities. Those become the largest number or its negative, which sort correctly.
+pub(super) fn convert_debezium<'a>(
+    kind: &Type,
+    source: Typed<'a>,
+    losses: &mut Losses,
+) -> Result<Scalar<'a>, &'static str> {
+    let name = source.schema.and_then(|it| it.name.as_deref()?.strip_prefix("io.debezium."));
+    Ok(match (name.unwrap_or_default(), kind, source.value) {
+        ("data.VariableScaleDecimal", _, Value::Struct(parts)) => {
+            let [Value::Int32(scale), Value::Bytes(bytes)] = &parts[..] else {
+                return Err(MISMATCH);
+            };
+            if scale.unsigned_abs() > MAX_VARIABLE_SCALE {
+                return Err(INEXACT);
+            }
+            let digits = logical::to_decimal(bytes, *scale).map_err(|_| INEXACT)?.to_plain_string();
+            let value = Value::from(digits.as_str());
+            match convert(kind, Typed { schema: None, value: &value }, losses)? {
+                Scalar::Int(it) if *kind == Type::Int => Scalar::Int(it),
+                Scalar::Long(it) if *kind == Type::Long => Scalar::Long(it),
+                Scalar::Float(it) => Scalar::Float(it),
+                Scalar::Double(it) => Scalar::Double(it),
+                Scalar::Decimal(it) => Scalar::Decimal(it),
+                _ if *kind == Type::String => Scalar::Bytes(digits.into_bytes().into()),
+                _ => return Err(MISMATCH),
+            }
+        }
+        ("time.Date", Type::Date, Value::Int32(INFINITE_DATE)) => Scalar::Int(i32::MAX),
+        ("time.Date", Type::Date, Value::Int32(MINUS_INFINITE_DATE)) => Scalar::Int(-i32::MAX),
+        ("time.MicroTimestamp", Type::Timestamp, Value::Int64(i64::MIN)) => Scalar::Long(-i64::MAX),
+        (_, Type::Timestamptz, Value::String(it)) if &**it == "infinity" => Scalar::Long(i64::MAX),
+        (_, Type::Timestamptz, Value::String(it)) if &**it == "-infinity" => {
+            Scalar::Long(-i64::MAX)
+        }
+        _ => return convert(kind, source, losses),
+    })
+}
+
 /// A string as it is, a decimal's digits, and JSON for everything else.
 pub(super) fn text(source: Typed<'_>) -> Result<Cow<'_, str>> {
     if let Value::String(text) = source.value.detail().map_or(source.value, |it| it.1) {
@@ -185,13 +228,6 @@ fn binary<'a>(kind: &Type, source: Typed<'a>) -> Result<Cow<'a, [u8]>, &'static 
 
 /// The unscaled value and the scale of a Connect decimal.
 fn decimal_bytes(source: Typed<'_>) -> Option<(&[u8], i32)> {
-    if let (Value::Struct(parts), Some(schema)) = (source.value, source.schema)
-        && schema.is_named("io.debezium.data.VariableScaleDecimal")
-        && let [Value::Int32(scale), Value::Bytes(bytes)] = &parts[..]
-        && scale.unsigned_abs() <= MAX_VARIABLE_SCALE
-    {
-        return Some((bytes, *scale));
-    }
     let Value::Bytes(bytes) = source.value else { return None };
     let schema = source.schema.filter(|it| it.is_named(logical::DECIMAL))?;
     Some((bytes, logical::scale(schema).ok()?))
@@ -276,12 +312,6 @@ fn nanos(kind: &Type, source: Typed<'_>, losses: &mut Losses) -> Result<i128, &'
         _ => (source.value, 0),
     };
     if let Value::String(text) = value {
-        // PostgreSQL's infinities get the values that they have in a MicroTimestamp.
-        match (kind, &**text) {
-            (Type::Timestamptz, "infinity") => return Ok(i128::from(i64::MAX) * 1000),
-            (Type::Timestamptz, "-infinity") => return Ok(i128::from(i64::MIN) * 1000),
-            _ => {}
-        }
         return parse_time(kind, text, losses).ok_or("is not a date or time in ISO 8601");
     }
     let unit = match source.schema.and_then(time_unit) {

@@ -50,6 +50,34 @@ fn key_change(old: i64, new: i64, fields: &str) -> [Record; 3] {
     ]
 }
 
+/// A row with a schema, and without a key.
+fn typed(fields: Vec<(&str, Schema, Value)>) -> Record {
+    let values = Value::Struct(fields.iter().map(|it| it.2.clone()).collect());
+    let fields = fields.into_iter().map(|(name, schema, _)| Field::new(name, schema));
+    Record {
+        value: Data::new(Schema::new(Type::Struct(fields.collect())), values),
+        ..Record::default()
+    }
+}
+
+fn id(value: i32) -> (&'static str, Schema, Value) {
+    ("id", Schema::new(Type::Int32), Value::Int32(value))
+}
+
+fn named(kind: Type, name: &str) -> Schema {
+    let mut schema = Schema::new(kind);
+    schema.name = Some(name.into());
+    schema
+}
+
+/// The field `n`, with the unscaled value 123.
+fn decimal(precision: u32, scale: i32) -> (&'static str, Schema, Value) {
+    let mut schema = named(Type::Bytes, logical::DECIMAL);
+    schema.parameters.insert("scale".into(), scale.to_string());
+    schema.parameters.insert(logical::PRECISION.into(), precision.to_string());
+    ("n", schema, Value::Bytes(vec![123].into()))
+}
+
 /// A task, and the next offset of its partition.
 struct Run {
     task: Task,
@@ -353,23 +381,15 @@ async fn an_update_of_configured_key_columns_deletes_the_old_row() {
 
 #[tokio::test]
 async fn keys_match_after_a_promotion_and_as_floating_point_numbers() {
-    let row = |fields: Vec<(&str, Schema, Value)>| {
-        let values = Value::Struct(fields.iter().map(|it| it.2.clone()).collect());
-        let fields = fields.into_iter().map(|(name, schema, _)| Field::new(name, schema));
-        Record {
-            value: Data::new(Schema::new(Type::Struct(fields.collect())), values),
-            ..Record::default()
-        }
-    };
     let narrow = |id, real| {
-        row(vec![
+        typed(vec![
             ("id", Schema::new(Type::Int32), Value::Int32(id)),
             ("real", Schema::new(Type::Float32), Value::Float32(real)),
         ])
     };
     let wide = |id, real| {
         let added = ("new", Schema::new(Type::Int32), Value::Int32(7));
-        row(vec![
+        typed(vec![
             ("id", Schema::new(Type::Int64), Value::Int64(id)),
             ("real", Schema::new(Type::Float64), Value::Float64(real)),
             added,
@@ -529,4 +549,36 @@ async fn an_absent_field_gets_its_write_default() {
         .await;
     assert_eq!(it.live().await, ["1 x 1 2 1 - - -", "2 y - 9 4 5 - - -", "3 y - - - 1 - -"]);
     assert!(it.table("db.t").await.metadata.schema().fields[1].required);
+}
+
+#[tokio::test]
+async fn debeziums_decimals_and_infinities_are_converted_only_on_request() {
+    let parts = [("scale", Type::Int32), ("value", Type::Bytes)];
+    let parts = parts.into_iter().map(|(name, kind)| Field::new(name, Schema::new(kind)));
+    let schema = named(Type::Struct(parts.collect()), "io.debezium.data.VariableScaleDecimal");
+    let value =
+        Value::Struct([Value::Int32(1), Value::Bytes(vec![15].into())].into_iter().collect());
+    let variable = typed(vec![("n", schema, value)]);
+    let enabled = "ottla.debezium.types.enabled=true";
+    for (keys, stored) in [("", r#"{"scale":1,"value":"Dw=="}"#), (enabled, "1.5")] {
+        let it = Fixture::new();
+        it.run(keys).await.commit([record("null", "{'n': 'a'}"), variable.clone()]).await;
+        assert!(it.live().await.contains(&stored.to_owned()), "{:?}", it.live().await);
+    }
+
+    let it = Fixture::new();
+    let time = |name, kind, value| (name, named(kind, &format!("io.debezium.time.{name}")), value);
+    let row = |days, micros, text: &str| {
+        typed(vec![
+            time("Date", Type::Int32, Value::Int32(days)),
+            time("MicroTimestamp", Type::Int64, Value::Int64(micros)),
+            time("ZonedTimestamp", Type::String, text.into()),
+            decimal(39, 1),
+        ])
+    };
+    let rows =
+        [row(-2_147_472_692, i64::MAX, "infinity"), row(-2_147_472_691, i64::MIN, "-infinity")];
+    it.run(enabled).await.commit(rows).await;
+    let expected = ["-", ""].map(|it| format!("{it}{} {it}{1} {it}{1} 12.3", i32::MAX, i64::MAX));
+    assert_eq!(it.live().await, expected);
 }
