@@ -13,7 +13,7 @@ use super::{
 use crate::{
     api::{Data, Error, Result},
     iceberg::{
-        rows::Key,
+        rows::{Key, cells},
         spec::{Field, Schema, Type},
     },
 };
@@ -169,6 +169,34 @@ impl Keyed {
             )));
         }
         Ok(())
+    }
+
+    /// Whether the table's key determines the record's key, so that a producer that partitions by key
+    /// keeps a row's changes in one partition. `row` is the result of [`Self::split`].
+    pub(super) fn covers_record_key(
+        &self,
+        layout: &Layout,
+        change: &Change<'_>,
+        row: &Row,
+    ) -> bool {
+        let Some(key) = self.columns() else { return true };
+        let is_key_column = |name| {
+            layout.find(name).is_some_and(|mut leaves| leaves.all(|it| key.numbers.contains(&it)))
+        };
+        // A plain key has no name, and a transform may copy a key's fields to other columns.
+        let is_key_value = |value: Typed<'_>| {
+            let mut converted = Row::default();
+            key.numbers.iter().any(|number| {
+                layout.split_leaf(*number, value, &mut converted).is_ok()
+                    && cells(&layout.leaves, &row.cells).any(|it| *it.bytes == *converted.cells)
+            })
+        };
+        match Typed::of(&change.key) {
+            record_key if record_key.has_fields() => {
+                record_key.fields().all(|(name, value)| is_key_column(name) || is_key_value(value))
+            }
+            record_key => is_primitive(record_key) && is_key_value(record_key),
+        }
     }
 
     /// Makes the key columns of a new table required, and its identifier fields.

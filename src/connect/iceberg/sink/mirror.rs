@@ -58,8 +58,11 @@ pub(super) struct Mirror {
     deleted_in: Option<Source>,
     /// Why the prepared tombstone names no row.
     unusable: Option<Error>,
-    /// Whether this run has reported records without a key.
-    has_keyless: bool,
+    /// Whether the prepared change may be in another partition than the other changes of its row.
+    is_unordered: bool,
+    /// Whether this run has reported such a change, and rows from several topics.
+    has_reported_key: bool,
+    has_reported_topics: bool,
 }
 
 impl Mirror {
@@ -72,7 +75,7 @@ impl Mirror {
         // The first change may select the key columns.
         let batch =
             Batch::new(format.clone(), Key { leaves: format.leaves.clone(), numbers: Vec::new() });
-        let (held, sources, topics, deleted_in, unusable, has_keyless) = Default::default();
+        let (held, sources, topics, deleted_in, unusable) = Default::default();
         Self {
             keyed,
             writer,
@@ -83,7 +86,9 @@ impl Mirror {
             topics,
             deleted_in,
             unusable,
-            has_keyless,
+            is_unordered: false,
+            has_reported_key: false,
+            has_reported_topics: false,
         }
     }
 
@@ -134,6 +139,21 @@ impl Mirror {
         Ok(())
     }
 
+    /// Reports a table that has rows from several topics, because nothing orders their records.
+    fn observe_topics(&mut self) -> Result<()> {
+        let mut topics = self.writer.ledger(&self.writer.metadata())?.topics;
+        topics.extend(self.topics.clone());
+        if topics.len() > 1 && !std::mem::replace(&mut self.has_reported_topics, true) {
+            let problem = format!(
+                "it has rows from several topics ({:.500}), so the order of a key's changes is \
+                 unknown if the key occurs in more than one; give each topic its own table",
+                Vec::from_iter(topics.into_keys()).join(", ")
+            );
+            self.raise("topics", &problem);
+        }
+        Ok(())
+    }
+
     /// Reports the new columns in which the source may have values for the table's older rows.
     pub(super) fn observe_schema(&self, old: &Layout, new: &Schema, input: &Input<'_>) {
         let present = input.fields().filter(|(name, _)| old.find(name).is_some()).count();
@@ -162,7 +182,7 @@ impl Mirror {
         place: Place<'_>,
         row: &mut Row,
     ) -> Result<()> {
-        self.unusable = None;
+        (self.unusable, self.is_unordered) = (None, false);
         if input.operation() == Some(Operation::Truncate) {
             let stored = self.writer.ledger(&self.writer.metadata())?.topics;
             let mut topics = stored.keys().chain(self.topics.keys());
@@ -174,7 +194,14 @@ impl Mirror {
                 ));
             }
         }
-        self.keyed.split(layout, input, row)
+        self.keyed.split(layout, input, row)?;
+        self.is_unordered = place.partition_count > 1
+            && !self.has_reported_key
+            && input
+                .change
+                .as_ref()
+                .is_some_and(|it| !self.keyed.covers_record_key(layout, it, row));
+        Ok(())
     }
 
     /// Accepts a tombstone whose key does not fit, because no row can have that key.
@@ -193,12 +220,12 @@ impl Mirror {
             self.observe(place.topic, place.partition_count)?;
             self.topics.insert(place.topic.into(), place.partition_count);
         }
-        if place.partition_count > 1 && change.key.value.is_null() && !self.has_keyless {
-            self.has_keyless = true;
+        if self.is_unordered {
+            self.has_reported_key = true;
             let problem = format!(
-                "the topic '{}' has several partitions and records without a key, so the order of a \
-                 row's changes is unknown unless the producer keeps them in one partition; give the \
-                 records the table's key",
+                "the topic '{}' has several partitions, and records without a key or with another \
+                 key than the table's, so the order of a row's changes is unknown unless the \
+                 producer keeps them in one partition; give the records the table's key",
                 place.topic
             );
             self.raise("order", &problem);
@@ -277,6 +304,7 @@ impl Mirror {
         if self.batch.is_empty() {
             return Ok(false);
         }
+        self.observe_topics()?;
         let overwrite = Overwrite::write(&self.writer, formats, self.batch.take()).await?;
         if overwrite.unavailable.rows > 0 {
             self.report.add_altered("unavailable_value", overwrite.unavailable.rows);
@@ -295,6 +323,7 @@ impl Mirror {
         history.store_losses().await?;
         self.sources.clear();
         overwrite.commit(next, std::mem::take(&mut self.topics)).await.map_err(never_data)?;
-        Ok(true)
+        // Another task may have committed another topic meanwhile.
+        self.observe_topics().map(|()| true)
     }
 }

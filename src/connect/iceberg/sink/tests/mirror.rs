@@ -582,3 +582,39 @@ async fn debeziums_decimals_and_infinities_are_converted_only_on_request() {
     let expected = ["-", ""].map(|it| format!("{it}{} {it}{1} {it}{1} 12.3", i32::MAX, i64::MAX));
     assert_eq!(it.live().await, expected);
 }
+
+#[tokio::test]
+async fn a_record_key_that_the_tables_key_does_not_determine_is_reported() {
+    for (id_columns, key, is_ordered) in [
+        ("id", "{'id': 1}", true),
+        ("id, name", "{'id': 1}", true),
+        ("id, name", "'a'", true),
+        ("id", "'1'", true),
+        ("id", "{'copy': 1}", true),
+        ("name", "{'id': 1}", false),
+        ("id", "{'id': 1, 'name': 'a'}", false),
+        ("id", "'a'", false),
+        ("id", "2", false),
+    ] {
+        let it = Fixture::new();
+        let mut run = it.run(&format!("{MIRROR}|.default-id-columns={id_columns}")).await;
+        run.task.open(&[(Partition::new("t", 1), None)]).await.unwrap();
+        assert_eq!(run.put([record(key, "{'id': 1, 'name': 'a'}")]).await, [""; 0]);
+        assert_eq!(run.problems().is_empty(), is_ordered, "{key} for {id_columns}");
+    }
+}
+
+#[tokio::test]
+async fn rows_that_two_tasks_commit_from_different_topics_are_reported() {
+    let it = Fixture::new();
+    let (mut first, mut second) = (it.run(MIRROR).await, it.run(MIRROR).await);
+    let other = Partition::new("u", 0);
+    second.task.close(&[partition()]).await.unwrap();
+    second.task.identify_topic("u", TopicId(uuid::Uuid::from_u128(2)));
+    second.task.open(&[(other.clone(), None)]).await.unwrap();
+    second.put_in(other, [event("c", 1, "")]).await;
+    first.commit([event("c", 1, "")]).await;
+    second.task.expect_last_commit();
+    second.task.pre_commit(&SinkOffsets::new()).await.unwrap();
+    assert_eq!((first.problems(), second.problems()), (vec![], vec!["topics.db.t".into()]));
+}
