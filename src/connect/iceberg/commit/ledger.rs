@@ -94,6 +94,9 @@ pub(crate) struct Ledger {
     /// Exactly those that own a source.
     writers: BTreeMap<String, WriterState>,
     pub(crate) topics: Topics,
+    /// For each source of a mirror whose offset a reset has moved back, the offset that it had. The
+    /// table's rows may be newer than the records below it.
+    pub(crate) replays: BTreeMap<Source, i64>,
 }
 
 impl Ledger {
@@ -116,8 +119,9 @@ impl Ledger {
     pub(super) fn read(scope: &str, properties: &BTreeMap<String, String>) -> Result<Self> {
         let key = format!("ottla.topics.{scope}");
         let topics = properties.get(&key).map_or(Ok(Topics::new()), |it| parse(&key, it))?;
+        let replays = read_sources(properties, "ottla.replays.", scope)?;
         let mut ledger =
-            Self { scope: scope.into(), sources: [].into(), writers: [].into(), topics };
+            Self { scope: scope.into(), sources: [].into(), writers: [].into(), topics, replays };
         let key = format!("ottla.writers.{scope}");
         if let Some(value) = properties.get(&key) {
             ledger.writers = parse(&key, value)?;
@@ -144,6 +148,9 @@ impl Ledger {
             for (kind, value) in epoch.into_iter().chain([("offsets", json!(progress))]) {
                 topics.entry((kind, topic_id)).or_default().insert(partition, value);
             }
+        }
+        for (Source { topic_id, partition }, end) in &self.replays {
+            topics.entry(("replays", topic_id)).or_default().insert(partition, json!(end));
         }
         let topics = topics.iter().map(|((kind, id), it)| (format!("{kind}.{id}"), json!(it)));
         let writers = (!self.writers.is_empty()).then(|| ("writers".into(), json!(self.writers)));
@@ -221,6 +228,14 @@ impl Ledger {
                 next.sources.retain(|_, progress| *progress != Progress::default());
             }
         }
+        if matches!(operation.action, Action::Reset(_)) && !self.topics.is_empty() {
+            for (source, position) in self.offsets() {
+                let end = next.replays.entry(source).or_default();
+                *end = position.offset.max(*end);
+            }
+        }
+        next.replays
+            .retain(|source, end| next.sources.get(source).and_then(|it| it.offset) < Some(*end));
         // While a writer was not listed, upkeep may have deleted any of its files.
         let floor = state.map_or(unused, |state| state.floor.max(lowest));
         next.writers.insert(writer.into(), WriterState { operation: number, floor });

@@ -263,6 +263,11 @@ impl Mirror {
         Ok(())
     }
 
+    fn is_replayed(&self, place: Place<'_>) -> Result<bool> {
+        let replays = self.writer.ledger(&self.writer.metadata())?.replays;
+        Ok(replays.get(&place.source).is_some_and(|end| place.offset < *end))
+    }
+
     fn add(&mut self, change: &Change<'_>, place: Place<'_>, source: u32, row: &Row) -> Result<()> {
         let held = self.held.as_ref().filter(|it| it.source == place.source);
         let moved_from = match change.operation {
@@ -278,6 +283,16 @@ impl Mirror {
             Operation::Upsert => {
                 let old_key = moved_from.as_ref().map_or(old_key, |it| &it.key);
                 let origin = if old_key.is_empty() { key } else { old_key };
+                // In a replay, no later record need correct a value from a newer row of the old key.
+                if origin != key && !row.unchanged.is_empty() && self.is_replayed(place)? {
+                    self.raise(
+                        "replayed_key_change",
+                        "a change of a row's key was read again after the offsets had moved back, \
+                         so its unchanged (TOAST) values may come from a newer row with the old \
+                         key. Compare the table with its source, and request a snapshot if they \
+                         differ",
+                    );
+                }
                 self.batch.upsert(source, (key, &row.cells), (origin, &row.unchanged))?;
                 if origin != key {
                     self.batch.delete(source, origin)?;

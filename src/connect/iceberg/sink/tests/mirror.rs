@@ -618,3 +618,28 @@ async fn rows_that_two_tasks_commit_from_different_topics_are_reported() {
     second.task.pre_commit(&SinkOffsets::new()).await.unwrap();
     assert_eq!((first.problems(), second.problems()), (vec![], vec!["topics.db.t".into()]));
 }
+
+#[tokio::test]
+async fn a_replayed_key_change_with_unchanged_values_is_reported() {
+    let moved = key_change(1, 2, "'text': '~'").to_vec();
+    let log = [vec![event("c", 1, "'text': 'old'")], moved, vec![event("c", 1, "'text': 'new'")]];
+    for changes in [Some([(partition(), Some(1))].into()), None] {
+        let it = Fixture::new();
+        let mut run = it.run(MIRROR).await;
+        run.commit(log.concat()).await;
+        assert!(run.problems().is_empty());
+        let (config, topics) = (it.config(MIRROR), BTreeMap::from([("t".to_owned(), TOPIC_ID)]));
+        IcebergSink.alter_offsets_in(topics, "c", &config, &it.environment, changes).await.unwrap();
+        // The stored form, which later releases must read.
+        let property = "ottla.replays.AAAAAAAAAAAAAAAAAAAAAQ.c";
+        assert_eq!(it.table("db.t").await.metadata.properties[property], r#"{"0":5}"#);
+
+        let mut run = Run { next: 1, ..it.run(MIRROR).await };
+        run.commit(log[1..].concat()).await;
+        assert_eq!(run.problems(), ["replayed_key_change.db.t"]);
+        assert!(!it.table("db.t").await.metadata.properties.contains_key(property));
+        let mut run = it.run(MIRROR).await;
+        run.commit(key_change(2, 3, "'text': '~'")).await;
+        assert!(run.problems().is_empty());
+    }
+}
