@@ -391,6 +391,7 @@ async fn load_sink(
     let mut defaults = args.destination.sink_config(&name);
     defaults.extend(database::converters());
     defaults.insert(DEBEZIUM_TYPES.to_owned(), "true".to_owned());
+    defaults.insert("ottla.mirror.replace.columns.enabled".to_owned(), "true".to_owned());
     defaults.insert(CREATES_NAMESPACES.to_owned(), args.namespace.is_none().to_string());
     let mut sink = Connector::load(name, defaults, workers).await?;
     sink.config.insert("connector.class".to_owned(), iceberg::CLASS.to_owned());

@@ -157,8 +157,12 @@ impl Destination {
         for _ in 0..SCHEMA_ATTEMPTS {
             self.follow(settings).await?;
             let current = &self.layout;
-            let extended = (settings.evolves && input.has_row())
-                .then(|| evolve::extend(&current.schema, input, &current.names));
+            let extended = (settings.evolves && input.has_row()).then(|| {
+                let Layout { schema, spec, names, .. } = current;
+                let replaced = (settings.replaces_columns)
+                    .then(|| evolve::replace_columns(schema, spec, input, names));
+                evolve::extend(replaced.as_ref().unwrap_or(schema), input, names)
+            });
             let Some(extended) = extended.filter(|it| it.fields != current.schema.fields) else {
                 return match (self.split(input, place), &mut self.mirror) {
                     (Err(error), Some(mirror)) => mirror.excuse(input, error),
@@ -174,6 +178,10 @@ impl Destination {
             if self.writer.update_schema(candidate.schema.clone()).await? {
                 if let Some(mirror) = &self.mirror {
                     mirror.observe_schema(&self.layout, &candidate.schema, input);
+                }
+                // A field may return to a type that it had before.
+                if settings.replaces_columns {
+                    self.compared = SchemaCache::default();
                 }
                 warn(self.writer.table().name(), warnings);
             }

@@ -2,7 +2,7 @@
 //!
 //! It makes only the changes that keep a column's ID and every existing file valid: it adds optional
 //! columns, widens types and makes columns optional. A new field has the ID 0. What it cannot
-//! reconcile stays unchanged, and the record then does not fit.
+//! reconcile stays unchanged, and the record then does not fit, unless a mirror replaces the column.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -103,6 +103,46 @@ pub(super) fn extend(schema: &Schema, input: &Input<'_>, names: &Names) -> Schem
     let evolver = Evolver { names, identifiers: &schema.identifier_field_ids };
     evolver.merge_fields(&mut extended.fields, input.fields());
     extended
+}
+
+/// `schema` with a new column for each field whose declared type its column cannot take. The old
+/// column keeps its values under another name. Key columns and partition sources stay.
+pub(super) fn replace_columns(
+    schema: &Schema,
+    spec: &PartitionSpec,
+    input: &Input<'_>,
+    names: &Names,
+) -> Schema {
+    let (mut replaced, index) = (schema.clone(), names.index(&schema.fields));
+    let evolver = Evolver { names, identifiers: &[] };
+    for (name, source) in input.fields().filter(|(_, it)| it.schema.is_some()) {
+        let (Some(position), Some(new)) = (index.find(name), evolver.field(name, source)) else {
+            continue;
+        };
+        let old = &mut replaced.fields[position];
+        let is_fixed = schema.identifier_field_ids.contains(&old.id)
+            || spec.fields.iter().any(|it| it.source_id == old.id);
+        if !is_fixed && !is_compatible(&old.kind, &new.kind) {
+            (old.name, old.required) = (format!("{}_old_{}", old.name, old.id), false);
+            replaced.fields.push(Field { required: false, ..new });
+        }
+    }
+    replaced
+}
+
+/// Whether [`replace_columns`] has renamed the column.
+pub(super) fn is_replaced(field: &Field) -> bool {
+    field.name.ends_with(&format!("_old_{}", field.id))
+}
+
+fn is_compatible(column: &Type, declared: &Type) -> bool {
+    match (column, declared) {
+        (Type::Struct(_), Type::Struct(_)) => true,
+        (Type::List(old), Type::List(new)) | (Type::Map(_, old), Type::Map(_, new)) => {
+            is_compatible(&old.kind, &new.kind)
+        }
+        _ => column == declared || column.promotes_to(declared) || declared.promotes_to(column),
+    }
 }
 
 /// Rejects a schema that catalogs and readers would reject. They name a column by its path.

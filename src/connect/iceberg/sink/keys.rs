@@ -32,6 +32,7 @@ pub(super) const UNKNOWN_FIELDS: &str = "ottla.unknown.fields";
 pub(super) const BUFFER_BYTES: &str = "ottla.buffer.bytes";
 pub(super) const DEBEZIUM_TYPES: &str = "ottla.debezium.types.enabled";
 pub(super) const MIRROR: &str = "ottla.mirror.enabled";
+pub(super) const REPLACE_COLUMNS: &str = "ottla.mirror.replace.columns.enabled";
 pub(super) const PLACEHOLDER: &str = "ottla.unavailable.value.placeholder";
 pub(super) const UPSERT: &str = "iceberg.tables.upsert-mode-enabled";
 pub(super) const CDC_FIELD: &str = "iceberg.tables.cdc-field";
@@ -91,7 +92,8 @@ pub(super) fn ignored(config: &Config) -> Vec<Problem> {
     };
     let (creates, evolves) = (config.flag(AUTO_CREATE), config.flag(EVOLVE));
     let not_created = &format!("{AUTO_CREATE} is not true");
-    ignore(!is_mirror(config), &[ID_COLUMNS, PLACEHOLDER], NO_MIRROR);
+    ignore(!is_mirror(config), &[ID_COLUMNS, PLACEHOLDER, REPLACE_COLUMNS], NO_MIRROR);
+    ignore(is_mirror(config) && !evolves, &[REPLACE_COLUMNS], &format!("{EVOLVE} is not true"));
     ignore(
         !creates,
         &[PARTITION_BY, CREATE_NAMESPACES, "iceberg.tables.auto-create-props.*"],
@@ -179,7 +181,7 @@ fn schemas() -> [Key; 5] {
     ]
 }
 
-fn mirror() -> [Key; 5] {
+fn mirror() -> [Key; 6] {
     [
         flag(MIRROR, "Keeps each key's current row, from change events, rows and tombstones.")
             .importance(High),
@@ -187,6 +189,10 @@ fn mirror() -> [Key; 5] {
             ID_COLUMNS,
             List,
             "The key columns, instead of identifier fields or the record's key.",
+        ),
+        flag(
+            REPLACE_COLUMNS,
+            "Renames a column whose field gets another type, and adds a new one.",
         ),
         flag(UPSERT, "Each record replaces the row with its key. Tombstones are skipped."),
         Key::new(

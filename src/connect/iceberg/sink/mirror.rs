@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::{
     change::{Change, Operation},
     envelope::{Input, Typed},
+    evolve,
     keyed::Keyed,
     layout::{Layout, Row},
 };
@@ -157,18 +158,24 @@ impl Mirror {
     /// Reports the new columns in which the source may have values for the table's older rows.
     pub(super) fn observe_schema(&self, old: &Layout, new: &Schema, input: &Input<'_>) {
         let present = input.fields().filter(|(name, _)| old.find(name).is_some()).count();
-        let may_be_renamed = input.value.schema.is_some() && present < old.schema.fields.len();
+        let in_use = old.schema.fields.iter().filter(|it| !evolve::is_replaced(it)).count();
+        let may_be_renamed = input.value.schema.is_some() && present < in_use;
         let has_values = |field: &Field| {
             let schema = Typed::of(&input.value).field(&field.name).and_then(|it| it.schema);
-            may_be_renamed || schema.is_some_and(|it| !it.optional || it.default.is_some())
+            let has_new_type = old.find(&field.name).is_some();
+            may_be_renamed
+                || has_new_type
+                || schema.is_some_and(|it| !it.optional || it.default.is_some())
         };
         for Field { name, .. } in new.fields.iter().filter(|it| it.id == 0 && has_values(it)) {
             self.raise(
                 &format!("new_column.{name}"),
                 &format!(
                     "its older rows are null in the new column '{name}', but the source may have \
-                     values for them, from a default or a renamed column. Unless the source sends \
-                     these rows again, request a snapshot of its table"
+                     values for them, from a default, a rename or a change of type. The capture of \
+                     'ottla connect mirror' usually sends these rows again. \
+                     When the lag is zero, run 'ottla connect compare'. If the table is equal, \
+                     dismiss this problem; otherwise request a snapshot of the source's table"
                 ),
             );
         }

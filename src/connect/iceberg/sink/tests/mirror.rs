@@ -643,3 +643,18 @@ async fn a_replayed_key_change_with_unchanged_values_is_reported() {
         assert!(run.problems().is_empty());
     }
 }
+
+#[tokio::test]
+async fn a_field_with_a_new_type_gets_a_new_column() {
+    let it = Fixture::new();
+    let keys = format!("{MIRROR}|.default-id-columns=id|ottla.mirror.replace.columns.enabled=true");
+    let mut run = it.run(&keys).await;
+    run.commit([typed(vec![id(1), decimal(6, 2)]), typed(vec![id(2), decimal(9, 2)])]).await;
+    assert!(run.problems().is_empty());
+    let text = ("n", Schema::new(Type::String), "abc".into());
+    run.commit([typed(vec![id(2), decimal(10, 4)]), typed(vec![id(3), text])]).await;
+    let columns = describe(&it.table("db.t").await.metadata.schema().fields);
+    assert_eq!(columns, "id:!int n_old_2:decimal(38, 2) n_old_3:decimal(38, 4) n:string");
+    assert_eq!(it.live().await, ["1 Decimal(123) - -", "2 - Decimal(123) -", "3 - - abc"]);
+    assert_eq!(run.problems(), ["new_column.n.db.t"]);
+}
