@@ -234,9 +234,11 @@ impl Comparison {
             let wait = if self.is_source_halted { Duration::ZERO } else { wait };
             let Some(pass) = Pass::run(self, name, sources, focus, wait).await? else {
                 if self.sample(&result.sources).await?.is_some() {
-                    return Err(Error::fatal(
-                        "the source has rows, but the Iceberg table does not exist",
-                    ));
+                    let cause =
+                        if self.is_sink_halted { ", and the sink is not running" } else { "" };
+                    return Err(Error::fatal(format!(
+                        "the source has rows, but the Iceberg table does not exist{cause}"
+                    )));
                 }
                 result.result = Verdict::Empty;
                 return Ok(());

@@ -263,6 +263,7 @@ impl Scan {
                 let key = key.get_or_insert_with(|| self.table.key(&[]));
                 let Self { table, tally, is_compared, hashes, .. } = self;
                 let label = digest(tally, key, table.cells(), is_compared, hashes);
+                table.lost.iter().filter(|it| is_compared[**it]).for_each(|it| hashes[*it] = 1);
                 if let Some(error) = error {
                     hashes.fill(1);
                     first_error.get_or_insert(error);

@@ -3,7 +3,7 @@
 use super::{envelope::Typed, keys};
 use crate::{
     api::{Config, Data, Error, Problem, Record, Result, Schema, Value},
-    postgres::placeholder::Placeholder,
+    postgres::{headers::exact_field, placeholder::Placeholder},
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,6 +26,8 @@ pub(in crate::iceberg) struct Change<'a> {
     /// Whether it is the delete, or the create that follows it, of a row whose key has changed.
     pub(super) is_key_change: bool,
     pub(super) placeholder: &'a Placeholder,
+    /// The fields that cannot represent their values, according to the capture's headers.
+    pub(super) inexact: Vec<String>,
 }
 
 /// How a mirror reads its records.
@@ -89,6 +91,7 @@ impl Changes {
             is_envelope,
             is_key_change: record.headers.iter().any(|it| &*it.name == header),
             placeholder: &self.placeholder,
+            inexact: record.headers.iter().filter_map(exact_field).map(Into::into).collect(),
         }))
     }
 

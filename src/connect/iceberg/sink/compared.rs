@@ -99,7 +99,15 @@ impl SinkTables {
         let (layout, keyed) = (self.settings.layout(&table.metadata)?, self.settings.keyed(name));
         let branch = self.settings.branch(name).unwrap_or(MAIN).to_owned();
         let is_filled = vec![false; layout.leaves.len()];
-        Ok(Some(Mirrored { table, layout, keyed, row: Row::default(), branch, is_filled }))
+        Ok(Some(Mirrored {
+            table,
+            layout,
+            keyed,
+            row: Row::default(),
+            branch,
+            is_filled,
+            lost: Vec::new(),
+        }))
     }
 }
 
@@ -122,6 +130,8 @@ pub(in crate::iceberg) struct Mirrored {
     branch: String,
     /// For each leaf, whether a record has had its field.
     pub(in crate::iceberg) is_filled: Vec<bool>,
+    /// The leaves in which the sink cannot store the last record's value, so they always differ.
+    pub(in crate::iceberg) lost: Vec<usize>,
 }
 
 impl Mirrored {
@@ -184,7 +194,13 @@ impl Mirrored {
                 self.is_filled[leaves].fill(true);
             }
         }
+        self.lost.clear();
         let Err(error) = self.keyed.split(&self.layout, &input, &mut self.row) else {
+            self.lost.extend(input.lost_fields().filter_map(|it| self.layout.find(it)).flatten());
+            // In a source's row, the placeholder is a real value.
+            let leaves = self.layout.leaves.iter().enumerate();
+            let mistaken = leaves.filter(|(_, leaf)| self.row.unchanged.contains(&leaf.column()));
+            self.lost.extend(mistaken.map(|(number, _)| number));
             return Ok(Converted::Change);
         };
         // A delete converts only the key.

@@ -115,6 +115,12 @@ impl Input<'_> {
         self.change.as_ref().map(|it| it.operation)
     }
 
+    /// The fields that are null although the source has a value.
+    pub(super) fn lost_fields(&self) -> impl Iterator<Item = &str> {
+        let inexact = self.change.iter().flat_map(|it| &it.inexact).map(String::as_str);
+        inexact.filter(|name| self.fields().any(|it| it.0 == *name && it.1.value.is_null()))
+    }
+
     pub(super) fn has_row(&self) -> bool {
         self.operation().is_none_or(|it| it == Operation::Upsert)
     }

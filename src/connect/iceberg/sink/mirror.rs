@@ -202,6 +202,16 @@ impl Mirror {
             }
         }
         self.keyed.split(layout, input, row)?;
+        for column in input.lost_fields() {
+            self.raise(
+                &format!("lost_value.{column}"),
+                &format!(
+                    "a row is null in the column '{column}', whose type cannot hold the source's \
+                     value, such as NaN or an array with several dimensions. 'ottla connect \
+                     compare' lists the rows; change their values or the source column's type"
+                ),
+            );
+        }
         self.is_unordered = place.partition_count > 1
             && !self.has_reported_key
             && input

@@ -161,6 +161,12 @@ impl Settings {
         self.changes.as_ref().is_some_and(|it| it.is_native)
     }
 
+    /// Whether the sink is a mirror that is meant to read its topics from their first record.
+    pub(super) fn needs_whole_log(&self) -> bool {
+        let reset = self.config.raw().get("consumer.override.auto.offset.reset");
+        self.completes_keys() && reset.is_some_and(|it| it.trim() == "earliest")
+    }
+
     /// Converts the changes of a mirror's table.
     pub(in crate::iceberg) fn keyed(&self, table: &str) -> Keyed {
         let names =

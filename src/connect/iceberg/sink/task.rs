@@ -150,7 +150,9 @@ impl Task {
             let tables = settings.tables.iter().filter(|it| it.1.may_receive(&partition.topic));
             let everywhere = tables.map(|(name, _)| stored(name)).min().flatten();
             let inherited = self.handover.as_ref().and_then(|it| it.control_offset(partition));
-            Some((partition.clone(), everywhere.max(*committed).max(inherited)?))
+            // From offset 0, the worker reports any changes that retention has already deleted.
+            let first = settings.needs_whole_log().then_some(0);
+            Some((partition.clone(), everywhere.max(*committed).max(inherited).max(first)?))
         };
         let starts: SinkOffsets = partitions.iter().filter_map(start).collect();
         for (partition, owned) in &mut self.owned {
@@ -269,6 +271,15 @@ impl Task {
                     rejected.push(Rejected { origin: origin.clone(), error });
                     if !tolerates_errors {
                         break;
+                    }
+                    if settings.changes.is_some() {
+                        let Origin { partition, offset } = &origin;
+                        let problem = format!(
+                            "the mirror has skipped the change at offset {offset} of {partition}, \
+                             which does not fit its table, so a row is missing or outdated. Correct \
+                             the cause, and request a snapshot of the source's table"
+                        );
+                        self.report.set_past_problem(&format!("rejected.{}", place.topic), problem);
                     }
                 }
                 result => result?,

@@ -362,9 +362,9 @@ async fn records_without_the_tables_key_are_rejected_or_reported() {
         "{rejected:?}"
     );
     run.commit([record("null", "null"), event("d", 2, ""), record("'text'", "null")]).await;
-    assert_eq!((it.live().await, run.problems()), (vec!["1 1".into()], vec![]));
+    assert_eq!((it.live().await, run.problems()), (vec!["1 1".into()], vec!["rejected.t".into()]));
     run.commit([record("{'other': 1}", "null")]).await;
-    assert_eq!(run.problems(), ["tombstone.db.t"]);
+    assert_eq!(run.problems(), ["rejected.t", "tombstone.db.t"]);
     assert_eq!(run.task.report().unwrap().skipped()["tombstone"], 3);
 }
 
@@ -657,4 +657,28 @@ async fn a_field_with_a_new_type_gets_a_new_column() {
     assert_eq!(columns, "id:!int n_old_2:decimal(38, 2) n_old_3:decimal(38, 4) n:string");
     assert_eq!(it.live().await, ["1 Decimal(123) - -", "2 - Decimal(123) -", "3 - - abc"]);
     assert_eq!(run.problems(), ["new_column.n.db.t"]);
+}
+
+#[tokio::test]
+async fn a_value_that_the_capture_could_not_represent_is_reported() {
+    let it = Fixture::new();
+    let mut run = it.run(MIRROR).await;
+    let headers = vec![crate::postgres::headers::with_exact_value("n", "NaN")];
+    run.commit([Record { headers: headers.clone(), ..event("c", 1, "'n': 1") }]).await;
+    assert!(run.problems().is_empty());
+    run.commit([Record { headers, ..event("c", 2, "'n': null") }]).await;
+    assert_eq!(run.problems(), ["lost_value.n.db.t"]);
+}
+
+#[tokio::test]
+async fn a_new_mirror_that_reads_from_the_earliest_offset_expects_offset_zero() {
+    let (it, reset) = (Fixture::new(), "consumer.override.auto.offset.reset");
+    for (keys, committed, start) in [
+        (format!("{MIRROR}|{reset}=earliest"), None, Some(0)),
+        (format!("{MIRROR}|{reset}=earliest"), Some(7), Some(7)),
+        (format!("{MIRROR}|{reset}=latest"), None, None),
+        (format!("{reset}=earliest"), None, None),
+    ] {
+        assert_eq!(it.open(&keys, committed).await.1, start, "{keys}");
+    }
 }
