@@ -38,6 +38,7 @@ pub(super) const INTERVAL: &str = "iceberg.control.commit.interval-ms";
 pub(super) const MIRROR: &str = "ottla.mirror.enabled";
 pub(super) const DEBEZIUM_TYPES: &str = "ottla.debezium.types.enabled";
 pub(super) const CREATES_NAMESPACES: &str = "ottla.namespaces.auto-create-enabled";
+const DEFAULT_DIRECTORY: &str = "iceberg";
 /// How long the command waits for a topic's first record.
 const SAMPLE_WAIT: Duration = Duration::from_secs(2);
 /// In the worker's warning about a relative warehouse, it precedes the absolute path.
@@ -57,7 +58,7 @@ pub(super) struct CatalogArgs {
 impl CatalogArgs {
     /// The keys that every sink of these commands has.
     pub(super) fn sink_config(&self, name: &Name) -> Config {
-        let directory = self.catalog.is_none().then_some("iceberg");
+        let directory = self.catalog.is_none().then_some(DEFAULT_DIRECTORY);
         let keys = [
             ("name", Some(name.as_str())),
             ("connector.class", Some(CLASS)),
@@ -346,9 +347,20 @@ pub(super) async fn check_group(
     }
 }
 
+pub(super) fn is_glue(config: &Config) -> bool {
+    let get = |name| config.get(&format!("iceberg.catalog.{name}")).map(|it| it.trim());
+    get("type").is_some_and(|it| it.eq_ignore_ascii_case("glue"))
+        || get("catalog-impl").is_some_and(|it| it.ends_with(".GlueCatalog"))
+}
+
 /// Replaces a relative directory by the worker's absolute path. The validation that follows
 /// reports any failure.
 pub(super) async fn resolve_warehouse(workers: &ConnectClient, config: &mut Config) {
+    if is_glue(config) {
+        // Glue's tables must not be stored in the worker's default directory.
+        config.retain(|key, value| key != WAREHOUSE || value != DEFAULT_DIRECTORY);
+        return;
+    }
     if config.contains_key(URI) {
         return;
     }
@@ -364,6 +376,24 @@ pub(super) async fn resolve_warehouse(workers: &ConnectClient, config: &mut Conf
 pub(super) fn queries(config: &Config, table: &str) -> [String; 2] {
     let warehouse = config.get(WAREHOUSE).map_or("", String::as_str);
     let sql = |text: &str| format!("'{}'", text.replace('\'', "''"));
+    let (namespace, name) = table.rsplit_once('.').unwrap_or_default();
+    let [namespace, name] = [namespace, name].map(|it| it.replace('"', "\"\""));
+    let select = format!("SELECT * FROM lake.\"{namespace}\".\"{name}\";");
+    if is_glue(config) {
+        let get = |name| config.get(&format!("iceberg.catalog.{name}"));
+        let (id, region) = (get("glue.id"), get("glue.region").or_else(|| get("client.region")));
+        let mut properties = json!({ "type": "glue" });
+        for (key, value) in [("glue.id", id), ("glue.region", region)] {
+            if let Some(value) = value {
+                properties[key] = json!(value);
+            }
+        }
+        let account = sql(id.map_or("ACCOUNT_ID", String::as_str));
+        return [
+            format!("ATTACH {account} AS lake (TYPE iceberg, ENDPOINT_TYPE 'glue'); {select}"),
+            format!("load_catalog(**{properties}).load_table({}).scan().to_arrow()", json!(table)),
+        ];
+    }
     let Some(uri) = config.get(URI) else {
         let path = format!("{}/{}", warehouse.trim_end_matches('/'), table.replace('.', "/"));
         return [
@@ -371,11 +401,9 @@ pub(super) fn queries(config: &Config, table: &str) -> [String; 2] {
             format!("StaticTable.from_metadata({}).scan().to_arrow()", json!(path)),
         ];
     };
-    let (namespace, name) = table.rsplit_once('.').unwrap_or_default();
-    let [namespace, name] = [namespace, name].map(|it| it.replace('"', "\"\""));
     [
         format!(
-            "ATTACH {} AS lake (TYPE iceberg, ENDPOINT {}); SELECT * FROM lake.\"{namespace}\".\"{name}\";",
+            "ATTACH {} AS lake (TYPE iceberg, ENDPOINT {}); {select}",
             sql(warehouse),
             sql(uri)
         ),
@@ -386,4 +414,27 @@ pub(super) fn queries(config: &Config, table: &str) -> [String; 2] {
             json!(table)
         ),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_queries_for_glue_use_its_catalog() {
+        for kind in [("type", "glue"), ("catalog-impl", "org.apache.iceberg.aws.glue.GlueCatalog")]
+        {
+            let keys = [kind, ("glue.id", "123"), ("client.region", "eu-west-1")].into_iter();
+            let config = keys.map(|(key, to)| (format!("iceberg.catalog.{key}"), to.to_owned()));
+            let [duckdb, pyiceberg] = queries(&config.collect(), "db.t");
+            assert!(
+                duckdb.starts_with("ATTACH '123' AS lake (TYPE iceberg, ENDPOINT_TYPE 'glue')")
+            );
+            for part in
+                [r#""type":"glue""#, r#""glue.region":"eu-west-1""#, r#"load_table("db.t")"#]
+            {
+                assert!(pyiceberg.contains(part), "{pyiceberg}");
+            }
+        }
+    }
 }

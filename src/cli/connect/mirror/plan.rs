@@ -299,6 +299,7 @@ impl Plan {
         }
         let Self { name, database, tables, capture, sink, .. } = self;
         let destination = match sink.text(URI) {
+            _ if iceberg::is_glue(&sink.config) => "catalog in AWS Glue".to_owned(),
             "" => format!("directory {}", sink.text(WAREHOUSE)),
             // The rest of a URL may have credentials.
             uri => format!("catalog at {}", uri.rsplit('@').next().unwrap_or_default()),

@@ -367,3 +367,15 @@ async fn wrong_keys_and_names_are_explained() {
     }
     assert_eq!(unused_keys(&mock.keys(&[("uri", &mock.url), ("token", "a")])).len(), 2);
 }
+
+#[tokio::test]
+async fn a_new_table_can_have_format_version_3() {
+    use crate::iceberg::spec::{Field, Schema, Type};
+    let (mock, table) = (Mock::new().await, name("db.t"));
+    let (catalog, keys) = (mock.catalog(&[]), properties(&[("format-version", "3")]));
+    catalog.create_namespace(&table).await.unwrap();
+    let schema = Schema::new(vec![Field::new(0, "id", false, Type::Long)]);
+    catalog.create_table(&table, schema, &[], keys).await.unwrap();
+    let metadata = mock.catalog(&[]).load_table(&table).await.unwrap().unwrap().metadata;
+    assert_eq!((metadata.format_version(), metadata.next_row_id()), (3, Some(0)));
+}
