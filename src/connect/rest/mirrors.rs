@@ -79,7 +79,13 @@ pub(super) async fn tables(call: Call) -> Reply {
     };
     let listed = async {
         match Capture::of(&kind) {
-            Some(capture) => Ok(json!(capture.tables(&config, &app.environment).await?)),
+            Some(capture) => {
+                let mut tables = capture.tables(&config, &app.environment).await?;
+                for table in tables.iter_mut().filter(|it| it.obstacle.is_none()) {
+                    table.obstacle = case_conflict(&table.fields);
+                }
+                Ok(json!(tables))
+            }
             None => SinkTables::open(&kind, &config, &app.environment)?.describe().await,
         }
     };
@@ -91,6 +97,18 @@ pub(super) async fn tables(call: Call) -> Reply {
              the config",
         )),
     }
+}
+
+/// The sink cannot store columns whose names differ only in case. A hidden one may be excluded.
+fn case_conflict(fields: &[(String, bool)]) -> Option<String> {
+    let mut seen = BTreeMap::new();
+    fields.iter().filter(|(_, is_hidden)| !is_hidden).find_map(|(name, _)| {
+        let other = seen.insert(name.to_lowercase(), name)?;
+        Some(format!(
+            "has the columns {other} and {name}, which differ only in case; rename one, or exclude \
+             it in the capture's column.exclude.list with a pattern that starts with (?-i)"
+        ))
+    })
 }
 
 async fn detach(

@@ -12,11 +12,12 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pyarrow
 from checks import BOOTSTRAP, expect, expect_true, unique
+from confluent_kafka import Producer, TopicPartition
 from database import SERVER, Database
 from lakes import CATALOG, CREDENTIAL, STORE, Lake, ordered, plain, read_duckdb
 from mysql_database import MySqlDatabase
 from support import WORK, run_suite, wait_for
-from topics import create_topic
+from topics import CLIENT, create_topic, shared_admin
 from workers import FILES, JSON_CONVERTER, Worker, group_settings
 
 WORKER = Worker(group_settings())
@@ -152,7 +153,9 @@ def mistakes_change_nothing():
         """CREATE TABLE good (id int PRIMARY KEY); INSERT INTO good VALUES (1);
            CREATE TABLE keyless (id int); CREATE TABLE nullable (id int UNIQUE);
            CREATE TABLE anonymous (id int UNIQUE NOT NULL); CREATE UNLOGGED TABLE unlogged (id int PRIMARY KEY);
-           CREATE SCHEMA other; CREATE TABLE other.good (id int PRIMARY KEY); CREATE TABLE taken (id int PRIMARY KEY)"""
+           CREATE SCHEMA other; CREATE TABLE other.good (id int PRIMARY KEY); CREATE TABLE taken (id int PRIMARY KEY);
+           CREATE TABLE cased (id int PRIMARY KEY, a int, "A" int);
+           CREATE TABLE "x ä" (id int PRIMARY KEY); CREATE TABLE "x ö" (id int PRIMARY KEY)"""
     )
     name = database.name
     create_topic(database.topic("taken"))
@@ -164,6 +167,9 @@ def mistakes_change_nothing():
         "absent": "absent is not a table",
         "other.good": f"would share the Iceberg table {name}.good",
         "taken": "taken already exists",
+        "cased": "differ only in case",
+        "x ä=first": "would share the topic",
+        "x ö=second": "would share the topic",
     }
     _, errors = mirror(database, *(f"--table={table}" for table in ["good", *causes]), *QUICK, call=run, status=1)
     expect([cause for cause in causes.values() if cause not in errors], [], errors)
@@ -191,6 +197,50 @@ def mistakes_change_nothing():
     mirror(database, "--table", "good=again", *QUICK)
     expect(read_duckdb(directory(name).table("again"), None), [{"id": 1}], "rows of the second mirror")
     remove(name)
+
+
+def types_change_and_losses_show():
+    """a mirror follows changes of type, keeps a column hidden, and reports the values that it cannot store"""
+    database = Database()
+    database.sql(
+        """CREATE TABLE t (id int PRIMARY KEY, price numeric(6, 2), code int, wide numeric(50, 5), day date,
+                           free numeric, note text, card text);
+           INSERT INTO t VALUES (1, 1.25, 7, 1e44, 'infinity', 1, 'a', 'secret')"""
+    )
+    name, hide = database.name, "--capture-set=column.exclude.list="
+    mirror(database, "--table", "t", *QUICK, f"{hide}public.t.card")
+    for value in ("public.t.note", ""):
+        _, errors = mirror(database, f"{hide}{value}", call=run, status=2)
+        expect_true("would remove 'public.t.card'" in errors, errors)
+    database.sql("ALTER TABLE t ALTER price TYPE numeric(10, 4), ALTER code TYPE text")
+    database.sql("INSERT INTO t (id, price, code) VALUES (2, 1.2345, 'abc')")
+
+    def has_new_types():
+        rows = directory(name).table("t").scan(selected_fields=("id", "price", "code")).to_arrow().to_pylist()
+        wanted = [(1, Decimal("1.25"), "7"), (2, Decimal("1.2345"), "abc")]
+        return sorted((it["id"], it["price"], it["code"]) for it in rows) == wanted
+
+    wait_for("the rows with their new types", has_new_types)
+    expect(verdicts(settled(name)), {"t": "equal"}, "the verdict")
+    database.sql("INSERT INTO t (id, free, note) VALUES (3, 'NaN', NULL), (4, 1, '__debezium_unavailable_value')")
+    expect(differences(settled(name)), [("different", "id=3", ["free"]), ("different", "id=4", ["note"])], "losses")
+    wait_for("the problem", lambda: "null in the column 'free'" in str(WORKER.status(f"{name}-iceberg")))
+    remove(name)
+
+
+def changes_deleted_before_the_first_read_are_reported():
+    """a new mirror reports the records that its topic has already lost"""
+    topic, sink, lake = create_topic(unique("short"), 1), unique("sink"), Lake("directory")
+    producer = Producer(CLIENT)
+    for key in range(3):
+        producer.produce(topic, json.dumps({"id": key}), json.dumps({"id": key}))
+    expect(producer.flush(60), 0, "unsent records")
+    for deleted in shared_admin().delete_records([TopicPartition(topic, 0, 2)]).values():
+        deleted.result(60)
+    formats = ["--value-format", "json", "--key-format", "json"]
+    run("topic", "to-iceberg", topic, "--mirror", "--table", lake.name(), "--name", sink, *formats, *QUICK)
+    wait_for("the problem", lambda: "the sink skipped offsets" in str(WORKER.status(sink)))
+    remove(sink)
 
 
 class RejectingWorker(BaseHTTPRequestHandler):
@@ -365,6 +415,8 @@ def a_pair_by_hand_is_compared():
 CHECKS = [
     a_mirror_is_planned_created_and_extended,
     mistakes_change_nothing,
+    types_change_and_losses_show,
+    changes_deleted_before_the_first_read_are_reported,
     a_failure_half_way_is_undone_or_reported,
     a_large_table_takes_a_second_pass,
     a_busy_source_gets_a_verdict,

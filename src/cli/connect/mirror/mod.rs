@@ -115,7 +115,7 @@ pub(super) async fn run(
         printable(&duckdb),
         printable(&pyiceberg)
     );
-    finish(&document, if is_changed { &advice } else { "" }, out)?;
+    finish(&document, if is_changed && status.failure().is_none() { &advice } else { "" }, out)?;
     Ok(status.failure().map_or(Ok(()), Err)?)
 }
 

@@ -107,6 +107,28 @@ impl Connector {
         })
     }
 
+    /// Fails if a key that hides columns would lose an entry, because an option replaces a whole list.
+    fn check_still_hidden(&self) -> Result<(), Failure> {
+        let hides = |key: &str| {
+            let prefixes =
+                ["column.exclude.", "column.include.", "column.mask.", "column.truncate."];
+            key == "transforms" || prefixes.iter().any(|it| key.starts_with(it))
+        };
+        for (key, old) in self.existing.iter().flatten().filter(|(key, _)| hides(key)) {
+            let new = Vec::from_iter(self.text(key).split(',').map(str::trim));
+            let mut entries = old.split(',').map(str::trim).filter(|it| !it.is_empty());
+            if let Some(entry) = entries.find(|it| !new.contains(it)) {
+                return Err(Failure::usage(format!(
+                    "the option would remove '{}' from a key that hides columns in connector {}; \
+                     repeat it in the new value, or remove it with 'ottla connect update'",
+                    printable(entry),
+                    self.name
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// The tables that the config reads or writes, as the worker finds them.
     async fn tables(&self, workers: &ConnectClient) -> Result<Vec<Found>, ConnectError> {
         #[derive(Deserialize)]
@@ -178,6 +200,7 @@ impl Plan {
         capture.set_millis(RETENTION, args.retention);
         capture.set_own(&args.capture_set);
         capture.check_unmoved(&IDENTITY)?;
+        capture.check_still_hidden()?;
         if capture.existing.is_none() && args.table.is_empty() {
             let message = format!("there is no mirror {name} yet; name its tables with --table");
             return Err(Failure::usage(message));
@@ -226,6 +249,11 @@ impl Plan {
     /// Adds a table to the plan, and to the sink if that lacks it.
     fn add(&mut self, found: Found, copy: Option<&str>, namespace: &str) -> Result<(), String> {
         let Found { name: table, topic, key, rows, obstacle } = found;
+        if let Some(Table { table: other, .. }) = self.tables.iter().find(|it| it.topic == topic) {
+            return Err(format!(
+                "{table} would share the topic {topic} with {other}; mirror it under another --name"
+            ));
+        }
         let topic_key = |copy: &str| format!("iceberg.table.{copy}.ottla.topic");
         let listed = Vec::from_iter(self.sink.text(TABLES).split(',').map(str::trim));
         let known = listed.iter().find(|copy| self.sink.text(&topic_key(copy)) == topic);
@@ -407,6 +435,7 @@ async fn load_sink(
         iceberg::resolve_warehouse(workers, &mut sink.config).await;
     }
     sink.check_unmoved(&["connector.class", MIRROR, URI, WAREHOUSE])?;
+    sink.check_still_hidden()?;
     Ok(sink)
 }
 

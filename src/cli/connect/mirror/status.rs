@@ -131,7 +131,7 @@ impl Status {
                 names.chain([it.captured, it.committed, it.lag].map(|it| it.to_string())).collect()
             },
         )?;
-        out.legend("The numbers count the offsets of each table's topic.")
+        out.legend("The numbers count each topic's offsets, which include transaction markers.")
     }
 }
 
