@@ -122,7 +122,7 @@ impl Pages {
     /// Reads what the next page lacks, and `ahead` bytes more.
     pub(super) async fn fetch(&mut self, file: &Source, ahead: usize) -> Result<()> {
         if self.wanted > MAX_PAGE_BYTES {
-            return Err(file.failed(format!("a page exceeds {} MiB", MAX_PAGE_BYTES >> 20)));
+            return Err(file.failed(too_large()));
         }
         let length = (self.wanted - self.buffer.len() + ahead) as u64;
         let end = self.rest.end.min(self.rest.start + length);
@@ -140,6 +140,10 @@ impl Pages {
     pub(super) fn next(&mut self) -> ParquetResult<Option<Page>> {
         if self.is_done() || self.needs_fetch() {
             return Ok(None);
+        }
+        // The library would allocate that much.
+        if uncompressed_size(&self.buffer).is_some_and(|size| size > MAX_PAGE_BYTES as u64) {
+            return Err(ParquetError::General(too_large()));
         }
         // A page reader cannot resume after missing bytes, so each page gets its own.
         let size = self.buffer.len() as u64 + (self.rest.end - self.rest.start);
@@ -159,6 +163,18 @@ impl Pages {
         }
         if page.is_err() && self.needs_fetch() { Ok(None) } else { page }
     }
+}
+
+fn too_large() -> String {
+    format!("a page exceeds {} MiB; rewrite the file with smaller pages", MAX_PAGE_BYTES >> 20)
+}
+
+/// The second field of a page's header, which the library does not expose. In Thrift's compact
+/// protocol, 0x15 precedes each consecutive 32-bit field, which is a zigzag varint.
+fn uncompressed_size(header: &[u8]) -> Option<u64> {
+    let [0x15, _page_type, 0x15, rest @ ..] = header else { return None };
+    let length = rest.iter().take(5).position(|byte| *byte < 0x80)? + 1;
+    Some(rest[..length].iter().rev().fold(0, |size, byte| size << 7 | u64::from(byte & 0x7f)) >> 1)
 }
 
 /// The bytes that have arrived. It notes where the page that is requested ends.
@@ -187,5 +203,36 @@ impl ChunkReader for Window {
             return Err(ParquetError::EOF("a page is incomplete".into()));
         }
         Ok(self.bytes.slice(start as usize..end))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use parquet::schema::{parser::parse_message_type, types::SchemaDescriptor};
+
+    use super::*;
+
+    /// Reads a page with one integer, and the checksum of a zero.
+    fn read(uncompressed_size: &[u8], value: u8) -> ParquetResult<Option<Page>> {
+        let schema = parse_message_type("message m { required int32 a; }")?;
+        let sizes = [&[0x15, 0, 0x15], uncompressed_size, &[0x15, 8]].concat();
+        let checksum = [0x15, 0xb8, 0xfc, 0xa6, 0x94, 0x04];
+        let encodings = [0x1c, 0x15, 2, 0x15, 0, 0x15, 6, 0x15, 6, 0, 0];
+        let mut pages = Pages {
+            column: SchemaDescriptor::new(schema.into()).column(0),
+            compression: Compression::UNCOMPRESSED,
+            buffer: [&sizes[..], &checksum, &encodings, &[value, 0, 0, 0]].concat().into(),
+            rest: 0..0,
+            wanted: 1,
+        };
+        pages.next()
+    }
+
+    #[test]
+    fn a_damaged_page_and_one_that_expands_too_far_are_rejected() {
+        assert!(read(&[8], 0).unwrap().is_some());
+        assert!(read(&[8], 1).unwrap_err().to_string().contains("CRC"));
+        let error = read(&[0x82, 0x80, 0x80, 0x80, 0x01], 0).unwrap_err().to_string();
+        assert!(error.contains("exceeds 128 MiB"), "{error}");
     }
 }

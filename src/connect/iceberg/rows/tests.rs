@@ -8,6 +8,7 @@ use arrow_array::{
 };
 use parquet::{
     arrow::ArrowWriter,
+    basic::Compression,
     file::properties::{WriterProperties, WriterVersion},
 };
 use serde_json::json;
@@ -106,20 +107,29 @@ async fn an_imported_file_is_read_in_ranges_by_its_name_mapping() {
     });
     let (expected, mut skipped) = (Read::from_iter(expected), Positions::default());
     skipped.insert(7);
-    for version in [WriterVersion::PARQUET_1_0, WriterVersion::PARQUET_2_0] {
+    for (version, compression) in [
+        (WriterVersion::PARQUET_1_0, Compression::UNCOMPRESSED),
+        (WriterVersion::PARQUET_2_0, Compression::UNCOMPRESSED),
+        (WriterVersion::PARQUET_1_0, Compression::LZ4),
+        (WriterVersion::PARQUET_2_0, Compression::LZ4_RAW),
+    ] {
         let properties = (WriterProperties::builder().set_writer_version(version))
+            .set_compression(compression)
             .set_write_batch_size(100)
             .set_data_page_row_count_limit(300)
             .set_max_row_group_row_count(Some(2000));
         let mut writer =
             ArrowWriter::try_new(Vec::new(), batch.schema(), Some(properties.build())).unwrap();
         writer.write(&batch).unwrap();
-        let file =
-            store(&table, &format!("{version:?}"), writer.into_inner().unwrap(), ROWS as u64).await;
-        assert!(
-            file.size > 2 << 20
-                && read(&table, &file, &schema, &skipped).await.unwrap() == expected
-        );
+        let file = store(
+            &table,
+            &format!("{version:?}-{compression:?}"),
+            writer.into_inner().unwrap(),
+            ROWS as u64,
+        )
+        .await;
+        assert!(file.size > 2 << 20 || compression != Compression::UNCOMPRESSED);
+        assert!(read(&table, &file, &schema, &skipped).await.unwrap() == expected);
 
         let mut reader =
             Reader::open(&table, &file, &Leaf::all(&schema).unwrap(), &[0]).await.unwrap();
