@@ -75,7 +75,7 @@ impl Model {
         for (number, value) in row.unwrap_or([Some(key); 4]).into_iter().enumerate() {
             match value {
                 Some(value) => {
-                    columns.leaves[number].push(number, &value.to_le_bytes(), &mut cells)
+                    columns.leaves[number].push(number, &value.to_le_bytes(), &mut cells);
                 }
                 None => cells.extend(head(number, 0, 0)),
             }

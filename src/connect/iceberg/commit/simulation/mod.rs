@@ -83,7 +83,7 @@ async fn consume(world: &World, writer: &TableWriter, partitions: &[i32]) -> Res
         }
         match is_mirror {
             true => {
-                Overwrite::write(writer, &formats, batch).await?.commit(&next, [].into()).await?
+                Overwrite::write(writer, &formats, batch).await?.commit(&next, [].into()).await?;
             }
             false => writer.commit(files, &next).await?,
         }
@@ -180,7 +180,7 @@ fn simulate(
             for _ in 0..world.below(8) {
                 sleep(Duration::from_millis(world.below(500))).await;
                 if mode == Mode::Mirror {
-                    if seed % 4 > 0 && world.below(2) == 0 {
+                    if !seed.is_multiple_of(4) && world.below(2) == 0 {
                         world.0.lock().interfere()?;
                     }
                 } else if seed % 2 == 1 && world.below(3) == 0 {
