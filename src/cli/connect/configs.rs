@@ -62,6 +62,12 @@ pub(super) struct Problem {
 }
 
 impl Problem {
+    /// Whether it warns that a key of a capture's columns, or one of its patterns, does nothing.
+    pub(super) fn is_unused_column_key(&self) -> bool {
+        self.name.starts_with("column.")
+            && ["no effect", "ignored"].iter().any(|it| self.message.contains(it))
+    }
+
     fn line(&self) -> String {
         let (key, message) = (printable(&self.name), printable_lines(&self.message));
         if message.starts_with(&key) { message } else { format!("{key}: {message}") }

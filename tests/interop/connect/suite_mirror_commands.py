@@ -208,6 +208,9 @@ def types_change_and_losses_show():
            INSERT INTO t VALUES (1, 1.25, 7, 1e44, 'infinity', 1, 'a', 'secret')"""
     )
     name, hide = database.name, "--capture-set=column.exclude.list="
+    for typo in (f"{hide}{name}.t.card", "--capture-set=column.exclude.lst=public.t.card"):
+        _, errors = mirror(database, "--table", "t", *QUICK, typo, call=run, status=1)
+        expect_true("could be published" in errors, errors)
     mirror(database, "--table", "t", *QUICK, f"{hide}public.t.card")
     for value in ("public.t.note", ""):
         _, errors = mirror(database, f"{hide}{value}", call=run, status=2)
@@ -225,6 +228,10 @@ def types_change_and_losses_show():
     database.sql("INSERT INTO t (id, free, note) VALUES (3, 'NaN', NULL), (4, 1, '__debezium_unavailable_value')")
     expect(differences(settled(name)), [("different", "id=3", ["free"]), ("different", "id=4", ["note"])], "losses")
     wait_for("the problem", lambda: "null in the column 'free'" in str(WORKER.status(f"{name}-iceberg")))
+    WORKER.ok("PUT", f"/connectors/{name}-capture/stop")
+    WORKER.await_state(f"{name}-capture", "STOPPED")
+    _, errors = mirror(database, call=run)
+    expect_true("the capture is not running" in errors, errors)
     remove(name)
 
 
@@ -348,8 +355,8 @@ def unlogged_changes_are_found(flavor):
     _, errors = mirror(database, "--table", "keyless", *QUICK, call=run, status=1)
     expect_true("keyless has no key" in errors, errors)
     hidden = [f"column.exclude.list={name}.t.secret", f"column.mask.hash.SHA-256.with.salt.s={name}.people.email"]
-    mirror(database, "--table", "t", *QUICK, *(f"--capture-set={key}" for key in hidden))
-    mirror(database, "--table", "people")
+    mirror(database, "--table", "t", *QUICK, f"--capture-set={hidden[0]}")
+    mirror(database, "--table", "people", f"--capture-set={hidden[1]}")
     expect(verdicts(result("connect", "compare", name)), {"t": "equal", "people": "equal"}, "verdicts")
     database.sql(
         """UPDATE t SET at = NOW() WHERE id = 1;

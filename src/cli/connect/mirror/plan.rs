@@ -236,6 +236,13 @@ impl Plan {
         }
         reject(&faults)?;
         plan.validate(workers, client, out).await?;
+        if args.capture_set.iter().any(|(key, _)| key.starts_with("column."))
+            && plan.warnings.iter().any(Problem::is_unused_column_key)
+        {
+            reject(&["a column.* key has no effect, so a column that it should hide could be \
+                      published; correct it as the warning states"
+                .to_owned()])?;
+        }
         Ok(plan)
     }
 

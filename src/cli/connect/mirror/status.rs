@@ -179,6 +179,13 @@ pub(super) async fn follow(
             status.failure().is_some() || connectors.iter().zip(is_created).any(is_halted);
         if !waits || !is_due || is_over || left == Some(0) {
             bar.finish_and_clear();
+            if is_halted((&connectors[0], is_created[0])) {
+                warn(&format!(
+                    "the capture is not running, so the lag omits the changes that wait in the \
+                     database; run 'ottla connect resume {}'",
+                    plan.capture.name
+                ));
+            }
             for Progress { table, lost, .. } in tables.iter().filter(|it| it.lost > 0) {
                 warn(&format!(
                     "retention has deleted {lost} offset(s) of {} that the sink had not committed; \
