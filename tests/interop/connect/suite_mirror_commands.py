@@ -232,6 +232,9 @@ def types_change_and_losses_show():
     WORKER.await_state(f"{name}-capture", "STOPPED")
     _, errors = mirror(database, call=run)
     expect_true("the capture is not running" in errors, errors)
+    WORKER.ok("DELETE", f"/connectors/{name}-capture")
+    _, errors = mirror(database, call=run, status=2)
+    expect_true("but no capture" in errors, errors)
     remove(name)
 
 

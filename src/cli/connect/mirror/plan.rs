@@ -202,7 +202,15 @@ impl Plan {
         capture.check_unmoved(&IDENTITY)?;
         capture.check_still_hidden()?;
         if capture.existing.is_none() && args.table.is_empty() {
-            let message = format!("there is no mirror {name} yet; name its tables with --table");
+            let message = match workers.config(&sink).await? {
+                None => format!("there is no mirror {name} yet; name its tables with --table"),
+                Some(_) => format!(
+                    "mirror {name} has its sink {sink}, but no capture. To continue from a deleted \
+                     capture's offsets, create {} with its former config. Otherwise, remove the \
+                     rest of the mirror, and name its tables with --table",
+                    capture.name
+                ),
+            };
             return Err(Failure::usage(message));
         }
         // By table, whether the capture lacks it, and the name that the user has given to its copy.
