@@ -359,7 +359,10 @@ def unlogged_changes_are_found(flavor):
     expect_true("keyless has no key" in errors, errors)
     hidden = [f"column.exclude.list={name}.t.secret", f"column.mask.hash.SHA-256.with.salt.s={name}.people.email"]
     mirror(database, "--table", "t", *QUICK, f"--capture-set={hidden[0]}")
-    mirror(database, "--table", "people", f"--capture-set={hidden[1]}")
+    people, reviewed = ["--table", "people", f"--capture-set={hidden[1]}"], f"ottla.reviewed.columns={name}.people"
+    _, errors = mirror(database, *people, call=run, status=1)
+    expect_true(f"--capture-set {reviewed}" in errors, errors)
+    mirror(database, *people, "--capture-set", reviewed)
     expect(verdicts(result("connect", "compare", name)), {"t": "equal", "people": "equal"}, "verdicts")
     database.sql(
         """UPDATE t SET at = NOW() WHERE id = 1;

@@ -31,6 +31,7 @@ use crate::{
 
 /// With `ottla_` before it and `_ottla_inserts` after it, the name is a PostgreSQL identifier.
 const MAX_NAME_BYTES: usize = 43;
+const REVIEWED: &str = "ottla.reviewed.columns";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -109,11 +110,7 @@ impl Connector {
 
     /// Fails if a key that hides columns would lose an entry, because an option replaces a whole list.
     fn check_still_hidden(&self) -> Result<(), Failure> {
-        let hides = |key: &str| {
-            let prefixes =
-                ["column.exclude.", "column.include.", "column.mask.", "column.truncate."];
-            key == "transforms" || prefixes.iter().any(|it| key.starts_with(it))
-        };
+        let hides = |key: &str| key == "transforms" || hides_columns(key);
         for (key, old) in self.existing.iter().flatten().filter(|(key, _)| hides(key)) {
             let new = Vec::from_iter(self.text(key).split(',').map(str::trim));
             let mut entries = old.split(',').map(str::trim).filter(|it| !it.is_empty());
@@ -127,6 +124,22 @@ impl Connector {
             }
         }
         Ok(())
+    }
+
+    /// Why an existing capture would fail on this added table, which may be a copy of hidden values.
+    fn check_reviewed(&self, table: &str) -> Option<String> {
+        let (reviewed, existing) = (self.text(REVIEWED), self.existing.as_ref()?);
+        let separator = if reviewed.is_empty() { "" } else { "," };
+        let is_plain = table.chars().all(|c| c.is_alphanumeric() || "._".contains(c));
+        let entry = if is_plain { table.to_owned() } else { database::pattern(table) };
+        let list = format!(",{},", reviewed.replace(", ", ","));
+        let is_reviewed = [&*entry, ".*"].iter().any(|it| list.contains(&format!(",{it},")));
+        (!is_reviewed && existing.keys().any(|key| hides_columns(key))).then(|| {
+            format!(
+                "{table} may have copies of the columns that the mirror hides; hide those too, and \
+                 pass --capture-set {REVIEWED}={reviewed}{separator}{entry}"
+            )
+        })
     }
 
     /// The tables that the config reads or writes, as the worker finds them.
@@ -239,6 +252,7 @@ impl Plan {
             let (is_added, copy) = wanted.get(&table.name).copied().unwrap_or_default();
             if is_added {
                 faults.extend(check_topic(&table.topic, client).await?);
+                faults.extend(plan.capture.check_reviewed(&table.name));
             }
             faults.extend(plan.add(table, copy, &namespace).err());
         }
@@ -367,6 +381,11 @@ impl Plan {
                 .into()
         })
     }
+}
+
+fn hides_columns(key: &str) -> bool {
+    let prefixes = ["column.exclude.", "column.include.", "column.mask.", "column.truncate."];
+    prefixes.iter().any(|it| key.starts_with(it))
 }
 
 fn reject(faults: &[String]) -> Result<(), ConnectError> {
