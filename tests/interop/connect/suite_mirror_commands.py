@@ -154,6 +154,9 @@ def mistakes_change_nothing():
            CREATE TABLE keyless (id int); CREATE TABLE nullable (id int UNIQUE);
            CREATE TABLE anonymous (id int UNIQUE NOT NULL); CREATE UNLOGGED TABLE unlogged (id int PRIMARY KEY);
            CREATE SCHEMA other; CREATE TABLE other.good (id int PRIMARY KEY); CREATE TABLE taken (id int PRIMARY KEY);
+           CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE child (PRIMARY KEY (id)) INHERITS (parent);
+           CREATE TABLE coded (id int PRIMARY KEY, code int NOT NULL UNIQUE);
+           ALTER TABLE coded REPLICA IDENTITY USING INDEX coded_code_key;
            CREATE TABLE cased (id int PRIMARY KEY, a int, "A" int);
            CREATE TABLE "x ä" (id int PRIMARY KEY); CREATE TABLE "x ö" (id int PRIMARY KEY)"""
     )
@@ -164,6 +167,8 @@ def mistakes_change_nothing():
         "nullable": "nullable has no key",
         "anonymous": "anonymous has no replica identity",
         "unlogged": "unlogged is unlogged",
+        "parent": "parent has the inheritance child public.child",
+        "coded": "coded has a replica identity without its primary key",
         "absent": "absent is not a table",
         "other.good": f"would share the Iceberg table {name}.good",
         "taken": "taken already exists",

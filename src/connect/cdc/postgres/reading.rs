@@ -36,25 +36,38 @@ pub(in crate::cdc) async fn tables(
     let settings = &Settings::new(config)?;
     let mut connection = Connection::open(settings, &environment.sandbox, Mode::Sql).await?;
     let mut tables = Vec::new();
-    for captured in emitted(&mut connection, settings).await? {
+    let emitted = emitted(&mut connection, settings).await?;
+    let oids = Vec::from_iter(emitted.iter().map(|table| table.oid.to_string())).join(",");
+    for captured in emitted {
+        // A query of a parent includes the rows of its inheritance children, but its topic does not.
         let sql = format!(
             "SELECT coalesce(sum(greatest(reltuples, 0)), 0)::int8, bool_or(relpersistence <> 'p'),
                     bool_or(relreplident <> 'f' AND NOT EXISTS (
                         SELECT FROM pg_index WHERE indrelid = c.oid AND indisvalid AND indimmediate
                            AND CASE relreplident WHEN 'd' THEN indisprimary
-                                                 WHEN 'i' THEN indisreplident END))
+                                                 WHEN 'i' THEN indisreplident END)),
+                    bool_or(relreplident = 'i' AND EXISTS (
+                        SELECT FROM pg_index k JOIN pg_index r USING (indrelid)
+                        WHERE indrelid = c.oid AND k.indisprimary AND r.indisreplident
+                          AND NOT (k.indkey::int2[])[:k.indnkeyatts - 1]
+                                  <@ (r.indkey::int2[])[:r.indnkeyatts - 1])),
+                    (SELECT min(n.nspname || '.' || child.relname) FROM pg_inherits
+                     JOIN pg_class child ON child.oid = inhrelid AND NOT child.relispartition
+                     JOIN pg_namespace n ON n.oid = child.relnamespace
+                     WHERE inhparent = {0} AND inhrelid <> ALL ('{{{oids}}}'::oid[]))
              FROM pg_class c WHERE relkind = 'r'
               AND (c.oid = {0} OR c.oid IN (SELECT relid FROM pg_partition_tree({0})))",
             captured.oid
         );
-        let [rows, is_unlogged, lacks_identity] = connection.query_one(&sql).await?;
+        let [rows, is_unlogged, lacks_identity, identity_lacks_key, child] =
+            connection.query_one(&sql).await?;
         let description = catalog::describe(&mut connection, settings, &captured).await?;
         let names = || description.columns.iter().map(|column| &*column.attribute.name);
         let field =
             |name| (settings.field_names.field(name), !description.includes(name, settings));
         let fields = names().map(field).collect();
-        let is_nullable = description.is_key_nullable
-            && names::custom_key(settings, &captured.id(), names()).is_none();
+        let has_own_key = names::custom_key(settings, &captured.id(), names()).is_none();
+        let is_nullable = description.is_key_nullable && has_own_key;
         let table = Table::new(description, settings);
         let key = Vec::from_iter(table.iter().flat_map(Table::key_names).map(str::to_owned));
         let obstacle = match table {
@@ -62,6 +75,15 @@ pub(in crate::cdc) async fn tables(
             Ok(_) if key.is_empty() || is_nullable => Some(NO_KEY.to_owned()),
             Ok(_) if is_unlogged == "t" => Some(
                 "is unlogged, so the WAL lacks its changes; run ALTER TABLE … SET LOGGED".into(),
+            ),
+            Ok(_) if !child.is_empty() => Some(format!(
+                "has the inheritance child {child}, whose rows its copy would lack; mirror that \
+                 table too, which gets a copy of its own"
+            )),
+            Ok(_) if identity_lacks_key == "t" && has_own_key => Some(
+                "has a replica identity without its primary key, so a delete would name no row; \
+                 run ALTER TABLE … REPLICA IDENTITY DEFAULT"
+                    .to_owned(),
             ),
             Ok(_) => (lacks_identity == "t").then(|| {
                 "has no replica identity, so only its inserts are captured; add a primary key that \
