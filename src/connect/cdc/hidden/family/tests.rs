@@ -73,7 +73,7 @@ fn simulate(seed: u64, has_kin: bool) -> Option<usize> {
     };
     let mut guard = start(&lists, &mut Guard::off());
     // The root is not always captured. Without partitions, it is an ordinary table.
-    let (is_partitioned, first) = (seed % 3 > 0, usize::from(seed % 3 == 2));
+    let (is_partitioned, first) = (!seed.is_multiple_of(3), usize::from(seed % 3 == 2));
     tables.truncate(1 + usize::from(is_partitioned));
     (first..tables.len()).for_each(|index| guard.trust(id(index), present(&tables, index), false));
     let (mut backlog, mut horizon, mut rows) = (Vec::new(), 1, 0);
