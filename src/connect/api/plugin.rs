@@ -153,13 +153,6 @@ pub trait SinkConnector: Connector {
         false
     }
 
-    /// The groups of another implementation that the sink takes offsets from. A user's change of
-    /// offsets removes them there, because they would override it.
-    #[doc(hidden)]
-    fn predecessor_groups(&self, _config: &Config) -> Vec<String> {
-        Vec::new()
-    }
-
     /// Applies a user's change of the group's offsets, for a sink that tracks its own progress.
     /// The connector is stopped. `None` removes an offset, or in place of `changes` all of them.
     fn alter_offsets<'a>(

@@ -13,6 +13,7 @@ mod upkeep;
 
 use std::sync::Arc;
 
+pub(crate) use self::sink::tabular::control_groups;
 use crate::api::{Catalog, ConnectorKind};
 
 pub(crate) fn register(plugins: &mut Catalog) {

@@ -17,6 +17,7 @@ use crate::{
         ConnectorKind, Error, Prepared, Result, SourceConnector, SourceOffset, SourcePartition,
         StoredConfig,
     },
+    iceberg,
     topic_log::{self, client_error},
 };
 
@@ -110,7 +111,8 @@ impl Runtime {
         match self.parse(connector, prepared.config.clone())? {
             (ConnectorKind::Sink(sink), config) => {
                 let own = group(connector, prepared)?;
-                for group in sink.predecessor_groups(&config).iter().filter(|it| **it != own) {
+                // The Iceberg sink takes over the offsets of Tabular's, which would override the change.
+                for group in iceberg::control_groups(config.raw()).iter().filter(|it| **it != own) {
                     remove_offsets(client, group, changes.as_ref()).await?;
                 }
                 let topics =

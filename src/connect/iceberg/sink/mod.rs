@@ -14,7 +14,7 @@ mod keys;
 mod layout;
 mod mirror;
 mod settings;
-mod tabular;
+pub(super) mod tabular;
 mod task;
 #[cfg(test)]
 mod tests;
@@ -194,10 +194,6 @@ impl SinkConnector for IcebergSink {
 
     fn stores_exact_values(&self) -> bool {
         true
-    }
-
-    fn predecessor_groups(&self, config: &Config) -> Vec<String> {
-        tabular::control_groups(config.raw())
     }
 
     fn alter_offsets_in<'a>(
