@@ -84,7 +84,12 @@ async fn a_new_task_ignores_and_replaces_an_offset_of_the_old_topic() {
 async fn a_sink_reports_that_it_waits_for_a_deleted_topic() {
     let it = Fixture::sink("", "a").await;
     let _task = it.start(0);
-    it.until(|state| state.stored.len() == 1).await;
+    // A commit to the deleted topic would first use up its retries, and report that error instead.
+    let deadline = Instant::now() + TIMEOUT;
+    while it.offsets().await != [1] {
+        assert!(Instant::now() < deadline, "the sink has not committed its record");
+        sleep(Duration::from_millis(5)).await;
+    }
     it.client.delete_topics(std::slice::from_ref(&it.name)).await.unwrap();
     let waits = |state: &State| {
         let trace = state.statuses.last().and_then(|status| status.1.as_deref());
