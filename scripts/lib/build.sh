@@ -6,7 +6,7 @@
 
 : "${ROOT:?}" "${CACHE:?}"
 # The commit of the newest release, from which `scripts/test upgrade` starts.
-LAST_RELEASE=9d890c8d
+LAST_RELEASE=e21c2e3f
 NEXTEST_VERSION=0.9.132
 ROCKSDB_CXX=$ROOT/scripts/rocksdb-cxx
 BUILD=$CACHE/build
