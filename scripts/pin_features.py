@@ -26,9 +26,6 @@ rust-version.workspace = true
 license.workspace = true
 publish.workspace = true
 
-[package.metadata.ottla]
-internal = true
-
 [lib]
 path = "lib.rs"
 test = false

@@ -3,7 +3,6 @@
 //! This crate re-exports the core, the client, the broker and the commands under one root.
 //! `ARCHITECTURE.md` shows the folders.
 
-#[doc(hidden)]
 pub use ottla_broker::bucket;
 pub use ottla_broker::{
     api, cert, cluster, controller, coordinator, group, log, metadata, net, node, observability,

@@ -24,7 +24,6 @@
 mod certificates;
 pub mod check;
 pub mod clock;
-#[doc(hidden)]
 pub mod damage;
 pub mod disk;
 mod drive;
@@ -36,7 +35,6 @@ pub mod hangup;
 pub mod history;
 mod http;
 pub mod kill;
-#[doc(hidden)]
 pub mod link;
 mod live;
 pub mod load;
@@ -49,5 +47,4 @@ pub mod run;
 pub mod scenario;
 pub mod sim;
 mod store;
-#[doc(hidden)]
 pub mod zones;

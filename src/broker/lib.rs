@@ -25,11 +25,9 @@ pub use access::net;
 pub use control::{cluster, controller, metadata, quorum};
 pub use coordinators::{coordinator, group};
 pub use peers::{cert, transport};
-#[doc(hidden)]
 pub use tiering::bucket;
 
 /// The validation of OAuth tokens, without I/O. Public for the fuzz targets.
-#[doc(hidden)]
 pub mod jwt {
     pub use crate::access::auth::oauth::{Identity, KeySet, NotAKeySet, Policy, Token, TokenError};
 }

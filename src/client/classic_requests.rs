@@ -48,7 +48,6 @@ impl Route {
 }
 
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Requests {
     pub protocol: Protocol,
     /// The instance ID of a static member (KIP-345).

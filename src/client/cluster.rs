@@ -153,7 +153,6 @@ impl Retry {
 
 /// Runs an async block until it succeeds, fails for good, or the budget or the deadline is used
 /// up. A macro, since the future of an async closure cannot be known to be `Send`.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! retrying {
     ($client:expr, $deadline:expr, $attempt:expr) => {{
@@ -230,7 +229,6 @@ impl Client {
     /// A client with the same settings and credentials, but connections and metadata of its own.
     /// A client keeps the connections of its lanes until it is dropped, so short-lived consumers
     /// and producers should not share a long-lived one.
-    #[doc(hidden)]
     pub fn fork(&self, client_id: &str) -> Result<Self, ClientError> {
         let seed = self.0.rng.lock().random();
         let config =
@@ -262,7 +260,6 @@ impl Client {
         Instant::now() + self.0.config.operation_timeout
     }
 
-    #[doc(hidden)]
     pub fn client_id(&self) -> &StrBytes {
         &self.0.client_id
     }
@@ -455,7 +452,6 @@ impl Client {
     }
 
     /// Drops the metadata of all topics, so that the next refresh may lower their leader epochs.
-    #[doc(hidden)]
     pub fn forget_topics(&self) {
         self.0.view.rcu(|view| ClusterView { topics: BTreeMap::new(), ..ClusterView::clone(view) });
     }

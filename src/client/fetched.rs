@@ -102,7 +102,6 @@ pub fn batches(mut bytes: Bytes) -> impl Iterator<Item = RawBatch> {
 impl Fetched {
     /// One partition of the response that broker `by` gave to a fetch at `from` in `leader_epoch`.
     /// With `read_committed`, the records of aborted transactions are hidden.
-    #[doc(hidden)]
     #[must_use]
     pub fn from_response(
         partition: Partition,
@@ -140,7 +139,6 @@ impl Fetched {
     ///
     /// # Errors
     /// The first batch that cannot be read.
-    #[doc(hidden)]
     pub fn raw_records(&self) -> Result<Vec<batch::Record>, BatchError> {
         let mut records = Vec::new();
         for batch in self.visible_batches()? {
@@ -154,7 +152,6 @@ impl Fetched {
     ///
     /// # Errors
     /// The first batch whose header or checksum is invalid.
-    #[doc(hidden)]
     pub fn visible_batches(&self) -> Result<Vec<RawBatch>, BatchError> {
         let mut visible = Vec::new();
         let mut aborted = self.aborted.clone();
@@ -206,7 +203,6 @@ impl RawBatch {
     ///
     /// # Errors
     /// If they cannot be decoded.
-    #[doc(hidden)]
     pub fn raw_records(&self) -> Result<Vec<batch::Record>, BatchError> {
         let body = self.bytes.slice(HEADER_BYTES..);
         Records::new(self.header()?, body, RecordLimits::default())

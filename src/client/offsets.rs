@@ -95,7 +95,6 @@ impl Committed {
 
 /// Identifies the group member that commits offsets, so that the coordinator can fence a zombie.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct GroupMetadata {
     /// The group id.
     pub group: String,
@@ -285,7 +284,6 @@ impl Client {
     }
 
     /// Commits `offsets` as a member of its group.
-    #[doc(hidden)]
     pub async fn commit_as(
         &self,
         committer: &GroupMetadata,

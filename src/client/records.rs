@@ -174,7 +174,6 @@ impl BatchEncoder {
     }
 
     /// Appends a record.
-    #[doc(hidden)]
     pub fn push_with_headers(
         &mut self,
         key: Option<&[u8]>,

@@ -36,7 +36,6 @@ impl Console {
         Self::with_extra_tools(settings, tools, ExtraTools::default())
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub fn with_extra_tools(
         settings: ConsoleSettings,

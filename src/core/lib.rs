@@ -5,16 +5,10 @@
 
 pub mod base;
 pub mod config;
-#[doc(hidden)]
 pub mod http;
-#[doc(hidden)]
 pub mod kerberos;
-#[doc(hidden)]
 pub mod link;
 pub mod protocol;
-#[doc(hidden)]
 pub mod security;
-#[doc(hidden)]
 pub mod service;
-#[doc(hidden)]
 pub mod tls;

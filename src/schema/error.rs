@@ -82,13 +82,11 @@ impl ApiError {
         Self::new(code::VERSION_NOT_FOUND, message)
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub fn invalid_schema(cause: impl fmt::Display) -> Self {
         Self::new(code::INVALID_SCHEMA, format!("Invalid schema: {cause}"))
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub fn not_permitted(message: impl fmt::Display) -> Self {
         Self::new(code::NOT_PERMITTED, message)

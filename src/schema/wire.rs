@@ -37,7 +37,6 @@ pub fn join(id: i32, payload: &[u8]) -> Vec<u8> {
 }
 
 /// A record's key or its value.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
     Key,
@@ -113,7 +112,6 @@ impl fmt::Display for Part {
 }
 
 /// A header that would contradict the encoding of its key or value.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the header {name} would override the schema that the {part} is encoded with; remove it",
@@ -123,7 +121,6 @@ impl fmt::Display for Part {
 pub struct StaleHeader(Part);
 
 /// How a record names a schema.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SchemaId {
     Id(i32),
@@ -151,7 +148,6 @@ impl fmt::Display for SchemaId {
 }
 
 /// Why a key or value names no schema.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     #[error(transparent)]
@@ -164,7 +160,6 @@ pub enum FrameError {
 }
 
 /// A key or value with the schema that it names.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Frame<'a> {
     pub id: SchemaId,
@@ -206,7 +201,6 @@ impl<'a> Frame<'a> {
 }
 
 /// Returns the header, and the key or value, for a valid payload of the schema `guid`.
-#[doc(hidden)]
 #[must_use]
 pub fn join_in_header(guid: Uuid, format: Format, payload: &[u8]) -> (Vec<u8>, &[u8]) {
     let split = (format == Format::Protobuf).then(|| split_message_indexes(payload));

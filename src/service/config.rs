@@ -219,7 +219,6 @@ impl ConfigDef {
 
     /// Reads the key `name` under its `former` name too, with a warning. Different values under
     /// both names are an error, unless `former` is also a [`tuning`](Self::tuning) key.
-    #[doc(hidden)]
     #[must_use]
     pub fn former(mut self, former: &'static str, name: &'static str) -> Self {
         self.former.push((former, name));
@@ -227,7 +226,6 @@ impl ConfigDef {
     }
 
     /// Warns with `advice` if the key `name`, which the plugin still reads, is set.
-    #[doc(hidden)]
     #[must_use]
     pub fn deprecated(mut self, name: &'static str, advice: &'static str) -> Self {
         self.deprecated.push((name, advice));

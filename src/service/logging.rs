@@ -26,7 +26,6 @@ const MOVED: [(&str, &str); 8] = [
 ];
 
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct Logger {
     pub level: LevelFilter,
     /// When the REST API last set it, in milliseconds since the Unix epoch.
@@ -61,13 +60,11 @@ impl Loggers {
         Ok(Self { handle: Some(handle), ..loggers })
     }
 
-    #[doc(hidden)]
     pub fn all(&self) -> BTreeMap<String, Logger> {
         self.by_name.lock().clone()
     }
 
     /// Sets a logger and those below it, and returns their names. `None` if there are too many.
-    #[doc(hidden)]
     pub fn set(&self, name: &str, level: LevelFilter, now_ms: i64) -> Option<Vec<String>> {
         let mut by_name = self.by_name.lock();
         if by_name.len() >= LOGGERS_MAX && !by_name.contains_key(name) {

@@ -25,7 +25,6 @@ use serde::{Deserialize, Serialize};
 
 use self::log::Log;
 pub use self::progress::{WRITTEN_AGAIN, undecided, unread, unwritten};
-#[doc(hidden)]
 pub use self::{queue::queue_summary, tiered::tiered_summary};
 use crate::history::{Op, OpId, Outcome, Partition, What};
 

@@ -10,7 +10,6 @@ use super::{History, Number, Op, Partition, Times, What};
 /// A request to one node's Schema Registry. Each schema is identified by the number in its text.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "request", rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum RegistryRequest {
     /// Registered a schema. Without an `id`, the outcome is unknown.
     Register { subject: String, schema: Number, id: Option<i32> },
@@ -49,7 +48,6 @@ impl History {
 
 /// The counts of a history's registry requests.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RegistrySummary {
     pub registered: usize,
     pub deleted: usize,

@@ -20,7 +20,6 @@ use super::{
 
 /// One transaction, from its start to the response to its commit or abort.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Transaction {
     /// The producer's transactional id.
     pub transactional_id: String,
@@ -44,7 +43,6 @@ pub struct Transaction {
 
 /// One record of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct TransactionalSend {
     /// The destination.
     pub partition: Partition,
@@ -60,7 +58,6 @@ pub struct TransactionalSend {
 /// What a producer knows about the result of its transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum TransactionOutcome {
     /// The commit was acknowledged.
     Committed,
@@ -72,7 +69,6 @@ pub enum TransactionOutcome {
 
 /// The records that one poll returned to a `read_committed` consumer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct CommittedRead {
     /// The kind of consumer.
     pub reading: Reading,
@@ -105,7 +101,6 @@ impl CommittedRead {
 ///
 /// The member used its previous partitions until the operation began, and uses these from its end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Ownership {
     /// Changes whenever the process leaves the group or is fenced.
     pub membership: u64,
@@ -182,7 +177,6 @@ impl History {
 
 /// How much work a transactional run did.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TransactionSummary {
     /// Transactions whose commit was acknowledged.
     pub committed: usize,

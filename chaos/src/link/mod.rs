@@ -43,7 +43,6 @@ pub(crate) fn settings() -> impl Iterator<Item = (String, String)> {
 }
 
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct LinkConfig {
     pub seed: u64,
     /// The duration of the first round of faults. Later rounds take half as long.
@@ -62,7 +61,6 @@ impl LinkConfig {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Ending {
     /// Stop the clients, promote the mirror, and move the clients to it
     Promote,
@@ -82,7 +80,6 @@ impl Ending {
 }
 
 #[derive(Debug, Clone, Default, Serialize)]
-#[non_exhaustive]
 pub struct Report {
     pub counts: Counts,
     /// The faults and the operator's steps, with their times.
@@ -96,7 +93,6 @@ pub struct Report {
 
 /// How much a run exercised.
 #[derive(Debug, Clone, Copy, Default, Serialize)]
-#[non_exhaustive]
 pub struct Counts {
     pub acknowledged_records: usize,
     /// Copied batches, over all cutovers.

@@ -73,7 +73,6 @@ const UNDER_WAY: usize = 20_000;
 
 /// Which clients run during the faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
-#[non_exhaustive]
 pub enum Workload {
     /// Idempotent producers, consumers, a classic group and topic changes
     #[default]

@@ -3,7 +3,6 @@
 mod admin;
 mod clients;
 mod counts;
-#[doc(hidden)]
 pub mod damage;
 mod disk;
 mod faults;

@@ -11,7 +11,6 @@
 //! Must not: decide metadata changes (the controller does), or access a file.
 
 mod admin;
-mod deprecated;
 pub mod groups;
 mod pipeline;
 pub(crate) mod records;
@@ -20,8 +19,6 @@ mod share;
 mod transactions;
 
 pub(crate) use admin::{node_report::Host, relay::Delegate, tiering::Tiering};
-#[expect(deprecated)]
-pub use deprecated::serve_forwarded;
 pub use pipeline::context::{Context, ContextParts};
 pub(crate) use pipeline::context::{NodeParts, Parts};
 pub use pipeline::handler::Api;

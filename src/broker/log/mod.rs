@@ -43,9 +43,7 @@ pub(crate) use cleanup::compact::CompactionPause;
 pub use cleanup::compact::{Compact, Dirtiness};
 pub use cleanup::compaction::{CompactError, Compacted, Compaction, Step};
 pub use config::LogConfig;
-#[doc(hidden)]
 pub use directory::checkpoint;
-#[doc(hidden)]
 pub use directory::is_log_name;
 pub(crate) use directory::log_start::checkpoint_log_starts;
 pub use directory::moves::{Copied, CopyError, CopyTurn, SwapError, copy, settle, swap};
@@ -53,16 +51,13 @@ pub(crate) use directory::reserve::Writer;
 pub use directory::{CreateError, LogDirectory, OpenError};
 pub use epochs::EpochStart;
 pub use error::{AppendError, Damage, LogError, Operation, StorageError};
-#[doc(hidden)]
 pub use fs::dir::Capacity;
 pub use fs::dir::{Dir, Entry, File, Lock, Open, Space};
 pub(crate) use fs::disk::DiskId;
 pub use fs::sim_dir::{SimBackup, SimDir, SimFault, SimOperation};
 pub use fs::std_dir::StdDir;
 pub(crate) use fs::std_dir::name_owner;
-#[doc(hidden)]
 pub use integrity::damage::{DamagedRange, LostTail};
-#[doc(hidden)]
 pub use integrity::offline::{Inspection, inspect_files};
 pub(crate) use integrity::patch::{LiveRecords, LiveScan, Patch, PatchError};
 pub(crate) use integrity::repair_source::{RepairSource, Surveys};
@@ -76,10 +71,8 @@ pub(crate) use read::{CachedRead, CachedSlice};
 pub use recovery::Recovery;
 pub(crate) use recovery::Redundancy;
 pub(crate) use remote::eviction::LocalSegment;
-#[doc(hidden)]
 pub use remote::eviction::StoredCopy;
 pub(crate) use remote::export::{ExportCursor, ExportRequest, Exported};
-#[doc(hidden)]
 pub use remote::history::History;
 pub(crate) use remote::history::OpenTransactions;
 pub(crate) use remote::spare_buffers::SpareBuffers;

@@ -63,38 +63,28 @@ use crate::{
 use readiness::{DIRECTORIES, QUORUM, RECOVERY, SERVING, SHUTTING_DOWN};
 use seams::NodeSeams;
 
-#[doc(hidden)]
 pub use crate::tiering::bucket::check as remote_check;
-#[doc(hidden)]
 pub use check::check_settings;
 pub use dev::{DevNode, dev};
-#[doc(hidden)]
 pub use directories::foreign::check_directory;
 pub use error::StartError;
 pub use failure::NodeFailure;
-#[doc(hidden)]
 pub use fatal::restart_for_repairs;
 pub use membership::{Beginning, ClusterSeams};
 pub use operator::{BootstrapRequest, Operator, VotersChangeRequest, VotersRequest};
 pub use process::{ProcessError, server};
-#[doc(hidden)]
 pub use process::{Ready, run_node, run_node_with};
 pub use recover::{
     AffectedPartition, FormerVoter, RecoverError, Recovery, RecoveryError, Survivor, recover,
     recover_cluster,
 };
-#[doc(hidden)]
 pub use recover_bucket::ShorterLog;
-#[doc(hidden)]
 pub use restore::{
     RestoreError, RestoreOptions, restore_cluster, restore_cluster_with, restore_report,
 };
-#[doc(hidden)]
 pub use seams::ExtraSeams;
 pub use seams::Seams;
-#[doc(hidden)]
 pub use services::{ConsoleParts, Launcher, Launchers, ServiceListener};
-#[doc(hidden)]
 pub use unfence::unfence_cluster;
 
 /// The conditions of [`Seams::readiness`].
@@ -146,7 +136,6 @@ impl Node {
     ///
     /// # Errors
     /// See [`StartError`].
-    #[doc(hidden)]
     pub async fn start_on<L: Listener>(
         config: Arc<NodeConfig>,
         seams: Seams,
@@ -160,7 +149,6 @@ impl Node {
     ///
     /// # Errors
     /// See [`StartError`].
-    #[doc(hidden)]
     pub async fn start_with<L: Listener>(
         config: Arc<NodeConfig>,
         seams: (Seams, ExtraSeams),
@@ -183,7 +171,6 @@ impl Node {
     }
 
     /// Its object store, if it has one.
-    #[doc(hidden)]
     #[must_use]
     pub const fn remote(&self) -> Option<&Remote> {
         self.remote.as_ref()

@@ -152,7 +152,6 @@ pub fn run_node(
 
 /// The addresses of a node that has started.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Ready {
     /// The bootstrap servers, separated by commas.
     pub servers: String,

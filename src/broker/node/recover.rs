@@ -124,7 +124,6 @@ pub struct Survivor {
 
 /// A survivor, and what a recovery from it means for the partitions.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
-#[non_exhaustive]
 pub struct Recovery {
     /// The survivor's metadata log.
     #[serde(flatten)]
@@ -137,19 +136,15 @@ pub struct Recovery {
     /// can lose the store's records of these topics.
     pub object_store_conflicts: Vec<String>,
     /// The survivor's replicas that lack records which the object store has.
-    #[doc(hidden)]
     pub shorter_logs: Vec<ShorterLog>,
     /// Why the logs could not be compared with the object store.
-    #[doc(hidden)]
     pub object_store_error: Option<String>,
     /// How many partitions get no leader until that has the object store's records.
-    #[doc(hidden)]
     pub compared_partitions: usize,
 }
 
 /// A partition without an in-sync replica on the survivor.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
-#[non_exhaustive]
 pub struct AffectedPartition {
     /// The topic's name.
     pub topic: String,
@@ -163,7 +158,6 @@ pub struct AffectedPartition {
 
 /// Why [`recover_cluster`] changed nothing.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum RecoveryError {
     /// See [`RecoverError`].
     #[error(transparent)]

@@ -26,7 +26,6 @@ const DELETING_CONFIGS: [&str; 3] = ["cleanup.policy", "retention.bytes", "reten
 
 /// A replica of the survivor that ends before the object store's records do.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
-#[non_exhaustive]
 pub struct ShorterLog {
     /// The topic's name.
     pub topic: String,

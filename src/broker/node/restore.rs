@@ -47,7 +47,6 @@ pub use crate::tiering::backup::report as restore_report;
 
 /// Why a cluster was not restored.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum RestoreError {
     /// The configuration is not usable, or a directory cannot be written.
     #[error(transparent)]
@@ -120,7 +119,6 @@ fn unfinished(error: impl std::error::Error) -> RestoreError {
 
 /// The options of `ottla cluster restore`. Not a stable API.
 #[derive(Debug, Clone, Copy, Default)]
-#[non_exhaustive]
 pub struct RestoreOptions<'a> {
     /// A metadata backup other than the newest.
     pub backup: Option<&'a str>,

@@ -102,7 +102,6 @@ pub struct Seams {
 
 /// The seams that the released [`Seams`] cannot gain.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct ExtraSeams {
     /// Replaces the store that `ottla.remote.url` names. That key must still be set.
     pub bucket: Option<SharedBucket>,

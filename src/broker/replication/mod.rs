@@ -50,7 +50,6 @@ pub use internal_log::InternalLog;
 pub(crate) use io::{DirectoryIo, HANG_TIMEOUT};
 pub(crate) use manager::Obstacle;
 pub use manager::directories::Misplaced;
-#[doc(hidden)]
 pub(crate) use manager::log_reports::ResignationCause;
 pub use manager::log_reports::log_report;
 pub(crate) use manager::moves::split as split_log_name;

@@ -109,7 +109,6 @@ pub trait LogView {
     /// The first offset.
     fn log_start_offset(&self) -> Offset;
     /// The first offset that is not evicted.
-    #[doc(hidden)]
     fn local_start_offset(&self) -> Offset {
         self.log_start_offset()
     }

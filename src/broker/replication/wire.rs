@@ -114,7 +114,6 @@ pub struct Pushed {
 pub struct Acknowledged(Bytes);
 
 /// The log start offsets that a follower has stored, by subscription (KIP-107).
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogStarts(pub Acknowledged);
 
@@ -138,7 +137,6 @@ impl LogStarts {
 }
 
 /// The response to a subscription below the leader's local start offset. It ends the subscription.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HistoryReply(pub Session, pub History);
 

@@ -4,7 +4,6 @@
 //! The task that uploads needs the replicas, so it is [`crate::tasks::tier_writer`].
 
 pub(crate) mod backup;
-#[doc(hidden)]
 pub mod bucket;
 pub(crate) mod tier;
 pub(crate) mod tier_reader;

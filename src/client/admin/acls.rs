@@ -28,7 +28,6 @@ fn parse(api: ApiKey, wire: WireAcl<'_>) -> Result<Rule, ClientError> {
     })
 }
 
-#[doc(hidden)]
 impl Client {
     /// Creates ACLs.
     ///

@@ -34,7 +34,6 @@ impl Client {
     /// # Errors
     /// If no broker is reachable, the query names an unknown one, or the user may not describe the
     /// cluster.
-    #[doc(hidden)]
     pub async fn list_connections(&self, query: &Query) -> Result<Listing, ClientError> {
         let mut brokers = self.describe_brokers().await?;
         if let Some(node) = query.node {

@@ -18,7 +18,6 @@ const GROUP_VERSION: &str = "group.version";
 
 /// A feature, as one broker reports it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Feature {
     /// Its name, such as `ottla.metadata.version`.
     pub name: String,

@@ -80,7 +80,6 @@ pub async fn node(client: &Client) -> Result<Inspection, ClientError> {
 ///
 /// # Errors
 /// If the broker is unreachable or rejects the request.
-#[doc(hidden)]
 pub async fn node_with_health(
     client: &Client,
 ) -> Result<(Inspection, node_report::Health), ClientError> {

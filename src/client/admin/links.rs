@@ -20,7 +20,6 @@ impl Client {
     ///
     /// # Errors
     /// The outer error if no broker responded, in which case the command may have been carried out.
-    #[doc(hidden)]
     pub async fn link_command(
         &self,
         command: Command,

@@ -28,7 +28,6 @@ impl Client {
     ///
     /// # Errors
     /// If the controller is unreachable or rejects the request.
-    #[doc(hidden)]
     pub async fn unregister_broker(&self, node: i32) -> Result<(), ClientError> {
         let request = UnregisterBrokerRequest::default().with_broker_id(BrokerId(node));
         retrying!(self, self.deadline(), async {
@@ -47,7 +46,6 @@ impl Client {
     ///
     /// # Errors
     /// If the controller is unreachable or rejects the request. Each partition has its own result.
-    #[doc(hidden)]
     pub async fn elect_leaders(
         &self,
         partitions: &[Partition],
@@ -86,7 +84,6 @@ impl Client {
 
     /// Deletes the records before each offset (KIP-107), and returns each partition's new log start
     /// offset or its error. Retries until the operation timeout.
-    #[doc(hidden)]
     pub async fn delete_records(
         &self,
         offsets: &BTreeMap<Partition, i64>,

@@ -4,12 +4,10 @@
 //! of each element apart where the protocol does.
 
 pub(crate) mod acls;
-#[doc(hidden)]
 pub mod bulk;
 mod connections;
 pub(crate) mod describe;
 pub(crate) mod features;
-#[doc(hidden)]
 pub mod inspect;
 pub(crate) mod links;
 pub(crate) mod maintenance;
@@ -255,7 +253,6 @@ impl Client {
     }
 
     /// Like [`Client::create_topic`], with the brokers of each partition unless `replicas` is empty.
-    #[doc(hidden)]
     pub async fn create_topic_on(
         &self,
         topic: &NewTopic,
@@ -404,7 +401,6 @@ impl Client {
     }
 
     /// All settings of one resource, each with its synonyms in the order of their precedence.
-    #[doc(hidden)]
     pub async fn describe_configs_with_synonyms(
         &self,
         resource: &Resource,

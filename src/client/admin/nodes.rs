@@ -19,7 +19,6 @@ use crate::{
 
 /// A registered node with any roles.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct NodeDescription {
     /// The address of a controller-only node is its cluster listener, which clients cannot use.
     pub broker: BrokerDescription,
@@ -52,7 +51,6 @@ impl Client {
     ///
     /// # Errors
     /// If no broker is reachable.
-    #[doc(hidden)]
     pub async fn describe_nodes(&self) -> Result<Vec<NodeDescription>, ClientError> {
         let request =
             DescribeClusterRequest::default().with_unknown_tagged_field(TAG, Bytes::new());

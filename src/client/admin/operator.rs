@@ -46,7 +46,6 @@ impl Client {
     ///
     /// # Errors
     /// If no broker is reachable, or it rejects the request.
-    #[doc(hidden)]
     pub async fn operator_report(
         &self,
         report: Report,
@@ -77,7 +76,6 @@ impl Client {
     ///
     /// # Errors
     /// If the quorum has no leader, or the broker rejects the request.
-    #[doc(hidden)]
     pub async fn voter_ids(&self) -> Result<Vec<i32>, ClientError> {
         let topic = TopicData::default()
             .with_topic_name(TopicName(text("__cluster_metadata")))
@@ -99,7 +97,6 @@ impl Client {
     ///
     /// # Errors
     /// If the quorum has no leader, or the leader rejects the change.
-    #[doc(hidden)]
     pub async fn change_voter(
         &self,
         action: VoterAction,

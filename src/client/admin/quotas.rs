@@ -34,7 +34,6 @@ fn parse(entries: &[describe_client_quotas_response::EntryData]) -> Result<Quota
     Ok(quotas)
 }
 
-#[doc(hidden)]
 impl Client {
     /// Returns all quotas of the cluster.
     ///

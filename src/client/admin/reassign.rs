@@ -262,7 +262,6 @@ impl Client {
     }
 
     /// Like [`Client::relocate`], for the moves of a rebalance or drain plan, which pin nothing.
-    #[doc(hidden)]
     pub async fn start_planned_moves(
         &self,
         moves: &[(Partition, Option<Vec<i32>>)],
@@ -272,7 +271,6 @@ impl Client {
     }
 
     /// Like [`Client::start_planned_moves`], but the moves may change the replication factor.
-    #[doc(hidden)]
     pub async fn start_planned_resizes(
         &self,
         moves: &[(Partition, Option<Vec<i32>>)],

@@ -21,7 +21,6 @@ use crate::{
 
 /// A delegation token. Times are milliseconds since the Unix epoch.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct DelegationToken {
     /// The user name of a login with the token.
     pub id: String,
@@ -67,7 +66,6 @@ fn period_ms(period: Option<Duration>) -> i64 {
     period.map_or(-1, |period| i64::try_from(period.as_millis()).unwrap_or(i64::MAX).max(1))
 }
 
-#[doc(hidden)]
 impl Client {
     /// Creates a token for `owner`, or for this client's principal. A retry can leave a second token,
     /// which expires unused.

@@ -22,14 +22,12 @@ use crate::{
 
 /// A user with at least one SCRAM credential.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ScramUser {
     pub name: String,
     /// The mechanism and iteration count of each credential.
     pub credentials: Vec<(ScramHash, u32)>,
 }
 
-#[doc(hidden)]
 impl Client {
     /// Returns the user `name` if it exists, or all users, sorted by name.
     ///

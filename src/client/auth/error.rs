@@ -166,7 +166,6 @@ impl AuthenticationError {
     }
 
     /// Finds a TLS failure in `error` or its causes.
-    #[doc(hidden)]
     #[must_use]
     pub fn from_tls(error: &(dyn Error + 'static)) -> Option<Self> {
         if let Some(error) = error.downcast_ref::<rustls::Error>() {

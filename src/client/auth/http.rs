@@ -17,7 +17,6 @@ use crate::network::connect::{CachedDns, Connect as _, TcpConnect};
 
 /// Why an HTTP request has no response.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum RequestError {
     /// The TLS handshake failed.
     #[error(transparent)]
@@ -147,7 +146,6 @@ impl ServiceClient {
     ///
     /// # Errors
     /// If no OAuth token is available.
-    #[doc(hidden)]
     pub async fn prepare(
         &self,
         method: reqwest::Method,
@@ -176,7 +174,6 @@ impl ServiceClient {
 
 /// Whether every lookup of the URL's host name has failed so far, so that no [`ServiceClient`] has
 /// sent anything there. The name may still appear, as that of a new Kubernetes Service does.
-#[doc(hidden)]
 #[must_use]
 pub fn is_unresolved(url: &Url) -> bool {
     url.domain().is_some_and(CachedDns::is_unresolvable)
@@ -226,7 +223,6 @@ fn builder(
 }
 
 /// Returns the status and the body, which may have at most `max_bytes`.
-#[doc(hidden)]
 pub async fn send(
     request: RequestBuilder,
     max_bytes: usize,
@@ -237,7 +233,6 @@ pub async fn send(
 }
 
 /// Returns the body, or `None` if it exceeds `max_bytes`.
-#[doc(hidden)]
 pub async fn read_body(
     response: &mut Response,
     max_bytes: usize,

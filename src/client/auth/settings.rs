@@ -44,7 +44,6 @@ impl ClientSecurity {
     ///
     /// # Errors
     /// If a setting is invalid or unsupported, or a file cannot be used.
-    #[doc(hidden)]
     pub fn load(properties: Properties, files: FileValues) -> Result<Self, SettingsError> {
         let protocol = properties.get(PROTOCOL).unwrap_or("PLAINTEXT").to_ascii_uppercase();
         let (uses_tls, uses_sasl) = match protocol.as_str() {
@@ -80,7 +79,6 @@ impl ClientSecurity {
     }
 
     /// The path of the trusted certificates, if they are in a PEM file.
-    #[doc(hidden)]
     #[must_use]
     pub fn ca_file(&self) -> Option<&str> {
         let Some(store) = self.properties.get("ssl.truststore.location") else {
@@ -105,7 +103,6 @@ impl ClientSecurity {
 }
 
 /// Other logins over the same TLS settings, for a service that acts as its callers.
-#[doc(hidden)]
 impl ClientSecurity {
     #[must_use]
     pub fn mechanism(&self) -> Option<Mechanism> {

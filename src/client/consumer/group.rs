@@ -202,7 +202,6 @@ impl Consumer {
 
     /// Makes a classic member send heartbeats until it polls again, even after a rebalance has
     /// started. The group then waits for it up to the rebalance timeout, not the session timeout.
-    #[doc(hidden)]
     pub fn heartbeat_until_rejoin(&mut self) {
         if let Some(Group { protocol: Protocol::Classic(membership), .. }) = &mut self.group {
             membership.heartbeats_until_rejoin = true;
@@ -214,7 +213,6 @@ impl Consumer {
     ///
     /// # Errors
     /// If the coordinator is unreachable or rejects the heartbeat for another reason.
-    #[doc(hidden)]
     pub async fn confirm_assignment(&mut self) -> Result<bool, ClientError> {
         match &mut self.group {
             Some(Group { protocol: Protocol::Classic(membership), .. }) => {

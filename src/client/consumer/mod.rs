@@ -173,7 +173,6 @@ impl Consumer {
     }
 
     /// Whether the latest fetch of every assigned partition succeeded and returned no records.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
         self.behind.is_empty()
@@ -182,7 +181,6 @@ impl Consumer {
     }
 
     /// The error of a partition whose latest fetch failed and is being retried.
-    #[doc(hidden)]
     #[must_use]
     pub fn fetch_error(&self) -> Option<&ClientError> {
         self.behind.values().flatten().next()
@@ -267,7 +265,6 @@ impl Consumer {
     }
 
     /// Frees the prefetched records and abandons the fetches in flight. Later polls repeat them.
-    #[doc(hidden)]
     pub fn drop_prefetched(&mut self) {
         while let Some(fetched) = self.ready.pop_back() {
             self.positions.entry(fetched.partition).and_modify(|offset| *offset = fetched.from);

@@ -20,7 +20,6 @@ use crate::{
 
 /// A group that uses the consumer protocol.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ConsumerGroupDescription {
     /// The group id.
     pub group: String,
@@ -40,7 +39,6 @@ pub struct ConsumerGroupDescription {
 
 /// A member of a group that uses the consumer protocol.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ConsumerGroupMember {
     /// The member's identity and current assignment.
     pub member: GroupMember,

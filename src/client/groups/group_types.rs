@@ -14,7 +14,6 @@ use crate::{
 
 /// The protocol that a group's members use with their coordinator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum GroupType {
     Classic,
     /// KIP-848.
@@ -49,7 +48,6 @@ impl GroupType {
 
 /// What only one type of group has.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum GroupDetails {
     Classic,
     Consumer(ConsumerGroupDescription),

@@ -1,13 +1,9 @@
 //! Administration of consumer groups.
 
 pub(crate) mod consumer_groups;
-#[doc(hidden)]
 pub mod group_offsets;
-#[doc(hidden)]
 pub mod group_types;
-#[doc(hidden)]
 pub mod share_groups;
-#[doc(hidden)]
 pub mod streams_groups;
 
 use std::collections::BTreeMap;
@@ -35,7 +31,6 @@ const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
 /// The groups whose coordinators are online.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct AvailableGroups {
     /// The groups, sorted by ID.
     pub groups: Vec<GroupListing>,

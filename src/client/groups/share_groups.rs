@@ -37,7 +37,6 @@ pub const FEATURE: &str = "share.version";
 
 /// A share group and its members.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ShareGroup {
     pub group: String,
     /// `Empty` or `Stable`.
@@ -53,7 +52,6 @@ pub struct ShareGroup {
 
 /// A member of a share group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ShareMember {
     /// The member's identity and assignment. Other members may have the same partitions.
     pub member: GroupMember,
@@ -65,7 +63,6 @@ pub struct ShareMember {
 
 /// A share group's progress in one partition.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct ShareOffset {
     /// Every record below this offset is finished. `None` before the group's first fetch.
     pub start_offset: Option<i64>,

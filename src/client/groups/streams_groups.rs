@@ -22,7 +22,6 @@ pub const FEATURE: &str = "streams.version";
 
 /// A Streams group, with its topology and members.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct StreamsGroup {
     pub group: String,
     /// `Empty`, `NotReady`, `Assigning`, `Reconciling` or `Stable`.
@@ -43,7 +42,6 @@ pub struct StreamsGroup {
 
 /// A part of a topology that has one task for each partition of its sources.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Subtopology {
     pub id: String,
     pub source_topics: Vec<String>,
@@ -54,7 +52,6 @@ pub struct Subtopology {
 
 /// A topic that the broker creates for the application.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct InternalTopic {
     pub name: String,
     /// 0 if the count is not decided yet.
@@ -66,7 +63,6 @@ pub struct InternalTopic {
 
 /// A stream thread.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct StreamsMember {
     /// The member's identity. Its assignment has the input partitions of its active tasks.
     pub member: GroupMember,
@@ -85,7 +81,6 @@ pub struct StreamsMember {
 
 /// Tasks by role, each list sorted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Tasks {
     pub active: Vec<Task>,
     pub standby: Vec<Task>,
@@ -94,7 +89,6 @@ pub struct Tasks {
 
 /// One partition of a subtopology. Displayed as Kafka Streams does, such as `0_3`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct Task {
     pub subtopology: String,
     pub partition: i32,

@@ -50,7 +50,6 @@ pub trait Connect: fmt::Debug + Send + Sync + 'static {
 
     /// Resolves `host` ahead of [`Connect::connect`], so that slow DNS does not count against the
     /// connect timeout. Must apply a timeout of its own, and leaves errors to `connect`.
-    #[doc(hidden)]
     fn resolve_ahead<'a>(&'a self, host: &'a str, port: u16) -> BoxFuture<'a, ()> {
         let _ = (host, port);
         Box::pin(std::future::ready(()))
@@ -63,26 +62,22 @@ pub trait Connect: fmt::Debug + Send + Sync + 'static {
     }
 
     /// Receives the outcome of each attempt to set up a shared connection, including its handshake.
-    #[doc(hidden)]
     fn observe(&self, host: &str, port: u16, failure: Option<&crate::ClientError>) {
         let _ = (host, port, failure);
     }
 
     /// The observer of long waits on its streams.
-    #[doc(hidden)]
     fn delay_observer(&self) -> Option<Arc<dyn crate::DelayObserver>> {
         None
     }
 
     /// The budget that the Fetch responses on its streams are charged to.
-    #[doc(hidden)]
     fn fetch_memory(&self) -> Option<Arc<dyn FetchMemory>> {
         None
     }
 }
 
 /// Admits Fetch responses before they are read.
-#[doc(hidden)]
 pub trait FetchMemory: Send + Sync {
     /// Returns a guard that is dropped with the last reference to the response. `None` closes the
     /// connection, so a consumer repeats the fetch after a backoff.

@@ -7,7 +7,6 @@ pub(crate) const SLOW: Duration = Duration::from_secs(5);
 
 /// What the client is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Delay {
     /// The first response on a new connection.
     Handshake,

@@ -244,7 +244,6 @@ impl Producer {
 
     /// Like [`Self::send`], with `names` in place of the names of the record's first headers. A
     /// copy needs this, because a log can hold names that are not UTF-8.
-    #[doc(hidden)]
     pub async fn send_with_header_names(
         &self,
         topic: &str,

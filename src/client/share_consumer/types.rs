@@ -11,7 +11,6 @@ pub(super) type PartitionId = (TopicId, i32);
 
 /// How a share consumer behaves. The start and the isolation level are configs of the group.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct ShareConfig {
     pub group: String,
     pub topics: Vec<String>,
@@ -42,7 +41,6 @@ impl ShareConfig {
 
 /// A record that the consumer has acquired.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct ShareRecord {
     pub acquisition: Acquisition,
     pub record: Record,
@@ -50,7 +48,6 @@ pub struct ShareRecord {
 
 /// One delivery of one offset.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Acquisition {
     pub partition: Partition,
     pub topic_id: TopicId,
@@ -73,7 +70,6 @@ pub struct Acquisition {
 
 /// What a consumer decides about a record. The values are those of the protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum AckType {
     /// The record is finished.
     Accept = 1,
@@ -87,7 +83,6 @@ pub enum AckType {
 
 /// The result of one acknowledgement.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Acknowledged {
     pub acquisition: Acquisition,
     pub ack_type: AckType,
@@ -100,7 +95,6 @@ pub struct Acknowledged {
 
 /// Whether an acknowledgement took effect.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub enum AckOutcome {
     Confirmed,
     /// It had no effect. A leader rejects all of a request's acknowledgements for one partition if

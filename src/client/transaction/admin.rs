@@ -33,7 +33,6 @@ const TRANSACTION_TOPIC: &str = "__transaction_state";
 
 /// Selects transactions to list. The default selects all.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct TransactionFilter {
     /// Only these states, such as `Ongoing`.
     pub states: Vec<String>,
@@ -47,7 +46,6 @@ pub struct TransactionFilter {
 
 /// A transactional id in a list.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TransactionListing {
     /// The transactional id.
     pub transactional_id: String,
@@ -61,7 +59,6 @@ pub struct TransactionListing {
 
 /// The coordinator's state of a transactional id.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TransactionDescription {
     /// The transactional id.
     pub transactional_id: String,
@@ -83,7 +80,6 @@ pub struct TransactionDescription {
 
 /// A partition leader's state of one producer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ProducerState {
     /// The partition.
     pub partition: Partition,

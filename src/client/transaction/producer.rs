@@ -201,7 +201,6 @@ impl TransactionalProducer {
     }
 
     /// Like [`TransactionalProducer::send`]; see [`Producer::send_with_header_names`].
-    #[doc(hidden)]
     pub async fn send_with_header_names(
         &mut self,
         topic: &str,
@@ -220,7 +219,6 @@ impl TransactionalProducer {
     }
 
     /// Like [`TransactionalProducer::send`] for a whole batch. If it fails, so does the commit.
-    #[doc(hidden)]
     pub async fn send_batch(
         &mut self,
         to: Partition,
@@ -240,7 +238,6 @@ impl TransactionalProducer {
 
     /// The offset after the last acknowledged record that `send_batch` added to each partition, in
     /// the current or last transaction.
-    #[doc(hidden)]
     #[must_use]
     pub fn end_offsets(&self) -> BTreeMap<Partition, i64> {
         self.transaction.end_offsets()

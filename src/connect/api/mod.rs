@@ -37,7 +37,6 @@ pub use record::{
     Header, Origin, Record, SinkOffsets, SinkRecord, SourceBatch, SourceOffset, SourceOffsets,
     SourcePartition,
 };
-#[doc(hidden)]
 pub use report::Report;
 pub(crate) use report::{Commits, PROBLEM_PREFIX};
 pub use state::{Prepared, Preparer, RunState, Status, StoredConfig, TargetState, TaskId};

@@ -47,7 +47,6 @@ pub trait Connector: Send + Sync {
     ) -> BoxFuture<'a, Vec<Problem>>;
 
     /// [`validate`](Self::validate), with the warnings about the external system.
-    #[doc(hidden)]
     fn review<'a>(
         &'a self,
         config: &'a Config,
@@ -60,7 +59,6 @@ pub trait Connector: Send + Sync {
 
     /// Describes what no other connector may use, with the key that selects it. `config` is as
     /// stored: its references are not resolved, and its secrets are not readable.
-    #[doc(hidden)]
     fn exclusive_resource(&self, _config: &RawConfig) -> Option<(&'static str, String)> {
         None
     }
@@ -102,7 +100,6 @@ pub trait SourceConnector: Connector {
     ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>>;
 
     /// Like [`start`](Self::start), with a name that no other Connect cluster has.
-    #[doc(hidden)]
     fn start_in(
         &self,
         _cluster: String,
@@ -129,7 +126,6 @@ pub trait SourceTask: Send {
     }
 
     /// The task's problems and counts. Called once, after the task has started.
-    #[doc(hidden)]
     fn report(&self) -> Option<Report> {
         None
     }
@@ -140,7 +136,6 @@ pub trait SinkConnector: Connector {
 
     /// Whether the sink stores headers as text. The default header converter then infers no types,
     /// which would turn `007` into `7`.
-    #[doc(hidden)]
     fn stores_header_text(&self, _config: &Config) -> bool {
         false
     }
@@ -148,7 +143,6 @@ pub trait SinkConnector: Connector {
     /// Whether the sink stores more than Connect's types hold. It then receives Avro's logical types
     /// as parameters, binary headers unchanged and, without transforms, a value's
     /// [details](super::Value::with_detail). The runtime counts what the converters lose.
-    #[doc(hidden)]
     fn stores_exact_values(&self) -> bool {
         false
     }
@@ -166,7 +160,6 @@ pub trait SinkConnector: Connector {
     }
 
     /// Like [`alter_offsets`](Self::alter_offsets), with the IDs of the topics in `changes`.
-    #[doc(hidden)]
     fn alter_offsets_in<'a>(
         &'a self,
         _topics: BTreeMap<String, TopicId>,
@@ -198,12 +191,10 @@ pub trait SinkTask: Send {
 
     /// Receives a client with the connector's rights before [`open`](Self::open), for a sink that
     /// reads the state of its predecessor from the cluster.
-    #[doc(hidden)]
     fn use_client(&mut self, _client: &Client) {}
 
     /// Receives the means to check, during [`put`](Self::put), that the task still owns its
     /// partitions. It is for a sink that cannot fence stale writers in [`open`](Self::open).
-    #[doc(hidden)]
     fn use_ownership(&mut self, _checks: OwnershipChecks) {}
 
     /// Receives newly assigned partitions with their committed offsets, if any. Returns the offsets
@@ -234,7 +225,6 @@ pub trait SinkTask: Send {
 
     /// Announces that the next [`pre_commit`](Self::pre_commit) is the last before the task gives
     /// up partitions, stops or fails on a record.
-    #[doc(hidden)]
     fn expect_last_commit(&mut self) {}
 
     /// Returns the offsets below which every record is durable in the external system. `consumed`
@@ -245,7 +235,6 @@ pub trait SinkTask: Send {
     ) -> BoxFuture<'a, Result<SinkOffsets>>;
 
     /// Receives the offsets that the group has committed after [`pre_commit`](Self::pre_commit).
-    #[doc(hidden)]
     fn committed(&mut self, _offsets: &SinkOffsets) {}
 
     /// Discards what is buffered for partitions that were revoked or lost.
@@ -254,7 +243,6 @@ pub trait SinkTask: Send {
     }
 
     /// The task's problems and counts. Called once, after the task has started.
-    #[doc(hidden)]
     fn report(&self) -> Option<Report> {
         None
     }
@@ -266,13 +254,11 @@ pub trait Transform: Send {
 
     /// The transform's problems and counts. Called once, after its creation. The runtime counts
     /// a record that [`apply`](Self::apply) drops, unless the transform has counted it.
-    #[doc(hidden)]
     fn report(&self) -> Option<Report> {
         None
     }
 
     /// The new name of a top-level field of the value, or `None` if the config masks or excludes it.
-    #[doc(hidden)]
     fn field_after<'a>(&'a self, name: &'a str) -> Option<&'a str> {
         Some(name)
     }

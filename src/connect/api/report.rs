@@ -46,7 +46,6 @@ struct Entries {
 /// A plugin's current problems and its counts of records. Clones share them.
 ///
 /// A reason is a metric's label in snake case, such as `tombstone`.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default)]
 pub struct Report(Arc<Mutex<Entries>>);
 

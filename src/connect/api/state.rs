@@ -81,7 +81,6 @@ pub trait Preparer: Send + Sync {
     ) -> BoxFuture<'a, Result<Prepared>>;
 
     /// Signs the keys of a connector's tasks together with its config, if the worker has a key.
-    #[doc(hidden)]
     fn sign_tasks(
         &self,
         _connector: &str,
@@ -92,7 +91,6 @@ pub trait Preparer: Send + Sync {
     }
 
     /// Whether stored task keys may be used without computing them again.
-    #[doc(hidden)]
     fn trusts_tasks(
         &self,
         _connector: &str,

@@ -94,7 +94,6 @@ impl Results {
     }
 
     /// How many records the query has skipped, and why. It is final when the results have ended.
-    #[doc(hidden)]
     #[must_use]
     pub fn skipped(&self) -> Option<&str> {
         self.skipped.as_deref()
@@ -127,7 +126,6 @@ impl Results {
     }
 
     /// The texts of the response's `Warning` headers, except [`skipped`](Self::skipped).
-    #[doc(hidden)]
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         warnings(&self.response).filter(|text| !text.starts_with(SKIPPED)).collect()

@@ -18,7 +18,6 @@ pub trait Doctor: Debug + Send + Sync {
     ) -> BoxFuture<'a, Result<HealthReport, ClientError>>;
 
     /// The problems that `ottla topic damage` lists for a topic. By default, nothing is checked.
-    #[doc(hidden)]
     fn damage<'a>(
         &'a self,
         _client: &'a Client,
@@ -29,9 +28,7 @@ pub trait Doctor: Debug + Send + Sync {
     }
 }
 
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, Serialize)]
-#[non_exhaustive]
 pub struct TopicDamage {
     /// False if the caller may not request the report.
     pub checked: bool,
@@ -40,9 +37,7 @@ pub struct TopicDamage {
     pub warnings: Vec<String>,
 }
 
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, Serialize)]
-#[non_exhaustive]
 pub struct ReplicaProblem {
     pub partition: i32,
     /// `None` if it concerns the whole partition.

@@ -5,7 +5,6 @@ use std::fmt::Debug;
 use bytes::Bytes;
 
 /// Each method returns JSON, or why the data is not such a record.
-#[doc(hidden)]
 pub trait GroupRecords: Debug + Send + Sync {
     fn key(&self, key: &Bytes) -> Result<String, String>;
 

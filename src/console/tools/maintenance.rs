@@ -11,7 +11,6 @@ use crate::ApiError;
 type Pending<'a, T> = BoxFuture<'a, Result<T, ApiError>>;
 
 /// The logic of `topic delete-records`, `topic elect-leaders` and `node unregister`.
-#[doc(hidden)]
 pub trait Maintenance: Debug + Send + Sync {
     /// The offset to delete up to in each partition: that of the first record at or after
     /// `timestamp_ms`, or else the end.
@@ -45,9 +44,7 @@ pub trait Maintenance: Debug + Send + Sync {
     ) -> Pending<'a, UnregistrationPlan>;
 }
 
-#[doc(hidden)]
 #[derive(Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct PlannedDeletion {
     pub partition: i32,
     pub start_offset: i64,
@@ -55,9 +52,7 @@ pub struct PlannedDeletion {
     pub end_offset: i64,
 }
 
-#[doc(hidden)]
 #[derive(Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct ElectionPlan {
     /// At most [`super::PLAN_MOVES_MAX`]. Those with a candidate come first.
     pub elections: Vec<PlannedElection>,
@@ -68,9 +63,7 @@ pub struct ElectionPlan {
     pub warnings: Vec<String>,
 }
 
-#[doc(hidden)]
 #[derive(Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct PlannedElection {
     pub topic: String,
     pub partition: i32,
@@ -82,9 +75,7 @@ pub struct PlannedElection {
     pub logs: Vec<ReplicaLog>,
 }
 
-#[doc(hidden)]
 #[derive(Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct ReplicaLog {
     pub node: u32,
     pub state: &'static str,
@@ -94,9 +85,7 @@ pub struct ReplicaLog {
     pub damage: String,
 }
 
-#[doc(hidden)]
 #[derive(Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct UnregistrationPlan {
     /// Why the node cannot be unregistered, even by force. The counts are then 0.
     pub blocker: Option<String>,

@@ -31,9 +31,7 @@ pub struct Tools {
 }
 
 /// The tools that a console can run without. The routes that need a missing one return 501.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default)]
-#[non_exhaustive]
 pub struct ExtraTools {
     pub maintenance: Option<&'static dyn Maintenance>,
     pub group_records: Option<&'static dyn GroupRecords>,

@@ -118,7 +118,6 @@ pub trait Schemas: Debug + Send + Sync {
     fn is_enabled(&self) -> bool;
 
     /// Whether records can be encoded and decoded, which an external registry also allows.
-    #[doc(hidden)]
     fn can_encode(&self) -> bool {
         self.is_enabled()
     }
@@ -140,7 +139,6 @@ pub trait Schemas: Debug + Send + Sync {
 
     /// Like [`Self::decode`], with the schema ID header of `data`. By default it supports no header,
     /// and has only one style.
-    #[doc(hidden)]
     fn decode_as<'a>(
         &'a self,
         caller: &'a Caller,
@@ -153,7 +151,6 @@ pub trait Schemas: Debug + Send + Sync {
 
     /// Like [`Self::encode`], for JSON in either style. It also returns a warning if the JSON
     /// probably does not mean what was typed.
-    #[doc(hidden)]
     fn encode_as<'a>(
         &'a self,
         caller: &'a Caller,

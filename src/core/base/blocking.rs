@@ -53,7 +53,6 @@ pub struct BlockingStopped;
 
 /// The load of a thread pool.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct PoolUsage {
     /// The pool's name.
     pub name: String,
@@ -248,7 +247,6 @@ impl Blocking {
 
     /// A separate pool of the same kind, which starts up to `threads` threads on demand. If no
     /// thread can be started, it is this pool. In a simulation, only its name differs.
-    #[doc(hidden)]
     #[must_use]
     pub fn sibling(&self, name: &str, threads: usize) -> Self {
         if let Kind::Simulated(disk) = &self.0 {
@@ -261,7 +259,6 @@ impl Blocking {
     }
 
     /// The number of cores that jobs can run on. It is 1 in a simulation.
-    #[doc(hidden)]
     #[must_use]
     pub fn parallelism(&self) -> usize {
         let Kind::Threads(_) = self.0 else { return 1 };
@@ -270,7 +267,6 @@ impl Blocking {
 
     /// A number that changes whenever a job starts, or `None` if no job waits for a thread. It never
     /// blocks: a locked queue yields a constant, because a stuck thread may hold the lock.
-    #[doc(hidden)]
     #[must_use]
     pub fn progress(&self) -> Option<u64> {
         let Kind::Threads(pool) = &self.0 else { return None };
@@ -279,7 +275,6 @@ impl Blocking {
     }
 
     /// The pool's load. `None` in a simulation, and if a stuck thread holds the queue's lock.
-    #[doc(hidden)]
     #[must_use]
     pub fn usage(&self) -> Option<PoolUsage> {
         let Kind::Threads(pool) = &self.0 else { return None };
@@ -291,7 +286,6 @@ impl Blocking {
 
     /// Queues `job` without waiting for capacity, so the caller must bound the number of its jobs.
     /// The job never runs within this call, and it may use the caller's async runtime.
-    #[doc(hidden)]
     pub fn spawn(&self, job: impl FnOnce() + Send + 'static) {
         self.spawn_next(job);
         if let Kind::Threads(pool) = &self.0 {
@@ -301,7 +295,6 @@ impl Blocking {
 
     /// Like [`Self::spawn`], but wakes no thread. Only for the last statement of a job of this pool,
     /// whose thread then takes the new job.
-    #[doc(hidden)]
     pub fn spawn_next(&self, job: impl FnOnce() + Send + 'static) {
         match &self.0 {
             Kind::Inline => spawn_task(None, Box::new(job)),

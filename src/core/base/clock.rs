@@ -13,13 +13,11 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
 
     /// The wall time, unless the clock may be wrong. Data may expire only by a time that this has
     /// returned.
-    #[doc(hidden)]
     fn trusted_ms(&self) -> Option<i64> {
         Some(self.wall_ms())
     }
 
     /// The wall time, and whether data may expire by it.
-    #[doc(hidden)]
     fn now_with_trust(&self) -> (i64, bool) {
         self.trusted_ms().map_or_else(|| (self.wall_ms(), false), |now_ms| (now_ms, true))
     }

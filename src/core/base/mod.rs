@@ -6,15 +6,11 @@
 mod address;
 mod blocking;
 mod clock;
-#[doc(hidden)]
 pub mod descriptors;
-#[doc(hidden)]
 pub mod dns;
 mod ids;
-#[doc(hidden)]
 pub mod java_regex;
 mod log_limit;
-#[doc(hidden)]
 pub mod log_targets;
 mod panic;
 mod pattern;
@@ -22,13 +18,10 @@ mod planted;
 mod race;
 mod runtimes;
 mod sharded;
-#[doc(hidden)]
 pub mod text;
 
-#[doc(hidden)]
 pub use address::host_port;
 pub use blocking::{Blocking, BlockingStopped, FurtherDelay};
-#[doc(hidden)]
 pub use blocking::{PoolUsage, lower_thread_priority, run_blocking_inline};
 pub use clock::{Clock, SystemClock, TokioClock};
 pub use ids::{
@@ -37,18 +30,12 @@ pub use ids::{
     random_uuid,
 };
 pub use log_limit::LogLimit;
-#[doc(hidden)]
 pub use panic::{Panicked, abort_on_panic, contain_panic};
-#[doc(hidden)]
 pub use pattern::{Pattern, PatternError};
 pub use planted::Planted;
-#[doc(hidden)]
 pub use planted::{CoordinationBug, DamageBug, RegistryBug};
-#[doc(hidden)]
 pub use race::race;
-#[doc(hidden)]
 pub use runtimes::{Runtimes, Workload};
-#[doc(hidden)]
 pub use sharded::Sharded;
 
 /// A hash map whose order is the same in every run: its hasher has no random seed.

@@ -62,14 +62,12 @@ impl<B: Copy> Planted<B> {
 impl<B: Copy + PartialEq> Planted<B> {
     /// Whether it is this one.
     #[cfg(feature = "planted-bugs")]
-    #[doc(hidden)]
     pub fn is(self, bug: B) -> bool {
         self.bug == Some(bug)
     }
 
     /// Whether it is this one.
     #[cfg(not(feature = "planted-bugs"))]
-    #[doc(hidden)]
     pub const fn is(self, _: B) -> bool {
         false
     }
@@ -77,7 +75,6 @@ impl<B: Copy + PartialEq> Planted<B> {
 
 /// A bug in transactions or consumer groups that the chaos suite must find.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum CoordinationBug {
     /// The last stable offset includes the first record of an open transaction.
     StableOffsetOffByOne,
@@ -106,7 +103,6 @@ impl CoordinationBug {
 
 /// A bug in the Schema Registry's store that the chaos suite must find.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RegistryBug {
     /// The writer decides on its node's state without first reading to the end of the topic.
     WriterSkipsCatchUp,
@@ -132,7 +128,6 @@ impl RegistryBug {
 
 /// A bug in the handling of damaged replicas that the chaos suite must find.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DamageBug {
     /// The controller elects the first restarted replica that reports, without comparing logs.
     ElectFirstReport,

@@ -161,7 +161,6 @@ pub enum AlterError {
     NoRemoteStorage,
     /// A value of a group or a subscription breaks a rule beyond its key's type and range.
     #[error("invalid value {value} for {name}: {cause}")]
-    #[non_exhaustive]
     Rule {
         /// The key.
         name: String,

@@ -138,7 +138,6 @@ impl BrokerConfig {
     }
 
     /// The connection limits that `max.connections.per.ip.overrides` sets by IP address or host name.
-    #[doc(hidden)]
     pub fn connections_per_host(&self) -> impl Iterator<Item = (&str, i32)> {
         self.max_connections_per_ip_overrides.split(',').filter_map(parse_connection_override)
     }

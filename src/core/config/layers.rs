@@ -210,9 +210,7 @@ impl TopicLayers<'_> {
 }
 
 /// What is set for a group, and below it for its broker.
-#[doc(hidden)]
 #[derive(Clone, Copy)]
-#[non_exhaustive]
 pub struct GroupLayers<'a> {
     group: &'a dyn Layer,
     broker: BrokerLayers<'a>,

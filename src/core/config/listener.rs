@@ -112,7 +112,6 @@ impl fmt::Display for Listener {
 
 /// The listeners of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ListenerSet {
     /// The client listeners.
     pub listeners: Vec<Listener>,

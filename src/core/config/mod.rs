@@ -30,7 +30,6 @@ mod keys;
 mod layers;
 mod listener;
 mod node;
-#[doc(hidden)]
 pub mod properties;
 mod sources;
 mod subsystems;
@@ -45,84 +44,54 @@ pub use alter::{
     AlterError, Alteration, Change, Operation, Target, incremental, new_topic, replace,
 };
 pub use broker::BrokerConfig;
-#[doc(hidden)]
 pub use checks::audit::{Finding, Ignored, RACK_AWARE_SELECTOR, audit_broker, audit_setting};
-#[doc(hidden)]
 pub use checks::ranges::check_ranges;
-#[doc(hidden)]
 pub use checks::rules::{Violation, check_change, check_startup};
 pub use definition::{Definition, Importance, Scope, UpdateMode, ValueType};
 pub use describe::{
     Entry, Synonym, describe_broker, describe_client_metrics, describe_cluster_default,
     describe_group, describe_topic,
 };
-#[doc(hidden)]
 pub use jvm::jaas_file;
-#[doc(hidden)]
 pub use jvm::jvm_stores;
 pub use keys::{broker_synonyms, canonical_name, definition, definitions, nearest};
-#[doc(hidden)]
 pub use layers::GroupLayers;
 pub use layers::{BrokerLayers, Found, Layer, Source, TopicLayers};
-#[doc(hidden)]
 pub use listener::ListenerSet;
 pub use listener::{CLUSTER_LISTENER, Listener, ListenerError, SecurityProtocol};
 pub use node::{
     Address, ClusterTls, LoadError, LogFormat, NodeConfig, Problem, ProblemReason, Warning,
 };
-#[doc(hidden)]
 pub use sources::{Loaded, Origin, Rejected, SettingError, Sources, is_node_variable};
-#[doc(hidden)]
 pub use subsystems::audit_log::{AuditConfig, AuditDestination};
-#[doc(hidden)]
 pub use subsystems::authentication::{Superuser, SuperuserError, read_password};
-#[doc(hidden)]
 pub use subsystems::balancer::BalancerConfig;
-#[doc(hidden)]
 pub use subsystems::budget::BudgetConfig;
-#[doc(hidden)]
 pub use subsystems::cluster_secret::{ClusterSecret, ClusterSecretError, ClusterSecrets};
-#[doc(hidden)]
 pub use subsystems::console::ConsoleMode;
-#[doc(hidden)]
 pub use subsystems::consumer_group::ConsumerGroupConfig;
-#[doc(hidden)]
 pub use subsystems::http::{HTTP_LISTENER, HttpListener, HttpTlsDisabled};
-#[doc(hidden)]
 pub use subsystems::metrics::MetricsConfig;
 pub use subsystems::peers::PeerConfig;
-#[doc(hidden)]
 pub use subsystems::remote::{
     REMOTE_STORAGE_ENABLE, REMOTE_URL, RemoteConfig, RemoteCredentials, RemoteSecret,
     RemoteStoreConfig, RemoteTopicConfig,
 };
-#[doc(hidden)]
 pub use subsystems::repair::RepairConfig;
-#[doc(hidden)]
 pub use subsystems::roles::ProcessRoles;
-#[doc(hidden)]
 pub use subsystems::schema_validation::schema_validation_rules;
-#[doc(hidden)]
 pub use subsystems::self_check::SelfCheckConfig;
-#[doc(hidden)]
 pub use subsystems::share::{
     DEAD_LETTER_TOPIC_ENABLE, ShareConfig, ShareCoordinatorConfig, ShareGroupConfig,
     ShareOffsetReset,
 };
-#[doc(hidden)]
 pub use subsystems::space::SpaceConfig;
-#[doc(hidden)]
 pub use subsystems::streams::{StreamsConfig, StreamsGroupConfig};
-#[doc(hidden)]
 pub use subsystems::telemetry::{ClientField, Subscription, TelemetryConfig};
-#[doc(hidden)]
 pub use subsystems::tls::is_tls_key;
-#[doc(hidden)]
 pub use subsystems::transaction::TransactionConfig;
-#[doc(hidden)]
 pub use topic::ProduceConfig;
 pub use topic::{CleanupPolicy, CompressionType, ThrottledReplicas, TimestampType, TopicConfig};
-#[doc(hidden)]
 pub use units::{UnitError, convert_units};
 pub use validator::Validator;
 pub use value::{InvalidReason, Value};

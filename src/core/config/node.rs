@@ -160,7 +160,6 @@ pub enum LoadError {
     #[error("{}", list(.0))]
     Invalid(Vec<Problem>),
     /// Every invalid setting of a node's file, variables and overrides, each with its source.
-    #[doc(hidden)]
     #[error("{}", list(.0))]
     Settings(Vec<SettingError>),
 }
@@ -231,7 +230,6 @@ pub enum ProblemReason {
     #[error("must be at least 1, or -1 for no limit")]
     NoTime,
     /// The value's unit does not fit the key.
-    #[doc(hidden)]
     #[error(transparent)]
     Unit(#[from] UnitError),
 }
@@ -293,14 +291,12 @@ impl NodeConfig {
     }
 
     /// `ottla.quorum.election.timeout.ms`.
-    #[doc(hidden)]
     #[must_use]
     pub fn election_timeout(&self) -> Duration {
         Reader { file: &self.settings, lines: &BTreeMap::new() }.millis(ELECTION_TIMEOUT)
     }
 
     /// `ottla.log.journal.bytes`.
-    #[doc(hidden)]
     #[must_use]
     pub fn journal_bytes(&self) -> u64 {
         let reader = Reader { file: &self.settings, lines: &BTreeMap::new() };
@@ -308,7 +304,6 @@ impl NodeConfig {
     }
 
     /// `ottla.cluster.replica.connections`; 0 to derive it from the number of cores.
-    #[doc(hidden)]
     #[must_use]
     pub fn replica_connections(&self) -> u8 {
         let reader = Reader { file: &self.settings, lines: &BTreeMap::new() };
@@ -316,7 +311,6 @@ impl NodeConfig {
     }
 
     /// `ottla.registry.listener`, if this node runs the Schema Registry.
-    #[doc(hidden)]
     #[must_use]
     pub fn registry_listener(&self) -> Option<Address> {
         let reader = Reader { file: &self.settings, lines: &BTreeMap::new() };
@@ -325,7 +319,6 @@ impl NodeConfig {
     }
 
     /// `ottla.registry.protobuf.count.map.entries`.
-    #[doc(hidden)]
     #[must_use]
     pub fn registry_counts_map_entries(&self) -> bool {
         is_enabled(&self.settings, COUNT_MAP_ENTRIES)

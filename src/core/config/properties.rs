@@ -30,7 +30,6 @@ const BLANKS: [char; 3] = [' ', '\t', '\x0c'];
 
 /// Why a properties file cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum PropertiesError {
     /// The file cannot be read or decoded.
     #[error(transparent)]

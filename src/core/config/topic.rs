@@ -152,7 +152,6 @@ config_struct! {
 
 config_struct! {
     /// Further topic settings for the produce path.
-    #[non_exhaustive]
     ProduceConfig from TopicLayers<'_> {
         /// The largest record that a compressed batch may contain.
         max_decompressed_message_bytes: i32 = "max.decompressed.message.bytes",

@@ -18,7 +18,6 @@ const SCALE: u128 = 1_000_000_000;
 
 /// Why a value with a unit cannot be converted. Messages omit the key and the value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum UnitError {
     /// The key is a duration, but the value is not.
     #[error("must be a number of {0}, or a duration with the unit ms, s, m, h, d or w, such as 7d")]

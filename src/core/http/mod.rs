@@ -29,7 +29,6 @@ mod unread;
 
 pub use credentials::Credentials;
 pub use cross_site::{is_cross_site, unlisted_host};
-#[doc(hidden)]
 pub use deadlines::Duplex;
 pub use error::HttpError;
 pub use guard::{Access, Caller, Event, Guard, LoginError, Outcome, Policy};

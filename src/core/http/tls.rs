@@ -61,7 +61,6 @@ impl Tls {
     ///
     /// # Errors
     /// If a setting or a file is missing or invalid.
-    #[doc(hidden)]
     pub fn load_with(properties: Properties, values: FileValues) -> Result<Self, TlsLoadError> {
         let rules = properties.get("ssl.principal.mapping.rules").unwrap_or("DEFAULT");
         let mapper = PrincipalMapper::new(rules)?;
@@ -77,7 +76,6 @@ impl Tls {
     }
 
     /// Whether the last reload failed, so that the server still uses earlier files.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_rejected_files(&self) -> bool {
         self.0.reload.lock().is_rejected()

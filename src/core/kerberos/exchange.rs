@@ -20,7 +20,6 @@ const NEGOTIATION: [u8; 4] = [NO_LAYER, 0, 0, 0];
 
 /// Why a credential cannot be acquired or an exchange failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum GssError {
     /// The library's message, which is available only on the thread that made the call.
     #[error("{0}")]

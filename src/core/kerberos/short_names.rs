@@ -16,7 +16,6 @@ const RULE: &str = concat!(
 
 /// A rule that cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum RuleError {
     #[error(
         "the rule {rule:?} is neither DEFAULT nor RULE:[N:FORMAT](REGEX)s/PATTERN/REPLACEMENT/g/L"
@@ -30,7 +29,6 @@ pub enum RuleError {
 
 /// A principal that maps to no user.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum NameError {
     #[error("the Kerberos principal {0:?} is neither NAME@REALM nor NAME/HOST@REALM")]
     Malformed(String),
@@ -61,7 +59,6 @@ impl ShortNames {
     }
 
     /// The warnings that [`Self::new`] logs.
-    #[doc(hidden)]
     #[must_use]
     pub fn warnings(rules: &[&str]) -> Vec<String> {
         let mut warnings = Vec::new();

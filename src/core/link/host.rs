@@ -126,7 +126,6 @@ pub trait MirrorLog: fmt::Debug + Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<(), LocalError>>;
 
     /// Whether some records are known to be unreadable.
-    #[doc(hidden)]
     fn is_damaged(&self) -> bool {
         false
     }

@@ -116,7 +116,6 @@ pub const APIS: &[Api] = &[
 ];
 
 /// The APIs that a node serves besides [`APIS`], each with its oldest and newest version.
-#[doc(hidden)]
 pub const NEW_APIS: &[(Key, i16, i16)] = &[
     (Key::New(generated::ApiKey::StreamsGroupHeartbeat), 0, 1),
     (Key::New(generated::ApiKey::StreamsGroupDescribe), 0, 1),
@@ -125,7 +124,6 @@ pub const NEW_APIS: &[(Key, i16, i16)] = &[
 ];
 
 /// Every API that a node serves, with its oldest and newest version.
-#[doc(hidden)]
 pub fn served() -> impl Iterator<Item = (Key, i16, i16)> {
     APIS.iter().map(|api| (api.key.into(), api.min, api.max)).chain(NEW_APIS.iter().copied())
 }
@@ -147,7 +145,6 @@ pub fn advertised() -> Vec<ApiVersion> {
 
 impl Api {
     /// The entry for this API in an ApiVersions response.
-    #[doc(hidden)]
     #[must_use]
     pub fn advertise(&self) -> ApiVersion {
         ApiVersion::default()
@@ -163,7 +160,6 @@ impl Api {
 pub const FORWARDED: i32 = ottla_internal::tags::FORWARDED;
 
 /// A message with all its fields, in the type of the codec that decoded it.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq)]
 pub enum Body<C, G> {
     /// The `kafka-protocol` crate has every served version of the API.
@@ -172,9 +168,7 @@ pub enum Body<C, G> {
     Generated(G),
 }
 
-#[doc(hidden)]
 pub type RequestBody = Body<RequestKind, generated::RequestKind>;
-#[doc(hidden)]
 pub type ResponseBody = Body<ResponseKind, generated::ResponseKind>;
 
 macro_rules! bodies {
@@ -380,7 +374,6 @@ impl Checked {
     ///
     /// # Errors
     /// [`DecodeError::Codec`].
-    #[doc(hidden)]
     pub fn decode_body(self) -> Result<(Key, RequestHeader, RequestBody), DecodeError> {
         let Self { key, version, mut frame, .. } = self;
         let codec =
@@ -418,7 +411,6 @@ pub fn encode_response(
 ///
 /// # Errors
 /// See [`EncodeError`].
-#[doc(hidden)]
 pub fn encode_response_body(
     key: Key,
     version: i16,
@@ -461,7 +453,6 @@ pub fn encode_request(
 ///
 /// # Errors
 /// See [`EncodeError`].
-#[doc(hidden)]
 pub fn encode_request_body(
     key: Key,
     version: i16,
@@ -511,7 +502,6 @@ pub fn decode_response(
 ///
 /// # Errors
 /// See [`DecodeError`].
-#[doc(hidden)]
 pub fn decode_response_body(
     api: Key,
     version: i16,

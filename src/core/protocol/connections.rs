@@ -21,7 +21,6 @@ const FILTER_MAX_BYTES: usize = 1_024;
 /// Selects the connections that match every filter. A broker rejects a filter that it does not know.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Query {
     pub node: Option<i32>,
     pub listener: Option<String>,
@@ -43,7 +42,6 @@ pub struct Query {
 /// The order of a listing. Amounts and times descend, and the others ascend.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Sort {
     /// The bytes in both directions.
     #[default]
@@ -62,7 +60,6 @@ pub enum Sort {
 
 /// Why a [`Query`] is invalid.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum QueryError {
     #[error("the limit must be from 1 to {}; use filters to see other connections", LIMIT_MAX)]
     Limit,
@@ -72,7 +69,6 @@ pub enum QueryError {
 
 /// One open connection. Its client chose the client id and the software.
 #[derive(Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Connection {
     pub node: i32,
     pub listener: String,
@@ -93,7 +89,6 @@ pub struct Connection {
 
 /// The result of a [`Query`].
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Listing {
     pub connections: Vec<Connection>,
     /// The number of matches, including those beyond the limit.
@@ -104,7 +99,6 @@ pub struct Listing {
 
 /// A broker that did not report its connections.
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct MissingNode {
     pub node: i32,
     pub reason: String,

@@ -125,7 +125,6 @@ impl Decoder {
 }
 
 /// Appends an unsigned varint, as flexible versions write lengths and counts.
-#[doc(hidden)]
 pub fn put_uvarint(out: &mut BytesMut, mut value: u32) {
     while value >= 0x80 {
         out.put_u8(value as u8 | 0x80);

@@ -11,7 +11,6 @@ pub const CONTROLLER_ID_NOT_REGISTERED: ResponseError = ResponseError::Unknown(1
 
 /// The key of an API that has a codec. `Debug` prints the name of the API.
 #[derive(Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Key {
     /// An API that the crate has, in at least one version.
     Codec(ApiKey),

@@ -8,27 +8,19 @@
 pub mod api;
 pub mod batch;
 pub mod compression;
-#[doc(hidden)]
 pub mod connections;
-#[doc(hidden)]
 pub mod dry_run;
 pub mod fetch_response;
 pub mod frame;
-#[doc(hidden)]
 pub mod generated;
 mod key;
 pub mod lags;
 mod lz4;
-#[doc(hidden)]
 pub mod node_report;
-#[doc(hidden)]
 pub mod nodes;
-#[doc(hidden)]
 pub mod operator;
-#[doc(hidden)]
 pub mod pins;
 pub mod shape;
-#[doc(hidden)]
 pub mod share_fetch_response;
 pub mod validate;
 
@@ -37,5 +29,4 @@ pub use kafka_protocol::{
     messages,
     protocol::StrBytes,
 };
-#[doc(hidden)]
 pub use key::{CONTROLLER_ID_NOT_REGISTERED, Key};

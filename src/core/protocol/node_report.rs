@@ -97,10 +97,8 @@ impl NodeReport {
 
 /// What a node has found wrong with itself. These are further fields of the report's JSON object,
 /// which earlier releases omit.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Health {
     /// The cause and the next step, if the node distrusts its clock.
     pub clock_problem: Option<(String, String)>,
@@ -118,10 +116,8 @@ pub struct Health {
 }
 
 /// The usage of a memory budget on one node.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct BudgetUsage {
     /// The `budget` label of its metrics.
     pub name: String,

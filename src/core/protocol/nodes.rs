@@ -15,7 +15,6 @@ pub const TAG: i32 = ottla_internal::tags::NODES;
 /// The parts of a registration that DescribeCluster lacks.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Details {
     /// The roles in effect, as a value of `process.roles`.
     pub roles: String,

@@ -9,7 +9,6 @@ const SEPARATOR: char = '\u{1}';
 
 /// A client's first message. `Debug` omits the token and the extensions.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct ClientFirst<'a> {
     /// The identity that the client requests, unescaped.
     pub authorization_id: Option<String>,
@@ -29,7 +28,6 @@ impl fmt::Debug for ClientFirst<'_> {
 
 /// Why a message is not a valid first message. No variant quotes the message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum MessageError {
     #[error("the OAUTHBEARER message is not UTF-8")]
     Encoding,

@@ -17,7 +17,6 @@ pub const NAME_RULE: &str =
 
 /// The quota key for the bytes in all replicas of a tenant's topics. Needs metadata level 4.
 // Differs from Kafka: it has no such quota.
-#[doc(hidden)]
 pub const STORAGE_LIMIT: &str = "ottla.storage.limit";
 
 /// Whether a tenant can have this name.
@@ -47,7 +46,6 @@ pub fn entity(tenant: &str) -> Entity {
 }
 
 /// The inverse of [`entity`], for valid names.
-#[doc(hidden)]
 #[must_use]
 pub fn name_of(entity: &Entity) -> Option<&str> {
     match entity {
@@ -67,20 +65,17 @@ impl Quotas {
     }
 
     /// The most bytes that all replicas of the tenant's topics may hold.
-    #[doc(hidden)]
     #[must_use]
     pub fn storage_limit(&self, tenant: &str) -> Option<u64> {
         self.storage_limits.get(tenant).copied()
     }
 
     /// All storage limits, sorted by tenant.
-    #[doc(hidden)]
     pub fn storage_limits(&self) -> impl Iterator<Item = (&str, u64)> {
         self.storage_limits.iter().map(|(tenant, bytes)| (&**tenant, *bytes))
     }
 
     /// Sets a storage limit, or removes it if `bytes` is `None`.
-    #[doc(hidden)]
     pub fn set_storage_limit(&mut self, tenant: &str, bytes: Option<u64>) {
         match bytes {
             Some(bytes) => self.storage_limits.insert(tenant.into(), bytes),

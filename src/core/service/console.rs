@@ -22,7 +22,6 @@ pub struct ConsoleSettings {
 
 /// The Connect workers or the SQL servers that the console calls.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct UpstreamSettings {
     /// Their REST URLs, without a final slash. Empty if there are none.
     pub urls: Vec<String>,

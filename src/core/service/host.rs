@@ -192,14 +192,12 @@ pub trait Host: fmt::Debug + Send + Sync + 'static {
     }
 
     /// The topics that have a replica on this node, ordered by id. It checks no rights.
-    #[doc(hidden)]
     fn topic_samples(&self) -> Vec<super::TopicSample> {
         Vec::new()
     }
 
     /// The partitions that this node has loaded for a share group. It checks no rights. `None` if the
     /// host has no broker, or has stopped.
-    #[doc(hidden)]
     fn share_samples(&self, _group: &str) -> Option<Vec<super::ShareSample>> {
         None
     }

@@ -4,7 +4,6 @@ use std::fmt;
 
 /// A kind of state that the clients of a service create.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ServiceBudget {
     /// All principals have one common share, because a schema is stored without its principal.
     Schemas,

@@ -17,7 +17,6 @@ pub use console::{ConsoleSettings, OidcSettings, UpstreamSettings};
 pub use host::{Actor, Duplex, Host, HostError, Service, ServiceName};
 pub use memory::{Reservation, ServiceBudget};
 pub use sample::{ClusterCounts, CommittedOffset, LatencyCounts, NodeSample, VolumeSpace};
-#[doc(hidden)]
 pub use sample::{ShareSample, TopicSample};
 pub use validation::{
     Candidate, RecordValidator, Rejection, SubjectStrategy, ValidationError, ValidationLevel,

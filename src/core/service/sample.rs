@@ -33,7 +33,6 @@ pub struct NodeSample {
 /// One topic on one node. The counters count what those of [`NodeSample`] do. They restart at zero
 /// if the node restarts or loses its last replica of the topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TopicSample {
     pub id: TopicId,
     pub name: Arc<str>,
@@ -54,7 +53,6 @@ impl TopicSample {
 
 /// One share group in one partition, on the partition's leader.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ShareSample {
     pub topic: Arc<str>,
     pub partition: i32,

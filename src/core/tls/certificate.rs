@@ -10,7 +10,6 @@ use crate::security::Properties;
 
 /// What a reload and the expiry metric need to know about a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CertificateInfo {
     /// The distinguished name, as in RFC 2253.
     pub subject: String,
@@ -23,7 +22,6 @@ pub struct CertificateInfo {
 
 /// Why a certificate cannot replace the one in use.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ReplacementError {
     #[error(
         "the new certificate is for {new:?}, but the current one is for {current:?}; to allow \

@@ -6,7 +6,6 @@ use super::{MappingError, ReplacementError};
 
 /// Why a TLS configuration cannot be built. `origin` names a setting, and its file if it has one.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum TlsError {
     #[error(
         "TLS needs a certificate and its key: set ssl.keystore.location to a PEM, PKCS#12 or JKS \

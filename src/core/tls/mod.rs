@@ -33,15 +33,11 @@ use rustls::{
 use crate::security::Properties;
 pub use certificate::{CertificateInfo, ReplacementError};
 use client_identity::ClientIdentities;
-#[doc(hidden)]
 pub use client_reload::reloading_client_config;
 pub use error::TlsError;
-#[doc(hidden)]
 pub use file_values::{FileValues, Stamp};
-#[doc(hidden)]
 pub use pkix::certificate_problem;
 pub use principal::{MappingError, PrincipalMapper, distinguished_name};
-#[doc(hidden)]
 pub use stores::inline_stores;
 use trust::{ClientVerifier, ServerVerifier, Trust};
 
@@ -85,7 +81,6 @@ pub fn server_config(properties: &Properties) -> Result<ServerTls, TlsError> {
 }
 
 /// Every reason why [`server_config`] or [`PrincipalMapper::new`] rejects these settings.
-#[doc(hidden)]
 #[must_use]
 pub fn server_problems(properties: &Properties) -> Vec<TlsError> {
     let identity = stores::identity(properties, &rustls::crypto::ring::default_provider());
@@ -166,7 +161,6 @@ impl ClientStores {
 }
 
 /// The warnings that a server logs when it loads these settings. Invalid settings have none.
-#[doc(hidden)]
 #[must_use]
 pub fn server_warnings(properties: &Properties) -> Vec<String> {
     let client_auth = properties.get("ssl.client.auth").unwrap_or("none");

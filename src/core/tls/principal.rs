@@ -29,7 +29,6 @@ const KEYWORDS: [(&str, &str); 9] = [
 
 /// Invalid rules, or a certificate that they do not cover.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
-#[non_exhaustive]
 pub enum MappingError {
     #[error(
         "ssl.principal.mapping.rules: {0:?} is neither DEFAULT nor RULE:PATTERN/REPLACEMENT/[L|U]"

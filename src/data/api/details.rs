@@ -11,12 +11,10 @@ use super::Value;
 
 /// The parameter of a Protobuf primitive whose field tells an unset value from zero. A derived field
 /// with it has the label `optional`, or is a wrapper even if it is a `uint64`.
-#[doc(hidden)]
 pub const PRESENCE: &str = "ottla.presence";
 
 /// The parameter with the `logicalType` of an Avro type that has no Connect equivalent, such as
 /// `timestamp-micros`.
-#[doc(hidden)]
 pub const LOGICAL_TYPE: &str = "ottla.logical.type";
 
 static MARK: [u8; 1] = [0];
@@ -24,14 +22,12 @@ static MARK: [u8; 1] = [0];
 impl Value {
     /// The detail of a Protobuf time is an `Int32` with its nanoseconds below a millisecond. That of
     /// a JSON `Float64` is a `String` with its text.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_detail(self, detail: Self) -> Self {
         Self::Array(vec![Self::Bytes(Bytes::from_static(&MARK)), self, detail])
     }
 
     /// The ordinary value and the detail, if it has one.
-    #[doc(hidden)]
     #[must_use]
     pub fn detail(&self) -> Option<(&Self, &Self)> {
         let Self::Array(items) = self else { return None };
@@ -44,7 +40,6 @@ impl Value {
     }
 
     /// Removes the details at every depth. Returns whether there was one.
-    #[doc(hidden)]
     pub fn remove_details(&mut self) -> bool {
         let has_detail = self.detail().is_some();
         let mut has_removed = has_detail;

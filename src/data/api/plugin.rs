@@ -24,9 +24,7 @@ pub enum Part {
 }
 
 /// What a payload had, and the value that was read from it lacks.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Losses {
     /// The top-level Protobuf fields in which a time had digits below a millisecond. Each has its
     /// [`bit`](Self::bit).
@@ -60,7 +58,6 @@ pub trait Converter: Send {
     ) -> BoxFuture<'a, Result<Data>>;
 
     /// Like [`Self::serialize`]. It sets `header` if a record header must name the schema.
-    #[doc(hidden)]
     fn serialize_with_header<'a>(
         &'a mut self,
         topic: &'a str,
@@ -71,7 +68,6 @@ pub trait Converter: Send {
     }
 
     /// Like [`Self::deserialize`], with the record's schema ID header for these bytes.
-    #[doc(hidden)]
     fn deserialize_with_header<'a>(
         &'a mut self,
         topic: &'a str,
@@ -82,35 +78,29 @@ pub trait Converter: Send {
     }
 
     /// Whether the last conversion replaced characters or bytes that its encoding does not have.
-    #[doc(hidden)]
     fn replaced_characters(&self) -> bool {
         false
     }
 
     /// Whether the last conversion replaced a null with its field's default.
-    #[doc(hidden)]
     fn replaced_null(&self) -> bool {
         false
     }
 
     /// What the last read has lost.
-    #[doc(hidden)]
     fn losses(&self) -> Losses {
         Losses::default()
     }
 
     /// Makes later reads keep a Protobuf time's nanoseconds, and the digits of a number that has a
     /// JSON Schema type, as [details](super::Value::with_detail).
-    #[doc(hidden)]
     fn keep_details(&mut self) {}
 
     /// Makes the schemas that it reads have the parameter [`PRESENCE`](super::PRESENCE). Call it first.
-    #[doc(hidden)]
     fn mark_presence(&mut self) {}
 
     /// Makes the schemas that it reads have the parameter [`LOGICAL_TYPE`](super::LOGICAL_TYPE).
     /// Call it first.
-    #[doc(hidden)]
     fn mark_logical_types(&mut self) {}
 
     /// The text of the registry schema that values of `schema` are written with.

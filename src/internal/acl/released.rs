@@ -67,7 +67,6 @@ impl TryFrom<WireAcl<'_>> for Acl {
 
 impl Acl {
     /// The length of the text that the memory budget charges for.
-    #[doc(hidden)]
     #[must_use]
     pub fn text_bytes(&self) -> usize {
         Rule::from(self).text_bytes()

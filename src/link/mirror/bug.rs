@@ -2,7 +2,6 @@
 
 /// Has an effect only with the `planted-bugs` feature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Bug {
     /// The leader appends without comparing its tail with the source's log.
     SkipVerification,

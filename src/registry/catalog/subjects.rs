@@ -123,7 +123,6 @@ impl Catalog {
 
     /// Like [`Self::encode`], for JSON in either style. It also returns a warning if the JSON
     /// probably does not mean what was typed.
-    #[doc(hidden)]
     pub async fn encode_as(
         &self,
         caller: &Caller,
@@ -167,7 +166,6 @@ impl Catalog {
     }
 
     /// The version whose schema a record names, if the caller may read it.
-    #[doc(hidden)]
     pub fn authorize_named<'a>(
         &self,
         caller: &Caller,
@@ -179,7 +177,6 @@ impl Catalog {
     }
 
     /// Like [`Self::decode`], for a whole key or value with its schema ID header.
-    #[doc(hidden)]
     pub async fn decode_as(
         &self,
         state: &State,

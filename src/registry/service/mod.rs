@@ -49,7 +49,6 @@ impl Registry {
     }
 
     /// Like [`Self::start`], with the value of `ottla.registry.protobuf.count.map.entries`.
-    #[doc(hidden)]
     pub fn start_with_indexes(
         host: Arc<dyn Host>,
         listener: impl Accept + 'static,

@@ -46,7 +46,6 @@ impl State {
     }
 
     /// The versions of the schema that a record names. A GUID, like an ID, must be in `context`.
-    #[doc(hidden)]
     pub fn versions_named<'a>(
         &'a self,
         context: &str,

@@ -52,7 +52,6 @@ pub trait Machine: Clone + Default + Send + Sync + 'static {
     fn apply(&mut self, entry: &Entry);
 
     /// [`Self::apply`] for a record that may have a timestamp.
-    #[doc(hidden)]
     fn apply_at(&mut self, entry: &Entry, _timestamp_ms: Option<i64>) {
         self.apply(entry);
     }

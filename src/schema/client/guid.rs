@@ -30,7 +30,6 @@ struct Guid {
 impl RegistryClient {
     /// The ID and the definition of the schema that a record names. As with an ID, the schema of a
     /// GUID must be in `context`, which also gives its references their meaning.
-    #[doc(hidden)]
     pub async fn resolve(
         &self,
         context: &str,
@@ -53,7 +52,6 @@ impl RegistryClient {
     }
 
     /// The GUID of a schema. A lookup by ID may omit it, so this reads a version that has the ID.
-    #[doc(hidden)]
     pub async fn guid(&self, context: &str, id: i32) -> Result<Uuid, RegistryError> {
         let hint = escape(qualify(context, ""));
         let path = format!("/schemas/ids/{id}/versions?subject={hint}&deleted=true");

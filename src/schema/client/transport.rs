@@ -20,7 +20,6 @@ const RESPONSE_BYTES: usize = 1 << 30;
 
 /// Why an operation on a registry failed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum RegistryError {
     #[error("cannot reach the Schema Registry at {url}: {reason}")]
     Unreachable { url: String, reason: Box<str> },

@@ -10,7 +10,6 @@ mod guard;
 mod json;
 pub mod limits;
 pub(crate) mod partial;
-#[doc(hidden)]
 pub mod plain;
 pub(crate) mod protobuf;
 pub(crate) mod syntax;
@@ -235,7 +234,6 @@ impl Schema {
 
     /// A text that is the same for all ways in which Java's client sends this schema: Avro with its
     /// references defined in place, and Protobuf in Java's order. `None` for JSON Schema.
-    #[doc(hidden)]
     pub fn lookup_text(&self, normalize: bool) -> Result<Option<String>, SchemaError> {
         guarded(|| dispatch!(self, schema => schema.lookup_text(normalize)))
             .map_err(SchemaError::new)
@@ -243,14 +241,12 @@ impl Schema {
 
     /// The text with `map<>` for each Protobuf map entry that it spells out. `None` if that changes
     /// no message index, or if the source was a descriptor.
-    #[doc(hidden)]
     pub fn with_map_shorthand(&self) -> Result<Option<String>, SchemaError> {
         let Parsed::Protobuf(schema) = &self.parsed else { return Ok(None) };
         guarded(|| schema.with_map_shorthand()).map_err(SchemaError::new)
     }
 
     /// The schema with the message indexes of Ottla 0.2.0, in which each `map<>` counts.
-    #[doc(hidden)]
     pub fn counting_map_entries(self) -> Result<Self, SchemaError> {
         let Parsed::Protobuf(schema) = self.parsed else { return Ok(self) };
         let schema = guarded(|| schema.counting_map_entries()).map_err(SchemaError::new)?;
@@ -258,7 +254,6 @@ impl Schema {
     }
 
     /// The text that has the indexes of [`Self::counting_map_entries`], if the parsed one has not.
-    #[doc(hidden)]
     #[must_use]
     pub fn respelled(&self) -> Option<&str> {
         let Parsed::Protobuf(schema) = &self.parsed else { return None };
@@ -267,7 +262,6 @@ impl Schema {
 
     /// The Protobuf message that a payload's indexes select. They are not the positions in
     /// [`Self::descriptor`].
-    #[doc(hidden)]
     #[must_use]
     pub fn message(&self, indexes: &[usize]) -> Option<prost_reflect::MessageDescriptor> {
         let Parsed::Protobuf(schema) = &self.parsed else { return None };

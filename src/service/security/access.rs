@@ -127,13 +127,11 @@ impl ClusterAccess {
     }
 
     /// Whether the principal has SCRAM credentials. The result is not cached.
-    #[doc(hidden)]
     pub async fn is_user(&self, principal: &Principal) -> Result<bool> {
         self.owners.is_user(principal).await
     }
 
     /// Whether the principal is the service's own.
-    #[doc(hidden)]
     pub async fn is_own(&self, principal: &Principal) -> Result<bool> {
         Ok(self.cluster.principal().await.map_err(Error::retriable)? == Some(principal))
     }
@@ -181,7 +179,6 @@ impl ClusterAccess {
     }
 
     /// Records what [`watch_cluster`](Self::watch_cluster) found. Tests call it instead of that.
-    #[doc(hidden)]
     pub fn set_secured(&self, is_secured: bool) {
         self.mode.send_replace(if is_secured { Mode::Secured } else { Mode::Unsecured });
     }

@@ -94,7 +94,6 @@ fn rejected(message: &str, cause: impl ToString) -> Failure {
 
 impl ClusterAccess {
     /// Records a right that another instance of the service has verified.
-    #[doc(hidden)]
     pub fn accept_right(&self, principal: &Principal, right: Right) {
         let mut rights = self.callers.rights.lock();
         // A request for which Describe sufficed does not lower a higher right.
@@ -104,7 +103,6 @@ impl ClusterAccess {
     }
 
     /// Looks up the right of a caller with a client certificate, for [`Guard::authorize`].
-    #[doc(hidden)]
     pub async fn load_right(&self, principal: &Principal) -> Result<(), HttpError> {
         if self.callers.rights.lock().get(&login_key(principal), self.interval).is_some() {
             return Ok(());

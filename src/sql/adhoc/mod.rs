@@ -69,7 +69,6 @@ use ottla_client::Client;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
 pub use self::isolation::exit_if_child;
 pub(crate) use self::skipped::SKIPPED_AS_ERROR;
 use self::{

@@ -17,7 +17,6 @@ pub trait Projection: Debug + Send + Sync {
     fn evaluate(&self, rows: &[&Row], errors: &mut Vec<Error>) -> Option<Vec<Row>>;
 
     /// The expressions that compute the results for a stream's tombstone from its key, if any.
-    #[doc(hidden)]
     fn for_tombstones(&self) -> Option<&dyn Projection> {
         None
     }

@@ -12,7 +12,6 @@ const ACCEPTS_FOR_ALL_EVENTS: usize = 2_000;
 const CERTAIN_EVENTS: usize = 4;
 
 /// The counts of a history of the queue workload, in one line. `None` for another workload.
-#[doc(hidden)]
 #[must_use]
 pub fn queue_summary(ops: &[Op]) -> Option<String> {
     applies(ops).then(|| line(&counts(&Index::new(ops))))

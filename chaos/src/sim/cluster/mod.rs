@@ -275,7 +275,6 @@ pub fn run_workload(
 ///
 /// # Errors
 /// As for [`run`].
-#[doc(hidden)]
 pub fn run_at_rate(
     config: &ClusterConfig,
     workload: Workload,

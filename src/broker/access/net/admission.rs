@@ -25,7 +25,6 @@ const HELD_MAX: usize = 128;
 
 /// A handler's decision about a new connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Admit {
     /// Serve it.
     Now,

@@ -83,7 +83,6 @@ pub trait Handler: Send + Sync + 'static {
 
 /// What a listener has established about a connection before its first request.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct ConnectionSecurity {
     /// The listener's security protocol.
     pub protocol: SecurityProtocol,
@@ -113,7 +112,6 @@ impl From<SecurityProtocol> for ConnectionSecurity {
 
 /// Restrictions on reading a connection.
 #[derive(Debug, Clone, Copy, Default)]
-#[non_exhaustive]
 pub struct Gate {
     /// Set until the client has logged in. Meanwhile its requests must be small and are served one
     /// at a time, and the connection is closed at this time.

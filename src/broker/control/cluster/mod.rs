@@ -49,7 +49,6 @@ pub(crate) mod topic_defaults;
 mod transactions;
 pub(crate) mod view;
 mod wire;
-#[doc(hidden)]
 pub mod zones;
 
 use std::{
@@ -112,11 +111,8 @@ use crate::{
     },
     peers::transport::{Stream, StreamClass, Transport},
 };
-#[doc(hidden)]
 pub use reports::can_stop;
-#[doc(hidden)]
 pub use reports::damage;
-#[doc(hidden)]
 pub use reports::tiering;
 
 /// Who this node is, and where it looks for others.

@@ -9,7 +9,6 @@ use super::{MetadataDelta, MetadataImage, Write, records::encode_record, store};
 /// Adds or removes an ACL. The numbers are Kafka's wire codes.
 // Differs from Kafka: an ACL has no id, because its fields identify it.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-#[non_exhaustive]
 pub struct AccessControlEntryRecord {
     #[prost(int32, tag = "1")]
     pub resource_type: i32,

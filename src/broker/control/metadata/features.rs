@@ -81,10 +81,8 @@ pub const TRANSACTION_VERSION: &str = "transaction.version";
 /// Kafka's feature for groups. Level 1 adds the consumer protocol of KIP-848.
 pub const GROUP_VERSION: &str = "group.version";
 /// Kafka's feature for share groups (KIP-932). Level 2 adds dead-letter topics (KIP-1191).
-#[doc(hidden)]
 pub const SHARE_VERSION: &str = "share.version";
 /// Kafka's feature for Streams groups (KIP-1071).
-#[doc(hidden)]
 pub const STREAMS_VERSION: &str = "streams.version";
 
 /// What this release knows of a feature.

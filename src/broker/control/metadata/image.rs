@@ -349,7 +349,6 @@ impl ConfigResource {
     }
 
     /// A group's configuration.
-    #[doc(hidden)]
     #[must_use]
     pub fn group(group_id: &str) -> Self {
         Self { kind: ConfigResourceType::Group, name: group_id.into() }

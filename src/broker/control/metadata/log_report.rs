@@ -12,7 +12,6 @@ use super::records::Uuid;
 
 /// The reports of one request.
 #[derive(Clone, PartialEq, prost::Message)]
-#[non_exhaustive]
 pub struct LogReports {
     /// The logs of leaderless partitions.
     #[prost(message, repeated, tag = "1")]
@@ -48,7 +47,6 @@ pub(crate) struct PartitionId {
 
 /// The log of a replica that neither leads nor follows.
 #[derive(Clone, PartialEq, prost::Message)]
-#[non_exhaustive]
 pub struct LogReport {
     #[prost(message, required, tag = "1")]
     pub(crate) partition: PartitionId,

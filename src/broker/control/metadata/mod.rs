@@ -51,7 +51,6 @@ mod users;
 pub use delta::{MetadataDelta, TopicDelta};
 pub use features::Release;
 pub(crate) use group_settings::GroupSettings;
-#[doc(hidden)]
 pub use image::AUDIT_TOPIC;
 pub use image::{
     Broker, ConfigResource, ConfigResourceType, MetadataImage, OFFSETS_TOPIC, Partition,
@@ -59,7 +58,6 @@ pub use image::{
 };
 pub(crate) use image::{SHARE_STATE_TOPIC, is_internal};
 pub use invariants::Violation;
-#[doc(hidden)]
 pub use log_report::{LogReport, LogReports};
 pub(crate) use log_report::{ReportedEpoch, Takeover};
 pub use ottla_core::config::CLUSTER_LISTENER;

@@ -10,7 +10,6 @@ use super::{MetadataDelta, MetadataImage, Write, records::encode_record, store};
 
 /// Sets or removes one quota of an entity.
 #[derive(Clone, PartialEq, prost::Message)]
-#[non_exhaustive]
 pub struct ClientQuotaRecord {
     #[prost(message, repeated, tag = "1")]
     pub entity: Vec<QuotaEntityPart>,
@@ -24,7 +23,6 @@ pub struct ClientQuotaRecord {
 
 /// The user, client id or address of a quota entity.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-#[non_exhaustive]
 pub struct QuotaEntityPart {
     #[prost(string, tag = "1")]
     pub entity_type: String,

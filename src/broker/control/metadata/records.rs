@@ -512,7 +512,6 @@ pub struct VoterExclusionRecord {
 
 /// Pins or unpins partitions of one topic. The balancer does not move a pinned partition.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-#[non_exhaustive]
 pub struct PinRecord {
     /// The topic.
     #[prost(message, required, tag = "1")]

@@ -7,7 +7,6 @@ use super::{MetadataDelta, MetadataImage, Write, records::encode_record, store};
 
 /// Marks a name as bootstrapped.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-#[non_exhaustive]
 pub struct BootstrapSuperuserRecord {
     #[prost(string, tag = "1")]
     pub name: String,

@@ -10,7 +10,6 @@ use super::{MetadataDelta, MetadataImage, Write, records::encode_record, store};
 
 /// Creates, replaces or removes a delegation token. Times are milliseconds since the Unix epoch.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-#[non_exhaustive]
 pub struct DelegationTokenRecord {
     #[prost(string, tag = "1")]
     pub token_id: String,

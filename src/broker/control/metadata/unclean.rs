@@ -14,7 +14,6 @@ use super::{
 impl MetadataImage {
     /// The leader epoch since which no election may have dropped committed records, or
     /// [`LeaderEpoch::NONE`] if none ever has. `None` below level 4, which does not record it.
-    #[doc(hidden)]
     #[must_use]
     pub fn unclean_epoch(&self, at: TopicPartition) -> Option<LeaderEpoch> {
         let epoch = || self.unclean_epochs.get(&at).copied().unwrap_or(LeaderEpoch::NONE);

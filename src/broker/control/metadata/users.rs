@@ -12,7 +12,6 @@ pub(super) type CredentialKey = (Arc<str>, ScramHash);
 /// Sets or removes one credential of a user. `Debug` hides the keys.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 #[prost(skip_debug)]
-#[non_exhaustive]
 pub struct UserScramCredentialRecord {
     #[prost(string, tag = "1")]
     pub name: String,

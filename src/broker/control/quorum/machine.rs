@@ -44,7 +44,6 @@ pub trait Machine: Sized + Send + Sync + 'static {
     fn writes(&self, delta: &Self::Delta) -> Vec<ImageWrite>;
 
     /// Whether all nodes exchange the evidence that reveals a rolled-back store.
-    #[doc(hidden)]
     fn exchanges_evidence(&self) -> bool {
         false
     }

@@ -27,7 +27,6 @@ pub use log::{AppendError, BoxFuture, ReadError, ShardLog};
 pub use pipeline::Pipeline;
 pub(crate) use runtime::partition_for;
 pub use runtime::{Runtime, Settings};
-#[doc(hidden)]
 pub use shard::Outbox;
 pub use shard::{Effects, Failure, Now, Record, ReplayError, Shard, Source, Token};
 pub(crate) use throttle::{InFlight, WriteThrottle};

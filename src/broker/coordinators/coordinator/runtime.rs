@@ -131,7 +131,6 @@ impl<S: Shard> Runtime<S> {
     }
 
     /// Creates a runtime whose shards have outbound effects, which `execute` performs.
-    #[doc(hidden)]
     pub fn with_outbox(
         settings: Settings,
         clock: Arc<dyn Clock>,

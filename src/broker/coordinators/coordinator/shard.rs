@@ -78,7 +78,6 @@ pub trait Shard: Send + Sized + 'static {
 
     /// Sets the log offset of the next record: before each [`replay`](Self::replay), and after the
     /// last one for the first record that the shard writes.
-    #[doc(hidden)]
     fn set_next_offset(&mut self, _offset: Offset) {}
 
     /// Takes in a record of the log, in order, before [`loaded`](Self::loaded).
@@ -105,7 +104,6 @@ pub trait Shard: Send + Sized + 'static {
 
     /// Sets whether [`Now::wall_ms`] may expire anything, for the inputs that follow. A new shard
     /// assumes that it may.
-    #[doc(hidden)]
     fn set_clock_trusted(&mut self, _is_trusted: bool) {}
 
     /// Whether whoever asks may as well ask again later: where much waits for the log, which may be
@@ -114,7 +112,6 @@ pub trait Shard: Send + Sized + 'static {
 
     /// Names the client that sent the request of the next call to [`handle`](Self::handle). It is
     /// not called for a node's own requests.
-    #[doc(hidden)]
     fn set_sender(&mut self, _principal: Principal) {}
 
     /// Answers `token` now or later, exactly once over its life.

@@ -23,9 +23,7 @@ const VALUE_VIEWS: &[fn(&Record, i16) -> View<String>] =
     &[consumer::inspect::value, share::inspect::value, streams::inspect::value];
 
 /// Why a record cannot be shown.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum InspectError {
     #[error("record type {0} is unknown to this release")]
     UnknownType(i16),
@@ -39,7 +37,6 @@ pub enum InspectError {
 ///
 /// # Errors
 /// If its type is unknown, or it is malformed.
-#[doc(hidden)]
 pub fn inspect_key(key: &Bytes) -> Result<String, InspectError> {
     let tombstone = Record { key: key.clone(), value: None };
     let malformed = |_: ReplayError| InspectError::MalformedKey;
@@ -63,7 +60,6 @@ pub fn inspect_key(key: &Bytes) -> Result<String, InspectError> {
 ///
 /// # Errors
 /// If the type is unknown, or the key or the value is malformed.
-#[doc(hidden)]
 pub fn inspect_value(key: &Bytes, value: &Bytes) -> Result<String, InspectError> {
     inspect_key(key)?;
     let record = Record { key: key.clone(), value: Some(value.clone()) };

@@ -56,17 +56,14 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 
 pub(crate) use self::metrics::{GROUP_STATES, GroupMetrics, GroupSummary};
-#[doc(hidden)]
 pub use calls::ConsumerHeartbeat;
 pub(crate) use consumer::{Settings as ConsumerSettings, TopicFilter};
 pub use handle::Groups;
-#[doc(hidden)]
 pub use inspect::{InspectError, inspect_key, inspect_value};
 pub(crate) use managed::Rejection;
 pub use offsets::committed::{CommittedOffsets, GroupOffset};
 pub(crate) use offsets::mirrors::set_from_link;
 pub(crate) use offsets::restore::clamp_offset;
-#[doc(hidden)]
 pub use offsets::transactions::{Ticket, TransactionalCommit};
 pub use shard::GroupShard;
 pub(crate) use share::{
@@ -141,16 +138,13 @@ pub enum Request {
     Heartbeat(HeartbeatRequest),
     Leave(LeaveGroupRequest),
     /// Also carries the requests to newer types of groups.
-    #[doc(hidden)]
     ConsumerHeartbeat(ConsumerHeartbeat),
-    #[doc(hidden)]
     ConsumerDescribe(GroupId),
     CommitOffsets {
         request: OffsetCommitRequest,
         version: i16,
     },
     /// Returns `VerifyTransaction` or `CommitOffsets`; with a ticket, only the latter.
-    #[doc(hidden)]
     CommitInTransaction(TransactionalCommit),
     FetchOffsets {
         group: OffsetFetchRequestGroup,
@@ -170,7 +164,6 @@ pub enum Request {
     /// What all groups have committed.
     Committed,
     /// Commits or aborts the pending offsets of a producer.
-    #[doc(hidden)]
     EndTransaction(ottla_core::protocol::batch::Marker),
 }
 
@@ -183,20 +176,16 @@ pub enum Response {
     Leave(LeaveGroupResponse),
     CommitOffsets(OffsetCommitResponse),
     /// The transaction is not open here. Confirm it with its coordinator, then repeat the commit.
-    #[doc(hidden)]
     VerifyTransaction(Ticket),
     FetchOffsets(OffsetFetchResponseGroup),
     DeleteOffsets(OffsetDeleteResponse),
     Describe(DescribeGroupsResponse),
     List(ListGroupsResponse),
     Delete(DeleteGroupsResponse),
-    #[doc(hidden)]
     ConsumerHeartbeat(ConsumerGroupHeartbeatResponse),
-    #[doc(hidden)]
     ConsumerDescribe(DescribedGroup),
     TopicsDeleted,
     Committed(CommittedOffsets),
-    #[doc(hidden)]
     TransactionEnded,
 }
 

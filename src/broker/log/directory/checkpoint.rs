@@ -90,7 +90,6 @@ impl MetaProperties {
         )
     }
 
-    #[doc(hidden)]
     pub fn decode(bytes: &[u8]) -> Result<Self, Damage> {
         let text = std::str::from_utf8(bytes).map_err(|_| Damage::Format)?;
         let mut properties = BTreeMap::new();

@@ -5,7 +5,6 @@
 //! before the first log is opened for writing, and written again only after all are closed.
 
 pub(crate) mod ballast;
-#[doc(hidden)]
 pub mod checkpoint;
 pub(super) mod directory_state;
 pub(super) mod incarnations;
@@ -213,7 +212,6 @@ impl LogDirectory {
     }
 
     /// Allows the files that need metadata level 4. Does no I/O.
-    #[doc(hidden)]
     pub fn enable_repair(&self) {
         self.disk.repairs.store(true, Ordering::Release);
     }

@@ -60,7 +60,6 @@ impl Space {
     }
 
     /// Like [`Self::room_bytes`], but also leaves the reserve free, given `ottla.log.reserve.bytes`.
-    #[doc(hidden)]
     #[must_use]
     pub fn room_above_reserve(&self, configured_bytes: i64) -> u64 {
         let reserve = u64::try_from(configured_bytes)
@@ -71,7 +70,6 @@ impl Space {
 
 /// The bytes and inodes of the volume that holds a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Capacity {
     pub(crate) total_bytes: u64,
     pub(crate) free_bytes: u64,
@@ -110,12 +108,10 @@ pub trait Dir: fmt::Debug + Send + Sync + 'static {
     }
     /// Identifies the page cache of the volume. While the value stays the same, writes that were not
     /// synced have survived. `None` if that cannot be established.
-    #[doc(hidden)]
     fn cache_id(&self) -> Option<u128> {
         None
     }
     /// The [`File::id`] and the length of the file at `path`. `None` if files have no IDs.
-    #[doc(hidden)]
     fn identify(&self, _path: &str) -> io::Result<Option<(u128, u64)>> {
         Ok(None)
     }
@@ -124,18 +120,15 @@ pub trait Dir: fmt::Debug + Send + Sync + 'static {
     /// Room on the volume.
     fn space(&self) -> io::Result<Space>;
     /// Like [`Self::space`], with the inodes.
-    #[doc(hidden)]
     fn capacity(&self) -> io::Result<Capacity> {
         let Space { total_bytes, usable_bytes } = self.space()?;
         Ok(Capacity { total_bytes, free_bytes: usable_bytes, inodes: None })
     }
     /// Whether [`Self::allocate`] is supported.
-    #[doc(hidden)]
     fn can_allocate(&self) -> bool {
         false
     }
     /// Creates a file if it is missing, and makes it occupy `len_bytes`. Its content is unspecified.
-    #[doc(hidden)]
     fn allocate(&self, _path: &str, _len_bytes: u64) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -176,7 +169,6 @@ pub trait File: fmt::Debug + Send + Sync + 'static {
         None
     }
     /// Differs from the ID of every other file while this one is open.
-    #[doc(hidden)]
     fn id(&self) -> Option<u128> {
         None
     }

@@ -14,7 +14,6 @@ use crate::log::{
 
 /// The offsets of a segment that cannot be read completely.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DamagedRange {
     /// Never empty, and never below the log start offset.
     pub offsets: Range<Offset>,
@@ -24,7 +23,6 @@ pub struct DamagedRange {
 
 /// Evidence that a log once reached further than it did when it was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LostTail {
     /// The log end offset was at least this.
     pub reached: Offset,
@@ -55,7 +53,6 @@ impl State {
 
 impl Log {
     /// The damaged ranges, oldest first. Does no I/O.
-    #[doc(hidden)]
     #[must_use]
     pub fn damaged_ranges(&self) -> Vec<DamagedRange> {
         let state = self.state.read();
@@ -67,7 +64,6 @@ impl Log {
     }
 
     /// Whether the log has a damaged range. Does no I/O, but visits every segment.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_damaged(&self) -> bool {
         !self.damaged_ranges().is_empty()
@@ -93,7 +89,6 @@ impl Log {
     }
 
     /// Stays set across restarts, until [`Self::clear_lost_tail`].
-    #[doc(hidden)]
     #[must_use]
     pub fn lost_tail(&self) -> Option<LostTail> {
         self.state.read().lost_tail
@@ -103,7 +98,6 @@ impl Log {
     ///
     /// # Errors
     /// If the disk fails or the log is closed.
-    #[doc(hidden)]
     pub fn mark_lost_tail(&self, lost: LostTail) -> Result<(), LogError> {
         self.change_lost_tail(|earlier| Some(lost.merge(earlier)))
     }
@@ -112,7 +106,6 @@ impl Log {
     ///
     /// # Errors
     /// If the disk fails or the log is closed.
-    #[doc(hidden)]
     pub fn clear_lost_tail(&self) -> Result<(), LogError> {
         if self.lost_tail().is_some() {
             self.flush()?;

@@ -49,7 +49,6 @@ const SECTOR_BYTES: u64 = 512;
 
 /// What [`inspect_files`] found. Batches that are invalid in themselves are left to the caller.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Inspection {
     /// The problems of each file or directory.
     pub problems: BTreeMap<PathBuf, Vec<String>>,

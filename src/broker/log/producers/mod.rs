@@ -44,7 +44,6 @@ pub enum Origin {
     /// The partition's leader, which has checked.
     Replication,
     /// A cluster link. Its batches keep their offsets, and only their format is checked.
-    #[doc(hidden)]
     Mirror,
 }
 

@@ -25,7 +25,6 @@ pub(crate) struct Evicted {
 }
 
 /// A copy of a log in tiered storage, which has every offset from the log start on.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StoredCopy {
     /// It has at least the offsets below this one.
@@ -70,7 +69,6 @@ impl State {
 
 impl Log {
     /// The first offset that can be read from this disk. It is at least the log start offset.
-    #[doc(hidden)]
     #[must_use]
     pub fn local_start_offset(&self) -> Offset {
         self.state.read().local_start()
@@ -144,7 +142,6 @@ impl Log {
     ///
     /// # Errors
     /// If the disk fails, the log is closed, or the metadata level is below 4.
-    #[doc(hidden)]
     pub fn evict(
         &self,
         copy: StoredCopy,

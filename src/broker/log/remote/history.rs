@@ -23,7 +23,6 @@ use crate::log::{
 };
 
 /// The state of a log at its local start offset.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct History {
     start: Offset,
@@ -171,7 +170,6 @@ impl Log {
     ///
     /// # Errors
     /// If the log is closed or its directory is offline.
-    #[doc(hidden)]
     pub fn history(&self) -> Result<Option<History>, LogError> {
         loop {
             self.check_open()?;
@@ -209,7 +207,6 @@ impl Log {
     ///
     /// # Errors
     /// If the disk fails, the log is closed, or the metadata level is below 4.
-    #[doc(hidden)]
     pub fn install_history(&self, history: &History) -> Result<(), LogError> {
         self.check_can_evict()?;
         let _critical = self.disk.critical()?;

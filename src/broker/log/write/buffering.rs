@@ -114,7 +114,6 @@ impl Appender<'_> {
 impl Log {
     /// Sets whether a flush follows every append and precedes its acknowledgement. Otherwise the
     /// append has to reach the page cache, so that it survives the process.
-    #[doc(hidden)]
     pub fn set_flushes_each_append(&self, flushes: bool) {
         self.flushes_each_append.store(flushes, Ordering::Relaxed);
     }
@@ -164,7 +163,6 @@ impl LogDirectory {
     ///
     /// # Errors
     /// If the disk fails or the directory is closed.
-    #[doc(hidden)]
     pub fn set_buffering(&self, buffers: bool) -> Result<(), LogError> {
         let Buffering { budget, switching, .. } = &self.disk.buffering;
         let (_open, _switching) = (self.stay_open("the directory")?, switching.lock());

@@ -89,7 +89,6 @@ const fn listener_of(service: ServiceName) -> HttpListener {
 impl Node {
     /// Starts a service. The node passes calls from other nodes to it, and stops it before its own
     /// controlled shutdown. Metrics that `start` creates are the node's.
-    #[doc(hidden)]
     pub fn start_service<S: Service>(
         &self,
         name: ServiceName,

@@ -63,7 +63,6 @@ impl Credentials {
     ///
     /// # Errors
     /// If `now_ms` is outside the range of certificate dates.
-    #[doc(hidden)]
     pub fn from_secrets(
         secrets: &ClusterSecrets,
         node_id: NodeId,

@@ -40,7 +40,6 @@ mod tests;
 mod watch;
 
 pub(crate) use self::{automatic::claimed_fingerprint, renewal::Renewal};
-#[doc(hidden)]
 pub use self::{automatic::export_ca, files::new_secret, listener::development_listener};
 pub use self::{
     credentials::Credentials,

@@ -128,7 +128,6 @@ impl Transport {
     ///
     /// # Errors
     /// If a socket or the credentials cannot be used.
-    #[doc(hidden)]
     pub fn start_with(
         config: TransportConfig,
         credentials: &Credentials,

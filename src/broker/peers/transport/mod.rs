@@ -80,7 +80,6 @@ use ottla_core::{
 use tokio::time::Instant;
 
 pub(crate) use self::frames::FrameBatch;
-#[doc(hidden)]
 pub use self::spread::Options;
 pub use self::{
     endpoint::Transport,

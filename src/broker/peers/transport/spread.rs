@@ -35,9 +35,7 @@ const CORES_PER_CONNECTION: usize = 4;
 const FALLBACK_DELAY: Duration = Duration::from_millis(250);
 
 /// Settings of a transport beyond its [`TransportConfig`](super::TransportConfig).
-#[doc(hidden)]
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Options {
     /// Bulk connections to each peer, from 1 to 8.
     pub bulk_connections: u8,

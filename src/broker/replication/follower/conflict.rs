@@ -29,13 +29,11 @@ pub(super) struct Probe {
 impl Follower {
     /// Protects the committed records if the log has a record of `unclean_epoch` or a later one.
     /// `None` protects nothing.
-    #[doc(hidden)]
     pub const fn protect_commits(&mut self, unclean_epoch: Option<LeaderEpoch>) {
         self.unclean_epoch = unclean_epoch;
     }
 
     /// The committed offsets that the leader lacks. The replica does not follow while there are any.
-    #[doc(hidden)]
     #[must_use]
     pub fn conflict(&self) -> Option<Range<Offset>> {
         self.conflict.clone()

@@ -6,7 +6,6 @@
 use super::{Action, Follower, State};
 use crate::{log::History, replication::subscription::Session};
 
-#[doc(hidden)]
 impl Follower {
     /// The leader has responded to a subscription with the state at its local start offset.
     pub fn handle_history(&mut self, session: Session, history: History, now_ms: u64) {

@@ -8,7 +8,6 @@ use super::{Follower, State};
 use crate::replication::subscription::Session;
 
 /// A request to write the log start offset to the checkpoint file.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogStartCheckpoint {
     session: Session,
@@ -35,7 +34,6 @@ impl LogStart {
     }
 }
 
-#[doc(hidden)]
 impl Follower {
     /// The log start offset to report to the leader, if it changed. Poll this before each
     /// [`Self::poll_action`], so that a lowered offset is sent before the next acknowledgement.

@@ -39,7 +39,6 @@ use ottla_core::{
 };
 
 pub use self::batches::PushError;
-#[doc(hidden)]
 pub use self::log_start::LogStartCheckpoint;
 use self::{conflict::Probe, invariants::Checked, log_start::LogStart};
 use super::{

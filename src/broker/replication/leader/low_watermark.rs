@@ -9,7 +9,6 @@ use ottla_core::base::{NodeId, Offset};
 use super::{Follower, Leader};
 use crate::replication::subscription::{LogView, Session};
 
-#[doc(hidden)]
 impl Leader {
     /// The log starts at `offset`. Call this when the leader takes over, and after DeleteRecords
     /// before [`Self::low_watermark`].

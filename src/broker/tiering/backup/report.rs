@@ -28,7 +28,6 @@ pub struct TopicRequest {
 
 /// What a restore of the cluster does, or would do.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct ClusterReport {
     pub cluster_id: String,
     pub dry_run: bool,
@@ -56,7 +55,6 @@ pub struct ClusterReport {
 
 /// What `ottla cluster unfence` does, or would do.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct UnfenceReport {
     pub cluster_id: String,
     /// The generation of the cluster that gets the bucket back.
@@ -69,7 +67,6 @@ pub struct UnfenceReport {
 
 /// The metadata backup, and what it holds besides topics.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct MetadataReport {
     pub backup: String,
     pub taken_ms: i64,
@@ -85,7 +82,6 @@ pub struct MetadataReport {
 /// Where a restored topic's records come from.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Records {
     /// They stay in the bucket, and are read from there.
     Tiered,
@@ -100,7 +96,6 @@ pub enum Records {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct TopicReport {
     /// Its name after the restore.
     pub topic: String,
@@ -115,7 +110,6 @@ pub struct TopicReport {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct PartitionReport {
     pub partition: i32,
     pub start_offset: i64,

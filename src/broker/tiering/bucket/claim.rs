@@ -23,7 +23,6 @@ const RESTORE_STEP: u64 = 1_000_000;
 
 /// The content of `cluster.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Claim {
     pub(crate) cluster_id: String,
     pub(crate) store_id: String,
@@ -56,7 +55,6 @@ pub(crate) struct StoredClaim {
 
 /// Why a cluster cannot use a store.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ClaimError {
     #[error(transparent)]
     Store(#[from] BucketError),

@@ -4,7 +4,6 @@ use std::fmt::Display;
 
 /// What a failed request means to its caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum ErrorKind {
     /// The store reports that the object does not exist.
     Missing,
@@ -39,7 +38,6 @@ impl ErrorKind {
 /// A failed request. The message names the object, and never contains a secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-#[non_exhaustive]
 pub struct BucketError {
     pub kind: ErrorKind,
     pub message: String,

@@ -62,7 +62,6 @@ pub struct Version {
 
 /// What must hold for a write to take effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Condition {
     /// Nothing: the write creates or replaces the object.
     Always,
@@ -74,7 +73,6 @@ pub enum Condition {
 
 /// An object, or a range of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Object {
     pub bytes: Bytes,
     /// The size of the whole object.
@@ -84,7 +82,6 @@ pub struct Object {
 
 /// An object in a listing.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct Entry {
     /// The whole key, including the listed directory.
     pub key: String,
@@ -118,21 +115,18 @@ pub trait Bucket: Debug + Send + Sync + 'static {
     /// The size of an object, if the store verifies checksums and reports, without a download, the
     /// one that was sent with the upload. `None` means that only a download can tell. A missing
     /// object is [`ErrorKind::Missing`] or `None`.
-    #[doc(hidden)]
     fn verified_size<'a>(&'a self, _key: &'a str) -> Reply<'a, Option<u64>> {
         Box::pin(async { Ok(None) })
     }
 
     /// Finds out what the store supports, which enables [`Self::verified_size`]. It may overwrite
     /// the object `scratch`, which the caller deletes.
-    #[doc(hidden)]
     fn features<'a>(&'a self, _scratch: &'a str) -> Reply<'a, Features> {
         Box::pin(async { Ok(Features::default()) })
     }
 }
 
 /// How stores differ.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Features {
     /// `If-Match` is sent without quotes. Known after the first write with [`Condition::Matches`].

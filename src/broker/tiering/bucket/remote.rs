@@ -33,7 +33,6 @@ const STATE: &str = "ottla_remote_store_state";
 
 /// The result of the last check of the object store.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Status {
     /// No check has finished, the cluster's metadata does not record the store yet, or another copy
     /// of the cluster may still use it.
@@ -117,7 +116,6 @@ impl State {
 
 /// The store of a cluster that has the claim.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Claimed {
     /// Rejects writes and deletions once the claim is lost.
     pub bucket: SharedBucket,

@@ -19,7 +19,6 @@ use super::{
 
 /// The faults of a [`SimulatedBucket`]. Each `f64` is a probability per request.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-#[non_exhaustive]
 pub struct Faults {
     /// The longest delay of a request, and again of its response.
     pub latency: Duration,

@@ -16,7 +16,6 @@ const MATCHES_AGAIN: &str = "can match the empty text directly after another mat
 
 /// The names that a setting's pattern is matched against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Names {
     /// Such as those of topics.
     Ascii,

@@ -31,7 +31,6 @@ pub struct Pattern {
 
 /// Why a pattern was rejected. Syntax errors use RE2/J's descriptions, which Kafka returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum PatternError {
     #[error("missing closing )")]
     MissingParenthesis,

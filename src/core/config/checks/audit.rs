@@ -17,7 +17,6 @@ pub const RACK_AWARE_SELECTOR: &str = "RackAwareReplicaSelector";
 
 /// Why a setting has no effect.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
-#[non_exhaustive]
 pub enum Ignored {
     /// The value is valid, but nothing uses it.
     #[error("{0}")]
@@ -29,7 +28,6 @@ pub enum Ignored {
 
 /// A dynamic broker setting that has no effect.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct Finding {
     /// The key.
     pub key: String,

@@ -30,7 +30,6 @@ const LISTENERS_MAX: usize = 256;
 
 /// A broken rule.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Violation {
     /// A value is out of range.
     #[error(transparent)]

@@ -36,7 +36,6 @@ const MAX_BYTES: usize = 1 << 20;
 /// A JAAS file that cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot use the JAAS file {}: {cause}", path.display())]
-#[non_exhaustive]
 pub struct JaasFileError {
     path: PathBuf,
     cause: Cause,

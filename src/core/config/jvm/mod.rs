@@ -1,8 +1,6 @@
 //! The system properties that Kafka's start scripts would pass to the JVM.
 
-#[doc(hidden)]
 pub mod jaas_file;
-#[doc(hidden)]
 pub mod jvm_stores;
 
 use std::collections::BTreeMap;

@@ -51,7 +51,6 @@ pub(super) const KEYS: &[&str] =
 
 /// The inputs of a node's configuration.
 #[derive(Default)]
-#[non_exhaustive]
 pub struct Sources {
     /// The settings that `ottla dev` generates.
     pub generated: BTreeMap<String, String>,
@@ -67,7 +66,6 @@ pub struct Sources {
 
 /// The source of a setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Origin {
     /// `ottla dev`.
     Generated,
@@ -136,7 +134,6 @@ impl fmt::Display for Origin {
 
 /// A valid configuration with the source of each setting.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Loaded {
     /// The configuration. Its warnings list the keys that have no effect.
     pub config: NodeConfig,
@@ -153,7 +150,6 @@ pub struct Loaded {
 
 /// An invalid configuration.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Rejected {
     /// The invalid settings.
     pub error: LoadError,

@@ -23,7 +23,6 @@ type ScramUsers = BTreeMap<String, BTreeMap<ScramHash, Secret>>;
 
 /// The user that a new cluster starts with.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Superuser {
     /// The name, without `User:`.
     pub name: String,
@@ -33,7 +32,6 @@ pub struct Superuser {
 
 /// Why the first superuser's password is unavailable.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum SuperuserError {
     /// There is a name but no file.
     #[error("{SUPERUSER_NAME} is set, so set {SUPERUSER_PASSWORD_FILE} too")]
@@ -50,14 +48,12 @@ pub enum SuperuserError {
 
 impl NodeConfig {
     /// The time that a client has for its TLS handshake, and then for its SASL login.
-    #[doc(hidden)]
     #[must_use]
     pub fn login_timeout(&self) -> Duration {
         self.millis(LOGIN_TIMEOUT)
     }
 
     /// The delay before a client learns that its login has failed.
-    #[doc(hidden)]
     #[must_use]
     pub fn failed_login_delay(&self) -> Duration {
         self.millis(FAILED_LOGIN_DELAY)
@@ -71,7 +67,6 @@ impl NodeConfig {
     }
 
     /// The passwords of `ottla.bootstrap.scram.users`, by name and mechanism.
-    #[doc(hidden)]
     #[must_use]
     pub fn bootstrap_scram_users(&self) -> ScramUsers {
         // Startup rejects a malformed list.
@@ -79,7 +74,6 @@ impl NodeConfig {
     }
 
     /// The name of the first superuser, if one is configured.
-    #[doc(hidden)]
     #[must_use]
     pub fn bootstrap_superuser_name(&self) -> Option<&str> {
         self.settings.get(SUPERUSER_NAME).map(|name| name.trim()).filter(|name| !name.is_empty())
@@ -89,7 +83,6 @@ impl NodeConfig {
     ///
     /// # Errors
     /// If the password file is not set or cannot be read.
-    #[doc(hidden)]
     pub fn bootstrap_superuser(&self) -> Result<Option<Superuser>, SuperuserError> {
         let Some(name) = self.bootstrap_superuser_name() else { return Ok(None) };
         let path = self.settings.get(SUPERUSER_PASSWORD_FILE).ok_or(SuperuserError::NoFile)?.trim();
@@ -141,7 +134,6 @@ pub fn read_password(file: impl io::Read) -> io::Result<Secret> {
 impl BrokerLayers<'_> {
     /// Every setting as it applies to one listener, and to one of its SASL mechanisms. A key with a
     /// longer prefix wins; among equal prefixes, the more specific layer wins. Defaults are absent.
-    #[doc(hidden)]
     #[must_use]
     pub fn listener_properties(&self, listener: &str, mechanism: Option<Mechanism>) -> Properties {
         let own = format!("listener.name.{listener}.");
@@ -166,14 +158,12 @@ impl BrokerLayers<'_> {
 
 impl SecurityProtocol {
     /// Whether connections are encrypted.
-    #[doc(hidden)]
     #[must_use]
     pub const fn has_tls(self) -> bool {
         matches!(self, Self::Ssl | Self::SaslSsl)
     }
 
     /// Whether clients must log in with SASL.
-    #[doc(hidden)]
     #[must_use]
     pub const fn has_sasl(self) -> bool {
         matches!(self, Self::SaslPlaintext | Self::SaslSsl)

@@ -23,7 +23,6 @@ pub(in crate::config) fn check_super_users(text: &str) -> Result<(), PrincipalEr
 
 impl NodeConfig {
     /// The authorizer, or `None` if every operation is allowed.
-    #[doc(hidden)]
     #[must_use]
     pub fn authorizer(&self) -> Option<Authorizer> {
         let value = |key| self.settings.get(key).map_or("", |text: &String| text.trim());

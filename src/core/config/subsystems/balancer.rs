@@ -4,7 +4,6 @@ use crate::config::{fields::config_struct, layers::BrokerLayers};
 
 config_struct! {
     /// The limit of the balancer's in-flight moves.
-    #[non_exhaustive]
     BalancerConfig from BrokerLayers<'_> {
         max_inflight_bytes: i64 = "ottla.balancer.max.inflight.bytes",
     }

@@ -4,7 +4,6 @@ use crate::config::{fields::config_struct, layers::BrokerLayers};
 
 config_struct! {
     /// The `ottla.budget.*` settings. A budget that is not set is a share of the memory limit.
-    #[non_exhaustive]
     BudgetConfig from BrokerLayers<'_> {
         memory_limit_bytes: Option<i64> = "ottla.memory.limit.bytes",
         cache_percent: i32 = "ottla.memory.cache.percent",

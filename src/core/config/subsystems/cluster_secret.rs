@@ -20,7 +20,6 @@ const SECRETS_MAX: usize = 2;
 
 /// Why a text is not a value of `ottla.cluster.secret`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ClusterSecretError {
     /// There is no secret.
     #[error("is empty; generate a secret with `ottla cert secret`")]

@@ -43,7 +43,6 @@ const LOOPBACK_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "[::1]"];
 
 /// The value of `ottla.console.enabled`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ConsoleMode {
     /// Enabled on a loopback listener and on a secured node.
     Auto,
@@ -53,7 +52,6 @@ pub enum ConsoleMode {
 
 impl NodeConfig {
     /// `ottla.console.enabled`. Without an operator listener the console is disabled.
-    #[doc(hidden)]
     #[must_use]
     pub fn console_mode(&self) -> ConsoleMode {
         match self.console_text(ENABLED).as_deref() {
@@ -65,7 +63,6 @@ impl NodeConfig {
     }
 
     /// The other `ottla.console.*` keys. With a wildcard listener, this may block on DNS.
-    #[doc(hidden)]
     #[must_use]
     pub fn console_settings(&self) -> ConsoleSettings {
         let duration = |key| {

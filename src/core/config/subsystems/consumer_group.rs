@@ -4,7 +4,6 @@ use crate::config::{fields::config_struct, layers::BrokerLayers};
 
 config_struct! {
     /// The `group.consumer.*` settings of the group coordinator.
-    #[non_exhaustive]
     ConsumerGroupConfig from BrokerLayers<'_> {
         /// The enabled group protocols.
         rebalance_protocols: Vec<String> = "group.coordinator.rebalance.protocols",

@@ -18,7 +18,6 @@ pub(in crate::config) fn node_id(text: &str) -> Option<NodeId> {
 
 impl NodeConfig {
     /// `ottla.cluster.secret`.
-    #[doc(hidden)]
     #[must_use]
     pub fn cluster_secrets(&self) -> Option<ClusterSecrets> {
         // The key's validator has rejected a value that does not parse.
@@ -26,7 +25,6 @@ impl NodeConfig {
     }
 
     /// `ottla.bootstrap.voters`; empty if the cluster is bootstrapped by a command.
-    #[doc(hidden)]
     #[must_use]
     pub fn bootstrap_voters(&self) -> BTreeSet<NodeId> {
         let value = self.layers(&(), &()).find(VOTERS).value;

@@ -13,7 +13,6 @@ pub(in crate::config) const ANONYMOUS_METRICS: &str = "ottla.http.metrics.anonym
 
 /// The name and the keys of an HTTP listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct HttpListener {
     /// Its name in `listener.name.NAME.` prefixes, metrics and audit events.
     pub name: &'static str,
@@ -58,7 +57,6 @@ impl NodeConfig {
     ///
     /// # Errors
     /// If it does not, but is configured to verify client certificates.
-    #[doc(hidden)]
     pub fn http_tls_properties(
         &self,
         listener: HttpListener,
@@ -76,7 +74,6 @@ impl NodeConfig {
     }
 
     /// Whether `/metrics` needs no credentials on a secured node.
-    #[doc(hidden)]
     #[must_use]
     pub fn http_allows_anonymous_metrics(&self) -> bool {
         is_enabled(&self.settings, ANONYMOUS_METRICS)

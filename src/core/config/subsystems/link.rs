@@ -23,13 +23,11 @@ pub(in crate::config) fn check_keys(text: &str) -> Result<(), InvalidReason> {
 
 impl NodeConfig {
     /// The keys in `ottla.link.secret.key`. Never log them.
-    #[doc(hidden)]
     pub fn link_secret_keys(&self) -> impl Iterator<Item = &str> {
         self.settings.get(SECRET_KEY).into_iter().flat_map(|text| split_keys(text))
     }
 
     /// `ottla.link.allowed.files`.
-    #[doc(hidden)]
     #[must_use]
     pub fn link_allowed_files(&self) -> Vec<String> {
         let value = self.layers(&(), &()).find(ALLOWED_FILES).value;

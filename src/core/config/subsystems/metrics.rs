@@ -4,7 +4,6 @@ use crate::config::{fields::config_struct, layers::BrokerLayers};
 
 config_struct! {
     /// How many series a node exports for topics, partitions and groups.
-    #[non_exhaustive]
     MetricsConfig from BrokerLayers<'_> {
         max_group_lag_series: i32 = "ottla.metrics.max.group.lag.series",
         max_partitions: i32 = "ottla.metrics.max.partitions",

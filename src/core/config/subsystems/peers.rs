@@ -4,7 +4,6 @@ use crate::config::{fields::config_struct, layers::BrokerLayers};
 
 config_struct! {
     /// The `ottla.cluster.*` settings that `NodeConfig` lacks.
-    #[non_exhaustive]
     PeerConfig from BrokerLayers<'_> {
         connect_timeout_ms: i32 = "ottla.cluster.connect.timeout.ms",
     }

@@ -16,7 +16,6 @@ pub const REMOTE_STORAGE_ENABLE: &str = "remote.storage.enable";
 
 text_enum! {
     /// Where a node gets its credentials for the object store.
-    #[non_exhaustive]
     RemoteCredentials {
         Config = "config",
         Environment = "environment",
@@ -53,7 +52,6 @@ impl FromValue for RemoteSecret {
 
 config_struct! {
     /// The object store of a node. It does not change while the node runs.
-    #[non_exhaustive]
     RemoteStoreConfig from BrokerLayers<'_> {
         url: Option<String> = "ottla.remote.url",
         credentials: RemoteCredentials = "ottla.remote.credentials",
@@ -68,7 +66,6 @@ config_struct! {
 
 config_struct! {
     /// The broker's settings for all tiered topics.
-    #[non_exhaustive]
     RemoteConfig from BrokerLayers<'_> {
         upload_bytes: i32 = "ottla.remote.upload.bytes",
         upload_interval_ms: i64 = "ottla.remote.upload.interval.ms",
@@ -85,7 +82,6 @@ config_struct! {
 
 config_struct! {
     /// A topic's settings for tiered storage, with Kafka's special values.
-    #[non_exhaustive]
     RemoteTopicConfig from TopicLayers<'_> {
         is_enabled: bool = "remote.storage.enable",
         is_copy_disabled: bool = "remote.log.copy.disable",
@@ -103,7 +99,6 @@ config_struct! {
 
 impl RemoteTopicConfig {
     /// Describes the first rule that a tiered topic's local retention violates.
-    #[doc(hidden)]
     #[must_use]
     pub fn retention_conflict(layers: TopicLayers<'_>) -> Option<String> {
         let config = Self::resolve(layers);

@@ -4,7 +4,6 @@ use crate::config::{fields::config_struct, layers::BrokerLayers};
 
 config_struct! {
     /// The limits of the scrub, of the files that a repair keeps, and of an election's wait for logs.
-    #[non_exhaustive]
     RepairConfig from BrokerLayers<'_> {
         candidate_timeout_ms: i64 = "ottla.election.candidate.timeout.ms",
         quarantine_bytes: i64 = "ottla.log.quarantine.bytes",

@@ -45,14 +45,12 @@ impl ProcessRoles {
 
 impl NodeConfig {
     /// The roles in effect.
-    #[doc(hidden)]
     #[must_use]
     pub fn roles(&self) -> ProcessRoles {
         ProcessRoles::of_file(&self.settings)
     }
 
     /// Whether `process.roles` is `controller`, and the node has no client listener.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_controller_only(&self) -> bool {
         self.roles() == ProcessRoles::ControllerOnly

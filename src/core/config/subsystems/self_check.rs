@@ -4,8 +4,6 @@ use crate::config::{fields::config_struct, layers::BrokerLayers};
 
 config_struct! {
     /// When a node distrusts its wall clock, and when it counts as stuck.
-    #[doc(hidden)]
-    #[non_exhaustive]
     SelfCheckConfig from BrokerLayers<'_> {
         clock_max_skew_ms: i64 = "ottla.clock.max.skew.ms",
         clock_jump_hold_ms: i64 = "ottla.clock.jump.hold.ms",

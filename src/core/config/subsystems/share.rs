@@ -11,7 +11,6 @@ use crate::config::{
 
 config_struct! {
     /// The broker's settings for all share groups.
-    #[non_exhaustive]
     ShareConfig from BrokerLayers<'_> {
         max_size: i32 = "group.share.max.size",
         max_sessions: i32 = "group.share.max.share.sessions",
@@ -24,7 +23,6 @@ config_struct! {
 
 config_struct! {
     /// The settings in force for one share group.
-    #[non_exhaustive]
     ShareGroupConfig from GroupLayers<'_> {
         assignment_interval_ms: i32 = "share.assignment.interval.ms",
         heartbeat_interval_ms: i32 = "share.heartbeat.interval.ms",
@@ -43,7 +41,6 @@ config_struct! {
 
 config_struct! {
     /// The `share.coordinator.*` settings.
-    #[non_exhaustive]
     ShareCoordinatorConfig from BrokerLayers<'_> {
         load_buffer_bytes: i32 = "share.coordinator.load.buffer.size",
         write_timeout_ms: i32 = "share.coordinator.write.timeout.ms",
@@ -69,7 +66,6 @@ pub(in crate::config) fn has_effect(name: &str) -> bool {
 
 /// Where a share group starts in a partition for which it has no state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ShareOffsetReset {
     Earliest,
     Latest,

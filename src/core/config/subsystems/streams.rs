@@ -8,7 +8,6 @@ use crate::config::{
 
 config_struct! {
     /// The broker's settings for all Streams groups.
-    #[non_exhaustive]
     StreamsConfig from BrokerLayers<'_> {
         rebalance_protocols: Vec<String> = "group.coordinator.rebalance.protocols",
         max_size: i32 = "group.streams.max.size",
@@ -17,7 +16,6 @@ config_struct! {
 
 config_struct! {
     /// The settings in force for one Streams group.
-    #[non_exhaustive]
     StreamsGroupConfig from GroupLayers<'_> {
         assignment_interval_ms: i32 = "streams.assignment.interval.ms",
         heartbeat_interval_ms: i32 = "streams.heartbeat.interval.ms",

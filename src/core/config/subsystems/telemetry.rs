@@ -21,7 +21,6 @@ pub(in crate::config) const SUBSCRIPTION_KEYS: [&str; 3] = [INTERVAL, MATCH, MET
 
 config_struct! {
     /// The broker's settings for client telemetry.
-    #[non_exhaustive]
     TelemetryConfig from BrokerLayers<'_> {
         /// The size limit of one push, before and after decompression.
         max_bytes: i32 = "telemetry.max.bytes",
@@ -56,7 +55,6 @@ const FIELDS: [(&str, ClientField); 6] = [
 
 /// The parsed configs of one client metrics resource.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Subscription {
     /// Prefixes of metric names, or `*`.
     pub metrics: Vec<String>,
@@ -87,7 +85,6 @@ impl Subscription {
     }
 
     /// Reports each pattern in a config whose meaning differs from that in Ottla 0.2.0.
-    #[doc(hidden)]
     #[must_use]
     pub fn warnings(key: &str, text: &str) -> Vec<String> {
         let patterns = patterns(text).ok().filter(|_| key == MATCH).unwrap_or_default();

@@ -37,7 +37,6 @@ pub fn is_tls_key(name: &str) -> bool {
 
 impl Listener {
     /// Whether a broker key is one of this listener's TLS settings.
-    #[doc(hidden)]
     #[must_use]
     pub fn uses_tls_key(&self, name: &str) -> bool {
         let applies = match listener_of(name) {
@@ -51,7 +50,6 @@ impl Listener {
 
 impl BrokerLayers<'_> {
     /// The `ssl.*` settings of a listener, or `None` if it does not use TLS.
-    #[doc(hidden)]
     #[must_use]
     pub fn listener_tls_properties(&self, listener: &Listener) -> Option<Properties> {
         let mut names = [self.broker, self.cluster_default, self.file]
@@ -68,7 +66,6 @@ impl BrokerLayers<'_> {
     }
 
     /// Those of a node's `files` that give a listener its settings, without the listener's prefix.
-    #[doc(hidden)]
     #[must_use]
     pub fn listener_tls_files(&self, listener: &str, files: &FileValues) -> FileValues {
         let prefix = format!("listener.name.{listener}.");

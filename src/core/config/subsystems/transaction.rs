@@ -4,7 +4,6 @@ use crate::config::{fields::config_struct, layers::BrokerLayers};
 
 config_struct! {
     /// The `transaction.*` settings of the coordinator and its topic.
-    #[non_exhaustive]
     TransactionConfig from BrokerLayers<'_> {
         /// The longest transaction timeout that a producer may request.
         max_timeout_ms: i32 = "transaction.max.timeout.ms",

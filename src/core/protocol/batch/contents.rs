@@ -23,7 +23,6 @@ pub struct RecordContents<'a> {
 
 /// The names and values of one record's headers. They are parsed on demand, up to a malformed one.
 #[derive(Debug, Clone)]
-#[doc(hidden)]
 pub struct HeaderSlices<'a> {
     /// `None` before the count is read.
     left: Option<i32>,
@@ -48,7 +47,6 @@ impl Batch {
     ///
     /// # Errors
     /// If the body does not decompress within `limits`, or a record is malformed.
-    #[doc(hidden)]
     pub fn visit_contents(
         &self,
         limits: RecordLimits,
@@ -61,7 +59,6 @@ impl Batch {
     ///
     /// # Errors
     /// If the body does not decompress within `limits`, or a record is malformed.
-    #[doc(hidden)]
     pub fn visit_with_headers(
         &self,
         limits: RecordLimits,

@@ -281,7 +281,6 @@ impl Header {
     }
 
     /// The CRC of this header followed by `body`.
-    #[doc(hidden)]
     pub fn crc_with(&self, body: &[u8]) -> u32 {
         crc::shift(crc::checksum(&self.encode()[CRC_FROM..]), body.len()) ^ crc::checksum(body)
     }

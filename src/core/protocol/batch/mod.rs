@@ -20,20 +20,14 @@ mod tests;
 
 use bytes::Bytes;
 
-#[doc(hidden)]
 pub use builder::put_record;
 pub use builder::{BatchBuilder, BatchOptions, NewRecord, Producer};
-#[doc(hidden)]
 pub use contents::{HeaderSlices, RecordContents};
-#[doc(hidden)]
 pub use header::add_sequence;
 pub use header::{Attributes, HEADER_BYTES, Header, LENGTH_PREFIX_BYTES, TimestampType};
-#[doc(hidden)]
 pub use marker::Marker;
-#[doc(hidden)]
 pub use records::varint;
 pub use records::{Record, RecordError, RecordHeaders, RecordLimits, Records};
-#[doc(hidden)]
 pub use scan::RecordSummary;
 
 use crate::{

@@ -22,7 +22,6 @@ pub(super) const MAX_I64_BYTES: usize = 10;
 
 /// The fields of a record that validation and retention need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RecordSummary {
     /// Its position in the batch, from 0.
     pub index: i32,
@@ -42,7 +41,6 @@ impl Batch {
     /// # Errors
     /// If the body does not decompress within `limits`, a record is malformed, or the body has more
     /// or fewer records than the header states.
-    #[doc(hidden)]
     pub fn scan(
         &self,
         limits: RecordLimits,

@@ -102,7 +102,6 @@ pub fn check_response(key: ApiKey, version: i16, bytes: &[u8]) -> Result<Walked,
 ///
 /// # Errors
 /// See [`ShapeError`].
-#[doc(hidden)]
 pub fn walk_response(key: Key, version: i16, bytes: &[u8]) -> Result<Walked, ShapeError> {
     let message = table::RESPONSES.find(key.code()).ok_or(ShapeError::Unknown)?;
     Walk::new(message, version, bytes)?.response(key, message)
@@ -110,7 +109,6 @@ pub fn walk_response(key: Key, version: i16, bytes: &[u8]) -> Result<Walked, Sha
 
 /// The `throttle_time_ms` of a response, header included. `None` if the response has no such field
 /// or is malformed before it.
-#[doc(hidden)]
 #[must_use]
 pub fn throttle_time_ms(key: ApiKey, version: i16, bytes: &[u8]) -> Option<i32> {
     let message = table::RESPONSES.find(key as i16)?;
@@ -134,7 +132,6 @@ pub fn throttle_time_ms(key: ApiKey, version: i16, bytes: &[u8]) -> Option<i32> 
 ///
 /// # Errors
 /// See [`ShapeError`].
-#[doc(hidden)]
 pub fn error_codes(
     key: Key,
     version: i16,

@@ -26,7 +26,6 @@ use crate::base::{LeaderEpoch, Offset, ProducerId, run_blocking_inline};
 
 /// The most invalid records that a rejection names.
 // Differs from Kafka, which names all of them.
-#[doc(hidden)]
 pub const MAX_RECORD_ERRORS: usize = 10_000;
 /// The largest uncompressed or LZ4 batch that is scanned on an async worker.
 const INLINE_SCAN_BYTES: usize = 2 << 20;
@@ -35,7 +34,6 @@ const INLINE_CODEC_BYTES: usize = 64 << 10;
 /// The most that an async worker decompresses of one batch.
 const INLINE_DECOMPRESSED_BYTES: usize = 256 << 10;
 /// The same for LZ4, which decompresses about as fast as an uncompressed batch is checked.
-#[doc(hidden)]
 pub const INLINE_LZ4_BYTES: usize = 2 << 20;
 /// zstd may be produced from this version of Produce on (KIP-110).
 const ZSTD_FROM_VERSION: i16 = 7;
@@ -222,7 +220,6 @@ pub fn validate(
 }
 
 /// The result of [`start`].
-#[doc(hidden)]
 #[derive(Debug)]
 pub enum Validation {
     /// The batch is valid.
@@ -241,7 +238,6 @@ pub enum Validation {
 ///
 /// # Errors
 /// As [`validate`].
-#[doc(hidden)]
 pub fn start(
     records: Option<Bytes>,
     version: i16,
@@ -253,9 +249,7 @@ pub fn start(
 
 /// Receives the uncompressed form of a compressed batch whose records were checked, so that a later
 /// check need not decompress them again. The default receives nothing.
-#[doc(hidden)]
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct DecompressedCopy {
     limit_bytes: usize,
     batch: Option<Batch>,
@@ -297,7 +291,6 @@ impl DecompressedCopy {
 ///
 /// # Errors
 /// As [`validate`].
-#[doc(hidden)]
 pub fn start_with_copy(
     records: Option<Bytes>,
     version: i16,
@@ -352,7 +345,6 @@ fn check_size(batch: &Batch, rules: &Rules) -> Result<(), Rejected> {
 }
 
 /// A batch with a valid header whose records are not checked yet.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct RecordCheck {
     batch: Batch,
@@ -381,7 +373,6 @@ impl RecordCheck {
     ///
     /// # Errors
     /// As [`validate`].
-    #[doc(hidden)]
     pub fn finish_with_copy(self, copy: &mut DecompressedCopy) -> Result<Validated, Rejected> {
         run_blocking_inline(|| {
             let (correction, _) = self.scan(self.rules.limits, copy)?;

@@ -253,7 +253,6 @@ pub(crate) fn constant_key(json: &Json<'_>) -> Option<String> {
 
 /// Whether `number`, which was parsed from `text`, is written with other digits. Below 2⁵³, a text
 /// with up to 17 digits counts as a name of its double.
-#[doc(hidden)]
 #[must_use]
 pub fn is_rounded(text: &str, number: f64) -> bool {
     fn digits(text: &str) -> impl Iterator<Item = u8> {

@@ -40,7 +40,6 @@ pub enum JsonError {
 
 impl Schema {
     /// Converts a payload to one line of JSON.
-    #[doc(hidden)]
     pub fn to_json(&self, payload: &[u8], style: JsonStyle) -> Result<String, PayloadError> {
         let convert = || match (style, &self.parsed) {
             (JsonStyle::Standard, _) => self.decode(payload).map(|value| value.to_string()),
@@ -54,7 +53,6 @@ impl Schema {
     }
 
     /// Converts JSON to a payload. `message` selects a Protobuf message other than the first.
-    #[doc(hidden)]
     pub fn encode_json(
         &self,
         json: &[u8],
@@ -80,7 +78,6 @@ impl Schema {
     }
 
     /// Like [`Self::encode_json`], with a warning if valid JSON probably does not mean what was typed.
-    #[doc(hidden)]
     pub fn encode_typed_json(
         &self,
         json: &[u8],

@@ -23,7 +23,6 @@ type Claims = Map<String, Value>;
 /// Why a token is rejected. The client may see the message, so no variant quotes the token or the
 /// expected values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum TokenError {
     #[error("the token is not a signed JWT")]
     Malformed,
@@ -63,7 +62,6 @@ pub struct Policy {
 
 /// The result of validating a token.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Identity {
     pub principal: Principal,
     /// When the session ends. Always later than the time of the validation.

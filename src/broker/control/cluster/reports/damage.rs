@@ -18,7 +18,6 @@ pub const PARTITIONS_MAX: usize = 1_000;
 /// `timeout_ms` bounds the broker's wait for other nodes.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Request {
     /// Returns a [`Report`] of the partitions that are leaderless or have an impaired replica.
     Problems { topic: Option<String>, timeout_ms: u32 },
@@ -36,7 +35,6 @@ pub enum Request {
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Report {
     pub partitions: Vec<PartitionReport>,
     /// The nodes whose replicas are in an unknown state.
@@ -53,7 +51,6 @@ pub struct Report {
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct UncheckedNode {
     pub node: u32,
     pub reason: String,
@@ -61,7 +58,6 @@ pub struct UncheckedNode {
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct PartitionReport {
     pub topic: String,
     pub partition: i32,
@@ -77,7 +73,6 @@ pub struct PartitionReport {
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ReplicaReport {
     pub node: u32,
     /// In the ISR, or a current or last known eligible leader replica.
@@ -92,7 +87,6 @@ pub struct ReplicaReport {
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct LogReport {
     pub start_offset: i64,
     pub end_offset: i64,
@@ -110,7 +104,6 @@ pub struct LogReport {
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct DamageReport {
     pub offsets: Range<i64>,
     pub cause: String,

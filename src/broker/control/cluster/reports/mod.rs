@@ -1,8 +1,6 @@
 //! What nodes report to each other and to operators about the cluster's state.
 
-#[doc(hidden)]
 pub mod can_stop;
-#[doc(hidden)]
 pub mod damage;
 pub(super) mod damage_survey;
 pub(super) mod description;
@@ -13,5 +11,4 @@ pub(super) mod loopback;
 pub(super) mod status;
 pub(crate) mod storage_usage;
 pub(super) mod summary;
-#[doc(hidden)]
 pub mod tiering;

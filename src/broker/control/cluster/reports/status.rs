@@ -13,7 +13,6 @@ use crate::control::{
 
 /// The state of the cluster as one node sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ClusterStatus {
     /// The brokers and partitions. It names a leader only if a majority has just confirmed it.
     #[serde(flatten)]
@@ -25,7 +24,6 @@ pub struct ClusterStatus {
     #[serde(default)]
     pub warnings: Vec<String>,
     /// The racks, and what the loss of each would cost. Earlier releases do not report them.
-    #[doc(hidden)]
     #[serde(default)]
     pub zones: Option<Zones>,
 }

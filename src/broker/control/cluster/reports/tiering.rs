@@ -19,7 +19,6 @@ pub const HEALTH: &[u8] = b"health";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Report {
     /// Only of topics that are tiered or copied. Only a partition's leader knows its values.
     pub partitions: Vec<PartitionReport>,
@@ -29,7 +28,6 @@ pub struct Report {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct PartitionReport {
     pub topic: String,
     pub partition: i32,
@@ -42,7 +40,6 @@ pub struct PartitionReport {
 /// What the store has of a partition. `None` means unknown.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Remote {
     /// Whether the log stays local, and the store has a copy for a restore.
     pub is_copy: bool,
@@ -58,7 +55,6 @@ pub struct Remote {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Uploads {
     /// Whether the topic has `remote.log.copy.disable=true`.
     pub is_disabled: bool,
@@ -74,7 +70,6 @@ pub struct Uploads {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Problem {
     /// The `problem` label of `ottla_remote_problem_partitions`.
     pub kind: String,
@@ -85,7 +80,6 @@ pub struct Problem {
 /// An operation whose latest attempts have failed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Failure {
     /// The `operation` label of `ottla_remote_archive_errors_total`.
     pub operation: String,
@@ -97,7 +91,6 @@ pub struct Failure {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct NodeState {
     /// The `state` label of `ottla_remote_store_state`, or `None` if this node has no store.
     pub state: Option<String>,
@@ -121,7 +114,6 @@ pub struct NodeState {
 /// The requests of one operation that keep failing with one code.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct LastingFailure {
     /// This and the code are the labels of `ottla_remote_store_lasting_failures`.
     pub operation: String,
@@ -135,7 +127,6 @@ pub struct LastingFailure {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ControllerState {
     /// The age of the oldest metadata change that the store lacks.
     pub backup_lag_ms: u64,
@@ -151,7 +142,6 @@ pub struct ControllerState {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct DuePurge {
     /// The name that the topic had.
     pub topic: String,

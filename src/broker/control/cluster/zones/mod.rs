@@ -54,7 +54,6 @@ struct VoterChange {
 }
 
 /// A dependency on one zone.
-#[non_exhaustive]
 #[derive(Debug)]
 pub struct Risk {
     /// What the loss of which zone would cost.

@@ -23,7 +23,6 @@ const RENEWERS_MAX: usize = 16;
 
 /// A change to the delegation tokens.
 #[derive(Clone, PartialEq, prost::Message)]
-#[non_exhaustive]
 pub struct DelegationTokenRequest {
     /// The sender's wall clock.
     #[prost(int64, tag = "1")]
@@ -61,7 +60,6 @@ pub(crate) struct TokenExpiry {
 
 /// The response to a [`DelegationTokenRequest`].
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-#[non_exhaustive]
 pub struct DelegationTokenResponse {
     #[prost(int32, tag = "1")]
     pub(crate) error_code: i32,

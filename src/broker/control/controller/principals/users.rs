@@ -127,7 +127,6 @@ fn upsert(
 
 /// Creates the superuser that a node's file names, unless that was done before.
 #[derive(Clone, PartialEq, prost::Message)]
-#[non_exhaustive]
 pub struct BootstrapSuperuserRequest {
     #[prost(string, tag = "1")]
     pub(crate) name: String,
@@ -138,7 +137,6 @@ pub struct BootstrapSuperuserRequest {
 
 /// The response to a [`BootstrapSuperuserRequest`].
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-#[non_exhaustive]
 pub struct BootstrapSuperuserResponse {
     #[prost(int32, tag = "1")]
     pub(crate) error_code: i32,

@@ -124,7 +124,6 @@ impl Core {
     ///
     /// # Errors
     /// As for [`Core::change`].
-    #[doc(hidden)]
     pub fn readmit(&mut self, member: Member) -> Result<Proposed, ChangeError> {
         self.propose_change(Proposal::Readmit(member))
     }
@@ -137,7 +136,6 @@ impl Core {
     ///
     /// # Panics
     /// If both lists are empty.
-    #[doc(hidden)]
     pub fn reconfigure(
         &mut self,
         promote: Vec<u64>,

@@ -86,20 +86,17 @@ impl Rollback {
 
 impl Core {
     /// Starts to send and store the evidence that reveals a rolled-back store.
-    #[doc(hidden)]
     pub const fn enable_evidence(&mut self) {
         self.rollback.is_enabled = true;
     }
 
     /// Whether this node's store lacks a term or an entry that the node once acknowledged.
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_rolled_back(&self) -> bool {
         self.rollback.missed.is_some()
     }
 
     /// A peer that has recently sent a history that contradicts this node's.
-    #[doc(hidden)]
     #[must_use]
     pub fn diverged_from(&self) -> Option<u64> {
         self.rollback.diverged.filter(|(_, tick)| self.is_recent(*tick)).map(|(peer, _)| peer)

@@ -104,7 +104,6 @@ impl MemStore {
     }
 
     /// While set, writes fail for lack of disk space and change nothing. It outlasts crashes.
-    #[doc(hidden)]
     pub fn set_full(&self, is_full: bool) {
         self.0.lock().is_full = is_full;
     }
@@ -114,7 +113,6 @@ impl MemStore {
     }
 
     /// A backup: an independent store with everything that was written so far, and any damage.
-    #[doc(hidden)]
     #[must_use]
     pub fn backup(&self) -> Self {
         let inner = self.0.lock();
@@ -123,7 +121,6 @@ impl MemStore {
     }
 
     /// Replaces the contents with those of `backup`. The node must be stopped.
-    #[doc(hidden)]
     pub fn restore(&self, backup: &Self) {
         let restored = backup.backup().0.into_inner();
         *self.0.lock() = restored;

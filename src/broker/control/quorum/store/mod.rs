@@ -276,7 +276,6 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// # Errors
     /// If the store is damaged ([`StoreError::is_damage`]), or cannot be checked now.
-    #[doc(hidden)]
     fn verify(&self) -> Result<(), StoreError> {
         Ok(())
     }
@@ -286,7 +285,6 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// # Errors
     /// After any the store must not be used again.
-    #[doc(hidden)]
     fn replace(&self, identity: Identity) -> Result<(), StoreError> {
         // The identity changes in the write that drops the votes and the log. After a crash before the
         // second write, the old image remains at index 0 until the snapshot replaces it.

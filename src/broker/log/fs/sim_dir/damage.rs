@@ -8,7 +8,6 @@ use std::{collections::BTreeMap, ops::Range};
 use super::{BLOCK_BYTES, Inode, Node, SimDir, State};
 
 /// A copy of everything in a [`SimDir`].
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SimBackup(
     /// The content by path; `None` for a directory.
@@ -57,7 +56,6 @@ impl SimDir {
     }
 }
 
-#[doc(hidden)]
 impl SimDir {
     /// Overwrites the part of `range` that lies within the file with zeros.
     pub fn zero(&self, path: &str, range: Range<usize>) {

@@ -209,7 +209,6 @@ impl LogDirectory {
     ///
     /// # Errors
     /// If the disk fails.
-    #[doc(hidden)]
     pub fn enable_journal(&self, max_bytes: u64, seed: u64) -> Result<(), LogError> {
         let journal = &self.disk.journal;
         if max_bytes == 0 || journal.is_enabled.load(Ordering::Acquire) {
@@ -247,7 +246,6 @@ impl LogDirectory {
     ///
     /// # Errors
     /// If the disk fails.
-    #[doc(hidden)]
     pub fn commit(&self, logs: &[Arc<Log>]) -> Result<Vec<bool>, LogError> {
         let (disk, journal) = (&*self.disk, &self.disk.journal);
         let mut is_durable = vec![false; logs.len()];
@@ -308,7 +306,6 @@ impl LogDirectory {
     }
 
     /// Whether a full journal file waits for [`Self::reclaim_journal`]. Does no I/O.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_retired_journal(&self) -> bool {
         self.disk.journal.has_retired.load(Ordering::Acquire)
@@ -338,7 +335,6 @@ impl LogDirectory {
     ///
     /// # Errors
     /// If the disk fails or the directory is closed.
-    #[doc(hidden)]
     pub fn reclaim_journal(&self) -> Result<(), LogError> {
         self.retire_journal();
         self.reclaim_retired_journal()

@@ -47,7 +47,6 @@ impl Node {
     /// Starts the service of cluster links on the current runtime, like [`Node::start_service`].
     /// A second call replaces the service; the host of the first then behaves as if the node had
     /// stopped.
-    #[doc(hidden)]
     pub fn start_links<S: Service>(
         &self,
         start: impl FnOnce(Arc<dyn Host>, Arc<dyn LinkHost>) -> Arc<S>,

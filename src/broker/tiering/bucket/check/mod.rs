@@ -29,7 +29,6 @@ const UNSUITABLE: &str = "do not use this store for tiered storage; a newer rele
 
 /// Scripts match on the fields and on the names of the checks, so never rename one.
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 pub struct Report {
     /// The URL without its options.
     pub store: String,
@@ -39,7 +38,6 @@ pub struct Report {
 }
 
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 pub struct Outcome {
     pub check: &'static str,
     /// `passed`, `warning`, `failed` or `skipped`.

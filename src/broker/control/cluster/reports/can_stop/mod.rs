@@ -29,7 +29,6 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const LISTED_PARTITIONS_MAX: usize = 20;
 
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Request {
     pub node: u32,
     /// Checks instead that `node` has recovered from its restart, so that it blocks no other node.
@@ -42,7 +41,6 @@ pub struct Request {
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Verdict {
     pub node: u32,
     /// True exactly if there are no `blockers`.
@@ -64,7 +62,6 @@ impl Verdict {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Blocker {
     pub kind: Kind,
     /// The node that causes it, if there is one.
@@ -82,7 +79,6 @@ pub struct Blocker {
 /// Blockers are reported in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Kind {
     NoQuorum,
     OnlyReplica,
