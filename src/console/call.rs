@@ -10,10 +10,9 @@ use axum::{
 use ottla_client::{Client, Connect};
 use ottla_core::{
     http::Caller,
-    security::{Operation, Resource},
+    security::{Operation, Resource, acl::Masked},
     service::Host,
 };
-use ottla_internal::acl::Masked;
 use serde::de::DeserializeOwned;
 
 use crate::{

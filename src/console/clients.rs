@@ -5,9 +5,9 @@ use std::{sync::Arc, time::Duration};
 use ottla_client::{Client, ClientConfig, Connect, HostConnect};
 use ottla_core::{
     http::Caller,
+    security::acl::Masked,
     service::{Actor, Host},
 };
-use ottla_internal::acl::Masked;
 use ottla_service::CallerCache;
 
 use crate::ApiError;

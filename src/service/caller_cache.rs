@@ -8,8 +8,7 @@ use std::{
 };
 
 use ottla_client::Client;
-use ottla_core::http::Caller;
-use ottla_internal::acl::Groups;
+use ottla_core::{http::Caller, security::acl::Groups};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 

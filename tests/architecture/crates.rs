@@ -22,7 +22,7 @@ fn crates_depend_only_on_the_layers_below_them() {
         let lists = sections.into_iter().filter_map(|section| manifest.get(section)?.as_table());
         for dependency in lists.flat_map(toml::Table::keys) {
             let is_allowed = match dependency.strip_prefix("ottla") {
-                Some("-internal" | "-features") => true,
+                Some("-features") => true,
                 Some(rest) => allowed.contains(&rest.trim_start_matches('-')),
                 None => true,
             };

@@ -166,8 +166,7 @@ pub(crate) const ONLY_IN: &[(&str, &str, &str)] = &[
 
 /// The code that does no I/O and reads no clock, as a path in `src` and the exceptions below it.
 pub(crate) const WITHOUT_IO: &[(&str, &[&str])] = &[
-    ("internal/acl", &["benchmark"]),
-    ("core/security", &[]),
+    ("core/security", &["acl/benchmark", "first_users"]),
     ("core/protocol/shape", &[]),
     ("core/protocol/validate", &[]),
     ("broker/limits/quota", &[]),
@@ -190,10 +189,9 @@ pub(crate) const WITHOUT_IO: &[(&str, &[&str])] = &[
 ];
 
 /// Each crate of `src/`, and the others that it may depend on, also in its tests. No service is in
-/// another's list. Every crate may also depend on `internal` and `features`.
+/// another's list. Every crate may also depend on `features`.
 pub(crate) const CRATES: &[(&str, &[&str])] = &[
     ("features", &[]),
-    ("internal", &[]),
     ("core", &[]),
     ("logging", &[]),
     ("client", &["core"]),

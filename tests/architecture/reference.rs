@@ -88,7 +88,7 @@ fn the_reference_lists_exactly_the_blockers_of_a_stop() {
 
 #[test]
 fn the_reference_lists_the_files_of_a_log_directory() {
-    let code = code(&["broker/log"]) + &read("src/internal/first_users.rs");
+    let code = code(&["broker/log"]) + &read("src/core/security/first_users.rs");
     let page = read("docs/reference/files.md");
     let tables = between(&page, "\n## A log directory\n", "\n## Inspect segments\n");
     let (own, others): (Vec<_>, Vec<_>) =

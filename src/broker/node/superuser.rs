@@ -11,10 +11,10 @@ use ottla_core::{
     config::NodeConfig,
     security::{
         Secret,
+        first_users::{self, Credential},
         scram::{ITERATIONS_MIN, ScramCredential, ScramHash},
     },
 };
-use ottla_internal::first_users::{self, Credential};
 use tokio::{
     task::JoinSet,
     time::{self, Instant},

@@ -13,9 +13,8 @@ use kafka_protocol::messages::{
 use ottla_core::{
     base::{BrokerEpoch, DirectoryId, Runtimes},
     config::{Address, SecurityProtocol},
-    protocol::{ResponseError, StrBytes},
+    protocol::{ResponseError, StrBytes, tags},
 };
-use ottla_internal::tags;
 use tokio::{
     sync::watch,
     time::{self, Instant},

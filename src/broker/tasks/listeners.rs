@@ -7,10 +7,9 @@
 use std::{convert::Infallible, io, mem, sync::Arc, time::Duration};
 
 use ottla_core::{
-    base::Blocking,
+    base::{Blocking, reload::When},
     config::{self, ListenerSet, SecurityProtocol},
 };
-use ottla_internal::reload::When;
 use tokio::{
     sync::{oneshot, watch},
     task::JoinSet,

@@ -7,12 +7,14 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use metrics::{Counter, counter, describe_counter};
 use ottla_core::{
-    base::{Blocking, Clock},
+    base::{
+        Blocking, Clock,
+        reload::{RETRY, Reload, When},
+    },
     config::{BrokerLayers, Listener, SecurityProtocol},
     security::Properties,
     tls::{self, CertificateInfo, FileValues, PrincipalMapper, Stamp, TlsError},
 };
-use ottla_internal::reload::{RETRY, Reload, When};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::{error, info, warn};

@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 
 use ottla_client::{Client, ClientError, ConfigChange, ConfigSource, NewTopic, Resource};
 use ottla_core::{
+    base::error_text::PARTITION_LIMIT_FLAG,
     config::{
         Alteration, BrokerLayers, Operation, RemoteTopicConfig, Target, TopicLayers, Violation,
         check_change, check_ranges, incremental,
     },
     security::tenant,
 };
-use ottla_internal::messages::PARTITION_LIMIT_FLAG;
 
 use super::{
     error::Problem,

@@ -3,11 +3,13 @@
 use bytes::Bytes;
 use ottla_broker::metadata::ConfigResourceType;
 use ottla_client::{Client, ClientError, ConfigChange, Lane, Target, retrying};
-use ottla_core::protocol::{
-    dry_run::{MAX_BYTES, Rejection, Step, TAG},
-    messages::{ApiKey, CreateTopicsRequest},
+use ottla_core::{
+    protocol::{
+        dry_run::{MAX_BYTES, Rejection, Step, TAG},
+        messages::{ApiKey, CreateTopicsRequest},
+    },
+    security::acl::Rule,
 };
-use ottla_internal::acl::Rule;
 
 use super::{
     error::Problem,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ottla_client::{Client, WireError};
-use ottla_internal::acl::RuleAdmin as _;
+use ottla_core::security::acl::RuleAdmin as _;
 
 use super::{
     error::ApplyError,

@@ -9,9 +9,8 @@ use clap::{Args, builder::NonEmptyStringValueParser};
 use ottla_client::Client;
 use ottla_core::security::{
     Operation,
-    acl::{PatternType, Permission},
+    acl::{ObjectType, PatternType, Permission, Rule},
 };
-use ottla_internal::acl::{ObjectType, Rule};
 
 use super::{
     document::{Entries, Item, entry},

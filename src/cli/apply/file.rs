@@ -9,12 +9,11 @@ use ottla_core::{
     config::{Scope, canonical_name, convert_units, definition},
     security::{
         CLUSTER_NAME, Operation,
-        acl::{PatternType, Permission, WireAcl},
+        acl::{ObjectType, PatternType, Permission, Rule, WireAcl},
         quota::{Entity, QuotaKind},
         tenant::{self, STORAGE_LIMIT},
     },
 };
-use ottla_internal::acl::{ObjectType, Rule};
 
 use super::{
     error::Problem,

@@ -8,10 +8,10 @@ use ottla_core::{
     config::Scope,
     security::{
         Operation,
+        acl::{ObjectType, Rule},
         quota::{CLIENT_ID, IP, USER},
     },
 };
-use ottla_internal::acl::{ObjectType, Rule};
 
 /// The key for each type of resource in an ACL. Except for `role`, these are the options of
 /// `ottla acl add`.

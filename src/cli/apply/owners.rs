@@ -8,10 +8,14 @@ use std::collections::BTreeSet;
 use ottla_core::{
     config::ListenerSet,
     link::is_followed_config,
-    security::{Resource, quota::Entity, tenant},
+    security::{
+        Resource,
+        acl::{ObjectType, Rule},
+        quota::Entity,
+        tenant,
+    },
     service::ServiceName,
 };
-use ottla_internal::acl::{ObjectType, Rule};
 
 use super::model::{Holder, Prefix};
 use crate::{

@@ -12,11 +12,10 @@ use ottla_client::{ConfigChange, NewTopic};
 use ottla_core::{
     config::{Definition, Scope, Value, definition},
     security::{
-        acl::PatternType,
+        acl::{ObjectType, PatternType, Rule},
         quota::{Entity, Name},
     },
 };
-use ottla_internal::acl::{ObjectType, Rule};
 use serde::Serialize;
 
 use super::{

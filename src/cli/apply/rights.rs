@@ -7,10 +7,13 @@ use std::net::IpAddr;
 use ottla_client::{Client, Lane, Target, retrying};
 use ottla_core::{
     protocol::messages::DescribeClusterRequest,
-    security::{Operation, Principal, Resource, acl::Authorizer},
-};
-use ottla_internal::acl::{
-    Decision, Groups, ObjectType, Rule, RuleAdmin as _, RuleFilter, Session, Source,
+    security::{
+        Operation, Principal, Resource,
+        acl::{
+            Authorizer, Decision, Groups, ObjectType, Rule, RuleAdmin as _, RuleFilter, Session,
+            Source,
+        },
+    },
 };
 use serde::Deserialize;
 

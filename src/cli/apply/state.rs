@@ -8,9 +8,12 @@ use ottla_core::{
         MirrorState,
         admin::{Command, ErrorKind, Reply},
     },
-    security::{quota::Entity, tenant},
+    security::{
+        acl::{Rule, RuleAdmin as _, RuleFilter},
+        quota::Entity,
+        tenant,
+    },
 };
-use ottla_internal::acl::{Rule, RuleAdmin as _, RuleFilter};
 
 use super::{
     model::{Holder, Prefix, Section},

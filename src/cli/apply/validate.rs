@@ -6,6 +6,7 @@ use ottla_client::{
     Client, ClientError, Lane, NewTopic, Resource, Target, WireError, bulk, retrying,
 };
 use ottla_core::{
+    base::error_text::names_budget,
     protocol::messages::{
         AlterClientQuotasRequest, ApiKey, CreatePartitionsRequest, CreateTopicsRequest, TopicName,
         alter_client_quotas_request::{EntityData, EntryData, OpData},
@@ -14,7 +15,6 @@ use ottla_core::{
     },
     security::{Operation, quota::Entity},
 };
-use ottla_internal::messages::names_budget;
 
 use super::{
     error::Problem,

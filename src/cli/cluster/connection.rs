@@ -5,8 +5,10 @@ use std::{net::IpAddr, time::Duration};
 use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
 use ottla_client::{Client, ClientError};
-use ottla_core::protocol::connections::{Connection, Query};
-use ottla_internal::messages::CANNOT_LIST_CONNECTIONS;
+use ottla_core::{
+    base::error_text::CANNOT_LIST_CONNECTIONS,
+    protocol::connections::{Connection, Query},
+};
 
 use crate::common::{
     failure::Failure,

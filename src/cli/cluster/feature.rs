@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use clap::Subcommand;
 use ottla_broker::metadata::features::METADATA_VERSION;
 use ottla_client::{Client, ClientError};
-use ottla_internal::{acl::ROLES_VERSION, messages::ROLE_ENABLE};
+use ottla_core::{base::error_text::ROLE_ENABLE, security::acl::ROLES_VERSION};
 use serde::Serialize;
 
 use crate::common::{

@@ -5,9 +5,8 @@ use ottla_client::{Client, ClientError, Lane, Target, WireError};
 use ottla_core::protocol::{
     StrBytes,
     messages::{ApiKey, DescribeLogDirsRequest},
-    nodes,
+    nodes, tags,
 };
-use ottla_internal::tags;
 
 pub(crate) fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())

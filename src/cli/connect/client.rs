@@ -5,7 +5,7 @@
 use std::{fmt, str::FromStr, time::Duration};
 
 use ottla_client::{ClientSecurity, SettingsError, http::ServiceClient};
-use ottla_internal::messages::BEFORE_HTTP_STATUS;
+use ottla_core::base::error_text::BEFORE_HTTP_STATUS;
 use ottla_service::rest::{self, Failure, Resend, Servers, escape};
 use reqwest::{Method, StatusCode, Url};
 use serde::de::{DeserializeOwned, IgnoredAny};

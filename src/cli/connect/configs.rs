@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt::Write as _};
 
 use clap::Args;
-use ottla_internal::messages::UNKNOWN_CONNECTOR_CLASS;
+use ottla_core::base::error_text::UNKNOWN_CONNECTOR_CLASS;
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::json;

@@ -3,7 +3,7 @@
 use std::io;
 
 use ottla_client::AuthenticationError;
-use ottla_internal::messages::{CONNECT_ALLOWED_HOSTS, CONNECTOR_EXISTS};
+use ottla_core::base::error_text::{CONNECT_ALLOWED_HOSTS, CONNECTOR_EXISTS};
 use reqwest::StatusCode;
 
 use super::{client::Name, printable_lines};

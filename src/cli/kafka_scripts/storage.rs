@@ -12,11 +12,11 @@ use ottla_core::{
     base::{ClusterId, random_uuid},
     config::Sources,
     security::{
+        first_users::{self, Credential},
         random_bytes,
         scram::{ITERATIONS_MAX, ITERATIONS_MIN, ScramCredential, ScramHash, random_salt},
     },
 };
-use ottla_internal::first_users::{self, Credential};
 
 use super::Script;
 use crate::common::{

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use clap::{Args, builder::NonEmptyStringValueParser};
 use ottla_client::{Header, Record};
-use ottla_internal::messages::USE_PLAIN_JSON;
+use ottla_core::base::error_text::USE_PLAIN_JSON;
 use ottla_registry::{
     client::{RegistryClient, VersionName},
     format::{

@@ -10,13 +10,13 @@ use ottla_client::{self as client, Client};
 use ottla_core::{
     security::{
         Operation, Principal, Resource,
-        acl::{Authorizer, PatternFilter, PatternType, Permission, WireAcl},
+        acl::{
+            Access, Authorizer, Decision, GROUP, Groups, Object, ObjectType, PatternFilter,
+            PatternType, Permission, ROLE, Rule, RuleAdmin as _, RuleFilter, RuleSet, Session,
+            Source, USER, WireAcl,
+        },
     },
     service::ServiceName,
-};
-use ottla_internal::acl::{
-    Access, Decision, GROUP, Groups, Object, ObjectType, ROLE, Rule, RuleAdmin as _, RuleFilter,
-    RuleSet, Session, Source, USER,
 };
 use serde::Serialize;
 

@@ -8,14 +8,14 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use ottla_client::{Client, Lane, Target, retrying};
 use ottla_core::{
-    protocol::messages::{
-        ApiKey, UpdateFeaturesRequest, update_features_request::FeatureUpdateKey,
+    protocol::{
+        messages::{ApiKey, UpdateFeaturesRequest, update_features_request::FeatureUpdateKey},
+        tags::ROLES_REVIEWED,
     },
-    security::Principal,
-};
-use ottla_internal::{
-    acl::{GROUP, ObjectType, ROLE, ROLES_VERSION, Rule, RuleAdmin as _, RuleFilter, USER},
-    tags::ROLES_REVIEWED,
+    security::{
+        Principal,
+        acl::{GROUP, ObjectType, ROLE, ROLES_VERSION, Rule, RuleAdmin as _, RuleFilter, USER},
+    },
 };
 use serde::Serialize;
 

@@ -10,8 +10,10 @@ use clap::{
     builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser},
 };
 use ottla_client::{Client, ScramUser};
-use ottla_core::security::scram::{ITERATIONS_MAX, ITERATIONS_MIN, ScramHash};
-use ottla_internal::acl::{ObjectType, RuleAdmin as _, RuleFilter};
+use ottla_core::security::{
+    acl::{ObjectType, RuleAdmin as _, RuleFilter},
+    scram::{ITERATIONS_MAX, ITERATIONS_MIN, ScramHash},
+};
 use serde::Serialize;
 
 use super::{acl::cells, password};

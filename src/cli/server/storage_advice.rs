@@ -1,6 +1,6 @@
 //! The next step after a data directory or the metadata store failed to open.
 
-use ottla_internal::messages::DIRECTORY_IN_USE;
+use ottla_core::base::error_text::DIRECTORY_IN_USE;
 
 /// Parts of an error message, and the advice for them. RocksDB reports the operating system's error
 /// only as text, and `std::io::Error` prints the same text, so one table serves both.

@@ -4,7 +4,7 @@ use kafka_protocol::messages::{
     ApiKey, CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest,
     create_acls_request::AclCreation, delete_acls_request::DeleteAclsFilter,
 };
-use ottla_internal::acl::{ObjectType, ROLES_VERSION, Rule, RuleAdmin, RuleFilter, RuleSet};
+use ottla_core::security::acl::{ObjectType, ROLES_VERSION, Rule, RuleAdmin, RuleFilter, RuleSet};
 
 use super::{inspect, words};
 use crate::{

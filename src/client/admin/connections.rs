@@ -2,7 +2,7 @@
 
 use futures::future::join_all;
 use kafka_protocol::messages::{ApiKey, DescribeQuorumRequest};
-use ottla_internal::messages::CANNOT_LIST_CONNECTIONS;
+use ottla_core::base::error_text::CANNOT_LIST_CONNECTIONS;
 
 use super::words;
 use crate::{

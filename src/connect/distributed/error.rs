@@ -1,6 +1,6 @@
 //! The errors of the herder's operations.
 
-use ottla_internal::messages::CONNECTOR_EXISTS;
+use ottla_core::base::error_text::CONNECTOR_EXISTS;
 
 use crate::api::{self, TaskId};
 

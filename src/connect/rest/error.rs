@@ -7,7 +7,7 @@ use axum::{
     http::{HeaderValue, StatusCode},
     response::{IntoResponse, Response},
 };
-use ottla_internal::messages::BEFORE_HTTP_STATUS;
+use ottla_core::base::error_text::BEFORE_HTTP_STATUS;
 use serde_json::json;
 
 use crate::{api, distributed::HerderError};

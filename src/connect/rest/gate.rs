@@ -14,10 +14,10 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use futures::FutureExt as _;
-use ottla_core::http::{
-    HttpError, Peer, SessionUser, identify_sender, is_cross_site, unlisted_host,
+use ottla_core::{
+    base::error_text::CONNECT_ALLOWED_HOSTS,
+    http::{HttpError, Peer, SessionUser, identify_sender, is_cross_site, unlisted_host},
 };
-use ottla_internal::messages::CONNECT_ALLOWED_HOSTS;
 
 use super::{ApiError, App, BODY_MAX_BYTES, peers};
 use crate::security::Forwarded;

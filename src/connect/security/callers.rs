@@ -6,9 +6,8 @@
 use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use ottla_core::{
     http::{Caller, Credentials, Event, Guard, HttpError, LoginError, Policy},
-    security::Principal,
+    security::{Principal, acl::Groups},
 };
-use ottla_internal::acl::Groups;
 
 use super::{Right, Security};
 

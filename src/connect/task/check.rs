@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ottla_internal::messages::UNKNOWN_CONNECTOR_CLASS;
+use ottla_core::base::error_text::UNKNOWN_CONNECTOR_CLASS;
 
 use super::{
     keys::{self, CONSUMER, DEAD_LETTER_TOPIC, PRODUCER},

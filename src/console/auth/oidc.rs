@@ -19,12 +19,11 @@ use axum::{
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use ottla_core::{
-    base::LogLimit,
+    base::{LogLimit, error_text::GROUPS_CLAIM},
     http::Credentials,
     security::{constant_time_eq, random_bytes},
     service::{Host, OidcSettings},
 };
-use ottla_internal::messages::GROUPS_CLAIM;
 use ring::{
     digest::{SHA256, digest},
     hmac,

@@ -8,9 +8,8 @@ use std::{collections::BTreeMap, time::Duration};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use ottla_core::{
     http::Credentials,
-    security::{Principal, Secret, random_bytes},
+    security::{Principal, Secret, acl::Groups, random_bytes},
 };
-use ottla_internal::acl::Groups;
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use tokio::time::Instant;

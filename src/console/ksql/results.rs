@@ -2,7 +2,7 @@
 //!
 //! Values stay JSON text, because a `DECIMAL` or a `BIGINT` does not fit a floating-point number.
 
-use ottla_internal::messages::{BEFORE_QUERY_WARNING, position_prefix};
+use ottla_core::base::error_text::{BEFORE_QUERY_WARNING, position_prefix};
 use reqwest::{Response, header};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;

@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ottla_internal::stalls::{self, Stall};
+use crate::base::stalls::{self, Stall};
 use parking_lot::{Condvar, Mutex};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tokio::{

@@ -417,7 +417,7 @@ fn tls_files_that_could_not_be_read_are_retried_although_they_have_not_changed()
     std::fs::write(path, "changed").unwrap();
     let start = Instant::now();
     let polls = [0, 0, 1, 1, 2].map(|retries| {
-        let reloaded = tls.poll(start + ottla_internal::reload::RETRY * retries);
+        let reloaded = tls.poll(start + crate::base::reload::RETRY * retries);
         (reloaded.map(|outcome| outcome.is_ok()), tls.has_rejected_files())
     });
     let rejected = (None, true);

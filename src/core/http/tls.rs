@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ottla_internal::reload::{RETRY, Reload, When};
 use parking_lot::Mutex;
 use rustls::ServerConfig;
 use tokio::time::Instant;
@@ -11,7 +10,10 @@ use tracing::{error, info};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use crate::{
-    base::{Blocking, Clock as _, SystemClock},
+    base::{
+        Blocking, Clock as _, SystemClock,
+        reload::{RETRY, Reload, When},
+    },
     security::{Principal, Properties},
     tls::{self, CertificateInfo, FileValues, MappingError, PrincipalMapper, Stamp, TlsError},
 };

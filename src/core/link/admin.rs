@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{Filter, LinkSpec, MirrorState, Secrets};
 
 /// The tag of the field, far above those that Kafka assigns.
-pub const TAG: i32 = ottla_internal::tags::LINK_ADMIN;
+pub const TAG: i32 = crate::protocol::tags::LINK_ADMIN;
 /// The largest encoded [`Request`].
 pub const REQUEST_MAX_BYTES: usize = 1 << 20;
 /// The longest that a broker works on a command.

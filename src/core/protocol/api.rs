@@ -157,7 +157,7 @@ impl Api {
 /// An empty, Ottla-specific tagged field in a partition's Produce response: the broker forwarded the
 /// records, so another broker may have appended them. Only older brokers set it; clients still read it
 /// to report the right broker during a rolling upgrade.
-pub const FORWARDED: i32 = ottla_internal::tags::FORWARDED;
+pub const FORWARDED: i32 = crate::protocol::tags::FORWARDED;
 
 /// A message with all its fields, in the type of the codec that decoded it.
 #[derive(Debug, Clone, PartialEq)]

@@ -12,7 +12,7 @@ use super::{
 };
 
 /// The tag of the field, far above those that Kafka assigns.
-pub const TAG: i32 = ottla_internal::tags::DRY_RUN;
+pub const TAG: i32 = crate::protocol::tags::DRY_RUN;
 /// The size limit of the request's field.
 pub const MAX_BYTES: usize = 4 << 20;
 

@@ -8,7 +8,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// The tag in request and response.
-pub const TAG: i32 = ottla_internal::tags::FOLLOWER_LAGS;
+pub const TAG: i32 = crate::protocol::tags::FOLLOWER_LAGS;
 
 /// Four numbers for each follower.
 const FOLLOWER_BYTES: usize = 4 + 8 + 8 + 8;

@@ -22,6 +22,7 @@ pub mod operator;
 pub mod pins;
 pub mod shape;
 pub mod share_fetch_response;
+pub mod tags;
 pub mod validate;
 
 pub use kafka_protocol::{

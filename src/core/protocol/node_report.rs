@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 /// The tag in the request and the response, far above those that Kafka assigns.
-pub const TAG: i32 = ottla_internal::tags::NODE_REPORT;
+pub const TAG: i32 = crate::protocol::tags::NODE_REPORT;
 
 /// Facts about one node and its host. The node does not judge them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 /// The tag of the field, far above those that Kafka assigns.
-pub const TAG: i32 = ottla_internal::tags::NODES;
+pub const TAG: i32 = crate::protocol::tags::NODES;
 
 /// The parts of a registration that DescribeCluster lacks.
 #[derive(Debug, Default, Serialize, Deserialize)]

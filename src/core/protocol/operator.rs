@@ -13,7 +13,7 @@
 use bytes::Bytes;
 
 /// The tag of the field, far above those that Kafka assigns.
-pub const TAG: i32 = ottla_internal::tags::OPERATOR;
+pub const TAG: i32 = crate::protocol::tags::OPERATOR;
 
 /// What a DescribeQuorum request selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -12,7 +12,7 @@
 use bytes::Bytes;
 
 /// The tag of the field, far above those that Kafka assigns.
-pub const TAG: i32 = ottla_internal::tags::PINS;
+pub const TAG: i32 = crate::protocol::tags::PINS;
 
 /// What an AlterPartitionReassignments request does instead of an explicit reassignment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,7 +2,9 @@
 //! resources, ACLs and the messages of the SASL mechanisms. It does no I/O.
 
 pub mod acl;
+pub mod first_users;
 pub mod jaas;
+pub mod masking;
 mod mechanism;
 pub mod oauth;
 pub mod plain;
@@ -12,9 +14,7 @@ pub mod scram;
 mod secret;
 pub mod tenant;
 
+pub use acl::{CLUSTER_NAME, Operation, Principal, PrincipalError, Resource, ResourceType};
 pub use mechanism::{Mechanism, UnknownMechanism};
-pub use ottla_internal::acl::{
-    CLUSTER_NAME, Operation, Principal, PrincipalError, Resource, ResourceType,
-};
 pub use properties::{Properties, PropertyError};
 pub use secret::{Secret, constant_time_eq, random_bytes};

@@ -4,7 +4,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ottla_internal::reload::{Reload, When};
 use parking_lot::Mutex;
 use rustls::{
     ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
@@ -19,7 +18,10 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::{ClientStores, FileValues, Stamp, TlsError};
-use crate::security::Properties;
+use crate::{
+    base::reload::{Reload, When},
+    security::Properties,
+};
 
 /// Like [`client_config`](super::client_config), but each new connection uses the files as they are
 /// then. If they are unusable, it uses the last ones that loaded.

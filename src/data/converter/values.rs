@@ -3,7 +3,7 @@
 use std::{borrow::Cow, cell::Cell};
 
 use bigdecimal::BigDecimal;
-use ottla_internal::messages::SCRUB_NAMES;
+use ottla_core::base::error_text::SCRUB_NAMES;
 use ottla_schema::format::plain;
 
 use crate::api::{Error, Losses, Result, Schema, Type, Value, logical};

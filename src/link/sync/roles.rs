@@ -6,8 +6,9 @@
 use std::collections::BTreeSet;
 
 use ottla_client::{Client, ClientError};
-use ottla_core::security::acl::{Acl, Permission};
-use ottla_internal::acl::{GROUP, ObjectType, ROLE, Rule, RuleAdmin as _, RuleFilter};
+use ottla_core::security::acl::{
+    Acl, GROUP, ObjectType, Permission, ROLE, Rule, RuleAdmin as _, RuleFilter,
+};
 
 use super::{
     acls,

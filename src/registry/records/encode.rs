@@ -5,10 +5,10 @@ use std::sync::Arc;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use ottla_core::{
+    base::error_text::USE_PLAIN_JSON,
     http::{Event, Outcome},
     security::Operation,
 };
-use ottla_internal::messages::USE_PLAIN_JSON;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 

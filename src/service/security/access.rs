@@ -4,8 +4,7 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use ottla_client::{Client, ClientError, ClientSecurity, WireError};
-use ottla_core::security::Principal;
-use ottla_internal::acl::Groups;
+use ottla_core::security::{Principal, acl::Groups};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},

@@ -9,9 +9,8 @@ use ottla_client::{AuthenticationError, ClientError, Target};
 use ottla_core::{
     base::LogLimit,
     http::{Caller, Credentials, Event, Guard, HttpError, LoginError, Outcome, Policy},
-    security::{Mechanism, Principal, random_bytes, scram::ScramHash},
+    security::{Mechanism, Principal, acl::Groups, random_bytes, scram::ScramHash},
 };
-use ottla_internal::acl::Groups;
 use ottla_logging::{AUDIT_CHANGE, AUDIT_EVENT};
 use parking_lot::Mutex;
 use ring::hmac;

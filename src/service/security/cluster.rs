@@ -15,10 +15,15 @@ use ottla_client::{
     Client, ClientConfig, ClientError, ClientSecurity, Lane, Target, TcpConnect, WireError,
     retrying,
 };
-use ottla_core::security::{Operation, Principal, Resource, random_bytes};
-use ottla_internal::{
-    acl::{Authorizer, Groups, ObjectType, RuleAdmin as _, RuleFilter, RuleSet, Session, Source},
-    tags::CALLER_GROUPS,
+use ottla_core::{
+    protocol::tags::CALLER_GROUPS,
+    security::{
+        Operation, Principal, Resource,
+        acl::{
+            Authorizer, Groups, ObjectType, RuleAdmin as _, RuleFilter, RuleSet, Session, Source,
+        },
+        random_bytes,
+    },
 };
 use tokio::sync::OnceCell;
 
@@ -186,7 +191,7 @@ fn right_in(rules: &RuleSet, principal: &Principal) -> Right {
 
 #[cfg(test)]
 mod tests {
-    use ottla_internal::acl::{CLUSTER_NAME, Permission, Rule, WireAcl};
+    use ottla_core::security::acl::{CLUSTER_NAME, Permission, Rule, WireAcl};
 
     use super::*;
 

@@ -16,9 +16,8 @@ use kafka_protocol::messages::DescribeClusterRequest;
 use ottla_client::{Client, Lane, Producer, ProducerConfig, Target, retrying};
 use ottla_core::{
     base::TopicId,
-    security::{Operation, Principal},
+    security::{Operation, Principal, acl::Groups},
 };
-use ottla_internal::acl::Groups;
 use ottla_service::security::Clients;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};

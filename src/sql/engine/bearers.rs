@@ -10,9 +10,8 @@ use futures::future::BoxFuture;
 use ottla_client::{Client, ClientConfig, ClientSecurity, TcpConnect};
 use ottla_core::{
     base::{Clock as _, SystemClock},
-    security::{Principal, Secret, random_bytes},
+    security::{Principal, Secret, acl::Groups, random_bytes},
 };
-use ottla_internal::acl::Groups;
 use ottla_service::{
     Error, Result,
     security::{AccessSettings, Clients},

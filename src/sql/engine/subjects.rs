@@ -6,9 +6,12 @@
 //! administrator is allowed, who is a superuser or could add the ACL.
 
 use ottla_client::{Client, ClientError, WireError, inspect};
-use ottla_core::security::{Operation, Principal};
-use ottla_internal::acl::{
-    Authorizer, Decision, Object, ObjectType, RuleAdmin as _, RuleFilter, RuleSet, Session, Source,
+use ottla_core::security::{
+    Operation, Principal,
+    acl::{
+        Authorizer, Decision, Object, ObjectType, RuleAdmin as _, RuleFilter, RuleSet, Session,
+        Source,
+    },
 };
 
 use super::client_error;
@@ -73,7 +76,7 @@ impl SubjectAcls {
 
 #[cfg(test)]
 mod tests {
-    use ottla_internal::acl::{Groups, PatternType, Permission, Rule};
+    use ottla_core::security::acl::{Groups, PatternType, Permission, Rule};
 
     use super::*;
 

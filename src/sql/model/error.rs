@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use ottla_internal::messages::position_prefix;
+use ottla_core::base::error_text::position_prefix;
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 

@@ -18,8 +18,10 @@ use axum::{
 use bytes::Bytes;
 use futures::{StreamExt as _, stream, stream::BoxStream};
 use hyper::body::Frame;
-use ottla_core::http::{Caller, Peer};
-use ottla_internal::messages::BEFORE_QUERY_WARNING;
+use ottla_core::{
+    base::error_text::BEFORE_QUERY_WARNING,
+    http::{Caller, Peer},
+};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::time::{Instant, timeout_at};

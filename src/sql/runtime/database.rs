@@ -14,8 +14,7 @@ use std::{
 };
 
 use bytes::{Buf as _, BufMut as _, Bytes};
-use ottla_core::base::TopicId;
-use ottla_internal::exit_gate::Gated;
+use ottla_core::base::{TopicId, exit_gate::Gated};
 use parking_lot::Mutex;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, DBRawIterator,

@@ -24,11 +24,10 @@ use ottla_broker::{
     replication::Partitions,
 };
 use ottla_core::{
-    base::{Blocking, Clock, FurtherDelay, NodeId, Runtimes, TokioClock},
+    base::{Blocking, Clock, FurtherDelay, NodeId, Runtimes, TokioClock, stalls},
     config::NodeConfig,
     service::ServiceName,
 };
-use ottla_internal::stalls;
 use ottla_link::LinkService;
 use ottla_registry::service::Registry as SchemaRegistry;
 use parking_lot::Mutex;

@@ -5,8 +5,10 @@
 
 use std::{borrow::Cow, net::IpAddr, sync::Arc};
 
-use ottla_core::base::{NodeId, log_targets::AUDIT_TARGET};
-use ottla_internal::acl::{Decision, Operation};
+use ottla_core::{
+    base::{NodeId, log_targets::AUDIT_TARGET},
+    security::acl::{Decision, Operation},
+};
 use ottla_logging::{AUDIT_CHANGE, AUDIT_EVENT};
 use serde::Serialize;
 use time::OffsetDateTime;

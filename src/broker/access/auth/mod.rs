@@ -21,9 +21,11 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use ottla_core::{
     config::{BrokerLayers, ListenerSet},
-    security::{Mechanism, Principal, Secret},
+    security::{
+        Mechanism, Principal, Secret,
+        acl::{GROUP, ROLE},
+    },
 };
-use ottla_internal::acl::{GROUP, ROLE};
 use parking_lot::Mutex;
 
 use crate::control::metadata::MetadataImage;

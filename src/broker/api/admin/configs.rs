@@ -20,9 +20,8 @@ use ottla_core::{
     base::NodeId,
     config::{self, Entry, NodeConfig, TopicLayers},
     protocol::ResponseError,
-    security::Operation,
+    security::{Operation, acl::Masked, masking::VISIBLE_FIELDS},
 };
-use ottla_internal::{acl::Masked, masking::VISIBLE_FIELDS};
 
 use super::{discovery::unknown_topic, loggers, relay};
 use crate::{

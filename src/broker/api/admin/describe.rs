@@ -15,10 +15,9 @@ use kafka_protocol::messages::{
 };
 use ottla_core::{
     base::PartitionIndex,
-    protocol::{ResponseError, nodes},
-    security::{Operation, Resource},
+    protocol::{ResponseError, nodes, tags::CALLER_GROUPS},
+    security::{Operation, Resource, acl::Groups},
 };
-use ottla_internal::{acl::Groups, tags::CALLER_GROUPS};
 
 use super::discovery::{
     NO_NODE, broker_ids, controller_id, offline_replicas, port, topic_name, unknown_topic, unsure,

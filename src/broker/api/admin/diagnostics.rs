@@ -7,9 +7,8 @@
 use bytes::Bytes;
 use ottla_core::security::{
     Operation, Resource,
-    acl::{Acls, Verdict},
+    acl::{Acls, Groups, Verdict},
 };
-use ottla_internal::acl::Groups;
 use serde_json::json;
 
 use crate::api::pipeline::request::RequestContext;

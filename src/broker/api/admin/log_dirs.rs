@@ -20,10 +20,9 @@ use ottla_core::{
     protocol::{
         ResponseError, StrBytes,
         lags::{self, FollowerLag},
-        node_report, nodes,
+        node_report, nodes, tags,
     },
 };
-use ottla_internal::tags;
 
 use super::{diagnostics, relay};
 use crate::{

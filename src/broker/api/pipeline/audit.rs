@@ -9,9 +9,8 @@ use std::{collections::BTreeMap, future, mem, sync::Arc};
 use kafka_protocol::protocol::Request;
 use ottla_core::{
     protocol::{CONTROLLER_ID_NOT_REGISTERED, Key, ResponseError},
-    security::{CLUSTER_NAME, Operation, Principal, Resource},
+    security::{CLUSTER_NAME, Operation, Principal, Resource, acl::Decision},
 };
-use ottla_internal::acl::Decision;
 use parking_lot::Mutex;
 
 use super::request::RequestContext;

@@ -11,11 +11,10 @@ use ottla_core::{
     protocol::{ResponseError, StrBytes, generated, operator, pins},
     security::{
         CLUSTER_NAME, Operation,
-        acl::{PatternType, Permission, WireAcl},
+        acl::{ObjectType, PatternType, Permission, WireAcl},
         scram::ScramHash,
     },
 };
-use ottla_internal::acl::ObjectType;
 use uuid::Uuid;
 
 use super::{

@@ -12,9 +12,11 @@ use std::{
 use ottla_core::{
     config::SecurityProtocol,
     protocol::Key,
-    security::{Operation, Principal, Resource, ResourceType},
+    security::{
+        Operation, Principal, Resource, ResourceType,
+        acl::{Access, Session, Source},
+    },
 };
-use ottla_internal::acl::{Access, Session, Source};
 use parking_lot::Mutex;
 
 use super::{audit::Reasons, error::WireError, meter::Meter, reject::Reject, table};

@@ -17,9 +17,8 @@ use kafka_protocol::messages::{
 };
 use ottla_core::{
     protocol::ResponseError,
-    security::{Mechanism, Principal},
+    security::{Mechanism, Principal, acl::Groups},
 };
-use ottla_internal::acl::Groups;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 

@@ -10,8 +10,7 @@ use kafka_protocol::messages::{
     DescribeAclsRequest, DescribeAclsResponse,
     describe_acls_response::{AclDescription, DescribeAclsResource},
 };
-use ottla_core::protocol::ResponseError;
-use ottla_internal::acl::RuleFilter;
+use ottla_core::{protocol::ResponseError, security::acl::RuleFilter};
 
 use crate::{
     api::pipeline::{error::WireError, reject::Reject, request::RequestContext},

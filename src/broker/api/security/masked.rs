@@ -3,9 +3,8 @@
 use kafka_protocol::messages::ApiKey;
 use ottla_core::{
     protocol::Key,
-    security::{Operation, Resource, ResourceType},
+    security::{Operation, Resource, ResourceType, acl::Masked},
 };
-use ottla_internal::acl::Masked;
 
 use crate::{
     access::audit::{Entry, Kind, Outcome, resource_name, via_item},

@@ -4,7 +4,7 @@
 //! requests travel as private tagged fields of an AlterPartition request without topics.
 
 use kafka_protocol::messages::AlterPartitionRequest;
-use ottla_internal::tags;
+use ottla_core::protocol::tags;
 use prost::{DecodeError, Message as _};
 
 use crate::control::metadata::{LogReports, RemoteRequest, restore::RestoreRequest};

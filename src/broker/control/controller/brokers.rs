@@ -40,8 +40,10 @@ use kafka_protocol::{
         BrokerRegistrationResponse, UnregisterBrokerRequest, UnregisterBrokerResponse,
     },
 };
-use ottla_core::base::{BrokerEpoch, DirectoryId, NodeId, TopicId};
-use ottla_internal::tags;
+use ottla_core::{
+    base::{BrokerEpoch, DirectoryId, NodeId, TopicId},
+    protocol::tags,
+};
 
 use crate::control::{
     controller::{

@@ -5,8 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use ottla_core::{base::NodeId, config::BudgetConfig, protocol::StrBytes, security::Principal};
-use ottla_internal::messages::BEFORE_BUDGET_KEY;
+use ottla_core::{
+    base::{NodeId, error_text::BEFORE_BUDGET_KEY},
+    config::BudgetConfig,
+    protocol::StrBytes,
+    security::Principal,
+};
 
 use super::{Controller, Refusal, Response, View};
 use crate::{

@@ -13,12 +13,9 @@ use kafka_protocol::{
     },
 };
 use ottla_core::{
-    base::{NodeId, TopicPartition},
+    base::{NodeId, TopicPartition, error_text::FEATURE_UPGRADE},
     config::{self, AlterError, Alteration, BrokerLayers, Change, ListenerSet, Operation, Target},
-};
-use ottla_internal::{
-    masking::{VISIBLE_FIELDS, Visible},
-    messages::FEATURE_UPGRADE,
+    security::masking::{VISIBLE_FIELDS, Visible},
 };
 
 use crate::control::{

@@ -7,7 +7,9 @@ use kafka_protocol::{
         update_features_response::UpdatableFeatureResult,
     },
 };
-use ottla_internal::{acl::ROLES_VERSION, messages::ROLE_ENABLE, tags::ROLES_REVIEWED};
+use ottla_core::{
+    base::error_text::ROLE_ENABLE, protocol::tags::ROLES_REVIEWED, security::acl::ROLES_VERSION,
+};
 
 use crate::control::{
     controller::{

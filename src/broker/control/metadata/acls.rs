@@ -1,7 +1,6 @@
 //! ACLs in the metadata: their record, and their keys in the store.
 
-use ottla_core::security::acl::{Acl, AclError, WireAcl};
-use ottla_internal::acl::{Rule, RuleSet};
+use ottla_core::security::acl::{Acl, AclError, Rule, RuleSet, WireAcl};
 use prost::Message as _;
 
 use super::{MetadataDelta, MetadataImage, Write, records::encode_record, store};
@@ -94,7 +93,7 @@ impl MetadataDelta {
 
 #[cfg(test)]
 mod tests {
-    use ottla_internal::acl::{ObjectType, Operation, PatternType};
+    use ottla_core::security::acl::{ObjectType, Operation, PatternType};
 
     use super::*;
 

@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
-use ottla_core::base::{
-    BrokerEpoch, Epoch, NodeId, PartitionIndex, ProducerId, TopicId, TopicPartition,
+use ottla_core::{
+    base::{BrokerEpoch, Epoch, NodeId, PartitionIndex, ProducerId, TopicId, TopicPartition},
+    security::acl::ROLES_VERSION,
 };
-use ottla_internal::acl::ROLES_VERSION;
 
 use crate::control::metadata::{
     Batch, Broker, ConfigResource, ConfigResourceType, MetadataDelta, MetadataImage, Overrides,

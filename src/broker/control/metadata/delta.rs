@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use ottla_core::{
     base::{NodeId, PartitionIndex, TopicId, TopicPartition},
-    security::quota::{Entity, QuotaKind},
+    security::{
+        acl::Rule,
+        quota::{Entity, QuotaKind},
+    },
 };
-use ottla_internal::acl::Rule;
 
 use crate::control::metadata::{
     ConfigResource, MetadataImage, links::LinkChanges, users::CredentialKey,

@@ -7,8 +7,7 @@
 //! The other features are Kafka's own, for its clients and tools.
 
 use kafka_protocol::{messages::broker_registration_request::Feature, protocol::StrBytes};
-use ottla_core::base::ClusterId;
-use ottla_internal::acl::ROLES_VERSION;
+use ottla_core::{base::ClusterId, security::acl::ROLES_VERSION};
 
 use crate::control::metadata::{
     Batch, MetadataImage,

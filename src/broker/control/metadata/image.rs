@@ -8,9 +8,8 @@ use ottla_core::{
         BrokerEpoch, ClusterId, DirectoryId, LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex,
         ProducerId, TopicId, TopicPartition,
     },
-    security::{quota::Quotas, scram::ScramCredential},
+    security::{acl::RuleSet, quota::Quotas, scram::ScramCredential},
 };
-use ottla_internal::acl::RuleSet;
 
 use super::users::CredentialKey;
 use crate::control::metadata::{

@@ -4,8 +4,10 @@
 //! broker's registration.
 
 use kafka_protocol::messages::{AlterPartitionRequest, BrokerId};
-use ottla_core::base::{BrokerEpoch, NodeId, PartitionIndex, TopicPartition};
-use ottla_internal::tags;
+use ottla_core::{
+    base::{BrokerEpoch, NodeId, PartitionIndex, TopicPartition},
+    protocol::tags,
+};
 use prost::Message as _;
 
 use super::records::Uuid;

@@ -16,8 +16,9 @@ use kafka_protocol::{
     messages::{AlterPartitionRequest, broker_registration_request::Feature},
     protocol::StrBytes,
 };
-use ottla_core::{base::TopicId, config::REMOTE_STORAGE_ENABLE, service::ServiceName};
-use ottla_internal::tags;
+use ottla_core::{
+    base::TopicId, config::REMOTE_STORAGE_ENABLE, protocol::tags, service::ServiceName,
+};
 use prost::Message as _;
 
 use super::{

@@ -9,8 +9,10 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use kafka_protocol::messages::{AlterPartitionRequest, AlterPartitionResponse};
-use ottla_core::base::{LeaderEpoch, NodeId, TopicId, TopicPartition};
-use ottla_internal::tags;
+use ottla_core::{
+    base::{LeaderEpoch, NodeId, TopicId, TopicPartition},
+    protocol::tags,
+};
 use prost::Message as _;
 
 use super::{

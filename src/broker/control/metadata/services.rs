@@ -7,10 +7,12 @@
 use kafka_protocol::{messages::broker_registration_request::Feature, protocol::StrBytes};
 use ottla_core::{
     config::NodeConfig,
-    security::{Operation, Resource, ResourceType},
+    security::{
+        Operation, Resource, ResourceType,
+        acl::{Access, Decision, Masked},
+    },
     service::ServiceName,
 };
-use ottla_internal::acl::{Access, Decision, Masked};
 
 use super::{CLUSTER_LISTENER, MetadataImage};
 

@@ -8,8 +8,7 @@
 use std::str;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use ottla_core::base::TopicId;
-use ottla_internal::tags;
+use ottla_core::{base::TopicId, protocol::tags};
 use uuid::Uuid;
 
 use super::{

@@ -1,8 +1,7 @@
 //! Kafka's `TransactionLogKey` (version 0) and `TransactionLogValue` (version 1).
 
 use bytes::{Buf as _, BufMut as _};
-use ottla_core::base::ProducerId;
-use ottla_internal::tags;
+use ottla_core::{base::ProducerId, protocol::tags};
 
 use super::{Entry, Id, Partitions, Producer, Protocol, State};
 use crate::{

@@ -21,8 +21,11 @@ use std::{
     },
 };
 
-use ottla_core::{base::LogLimit, protocol::ResponseError, security::Principal};
-use ottla_internal::messages::BEFORE_BUDGET_KEY;
+use ottla_core::{
+    base::{LogLimit, error_text::BEFORE_BUDGET_KEY},
+    protocol::ResponseError,
+    security::Principal,
+};
 use parking_lot::Mutex;
 use tracing::warn;
 

@@ -22,7 +22,7 @@ impl Budgets {
 fn the_cli_recognizes_a_rejection_by_each_budget() {
     for kind in Kind::ALL {
         let message = Exceeded(kind).to_string();
-        assert!(ottla_internal::messages::names_budget(&message), "{message}");
+        assert!(ottla_core::base::error_text::names_budget(&message), "{message}");
     }
 }
 

@@ -28,8 +28,9 @@ use std::{
     },
 };
 
-use ottla_core::base::{BrokerEpoch, Offset, PartitionIndex, TopicId};
-use ottla_internal::messages::DIRECTORY_IN_USE;
+use ottla_core::base::{
+    BrokerEpoch, Offset, PartitionIndex, TopicId, error_text::DIRECTORY_IN_USE,
+};
 use parking_lot::{Mutex, RwLock};
 
 use self::{

@@ -18,10 +18,9 @@ use std::{
 };
 
 use ottla_core::{
-    base::ClusterId,
+    base::{ClusterId, error_text::DIRECTORY_IN_USE},
     config::{BudgetConfig, NodeConfig},
 };
-use ottla_internal::messages::DIRECTORY_IN_USE;
 use rustix::{
     fs::{Access, AtFlags, CWD, accessat},
     io::Errno,

@@ -23,9 +23,12 @@ use ottla_core::{
     base::{Clock as _, SystemClock},
     config::{HttpListener, Listener, ListenerSet, NodeConfig, SecurityProtocol},
     http::{Caller, Credentials, Event, Guard, HttpError, LoginError, Outcome, Policy},
-    security::{Operation, Principal, Resource, Secret, acl::Authorizer, scram::ScramHash},
+    security::{
+        Operation, Principal, Resource, Secret,
+        acl::{Authorizer, Decision, Masked, Object, ObjectType, Session, Source},
+        scram::ScramHash,
+    },
 };
-use ottla_internal::acl::{Decision, Masked, Object, ObjectType, Session, Source};
 use parking_lot::Mutex;
 use tracing::warn;
 

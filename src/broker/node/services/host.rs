@@ -14,16 +14,17 @@ use axum::http::StatusCode;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use ottla_core::{
-    base::{Blocking, Clock, ClusterId, NodeId, PartitionIndex, host_port},
+    base::{
+        Blocking, Clock, ClusterId, NodeId, PartitionIndex, error_text::FEATURE_UPGRADE, host_port,
+    },
     config::{BudgetConfig, NodeConfig},
     http::{Caller, Credentials, Event, Guard as _, HttpError, LoginError, Outcome, Policy},
     link::Phase,
-    security::{Operation, Principal, Resource},
+    security::{Operation, Principal, Resource, acl::Decision},
     service::{
         Actor, Duplex, Host, HostError, RecordValidator, Reservation, ServiceBudget, ServiceName,
     },
 };
-use ottla_internal::{acl::Decision, messages::FEATURE_UPGRADE};
 use parking_lot::Mutex;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::{

@@ -25,10 +25,9 @@ use futures::future::join_all;
 use ottla_core::{
     base::Blocking,
     config::{HttpListener, SecurityProtocol},
-    security::Principal,
+    security::{Principal, acl::Masked},
     service::{Actor, Duplex, Host, Service, ServiceName},
 };
-use ottla_internal::acl::Masked;
 use parking_lot::Mutex;
 use tokio::{task::JoinSet, time::timeout};
 use tracing::warn;

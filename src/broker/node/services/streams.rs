@@ -13,10 +13,12 @@ use futures::future::BoxFuture;
 use ottla_core::{
     base::NodeId,
     http::Caller,
-    security::Principal,
+    security::{
+        Principal,
+        acl::{Groups, Masked},
+    },
     service::{Actor, Duplex, HostError, ServiceName},
 };
-use ottla_internal::acl::{Groups, Masked};
 use prost::Message as _;
 use tokio::time::{Instant, timeout};
 

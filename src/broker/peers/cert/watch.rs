@@ -3,8 +3,10 @@
 use std::{fs, os::unix::fs::MetadataExt as _, path::Path, sync::Arc, time::Duration};
 
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
-use ottla_core::base::{Blocking, Clock, NodeId};
-use ottla_internal::reload::{Reload, When};
+use ottla_core::base::{
+    Blocking, Clock, NodeId,
+    reload::{Reload, When},
+};
 use tokio::{sync::Notify, time};
 use tracing::{error, info, warn};
 

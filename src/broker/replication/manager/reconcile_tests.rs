@@ -79,7 +79,7 @@ async fn with_hanging_disk(
     let stall =
         move |pool: &str| HANG * u32::from(pool == "dir0-bg" && flag.load(Ordering::Relaxed));
     let blocking =
-        ottla_internal::stalls::with(Arc::new(stall), || Blocking::simulated(1, Duration::ZERO));
+        ottla_core::base::stalls::with(Arc::new(stall), || Blocking::simulated(1, Duration::ZERO));
     let partitions = opened_on(blocking, dirs, image).await;
     hangs.store(true, Ordering::Relaxed);
     (partitions, hangs)

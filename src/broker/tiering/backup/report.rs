@@ -9,7 +9,7 @@
 use serde::{Deserialize, Serialize};
 
 /// The tag of the field, far above those that Kafka assigns.
-pub const TAG: i32 = ottla_internal::tags::TOPIC_RESTORE;
+pub const TAG: i32 = ottla_core::protocol::tags::TOPIC_RESTORE;
 
 /// A request of `ottla topic restore`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ottla_client::{Feature, Partition, inspect::Voter};
-use ottla_internal::acl::ROLES_VERSION;
+use ottla_core::security::acl::ROLES_VERSION;
 
 use super::{
     diagnosis::{Check, Diagnosis, Fault},

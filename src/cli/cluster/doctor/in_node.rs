@@ -12,7 +12,7 @@ use std::{
 use clap::ValueEnum as _;
 use ottla_client::{Client, ClientError, ClientSecurity, Connect};
 use ottla_console::tools::{HealthFinding, HealthReport, SkippedChecks};
-use ottla_internal::messages::FEATURE_UPGRADE;
+use ottla_core::base::error_text::FEATURE_UPGRADE;
 
 use super::{
     diagnose,

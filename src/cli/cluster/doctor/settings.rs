@@ -7,10 +7,10 @@ use std::{collections::BTreeMap, net::IpAddr, path::Path};
 
 use ottla_client::inspect::Settings;
 use ottla_core::{
+    base::error_text::GROUPS_CLAIM,
     config::{BrokerLayers, HttpListener, ListenerSet, SecurityProtocol},
     security::Mechanism,
 };
-use ottla_internal::messages::GROUPS_CLAIM;
 
 use super::{
     cluster::{adding, topics},

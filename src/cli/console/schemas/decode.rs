@@ -4,8 +4,10 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use ottla_console::tools::Decoded;
-use ottla_core::http::Caller;
-use ottla_internal::acl::{Groups, Masked};
+use ottla_core::{
+    http::Caller,
+    security::acl::{Groups, Masked},
+};
 use ottla_registry::{
     catalog::{ApiError, Catalog, code},
     format::{Format, Schema, plain::JsonStyle},

@@ -9,12 +9,12 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use ottla_client::{Client, ClientError, ClientSecurity, PerElement, TransactionFilter, WireError};
 use ottla_core::security::{
     Principal, Secret,
+    acl::{RuleAdmin as _, RuleFilter},
     quota::{Entity, Name, QuotaKind, Quotas},
     random_bytes,
     scram::{ITERATIONS_MIN, ScramHash},
     tenant,
 };
-use ottla_internal::acl::{RuleAdmin as _, RuleFilter};
 use serde_json::json;
 
 use super::{

@@ -12,15 +12,17 @@ use futures::future::{join_all, try_join_all};
 use ottla_client::{
     self as client, BrokerDescription, Client, ClientError, ConfigEntry, WireError,
 };
-use ottla_core::security::{
-    Operation, Principal,
-    acl::{PatternType, Permission, WILDCARD},
-    quota::{Entity, Name, Quotas},
-    tenant,
-};
-use ottla_internal::{
-    acl::{EVERYONE, GROUP, ObjectType, ROLE, Rule, RuleAdmin as _, RuleFilter},
-    messages::GROUPS_CLAIM,
+use ottla_core::{
+    base::error_text::GROUPS_CLAIM,
+    security::{
+        Operation, Principal,
+        acl::{
+            EVERYONE, GROUP, ObjectType, PatternType, Permission, ROLE, Rule, RuleAdmin as _,
+            RuleFilter, WILDCARD,
+        },
+        quota::{Entity, Name, Quotas},
+        tenant,
+    },
 };
 use tokio::time::timeout;
 

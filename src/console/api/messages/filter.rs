@@ -3,8 +3,7 @@
 use std::cell::OnceCell;
 
 use axum::http::StatusCode;
-use ottla_core::protocol::batch::Record;
-use ottla_internal::masking::Visible;
+use ottla_core::{protocol::batch::Record, security::masking::Visible};
 use ottla_schema::wire;
 use ottla_search::{Content, Field, HeaderTest, Operator, Part, Search, TEXT_BYTES, View, json};
 

@@ -6,7 +6,7 @@
 
 use std::borrow::Cow;
 
-use ottla_internal::masking::{Path, Step, UNDECODABLE, Visible};
+use ottla_core::security::masking::{Path, Step, UNDECODABLE, Visible};
 use ottla_search::{Field, Part, json};
 
 /// Stands for whatever is hidden.

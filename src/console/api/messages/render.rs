@@ -6,8 +6,10 @@ use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
 
 use axum::http::StatusCode;
 use bytes::Bytes;
-use ottla_core::protocol::batch::Record;
-use ottla_internal::masking::{Path, Visible};
+use ottla_core::{
+    protocol::batch::Record,
+    security::masking::{Path, Visible},
+};
 use ottla_schema::{
     format::{self, plain::JsonStyle},
     wire::{Frame, FrameError, Part, SchemaId},

@@ -13,8 +13,10 @@ use ottla_client::{
     Client, ClientError, ConsumerConfig, Lane, OffsetSpec, Partition, Target, TopicView, WireError,
     retrying,
 };
-use ottla_core::security::{Operation, Resource};
-use ottla_internal::masking::{VISIBLE_FIELDS, Visible};
+use ottla_core::security::{
+    Operation, Resource,
+    masking::{VISIBLE_FIELDS, Visible},
+};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{

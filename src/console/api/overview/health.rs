@@ -3,8 +3,7 @@
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
 use axum::Json;
-use ottla_core::security::{Operation, Resource};
-use ottla_internal::acl::Groups;
+use ottla_core::security::{Operation, Resource, acl::Groups};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{

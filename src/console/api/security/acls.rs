@@ -6,9 +6,10 @@ use axum::Json;
 use ottla_client::{Client, ClientError, WireError};
 use ottla_core::security::{
     Operation, Principal,
-    acl::{PatternType, Permission, WILDCARD, WireAcl},
+    acl::{
+        ObjectType, PatternType, Permission, Rule, RuleAdmin as _, RuleFilter, WILDCARD, WireAcl,
+    },
 };
-use ottla_internal::acl::{ObjectType, Rule, RuleAdmin as _, RuleFilter};
 use serde::{Deserialize, Serialize};
 
 use super::Listing;

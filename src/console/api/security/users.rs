@@ -12,11 +12,11 @@ use ottla_core::{
     base::Blocking,
     security::{
         Secret,
+        acl::ObjectType,
         quota::NAME_MAX_BYTES,
         scram::{ITERATIONS_MIN, ScramHash, random_salt},
     },
 };
-use ottla_internal::acl::ObjectType;
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 
 use super::{Listing, acls, check_user_name};

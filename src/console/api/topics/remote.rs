@@ -5,7 +5,7 @@
 
 use kafka_protocol::messages::{ApiKey, DescribeLogDirsResponse};
 use ottla_client::ClientError;
-use ottla_internal::tags;
+use ottla_core::protocol::tags;
 use serde::{Deserialize, Serialize};
 
 /// `None` means unknown.

@@ -12,8 +12,10 @@ use kafka_protocol::messages::{
     list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
 };
 use ottla_client::{Client, ClientError, Lane, PartitionView, Target};
-use ottla_core::security::{Operation, Resource};
-use ottla_internal::tags;
+use ottla_core::{
+    protocol::tags,
+    security::{Operation, Resource},
+};
 use serde::Serialize;
 use tokio::time::timeout;
 

@@ -11,8 +11,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use ottla_core::security::Principal;
-use ottla_internal::acl::Groups;
+use ottla_core::security::{Principal, acl::Groups};
 use parking_lot::Mutex;
 use tokio::{
     sync::OwnedMutexGuard,

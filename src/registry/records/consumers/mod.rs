@@ -18,9 +18,8 @@ use std::{
 use ottla_client::{Committed, OffsetSpec, Partition};
 use ottla_core::{
     base::java_regex,
-    security::{Operation, Resource},
+    security::{Operation, Resource, acl::Groups},
 };
-use ottla_internal::acl::Groups;
 use ottla_schema::quoted;
 use ottla_service::rest::escape;
 use serde::Deserialize;

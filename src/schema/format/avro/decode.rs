@@ -3,7 +3,7 @@
 //! A union's value other than null is an object with the branch's name as its only key. `bytes` and
 //! fixed are strings with one character per byte. Logical types appear as their underlying types.
 
-use ottla_internal::masking::UNDECODABLE;
+use ottla_core::security::masking::UNDECODABLE;
 use serde_json::{Map, Number, Value};
 
 use super::{

@@ -3,7 +3,7 @@
 //! It also accepts a union's value without the branch's name if exactly one branch matches, and it
 //! fills in the defaults of omitted fields. An unknown field is an error, so that no data is lost.
 
-use ottla_internal::messages::USE_PLAIN_JSON;
+use ottla_core::base::error_text::USE_PLAIN_JSON;
 use serde_json::{Map, Value};
 
 use super::{

@@ -5,7 +5,7 @@
 //! mapping rejects the whole message for one of them, which would tell a masked viewer that a hidden
 //! field has such a value.
 
-use ottla_internal::masking::UNDECODABLE;
+use ottla_core::security::masking::UNDECODABLE;
 use prost_reflect::{
     DynamicMessage, Kind, MapKey, MessageDescriptor, ReflectMessage as _, Value as Dynamic,
 };

@@ -13,7 +13,10 @@ mod write;
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
-use ottla_core::{base::SystemClock, security::Operation};
+use ottla_core::{
+    base::{SystemClock, error_text::SCRUB_NAMES},
+    security::Operation,
+};
 use ottla_data::{
     api::{self, Converter, Environment, Schema},
     converter::{
@@ -21,7 +24,6 @@ use ottla_data::{
         registry::{classify, connection},
     },
 };
-use ottla_internal::messages::SCRUB_NAMES;
 use ottla_schema::{
     client::{RegistryClient, RegistryError, SubjectVersion, VersionName},
     format::Format as SchemaType,

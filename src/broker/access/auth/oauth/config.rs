@@ -4,10 +4,10 @@ use std::{io, time::Duration};
 
 use jsonwebtoken::Algorithm;
 use ottla_core::{
+    base::error_text::GROUPS_CLAIM,
     security::{Properties, PropertyError},
     tls::TlsError,
 };
-use ottla_internal::messages::GROUPS_CLAIM;
 
 use super::{cache::Schedule, groups::GroupsClaim, provider::ALGORITHMS, token::Policy};
 

@@ -2,9 +2,9 @@
 //!
 //! A token whose groups cannot all be read is rejected, because a missing group may have a DENY.
 
-use ottla_internal::{
-    acl::{Groups, GroupsError},
-    messages::GROUPS_CLAIM,
+use ottla_core::{
+    base::error_text::GROUPS_CLAIM,
+    security::acl::{Groups, GroupsError},
 };
 use serde_json::{Map, Value};
 

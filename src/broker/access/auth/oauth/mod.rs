@@ -20,8 +20,10 @@ use std::sync::{
 };
 
 use futures::future::select_ok;
-use ottla_core::security::{Properties, jaas::JaasEntry, oauth::parse_client_first};
-use ottla_internal::messages::GROUPS_CLAIM;
+use ottla_core::{
+    base::error_text::GROUPS_CLAIM,
+    security::{Properties, jaas::JaasEntry, oauth::parse_client_first},
+};
 use tokio::time::Instant;
 use tracing::warn;
 

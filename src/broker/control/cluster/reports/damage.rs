@@ -11,7 +11,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 /// The tag of the field, far above those that Kafka assigns.
-pub const TAG: i32 = ottla_internal::tags::DAMAGE;
+pub const TAG: i32 = ottla_core::protocol::tags::DAMAGE;
 /// The most partitions in a report, and in [`Request::Describe`].
 pub const PARTITIONS_MAX: usize = 1_000;
 

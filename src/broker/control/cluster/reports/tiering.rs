@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 /// The tag of the field, far above those that Kafka assigns.
-pub const TAG: i32 = ottla_internal::tags::TIERING_REPORT;
+pub const TAG: i32 = ottla_core::protocol::tags::TIERING_REPORT;
 /// The value of the request's field with which `ottla doctor` asks for everything.
 pub const HEALTH: &[u8] = b"health";
 

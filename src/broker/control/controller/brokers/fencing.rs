@@ -10,8 +10,10 @@
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use kafka_protocol::messages::BrokerHeartbeatRequest;
-use ottla_core::base::{BrokerEpoch, NodeId};
-use ottla_internal::tags;
+use ottla_core::{
+    base::{BrokerEpoch, NodeId},
+    protocol::tags,
+};
 
 use super::{LastHeard, change_of, newest, registered};
 use crate::control::{

@@ -12,8 +12,7 @@ use kafka_protocol::{
         delete_acls_response::{DeleteAclsFilterResult, DeleteAclsMatchingAcl},
     },
 };
-use ottla_core::security::acl::{AclError, WireAcl};
-use ottla_internal::acl::{Rule, RuleFilter};
+use ottla_core::security::acl::{AclError, Rule, RuleFilter, WireAcl};
 
 use crate::control::{
     controller::{

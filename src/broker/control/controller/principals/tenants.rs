@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 
 use kafka_protocol::ResponseError;
 use ottla_core::{
+    base::error_text::PARTITION_LIMIT_FLAG,
     config::{Scope, Value, definition},
     security::{Principal, quota::Entity, tenant},
 };
-use ottla_internal::messages::PARTITION_LIMIT_FLAG;
 
 use crate::{
     control::{

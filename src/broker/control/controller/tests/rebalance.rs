@@ -76,7 +76,7 @@ fn no_leadership_returns_to_a_broker_while_its_disk_is_faulty() {
         world.beat(1, |mut request| {
             request
                 .unknown_tagged_fields
-                .insert(ottla_internal::tags::FAULTY_DISK, Vec::new().into());
+                .insert(ottla_core::protocol::tags::FAULTY_DISK, Vec::new().into());
             request
         });
         world.live(1_000, &[2, 3]);

@@ -11,8 +11,7 @@
 use std::{fs, path::Path, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
-use ottla_core::base::descriptors;
-use ottla_internal::exit_gate::Gated;
+use ottla_core::base::{descriptors, exit_gate::Gated};
 use parking_lot::Mutex;
 use prost::Message as _;
 use protobuf::Message as _;

@@ -10,8 +10,7 @@ use std::{
 };
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use ottla_core::base::{descriptors, lower_thread_priority};
-use ottla_internal::exit_gate::Gated;
+use ottla_core::base::{descriptors, exit_gate::Gated, lower_thread_priority};
 use rocksdb::{DB, Snapshot};
 
 use super::{

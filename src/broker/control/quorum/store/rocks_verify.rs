@@ -8,7 +8,7 @@ use std::{
     path::Path,
 };
 
-use ottla_internal::exit_gate::Gated;
+use ottla_core::base::exit_gate::Gated;
 use rocksdb::{ColumnFamilyDescriptor, DB, ErrorKind, ReadOptions};
 use rustix::fs::{Advice, fadvise};
 

@@ -6,8 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use ottla_core::{base::PartitionIndex, link::MirrorPartition};
-use ottla_internal::tags::FROM_LINK;
+use ottla_core::{base::PartitionIndex, link::MirrorPartition, protocol::tags::FROM_LINK};
 
 use crate::{
     control::metadata::MetadataImage,

@@ -5,23 +5,25 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use ottla_core::{
     base::TopicId,
-    protocol::generated::records::{
-        ShareGroupCurrentMemberAssignmentKey as CurrentKey,
-        ShareGroupCurrentMemberAssignmentValue as CurrentValue,
-        ShareGroupMemberMetadataKey as MemberKey, ShareGroupMemberMetadataValue as MemberValue,
-        ShareGroupMetadataKey as GroupKey, ShareGroupMetadataValue as GroupValue,
-        ShareGroupStatePartitionMetadataKey as PartitionsKey,
-        ShareGroupStatePartitionMetadataValue as PartitionsValue,
-        ShareGroupTargetAssignmentMemberKey as TargetKey,
-        ShareGroupTargetAssignmentMemberValue as TargetValue,
-        ShareGroupTargetAssignmentMetadataKey as TargetEpochKey,
-        ShareGroupTargetAssignmentMetadataValue as TargetEpochValue,
-        share_group_current_member_assignment_value::TopicPartitions,
-        share_group_state_partition_metadata_value::{TopicInfo, TopicPartitionsInfo},
-        share_group_target_assignment_member_value::TopicPartition,
+    protocol::{
+        generated::records::{
+            ShareGroupCurrentMemberAssignmentKey as CurrentKey,
+            ShareGroupCurrentMemberAssignmentValue as CurrentValue,
+            ShareGroupMemberMetadataKey as MemberKey, ShareGroupMemberMetadataValue as MemberValue,
+            ShareGroupMetadataKey as GroupKey, ShareGroupMetadataValue as GroupValue,
+            ShareGroupStatePartitionMetadataKey as PartitionsKey,
+            ShareGroupStatePartitionMetadataValue as PartitionsValue,
+            ShareGroupTargetAssignmentMemberKey as TargetKey,
+            ShareGroupTargetAssignmentMemberValue as TargetValue,
+            ShareGroupTargetAssignmentMetadataKey as TargetEpochKey,
+            ShareGroupTargetAssignmentMetadataValue as TargetEpochValue,
+            share_group_current_member_assignment_value::TopicPartitions,
+            share_group_state_partition_metadata_value::{TopicInfo, TopicPartitionsInfo},
+            share_group_target_assignment_member_value::TopicPartition,
+        },
+        tags,
     },
 };
-use ottla_internal::tags;
 
 use super::{
     partitions::{Deleting, KEPT_OFFSET, Partitions, Topic, UNSET_OFFSET},

@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use ottla_core::protocol::generated::records::{
-    streams_group_current_member_assignment_value as current_value,
-    streams_group_member_metadata_value as member_value,
-    streams_group_metadata_value::LastAssignmentConfig,
-    streams_group_target_assignment_member_value as target_value, *,
+use ottla_core::protocol::{
+    generated::records::{
+        streams_group_current_member_assignment_value as current_value,
+        streams_group_member_metadata_value as member_value,
+        streams_group_metadata_value::LastAssignmentConfig,
+        streams_group_target_assignment_member_value as target_value, *,
+    },
+    tags,
 };
-use ottla_internal::tags;
 
 use super::{
     Progress, TargetEpoch,

@@ -9,9 +9,9 @@ use ottla_core::{
             ShareSnapshotKey, ShareSnapshotValue, ShareUpdateKey, ShareUpdateValue,
             share_snapshot_value, share_update_value,
         },
+        tags,
     },
 };
-use ottla_internal::tags;
 
 use super::{
     entry::{Entry, NO_LEADER, Origin},

@@ -1,6 +1,6 @@
 //! The metadata of a restored cluster.
 
-use ottla_internal::acl::{ObjectType, ROLES_VERSION, Rule};
+use ottla_core::security::acl::{ObjectType, ROLES_VERSION, Rule};
 
 use super::*;
 use crate::{

@@ -19,10 +19,9 @@ use ottla_console::{ApiError, tools::Decoded};
 use ottla_core::{
     config::{ConsoleMode, NodeConfig},
     http::Caller,
-    security::{Operation, Resource},
+    security::{Operation, Resource, acl::Masked},
     service::Host,
 };
-use ottla_internal::acl::Masked;
 use ottla_registry::{
     client::{Definition, RegistryError, VersionName},
     format::{

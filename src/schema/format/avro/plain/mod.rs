@@ -7,7 +7,7 @@
 mod parse;
 mod print;
 
-use ottla_internal::messages::USE_PLAIN_JSON;
+use ottla_core::base::error_text::USE_PLAIN_JSON;
 use serde_json::Value;
 
 use super::{

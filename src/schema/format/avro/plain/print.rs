@@ -1,7 +1,7 @@
 //! Prints a decoded value as plain JSON.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use ottla_internal::masking::UNDECODABLE;
+use ottla_core::security::masking::UNDECODABLE;
 use serde_json::Value;
 use uuid::Uuid;
 

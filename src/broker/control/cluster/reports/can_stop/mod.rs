@@ -22,7 +22,7 @@ pub(in crate::control::cluster) use self::survey::Reporter;
 pub(crate) use self::survey::{FAULTS_MAX, Fault, NodeHealth, ReplicaFault, UnknownNode};
 
 /// The tag of the field, far above those that Kafka assigns.
-pub const TAG: i32 = ottla_internal::tags::CAN_STOP;
+pub const TAG: i32 = ottla_core::protocol::tags::CAN_STOP;
 /// The pause between two checks of a caller that waits.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The most partitions that one blocker names.

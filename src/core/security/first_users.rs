@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     const FIXTURE: &str =
-        include_str!("../../tests/release/fixtures/metadata-version-6-first-users.txt");
+        include_str!("../../../tests/release/fixtures/metadata-version-6-first-users.txt");
 
     #[test]
     fn the_stored_format_is_stable_and_a_cut_line_is_damage() {
