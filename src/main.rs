@@ -7,6 +7,6 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
     ottla_logging::report_panics(true);
-    ottla::base::abort_on_panic();
-    ottla::cli::main()
+    ottla_core::base::abort_on_panic();
+    ottla_cli::main()
 }

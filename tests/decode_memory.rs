@@ -11,7 +11,7 @@ mod table;
 mod writer;
 
 use bytes::Bytes;
-use ottla::protocol::{
+use ottla_core::protocol::{
     Key,
     api::{Checked, check_request, decode_response_body, served},
     shape::{MAX_TAGGED_FIELDS, walk_response},

@@ -31,7 +31,7 @@ use kafka_protocol::{
     },
     protocol::{Decodable, StrBytes},
 };
-use ottla::protocol::{
+use ottla_core::protocol::{
     Key, ResponseError,
     api::{self, decode_request, decode_response_body},
     batch::{BatchBuilder, BatchOptions, NewRecord},

@@ -14,7 +14,7 @@ mod hunt {
     use std::ops::AddAssign;
 
     use anyhow::bail;
-    use ottla_broker::{quorum, replication};
+    use ottla_broker::{control::quorum, replication};
     use ottla_core::base::Planted;
     use raft_tests::{Options, Outcome, replica, run, sweep::sweep};
 

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, hash::BuildHasher as _};
 
 use bytes::Bytes;
-use ottla_broker::{
+use ottla_broker::control::{
     metadata::{
         Batch, MetadataImage, Release,
         records::{ConfigRecord, PartitionRecord, RemoveTopicRecord, TopicRecord},

@@ -8,7 +8,7 @@ use std::{fmt::Write as _, fs, path::Path, time::Instant};
 
 use anyhow::{Context as _, ensure};
 use clap::{Args, ValueEnum};
-use ottla_broker::{
+use ottla_broker::control::{
     controller::{Config, Controller, Decision, Request, Response},
     metadata::{Batch, ImageLoader, MetadataDelta, MetadataImage, Release},
     quorum::{

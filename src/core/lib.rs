@@ -1,7 +1,7 @@
 //! The code that the broker, the client and every service share: identifiers and clocks, Kafka's
 //! wire protocol, and configuration.
 //!
-//! Items marked `#[doc(hidden)]` are public only for Ottla's other crates and may change.
+//! The crate is internal: any item may change.
 
 pub mod base;
 pub mod config;

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fs, path::Path};
 
-use ottla::protocol::api::{APIS, NEW_APIS};
+use ottla_core::protocol::api::{APIS, NEW_APIS};
 
 use crate::{
     layers::BROKER,

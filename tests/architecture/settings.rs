@@ -1,6 +1,6 @@
 //! Checks that the code reads the settings that claim an effect.
 
-use ottla::config::{BrokerConfig, Scope, TopicConfig, definition};
+use ottla_core::config::{BrokerConfig, Scope, TopicConfig, definition};
 
 use crate::sources::{Source, sources};
 

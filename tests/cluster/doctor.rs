@@ -5,11 +5,11 @@
 
 use std::net::SocketAddr;
 
-use ottla::{
-    client::{Committed, NewTopic, Partition, Resource},
+use ottla_broker::{
+    control::metadata::Release,
     log::{Dir as _, SimFault, SimOperation},
-    metadata::Release,
 };
+use ottla_client::{Committed, NewTopic, Partition, Resource};
 use ottla_service::{
     state_topic::{self, Retention},
     topic_log::ensure_compacted,

@@ -10,12 +10,10 @@ use kafka_protocol::messages::{
     delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic},
     offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
 };
-use ottla::{
-    base::{Offset, PartitionIndex, TopicId, TopicPartition},
-    client::{Partition, TransactionConfig, TransactionalProducer, WireError, share_groups},
-    metadata::Release,
-};
+use ottla_broker::control::metadata::Release;
+use ottla_client::{Partition, TransactionConfig, TransactionalProducer, WireError, share_groups};
 use ottla_core::{
+    base::{Offset, PartitionIndex, TopicId, TopicPartition},
     link::{
         Change, LinkHost, LinkId, LinkSpec, NewMirror, Released, SealedSecrets,
         admin::{Command, ErrorKind, Reply},

@@ -2,11 +2,11 @@
 
 use std::{fs, path::Path, process::Stdio};
 
-use ottla::{
-    bucket::{Claim, ErrorKind, Status, Store},
-    config::{NodeConfig, RemoteStoreConfig},
-    metadata::Release,
+use ottla_broker::{
+    control::metadata::Release,
+    tiering::bucket::{Claim, ErrorKind, Status, Store},
 };
+use ottla_core::config::{NodeConfig, RemoteStoreConfig};
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader},

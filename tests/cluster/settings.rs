@@ -10,14 +10,14 @@ use kafka_protocol::{
         incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig},
     },
 };
-use ottla::{
+use ottla_broker::control::metadata::{ConfigResource, Release};
+use ottla_client::{ConfigChange, Resource};
+use ottla_core::{
     base::NodeId,
-    client::{ConfigChange, Resource},
     config::{
         BrokerConfig, Definition, NodeConfig, Scope, TopicConfig, UpdateMode, broker_synonyms,
         definition,
     },
-    metadata::{ConfigResource, Release},
 };
 use tempfile::TempDir;
 use tokio::{

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ottla::client::{Client, NewTopic, Partition, Producer, ProducerConfig, Record};
+use ottla_client::{Client, NewTopic, Partition, Producer, ProducerConfig, Record};
 use tokio::time::{Instant, sleep};
 
 use crate::common::LONG;

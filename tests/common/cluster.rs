@@ -8,15 +8,17 @@ use std::{
     },
 };
 
-use ottla::{
-    base::{Blocking, Clock, NodeId, Runtimes, SystemClock},
-    cert::{self, Credentials, Files, NewNode},
-    client::TcpConnect,
-    config::NodeConfig,
-    metadata::Release,
-    net::{Listener as _, SocketBuffers, TcpListener},
+use ottla_broker::{
+    access::net::{Listener as _, SocketBuffers, TcpListener},
+    control::metadata::Release,
     node::{Beginning, ClusterSeams, Node, Operator, READINESS, Seams, StartError},
     observability::{Readiness, Registry},
+    peers::cert::{self, Credentials, Files, NewNode},
+};
+use ottla_client::TcpConnect;
+use ottla_core::{
+    base::{Blocking, Clock, NodeId, Runtimes, SystemClock},
+    config::NodeConfig,
 };
 use ottla_link::LinkService;
 use tempfile::TempDir;

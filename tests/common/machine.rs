@@ -5,9 +5,9 @@ use std::sync::{
     atomic::{AtomicI64, AtomicU64, Ordering},
 };
 
-use ottla::{
+use ottla_broker::{
+    control::quorum::MemStore,
     log::{Dir, SimDir, StdDir},
-    quorum::MemStore,
 };
 use tempfile::TempDir;
 

@@ -11,7 +11,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use ottla::transport::{Datagrams, Socket};
+use ottla_broker::peers::transport::{Datagrams, Socket};
 use rustix::net::sockopt;
 use tokio::io::ReadBuf;
 

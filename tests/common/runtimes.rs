@@ -1,6 +1,7 @@
 //! Separate control and data runtimes for one node, as in a process.
 
-use ottla::{base::Runtimes, transport::Socket};
+use ottla_broker::peers::transport::Socket;
+use ottla_core::base::Runtimes;
 use tokio::runtime::{Builder, Handle, Runtime};
 
 /// The number of workers of each runtime.

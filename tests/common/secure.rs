@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use kafka_protocol::messages::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
 };
-use ottla::client::Stream;
+use ottla_client::Stream;
 use ottla_core::security::{
     Secret,
     scram::{ClientExchange, ScramHash},

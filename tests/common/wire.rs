@@ -5,7 +5,7 @@ use kafka_protocol::{
     messages::{RequestHeader, ResponseHeader},
     protocol::{Decodable, Encodable, HeaderVersion, Request},
 };
-use ottla::client::Stream;
+use ottla_client::Stream;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     time::timeout,

@@ -3,9 +3,9 @@
 
 use std::fs;
 
-use ottla::{
+use ottla_broker::peers::cert;
+use ottla_core::{
     base::NodeId,
-    cert,
     config::{Sources, check_startup},
 };
 use tempfile::TempDir;

@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use ottla::client::{Client, ClientConfig, Producer, ProducerConfig, Record, TcpConnect};
+use ottla_client::{Client, ClientConfig, Producer, ProducerConfig, Record, TcpConnect};
 
 use crate::{
     markdown::Page,

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use ottla::client::{Client, ClientConfig, Producer, ProducerConfig, Record, TcpConnect};
+use ottla_client::{Client, ClientConfig, Producer, ProducerConfig, Record, TcpConnect};
 use serde_json::{Value, json};
 
 use crate::{

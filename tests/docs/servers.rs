@@ -13,7 +13,7 @@ use std::{
     thread,
 };
 
-use ottla::cert;
+use ottla_broker::peers::cert;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;

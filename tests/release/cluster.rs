@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use ottla::client::{Client, ClientConfig, TcpConnect};
+use ottla_client::{Client, ClientConfig, TcpConnect};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::time::Instant;

@@ -11,11 +11,9 @@ use kafka_protocol::messages::{
     InitProducerIdRequest, ProduceRequest, TopicName,
     produce_request::{PartitionProduceData, TopicProduceData},
 };
-use ottla::{
-    client::{Lane, Target},
-    metadata::features::{METADATA_VERSION, METADATA_VERSION_MAX},
-    protocol::batch::Batch,
-};
+use ottla_broker::control::metadata::features::{METADATA_VERSION, METADATA_VERSION_MAX};
+use ottla_client::{Lane, Target};
+use ottla_core::protocol::batch::Batch;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

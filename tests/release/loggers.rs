@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fs, path::Path};
 
-use ottla::base::log_targets::to_targets;
+use ottla_core::base::log_targets::to_targets;
 use ottla_service::logging::moved;
 use tempfile::TempDir;
 use tracing_subscriber::filter::{LevelFilter, Targets};
@@ -123,7 +123,7 @@ fn collect_targets(path: &Path, module: &str, targets: &mut BTreeSet<String>) {
         if let Some((_, rest)) = code.split_once("event!(target: \"") {
             targets.extend(rest.split('"').next().map(str::to_owned));
         } else if code.contains("target: AUDIT_TARGET") {
-            targets.insert(ottla::base::log_targets::AUDIT_TARGET.to_owned());
+            targets.insert(ottla_core::base::log_targets::AUDIT_TARGET.to_owned());
         } else if ["trace!(", "debug!(", "info!(", "warn!(", "error!("].into_iter().any(is_called) {
             targets.insert(module.to_owned());
         }

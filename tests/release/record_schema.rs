@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, fs, path::Path};
 
-use ottla::metadata::features::METADATA_VERSION_MAX;
+use ottla_broker::control::metadata::features::METADATA_VERSION_MAX;
 
 /// The highest level that a release supports.
 const CLOSED_LEVEL: i32 = 5;

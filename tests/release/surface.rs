@@ -3,10 +3,8 @@
 use std::{fs, path::Path, process::Command, thread, time::Duration};
 
 use kafka_protocol::messages::{ApiKey, ApiVersionsRequest};
-use ottla::{
-    client::{Lane, Target},
-    config::{Scope, definition},
-};
+use ottla_client::{Lane, Target};
+use ottla_core::config::{Scope, definition};
 use tempfile::TempDir;
 
 use crate::{

@@ -10,7 +10,7 @@ use kafka_protocol::{
     },
     protocol::StrBytes,
 };
-use ottla_broker::metadata::features::{METADATA_VERSION, METADATA_VERSION_MAX};
+use ottla_broker::control::metadata::features::{METADATA_VERSION, METADATA_VERSION_MAX};
 use ottla_client::{Client, ClientError, Lane, Target};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;

@@ -2,7 +2,7 @@
 
 use std::{env, io, net::SocketAddr, process};
 
-use ottla_broker::bucket;
+use ottla_broker::tiering::bucket;
 use ottla_core::{
     base::{Clock as _, SystemClock},
     config::{NodeConfig, RemoteStoreConfig},

@@ -15,11 +15,10 @@ use std::{
 };
 
 use ottla_broker::{
+    control::{metadata::Release, quorum::MemStore},
     log::SimDir,
-    metadata::Release,
     node::{Beginning, Node, Operator, READINESS, Seams},
     observability::{Readiness, Registry},
-    quorum::MemStore,
 };
 use ottla_client::{Client, ClientConfig, Compression};
 use ottla_core::{

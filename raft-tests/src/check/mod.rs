@@ -5,7 +5,7 @@ mod quorums;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use ottla_broker::{
+use ottla_broker::control::{
     metadata::MetadataImage,
     quorum::{
         Configuration,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use ottla_broker::{
-    metadata::{MetadataImage, Partition},
+    control::metadata::{MetadataImage, Partition},
     replication::leader::{AlterPartition, Registration},
 };
 use ottla_core::base::{LeaderEpoch, NodeId, Offset};

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, bail};
-use ottla_broker::{
+use ottla_broker::control::{
     controller::{Config, Controller, Request, Response},
     metadata::{ConfigResource, MetadataImage, Release},
 };
@@ -139,7 +139,7 @@ impl Cluster {
         Request::BrokerHeartbeat(request)
     }
 
-    fn fold(&mut self, batches: &[ottla_broker::metadata::Batch]) {
+    fn fold(&mut self, batches: &[ottla_broker::control::metadata::Batch]) {
         for batch in batches {
             let image = self.newest();
             let next = image.apply(image.applied_index() + 1, batch).0;

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use anyhow::anyhow;
 use bytes::Bytes;
 use ottla_broker::{
+    control::metadata::MetadataImage,
     log::{Log, LogConfig, LogDirectory, SimBackup, SimDir},
-    metadata::MetadataImage,
     replication::{follower::Follower, leader::Leader, subscription::Session},
 };
 use ottla_core::{

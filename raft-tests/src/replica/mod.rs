@@ -30,8 +30,10 @@ use std::{
 
 use bytes::Bytes;
 use ottla_broker::{
-    controller::{Request, Response},
-    metadata::Partition,
+    control::{
+        controller::{Request, Response},
+        metadata::Partition,
+    },
     replication::{Bug, follower::LogStartCheckpoint, isr_request, leader::AlterError},
 };
 use ottla_core::{

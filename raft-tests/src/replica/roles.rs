@@ -2,9 +2,11 @@
 //! virtual time.
 
 use ottla_broker::{
-    controller::Request,
+    control::{
+        controller::Request,
+        metadata::{MetadataImage, Partition},
+    },
     log::{Append, Origin},
-    metadata::{MetadataImage, Partition},
     replication::{
         follower::{self, Action, Follower, FollowerConfig},
         isr_request,

@@ -1,6 +1,9 @@
 //! Disks that go back in time without leaving a trace, and the log reports that elections then rely on.
 
-use ottla_broker::{controller::Request, metadata::LogReports, replication::log_report};
+use ottla_broker::{
+    control::{controller::Request, metadata::LogReports},
+    replication::log_report,
+};
 
 use super::{
     RequestKind, Sim, cluster,

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use ottla_broker::quorum::{
+use ottla_broker::control::quorum::{
     Identity, MemStore, Store as _,
     core::Bug,
     raftpb::{Message, MessageType},

@@ -17,7 +17,7 @@ use std::{
     ops::Range,
 };
 
-use ottla_broker::quorum::{
+use ottla_broker::control::quorum::{
     Configuration,
     core::{Bug, Fetch, SnapshotWanted},
     raftpb::{Message, StateRole},

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use imbl::OrdMap;
-use ottla_broker::quorum::{
+use ottla_broker::control::quorum::{
     Configuration, Core, CoreConfig, Identity, MemStore, Member, Store as _,
     core::{Apply, Bug},
     raftpb::Entry,

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use ottla_broker::{
-    cluster::{ClusterStatus, QuorumSummary, zones::Zones},
+    control::cluster::{ClusterStatus, QuorumSummary, zones::Zones},
     node::{VotersChangeRequest, VotersRequest},
 };
 use ottla_client::{Client, ClientError, VoterAction, WireError, retrying};

@@ -17,7 +17,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use clap::{Args, Subcommand};
 use ottla_broker::{
-    cluster::{
+    control::cluster::{
         BrokerState, BrokerSummary, ClusterSummary, FoundingSummary, LagFigures, MemberRole,
         MemberSummary, MovesSummary, NodeFigures,
     },

@@ -1,7 +1,7 @@
 //! The group coordinator's record codecs for the console.
 
 use bytes::Bytes;
-use ottla_broker::group::{inspect_key, inspect_value};
+use ottla_broker::coordinators::group::{inspect_key, inspect_value};
 use ottla_console::tools::GroupRecords;
 
 #[derive(Debug)]

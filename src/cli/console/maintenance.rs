@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
-use ottla_broker::cluster::damage::ReplicaReport;
+use ottla_broker::control::cluster::damage::ReplicaReport;
 use ottla_client::{Client, Partition};
 use ottla_console::{
     ApiError,

@@ -8,7 +8,7 @@ use std::{
 };
 
 use ottla_broker::{
-    controller::balance::{self, Node, Plan, Replicas, Room, Rooms, Stance},
+    control::controller::balance::{self, Node, Plan, Replicas, Room, Rooms, Stance},
     log::Space,
 };
 use ottla_client::{

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ottla_broker::{
+use ottla_broker::control::{
     cluster::damage::Report,
     controller::balance::{self, Node, Plan, Replicas, Shortage, Stance},
 };

@@ -4,7 +4,7 @@ use std::{collections::VecDeque, ops::Range, time::Duration};
 
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
-use ottla_broker::metadata::AUDIT_TOPIC;
+use ottla_broker::control::metadata::AUDIT_TOPIC;
 use ottla_client::{
     Client, ConsumedRecord, Consumer, ConsumerConfig, OffsetSpec, Partition, WireError, retrying,
 };

@@ -7,7 +7,7 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
-use ottla_broker::cert::{self, Files, NewNode, Request, Summary};
+use ottla_broker::peers::cert::{self, Files, NewNode, Request, Summary};
 use ottla_core::{
     base::{Clock as _, ClusterId, NodeId, SystemClock, text},
     config::{ClusterSecret, ClusterSecrets},

@@ -10,7 +10,7 @@ use std::{
 };
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
-use ottla_broker::cert::{self, Files};
+use ottla_broker::peers::cert::{self, Files};
 use ottla_core::{
     base::{Clock as _, SystemClock},
     config::{properties, read_password},

@@ -51,9 +51,9 @@ mod tests {
     use std::{io, sync::Arc};
 
     use ottla_broker::{
+        control::quorum::{RocksStore, StoreError},
         log::{LogError, OpenError, Operation, StorageError},
         node::{ProcessError, RecoverError, StartError},
-        quorum::{RocksStore, StoreError},
     };
     use rustix::io::Errno;
 

@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use clap::Args;
-use ottla_broker::cluster::tiering::Remote;
+use ottla_broker::control::cluster::tiering::Remote;
 use ottla_client::{
     Client, ConfigEntry, FollowerLag, LeaderWord, Partition, PartitionDescription, Reassignment,
     Resource, TopicDescription, retrying,

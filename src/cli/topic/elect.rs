@@ -7,7 +7,7 @@ use std::{
 };
 
 use clap::Args;
-use ottla_broker::cluster::damage::{ReplicaReport, Report};
+use ottla_broker::control::cluster::damage::{ReplicaReport, Report};
 use ottla_client::{Client, ClientError, Partition, PartitionDescription};
 use serde::Serialize;
 use tokio::time::{sleep, timeout};

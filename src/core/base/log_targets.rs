@@ -215,9 +215,9 @@ mod tests {
     #[test]
     fn public_paths_and_targets_translate_both_ways() {
         let public = "info,ottla=warn,ottla::node::check=debug,ottla::client::cluster=trace,\
-                      ottla::cli=off,ottla::config=debug,quinn=error";
+                      ottla_cli=off,ottla_core::config=debug,quinn=error";
         let targets = "info,ottla=warn,ottla_broker::node::check=debug,ottla_client::cluster=trace,\
-                       ottla::cli=off,ottla_core::config=debug,quinn=error";
+                       ottla_cli=off,ottla_core::config=debug,quinn=error";
         assert_eq!(to_targets(public), targets);
         assert_eq!(to_targets(targets), targets);
         assert_eq!(to_public_paths(targets), public);

@@ -1,6 +1,6 @@
 //! A coordinator's budget leaves memory for the shards that a failover brings.
 
-use ottla::protocol::ResponseError;
+use ottla_core::protocol::ResponseError;
 
 use super::{requests::*, retry};
 use crate::common::{TestCluster, TestNode, eventually};

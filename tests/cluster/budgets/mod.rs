@@ -10,7 +10,7 @@ mod shares;
 
 use std::{ops::Range, time::Duration};
 
-use ottla::protocol::ResponseError;
+use ottla_core::protocol::ResponseError;
 use tokio::{
     net::TcpStream,
     time::{Instant, sleep, timeout},

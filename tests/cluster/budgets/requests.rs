@@ -16,7 +16,7 @@ use kafka_protocol::{
     },
     protocol::StrBytes,
 };
-use ottla::{
+use ottla_core::{
     base::{self, Clock as _, SystemClock},
     protocol::{
         ResponseError,

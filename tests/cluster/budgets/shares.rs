@@ -1,6 +1,6 @@
 //! Neither several leaders nor restarts give a principal more than its share of `producers`.
 
-use ottla::protocol::ResponseError;
+use ottla_core::protocol::ResponseError;
 use tokio::net::TcpStream;
 
 use super::{OTHER, requests::*, retry};

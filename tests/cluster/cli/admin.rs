@@ -1,10 +1,8 @@
 //! Administration with nothing but `--bootstrap-server`: replicas, leaders, voters and nodes.
 
-use ottla::{
-    base::{NodeId, PartitionIndex},
-    client::{VoterAction, WireError},
-    metadata::Partition,
-};
+use ottla_broker::control::metadata::Partition;
+use ottla_client::{VoterAction, WireError};
+use ottla_core::base::{NodeId, PartitionIndex};
 
 use super::{Shell, node_with_topic};
 use crate::common::{Machine, TestCluster, TestNode, eventually, serve_with, voters};

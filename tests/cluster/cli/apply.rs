@@ -1,6 +1,6 @@
 //! `apply` and `export`.
 
-use ottla::base::PartitionIndex;
+use ottla_core::base::PartitionIndex;
 use serde_json::{Value, json};
 
 use super::{Exited, Shell};

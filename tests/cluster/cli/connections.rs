@@ -4,7 +4,7 @@ use kafka_protocol::{
     messages::{ApiKey, ApiVersionsRequest, DescribeQuorumRequest, RequestHeader},
     protocol::Encodable as _,
 };
-use ottla::protocol::{ResponseError, connections::TAG};
+use ottla_core::protocol::{ResponseError, connections::TAG};
 use serde_json::{Deserializer, Value, json};
 use tokio::{io::AsyncWriteExt as _, net::TcpStream};
 

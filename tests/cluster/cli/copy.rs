@@ -5,12 +5,12 @@ use kafka_protocol::messages::{
     ProduceRequest, TopicName,
     produce_request::{PartitionProduceData, TopicProduceData},
 };
-use ottla::{
+use ottla_client::{
+    Consumer, ConsumerConfig, OffsetSpec, Partition, TransactionConfig, TransactionalProducer,
+    partition_for_key,
+};
+use ottla_core::{
     base::{Clock as _, SystemClock},
-    client::{
-        Consumer, ConsumerConfig, OffsetSpec, Partition, TransactionConfig, TransactionalProducer,
-        partition_for_key,
-    },
     protocol::batch::{BatchBuilder, BatchOptions, NewRecord},
 };
 use rustix::process::Signal;

@@ -1,12 +1,14 @@
 //! `topic damage` and `topic accept-loss`, with the doctor's findings and the gauges.
 
 use kafka_protocol::messages::DescribeQuorumRequest;
-use ottla::{
-    client::WireError,
-    cluster::damage::{PARTITIONS_MAX, TAG},
+use ottla_broker::{
+    control::{
+        cluster::damage::{PARTITIONS_MAX, TAG},
+        metadata::Release,
+    },
     log::Dir as _,
-    metadata::Release,
 };
+use ottla_client::WireError;
 use serde_json::{Value, json};
 use tokio::time::{Duration, Instant, sleep, timeout};
 

@@ -4,9 +4,9 @@ use kafka_protocol::messages::{
     DeleteRecordsRequest, GroupId, TopicName,
     delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic},
 };
-use ottla::{
-    client::{Consumer, ConsumerConfig, GroupConfig, Lane, Subscription, Target},
-    protocol::generated::{StreamsGroupHeartbeatRequest, streams_group_heartbeat_request},
+use ottla_client::{Consumer, ConsumerConfig, GroupConfig, Lane, Subscription, Target};
+use ottla_core::protocol::generated::{
+    StreamsGroupHeartbeatRequest, streams_group_heartbeat_request,
 };
 use serde_json::{Value, json};
 use tokio::time::{Duration, sleep, timeout};
@@ -162,7 +162,7 @@ async fn a_streams_group_is_shown_with_its_tasks_and_topology() {
     let reset = "ottla group reset-offsets app --to-latest --execute";
     shell.run(reset).await.reports(1, "stop the group's consumers");
     let error =
-        ottla::client::streams_groups::describe(&node.shared_client, "none").await.unwrap_err();
+        ottla_client::streams_groups::describe(&node.shared_client, "none").await.unwrap_err();
     assert!(error.to_string().starts_with("StreamsGroupDescribe of Streams group none"), "{error}");
     heartbeat(member.with_member_epoch(-1)).await;
     shell.run(reset).await.ok();

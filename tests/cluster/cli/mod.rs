@@ -28,7 +28,7 @@ use std::{
     process::{Output, Stdio},
 };
 
-use ottla::client::{Client, NewTopic, Partition};
+use ottla_client::{Client, NewTopic, Partition};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::{

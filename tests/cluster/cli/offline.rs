@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ottla::client::{Committed, Partition, partition_for_key};
+use ottla_client::{Committed, Partition, partition_for_key};
 use serde_json::Value;
 use tokio::{
     net::{TcpListener, TcpSocket},

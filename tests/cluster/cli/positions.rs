@@ -1,7 +1,7 @@
 //! Commands that select records by count, age or offset: `consume --last`, `consume --since` and
 //! `topic delete-records`.
 
-use ottla::base::{Clock as _, SystemClock};
+use ottla_core::base::{Clock as _, SystemClock};
 
 use super::{Shell, create_topic, node_with_topic};
 use crate::common::{TestNode, record};

@@ -4,10 +4,10 @@ use kafka_protocol::messages::{
     ProduceRequest, TopicName, TransactionalId,
     produce_request::{PartitionProduceData, TopicProduceData},
 };
-use ottla::{
+use ottla_broker::control::metadata::Release;
+use ottla_client::{Record, TransactionConfig, TransactionError, TransactionalProducer};
+use ottla_core::{
     base::{Clock as _, ProducerEpoch, ProducerId, SystemClock},
-    client::{Record, TransactionConfig, TransactionError, TransactionalProducer},
-    metadata::Release,
     protocol::batch::{Attributes, BatchBuilder, BatchOptions, NewRecord, Producer},
 };
 use serde_json::{Value, json};

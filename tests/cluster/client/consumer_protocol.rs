@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kafka_protocol::messages::ApiKey;
-use ottla::client::{
+use ottla_client::{
     Client, Consumer, ConsumerEvent, GroupConfig, Partition, Subscription, WireError,
 };
 use tokio::time::timeout;

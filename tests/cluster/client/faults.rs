@@ -4,7 +4,7 @@ use std::{io, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use kafka_protocol::messages::ApiKey;
-use ottla::client::{Client, ClientConfig, Connect, Stream, TcpConnect};
+use ottla_client::{Client, ClientConfig, Connect, Stream, TcpConnect};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, DuplexStream},
     sync::watch,

@@ -6,7 +6,7 @@ mod transactions;
 
 use std::time::Duration;
 
-use ottla::client::{
+use ottla_client::{
     Client, Consumer, ConsumerConfig, ConsumerEvent, NewTopic, OffsetSpec, Partition, Record,
 };
 use tokio::time::timeout;

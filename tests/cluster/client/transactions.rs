@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use kafka_protocol::messages::ApiKey;
-use ottla::client::{
+use ottla_client::{
     Client, ClientError, ConsumerEvent, GroupConfig, GroupMetadata, OffsetSpec, Partition,
     Producer, ProducerConfig, Subscription, TransactionConfig, TransactionError as Error,
     TransactionalProducer, WireError,

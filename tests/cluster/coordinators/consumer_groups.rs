@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kafka_protocol::{messages::*, protocol::StrBytes};
-use ottla::protocol::ResponseError;
+use ottla_core::protocol::ResponseError;
 use tokio::time::{sleep, timeout};
 
 use crate::common::{LONG, TestCluster, TestNode, call};

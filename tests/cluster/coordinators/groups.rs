@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ottla::client::{
+use ottla_client::{
     Client, Consumer, ConsumerConfig, GroupConfig, NewTopic, OffsetSpec, Producer, ProducerConfig,
     Record,
 };

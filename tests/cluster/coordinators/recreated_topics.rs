@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kafka_protocol::messages::{GroupId, OffsetFetchRequest};
-use ottla::client::{
+use ottla_client::{
     Client, ClientError, Committed, Consumer, ConsumerConfig, NewTopic, OffsetSpec, Partition,
     Producer, ProducerConfig, Record,
 };

@@ -1,7 +1,7 @@
 //! Dead letters that their topic does not take, and cycles of dead-letter topics.
 
 use bytes::Bytes;
-use ottla::client::{ConsumedRecord, Record, Resource};
+use ottla_client::{ConsumedRecord, Record, Resource};
 
 use super::share_delivery::{ACCEPT, Member, REJECT, SMALL_STATE_TOPIC, metric, reset_group};
 use crate::{

@@ -6,11 +6,11 @@ use kafka_protocol::messages::{
     share_fetch_request::{AcknowledgementBatch, FetchPartition, FetchTopic, ForgottenTopic},
     *,
 };
-use ottla::{
+use ottla_client::{
+    NewTopic, Partition, Resource, TransactionConfig, TransactionalProducer, share_groups,
+};
+use ottla_core::{
     base::{Clock as _, NodeId, PartitionIndex, SystemClock},
-    client::{
-        NewTopic, Partition, Resource, TransactionConfig, TransactionalProducer, share_groups,
-    },
     protocol::{
         ResponseError::{self, *},
         batch::Batches,
@@ -296,7 +296,7 @@ mod long {
 
     pub(super) async fn wait_for(
         node: &TestNode,
-        is_so: impl Fn(&ottla::metadata::Partition) -> bool,
+        is_so: impl Fn(&ottla_broker::control::metadata::Partition) -> bool,
     ) {
         let context = node.node.context();
         eventually("the partition changes", || {

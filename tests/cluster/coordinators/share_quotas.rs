@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use ottla::client::{Producer, ProducerConfig};
+use ottla_client::{Producer, ProducerConfig};
 use tokio::time::{Instant, timeout};
 
 use super::share_delivery::{ACCEPT, Member, SMALL_STATE_TOPIC, metric, produce, reset};

@@ -6,7 +6,8 @@ use kafka_protocol::{
     messages::*,
     protocol::{Request, StrBytes},
 };
-use ottla::{base::TopicId, metadata::Release, protocol::ResponseError};
+use ottla_broker::control::metadata::Release;
+use ottla_core::{base::TopicId, protocol::ResponseError};
 use tokio::time::{sleep, timeout};
 
 use crate::common::{LONG, Machine, TestCluster, TestNode, call, eventually};

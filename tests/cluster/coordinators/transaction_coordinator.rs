@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use kafka_protocol::{messages::*, protocol::StrBytes};
-use ottla::{client::Resource, metadata::Release, protocol::ResponseError};
+use ottla_broker::control::metadata::Release;
+use ottla_client::Resource;
+use ottla_core::protocol::ResponseError;
 use tokio::time::{sleep, timeout};
 
 use crate::common::{LONG, Machine, TestCluster, TestNode, call, eventually};

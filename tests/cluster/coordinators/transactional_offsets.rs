@@ -3,10 +3,8 @@
 use std::time::Duration;
 
 use kafka_protocol::{messages::*, protocol::StrBytes};
-use ottla::{
-    client::{Partition, share_groups},
-    protocol::ResponseError,
-};
+use ottla_client::{Partition, share_groups};
+use ottla_core::protocol::ResponseError;
 use tokio::time::{sleep, timeout};
 
 use crate::common::{LONG, TestCluster, TestNode, call, serve_with};

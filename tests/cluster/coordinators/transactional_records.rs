@@ -9,9 +9,9 @@ use kafka_protocol::messages::{
     write_txn_markers_request::{WritableTxnMarker, WritableTxnMarkerTopic},
     *,
 };
-use ottla::{
+use ottla_client::NewTopic;
+use ottla_core::{
     base::{self, PartitionIndex, ProducerEpoch, TopicPartition},
-    client::NewTopic,
     protocol::{
         ResponseError::{self, *},
         batch::{Attributes, BatchBuilder, BatchOptions, NewRecord, Producer},

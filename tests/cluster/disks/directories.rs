@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use ottla::{
-    base::{NodeId, PartitionIndex, TopicPartition},
-    client::{Acks, Client, ConfigChange, NewTopic, Producer, ProducerConfig, Record, Resource},
+use ottla_broker::{
+    control::metadata::Partition,
     log::{Dir as _, SimFault, SimOperation},
-    metadata::Partition,
 };
+use ottla_client::{
+    Acks, Client, ConfigChange, NewTopic, Producer, ProducerConfig, Record, Resource,
+};
+use ottla_core::base::{NodeId, PartitionIndex, TopicPartition};
 use tokio::time::timeout;
 
 use crate::common::{LONG, Machine, TestCluster, TestNode, eventually};

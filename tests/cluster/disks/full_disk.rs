@@ -6,13 +6,13 @@ use kafka_protocol::messages::{
     ProduceRequest,
     produce_request::{PartitionProduceData, TopicProduceData},
 };
-use ottla::{
+use ottla_broker::log::{Dir as _, SimDir};
+use ottla_client::{
+    Committed, Lane, NewTopic, OffsetSpec, Partition, Resource, Target, TransactionConfig,
+    TransactionalProducer, share_groups,
+};
+use ottla_core::{
     base::{NodeId, PartitionIndex, ProducerEpoch, ProducerId},
-    client::{
-        Committed, Lane, NewTopic, OffsetSpec, Partition, Resource, Target, TransactionConfig,
-        TransactionalProducer, share_groups,
-    },
-    log::{Dir as _, SimDir},
     protocol::batch::{BatchBuilder, BatchOptions, NewRecord, Producer},
 };
 use tokio::time::timeout;
@@ -313,7 +313,7 @@ async fn a_full_follower_leaves_the_isr_and_returns_when_it_has_space() {
         image.topic_by_name("t").unwrap().partition(PartitionIndex(index)).unwrap().clone()
     };
     let index = (0..3).find(|index| state(*index).leader != Some(NodeId(3))).unwrap();
-    let producer = ottla::client::Producer::new(nodes[0].client(), Default::default());
+    let producer = ottla_client::Producer::new(nodes[0].client(), Default::default());
     for _ in 0..18 {
         let record = record("key", Some(vec![7; 500_000]), 1);
         producer.send("t", Some(index), record).await.unwrap().delivered().await.unwrap();
@@ -362,7 +362,7 @@ async fn a_storage_limit_counts_all_replicas_on_all_nodes() {
             .await
             .unwrap();
     }
-    let producer = ottla::client::Producer::new(client.clone(), Default::default());
+    let producer = ottla_client::Producer::new(client.clone(), Default::default());
     let send = async |topic: &str, index: i32, bytes: usize| {
         let record = record("key", Some(vec![7; bytes]), 1);
         producer.send(topic, Some(index), record).await?.delivered().await

@@ -8,11 +8,9 @@ use kafka_protocol::{
     },
     protocol::StrBytes,
 };
-use ottla::{
-    base::{NodeId, PartitionIndex},
-    client::{Lane, Resource, Target},
-    metadata::Partition,
-};
+use ottla_broker::control::metadata::Partition;
+use ottla_client::{Lane, Resource, Target};
+use ottla_core::base::{NodeId, PartitionIndex};
 
 use crate::{
     common::{Machine, TestCluster, TestNode, eventually, voters},

@@ -1,6 +1,6 @@
 //! A replica on a hung disk leaves the ISR, long before it lags or its node is fenced.
 
-use ottla::base::NodeId;
+use ottla_core::base::NodeId;
 use tokio::process::Command;
 
 use crate::{

@@ -14,7 +14,7 @@ use kafka_protocol::{
         fetch_request::{FetchPartition, FetchTopic},
     },
 };
-use ottla::client::{Producer, ProducerConfig};
+use ottla_client::{Producer, ProducerConfig};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 

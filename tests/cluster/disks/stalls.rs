@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use ottla::{
-    base::{LeaderEpoch, NodeId, PartitionIndex, TopicPartition},
-    client::{
-        Acks, Client, Consumer, ConsumerConfig, NewTopic, OffsetSpec, Partition, Producer,
-        ProducerConfig, Record, Resource,
-    },
-    log::Dir as _,
+use ottla_broker::log::Dir as _;
+use ottla_client::{
+    Acks, Client, Consumer, ConsumerConfig, NewTopic, OffsetSpec, Partition, Producer,
+    ProducerConfig, Record, Resource,
 };
+use ottla_core::base::{LeaderEpoch, NodeId, PartitionIndex, TopicPartition};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::common::{
@@ -175,7 +173,7 @@ async fn retention_continues_while_another_disk_is_blocked() {
     let produce = async |topic| {
         node.produce(topic, [record("key", Some(vec![1]), 1)]).await.remove(0).unwrap();
     };
-    let has_expired = |disk: &ottla::log::SimDir, log| {
+    let has_expired = |disk: &ottla_broker::log::SimDir, log| {
         disk.list(log).unwrap().iter().all(|file| file.name != "00000000000000000000.log")
     };
 
@@ -289,7 +287,7 @@ async fn a_node_whose_data_workers_stay_blocked_is_fenced_until_they_continue() 
 
 mod long {
     use kafka_protocol::messages::DescribeLogDirsRequest;
-    use ottla::client::{Lane, Target};
+    use ottla_client::{Lane, Target};
 
     use super::*;
 

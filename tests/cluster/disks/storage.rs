@@ -9,12 +9,10 @@ use std::{
 };
 
 use futures::future::join_all;
-use ottla::{
-    client::{
-        Client, ClientConfig, Consumer, ConsumerConfig, NewTopic, Partition, Producer,
-        ProducerConfig, TcpConnect,
-    },
-    log::Dir as _,
+use ottla_broker::log::Dir as _;
+use ottla_client::{
+    Client, ClientConfig, Consumer, ConsumerConfig, NewTopic, Partition, Producer, ProducerConfig,
+    TcpConnect,
 };
 use rustix::io::Errno;
 use tempfile::TempDir;

@@ -1,9 +1,7 @@
 //! What a link copies, and what clients cannot do to a mirror.
 
-use ottla::{
-    client::{ClientError, Committed, Compression, ConfigChange, Resource, WireError},
-    metadata::ConfigResource,
-};
+use ottla_broker::control::metadata::ConfigResource;
+use ottla_client::{ClientError, Committed, Compression, ConfigChange, Resource, WireError};
 use ottla_core::{
     link::{Filter, admin::LinkState},
     security::acl::{Acl, AclFilter, WireAcl},

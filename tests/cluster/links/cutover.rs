@@ -1,6 +1,6 @@
 //! Promotion, failover and failback.
 
-use ottla::client::Committed;
+use ottla_client::Committed;
 use ottla_core::link::admin::LinkState;
 
 use super::*;

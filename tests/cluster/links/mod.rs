@@ -11,18 +11,18 @@ mod source_changes;
 
 use std::{collections::BTreeMap, ops::Deref, sync::Arc, time::Duration};
 
-use ottla::{
-    base::{Clock as _, SystemClock},
-    client::{
-        Client, Consumer, ConsumerConfig, Fetched, NewTopic, OffsetSpec, Partition, Producer,
-        ProducerConfig, Record, TcpConnect, TransactionConfig, TransactionalProducer,
-    },
+use ottla_client::{
+    Client, Consumer, ConsumerConfig, Fetched, NewTopic, OffsetSpec, Partition, Producer,
+    ProducerConfig, Record, TcpConnect, TransactionConfig, TransactionalProducer,
 };
-use ottla_core::link::{
-    LinkSpec, Secrets,
-    admin::{
-        AdminError, Command, Cutover, ErrorKind, LinkStatus, PartitionState, PartitionStatus, Plan,
-        Reply,
+use ottla_core::{
+    base::{Clock as _, SystemClock},
+    link::{
+        LinkSpec, Secrets,
+        admin::{
+            AdminError, Command, Cutover, ErrorKind, LinkStatus, PartitionState, PartitionStatus,
+            Plan, Reply,
+        },
     },
 };
 use ottla_link::LinkService;
@@ -207,7 +207,9 @@ impl Site {
     /// `None` if the partition does not exist or is unavailable.
     async fn offset(&self, at: &Partition, spec: OffsetSpec) -> Option<i64> {
         let image = self.node.context().image();
-        image.topic_by_name(&at.topic)?.partition(ottla::base::PartitionIndex(at.partition))?;
+        image
+            .topic_by_name(&at.topic)?
+            .partition(ottla_core::base::PartitionIndex(at.partition))?;
         self.client().list_offsets(&[(at.clone(), spec)]).await.ok()?[at]
     }
 

@@ -1,6 +1,8 @@
 //! Leader changes in clusters of several nodes.
 
-use ottla::{base::PartitionIndex, client::Resource, metadata};
+use ottla_broker::control::metadata;
+use ottla_client::Resource;
+use ottla_core::base::PartitionIndex;
 
 use super::*;
 use crate::common::{CONTROLLER_ONLY, eventually};

@@ -1,6 +1,6 @@
 //! State of a mirror that must survive a restart.
 
-use ottla::client::Committed;
+use ottla_client::Committed;
 
 use super::*;
 use crate::{common::eventually, protocol::delete_records::checkpointed};

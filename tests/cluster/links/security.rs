@@ -2,10 +2,8 @@
 
 use std::io;
 
-use ottla::{
-    client::{ClientConfig, ClientSecurity},
-    log::{Dir, Open},
-};
+use ottla_broker::log::{Dir, Open};
+use ottla_client::{ClientConfig, ClientSecurity};
 use ottla_core::link::admin::Alteration;
 use parking_lot::Mutex;
 use tokio::net::TcpSocket;

@@ -1,6 +1,6 @@
 //! The start offsets of share groups.
 
-use ottla::client::{
+use ottla_client::{
     share_consumer::{AckType, ShareConfig, ShareConsumer, ShareRecord},
     share_groups,
 };

@@ -1,12 +1,14 @@
 //! The rules for a source that deletes records or topics.
 
-use ottla::{
-    base::{LeaderEpoch, Offset, PartitionIndex, TopicPartition},
+use ottla_broker::{
     log::Origin,
-    protocol::batch::{BatchBuilder, BatchOptions, NewRecord},
     replication::{Acks, Carrier},
 };
-use ottla_core::link::admin::LinkState;
+use ottla_core::{
+    base::{LeaderEpoch, Offset, PartitionIndex, TopicPartition},
+    link::admin::LinkState,
+    protocol::batch::{BatchBuilder, BatchOptions, NewRecord},
+};
 
 use super::*;
 

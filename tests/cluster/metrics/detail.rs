@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use ottla::{
-    net::{Listener as _, SocketBuffers, TcpListener},
+use ottla_broker::{
+    access::net::{Listener as _, SocketBuffers, TcpListener},
     observability::http::{Sources, serve},
 };
 use tokio::{

@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use ottla::{
-    base::{Clock, SystemClock},
-    client::{Consumer, ConsumerConfig, GroupConfig, OffsetSpec, Resource},
-};
+use ottla_client::{Consumer, ConsumerConfig, GroupConfig, OffsetSpec, Resource};
+use ottla_core::base::{Clock, SystemClock};
 use tokio::time::timeout;
 
 use super::{KEEP_RECORDS, detail::Scrape, lag::commit};

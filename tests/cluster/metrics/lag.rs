@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use ottla::{
-    client::{Client, Committed, NewTopic, Partition, Producer, ProducerConfig, Record, Resource},
-    metadata::Release,
+use ottla_broker::control::metadata::Release;
+use ottla_client::{
+    Client, Committed, NewTopic, Partition, Producer, ProducerConfig, Record, Resource,
 };
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
 //! The offsets and states of partitions, and the states of brokers and the quorum.
 
-use ottla::client::Resource;
+use ottla_client::Resource;
 
 use super::{KEEP_RECORDS, detail::Scrape, lag::fill, series, sum};
 use crate::{

@@ -1,6 +1,6 @@
 //! Traffic and size per topic.
 
-use ottla::client::Resource;
+use ottla_client::Resource;
 
 use super::{KEEP_RECORDS, series, sum};
 use crate::{

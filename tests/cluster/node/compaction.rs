@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use ottla::{
-    base::Offset,
-    client::{Committed, Partition, Record, Resource},
-};
+use ottla_client::{Committed, Partition, Record, Resource};
+use ottla_core::base::Offset;
 
 use crate::common::{Machine, TestCluster, TestNode, eventually, record};
 
@@ -36,7 +34,7 @@ fn newest(records: impl IntoIterator<Item = Record>) -> BTreeMap<Vec<u8>, Vec<u8
 
 async fn held(served: &TestNode, topic: &str) -> Vec<Record> {
     let records = served.consume(topic).await.into_iter();
-    let record = |read: ottla::client::ConsumedRecord| Record {
+    let record = |read: ottla_client::ConsumedRecord| Record {
         key: read.key,
         value: read.value,
         ..Record::default()

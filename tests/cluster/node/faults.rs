@@ -11,12 +11,14 @@ use kafka_protocol::{
     },
     protocol::StrBytes,
 };
-use ottla::{
-    base::{NodeId, PartitionIndex},
-    client::{ClientError, Lane, Record, Resource, Target},
+use ottla_broker::{
+    control::metadata::Release,
     log::{Dir as _, SimDir, SimFault, SimOperation},
-    metadata::Release,
     node::NodeFailure,
+};
+use ottla_client::{ClientError, Lane, Record, Resource, Target};
+use ottla_core::{
+    base::{NodeId, PartitionIndex},
     protocol::batch::{BatchBuilder, BatchOptions, NewRecord},
 };
 use tokio::{

@@ -9,11 +9,9 @@ use kafka_protocol::{
     },
     protocol::StrBytes,
 };
-use ottla::{
-    base::PartitionIndex,
-    client::{Lane, Resource, Target},
-    log::{Dir as _, SimFault, SimOperation},
-};
+use ottla_broker::log::{Dir as _, SimFault, SimOperation};
+use ottla_client::{Lane, Resource, Target};
+use ottla_core::base::PartitionIndex;
 use tempfile::TempDir;
 use tokio::time::timeout;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ottla::client::{Committed, Partition};
+use ottla_client::{Committed, Partition};
 
 use crate::common::{Machine, TestCluster, eventually, record};
 

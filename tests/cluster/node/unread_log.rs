@@ -12,10 +12,8 @@ use std::{
 };
 
 use kafka_protocol::messages::{ConsumerGroupHeartbeatRequest, FindCoordinatorRequest, GroupId};
-use ottla::{
-    cert,
-    client::{Client, ClientConfig, Lane, Target, TcpConnect},
-};
+use ottla_broker::peers::cert;
+use ottla_client::{Client, ClientConfig, Lane, Target, TcpConnect};
 use parking_lot::Mutex;
 use rustix::{
     io::ioctl_fionbio,

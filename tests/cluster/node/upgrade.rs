@@ -1,6 +1,6 @@
 //! Releases that come and go.
 
-use ottla::metadata::Release;
+use ottla_broker::control::metadata::Release;
 
 use crate::common::{Machine, TestCluster, TestNode, eventually};
 

@@ -4,7 +4,8 @@ use kafka_protocol::messages::{
     ApiVersionsRequest, GetTelemetrySubscriptionsRequest, ListConfigResourcesRequest,
     PushTelemetryRequest,
 };
-use ottla::{client::Resource, protocol::ResponseError};
+use ottla_client::Resource;
+use ottla_core::protocol::ResponseError;
 
 use crate::common::{Machine, TestCluster, TestNode, call, serve};
 

@@ -6,13 +6,11 @@ use kafka_protocol::messages::{
     DeleteRecordsRequest, TopicName,
     delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic},
 };
-use ottla::{
+use ottla_broker::{control::metadata::Release, log::Dir as _, replication::Partition};
+use ottla_client::NewTopic;
+use ottla_core::{
     base::{Offset, PartitionIndex, TopicPartition},
-    client::NewTopic,
-    log::Dir as _,
-    metadata::Release,
     protocol::ResponseError,
-    replication::Partition,
 };
 
 use crate::common::{Machine, TestCluster, TestNode, call, eventually, record};
@@ -61,7 +59,8 @@ async fn three(cluster: &TestCluster) -> Vec<(TestNode, Machine)> {
 
 /// The line for `t` in the machine's checkpoint of log start offsets.
 pub(crate) fn checkpointed(machine: &Machine) -> Option<String> {
-    let file = machine.first().open("log-start-offset-checkpoint", ottla::log::Open::Existing);
+    let file =
+        machine.first().open("log-start-offset-checkpoint", ottla_broker::log::Open::Existing);
     let mut bytes = vec![0; 1_000];
     let length = file.ok()?.read_at(0, &mut bytes).unwrap();
     let text = String::from_utf8(bytes[..length].to_vec()).unwrap();

@@ -24,7 +24,7 @@ use kafka_protocol::{
     },
     protocol::StrBytes,
 };
-use ottla::protocol::{
+use ottla_core::protocol::{
     ResponseError,
     batch::{BatchBuilder, BatchOptions, NewRecord},
     compression::Compression,

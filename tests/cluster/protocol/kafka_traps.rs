@@ -21,7 +21,7 @@ use kafka_protocol::{
     },
     protocol::StrBytes,
 };
-use ottla::{
+use ottla_core::{
     base::{ProducerEpoch, ProducerId},
     protocol::{
         ResponseError,

@@ -4,19 +4,15 @@ use kafka_protocol::messages::{
     BrokerId, EndTxnRequest, FindCoordinatorRequest, GroupId, InitProducerIdRequest, TopicName,
     TransactionalId,
 };
-use ottla::{
-    cluster::VotersChange,
-    protocol::{
-        CONTROLLER_ID_NOT_REGISTERED, ResponseError, StrBytes,
-        generated::{
-            list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
-            offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
-            offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics},
-            txn_offset_commit_request::{
-                TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
-            },
-            *,
-        },
+use ottla_broker::control::cluster::VotersChange;
+use ottla_core::protocol::{
+    CONTROLLER_ID_NOT_REGISTERED, ResponseError, StrBytes,
+    generated::{
+        list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
+        offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
+        offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics},
+        txn_offset_commit_request::{TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic},
+        *,
     },
 };
 use tokio::{net::TcpStream, time::timeout};

@@ -7,11 +7,11 @@ use kafka_protocol::messages::{
     produce_request::{PartitionProduceData, TopicProduceData},
     produce_response::PartitionProduceResponse,
 };
-use ottla::{
+use ottla_client::Resource;
+use ottla_core::{
     base::{
         Clock as _, Offset, PartitionIndex, ProducerEpoch, ProducerId, SystemClock, TopicPartition,
     },
-    client::Resource,
     protocol::{
         ResponseError,
         batch::{BatchBuilder, BatchOptions, HEADER_BYTES, Header, NewRecord, Producer},

@@ -5,10 +5,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use kafka_protocol::messages::{
     DescribeTransactionsRequest, FindCoordinatorRequest, InitProducerIdRequest, TransactionalId,
 };
-use ottla::{
+use ottla_broker::log::Log;
+use ottla_client::{Committed, NewTopic, Partition, Resource};
+use ottla_core::{
     base::{Clock as _, PartitionIndex, SystemClock},
-    client::{Committed, NewTopic, Partition, Resource},
-    log::Log,
     protocol::StrBytes,
 };
 use tokio::time::{sleep, timeout};

@@ -2,7 +2,7 @@
 
 use std::{slice, time::Duration};
 
-use ottla::transport::Lane;
+use ottla_broker::peers::transport::Lane;
 use tokio::time::{sleep, timeout};
 
 use crate::{

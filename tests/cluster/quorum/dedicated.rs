@@ -3,12 +3,12 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kafka_protocol::messages::MetadataRequest;
-use ottla::{
-    base::{Clock as _, NodeId, SystemClock},
-    client::{NewTopic, Partition, Resource},
+use ottla_broker::control::{
     cluster::VotersChange,
     metadata::{OFFSETS_TOPIC, Release},
 };
+use ottla_client::{NewTopic, Partition, Resource};
+use ottla_core::base::{Clock as _, NodeId, SystemClock};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 

@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use ottla::{
-    base::NodeId,
-    cluster::BootstrapError,
+use ottla_broker::{
+    control::{cluster::BootstrapError, metadata::Release},
     log::{LogDirectory, MetaProperties},
-    metadata::Release,
     node::StartError,
 };
+use ottla_core::base::NodeId;
 
 use crate::common::{Machine, TestCluster, eventually, voters};
 

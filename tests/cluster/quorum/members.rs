@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use kafka_protocol::messages::{BrokerId, UnregisterBrokerRequest};
-use ottla::{
-    base::{DirectoryId, NodeId},
-    client::{Lane, NewTopic, Target, WireError},
-    cluster::VotersChange::{Add, Lead, Remove},
-};
+use ottla_broker::control::cluster::VotersChange::{Add, Lead, Remove};
+use ottla_client::{Lane, NewTopic, Target, WireError};
+use ottla_core::base::{DirectoryId, NodeId};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::common::{LONG, Machine, TestCluster, TestNode, voters};

@@ -1,7 +1,7 @@
 //! Nodes whose metadata store is damaged, missing or restored from a backup.
 
 use futures::future::join_all;
-use ottla::{
+use ottla_broker::control::{
     cluster::VotersChange,
     metadata::Release,
     quorum::{MemStore, Store as _},

@@ -1,10 +1,10 @@
 //! What is left when the majority of the voters is lost.
 
-use ottla::{
-    base::NodeId,
+use ottla_broker::control::{
     cluster::VotersChange::Add,
     quorum::{self, RecoverError},
 };
+use ottla_core::base::NodeId;
 
 use crate::{
     common::{Machine, TestCluster, voters},

@@ -10,11 +10,10 @@ use kafka_protocol::{
     },
     records::{Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType},
 };
-use ottla::{
+use ottla_broker::control::{cluster::VotersChange::Lead, controller::Request};
+use ottla_client::{Acks, ConfigChange, Producer, ProducerConfig, Resource};
+use ottla_core::{
     base::NodeId,
-    client::{Acks, ConfigChange, Producer, ProducerConfig, Resource},
-    cluster::VotersChange::Lead,
-    controller::Request,
     protocol::{ResponseError, StrBytes},
 };
 use tokio::time::{Instant, timeout};
@@ -159,7 +158,8 @@ async fn an_isolated_leader_closes_only_the_connections_whose_writes_it_rejects(
     leader.cluster().transport().cloned().expect("it has one").stop().await;
     let partitions = &leader.node.context().partitions;
     let topic = leader.node.context().image().topic_by_name("t").unwrap().id;
-    let id = ottla::base::TopicPartition { topic, partition: ottla::base::PartitionIndex(0) };
+    let id =
+        ottla_core::base::TopicPartition { topic, partition: ottla_core::base::PartitionIndex(0) };
     eventually("the leader is cut off", || partitions.lookup(id)?.is_cut_off().then_some(())).await;
 
     let response = call(&mut writer, &produce_request(), 9).await;

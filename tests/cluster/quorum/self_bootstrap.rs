@@ -2,10 +2,10 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Stdio};
 
-use ottla::{
+use ottla_broker::peers::cert;
+use ottla_client::NewTopic;
+use ottla_core::{
     base::{Clock as _, ClusterId, SystemClock},
-    cert,
-    client::NewTopic,
     config::{ClusterSecret, ClusterSecrets},
 };
 use serde_json::Value;

@@ -1,6 +1,6 @@
 //! A new node that advertises the client address of another broker.
 
-use ottla::base::NodeId;
+use ottla_core::base::NodeId;
 
 use crate::common::{Machine, TestCluster, eventually};
 

@@ -7,12 +7,16 @@ use kafka_protocol::messages::{
     fetch_request::{FetchPartition, FetchTopic},
     metadata_request::MetadataRequestTopic,
 };
-use ottla::{
-    base::NodeId,
-    client::{Lane, NewTopic, Target, TopicView},
-    cluster::VotersChange::Lead,
+use ottla_broker::{
+    control::{
+        cluster::VotersChange::Lead,
+        metadata::{Batch, records::BrokerRegistrationChangeRecord},
+    },
     log::Dir as _,
-    metadata::{Batch, records::BrokerRegistrationChangeRecord},
+};
+use ottla_client::{Lane, NewTopic, Target, TopicView};
+use ottla_core::{
+    base::NodeId,
     protocol::{ResponseError, StrBytes},
 };
 use tokio::time::timeout;

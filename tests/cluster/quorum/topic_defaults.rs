@@ -4,12 +4,10 @@ use kafka_protocol::{
     messages::{MetadataRequest, TopicName, metadata_request::MetadataRequestTopic},
     protocol::StrBytes,
 };
-use ottla::{
-    client::NewTopic,
-    protocol::generated::{
-        StreamsGroupHeartbeatRequest,
-        streams_group_heartbeat_request::{Subtopology, TopicInfo, Topology},
-    },
+use ottla_client::NewTopic;
+use ottla_core::protocol::generated::{
+    StreamsGroupHeartbeatRequest,
+    streams_group_heartbeat_request::{Subtopology, TopicInfo, Topology},
 };
 
 use crate::{

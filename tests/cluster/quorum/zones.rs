@@ -1,6 +1,6 @@
 //! Voters across racks, and the warnings about the loss of one.
 
-use ottla::cluster::VotersChange::Add;
+use ottla_broker::control::cluster::VotersChange::Add;
 
 use crate::common::{Machine, TestCluster, TestNode, eventually, record};
 
@@ -98,7 +98,7 @@ async fn plans_warn_if_they_put_two_of_three_replicas_in_one_rack() {
     await_metric(&nodes, "ottla_zone_partitions_at_risk", 0.0).await;
 
     nodes.remove(3).stop().await;
-    let (first, node) = (&nodes[0], ottla::base::NodeId(4));
+    let (first, node) = (&nodes[0], ottla_core::base::NodeId(4));
     let is_fenced = |it: &TestNode| it.node.context().image().broker(node).unwrap().fenced;
     eventually("node 4 is fenced", || nodes.iter().all(is_fenced).then_some(())).await;
     first.command("node unregister 4").await.assert(0, risk);

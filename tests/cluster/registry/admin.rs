@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use ottla::{
-    client::{Consumer, ConsumerConfig, Partition},
-    metadata::AUDIT_TOPIC,
-};
+use ottla_broker::control::metadata::AUDIT_TOPIC;
+use ottla_client::{Consumer, ConsumerConfig, Partition};
 use serde_json::{Value, json};
 
 use super::{

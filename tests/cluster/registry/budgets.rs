@@ -1,7 +1,7 @@
 //! The memory budgets for schemas and for consumers over HTTP.
 
 use futures::future::join_all;
-use ottla::client::Resource;
+use ottla_client::Resource;
 use serde_json::{Value, json};
 
 use super::{

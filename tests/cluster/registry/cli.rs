@@ -166,7 +166,7 @@ async fn a_search_sees_plain_json_whatever_is_printed() {
     assert!(text.lines().count() == 3 && !text.contains("amount"), "{text}");
     setup.node.command(search).await.assert(0, "add --decode-value");
 
-    let plain = ottla::client::Record { value: Some("plain".into()), ..Default::default() };
+    let plain = ottla_client::Record { value: Some("plain".into()), ..Default::default() };
     setup.node.produce("a", [plain]).await.remove(0).unwrap();
     let text = setup.run(&decoding, 1, "1 record(s) could not be decoded").await;
     assert!(text.starts_with("plain\n"), "{text}");
@@ -197,7 +197,7 @@ async fn produce_encodes_and_consume_decodes() {
         (&json!(5), &json!(3))
     );
 
-    let plain = ottla::client::Record { value: Some("plain".into()), ..Default::default() };
+    let plain = ottla_client::Record { value: Some("plain".into()), ..Default::default() };
     setup.node.produce("a", [plain]).await.remove(0).unwrap();
     let text =
         setup.run(&format!("{consume} -o json"), 1, "1 record(s) could not be decoded").await;

@@ -1,6 +1,6 @@
 //! The REST Proxy's consumer instances.
 
-use ottla::client::Partition;
+use ottla_client::Partition;
 use serde_json::{Value, json};
 use tokio::{io::AsyncWriteExt as _, net::TcpStream, time::timeout};
 

@@ -7,8 +7,10 @@ use futures::future::BoxFuture;
 use kafka_protocol::messages::{
     MetadataRequest, TopicName, metadata_request::MetadataRequestTopic,
 };
-use ottla::{base::NodeId, client::WireError, metadata::Release};
+use ottla_broker::control::metadata::Release;
+use ottla_client::WireError;
 use ottla_core::{
+    base::NodeId,
     http::Caller,
     security::Principal,
     service::{Actor, Duplex, Host, HostError, Service, ServiceName},

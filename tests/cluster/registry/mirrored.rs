@@ -1,6 +1,6 @@
 //! The registry while a cluster link mirrors its topic.
 
-use ottla::client::{OffsetSpec, Partition};
+use ottla_client::{OffsetSpec, Partition};
 use serde_json::json;
 
 use super::{ENABLED, TestRegistry, avro_record};

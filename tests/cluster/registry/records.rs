@@ -1,6 +1,6 @@
 //! Records over HTTP.
 
-use ottla::client::{Header, Record, TransactionConfig, TransactionalProducer, partition_for_key};
+use ottla_client::{Header, Record, TransactionConfig, TransactionalProducer, partition_for_key};
 use serde_json::{Value, json};
 
 use super::{ENABLED, Reply, TestRegistry, security::SECURED};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kafka_protocol::messages::DescribeAclsRequest;
-use ottla::client::{
+use ottla_client::{
     Client, ClientConfig, ClientError, ClientSecurity, NewTopic, TcpConnect, WireError,
 };
 use ottla_core::link::admin::{Command, ErrorKind};

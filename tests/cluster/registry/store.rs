@@ -1,6 +1,6 @@
 //! The registry's topic: its creation, its replacement, and its writer.
 
-use ottla::client::{NewTopic, Resource};
+use ottla_client::{NewTopic, Resource};
 use serde_json::json;
 
 use super::{ENABLED, Reply, TestRegistry, avro_record};

@@ -1,12 +1,10 @@
 //! Schema validation in the broker, through the Kafka protocol.
 
 use bytes::Bytes;
-use ottla::{
-    client::Resource,
-    protocol::{
-        ResponseError,
-        batch::{BatchBuilder, BatchOptions, NewRecord},
-    },
+use ottla_client::Resource;
+use ottla_core::protocol::{
+    ResponseError,
+    batch::{BatchBuilder, BatchOptions, NewRecord},
 };
 use ottla_registry::wire;
 

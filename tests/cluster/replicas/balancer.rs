@@ -8,10 +8,8 @@ use std::{
     time::Duration,
 };
 
-use ottla::{
-    base::NodeId,
-    client::{Acks, Client, NewTopic, Producer, ProducerConfig, Record},
-};
+use ottla_client::{Acks, Client, NewTopic, Producer, ProducerConfig, Record};
+use ottla_core::base::NodeId;
 use tokio::time::{Instant, sleep};
 
 use crate::common::{LONG, Machine, TestCluster, TestNode};

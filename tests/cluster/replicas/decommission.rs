@@ -1,10 +1,8 @@
 //! `ottla node decommission` and `ottla topic reassign`, as an operator runs them.
 
-use ottla::{
-    base::NodeId,
-    client::{ConfigChange, Resource},
-    metadata::ConfigResource,
-};
+use ottla_broker::control::metadata::ConfigResource;
+use ottla_client::{ConfigChange, Resource};
+use ottla_core::base::NodeId;
 
 use crate::{
     common::{Machine, TestCluster, TestNode, eventually},

@@ -7,7 +7,7 @@ use kafka_protocol::{
         fetch_request::{FetchPartition, FetchTopic},
     },
 };
-use ottla::client::{Lane, Target};
+use ottla_client::{Lane, Target};
 
 use crate::{
     common::{TestCluster, eventually},

@@ -10,14 +10,14 @@ use kafka_protocol::{
     },
     protocol::StrBytes,
 };
-use ottla::{
-    base::{PartitionIndex, TopicPartition},
-    client::{
-        Client, Fetched, Lane, NewTopic, Partition, Producer, ProducerConfig, Record, Target,
-    },
+use ottla_broker::{
     log::{SimFault, SimOperation},
     replication::Partition as Replica,
 };
+use ottla_client::{
+    Client, Fetched, Lane, NewTopic, Partition, Producer, ProducerConfig, Record, Target,
+};
+use ottla_core::base::{PartitionIndex, TopicPartition};
 use tokio::time::{Instant, sleep};
 
 use crate::common::{LONG, Machine, TestCluster, TestNode, eventually};

@@ -1,6 +1,6 @@
 //! Pins and feature levels, as an operator uses them through the CLI.
 
-use ottla::metadata::Release;
+use ottla_broker::control::metadata::Release;
 use serde_json::{Value, json};
 
 use crate::{

@@ -16,10 +16,10 @@ use kafka_protocol::{
     },
     records::{Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType},
 };
-use ottla::{
+use ottla_broker::control::controller::Request;
+use ottla_client::{Client, Lane, NewTopic, Target};
+use ottla_core::{
     base::{NodeId, TopicId},
-    client::{Client, Lane, NewTopic, Target},
-    controller::Request,
     protocol::{api::encode_request, frame::LENGTH_BYTES},
 };
 use prost::Message as _;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ottla::client::{
+use ottla_client::{
     Client, Consumer, ConsumerConfig, NewTopic, Partition, Producer, ProducerConfig, Record,
     WireError,
 };

@@ -7,10 +7,12 @@ use kafka_protocol::messages::{
     fetch_request::{FetchPartition, FetchTopic},
     fetch_response::PartitionData,
 };
-use ottla::{
+use ottla_broker::control::metadata::Release;
+use ottla_client::{
+    Committed, NewTopic, Partition, Resource, TransactionConfig, TransactionalProducer,
+};
+use ottla_core::{
     base::{NodeId, PartitionIndex},
-    client::{Committed, NewTopic, Partition, Resource, TransactionConfig, TransactionalProducer},
-    metadata::Release,
     protocol::ResponseError,
 };
 

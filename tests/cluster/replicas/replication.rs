@@ -9,11 +9,9 @@ use kafka_protocol::{
     },
     protocol::StrBytes,
 };
-use ottla::{
-    base::{NodeId, Offset, PartitionIndex, TopicPartition},
-    client::{Acks, Client, Lane, NewTopic, Producer, ProducerConfig, Record, Target},
-    replication::Partition,
-};
+use ottla_broker::replication::Partition;
+use ottla_client::{Acks, Client, Lane, NewTopic, Producer, ProducerConfig, Record, Target};
+use ottla_core::base::{NodeId, Offset, PartitionIndex, TopicPartition};
 use tokio::time::timeout;
 
 use crate::common::{Machine, TestCluster, TestNode, eventually};
@@ -94,7 +92,7 @@ impl Three {
         while let Some(slice) = log.read(from, end, 1, true).unwrap() {
             let mut batch = vec![0; slice.len_bytes as usize];
             slice.read_at(0, &mut batch).unwrap();
-            let last = ottla::client::batches(batch.clone().into()).last().unwrap().last_offset;
+            let last = ottla_client::batches(batch.clone().into()).last().unwrap().last_offset;
             bytes.extend(batch);
             from = Offset(last + 1);
         }

@@ -1,6 +1,7 @@
 //! `--replication-factor` of `topic alter` and `topic reassign`, as an operator uses it.
 
-use ottla::{base::NodeId, client::Resource};
+use ottla_client::Resource;
+use ottla_core::base::NodeId;
 
 use crate::{
     common::{TestCluster, TestNode, eventually},

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ottla::client::{Client, ConfigChange, Resource};
+use ottla_client::{Client, ConfigChange, Resource};
 use tokio::time::Instant;
 
 use crate::{

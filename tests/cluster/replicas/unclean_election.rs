@@ -1,9 +1,7 @@
 //! A replica that is not known to be complete leads only if a setting allows it.
 
-use ottla::{
-    base::{NodeId, PartitionIndex},
-    client::{Acks, Client, NewTopic, Partition, Producer, ProducerConfig, Record, Resource},
-};
+use ottla_client::{Acks, Client, NewTopic, Partition, Producer, ProducerConfig, Record, Resource};
+use ottla_core::base::{NodeId, PartitionIndex};
 
 use crate::{
     common::{FAILURE_DETECTOR, Machine, TestCluster, TestNode, eventually},
@@ -24,7 +22,7 @@ async fn write(client: &Client, topic: &str) {
 async fn wait_for(
     node: &TestNode,
     topic: &str,
-    is_so: impl Fn(&ottla::metadata::Partition) -> bool,
+    is_so: impl Fn(&ottla_broker::control::metadata::Partition) -> bool,
 ) {
     let context = node.node.context();
     eventually(topic, || {

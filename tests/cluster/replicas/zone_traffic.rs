@@ -7,7 +7,7 @@ use kafka_protocol::{
     },
     protocol::StrBytes,
 };
-use ottla::client::{Lane, NewTopic, Resource, Target};
+use ottla_client::{Lane, NewTopic, Resource, Target};
 
 use crate::common::{Machine, StartingNode, TestCluster, TestNode, eventually, record};
 

@@ -1,7 +1,8 @@
 //! ACLs: partial rights, revocation, and storage in the metadata quorum.
 
 use kafka_protocol::messages::{offset_commit_request::OffsetCommitRequestTopic, *};
-use ottla::{metadata::Release, protocol::ResponseError};
+use ottla_broker::control::metadata::Release;
+use ottla_core::protocol::ResponseError;
 use tokio::net::TcpStream;
 use uuid::Uuid;
 

@@ -6,11 +6,9 @@ use kafka_protocol::messages::{
     incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig},
     *,
 };
-use ottla::{
-    client::{Consumer, ConsumerConfig, Partition},
-    metadata::{AUDIT_TOPIC, Release},
-    protocol::{ResponseError, api::APIS},
-};
+use ottla_broker::control::metadata::{AUDIT_TOPIC, Release};
+use ottla_client::{Consumer, ConsumerConfig, Partition};
+use ottla_core::protocol::{ResponseError, api::APIS};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader},

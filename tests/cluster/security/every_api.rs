@@ -1,6 +1,6 @@
 //! Sends every API, in its oldest and newest version, as a client that may do nothing.
 
-use ottla::protocol::{ResponseError, api::APIS, generated};
+use ottla_core::protocol::{ResponseError, api::APIS, generated};
 
 use super::requests::*;
 use crate::common::{call, record, serve_with};

@@ -1,6 +1,6 @@
 //! Authorization of the requests that the samples in `requests` cannot express.
 
-use ottla::protocol::{ResponseError, generated::UnregisterControllerRequest};
+use ottla_core::protocol::{ResponseError, generated::UnregisterControllerRequest};
 
 use super::requests::*;
 use crate::{

@@ -11,11 +11,9 @@ use kafka_protocol::{
     },
     protocol::{Decodable, Encodable, HeaderVersion, Request},
 };
-use ottla::{
-    client::{Consumer, ConsumerConfig, Partition, Producer, ProducerConfig},
-    metadata::{MetadataImage, Release},
-    protocol::{ResponseError, api::APIS},
-};
+use ottla_broker::control::metadata::{MetadataImage, Release};
+use ottla_client::{Consumer, ConsumerConfig, Partition, Producer, ProducerConfig};
+use ottla_core::protocol::{ResponseError, api::APIS};
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 use uuid::Uuid;
 

@@ -6,10 +6,8 @@ use kafka_protocol::{
     messages::{create_acls_request::AclCreation, *},
     protocol::StrBytes,
 };
-use ottla::{
-    client::Stream,
-    protocol::{ResponseError, api},
-};
+use ottla_client::Stream;
+use ottla_core::protocol::{ResponseError, api};
 use tokio::{
     io::AsyncWriteExt,
     net::{TcpSocket, TcpStream},

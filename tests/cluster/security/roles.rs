@@ -6,12 +6,10 @@ use kafka_protocol::messages::{
     DeleteAclsRequest, MetadataRequest, UpdateFeaturesRequest,
     update_features_request::FeatureUpdateKey,
 };
-use ottla::{
-    client::{
-        Client, ClientConfig, ClientError, ClientSecurity, Consumer, ConsumerConfig, NewTopic,
-        Partition, Producer, ProducerConfig, TcpConnect, WireError,
-    },
-    metadata::Release,
+use ottla_broker::control::metadata::Release;
+use ottla_client::{
+    Client, ClientConfig, ClientError, ClientSecurity, Consumer, ConsumerConfig, NewTopic,
+    Partition, Producer, ProducerConfig, TcpConnect, WireError,
 };
 use ottla_core::security::Secret;
 use serde_json::{Value, json};
@@ -236,7 +234,7 @@ async fn groups_change_at_reauthentication_and_an_overage_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_delegation_token_has_the_roles_of_its_owner_and_escapes_no_deny() {
-    use ottla::client::SharedToken;
+    use ottla_client::SharedToken;
     use ottla_core::security::scram::ScramHash;
     let fixture = Fixture::start().await;
     fixture

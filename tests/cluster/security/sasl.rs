@@ -2,11 +2,11 @@
 
 use bytes::BufMut as _;
 use kafka_protocol::messages::*;
-use ottla::{
+use ottla_core::{
     base::NodeId,
     protocol::{ResponseError, api::APIS},
+    security::scram::ScramHash,
 };
-use ottla_core::security::scram::ScramHash;
 use tokio::{io::AsyncWriteExt as _, net::TcpStream};
 
 use super::requests::*;

@@ -1,6 +1,6 @@
 //! The rights that a Streams group needs on the topics of its topology.
 
-use ottla::protocol::{
+use ottla_core::protocol::{
     ResponseError,
     generated::{
         StreamsGroupDescribeRequest, StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse,

@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _, sync::Arc};
 
-use ottla::client::{
+use ottla_client::{
     Client, ClientConfig, ClientError, ClientSecurity, Consumer, ConsumerConfig, NewTopic,
     Partition, Producer, ProducerConfig, TcpConnect, TransactionFilter, WireError,
 };

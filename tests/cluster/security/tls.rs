@@ -8,16 +8,16 @@ use kafka_protocol::messages::{
     produce_request::{PartitionProduceData, TopicProduceData},
     *,
 };
-use ottla::{
+use ottla_broker::control::metadata::{ConfigResource, Release};
+use ottla_client::Stream;
+use ottla_core::{
     base::NodeId,
-    client::Stream,
-    metadata::{ConfigResource, Release},
     protocol::{
         ResponseError,
         batch::{BatchBuilder, BatchOptions, NewRecord},
     },
+    tls::{CertificateInfo, client_config},
 };
-use ottla_core::tls::{CertificateInfo, client_config};
 use rcgen::date_time_ymd;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},

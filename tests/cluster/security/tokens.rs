@@ -5,11 +5,11 @@ use kafka_protocol::messages::{
     create_delegation_token_request::CreatableRenewers,
     describe_delegation_token_request::DescribeDelegationTokenOwner, *,
 };
-use ottla::{
-    metadata::{MetadataImage, Release},
+use ottla_broker::control::metadata::{MetadataImage, Release};
+use ottla_core::{
     protocol::ResponseError::{self, *},
+    security::scram::ScramHash::{self, Sha256, Sha512},
 };
-use ottla_core::security::scram::ScramHash::{self, Sha256, Sha512};
 use tokio::net::TcpStream;
 
 use super::{

@@ -6,10 +6,10 @@ use kafka_protocol::messages::{
     FetchRequest, FetchResponse, TopicName,
     fetch_request::{FetchPartition, FetchTopic},
 };
-use ottla::{
+use ottla_broker::log::Dir as _;
+use ottla_client::Resource;
+use ottla_core::{
     base::Offset,
-    client::Resource,
-    log::Dir as _,
     protocol::{
         ResponseError::RequestTimedOut,
         generated::{

@@ -11,10 +11,8 @@ mod unused;
 
 use std::{ops::Range, path::Path, sync::Arc};
 
-use ottla::{
-    base::{Offset, PartitionIndex, TopicPartition},
-    log::Log,
-};
+use ottla_broker::log::Log;
+use ottla_core::base::{Offset, PartitionIndex, TopicPartition};
 
 use crate::common::{Machine, TestCluster, TestNode, eventually, record};
 
@@ -118,7 +116,7 @@ mod long {
         let lag = || node.metric(r#"ottla_remote_upload_lag_bytes{kind="tiered"}"#);
         eventually("the lag is reported", || lag().filter(|bytes| *bytes > 0.0)).await;
         assert_eq!(log(&node).log_start_offset(), Offset(0));
-        node.set(ottla::client::Resource::Topic("t".into()), "retention.bytes", "0").await;
+        node.set(ottla_client::Resource::Topic("t".into()), "retention.bytes", "0").await;
         eventually("the records expire", || (log(&node).log_start_offset().0 == 3).then_some(()))
             .await;
         node.stop().await;

@@ -1,6 +1,8 @@
 //! Evicted records on a follower, and at both ends of a cluster link.
 
-use ottla::{base::Offset, client::Resource, metadata::ConfigResource};
+use ottla_broker::control::metadata::ConfigResource;
+use ottla_client::Resource;
+use ottla_core::base::Offset;
 
 use super::{
     limits::fetch_once,

@@ -9,15 +9,13 @@ use kafka_protocol::messages::{
     FetchRequest, TopicName,
     fetch_request::{FetchPartition, FetchTopic},
 };
-use ottla::{
-    client::Resource,
-    protocol::{
-        ResponseError::{self, *},
-        batch::Batches,
-        generated::{
-            ListOffsetsRequest,
-            list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
-        },
+use ottla_client::Resource;
+use ottla_core::protocol::{
+    ResponseError::{self, *},
+    batch::Batches,
+    generated::{
+        ListOffsetsRequest,
+        list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
     },
 };
 use tempfile::TempDir;
@@ -243,7 +241,8 @@ async fn the_share_state_stays_local_although_it_is_tiered() {
     }
     let context = node.node.context();
     let topic = context.image().topic_by_name(STATE).unwrap().id;
-    let id = ottla::base::TopicPartition { topic, partition: ottla::base::PartitionIndex(0) };
+    let id =
+        ottla_core::base::TopicPartition { topic, partition: ottla_core::base::PartitionIndex(0) };
     let log = context.partitions.lookup(id).unwrap().log();
     assert!(log.log_end_offset().0 >= 2 && log.local_start_offset() == log.log_start_offset());
     node.stop().await;

@@ -1,10 +1,8 @@
 //! The ACLs and the audit events of `ottla topic restore`.
 
 use kafka_protocol::messages::DescribeQuorumRequest;
-use ottla::{
-    node::restore_report::TAG,
-    protocol::ResponseError::{self, *},
-};
+use ottla_broker::node::restore_report::TAG;
+use ottla_core::protocol::ResponseError::{self, *};
 use serde_json::{Value, json};
 
 use super::reads::{EVICTING, eager, new_store, produce};

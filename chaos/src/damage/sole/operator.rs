@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, ops::Range, slice, time::Duration};
 
 use kafka_protocol::messages::DescribeQuorumRequest;
-use ottla_broker::cluster::damage::{PartitionReport, Report, Request, TAG};
+use ottla_broker::control::cluster::damage::{PartitionReport, Report, Request, TAG};
 use ottla_client::{Client, ConsumerConfig, Fetched, Lane, Partition, Target, fetch};
 use serde::de::DeserializeOwned;
 

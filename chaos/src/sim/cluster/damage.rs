@@ -8,8 +8,8 @@ use std::{
 };
 
 use ottla_broker::{
+    control::quorum::{MemStore, Store as _},
     log::{Dir as _, Open, SimBackup, SimDir},
-    quorum::{MemStore, Store as _},
 };
 use parking_lot::Mutex;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};

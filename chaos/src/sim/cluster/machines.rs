@@ -10,9 +10,11 @@ use std::{
 };
 
 use ottla_broker::{
+    control::{
+        metadata::{MetadataImage, Release},
+        quorum,
+    },
     log::{Dir as _, SimDir, SimFault, SimOperation},
-    metadata::{MetadataImage, Release},
-    quorum,
 };
 use ottla_client::{Client, ConfigChange};
 use ottla_core::base::NodeId;

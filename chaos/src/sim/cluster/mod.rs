@@ -21,10 +21,10 @@ use std::{
 };
 
 use ottla_broker::{
-    bucket::SimulatedBucket,
-    cert,
+    control::metadata::{Release, records::Uuid},
     log::SimDir,
-    metadata::{Release, records::Uuid},
+    peers::cert,
+    tiering::bucket::SimulatedBucket,
 };
 use parking_lot::Mutex;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};

@@ -13,15 +13,17 @@ use std::{
 
 use ottla_broker::{
     api::Published,
-    bucket::SimulatedBucket,
-    cert::{self, CertError, NewNode},
-    cluster::{VotersChange, VotersError},
+    control::{
+        cluster::{VotersChange, VotersError},
+        metadata::{MetadataImage, Release},
+        quorum::{self, MemStore},
+    },
     log::{Dir, SimDir},
-    metadata::{MetadataImage, Release},
     node::{Beginning, ClusterSeams, ExtraSeams, Node, Operator, READINESS, Seams},
     observability::{Readiness, Registry},
-    quorum::{self, MemStore},
+    peers::cert::{self, CertError, NewNode},
     replication::Partitions,
+    tiering::bucket::SimulatedBucket,
 };
 use ottla_core::{
     base::{Blocking, Clock, FurtherDelay, NodeId, Runtimes, TokioClock, stalls},
@@ -615,7 +617,7 @@ async fn found(operator: Operator, voters: BTreeSet<NodeId>) {
         sleep(FOUNDING).await;
         let Some(cluster) = operator.cluster() else { continue };
         match cluster.bootstrap(&voters).await {
-            Ok(_) | Err(ottla_broker::cluster::BootstrapError::Exists { .. }) => return,
+            Ok(_) | Err(ottla_broker::control::cluster::BootstrapError::Exists { .. }) => return,
             Err(error) => info!(%error, "not bootstrapped yet"),
         }
     }

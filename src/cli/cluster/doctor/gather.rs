@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use ottla_broker::cluster::{
+use ottla_broker::control::cluster::{
     can_stop::{Kind, Request},
     damage::Report,
     tiering,

@@ -5,7 +5,7 @@ mod tiering;
 use std::collections::BTreeMap;
 
 use clap::ValueEnum as _;
-use ottla_broker::cluster::damage::Report;
+use ottla_broker::control::cluster::damage::Report;
 use ottla_client::{
     Directory, Feature, Partition, PartitionDescription, TopicDescription,
     inspect::{Settings, Voter},

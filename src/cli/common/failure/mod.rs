@@ -5,8 +5,8 @@ mod next_step;
 use std::{error::Error as _, io, path::PathBuf};
 
 use ottla_broker::{
-    cert::CertError,
     node::{ProcessError, RecoverError, RecoveryError, RestoreError},
+    peers::cert::CertError,
 };
 use ottla_client::{BatchError, ClientError, Partition, SettingsError, WireError};
 

@@ -162,7 +162,7 @@ pub(super) fn verify(cluster: &Cluster, planned: &[PlannedMove]) -> Result<Vec<M
 #[cfg(test)]
 mod tests {
     use axum::http::StatusCode;
-    use ottla_broker::controller::balance::Replicas;
+    use ottla_broker::control::controller::balance::Replicas;
     use ottla_client::BrokerDescription;
     use ottla_core::base::NodeId;
 

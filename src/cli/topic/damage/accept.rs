@@ -6,7 +6,7 @@
 use std::{ops::Range, slice, time::Duration};
 
 use clap::Args;
-use ottla_broker::cluster::damage::{PartitionReport, Report};
+use ottla_broker::control::cluster::damage::{PartitionReport, Report};
 use ottla_client::{Client, Partition, Target};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};

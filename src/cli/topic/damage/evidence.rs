@@ -2,7 +2,7 @@
 
 use std::{borrow::Borrow, cmp::Reverse};
 
-use ottla_broker::cluster::damage::{LogReport, PartitionReport, ReplicaReport, Report};
+use ottla_broker::control::cluster::damage::{LogReport, PartitionReport, ReplicaReport, Report};
 
 use super::problem::offsets;
 use crate::common::{

@@ -10,7 +10,7 @@ pub(crate) mod request;
 use std::collections::BTreeMap;
 
 use clap::Args;
-use ottla_broker::cluster::damage::Report;
+use ottla_broker::control::cluster::damage::Report;
 use ottla_client::Client;
 
 use crate::common::{

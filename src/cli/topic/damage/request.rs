@@ -1,4 +1,4 @@
-//! Sends the requests of [`ottla_broker::cluster::damage`].
+//! Sends the requests of [`ottla_broker::control::cluster::damage`].
 //!
 //! A request can wait for other nodes, so each command uses its own lane. The lane's connections stay
 //! open until the client is dropped.
@@ -6,7 +6,9 @@
 use std::{ops::Range, time::Duration};
 
 use futures::future::join_all;
-use ottla_broker::cluster::damage::{PARTITIONS_MAX, PartitionReport, Report, Request, TAG};
+use ottla_broker::control::cluster::damage::{
+    PARTITIONS_MAX, PartitionReport, Report, Request, TAG,
+};
 use ottla_client::{Client, ClientError, Lane, Partition, Target, WireError, retrying};
 use ottla_core::protocol::messages::{ApiKey, DescribeQuorumRequest};
 use serde::de::DeserializeOwned;

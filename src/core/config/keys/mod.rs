@@ -32,7 +32,7 @@ static BROKER: LazyLock<Index> = LazyLock::new(|| {
         log::LOG,
         network::NETWORK,
         oauth::OAUTH,
-        ottla::OTTLA,
+        ottla_broker::OTTLA,
         other::OTHER,
         remote::REMOTE,
         replication::REPLICATION,

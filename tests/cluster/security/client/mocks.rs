@@ -7,8 +7,11 @@ use kafka_protocol::{
     messages::{api_versions_response::ApiVersion, *},
     protocol::{Decodable as _, Encodable as _},
 };
-use ottla::{client::Stream, protocol::ResponseError};
-use ottla_core::security::scram::{ClientFirst, ScramCredential, ScramHash, ServerExchange};
+use ottla_client::Stream;
+use ottla_core::{
+    protocol::ResponseError,
+    security::scram::{ClientFirst, ScramCredential, ScramHash, ServerExchange},
+};
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},

@@ -8,7 +8,7 @@ mod oauth;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use kafka_protocol::messages::{ApiKey, MetadataRequest, ProduceRequest};
-use ottla::client::{
+use ottla_client::{
     AuthenticationError as Auth, Client, ClientConfig, ClientError, ClientSecurity, Lane, Producer,
     ProducerConfig, Target, TcpConnect,
 };
@@ -40,7 +40,7 @@ fn password(mechanism: &str, user: &str, password: &str) -> String {
 /// Requests metadata, with retries.
 async fn ping(client: &Client) -> Result<(), ClientError> {
     let retried =
-        async { ottla::client::retrying!(client, client.deadline(), client.refresh_all()) };
+        async { ottla_client::retrying!(client, client.deadline(), client.refresh_all()) };
     timeout(LONG, retried).await.expect("the client kept retrying")
 }
 

@@ -1,7 +1,7 @@
 //! OAUTHBEARER: fetching, caching and renewing tokens.
 
 use kafka_protocol::messages::{ApiKey, MetadataRequest};
-use ottla::client::{AuthenticationError as Auth, Client, ClientError, Target};
+use ottla_client::{AuthenticationError as Auth, Client, ClientError, Target};
 use tempfile::TempDir;
 
 use super::{

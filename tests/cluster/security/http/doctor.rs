@@ -2,7 +2,7 @@
 
 use std::{fs, time::Duration};
 
-use ottla::base::{Clock as _, SystemClock};
+use ottla_core::base::{Clock as _, SystemClock};
 use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
 
 use super::{AUTHORIZER, JAAS, Server, client, ottla, run};

@@ -10,7 +10,7 @@ use kafka_protocol::messages::{
     ProduceRequest, TopicName,
     produce_request::{PartitionProduceData, TopicProduceData},
 };
-use ottla::protocol::{
+use ottla_core::protocol::{
     batch::{BatchBuilder, BatchOptions, NewRecord},
     compression::Compression,
 };

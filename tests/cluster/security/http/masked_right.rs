@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use kafka_protocol::messages::ApiKey;
-use ottla::{metadata::Release, protocol::ResponseError};
+use ottla_broker::control::metadata::Release;
+use ottla_core::protocol::ResponseError;
 use tokio::net::TcpStream;
 
 use super::*;
@@ -126,7 +127,7 @@ async fn the_right_opens_only_the_masked_view() {
     server.admin("acl add alice --group * --operation all", &[]).await;
     let described: Value =
         serde_json::from_str(&alice("GET /api/v1/topics/t", "").await.1).unwrap();
-    let id: ottla::base::TopicId = described["topic"]["id"].as_str().unwrap().parse().unwrap();
+    let id: ottla_core::base::TopicId = described["topic"]["id"].as_str().unwrap().parse().unwrap();
     let mut stream = TcpStream::connect(sasl).await.unwrap();
     assert_eq!(plain_login(&mut stream, "alice", "alice-secret").await.error_code, 0);
     for (key, version) in [

@@ -5,10 +5,8 @@ mod tails;
 
 use std::{fs, ops::Range, path::PathBuf};
 
-use ottla::{
-    base::{Offset, PartitionIndex},
-    client::{NewTopic, Resource},
-};
+use ottla_client::{NewTopic, Resource};
+use ottla_core::base::{Offset, PartitionIndex};
 use tempfile::TempDir;
 
 use super::{count_files, log};
