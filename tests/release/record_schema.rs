@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, fs, path::Path};
 use ottla_broker::control::metadata::features::METADATA_VERSION_MAX;
 
 /// The highest level that a release supports.
-const CLOSED_LEVEL: i32 = 5;
+const CLOSED_LEVEL: i32 = 6;
 const RELEASED_FIELDS: &str = include_str!("fixtures/metadata-records.txt");
 
 #[test]

@@ -103,6 +103,8 @@ config_struct! {
         ottla_broker_drain: bool = "ottla.broker.drain",
         /// Time after which the replicas of a broker that is away begin anew on others; -1 for never.
         ottla_broker_replacement_grace_ms: i64 = "ottla.broker.replacement.grace.ms",
+        /// Time on a new release before the feature levels are raised; -1 for never.
+        ottla_feature_upgrade_delay_ms: i64 = "ottla.feature.upgrade.delay.ms",
         /// Time after which the replicas of a failed log directory begin anew in another one.
         ottla_log_dir_replacement_grace_ms: i64 = "ottla.log.dir.replacement.grace.ms",
         /// Time that a producer's state is kept.

@@ -259,6 +259,7 @@ impl NodeConfig {
         "metadata.log.dir",
         "node.id",
         "ottla.bootstrap.voters",
+        "ottla.migration.absent.nodes",
         "ottla.broker.unfence.backoff.max.ms",
         "ottla.cluster.advertised.listener",
         "ottla.cluster.idle.timeout.ms",

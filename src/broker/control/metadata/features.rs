@@ -1,10 +1,9 @@
-//! The features that a cluster agrees on, and the levels of them that this release knows.
+//! The features that a cluster agrees on, and the levels that this release supports.
 //!
-//! `ottla.metadata.version` gates metadata records: a record or field that older releases would
-//! misread is written only once the finalized level allows it, and the level is raised only while
-//! every registered broker supports it. A new cluster starts at the highest level; an existing one
-//! keeps its level until an operator raises it. `ottla.roles.version` changes what stored ACLs mean.
-//! The other features are Kafka's own, for its clients and tools.
+//! `ottla.metadata.version` gates stored formats. A build runs at two levels: that of the previous
+//! release, so that a rolling upgrade can go back, and its own. A format of the higher level is written
+//! only once that level is finalized. The controller raises the level, and migrates older metadata in
+//! its first entry (`controller::features`). The features without the prefix `ottla.` are Kafka's own.
 
 use kafka_protocol::{messages::broker_registration_request::Feature, protocol::StrBytes};
 use ottla_core::{base::ClusterId, security::acl::ROLES_VERSION};
@@ -16,11 +15,10 @@ use crate::control::metadata::{
 
 /// Gates the metadata records.
 pub const METADATA_VERSION: &str = "ottla.metadata.version";
-/// The level that every release reads.
-pub const METADATA_VERSION_MIN: i32 = 1;
-/// The newest level that this release reads. Levels up to 5 are released and closed: a new record,
-/// field or file format needs level 6.
-pub const METADATA_VERSION_MAX: i32 = 6;
+/// The level of the previous release. Levels up to this one are closed, and lower ones are migrated.
+pub const METADATA_VERSION_MIN: i32 = 6;
+/// The level of this release. A new record, field or file format needs it.
+pub const METADATA_VERSION_MAX: i32 = 7;
 /// The first level with ACLs, users, delegation tokens and quotas, and at which requests to the
 /// controller carry the client's principal.
 pub const SECURITY: i32 = 3;
@@ -84,6 +82,15 @@ pub const SHARE_VERSION: &str = "share.version";
 /// Kafka's feature for Streams groups (KIP-1071).
 pub const STREAMS_VERSION: &str = "streams.version";
 
+/// Kafka's feature for eligible leader replicas (KIP-966).
+// Differs from Kafka: it is always at level 1, because every election depends on it.
+pub const ELIGIBLE_LEADER_REPLICAS_VERSION: &str = "eligible.leader.replicas.version";
+/// Level 1 reserves the name of the audit topic. It stays at 0 while a user's topic has that name.
+pub const AUDIT_TOPIC_VERSION: &str = "ottla.audit.topic.version";
+/// The first level of [`METADATA_VERSION`] at which [`AUDIT_TOPIC_VERSION`] counts. Before, the name
+/// is always reserved.
+const OPTIONAL_AUDIT_TOPIC: i32 = 7;
+
 /// What this release knows of a feature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SupportedFeature {
@@ -93,40 +100,40 @@ pub struct SupportedFeature {
     pub min: i32,
     /// The highest level supported.
     pub max: i32,
-    /// The level that a new cluster starts with; 0 for none.
-    pub initial: i32,
+    /// The first level of [`METADATA_VERSION`] with the feature.
+    pub since: i32,
 }
 
-/// Every feature of this release, sorted by name.
+/// Every feature of this release, sorted by name. A new cluster starts at the highest levels.
 pub const SUPPORTED: &[SupportedFeature] = &[
-    // Eligible leader replicas (KIP-966).
-    SupportedFeature { name: "eligible.leader.replicas.version", min: 0, max: 1, initial: 1 },
-    SupportedFeature { name: GROUP_VERSION, min: 0, max: 1, initial: 1 },
+    SupportedFeature { name: ELIGIBLE_LEADER_REPLICAS_VERSION, min: 0, max: 1, since: 1 },
+    SupportedFeature { name: GROUP_VERSION, min: 0, max: 1, since: 3 },
     // Kafka's own level. Its tools map the numbers to its releases (30 is 4.3-IV0), so it cannot
     // carry levels of ours.
-    SupportedFeature { name: "metadata.version", min: 30, max: 30, initial: 30 },
+    SupportedFeature { name: "metadata.version", min: 30, max: 30, since: 1 },
+    SupportedFeature { name: AUDIT_TOPIC_VERSION, min: 0, max: 1, since: OPTIONAL_AUDIT_TOPIC },
     SupportedFeature {
         name: METADATA_VERSION,
         min: METADATA_VERSION_MIN,
         max: METADATA_VERSION_MAX,
-        initial: METADATA_VERSION_MAX,
+        since: 1,
     },
-    SupportedFeature { name: ROLES_VERSION, min: 0, max: 1, initial: 1 },
-    SupportedFeature { name: SHARE_VERSION, min: 0, max: 2, initial: 2 },
-    SupportedFeature { name: STREAMS_VERSION, min: 0, max: 1, initial: 1 },
-    SupportedFeature { name: TRANSACTION_VERSION, min: 0, max: 2, initial: 2 },
+    SupportedFeature { name: ROLES_VERSION, min: 0, max: 1, since: 6 },
+    SupportedFeature { name: SHARE_VERSION, min: 0, max: 2, since: 4 },
+    SupportedFeature { name: STREAMS_VERSION, min: 0, max: 1, since: 4 },
+    SupportedFeature { name: TRANSACTION_VERSION, min: 0, max: 2, since: 3 },
 ];
 
 /// A release, by the newest level of `ottla.metadata.version` that it reads.
 ///
-/// A node is of [`Release::THIS`], unless a simulation has it take part as one of an older release.
+/// A node is of [`Release::THIS`], unless a test runs it as the previous release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Release(pub i32);
 
 impl Release {
     /// This one.
     pub const THIS: Self = Self(METADATA_VERSION_MAX);
-    /// The oldest one that this one works together with.
+    /// The previous one, from which a rolling upgrade starts.
     pub const OLDEST: Self = Self(METADATA_VERSION_MIN);
 
     /// What a broker of it registers.
@@ -144,12 +151,10 @@ impl Release {
 
     /// What it knows of each feature.
     fn supported(self) -> impl Iterator<Item = SupportedFeature> {
-        SUPPORTED.iter().filter_map(move |feature| match feature.name {
-            METADATA_VERSION => Some(SupportedFeature { max: self.0, initial: self.0, ..*feature }),
-            TRANSACTION_VERSION | GROUP_VERSION if self.0 < COORDINATOR_FEATURES => None,
-            SHARE_VERSION | STREAMS_VERSION if self.0 < SHARE_AND_STREAMS => None,
-            ROLES_VERSION if self.0 < ROLES => None,
-            _ => Some(*feature),
+        let known = SUPPORTED.iter().filter(move |feature| feature.since <= self.0);
+        known.map(move |feature| match feature.name {
+            METADATA_VERSION => SupportedFeature { max: self.0, ..*feature },
+            _ => *feature,
         })
     }
 
@@ -157,9 +162,9 @@ impl Release {
     #[must_use]
     pub fn bootstrap(self, cluster_id: ClusterId) -> Batch {
         let mut records: Vec<Record> = vec![ClusterRecord { cluster_id: cluster_id.into() }.into()];
-        records.extend(self.supported().filter(|feature| feature.initial > 0).map(|feature| {
+        records.extend(self.supported().map(|feature| {
             let name = feature.name.to_owned();
-            FeatureLevelRecord { name, feature_level: feature.initial }.into()
+            FeatureLevelRecord { name, feature_level: feature.max }.into()
         }));
         Batch::new(records)
     }
@@ -170,6 +175,17 @@ impl MetadataImage {
     #[must_use]
     pub fn metadata_version(&self) -> i32 {
         self.feature(METADATA_VERSION).unwrap_or(METADATA_VERSION_MIN)
+    }
+
+    /// Whether an older release wrote this metadata, and the controller has not migrated it yet.
+    pub(crate) fn needs_migration(&self) -> bool {
+        self.metadata_version() < METADATA_VERSION_MIN
+    }
+
+    /// Whether the name of the audit topic is reserved for the audit log.
+    pub(crate) fn has_audit_topic(&self) -> bool {
+        self.metadata_version() < OPTIONAL_AUDIT_TOPIC
+            || self.feature(AUDIT_TOPIC_VERSION).is_some()
     }
 
     /// The finalized level of `transaction.version`; 0 if transactions are disabled.

@@ -274,11 +274,10 @@ pub(crate) fn is_internal(name: &str) -> bool {
 }
 
 impl MetadataImage {
-    /// Whether clients are kept from changing this topic's records. Below the level that reserves
-    /// its name, a topic named like the audit topic belongs to a user.
+    /// Whether clients are kept from changing this topic's records. A user's topic may be older than
+    /// the reservation of its name.
     pub(crate) fn is_reserved(&self, name: &str) -> bool {
-        is_internal(name)
-            && (name != AUDIT_TOPIC || self.metadata_version() >= super::features::SECURITY)
+        is_internal(name) && (name != AUDIT_TOPIC || self.has_audit_topic())
     }
 }
 

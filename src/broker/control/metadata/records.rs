@@ -596,7 +596,7 @@ impl Batch {
     /// A batch that every release reads.
     #[must_use]
     pub const fn new(records: Vec<Record>) -> Self {
-        Self { metadata_version: features::METADATA_VERSION_MIN, records }
+        Self { metadata_version: 1, records }
     }
 
     /// The bytes of the Raft entry.

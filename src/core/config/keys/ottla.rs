@@ -175,6 +175,9 @@ definitions! {
     "ottla.election.candidate.timeout.ms": Long = Some("-1"), at_least(-1), Medium, ClusterWide,
         "Time that a crashed in-sync replica waits for the others to confirm its log before it \
          leads, which loses any records that it lost without noticing; -1 waits indefinitely";
+    "ottla.feature.upgrade.delay.ms": Long = Some("86400000"), at_least(-1), Medium, ClusterWide,
+        "Time for which every registered node must run a new release, unfenced, before the \
+         controller raises the feature levels, which rules out a rollback; -1 for never";
     "ottla.http.listener": String = Some("127.0.0.1:9644"), Any, High, ReadOnly,
         "Listen address for health, readiness and metrics, as HOST:PORT; empty disables it";
     "ottla.http.metrics.anonymous": Boolean = Some("false"), Any, Medium, ReadOnly,
@@ -232,6 +235,9 @@ definitions! {
          others are counted in ottla_partitions_left_out";
     "ottla.metrics.max.topics": Int = Some("2000"), at_least(0), Low, ClusterWide,
         "Topics for which a node exports traffic and size; the others are added up in one series";
+    "ottla.migration.absent.nodes": List = Some(""), NodeIds, Low, ReadOnly,
+        "Ids of the stopped nodes for which the migration of data below ottla.metadata.version 6 \
+         does not wait; set it on one node";
     "ottla.quorum.election.timeout.ms": Int = Some("500"), Between(300, 4_000), Medium, ReadOnly,
         "Time without contact with the quorum leader after which a voter starts an election; each \
          wait is drawn between this value and twice this value";

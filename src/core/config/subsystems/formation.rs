@@ -11,7 +11,7 @@ pub(in crate::config) const SECRET: &str = "ottla.cluster.secret";
 pub(in crate::config) const TOPICS: &str = "ottla.create.topics";
 pub(in crate::config) const VOTERS: &str = "ottla.bootstrap.voters";
 
-/// Parses an element of `ottla.bootstrap.voters`.
+/// Parses an element of a list of node IDs.
 pub(in crate::config) fn node_id(text: &str) -> Option<NodeId> {
     u32::try_from(text.parse::<i32>().ok()?).ok().map(NodeId)
 }
@@ -27,7 +27,17 @@ impl NodeConfig {
     /// `ottla.bootstrap.voters`; empty if the cluster is bootstrapped by a command.
     #[must_use]
     pub fn bootstrap_voters(&self) -> BTreeSet<NodeId> {
-        let value = self.layers(&(), &()).find(VOTERS).value;
+        self.node_ids(VOTERS)
+    }
+
+    /// `ottla.migration.absent.nodes`.
+    #[must_use]
+    pub fn migration_absent_nodes(&self) -> BTreeSet<NodeId> {
+        self.node_ids("ottla.migration.absent.nodes")
+    }
+
+    fn node_ids(&self, key: &str) -> BTreeSet<NodeId> {
+        let value = self.layers(&(), &()).find(key).value;
         value.iter().flat_map(Value::as_list).filter_map(|text| node_id(text)).collect()
     }
 }
