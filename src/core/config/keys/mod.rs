@@ -32,7 +32,7 @@ static BROKER: LazyLock<Index> = LazyLock::new(|| {
         log::LOG,
         network::NETWORK,
         oauth::OAUTH,
-        ottla_broker::OTTLA,
+        ottla::OTTLA,
         other::OTHER,
         remote::REMOTE,
         replication::REPLICATION,
