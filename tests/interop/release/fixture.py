@@ -1,5 +1,6 @@
 """The secured cluster of a crash fixture: its directory, clock, nodes and logins."""
 
+import base64
 import json
 import os
 import subprocess
@@ -13,6 +14,7 @@ from types import ModuleType
 
 from checks import BOOTSTRAP, REPLICAS, Failed, expect, expect_true
 from confluent_kafka import Producer
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from nodes import Nodes
 from support import WORK, Json, expect_same, wait_for
 from topics import CLIENT, scan
@@ -37,6 +39,9 @@ HTTP_URL = f"http://{HOST}:{REGISTRY_PORT + 1}"
 
 PASSWORD = "fixture-password"
 SECRET_KEY = "fixture-key-0123456789-0123456789"
+# Signs OAuth tokens. No fixture stores one, so each run has its own key.
+ISSUER_KEY = Ed25519PrivateKey.generate()
+METADATA_VERSION = "ottla.metadata.version"
 Settings = dict[str, str]
 
 
@@ -50,12 +55,45 @@ def login(user: str, mechanism: str = "SCRAM-SHA-256") -> Settings:
     }
 
 
+def base64url(data: bytes) -> str:
+    return base64.urlsafe_b64encode(data).decode().rstrip("=")
+
+
+def oauth_login(user: str, groups: list[str]) -> Settings:
+    claims = {"iss": "fixture", "aud": "ottla", "sub": user, "groups": groups, "iat": WRITTEN_S, "exp": WRITTEN_S + 86_400}
+    signed = ".".join(base64url(json.dumps(part).encode()) for part in ({"alg": "EdDSA", "kid": "key"}, claims))
+    with tempfile.NamedTemporaryFile("w", dir=WORK, delete=False) as file:
+        file.write(f"{signed}.{base64url(ISSUER_KEY.sign(signed.encode()))}")
+    return {
+        "bootstrap.servers": BOOTSTRAP,
+        "security.protocol": "SASL_PLAINTEXT",
+        "sasl.mechanism": "OAUTHBEARER",
+        "sasl.oauthbearer.token.endpoint.url": f"file://{file.name}",
+    }
+
+
+def oauth_settings() -> Settings:
+    """Returns the settings with which a node accepts `oauth_login`."""
+    key = {"kty": "OKP", "crv": "Ed25519", "kid": "key", "x": base64url(ISSUER_KEY.public_key().public_bytes_raw())}
+    (WORK / "jwks.json").write_text(json.dumps({"keys": [key]}))
+    return {
+        "sasl.enabled.mechanisms": "SCRAM-SHA-256,SCRAM-SHA-512,PLAIN,OAUTHBEARER",
+        "sasl.oauthbearer.jwks.endpoint.url": f"file://{WORK}/jwks.json",
+        "sasl.oauthbearer.expected.issuer": "fixture",
+        "sasl.oauthbearer.expected.audience": "ottla",
+        "ottla.sasl.oauthbearer.groups.claim": "/groups",
+    }
+
+
 ADMIN = login("admin")
 CLIENT.update(ADMIN | {"reconnect.backoff.max.ms": 500})
 
 
 def areas() -> list[ModuleType]:
-    """Returns the `stored_*` modules of this fixture. Each has `write` and `CHECKS`."""
+    """Returns the `stored_*` modules of this fixture. Each has `write` and `CHECKS`.
+
+    A module may also have `write_before_crash`, and `prepare`, which restores its part of a database before any check runs.
+    """
     return [import_module(f"stored_{name}") for name in FACTS["areas"]]
 
 
@@ -78,6 +116,10 @@ def ottla(command: str, client: Settings = ADMIN, stdin: str = "") -> Json:
     done = subprocess.run(arguments, input=stdin, capture_output=True, text=True, check=False)
     expect(done.returncode, 0, f"the exit status of ottla {command} ({done.stderr.strip()})")
     return json.JSONDecoder().raw_decode(done.stdout or "null")[0]
+
+
+def features() -> dict[str, Json]:
+    return {row["feature"]: row for row in ottla("feature list")}
 
 
 def expect_rejected(command: str, client: Settings, reason: str) -> None:
@@ -115,7 +157,7 @@ def node_command(name: str, index: int, overrides: Settings) -> list[str]:
         "log.retention.ms": "-1",
         # A checkpoint would empty the journal.
         "log.flush.offset.checkpoint.interval.ms": str(DAY_MS),
-        # From level 4, a node would not trust its clock for an hour after the fixture's outage.
+        # A node would not trust its clock for an hour after the fixture's outage.
         "ottla.clock.jump.hold.ms": "0",
         # A loaded machine must not cause failovers.
         "ottla.cluster.failure.detector.timeout.ms": "0",
@@ -135,6 +177,14 @@ def start_nodes() -> Nodes:
         "default.replication.factor": str(REPLICAS),
         "min.insync.replicas": str(REPLICAS // 2 + 1),
     }
+    if "roles" in FACTS["areas"]:
+        settings |= oauth_settings()
+    if "tiered" in FACTS["areas"]:
+        settings |= {
+            "ottla.remote.url": f"file://{DATA}/bucket",
+            "ottla.remote.upload.interval.ms": "2000",
+            "remote.log.manager.task.interval.ms": "500",
+        }
     if REPLICAS == 1:
         # Three nodes derive this key from the cluster secret instead.
         settings["ottla.link.secret.key"] = SECRET_KEY

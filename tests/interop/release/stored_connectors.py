@@ -166,13 +166,17 @@ def write() -> None:
     FACTS["objects"] = {path: directory.store.open_input_file(path).read().decode() for path in files}
 
 
-def connectors_resume() -> None:
-    """file, generator, CDC and JDBC connectors decrypt their passwords and continue without a duplicate"""
+def prepare() -> None:
+    global database  # noqa: PLW0603 - the checks run later
     # The new slot has row 2 below the stored offset, like a slot whose last confirmation was lost.
     database = create_database()
     database.sql("SELECT pg_create_logical_replication_slot('shop', 'pgoutput')")
     database.sql("INSERT INTO items VALUES (2)")
     expect_true(database.wal_position() < FIRST_LSN, "the new server's WAL is beyond the stored offset")
+
+
+def connectors_resume() -> None:
+    """file, generator, CDC and JDBC connectors decrypt their passwords and continue without a duplicate"""
     advance_wal(database, FACTS["last-lsn"])
     database.sql("INSERT INTO items VALUES (3)")
     with (FILES / "in").open("a") as file:

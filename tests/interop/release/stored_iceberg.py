@@ -7,7 +7,7 @@ import sys
 from checks import expect
 from fixture import ottla
 from stored_connectors import FILES, FixtureWorker
-from support import wait_for
+from support import Json, wait_for
 from topics import create_topic, produce
 from workers import JSON_CONVERTER
 
@@ -25,9 +25,15 @@ CONFIG = {
     "iceberg.control.commit.interval-ms": "200",
 }
 READER = f"""
+import json, sys
 from pyiceberg.table import StaticTable
-print(sorted(StaticTable.from_metadata("{WAREHOUSE}/shop/numbers").scan().to_arrow()["n"].to_pylist()))
+print(json.dumps(StaticTable.from_metadata("{WAREHOUSE}/shop/" + sys.argv[1]).scan().to_arrow().to_pylist()))
 """
+
+
+def table_rows(name: str) -> list[Json]:
+    done = subprocess.run([sys.executable, "-c", READER, name], cwd=FILES, stdout=subprocess.PIPE, check=True)
+    return json.loads(done.stdout)
 
 
 def append(worker: FixtureWorker, numbers: range) -> None:
@@ -36,8 +42,7 @@ def append(worker: FixtureWorker, numbers: range) -> None:
     # The sink commits its group's offset after the table.
     wanted = [{"kafka_offset": numbers.stop}]
     wait_for("the commit", lambda: [entry["offset"] for entry in worker.offsets("iceberg")] == wanted)
-    rows = subprocess.run([sys.executable, "-c", READER], cwd=FILES, stdout=subprocess.PIPE, check=True).stdout
-    expect(json.loads(rows), list(range(numbers.stop)), "the table's rows")
+    expect(sorted(row["n"] for row in table_rows("numbers")), list(range(numbers.stop)), "the table's rows")
 
 
 def write() -> None:

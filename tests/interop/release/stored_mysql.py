@@ -31,24 +31,32 @@ CONFIG = {
 }
 
 
+def has_server() -> bool:
+    return bool(os.environ.get("OTTLA_TEST_MYSQL"))
+
+
 def server() -> dict[str, str]:
-    if not os.environ.get("OTTLA_TEST_MYSQL"):
+    if not has_server():
         raise Skipped("needs micromamba to install MySQL")
     return dict(pair.split("=", 1) for pair in os.environ["OTTLA_TEST_MYSQL"].split())
 
 
-def commit(statements: list[str], first_number: int) -> None:
-    """Runs each statement as the primary's transaction with the next number."""
+def execute(statements: list[str]) -> None:
     address = server()
     login: dict[str, Any] = {key: address[key] for key in ("host", "user", "password")}
     with pymysql.connect(**login, port=int(address["port"]), ssl_ca=address["ca"], autocommit=True) as connection:
-        for number, statement in enumerate(statements, first_number):
-            connection.cursor().execute(f"SET gtid_next = '{PRIMARY_UUID}:{number}'")
+        for statement in statements:
             connection.cursor().execute(statement)
 
 
-def new_worker() -> FixtureWorker:
-    worker = FixtureWorker("mysql-workers", "admin")
+def commit(statements: list[str], first_number: int, primary: str = PRIMARY_UUID) -> None:
+    """Runs each statement as the primary's transaction with the next number. Each area has its own primary."""
+    for number, statement in enumerate(statements, first_number):
+        execute([f"SET gtid_next = '{primary}:{number}'", statement])
+
+
+def new_worker(group: str = "mysql-workers") -> FixtureWorker:
+    worker = FixtureWorker(group, "admin")
     worker.variables = {f"OTTLA_TEST_MYSQL_{key.upper()}": server()[key] for key in ("port", "password")}
     return worker
 
@@ -72,9 +80,13 @@ def write() -> None:
         expect(worker.stop(), 0, "the worker's exit status")
 
 
+def prepare() -> None:
+    if has_server():
+        commit([*SNAPSHOT, *STREAM, "INSERT INTO store.items VALUES (3)"], 1)
+
+
 def mysql_source_resumes() -> None:
     """a MySQL source continues from its offset without a snapshot, a gap or a duplicate"""
-    commit([*SNAPSHOT, *STREAM, "INSERT INTO store.items VALUES (3)"], 1)
     with new_worker() as worker:
         expect(worker.offsets("mysql"), FACTS["mysql-offsets"], "the offsets")
         worker.ok("PUT", "/connectors/mysql/resume")

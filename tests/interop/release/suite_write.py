@@ -10,10 +10,12 @@ from fixture import (
     ARCHIVE,
     DATA,
     FACTS,
+    METADATA_VERSION,
     NAME,
     PASSWORD,
     WRITTEN_S,
     areas,
+    features,
     files_with,
     ottla,
     set_clock,
@@ -21,15 +23,17 @@ from fixture import (
 )
 from support import WORK
 
-BROKER_AREAS = ["security", "schemas", "link", "groups", "queues", "transactions", "journal"]
+BROKER_AREAS = ["security", "roles", "schemas", "link", "groups", "queues", "transactions", "tiered", "journal"]
 # These are clients, so the number of nodes does not affect what they store.
-CLIENT_AREAS = ["connectors", "mysql", "iceberg", "queries", "values"]
+CLIENT_AREAS = ["connectors", "mysql", "hidden", "problems", "iceberg", "mirror", "queries", "values", "masks"]
 
 
 def write() -> None:
     FACTS["areas"] = BROKER_AREAS + (CLIENT_AREAS if REPLICAS == 1 else [])
     ottla(f"cert secret --file {DATA}/cluster.secret")
+    (DATA / "bucket").mkdir()
     with start_nodes() as nodes:
+        FACTS["level"] = features()[METADATA_VERSION]["level"]
         for area in areas():
             area.write()
         # The restart writes checkpoints, producer snapshots and SST files.
