@@ -14,6 +14,8 @@ const LEVEL_4: &str = "metadata-version-4-tiered";
 const RELEASE_0_3: &str = "9bbe448-tiered";
 /// Only a tail has the newest records of its topic `table` in the store.
 const RELEASE_0_4: &str = "9d890c8-tiered";
+/// Its heartbeat has a token.
+const RELEASE_0_5: &str = "e21c2e3-tiered";
 
 /// Writes the node's config for this directory, and returns the ports in it.
 fn configure(dir: &Path) -> Ports {
@@ -78,7 +80,7 @@ fn check_store_restores(name: &str) {
     fs::remove_dir_all(dir.path().join("data")).expect("remove the data directory");
     let ports = configure(dir.path());
     let mut restore = "cluster restore --config node.properties".to_owned();
-    if name == RELEASE_0_4 {
+    if [RELEASE_0_4, RELEASE_0_5].contains(&name) {
         // Without the token, the command would watch the fixture's heartbeat for seconds.
         let plan = plan_restore(dir.path()).expect("plan the restore");
         restore = format!("{restore} --force {}", plan["force_token"].as_str().expect("a token"));
@@ -116,4 +118,14 @@ fn a_tiered_node_of_9d890c8_opens() {
 #[test]
 fn a_store_of_9d890c8_restores() {
     check_store_restores(RELEASE_0_4);
+}
+
+#[test]
+fn a_tiered_node_of_e21c2e3_opens() {
+    check_node_opens(RELEASE_0_5);
+}
+
+#[test]
+fn a_store_of_e21c2e3_restores() {
+    check_store_restores(RELEASE_0_5);
 }

@@ -1,7 +1,7 @@
 //! Follows "Secure a running cluster" in `docs/security/setup.md` while clients write.
 //!
-//! The cluster starts from the data of release e26cc3e, at metadata level 2, on the released
-//! binary that `OTTLA_RELEASED_BIN` names.
+//! The cluster starts from the data of the last release, at its highest metadata level, on its
+//! binary, which `OTTLA_RELEASED_BIN` names.
 
 use std::{
     collections::BTreeSet,
@@ -16,11 +16,15 @@ use std::{
     time::Duration,
 };
 
+use ottla_broker::control::metadata::features::{
+    METADATA_VERSION, METADATA_VERSION_MAX, METADATA_VERSION_MIN,
+};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{
     cluster::{Cluster, Ports, current_binary, eventually, run, run_json},
     data::unpack_fixture,
+    routes::items,
 };
 
 const NODES: [u16; 3] = [1, 2, 3];
@@ -127,7 +131,7 @@ fn write_credentials(dir: &Path, plain: &Ports, secure: &Ports) {
 #[test]
 #[ignore = "needs OTTLA_RELEASED_BIN"]
 fn a_released_cluster_is_upgraded_and_secured_without_a_failed_write() {
-    let directory = unpack_fixture("e26cc3e-3-nodes");
+    let directory = unpack_fixture("e21c2e3-3-nodes");
     let (dir, current) = (directory.path(), current_binary());
     let released = env::var_os("OTTLA_RELEASED_BIN").expect("OTTLA_RELEASED_BIN is not set");
     let released = fs::canonicalize(released).expect("find OTTLA_RELEASED_BIN");
@@ -141,6 +145,11 @@ fn a_released_cluster_is_upgraded_and_secured_without_a_failed_write() {
     write_credentials(dir, &plain, &secure);
     let ottla = |user: &str, command: &str| {
         run_json(&current, dir, &format!("{command} --command-config {user}.properties"))
+    };
+    let metadata_level = || {
+        let features = ottla("anonymous", "feature list")?;
+        let feature = items(&features[0]).find(|row| row["feature"] == METADATA_VERSION);
+        feature.map(|row| row["level"].clone()).ok_or_else(|| format!("no level in {features:?}"))
     };
     let plaintext = |node| format!("PLAINTEXT://127.0.0.1:{}", plain.kafka + node - 1);
     let sasl_ssl = |node| format!("SASL_SSL://127.0.0.1:{}", secure.kafka + node - 1);
@@ -164,11 +173,7 @@ fn a_released_cluster_is_upgraded_and_secured_without_a_failed_write() {
                 let is_in_sync = lagging[0].as_array().unwrap().is_empty();
                 is_in_sync.then_some(()).ok_or_else(|| format!("{lagging:?}"))
             });
-            // A cluster has the check once one of its nodes runs this build.
-            let check = format!("node can-stop {node} --accept-downtime --wait 1m");
-            if let Err(error) = ottla(user, &check) {
-                assert!(node == 1 && error.contains("no online broker runs a release"), "{error}");
-            }
+            ottla(user, &format!("node can-stop {node} --accept-downtime --wait 1m")).unwrap();
             *server = None;
             let started = server.insert(Server::start(binary, dir, node, &settings(node)));
             started.wait_until_ready(dir, node);
@@ -177,23 +182,16 @@ fn a_released_cluster_is_upgraded_and_secured_without_a_failed_write() {
     eventually(|| ottla("anonymous", "topic create orders --partitions 3"));
     let anonymous = Writer::start(dir, "anonymous");
 
-    let release_lists = run(&released, dir, "connection --help").status.success();
-    eventually(|| match ottla("anonymous", "connection list") {
-        Ok(_) if release_lists => Ok(()),
-        Err(error)
-            if error.contains("node 3 (its release cannot list connections")
-                && !error.contains("raise --timeout") =>
-        {
-            Ok(())
-        }
-        other => Err(format!("{other:?}")),
-    });
-
     // Until the metadata level is raised, the release can open what this build wrote.
     for binary in [&current, &released, &current] {
         rolling_restart(binary, "anonymous", &unsecured);
     }
+    assert_eq!(eventually(metadata_level), METADATA_VERSION_MIN);
     eventually(|| ottla("anonymous", "feature upgrade"));
+    eventually(|| {
+        let level = metadata_level()?;
+        (level == METADATA_VERSION_MAX).then_some(()).ok_or(format!("the level is {level}"))
+    });
     ottla("anonymous", "user create admin --password-file admin.password").unwrap();
 
     let both = |node| format!("{},{}", plaintext(node), sasl_ssl(node));

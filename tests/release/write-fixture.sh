@@ -51,6 +51,7 @@ has_transactions() { "$binary" txn --help >/dev/null 2>&1; }
 has_users() { "$binary" user --help >/dev/null 2>&1; }
 has_storage_limits() { "$binary" tenant create name --storage-limit none --help >/dev/null 2>&1; }
 has_budgets() { grep -qaF ottla.budget.producers.bytes "$binary"; }
+has_masks() { grep -qaF ottla.masking.visible.fields "$binary"; }
 has_share_groups() { "$binary" consume topic --share-group name --help >/dev/null 2>&1; }
 
 ottla() { "$binary" --bootstrap-server "$bootstrap" "$@"; }
@@ -299,6 +300,7 @@ if has_pins; then
     ottla topic pin zstd
 fi
 ottla config set --topic plain max.message.bytes=600000
+if has_masks; then ottla config set --topic gzip ottla.masking.visible.fields=key,value.id; fi
 for node in $(seq "$nodes"); do
     ottla config set --broker "$node" max.connections=$((2000 + node))
 done

@@ -45,6 +45,7 @@ eventually() {
 
 # Starts the node, and sets its address.
 start() {
+    : >stderr
     LD_PRELOAD=$work/future.so "$binary" server node.properties >/dev/null 2>stderr &
     pid=$!
     eventually grep -q '"message":"ready"' stderr

@@ -19,7 +19,7 @@ from load import PARTITIONS, Client
 from mysql_database import FLAVORS, MySqlDatabase
 from nodes import Nodes
 from server import Server, service_settings
-from support import WORK, expect_same, run_suite, wait_for
+from support import WORK, Json, expect_same, run_suite, wait_for
 from topics import CLIENT, create_topic, end_offsets, parse, payload, read, read_until
 from workers import FILE_SOURCE, FILES, STRING_CONVERTER, Worker, group_settings
 
@@ -44,6 +44,10 @@ def output(*command: str) -> str:
 
 def ottla(command: str) -> str:
     return output(NEW_NODE, *command.split(), "-b", BOOTSTRAP)
+
+
+def metadata_feature() -> Json:
+    return next(row for row in json.loads(ottla("feature list -o json")) if row["feature"] == "ottla.metadata.version")
 
 
 def await_eviction() -> None:
@@ -137,6 +141,7 @@ class Deployment:
 
     def upgrade(self) -> None:
         self.expect_running(OLD_NODE, OLD_WORKER, OLD_SERVER)
+        released_level = wait_for("the metadata level", metadata_feature)["level"]
         self.replace_node(0, NEW_NODE)
         self.replace_services(0)
         self.replace_node(1, NEW_NODE, crash=True)
@@ -145,7 +150,10 @@ class Deployment:
         self.replace_node(2, NEW_NODE)
         self.replace_node(0, NEW_NODE)
         self.replace_services(1)
+        feature = wait_for("the metadata level", metadata_feature)
+        expect(feature["level"], released_level, "the level, which must still allow a rollback")
         wait_for("the finalized upgrade", lambda: ottla("feature upgrade"))
+        wait_for("the highest level", lambda: metadata_feature()["level"] == feature["max_supported"])
         self.await_progress()
         self.expect_running(NEW_NODE, NEW_WORKER, NEW_SERVER)
 
