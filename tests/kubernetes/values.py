@@ -77,8 +77,8 @@ OTHERS = [
 ]
 
 INVALID = [
-    ({"dedicatedVoters": {"replicas": 3}, "image": {"tag": "0.3.0"}}, "needs Ottla 0.4"),
-    ({"readiness": {"route": "/servingz"}, "image": {"tag": "v0.2.0"}}, "needs Ottla 0.4"),
+    ({"image": {"tag": "0.4.0"}}, "needs Ottla 0.5"),
+    ({"image": {"tag": "v0.2.0"}}, "needs Ottla 0.5"),
     ({"external": EXTERNAL | BOOTSTRAP | {"type": "NodePort", "firstNodePort": 30000}}, "port 29999"),
     ({"dedicatedVoters": {"replicas": 2}}, "replicas"),
     ({"dedicatedVoters": {"replicas": 3}, "extraConfig": {"process.roles": "broker"}}, "cannot set process.roles"),
@@ -182,8 +182,6 @@ def suite(kubelet):
     }, "the store's properties")
     expect_true("- {name: OTTLA_REMOTE_ACCESS_KEY_ID_FILE, value: /etc/ottla/store-access/access.key.id}" in lines,
                 "the key's ID is missing")
-    text = output_of(render({"objectStore": STORE, "image": {"tag": "0.3.0"}}))
-    expect(("key: access.key.id}}" in text, "KEY_ID_FILE" in text), (True, False), "the key's ID for an older image")
 
     yield "the values of a chart without an object store can be reused"
     expect_true("ottla.remote." not in output_of(render({"objectStore": None, "serviceAccount": None})), "a store is set")
@@ -215,10 +213,10 @@ def suite(kubelet):
         text = output_of(render(values))
         expect(("name: RACK_LABEL" in text, "RackAwareReplicaSelector" in text), (is_set, is_set), str(values))
 
-    yield "only an image that is known to have /servingz is probed with it"
-    for tag, route, expected in [("0.4.1", "", "/servingz"), ("mine", "", "/readyz"), ("mine", "/servingz", "/servingz")]:
-        text = output_of(render({"image": {"tag": tag}, "readiness": {"route": route}}))
-        expect_true(f"path: {expected}," in text, f"{tag} lacks {expected}")
+    yield "brokers are probed with /servingz, unless the values select /readyz"
+    for route, expected in [("", "/servingz"), ("/readyz", "/readyz")]:
+        text = output_of(render({"image": {"tag": "mine"}, "readiness": {"route": route}}))
+        expect_true(f"path: {expected}," in text, f"the route {route!r} does not select {expected}")
 
     yield "the network policy opens each port only to its peers"
     monitoring = {"namespaceSelector": {"matchLabels": {"team": "monitoring"}}}

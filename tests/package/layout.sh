@@ -110,7 +110,6 @@ computes_variables_and_reads_bitnamis_file() {
   start_container 1 "${BITNAMI[@]}" "${command[@]}"
   logs 1
   logs 1 'KAFKA_NODE_ID_COMMAND is not run'
-  fails_with '^0$' grep -cF 'Ottla 0.2.0' "$work/containers/1.log"
 }
 
 names_what_it_does_not_honour() {

@@ -86,7 +86,7 @@ resources:
 
 rack:
   # Sets broker.rack to the zone of the pod's Kubernetes node. With auto, a pod without a zone starts
-  # with a warning; with true, it exits. false sets no rack, nor does auto with an image before 0.4.
+  # with a warning; with true, it exits. false sets no rack.
   enabled: auto
   # Lets a consumer with client.rack fetch from a follower in its zone.
   followerFetching: true
@@ -249,7 +249,7 @@ startup:
 
 readiness:
   # The route of a broker's readiness probe. /servingz keeps brokers in the Services while the quorum is
-  # lost, and /readyz does not. Empty selects /servingz, unless image.tag may name a release before 0.4.
+  # lost, and /readyz does not. Empty selects /servingz.
   route: ""
 
 scaling:

@@ -14,13 +14,4 @@ if [ $(($(date +%s) - $(cat /tmp/started))) -ge "$CATCH_UP_SECONDS" ]; then
 fi
 
 # Unlike a check of the next broker, this passes while another pod is down.
-if ottla node can-stop --help >/dev/null 2>&1; then exec ottla node can-stop --after "$node" --timeout 10s; fi
-
-# The image of release 0.2.0 lacks that command.
-partitions=$(ottla topic describe --under-replicated-partitions --timeout 10s)
-printf '%s\n' "$partitions" | while read -r partition leader _ replicas isr _; do
-  # Skips headings, and leaderless partitions, which have nothing to catch up with.
-  case $partition$leader in '' | *[!0-9]*) continue ;; esac
-  case ,$isr, in *,"$node",*) continue ;; esac
-  case ,$replicas, in *,"$node",*) die "node $node is still catching up with its partitions' leaders" ;; esac
-done
+exec ottla node can-stop --after "$node" --timeout 10s

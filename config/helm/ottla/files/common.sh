@@ -42,13 +42,6 @@ metadata_store() {
 }
 
 export_rack() {
-  # These releases would gain their racks one by one, and overload the first brokers with one.
-  case ${RACK_MODE:-}:$(ottla --version) in
-    'optional:ottla 0.'[0-3].*)
-      echo 'warning: starting without broker.rack: the image is older than 0.4; upgrade it, or set rack.enabled' >&2
-      return
-      ;;
-  esac
   zone=$(cat /etc/ottla/rack/zone)
   remedy='label the Kubernetes node, and set rack.lookupImage unless Kubernetes copies the label to pods'
   if [ -n "$zone" ]; then

@@ -11,21 +11,13 @@ give_up() {
 }
 
 if ! { create_profile "$SEED_BROKERS" && table=$(ottla node list --timeout 15s); }; then
-  # An upgrade must be able to repair a cluster that is down.
+  # An upgrade must be able to repair a cluster that is down, and to start one that was stopped for its migration.
   if [ "${CURRENT_REPLICAS:-0}" -le "$REPLICAS" ] && [ "${CURRENT_DEDICATED_VOTERS:-0}" -le "$DEDICATED_VOTERS" ]; then
     echo 'the cluster does not respond; continuing, because this upgrade removes no node'
     exit 0
   fi
   die "cannot scale down: the cluster does not respond; no pod was removed." \
     'Repair the cluster, and change TLS or SASL values in a separate upgrade'
-fi
-
-if [ "$DEDICATED_VOTERS" -gt "${CURRENT_DEDICATED_VOTERS:-0}" ]; then
-  level=$(ottla feature list | while read -r name finalized _; do
-    if [ "$name" = ottla.metadata.version ]; then echo "$finalized"; fi
-  done)
-  [ "${level:-0}" -ge 5 ] || die "dedicated voters need ottla.metadata.version 5, but the cluster has ${level:-an unknown level};" \
-    "first upgrade the image without them, and run 'ottla feature upgrade'"
 fi
 
 leaving='' online='' leaving_voters=''

@@ -57,7 +57,7 @@ move_votes() {
   return 1
 }
 
-# The number of voters that the racks allow. Prints nothing with an image before 0.4.
+# The number of voters that the racks allow. Prints nothing if the cluster does not respond.
 voters_max() {
   ottla cluster status --output json | while read -r key value; do
     if [ "$key" = '"voters_max":' ]; then echo "${value%,}"; fi

@@ -48,13 +48,7 @@
 {{- end }}
 {{- with .Values.objectStore }}
 {{- if and (.accessKey).existingSecret (hasPrefix "s3:" (.url | default "")) }}
-{{- /* Not in the ConfigMap, which pods with an older image read during an upgrade. */}}
-{{- if include "ottla.isRecentImage" $ }}
 - {name: OTTLA_REMOTE_ACCESS_KEY_ID_FILE, value: /etc/ottla/store-access/access.key.id}
-{{- else }}
-- name: OTTLA_REMOTE_ACCESS_KEY_ID
-  valueFrom: {secretKeyRef: {name: {{ quote .accessKey.existingSecret }}, key: access.key.id}}
-{{- end }}
 {{- end }}
 {{- end }}
 {{- range .Values.extraEnv }}
@@ -84,18 +78,6 @@
 {{- range .Values.extraVolumeMounts }}
 - {{ toJson . }}
 {{- end }}
-{{- end -}}
-
-{{/* Empty unless the tag is known to name Ottla 0.4 or later. */}}
-{{- define "ottla.isRecentImage" -}}
-{{- $isRecent := regexMatch "^v?0[.]([4-9]|[1-9][0-9]+)[.][0-9]" .Values.image.tag -}}
-{{- $isOwn := has .Values.image.tag (list "" .Chart.AppVersion) -}}
-{{ or $isOwn $isRecent | ternary "true" "" }}
-{{- end -}}
-
-{{/* A pod never becomes ready with a route that its image lacks, so an unknown tag gets the older one. */}}
-{{- define "ottla.readinessRoute" -}}
-{{ (.Values.readiness).route | default (include "ottla.isRecentImage" . | empty | ternary "/readyz" "/servingz") }}
 {{- end -}}
 
 {{/* "required", "optional", or empty if the chart sets no rack. `auto` yields to a rack in other values. */}}

@@ -119,7 +119,7 @@ spec:
             # The script bounds its own wait, and a restart would not shorten it.
             failureThreshold: 1000000
           readinessProbe:
-            httpGet: {path: {{ include "ottla.readinessRoute" . }}, port: http, scheme: {{ $scheme }}}
+            httpGet: {path: {{ (.Values.readiness).route | default "/servingz" }}, port: http, scheme: {{ $scheme }}}
             periodSeconds: 5
             timeoutSeconds: 5
           livenessProbe:

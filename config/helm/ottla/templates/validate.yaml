@@ -25,12 +25,8 @@
 {{- if and ($values.dedicatedVoters).replicas (hasKey $values.extraConfig "process.roles") -}}
   {{- fail "extraConfig cannot set process.roles together with dedicatedVoters.replicas; remove the key" -}}
 {{- end -}}
-{{- if regexMatch "^v?0[.][1-3]([^0-9]|$)" $values.image.tag -}}
-  {{- if ($values.dedicatedVoters).replicas -}}
-    {{- fail "dedicatedVoters.replicas needs Ottla 0.4 or later; upgrade image.tag and finalize the upgrade first" -}}
-  {{- else if eq (include "ottla.readinessRoute" .) "/servingz" -}}
-    {{- fail "readiness.route=/servingz needs Ottla 0.4 or later; upgrade image.tag, or remove the route" -}}
-  {{- end -}}
+{{- if regexMatch "^v?0[.][1-4]([^0-9]|$)" $values.image.tag -}}
+  {{- fail "this chart needs Ottla 0.5 or later; change image.tag, and see docs/upgrades/migration.md" -}}
 {{- end -}}
 
 {{- if and $values.tls.enabled (not $values.tls.existingSecret) -}}
