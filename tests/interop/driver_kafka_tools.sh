@@ -162,7 +162,8 @@ quorum_members() {
 
 # The tool asks the level of metadata.version for Kafka's name of it, and changes one for real.
 features() {
-  local elr=eligible.leader.replicas.version
+  # The other drivers use the same cluster, and none needs roles.
+  local roles=ottla.roles.version
   local feature=(tool FeatureCommand --bootstrap-server "$bootstrap")
   "${feature[@]}" describe >"$work/features"
   has 'Feature: metadata.version.*FinalizedVersionLevel: 4.3-IV0' <"$work/features"
@@ -171,13 +172,14 @@ features() {
   has 'Feature: group.version.*FinalizedVersionLevel: 1' <"$work/features"
   has 'Feature: share.version.*FinalizedVersionLevel: 2' <"$work/features"
   has 'Feature: streams.version.*FinalizedVersionLevel: 1' <"$work/features"
-  "${feature[@]}" downgrade --feature "$elr=0" --dry-run
-  "${feature[@]}" downgrade --feature "$elr=0"
-  "${feature[@]}" describe | has "Feature: $elr.*FinalizedVersionLevel: 0"
-  "${feature[@]}" upgrade --feature "$elr=1"
-  "${feature[@]}" describe | has "Feature: $elr.*FinalizedVersionLevel: 1"
-  if "${feature[@]}" upgrade --feature "$elr=9"; then return 1; fi
-  if "${feature[@]}" downgrade --feature ottla.metadata.version=1 >"$work/downgrade" 2>&1; then return 1; fi
+  "${feature[@]}" downgrade --feature "$roles=0" --dry-run
+  "${feature[@]}" downgrade --feature "$roles=0"
+  "${feature[@]}" describe | has "Feature: $roles.*FinalizedVersionLevel: 0"
+  "${feature[@]}" upgrade --feature "$roles=1"
+  "${feature[@]}" describe | has "Feature: $roles.*FinalizedVersionLevel: 1"
+  if "${feature[@]}" upgrade --feature "$roles=9"; then return 1; fi
+  if "${feature[@]}" downgrade --feature eligible.leader.replicas.version=0; then return 1; fi
+  if "${feature[@]}" downgrade --feature ottla.metadata.version=6 >"$work/downgrade" 2>&1; then return 1; fi
   has 'The metadata may contain records that require the current level' <"$work/downgrade"
 }
 

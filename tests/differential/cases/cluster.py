@@ -100,7 +100,7 @@ def moves(s: Session) -> None:
 
 @case("UpdateFeatures")
 def features(s: Session) -> None:
-    elr = "eligible.leader.replicas.version"
+    streams = "streams.version"
 
     def update(feature: str, level: int, upgrade_type: int = 1) -> Message:
         downgrade = {"upgrade_type": upgrade_type, "allow_downgrade": upgrade_type > 1}
@@ -108,16 +108,16 @@ def features(s: Session) -> None:
 
     requests = {
         "no updates": [],
-        "current level": [update(elr, 1)],
-        "unsupported level": [update(elr, 9)],
-        "negative level": [update(elr, -1, 2)],
-        "downgrade without the flag": [update(elr, 0)],
+        "current level": [update(streams, 1)],
+        "unsupported level": [update(streams, 9)],
+        "negative level": [update(streams, -1, 2)],
+        "downgrade without the flag": [update(streams, 0)],
         "unknown feature": [update("no.such.feature", 1)],
         "disable an unknown feature": [update("no.such.feature", 0, 2)],
         "empty name": [update("", 1)],
-        "repeated feature": [update(elr, 1), update(elr, 1)],
-        "one of two is invalid": [update(elr, 1), update("no.such.feature", 1)],
-        "unknown upgrade type": [update(elr, 1, 0)],
+        "repeated feature": [update(streams, 1), update(streams, 1)],
+        "one of two is invalid": [update(streams, 1), update("no.such.feature", 1)],
+        "unknown upgrade type": [update(streams, 1, 0)],
         "disable metadata.version": [update("metadata.version", 0, 3)],
     }
     for step, updates in requests.items():
@@ -125,14 +125,16 @@ def features(s: Session) -> None:
 
     def check_level(step: str) -> None:
         finalized = s.require("ApiVersions", client_software_name="a", client_software_version="1")
-        s.record(step, {"levels": [one for one in finalized["finalized_features"] if one["name"] == elr]})
+        s.record(step, {"levels": [one for one in finalized["finalized_features"] if one["name"] == streams]})
 
-    s.check("validate only", feature_updates=[update(elr, 0, 2)], validate_only=True)
+    without_elr = [update("eligible.leader.replicas.version", 0, 2)]
+    s.check("disable eligible leaders", feature_updates=without_elr, validate_only=True)
+    s.check("validate only", feature_updates=[update(streams, 0, 2)], validate_only=True)
     check_level("after validation")
-    s.check("downgrade", feature_updates=[update(elr, 0, 2)])
+    s.check("downgrade", feature_updates=[update(streams, 0, 2)])
     check_level("downgraded")
-    s.check("upgrade with the downgrade flag", feature_updates=[update(elr, 1, 2)])
-    s.check("upgrade", feature_updates=[update(elr, 1)])
+    s.check("upgrade with the downgrade flag", feature_updates=[update(streams, 1, 2)])
+    s.check("upgrade", feature_updates=[update(streams, 1)])
     check_level("upgraded")
 
 
