@@ -173,40 +173,14 @@ CURVE_ROWS = tuple(row.name for row in sorted((_GO_LATENCY, *_OTHER_RATES), key=
 PAGE_EQUAL_ROWS = ("go-6", "go-100B", "go-100", "go-16-producers", "go-1000", "go-unbatched", "go-e2e-6")
 PAGE_UNFLUSHED_ROWS = ("go-e2e-6", "go-e2e-100")
 
-# The load names of release e26cc3e, each with its rows and column.
-RELEASED_NAMES: dict[str, tuple[tuple[str, ...], Column]] = {
-    "flushed": (("produce-1KiB", "produce-100B"), FLUSHED),
-    "unflushed": (("produce-1KiB", "produce-100B"), UNFLUSHED),
-    "flushed-4-producers": (("produce-16-producers",), FLUSHED),
-    "flushed-one-by-one": (("latency-200/s",), FLUSHED),
-    "unflushed-one-by-one": (("latency-200/s",), UNFLUSHED),
-    "flushed-one-by-one-librdkafka": (("latency-ack",), FLUSHED),
-    "unflushed-one-by-one-librdkafka": (("latency-ack",), UNFLUSHED),
-    "flushed-2-MiB/s": (("latency-6",), FLUSHED),
-    "unflushed-2-MiB/s": (("latency-6",), UNFLUSHED),
-    "consume": (("read-page-cache",), DEFAULTS),
-}
-
 
 def select(loads: str, columns: list[str]) -> dict[str, list[str]]:
     """Returns the columns to measure for each row that the regular expression `loads` selects, in row order."""
-    cells = {
-        (row.name, column.name)
-        for row in ROWS
-        for column in COLUMNS
-        if (row.name in loads if row.opt_in else re.search(loads, row.name))
-    }
-    for released, (names, column) in RELEASED_NAMES.items():
-        if re.search(loads, released):
-            cells.update((name, column.name) for name in names)
     selection = {}
     for row in ROWS:
-        selected = [column.name for column in COLUMNS if (row.name, column.name) in cells]
-        if row.depends_on_flush:
-            selected = [column for column in selected if column in columns]
-        elif selected:
-            selected = [DEFAULTS.name]
-        if selected:
+        is_named = row.name in loads if row.opt_in else re.search(loads, row.name)
+        selected = [one.name for one in COLUMNS if one.name in columns] if row.depends_on_flush else [DEFAULTS.name]
+        if is_named and selected:
             selection[row.name] = selected
     return selection
 

@@ -9,7 +9,7 @@ from . import clients, machine, usage
 from .page import write_page
 from .report import Report
 from .results import BenchmarkError, Measurement, Run, load, save
-from .rows import BY_NAME, COLUMNS, RELEASED_NAMES, SYSTEMS, passes, schedule, select
+from .rows import BY_NAME, COLUMNS, SYSTEMS, passes, schedule, select
 
 ALL_COLUMNS = [column.name for column in COLUMNS]
 
@@ -41,14 +41,6 @@ def first_line(runs: list[Run], section: str) -> list[str]:
 
 
 class Selection(unittest.TestCase):
-    def test_every_released_name_selects_a_row(self) -> None:
-        for name, (rows, column) in RELEASED_NAMES.items():
-            self.assertEqual(select(f"^{name}$", ALL_COLUMNS), {row: [column.name] for row in rows})
-
-    def test_the_released_example_selects_both_flush_policies(self) -> None:
-        both = ["no-flush", "flush"]
-        self.assertEqual(select("one-by-one", ALL_COLUMNS), {"latency-ack": both, "latency-200/s": both})
-
     def test_an_opt_in_row_runs_only_if_named(self) -> None:
         opt_in = {"scale", "spread-1000", "go-60s", "go-iops-100", "go-iops-e2e-100"}
         opt_in |= {"share-1-consumer", "share-32-consumers"}
@@ -56,7 +48,7 @@ class Selection(unittest.TestCase):
         self.assertEqual(set(BY_NAME) - set(select(".", ALL_COLUMNS)), opt_in)
         self.assertIn("scale", select(".|scale", ALL_COLUMNS))
 
-    def test_columns_limit_released_names_too(self) -> None:
+    def test_only_the_named_columns_are_selected(self) -> None:
         self.assertEqual({tuple(columns) for columns in select(".", ["defaults"]).values()}, {("defaults",)})
 
     def test_the_column_with_tls_runs_last_and_only_for_rows_that_write(self) -> None:

@@ -36,7 +36,7 @@ put_suite() {
 
 create_sample() {
   mkdir -p "$SAMPLE/scripts" && cd "$SAMPLE" || return
-  cp -r "$ROOT"/scripts/{test,lib,lib.sh,source_copy.py,sql.sh} scripts
+  cp -r "$ROOT"/scripts/{test,lib,lib.sh,source_copy.py} scripts
   # The sample installs nothing. Of the ignored tests in `unit`, it has only one that needs Kafka's jars.
   put scripts/sample.sh 'KAFKA_LIB=' {unshare,need_avro_jars,need_streams_test_jars}'() { false; }' \
     {apt_install,missing_tool,need_rocksdb,need_nextest,need_kafka_jars}'() { true; }' \
