@@ -25,7 +25,7 @@ static KEYS: LazyLock<KeySet> =
     LazyLock::new(|| KeySet::parse(include_bytes!("../seeds/jwt/keys")).expect("a key set"));
 
 fn validate(text: &str, keys: &KeySet, policy: &Policy) -> Result<Identity, TokenError> {
-    Token::parse(text, policy)?.verify(keys, policy, NOW_MS)
+    policy.check(&Token::parse(text, policy)?.signed_claims(keys)?, NOW_MS)
 }
 
 libfuzzer_sys::fuzz_target!(

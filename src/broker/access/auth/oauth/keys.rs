@@ -11,11 +11,11 @@ const RSA_MODULUS_BYTES: std::ops::RangeInclusive<usize> = 256..=1024;
 /// A document that is not a key set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the document is not a JWKS (a JSON object with a `keys` array)")]
-pub struct NotAKeySet;
+pub(super) struct NotAKeySet;
 
 /// The keys of a JWKS that can verify a signature.
 #[derive(Debug, Default)]
-pub struct KeySet {
+pub(super) struct KeySet {
     keys: Vec<Key>,
     skipped: usize,
 }
@@ -46,7 +46,7 @@ struct Jwk {
 impl KeySet {
     /// Parses a JWKS. Symmetric keys, encryption keys and keys of an unsupported type or size are
     /// skipped, so that they do not make the other keys unusable.
-    pub fn parse(document: &[u8]) -> Result<Self, NotAKeySet> {
+    pub(super) fn parse(document: &[u8]) -> Result<Self, NotAKeySet> {
         let document: Value = serde_json::from_slice(document).map_err(|_| NotAKeySet)?;
         let listed = document["keys"].as_array().ok_or(NotAKeySet)?;
         let keys: Vec<_> =

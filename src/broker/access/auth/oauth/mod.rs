@@ -32,9 +32,8 @@ pub(super) use cache::JwksMetrics;
 use cache::{KeyCache, Snapshot};
 pub(super) use config::OAuthConfigError;
 use groups::GroupsClaim;
-pub use keys::{KeySet, NotAKeySet};
 use source::Source;
-pub use token::{Identity, Policy, Token, TokenError};
+use token::{Identity, Policy, Token, TokenError};
 
 /// The token rules and the keys of one listener.
 #[derive(Debug)]

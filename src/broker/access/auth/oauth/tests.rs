@@ -49,7 +49,7 @@ fn policy() -> Policy {
 }
 
 fn validate(text: &str, keys: &KeySet) -> Result<Identity, TokenError> {
-    Token::parse(text, &policy())?.verify(keys, &policy(), NOW_MS)
+    policy().check(&Token::parse(text, &policy())?.signed_claims(keys)?, NOW_MS)
 }
 
 fn with_part(token: &str, index: usize, value: &Value) -> String {

@@ -23,7 +23,7 @@ type Claims = Map<String, Value>;
 /// Why a token is rejected. The client may see the message, so no variant quotes the token or the
 /// expected values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum TokenError {
+pub(super) enum TokenError {
     #[error("the token is not a signed JWT")]
     Malformed,
     #[error("the token is unsigned; use a token that the issuer signed")]
@@ -50,7 +50,7 @@ pub enum TokenError {
 
 /// What a token must satisfy.
 #[derive(Debug, Clone)]
-pub struct Policy {
+pub(super) struct Policy {
     pub(super) algorithms: Vec<Algorithm>,
     /// `None` accepts any issuer.
     pub(super) issuer: Option<String>,
@@ -62,14 +62,14 @@ pub struct Policy {
 
 /// The result of validating a token.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Identity {
+pub(super) struct Identity {
     pub principal: Principal,
     /// When the session ends. Always later than the time of the validation.
     pub expires_at_ms: i64,
 }
 
 /// A token whose header is parsed and whose signature is not yet verified.
-pub struct Token<'a> {
+pub(super) struct Token<'a> {
     text: &'a str,
     algorithm: Algorithm,
     key_id: Option<String>,
@@ -83,7 +83,7 @@ impl fmt::Debug for Token<'_> {
 
 impl<'a> Token<'a> {
     /// Parses the header of a token in compact form and checks its algorithm.
-    pub fn parse(text: &'a str, policy: &Policy) -> Result<Self, TokenError> {
+    pub(super) fn parse(text: &'a str, policy: &Policy) -> Result<Self, TokenError> {
         // The header type of `jsonwebtoken` cannot tell an unsigned token from a malformed one.
         #[derive(Deserialize)]
         struct Header {
@@ -106,16 +106,7 @@ impl<'a> Token<'a> {
         Ok(Self { text, algorithm, key_id: header.kid })
     }
 
-    /// Verifies the signature, and then the claims.
-    pub fn verify(
-        &self,
-        keys: &KeySet,
-        policy: &Policy,
-        now_ms: i64,
-    ) -> Result<Identity, TokenError> {
-        policy.check(&self.signed_claims(keys)?, now_ms)
-    }
-
+    /// Verifies the signature. [`Policy::check`] then checks the claims.
     pub(super) fn signed_claims(&self, keys: &KeySet) -> Result<Claims, TokenError> {
         provider::install();
         // `Policy` checks the claims, because the library would read the system clock.
@@ -141,7 +132,7 @@ impl<'a> Token<'a> {
 impl Policy {
     /// Kafka's defaults, with every supported algorithm.
     #[must_use]
-    pub fn new(issuer: Option<String>, audiences: Vec<String>) -> Self {
+    pub(super) fn new(issuer: Option<String>, audiences: Vec<String>) -> Self {
         Self {
             algorithms: provider::ALGORITHMS.to_vec(),
             issuer,
