@@ -15,20 +15,14 @@ use ottla_core::{
         scram::{ITERATIONS_MIN, ScramCredential, ScramHash},
     },
 };
-use tokio::{
-    task::JoinSet,
-    time::{self, Instant},
-};
+use tokio::time::{self, Instant};
 use tracing::{info, warn};
 
 use super::{NodeSeams, StartError};
-use crate::{
-    access::auth::Authenticator,
-    control::{
-        cluster::{Controllers, view::Published},
-        controller::{BootstrapSuperuserRequest, Request, Response},
-        metadata::{ConfigResource, MetadataImage, features, records::UserScramCredentialRecord},
-    },
+use crate::control::{
+    cluster::{Controllers, view::Published},
+    controller::{BootstrapSuperuserRequest, Request, Response},
+    metadata::{MetadataImage, records::UserScramCredentialRecord},
 };
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -105,30 +99,9 @@ impl PendingUser {
         Self(BootstrapSuperuserRequest { name, credentials })
     }
 
-    /// Returns once this node serves from an image with the user. If the metadata version is too low,
-    /// it returns immediately, and a task creates the user after the upgrade.
-    pub(super) async fn create(
-        self,
-        published: Published,
-        controllers: Controllers,
-        tasks: &mut JoinSet<()>,
-    ) {
-        if is_supported(&published.image()) {
-            return self.request(published, controllers).await;
-        }
-        warn!(
-            user = self.0.name,
-            "the bootstrap user needs {} {}: upgrade every node, then run 'ottla feature \
-             upgrade'",
-            features::METADATA_VERSION,
-            features::SECURITY
-        );
-        tasks.spawn(self.request(published, controllers));
-    }
-
-    async fn request(self, published: Published, controllers: Controllers) {
+    /// Returns once this node serves from an image with the user.
+    pub(super) async fn create(self, published: &Published, controllers: &Controllers) {
         let user = self.0.name.as_str();
-        published.wait_until(is_supported).await;
         loop {
             let request = Request::BootstrapSuperuser(self.0.clone());
             let deadline = Instant::now() + REQUEST_TIMEOUT;
@@ -144,15 +117,9 @@ impl PendingUser {
 }
 
 /// Deletes the file of `kafka-storage format`, so that no later start depends on it. Call it after
-/// [`PendingUser::create`], with an image from before. The file stays if the users may still wait for a
-/// higher metadata version.
-pub(super) async fn remove_file(
-    seams: &NodeSeams,
-    image: &MetadataImage,
-) -> Result<(), StartError> {
-    let Some(directory) = seams.first_users.as_ref().filter(|_| is_supported(image)) else {
-        return Ok(());
-    };
+/// [`PendingUser::create`].
+pub(super) async fn remove_file(seams: &NodeSeams) -> Result<(), StartError> {
+    let Some(directory) = &seams.first_users else { return Ok(()) };
     let path = directory.join(first_users::FILE);
     let remove = move || match fs::remove_file(&path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -168,31 +135,4 @@ pub(super) async fn remove_file(
 struct Unreadable {
     path: PathBuf,
     cause: io::Error,
-}
-
-/// No client could log in, not even to raise the metadata version.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "every listener needs a SCRAM user, but users need {feature} {level}. Start with a PLAINTEXT \
-     listener ('ottla dev' without --secure), and run 'ottla feature upgrade {feature}={level}'",
-    feature = features::METADATA_VERSION,
-    level = features::SECURITY
-)]
-struct LockedOut;
-
-/// Fails if the listeners admit only stored users, and the cluster cannot store any yet.
-pub(super) fn check_login_is_possible(
-    config: &NodeConfig,
-    image: &MetadataImage,
-    authenticator: &Authenticator,
-) -> Result<(), StartError> {
-    let broker = image.config(&ConfigResource::broker(config.node_id));
-    if !is_supported(image) && authenticator.needs_stored_users(config.layers(&broker, &())) {
-        return Err(StartError::Security(LockedOut.into()));
-    }
-    Ok(())
-}
-
-fn is_supported(image: &MetadataImage) -> bool {
-    image.metadata_version() >= features::SECURITY
 }

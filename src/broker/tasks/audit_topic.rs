@@ -27,7 +27,7 @@ use crate::{
     control::{
         cluster::{AuditAppendError, Cluster, LeaderError, view::Published},
         controller::{self, ControllerRequest},
-        metadata::{AUDIT_TOPIC, MetadataImage, features},
+        metadata::{AUDIT_TOPIC, MetadataImage},
     },
     log::Origin,
     replication::{Acks, AppendError, Carrier, Partitions},
@@ -68,12 +68,6 @@ struct AppendRequest {
 /// Why events are not known to be committed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum WriteError {
-    #[error(
-        "the topic needs {name} {level}; upgrade all nodes and run 'ottla feature upgrade'",
-        name = features::METADATA_VERSION,
-        level = features::SECURITY
-    )]
-    FeatureLevel,
     #[error("cannot create the topic: {0}")]
     Controller(#[from] LeaderError),
     #[error("cannot create the topic: the controller returned {0}")]
@@ -150,10 +144,6 @@ impl AuditTopic {
         records: Vec<TopicRecord>,
         deadline: Instant,
     ) -> Result<(), WriteError> {
-        // An older node could not append for its peers, and would let clients write to the topic.
-        if self.published.image().metadata_version() < features::SECURITY {
-            return Err(WriteError::FeatureLevel);
-        }
         if partition_of(&self.published.image()).is_none() {
             self.create(deadline).await?;
         }

@@ -240,7 +240,7 @@ pub fn parse_address(text: &str) -> Result<IpAddr, QuotaError> {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Quotas {
     by_kind: [OrdMap<Entity, f64>; QuotaKind::VARIANTS.len()],
-    /// Bytes, by tenant. `QuotaKind` is released and cannot grow.
+    /// Bytes, by tenant.
     pub(super) storage_limits: OrdMap<Arc<str>, u64>,
 }
 

@@ -15,7 +15,7 @@ const SEPARATOR: char = '.';
 pub const NAME_RULE: &str =
     "a tenant name has 1 to 63 lower-case letters, digits and dashes, and starts without a dash";
 
-/// The quota key for the bytes in all replicas of a tenant's topics. Needs metadata level 4.
+/// The quota key for the bytes in all replicas of a tenant's topics.
 // Differs from Kafka: it has no such quota.
 pub const STORAGE_LIMIT: &str = "ottla.storage.limit";
 

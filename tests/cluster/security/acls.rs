@@ -1,7 +1,6 @@
 //! ACLs: partial rights, revocation, and storage in the metadata quorum.
 
 use kafka_protocol::messages::{offset_commit_request::OffsetCommitRequestTopic, *};
-use ottla_broker::control::metadata::Release;
 use ottla_core::protocol::ResponseError;
 use tokio::net::TcpStream;
 use uuid::Uuid;
@@ -202,16 +201,5 @@ async fn the_command_line_adds_checks_and_removes_acls() {
     node.command("acl remove alice --producer --topic orders.").await.assert(1, "no such ACL");
     node.command("acl remove alice --all").await.assert(0, "Removed");
     assert_eq!(count_acls(&node).await, 1);
-    node.stop().await;
-}
-
-#[tokio::test]
-async fn acls_cannot_be_changed_before_the_metadata_version_is_raised() {
-    let machine = Machine::default();
-    let node = TestCluster::try_standalone(Release(2), &machine, AUTHORIZER).await.unwrap();
-    let mut stream = node.connect().await;
-    for key in [ApiKey::CreateAcls, ApiKey::DeleteAcls] {
-        assert_eq!(errors_of(&mut stream, key, 3, "").await, [ResponseError::UnsupportedVersion]);
-    }
     node.stop().await;
 }

@@ -6,7 +6,7 @@ use kafka_protocol::messages::{
     incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig},
     *,
 };
-use ottla_broker::control::metadata::{AUDIT_TOPIC, Release};
+use ottla_broker::control::metadata::AUDIT_TOPIC;
 use ottla_client::{Consumer, ConsumerConfig, Partition};
 use ottla_core::protocol::{ResponseError, api::APIS};
 use serde_json::{Value, json};
@@ -18,7 +18,7 @@ use tokio::{
 use uuid::Uuid;
 
 use super::{requests::*, sasl::serve_sasl};
-use crate::common::{LONG, Machine, TestCluster, TestNode, call, eventually, secure::plain_login};
+use crate::common::{LONG, Machine, TestCluster, TestNode, call, secure::plain_login};
 
 pub(crate) const TO_TOPIC: (&str, &str) = ("ottla.audit.destination", "topic");
 
@@ -392,40 +392,6 @@ async fn events_of_every_node_arrive_across_a_leader_change() {
     send_sample(&nodes[0], ApiKey::DeleteRecords, "after").await;
     let names = names.iter().map(String::as_str).chain(["last-of-leader", "after"]);
     events_until(&nodes[1], &names.collect::<Vec<_>>()).await;
-}
-
-#[tokio::test]
-async fn below_the_feature_level_events_wait_for_the_topic_and_are_logged_at_shutdown() {
-    let node = TestCluster::try_standalone(Release(2), &Machine::default(), &[TO_TOPIC]).await;
-    let node = node.unwrap();
-    node.create_topic("orders").await;
-    let is_waiting = || (node.metric("ottla_audit_backlog_events") == Some(1.0)).then_some(());
-    eventually("the event is in the backlog", is_waiting).await;
-    let (registry, published) = (node.registry.clone(), node.node.context().published.clone());
-    node.stop().await;
-    assert_eq!(registry.counter_total("ottla_audit_fallback_events_total"), 1);
-    assert!(published.image().topic_by_name(AUDIT_TOPIC).is_none());
-}
-
-#[tokio::test]
-async fn a_users_topic_of_the_same_name_keeps_working_and_blocks_the_feature_level() {
-    let node = TestCluster::try_standalone(Release(2), &Machine::default(), &[]).await.unwrap();
-    node.create_topic(AUDIT_TOPIC).await;
-    let record = crate::common::record("key", None, 1);
-    node.produce(AUDIT_TOPIC, [record]).await[0].as_ref().unwrap();
-    node.stop().await;
-
-    let machine = Machine::default();
-    TestCluster::try_standalone(Release(2), &machine, &[]).await.unwrap().stop().await;
-    let node = TestCluster::standalone(&machine, &[]).await;
-    node.create_topic(AUDIT_TOPIC).await;
-    let upgrade = async || node.client().upgrade_feature("ottla.metadata.version", 3, false).await;
-    assert!(upgrade().await.unwrap_err().to_string().contains("reserves the name"));
-    assert_eq!(send_sample(&node, ApiKey::DeleteTopics, AUDIT_TOPIC).await, []);
-    upgrade().await.unwrap();
-    let errors = send_sample(&node, ApiKey::CreateTopics, AUDIT_TOPIC).await;
-    assert_eq!(errors, [ResponseError::InvalidRequest]);
-    node.stop().await;
 }
 
 #[tokio::test]

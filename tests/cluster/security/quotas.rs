@@ -11,7 +11,7 @@ use kafka_protocol::{
     },
     protocol::{Decodable, Encodable, HeaderVersion, Request},
 };
-use ottla_broker::control::metadata::{MetadataImage, Release};
+use ottla_broker::control::metadata::MetadataImage;
 use ottla_client::{Consumer, ConsumerConfig, Partition, Producer, ProducerConfig};
 use ottla_core::protocol::{ResponseError, api::APIS};
 use tokio::{io::AsyncWriteExt, net::TcpStream};
@@ -233,14 +233,6 @@ async fn filters_select_quotas_that_survive_a_restart_and_a_snapshot() {
     let image = node.node.context().image();
     let snapshot = image.writes().map(|(key, value)| (key, value.unwrap()));
     assert_eq!(MetadataImage::load(snapshot).unwrap(), *image);
-    node.stop().await;
-}
-
-#[tokio::test]
-async fn quotas_cannot_be_changed_before_the_metadata_version_is_raised() {
-    let node = TestCluster::try_standalone(Release(2), &Machine::default(), &[]).await.unwrap();
-    let codes = alter(&node, vec![entry("user", &[(PRODUCE, Some(1.0))])]).await;
-    assert_eq!(codes, [ResponseError::UnsupportedVersion.code()]);
     node.stop().await;
 }
 

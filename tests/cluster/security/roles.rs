@@ -6,7 +6,6 @@ use kafka_protocol::messages::{
     DeleteAclsRequest, MetadataRequest, UpdateFeaturesRequest,
     update_features_request::FeatureUpdateKey,
 };
-use ottla_broker::control::metadata::Release;
 use ottla_client::{
     Client, ClientConfig, ClientError, ClientSecurity, Consumer, ConsumerConfig, NewTopic,
     Partition, Producer, ProducerConfig, TcpConnect, WireError,
@@ -36,19 +35,22 @@ struct Fixture {
 
 impl Fixture {
     async fn start() -> Self {
-        Self::of_release(Release::THIS).await
-    }
-
-    async fn of_release(release: Release) -> Self {
         let (key, directory, machine) =
             (Key::new("one"), TempDir::new().unwrap(), Machine::default());
         fs::write(directory.path().join("keys"), jwks(&[&key])).unwrap();
-        let node = Self::serve(release, &machine, &directory).await;
+        let node = Self::serve(&machine, &directory).await;
         node.create_topic("t").await;
         Self { node, key, directory, machine }
     }
 
-    async fn serve(release: Release, machine: &Machine, directory: &TempDir) -> TestNode {
+    /// A cluster that stores the ACLs of groups and roles without effect, as releases before 0.5.0 did.
+    async fn without_roles() -> Self {
+        let fixture = Self::start().await;
+        assert_eq!(fixture.set_feature("ottla.roles.version", 0).await, None);
+        fixture
+    }
+
+    async fn serve(machine: &Machine, directory: &TempDir) -> TestNode {
         let url = format!("file://{}/keys", directory.path().display());
         let settings = [
             AUTHORIZER[0],
@@ -64,12 +66,12 @@ impl Fixture {
             ("connection.failed.authentication.delay.ms", "0"),
             ("delegation.token.secret.key", "a secret for tests"),
         ];
-        TestCluster::try_standalone(release, machine, &settings).await.unwrap()
+        TestCluster::standalone(machine, &settings).await
     }
 
     async fn restart(self) -> Self {
         self.node.stop().await;
-        Self { node: Self::serve(Release::THIS, &self.machine, &self.directory).await, ..self }
+        Self { node: Self::serve(&self.machine, &self.directory).await, ..self }
     }
 
     async fn admin(&self, lines: &[&str]) {
@@ -270,21 +272,15 @@ async fn a_delegation_token_has_the_roles_of_its_owner_and_escapes_no_deny() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_upgraded_cluster_grants_nothing_until_an_operator_has_seen_the_acls() {
-    let fixture = Fixture::of_release(Release(5)).await;
+async fn stored_acls_of_groups_and_roles_grant_nothing_until_an_operator_has_seen_them() {
+    let fixture = Fixture::without_roles().await;
     fixture
         .expect("acl add Group:g Role:r --operation write --topic t", 0, "are not enabled")
         .await;
-    for line in ["role add r alice", "acl add alice --operation read --masked-topic t"] {
-        fixture.expect(line, 1, "need ottla.metadata.version 6").await;
-    }
     fixture.expect("export --only acls", 0, "would apply in a new cluster").await;
-    fixture.expect("role enable --execute", 1, "does not support this level").await;
 
     let fixture = fixture.restart().await;
-    fixture.expect("role enable --execute", 1, "Raise ottla.metadata.version to 6").await;
     fixture.expect("feature upgrade", 0, "review them with 'ottla role enable'").await;
-    assert_eq!(fixture.node.node.context().image().metadata_version(), 6);
     fixture.expect("feature upgrade ottla.roles.version=1", 1, "2 stored ACL(s)").await;
     assert!(
         fixture.set_feature("ottla.roles.version", 1).await.unwrap().contains("ottla role enable")
@@ -476,7 +472,7 @@ async fn the_commands_explain_a_groups_deny() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_link_warns_that_the_dormant_acls_of_its_source_start_to_apply() {
-    let source = Fixture::of_release(Release(5)).await;
+    let source = Fixture::without_roles().await;
     let mirror = crate::links::Site::start(&Machine::with_seed(1_000), &[]).await;
     source.admin(&["acl add Role:old --operation read --topic t"]).await;
     let address = source.node.address_of("PLAINTEXT");

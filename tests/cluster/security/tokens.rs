@@ -5,7 +5,7 @@ use kafka_protocol::messages::{
     create_delegation_token_request::CreatableRenewers,
     describe_delegation_token_request::DescribeDelegationTokenOwner, *,
 };
-use ottla_broker::control::metadata::{MetadataImage, Release};
+use ottla_broker::control::metadata::MetadataImage;
 use ottla_core::{
     protocol::ResponseError::{self, *},
     security::scram::ScramHash::{self, Sha256, Sha512},
@@ -196,14 +196,7 @@ async fn rights_on_a_token_come_from_its_principals_and_from_acls() {
 }
 
 #[tokio::test]
-async fn tokens_need_the_secret_key_and_the_metadata_version() {
-    let old =
-        TestCluster::try_standalone(Release(2), &Machine::default(), &with_plain(&[KEY])).await;
-    let old = old.unwrap();
-    let token = create(&mut connect_as(&old, "alice").await, Default::default()).await;
-    assert_eq!(errors(&token), [UnsupportedVersion]);
-    old.stop().await;
-
+async fn tokens_need_the_secret_key() {
     let machine = Machine::default();
     let node = TestCluster::standalone(&machine, &with_plain(&[KEY])).await;
     let token = create(&mut connect_as(&node, "alice").await, Default::default()).await;

@@ -16,7 +16,7 @@ use tempfile::NamedTempFile;
 use tokio::{io::AsyncWriteExt as _, net::TcpStream, process::Command, time::timeout};
 
 use super::requests::*;
-use crate::common::{LONG, Machine, TestCluster, TestNode, call, eventually, secure::scram_login};
+use crate::common::{LONG, Machine, TestCluster, TestNode, call, secure::scram_login};
 
 /// Makes the harness's listener require SCRAM.
 pub(super) const SCRAM: &[(&str, &str)] = &[
@@ -110,27 +110,6 @@ async fn the_superuser_is_created_once_and_then_needs_no_file() {
         assert!(log_in(&node, hash, "admin", "first").await.is_none());
     }
     assert!(log_in(&node, Sha256, "admin", "second").await.is_some());
-    node.stop().await;
-}
-
-#[tokio::test]
-async fn an_upgraded_cluster_gets_its_superuser_when_the_metadata_version_is_raised() {
-    let (machine, file) = (Machine::default(), password_file("first"));
-    TestCluster::try_standalone(Release(2), &machine, &[]).await.unwrap().stop().await;
-    let only_scram = [
-        ("listeners", "SASL_PLAINTEXT://127.0.0.1:0"),
-        ("sasl.enabled.mechanisms", "SCRAM-SHA-256"),
-    ];
-    let locked_out = TestCluster::try_standalone(Release::THIS, &machine, &only_scram).await;
-    assert!(locked_out.err().unwrap().to_string().contains("ottla feature upgrade"));
-    let node = TestCluster::standalone(&machine, &superuser(&file)).await;
-    let stream = &mut node.connect().await;
-    assert_eq!(set_password(stream, "alice", "a").await, [ResponseError::UnsupportedVersion]);
-    assert_eq!(describe(stream, &[]).await, []);
-
-    node.client().upgrade_feature("ottla.metadata.version", 3, false).await.unwrap();
-    eventually("the superuser", || contains(&stored_bytes(&node), b"admin").then_some(())).await;
-    assert_eq!(describe(stream, &[]).await, [("admin".to_owned(), 0, vec![1, 2])]);
     node.stop().await;
 }
 

@@ -202,14 +202,6 @@ impl ListenerSasl {
         self.settings == *settings
     }
 
-    /// Whether every mechanism needs a user in the metadata.
-    pub(super) fn needs_stored_users(&self) -> bool {
-        self.verifiers.iter().all(|(_, verifier)| match verifier {
-            Verifier::Plain(passwords) => matches!(**passwords, Passwords::ScramStore),
-            other => matches!(other, Verifier::Scram(_)),
-        })
-    }
-
     /// Whether the JAAS setting for PLAIN has this user with this password.
     pub(super) fn lists(&self, user: &str, password: &Secret) -> bool {
         self.verifiers.iter().any(|(_, verifier)| {

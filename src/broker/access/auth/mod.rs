@@ -166,14 +166,6 @@ impl Authenticator {
         async move { oauth::verify_with_any(&listeners, token, now_ms).await }
     }
 
-    /// Whether only users in the metadata can use any of the listeners in `layers`.
-    pub(crate) fn needs_stored_users(&self, layers: BrokerLayers<'_>) -> bool {
-        ListenerSet::resolve(layers).unwrap_or_default().listeners.iter().all(|one| {
-            one.protocol.has_sasl()
-                && self.listener(&one.name, layers).is_ok_and(|sasl| sasl.needs_stored_users())
-        })
-    }
-
     /// Logs the listeners that ignore groups although ACLs or roles name one. Call it at the start
     /// and for each OAuth login.
     pub(crate) fn warn_of_ignored_groups(&self, image: &MetadataImage) {

@@ -19,10 +19,7 @@ use ottla_core::{
     },
 };
 
-use crate::{
-    api::pipeline::{error::WireError, reject::Reject, request::RequestContext},
-    control::controller::require_quota_records,
-};
+use crate::api::pipeline::{error::WireError, reject::Reject, request::RequestContext};
 
 const MATCH_EXACT: i8 = 0;
 const MATCH_DEFAULT: i8 = 1;
@@ -126,9 +123,5 @@ pub(in crate::api) async fn alter_client_quotas(
     context: &RequestContext,
     request: AlterClientQuotasRequest,
 ) -> AlterClientQuotasResponse {
-    // Checked here too, because a controller of an older release does not know the API.
-    if let Err(refusal) = require_quota_records(&context.image()) {
-        return request.reject(context.version, &WireError::new(refusal.error, refusal.message));
-    }
     context.forward(request, context.broker_config().request_timeout_ms).await
 }

@@ -12,10 +12,7 @@ use kafka_protocol::messages::{
 };
 use ottla_core::{protocol::ResponseError, security::acl::RuleFilter};
 
-use crate::{
-    api::pipeline::{error::WireError, reject::Reject, request::RequestContext},
-    control::controller::require_acl_records,
-};
+use crate::api::pipeline::{error::WireError, reject::Reject, request::RequestContext};
 
 fn security_disabled() -> WireError {
     WireError::new(
@@ -71,20 +68,13 @@ pub(in crate::api) async fn describe_acls(
     DescribeAclsResponse::default().with_resources(resources.collect())
 }
 
-/// The level is checked here too, because a controller of an older release does not know the APIs.
-fn check_changeable(context: &RequestContext) -> Result<(), WireError> {
-    context.authorizer().ok_or_else(security_disabled)?;
-    require_acl_records(&context.image())
-        .map_err(|refusal| WireError::new(refusal.error, refusal.message))
-}
-
 /// CreateAcls 1–3.
 pub(in crate::api) async fn create_acls(
     context: &RequestContext,
     request: CreateAclsRequest,
 ) -> CreateAclsResponse {
-    if let Err(error) = check_changeable(context) {
-        return request.reject(context.version, &error);
+    if context.authorizer().is_none() {
+        return request.reject(context.version, &security_disabled());
     }
     context.forward(request, context.broker_config().request_timeout_ms).await
 }
@@ -94,8 +84,8 @@ pub(in crate::api) async fn delete_acls(
     context: &RequestContext,
     request: DeleteAclsRequest,
 ) -> DeleteAclsResponse {
-    if let Err(error) = check_changeable(context) {
-        return request.reject(context.version, &error);
+    if context.authorizer().is_none() {
+        return request.reject(context.version, &security_disabled());
     }
     context.forward(request, context.broker_config().request_timeout_ms).await
 }

@@ -31,7 +31,7 @@ use crate::{
     api::pipeline::{reject::Reject, request::RequestContext},
     control::{
         controller::{DelegationTokenRequest, TokenChange, TokenExpiry},
-        metadata::{features, records::DelegationTokenRecord},
+        metadata::records::DelegationTokenRecord,
     },
 };
 
@@ -69,13 +69,6 @@ fn check_own_token(context: &RequestContext) -> Result<(), ResponseError> {
 
 fn enabled(context: &RequestContext) -> Result<&Tokens, ResponseError> {
     context.tokens.as_ref().ok_or(ResponseError::DelegationTokenAuthDisabled)
-}
-
-/// The level is checked here too, because a controller of an older release does not know the request.
-fn changeable(context: &RequestContext) -> Result<&Tokens, ResponseError> {
-    let tokens = enabled(context)?;
-    let is_supported = context.image().metadata_version() >= features::SECURITY;
-    is_supported.then_some(tokens).ok_or(ResponseError::UnsupportedVersion)
 }
 
 /// Has the controller make a change, and returns the token's expiry time.
@@ -138,7 +131,7 @@ async fn create_for(
     if !is_user || request.renewers.iter().any(|one| one.principal_type.as_str() != USER_TYPE) {
         return Err(ResponseError::InvalidPrincipalType);
     }
-    let tokens = changeable(context)?;
+    let tokens = enabled(context)?;
     if owner == requester {
         check_own_token(context)?;
     }
@@ -198,7 +191,7 @@ async fn set_expiry(
     is_renewal: bool,
 ) -> Result<i64, ResponseError> {
     check_connection(context)?;
-    let tokens = changeable(context)?;
+    let tokens = enabled(context)?;
     let token_id = find(context, tokens, hmac).await?;
     // An expiry with a period can prolong a token too.
     let is_own = |token: &DelegationTokenRecord| token.owner == context.caller.principal.as_str();
@@ -219,7 +212,7 @@ async fn set_expiry(
 
 /// The id of the token that a request names by its HMAC, for the audit log.
 pub(in crate::api) async fn id_of(context: &RequestContext, hmac: &Bytes) -> Option<Arc<str>> {
-    let tokens = check_connection(context).and_then(|()| changeable(context)).ok()?;
+    let tokens = check_connection(context).and_then(|()| enabled(context)).ok()?;
     find(context, tokens, hmac).await.ok()
 }
 

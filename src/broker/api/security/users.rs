@@ -18,10 +18,7 @@ use ottla_core::{
 };
 use tracing::warn;
 
-use crate::{
-    api::pipeline::{error::WireError, reject::Reject, request::RequestContext},
-    control::{controller::require_user_records, metadata::MetadataImage},
-};
+use crate::{api::pipeline::request::RequestContext, control::metadata::MetadataImage};
 
 /// DescribeUserScramCredentials 0. A request without names describes every user.
 pub(in crate::api) async fn describe_credentials(
@@ -66,10 +63,6 @@ pub(in crate::api) async fn alter_credentials(
     context: &RequestContext,
     request: AlterUserScramCredentialsRequest,
 ) -> AlterUserScramCredentialsResponse {
-    // Checked here too, because a controller of an older release does not know the API.
-    if let Err(refusal) = require_user_records(&context.image()) {
-        return request.reject(context.version, &WireError::new(refusal.error, refusal.message));
-    }
     let before = context.image();
     let users = BTreeSet::from_iter(request.deletions.iter().map(|one| one.name.to_string()));
     let response = context.forward(request, context.broker_config().request_timeout_ms).await;

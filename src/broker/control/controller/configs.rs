@@ -13,7 +13,7 @@ use kafka_protocol::{
     },
 };
 use ottla_core::{
-    base::{NodeId, TopicPartition, error_text::FEATURE_UPGRADE},
+    base::{NodeId, TopicPartition},
     config::{self, AlterError, Alteration, BrokerLayers, Change, ListenerSet, Operation, Target},
     security::masking::{VISIBLE_FIELDS, Visible},
 };
@@ -29,7 +29,7 @@ use crate::control::{
         share_topic,
     },
     metadata::{
-        ConfigResource, ConfigResourceType, MetadataImage, Record, features,
+        ConfigResource, ConfigResourceType, MetadataImage, Record,
         records::{ConfigRecord, PartitionChangeRecord},
     },
 };
@@ -110,7 +110,7 @@ pub(super) fn of_new_topic(
         .map_err(|error| refuse(&error, Target::Topic))?;
     for (key, value) in &values {
         zones::check_config(Target::Topic, key, Some(value))?;
-        check_visible_fields(view.image, key, Some(value))?;
+        check_visible_fields(key, Some(value))?;
         tenants::check_config(view, author, topic, key, Some(value))?;
     }
     remote::check_new_topic(view, topic, &values)?;
@@ -170,7 +170,7 @@ pub(super) fn alter_one(
         }
         if target == Target::Topic {
             for change in &changes {
-                check_visible_fields(view.image, &change.name, change.value.as_deref())?;
+                check_visible_fields(&change.name, change.value.as_deref())?;
                 links::check_config(view.image, name, &change.name)?;
                 share_topic::check_config(view.image, name, &change.name, change.value.as_deref())?;
                 tenants::check_config(&view, author, name, &change.name, change.value.as_deref())?;
@@ -197,23 +197,11 @@ pub(super) fn alter_one(
 }
 
 /// Checks the list of fields that a topic shows in a masked view.
-fn check_visible_fields(
-    image: &MetadataImage,
-    key: &str,
-    value: Option<&str>,
-) -> Result<(), Refusal> {
+fn check_visible_fields(key: &str, value: Option<&str>) -> Result<(), Refusal> {
     let Some(list) = value.filter(|_| key == VISIBLE_FIELDS) else { return Ok(()) };
-    let (feature, level) = (features::METADATA_VERSION, features::ROLES);
-    let message = match Visible::parse(list) {
-        Err(cause) => format!("invalid value for {key}: {cause}"),
-        Ok(_) if image.metadata_version() < level => {
-            format!(
-                "{key} needs {feature} {level}. Upgrade every node, then run '{FEATURE_UPGRADE}'."
-            )
-        }
-        Ok(_) => return Ok(()),
-    };
-    Err(Refusal::new(ResponseError::InvalidConfig, message))
+    Visible::parse(list).map(drop).map_err(|cause| {
+        Refusal::new(ResponseError::InvalidConfig, format!("invalid value for {key}: {cause}"))
+    })
 }
 
 /// Differs from Kafka, which has no limit: every node compiles every subscription's patterns.

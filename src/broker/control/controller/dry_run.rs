@@ -34,7 +34,7 @@ use super::{
     draft::{Draft, Refusal},
     placement::reassign,
     principals::{
-        acls, quotas,
+        quotas,
         tenants::{Author, PartitionUsage},
     },
     topics,
@@ -125,7 +125,6 @@ impl DryRun<'_> {
                 self.draft.add(vec![record.into()])
             }
             Step::AlterQuotas { entity, values } => {
-                quotas::require_quota_records(self.view.image)?;
                 let parts = entity.iter().map(|(kind, name)| (kind.as_str(), name.as_deref()));
                 let entity = Entity::from_parts(parts).map_err(|error| {
                     Refusal::new(ResponseError::InvalidRequest, error.to_string())
@@ -138,7 +137,7 @@ impl DryRun<'_> {
                 });
                 quotas::alter_entity(&mut self.draft, &entity, &ops.collect::<Vec<_>>())
             }
-            Step::CreateAcls(_) | Step::DeleteAcls(_) => acls::require_acl_records(self.view.image),
+            Step::CreateAcls(_) | Step::DeleteAcls(_) => Ok(()),
         }
     }
 

@@ -18,14 +18,8 @@ use crate::{
     limits::budget::Kind,
     log::LogError,
     node::{
-        StartError,
-        check::compare_min_isr,
-        membership,
-        readiness::RECOVERY,
-        rng_uuid,
-        rollback::RollbackCheck,
-        superuser::{self, PendingUser},
-        tiered_reads,
+        StartError, check::compare_min_isr, membership, readiness::RECOVERY, rng_uuid,
+        rollback::RollbackCheck, superuser::PendingUser, tiered_reads,
     },
     observability::Readiness,
     replication::{self, Partitions, PartitionsConfig},
@@ -59,7 +53,6 @@ impl Startup {
             directory.log.set_producer_budget(budgets.of(Kind::Producers));
         }
         compare_min_isr(config, &image);
-        superuser::check_login_is_possible(config, &image, &security.authenticator)?;
         security.authenticator.warn_of_ignored_groups(&image);
         let first_users = PendingUser::prepare(config, &image, seams).await?;
         let rollback = RollbackCheck::new(directories.all(), &image, config.node_id);

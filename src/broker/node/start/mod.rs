@@ -133,12 +133,10 @@ impl Startup {
         let (lifecycle, failures) = self
             .register(&handles, &control.directories, endpoints.clone(), logs.incarnation)
             .await?;
-        let image_before_users = handles.published.image();
         for user in logs.first_users {
-            user.create(handles.published.clone(), handles.cluster.controllers(), &mut self.tasks)
-                .await;
+            user.create(&handles.published, &handles.cluster.controllers()).await;
         }
-        superuser::remove_file(&self.seams, &image_before_users).await?;
+        superuser::remove_file(&self.seams).await?;
         let (published, controllers) = (handles.published.clone(), handles.cluster.controllers());
         startup_topics::create(&self.config, published, controllers, &mut self.tasks).await;
         self.seams.readiness.set(REGISTRATION, Ok(()));

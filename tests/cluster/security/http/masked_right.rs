@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use kafka_protocol::messages::ApiKey;
-use ottla_broker::control::metadata::Release;
 use ottla_core::protocol::ResponseError;
 use tokio::net::TcpStream;
 
@@ -256,18 +255,10 @@ async fn a_waiting_tail_follows_changes_of_the_list_and_of_the_rights() {
 }
 
 #[tokio::test]
-async fn the_list_is_validated_and_needs_the_metadata_version() {
-    let node = TestCluster::try_standalone(Release(5), &Machine::default(), &[]).await.unwrap();
+async fn the_list_is_validated() {
+    let node = TestCluster::standalone(&Machine::default(), &[]).await;
     node.create_topic("t").await;
-    let commands = ["topic create new --config ", "config set --topic t "];
-    for command in commands {
-        let output = node.command(&format!("{command}{FIELDS}=key")).await;
-        output.assert(1, "needs ottla.metadata.version 6");
-    }
-    node.stop().await;
-    let node = TestCluster::try_standalone(Release::THIS, &Machine::default(), &[]).await.unwrap();
-    node.create_topic("t").await;
-    for command in commands {
+    for command in ["topic create new --config ", "config set --topic t "] {
         node.command(&format!("{command}{FIELDS}=key,id")).await.assert(1, "'id' is not a field");
         node.command(&format!("{command}{FIELDS}=key,value.id")).await.assert(0, "");
     }

@@ -19,7 +19,7 @@ use crate::control::{
         Decision, Refusal, View,
         draft::{Draft, wire},
     },
-    metadata::{MetadataImage, features, records::AccessControlEntryRecord},
+    metadata::records::AccessControlEntryRecord,
 };
 
 /// The most ACLs that the filters of one request may match together, as in Kafka.
@@ -32,30 +32,13 @@ fn invalid(error: AclError) -> Refusal {
     Refusal::new(ResponseError::InvalidRequest, error.to_string())
 }
 
-/// Checks that every node can read ACL records.
-pub(crate) fn require_acl_records(image: &MetadataImage) -> Result<(), Refusal> {
-    if image.metadata_version() >= features::SECURITY {
-        return Ok(());
-    }
-    Err(needs_level("ACLs", features::SECURITY))
-}
-
-fn needs_level(what: &str, level: i32) -> Refusal {
-    let name = features::METADATA_VERSION;
-    let message = format!(
-        "{what} need {name} {level}. Upgrade every node, then run 'ottla feature upgrade'."
-    );
-    Refusal::new(ResponseError::UnsupportedVersion, message)
-}
-
 pub(in crate::control::controller) fn create(
     view: &View<'_>,
     request: &CreateAclsRequest,
 ) -> Decision<CreateAclsResponse> {
     let mut draft = Draft::within_budgets(view);
     let results = request.creations.iter().map(|creation| {
-        let created =
-            require_acl_records(view.image).and_then(|()| create_one(&mut draft, creation));
+        let created = create_one(&mut draft, creation);
         let (code, message) = wire(&created);
         AclCreationResult::default().with_error_code(code).with_error_message(message)
     });
@@ -74,10 +57,6 @@ fn create_one(draft: &mut Draft, creation: &AclCreation) -> Result<(), Refusal> 
         permission: creation.permission_type,
     })
     .map_err(invalid)?;
-    if acl.resource_type.released().is_none() && draft.image().metadata_version() < features::ROLES
-    {
-        return Err(needs_level("Roles and masked topics", features::ROLES));
-    }
     acl.check().map_err(|reason| Refusal::new(ResponseError::InvalidRequest, reason))?;
     if draft.image().acls().contains(&acl) {
         return Ok(());

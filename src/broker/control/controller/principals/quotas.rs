@@ -33,25 +33,13 @@ use crate::{
             draft::{Draft, wire},
             dry_run, topics,
         },
-        metadata::{MetadataImage, features, records::ClientQuotaRecord},
+        metadata::{MetadataImage, records::ClientQuotaRecord},
     },
     limits::quota::{Client, Limit, MutationQuota, Windows, throttle_time_ms},
 };
 
 fn invalid(error: &QuotaError) -> Refusal {
     Refusal::new(ResponseError::InvalidRequest, error.to_string())
-}
-
-/// Checks that every node can read quota records.
-pub(crate) fn require_quota_records(image: &MetadataImage) -> Result<(), Refusal> {
-    let (name, level) = (features::METADATA_VERSION, features::SECURITY);
-    if image.metadata_version() >= level {
-        return Ok(());
-    }
-    let message = format!(
-        "Quotas need {name} {level}. Upgrade every node, then run 'ottla feature upgrade'."
-    );
-    Err(Refusal::new(ResponseError::UnsupportedVersion, message))
 }
 
 pub(in crate::control::controller) fn alter(
@@ -65,8 +53,7 @@ pub(in crate::control::controller) fn alter(
     }
     let mut draft = Draft::within_budgets(view);
     let results = request.entries.iter().zip(&entities).map(|(entry, entity)| {
-        let altered = require_quota_records(view.image).and_then(|()| {
-            let entity = entity.as_ref().map_err(invalid)?;
+        let altered = entity.as_ref().map_err(invalid).and_then(|entity| {
             // Differs from Kafka: it reports the same error, but applies the first entry.
             if counts[entity] > 1 {
                 let message = "The request names this entity more than once. Merge its entries.";

@@ -16,7 +16,7 @@ use ottla_core::{
 use crate::{
     control::{
         controller::{Refusal, View},
-        metadata::{ConfigResource, MetadataImage, features, records::ClientQuotaRecord},
+        metadata::{ConfigResource, MetadataImage, records::ClientQuotaRecord},
     },
     limits::budget::Owner,
 };
@@ -132,14 +132,6 @@ pub(in crate::control::controller) fn change_storage_limit(
     };
     if value.is_some_and(|it| !(1.0..=i64::MAX as f64).contains(&it) || it.fract() > 0.0) {
         return invalid(format!("{KEY} must be a whole number from 1 to {}", i64::MAX));
-    }
-    let (feature, level) = (features::METADATA_VERSION, features::STORAGE_LIMITS);
-    if value.is_some() && image.metadata_version() < level {
-        let message = format!(
-            "A storage limit needs {feature} {level}. Upgrade every node, then run 'ottla feature \
-             upgrade'."
-        );
-        return Err(Refusal::new(ResponseError::UnsupportedVersion, message));
     }
     let bytes = value.map(|bytes| bytes as u64);
     let is_changed = image.quotas().storage_limit(name) != bytes;

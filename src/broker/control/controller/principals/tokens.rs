@@ -11,7 +11,7 @@ use prost::Message as _;
 
 use crate::control::{
     controller::{Decision, View, draft::Draft},
-    metadata::{MetadataImage, features, records::DelegationTokenRecord},
+    metadata::{MetadataImage, records::DelegationTokenRecord},
 };
 
 // Differs from Kafka: it has no limits, although a client needs no ACL to create a token.
@@ -78,9 +78,6 @@ pub(in crate::control::controller) fn change(
     let mut draft = Draft::within_budgets(view);
     let mut is_over_budget = false;
     let expiry = match change {
-        _ if view.image.metadata_version() < features::SECURITY => {
-            Err(ResponseError::UnsupportedVersion)
-        }
         Some(TokenChange::Create(token)) => check_new(view.image, &token).and_then(|()| {
             let expiry_ms = token.expiry_timestamp_ms;
             let added = draft.add(vec![token.into()]);

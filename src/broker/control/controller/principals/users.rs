@@ -22,7 +22,7 @@ use crate::control::{
         draft::{Draft, wire},
     },
     metadata::{
-        MetadataImage, features,
+        MetadataImage,
         records::{BootstrapSuperuserRecord, UserScramCredentialRecord},
     },
 };
@@ -32,24 +32,13 @@ use crate::control::{
 const NAME_MAX_BYTES: usize = 4_096;
 const SALT_MAX_BYTES: usize = 1_024;
 
-/// Checks that every node can read SCRAM records.
-pub(crate) fn require_user_records(image: &MetadataImage) -> Result<(), Refusal> {
-    let (name, level) = (features::METADATA_VERSION, features::SECURITY);
-    if image.metadata_version() >= level {
-        return Ok(());
-    }
-    let message =
-        format!("Users need {name} {level}. Upgrade every node, then run 'ottla feature upgrade'.");
-    Err(Refusal::new(ResponseError::UnsupportedVersion, message))
-}
-
 /// As in Kafka, a request may name a user only once, even for different mechanisms.
 pub(in crate::control::controller) fn alter(
     view: &View<'_>,
     request: &AlterUserScramCredentialsRequest,
 ) -> Decision<AlterUserScramCredentialsResponse> {
     let deletions = request.deletions.iter().map(|one| (&one.name, delete(view.image, one)));
-    let upsertions = request.upsertions.iter().map(|one| (&one.name, upsert(view.image, one)));
+    let upsertions = request.upsertions.iter().map(|one| (&one.name, upsert(one)));
     let mut changes = BTreeMap::new();
     for (user, change) in deletions.chain(upsertions) {
         let repeated = |earlier: &mut Result<_, Refusal>| {
@@ -78,8 +67,7 @@ fn unacceptable(message: impl Into<String>) -> Refusal {
 }
 
 /// The checks that deletions and upsertions share.
-fn check(image: &MetadataImage, user: &str, mechanism: i8) -> Result<ScramHash, Refusal> {
-    require_user_records(image)?;
+fn check(user: &str, mechanism: i8) -> Result<ScramHash, Refusal> {
     if !(1..=NAME_MAX_BYTES).contains(&user.len()) {
         return Err(unacceptable(format!("A user name must have 1 to {NAME_MAX_BYTES} bytes.")));
     }
@@ -93,7 +81,7 @@ fn delete(
     image: &MetadataImage,
     deletion: &ScramCredentialDeletion,
 ) -> Result<UserScramCredentialRecord, Refusal> {
-    let hash = check(image, &deletion.name, deletion.mechanism)?;
+    let hash = check(&deletion.name, deletion.mechanism)?;
     if image.scram_credential(&deletion.name, hash).is_none() {
         let message = "The user has no credential for this mechanism.";
         return Err(Refusal::new(ResponseError::ResourceNotFound, message));
@@ -101,12 +89,9 @@ fn delete(
     Ok(UserScramCredentialRecord::new(&deletion.name, hash, None))
 }
 
-fn upsert(
-    image: &MetadataImage,
-    upsertion: &ScramCredentialUpsertion,
-) -> Result<UserScramCredentialRecord, Refusal> {
+fn upsert(upsertion: &ScramCredentialUpsertion) -> Result<UserScramCredentialRecord, Refusal> {
     let ScramCredentialUpsertion { name, salt, salted_password, .. } = upsertion;
-    let hash = check(image, name, upsertion.mechanism)?;
+    let hash = check(name, upsertion.mechanism)?;
     let iterations = u32::try_from(upsertion.iterations).unwrap_or(0);
     if !(ITERATIONS_MIN..=ITERATIONS_MAX).contains(&iterations) {
         return Err(unacceptable(format!(
@@ -147,16 +132,15 @@ pub(in crate::control::controller) fn bootstrap(
     request: BootstrapSuperuserRequest,
 ) -> Decision<BootstrapSuperuserResponse> {
     let mut draft = Draft::new(view.image);
-    let created = require_user_records(view.image).and_then(|()| {
-        let BootstrapSuperuserRequest { name, mut credentials } = request;
-        if view.image.has_bootstrapped_superuser(&name) {
-            return Ok(());
-        }
-        if view.image.has_scram_user(&name) {
-            credentials.clear();
-        }
+    let BootstrapSuperuserRequest { name, mut credentials } = request;
+    if view.image.has_scram_user(&name) {
+        credentials.clear();
+    }
+    let created = if view.image.has_bootstrapped_superuser(&name) {
+        Ok(())
+    } else {
         let marker = BootstrapSuperuserRecord { name };
         draft.add(credentials.into_iter().map(Into::into).chain([marker.into()]).collect())
-    });
+    };
     draft.decide(BootstrapSuperuserResponse { error_code: wire(&created).0.into() })
 }

@@ -12,10 +12,7 @@ use crate::control::{
         BootstrapSuperuserRequest, DelegationTokenRequest, TokenChange, TokenExpiry,
         principals::tokens::TOKENS_PER_REQUESTER_MAX,
     },
-    metadata::{
-        features,
-        records::{DelegationTokenRecord, FeatureLevelRecord, UserScramCredentialRecord},
-    },
+    metadata::records::{DelegationTokenRecord, UserScramCredentialRecord},
 };
 
 fn upsertion(user: &str) -> ScramCredentialUpsertion {
@@ -147,18 +144,6 @@ fn the_bootstrap_superuser_is_created_once_and_replaces_no_user() {
         assert_eq!(world.bootstrap_superuser(name, b"third"), 0);
         assert_eq!(world.salt(name), None);
     }
-}
-
-#[test]
-fn no_credential_is_written_below_the_security_level() {
-    let mut world = World::new();
-    let older = FeatureLevelRecord { name: features::METADATA_VERSION.into(), feature_level: 2 };
-    world.apply(&[Batch::new(vec![older.into()])]);
-    let (before, unsupported) = (world.image.clone(), ResponseError::UnsupportedVersion);
-    assert_eq!(world.alter_users(Vec::new(), vec![upsertion("a")]), [Some(unsupported)]);
-    assert_eq!(world.bootstrap_superuser("admin", b"first"), i32::from(unsupported.code()));
-    assert_eq!(world.change_token(0, TokenChange::Create(token("a"))), Err(unsupported));
-    assert_eq!(world.image, before);
 }
 
 #[test]
