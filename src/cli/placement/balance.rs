@@ -316,7 +316,7 @@ impl Cluster {
         let named = self.partitions.iter().filter(|one| is_named(topics, &one.key));
         let partitions: Vec<_> = named.cloned().collect();
         let zones = &self.leader_zones.by_topic;
-        balance::plan_with_zones(&nodes, &partitions, zones, |_| false, usize::MAX)
+        balance::plan(&nodes, &partitions, zones, |_| false, usize::MAX)
     }
 
     fn plan_over(
@@ -344,14 +344,8 @@ impl Cluster {
         });
         let zones = &self.leader_zones.by_topic;
         let mut plan = match drained {
-            Some(_) => balance::drain_with_zones(nodes, &partitions, zones, limit),
-            None => balance::plan_with_zones(
-                nodes,
-                &partitions,
-                zones,
-                |at| self.pinned.contains(at),
-                limit,
-            ),
+            Some(_) => balance::drain(nodes, &partitions, zones, limit),
+            None => balance::plan(nodes, &partitions, zones, |at| self.pinned.contains(at), limit),
         };
         // The controller rejects an assignment that names an unregistered node.
         plan.moves.retain(|one| !self.has_unregistered(&one.to));

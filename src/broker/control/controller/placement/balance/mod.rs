@@ -186,31 +186,11 @@ pub fn unbounded(nodes: &BTreeMap<NodeId, Node>) -> BTreeMap<NodeId, Node> {
     nodes.iter().map(|(id, node)| (*id, with_room(node))).collect()
 }
 
-/// Plans at most `limit` partitions that are copied.
-#[must_use]
-pub fn plan<K: Clone>(
-    nodes: &BTreeMap<NodeId, Node>,
-    partitions: &[Replicas<K>],
-    limit: usize,
-) -> Plan<K> {
-    plan_with_pins(nodes, partitions, |_| false, limit)
-}
-
-/// Like [`plan`], but moves a pinned partition only to replace a drained or lost replica.
-#[must_use]
-pub fn plan_with_pins<K: Clone>(
-    nodes: &BTreeMap<NodeId, Node>,
-    partitions: &[Replicas<K>],
-    is_pinned: impl Fn(&K) -> bool,
-    limit: usize,
-) -> Plan<K> {
-    plan_with_zones(nodes, partitions, &BTreeMap::new(), is_pinned, limit)
-}
-
-/// Like [`plan_with_pins`]. `zones` has the racks that topics prefer for their leaders, by
+/// Plans at most `limit` partitions that are copied. A pinned partition moves only to replace a
+/// drained or lost replica. `zones` has the racks that topics prefer for their leaders, by
 /// [`Replicas::topic`].
 #[must_use]
-pub fn plan_with_zones<K: Clone>(
+pub fn plan<K: Clone>(
     nodes: &BTreeMap<NodeId, Node>,
     partitions: &[Replicas<K>],
     zones: &BTreeMap<usize, Vec<String>>,
@@ -229,7 +209,7 @@ pub(in crate::control::controller) struct NextMoves<K> {
     pub(in crate::control::controller) is_short_of_space: bool,
 }
 
-/// Like [`plan_with_zones`], but stops early if further moves would take long to find. Its time is
+/// Like [`plan`], but stops early if further moves would take long to find. Its time is
 /// then about linear in the number of partitions, as the controller needs. Unless `spreads`, no
 /// replica moves only to reach more racks.
 pub(in crate::control::controller) fn plan_next<K: Clone>(
@@ -248,19 +228,9 @@ pub(in crate::control::controller) fn plan_next<K: Clone>(
     NextMoves { plan: planner.finish(stuck), is_short_of_space }
 }
 
-/// Plans what empties the drained brokers, and nothing else.
+/// Plans what empties the drained brokers, and nothing else. `zones` is as for [`plan`].
 #[must_use]
 pub fn drain<K: Clone>(
-    nodes: &BTreeMap<NodeId, Node>,
-    partitions: &[Replicas<K>],
-    limit: usize,
-) -> Plan<K> {
-    drain_with_zones(nodes, partitions, &BTreeMap::new(), limit)
-}
-
-/// Like [`drain`], with the `zones` of [`plan_with_zones`].
-#[must_use]
-pub fn drain_with_zones<K: Clone>(
     nodes: &BTreeMap<NodeId, Node>,
     partitions: &[Replicas<K>],
     zones: &BTreeMap<usize, Vec<String>>,

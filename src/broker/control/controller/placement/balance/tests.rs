@@ -39,6 +39,16 @@ fn counts(nodes: &BTreeMap<NodeId, Node>, partitions: &[Replicas<usize>]) -> Vec
     nodes.keys().map(holds).collect()
 }
 
+/// A plan without leader zones or pins.
+fn plan<K: Clone>(nodes: &BTreeMap<NodeId, Node>, all: &[Replicas<K>], limit: usize) -> Plan<K> {
+    super::plan(nodes, all, &BTreeMap::new(), |_| false, limit)
+}
+
+/// A drain without leader zones.
+fn drain<K: Clone>(nodes: &BTreeMap<NodeId, Node>, all: &[Replicas<K>], limit: usize) -> Plan<K> {
+    super::drain(nodes, all, &BTreeMap::new(), limit)
+}
+
 const TAKES: Stance = Stance::Takes;
 
 #[test]
@@ -66,12 +76,12 @@ fn leaders_are_even_within_their_zones_without_a_copy() {
     let nodes = three_zones();
     let zones = BTreeMap::from([(0, vec!["a".to_owned(), "b".to_owned()])]);
     let mut all = partitions(&[&[3, 1, 2][..], &[6, 4, 5][..]].repeat(6));
-    let first = plan_with_zones(&nodes, &all, &zones, |_| false, usize::MAX);
+    let first = super::plan(&nodes, &all, &zones, |_| false, usize::MAX);
     assert!(first.moves.iter().all(|one| one.added().count() == 0), "{first:?}");
     carry_out(&mut all, &first);
     let leads = |id| all.iter().filter(|one| one.replicas[0] == NodeId(id)).count();
     assert_eq!([1, 2, 3, 4, 5, 6].map(leads), [3, 3, 0, 3, 3, 0]);
-    assert_eq!(plan_with_zones(&nodes, &all, &zones, |_| false, usize::MAX).moves, []);
+    assert_eq!(super::plan(&nodes, &all, &zones, |_| false, usize::MAX).moves, []);
 }
 
 #[test]
@@ -80,7 +90,7 @@ fn a_drain_stays_in_the_leader_zone_unless_that_has_no_other_broker() {
     let zones = BTreeMap::from([(0, vec!["a".to_owned()])]);
     for (drained, target) in [(1, 4), (4, 2)] {
         nodes.get_mut(&NodeId(drained)).unwrap().stance = Stance::Drains;
-        let step = drain_with_zones(&nodes, &all, &zones, usize::MAX);
+        let step = super::drain(&nodes, &all, &zones, usize::MAX);
         assert_eq!(step.moves[0].to, [NodeId(target)]);
     }
 }
@@ -423,7 +433,7 @@ proptest! {
         let is_pinned = |key: &usize| pins >> (key % 64) & 1 == 1;
         let mut after = before.clone();
         for round in 0.. {
-            let step = plan_with_pins(&nodes, &after, is_pinned, limit);
+            let step = super::plan(&nodes, &after, &BTreeMap::new(), is_pinned, limit);
             if step.moves.is_empty() {
                 break;
             }
@@ -447,7 +457,7 @@ proptest! {
         let zone = nodes.values().filter(|one| one.stance == TAKES).find_map(|one| one.rack.clone());
         let zones = BTreeMap::from([(0, Vec::from_iter(zone.clone()))]);
         for round in 0.. {
-            let step = plan_with_zones(&nodes, &all, &zones, |_| false, limit);
+            let step = super::plan(&nodes, &all, &zones, |_| false, limit);
             if step.moves.is_empty() {
                 break;
             }
