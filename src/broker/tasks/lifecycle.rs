@@ -97,14 +97,15 @@ fn has_endpoints(broker: &Broker, endpoints: &[Endpoint]) -> bool {
 /// Whether a clean shutdown in `epoch` ended the registration `known`. A restored backup has an
 /// earlier epoch, and a recovered quorum may not know the latest one.
 fn is_last_shutdown(epoch: BrokerEpoch, known: &Broker) -> bool {
-    // Earlier releases do not record the epoch.
-    epoch >= known.epoch || (epoch.0 < 0 && predates(known, features::REPAIR))
+    epoch >= known.epoch || (epoch.0 < 0 && !records_clean_epoch(known))
 }
 
-/// Whether the node's release does not support this metadata level.
-fn predates(node: &Broker, level: i32) -> bool {
-    let mut supported = node.features.iter();
-    supported.any(|one| one.name == features::METADATA_VERSION && one.max_supported_version < level)
+/// Whether the release that made this registration stores the epoch of a clean shutdown.
+fn records_clean_epoch(node: &Broker) -> bool {
+    const FIRST_LEVEL: i32 = 4;
+    !node.features.iter().any(|feature| {
+        feature.name == features::METADATA_VERSION && feature.max_supported_version < FIRST_LEVEL
+    })
 }
 
 /// What this node tells the cluster of itself.
@@ -128,8 +129,6 @@ const REGISTRATION_MAX: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(200);
 /// The minimum interval between amendments of the registration.
 const AMEND_PAUSE: Duration = Duration::from_secs(1);
-/// A release that supports this metadata level accepts a rack in an amendment.
-const LATE_RACKS: i32 = 5;
 
 /// How long the controller may take to relieve a node that stops, with a change of controllers. Docker
 /// kills after ten seconds.
@@ -233,12 +232,6 @@ impl Lifecycle {
             time::sleep(Duration::from_millis(10)).await;
         }
         info!(%epoch, "registered as a broker");
-        if self.rack(&self.quorum.image()) != self.config.node().rack.as_deref() {
-            info!(
-                "broker.rack takes effect once every node of a release before 0.4 is upgraded or \
-                 unregistered, because no other node has a rack yet"
-            );
-        }
         Ok(epoch)
     }
 
@@ -254,27 +247,14 @@ impl Lifecycle {
         }
     }
 
-    /// The rack to register. A cluster's first racks are withheld until its upgrade is complete:
-    /// an earlier release's controller would give every partition to the first broker with one.
-    fn rack(&self, image: &MetadataImage) -> Option<&str> {
-        let (own, rack) = (self.config.node_id(), self.config.node().rack.as_deref()?);
-        let is_withheld = image.nodes().all(|node| node.rack.is_none())
-            && image.nodes().any(|node| node.id != own && predates(node, LATE_RACKS));
-        (!is_withheld).then_some(rack)
-    }
-
-    /// Amends the registration whenever its endpoints or its rack are outdated, until the task is
-    /// aborted. A controller of an older release ignores the amendment, so it is repeated until the
-    /// metadata shows it.
+    /// Amends the registration whenever its endpoints are outdated, until the task is aborted.
     pub(crate) async fn amend_registration(self, registration: Registration) {
         let (node, mut endpoints) = (self.config.node_id(), registration.endpoints.clone());
         loop {
             let wanted = endpoints.borrow_and_update().clone();
             let is_stale = |image: &MetadataImage| {
                 image.broker(node).is_some_and(|own| {
-                    let lacks_rack = own.rack.is_none() && self.rack(image).is_some();
-                    own.incarnation_id == registration.incarnation
-                        && (lacks_rack || !has_endpoints(own, &wanted))
+                    own.incarnation_id == registration.incarnation && !has_endpoints(own, &wanted)
                 })
             };
             tokio::select! {
@@ -287,7 +267,7 @@ impl Lifecycle {
             }
             let request = Request::BrokerRegistration(self.registration_request(&registration));
             if let Err(error) = self.call_controller(request).await {
-                warn!(%error, "cannot register the changed listeners or rack; retrying");
+                warn!(%error, "cannot register the changed listeners; retrying");
             }
             time::sleep(AMEND_PAUSE).await;
         }
@@ -340,7 +320,7 @@ impl Lifecycle {
             .with_incarnation_id(registration.incarnation)
             .with_listeners(listeners.chain(cluster).collect())
             .with_features(features)
-            .with_rack(self.rack(&image).map(|rack| StrBytes::from_string(rack.to_owned())))
+            .with_rack(self.config.node().rack.clone().map(StrBytes::from_string))
             .with_log_dirs(registration.directories.iter().map(|id| id.0).collect())
             .with_previous_broker_epoch(known.map_or(-1, |broker| broker.epoch.0))
     }

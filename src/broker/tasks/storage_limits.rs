@@ -83,12 +83,11 @@ impl PeerUsage {
             }
             None => None,
         };
-        let is_older_release = response.as_ref().is_some_and(|response| !response.can_collect);
         if let Some(sum) = response.and_then(|response| response.others) {
             return self.replace(sum);
         }
         self.missed_rounds = self.missed_rounds.saturating_add(1);
-        if is_older_release || self.missed_rounds >= MISSED_ROUNDS_MAX {
+        if self.missed_rounds >= MISSED_ROUNDS_MAX {
             self.collect(image).await;
         }
     }

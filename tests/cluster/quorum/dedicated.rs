@@ -3,10 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kafka_protocol::messages::MetadataRequest;
-use ottla_broker::control::{
-    cluster::VotersChange,
-    metadata::{OFFSETS_TOPIC, Release},
-};
+use ottla_broker::control::{cluster::VotersChange, metadata::OFFSETS_TOPIC};
 use ottla_client::{NewTopic, Partition, Resource};
 use ottla_core::base::{Clock as _, NodeId, SystemClock};
 use serde_json::{Value, json};
@@ -171,16 +168,4 @@ async fn a_drained_broker_becomes_a_controller_and_then_a_broker_again() {
     second.shared_client.create_topic(&later, false).await.unwrap();
     second.hears_of("later").await;
     assert!(second.node.context().image().replica_count(NodeId(2)) >= 3);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_controller_does_not_register_below_level_5() {
-    let cluster = TestCluster::new(2).of_release(Release(4));
-    let broker = cluster.all(&[Machine::default()], &[]).await.remove(0);
-    let cluster = cluster.of_release(Release::THIS);
-    let starting = cluster.start_with(2, &Machine::default(), &[1], CONTROLLER_ONLY);
-    let Err(error) = starting.try_serves().await else { panic!("the node started") };
-    assert!(error.to_string().contains("the cluster is at level 4"), "{error}");
-    broker.create_topic("t").await;
-    assert!(broker.node.context().image().broker(NodeId(2)).is_none());
 }

@@ -1,10 +1,9 @@
-//! Pins and feature levels, as an operator uses them through the CLI.
+//! Pins, as an operator uses them through the CLI.
 
-use ottla_broker::control::metadata::Release;
 use serde_json::{Value, json};
 
 use crate::{
-    common::{Machine, TestCluster, TestNode},
+    common::{TestCluster, TestNode},
     topics::moving,
 };
 
@@ -47,33 +46,4 @@ async fn plans_skip_pinned_partitions_and_a_drain_moves_them() {
     node.command("topic pin t:0 --replicas 1,9").await.assert(1, "broker 9");
     node.command("topic unpin").await.assert(2, "--all");
     assert_eq!(run_json(node, "topic pins").await, json!([]));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn pins_need_a_feature_upgrade_in_a_cluster_of_the_previous_release() {
-    let machine = Machine::default();
-    TestCluster::try_standalone(Release(2), &machine, &[]).await.unwrap().stop().await;
-    let node = TestCluster::standalone(&machine, &[]).await;
-    node.create_topic("t").await;
-    let level = async || {
-        let features = run_json(&node, "feature list").await;
-        let mut features = features.as_array().unwrap().iter();
-        let row = features.find(|row| row["feature"] == "ottla.metadata.version").unwrap();
-        [row["level"].clone(), row["max_supported"].clone()]
-    };
-    let (upgrade, newest) = ("feature upgrade ottla.metadata.version", Release::THIS.0);
-    node.command("topic pin t --replicas 1").await.assert(1, &format!("'ottla {upgrade}=3'"));
-    node.command(&format!("{upgrade}=99"))
-        .await
-        .assert(1, &format!("supports levels 1 to {newest}"));
-    node.command(&format!("{upgrade}=3 --dry-run")).await.assert(0, "valid");
-    assert_eq!(level().await, [2, newest]);
-
-    node.command(&format!("{upgrade}=3")).await.assert(0, "upgraded");
-    node.command(&format!("{upgrade}=2")).await.assert(1, "Cannot downgrade");
-    assert_eq!(level().await, [3, newest]);
-    node.command("topic pin t").await.assert(0, "pinned");
-    node.stop().await;
-    let node = TestCluster::standalone(&machine, &[]).await;
-    assert_eq!(run_json(&node, "topic pins").await, json!([pin("t", 0, &[1])]));
 }

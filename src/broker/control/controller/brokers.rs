@@ -21,9 +21,9 @@
 //! while nobody else there has given a sign of life: the dead one would be the last in sync, and its
 //! disk may never come back.
 //!
-//! For the same reason, from metadata level 4, a fenced broker stays in an ISR until another member has
-//! sent this controller a heartbeat. If all members are fenced first, they leave together. After a
-//! power cut they are therefore all candidates for the election, in whichever order they return.
+//! For the same reason, a fenced broker stays in an ISR until another member has sent this controller
+//! a heartbeat. If all members are fenced first, they leave together. After a power cut they are
+//! therefore all candidates for the election, in whichever order they return.
 //!
 //! Where a broker loses its place, the partitions change first and its registration last; where it
 //! gains it, the other way round. So no prefix of the entries has a fenced leader.
@@ -48,7 +48,7 @@ use ottla_core::{
 use crate::control::{
     controller::{
         Controller, Decision, View,
-        configs::{MIN_ISR, has_elr},
+        configs::MIN_ISR,
         draft::Draft,
         leadership::election::{self, Change, Rules},
         placement::directories::{handle_replaced_disks, tie_to_disk},
@@ -130,8 +130,6 @@ impl View<'_> {
         Rules {
             unclean: unclean.is_some_and(|value| value.to_property() == "true"),
             min_isr: usize::try_from(min_isr).unwrap_or(1),
-            elr: has_elr(self.image),
-            compares_logs: self.image.compares_logs(),
             zones: self.leader_zones(topic),
         }
     }
@@ -215,16 +213,12 @@ impl Controller {
             Err(error) => return Decision::answer(response.with_error_code(error.code())),
         };
         let mut draft = Draft::new(image);
-        // The same incarnation registers again if the response was lost, its listeners changed,
-        // or it had withheld its rack.
+        // The same incarnation registers again if the response was lost or its listeners changed.
         if let Some(broker) = known.filter(|b| b.incarnation_id == request.incarnation_id) {
             self.renew(image, id, broker.epoch, now_ms);
-            let RegisterBrokerRecord { end_points, rack, .. } =
-                registration(id, broker.epoch, request);
-            // A delayed copy of the first request must not remove the rack.
-            let rack = rack.or_else(|| broker.rack.clone());
-            if end_points != broker.endpoints || rack != broker.rack {
-                draft.add_alone(RegisterBrokerRecord { end_points, rack, ..broker.to_record() });
+            let RegisterBrokerRecord { end_points, .. } = registration(id, broker.epoch, request);
+            if end_points != broker.endpoints {
+                draft.add_alone(RegisterBrokerRecord { end_points, ..broker.to_record() });
             }
             return draft.decide(response.with_broker_epoch(broker.epoch.0));
         }
@@ -250,6 +244,9 @@ impl Controller {
                 }
             }
         } else {
+            // Metadata that was written without an ELR can have an unregistered broker as the last
+            // ISR member. Nothing shows that it stopped cleanly.
+            self.relieve(&mut draft, id, Some(id), &|_| true, LastHeard::Leaves);
             self.upkeep.handle_join(now_ms);
         }
         let epoch = BrokerEpoch(image.last_broker_epoch().0 + 1);
@@ -267,7 +264,7 @@ impl Controller {
     /// in an ISR, which its successor must not inherit.
     fn predecessor_lingers(&mut self, draft: &mut Draft, broker: &Broker) -> bool {
         let (image, id) = (draft.image(), broker.id);
-        if !image.compares_logs() || self.others_know(image, id, 1, |other| !other.fenced) {
+        if self.others_know(image, id, 1, |other| !other.fenced) {
             return false;
         }
         self.lingering.remove(&id);
@@ -287,7 +284,7 @@ impl Controller {
     /// Removes fenced brokers from the ISRs in which another member is now known to be alive.
     fn release_lingering(&mut self, draft: &mut Draft) {
         for id in std::mem::take(&mut self.lingering) {
-            if draft.image().compares_logs() && !is_unfenced(draft.image(), id) {
+            if !is_unfenced(draft.image(), id) {
                 self.relieve(draft, id, None, &|_| true, LastHeard::Leaves);
             }
         }
@@ -548,7 +545,7 @@ impl Controller {
                 LastHeard::StaysInSync(since) if !isr.is_empty() && !is_heard(since) => {
                     isr = partition.isr.to_vec();
                 }
-                LastHeard::Leaves if rules.compares_logs && partition.isr.contains(&id) => {
+                LastHeard::Leaves if partition.isr.contains(&id) => {
                     if !isr.iter().any(|node| is_unfenced(brokers, *node)) {
                         isr.clear();
                     } else if unclean_shutdown.is_none()
@@ -560,14 +557,6 @@ impl Controller {
                 }
                 _ => {}
             }
-            // Below level 4, the last ISR member must leave as the leader (`fencing`).
-            let has_successor =
-                |state: &MetadataImage| isr.iter().any(|node| may_lead(state, partition, *node));
-            let needs_interim_leader = rules.elr
-                && !rules.compares_logs
-                && !has_successor(brokers)
-                && has_successor(&image);
-            let brokers = if needs_interim_leader { &image } else { brokers };
             let change = Change {
                 isr,
                 unclean_shutdown,

@@ -49,7 +49,7 @@ impl Limits {
 
     /// The owner to store after the records of one element of a request, which has one resource.
     pub(super) fn claim(self, image: &MetadataImage, records: &[Record]) -> Option<Claim> {
-        let creator = self.creator.filter(|_| image.supports_owners())?;
+        let creator = self.creator?;
         let group = i32::from(ConfigResourceType::Group.wire());
         let resource = records.iter().find_map(|record| match record {
             Record::Topic(topic) if !is_internal(&topic.name) => {

@@ -172,7 +172,7 @@ pub(super) fn alter_one(
             for change in &changes {
                 check_visible_fields(&change.name, change.value.as_deref())?;
                 links::check_config(view.image, name, &change.name)?;
-                share_topic::check_config(view.image, name, &change.name, change.value.as_deref())?;
+                share_topic::check_config(name, &change.name, change.value.as_deref())?;
                 tenants::check_config(&view, author, name, &change.name, change.value.as_deref())?;
             }
         }
@@ -181,7 +181,7 @@ pub(super) fn alter_one(
             check_subscription_count(view.image)?;
         }
         if let Some(change) = changes.iter().find(|change| change.name == MIN_ISR) {
-            check_one_min_isr(&view, target, change)?;
+            check_one_min_isr(target, change)?;
         }
         let ended = remote::end_copies(&view, &resource, target, &changes);
         let changes = changes.into_iter();
@@ -245,14 +245,11 @@ fn check_rules(
     Ok(())
 }
 
-/// What has leaders and the controller agree about the minimum, on which eligible leader replicas
-/// rest (KIP-966): the metadata say what it is, whatever the files of nodes do. The first controller
-/// that keeps such replicas decides it by its own file.
+/// The records that make `min.insync.replicas` a cluster-wide setting. Eligible leader replicas
+/// (KIP-966) need leaders and the controller to agree on it, whatever their config files say. The
+/// first controller takes the value from its own file.
 pub(super) fn agree_on_min_isr(view: &View<'_>) -> Vec<Record> {
     let image = view.image;
-    if !has_elr(image) {
-        return Vec::new();
-    }
     let all = ConfigResource::all_brokers();
     let own = view.with_broker_layers(|layers| layers.find(MIN_ISR).value);
     let unset = own.filter(|_| image.config_value(&all, MIN_ISR).is_none());
@@ -266,12 +263,8 @@ pub(super) fn agree_on_min_isr(view: &View<'_>) -> Vec<Record> {
     set.into_iter().chain(ones.map(|one| record(one, MIN_ISR.to_owned(), None))).collect()
 }
 
-pub(super) fn has_elr(image: &MetadataImage) -> bool {
-    image.feature("eligible.leader.replicas.version").unwrap_or(0) > 0
-}
-
 /// See [`agree_on_min_isr`].
-fn check_one_min_isr(view: &View<'_>, target: Target, change: &Change) -> Result<(), Refusal> {
+fn check_one_min_isr(target: Target, change: &Change) -> Result<(), Refusal> {
     let why = match target {
         Target::Broker => "cannot be set for one broker: set it cluster-wide or per topic",
         Target::ClusterDefault if change.value.is_none() => {
@@ -280,9 +273,6 @@ fn check_one_min_isr(view: &View<'_>, target: Target, change: &Change) -> Result
         }
         _ => return Ok(()),
     };
-    if !has_elr(view.image) {
-        return Ok(());
-    }
     Err(Refusal::new(ResponseError::InvalidConfig, format!("{MIN_ISR} {why}")))
 }
 

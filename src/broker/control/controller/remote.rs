@@ -18,7 +18,7 @@ use super::{
 };
 use crate::control::metadata::{
     ConfigResource, Deletion, MetadataImage, OFFSETS_TOPIC, Purge, Record, RemoteRequest,
-    TRANSACTION_TOPIC, Topic, features,
+    TRANSACTION_TOPIC, Topic,
     remote::{heartbeat_record, incarnation_record, store_record},
 };
 
@@ -36,9 +36,6 @@ pub(super) fn decide(
         Decision::answer(AlterPartitionResponse::default().with_error_code(error.code()))
     };
     let Ok(request) = request else { return reject(ResponseError::InvalidRequest) };
-    if !image.supports_tiering() {
-        return reject(ResponseError::UnsupportedVersion);
-    }
     let (mut draft, generation) = (Draft::new(image), image.remote_generation());
     if request.needs_token && image.remote_token().is_none() {
         draft.add_alone(store_record(Some(&format!("{:016x}", rng.random::<u64>())), generation));
@@ -60,9 +57,6 @@ pub(super) fn decide(
         draft.add_alone(store_record(Some(id), raised));
     }
     if let Some(token) = request.heartbeat_token {
-        if image.metadata_version() < features::HEARTBEAT_TOKENS {
-            return reject(ResponseError::UnsupportedVersion);
-        }
         let previous = image.heartbeat_token();
         if previous != request.previous_heartbeat_token || token <= previous {
             return reject(ResponseError::InvalidUpdateVersion);
@@ -243,12 +237,6 @@ fn check_transition(
 /// Checks that every running node has the store, which the controller needs for backups and purges.
 /// The others check when they start.
 fn check_cluster(image: &MetadataImage) -> Result<(), Refusal> {
-    if !image.supports_tiering() {
-        let (name, level) = (features::METADATA_VERSION, features::TIERING);
-        return invalid(format!(
-            "Tiered storage needs {name} {level}. Upgrade every node, then run 'ottla feature upgrade'."
-        ));
-    }
     let mut brokers = image.nodes().filter(|broker| !broker.fenced);
     let Some(first) = brokers.next() else { return Ok(()) };
     let Some(other) = brokers.find(|other| other.remote_location() != first.remote_location())

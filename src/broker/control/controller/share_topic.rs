@@ -9,40 +9,30 @@ use std::collections::BTreeMap;
 use kafka_protocol::ResponseError;
 
 use super::Refusal;
-use crate::control::metadata::{ConfigResource, MetadataImage, SHARE_STATE_TOPIC, features};
+use crate::control::metadata::{ConfigResource, MetadataImage, SHARE_STATE_TOPIC};
 
 /// The topic sets all of them, so that no broker default applies.
 const REQUIRED: [(&str, &str); 3] =
     [("cleanup.policy", "delete"), ("retention.bytes", "-1"), ("retention.ms", "-1")];
 
-fn is_protected(image: &MetadataImage, topic: &str) -> bool {
-    topic == SHARE_STATE_TOPIC && image.metadata_version() >= features::SHARE_AND_STREAMS
-}
-
 /// Adds the required configs to those of a new topic, whether a node or a client creates it.
 pub(super) fn complete_configs(
-    image: &MetadataImage,
     topic: &str,
     values: &mut BTreeMap<&str, Option<&str>>,
 ) -> Result<(), Refusal> {
-    if is_protected(image, topic) {
+    if topic == SHARE_STATE_TOPIC {
         for (key, required) in REQUIRED {
-            check_config(image, topic, key, *values.entry(key).or_insert(Some(required)))?;
+            check_config(topic, key, *values.entry(key).or_insert(Some(required)))?;
         }
     }
     Ok(())
 }
 
 /// Checks the change of a topic config, or its removal.
-pub(super) fn check_config(
-    image: &MetadataImage,
-    topic: &str,
-    key: &str,
-    value: Option<&str>,
-) -> Result<(), Refusal> {
+pub(super) fn check_config(topic: &str, key: &str, value: Option<&str>) -> Result<(), Refusal> {
     match REQUIRED.iter().find(|(name, _)| *name == key) {
         Some((_, required))
-            if is_protected(image, topic) && value.map(str::trim) != Some(required) =>
+            if topic == SHARE_STATE_TOPIC && value.map(str::trim) != Some(required) =>
         {
             let message = format!(
                 "{topic} needs {key}={required}, or share groups would lose their state. The share \
@@ -54,8 +44,8 @@ pub(super) fn check_config(
     }
 }
 
-pub(super) fn check_new_partitions(image: &MetadataImage, topic: &str) -> Result<(), Refusal> {
-    if !is_protected(image, topic) {
+pub(super) fn check_new_partitions(topic: &str) -> Result<(), Refusal> {
+    if topic != SHARE_STATE_TOPIC {
         return Ok(());
     }
     let message =
@@ -63,7 +53,7 @@ pub(super) fn check_new_partitions(image: &MetadataImage, topic: &str) -> Result
     Err(Refusal::new(ResponseError::InvalidPartitions, message))
 }
 
-/// Whether the topic was created without the required configs, before the level that adds them.
+/// Whether a user created the topic without the required configs, as releases before 0.3 allowed.
 pub(super) fn is_hand_made(image: &MetadataImage) -> bool {
     let resource = ConfigResource::topic(SHARE_STATE_TOPIC);
     let value = |key| image.config_value(&resource, key).map(str::trim);

@@ -148,7 +148,7 @@ pub(super) fn plan_topic(
     // If a key is repeated, its last value applies, as in Kafka.
     let mut values: BTreeMap<&str, Option<&str>> =
         topic.configs.iter().map(|c| (c.name.as_str(), c.value.as_deref())).collect();
-    share_topic::complete_configs(image, name, &mut values)?;
+    share_topic::complete_configs(name, &mut values)?;
     let is_charged = is_charged(name);
     let author = if is_charged { author } else { Author::NODE };
     let own_zones = values.get(LEADER_ZONES).copied().flatten();
@@ -175,7 +175,7 @@ pub(super) fn plan_topic(
         records.push(new_partition(image, at, replicas)?);
     }
     if !topic.assignments.is_empty() {
-        records.extend(pins::pin_new(image, id, 0..partitions));
+        records.push(pins::pin_new(id, 0..partitions));
     }
     Ok(PlannedTopic { id, records, partitions, replication_factor })
 }
@@ -558,7 +558,7 @@ pub(super) fn grow(
     let name = wanted.name.as_str();
     let topic = image.topic_by_name(name).ok_or(ResponseError::UnknownTopicOrPartition)?;
     links::check_new_partitions(&image, name)?;
-    share_topic::check_new_partitions(&image, name)?;
+    share_topic::check_new_partitions(name)?;
     let current = topic.partitions.len();
     let invalid = |message: String| Err(Refusal::new(ResponseError::InvalidPartitions, message));
     let count = usize::try_from(wanted.count).unwrap_or(0);
@@ -626,7 +626,7 @@ pub(super) fn plan_partitions(
         records.push(new_partition(image, at, replicas)?);
     }
     if wanted.assignments.is_some() {
-        records.extend(pins::pin_new(image, topic.id, current as i32..wanted.count));
+        records.push(pins::pin_new(topic.id, current as i32..wanted.count));
     }
     Ok(records)
 }

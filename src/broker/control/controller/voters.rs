@@ -1,12 +1,11 @@
 //! Nodes that an operator took from the voters of the metadata quorum: they are not promoted again
 //! by themselves.
 
-use kafka_protocol::ResponseError;
 use ottla_core::base::NodeId;
 
 use crate::control::{
     controller::{Decision, View, draft::Draft},
-    metadata::{features, records::VoterExclusionRecord},
+    metadata::records::VoterExclusionRecord,
 };
 
 /// Whether a node may be promoted to a voter without an operator. No request of Kafka's.
@@ -23,7 +22,7 @@ pub struct ExcludeVoterRequest {
 /// The answer to an [`ExcludeVoterRequest`].
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct ExcludeVoterResponse {
-    /// Kafka's code: UNSUPPORTED_VERSION while nodes of an older release take part.
+    /// Kafka's error code.
     #[prost(int32, tag = "1")]
     pub error_code: i32,
 }
@@ -33,10 +32,6 @@ pub(super) fn exclude(
     request: ExcludeVoterRequest,
 ) -> Decision<ExcludeVoterResponse> {
     let ExcludeVoterRequest { node_id, excluded } = request;
-    if view.image.metadata_version() < features::EXCLUDED_VOTERS {
-        let error_code = i32::from(ResponseError::UnsupportedVersion.code());
-        return Decision::answer(ExcludeVoterResponse { error_code });
-    }
     let mut draft = Draft::new(view.image);
     if view.image.is_excluded_voter(NodeId(node_id)) != excluded {
         draft.add_alone(VoterExclusionRecord { node_id, excluded });

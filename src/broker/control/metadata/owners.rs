@@ -1,4 +1,4 @@
-//! The principals that topics and the configs of groups are charged to, from metadata level 4.
+//! The principals that topics and the configs of groups are charged to.
 //!
 //! A topic's owner pays for its partitions, replicas and configs until the topic is deleted. A group
 //! has an owner for as long as it has configs.

@@ -11,7 +11,6 @@ use uuid::Uuid;
 
 use super::{
     Batch, Broker, MetadataImage, Partition, Record,
-    features::COMPARED_RECOVERY,
     records::{LeaderChange, NodeList, PartitionChangeRecord, ProducerIdsRecord},
     restore::{OnDamage, Restore},
 };
@@ -23,6 +22,9 @@ const RECOVERED: u64 = u64::from_be_bytes(*b"recovery");
 const SKIPPED_PRODUCER_IDS: i64 = 1 << 32;
 /// Keeps each entry well below the quorum's limit of 1 MiB.
 const RECORDS_PER_BATCH: usize = 1_000;
+/// Marks the batches that start a comparison, so that a release without them rejects the batch. A
+/// recovery runs offline, on a store of any level.
+const COMPARISON_LEVEL: i32 = 5;
 
 impl Broker {
     /// If this broker has not registered since a quorum recovery, the last index that was recovered.
@@ -52,12 +54,11 @@ impl MetadataImage {
         if self.cluster_id().is_none() {
             return Vec::new();
         }
-        let has_elr = self.feature("eligible.leader.replicas.version").unwrap_or(0) > 0;
         let mut records: Vec<Record> = Vec::new();
         for topic in self.topics() {
             for (index, partition) in &topic.partitions {
                 let at = TopicPartition { topic: topic.id, partition: *index };
-                records.push(take_offline(at, partition, lost, has_elr).into());
+                records.push(take_offline(at, partition, lost).into());
             }
         }
         for broker in self.nodes() {
@@ -72,7 +73,7 @@ impl MetadataImage {
     }
 
     /// The entries that follow [`Self::recovery_batches`], so that these partitions get no leader
-    /// that lacks records of the bucket. They need the level [`COMPARED_RECOVERY`].
+    /// that lacks records of the bucket.
     pub(crate) fn comparison_batches(&self, partitions: &[TopicPartition]) -> Vec<Batch> {
         let compare = |at: &TopicPartition| {
             let restore = Restore { on_damage: OnDamage::Wait, compares: true };
@@ -84,7 +85,7 @@ impl MetadataImage {
             // An unfinished restore has no log to keep.
             let others =
                 partitions.iter().filter(|at| !self.is_restoring(**at) || self.is_comparing(**at));
-            Batch { metadata_version: COMPARED_RECOVERY, records: others.map(compare).collect() }
+            Batch { metadata_version: COMPARISON_LEVEL, records: others.map(compare).collect() }
         };
         partitions
             .chunks(RECORDS_PER_BATCH)
@@ -99,7 +100,6 @@ fn take_offline(
     at: TopicPartition,
     partition: &Partition,
     lost: &BTreeSet<NodeId>,
-    has_elr: bool,
 ) -> PartitionChangeRecord {
     let mut candidates = partition.complete_replicas();
     // If all are lost, they stay: only an unclean election may give up their records.
@@ -109,12 +109,10 @@ fn take_offline(
     let (eligible, crashed): (Vec<_>, Vec<_>) = candidates.into_iter().partition(|node| {
         partition.isr.contains(node) || partition.eligible_leader_replicas.contains(node)
     });
-    let (candidates, none) = (NodeList::from_iter(eligible), NodeList::default());
-    let (isr, elr) = if has_elr { (none, candidates) } else { (candidates, none) };
     let mut record = PartitionChangeRecord::new(at);
     record.leader = Some(LeaderChange { leader: None });
-    record.isr = Some(isr);
-    record.eligible_leader_replicas = Some(elr);
+    record.isr = Some(NodeList::default());
+    record.eligible_leader_replicas = Some(NodeList::from_iter(eligible));
     record.last_known_elr = Some(NodeList::from_iter(crashed));
     record
 }

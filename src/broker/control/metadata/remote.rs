@@ -1,5 +1,5 @@
-//! What the metadata records of tiered storage, from level 4: the cluster's store and generation,
-//! the incarnations of topics, and the objects that are to be deleted.
+//! What the metadata records of tiered storage: the cluster's store and generation, the
+//! incarnations of topics, and the objects that are to be deleted.
 //!
 //! A deletion follows from the record that removes a topic or turns its tiering off, so no path
 //! through the controller can forget it. [`Record`] cannot gain a variant, so every other change is a
@@ -31,7 +31,6 @@ use super::{
 const STORE: &str = "#remote.store";
 const INCARNATION: &str = "#remote.incarnation";
 const DELETION: &str = "#remote.deletion";
-/// From level 6.
 const HEARTBEAT: &str = "#remote.heartbeat";
 /// An event that is never stored.
 const SKIP_EPOCHS: &str = "#remote.skip.epochs";
@@ -217,7 +216,7 @@ impl MetadataImage {
         let (id, generation) = self.remote.store.as_ref()?;
         let skip = record(SKIP_EPOCHS, "/".to_owned(), Some(SKIPPED_LEADER_EPOCHS.to_string()));
         let records = vec![store_record(Some(id), generation + 1), skip];
-        Some(Batch { metadata_version: features::TIERING, records })
+        Some(Batch { metadata_version: self.metadata_version(), records })
     }
 
     pub(super) fn remote_writes(&self) -> impl Iterator<Item = Write> {

@@ -1,10 +1,10 @@
-//! The partitions that are being restored from the object store, from metadata level 4.
+//! The partitions that are being restored from the object store.
 //!
 //! Such a partition has no leader and an empty ISR until a replica has installed its history. Its
 //! records store that in `leader_recovery_state`, with values that Kafka does not use.
 //!
-//! From level 5, a quorum recovery starts a restore that *compares*. Elections then choose a replica as
-//! usual, but only add it to the ISR. It leads once its log has the bucket's history.
+//! A quorum recovery starts a restore that *compares*. Elections then choose a replica as usual,
+//! but only add it to the ISR. It leads once its log has the bucket's history.
 
 use std::{collections::BTreeMap, sync::Arc};
 

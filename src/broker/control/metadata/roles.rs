@@ -15,7 +15,7 @@ use ottla_core::{
     security::{Principal, acl::Authorizer},
 };
 
-use super::{Broker, MetadataImage, features};
+use super::{Broker, MetadataImage};
 
 const BROKER_ONLY: &str = "ottla.role.broker";
 pub(crate) const CONTROLLER_ONLY: &str = "ottla.role.controller";
@@ -74,24 +74,18 @@ impl Authorization {
 
 /// Why a node cannot be controller-only.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum RolesError {
-    #[error(
-        "a controller-only node needs {feature} {needed}, but the cluster is at level {level}. \
-         Upgrade every node, run 'ottla feature upgrade', and start this node again",
-        feature = features::METADATA_VERSION,
-        needed = features::CONTROLLER_ONLY_NODES
-    )]
-    Level { level: i32 },
-    #[error(
-        "node {node} cannot be controller-only, because it still has {replicas} replica(s). Their \
-         data is unchanged. Start the node with its previous process.roles and listeners, and run \
-         'ottla node decommission {node}' first"
-    )]
-    Replicas { node: NodeId, replicas: usize },
+#[error(
+    "node {node} cannot be controller-only, because it still has {replicas} replica(s). Their data \
+     is unchanged. Start the node with its previous process.roles and listeners, and run \
+     'ottla node decommission {node}' first"
+)]
+pub(crate) struct RolesError {
+    node: NodeId,
+    replicas: usize,
 }
 
 impl Broker {
-    /// A node of an earlier release is combined.
+    /// A node that registers no role is combined.
     pub(crate) fn roles(&self) -> ProcessRoles {
         let single = self.features.iter().find_map(|feature| match feature.name.as_str() {
             BROKER_ONLY => Some(ProcessRoles::BrokerOnly),
@@ -119,10 +113,9 @@ impl MetadataImage {
 
     /// Checks that `node` may register as controller-only.
     pub(crate) fn check_controller_only(&self, node: NodeId) -> Result<(), RolesError> {
-        match (self.replica_count(node), self.metadata_version()) {
-            (0, level) if level >= features::CONTROLLER_ONLY_NODES => Ok(()),
-            (0, level) => Err(RolesError::Level { level }),
-            (replicas, _) => Err(RolesError::Replicas { node, replicas }),
+        match self.replica_count(node) {
+            0 => Ok(()),
+            replicas => Err(RolesError { node, replicas }),
         }
     }
 }

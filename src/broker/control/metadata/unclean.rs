@@ -1,4 +1,4 @@
-//! The leader epoch of each partition's last unclean election, from metadata level 4.
+//! The leader epoch of each partition's last unclean election.
 //!
 //! A follower may drop committed records only if its log is older than that epoch. The epoch follows
 //! from the election's `PartitionChangeRecord`, so it needs no record of its own.
@@ -11,13 +11,16 @@ use super::{
     store::UNCLEAN_EPOCH,
 };
 
+/// Elections below this metadata level were not recorded. A replay must skip them too, or its image
+/// would differ from those of the nodes that stored one at the time.
+const FIRST_LEVEL: i32 = 4;
+
 impl MetadataImage {
     /// The leader epoch since which no election may have dropped committed records, or
-    /// [`LeaderEpoch::NONE`] if none ever has. `None` below level 4, which does not record it.
+    /// [`LeaderEpoch::NONE`] if none ever has.
     #[must_use]
-    pub fn unclean_epoch(&self, at: TopicPartition) -> Option<LeaderEpoch> {
-        let epoch = || self.unclean_epochs.get(&at).copied().unwrap_or(LeaderEpoch::NONE);
-        self.supports_repair().then(epoch)
+    pub fn unclean_epoch(&self, at: TopicPartition) -> LeaderEpoch {
+        self.unclean_epochs.get(&at).copied().unwrap_or(LeaderEpoch::NONE)
     }
 
     pub(super) fn write_unclean_epoch(&self, at: TopicPartition) -> Write {
@@ -48,7 +51,7 @@ impl MetadataDelta {
     pub(super) fn note_unclean_election(&mut self, record: &PartitionChangeRecord) {
         let at = record.partition();
         if record.leader_recovery_state == Some(1)
-            && self.after.supports_repair()
+            && self.after.metadata_version() >= FIRST_LEVEL
             && let Some(epoch) = self.after.partition(at).map(|one| one.leader_epoch)
         {
             self.after.unclean_epochs.insert(at, epoch);

@@ -145,11 +145,6 @@ impl Partitions {
         for broker in delta.brokers() {
             changed.extend(image.partitions_of(*broker).filter(|id| self.online.contains(*id)));
         }
-        let before = delta.before();
-        let features = |image: &MetadataImage| (image.supports_repair(), image.compares_logs());
-        if features(before) != features(image) {
-            changed.extend(image.partitions_of(node));
-        }
         // A stable sort merges the sorted runs in linear time.
         changed.sort();
         changed.dedup();
@@ -198,7 +193,7 @@ impl Partitions {
         let found = node.layers(&own, &cluster_default).find("ottla.replica.slow.threshold.ms");
         let policy = SlowPolicy {
             threshold_ms: found.value.and_then(|value| u64::try_from(value.as_integer()?).ok()),
-            may_resign: image.supports_resigning_leaders(),
+            may_resign: true,
         };
         let former = std::mem::replace(&mut *self.shared.slow_policy.lock(), policy);
         if former != policy {
@@ -427,14 +422,13 @@ impl Partitions {
         let is_registered = self.is_registered();
         let is_in_sync = is_registered && registered.isr.contains(&node);
         let is_restoring = image.may_install(id, node);
-        let is_leaderless =
-            is_registered && registered.leader.is_none() && image.compares_logs() && !is_restoring;
+        let is_leaderless = is_registered && registered.leader.is_none() && !is_restoring;
         partition.set_standing(Standing {
             adding: registered.adding_replicas.to_vec(),
             is_in_sync,
             is_replicated: registered.isr.len() > 1,
             leaderless_in: is_leaderless.then_some(registered.leader_epoch),
-            unclean_epoch: image.unclean_epoch(id),
+            unclean_epoch: Some(image.unclean_epoch(id)),
             is_restoring,
         });
         if is_in_sync {

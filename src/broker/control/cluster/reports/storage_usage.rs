@@ -1,7 +1,7 @@
 //! Exchanges how much the tenants store.
 //!
 //! A request carries the sender's usage, and a response the receiver's. The quorum leader adds the sum
-//! of all nodes but the sender. Older releases send empty requests, and respond only with their own.
+//! of all nodes but the sender.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -49,7 +49,7 @@ pub(crate) struct UsageRequest {
     pub(crate) own: Option<StorageUsage>,
 }
 
-/// Older releases read and write it as a [`StorageUsage`].
+/// A node's own usage, and that of the others if it collects them.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct UsageResponse {
     #[prost(btree_map = "string, uint64", tag = "1")]
@@ -59,9 +59,9 @@ pub(crate) struct UsageResponse {
     /// The usage of all nodes but the requester, if the node has collected it.
     #[prost(message, optional, tag = "3")]
     pub(crate) others: Option<StorageUsage>,
-    /// False for an older release, which never sets `others`.
+    /// Always true. Release 0.5.0 would otherwise poll every peer itself.
     #[prost(bool, tag = "4")]
-    pub(crate) can_collect: bool,
+    can_collect: bool,
 }
 
 impl UsageResponse {
@@ -152,8 +152,6 @@ impl Cluster {
 
 #[cfg(test)]
 mod tests {
-    use prost::Message as _;
-
     use super::*;
 
     fn usage(bytes: u64) -> StorageUsage {
@@ -176,15 +174,5 @@ mod tests {
         tokio::time::advance(PUSH_LIFETIME).await;
         assert!(table.needs_poll(NodeId(2)));
         assert_eq!(table.end_round(&peers[..1]), (usage(50), true), "node 3 is fenced");
-    }
-
-    #[test]
-    fn an_older_release_polls_and_is_polled() {
-        let mut table = UsageTable { own: usage(7), ..UsageTable::default() };
-        let response = table.respond(NodeId(2), UsageRequest::default()).encode_to_vec();
-        assert_eq!(StorageUsage::decode(&response[..]).unwrap(), usage(7));
-        let older = UsageResponse::decode(&usage(9).encode_to_vec()[..]).unwrap();
-        assert!(!older.can_collect);
-        assert_eq!(older.into_own(), usage(9));
     }
 }

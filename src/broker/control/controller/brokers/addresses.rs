@@ -24,7 +24,7 @@ use tracing::warn;
 
 use crate::control::{
     controller::Controller,
-    metadata::{Broker, CLUSTER_LISTENER, MetadataImage, features},
+    metadata::{Broker, CLUSTER_LISTENER, MetadataImage},
 };
 
 /// The client addresses of a registration, each with the other broker that has it.
@@ -93,17 +93,7 @@ impl Controller {
         if self.address_conflicts.insert(node, incarnation) != Some(incarnation) {
             warn!("rejecting the registration of node {node}, because {conflict}");
         }
-        // A release before metadata level 4 exits on the first error, but retries the second for a
-        // minute, which outlasts the lease of a crashed owner.
-        let retries_unavailable = request.features.iter().any(|feature| {
-            feature.name.as_str() == features::METADATA_VERSION
-                && i32::from(feature.max_supported_version) >= features::REPAIR
-        });
-        Err(if retries_unavailable {
-            ResponseError::BrokerNotAvailable
-        } else {
-            ResponseError::DuplicateBrokerRegistration
-        })
+        Err(ResponseError::BrokerNotAvailable)
     }
 }
 

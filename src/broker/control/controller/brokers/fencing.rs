@@ -1,12 +1,8 @@
 //! Fences brokers, several in one decision if they failed together.
 //!
 //! Every election of such a decision treats all of them as fenced, so none becomes a leader. They
-//! leave an ISR one after another, by the same rules as a single broker. From metadata level 4, an
-//! ISR that has no other unfenced member is emptied in one step, which makes them all eligible.
-//!
-//! Below that level, such an ISR is the exception: one of its members leads until the last has left.
-//! Otherwise an unclean election would precede that of an eligible leader replica, which needs an
-//! empty ISR, and no last known leader would be recorded.
+//! leave an ISR one after another, by the same rules as a single broker. An ISR that has no other
+//! unfenced member is emptied in one step, which makes them all eligible.
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use kafka_protocol::messages::BrokerHeartbeatRequest;

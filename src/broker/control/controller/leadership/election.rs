@@ -4,9 +4,8 @@
 //! 1. The current leader, or else the first ISR member in assignment order. A leader that is shutting
 //!    down stays if no other member can take over.
 //! 2. If the ISR is empty, an eligible leader replica (ELR).
-//! 3. From metadata level 4, the replica that a comparison of the logs chose (`evidence`).
-//! 4. Below that level, the last known leader, or any replica if the topic allows it. Both elections
-//!    are unclean: the new leader is the only ISR member, and starts in the recovering state.
+//! 3. The replica that a comparison of the logs chose (`evidence`). If it may lack committed records,
+//!    the election is unclean: it is the only ISR member, and starts in the recovering state.
 //!
 //! Within steps 1 and 2, a new leader comes from the topic's `zones` if possible.
 //!
@@ -73,10 +72,6 @@ pub(in crate::control::controller) struct Rules {
     pub(in crate::control::controller) unclean: bool,
     /// `min.insync.replicas`.
     pub(in crate::control::controller) min_isr: usize,
-    /// Whether eligible leader replicas are kept.
-    pub(in crate::control::controller) elr: bool,
-    /// Whether replicas outside the ISR and the ELR are elected only by comparing their logs.
-    pub(in crate::control::controller) compares_logs: bool,
     /// The zones that are preferred for leaders.
     pub(in crate::control::controller) zones: LeaderZones,
 }
@@ -126,23 +121,16 @@ impl<'a> Change<'a> {
         let mut target = self.assignment.clone().unwrap_or_else(|| Assignment::of(self.partition));
         let mut isr = self.isr.clone();
         target.complete(&mut isr);
-        let outcome = if self.rules.compares_logs {
-            self.with_log_comparison(target, isr)
-        } else if self.rules.elr {
-            self.with_elr(target, isr)
-        } else {
-            self.without_elr(target, isr)
-        };
+        let mut outcome = self.elect(target, isr);
+        self.keep_candidates(&mut outcome);
         self.record(outcome)
     }
 
-    /// From metadata level 4: the fallback is the choice of `evidence`.
-    fn with_log_comparison(&self, target: Assignment, isr: Vec<NodeId>) -> Outcome {
-        let elr = self.eligible(&target, &isr);
-        let chosen = self.chosen.filter(|choice| self.is_acceptable(choice.leader));
-        let mut outcome = self.elect(target, isr, elr, |_| chosen);
-        // Differs from Kafka, which stores only the last leader here. This list is that of KIP-966.
-        let Outcome { target, isr, elr, last_known, unclean, .. } = &mut outcome;
+    /// Adds the replicas that left the ISR or the ELR to the last known ELR, while nothing can be
+    /// committed without them.
+    // Differs from Kafka, which stores only the last leader there. This list is that of KIP-966.
+    fn keep_candidates(&self, outcome: &mut Outcome) {
+        let Outcome { target, isr, elr, last_known, unclean, .. } = outcome;
         let last_leader = std::mem::take(last_known);
         if !*unclean && !self.rules.suffices(isr, target) {
             *last_known = target.keeping(&self.partition.complete_replicas());
@@ -151,42 +139,13 @@ impl<'a> Change<'a> {
             });
             last_known.sort_unstable();
         }
-        outcome
     }
 
-    /// Below level 4: once the ISR and the ELR are empty, the fallback is the last known leader.
-    fn with_elr(&self, target: Assignment, isr: Vec<NodeId>) -> Outcome {
-        let elr = self.eligible(&target, &isr);
-        let last_leader = match *target.keeping(&self.partition.last_known_elr) {
-            [leader] if isr.is_empty() && elr.is_empty() && self.is_acceptable(leader) => {
-                Some(Choice { leader, is_unclean: true })
-            }
-            _ => None,
-        };
-        self.elect(target, isr, elr, |target| last_leader.or_else(|| self.any_replica(target)))
-    }
-
-    /// Without an ELR, the ISR keeps its last members, or takes those of a former ELR.
-    fn without_elr(&self, target: Assignment, mut isr: Vec<NodeId>) -> Outcome {
-        if isr.is_empty() {
-            isr = target.keeping(&self.partition.isr);
-        }
-        if isr.is_empty() {
-            isr = target.keeping(&self.partition.eligible_leader_replicas);
-            isr.retain(|node| self.unclean_shutdown != Some(*node));
-        }
-        self.elect(target, isr, Vec::new(), |target| self.any_replica(target))
-    }
-
-    /// Elects a member of the ISR or the ELR, or else `fallback`, and updates both lists.
-    fn elect(
-        &self,
-        mut target: Assignment,
-        mut isr: Vec<NodeId>,
-        mut elr: Vec<NodeId>,
-        fallback: impl FnOnce(&Assignment) -> Option<Choice>,
-    ) -> Outcome {
-        let choice = self.complete_replica(&target, &isr, &elr).or_else(|| fallback(&target));
+    /// Elects a member of the ISR or the ELR, or else the chosen replica, and updates both lists.
+    fn elect(&self, mut target: Assignment, mut isr: Vec<NodeId>) -> Outcome {
+        let mut elr = self.eligible(&target, &isr);
+        let chosen = self.chosen.filter(|choice| self.is_acceptable(choice.leader));
+        let choice = self.complete_replica(&target, &isr, &elr).or(chosen);
         // Its logs are incomplete, and a leader would remove the rest from the object store.
         let compares = self.image.is_comparing(self.at);
         let choice = choice.filter(|_| compares || !self.image.is_restoring(self.at));
@@ -274,15 +233,6 @@ impl<'a> Change<'a> {
             .or_else(|| replicas().find(valid))
             .or(self.partition.leader.filter(|node| isr.contains(node) && self.may_stay(*node)))?;
         Some(Choice { leader, is_unclean: false })
-    }
-
-    /// The leader of an unclean election that compares no logs, if the topic allows one.
-    fn any_replica(&self, target: &Assignment) -> Option<Choice> {
-        let replicas = target.replicas.iter().copied();
-        let allowed = replicas.filter(|node| self.rules.unclean && self.is_acceptable(*node));
-        // A replica that is being added probably has the fewest records.
-        let leader = allowed.min_by_key(|node| target.adding.contains(node))?;
-        Some(Choice { leader, is_unclean: true })
     }
 
     fn is_acceptable(&self, node: NodeId) -> bool {
@@ -436,7 +386,7 @@ impl Election<'_> {
         // As it is after the elections before it: a partition may be named twice.
         let image = self.draft.image();
         let partition = image.partition(at).ok_or(unknown)?;
-        let mut rules = self.rules.of(self.view, at.topic);
+        let rules = self.rules.of(self.view, at.topic);
         let preferred = rules.zones.preferred_leader(image, at, partition);
         let (needless, unavailable) = match self.wanted {
             Wanted::Preferred => {
@@ -454,14 +404,13 @@ impl Election<'_> {
                            can override that.";
             return Err(Refusal::new(unavailable, message));
         }
-        rules.unclean |= self.wanted == Wanted::Unclean;
-        let compares_logs = rules.compares_logs && self.wanted == Wanted::Unclean;
+        let is_unclean = self.wanted == Wanted::Unclean;
         let (reports, now_ms) = (&mut *self.reports, self.now_ms);
-        if compares_logs && reports.evidence(image, at, partition, now_ms).is_collecting() {
+        if is_unclean && reports.evidence(image, at, partition, now_ms).is_collecting() {
             return Err(ResponseError::RequestTimedOut.into());
         }
         let mut elect = |partition: &Partition| {
-            let chosen = if compares_logs {
+            let chosen = if is_unclean {
                 reports.evidence(image, at, partition, now_ms).most_complete()
             } else {
                 None
@@ -470,13 +419,12 @@ impl Election<'_> {
                 Change { preferred, chosen, ..Change::of(at, partition, image, rules.clone()) };
             change.build().filter(|record| {
                 let leader = elected(image, record);
-                leader.is_some() && (self.wanted == Wanted::Unclean || leader == preferred)
+                leader.is_some() && (is_unclean || leader == preferred)
             })
         };
         // If no other replica is online, an unclean election stops waiting for a missing disk.
         let record = elect(partition).or_else(|| {
-            let released =
-                without_awaited_disk(partition).filter(|_| self.wanted == Wanted::Unclean)?;
+            let released = without_awaited_disk(partition).filter(|_| is_unclean)?;
             let mut record = elect(&released)?;
             record
                 .directories

@@ -2,7 +2,7 @@
 //! names a broker that is fenced, shutting down or of another epoch (KIP-841, KIP-903), or whose log
 //! directory with the replica is offline (KIP-858).
 //!
-//! Differs from Kafka: from metadata level 6, a leader resigns by requesting an ISR without itself.
+//! Differs from Kafka: a leader resigns by requesting an ISR without itself.
 
 use kafka_protocol::{
     ResponseError,
@@ -143,9 +143,7 @@ fn validate(
     };
     let isr: Vec<NodeId> = members.iter().map(|(node, _)| *node).collect();
     let twice = (1..isr.len()).any(|i| isr[..i].contains(&isr[i]));
-    let may_resign = image.supports_resigning_leaders()
-        && !isr.is_empty()
-        && isr.iter().all(|node| partition.isr.contains(node));
+    let may_resign = !isr.is_empty() && isr.iter().all(|node| partition.isr.contains(node));
     let has_leader = isr.contains(&leader) || may_resign;
     if twice || !has_leader || isr.iter().any(|node| !partition.replicas.contains(node)) {
         return Err(ResponseError::InvalidRequest);

@@ -133,7 +133,7 @@ impl Reports {
         };
         Evidence::new(
             partition.replicas.iter().zip(&partition.directories).map(replica).collect(),
-            image.unclean_epoch(at).unwrap_or(LeaderEpoch::NONE).0,
+            image.unclean_epoch(at).0,
             now_ms >= round.since_ms + GRACE_MS,
         )
     }
@@ -155,8 +155,7 @@ impl Reports {
     ) -> Option<PartitionChangeRecord> {
         let at = log.partition.into();
         let partition = image.partition(at).filter(|partition| {
-            rules.compares_logs
-                && partition.leader.is_none()
+            partition.leader.is_none()
                 && image.installer(at).is_none()
                 && partition.leader_epoch.0 == log.leader_epoch
         })?;

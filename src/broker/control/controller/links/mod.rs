@@ -27,7 +27,7 @@ use rand::Rng;
 
 use super::{Decision, Refusal, View, draft::Draft};
 use crate::control::metadata::{
-    MetadataImage, features,
+    MetadataImage,
     records::{LastLinkIdRecord, LinkRecord},
 };
 pub use request::{LinkChangeRequest, LinkChangeResponse};
@@ -42,26 +42,10 @@ pub(super) fn change(
     rng: &mut dyn Rng,
 ) -> Decision<LinkChangeResponse> {
     let mut draft = Draft::within_budgets(view);
-    let result = require_link_records(view.image).and_then(|()| {
-        let message = "the controller does not support this link change; upgrade every node";
-        let change = request.into_change().ok_or_else(|| invalid(message))?;
-        decide(view, &mut draft, change, rng)
-    });
+    let unknown = "the controller does not support this link change; upgrade every node";
+    let change = request.into_change().ok_or_else(|| invalid(unknown));
+    let result = change.and_then(|change| decide(view, &mut draft, change, rng));
     draft.decide(LinkChangeResponse::new(result))
-}
-
-/// Checks that every node can read link records.
-fn require_link_records(image: &MetadataImage) -> Result<(), Refusal> {
-    let (name, level) = (features::METADATA_VERSION, features::LINKS);
-    if image.metadata_version() >= level {
-        return Ok(());
-    }
-    let message = format!(
-        "cluster links need {name} {level}, but the cluster is at {}; upgrade every node, then run \
-         `ottla feature upgrade {name}={level}`",
-        image.metadata_version()
-    );
-    Err(Refusal::new(ResponseError::UnsupportedVersion, message))
 }
 
 fn decide(

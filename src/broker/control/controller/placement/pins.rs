@@ -7,7 +7,7 @@
 //! | Cancellation | As before the reassignment, unless a user pinned or unpinned since |
 //!
 //! A pin is written in the same entry as the change that causes it, so no controller sees one
-//! without the other. Below [`features::PINS`], nothing is pinned.
+//! without the other.
 
 use std::ops::Range;
 
@@ -16,7 +16,7 @@ use ottla_core::base::{TopicId, TopicPartition};
 
 use crate::control::{
     controller::draft::{Draft, Refusal},
-    metadata::{MetadataImage, Partition, Pin, Record, features, records::PinRecord},
+    metadata::{MetadataImage, Partition, Pin, Record, records::PinRecord},
 };
 
 /// Why the replicas of a partition change.
@@ -31,18 +31,13 @@ pub(in crate::control::controller) enum Cause {
 }
 
 /// Pins partitions that are created with explicit replicas.
-pub(in crate::control::controller) fn pin_new(
-    image: &MetadataImage,
-    topic: TopicId,
-    partitions: Range<i32>,
-) -> Option<Record> {
-    let record = PinRecord {
+pub(in crate::control::controller) fn pin_new(topic: TopicId, partitions: Range<i32>) -> Record {
+    Record::Pin(PinRecord {
         topic_id: topic.into(),
         partition_ids: partitions.collect(),
         pinned: true,
         previous_replicas: Vec::new(),
-    };
-    image.supports_pins().then(|| record.into())
+    })
 }
 
 /// The record that must follow the change of a partition from its state in `image` to `after`.
@@ -52,7 +47,7 @@ pub(in crate::control::controller) fn after_change(
     after: &Partition,
     cause: Cause,
 ) -> Option<Record> {
-    let before = image.partition(at).filter(|_| image.supports_pins())?;
+    let before = image.partition(at)?;
     let pin = match (image.pin(at), cause) {
         (Some(pin), Cause::Cancellation) => (!pin.previous_replicas.is_empty()).then(Pin::default),
         (Some(_), _) if !after.is_reassigning() => Some(Pin::default()),
@@ -73,17 +68,6 @@ pub(in crate::control::controller) fn set(
     pinned: bool,
 ) -> Result<(), Refusal> {
     let image = draft.image();
-    if !image.supports_pins() {
-        let (feature, level) = (features::METADATA_VERSION, features::PINS);
-        return Err(Refusal::new(
-            ResponseError::UnsupportedVersion,
-            format!(
-                "Pins require {feature} {level}, but the cluster is at {}. Upgrade every node, \
-                 then run 'ottla feature upgrade {feature}={level}'.",
-                image.metadata_version()
-            ),
-        ));
-    }
     let partition = image.partition(at).ok_or(ResponseError::UnknownTopicOrPartition)?;
     let pin = pinned.then(|| match image.pin(at) {
         Some(pin) if !pin.previous_replicas.is_empty() => pin.clone(),

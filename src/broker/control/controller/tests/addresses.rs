@@ -127,11 +127,3 @@ fn crashed_brokers_swap_their_addresses_once_their_leases_expire() {
     world.start_at(1, &[("two", 9092)]);
     world.start_at(2, &[("one", 9092)]);
 }
-
-#[test]
-fn a_release_before_level_4_gets_the_code_that_it_retries() {
-    let mut world = World::of(Release(3));
-    world.start_at(1, &[("one", 9092)]);
-    let duplicate = ResponseError::DuplicateBrokerRegistration.code();
-    assert_eq!(world.advertise(2, &[("one", 9092)]), duplicate);
-}

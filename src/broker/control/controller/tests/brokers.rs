@@ -96,9 +96,8 @@ fn brokers_whose_leases_expire_together_are_fenced_together() {
 }
 
 #[test]
-fn below_level_4_an_eligible_replica_succeeds_an_isr_that_is_fenced_together() {
-    let mut world = World::of(Release(3));
-    (1..=4).for_each(|id| world.start(id, -1));
+fn an_eligible_replica_succeeds_an_isr_that_is_fenced_together() {
+    let mut world = World::with_brokers(4);
     world.create_one(assigned("a", &[(0, &[1, 2, 3, 4])]));
     for (key, value) in [("min.insync.replicas", "3"), ("unclean.leader.election.enable", "true")] {
         assert_eq!(world.alter_config(2, "a", &[(key, 0, Some(value))]), 0);
@@ -109,16 +108,6 @@ fn below_level_4_an_eligible_replica_succeeds_an_isr_that_is_fenced_together() {
     world.fence_together(&[1, 2]);
     let partition = world.partition("a", 0);
     assert_eq!((partition.leader, partition.recovering), (Some(NodeId(4)), false));
-}
-
-#[test]
-fn below_level_4_an_isr_that_is_fenced_together_has_a_last_known_leader() {
-    let mut world = World::of(Release(3));
-    (1..=2).for_each(|id| world.start(id, -1));
-    world.create_one(with_config(assigned("a", &[(0, &[2, 1])]), "min.insync.replicas", Some("2")));
-    world.fence_together(&[1, 2]);
-    let partition = world.partition("a", 0);
-    assert_eq!((partition.leader, partition.last_known_elr), (None, nodes(&[2])));
 }
 
 #[test]
@@ -148,10 +137,8 @@ fn register_controller(world: &mut World, id: u32) -> i16 {
 }
 
 #[test]
-fn a_controller_only_node_registers_only_without_replicas_and_from_level_5() {
+fn a_controller_only_node_registers_only_without_replicas() {
     let invalid = ResponseError::InvalidRegistration.code();
-    assert_eq!(register_controller(&mut World::of(Release(4)), 1), invalid);
-
     let mut world = World::with_brokers(1);
     let topic = CreatableTopic::default()
         .with_name(TopicName("t".into()))

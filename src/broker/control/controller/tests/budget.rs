@@ -81,11 +81,3 @@ fn a_client_cannot_set_an_owner() {
         assert_eq!(code, ResponseError::InvalidConfig.code());
     }
 }
-
-#[test]
-fn no_owner_is_stored_below_level_4() {
-    let mut world = World::of(Release(3));
-    world.start(1, -1);
-    assert_eq!(world.submit_as("alice", creation(topic("t", 1, 1))), 0);
-    assert_eq!(world.image.owner(&ConfigResource::topic("t")), None);
-}

@@ -175,18 +175,15 @@ fn a_single_replica_on_a_missing_disk_waits_for_an_unclean_election() {
 
 #[test]
 fn a_single_replica_that_allows_unclean_elections_leads_from_its_new_disk() {
-    for release in [Release(3), Release::THIS] {
-        let mut world = World::of(release);
-        world.start(1, -1);
-        let unclean = "unclean.leader.election.enable";
-        world.create_one(with_config(topic("a", 1, 1), unclean, Some("true")));
-        world.assign(1, world.at("a", 0), directory(1, 1));
-        assert_eq!(world.register_with(1, -1, &[directory(1, 2)]), 0);
-        world.heartbeat(1, false);
-        assert_eq!(world.assign(1, world.at("a", 0), directory(1, 2)), 0);
-        world.report_logs();
-        assert_eq!(world.leader_and_isr("a"), (Some(1), vec![1]));
-    }
+    let mut world = World::with_brokers(1);
+    let unclean = "unclean.leader.election.enable";
+    world.create_one(with_config(topic("a", 1, 1), unclean, Some("true")));
+    world.assign(1, world.at("a", 0), directory(1, 1));
+    assert_eq!(world.register_with(1, -1, &[directory(1, 2)]), 0);
+    world.heartbeat(1, false);
+    assert_eq!(world.assign(1, world.at("a", 0), directory(1, 2)), 0);
+    world.report_logs();
+    assert_eq!(world.leader_and_isr("a"), (Some(1), vec![1]));
 }
 
 #[test]

@@ -44,12 +44,12 @@ impl World {
         self.beat(id, |request| request.with_want_fence(true).with_current_metadata_offset(0));
     }
 
-    fn restart_with(&mut self, id: u32, log: LogReport) {
+    pub(super) fn restart_with(&mut self, id: u32, log: LogReport) {
         self.logs.insert(id, log);
         self.start(id, -1);
     }
 
-    fn elected(&self) -> Option<u32> {
+    pub(super) fn elected(&self) -> Option<u32> {
         self.partition("a", 0).leader.map(|leader| leader.0)
     }
 
@@ -93,11 +93,11 @@ fn log_of(epochs: &[(i32, i64)], log_end_offset: i64) -> LogReport {
     LogReport { epochs: epochs.collect(), log_end_offset, flushes: true, ..LogReport::default() }
 }
 
-fn lost_tail(end: i64) -> LogReport {
+pub(super) fn lost_tail(end: i64) -> LogReport {
     LogReport { has_lost_tail: true, ..log(end) }
 }
 
-fn cluster(replicas: &[i32], min_isr: &str) -> World {
+pub(super) fn cluster(replicas: &[i32], min_isr: &str) -> World {
     let mut world = World::with_brokers(replicas.len() as u32);
     let topic = assigned("a", &[(0, replicas)]);
     world.create_one(with_config(topic, "min.insync.replicas", Some(min_isr)));
@@ -195,7 +195,7 @@ fn the_candidate_timeout_runs_from_the_first_witness_and_elects_cleanly() {
     world.restart_with(2, log(100));
     assert_eq!(world.elected_after(59_999), None);
     assert_eq!(world.elected_after(1), Some(2));
-    assert_eq!(world.image.unclean_epoch(world.at("a", 0)), Some(LeaderEpoch::NONE));
+    assert_eq!(world.image.unclean_epoch(world.at("a", 0)), LeaderEpoch::NONE);
 }
 
 #[test]
@@ -335,17 +335,17 @@ fn an_unclean_election_takes_the_longest_log_and_is_remembered() {
     for (id, end) in [(1, 10), (2, 30), (3, 20)] {
         world.restart_with(id, lost_tail(end));
     }
-    assert_eq!((world.elected(), world.image.unclean_epoch(at)), (None, Some(LeaderEpoch::NONE)));
+    assert_eq!((world.elected(), world.image.unclean_epoch(at)), (None, LeaderEpoch::NONE));
     world.fail_over();
     assert_eq!(world.elect_unclean(), ResponseError::RequestTimedOut.code());
     world.report_logs();
     assert_eq!((world.elect_unclean(), world.elected()), (0, Some(2)));
-    assert_eq!(world.image.unclean_epoch(at), Some(world.partition("a", 0).leader_epoch));
+    assert_eq!(world.image.unclean_epoch(at), world.partition("a", 0).leader_epoch);
     world.check_store();
 
     let topic = DeleteTopicState::default().with_name(None).with_topic_id(at.topic.0);
     world.submit(Request::DeleteTopics(DeleteTopicsRequest::default().with_topics(vec![topic])));
-    assert_eq!(world.image.unclean_epoch(at), Some(LeaderEpoch::NONE));
+    assert_eq!(world.image.unclean_epoch(at), LeaderEpoch::NONE);
     world.check_store();
 }
 
@@ -408,16 +408,4 @@ fn only_an_in_sync_follower_of_the_current_leader_takes_over() {
     assert_eq!(world.resign(1), (Some(3), nodes(&[2, 3])));
     let epoch = world.partition("a", 0).leader_epoch.0;
     assert_eq!([1, 3, 2].map(|id| world.take_over(id, epoch)), [Some(3), Some(3), Some(2)]);
-}
-
-#[test]
-fn below_level_4_the_last_known_leader_is_elected() {
-    let mut world = World::of(Release(3));
-    world.start(1, -1);
-    world.create_one(topic("a", 1, 1));
-    world.restart_with(1, lost_tail(0));
-    assert_eq!((world.elected(), world.partition("a", 0).recovering), (Some(1), true));
-    assert!(world.store.keys().all(|key| key[0] <= 20), "a key of level 4 was written");
-    assert_eq!(world.alter_isr("a", &[1]), 0);
-    assert!(!world.partition("a", 0).recovering);
 }

@@ -48,6 +48,7 @@ mod evidence;
 mod isr;
 mod leader_zones;
 mod links;
+mod old_metadata;
 mod operators;
 mod pins;
 mod random;
@@ -83,13 +84,10 @@ struct World {
 
 impl World {
     fn new() -> Self {
-        Self::of(Release::THIS)
-    }
-
-    fn of(release: Release) -> Self {
+        let release = Release::THIS;
         let image = MetadataImage::default();
         let config = Config::defaults(NodeId(1), ClusterId(Uuid::from_u128(1)));
-        let controller = Controller::activate(Config { release, ..config }, &image, 0);
+        let controller = Controller::activate(config, &image, 0);
         let (store, rng) = (BTreeMap::new(), SmallRng::seed_from_u64(7));
         let (rooms, logs) = (BTreeMap::new(), BTreeMap::new());
         let (now_ms, starts) = (0, 0);

@@ -6,7 +6,7 @@ use kafka_protocol::messages::{
 use ottla_core::protocol::pins::TAG;
 
 use super::*;
-use crate::control::metadata::{LoadError, features, records::FeatureLevelRecord};
+use crate::control::metadata::LoadError;
 
 const DRAIN: (&str, i8, Option<&str>) = ("ottla.broker.drain", 0, Some("true"));
 
@@ -226,23 +226,6 @@ fn a_stored_pin_without_its_partition_is_a_load_error() {
     let partition = world.store.keys().find(|key| !before.contains_key(*key)).unwrap().clone();
     world.store.remove(&partition);
     assert!(matches!(MetadataImage::load(&world.store), Err(LoadError::Inconsistent(_))));
-}
-
-#[test]
-fn nothing_is_pinned_below_level_3_or_by_raising_the_level() {
-    let mut world = World::with_brokers(2);
-    let older = FeatureLevelRecord { name: features::METADATA_VERSION.into(), feature_level: 2 };
-    world.apply(&[Batch::new(vec![older.into()])]);
-    world.create_one(assigned("a", &[(0, &[1])]));
-    world.grow("a", 2, Some(&[1]));
-    assert_eq!(world.reassign("a", 0, Some(&[2])), 0);
-    assert_eq!(world.set_pinned("a", 1, true), ResponseError::UnsupportedVersion.code());
-
-    let newer = FeatureLevelRecord { name: features::METADATA_VERSION.into(), feature_level: 3 };
-    world.apply(&[Batch::new(vec![newer.into()])]);
-    assert!(!world.is_pinned("a", 0) && !world.is_pinned("a", 1));
-    assert_eq!(world.set_pinned("a", 1, true), 0);
-    assert!(world.is_pinned("a", 1));
 }
 
 #[test]

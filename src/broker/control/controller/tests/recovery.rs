@@ -80,7 +80,7 @@ fn the_replica_that_an_election_chooses_leads_once_it_has_the_records_of_the_buc
             (Some(NodeId(2)), vec![NodeId(2)])
         );
         // A survivor with more committed records keeps them.
-        assert_eq!(world.image.unclean_epoch(at), Some(LeaderEpoch::NONE));
+        assert_eq!(world.image.unclean_epoch(at), LeaderEpoch::NONE);
         assert!(!world.image.is_restoring(at));
         world.check_store();
     }
@@ -101,7 +101,7 @@ fn an_unclean_election_after_a_recovery_also_waits_for_the_records_of_the_bucket
     world.check_store();
     world.installed(3, 2);
     assert_eq!(leaders(&world)[2], Some(3));
-    assert!(world.image.unclean_epoch(world.at("t", 2)) > Some(LeaderEpoch::NONE));
+    assert!(world.image.unclean_epoch(world.at("t", 2)) > LeaderEpoch::NONE);
     world.check_store();
 }
 

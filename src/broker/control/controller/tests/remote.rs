@@ -12,8 +12,8 @@ const INVALID: i16 = 40;
 
 impl World {
     /// Two brokers, a controller with a store, and the topic `t`.
-    fn with_store(release: Release) -> Self {
-        let mut world = Self::of(release);
+    fn with_store() -> Self {
+        let mut world = Self::new();
         world.controller.config.file.insert("ottla.remote.url".into(), "file:///store".into());
         (1..=2).for_each(|id| world.start(id, -1));
         world.create_one(topic("t", 1, 1));
@@ -48,7 +48,7 @@ impl World {
 
 #[test]
 fn retention_and_copy_lag_are_checked_as_in_kafka() {
-    let mut world = World::with_store(Release::THIS);
+    let mut world = World::with_store();
     let mut number = 0;
     for unit in ["ms", "bytes"] {
         let keys =
@@ -84,12 +84,8 @@ fn retention_and_copy_lag_are_checked_as_in_kafka() {
 }
 
 #[test]
-fn tiering_needs_level_4_and_one_url_on_all_brokers() {
-    let mut old = World::with_store(Release(3));
-    assert_eq!(old.set_configs("t", &[ON]), INVALID);
-    assert_eq!(old.remote(RemoteRequest::token()), ResponseError::UnsupportedVersion.code());
-
-    let mut world = World::with_store(Release::THIS);
+fn tiering_needs_one_url_on_all_brokers() {
+    let mut world = World::with_store();
     for (id, location, code) in [(1, "a", INVALID), (2, "b", INVALID), (2, "a", 0)] {
         let mut record = world.image.broker(NodeId(id)).unwrap().to_record();
         let name = store_feature(location).name.to_string();
@@ -102,7 +98,7 @@ fn tiering_needs_level_4_and_one_url_on_all_brokers() {
 
 #[test]
 fn a_topic_may_be_compacted_unless_it_may_have_evicted_records() {
-    let mut world = World::with_store(Release::THIS);
+    let mut world = World::with_store();
     assert_eq!(world.set_configs("t", &[ON]), 0);
     assert_eq!(world.set_configs("t", &[COMPACT]), INVALID);
     let default = [("log.cleanup.policy", 0, Some("compact"))];
@@ -118,7 +114,7 @@ fn a_topic_may_be_compacted_unless_it_may_have_evicted_records() {
 
 #[test]
 fn turning_tiering_off_needs_consent_and_starts_a_new_incarnation() {
-    let mut world = World::with_store(Release::THIS);
+    let mut world = World::with_store();
     world.remote(RemoteRequest::token());
     let topic = world.at("t", 0).topic;
     assert_eq!(world.set_configs("t", &OFF[..1]), 0);
@@ -151,7 +147,7 @@ fn turning_tiering_off_needs_consent_and_starts_a_new_incarnation() {
 
 #[test]
 fn the_copy_of_a_topic_that_is_no_longer_compacted_is_purged() {
-    let mut world = World::with_store(Release::THIS);
+    let mut world = World::with_store();
     world.remote(RemoteRequest::token());
     let store = format!("{}.1", world.image.remote_token().unwrap());
     assert_eq!(world.remote(RemoteRequest::store(store, None)), 0);
@@ -175,7 +171,7 @@ fn the_copy_of_a_topic_that_is_no_longer_compacted_is_purged() {
 
 #[test]
 fn a_deleted_topic_is_recorded_until_its_purge_has_finished() {
-    let mut world = World::with_store(Release::THIS);
+    let mut world = World::with_store();
     world.create_one(topic("early", 1, 1));
     world.remove_topic("early");
     assert_eq!(world.purges(), []);
@@ -211,7 +207,7 @@ fn a_deleted_topic_is_recorded_until_its_purge_has_finished() {
 
 #[test]
 fn the_first_store_is_recorded_and_replaced_only_without_tiered_topics() {
-    let mut world = World::with_store(Release::THIS);
+    let mut world = World::with_store();
     world.remote(RemoteRequest::token());
     let token = world.image.remote_token().unwrap().to_owned();
     world.remote(RemoteRequest::token());
@@ -240,7 +236,7 @@ fn the_first_store_is_recorded_and_replaced_only_without_tiered_topics() {
 
 #[test]
 fn the_heartbeat_token_rises_only_from_the_one_that_the_request_names() {
-    let mut world = World::with_store(Release::THIS);
+    let mut world = World::with_store();
     for (previous, token, is_accepted) in
         [(0, 0, false), (0, 5, true), (0, 6, false), (5, 5, false), (5, 4, false), (5, 7, true)]
     {
@@ -248,5 +244,4 @@ fn the_heartbeat_token_rises_only_from_the_one_that_the_request_names() {
         assert_eq!(error == 0, is_accepted, "{previous} to {token}");
     }
     assert_eq!(world.image.heartbeat_token(), 7);
-    assert_ne!(World::with_store(Release(5)).remote(RemoteRequest::heartbeat(0, 5)), 0);
 }

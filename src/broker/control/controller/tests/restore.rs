@@ -74,7 +74,7 @@ fn only_a_replica_that_has_installed_the_history_is_elected() {
     assert_eq!((partition.leader, &partition.isr), (Some(NodeId(2)), &nodes(&[2])));
     assert!(!partition.recovering && !world.image.is_restoring(at));
     assert!(partition.leader_epoch > LeaderEpoch(1_005));
-    assert_eq!(world.image.unclean_epoch(at), Some(partition.leader_epoch));
+    assert_eq!(world.image.unclean_epoch(at), partition.leader_epoch);
     world.check_store();
 }
 

@@ -15,10 +15,7 @@ use ottla_core::{
 };
 
 use super::*;
-use crate::control::{
-    controller::{links::LINKS_MAX, wire},
-    metadata::{features, records::FeatureLevelRecord},
-};
+use crate::control::controller::{links::LINKS_MAX, wire};
 
 const SEALED: &[u8] = b"sealed-password";
 
@@ -175,17 +172,6 @@ fn every_setting_is_stored_and_no_debug_output_has_the_secrets() {
     let shown = format!("{request:?} {batches:?} {:?}", world.image);
     let as_numbers = format!("{SEALED:?}");
     assert!(!shown.contains("sealed-password") && !shown.contains(&as_numbers), "{shown}");
-}
-
-#[test]
-fn links_need_the_feature_level() {
-    let mut world = World::with_brokers(1);
-    let name = features::METADATA_VERSION.to_owned();
-    world.apply(&[Batch::new(vec![FeatureLevelRecord { name, feature_level: 2 }.into()])]);
-    let upgrade = "ottla feature upgrade ottla.metadata.version=3";
-    world.assert_rejected(create_link(spec("dr"), "source"), E::UnsupportedVersion, upgrade);
-    let families = world.image.writes().map(|(key, _)| key[0]);
-    assert!(families.max() < Some(16), "an older release must be able to read the store");
 }
 
 #[test]
