@@ -183,6 +183,8 @@ def start_nodes() -> Nodes:
         settings |= {
             "ottla.remote.url": f"file://{DATA}/bucket",
             "ottla.remote.upload.interval.ms": "2000",
+            # After a move, uploads wait this long while the nodes check for a copy of their cluster.
+            "ottla.remote.backup.interval.ms": "10000",
             "remote.log.manager.task.interval.ms": "500",
         }
     if REPLICAS == 1:

@@ -167,7 +167,7 @@ def write() -> None:
 
 
 def prepare() -> None:
-    global database  # noqa: PLW0603 - the checks run later
+    global database
     # The new slot has row 2 below the stored offset, like a slot whose last confirmation was lost.
     database = create_database()
     database.sql("SELECT pg_create_logical_replication_slot('shop', 'pgoutput')")

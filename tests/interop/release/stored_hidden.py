@@ -58,7 +58,7 @@ def write() -> None:
 
 
 def prepare() -> None:
-    global database  # noqa: PLW0603 - the checks run later
+    global database
     database = create_database()
     database.sql("SELECT pg_create_logical_replication_slot('vault', 'pgoutput')")
     database.sql(STREAM)

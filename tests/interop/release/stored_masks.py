@@ -4,7 +4,15 @@ import json
 
 import httpx
 from checks import expect, expect_true
-from fixture import FACTS, HTTP_URL, PASSWORD, expect_includes, expect_rejected, login, ottla
+from fixture import (
+    FACTS,
+    HTTP_URL,
+    PASSWORD,
+    expect_includes,
+    expect_rejected,
+    login,
+    ottla,
+)
 from support import Json, wait_for
 from topics import produce
 

@@ -7,12 +7,13 @@ from stored_mysql import CONFIG as MYSQL_CONFIG
 from stored_mysql import commit, has_server, new_worker
 from support import Json, wait_for
 from topics import create_topic, produce, read
-from workers import FILE_SINK
+from workers import FILE_SINK, JSON_CONVERTER
 
 SINKS = ["skipping", "dismissed"]
 SINK_CONFIG = {
     "connector.class": FILE_SINK,
     "topics": "malformed",
+    "value.converter": JSON_CONVERTER,
     "value.converter.schemas.enable": "false",
     "errors.tolerance": "all",
 }
@@ -23,7 +24,7 @@ STREAM = ["ALTER TABLE gaps.items ADD size int DEFAULT 7", "INSERT INTO gaps.ite
 
 
 def problems(worker: FixtureWorker, name: str, options: str = "") -> Json:
-    return ottla(f"connect problems {name} {options} --connect-url http://{worker.id}")
+    return ottla(f"connect problems {name} {options} --url http://{worker.id}")
 
 
 def await_lines(name: str, lines: list[str]) -> None:

@@ -1,6 +1,15 @@
 """Roles with users and groups as members, and the ACLs of roles and groups."""
 
-from fixture import FACTS, PASSWORD, await_values, expect_includes, expect_rejected, login, oauth_login, ottla
+from fixture import (
+    FACTS,
+    PASSWORD,
+    await_values,
+    expect_includes,
+    expect_rejected,
+    login,
+    oauth_login,
+    ottla,
+)
 from topics import create_topic
 
 LISTINGS = ["role list", "acl list Role:billing", "acl list Group:/eng/pay", "acl list Group:/interns"]

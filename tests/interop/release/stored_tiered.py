@@ -10,7 +10,6 @@ def await_eviction(end_offset: int) -> None:
         [partition] = ottla("topic describe history")[0]["partitions"]
         return (partition.get("remote") or {}).get("local_start_offset") == end_offset
 
-    # After a move, the nodes check for a copy of their cluster before they upload.
     wait_for(f"the eviction up to offset {end_offset}", is_evicted, 240, 0.5)
 
 

@@ -7,7 +7,19 @@ from concurrent.futures import ThreadPoolExecutor
 
 import stored_journal
 from checks import expect
-from fixture import ARCHIVE, DATA, FACTS, METADATA_VERSION, NAME, WRITTEN_S, areas, features, ottla, set_clock, start_nodes
+from fixture import (
+    ARCHIVE,
+    DATA,
+    FACTS,
+    METADATA_VERSION,
+    NAME,
+    WRITTEN_S,
+    areas,
+    features,
+    ottla,
+    set_clock,
+    start_nodes,
+)
 from support import run_suite, wait_for
 
 # The lowest metadata level at which this build runs.
@@ -16,7 +28,7 @@ OLDEST_LEVEL = 6
 
 def await_highest_levels() -> None:
     def probe() -> bool:
-        expect([row for row in features().values() if row["level"] != row["max_level"]], [], "the lower features")
+        expect([row for row in features().values() if row["level"] != row["max_supported"]], [], "the lower features")
         return True
 
     wait_for("the highest levels", probe)
