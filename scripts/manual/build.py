@@ -8,7 +8,6 @@ import sys
 import tempfile
 from pathlib import Path
 
-from .addresses import broken_addresses, redirect_settings, redirects
 from .links import add_repository_files, broken_links
 
 ENTRY = re.compile(r"^( *)- \[(.+?)\]\(([^)]+)\)", re.MULTILINE)
@@ -46,7 +45,6 @@ def stage(root: Path, mermaid: Path, book: Path) -> None:
     for name in ("book.toml", "site.css", "diagrams.js"):
         shutil.copy(Path(__file__).with_name(name), book)
     with (book / "book.toml").open("a", encoding="utf-8") as settings:
-        settings.write(redirect_settings(root))
         for page, section in pages.items():
             if section in UNSEARCHED_SECTIONS:
                 settings.write(f'[output.html.search.chapter."{page}"]\nenable = false\n')
@@ -66,7 +64,7 @@ def build(root: Path, mermaid: Path, site: Path) -> list[str]:
     if result.returncode != 0:
         return [*problems, f"mdbook exited with status {result.returncode}"]
     add_repository_files(root, site)
-    return problems + broken_links(site, redirects(root)) + broken_addresses(root, site)
+    return problems + broken_links(site)
 
 
 def main() -> None:

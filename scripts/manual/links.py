@@ -2,7 +2,6 @@
 
 import html
 import shutil
-from collections.abc import Container
 from html.parser import HTMLParser
 from pathlib import Path
 from urllib.parse import quote, unquote, urlsplit
@@ -68,7 +67,7 @@ def add_repository_files(root: Path, site: Path) -> None:
         page.path.write_text(text, "utf-8")
 
 
-def broken_links(site: Path, moved: Container[str]) -> list[str]:
+def broken_links(site: Path) -> list[str]:
     pages = {path: Page(path) for path in sorted(site.rglob("*.html"))}
     problems = []
     for path, page in pages.items():
@@ -78,8 +77,6 @@ def broken_links(site: Path, moved: Container[str]) -> list[str]:
             target, anchor = page.target(link), unquote(urlsplit(link).fragment)
             if not target.is_file() or site not in target.parents:
                 problems.append(f"{name}: {link} is not in the site")
-            elif target.relative_to(site).as_posix() in moved:
-                problems.append(f"{name}: {link} has moved")
             elif anchor and target in pages and anchor not in pages[target].anchors:
                 problems.append(f"{name}: {link} names no heading")
     return problems

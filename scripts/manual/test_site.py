@@ -15,8 +15,6 @@ FILES = {
     "docs/README.md": "# Index\n\n## First steps\n\n- [Guide](guide.md): a task\n  - [Changes](../CHANGELOG.md)\n",
     "docs/unlisted.md": "# Unlisted\n",
     "config/alerts.yml": "groups: []\n",
-    "scripts/manual/moved.toml": '"old/guide.md" = "guide.md"\n',
-    "scripts/manual/released.txt": "# A comment\ndocs/old/guide.md#guide\n",
 }
 
 
@@ -46,26 +44,11 @@ class SiteTest(unittest.TestCase):
             ("![a](missing.png)", "missing.png is not in the site"),
             ("[a](../../config/alerts.yml)", "alerts.yml is not in the site"),
             ("[a](../README.md#missing)", "#missing names no heading"),
-            ("[a](old/guide.md)", "old/guide.html has moved"),
             ("![a](https://example.com/a.png)", "from another host"),
             ("Replace <topic> with a name.", "<topic>"),
         ]:
             with self.subTest(guide):
                 self.assertIn(problem, "\n".join(self.build(guide)))
-
-    def test_a_moved_page_redirects(self):
-        self.assertEqual(self.build(""), [])
-        self.assertEqual(Page(self.site / "docs/old/guide.html").links, {"../guide.html"})
-
-    def test_an_address_that_leads_nowhere_is_reported(self):
-        for name, text, problem in [
-            ("released.txt", "docs/gone.md", "prints docs/gone.md;"),
-            ("released.txt", "docs/guide.md#gone", "restore that heading in docs/guide.html"),
-            ("released.txt", "docs/old/guide.md#gone", "restore that heading in docs/guide.html"),
-            ("moved.toml", '"old/guide.md" = "gone.md"', "gone.html is not in the site"),
-        ]:
-            with self.subTest(text):
-                self.assertIn(problem, "\n".join(self.build("", {**FILES, f"scripts/manual/{name}": text})))
 
     def test_the_search_leaves_out_the_pages_for_contributors(self):
         sections = "\n## Internals\n\n- [Log](log.md)\n\n## Contribute\n\n- [Tests](../tests/README.md)\n"

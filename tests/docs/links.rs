@@ -1,4 +1,4 @@
-//! Every relative link and anchor in the documentation resolves, and the index is complete.
+//! Every link within the documentation or to it resolves, and the index is complete.
 
 use std::{
     collections::BTreeSet,
@@ -12,15 +12,25 @@ fn is_markdown(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "md")
 }
 
-fn collect_pages(directory: &Path, pages: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(directory).expect("a readable directory") {
-        let path = entry.expect("a readable directory entry").path();
-        if path.is_dir() {
-            collect_pages(&path, pages);
-        } else if is_markdown(&path) {
-            pages.push(path);
+/// The files below a directory of the repository, without installed npm packages.
+fn files(directory: &str) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    let mut directories = vec![in_repository(directory)];
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(directory).expect("a readable directory") {
+            let path = entry.expect("a readable directory entry").path();
+            if !path.is_dir() {
+                files.push(path);
+            } else if !path.ends_with("node_modules") {
+                directories.push(path);
+            }
         }
     }
+    files
+}
+
+fn manual_pages() -> Vec<PathBuf> {
+    files("docs").into_iter().filter(|path| is_markdown(path)).collect()
 }
 
 /// The targets of inline links and images, ignoring code spans.
@@ -35,13 +45,16 @@ fn link_targets(prose: &str) -> Vec<String> {
     targets
 }
 
+fn slug(heading: &str) -> String {
+    let heading = heading.to_lowercase().replace(' ', "-");
+    heading.chars().filter(|&c| c.is_alphanumeric() || c == '-' || c == '_').collect()
+}
+
 /// The anchors that GitHub generates for the headings in `prose`.
 fn anchors(prose: &str) -> BTreeSet<String> {
     let mut anchors = BTreeSet::new();
     for line in prose.lines().filter(|line| line.starts_with('#')) {
-        let heading = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
-        let slug: String =
-            heading.chars().filter(|&c| c.is_alphanumeric() || c == '-' || c == '_').collect();
+        let slug = slug(line.trim_start_matches('#').trim());
         let mut anchor = slug.clone();
         let mut repeats = 0;
         while !anchors.insert(anchor) {
@@ -67,7 +80,7 @@ fn resolves(page: &Path, target: &str) -> bool {
 #[test]
 fn every_relative_link_resolves() {
     let mut pages = Vec::from(["README.md", "ARCHITECTURE.md", "CHANGELOG.md"].map(in_repository));
-    collect_pages(&in_repository("docs"), &mut pages);
+    pages.extend(manual_pages());
     let mut broken = Vec::new();
     for page in &pages {
         for target in link_targets(&Page::read(page).prose) {
@@ -115,27 +128,48 @@ fn the_checker_detects_alerts_without_a_runbook() {
     assert_eq!(alerts_without_runbook(rules), ["Unlinked", "Copied", "Unwritten"]);
 }
 
-/// The addresses that releases print, relative to the repository's root.
-fn released_addresses() -> Vec<String> {
-    let list = fs::read_to_string(in_repository("scripts/manual/released.txt")).unwrap();
-    list.lines().filter(|line| !line.starts_with('#')).map(str::to_owned).collect()
-}
-
-/// Whether `page` only points from a released address to the page's current place.
-fn is_signpost(page: &Path) -> bool {
-    let names_page = |address: &String| {
-        in_repository(address.split_once('#').map_or(address.as_str(), |(file, _)| file)) == page
-    };
-    Page::read(page).prose.starts_with("# Moved\n") && released_addresses().iter().any(names_page)
+/// The addresses in the manual that `text` names. `"A heading" in PAGE` names an anchor.
+fn named_addresses(text: &str) -> Vec<String> {
+    // Joins the lines of Rust's string literals, and drops the escapes of their quotes.
+    let text: String = text.split("\\\n").map(str::trim_start).collect();
+    let text = text.replace("\\\"", "\"");
+    let is_part = |c: char| c.is_ascii_alphanumeric() || "/.#-_".contains(c);
+    let mut addresses = Vec::new();
+    for (at, _) in text.match_indices("docs/") {
+        let (before, rest) = text.split_at(at);
+        let address = rest.split(|c| !is_part(c)).next().unwrap_or(rest).trim_end_matches('.');
+        if !address.contains(".md") || before.trim_end_matches(is_part).ends_with("https:") {
+            continue;
+        }
+        let quoted = before.trim_end_matches(is_part).strip_suffix("\" in ");
+        addresses.push(match quoted.and_then(|quoted| quoted.rsplit_once('"')) {
+            Some((_, heading)) => format!("{address}#{}", slug(heading)),
+            None => address.to_owned(),
+        });
+    }
+    addresses
 }
 
 #[test]
-fn every_address_that_a_release_prints_resolves() {
+fn every_page_that_the_source_or_a_shipped_file_names_exists() {
     let readme = in_repository("README.md");
-    let mut addresses = released_addresses();
-    assert!(!addresses.is_empty());
-    addresses.retain(|address| !resolves(&readme, address));
-    assert!(addresses.is_empty(), "releases print these addresses, so keep them: {addresses:?}");
+    let mut broken = Vec::new();
+    for file in ["src", "config"].into_iter().flat_map(files) {
+        for address in named_addresses(&String::from_utf8_lossy(&fs::read(&file).unwrap())) {
+            if !resolves(&readme, &address) {
+                broken.push(format!("{}: {address}", file.display()));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "missing pages or headings:\n{}", broken.join("\n"));
+}
+
+#[test]
+fn the_checker_finds_the_addresses_in_a_text() {
+    let text = r#"See docs/a.md. `docs/b/c.md#d`, docs/runbooks, https://example.com/docs/e.md
+        and \"Run it\" in \
+        /usr/share/doc/ottla/docs/f.md"#;
+    assert_eq!(named_addresses(text), ["docs/a.md", "docs/b/c.md#d", "docs/f.md#run-it"]);
 }
 
 #[test]
@@ -143,10 +177,8 @@ fn the_top_of_the_manual_has_only_its_first_pages() {
     let first = ["README", "compatibility", "concepts", "getting-started", "guarantees"];
     let first = first.map(|name| in_repository(&format!("docs/{name}.md")));
     let docs = in_repository("docs");
-    let mut pages = Vec::new();
-    collect_pages(&docs, &mut pages);
-    pages.retain(|page| page.parent() == Some(docs.as_path()));
-    pages.retain(|page| !first.contains(page) && !is_signpost(page));
+    let mut pages = manual_pages();
+    pages.retain(|page| page.parent() == Some(docs.as_path()) && !first.contains(page));
     assert!(pages.is_empty(), "move these pages to the folders of their subjects: {pages:?}");
 }
 
@@ -156,9 +188,8 @@ fn the_index_lists_every_page() {
     let index = docs.join("README.md");
     let targets = link_targets(&Page::read(&index).prose);
     let listed: BTreeSet<PathBuf> = targets.iter().map(|target| docs.join(target)).collect();
-    let mut pages = Vec::new();
-    collect_pages(&docs, &mut pages);
-    pages.retain(|page| *page != index && !listed.contains(page) && !is_signpost(page));
+    let mut pages = manual_pages();
+    pages.retain(|page| *page != index && !listed.contains(page));
     assert!(pages.is_empty(), "add these pages to docs/README.md: {pages:?}");
 }
 
