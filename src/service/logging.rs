@@ -13,17 +13,9 @@ const ROOT: &str = "root";
 const LOGGERS_MAX: usize = 256;
 /// These libraries log statements and their parameters at the debug level.
 const CAPPED: [&str; 1] = ["tokio_postgres"];
-/// The former and present paths of moved modules. A logger also applies to those that it once covered.
-const MOVED: [(&str, &str); 8] = [
-    ("ottla_connect::cdc::setup", "ottla_connect::cdc::postgres::setup"),
-    ("ottla_connect::cdc::snapshot", "ottla_connect::cdc::postgres::snapshot"),
-    ("ottla_connect::cdc::stream", "ottla_connect::cdc::postgres::stream"),
-    ("ottla_connect::cdc::table", "ottla_connect::cdc::postgres::table"),
-    ("ottla_connect::cdc::task", "ottla_connect::cdc::postgres::task"),
-    ("ottla_connect::security", "ottla_service::security"),
-    ("ottla_connect::topic_log", "ottla_service::topic_log"),
-    ("ottla_connect::topic_log", "ottla_service::state_topic"),
-];
+/// A worker's logger, and the crate with its authentication and state topics, which it also covers.
+const WORKER: &str = "ottla_connect";
+const SERVICE: &str = "ottla_service";
 
 #[derive(Debug, Clone, Copy)]
 pub struct Logger {
@@ -94,19 +86,11 @@ fn targets_of(by_name: &BTreeMap<String, Logger>) -> Targets {
     for (name, logger) in by_name.iter().filter(|(name, _)| !is_capped(name)) {
         targets = match name.as_str() {
             ROOT => targets.with_default(logger.level),
+            WORKER => targets.with_targets([(WORKER, logger.level), (SERVICE, logger.level)]),
             _ => targets.with_target(name, logger.level),
         };
-        targets = targets.with_targets(moved(name).map(|target| (target, logger.level)));
     }
     targets.with_targets(CAPPED.map(|library| (library, LevelFilter::WARN)))
-}
-
-/// The present targets of the moved modules that the logger `name` covers by their former paths.
-pub fn moved(name: &str) -> impl Iterator<Item = String> {
-    MOVED.into_iter().filter_map(move |(former, present)| match name.strip_prefix(former) {
-        Some(rest) => Some(format!("{present}{rest}")),
-        None => (former.starts_with(name) && !present.starts_with(name)).then(|| present.into()),
-    })
 }
 
 #[cfg(test)]
@@ -132,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_logger_covers_the_modules_that_moved_away_from_it() {
+    fn the_workers_logger_covers_the_service_crate() {
         let loggers = Loggers::default();
         let enables = |target| targets_of(&loggers.all()).would_enable(target, &Level::DEBUG);
         let (owners, callers) =
@@ -141,7 +125,7 @@ mod tests {
         assert!(!enables(owners));
         loggers.set("ottla_connect", LevelFilter::DEBUG, 2);
         assert!(enables(owners) && enables(callers) && enables("ottla_service::topic_log"));
-        loggers.set("ottla_connect::security::owners", LevelFilter::WARN, 3);
+        loggers.set(owners, LevelFilter::WARN, 3);
         assert!(!enables(owners) && enables(callers));
     }
 }

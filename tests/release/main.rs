@@ -7,7 +7,6 @@ mod commands;
 mod damage;
 mod data;
 mod json_fields;
-mod loggers;
 mod record_schema;
 mod records;
 mod routes;

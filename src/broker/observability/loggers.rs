@@ -77,8 +77,7 @@ impl Directives {
     pub(super) fn loggers(&self) -> BTreeMap<String, &'static str> {
         let filter = Self::parse(&log_targets::to_targets(&self.to_text()));
         let level = |path: &str| {
-            let targets = log_targets::to_targets(path);
-            let target = targets.split(',').next().unwrap_or_default();
+            let target = log_targets::to_targets(path);
             // Of two prefixes of one target, the longer sorts last.
             let nearest = filter.levels.iter().rfind(|(prefix, _)| target.starts_with(*prefix));
             let level = nearest.map_or(LevelFilter::OFF, |(_, level)| *level);
@@ -123,6 +122,16 @@ fn logger_name(path: &str) -> String {
 mod tests {
     use super::*;
     use crate::observability::LogLevel;
+
+    #[test]
+    fn every_listed_logger_selects_a_module() {
+        let sources = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
+        for name in MODULES {
+            if let Some(module) = log_targets::to_targets(name).strip_prefix("ottla_broker::") {
+                assert!(sources.join(module.replace("::", "/")).is_dir(), "{name}");
+            }
+        }
+    }
 
     #[test]
     fn a_logger_has_the_level_of_its_nearest_directive() {
