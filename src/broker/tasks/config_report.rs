@@ -1,10 +1,10 @@
 //! Logs the dynamic settings that have no effect: all of them at startup, and each new one when it
-//! is set. Values may be secrets, so only a subscription's patterns are ever logged.
+//! is set. Values may be secrets, so they are never logged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ottla_core::config::{
-    Finding, Ignored, NodeConfig, Scope, Source, Subscription, audit_broker, audit_setting,
+    Finding, Ignored, NodeConfig, Scope, Source, audit_broker, audit_setting,
 };
 use tracing::{error, warn};
 
@@ -59,11 +59,6 @@ fn report_others<'a>(settings: impl Iterator<Item = (&'a ConfigResource, &'a str
             ConfigResourceType::ClientMetrics => (Scope::ClientMetrics, "client metrics"),
             ConfigResourceType::Broker | ConfigResourceType::BrokerLogger => continue,
         };
-        if scope == Scope::ClientMetrics {
-            for warning in Subscription::warnings(key, text) {
-                warn!("{kind} {}: {warning}", resource.name);
-            }
-        }
         if let Some(reason) = audit_setting(scope, key, text) {
             found.entry((kind, key, reason)).or_insert((&resource.name, 0_usize)).1 += 1;
         }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ottla_core::base::java_regex::{self, Names};
+use ottla_core::base::java_regex;
 use regex::Regex;
 
 use super::settings::Common;
@@ -167,7 +167,7 @@ impl Patterns {
 
     pub(super) fn log_warnings(&self, key: &str) {
         for (text, _) in &self.0 {
-            java_regex::log_warning(key, text, Names::Unicode);
+            java_regex::log_warning(key, text);
         }
     }
 

@@ -14,11 +14,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ottla_core::{
-    base::java_regex::{self, Names},
-    config::properties,
-    tls::FileValues,
-};
+use ottla_core::{base::java_regex, config::properties, tls::FileValues};
 use ottla_service::settings::ProviderError;
 use regex::Regex;
 
@@ -83,7 +79,7 @@ impl Providers {
                 "EnvVarConfigProvider" => {
                     let pattern = required("allowlist.pattern")?;
                     let key = format!("config.providers.{name}.param.allowlist.pattern");
-                    java_regex::log_warning(&key, pattern, Names::Ascii);
+                    java_regex::log_warning(&key, pattern);
                     let whole = java_regex::whole(pattern);
                     Provider::Variable(whole.map_err(|_| ProviderError::Pattern(name.into()))?)
                 }

@@ -1,6 +1,6 @@
 //! The config keys that all sources and all sinks have, in the order and groups of Kafka 4.4.
 
-use ottla_core::base::java_regex::{self, Names};
+use ottla_core::base::java_regex;
 use regex::Regex;
 
 use crate::api::{
@@ -273,7 +273,7 @@ pub(super) fn whole_match(pattern: &str) -> Result<Regex, String> {
 
 /// Compiles the pattern of a starting task, and logs its warning.
 pub(super) fn topic_pattern(key: &str, pattern: &str) -> Result<Regex, String> {
-    java_regex::log_warning(key, pattern, Names::Ascii);
+    java_regex::log_warning(key, pattern);
     whole_match(pattern)
 }
 

@@ -21,7 +21,7 @@ use crate::{
         ConfigDef, Converter, Data, Error, Header, Origin, Part, Plugin, Predicate, RawConfig,
         Record, Report, Result, SinkConnector, Transform, Value, with_prefix,
     },
-    transform::{exact, java_regex::changed_pattern},
+    transform::exact,
 };
 
 const DEFAULT_HEADER_CONVERTER: &str = "org.apache.kafka.connect.storage.SimpleHeaderConverter";
@@ -419,9 +419,6 @@ fn create<T: ?Sized>(
     let plugin = plugin.ok_or_else(|| Error::fatal(format!("{name} names no known class")))?;
     let config = (plugin.definition)().parse(section).map_err(|error| error.context(name))?;
     let class = plugin.classes.first().copied().unwrap_or_default();
-    if let Some(warning) = changed_pattern(class, name, &config) {
-        tracing::warn!(task = %run.reporter.id, "{warning}");
-    }
     let created = (plugin.create)(&config, part, &run.runtime.0.environment);
     Ok(Instance { class, plugin: created.map_err(|error| error.context(name))? })
 }

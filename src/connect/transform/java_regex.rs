@@ -1,10 +1,8 @@
 //! The regular expressions of transforms and predicates.
 
 pub(super) use ottla_core::base::java_regex::Replacement;
-use ottla_core::base::java_regex::{Names, compile, search_warning};
+use ottla_core::base::java_regex::compile;
 use regex::{Regex, RegexBuilder};
-
-use crate::api::Config;
 
 const MAX_COMPILED_BYTES: usize = 10 << 20;
 
@@ -46,31 +44,6 @@ impl JavaRegex {
     }
 }
 
-/// The warning for the plugin `alias`, if its pattern has another meaning than in Ottla 0.2.0.
-pub(crate) fn changed_pattern(class: &str, alias: &str, config: &Config) -> Option<String> {
-    let (section, key) = match class.strip_prefix("org.apache.kafka.connect.transforms.")? {
-        "RegexRouter" => ("transforms", "regex"),
-        "predicates.TopicNameMatches" => ("predicates", "pattern"),
-        _ => return None,
-    };
-    search_warning(&format!("{section}.{alias}.{key}"), config.text(key), Names::Ascii)
-}
-
 fn invalid(error: regex::Error) -> String {
     format!("Invalid regex: {error}")
-}
-
-/// The text that an expression is matched against.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Alphabet {
-    /// For an expression that is compiled with Unicode off.
-    Ascii,
-    Unicode,
-}
-
-/// Translates Java's syntax to that of the `regex` crate. The error names the unsupported syntax.
-#[deprecated(note = "use ottla_core::base::java_regex::compile")]
-pub fn translate(pattern: &str, alphabet: Alphabet) -> Result<String, String> {
-    let regex = compile(pattern, MAX_COMPILED_BYTES).map_err(invalid)?;
-    Ok(if alphabet == Alphabet::Ascii { format!("(?u:{regex})") } else { regex.to_string() })
 }

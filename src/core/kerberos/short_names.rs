@@ -89,7 +89,7 @@ fn parse_rules(rules: &[&str], warn: &mut dyn FnMut(String)) -> Result<Vec<Rule>
             return Ok(Rule::Default);
         }
         let rewrite = Rewrite::parse(&syntax, rule)?;
-        rewrite.warnings(rule).into_iter().for_each(&mut *warn);
+        rewrite.warnings().for_each(&mut *warn);
         Ok(Rule::Rewrite(Box::new(rewrite)))
     };
     rules.iter().map(parse).collect()
@@ -174,22 +174,9 @@ impl Rewrite {
         Ok(Some((self.change_case)(&name)))
     }
 
-    fn warnings(&self, rule: &str) -> Vec<String> {
-        let pattern = self.substitution.as_ref().map(|(pattern, _)| pattern);
-        let mut warnings: Vec<_> =
-            self.filter.iter().chain(pattern).filter_map(|it| it.warning(KEY)).collect();
-        let mut report = |change| {
-            warnings.push(format!(
-                "{KEY}: '{rule}' {change}, as in Kafka but not in Ottla 0.2.0; check its names"
-            ));
-        };
-        if self.is_global && pattern.is_some_and(RulePattern::may_match_again) {
-            report("also replaces an empty match after another match");
-        }
-        if self.format.expand(|_| None).any(|literal| literal.contains('\\')) {
-            report("keeps the backslashes of its format");
-        }
-        warnings
+    fn warnings(&self) -> impl Iterator<Item = String> {
+        let substituted = self.substitution.as_ref().map(|(pattern, _)| pattern);
+        self.filter.iter().chain(substituted).filter_map(|pattern| pattern.warning(KEY))
     }
 }
 
@@ -236,9 +223,9 @@ mod tests {
     fn rules_have_javas_meaning() {
         for (rule, principal, expected) in JAVA_EXAMPLES {
             assert_eq!(map(rule, principal).as_deref().unwrap_or("rejected"), *expected, "{rule}");
+            assert_eq!(ShortNames::warnings(&[rule]), [""; 0]);
         }
-        let warnings = JAVA_EXAMPLES.iter().map(|(rule, ..)| ShortNames::warnings(&[rule]).len());
-        assert_eq!(warnings.collect::<Vec<_>>(), [0, 1, 0, 1, 1]);
+        assert_eq!(ShortNames::warnings(&["RULE:[1:$1]s/(.*)+/$1/"]).len(), 1);
     }
 
     #[test]

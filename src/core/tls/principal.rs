@@ -140,11 +140,6 @@ impl Rule {
             warnings.push(format!(
                 "{RULES}: '{text}' rejects every subject that it matches: {BAD_REPLACEMENT}"
             ));
-        } else if rule.pattern.may_match_in_parts() {
-            warnings.push(format!(
-                "{RULES}: '{text}' replaces every match, as in Kafka, so it can give another name \
-                 than in Ottla 0.2.0; write ^(?:PATTERN)$ to replace the whole subject once"
-            ));
         }
         warnings
     }

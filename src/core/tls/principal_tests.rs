@@ -56,16 +56,12 @@ fn a_match_beyond_the_limits_rejects_the_subject() {
 }
 
 #[test]
-fn only_rules_with_a_changed_meaning_are_reported() {
+fn only_rules_that_differ_from_kafka_or_cannot_work_are_reported() {
     let warnings = |rules| server_warnings(&Properties::from_iter([(principal::RULES, rules)]));
-    let same = "RULE:^CN=(.*?),OU=.*$/$1/L,RULE:CN=([^,]+)/$1/,RULE:.*CN=(.*?),.*/$1/,RULE:a/b/";
+    let same = r"RULE:^CN=(.*?),OU=.*$/$1/L,RULE:^CN=(\w+)$/$1/,RULE:CN=(.*?)/$1@x/,RULE:.*/guest/";
     assert_eq!(warnings(same), [""; 0]);
     for (rules, expected) in [
-        (r"RULE:^CN=(\w+)$/$1/", "outside ASCII"),
-        ("RULE:^CN=([[:alpha:]]+)$/$1/", "can match differently"),
         ("RULE:^CN=(.*)+$/$1/", "repeats a part that can match nothing"),
-        ("RULE:.*/guest/", "replaces every match"),
-        ("RULE:CN=(.*?)/$1@x/", "replaces every match"),
         ("RULE:CN=a/$1/", "rejects every subject"),
     ] {
         let found = warnings(rules).join("\n");

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tracing::{error, info, warn};
+use tracing::{error, info};
 
 use super::{
     Shared, User,
@@ -12,7 +12,6 @@ use super::{
     state::{State, StoredQuery},
 };
 use crate::{
-    functions::pattern_warnings,
     model::{FormatKind, Result, SourceKind},
     runtime::PersistentQuery,
 };
@@ -61,9 +60,6 @@ async fn start(shared: &Shared, id: &str, query: &StoredQuery) {
     match shared.threads.run(Box::pin(planning)).await {
         Ok(planned) => {
             info!(query = id, owner = %query.owner, "starting a query");
-            for warning in pattern_warnings(&query.definition.statement) {
-                warn!(query = id, "{}", warning.replace(char::is_control, " "));
-            }
             shared.unplanned.lock().remove(id);
             runtime.start(planned, query.definition.start.clone(), query.is_paused);
         }

@@ -24,7 +24,6 @@ use std::sync::Arc;
 
 use datafusion::logical_expr::ScalarUDF;
 
-pub(crate) use self::patterns::pattern_warnings;
 use self::{
     adapter::Adapter,
     arguments::{Arguments, Outcome},

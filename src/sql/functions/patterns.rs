@@ -1,10 +1,6 @@
 //! Functions of regular expressions, which have Java's syntax and match in linear time.
 
-use std::collections::BTreeSet;
-
-use ottla_core::base::java_regex::{
-    self, Names, Replacement, find_all, find_all_warning, search_warning,
-};
+use ottla_core::base::java_regex::{self, Replacement, find_all};
 use regex::{Captures, Regex};
 
 use super::{
@@ -12,10 +8,7 @@ use super::{
     arguments::{Arguments, Outcome, Stop, check_length, fail, string},
     pure,
 };
-use crate::{
-    model::{Error, Result, Value},
-    syntax,
-};
+use crate::model::{Error, Result, Value};
 
 const MAX_COMPILED_BYTES: usize = 1 << 20;
 
@@ -34,19 +27,6 @@ pub(super) const FUNCTIONS: &[Function] = &[
 pub(super) fn compile(pattern: &str) -> Result<Regex> {
     java_regex::compile(pattern, MAX_COMPILED_BYTES)
         .map_err(|error| Error::data(format!("Invalid regex: {error}")))
-}
-
-/// A warning for each literal pattern in `statement` that has another meaning than in Ottla 0.2.0.
-pub(crate) fn pattern_warnings(statement: &str) -> Vec<String> {
-    let warning = |(name, index, text): (String, usize, String)| match (name.as_str(), index) {
-        ("REGEXP_EXTRACT_ALL", 0) | ("REGEXP_REPLACE", 1) => find_all_warning(&name, &text),
-        ("REGEXP_EXTRACT", 0) | ("REGEXP_SPLIT_TO_ARRAY", 1) => {
-            search_warning(&name, &text, Names::Unicode)
-        }
-        _ => None,
-    };
-    let arguments = BTreeSet::from_iter(syntax::string_arguments(statement));
-    arguments.into_iter().filter_map(warning).collect()
 }
 
 /// The group that argument 2 selects. One that the regex lacks makes the result null.

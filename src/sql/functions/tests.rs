@@ -128,19 +128,3 @@ proptest! {
         }
     }
 }
-
-#[test]
-fn a_literal_pattern_whose_meaning_has_changed_gets_one_warning() {
-    for (calls, expected) in [
-        ("regexp_replace(CONCAT(a, ARRAY['x', b][1]), '.*', 'x')", Some("REGEXP_REPLACE: ")),
-        ("UCASE(REGEXP_EXTRACT('(?i)é', a)), REGEXP_EXTRACT('(?i)é', b)", Some("outside ASCII")),
-        ("REGEXP_EXTRACT_ALL('a*', a)", Some("'a*' can match the empty text")),
-        ("REGEXP_SPLIT_TO_ARRAY(a, 'b{2}{3}')", Some("can match differently")),
-        (r"REGEXP_EXTRACT('.*', a), REGEXP_REPLACE('.*', '\w+', '.*')", None),
-        ("REGEXP_REPLACE(a, '.*' || 'b', ''), REPLACE(a, '.*', '')", None),
-    ] {
-        let warnings = pattern_warnings(&format!("SELECT {calls} FROM s;"));
-        assert_eq!(warnings.len(), usize::from(expected.is_some()), "{calls}: {warnings:?}");
-        assert!(warnings.concat().contains(expected.unwrap_or_default()), "{warnings:?}");
-    }
-}

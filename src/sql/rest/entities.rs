@@ -77,10 +77,6 @@ pub(super) fn entity(executed: &Executed, activity: &Activity) -> Option<Value> 
     entity["statementText"] = executed.statement.as_str().into();
     entity["warnings"] = match &executed.outcome {
         Outcome::Command(status) if status.is_skipped => json!([{ "message": status.message }]),
-        Outcome::Command(_) | Outcome::Explanation(_) => {
-            let warnings = functions::pattern_warnings(&executed.statement).into_iter();
-            warnings.map(|message| json!({ "message": message })).collect()
-        }
         _ => json!([]),
     };
     Some(entity)

@@ -160,32 +160,6 @@ pub fn parse_stored(text: &str, types: &Types) -> Result<Statement> {
     })
 }
 
-/// The function name, the argument's index and the value of each string literal in `text` that is
-/// a whole argument of a call. Text that cannot be tokenized has none.
-pub(crate) fn string_arguments(text: &str) -> Vec<(String, usize, String)> {
-    let lexemes = lexer::lex(text, START).unwrap_or_default();
-    // For each open bracket, the name before it and the current argument's index.
-    let (mut found, mut open) = (Vec::new(), Vec::<(Option<&String>, usize)>::new());
-    for window in lexemes.windows(3) {
-        let (before, after) = (&window[0].kind, &window[2].kind);
-        match (before, &window[1].kind, open.last_mut()) {
-            (Kind::Word(name) | Kind::Quoted(name), Kind::Symbol("("), _) => {
-                open.push((Some(name), 0));
-            }
-            (_, Kind::Symbol("(" | "["), _) => open.push((None, 0)),
-            (_, Kind::Symbol(")" | "]"), _) => _ = open.pop(),
-            (_, Kind::Symbol(","), Some((_, index))) => *index += 1,
-            (Kind::Symbol("(" | ","), Kind::String(value), Some((Some(name), index)))
-                if matches!(after, Kind::Symbol("," | ")")) =>
-            {
-                found.push((name.to_uppercase(), *index, value.clone()));
-            }
-            _ => {}
-        }
-    }
-    found
-}
-
 fn only_statement<T>(mut parser: Parser<'_>, rule: Rule<T>) -> Result<T> {
     let statement = rule(&mut parser)?;
     parser.eat_symbol(";");

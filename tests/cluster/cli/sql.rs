@@ -59,10 +59,6 @@ async fn scripts_print_results_and_locate_errors() {
     assert!(table.contains(" a;\\t  12345678901234567890.10\n"), "{table}");
     assert!(table.contains("STRING KEY") && table.contains("DECIMAL(22, 2)"), "{table}");
 
-    let explain = "EXPLAIN SELECT REGEXP_REPLACE(k, '.*', 'x') FROM s EMIT CHANGES;";
-    let plan = sql(&format!("-e \"{explain}\"")).await.ok();
-    assert!(plan.contains("Warning: REGEXP_REPLACE: the pattern '.*'"), "{plan}");
-
     let ambiguous = sql("-e 'SELECT ROUND(n) AS r FROM s ORDER BY 1;' -o json").await;
     let rows = ambiguous.reports(0, "warning: ROUND has DataFusion's meaning");
     assert!(rows.starts_with("{\"R\":") && rows.lines().count() == 1, "{rows}");

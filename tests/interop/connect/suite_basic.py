@@ -441,23 +441,6 @@ def schema_ids_are_in_headers() -> None:
             expect(found, (header_count, {"note": "a long note"}), f"the record of {serializer} in {name}")
 
 
-def changed_patterns_are_logged() -> None:
-    """a starting task names each pattern whose meaning differs from that in Ottla 0.2.0"""
-    topic, package = unique("lines"), "org.apache.kafka.connect.transforms"
-    (FILES / topic).write_text("one\n")
-    config = {"connector.class": FILE_SOURCE, "file": str(FILES / topic), "topic": topic, "transforms": "changed,same"}
-    for alias, regex in [("changed", "a{2}{3}"), ("same", r"\Qa\E\w+")]:
-        router = {"type": f"{package}.RegexRouter", "regex": regex, "replacement": "b", "predicate": "named"}
-        config |= {f"transforms.{alias}.{key}": value for key, value in router.items()}
-    predicate = {"type": f"{package}.predicates.TopicNameMatches", "pattern": "b{2}{3}"}
-    config |= {"predicates": "named"} | {f"predicates.named.{key}": value for key, value in predicate.items()}
-    with WORKER.connector("patterns", config) as name:
-        read(topic, 1)
-    log = "".join(line for line in WORKER.log.read_text().splitlines() if name in line)
-    keys = ["transforms.changed.regex", "predicates.named.pattern", "transforms.same.regex"]
-    expect([f"{key}: the pattern" in log for key in keys], [True, True, False], f"warnings for {keys}")
-
-
 def a_topic_becomes_an_iceberg_table() -> None:
     """`topic to-iceberg` stores a topic in a directory, and the queries that it prints return its records"""
     topic = create_topic(unique("orders"))
@@ -510,7 +493,6 @@ CHECKS = [
 
 
     schema_ids_are_in_headers,
-    changed_patterns_are_logged,
 ]
 
 if __name__ == "__main__":

@@ -254,18 +254,15 @@ def slow_client() -> None:
 
 
 def restart() -> None:
-    """the catalog and the queries survive a controlled shutdown, and a changed pattern is reported again"""
-    _, created = SERVER.execute(
+    """the catalog and the queries survive a controlled shutdown"""
+    SERVER.execute(
         "CREATE STREAM terms (word STRING) WITH (KAFKA_TOPIC='terms', VALUE_FORMAT='JSON', PARTITIONS=1);"
         "CREATE STREAM masked AS SELECT REGEXP_REPLACE(word, '.*', 'x') AS word FROM terms;"
     )
-    warning = "REGEXP_REPLACE: the pattern '.*'"
-    expect([warning in one["message"] for one in created["warnings"]], [True], "the statement's warnings")
     before = sorted(one["id"] for one in SERVER.queries())
     SERVER.stop()
     SERVER.start()
     expect(sorted(one["id"] for one in SERVER.queries()), before, "queries")
-    expect(SERVER.log.read_text().count(warning), 2, "warnings in the log, one for each start")
     SERVER.stop()
 
 

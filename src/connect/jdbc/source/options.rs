@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jiff::tz::TimeZone;
-use ottla_core::base::java_regex::{self, Names};
+use ottla_core::base::java_regex;
 use regex::Regex;
 
 use crate::{
@@ -199,7 +199,7 @@ fn relation_kind(name: &str) -> Result<&'static str, Problem> {
 }
 
 fn pattern(key: &str, text: &str) -> Result<Regex, Problem> {
-    java_regex::log_warning(key, text, Names::Unicode);
+    java_regex::log_warning(key, text);
     java_regex::whole(text)
         .map_err(|error| Problem::new(key, format!("{key} has an invalid expression: {error}")))
 }

@@ -2,12 +2,10 @@
 //!
 //! Kafka uses them everywhere except in subscriptions and in filters for transactional IDs, which
 //! are RE2 (see `Pattern`). A pattern is translated for the `regex` crate and matches in linear
-//! time. Only the rules for principals may backtrack. A pattern that Java rejects is read as in
-//! Ottla 0.2.0, which used the crate's own syntax.
+//! time. Only the rules for principals may backtrack. A pattern that Java rejects is read in
+//! the crate's own syntax.
 
-mod changes;
 mod classes;
-mod released;
 mod replacement;
 mod rule;
 #[cfg(test)]
@@ -16,16 +14,9 @@ mod translate;
 
 use regex::{Captures, Error, Regex, RegexBuilder};
 
-pub(super) use self::changes::is_equivalent;
+pub use self::replacement::Replacement;
+pub(crate) use self::rule::{RulePattern, TooComplex};
 use self::translate::{Engine, SyntaxError};
-pub(crate) use self::{
-    changes::warning,
-    rule::{RulePattern, TooComplex},
-};
-pub use self::{
-    changes::{Names, find_all_warning, log_warning, search_warning},
-    replacement::Replacement,
-};
 
 /// The limit for a pattern in a query, a transform or a client metrics subscription.
 const MAX_PATTERN_BYTES: usize = 8 << 10;
@@ -33,8 +24,7 @@ const MAX_PATTERN_BYTES: usize = 8 << 10;
 const MAX_SETTING_BYTES: usize = 256 << 10;
 const MAX_COMPILED_SETTING_BYTES: usize = 10 << 20;
 
-/// Compiles a pattern of at most 8 KiB that searches a text. Report its [`search_warning`] when it
-/// takes effect.
+/// Compiles a pattern of at most 8 KiB that searches a text.
 ///
 /// # Errors
 /// If the pattern is invalid, too large, or needs backtracking.
@@ -42,10 +32,7 @@ pub fn compile(pattern: &str, max_compiled_bytes: usize) -> Result<Regex, Error>
     check_length(pattern, MAX_PATTERN_BYTES)?;
     match translate::translate(pattern, Engine::Linear) {
         Ok(translation) => build(&translation.text, max_compiled_bytes),
-        Err(error @ SyntaxError::Invalid(_)) => {
-            let own = || is_rust(pattern).then(|| pattern.to_owned());
-            build(&released::translate(pattern).or_else(own).ok_or(error)?, max_compiled_bytes)
-        }
+        Err(SyntaxError::Invalid(_)) if is_rust(pattern) => build(pattern, max_compiled_bytes),
         Err(error) => Err(error.into()),
     }
 }
@@ -80,6 +67,33 @@ fn whole_text(pattern: &str) -> Result<String, Error> {
         Reading::Java(translation) => anchored(&translation.text),
         Reading::Rust(_) => anchored(pattern),
     })
+}
+
+/// Warns if a pattern for [`whole`] can match differently than in Kafka.
+pub fn log_warning(key: &str, pattern: &str) {
+    if let Some(warning) = warning(key, pattern) {
+        tracing::warn!("{warning}");
+    }
+}
+
+/// The text that [`log_warning`] logs.
+pub(crate) fn warning(key: &str, pattern: &str) -> Option<String> {
+    difference_from_kafka(key, pattern, Engine::Linear)
+}
+
+fn difference_from_kafka(key: &str, pattern: &str, engine: Engine) -> Option<String> {
+    let difference = match read_setting(pattern, engine).ok()? {
+        // Kafka rejects the pattern, so it has no other meaning there.
+        Reading::Rust(SyntaxError::Invalid(_)) => return None,
+        Reading::Rust(cause) => {
+            &format!("is read in Rust's syntax and can match differently in Kafka, because {cause}")
+        }
+        Reading::Java(java) if java.has_empty_loop && engine == Engine::Backtracking => {
+            "repeats a part that can match nothing, so it can give another name than in Kafka"
+        }
+        Reading::Java(_) => return None,
+    };
+    Some(format!("{key}: the pattern '{pattern}' {difference}; check the names that it matches"))
 }
 
 /// The matches of Java's `Matcher.find`, which allows an empty match directly after another match.

@@ -7,9 +7,9 @@ use std::ops::Range;
 use regex::{Error, Regex};
 
 use super::{
-    MAX_COMPILED_SETTING_BYTES, Reading, Replacement, anchored, build, changes,
+    MAX_COMPILED_SETTING_BYTES, Reading, Replacement, anchored, build,
     classes::LINE_BREAKS,
-    next_start, read_setting,
+    difference_from_kafka, next_start, read_setting,
     translate::{Engine, translate},
 };
 
@@ -62,19 +62,9 @@ impl RulePattern {
         self.names.iter().map(Option::as_deref)
     }
 
-    /// Reports a meaning that differs from that in Ottla 0.2.0 or in Kafka.
+    /// Reports a meaning that differs from that in Kafka.
     pub(crate) fn warning(&self, key: &str) -> Option<String> {
-        changes::rule_warning(key, &self.source)
-    }
-
-    /// Whether a search could find anything but one match of a text that the pattern matches whole.
-    pub(crate) fn may_match_in_parts(&self) -> bool {
-        changes::may_match_in_parts(&self.source)
-    }
-
-    /// Whether a search could find an empty match directly after another match.
-    pub(crate) fn may_match_again(&self) -> bool {
-        changes::may_match_again(&self.source)
+        difference_from_kafka(key, &self.source, Engine::Backtracking)
     }
 
     /// Whether the pattern matches all of `text`.

@@ -12,7 +12,7 @@ mod translate;
 
 use regex::bytes::{Regex, RegexBuilder};
 
-use super::java_regex::{self, Names};
+use super::java_regex;
 
 // Differs from Kafka, which has none of the next three limits.
 const MAX_PATTERN_BYTES: usize = 8 << 10;
@@ -88,7 +88,7 @@ impl Pattern {
         }
     }
 
-    /// Compiles a pattern in Java's syntax, or else in RE2's, which Ottla 0.2.0 used in its place.
+    /// Compiles a pattern in Java's syntax, or else in RE2's.
     pub(crate) fn java_or_re2(pattern: &str) -> Result<Self, regex::Error> {
         let java = java_regex::strict_translation(pattern).and_then(|text| {
             RegexBuilder::new(&format!(r"\A(?:{text})\z")).size_limit(MAX_COMPILED_BYTES).build()
@@ -99,15 +99,6 @@ impl Pattern {
                 Ok(Self { masks_unicode: true, ..Self::new(pattern).map_err(|_| error)? })
             }
         }
-    }
-
-    /// Whether Java and RE2 both accept a pattern, but with different meanings.
-    pub(crate) fn differs_in_java(pattern: &str) -> bool {
-        java_regex::strict_translation(pattern).is_ok_and(|java| {
-            translate::translate(pattern).is_ok_and(|re2| {
-                !pattern.is_ascii() || !java_regex::is_equivalent(&java, &re2, Names::Ascii)
-            })
-        })
     }
 
     /// Whether the pattern matches all of `name`. One from [`Self::new`] matches only ASCII.

@@ -55,8 +55,8 @@ fn close_plain(draft: &mut Draft, key: &str, origin: &Origin) {
     {
         let closed = super::jaas::users_entry(entry.login_module(), std::iter::empty());
         draft.settings.insert(key.to_owned(), closed);
-        let text = "has no user_NAME option, so PLAIN rejects every login, as in Kafka. Ottla \
-                    0.2.0 admitted the SCRAM users; to keep that, remove the setting";
+        let text = "has no user_NAME option, so PLAIN rejects every login, as in Kafka. To \
+                    admit the SCRAM users, remove the setting";
         draft.warn(origin, format!("{key} {text}"));
     }
 }

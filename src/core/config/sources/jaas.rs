@@ -87,7 +87,7 @@ pub(super) fn report_unused(draft: &mut Draft) {
 }
 
 /// Whether `key` configures logins and no listener uses SASL.
-pub(super) fn is_unused(draft: &Draft, key: &str) -> bool {
+fn is_unused(draft: &Draft, key: &str) -> bool {
     [KEY, "sasl.enabled.mechanisms"].contains(&unprefixed(key)) && {
         let listeners = draft.listeners();
         !listeners.is_empty() && !listeners.iter().any(|one| one.protocol.has_sasl())

@@ -245,7 +245,6 @@ impl Sources {
             draft.set_default(default.key, default.value, Origin::Derived(default.cause));
         }
         jaas::report_unused(&mut draft);
-        draft.report_new_settings();
         draft.finish(file)
     }
 }
@@ -412,29 +411,6 @@ impl Draft {
             Err(reason) => self.reject(origin, key, reason),
         }
         false
-    }
-
-    /// Names the settings whose sources release 0.2.0 ignored, because an upgrade applies them.
-    fn report_new_settings(&mut self) {
-        let new = self
-            .origins
-            .iter()
-            .filter(|(key, it)| it.is_bitnami() || self.from_image.contains(*key))
-            .filter(|(key, _)| !jaas::is_unused(self, key));
-        let new: Vec<_> = new.map(|(key, origin)| format!("{key} ({origin})")).collect();
-        if !new.is_empty() && self.has_data_without_copies() {
-            let text = "these settings apply as in Kafka's images, but Ottla 0.2.0 ignored them";
-            self.warnings.push(format!("{text}: {}", new.join(", ")));
-        }
-    }
-
-    /// Whether release 0.2.0 or an older one wrote the first log directory last. Later releases keep
-    /// a copy of its `meta.properties`.
-    fn has_data_without_copies(&self) -> bool {
-        NodeConfig::approximate(self.settings.clone()).is_some_and(|config| {
-            let has = |file| config.data_dirs.first().is_some_and(|it| it.join(file).exists());
-            has("meta.properties") && !has("ottla-copy.0.meta.properties")
-        })
     }
 
     /// Sets `key` unless it is set. Returns whether it did.

@@ -16,10 +16,7 @@ use super::{
     variables::unescape_credentials,
 };
 use crate::{
-    base::{
-        java_regex::{self, Names},
-        text::decode_file,
-    },
+    base::{java_regex, text::decode_file},
     config::{
         ClusterSecrets, properties,
         subsystems::{remote::is_access_key, tls::is_tls_key},
@@ -187,7 +184,7 @@ fn providers(draft: &mut Draft) -> BTreeMap<String, Provider> {
                 continue;
             };
             allowed_names = Some(pattern);
-            let warning = java_regex::warning(&entry.key, &text(entry), Names::Ascii);
+            let warning = java_regex::warning(&entry.key, &text(entry));
             warnings.extend(warning.map(|warning| (entry.origin.clone(), warning)));
         }
         providers.insert(alias.to_owned(), Provider { kind: *kind, allowed_paths, allowed_names });

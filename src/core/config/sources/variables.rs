@@ -155,8 +155,7 @@ fn choose_image_files(draft: &mut Draft, variables: &mut Variables) {
         let uses_file = has_tls && (verifies_clients || !file.contains("TRUSTSTORE"));
         let (used, unused) = if uses_file { (file, direct) } else { (direct, file) };
         variables.remove(unused);
-        let change = if uses_file { ", unlike in Ottla 0.2.0" } else { "" };
-        let text = format!("ignored, because {used} takes precedence as in Kafka's image{change}");
+        let text = format!("ignored, because {used} takes precedence as in Kafka's image");
         draft.warn(&Origin::Variable(unused.to_owned()), text);
     }
 }
@@ -203,8 +202,8 @@ fn unescape(draft: &mut Draft, origin: &Origin, key: &str, text: &str) -> Result
         draft.warn(origin, format!("{key}: {}", properties::NOT_ASCII));
     }
     if text.contains('\\') {
-        let text = "backslashes are escapes, as in a properties file. Ottla 0.2.0 kept them; an \
-                    OTTLA_* variable still does";
+        let text =
+            "backslashes are escapes, as in a properties file; an OTTLA_* variable keeps them";
         draft.warn(origin, format!("{key}: {text}"));
     }
     Ok(value.text)

@@ -133,7 +133,7 @@ impl RemoteTopicConfig {
     }
 }
 
-/// The keys that the broker resolves by name, because no public struct needs them.
+/// The keys that the broker resolves by name.
 const BY_NAME: &[&str] = &[
     "ottla.remote.evict.disk.percent",
     "ottla.remote.scrub.interval.ms",

@@ -83,20 +83,6 @@ impl Subscription {
             selectors: selectors(configs.value(MATCH).unwrap_or_default()).ok()?,
         })
     }
-
-    /// Reports each pattern in a config whose meaning differs from that in Ottla 0.2.0.
-    #[must_use]
-    pub fn warnings(key: &str, text: &str) -> Vec<String> {
-        let patterns = patterns(text).ok().filter(|_| key == MATCH).unwrap_or_default();
-        let changed = patterns.into_values().filter(|pattern| Pattern::differs_in_java(pattern));
-        let warning = |pattern| {
-            format!(
-                "{MATCH}: the pattern '{pattern}' has Java's meaning, as in Kafka, and can match \
-                 differently than in Ottla 0.2.0; check the clients that it matches"
-            )
-        };
-        changed.map(warning).collect()
-    }
 }
 
 pub(in crate::config) fn check(changes: &[Change]) -> Result<(), AlterError> {
@@ -177,17 +163,16 @@ mod tests {
 
     #[test]
     fn selectors_have_javas_syntax_or_else_re2s() {
-        for (pattern, id, matches, warnings) in [
-            (r"(?i)(app|web)-\d+.*", "App-1é", true, 0),
-            (r"\p{Alnum}+", "a1", true, 0),
-            ("(?P<name>.)", "é", true, 0),
-            ("é", "é", true, 1),
-            ("[a-z&&[^b]]", "a", true, 1),
-            ("[[:alpha:]]", "b", false, 1),
+        for (pattern, id, matches) in [
+            (r"(?i)(app|web)-\d+.*", "App-1é", true),
+            (r"\p{Alnum}+", "a1", true),
+            ("(?P<name>.)", "é", true),
+            ("é", "é", true),
+            ("[a-z&&[^b]]", "a", true),
+            ("[[:alpha:]]", "b", false),
         ] {
             let list = format!("client_id={pattern}");
             assert_eq!(selectors(&list).unwrap()[0].1.matches(id), matches, "{pattern}");
-            assert_eq!(Subscription::warnings(MATCH, &list).len(), warnings, "{pattern}");
         }
     }
 

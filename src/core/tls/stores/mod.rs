@@ -134,9 +134,8 @@ fn load_trusted(
     let others: BTreeSet<_> = others.filter_map(|der| distinguished_name(der)).collect();
     if !others.is_empty() {
         warn(format!(
-            "{origin} does not trust {:?}, which Ottla 0.2.0 trusted. As in Kafka, only trusted \
-             entries and the first certificate of a key entry count. To trust a CA, add it with \
-             `keytool -importcert`",
+            "{origin} does not trust {:?}. As in Kafka, only trusted entries and the first \
+             certificate of a key entry count. To trust a CA, add it with `keytool -importcert`",
             Vec::from_iter(others)
         ));
     }

@@ -65,56 +65,16 @@ fn syntax_that_only_rust_has_keeps_its_meaning() {
         assert!(whole(pattern).unwrap().is_match("Ω"), "{pattern}");
         assert_eq!(RulePattern::new(pattern).unwrap().matches("Ω"), Ok(true), "{pattern}");
         assert!(compile(pattern, 1 << 20).is_ok(), "{pattern}");
-        assert_eq!(warning("key", pattern, Names::Unicode), None);
+        assert_eq!(warning("key", pattern), None);
     }
 }
 
 #[test]
-fn a_changed_meaning_is_reported() {
-    let reported =
-        |pattern| [Names::Ascii, Names::Unicode].map(|it| warning("k", pattern, it).is_some());
-    for pattern in ["^CN=(.*?),OU=[^,]+$", r"(?i)public\.(tasks|orders)", r"(?<n>\pL)", r"[\w-.]"] {
-        assert_eq!(reported(pattern), [false, false], "{pattern}");
+fn only_a_meaning_that_differs_from_kafkas_is_reported() {
+    for pattern in ["^CN=(.*?),OU=[^,]+$", r"\w+", "(?i)é", "[[:alpha:]]", "a{2}{3}"] {
+        assert_eq!(warning("key", pattern), None, "{pattern}");
     }
-    for pattern in [r"\w+", r"[^\d]", r"\s", "(?i)é", r"\p{Alpha}"] {
-        assert_eq!(reported(pattern), [false, true], "{pattern}");
-    }
-    for pattern in ["[[:alpha:]]", "[a-z--b]", r"\<a", "(?U)a+", "a{2}{3}", "a++"] {
-        assert_eq!(reported(pattern), [true, true], "{pattern}");
-    }
-}
-
-#[test]
-fn a_changed_search_is_reported() {
-    let reported = |pattern| {
-        let [ascii, unicode] =
-            [Names::Ascii, Names::Unicode].map(|names| search_warning("k", pattern, names));
-        [ascii, unicode, find_all_warning("k", pattern)].map(|warning| warning.is_some())
-    };
-    // Release 0.2.0 already translated these, or rejected them.
-    for pattern in [
-        r"(\w+)\.(?<n>\d{2,})\s\S",
-        r"(?i)orders-[a-k]+|\Q1.*\E\Z",
-        r"[[:alpha:]~~]\p{Alpha}\P{Lu}[^]\-\W]",
-        r"(?m)^.+$",
-        r"^\s*",
-        r"\b",
-        "",
-        r"(?iu)é\h*",
-    ] {
-        assert_eq!(reported(pattern), [false; 3], "{pattern}");
-    }
-    assert_eq!(reported("a{2}{3}"), [true; 3]);
-    assert_eq!(reported("(?i)é"), [false, true, true]);
-    assert_eq!(reported("(.*)"), [false, false, true]);
-}
-
-#[test]
-fn a_search_that_java_rejects_keeps_its_meaning() {
-    let pattern = r"\b{start}\w\Q.\E";
-    let regex = compile(pattern, 1 << 20).unwrap();
-    assert!(regex.is_match("a.") && !regex.is_match("é.") && !regex.is_match("ab"));
-    assert_eq!(find_all_warning("k", pattern), None);
+    assert!(warning("key", "a++").unwrap().contains("is read in Rust's syntax"));
 }
 
 #[test]

@@ -41,7 +41,7 @@ fn a_plain_entry_without_users_admits_nobody_if_it_is_from_kafkas_sources() {
             let loaded = loaded.unwrap();
             // No login matches an empty password.
             assert_eq!(plain_users(&loaded, "A"), ["="]);
-            assert_warns(&loaded, &["sasl.jaas.config has no user_NAME", "0.2.0"]);
+            assert_warns(&loaded, &["sasl.jaas.config has no user_NAME"]);
         }
         let variable = environment(&[("OTTLA_LISTENER_NAME_A_PLAIN_SASL_JAAS_CONFIG", &entry)]);
         for own in [toml(&format!("'{KEY}' = '{entry}'")), variable.unwrap()] {
@@ -79,7 +79,7 @@ fn non_ascii_text_in_a_security_value_gets_a_warning() {
 #[test]
 fn the_jvms_trust_store_serves_listeners_that_have_none() {
     let options = "-Djavax.net.ssl.trustStore=/jvm -Djavax.net.ssl.trustStorePassword=hunter2";
-    let loaded = upgraded(&[
+    let loaded = environment(&[
         ("KAFKA_OPTS", options),
         ("KAFKA_LISTENERS", "A://h:1,B://h:2,C://h:3"),
         ("KAFKA_LISTENER_SECURITY_PROTOCOL_MAP", "A:SSL,B:SSL,C:SASL_SSL"),
@@ -99,7 +99,6 @@ fn the_jvms_trust_store_serves_listeners_that_have_none() {
     assert_eq!(store("C"), [None, None]);
     let entry = &loaded.config.settings["listener.name.c.oauthbearer.sasl.jaas.config"];
     assert_eq!(JaasEntry::parse(entry).unwrap().option("ssl.truststore.location"), Some("/jvm"));
-    assert_warns(&loaded, &["0.2.0", "a.ssl.truststore.location (variable KAFKA_OPTS)"]);
     assert!(!loaded.warnings.concat().contains("no JVM"));
 }
 

@@ -19,16 +19,8 @@ fn scram_users(config: &NodeConfig) -> Vec<String> {
 }
 
 #[test]
-fn a_change_is_named_only_on_data_from_before_it() {
-    for files in [&[][..], &["meta.properties", "ottla-copy.0.meta.properties"]] {
-        let loaded = on_directory(files, &[("KAFKA_CFG_NUM_PARTITIONS", "2")]).unwrap();
-        assert_eq!(loaded.warnings, [""; 0]);
-    }
-}
-
-#[test]
-fn bitnamis_spelling_sets_keys_and_is_named_as_a_change() {
-    let loaded = upgraded(&[
+fn bitnamis_spelling_sets_keys() {
+    let loaded = environment(&[
         ("KAFKA_CFG_LISTENERS", "SASL_SSL://h:1,CONTROLLER://:9093"),
         ("KAFKA_CFG_CONTROLLER_QUORUM_VOTERS", "1@:9093"),
         ("KAFKA_CFG_LISTENER_NAME_SASL_SSL_SASL_ENABLED_MECHANISMS", "SCRAM-SHA-512"),
@@ -37,7 +29,6 @@ fn bitnamis_spelling_sets_keys_and_is_named_as_a_change() {
     assert!(loaded.config.listeners[0].protocol.has_sasl() && loaded.is_standalone);
     let key = "listener.name.sasl_ssl.sasl.enabled.mechanisms";
     assert_eq!(loaded.config.settings[key], "SCRAM-SHA-512");
-    assert_warns(&loaded, &["0.2.0", "listeners (variable KAFKA_CFG_LISTENERS)", key]);
 }
 
 #[test]
@@ -74,7 +65,7 @@ fn kafka_values_have_the_escapes_of_a_properties_file() {
     for name in ["KAFKA_SSL_PRINCIPAL_MAPPING_RULES", "KAFKA_CFG_SSL_PRINCIPAL_MAPPING_RULES"] {
         let loaded = environment(&[(name, rule)]).unwrap();
         assert_eq!(loaded.config.settings[RULES], r"RULE:^CN=[\s]*([a-z]+)$/$1/");
-        assert_warns(&loaded, &[name, RULES, "0.2.0"]);
+        assert_warns(&loaded, &[name, RULES, "backslashes are escapes"]);
     }
     let literal = environment(&[("OTTLA_SSL_PRINCIPAL_MAPPING_RULES", rule)]).unwrap();
     assert_eq!((literal.config.settings[RULES].as_str(), literal.warnings.len()), (rule, 0));
@@ -263,11 +254,10 @@ fn bitnami_finds_its_files_in_the_mounted_directory() {
     let password = format!("{root}/password");
     fs::write(&password, "hunter2\n").unwrap();
     let with = |more: Pairs<'_>| {
-        upgraded(&[&[BITNAMI_TLS, ("KAFKA_MOUNTED_CONF_DIR", root)], more].concat())
+        environment(&[&[BITNAMI_TLS, ("KAFKA_MOUNTED_CONF_DIR", root)], more].concat())
     };
 
     let jks = with(&[("KAFKA_CERTIFICATE_PASSWORD_FILE", &password)]).unwrap();
-    assert_warns(&jks, &["0.2.0", "ssl.client.auth", "ssl.keystore.password"]);
     for store in ["keystore", "truststore"] {
         let value = |part| &jks.config.settings[&format!("ssl.{store}.{part}")];
         assert_eq!(*value("location"), format!("{root}/certs/kafka.{store}.jks"));
@@ -300,14 +290,13 @@ fn bitnamis_users_log_in_with_plain_and_scram() {
             ("KAFKA_INTER_BROKER_USER", "peer"),
             ("KAFKA_INTER_BROKER_PASSWORD", "p"),
         ];
-        upgraded(&[&common, more].concat())
+        environment(&[&common, more].concat())
     };
     let loaded = with(&[]).unwrap();
     assert_eq!(plain_users(&loaded, "CLIENT"), ["ann=hunter2", "bob=b=\""]);
     assert_eq!(plain_users(&loaded, "INTERNAL"), ["ann=hunter2", "bob=b=\"", "peer=p"]);
     let clients = ["ann 256 hunter2", "ann 512 hunter2", "bob 256 b=\"", "bob 512 b=\""];
     assert_eq!(scram_users(&loaded.config), clients);
-    assert_warns(&loaded, &["0.2.0", SCRAM]);
 
     let peer = ("KAFKA_CFG_SASL_MECHANISM_INTER_BROKER_PROTOCOL", "SCRAM-SHA-512");
     let users = |more: Pairs<'_>| scram_users(&with(more).unwrap().config);

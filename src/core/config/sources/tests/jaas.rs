@@ -17,7 +17,7 @@ fn with_file(text: &str, more: Pairs<'_>) -> Result<Loaded, String> {
         ("KAFKA_LISTENER_SECURITY_PROTOCOL_MAP", "A:SASL_PLAINTEXT,B:SASL_PLAINTEXT"),
         ("KAFKA_SASL_ENABLED_MECHANISMS", "PLAIN"),
     ];
-    upgraded(&[&common, more].concat())
+    environment(&[&common, more].concat())
 }
 
 #[test]
@@ -33,10 +33,6 @@ fn a_listener_uses_its_setting_then_its_section_then_the_common_section() {
     {
         assert_eq!(plain_users(&loaded, listener), [user]);
     }
-    assert_warns(
-        &loaded,
-        &["0.2.0", "listener.name.a.plain.sasl.jaas.config (variable KAFKA_OPTS)"],
-    );
     assert_warns(&loaded, &["A.KafkaServer", "lower case"]);
 
     let own = format!("{PLAIN} user_cy=c;");

@@ -57,21 +57,6 @@ fn environment(variables: Pairs<'_>) -> Result<Loaded, String> {
     sources(variables, &[NODE_ID]).load().map_err(|error| error.to_string())
 }
 
-/// Like [`environment`], on a log directory that has these files.
-fn on_directory(files: &[&str], variables: Pairs<'_>) -> Result<Loaded, String> {
-    let directory = TempDir::new().unwrap();
-    for file in files {
-        fs::write(directory.path().join(file), "").unwrap();
-    }
-    let overrides = [NODE_ID, ("log.dirs", directory.path().to_str().unwrap())];
-    sources(variables, &overrides).load().map_err(|error| error.to_string())
-}
-
-/// Like [`environment`], on the data of release 0.2.0.
-fn upgraded(variables: Pairs<'_>) -> Result<Loaded, String> {
-    on_directory(&["meta.properties"], variables)
-}
-
 #[track_caller]
 fn assert_warns(loaded: &Loaded, parts: &[&str]) {
     let has_all = |warning: &String| parts.iter().all(|part| warning.contains(part));
