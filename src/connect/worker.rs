@@ -82,7 +82,7 @@ impl Worker {
         let mut tls = None;
         if settings.listeners.iter().any(|listener| listener.is_https) {
             let (properties, files) = settings.https();
-            let loaded = Tls::load_with(properties, files).map_err(WorkerError::Https)?;
+            let loaded = Tls::load(properties, files).map_err(WorkerError::Https)?;
             tls = Some((loaded, Blocking::threads("tls", 1, 1).map_err(WorkerError::Thread)?));
         }
         let mut listeners = Vec::new();

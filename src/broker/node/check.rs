@@ -48,7 +48,8 @@ pub fn check_settings(loaded: &Loaded) -> Result<Vec<String>, ProcessError> {
     let registry = config.registry_listener().map(|_| HttpListener::REGISTRY);
     for listener in operator.into_iter().chain(registry) {
         let error = match config.http_tls_properties(listener) {
-            Ok(properties) => properties.and_then(|it| Some(Tls::load(it).err()?.to_string())),
+            Ok(properties) => properties
+                .and_then(|it| Some(Tls::load(it, FileValues::default()).err()?.to_string())),
             Err(error) => Some(error.to_string()),
         };
         problems.extend(error.map(|error| format!("{}: {error}", listener.tls_key)));

@@ -381,7 +381,8 @@ fn tls_files_are_reloaded_once_they_have_settled_and_only_if_they_are_valid() {
     };
     let first = issue(2100);
     let settings = [("ssl.keystore.location", path.to_str().unwrap())];
-    let tls = Tls::load(Properties::from_iter(settings)).unwrap();
+    let tls =
+        Tls::load(Properties::from_iter(settings), crate::tls::FileValues::default()).unwrap();
     let now = Instant::now();
     let polls = || [(); 3].map(|()| tls.poll(now).map(|reloaded| reloaded.is_ok()));
     assert_eq!((polls(), tls.expiry_seconds()), ([None; 3], first));
@@ -413,7 +414,7 @@ fn tls_files_that_could_not_be_read_are_retried_although_they_have_not_changed()
             _ => Ok(key.clone()),
         }
     });
-    let tls = Tls::load_with(Properties::from_iter(settings), values).unwrap();
+    let tls = Tls::load(Properties::from_iter(settings), values).unwrap();
     std::fs::write(path, "changed").unwrap();
     let start = Instant::now();
     let polls = [0, 0, 1, 1, 2].map(|retries| {

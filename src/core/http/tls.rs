@@ -51,19 +51,11 @@ struct Loaded {
 }
 
 impl Tls {
-    /// Loads Kafka's `ssl.*` settings. Blocks.
+    /// Loads Kafka's `ssl.*` settings, and watches the files behind `values`. Blocks.
     ///
     /// # Errors
     /// If a setting or a file is missing or invalid.
-    pub fn load(properties: Properties) -> Result<Self, TlsLoadError> {
-        Self::load_with(properties, FileValues::default())
-    }
-
-    /// Like [`Self::load`], and also watches the files behind `values`.
-    ///
-    /// # Errors
-    /// If a setting or a file is missing or invalid.
-    pub fn load_with(properties: Properties, values: FileValues) -> Result<Self, TlsLoadError> {
+    pub fn load(properties: Properties, values: FileValues) -> Result<Self, TlsLoadError> {
         let rules = properties.get("ssl.principal.mapping.rules").unwrap_or("DEFAULT");
         let mapper = PrincipalMapper::new(rules)?;
         let reload = Mutex::new(Reload::new(values.stamp(&properties), RETRY));

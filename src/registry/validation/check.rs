@@ -176,7 +176,7 @@ impl RecordCheck {
                 }
             }
         };
-        with_large_stack(|| batch.visit_with_headers(RecordLimits::default(), visit))?;
+        with_large_stack(|| batch.visit_contents(RecordLimits::default(), visit))?;
         Ok(verdict)
     }
 

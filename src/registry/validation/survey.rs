@@ -38,7 +38,7 @@ impl Survey {
         limits: RecordLimits,
     ) -> Result<Self, RecordError> {
         let mut survey = Self { schemas: BTreeSet::new(), is_complete: true, previous: [None; 2] };
-        batch.visit_with_headers(limits, |record, headers| {
+        batch.visit_contents(limits, |record, headers| {
             if let (Some(_), Some(key)) = (rules.key, record.key) {
                 survey.add(Part::Key, &headers, key);
             }

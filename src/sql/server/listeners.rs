@@ -6,6 +6,7 @@ use futures::future::join_all;
 use ottla_core::{
     base::Blocking,
     http::{Limits, Routes, Server, Streaming, Tls},
+    tls::FileValues,
 };
 use ottla_service::{
     process::Socket,
@@ -39,7 +40,8 @@ impl Listeners {
     pub(super) async fn bind(settings: &Settings) -> Result<Self, ServerError> {
         let (config, mut bound, mut tls) = (&settings.config, Vec::new(), None);
         if settings.listeners.iter().any(|listener| listener.is_https) {
-            let loaded = Tls::load(shared::https(config)).map_err(ServerError::Https)?;
+            let loaded = Tls::load(shared::https(config), FileValues::default())
+                .map_err(ServerError::Https)?;
             tls = Some((loaded, Blocking::threads("tls", 1, 1).map_err(ServerError::Thread)?));
         }
         for listener in &settings.listeners {

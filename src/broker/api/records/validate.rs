@@ -170,7 +170,7 @@ impl<'a> Validator<'a> {
 
         let rules =
             Rules { strict: produce_config.ottla_record_validation_enable, ..rules(config) };
-        let started = validate::start_with_copy(records, self.version, &rules, self.now_ms, copy);
+        let started = validate::start(records, self.version, &rules, self.now_ms, copy);
         if is_compressed {
             self.bytes_since_yield += match &started {
                 Ok(Validation::Done { scanned_bytes, .. }) => *scanned_bytes,
@@ -181,7 +181,7 @@ impl<'a> Validator<'a> {
             Ok(Validation::Done { validated, .. }) => Ok(validated),
             Ok(Validation::Expensive(rest)) => {
                 let _slot = self.context.validation_slots.acquire_expensive().await;
-                rest.finish_with_copy(copy)
+                rest.finish(copy)
             }
             Err(rejected) => Err(rejected),
         };

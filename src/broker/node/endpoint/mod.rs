@@ -130,7 +130,7 @@ pub(super) fn start_tls(
         config.http_tls_properties(listener).map_err(|error| invalid(error.to_string()))?;
     let Some(properties) = properties else { return Ok(None) };
     let files = config.layers(&(), &()).listener_tls_files(listener.name, tls_files);
-    let tls = Tls::load_with(properties, files).map_err(|error| invalid(error.to_string()))?;
+    let tls = Tls::load(properties, files).map_err(|error| invalid(error.to_string()))?;
     // Its own thread, so that a hung log disk does not delay a renewal.
     tokio::spawn(tls.clone().watch(Blocking::threads("ottla-http-tls", 1, 1)?));
     let reported = tls.clone();

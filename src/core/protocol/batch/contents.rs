@@ -43,23 +43,12 @@ impl<'a> Iterator for HeaderSlices<'a> {
 }
 
 impl Batch {
-    /// Calls `visit` for each record, in order. Unlike [`Self::scan`], it does not check every field.
+    /// Calls `visit` for each record and its headers, in order. Unlike [`Self::scan`], it does not
+    /// check every field.
     ///
     /// # Errors
     /// If the body does not decompress within `limits`, or a record is malformed.
     pub fn visit_contents(
-        &self,
-        limits: RecordLimits,
-        mut visit: impl FnMut(RecordContents<'_>),
-    ) -> Result<(), RecordError> {
-        self.visit_with_headers(limits, |record, _| visit(record))
-    }
-
-    /// Like [`Self::visit_contents`], with each record's headers.
-    ///
-    /// # Errors
-    /// If the body does not decompress within `limits`, or a record is malformed.
-    pub fn visit_with_headers(
         &self,
         limits: RecordLimits,
         visit: impl FnMut(RecordContents<'_>, HeaderSlices<'_>),
@@ -186,7 +175,7 @@ mod tests {
                     builder.push(&NewRecord { timestamp_ms: 1, key, value, headers: &[(&b"name"[..], None)] });
                 }
                 let mut visited = Vec::new();
-                let visit = |record: RecordContents<'_>| {
+                let visit = |record: RecordContents<'_>, _: HeaderSlices<'_>| {
                     assert_eq!(record.index as usize, visited.len());
                     visited.push((record.key.map(Vec::from), record.value.map(Vec::from)));
                 };

@@ -213,9 +213,10 @@ pub fn validate(
     rules: &Rules,
     now_ms: i64,
 ) -> Result<Validated, Rejected> {
-    match start(records, version, rules, now_ms)? {
+    let copy = &mut DecompressedCopy::default();
+    match start(records, version, rules, now_ms, copy)? {
         Validation::Done { validated, .. } => Ok(validated),
-        Validation::Expensive(rest) => rest.finish(),
+        Validation::Expensive(rest) => rest.finish(copy),
     }
 }
 
@@ -231,20 +232,6 @@ pub enum Validation {
     },
     /// The header is valid, and the records are too much work for an async worker.
     Expensive(RecordCheck),
-}
-
-/// The part of [`validate`] that is cheap enough for an async worker. A caller that limits how many
-/// expensive validations run concurrently uses this function.
-///
-/// # Errors
-/// As [`validate`].
-pub fn start(
-    records: Option<Bytes>,
-    version: i16,
-    rules: &Rules,
-    now_ms: i64,
-) -> Result<Validation, Rejected> {
-    start_with_copy(records, version, rules, now_ms, &mut DecompressedCopy::default())
 }
 
 /// Receives the uncompressed form of a compressed batch whose records were checked, so that a later
@@ -287,11 +274,12 @@ impl DecompressedCopy {
     }
 }
 
-/// [`start`], which also fills `copy`.
+/// The part of [`validate`] that is cheap enough for an async worker. A caller that limits how many
+/// expensive validations run concurrently uses this function. It fills `copy`.
 ///
 /// # Errors
 /// As [`validate`].
-pub fn start_with_copy(
+pub fn start(
     records: Option<Bytes>,
     version: i16,
     rules: &Rules,
@@ -362,18 +350,11 @@ enum Correction {
 
 impl RecordCheck {
     /// Completes the validation, after moving the calling thread's other tasks to another worker.
+    /// `copy` is the one that was passed to [`start`].
     ///
     /// # Errors
     /// As [`validate`].
-    pub fn finish(self) -> Result<Validated, Rejected> {
-        self.finish_with_copy(&mut DecompressedCopy::default())
-    }
-
-    /// [`Self::finish`], with the `copy` that was passed to [`start_with_copy`].
-    ///
-    /// # Errors
-    /// As [`validate`].
-    pub fn finish_with_copy(self, copy: &mut DecompressedCopy) -> Result<Validated, Rejected> {
+    pub fn finish(self, copy: &mut DecompressedCopy) -> Result<Validated, Rejected> {
         run_blocking_inline(|| {
             let (correction, _) = self.scan(self.rules.limits, copy)?;
             self.apply(correction)

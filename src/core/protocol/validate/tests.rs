@@ -246,7 +246,8 @@ fn offset_deltas_are_renumbered() {
 #[test]
 fn only_small_work_is_done_inline_and_the_decompression_limit_holds() {
     let is_inline = |batch: &Batch| {
-        let started = start(Some(batch.bytes().clone()), 13, &Rules::default(), NOW_MS);
+        let copy = &mut DecompressedCopy::default();
+        let started = start(Some(batch.bytes().clone()), 13, &Rules::default(), NOW_MS, copy);
         matches!(started.unwrap(), Validation::Done { .. })
     };
     let value = vec![0; INLINE_LZ4_BYTES];
@@ -274,9 +275,9 @@ fn run_with_copy(
     limit_bytes: usize,
 ) -> Result<(Batch, Option<Batch>), ResponseError> {
     let (records, mut copy) = (Some(batch.bytes().clone()), DecompressedCopy::up_to(limit_bytes));
-    let validated = match start_with_copy(records, 13, &Rules::default(), NOW_MS, &mut copy) {
+    let validated = match start(records, 13, &Rules::default(), NOW_MS, &mut copy) {
         Ok(Validation::Done { validated, .. }) => Ok(validated),
-        Ok(Validation::Expensive(rest)) => rest.finish_with_copy(&mut copy),
+        Ok(Validation::Expensive(rest)) => rest.finish(&mut copy),
         Err(rejected) => Err(rejected),
     };
     Ok((validated.map_err(|error| error.code())?.batch, copy.batch().cloned()))
