@@ -31,7 +31,6 @@ use clap::{ArgMatches, Args, FromArgMatches as _, Parser, Subcommand};
 use ottla_client::{Client, ClientConfig};
 use ottla_core::base::log_targets;
 
-pub use self::server::serve::{DevArgs, ServerArgs};
 use self::{
     cluster::{config, connection, doctor, feature, node},
     common::{
@@ -116,9 +115,9 @@ struct Shared {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run a node from a configuration file, environment variables and overrides
-    Server(serve::ServerCommand),
+    Server(serve::ServerArgs),
     /// Run a local development cluster that needs no configuration and keeps its data
-    Dev(serve::DevCommand),
+    Dev(serve::DevArgs),
     /// Bootstrap a cluster or show its status
     #[command(subcommand)]
     Cluster(cluster::Cluster),

@@ -16,11 +16,7 @@ use ottla_core::{
 use serde::de::DeserializeOwned;
 
 use crate::{
-    ApiError,
-    api::HealthCache,
-    clients::Clients,
-    history::History,
-    tools::{ExtraTools, Tools},
+    ApiError, api::HealthCache, clients::Clients, history::History, tools::Tools,
     upstream::Upstream,
 };
 
@@ -32,7 +28,6 @@ pub(crate) type Slot = Arc<OnceLock<Arc<Shared>>>;
 pub(crate) struct Shared {
     pub(crate) host: Arc<dyn Host>,
     pub(crate) tools: Tools,
-    pub(crate) extra_tools: ExtraTools,
     pub(crate) history: History,
     pub(crate) health: HealthCache,
     pub(crate) workers: Upstream,
@@ -44,7 +39,6 @@ impl Shared {
     pub(crate) fn new(
         host: Arc<dyn Host>,
         tools: Tools,
-        extra_tools: ExtraTools,
         workers: Upstream,
         sql_servers: Upstream,
     ) -> Self {
@@ -52,7 +46,6 @@ impl Shared {
         Self {
             host,
             tools,
-            extra_tools,
             history: History::default(),
             health: HealthCache::default(),
             workers,

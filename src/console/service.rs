@@ -14,7 +14,7 @@ use crate::{
     auth::{Auth, oidc, origin},
     call::{Shared, Slot},
     history,
-    tools::{ExtraTools, Tools},
+    tools::Tools,
     upstream::{self, Upstream},
 };
 
@@ -23,7 +23,6 @@ use crate::{
 pub struct Console {
     auth: Arc<Auth>,
     tools: Tools,
-    extra_tools: ExtraTools,
     connect: UpstreamSettings,
     sql: UpstreamSettings,
     slot: Slot,
@@ -33,19 +32,10 @@ pub struct Console {
 impl Console {
     #[must_use]
     pub fn new(settings: ConsoleSettings, tools: Tools) -> Arc<Self> {
-        Self::with_extra_tools(settings, tools, ExtraTools::default())
-    }
-
-    #[must_use]
-    pub fn with_extra_tools(
-        settings: ConsoleSettings,
-        tools: Tools,
-        extra_tools: ExtraTools,
-    ) -> Arc<Self> {
         let slot = Arc::new(OnceLock::new());
         let (connect, sql) = (settings.connect.clone(), settings.sql.clone());
         let auth = Auth::new(settings, Arc::clone(&slot));
-        Arc::new(Self { auth, tools, extra_tools, connect, sql, slot, tasks: Mutex::default() })
+        Arc::new(Self { auth, tools, connect, sql, slot, tasks: Mutex::default() })
     }
 
     /// The routes, which check access themselves. There is no fallback.
@@ -62,9 +52,9 @@ impl Console {
     pub fn attach(&self, host: Arc<dyn Host>) {
         let workers = Upstream::new(upstream::CONNECT, self.connect.clone());
         let sql_servers = Upstream::new(upstream::SQL, self.sql.clone());
-        let shared = self.slot.get_or_init(|| {
-            Arc::new(Shared::new(host, self.tools.clone(), self.extra_tools, workers, sql_servers))
-        });
+        let shared = self
+            .slot
+            .get_or_init(|| Arc::new(Shared::new(host, self.tools.clone(), workers, sql_servers)));
         let mut tasks = self.tasks.lock();
         tasks.spawn(history::run(Arc::clone(shared)));
         tasks.spawn(Arc::clone(&self.auth).expire_sessions());

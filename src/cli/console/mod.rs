@@ -9,22 +9,17 @@ mod security;
 
 use std::sync::Arc;
 
-use ottla_console::tools::{ExtraTools, Tools};
+use ottla_console::tools::Tools;
 
 pub(super) use schemas::Registries;
 
 pub(super) fn tools(registry: Arc<Registries>) -> Tools {
     Tools {
         doctor: Arc::new(doctor::Checks),
+        group_records: Arc::new(group_records::Codecs),
+        maintenance: Arc::new(maintenance::Commands),
         placement: Arc::new(placement::Planner::default()),
         schemas: registry,
         security: Arc::new(security::Administration),
     }
-}
-
-pub(super) fn extra_tools() -> ExtraTools {
-    let mut tools = ExtraTools::default();
-    tools.maintenance = Some(&maintenance::Commands);
-    tools.group_records = Some(&group_records::Codecs);
-    tools
 }

@@ -17,20 +17,9 @@ use super::{
 };
 use crate::common::{failure::Failure, output::warn};
 
-/// Arguments that start a node from a file.
-#[derive(Debug, Clone, Args)]
-pub struct ServerArgs {
-    /// Node configuration file (TOML)
-    #[arg(short, long, value_name = "FILE")]
-    pub config: PathBuf,
-    /// Exit when the parent process exits
-    #[arg(long, hide = true)]
-    pub end_with_parent: bool,
-}
-
-/// The arguments of `server`, which the public [`ServerArgs`] cannot gain.
+/// The arguments of `server`.
 #[derive(Debug, Args)]
-pub(crate) struct ServerCommand {
+pub(crate) struct ServerArgs {
     /// Configuration file, Java properties or TOML; OTTLA_* variables override both, KAFKA_* only properties
     #[arg(short, long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -63,31 +52,24 @@ pub(crate) fn setting(text: &str) -> Result<(String, String), &'static str> {
     Ok((key.trim().to_owned(), value.to_owned()))
 }
 
-/// Arguments of `dev`.
-#[derive(Debug, Clone, Args)]
-pub struct DevArgs {
+/// The arguments of `dev`.
+#[derive(Debug, Args)]
+pub(crate) struct DevArgs {
     /// Number of nodes, each in its own process; up to five are voters
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=99))]
-    pub nodes: u16,
+    pub(super) nodes: u16,
     /// Data directory, reused on the next start
     #[arg(long, default_value = ".ottla", value_name = "DIR")]
-    pub dir: PathBuf,
+    pub(super) dir: PathBuf,
     /// Kafka port of the first node; further nodes use consecutive ports
     #[arg(long, default_value_t = 9092, value_name = "PORT")]
-    pub kafka_port: u16,
+    pub(super) kafka_port: u16,
     /// Inter-node port of the first node; further nodes use consecutive ports
     #[arg(long, default_value_t = 9192, value_name = "PORT")]
-    pub cluster_port: u16,
+    pub(super) cluster_port: u16,
     /// HTTP port of the first node; further nodes use consecutive ports
     #[arg(long, default_value_t = 9644, value_name = "PORT")]
-    pub http_port: u16,
-}
-
-/// The options of `dev`, including those that the public [`DevArgs`] cannot gain.
-#[derive(Debug, Args)]
-pub(crate) struct DevCommand {
-    #[command(flatten)]
-    args: DevArgs,
+    pub(super) http_port: u16,
     /// Schema Registry port of the first node; further nodes use consecutive ports [default: from 8081 without 8083 and 8088, or a free port if one is taken]
     #[arg(long, value_name = "PORT")]
     registry_port: Option<u16>,
@@ -103,7 +85,7 @@ pub(crate) struct DevCommand {
     overrides: Overrides,
 }
 
-pub(crate) fn server(args: ServerCommand, log_level: Option<&str>) -> Result<(), Failure> {
+pub(crate) fn server(args: ServerArgs, log_level: Option<&str>) -> Result<(), Failure> {
     ottla_logging::start();
     if args.end_with_parent {
         let term = Some(Signal::TERM);
@@ -119,11 +101,10 @@ pub(crate) fn server(args: ServerCommand, log_level: Option<&str>) -> Result<(),
     Ok(node::run_node_with(loaded, log_level, launchers, ready)?)
 }
 
-pub(crate) fn dev(command: &DevCommand, log_level: Option<&str>) -> Result<(), Failure> {
+pub(crate) fn dev(args: &DevArgs, log_level: Option<&str>) -> Result<(), Failure> {
     ottla_logging::start();
-    let args = &command.args;
-    let overrides = &command.overrides.overrides;
-    check_dev_overrides(overrides, args.nodes > 1 || command.secure)?;
+    let overrides = &args.overrides.overrides;
+    check_dev_overrides(overrides, args.nodes > 1 || args.secure)?;
     // Certificates and config files are written here before any node starts.
     node::check_directory(&args.dir)?;
     let lock = dev::lock_directory(&args.dir)?;
@@ -135,12 +116,12 @@ pub(crate) fn dev(command: &DevCommand, log_level: Option<&str>) -> Result<(), F
         cluster_port: args.cluster_port,
         http_port: args.http_port,
     };
-    if command.tiered {
+    if args.tiered {
         dev::create_bucket(&args.dir)?;
     }
-    let secure = command.secure.then(|| Secure::prepare(&args.dir)).transpose()?;
-    let registry_port = RegistryPort(command.registry_port);
-    let workers = Worker::prepare(&command.worker, args, registry_port, secure.as_ref())?;
+    let secure = args.secure.then(|| Secure::prepare(&args.dir)).transpose()?;
+    let registry_port = RegistryPort(args.registry_port);
+    let workers = Worker::prepare(&args.worker, args, registry_port, secure.as_ref())?;
     let workers: Arc<[Worker]> = workers.into();
     let worker_failure = Cell::new(None);
     let ready = |addresses: &Addresses| {
@@ -177,7 +158,7 @@ pub(crate) fn dev(command: &DevCommand, log_level: Option<&str>) -> Result<(), F
     let _lock = (!is_of_node).then_some(lock);
     let registry = loaded.config.registry_listener().map(|address| address.to_string());
     let has_default_port =
-        command.registry_port.is_none() && registry == Some(registry_port.listener(1, args.nodes));
+        args.registry_port.is_none() && registry == Some(registry_port.listener(1, args.nodes));
     if args.nodes == 1 {
         loaded.is_standalone = true;
         let ready = |node: &node::Ready| ready(&node.into());

@@ -15,7 +15,7 @@ use ottla_registry::service::Registry;
 use super::dev_worker::WORKER_PORTS;
 use crate::{
     common::failure::Failure,
-    console::{Registries, extra_tools, tools},
+    console::{Registries, tools},
 };
 
 pub(crate) const READY_PREFIX: &str = "ready: bootstrap servers ";
@@ -47,8 +47,7 @@ pub(crate) fn launchers(config: &NodeConfig, accepts_any_port: bool) -> Result<L
 }
 
 fn create_console(settings: ConsoleSettings, registries: Arc<Registries>) -> ConsoleParts {
-    let console =
-        Console::with_extra_tools(settings, tools(Arc::clone(&registries)), extra_tools());
+    let console = Console::new(settings, tools(Arc::clone(&registries)));
     ConsoleParts {
         router: console.router(),
         attach: Box::new(move |host| {

@@ -11,8 +11,6 @@ mod security;
 
 use std::sync::Arc;
 
-use axum::http::StatusCode;
-
 pub use doctor::*;
 pub use group_records::*;
 pub use maintenance::*;
@@ -20,28 +18,12 @@ pub use placement::*;
 pub use schemas::*;
 pub use security::*;
 
-use crate::ApiError;
-
 #[derive(Debug, Clone)]
 pub struct Tools {
     pub doctor: Arc<dyn Doctor>,
+    pub group_records: Arc<dyn GroupRecords>,
+    pub maintenance: Arc<dyn Maintenance>,
     pub placement: Arc<dyn Placement>,
     pub schemas: Arc<dyn Schemas>,
     pub security: Arc<dyn Security>,
-}
-
-/// The tools that a console can run without. The routes that need a missing one return 501.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct ExtraTools {
-    pub maintenance: Option<&'static dyn Maintenance>,
-    pub group_records: Option<&'static dyn GroupRecords>,
-}
-
-impl ExtraTools {
-    pub(crate) fn maintenance(self) -> Result<&'static dyn Maintenance, ApiError> {
-        self.maintenance.ok_or_else(|| {
-            let message = "this console was built without that task: use the ottla command";
-            ApiError::new(StatusCode::NOT_IMPLEMENTED, message)
-        })
-    }
 }

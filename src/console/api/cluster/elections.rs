@@ -38,7 +38,7 @@ pub(super) async fn plan(
     Params(Scope { topic, unclean }): Params<Scope>,
 ) -> Result<Json<ElectionPlan>, ApiError> {
     topic.as_deref().map(check_name).transpose()?;
-    let (client, maintenance) = (call.new_client()?, call.shared.extra_tools.maintenance()?);
+    let (client, maintenance) = (call.new_client()?, &call.shared.tools.maintenance);
     let plan = maintenance.plan_elections(&client, topic.as_deref(), unclean);
     within(PLAN_TIMEOUT, plan).await.map(Json)
 }

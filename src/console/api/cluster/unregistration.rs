@@ -23,8 +23,7 @@ pub(super) struct Consent {
 async fn check(call: &Call, client: &Client, node: i32) -> Result<UnregistrationPlan, ApiError> {
     // Otherwise the result would depend on whether the check gets as far as reading the voters.
     call.require(Operation::Describe, Resource::CLUSTER)?;
-    within(PLAN_TIMEOUT, call.shared.extra_tools.maintenance()?.plan_unregistration(client, node))
-        .await
+    within(PLAN_TIMEOUT, call.shared.tools.maintenance.plan_unregistration(client, node)).await
 }
 
 pub(super) async fn plan(

@@ -294,7 +294,7 @@ pub(super) struct Renderer {
     /// The most text of the key, of the value, of all headers together, and of all columns together.
     pub(super) text_bytes: usize,
     pub(super) keeps_raw: bool,
-    group_records: Option<&'static dyn GroupRecords>,
+    group_records: Arc<dyn GroupRecords>,
 }
 
 impl Renderer {
@@ -303,7 +303,7 @@ impl Renderer {
             Format::Auto if topic == OFFSETS_TOPIC => Format::ConsumerOffsets,
             other => other,
         });
-        let group_records = call.shared.extra_tools.group_records;
+        let group_records = Arc::clone(&call.shared.tools.group_records);
         let visible = call.is_masked().then(Arc::default);
         Self { key, value, visible, text_bytes, keeps_raw: false, group_records }
     }
@@ -365,11 +365,11 @@ impl Renderer {
         data: &'a [u8],
         decode: impl FnOnce(&dyn GroupRecords) -> Result<String, String>,
     ) -> Reading<'a> {
-        let json = match self.group_records {
-            Some(_) if data.len() > GROUP_RECORD_BYTES => Err(too_large(GROUP_RECORD_BYTES)),
-            Some(codecs) => decode(codecs)
-                .map_err(|cause| format!("not decoded as a record of {OFFSETS_TOPIC}: {cause}")),
-            None => Err("not decoded: this console was built without that format".to_owned()),
+        let json = if data.len() > GROUP_RECORD_BYTES {
+            Err(too_large(GROUP_RECORD_BYTES))
+        } else {
+            decode(&*self.group_records)
+                .map_err(|cause| format!("not decoded as a record of {OFFSETS_TOPIC}: {cause}"))
         };
         match json {
             Ok(json) => Reading::of("consumer-offsets", Some(json.into())),

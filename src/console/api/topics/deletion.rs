@@ -72,7 +72,7 @@ pub(super) async fn preview(
     Segment(name): Segment<String>,
     Input(selection): Input<Selection>,
 ) -> Result<Json<Preview>, ApiError> {
-    let (client, maintenance) = (call.new_client()?, call.shared.extra_tools.maintenance()?);
+    let (client, maintenance) = (call.new_client()?, &call.shared.tools.maintenance);
     let topic = metadata::one(&client, &name, &mut Vec::new()).await?;
     let numbers = match selection.partition {
         Some(number) => vec![number],
@@ -105,7 +105,7 @@ pub(super) async fn delete(
     Input(deletion): Input<Deletion>,
 ) -> Result<Json<MoveOutcome>, ApiError> {
     confirm(&name, deletion.confirm.as_deref())?;
-    let (client, maintenance) = (call.new_client()?, call.shared.extra_tools.maintenance()?);
+    let (client, maintenance) = (call.new_client()?, &call.shared.tools.maintenance);
     let topic = metadata::one(&client, &name, &mut Vec::new()).await?;
     if topic.id.to_string() != deletion.topic_id {
         return Err(ApiError::conflict(format!(
