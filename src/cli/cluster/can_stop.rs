@@ -49,7 +49,7 @@ pub(crate) enum StopError {
     TimedOut(String),
     #[error("cannot check the node, because the metadata quorum is unavailable")]
     NoQuorum,
-    #[error("no online broker runs a release that has this check")]
+    #[error("the broker does not have this check")]
     Unsupported,
 }
 
@@ -70,8 +70,8 @@ impl StopError {
             Self::TimedOut(_) => "remove the blockers, or wait longer",
             Self::NoQuorum => "run 'ottla cluster status' and start the voters that are down",
             Self::Unsupported => {
-                "upgrade the first node once 'ottla topic describe --under-replicated-partitions' \
-                 lists nothing; that node then checks all the others"
+                "connect to an Ottla node, or check that 'ottla topic describe \
+                 --under-replicated-partitions' lists nothing"
             }
         }
     }
@@ -157,22 +157,9 @@ fn summary(blocker: &Blocker) -> String {
     text
 }
 
-/// Requests one verdict. During an upgrade, it looks for a broker whose release has the check.
+/// Requests one verdict.
 pub(super) async fn check(client: &Client, request: Request) -> Result<Verdict, Failure> {
-    let mut result = retrying!(client, client.deadline(), send(client, Target::Any, request));
-    if matches!(result, Ok(None)) {
-        for broker in client.describe_brokers().await?.iter().filter(|broker| !broker.fenced) {
-            match send(client, Target::Node(broker.node), request).await {
-                Ok(None) => {}
-                Err(error) if error.is_unreachable() => result = Err(error),
-                response => {
-                    result = response;
-                    break;
-                }
-            }
-        }
-    }
-    match result {
+    match retrying!(client, client.deadline(), send(client, request)) {
         Ok(verdict) => Ok(verdict.ok_or(StopError::Unsupported)?),
         Err(error) if error.wire() == Some(WireError::BrokerIdNotRegistered) => {
             Err(BalanceError::Unknown(i32::try_from(request.node).unwrap_or(i32::MAX)).into())
@@ -181,15 +168,11 @@ pub(super) async fn check(client: &Client, request: Request) -> Result<Verdict, 
     }
 }
 
-/// Returns `None` if the broker's release lacks the check.
-async fn send(
-    client: &Client,
-    target: Target,
-    request: Request,
-) -> Result<Option<Verdict>, ClientError> {
+/// Returns `None` if the broker ignores the request, as Kafka's do.
+async fn send(client: &Client, request: Request) -> Result<Option<Verdict>, ClientError> {
     let json = serde_json::to_vec(&request).expect("a request has only text keys");
     let request = DescribeQuorumRequest::default().with_unknown_tagged_field(TAG, json.into());
-    let response = client.call(target, Lane::GENERAL, &request).await?;
+    let response = client.call(Target::Any, Lane::GENERAL, &request).await?;
     let Some(error) = WireError::try_from_code(response.error_code) else {
         let field = response.unknown_tagged_fields.get(&TAG);
         return Ok(field.and_then(|field| serde_json::from_slice(field).ok()));

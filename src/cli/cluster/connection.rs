@@ -134,7 +134,7 @@ pub(crate) async fn run(
         nodes.map(|it| format!("node {} ({})", it.node, printable(&it.reason))).collect();
     let missing = format!("it lacks the connections of {}", nodes.join(", "));
     if listing.missing_nodes.iter().all(|it| it.reason.contains(CANNOT_LIST_CONNECTIONS)) {
-        let next_step = "upgrade those nodes, or select another one with --node";
+        let next_step = "connect to an Ottla cluster";
         return Err(Failure::Omitted { missing, next_step });
     }
     Err(Failure::Incomplete { missing, cause: None })

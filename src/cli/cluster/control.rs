@@ -45,30 +45,29 @@ impl Control {
                 return Ok(Self::Http(Box::new(endpoint)));
             };
             warn(&format!("{outage}; trying the bootstrap servers instead"));
+            return Self::over_kafka(shared).await;
+        }
+        if target::names_only_brokers(settings) {
+            if settings.bootstrap != [DEFAULT_BOOTSTRAP] {
+                return Self::over_kafka(shared).await;
+            }
+            // The local HTTP endpoint also responds while the node's Kafka listeners are closed.
             let client = shared.client()?;
-            let probe = || client.operator_report(Report::Probe, shared.timeout);
-            // A broker of an older release serves no reports, which leaves only the endpoint.
-            if retrying!(client, client.deadline(), probe())?.is_some() {
+            if let Ok(Some(_)) = client.operator_report(Report::Probe, shared.timeout).await {
                 return Ok(Self::Kafka(client));
             }
-        } else if target::names_only_brokers(settings) {
-            let client = shared.client()?;
-            let probe = || client.operator_report(Report::Probe, shared.timeout);
-            if settings.bootstrap == [DEFAULT_BOOTSTRAP] {
-                // The local HTTP endpoint also responds while the node's Kafka listeners are closed.
-                if matches!(probe().await, Ok(Some(_))) {
-                    return Ok(Self::Kafka(client));
-                }
-                // The Kafka port may be a tunnel to another cluster.
-                TargetCheck::of_default_http(false).run(shared).await?;
-            } else if retrying!(client, client.deadline(), probe())?.is_some() {
-                return Ok(Self::Kafka(client));
-            } else {
-                warn("the broker serves this command only over HTTP; it may run an older release");
-                TargetCheck::of_default_http(true).run(shared).await?;
-            }
+            // The Kafka port may be a tunnel to another cluster.
+            TargetCheck::of_default_http().run(shared).await?;
         }
         Ok(Self::Http(Box::new(args.endpoint(shared).await?)))
+    }
+
+    /// Fails unless the broker is an Ottla node, so that no change goes to another kind of cluster.
+    async fn over_kafka(shared: &Shared) -> Result<Self, Failure> {
+        let client = shared.client()?;
+        let probe = || client.operator_report(Report::Probe, shared.timeout);
+        retrying!(client, client.deadline(), probe())?.ok_or(AdminError::NoReport)?;
+        Ok(Self::Kafka(client))
     }
 
     pub(crate) async fn status(&self, timeout: Duration) -> Result<ClusterStatus, Failure> {

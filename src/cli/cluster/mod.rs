@@ -193,7 +193,6 @@ async fn status(control: &Control, timeout: Duration, out: &mut Out) -> Result<(
     if summary.standing.leader.is_some() {
         return Ok(());
     }
-    // Older nodes report no cause.
     let problem = status.problem.as_deref().unwrap_or("no quorum leader is known: see /readyz");
     Err(OperatorError::NoQuorum(problem.into()).into())
 }

@@ -78,7 +78,6 @@ pub(crate) struct Decommission {
     /// Fail after this long without progress; running reassignments continue
     #[arg(
         long,
-        alias = "patience",
         value_parser = times::duration,
         default_value = "10m",
         value_name = "DURATION"

@@ -251,10 +251,9 @@ async fn send(client: &Client, request: &TopicRequest) -> Result<Vec<TopicReport
         pause = RETRY_PAUSE_MAX.min(pause * 2);
     };
     let (error, message) = match WireError::try_from_code(response.error_code) {
-        _ if !response.unknown_tagged_fields.contains_key(&TAG) => (
-            WireError::UnsupportedVersion,
-            Some("the broker's release cannot restore topics".into()),
-        ),
+        _ if !response.unknown_tagged_fields.contains_key(&TAG) => {
+            (WireError::UnsupportedVersion, Some("the broker cannot restore topics".into()))
+        }
         Some(error) => (error, response.error_message.map(|message| message.as_str().into())),
         None => return Ok(serde_json::from_slice(&response.unknown_tagged_fields[&TAG])?),
     };

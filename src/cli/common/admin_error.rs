@@ -33,7 +33,7 @@ pub(crate) enum AdminError {
     BeyondEnd { partition: Partition, offset: i64, end: i64 },
     #[error("cannot delete records of topic {0}: its cleanup.policy does not include delete")]
     Compacted(String),
-    #[error("the broker's release does not report the state of its replicas")]
+    #[error("the broker does not report the state of its replicas")]
     NoDamageReport,
     #[error("accepting a loss requires ALTER on the cluster")]
     LossDenied,
@@ -63,7 +63,7 @@ fn restore_step(error: WireError) -> &'static str {
         WireError::UnknownTopicOrPartition => {
             "run 'ottla topic damage' to see the running restores"
         }
-        WireError::UnsupportedVersion => "upgrade the nodes, then run 'ottla feature upgrade'",
+        WireError::UnsupportedVersion => "connect to an Ottla node",
         _ => "run 'ottla topic restore --dry-run' to see the topics that can be restored",
     }
 }
@@ -73,8 +73,8 @@ impl AdminError {
         match self {
             Self::File { example, .. } => format!("correct the file; its format is {example}"),
             Self::NoReport => "pass --http HOST:PORT of a node's ottla.http.listener".to_owned(),
-            Self::NoDamageReport => "upgrade the nodes; until then, use 'ottla topic describe \
-                                     --unavailable-partitions' and 'ottla log verify'"
+            Self::NoDamageReport => "connect to an Ottla node, or use 'ottla topic describe \
+                                     --unavailable-partitions'"
                 .to_owned(),
             Self::LossDenied => GRANT_RIGHT.to_owned(),
             Self::LossRejected(_) | Self::LossUnknown { .. } => {

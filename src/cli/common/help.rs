@@ -69,7 +69,7 @@ const EXAMPLES: &[&str] = &[
     "ottla node move-replica 1 orders-0 orders-1 --to /mnt/disk2/ottla",
     "ottla feature list",
     "ottla feature upgrade",
-    "ottla feature upgrade ottla.metadata.version=3",
+    "ottla feature upgrade transaction.version=2",
     "ottla topic create orders --partitions 6 --replication-factor 3",
     "ottla topic create users --config cleanup.policy=compact --if-not-exists",
     "ottla topic list --output json",
@@ -422,19 +422,6 @@ mod tests {
                 assert_eq!(plain.shared.timeout.as_secs(), 7, "{line}");
                 assert_eq!(format!("{complete:?}"), format!("{plain:?}"), "{line}");
             }
-        }
-    }
-
-    #[test]
-    fn renamed_options_keep_their_old_names_as_hidden_aliases() {
-        for (path, old, new, rest) in [
-            ("ottla node decommission", "--patience", "--stall-timeout", "2s 1"),
-            ("ottla consume", "--idle", "--idle-timeout", "2s orders"),
-            ("ottla topic reassign", "--lift-throttles", "--remove-throttles", "--verify"),
-        ] {
-            let with = |option| parse(&format!("{path} {option} {rest}"));
-            assert_eq!(with(old), with(new));
-            assert!(help(path).split_whitespace().all(|word| word != old), "{old}");
         }
     }
 }

@@ -80,8 +80,6 @@ ottla config set --broker 1 \
   their requests.
 - The change survives a restart. If a port is in use then, the node logs an error, serves the
   listeners of its file and retries every 5 seconds. The file's ports must be free at startup.
-- While the controller runs a release that cannot update endpoints, the ports change immediately,
-  but clients learn of them only after the broker restarts or the controller is upgraded.
 
 With the prefix `listener.name.NAME.`, these keys apply to one listener: `max.connections`,
 `max.connection.creation.rate`, `socket.send.buffer.bytes` and `socket.receive.buffer.bytes`.

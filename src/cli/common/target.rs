@@ -95,8 +95,8 @@ pub(crate) fn file_names_both(settings: &Settings) -> bool {
 
 impl TargetCheck {
     /// The check for a command that falls back from the bootstrap servers to the default endpoint.
-    pub(crate) fn of_default_http(is_required: bool) -> Self {
-        Self { http: DEFAULT_HTTP.to_owned(), uses_http: true, is_required }
+    pub(crate) fn of_default_http() -> Self {
+        Self { http: DEFAULT_HTTP.to_owned(), uses_http: true, is_required: false }
     }
 
     /// Fails unless the command would act on the cluster that the user named.

@@ -103,7 +103,7 @@ async fn plan_elections(
     if is_unclean && !rows.is_empty() {
         match elect::compare_replicas(&mut rows, client).await {
             Ok(report) => {
-                plan.rule = Some(evidence::election_rule(&report));
+                plan.rule = Some(evidence::ELECTION_RULE);
                 plan.warnings = problem::omissions(&report);
             }
             Err(warning) => plan.warnings.push(warning),

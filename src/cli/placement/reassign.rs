@@ -70,7 +70,7 @@ pub(crate) struct Reassign {
     throttle: Option<u64>,
     /// With --verify, remove all broker and topic replication throttles if no reassignment is in
     /// progress
-    #[arg(long, alias = "lift-throttles", requires = "verify")]
+    #[arg(long, requires = "verify")]
     remove_throttles: bool,
 }
 

@@ -28,7 +28,7 @@ pub(crate) struct ZoneFacts {
     error: Option<String>,
 }
 
-/// The zones as one broker sees them, or `None` if its release does not report them.
+/// The zones as one broker sees them, or `None` if it does not report them, as in Kafka.
 pub(crate) async fn request(client: &Client) -> Result<Option<Zones>, ClientError> {
     // The broker need not wait for other nodes, but the request keeps the client's full timeout.
     let query = Query { report: Report::Status, timeout_ms: 0 };
@@ -68,7 +68,7 @@ impl ZoneFacts {
 
     async fn read(cluster: &Cluster, client: &Client) -> Result<Self, ClientError> {
         let Some(zones) = request(client).await? else {
-            let error = "the broker's release does not report racks; upgrade it".to_owned();
+            let error = "the broker does not report its zones".to_owned();
             return Ok(Self { error: Some(error), ..Self::default() });
         };
         let names: BTreeSet<Arc<str>> =

@@ -96,7 +96,7 @@ pub(crate) async fn run(args: &Elect, client: &Client, out: &mut Out) -> Result<
                     warn(&printable(&omission));
                 }
                 evidence::print(&report.partitions, out)?;
-                out.note(evidence::election_rule(&report))?;
+                out.note(evidence::ELECTION_RULE)?;
             }
             Err(warning) => warn(&warning),
         }
@@ -130,9 +130,9 @@ pub(crate) async fn compare_replicas(rows: &mut [Row], client: &Client) -> Resul
     let warning = |cause: &str| format!("cannot compare the end offsets of the replicas: {cause}");
     let partitions: Vec<_> = rows.iter().map(Row::name).collect();
     let report = request::describe(client, &partitions).await;
-    let report = report.map_err(|error| warning(&error.to_string()))?.ok_or_else(|| {
-        warning("the broker's release does not report them, and may elect any candidate")
-    })?;
+    let report = report
+        .map_err(|error| warning(&error.to_string()))?
+        .ok_or_else(|| warning("the broker does not report them, and may elect any candidate"))?;
     let reported = report.partitions.iter();
     let replicas: BTreeMap<_, _> = reported
         .map(|it| (Partition::new(it.topic.as_str(), it.partition), &it.replicas))

@@ -7,10 +7,7 @@ use ottla_core::base::error_text::CANNOT_LIST_CONNECTIONS;
 use super::words;
 use crate::{
     BrokerDescription, Client, ClientError, Lane, Target, WireError,
-    protocol::{
-        connections::{Listing, MissingNode, Query, TAG},
-        operator::{self, Report},
-    },
+    protocol::connections::{Listing, MissingNode, Query, TAG},
     retrying,
 };
 
@@ -19,7 +16,7 @@ use crate::{
 enum NodeError {
     #[error("it is fenced")]
     Fenced,
-    #[error("{CANNOT_LIST_CONNECTIONS}; upgrade it to a release of Ottla after 0.3")]
+    #[error("{CANNOT_LIST_CONNECTIONS}")]
     Unsupported,
     #[error("its response is malformed: {0}")]
     Malformed(#[from] serde_json::Error),
@@ -44,11 +41,7 @@ impl Client {
         }
         retrying!(self, self.deadline(), self.refresh(&[], false))?;
         let json = serde_json::to_vec(query).expect("a query has only text keys");
-        // An older broker responds to the probe, instead of waiting for the quorum's leader.
-        let probe = operator::Query { report: Report::Probe, timeout_ms: 0 };
-        let request = DescribeQuorumRequest::default()
-            .with_unknown_tagged_field(TAG, json.into())
-            .with_unknown_tagged_field(operator::TAG, probe.encode());
+        let request = DescribeQuorumRequest::default().with_unknown_tagged_field(TAG, json.into());
         let requests: Vec<_> =
             brokers.iter().map(|broker| self.connections_of(broker, &request)).collect();
         let results = join_all(requests).await;

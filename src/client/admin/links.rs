@@ -50,8 +50,7 @@ impl Client {
             ),
             None => failure(
                 ErrorKind::Unsupported,
-                "this broker has no cluster links; connect to the Ottla cluster that mirrors, and \
-                 upgrade it if it runs an earlier release",
+                "this broker has no cluster links; connect to the Ottla cluster that mirrors",
             ),
         })
     }

@@ -193,7 +193,7 @@ impl Client {
     }
 
     /// The pinned partitions, which the balancer leaves in place. Returns `None` if the cluster does
-    /// not support pins, which need Ottla with `ottla.metadata.version` 3.
+    /// not support pins, because it is not Ottla.
     ///
     /// # Errors
     /// If the broker is unreachable or rejects the request.

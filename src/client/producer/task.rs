@@ -26,7 +26,7 @@ use crate::{
     network::connection,
     offsets::Partition,
     produce::{self, Acks, Addressed},
-    protocol::{api::FORWARDED, batch::add_sequence},
+    protocol::batch::add_sequence,
     records::{Body, Writer},
     wire::Error as WireError,
 };
@@ -664,7 +664,7 @@ fn read(response: &ProduceResponse, node: i32, partition: &Partition, client: &C
         partition: partition.partition,
         offset: found.base_offset,
         log_append_time_ms: found.log_append_time_ms,
-        broker: (!found.unknown_tagged_fields.contains_key(&FORWARDED)).then_some(node),
+        broker: Some(node),
     };
     match WireError::try_from_code(found.error_code) {
         None => Ok(delivery),

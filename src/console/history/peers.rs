@@ -173,9 +173,7 @@ async fn call<T: DeserializeOwned>(
         Ok(response) => {
             serde_json::from_slice(&response).map_err(|_| "is starting or runs a different release")
         }
-        Err(HostError::NotServed(_)) => {
-            Err("does not run the console, or the cluster's upgrade is not finalized")
-        }
+        Err(HostError::NotServed(_)) => Err("does not run the console"),
         Err(_) => Err("did not respond"),
     }
 }

@@ -15,8 +15,8 @@ pub const FEATURE_UPGRADE: &str = "ottla feature upgrade";
 pub const ROLE_ENABLE: &str = "ottla role enable";
 /// The key that every rejection of a token's groups names.
 pub const GROUPS_CLAIM: &str = "ottla.sasl.oauthbearer.groups.claim";
-/// Why the listing of connections lacks a node of an older release.
-pub const CANNOT_LIST_CONNECTIONS: &str = "its release cannot list connections";
+/// Why the listing of connections lacks a broker that ignores the request, as Kafka's do.
+pub const CANNOT_LIST_CONNECTIONS: &str = "it cannot list connections";
 /// The state of a directory that is locked.
 pub const DIRECTORY_IN_USE: &str = "in use by another process";
 

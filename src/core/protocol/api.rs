@@ -154,11 +154,6 @@ impl Api {
     }
 }
 
-/// An empty, Ottla-specific tagged field in a partition's Produce response: the broker forwarded the
-/// records, so another broker may have appended them. Only older brokers set it; clients still read it
-/// to report the right broker during a rolling upgrade.
-pub const FORWARDED: i32 = crate::protocol::tags::FORWARDED;
-
 /// A message with all its fields, in the type of the codec that decoded it.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Body<C, G> {
@@ -444,32 +439,7 @@ pub fn encode_request(
     client_id: Option<StrBytes>,
     body: &RequestKind,
 ) -> Result<Bytes, EncodeError> {
-    request_frame(key.into(), version, correlation_id, client_id, |out| {
-        generated::RequestKind::encode_codec(body, out, version)
-    })
-}
-
-/// The same for a request of any API.
-///
-/// # Errors
-/// See [`EncodeError`].
-pub fn encode_request_body(
-    key: Key,
-    version: i16,
-    correlation_id: i32,
-    client_id: Option<StrBytes>,
-    body: &RequestBody,
-) -> Result<Bytes, EncodeError> {
-    request_frame(key, version, correlation_id, client_id, |out| body.encode(out, version))
-}
-
-fn request_frame(
-    key: Key,
-    version: i16,
-    correlation_id: i32,
-    client_id: Option<StrBytes>,
-    encode_body: impl FnOnce(&mut BytesMut) -> anyhow::Result<()>,
-) -> Result<Bytes, EncodeError> {
+    let key = Key::from(key);
     let header = RequestHeader::default()
         .with_request_api_key(key.code())
         .with_request_api_version(version)
@@ -480,7 +450,8 @@ fn request_frame(
     header
         .encode(&mut out, key.request_header_version(version))
         .map_err(EncodeError::codec(key, version))?;
-    encode_body(&mut out).map_err(EncodeError::codec(key, version))?;
+    generated::RequestKind::encode_codec(body, &mut out, version)
+        .map_err(EncodeError::codec(key, version))?;
     finish_frame(out)
 }
 

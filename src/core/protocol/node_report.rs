@@ -95,8 +95,7 @@ impl NodeReport {
     }
 }
 
-/// What a node has found wrong with itself. These are further fields of the report's JSON object,
-/// which earlier releases omit.
+/// What a node has found wrong with itself. These are further fields of the report's JSON object.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Health {

@@ -38,7 +38,7 @@ tags! {
 
     // Requests of clients and commands.
 
-    /// In a partition's response: the broker forwarded the records. Only older brokers set it.
+    /// Retired. In a partition's response, it meant that the broker had forwarded the records.
     FORWARDED = 10_000 in [Produce];
     /// How far a partition's followers are behind its leader.
     FOLLOWER_LAGS = 10_482 in [DescribeLogDirs];

@@ -95,8 +95,8 @@ async fn idle_time_starts_when_partitions_are_assigned() {
     let shell = Shell::new(&node);
     shell.run("seq 3 | ottla produce t").await.ok();
     let (earliest, latest) = tokio::join!(
-        shell.run("ottla consume t -g new --from-beginning --idle 1ms"),
-        shell.run("ottla consume t -g latest --idle 1ms"),
+        shell.run("ottla consume t -g new --from-beginning --idle-timeout 1ms"),
+        shell.run("ottla consume t -g latest --idle-timeout 1ms"),
     );
     assert_eq!((&*earliest.ok(), &*latest.ok()), ("1\n2\n3\n", ""));
     // The next run must not skip what is produced in between.
@@ -145,7 +145,8 @@ async fn an_unreadable_partition_is_not_idle() {
     let shell = Shell::new(&node);
     // This takes several fetches, and the first one blocks on the pipe until the node is gone.
     shell.run("seq -f %0999g 3000 | ottla produce t").await.ok();
-    let mut child = shell.spawn("exec ottla consume t --from-beginning --idle 1ms --timeout 2s");
+    let mut child =
+        shell.spawn("exec ottla consume t --from-beginning --idle-timeout 1ms --timeout 2s");
     timeout(LONG, child.stdout.as_mut().unwrap().read_u8()).await.unwrap().unwrap();
     node.stop().await;
     Exited::wait(child).await.reports(3, "topic t was not read to its end");

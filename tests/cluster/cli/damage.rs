@@ -2,10 +2,7 @@
 
 use kafka_protocol::messages::DescribeQuorumRequest;
 use ottla_broker::{
-    control::{
-        cluster::damage::{PARTITIONS_MAX, TAG},
-        metadata::Release,
-    },
+    control::cluster::damage::{PARTITIONS_MAX, TAG},
     log::Dir as _,
 };
 use ottla_client::WireError;
@@ -190,22 +187,20 @@ async fn a_conflict_is_shown_and_the_follower_truncates_only_with_execute() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_node_is_checked_or_named_at_each_metadata_version() {
-    for release in [Release(3), Release::THIS] {
-        let cluster = TestCluster::new(3).of_release(release);
-        let mut nodes = cluster.three(&[("ottla.balancer.enable", "false")]).await;
-        create_on(&nodes[0], "t", &[1, 2, 3]).await;
-        until(&nodes[0], "topic damage", HEALTHY).await;
-        let plan = json_of(&nodes[0], ACCEPT).await;
-        for replica in 0..3 {
-            assert_eq!(plan["replicas"][replica]["log"]["end_offset"], 10, "{plan:#}");
-        }
-
-        nodes.pop().unwrap().stop().await;
-        let output = nodes[0].command("topic damage").await;
-        output.assert(3, "node 3 was not checked");
-        assert!(!output.text.contains(HEALTHY), "{}", output.text);
+async fn every_node_is_checked_or_named() {
+    let cluster = TestCluster::new(3);
+    let mut nodes = cluster.three(&[("ottla.balancer.enable", "false")]).await;
+    create_on(&nodes[0], "t", &[1, 2, 3]).await;
+    until(&nodes[0], "topic damage", HEALTHY).await;
+    let plan = json_of(&nodes[0], ACCEPT).await;
+    for replica in 0..3 {
+        assert_eq!(plan["replicas"][replica]["log"]["end_offset"], 10, "{plan:#}");
     }
+
+    nodes.pop().unwrap().stop().await;
+    let output = nodes[0].command("topic damage").await;
+    output.assert(3, "node 3 was not checked");
+    assert!(!output.text.contains(HEALTHY), "{}", output.text);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,10 +1,10 @@
 //! `txn`, transactional `produce`, `consume --isolation-level` and `feature upgrade`.
 
 use kafka_protocol::messages::{
-    ProduceRequest, TopicName, TransactionalId,
+    ProduceRequest, TopicName, TransactionalId, UpdateFeaturesRequest,
     produce_request::{PartitionProduceData, TopicProduceData},
+    update_features_request::FeatureUpdateKey,
 };
-use ottla_broker::control::metadata::Release;
 use ottla_client::{Record, TransactionConfig, TransactionError, TransactionalProducer};
 use ottla_core::{
     base::{Clock as _, ProducerEpoch, ProducerId, SystemClock},
@@ -13,7 +13,7 @@ use ottla_core::{
 use serde_json::{Value, json};
 
 use super::Shell;
-use crate::common::{Machine, TestCluster, TestNode, call};
+use crate::common::{Machine, TestCluster, TestNode, call, eventually};
 
 const READ: &str = "ottla consume t --from-beginning --isolation-level read_committed";
 
@@ -136,12 +136,17 @@ async fn a_hanging_transaction_is_found_and_aborted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_feature_upgrade_enables_transactions_after_a_release_upgrade() {
-    let machine = Machine::default();
-    TestCluster::try_standalone(Release(2), &machine, &[]).await.unwrap().stop().await;
-    let settings = [("transaction.state.log.num.partitions", "1")];
-    let node = TestCluster::standalone(&machine, &settings).await;
-    node.create_topic("t").await;
+async fn a_feature_upgrade_enables_transactions_that_were_turned_off() {
+    const UNSAFE_DOWNGRADE: i8 = 3;
+    let node = node().await;
+    let turn_off = FeatureUpdateKey::default()
+        .with_feature("transaction.version".into())
+        .with_upgrade_type(UNSAFE_DOWNGRADE);
+    let request = UpdateFeaturesRequest::default().with_feature_updates(vec![turn_off]);
+    assert_eq!(call(&mut node.connect().await, &request, 2).await.error_code, 0);
+    let is_off = || (node.node.context().image().transaction_version() == 0).then_some(());
+    eventually("transactions are off", is_off).await;
+
     let shell = Shell::new(&node);
     let produce = "ottla produce t --transactional-id import <<< line";
     shell.run("ottla feature upgrade --dry-run").await.ok();
@@ -151,14 +156,7 @@ async fn one_feature_upgrade_enables_transactions_after_a_release_upgrade() {
 
     let upgraded = json(&shell, "feature upgrade").await;
     let names: Vec<_> = upgraded.as_array().unwrap().iter().map(|row| &row["feature"]).collect();
-    let others = [
-        "group.version",
-        "ottla.roles.version",
-        "share.version",
-        "streams.version",
-        "transaction.version",
-    ];
-    assert_eq!(names, [&["ottla.metadata.version"][..], &others].concat());
+    assert_eq!(names, ["transaction.version"]);
     assert_eq!(json(&shell, "feature upgrade").await, json!([]));
     shell.run(produce).await.ok();
 }

@@ -205,8 +205,6 @@ impl Collector {
             render.gauge("ottla_log_open_files", "Open log files.", &labels, handles);
             let (help, bytes) = ("Memory of the write buffers.", directory.buffered_bytes());
             render.gauge("ottla_log_write_buffer_bytes", help, &labels, bytes as f64);
-            let help = "Always 0, because segments are written through the page cache.";
-            render.counter("ottla_log_direct_writes_total", help, &labels, 0.0);
             render.gauge(
                 "ottla_log_quarantined_bytes",
                 "Size of the damaged files that are kept in the directory's quarantine.",

@@ -11,7 +11,7 @@ use crate::topic::damage::problem::{self, Kind, Problem};
 pub(super) fn check(facts: &Facts, out: &mut Diagnosis) {
     let Some(report) = out.require(Check::Damage, "cluster", &facts.damage) else { return };
     for unchecked in &report.unchecked_nodes {
-        let next = "start, reconnect or upgrade the node, then check again";
+        let next = "start or reconnect the node, then check again";
         let object = format!("node {}", unchecked.node);
         out.skip(Check::Damage, &object, &Gap::new(&unchecked.reason, next));
     }

@@ -41,6 +41,8 @@ use crate::{
     topic::{damage::request, remote},
 };
 
+/// The next step if a broker ignores one of Ottla's tagged fields.
+const NOT_OTTLA: &str = "run the command against an Ottla cluster";
 /// The number of nodes that are inspected concurrently.
 const CONCURRENT_NODES: usize = 64;
 /// A report is requested again while its clock sample has a larger error than this.
@@ -158,14 +160,12 @@ async fn links(client: &Client, limit: Duration) -> Fact<Vec<LinkStatus>> {
 
 async fn damage(client: &Client, limit: Duration) -> Fact<Report> {
     let report = within(limit, request::problems(client, None, limit)).await?;
-    report.ok_or_else(|| Gap::new("the node's release does not report damage", "upgrade the node"))
+    report.ok_or_else(|| Gap::new("the node does not report damage", NOT_OTTLA))
 }
 
 async fn zones(client: &Client, has_racks: bool, limit: Duration) -> Fact<Option<Zones>> {
     match within(limit, placement::zones::request(client)).await {
-        Ok(None) if has_racks => {
-            Err(Gap::new("the node's release does not report zones", "upgrade the node"))
-        }
+        Ok(None) if has_racks => Err(Gap::new("the node does not report zones", NOT_OTTLA)),
         Err(_) if !has_racks => Ok(None),
         zones => zones,
     }
@@ -221,10 +221,9 @@ impl Inspector<'_> {
             }) => {
                 let report = match report {
                     Some(report) => report.map_err(Gap::from),
-                    None => Err(Gap::new(
-                        "the node's release does not report facts about its host",
-                        "upgrade the node",
-                    )),
+                    None => {
+                        Err(Gap::new("the node does not report facts about its host", NOT_OTTLA))
+                    }
                 };
                 let clock = match &report {
                     Ok(report) => Ok(ClockSample::new(sent_ms, report.wall_ms, received_ms)),

@@ -12,7 +12,6 @@ use std::{
 use clap::ValueEnum as _;
 use ottla_client::{Client, ClientError, ClientSecurity, Connect};
 use ottla_console::tools::{HealthFinding, HealthReport, SkippedChecks};
-use ottla_core::base::error_text::FEATURE_UPGRADE;
 
 use super::{
     diagnose,
@@ -47,10 +46,6 @@ fn explain_missing_contact(node: &mut Node) {
         Contact::Unreachable(_) if node.fenced => {
             Gap::new("the node is offline", "start the node, then check again")
         }
-        Contact::Unreachable(error) if error.contains(FEATURE_UPGRADE) => Gap::new(
-            "the console reaches other nodes only after the cluster's upgrade is finalized",
-            "upgrade every node, then run 'ottla feature upgrade'; until then, use 'ottla doctor'",
-        ),
         Contact::Unreachable(error) => Gap::new(
             format!("the console cannot reach the node over the cluster listener: {error}"),
             "check that the node is running, and that the nodes reach each other over UDP",

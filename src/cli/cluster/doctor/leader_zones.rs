@@ -20,10 +20,8 @@ pub(super) fn check(facts: &Facts, out: &mut Diagnosis) {
         return;
     }
     let racks: Racks<'_> = facts.brokers().map(|node| (node.id, node.rack.as_deref())).collect();
-    // An older release does not list the key.
     let settings = facts.nodes.iter().filter_map(|node| node.settings.as_ref().ok());
-    let defaults: BTreeSet<_> =
-        settings.filter(|it| it.contains_key(LEADER_ZONES)).map(zones_in).collect();
+    let defaults: BTreeSet<_> = settings.map(zones_in).collect();
     if defaults.len() > 1 {
         out.report(
             Fault::LeaderZonesDiffer,

@@ -10,7 +10,7 @@ use super::{
     print::some_of,
 };
 
-/// Further fields of a node's report, which earlier releases omit.
+/// Further fields of a node's report.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Slowness {

@@ -139,11 +139,6 @@ fn with_error(cause: &str, error: Option<&String>) -> String {
 fn store(object: &str, node: &NodeState, out: &mut Diagnosis) {
     let (fault, cause, next) = match node.state.as_deref() {
         None | Some("ready") => return,
-        Some("starting") if !node.is_supported => (
-            Fault::StoreUnused,
-            "the cluster's metadata version is below 4, so nothing is uploaded or backed up",
-            "upgrade every node, then run 'ottla feature upgrade'",
-        ),
         Some("starting") => (
             Fault::StoreUnused,
             "the node has not claimed the object store yet, so it uploads nothing",

@@ -85,9 +85,7 @@ fn client_step(error: &ClientError) -> Option<&'static str> {
             "the records' locks expired; raise the group's share.record.lock.duration.ms, or set \
              its share.renew.acknowledge.enable to true"
         }
-        (_, ClientError::FeatureDisabled { .. }) => {
-            "once every node runs this release, enable it with 'ottla feature upgrade'"
-        }
+        (_, ClientError::FeatureDisabled { .. }) => "enable it with 'ottla feature upgrade'",
         (Some(E::TransactionalIdNotFound), _) => "run 'ottla txn list' to see the existing ids",
         (Some(E::InvalidTransactionTimeout), _) => {
             "use a --transaction-timeout between 1ms and the brokers' transaction.max.timeout.ms"
@@ -358,9 +356,7 @@ pub(crate) fn next_step(failure: &Failure) -> Option<String> {
             BalanceError::Unknown(_) => {
                 "run 'ottla node list' to see the registered nodes; only brokers host replicas"
             }
-            BalanceError::PinsUnsupported => {
-                "upgrade every node, then run 'ottla feature upgrade ottla.metadata.version=3'"
-            }
+            BalanceError::PinsUnsupported => "connect to an Ottla cluster",
             BalanceError::NoTaker { .. } => {
                 "add a node, restart an offline node, or lower the replication factor"
             }

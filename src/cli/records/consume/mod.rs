@@ -69,7 +69,7 @@ pub(crate) struct ConsumeArgs {
     follow: bool,
     /// Exit once all assigned partitions are read to their end and no record has arrived for this
     /// long
-    #[arg(long, alias = "idle", value_parser = times::duration, value_name = "DURATION")]
+    #[arg(long, value_parser = times::duration, value_name = "DURATION")]
     idle_timeout: Option<Duration>,
     /// Record format: %t topic, %p partition, %o offset, %T timestamp, %k key, %v value, %h
     /// headers, %d delivery count in a share group; escapes: %%, \n, \t, \0 and \\

@@ -7,7 +7,7 @@ use std::{ops::Range, slice, time::Duration};
 
 use clap::Args;
 use ottla_broker::control::cluster::damage::{PartitionReport, Report};
-use ottla_client::{Client, Partition, Target};
+use ottla_client::{Client, Partition};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -86,10 +86,10 @@ impl<'a> Plan<'a> {
         !self.unclean_election && self.losses.is_empty()
     }
 
-    fn consequences(&self, report: &Report) -> Vec<String> {
+    fn consequences(&self) -> Vec<String> {
         let mut lines = Vec::new();
         if self.unclean_election {
-            lines.push(evidence::election_rule(report).to_owned());
+            lines.push(evidence::ELECTION_RULE.to_owned());
             lines.push(
                 "All records from the new leader's end offset on are permanently lost, even \
                  acknowledged ones, and new records reuse their offsets."
@@ -132,7 +132,6 @@ impl<'a> Plan<'a> {
     async fn execute(
         &mut self,
         partition: &Partition,
-        report: &Report,
         client: &Client,
         out: &mut Out,
     ) -> Result<(), Failure> {
@@ -148,10 +147,8 @@ impl<'a> Plan<'a> {
         // One at a time, so that the other replicas copy the result of the first.
         for loss in &mut self.losses {
             let node = loss.node;
-            let via =
-                if report.repair_enabled { Target::Any } else { Target::Node(node.cast_signed()) };
             let ranges = loss.damaged.iter().chain(&loss.conflict).cloned().collect();
-            let lost = request::accept_loss(client, via, partition, node, ranges).await?;
+            let lost = request::accept_loss(client, partition, node, ranges).await?;
             out.note(&if lost.is_empty() {
                 format!("Node {node} had nothing left to give up.")
             } else {
@@ -209,9 +206,9 @@ pub(crate) async fn run(args: &AcceptLoss, client: &Client, out: &mut Out) -> Re
         if !omissions.is_empty() {
             warn(&omissions);
         }
-        out.note(&plan.consequences(&report).join("\n"))?;
+        out.note(&plan.consequences().join("\n"))?;
         if args.execute {
-            plan.execute(&partition, &report, client, out).await
+            plan.execute(&partition, client, out).await
         } else {
             out.note("Dry run: nothing changed. Pass --execute to accept this loss.")
         }
@@ -241,9 +238,7 @@ mod tests {
         let before =
             serde_json::from_value(json!({"leader": leader, "replicas": replicas})).unwrap();
         let plan = Plan::new(&before);
-        // Level 4 without eligible leader replicas.
-        let report = serde_json::from_value(json!({"repair_enabled": true})).unwrap();
-        (json!(plan), plan.consequences(&report).join("\n"))
+        (json!(plan), plan.consequences().join("\n"))
     }
 
     #[test]
@@ -267,6 +262,6 @@ mod tests {
     fn a_leaderless_partition_gets_only_an_election() {
         let (plan, text) = plan(None);
         assert_eq!((&plan["losses"], &plan["unclean_election"]), (&json!([]), &json!(true)));
-        assert!(text.contains("does not compare logs"), "{text}");
+        assert!(text.contains("the most complete available replica"), "{text}");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{borrow::Borrow, cmp::Reverse};
 
-use ottla_broker::control::cluster::damage::{LogReport, PartitionReport, ReplicaReport, Report};
+use ottla_broker::control::cluster::damage::{LogReport, PartitionReport, ReplicaReport};
 
 use super::problem::offsets;
 use crate::common::{
@@ -49,15 +49,9 @@ pub(crate) fn most_complete_first(replicas: &[ReplicaReport]) -> Vec<&ReplicaRep
     replicas
 }
 
-/// Which replica an unclean election chooses in this cluster.
-pub(crate) const fn election_rule(report: &Report) -> &'static str {
-    if report.elections_compare_logs {
-        "An unclean election chooses the most complete available replica."
-    } else {
-        "Below ottla.metadata.version 4 or without eligible.leader.replicas.version 1, an unclean \
-         election does not compare logs, and chooses the first available replica of the assignment."
-    }
-}
+/// Which replica an unclean election chooses.
+pub(crate) const ELECTION_RULE: &str =
+    "An unclean election chooses the most complete available replica.";
 
 fn cells(partition: &PartitionReport, replica: &ReplicaReport) -> Vec<String> {
     let log = replica.log.as_ref();

@@ -5,22 +5,18 @@
 
 use std::{ops::Range, time::Duration};
 
-use futures::future::join_all;
-use ottla_broker::control::cluster::damage::{
-    PARTITIONS_MAX, PartitionReport, Report, Request, TAG,
-};
+use ottla_broker::control::cluster::damage::{PARTITIONS_MAX, Report, Request, TAG};
 use ottla_client::{Client, ClientError, Lane, Partition, Target, WireError, retrying};
 use ottla_core::protocol::messages::{ApiKey, DescribeQuorumRequest};
 use serde::de::DeserializeOwned;
-use tokio::time::timeout;
 
 use crate::common::{admin_error::AdminError, failure::Failure};
 
 /// The longest that a report waits for a node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// The partitions with a problem, of one topic or of all. Returns `None` if the broker's release has
-/// no such report. Other nodes get at most half of `limit` to respond.
+/// The partitions with a problem, of one topic or of all. Returns `None` if the broker has no such
+/// report, as in Kafka. Other nodes get at most half of `limit` to respond.
 pub(crate) async fn problems(
     client: &Client,
     topic: Option<&str>,
@@ -28,10 +24,10 @@ pub(crate) async fn problems(
 ) -> Result<Option<Report>, ClientError> {
     let wait = NODE_TIMEOUT.min(limit / 2);
     let request = Request::Problems { topic: topic.map(str::to_owned), timeout_ms: millis(wait) };
-    report(client, client.lane(), &request, wait).await
+    report(client, client.lane(), &request).await
 }
 
-/// All replicas of these partitions, or `None` if the broker's release has no such report.
+/// All replicas of these partitions, or `None` if the broker has no such report.
 pub(crate) async fn describe(
     client: &Client,
     partitions: &[Partition],
@@ -41,11 +37,9 @@ pub(crate) async fn describe(
     for chunk in partitions.chunks(PARTITIONS_MAX) {
         let partitions = chunk.iter().map(|it| (it.topic.to_string(), it.partition)).collect();
         let request = Request::Describe { partitions, timeout_ms: millis(wait) };
-        let Some(part) = report(client, lane, &request, wait).await? else { return Ok(None) };
+        let Some(part) = report(client, lane, &request).await? else { return Ok(None) };
         all.partitions.extend(part.partitions);
         all.unchecked_nodes.extend(part.unchecked_nodes);
-        all.repair_enabled = part.repair_enabled;
-        all.elections_compare_logs = part.elections_compare_logs;
     }
     all.unchecked_nodes.sort_by_key(|it| it.node);
     all.unchecked_nodes.dedup_by_key(|it| it.node);
@@ -55,7 +49,6 @@ pub(crate) async fn describe(
 /// Gives up `ranges` of the replica on `node`, without a retry. Returns the offsets that were lost.
 pub(super) async fn accept_loss(
     client: &Client,
-    via: Target,
     partition: &Partition,
     node: u32,
     ranges: Vec<Range<i64>>,
@@ -64,7 +57,7 @@ pub(super) async fn accept_loss(
     let timeout_ms = millis(client.config().request_timeout / 10 * 9);
     let (topic, partition) = (partition.topic.to_string(), partition.partition);
     let request = Request::AcceptLoss { topic, partition, node, ranges, timeout_ms };
-    let error = match send(client, via, client.lane(), &request).await {
+    let error = match send(client, client.lane(), &request).await {
         Ok(Some(lost)) => return Ok(lost),
         Ok(None) => AdminError::NoDamageReport,
         Err(ClientError::Refused { error: WireError::ClusterAuthorizationFailed, .. }) => {
@@ -84,64 +77,18 @@ async fn report(
     client: &Client,
     lane: Lane,
     request: &Request,
-    wait: Duration,
 ) -> Result<Option<Report>, ClientError> {
-    let sent =
-        retrying!(client, client.deadline(), send::<Report>(client, Target::Any, lane, request));
-    let Some(mut report) = sent? else { return Ok(None) };
-    if report.repair_enabled {
-        return Ok(Some(report));
-    }
-    // The nodes cannot query each other yet, so each is requested directly.
-    let calls = std::mem::take(&mut report.unchecked_nodes).into_iter().map(|node| async move {
-        let target = Target::Node(node.node.cast_signed());
-        (node, timeout(wait, send::<Report>(client, target, lane, request)).await)
-    });
-    for (mut node, result) in join_all(calls).await {
-        node.reason = match result {
-            Ok(Ok(Some(own))) if own.unchecked_nodes.iter().all(|it| it.node != node.node) => {
-                merge(&mut report, own);
-                continue;
-            }
-            Ok(Ok(Some(_))) => "it did not report its replicas".to_owned(),
-            Ok(Ok(None)) => "its release does not report damage".to_owned(),
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("no response within {wait:.1?}"),
-        };
-        report.unchecked_nodes.push(node);
-    }
-    Ok(Some(report))
-}
-
-/// Adds the logs that another node reported. Both reports are sorted.
-fn merge(report: &mut Report, other: Report) {
-    report.truncated |= other.truncated;
-    report.hidden_partitions = report.hidden_partitions.max(other.hidden_partitions);
-    for mut new in other.partitions {
-        let order =
-            |it: &PartitionReport| (&it.topic, it.partition).cmp(&(&new.topic, new.partition));
-        match report.partitions.binary_search_by(order) {
-            Err(index) => report.partitions.insert(index, new),
-            Ok(index) => {
-                let replicas = report.partitions[index].replicas.iter_mut();
-                for replica in replicas.filter(|replica| replica.log.is_none()) {
-                    let same = new.replicas.iter_mut().find(|it| it.node == replica.node);
-                    replica.log = same.and_then(|same| same.log.take());
-                }
-            }
-        }
-    }
+    retrying!(client, client.deadline(), send::<Report>(client, lane, request))
 }
 
 async fn send<T: DeserializeOwned>(
     client: &Client,
-    target: Target,
     lane: Lane,
     request: &Request,
 ) -> Result<Option<T>, ClientError> {
     let json = serde_json::to_vec(request).expect("a request has only text keys");
     let request = DescribeQuorumRequest::default().with_unknown_tagged_field(TAG, json.into());
-    let response = client.call(target, lane, &request).await?;
+    let response = client.call(Target::Any, lane, &request).await?;
     let Some(field) = response.unknown_tagged_fields.get(&TAG) else { return Ok(None) };
     let Some(error) = WireError::try_from_code(response.error_code) else {
         return Ok(serde_json::from_slice(field).ok());

@@ -261,7 +261,7 @@ async fn problems(connect: Connect, Segment(name): Segment<String>) -> Reply {
     }
     let problems = match connect.get(&path(&name, "/problems")?).await {
         Ok(Stored { problems }) => problems,
-        // A JVM worker has no such path, and neither has release 0.4.0.
+        // A JVM worker has no such path.
         Err(error) if error.status() == StatusCode::NOT_FOUND => Vec::new(),
         Err(error) => return Err(error),
     };

@@ -76,9 +76,7 @@ async fn count_groups(call: &Call) -> Result<usize, ApiError> {
     let Ok(listed) = timeout(GROUPS_TIMEOUT, client.list_available_groups()).await else {
         // The next metadata request goes to another broker.
         client.invalidate();
-        return Err(ApiError::unavailable(
-            "a coordinator did not respond, or the cluster's upgrade is not finalized",
-        ));
+        return Err(ApiError::unavailable("a coordinator did not respond"));
     };
     let listed = listed?;
     if !listed.leaderless.is_empty() {

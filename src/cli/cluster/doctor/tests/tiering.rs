@@ -28,7 +28,7 @@ fn report(node: i32) -> Report {
     let margins = json!({"/a": 30 * MINUTE_MS, "/b": DAY_MS});
     let report = json!({
         "partitions": [{"topic": "t", "partition": node, "remote": remote, "uploads": uploads}],
-        "node": {"state": "ready", "is_supported": true, "stores": [[1, 2, 3]], "controller": controller,
+        "node": {"state": "ready", "stores": [[1, 2, 3]], "controller": controller,
             "outage_margins_ms": margins},
     });
     from_value(report).unwrap()
@@ -108,10 +108,6 @@ pub(super) const CASES: &[Case] = &[
         f.fail_requests("delete");
     }),
     (StoreUnused, "node 2", "not claimed", |f| f.fail_store("starting")),
-    (StoreUnused, "node 2", "feature upgrade", |f| {
-        f.fail_store("starting");
-        f.store(1).is_supported = false;
-    }),
     (RestoreIncomplete, "topic t", "node 2 is restoring it", |f| {
         f.tiering(0);
         f.set_damage(json!({"partitions": [{"topic": "t", "partition": 1, "restoring": true, "restored_by": 2}]}));
