@@ -3,7 +3,7 @@
 //!
 //! - [`history`]: the requests of clients and their responses.
 //! - [`mod@check`]: the guarantees that a history is checked against.
-//! - [`network`], [`clock`], [`disk`]: fault injection for packets, wall clocks and disks.
+//! - [`network`], `clock`, `disk`: fault injection for packets, wall clocks and disks.
 //! - `store`: fault injection for an object store.
 //! - [`scenario`], `drive`: fault schedules, and applying one to a real or simulated cluster.
 //! - [`sim`]: whole nodes with a simulated network, disks and time. A seed replays a run exactly.
@@ -11,7 +11,7 @@
 //! - `damage`: damaged files on simulated or real nodes, which must repair them.
 //! - `zones`: simulated or real clusters in three zones, which lose a zone, grow and shrink.
 //! - `gray`: nodes that half fail, while the cluster must keep serving.
-//! - `live`: the driver for real processes, which [`nodes`] starts. Its scenarios are:
+//! - `live`: the driver for real processes, which `nodes` starts. Its scenarios are:
 //!   - [`run`]: a fault schedule under a mixed workload, with a [`report`].
 //!   - [`kill`]: a single node is killed repeatedly.
 //!   - [`quorum`]: the quorum leader is killed or paused, the voters change, or a majority is lost.
@@ -23,12 +23,12 @@
 
 mod certificates;
 pub mod check;
-pub mod clock;
+mod clock;
 pub mod damage;
-pub mod disk;
+mod disk;
 mod drive;
-pub mod fault;
-pub mod figures;
+mod fault;
+mod figures;
 mod gray;
 pub mod grow;
 pub mod hangup;
@@ -39,7 +39,7 @@ pub mod link;
 mod live;
 pub mod load;
 pub mod network;
-pub mod nodes;
+mod nodes;
 pub mod quorum;
 pub mod replicas;
 pub mod report;

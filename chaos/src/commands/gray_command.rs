@@ -10,7 +10,7 @@ use anyhow::{Context as _, ensure};
 use chaos::{
     history::{self, Op},
     kill,
-    load::Clients,
+    load::{Clients, Workload},
     report::Report,
     run::{self, RunConfig},
     scenario::Scenario,
@@ -212,15 +212,16 @@ fn run_live(args: &GrayArgs, job: &Job) -> anyhow::Result<Verdict> {
         seed: job.seed,
         repeat: job.repeat(),
     };
-    let verdict = match until_ended(run::run(&config, |line| eprintln!("  {line}")))? {
-        Ok(outcome) => job.conclude(&outcome.report, &outcome.ops, &args.dir)?,
-        // Dead seeds can keep the cluster from forming, and the other cases should still run.
-        Err(error) => {
-            let error = anyhow::Error::from(error);
-            println!("{}, seed {}: FAILED to run: {error:#}", job.name, job.seed);
-            Verdict::Failed
-        }
-    };
+    let verdict =
+        match until_ended(run::run(&config, Workload::Records, |line| eprintln!("  {line}")))? {
+            Ok(outcome) => job.conclude(&outcome.report, &outcome.ops, &args.dir)?,
+            // Dead seeds can keep the cluster from forming, and the other cases should still run.
+            Err(error) => {
+                let error = anyhow::Error::from(error);
+                println!("{}, seed {}: FAILED to run: {error:#}", job.name, job.seed);
+                Verdict::Failed
+            }
+        };
     place.keep_unless(verdict != Verdict::Failed);
     Ok(verdict)
 }

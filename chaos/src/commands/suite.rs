@@ -225,7 +225,7 @@ pub(crate) fn run(args: RunArgs) -> anyhow::Result<bool> {
         Output::Text => println!("{line}"),
         Output::Json => {}
     };
-    let outcome = match until_ended(run::run_workload(&config, args.workload, progress))? {
+    let outcome = match until_ended(run::run(&config, args.workload, progress))? {
         Ok(outcome) => outcome,
         Err(error) => {
             place.keep();

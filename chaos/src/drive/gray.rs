@@ -23,7 +23,7 @@ const THROTTLING: (Duration, Duration) = (Duration::from_millis(170), Duration::
 /// The wait in the queue of a saturated link, and the share of packets that it drops.
 const QUEUEING: (Duration, f64) = (Duration::from_millis(150), 0.05);
 
-/// The private successor of [`crate::fault::Fault`], which is released and can gain no variant.
+/// A fault of a gray case. Unlike a [`crate::fault::Fault`], it can flap and affect single links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) enum GrayFault {

@@ -1,8 +1,8 @@
 //! Gray failures: a node half fails, and the cluster must keep serving meanwhile.
 //!
 //! A gray run is an ordinary real or simulated run, in which [`run`] takes the place of the
-//! scenario's steps. Those steps are released and cannot hold the new faults, so a scenario without
-//! steps selects cases of `gray-cases.toml` by its name: `gray/CASE` or `gray/CASE+CASE`.
+//! scenario's steps. A scenario without steps selects cases of `gray-cases.toml` by its name:
+//! `gray/CASE` or `gray/CASE+CASE`.
 
 mod course;
 mod log_pipe;

@@ -139,9 +139,7 @@ fn calls(ops: &[Op]) -> Vec<Call> {
         What::Poll { partition, records, .. } if !records.is_empty() => {
             Some(poll(op, *partition, records))
         }
-        What::ReadCommitted(read)
-            if read.transaction.is_none() && read.queue.is_none() && read.tiered.is_none() =>
-        {
+        What::ReadCommitted(read) if read.transaction.is_none() && read.queue.is_none() => {
             Some(poll(op, read.partition, &read.records))
         }
         What::Assigned { partitions } => Some(subscribe(op, partitions)),

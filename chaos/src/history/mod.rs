@@ -21,6 +21,7 @@ pub use self::{
     edn::write_edn,
     file::{HistoryFileError, read_ops, write_ops},
     registry::{RegistryRequest, RegistrySummary, SubjectVersion},
+    tiered::TieredOp,
     transactions::{
         CommittedRead, Ownership, Transaction, TransactionOutcome, TransactionSummary,
         TransactionalSend,
@@ -173,6 +174,8 @@ pub enum What {
     Transaction(Transaction),
     /// A `read_committed` consumer received records.
     ReadCommitted(CommittedRead),
+    /// A response to a reader of the tiered workload, or one of its faults.
+    Tiered(TieredOp),
     /// The epoch or the partitions of a KIP-848 member changed.
     Owned(Ownership),
     /// A partition's offsets, after every transaction had time to end.
@@ -326,20 +329,18 @@ impl Summary {
                         Outcome::Unknown | Outcome::GivenUp(_) => {}
                     }
                 }
-                What::Poll { reading: Reading::AtTheEnd, records, .. } => {
-                    summary.read += records.len();
-                }
-                What::Poll { records, .. } => summary.consumed += records.len(),
+                What::Poll { reading, records, .. }
+                | What::ReadCommitted(CommittedRead { reading, records, .. })
+                | What::Tiered(TieredOp { reading, records, .. }) => match reading {
+                    Reading::AtTheEnd => summary.read += records.len(),
+                    Reading::Along | Reading::InGroup => summary.consumed += records.len(),
+                },
                 What::Transaction(transaction) => {
                     summary.sent += transaction.sends.len();
                     if transaction.outcome == TransactionOutcome::Committed {
                         summary.acknowledged += transaction.sends.len();
                     }
                 }
-                What::ReadCommitted(read) if read.reading == Reading::AtTheEnd => {
-                    summary.read += read.records.len();
-                }
-                What::ReadCommitted(read) => summary.consumed += read.records.len(),
                 What::Registry { request: RegistryRequest::Register { id, .. }, .. } => {
                     summary.sent += 1;
                     summary.acknowledged += usize::from(id.is_some());

@@ -1,10 +1,8 @@
 //! History operations of the tiered workload.
-//!
-//! [`What`] is released and cannot gain variants, so each [`Event`] is part of a [`CommittedRead`].
 
 use serde::{Deserialize, Serialize};
 
-use super::{CommittedRead, History, Number, Partition, Process, Reading, What};
+use super::{History, Number, Partition, Process, Reading, What};
 
 /// The history's number for the first partition of the transactional topic.
 pub(crate) const TRANSACTIONAL: Partition = 1_000;
@@ -14,6 +12,16 @@ pub(crate) const EXPIRING: Partition = 2_000;
 pub(crate) const UNCLEAN: Partition = 3_000;
 /// The `retention.bytes` of [`EXPIRING`]. Unlike a time, a size does not depend on any clock.
 pub(crate) const RETENTION_BYTES: i64 = 8_192;
+
+/// An operation of the tiered workload.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TieredOp {
+    pub(crate) event: Event,
+    pub(crate) reading: Reading,
+    pub(crate) partition: Partition,
+    /// The offsets and numbers that a `read_committed` fetch returned. Empty for other events.
+    pub(crate) records: Vec<(i64, Number)>,
+}
 
 /// A response to a reader, or a fault that the scenario does not list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,8 +63,7 @@ impl Event {
         partition: Partition,
         records: Vec<(i64, Number)>,
     ) -> What {
-        let read = CommittedRead::new(reading, partition, records);
-        What::ReadCommitted(CommittedRead { tiered: Some(self), ..read })
+        What::Tiered(TieredOp { event: self, reading, partition, records })
     }
 }
 

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{
-    History, Number, Op, OpId, Partition, Process, Reading, Times, What, queue::QueueRead, tiered,
+    History, Number, Op, OpId, Partition, Process, Reading, Times, What, queue::QueueRead,
 };
 
 /// One transaction, from its start to the response to its commit or abort.
@@ -82,9 +82,6 @@ pub struct CommittedRead {
     /// Set by the queue workload, except in the final read of the records.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub(crate) queue: Option<QueueRead>,
-    /// Set by the readers and the faults of the tiered workload.
-    #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub(crate) tiered: Option<tiered::Event>,
 }
 
 impl CommittedRead {
@@ -93,7 +90,7 @@ impl CommittedRead {
         partition: Partition,
         records: Vec<(i64, Number)>,
     ) -> Self {
-        Self { reading, partition, records, transaction: None, queue: None, tiered: None }
+        Self { reading, partition, records, transaction: None, queue: None }
     }
 }
 

@@ -171,18 +171,12 @@ struct Figures {
 
 /// Runs the fault schedule and reports each fault to `progress`.
 ///
-/// # Errors
-/// If the cluster cannot be set up. Later failures of the cluster are anomalies in the report.
-pub async fn run(config: &RunConfig, progress: impl FnMut(String)) -> Result<Outcome, RunError> {
-    run_workload(config, Workload::Records, progress).await
-}
-
-/// Like [`run`], with the given workload. Only the record workload uses `clients`, and only it and
-/// the tiered one use `rate`. The tiered one always runs behind a proxy.
+/// Only the record workload uses `clients`, and only it and the tiered one use `rate`. The tiered one
+/// always runs behind a proxy.
 ///
 /// # Errors
-/// As for [`run`].
-pub async fn run_workload(
+/// If the cluster cannot be set up. Later failures of the cluster are anomalies in the report.
+pub async fn run(
     config: &RunConfig,
     workload: Workload,
     mut progress: impl FnMut(String),

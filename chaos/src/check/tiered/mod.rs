@@ -13,7 +13,7 @@ use super::{
     log::{Log, in_words},
 };
 use crate::history::{
-    CommittedRead, Number, Op, OpId, Outcome, Partition, Reading, TransactionSummary, What,
+    Number, Op, OpId, Outcome, Partition, Reading, TieredOp, TransactionSummary, What,
     tiered::{EXPIRING, Event, RETENTION_BYTES, UNCLEAN, is_lossy, is_transactional},
 };
 
@@ -39,9 +39,9 @@ struct Index<'a> {
     elections: Vec<(&'a Op, i32)>,
 }
 
-fn events(ops: &[Op]) -> impl Iterator<Item = (OpId, &CommittedRead, Event)> {
+fn events(ops: &[Op]) -> impl Iterator<Item = (OpId, &TieredOp, Event)> {
     ops.iter().enumerate().filter_map(|(id, op)| match &op.what {
-        What::ReadCommitted(read) => Some((id, read, read.tiered?)),
+        What::Tiered(read) => Some((id, read, read.event)),
         _ => None,
     })
 }
@@ -153,7 +153,7 @@ impl<'a> Index<'a> {
     }
 
     /// The first wrong record of a fetch.
-    fn judge_fetch(&self, read: &CommittedRead, from: i64, epoch: i32) -> Option<(Kind, String)> {
+    fn judge_fetch(&self, read: &TieredOp, from: i64, epoch: i32) -> Option<(Kind, String)> {
         let partition = read.partition;
         read.records.iter().zip(from..).find_map(|(&(offset, number), expected)| {
             if offset != expected {

@@ -17,8 +17,8 @@ use std::collections::BTreeMap;
 pub(crate) use self::{offsets::unprocessed, owners::unconverged};
 use super::{Anomaly, Kind};
 use crate::history::{
-    CommittedRead, Number, Op, OpId, Partition, Reading, Transaction, TransactionSummary,
-    TransactionalSend, What, tiered::is_transactional,
+    Number, Op, OpId, Partition, Reading, Transaction, TransactionSummary, TransactionalSend, What,
+    tiered::{Event, is_transactional},
 };
 
 /// A record and the transaction that sent it.
@@ -27,6 +27,47 @@ struct Write<'a> {
     op: OpId,
     transaction: &'a Transaction,
     send: &'a TransactionalSend,
+}
+
+/// The records that one poll or fetch returned to a `read_committed` reader.
+#[derive(Clone, Copy)]
+struct Read<'a> {
+    reading: Reading,
+    partition: Partition,
+    records: &'a [(i64, Number)],
+    /// The transaction that the poll is part of.
+    transaction: Option<OpId>,
+    /// The offset at which it started, unless it continues the reader's previous read.
+    start: Option<i64>,
+}
+
+impl<'a> Read<'a> {
+    fn of(what: &'a What) -> Option<Self> {
+        match what {
+            What::ReadCommitted(read) => {
+                // Group members rewind after an abort or a rebalance, so only each poll is ordered.
+                let first = read.records.first().map(|(offset, _)| *offset);
+                Some(Self {
+                    reading: read.reading,
+                    partition: read.partition,
+                    records: &read.records,
+                    transaction: read.transaction,
+                    start: first.filter(|_| read.reading == Reading::InGroup),
+                })
+            }
+            What::Tiered(read) if is_transactional(read.partition) => {
+                let Event::Fetch { from, .. } = read.event else { return None };
+                Some(Self {
+                    reading: read.reading,
+                    partition: read.partition,
+                    records: &read.records,
+                    transaction: None,
+                    start: Some(from),
+                })
+            }
+            _ => None,
+        }
+    }
 }
 
 /// A history, indexed for the checks.
@@ -48,7 +89,7 @@ impl<'a> Index<'a> {
             index.writes.extend(writes.map(|send| (send.number, Write { op, transaction, send })));
         }
         for (op, read) in index.reads().filter(|(_, read)| read.reading == Reading::AtTheEnd) {
-            for (offset, number) in &read.records {
+            for (offset, number) in read.records {
                 index.log.insert((read.partition, *offset), (*number, op));
                 index.offsets.entry(*number).or_default().push(*offset);
             }
@@ -63,15 +104,8 @@ impl<'a> Index<'a> {
         })
     }
 
-    fn reads(&self) -> impl Iterator<Item = (OpId, &'a CommittedRead)> + use<'a> {
-        self.ops.iter().enumerate().filter_map(|(id, op)| match &op.what {
-            What::ReadCommitted(read)
-                if read.tiered.is_none() || is_transactional(read.partition) =>
-            {
-                Some((id, read))
-            }
-            _ => None,
-        })
+    fn reads(&self) -> impl Iterator<Item = (OpId, Read<'a>)> + use<'a> {
+        self.ops.iter().enumerate().filter_map(|(id, op)| Some((id, Read::of(&op.what)?)))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Anomaly, Index, Kind};
-use crate::history::{Number, OpId, Partition, Reading, TransactionOutcome, tiered::Event};
+use crate::history::{Number, OpId, Partition, TransactionOutcome};
 
 pub(super) fn check(index: &Index<'_>) -> Vec<Anomaly> {
     let mut anomalies = Vec::new();
@@ -11,15 +11,10 @@ pub(super) fn check(index: &Index<'_>) -> Vec<Anomaly> {
     let mut positions = BTreeMap::new();
     for (id, read) in index.reads() {
         let partition = read.partition;
-        // Group members rewind after an abort or a rebalance, so only each poll is ordered.
-        let mut within_poll = read.records.first().map_or(0, |(offset, _)| *offset);
-        if let Some(Event::Fetch { from, .. }) = read.tiered {
-            within_poll = from;
-        }
-        let position = match read.reading {
-            Reading::InGroup => &mut within_poll,
-            _ if read.tiered.is_some() => &mut within_poll,
-            _ => positions.entry((index.ops[id].process, partition)).or_insert(0),
+        let mut start = read.start;
+        let position = match &mut start {
+            Some(start) => start,
+            None => positions.entry((index.ops[id].process, partition)).or_insert(0),
         };
         for (offset, number) in read.records.iter().copied() {
             if offset < *position {

@@ -55,7 +55,7 @@ fn run_in(
         repeat: String::new(),
     };
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    match runtime.block_on(run::run_workload(&config, workload, |line| println!("{line}"))) {
+    match runtime.block_on(run::run(&config, workload, |line| println!("{line}"))) {
         Ok(outcome) if holds(&outcome.report) => outcome.report,
         broken => {
             let says = broken.map(|outcome| outcome.report.anomalies);
