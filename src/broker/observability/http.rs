@@ -14,7 +14,7 @@
 use std::{io, net::SocketAddr, sync::Arc};
 
 use axum::{
-    Extension, Json, Router,
+    Extension, Json,
     extract::{Query, State},
     http::{StatusCode, header},
     response::{IntoResponse, Response},
@@ -48,8 +48,6 @@ pub struct Sources {
     pub registry: Registry,
     /// For `/readyz`.
     pub readiness: Readiness,
-    /// Additional routes for [`serve`].
-    pub routes: Router,
     /// For `/loglevel`, which returns 404 if the embedding application owns the log.
     pub log_level: Option<LogLevel>,
 }
@@ -72,15 +70,14 @@ pub(crate) enum Right {
 /// If the listener's address is unavailable.
 pub async fn serve<L: Listener>(
     listener: L,
-    mut sources: Sources,
+    sources: Sources,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
-    let additional = std::mem::take(&mut sources.routes);
-    let routes = routes(Arc::new(Unguarded), sources).merge(Access::Public, additional);
+    let routes = routes(Arc::new(Unguarded), sources);
     serve_routes(Server::default(), listener, routes, stop).await
 }
 
-/// The routes of this module, without [`Sources::routes`].
+/// The routes of this module.
 pub(crate) fn routes<G: Guard<Right = Right>, S>(guard: Arc<G>, sources: Sources) -> Routes<G, S> {
     let healthy = async || Json(json!({ "status": "ok" }));
     let translator = Arc::new(Mutex::new(Translator::new(Instant::now())));

@@ -238,7 +238,7 @@ impl Served {
 
 fn sources(log_level: Option<LogLevel>) -> Sources {
     let (registry, readiness) = (Registry::new(), Readiness::new(&["quorum"]));
-    Sources { registry, readiness, routes: axum::Router::new(), log_level }
+    Sources { registry, readiness, log_level }
 }
 
 #[tokio::test]

@@ -115,11 +115,6 @@ impl ShareConsumer {
         }
     }
 
-    #[must_use]
-    pub fn member_id(&self) -> &str {
-        &self.member.id
-    }
-
     /// The assigned partitions whose leaders are known.
     #[must_use]
     pub fn assignment(&self) -> Vec<Partition> {

@@ -224,12 +224,6 @@ impl Request {
     pub const fn version(&self) -> i16 {
         self.header.request_api_version
     }
-
-    /// The number that its response has to carry.
-    #[must_use]
-    pub const fn correlation_id(&self) -> i32 {
-        self.header.correlation_id
-    }
 }
 
 /// A response that was decoded, on the client's side.
@@ -585,7 +579,7 @@ mod tests {
                 encode_request(ApiKey::ApiVersions, version, 7, client.clone(), &body).unwrap();
             let request = decode_request(frame.slice(frame::LENGTH_BYTES..)).unwrap();
             assert_eq!((request.key(), request.version()), (ApiKey::ApiVersions, version));
-            assert_eq!((request.correlation_id(), &request.header.client_id), (7, &client));
+            assert_eq!((request.header.correlation_id, &request.header.client_id), (7, &client));
             assert_eq!(request.body, body);
             assert_eq!(request.walked.size_bytes, frame.len() - frame::LENGTH_BYTES);
         }

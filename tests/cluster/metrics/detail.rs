@@ -26,8 +26,7 @@ impl Scrape {
                     .unwrap();
             let mut stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
             let (registry, readiness) = (node.registry.clone(), node.readiness.clone());
-            let sources =
-                Sources { registry, readiness, routes: axum::Router::new(), log_level: None };
+            let sources = Sources { registry, readiness, log_level: None };
             let server = tokio::spawn(serve(listener, sources, std::future::pending()));
             let request =
                 b"GET /metrics/detail HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";

@@ -75,7 +75,6 @@ impl Endpoint {
         let sources = http::Sources {
             registry: registry.clone(),
             readiness: readiness.clone(),
-            routes: Router::new(),
             log_level: Some(log_level),
         };
         let console = create_console.map(|create| {
