@@ -580,9 +580,9 @@ pub(crate) fn choose(
     api: impl Into<Key>,
     ours: VersionRange,
 ) -> Result<i16, ClientError> {
-    let key = api.into();
-    connection.versions().choose(key, ours).ok_or_else(|| {
-        let (address, api) = (Arc::clone(connection.address()), codec::nearest(key));
+    let api = api.into();
+    connection.versions().choose(api, ours).ok_or_else(|| {
+        let address = Arc::clone(connection.address());
         ClientError::UnsupportedVersion { address, api, min: ours.min, max: ours.max }
     })
 }
@@ -593,7 +593,7 @@ pub(crate) fn decode<R: Request>(
     response: bytes::Bytes,
     version: i16,
 ) -> Result<R::Response, ClientError> {
-    let api = codec::api_of::<R>();
+    let api = codec::key_of::<R>();
     if connection.versions().expects_client_throttling() {
         connection.throttle().extend(wire::throttle_time_ms(api, version, &response).unwrap_or(0));
     }

@@ -103,7 +103,7 @@ impl Coordinator {
         let called =
             self.client.call_versioned::<R, &R>(target, self.lane, versions, |_| Ok(request));
         let result = called.await.and_then(|response| {
-            let api = super::network::codec::api_of::<R>();
+            let api = super::network::codec::key_of::<R>();
             ClientError::check(api, error_code(&response), None, || self.key.clone())?;
             Ok(response)
         });

@@ -2,13 +2,12 @@
 
 use std::{io, sync::Arc};
 
-use kafka_protocol::messages::ApiKey;
-
 use super::{
     auth::AuthenticationError,
     rights::missing_right,
     wire::{CompressionError, Error as WireError, ShapeError},
 };
+use crate::protocol::Key;
 
 /// A failed call. Cheap to clone, since all records of a batch fail with the same one.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -28,12 +27,12 @@ pub enum ClientError {
         address: Arc<str>,
     },
     /// A broker did not answer in time.
-    #[error("no response from {address} to {} within {timeout_ms} ms", name(*.api, None))]
+    #[error("no response from {address} to {api:?} within {timeout_ms} ms")]
     Timeout {
         /// `host:port`.
         address: Arc<str>,
         /// What was asked.
-        api: ApiKey,
+        api: Key,
         /// How long the client waited.
         timeout_ms: u64,
     },
@@ -46,24 +45,24 @@ pub enum ClientError {
         last: Arc<Self>,
     },
     /// Broker and client share no version of an API.
-    #[error("{address} supports no version of {} in this client's range ({min} to {max})", name(*.api, None))]
+    #[error("{address} supports no version of {api:?} in this client's range ({min} to {max})")]
     UnsupportedVersion {
         /// `host:port`.
         address: Arc<str>,
         /// What was to be asked.
-        api: ApiKey,
+        api: Key,
         /// The lowest version the client speaks.
         min: i16,
         /// The highest version the client speaks.
         max: i16,
     },
     /// A response that is not what the protocol says, so the connection was closed.
-    #[error("{address} sent a malformed response to {}: {source}", name(*.api, None))]
+    #[error("{address} sent a malformed response to {api:?}: {source}")]
     Malformed {
         /// `host:port`.
         address: Arc<str>,
         /// What was asked.
-        api: ApiKey,
+        api: Key,
         /// What is wrong with it.
         source: Malformed,
     },
@@ -74,15 +73,15 @@ pub enum ClientError {
     )]
     Inexpressible {
         /// What was to be asked.
-        api: ApiKey,
+        api: Key,
         /// The version.
         version: i16,
     },
     /// The cluster said no.
-    #[error("{} of {subject} failed with {error:?}{}", name(*.api, Some(.subject)), detail(*.api, *.error, .message))]
+    #[error("{api:?} of {subject} failed with {error:?}{}", detail(*.api, *.error, .message))]
     Refused {
         /// What was asked.
-        api: ApiKey,
+        api: Key,
         /// The topic, partition, group or resource it was about.
         subject: Arc<str>,
         /// Kafka's error code.
@@ -91,10 +90,10 @@ pub enum ClientError {
         message: Option<Arc<str>>,
     },
     /// A response left out what was asked for.
-    #[error("the {} response has no entry for {subject}", name(*.api, Some(.subject)))]
+    #[error("the {api:?} response has no entry for {subject}")]
     Missing {
         /// What was asked.
-        api: ApiKey,
+        api: Key,
         /// What is absent.
         subject: Arc<str>,
     },
@@ -202,20 +201,7 @@ pub enum Malformed {
     FrameLength(i32),
 }
 
-/// Starts the subject of an error about a Streams group.
-pub(crate) const STREAMS_GROUP: &str = "Streams group ";
-
-/// The released variants cannot hold StreamsGroupDescribe, so only a subject tells it from its
-/// [relative](super::network::codec::nearest).
-fn name(api: ApiKey, subject: Option<&Arc<str>>) -> String {
-    match (api, subject.map(|subject| subject.starts_with(STREAMS_GROUP))) {
-        (ApiKey::ConsumerGroupDescribe, Some(true)) => "StreamsGroupDescribe".to_owned(),
-        (ApiKey::ConsumerGroupDescribe, None) => format!("{api:?} or StreamsGroupDescribe"),
-        _ => format!("{api:?}"),
-    }
-}
-
-fn detail(api: ApiKey, error: WireError, message: &Option<Arc<str>>) -> String {
+fn detail(api: Key, error: WireError, message: &Option<Arc<str>>) -> String {
     let message = message.as_ref().map(|text| format!(": {text}"));
     let right = missing_right(api, error).map(|right| format!(" (requires {right})"));
     message.into_iter().chain(right).collect()
@@ -237,18 +223,18 @@ impl ClientError {
 
     /// An error code of the cluster about `subject`.
     pub(crate) fn refused(
-        api: ApiKey,
+        api: impl Into<Key>,
         subject: impl Into<Arc<str>>,
         error: WireError,
         message: Option<&str>,
     ) -> Self {
         let message = message.filter(|text| !text.is_empty()).map(Into::into);
-        Self::Refused { api, subject: subject.into(), error, message }
+        Self::Refused { api: api.into(), subject: subject.into(), error, message }
     }
 
     /// `Err` where `code` is an error code.
     pub(crate) fn check(
-        api: ApiKey,
+        api: impl Into<Key>,
         code: i16,
         message: Option<&str>,
         subject: impl FnOnce() -> String,

@@ -234,7 +234,7 @@ impl Membership {
             }
         }
         let subject: Arc<str> = self.config.group.as_str().into();
-        ClientError::Missing { api: ApiKey::JoinGroup, subject }
+        ClientError::Missing { api: ApiKey::JoinGroup.into(), subject }
     }
 
     async fn coordinator(&mut self) -> Result<i32, ClientError> {
@@ -420,7 +420,7 @@ impl Heartbeats {
                     self.accepted = Instant::now();
                     return false;
                 }
-                Err(ClientError::Refused { api: ApiKey::Heartbeat, error, .. }) => {
+                Err(ClientError::Refused { api, error, .. }) if api == ApiKey::Heartbeat => {
                     tracing::debug!(%error, "heartbeat rejected");
                     self.is_coordinator_stale = true;
                     return !error.is_retriable();

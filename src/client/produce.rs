@@ -149,7 +149,7 @@ pub(crate) fn encode_for(
         None => piece,
     };
     codec::finish(&mut head, parts.iter().map(Bytes::len).sum());
-    Ok(Frame { api, head, parts, answered: acks != Acks::None })
+    Ok(Frame { api: api.into(), head, parts, answered: acks != Acks::None })
 }
 
 fn put_count(out: &mut BytesMut, count: usize, flexible: bool) {

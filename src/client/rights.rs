@@ -3,9 +3,10 @@
 use kafka_protocol::messages::ApiKey;
 
 use super::wire::Error as WireError;
+use crate::protocol::{Key, generated};
 
 /// The right whose absence makes `api` fail with `error`, such as `WRITE on the topic`.
-pub(crate) fn missing_right(api: ApiKey, error: WireError) -> Option<String> {
+pub(crate) fn missing_right(api: Key, error: WireError) -> Option<String> {
     use ApiKey as A;
     let resource = match error {
         WireError::TopicAuthorizationFailed => "topic",
@@ -13,6 +14,13 @@ pub(crate) fn missing_right(api: ApiKey, error: WireError) -> Option<String> {
         WireError::ClusterAuthorizationFailed => "cluster",
         WireError::TransactionalIdAuthorizationFailed => "transactional id",
         _ => return None,
+    };
+    let api = match api {
+        Key::Codec(api) => api,
+        Key::New(generated::ApiKey::StreamsGroupDescribe) => {
+            return Some(format!("DESCRIBE on the {resource}"));
+        }
+        Key::New(_) => return None,
     };
     let operation = match api {
         A::InitProducerId if resource == "cluster" => {

@@ -179,7 +179,7 @@ impl Changes {
             let (api, subject) =
                 (ApiKey::IncrementalAlterConfigs, one.resource_name.as_str().into());
             let message = one.error_message.as_deref().map(Into::into);
-            Some(ClientError::Refused { api, subject, error, message })
+            Some(ClientError::Refused { api: api.into(), subject, error, message })
         };
         answer.responses.iter().find_map(refused).map_or(Ok(()), Err)
     }

@@ -112,7 +112,7 @@ impl Run {
                 Ok(None | Some(WireError::TopicAlreadyExists)) => return Ok(()),
                 Ok(Some(error)) => {
                     let (api, subject) = (ApiKey::CreateTopics, name.into());
-                    ClientError::Refused { api, subject, error, message: None }
+                    ClientError::Refused { api: api.into(), subject, error, message: None }
                 }
                 Err(error) => error,
             };

@@ -179,5 +179,5 @@ async fn send(client: &Client, request: Request) -> Result<Option<Verdict>, Clie
     };
     let (api, subject) = (ApiKey::DescribeQuorum, "the cluster".into());
     let message = response.error_message.map(|message| message.as_str().into());
-    Err(ClientError::Refused { api, subject, error, message })
+    Err(ClientError::Refused { api: api.into(), subject, error, message })
 }

@@ -21,7 +21,7 @@ pub(crate) fn check(
 ) -> Result<(), ClientError> {
     let Some(error) = WireError::try_from_code(code) else { return Ok(()) };
     let message = message.filter(|text| !text.is_empty()).map(Into::into);
-    Err(ClientError::Refused { api, subject: subject.into(), error, message })
+    Err(ClientError::Refused { api: api.into(), subject: subject.into(), error, message })
 }
 
 /// Requests `log`, `metrics` or `caller` from any broker, once. `node` must be that broker or a

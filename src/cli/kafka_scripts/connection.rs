@@ -87,7 +87,10 @@ pub(super) async fn find_brokers(client: &Client) -> Result<(), ClientError> {
         client.refresh(&[], false).await?;
     }
     if client.view().brokers.is_empty() {
-        return Err(ClientError::Missing { api: ApiKey::Metadata, subject: "any broker".into() });
+        return Err(ClientError::Missing {
+            api: ApiKey::Metadata.into(),
+            subject: "any broker".into(),
+        });
     }
     Ok(())
 }
@@ -121,5 +124,5 @@ pub(super) async fn await_topic(
 /// Fails if `code`, from a response about `subject`, is an error.
 pub(super) fn check(api: ApiKey, code: i16, subject: &str) -> Result<(), ClientError> {
     let Some(error) = WireError::try_from_code(code) else { return Ok(()) };
-    Err(ClientError::Refused { api, subject: subject.into(), error, message: None })
+    Err(ClientError::Refused { api: api.into(), subject: subject.into(), error, message: None })
 }

@@ -74,7 +74,8 @@ impl State {
         let request = DescribeQuorumRequest::default().with_topics(vec![topic]);
         let response = client.call(Target::Any, Lane::GENERAL, &request).await?;
         let api = ApiKey::DescribeQuorum;
-        let missing = || ClientError::Missing { api, subject: "the quorum's leader".into() };
+        let missing =
+            || ClientError::Missing { api: api.into(), subject: "the quorum's leader".into() };
         check(api, response.error_code, "the cluster")?;
         let mut logs = response.topics.into_iter().flat_map(|topic| topic.partitions);
         let log = logs.next().ok_or_else(missing)?;

@@ -37,7 +37,7 @@ pub(crate) async fn request(client: &Client) -> Result<Option<Zones>, ClientErro
     let response = client.call(Target::Any, client.lane(), &request).await?;
     if let Some(error) = WireError::try_from_code(response.error_code) {
         let (api, subject) = (ApiKey::DescribeQuorum, "the cluster".into());
-        return Err(ClientError::Refused { api, subject, error, message: None });
+        return Err(ClientError::Refused { api: api.into(), subject, error, message: None });
     }
     let json = response.unknown_tagged_fields.get(&TAG);
     Ok(json.and_then(|json| serde_json::from_slice::<ClusterStatus>(json).ok()?.zones))

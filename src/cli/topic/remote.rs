@@ -23,7 +23,7 @@ pub(crate) type Remotes = BTreeMap<Partition, Option<Remote>>;
 pub(crate) fn decode(response: &DescribeLogDirsResponse) -> Result<Option<Report>, ClientError> {
     let field = response.unknown_tagged_fields.get(&TAG);
     field.map(|json| serde_json::from_slice(json)).transpose().map_err(|_| ClientError::Missing {
-        api: ApiKey::DescribeLogDirs,
+        api: ApiKey::DescribeLogDirs.into(),
         subject: "the report of tiered storage".into(),
     })
 }

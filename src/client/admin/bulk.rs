@@ -25,6 +25,7 @@ use crate::{
     group_offsets::{Offsets, offsets_at},
     network::codec::text,
     offsets::{by_topic, offset_fetch},
+    protocol::Key,
     retrying,
 };
 
@@ -390,10 +391,11 @@ async fn commit_at(
 
 /// One result for each requested name, whatever the response has added or omitted.
 pub(crate) fn match_results<T>(
-    api: ApiKey,
+    api: impl Into<Key>,
     requested: &[impl AsRef<str>],
     mut response: Result<Each<T>, ClientError>,
 ) -> Each<T> {
+    let api = api.into();
     let results = requested.iter().map(|name| {
         let name = name.as_ref();
         let missing = || Err(ClientError::Missing { api, subject: name.into() });

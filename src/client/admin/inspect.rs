@@ -5,20 +5,16 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use bytes::Bytes;
 use kafka_protocol::messages::{
-    ApiKey, DescribeClusterRequest, DescribeConfigsRequest, DescribeLogDirsRequest,
-    DescribeQuorumRequest, ListPartitionReassignmentsRequest, TopicName,
+    ApiKey, DescribeClusterRequest, DescribeConfigsRequest, DescribeQuorumRequest,
+    ListPartitionReassignmentsRequest, TopicName,
     describe_configs_request::DescribeConfigsResource,
     describe_quorum_request::{PartitionData, TopicData},
 };
-use kafka_protocol::protocol::{Message as _, VersionRange};
 
 use super::words;
 use crate::{
-    Client, ClientError, Directory, Feature, Lane, Partition, Resource, Target,
-    network::codec::text,
-    protocol::node_report::{self, NodeReport},
+    Client, ClientError, Feature, Lane, Partition, Resource, Target, network::codec::text,
 };
 
 /// The most resources in one DescribeConfigs request.
@@ -36,15 +32,6 @@ pub struct Voter {
     pub is_active: bool,
     /// The number of committed entries that it lacks.
     pub lag: i64,
-}
-
-/// A node's response to a request for its report.
-#[derive(Debug, Clone)]
-pub struct Inspection {
-    /// Its log directories, without their replicas.
-    pub directories: Vec<Directory>,
-    /// `None` if the node does not support reports.
-    pub report: Option<Result<NodeReport, ClientError>>,
 }
 
 /// The cluster id. This needs no right.
@@ -68,52 +55,6 @@ pub async fn features(client: &Client) -> Result<Vec<Feature>, ClientError> {
     client.features_at(Target::Any).await
 }
 
-/// The broker's log directories and its report.
-///
-/// # Errors
-/// If the broker is unreachable or rejects the request.
-pub async fn node(client: &Client) -> Result<Inspection, ClientError> {
-    Ok(node_with_health(client).await?.0)
-}
-
-/// Like [`node`], with what the broker has found wrong with itself.
-///
-/// # Errors
-/// If the broker is unreachable or rejects the request.
-pub async fn node_with_health(
-    client: &Client,
-) -> Result<(Inspection, node_report::Health), ClientError> {
-    let api = ApiKey::DescribeLogDirs;
-    let request = DescribeLogDirsRequest::default()
-        .with_topics(Some(Vec::new()))
-        .with_unknown_tagged_field(node_report::TAG, Bytes::new());
-    // Earlier versions do not report free space.
-    let versions = VersionRange { min: 4, ..DescribeLogDirsRequest::VERSIONS };
-    let response = client
-        .call_versioned::<DescribeLogDirsRequest, DescribeLogDirsRequest>(
-            Target::Any,
-            Lane::GENERAL,
-            versions,
-            |_| Ok(request),
-        )
-        .await?;
-    ClientError::check(api, response.error_code, None, the_cluster)?;
-    let directories = response.results.iter().map(|result| Directory {
-        path: result.log_dir.to_string(),
-        is_offline: result.error_code != 0,
-        usable_bytes: result.usable_bytes,
-        total_bytes: result.total_bytes,
-        replicas: Vec::new(),
-    });
-    let value = response.unknown_tagged_fields.get(&node_report::TAG);
-    let health = value.map(|value| node_report::Health::decode(value)).unwrap_or_default();
-    let report = value.map(|value| {
-        NodeReport::decode(value)
-            .ok_or_else(|| ClientError::Missing { api, subject: "the node's report".into() })
-    });
-    Ok((Inspection { directories: directories.collect(), report }, health))
-}
-
 /// The voters of the metadata quorum. Waits while the quorum has no leader.
 ///
 /// # Errors
@@ -128,8 +69,8 @@ pub async fn voters(client: &Client) -> Result<Vec<Voter>, ClientError> {
     let response = client.call(Target::Any, client.lane(), &request).await?;
     ClientError::check(api, response.error_code, words(&response.error_message), the_cluster)?;
     let quorum = response.topics.first().and_then(|topic| topic.partitions.first());
-    let quorum =
-        quorum.ok_or_else(|| ClientError::Missing { api, subject: "the quorum".into() })?;
+    let quorum = quorum
+        .ok_or_else(|| ClientError::Missing { api: api.into(), subject: "the quorum".into() })?;
     ClientError::check(api, quorum.error_code, words(&quorum.error_message), the_cluster)?;
     let voters = quorum.current_voters.iter().map(|voter| Voter {
         node: voter.replica_id.0,
@@ -188,7 +129,10 @@ pub async fn settings(
             response.results.iter().map(|result| (result.resource_name.as_str(), result)).collect();
         for resource in chunk {
             let Some(result) = results.get(resource.name().as_str()).copied() else {
-                all.push(Err(ClientError::Missing { api, subject: resource.subject().into() }));
+                all.push(Err(ClientError::Missing {
+                    api: api.into(),
+                    subject: resource.subject().into(),
+                }));
                 continue;
             };
             let values = result.configs.iter().filter_map(|entry| {

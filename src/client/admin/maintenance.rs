@@ -141,7 +141,8 @@ impl Client {
         }
         let outcome = |partition: &Partition| -> Result<i64, ClientError> {
             response.as_ref().map_err(Clone::clone)?;
-            let missing = || ClientError::Missing { api, subject: partition.to_string().into() };
+            let missing =
+                || ClientError::Missing { api: api.into(), subject: partition.to_string().into() };
             let result =
                 results.get(&(&*partition.topic, partition.partition)).ok_or_else(missing)?;
             ClientError::check(api, result.error_code, None, || partition.to_string())?;

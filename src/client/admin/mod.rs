@@ -282,7 +282,7 @@ impl Client {
             let response = self.call(Target::Controller, Lane::GENERAL, &request).await?;
             let subject = || topic.name.clone();
             let Some(result) = response.topics.into_iter().next() else {
-                return Err(ClientError::Missing { api, subject: subject().into() });
+                return Err(ClientError::Missing { api: api.into(), subject: subject().into() });
             };
             ClientError::check(api, result.error_code, words(&result.error_message), subject)?;
             Ok(CreatedTopic {
@@ -377,7 +377,7 @@ impl Client {
         let done = retrying!(self, self.deadline(), async {
             let response = self.call(Target::Controller, Lane::GENERAL, &request).await?;
             let Some(result) = response.results.into_iter().next() else {
-                return Err(ClientError::Missing { api, subject: topic.into() });
+                return Err(ClientError::Missing { api: api.into(), subject: topic.into() });
             };
             let message = words(&result.error_message);
             ClientError::check(api, result.error_code, message, || topic.to_owned())
@@ -450,7 +450,10 @@ impl Client {
                 )
                 .await?;
             let Some(result) = response.results.into_iter().next() else {
-                return Err(ClientError::Missing { api, subject: resource.subject().into() });
+                return Err(ClientError::Missing {
+                    api: api.into(),
+                    subject: resource.subject().into(),
+                });
             };
             let message = words(&result.error_message);
             ClientError::check(api, result.error_code, message, || resource.subject())?;
@@ -503,7 +506,7 @@ impl Client {
             let response = self.call(target, Lane::GENERAL, &request).await?;
             let Some(result) = response.responses.into_iter().next() else {
                 let subject: Arc<str> = resource.subject().into();
-                return Err(ClientError::Missing { api, subject });
+                return Err(ClientError::Missing { api: api.into(), subject });
             };
             let message = words(&result.error_message);
             ClientError::check(api, result.error_code, message, || resource.subject())

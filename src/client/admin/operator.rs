@@ -86,8 +86,10 @@ impl Client {
             let response = self.call(Target::Any, Lane::GENERAL, &request).await?;
             ClientError::check(api, response.error_code, words(&response.error_message), subject)?;
             let found = response.topics.first().and_then(|topic| topic.partitions.first());
-            let found =
-                found.ok_or_else(|| ClientError::Missing { api, subject: subject().into() })?;
+            let found = found.ok_or_else(|| ClientError::Missing {
+                api: api.into(),
+                subject: subject().into(),
+            })?;
             ClientError::check(api, found.error_code, words(&found.error_message), subject)?;
             Ok(found.current_voters.iter().map(|voter| voter.replica_id.0).collect())
         })

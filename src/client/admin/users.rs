@@ -110,7 +110,7 @@ impl Client {
         let (api, subject) = (ApiKey::AlterUserScramCredentials, || format!("user {user}"));
         retrying!(self, self.deadline(), async {
             let response = self.call(Target::Any, Lane::GENERAL, request).await?;
-            let missing = || ClientError::Missing { api, subject: subject().into() };
+            let missing = || ClientError::Missing { api: api.into(), subject: subject().into() };
             let result = response.results.first().ok_or_else(missing)?;
             ClientError::check(api, result.error_code, words(&result.error_message), subject)
         })

@@ -19,6 +19,7 @@ use super::{
 use crate::{
     error::{ClientError, Malformed},
     network::{codec, connection::Frame, versions::Versions},
+    protocol::Key,
     security::{
         Secret,
         scram::{ClientExchange, ScramHash},
@@ -40,7 +41,7 @@ pub(crate) trait Channel: Send {
         frame: Frame,
     ) -> impl Future<Output = Result<Bytes, ClientError>> + Send;
 
-    fn malformed(&self, api: ApiKey, source: Malformed) -> ClientError {
+    fn malformed(&self, api: Key, source: Malformed) -> ClientError {
         ClientError::Malformed { address: Arc::clone(self.address()), api, source }
     }
 
@@ -58,7 +59,7 @@ pub(crate) trait Channel: Send {
         async move {
             let response = self.round_trip(frame?).await?;
             codec::decode::<R>(response, version)
-                .map_err(|source| self.malformed(codec::api_of::<R>(), source))
+                .map_err(|source| self.malformed(codec::key_of::<R>(), source))
         }
     }
 }

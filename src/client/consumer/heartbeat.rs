@@ -282,7 +282,10 @@ async fn run(member: &Member, shared: &Shared, is_rejoin: bool) -> Result<(), Cl
             Err(error) if is_rejoin && error.wire() == Some(WireError::UnreleasedInstanceId) => {
                 let api = ApiKey::ConsumerGroupHeartbeat;
                 let subject = member.config.group.as_str().into();
-                retry.again(ClientError::Missing { api, subject }).await.map_err(|_| error)?;
+                retry
+                    .again(ClientError::Missing { api: api.into(), subject })
+                    .await
+                    .map_err(|_| error)?;
                 continue;
             }
             Err(error) => {

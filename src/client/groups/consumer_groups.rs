@@ -84,7 +84,7 @@ impl Client {
             let coordinator = self.coordinator(group).await?;
             let response = self.call(Target::Node(coordinator), Lane::GENERAL, &request).await?;
             let Some(found) = response.groups.first() else {
-                return Err(ClientError::Missing { api, subject: group.into() });
+                return Err(ClientError::Missing { api: api.into(), subject: group.into() });
             };
             let message = words(&found.error_message);
             ClientError::check(api, found.error_code, message, || group.to_owned())?;

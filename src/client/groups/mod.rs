@@ -186,7 +186,7 @@ impl Client {
             let node = self.coordinator(group).await?;
             let response = self.call(Target::Node(node), Lane::GENERAL, &request).await?;
             let Some(found) = response.groups.into_iter().next() else {
-                return Err(ClientError::Missing { api, subject: group.into() });
+                return Err(ClientError::Missing { api: api.into(), subject: group.into() });
             };
             let message = words(&found.error_message);
             ClientError::check(api, found.error_code, message, || group.to_owned())?;
@@ -213,7 +213,7 @@ impl Client {
             let node = self.coordinator(group).await?;
             let response = self.call(Target::Node(node), Lane::GENERAL, &request).await?;
             let Some(result) = response.results.into_iter().next() else {
-                return Err(ClientError::Missing { api, subject: group.into() });
+                return Err(ClientError::Missing { api: api.into(), subject: group.into() });
             };
             ClientError::check(api, result.error_code, None, || group.to_owned())
         })

@@ -12,8 +12,7 @@ use crate::{
     Client, ClientError, GroupDescription, GroupMember, Lane, Partition, Target,
     admin::words,
     bulk::{Each, at_coordinator, match_results},
-    error::STREAMS_GROUP,
-    network::codec::api_of,
+    network::codec::key_of,
     protocol::generated::{StreamsGroupDescribeRequest, streams_group_describe_response as wire},
 };
 
@@ -139,26 +138,20 @@ pub async fn describe_at(
     coordinator: i32,
     groups: &[String],
 ) -> Each<StreamsGroup> {
-    let api = api_of::<StreamsGroupDescribeRequest>();
+    let api = key_of::<StreamsGroupDescribeRequest>();
     let disabled = |error: ClientError| error.or_disabled(FEATURE);
     let request = StreamsGroupDescribeRequest::default().with_group_ids(group_ids(groups));
     let response = client.call(Target::Node(coordinator), Lane::GENERAL, &request).await;
     let results = response.map_err(disabled).map(|response| {
         let results = response.groups.iter().map(|found| {
             let (id, message) = (found.group_id.to_string(), words(&found.error_message));
-            let subject = || format!("{STREAMS_GROUP}{id}");
+            let subject = || format!("Streams group {id}");
             let checked = ClientError::check(api, found.error_code, message, subject);
             (id, checked.map_err(disabled).map(|()| group(found, coordinator)))
         });
         results.collect()
     });
-    let mut results = match_results(api, groups, results);
-    for (id, result) in &mut results {
-        if let Err(ClientError::Missing { subject, .. }) = result {
-            *subject = format!("{STREAMS_GROUP}{id}").into();
-        }
-    }
-    results
+    match_results(api, groups, results)
 }
 
 fn group(found: &wire::DescribedGroup, coordinator: i32) -> StreamsGroup {

@@ -4,14 +4,14 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kafka_protocol::{
-    messages::{ApiKey, RequestHeader, ResponseHeader},
+    messages::{RequestHeader, ResponseHeader},
     protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes},
 };
 
 use super::connection::Frame;
 use crate::{
     error::{ClientError, Malformed},
-    protocol::{Key, generated},
+    protocol::Key,
     wire,
 };
 
@@ -30,22 +30,6 @@ pub(crate) fn key_of<R: Request>() -> Key {
     Key::from_code(R::KEY).expect("every request type has a codec")
 }
 
-/// The API that errors name for `R`.
-pub(crate) fn api_of<R: Request>() -> ApiKey {
-    nearest(key_of::<R>())
-}
-
-/// [`ClientError`] can only hold the crate's keys, so a newer API is reported as its nearest
-/// relative. Their responses have the same header and start with the throttle time.
-pub(crate) const fn nearest(key: Key) -> ApiKey {
-    match key {
-        Key::Codec(api) => api,
-        Key::New(generated::ApiKey::StreamsGroupDescribe) => ApiKey::ConsumerGroupDescribe,
-        Key::New(generated::ApiKey::UnregisterController) => ApiKey::UnregisterBroker,
-        _ => ApiKey::ConsumerGroupHeartbeat,
-    }
-}
-
 /// The start of a frame: a blank length and the request header.
 pub(crate) fn head(
     key: impl Into<Key>,
@@ -62,7 +46,7 @@ pub(crate) fn head(
         .with_request_api_version(version)
         .with_client_id(Some(client_id.clone()))
         .encode(&mut head, header_version)
-        .map_err(|_| ClientError::Inexpressible { api: nearest(key), version })?;
+        .map_err(|_| ClientError::Inexpressible { api: key, version })?;
     Ok(head)
 }
 
@@ -78,10 +62,10 @@ pub(crate) fn encode<R: Request>(
     version: i16,
     client_id: &StrBytes,
 ) -> Result<Frame, ClientError> {
-    let api = api_of::<R>();
+    let api = key_of::<R>();
     let inexpressible = |_| ClientError::Inexpressible { api, version };
     let size = request.compute_size(version).map_err(inexpressible)?;
-    let mut head = head(key_of::<R>(), version, R::header_version(version), client_id, size)?;
+    let mut head = head(api, version, R::header_version(version), client_id, size)?;
     request.encode(&mut head, version).map_err(inexpressible)?;
     finish(&mut head, 0);
     Ok(Frame { api, head, parts: Vec::new(), answered: true })

@@ -37,6 +37,7 @@ use super::{
 use crate::{
     auth::{Channel, Login},
     error::{ClientError, Malformed},
+    protocol::Key,
 };
 
 /// How many requests may wait to be written.
@@ -69,7 +70,7 @@ impl AsRef<[u8]> for Charged {
 /// An encoded request.
 #[derive(Debug)]
 pub struct Frame {
-    pub(crate) api: ApiKey,
+    pub(crate) api: Key,
     /// The length, the header with a blank correlation id at bytes 8..12, and the body up to
     /// `parts`.
     pub(crate) head: BytesMut,
@@ -99,7 +100,7 @@ struct Outgoing {
 
 struct Waiting {
     correlation_id: i32,
-    api: ApiKey,
+    api: Key,
     reply: oneshot::Sender<Result<Bytes, ClientError>>,
 }
 
@@ -120,7 +121,7 @@ pub struct Pending {
     reply: oneshot::Receiver<Result<Bytes, ClientError>>,
     outgoing: mpsc::Sender<Outgoing>,
     address: Arc<str>,
-    api: ApiKey,
+    api: Key,
 }
 
 impl Connection {
@@ -151,16 +152,18 @@ impl Connection {
         self
     }
 
-    fn report_delay(&self, api: ApiKey) {
+    fn report_delay(&self, api: Key) {
         let Some(observer) = &self.observer else { return };
         // Brokers hold these on purpose. DescribeQuorum carries the operator's and links' commands.
         let is_long_poll = matches!(
             api,
-            ApiKey::Fetch
-                | ApiKey::ShareFetch
-                | ApiKey::JoinGroup
-                | ApiKey::SyncGroup
-                | ApiKey::DescribeQuorum
+            Key::Codec(
+                ApiKey::Fetch
+                    | ApiKey::ShareFetch
+                    | ApiKey::JoinGroup
+                    | ApiKey::SyncGroup
+                    | ApiKey::DescribeQuorum
+            )
         );
         if self.throttle().is_active() {
             observer.delayed(&self.address, Delay::Throttle);
@@ -486,7 +489,7 @@ mod tests {
         head.put_i16(0);
         head.put_i32(0);
         let parts = vec![Bytes::copy_from_slice(body)];
-        Frame { api: ApiKey::ApiVersions, head, parts, answered: true }
+        Frame { api: ApiKey::ApiVersions.into(), head, parts, answered: true }
     }
 
     fn pair() -> (Connection, DuplexStream) {
@@ -603,7 +606,8 @@ mod tests {
             let ((connection, _far), delays) = (pair(), Arc::new(Delays::default()));
             let connection = connection.observed_by(Some(Arc::<Delays>::clone(&delays)));
             connection.throttle().extend(throttle_ms);
-            let mut pending = connection.send(Frame { api, ..frame(b"a") }).await.unwrap();
+            let mut pending =
+                connection.send(Frame { api: api.into(), ..frame(b"a") }).await.unwrap();
             let within = Duration::from_secs(timeout_seconds);
             wait_for(&connection, &mut pending, within).await.unwrap_err();
             assert_eq!(delays.0.lock().as_slice(), expected.as_slice());

@@ -8,7 +8,7 @@ use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kafka_protocol::{
-    messages::{ApiKey, ApiVersionsRequest},
+    messages::ApiVersionsRequest,
     protocol::{Message as _, StrBytes, VersionRange},
 };
 use rustls::pki_types::ServerName;
@@ -167,7 +167,7 @@ impl Handshake<'_> {
         let request = ApiVersionsRequest::default()
             .with_client_software_name(StrBytes::from_static_str("ottla"))
             .with_client_software_version(StrBytes::from_static_str(env!("CARGO_PKG_VERSION")));
-        let (api, address) = (ApiKey::ApiVersions, self.address());
+        let (api, address) = (codec::key_of::<ApiVersionsRequest>(), self.address());
         for (version, request) in [(3, request), (0, ApiVersionsRequest::default())] {
             let frame = codec::encode(&request, version, self.client_id)?;
             let response = channel.round_trip(frame).await?;

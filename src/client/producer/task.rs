@@ -653,7 +653,7 @@ fn read(response: &ProduceResponse, node: i32, partition: &Partition, client: &C
     let mut found = topics.flat_map(|topic| &topic.partition_responses);
     let Some(found) = found.find(|found| found.index == partition.partition) else {
         let subject = partition.to_string().into();
-        return Err(ClientError::Missing { api: ApiKey::Produce, subject });
+        return Err(ClientError::Missing { api: ApiKey::Produce.into(), subject });
     };
     let leader = &found.current_leader;
     if leader.leader_id.0 >= 0 {

@@ -304,7 +304,7 @@ fn outcome(
         || ack.origin.as_ref().map(|(it, _)| it.partition.to_string()).unwrap_or_default();
     AckOutcome::of(match codes.get(&ack.id) {
         Some((code, message)) => ClientError::check(api, *code, *message, subject),
-        None => Err(ClientError::Missing { api, subject: subject().into() }),
+        None => Err(ClientError::Missing { api: api.into(), subject: subject().into() }),
     })
 }
 

@@ -180,7 +180,7 @@ impl Client {
             });
         let Some(found) = called.await?.transaction_states.into_iter().next() else {
             let api = ApiKey::DescribeTransactions;
-            return Err(ClientError::Missing { api, subject: transactional_id.into() });
+            return Err(ClientError::Missing { api: api.into(), subject: transactional_id.into() });
         };
         let partitions = found.topics.iter().flat_map(|topic| {
             topic.partitions.iter().map(|index| Partition::new(topic.topic.as_str(), *index))

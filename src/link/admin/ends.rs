@@ -83,7 +83,7 @@ async fn read(
         let [Some(log_start_offset), Some(stable), Some(high_watermark)] = offsets else {
             let api = kafka_protocol::messages::ApiKey::ListOffsets;
             return Err(source_failed(ClientError::Missing {
-                api,
+                api: api.into(),
                 subject: partition.to_string().into(),
             }));
         };

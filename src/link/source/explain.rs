@@ -121,7 +121,7 @@ mod tests {
         };
         let refused = Arc::new(connect(io::ErrorKind::ConnectionRefused));
         let denied = ClientError::Refused {
-            api: ApiKey::Fetch,
+            api: ApiKey::Fetch.into(),
             subject: "orders".into(),
             error: WireError::TopicAuthorizationFailed,
             message: Some("\x1b[2J".repeat(1_000).into()),

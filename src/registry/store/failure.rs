@@ -6,6 +6,7 @@ use kafka_protocol::messages::ApiKey;
 use ottla_client::{ClientError, TransactionError, WireError};
 use ottla_core::{
     base::{BlockingStopped, LogLimit},
+    protocol::Key,
     service::HostError,
 };
 use tokio::time::{Instant, sleep, timeout};
@@ -32,7 +33,7 @@ pub(super) enum Failure {
     #[error(transparent)]
     Unsuitable(#[from] Unsuitable),
     #[error("{api:?} failed with {error:?}")]
-    Kafka { api: ApiKey, error: WireError },
+    Kafka { api: Key, error: WireError },
     #[error("the {0:?} response lacks the requested entry")]
     Incomplete(ApiKey),
     #[error("timed out waiting for {0}")]
@@ -52,7 +53,8 @@ pub(super) enum Failure {
 impl Failure {
     /// Fails if `code` is an error code.
     pub(super) fn check(api: ApiKey, code: i16) -> Result<(), Self> {
-        WireError::try_from_code(code).map_or(Ok(()), |error| Err(Self::Kafka { api, error }))
+        WireError::try_from_code(code)
+            .map_or(Ok(()), |error| Err(Self::Kafka { api: api.into(), error }))
     }
 
     pub(super) const fn wire(&self) -> Option<WireError> {

@@ -161,7 +161,7 @@ impl<M: Machine> Reader<M> {
             || data.diverging_epoch.end_offset >= 0
         {
             self.discard("the topic was truncated");
-            return Err(Failure::Kafka { api, error: WireError::OffsetOutOfRange });
+            return Err(Failure::Kafka { api: api.into(), error: WireError::OffsetOutOfRange });
         }
         Failure::check(api, data.error_code)?;
         // Only now, so that the node keeps serving its state until it can load a new one.

@@ -66,7 +66,7 @@ mod tests {
             (WireError::MessageTooLarge, ErrorKind::Fatal),
         ] {
             let failed = ClientError::Refused {
-                api: ApiKey::Produce,
+                api: ApiKey::Produce.into(),
                 subject: "t".into(),
                 error,
                 message: None,

@@ -158,7 +158,11 @@ pub(super) async fn within_timeout<T>(
     timeout(REQUEST_TIMEOUT, request).await.unwrap_or_else(|_| {
         client.invalidate();
         let timeout_ms = REQUEST_TIMEOUT.as_millis() as u64;
-        Err(ClientError::Timeout { address: "a broker".into(), api: ApiKey::Metadata, timeout_ms })
+        Err(ClientError::Timeout {
+            address: "a broker".into(),
+            api: ApiKey::Metadata.into(),
+            timeout_ms,
+        })
     })
 }
 

@@ -16,7 +16,7 @@ use ottla_broker::control::cluster::{
 use ottla_client::{
     BrokerDescription, Client, ClientConfig, ClientError, ClientSecurity, Connect, Directory, Lane,
     NodeDescription, Resource, Target, WireError,
-    inspect::{self, Inspection, Settings},
+    inspect::{self, Settings},
 };
 use ottla_core::{
     base::{Clock as _, SystemClock},
@@ -213,12 +213,7 @@ impl Inspector<'_> {
         let slowness = sample.as_ref().map(|sample| sample.slowness.clone()).unwrap_or_default();
         let tiering = sample.as_ref().map_err(Gap::clone).and_then(|it| it.tiering.clone());
         let (directories, report, clock) = match sample {
-            Ok(Sample {
-                inspection: Inspection { directories, report },
-                sent_ms,
-                received_ms,
-                ..
-            }) => {
+            Ok(Sample { directories, report, sent_ms, received_ms, .. }) => {
                 let report = match report {
                     Some(report) => report.map_err(Gap::from),
                     None => {
@@ -305,7 +300,10 @@ async fn node_settings(client: &Client, node: i32) -> Result<Settings, ClientErr
 
 /// A response, with this machine's wall clock before and after the request.
 struct Sample {
-    inspection: Inspection,
+    /// Without their replicas.
+    directories: Vec<Directory>,
+    /// `None` if the broker ignores the request for a report.
+    report: Option<Result<NodeReport, ClientError>>,
     health: Health,
     slowness: Slowness,
     tiering: Fact<Option<tiering::Report>>,
@@ -328,7 +326,7 @@ impl Sample {
         let received_ms = SystemClock.wall_ms();
         if let Some(error) = WireError::try_from_code(response.error_code) {
             return Err(ClientError::Refused {
-                api,
+                api: api.into(),
                 subject: relayed
                     .map_or_else(|| "the cluster".into(), |id| format!("node {id}").into()),
                 error,
@@ -344,11 +342,14 @@ impl Sample {
         });
         let value = response.unknown_tagged_fields.get(&node_report::TAG);
         let report = value.map(|value| {
-            NodeReport::decode(value)
-                .ok_or_else(|| ClientError::Missing { api, subject: "the node's report".into() })
+            NodeReport::decode(value).ok_or_else(|| ClientError::Missing {
+                api: api.into(),
+                subject: "the node's report".into(),
+            })
         });
         Ok(Self {
-            inspection: Inspection { directories: directories.collect(), report },
+            directories: directories.collect(),
+            report,
             health: value.map(|value| Health::decode(value)).unwrap_or_default(),
             slowness: value
                 .and_then(|value| serde_json::from_slice(value).ok())

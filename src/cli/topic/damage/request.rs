@@ -95,7 +95,7 @@ async fn send<T: DeserializeOwned>(
     };
     let (api, subject) = (ApiKey::DescribeQuorum, "the replicas".into());
     let message = response.error_message.map(|message| message.as_str().into());
-    Err(ClientError::Refused { api, subject, error, message })
+    Err(ClientError::Refused { api: api.into(), subject, error, message })
 }
 
 fn millis(duration: Duration) -> u32 {

@@ -121,7 +121,7 @@ async fn batch_from(
 ) -> Result<Option<RawBatch>, ClientError> {
     let refused = |error| {
         let (api, subject) = (ApiKey::Fetch, partition.to_string().into());
-        Err(ClientError::Refused { api, subject, error, message: None })
+        Err(ClientError::Refused { api: api.into(), subject, error, message: None })
     };
     // A broker returns the first batch of a request whatever its size.
     let config = ConsumerConfig { partition_max_bytes: 1, ..ConsumerConfig::default() };
@@ -181,7 +181,12 @@ async fn request_ends(client: &Client, positions: &Positions) -> Result<Ends, Cl
                 if let Some(error) = found.error_code.err() {
                     let (api, subject) =
                         (ApiKey::OffsetForLeaderEpoch, partition.to_string().into());
-                    return Err(ClientError::Refused { api, subject, error, message: None });
+                    return Err(ClientError::Refused {
+                        api: api.into(),
+                        subject,
+                        error,
+                        message: None,
+                    });
                 }
                 let end = Position { epoch: Some(found.leader_epoch), ..found.end_offset.into() };
                 ends.entry(partition).and_modify(|it| it.end = (end.offset >= 0).then_some(end));

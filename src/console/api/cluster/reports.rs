@@ -216,7 +216,7 @@ async fn host(client: &Client, node: i32, is_relayed: bool) -> Result<HostReport
     };
     if response.error_code != 0 {
         let subject = format!("node {node}").into();
-        return Err(ClientError::Missing { api: ApiKey::DescribeLogDirs, subject });
+        return Err(ClientError::Missing { api: ApiKey::DescribeLogDirs.into(), subject });
     }
     let directories = response.results.iter().map(|result| LogDirectory {
         path: result.log_dir.to_string(),

@@ -198,7 +198,7 @@ pub async fn set_scram_credential(
     iterations: u32,
 ) -> Result<(), ClientError> {
     let (api, subject) = (ApiKey::AlterUserScramCredentials, format!("user {user}"));
-    let missing = || ClientError::Missing { api, subject: subject.as_str().into() };
+    let missing = || ClientError::Missing { api: api.into(), subject: subject.as_str().into() };
     let (password, name) = (password.clone(), user.to_owned());
     let upsertion = blocking.run(move || {
         let salt = random_salt();
@@ -218,7 +218,12 @@ pub async fn set_scram_credential(
         let result = response.results.first().ok_or_else(missing)?;
         let Some(error) = WireError::try_from_code(result.error_code) else { return Ok(()) };
         let message = result.error_message.as_deref().filter(|it| !it.is_empty()).map(Into::into);
-        Err(ClientError::Refused { api, subject: subject.as_str().into(), error, message })
+        Err(ClientError::Refused {
+            api: api.into(),
+            subject: subject.as_str().into(),
+            error,
+            message,
+        })
     })
 }
 

@@ -42,7 +42,7 @@ pub(super) fn decode(response: &DescribeLogDirsResponse) -> Result<Vec<Reported>
         return Ok(Vec::new());
     };
     serde_json::from_slice(json).map(|it: Report| it.partitions).map_err(|_| ClientError::Missing {
-        api: ApiKey::DescribeLogDirs,
+        api: ApiKey::DescribeLogDirs.into(),
         subject: "the report of tiered storage".into(),
     })
 }

@@ -110,8 +110,8 @@ pub fn walk_response(key: Key, version: i16, bytes: &[u8]) -> Result<Walked, Sha
 /// The `throttle_time_ms` of a response, header included. `None` if the response has no such field
 /// or is malformed before it.
 #[must_use]
-pub fn throttle_time_ms(key: ApiKey, version: i16, bytes: &[u8]) -> Option<i32> {
-    let message = table::RESPONSES.find(key as i16)?;
+pub fn throttle_time_ms(key: Key, version: i16, bytes: &[u8]) -> Option<i32> {
+    let message = table::RESPONSES.find(key.code())?;
     let mut walk = Walk::new(message, version, bytes).ok()?;
     walk.take("header", 4).ok()?;
     if key.response_header_version(version) >= 1 {
