@@ -14,7 +14,7 @@ const LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/clock.so"));
 
 /// The clocks of a cluster's nodes.
 #[derive(Debug)]
-pub struct Clocks {
+pub(crate) struct Clocks {
     directory: PathBuf,
 }
 
@@ -23,7 +23,7 @@ impl Clocks {
     ///
     /// # Errors
     /// Where `directory` cannot be written.
-    pub fn new(count: u32, directory: &Path) -> io::Result<Self> {
+    pub(crate) fn new(count: u32, directory: &Path) -> io::Result<Self> {
         let directory = directory.join("clocks");
         fs::create_dir_all(&directory)?;
         fs::write(directory.join("clock.so"), LIBRARY)?;
@@ -42,7 +42,7 @@ impl Clocks {
     ///
     /// # Errors
     /// Where its file cannot be written.
-    pub fn set(&self, node: u32, skew_ms: i64) -> io::Result<()> {
+    pub(crate) fn set(&self, node: u32, skew_ms: i64) -> io::Result<()> {
         // In place: the node has mapped it.
         let file = fs::File::options().write(true).open(self.file(node))?;
         file.write_all_at(&skew_ms.to_ne_bytes(), 0)
@@ -50,7 +50,7 @@ impl Clocks {
 
     /// What a node's process must find in its environment.
     #[must_use]
-    pub fn environment(&self, node: u32) -> [(&'static str, PathBuf); 2] {
+    pub(crate) fn environment(&self, node: u32) -> [(&'static str, PathBuf); 2] {
         [("LD_PRELOAD", self.directory.join("clock.so")), ("CHAOS_CLOCK", self.file(node))]
     }
 }

@@ -43,7 +43,7 @@ pub(crate) use self::{
 };
 
 /// How many disks a node has. The first holds its metadata, too.
-pub const PER_NODE: u32 = 2;
+pub(crate) const PER_NODE: u32 = 2;
 /// How many accesses of a disk may be under way.
 const QUEUE_DEPTH: usize = 8;
 
@@ -65,7 +65,7 @@ pub enum DiskError {
 
 /// What is wrong with a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Conditions {
+pub(crate) struct Conditions {
     /// Nothing more fits.
     pub full: bool,
     /// What is read is an error.
@@ -79,7 +79,7 @@ pub struct Conditions {
 impl Conditions {
     /// Both at once.
     #[must_use]
-    pub fn and(self, other: Self) -> Self {
+    pub(crate) fn and(self, other: Self) -> Self {
         Self {
             full: self.full || other.full,
             fails_reads: self.fails_reads || other.fails_reads,
@@ -132,7 +132,7 @@ struct Disk {
 type Id = (u32, u32);
 
 /// All disks of a cluster; unmounted when this is dropped.
-pub struct Disks {
+pub(crate) struct Disks {
     disks: BTreeMap<Id, Disk>,
     namespace: PathBuf,
     /// Ends the thread that holds the namespace.
@@ -144,7 +144,7 @@ impl Disks {
     ///
     /// # Errors
     /// Where rights are missing.
-    pub fn new(count: u32, directory: &Path) -> Result<Self, DiskError> {
+    pub(crate) fn new(count: u32, directory: &Path) -> Result<Self, DiskError> {
         let mut wanted = Vec::new();
         for id in (1..=count).flat_map(|node| (1..=PER_NODE).map(move |number| (node, number))) {
             let place = Self::place(directory, id.0, id.1);
@@ -177,13 +177,13 @@ impl Disks {
 
     /// Where a node finds a disk.
     #[must_use]
-    pub fn place(directory: &Path, node: u32, number: u32) -> PathBuf {
+    pub(crate) fn place(directory: &Path, node: u32, number: u32) -> PathBuf {
         directory.join(format!("node-{node}")).join(format!("disk-{number}"))
     }
 
     /// What runs a command where the disks are.
     #[must_use]
-    pub fn entering(&self) -> Vec<String> {
+    pub(crate) fn entering(&self) -> Vec<String> {
         let namespace = format!("--mount={}", self.namespace.display());
         ["nsenter".to_owned(), namespace, "--".to_owned()].into()
     }
@@ -197,7 +197,7 @@ impl Disks {
     }
 
     /// How a disk fares from now on.
-    pub fn set(&self, node: u32, number: u32, conditions: Conditions) {
+    pub(crate) fn set(&self, node: u32, number: u32, conditions: Conditions) {
         let Some(disk) = self.disks.get(&(node, number)) else { return };
         *disk.shared.conditions.lock() = conditions;
         if conditions.full || conditions.fails_reads || conditions.fails_writes {
@@ -221,7 +221,7 @@ impl Disks {
     ///
     /// # Errors
     /// Where the disk's bytes cannot be kept.
-    pub fn settle(&self, node: u32) -> Result<(), DiskError> {
+    pub(crate) fn settle(&self, node: u32) -> Result<(), DiskError> {
         for disk in self.of(node) {
             if !disk.shared.failed.swap(false, Ordering::Relaxed) {
                 disk.shared.tree.lock().sync_all().map_err(|source| disk.failed(source))?;
@@ -232,7 +232,7 @@ impl Disks {
 
     /// Takes the power from the disks of a node that runs. A killed process only ends once a sync is
     /// done that it waits for: that must not count.
-    pub fn switch_off(&self, node: u32) {
+    pub(crate) fn switch_off(&self, node: u32) {
         for disk in self.of(node) {
             let _tree = disk.shared.tree.lock();
             disk.shared.power_off.store(true, Ordering::Relaxed);
@@ -244,7 +244,11 @@ impl Disks {
     ///
     /// # Errors
     /// Where the disk's bytes cannot be kept.
-    pub fn cut_power(&self, node: u32, mut torn: Option<&mut StdRng>) -> Result<(), DiskError> {
+    pub(crate) fn cut_power(
+        &self,
+        node: u32,
+        mut torn: Option<&mut StdRng>,
+    ) -> Result<(), DiskError> {
         self.change(node, |tree| tree.lose(torn.as_deref_mut()))?;
         for disk in self.of(node) {
             disk.shared.power_off.store(false, Ordering::Relaxed);
@@ -256,7 +260,7 @@ impl Disks {
     ///
     /// # Errors
     /// Where the disk's bytes cannot be kept.
-    pub fn wipe(&self, node: u32) -> Result<(), DiskError> {
+    pub(crate) fn wipe(&self, node: u32) -> Result<(), DiskError> {
         self.change(node, Tree::wipe)
     }
 
@@ -264,7 +268,7 @@ impl Disks {
     ///
     /// # Errors
     /// Where the disk's bytes cannot be kept.
-    pub fn flip_bit(
+    pub(crate) fn flip_bit(
         &self,
         node: u32,
         of_interest: impl Fn(&Path) -> bool,
@@ -296,7 +300,7 @@ impl Disks {
     ///
     /// # Errors
     /// Where they cannot be put there.
-    pub fn finish(self) -> Result<(), DiskError> {
+    pub(crate) fn finish(self) -> Result<(), DiskError> {
         for (_, disk) in self.disks {
             let Disk { shared, session, place, objects } = disk;
             drop(session);

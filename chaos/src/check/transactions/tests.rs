@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::history::{
-    Ownership, Process,
+    CommittedRead, Ownership, Process,
     TransactionOutcome::{self, Aborted, Committed, Unknown},
 };
 
