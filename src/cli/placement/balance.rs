@@ -94,8 +94,8 @@ pub(crate) enum BalanceError {
     /// There is no such node, or it is controller-only.
     #[error("node {0} is not registered as a broker")]
     Unknown(i32),
-    /// The cluster's metadata version is too low, or it is not Ottla.
-    #[error("this cluster does not support pins, which require ottla.metadata.version 3")]
+    /// The cluster is not Ottla.
+    #[error("this cluster does not support pins")]
     PinsUnsupported,
     /// All others hold the partition already, are away, or are being emptied themselves.
     #[error(

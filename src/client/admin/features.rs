@@ -85,24 +85,12 @@ impl Client {
         Ok(features.collect())
     }
 
-    /// Raises the finalized level of a feature, or only checks that it can be raised.
+    /// Raises the finalized levels of features in one request, or only checks that they can be
+    /// raised. List a feature before those that depend on it.
     ///
     /// # Errors
-    /// If the controller is unreachable, a registered broker does not support `level`, or `level` is
-    /// below the current level.
-    pub async fn upgrade_feature(
-        &self,
-        name: &str,
-        level: i16,
-        validate_only: bool,
-    ) -> Result<(), ClientError> {
-        self.upgrade_features(&[(name, level)], validate_only).await
-    }
-
-    /// Raises several features in one request. List a feature before those that depend on it.
-    ///
-    /// # Errors
-    /// As [`Client::upgrade_feature`].
+    /// If the controller is unreachable, a registered broker does not support a level, or a level
+    /// is below the current one.
     pub async fn upgrade_features(
         &self,
         levels: &[(&str, i16)],
