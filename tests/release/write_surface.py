@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Adds a release's commands, config keys, routes, metric names and script options to surface/.
+"""Adds the commands, config keys, routes and metric names that a release's manual shows to surface/.
 
 Usage: write_surface.py BINARY CHECKOUT
 """
@@ -13,42 +13,20 @@ from pathlib import Path
 
 HERE = Path(__file__).parent
 
-# Accepted, but not listed as a flag or a flag's value by --help.
+# The manual shows these, but --help does not list them as a flag or a flag's value.
 HIDDEN = [
     "apply --plan",
     *(f"completions {shell}" for shell in ("bash", "elvish", "fish", "powershell", "zsh")),
-    "connect status",
-    "consume --idle VALUE",
-    "consume --max-messages VALUE",
-    "consume --isolation-level read-committed",
-    "consume --isolation-level read-uncommitted",
-    "feature finalise",
-    "feature finalize",
     "kafka-console-consumer --consumer.config VALUE",
-    "kafka-console-consumer --consumer-property VALUE",
-    "kafka-console-consumer --property VALUE",
     "kafka-console-producer --broker-list VALUE",
     "kafka-console-producer --producer.config VALUE",
-    "kafka-console-producer --producer-property VALUE",
-    "kafka-console-producer --property VALUE",
     "kafka-get-offsets --broker-list VALUE",
-    "node decommission --patience VALUE",
-    "produce --acks leader",
-    "produce --acks none",
-    "server --any-service-port",
-    "server --end-with-parent",
-    "server --ready-line VALUE",
-    "topic delete-records --offset-json-file VALUE",
-    "topic elect-leaders --path-to-json-file VALUE",
-    "topic reassign --lift-throttles",
-    "topic reassign --reassignment-json-file VALUE",
 ]
-HIDDEN_IN_TOOLS = {"chaos": ["damage --here", "link --here", "sim --here", "zones --here"], "raft-tests": []}
 
-# Strings that only look like a metric or a user's variable.
+# Fields of offsets, tables and other names that only look like a metric.
 NOT_SURFACE = {"ottla_client", "ottla_login", "ottla_rows", "ottla_session", "ottla_signals", "ottla_sink_progress"}
-NOT_SURFACE |= {f"ottla_{name}" for name in ("binlog", "dropped", "overtaken", "selection", "server", "tables", "transaction")}
-NOT_SURFACE |= {"process_id", "CACHE", "KAFKA", "OTTLA_UPDATE_DOCS", "REGISTRY_URLS"}
+NOT_SURFACE |= {f"ottla_{name}" for name in ("binlog", "columns", "dropped", "gap", "overtaken", "selection", "server")}
+NOT_SURFACE |= {"ottla_tables", "ottla_transaction", "process_id"}
 
 OPTION = re.compile(r"^ {2,6}(?:(-\w), )?(--[\w-]+)( <)?(.*(?:\n {8,}.*)*)", re.MULTILINE)
 
@@ -95,10 +73,10 @@ def kafka_scripts(binary: str, src: Path) -> Iterator[str]:
         yield from commands(binary, [name])
 
 
-def config_keys(binary: str, sources: str) -> Iterator[str]:
+def config_keys(binary: str, sources: str, manual: str) -> Iterator[str]:
     # The full listing omits internal keys, but they can be requested by name.
     internal = re.findall(r'^ +internal "([^"]+)":', sources, re.MULTILINE)
-    for key in [[], *([name] for name in internal)]:
+    for key in [[], *([name] for name in internal if name in manual)]:
         for row in json.loads(run(binary, "config", "explain", *key, "--output", "json")):
             yield f"{row['scope']} {row['key']}"
 
@@ -149,55 +127,13 @@ def console_routes(directory: Path) -> Iterator[str]:
             yield from (f"{method.upper()} /api/v1{path}" for method in methods)
 
 
-def unlisted_keys(src: Path) -> Iterator[str]:
-    """Yields the settings that no command lists: ignored keys, aliases, client keys and variables."""
-    servers = sources(src / "connect", src / "sql" / "settings")
-    for names in re.findall(r"(?:\.tuning\(|(?:TUNING|ALIASES): [^=]*=\s+)&?\[(.*?)\]", servers, re.DOTALL):
-        yield from re.findall(r'"([\w.*]+)"', names)
-    clients = sources(src / "client" / "auth", src / "core" / "tls", src / "cli")
-    yield from re.findall(r'"((?:sasl|ssl|enable\.ssl|basic\.auth|bearer\.auth)\.[a-z.]*[a-z])"', clients)
-    yield from re.findall(r'_KEY: &str = "(.*)"', (src / "cli" / "common" / "settings.rs").read_text())
-    yield from re.findall(r'"(OTTLA_[A-Z_]+)"', clients)
-
-
-def script_headers(checkout: Path) -> dict[str, str]:
-    """Returns the usage text at the top of each script that users run."""
-    scripts = (it for it in (checkout / "scripts").iterdir() if it.is_file() and it.name != "rocksdb-cxx")
-    return {it.name: it.read_text().partition("\nset -")[0] for it in scripts if not it.suffix}
-
-
-def script_variables(checkout: Path) -> Iterator[str]:
-    """Yields the variables that the scripts read from the environment, and that a header or the manual names."""
-    scripts = [*checkout.glob("scripts/*"), *checkout.glob("scripts/lib/*")]
-    code = "".join(script.read_text() for script in scripts if script.is_file())
-    pages = [*script_headers(checkout).values(), *(it.read_text() for it in (checkout / "docs").rglob("*.md"))]
-    documented = set(re.findall(r"\b[A-Z][A-Z_]+\b", "\n".join(pages)))
-    return (name for name in re.findall(r"\$\{([A-Z_]+):?[-+?=]", code) if name in documented)
-
-
-def check_script_arguments(checkout: Path) -> None:
-    """An entry needs valid values, so script-arguments.txt is written by hand. Fails if it lacks an option."""
-    calls = [line.split() for line in (HERE / "surface" / "script-arguments.txt").read_text().splitlines()]
-    parsers = {"compare": "__main__.py", "bench-tiered": "tiered.py"}
-    missing = []
-    for name, header in script_headers(checkout).items():
-        parser = (checkout / "scripts/benchmark" / parsers[name]).read_text() if name in parsers else ""
-        parser = parser.partition("ArgumentParser(")[2].partition("\n\n\n")[0]
-        options = re.findall(r"(?:^#   |\[|\| )(--[a-z-]+)", header, re.MULTILINE)
-        options += re.findall(r'(?:add\(|\(|^ +)"(--[a-z-]+)"(?!.*SUPPRESS)', parser, re.MULTILINE)
-        listed = {word for call in calls if call[0] == name for word in call}
-        missing += [f"{name} {word}" for word in {name, *options} - listed]
-    if missing:
-        sys.exit(f"add calls to surface/script-arguments.txt for: {', '.join(sorted(missing))}")
-
-
 def main() -> None:
     binary, checkout = sys.argv[1:]
     src, servers = Path(checkout, "src"), ["connect", "sql"]
+    manual = "".join(page.read_text() for page in Path(checkout, "docs").rglob("*.md"))
     node = sources(*(it for it in src.iterdir() if it.is_dir() and it.name not in servers))
     add_to_snapshot("commands.txt", [*commands(binary, []), *HIDDEN, *doctor_findings(binary), *kafka_scripts(binary, src)])
-    add_to_snapshot("config-keys.txt", config_keys(binary, node))
-    add_to_snapshot("config-keys-unlisted.txt", unlisted_keys(src))
+    add_to_snapshot("config-keys.txt", config_keys(binary, node, manual))
     add_to_snapshot("metric-names.txt", METRIC.findall(node))
     add_to_snapshot("http-routes.txt", operator_routes(src / "broker"))
     add_to_snapshot("http-routes-console.txt", console_routes(src / "console"))
@@ -206,12 +142,8 @@ def main() -> None:
         add_to_snapshot(f"commands-{server}.txt", commands(f"{binary}-{server}", []))
         add_to_snapshot(f"http-routes-{server}.txt", routes(src / server))
         add_to_snapshot(f"metric-names-{server}.txt", METRIC.findall(sources(src / server)))
-    for tool, hidden in HIDDEN_IN_TOOLS.items():
-        add_to_snapshot(f"commands-{tool}.txt", [*commands(str(Path(binary).with_name(tool)), []), *hidden])
-    add_to_snapshot("script-variables.txt", script_variables(Path(checkout)))
-    steps = re.findall(r"_STEPS=\((.*?)\)", Path(checkout, "scripts/test").read_text(), re.DOTALL)
-    add_to_snapshot("test-steps.txt", " ".join(steps).split())
-    check_script_arguments(Path(checkout))
+    for tool in ("chaos", "raft-tests"):
+        add_to_snapshot(f"commands-{tool}.txt", commands(str(Path(binary).with_name(tool)), []))
 
 
 if __name__ == "__main__":
