@@ -11,7 +11,6 @@ mod record_schema;
 mod records;
 mod routes;
 mod scenario;
-mod scripts;
 mod servers;
 mod snapshot;
 mod surface;

@@ -1,4 +1,5 @@
-//! The files in `surface/`: one entry per line. A build may add entries, but must not lose any.
+//! The files in `surface/`: one entry per line. A build may add entries. Removing one needs an
+//! upgrade step in the changelog.
 
 use std::{
     collections::BTreeSet,
@@ -43,10 +44,6 @@ impl Snapshot {
         snapshot.finish();
     }
 
-    pub(crate) const fn released(&self) -> &BTreeSet<String> {
-        &self.released
-    }
-
     pub(crate) fn insert(&mut self, entry: String) {
         self.found.insert(entry);
     }
@@ -59,7 +56,10 @@ impl Snapshot {
             return Ok(());
         }
         let (path, missing) = (self.path.display(), missing.join("\n"));
-        Err(format!("this build lacks released entries of {path}; restore them:\n{missing}"))
+        Err(format!(
+            "this build lacks released entries of {path}; restore them, or delete them there and \
+             add an upgrade step to CHANGELOG.md:\n{missing}"
+        ))
     }
 
     pub(crate) fn finish(self) {

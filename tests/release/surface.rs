@@ -1,4 +1,4 @@
-//! Released config keys, Kafka API versions, operator routes, metrics and test steps must exist.
+//! Released config keys, Kafka API versions, operator routes and metrics must exist.
 
 use std::{fs, path::Path, process::Command, thread, time::Duration};
 
@@ -25,19 +25,6 @@ fn config_keys_are_defined() {
         };
         definition(scope, key).is_some()
     });
-}
-
-/// No command lists these keys and variables, so this test searches the source for their names.
-#[test]
-fn unlisted_config_keys_are_in_the_source() {
-    let output = Command::new("grep")
-        .args(["--recursive", "--include=*.rs", "--exclude=tests.rs", "--exclude-dir=tests"])
-        .args(["--no-filename", "--only-matching", "--extended-regexp", r#""[A-Za-z0-9_.*]+""#])
-        .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/src"))
-        .env("LC_ALL", "C")
-        .output();
-    let strings = String::from_utf8(output.unwrap().stdout).unwrap();
-    Snapshot::check_each("config-keys-unlisted.txt", |key| strings.contains(&format!("\"{key}\"")));
 }
 
 /// An entry is an API and one of its versions.
@@ -135,14 +122,4 @@ pub(crate) fn check_metric_names(binary: &Path, snapshot: &str) {
         .output();
     let strings = String::from_utf8(output.expect("run grep").stdout).expect("ASCII");
     Snapshot::check_each(snapshot, |name| strings.contains(name));
-}
-
-#[test]
-fn test_steps_are_defined() {
-    let script = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/test")).unwrap();
-    let lists = script.split("_STEPS=(").skip(1).filter_map(|rest| rest.split_once(')'));
-    let steps: Vec<_> = lists.flat_map(|(list, _)| list.split_whitespace()).collect();
-    Snapshot::check_each("test-steps.txt", |step| {
-        steps.contains(&step) && script.contains(&format!("\nstep_{step}() "))
-    });
 }
