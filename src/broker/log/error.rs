@@ -134,7 +134,7 @@ pub enum LogError {
     /// The disk rejected an operation. The directory goes offline, unless it only lacks space.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// Stored bytes are damaged. Below metadata level 4, the directory is offline from then on.
+    /// Stored bytes are damaged.
     #[error("{path} is corrupt at byte {position}: {damage}")]
     Corrupt {
         /// The file, absolute.
@@ -194,9 +194,9 @@ impl LogError {
             }
             Self::Corrupt { .. } => {
                 "keep the directory's files, because they may hold the only copy of some records. \
-                 From metadata level 4, a restarted node repairs them from other replicas, and \
-                 `ottla topic damage` lists what remains. Below that level, give the node an empty \
-                 directory only after each of its partitions has a leader on another node"
+                 A restarted node repairs them from other replicas, and `ottla topic damage` lists \
+                 what remains. If the directory stays offline, give the node an empty one only \
+                 after each of its partitions has a leader on another node"
             }
             Self::Offline { cause, .. } => cause.remedy(),
             Self::Closed(_) | Self::OffsetOutOfRange { .. } => "restart the node",

@@ -168,10 +168,8 @@ impl Log {
         }
         // A concurrent flush would write the former epochs to the manifest.
         let flusher = self.flusher();
-        if self.keeps_manifest() {
-            let changed = || Manifest { mirror: epochs, ..self.describe(false) };
-            self.manifest.write(&self.disk, &self.name, changed)?;
-        }
+        let changed = || Manifest { mirror: epochs, ..self.describe(false) };
+        self.manifest.write(&self.disk, &self.name, changed)?;
         self.disk.replace(&format!("{}/{MIRROR}", self.name), epochs.encode().as_bytes())?;
         let mut state = self.state.write();
         (state.mirror, state.opened_clean_at) = (epochs, None);

@@ -81,4 +81,4 @@ pub(crate) use segment::lookup::ReadLimits;
 pub(crate) use segment::response_slice::ResponseSlice;
 pub use segment::{AbortedTxn, TimestampOffset};
 #[cfg(test)]
-pub(crate) use tests::mirror::truncated as truncated_mirror;
+pub(crate) use tests::{conversion::revert_to_old_layout, mirror::truncated as truncated_mirror};

@@ -490,9 +490,7 @@ impl Log {
 
     fn handle_read_error(&self, view: &View, error: LogError) -> LogError {
         match view.segments.iter().find(|segment| segment.is_named_by(&error)) {
-            Some(segment) if self.disk.repairs() => segment.blame(&self.disk, error),
-            // Below metadata level 4, only an offline directory makes another replica take over.
-            Some(_) => self.disk.fail(error),
+            Some(segment) => segment.blame(&self.disk, error),
             None => error,
         }
     }

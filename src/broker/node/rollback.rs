@@ -30,10 +30,6 @@ impl RollbackCheck {
         // A quorum recovery replaces the incarnation IDs.
         let comparable = registered.filter(|broker| broker.recovered_at().is_none());
         let check = |Directory { id, log }: &Directory| {
-            // The replica manager does not know a directory that holds only the metadata.
-            if image.supports_repair() {
-                log.enable_repair();
-            }
             let is_rolled_back = comparable.is_some_and(|broker| {
                 broker.directories.contains(id)
                     && log.detect_rollback(broker.epoch, broker.incarnation_id)

@@ -7,7 +7,6 @@ use kafka_protocol::messages::{
     fetch_request::{FetchPartition, FetchTopic},
     fetch_response::PartitionData,
 };
-use ottla_broker::control::metadata::Release;
 use ottla_client::{
     Committed, NewTopic, Partition, Resource, TransactionConfig, TransactionalProducer,
 };
@@ -48,11 +47,7 @@ struct Replicas {
 
 impl Replicas {
     async fn new(configs: &[(&str, &str)]) -> Self {
-        Self::of_release(Release::THIS, configs).await
-    }
-
-    async fn of_release(release: Release, configs: &[(&str, &str)]) -> Self {
-        let cluster = TestCluster::new(3).of_release(release);
+        let cluster = TestCluster::new(3);
         let machines = ALL.map(|_| Machine::default());
         let nodes = (1..).zip(cluster.all(&machines, SETTINGS).await).collect();
         let replicas = Self { cluster, machines, nodes };
@@ -320,8 +315,8 @@ async fn a_coordinator_that_loads_damaged_offsets_recovers() {
 }
 
 /// Deletes a key while node 3 is offline, and compacts until the tombstone has expired.
-async fn delete_during_an_outage(release: Release) -> Replicas {
-    let mut replicas = Replicas::of_release(release, COMPACT).await;
+async fn delete_during_an_outage() -> Replicas {
+    let mut replicas = Replicas::new(COMPACT).await;
     replicas.write(0, "deleted", Some("old")).await;
     replicas.stop(3).await;
     replicas.write(0, "deleted", None).await;
@@ -336,7 +331,7 @@ async fn delete_during_an_outage(release: Release) -> Replicas {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tombstone_stays_until_every_replica_has_compacted_it_even_in_an_idle_log() {
-    let mut replicas = delete_during_an_outage(Release::THIS).await;
+    let mut replicas = delete_during_an_outage().await;
     // From now on, no dirty ratio starts a compaction, and node 3 closes no segment.
     for (name, value) in [("min.cleanable.dirty.ratio", "1"), ("segment.ms", "86400000")] {
         replicas.any().set(Resource::Topic("t".to_owned()), name, value).await;
@@ -348,16 +343,6 @@ async fn a_tombstone_stays_until_every_replica_has_compacted_it_even_in_an_idle_
     eventually("all remove the tombstone", || ALL.into_iter().try_for_each(is_removed)).await;
     replicas.metric_is(&ALL, HELD, 0.0).await;
     replicas.assert_all_serve(2..5).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn before_an_upgrade_a_tombstone_stays_until_every_replica_is_in_sync() {
-    let mut replicas = delete_during_an_outage(Release::OLDEST).await;
-    replicas.start(&[3]).await;
-    replicas.metric_is(&[1, 2], HELD, 0.0).await;
-    let records = replicas.elect("t", 3).await.consume("t").await;
-    let newest = records.into_iter().rfind(|it| it.key.as_deref() == Some(b"deleted"));
-    assert_eq!(newest.and_then(|it| it.value), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]

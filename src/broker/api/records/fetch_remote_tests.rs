@@ -25,7 +25,6 @@ const STORAGE_ERROR: i16 = ResponseError::KafkaStorageError.code();
 /// Four partitions. Those in `evicted` have offsets 0 to 2 only in the store, and 3 on the disk.
 async fn without_reader(evicted: Range<i32>) -> (Broker, Store) {
     let (broker, store) = (Broker::with_partitions(4).await, Store::new(1));
-    broker.partitions.directories().iter().for_each(|directory| directory.enable_repair());
     for index in evicted {
         broker.append([index; 3]).await;
         let (partition, end) = (broker.partition(index), Offset(3));
@@ -36,7 +35,7 @@ async fn without_reader(evicted: Range<i32>) -> (Broker, Store) {
         slice.read_at(0, &mut bytes).unwrap();
         store.upload(&mut Store::manifest(partition.id()), bytes, end, &[]).await;
         let copy = StoredCopy { end, last_epoch: LeaderEpoch(0), incarnation: 0 };
-        partition.log().evict(copy, end, 0).unwrap();
+        partition.log().evict(copy, None, end, 0).unwrap();
         assert_eq!(partition.log().evicted_offsets(), Some(Offset(0)..end));
         broker.append([index]).await;
     }

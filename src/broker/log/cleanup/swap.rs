@@ -75,7 +75,6 @@ pub(in crate::log) fn complete(
     disk: &Disk,
     name: &str,
     entries: &[Entry],
-    tolerates_damage: bool,
     mut before_replace: impl FnMut(Range<Offset>) -> Result<(), LogError>,
 ) -> Result<(), LogError> {
     for entry in entries.iter().filter(|entry| is_uncommitted(entry)) {
@@ -94,12 +93,8 @@ pub(in crate::log) fn complete(
         let end =
             file.scan(0..file.len).try_fold(base, |_, it| it.map(|it| it.header.next_offset()));
         file.is_unreadable(disk)?;
-        let end = if tolerates_damage {
-            // A damaged file must not remove further segments. It becomes a damaged range itself.
-            end.ok().filter(|end| bases.contains(end)).unwrap_or(base)
-        } else {
-            end.map_err(|failure| failure.into_error(disk, &file.path))?
-        };
+        // A damaged file must not remove further segments. It becomes a damaged range itself.
+        let end = end.ok().filter(|end| bases.contains(end)).unwrap_or(base);
         bases.retain(|old| (base..end).contains(old));
         // After a kill, the commit point may not be durable yet.
         disk.run(Operation::Sync, name, |dir| dir.sync_dir(name))?;

@@ -1,7 +1,7 @@
 //! What a log directory records about itself, to tell damage from a crash or a deliberate change.
 //!
-//! The state is one JSON root file (`root_files`). Below metadata level 4 it is kept in memory only,
-//! so it is complete when it is first written.
+//! The state is one JSON root file (`root_files`). In the old layout (`conversion`) it is kept in
+//! memory only, so it is complete when it is first written.
 
 use std::collections::{BTreeMap, BTreeSet};
 

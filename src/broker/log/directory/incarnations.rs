@@ -6,7 +6,7 @@
 use std::sync::atomic::Ordering;
 
 use ottla_core::base::BrokerEpoch;
-use tracing::warn;
+use tracing::{info, warn};
 use uuid::Uuid;
 
 use super::{
@@ -19,15 +19,14 @@ use crate::log::{error::LogError, fs::disk::Disk};
 const INCARNATIONS_MAX: usize = 32;
 
 /// The broker epoch of the last shutdown, if the marker and the directory's state agree that it was
-/// clean. `has_state` is false below metadata level 4.
+/// clean. The old layout has only the marker.
 pub(in crate::log) fn read_clean_shutdown(
     disk: &Disk,
     has_marker: bool,
-    has_state: bool,
 ) -> Result<Option<BrokerEpoch>, LogError> {
     let marker = disk.read_if_readable(CLEAN_SHUTDOWN)?;
     let marker = marker.as_deref().and_then(decode_clean_shutdown);
-    if !has_state && !disk.repairs() {
+    if disk.has_old_layout() {
         disk.state().clean_epoch = marker.map(|epoch| epoch.0);
     }
     let recorded = disk.state().clean_epoch;
@@ -51,15 +50,21 @@ impl LogDirectory {
         let is_rolled_back = !state.incarnations.is_empty()
             && state.registered_epoch < Some(epoch.0)
             && !state.incarnations.contains(&incarnation.as_u128());
-        // Below metadata level 4 there is only the marker, which may be all that is outdated.
+        // The old layout has only the marker, which may be all that is outdated.
         let has_old_marker = state.clean_epoch.is_some_and(|clean| (0..epoch.0).contains(&clean));
         self.found.is_outdated.store(is_rolled_back || has_old_marker, Ordering::Release);
-        if self.disk.repairs() && state.incarnations.is_empty() {
+        if self.disk.has_old_layout() {
+            info!(
+                directory = self.location(),
+                "converting a log directory of an earlier release. It has no record of earlier \
+                 starts, so the node cannot detect a restored backup"
+            );
+        } else if state.incarnations.is_empty() {
             warn!(
                 directory = self.location(),
-                "cannot confirm that a log directory is current. That is harmless right after an \
-                 upgrade to metadata level 4; if a backup was restored, partitions without another \
-                 replica lack their newer records"
+                "cannot confirm that a log directory is current. That is harmless if its first \
+                 start after an upgrade was interrupted; if a backup was restored, partitions \
+                 without another replica lack their newer records"
             );
         }
         is_rolled_back
@@ -67,7 +72,7 @@ impl LogDirectory {
 
     /// Durably makes [`Self::detect_rollback`] report this directory, unless a clean shutdown dates it.
     pub(crate) fn suspect_rollback(&self) -> Result<(), LogError> {
-        if self.was_clean() || !self.disk.repairs() {
+        if self.was_clean() || self.disk.has_old_layout() {
             return Ok(());
         }
         self.disk.update_state(|state| state.incarnations = vec![Uuid::max().as_u128()])
@@ -99,7 +104,7 @@ impl LogDirectory {
             state.incarnations.drain(..excess);
         }
         self.report_missing();
-        self.upgrade_root_files()?;
+        self.finish_conversion()?;
         self.write_inventory()
     }
 }

@@ -112,7 +112,7 @@ impl LogDirectory {
 
     /// Stands in for a lost inventory. The topic IDs are unknown.
     fn missing_with_recovery_point(&self) -> Listed {
-        // Below metadata level 4, deletions are not recorded.
+        // Before the conversion, deletions were not recorded.
         if !self.disk.state().has_all_copies {
             return BTreeMap::new();
         }
@@ -133,7 +133,7 @@ impl LogDirectory {
         let open = self.logs().into_iter().map(|log| (log.name().to_owned(), log.topic_id()));
         let now: BTreeMap<_, _> =
             unopened.chain(open).map(|(name, id)| (name, id.0.as_u128())).collect();
-        if self.disk.repairs() && *listed != now {
+        if *listed != now {
             self.sync_names()?;
             let bytes = serde_json::to_vec(&now).expect("all keys are strings");
             self.disk.write_root(INVENTORY, bytes)?;
@@ -201,7 +201,7 @@ impl LogDirectory {
     /// Its journal entries must be cancelled. During a concurrent release, this is left to the next
     /// checkpoint.
     pub(in crate::log) fn end_release(&self, name: &str) -> Result<(), LogError> {
-        if !self.disk.repairs() || !self.disk.state().released.contains(name) {
+        if !self.disk.state().released.contains(name) {
             return Ok(());
         }
         let listed = self.inventory.listed.lock();

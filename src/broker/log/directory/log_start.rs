@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::LogDirectory;
 use crate::log::{error::LogError, fs::disk::Disk, partition::Log};
 
 /// Writes the start offsets of `logs` to their directories' checkpoints, with at most one write per
@@ -17,21 +16,7 @@ pub(crate) fn checkpoint_log_starts(logs: &[Arc<Log>]) -> Vec<Result<(), LogErro
     logs.iter().map(checkpoint).collect()
 }
 
-impl LogDirectory {
-    /// Converts the root files once metadata level 4 is reached. Earlier deletions left no manifest,
-    /// so the log start offsets are stored first.
-    pub(in crate::log) fn upgrade_root_files(&self) -> Result<(), LogError> {
-        if !self.disk.repairs() {
-            return Ok(());
-        }
-        if !self.disk.state().has_all_copies {
-            checkpoint_directory(&self.disk, &self.logs())?;
-        }
-        self.disk.copy_root_files()
-    }
-}
-
-fn checkpoint_directory(disk: &Arc<Disk>, logs: &[Arc<Log>]) -> Result<(), LogError> {
+pub(super) fn checkpoint_directory(disk: &Arc<Disk>, logs: &[Arc<Log>]) -> Result<(), LogError> {
     // Truncation and re-creation lower an entry under this lock, after they have changed the log.
     let mut stored = disk.log_starts.offsets.lock();
     let mut raised = Vec::new();

@@ -6,6 +6,7 @@
 
 pub(crate) mod ballast;
 pub mod checkpoint;
+mod conversion;
 pub(super) mod directory_state;
 pub(super) mod incarnations;
 pub(super) mod inventory;
@@ -116,7 +117,7 @@ pub struct LogDirectory {
 #[derive(Debug, Default)]
 pub(super) struct Found {
     clean_epoch: Option<BrokerEpoch>,
-    /// False below metadata level 4, and if no copy of the state is intact.
+    /// False for the old layout (`conversion`), and if no copy of the state is intact.
     pub(super) has_state: bool,
     /// Whether the root files are older than the broker's last registration.
     pub(super) is_outdated: AtomicBool,
@@ -212,11 +213,6 @@ impl LogDirectory {
         *self.broker_epoch.lock() = Some(epoch);
     }
 
-    /// Allows the files that need metadata level 4. Does no I/O.
-    pub fn enable_repair(&self) {
-        self.disk.repairs.store(true, Ordering::Release);
-    }
-
     /// Calls `notify` with a log's name whenever its damage changes. It runs on the thread that
     /// found the damage, so it must neither block nor call the log.
     pub(crate) fn on_damage(&self, notify: impl Fn(&str) + Send + Sync + 'static) {
@@ -283,8 +279,7 @@ impl LogDirectory {
     ) -> Result<(Arc<Log>, Recovery), LogError> {
         let _critical = self.disk.critical()?;
         let mut checkpointed = self.checkpointed(name);
-        if let (Redundancy::Sole { flushes_each_append }, true) = (redundancy, self.disk.repairs())
-        {
+        if let Redundancy::Sole { flushes_each_append } = redundancy {
             let committed = self.high_watermark(name).filter(|_| flushes_each_append);
             (checkpointed.is_sole, checkpointed.committed) = (true, committed.unwrap_or_default());
         }
@@ -471,10 +466,8 @@ impl LogDirectory {
             Err(error) if error.is_no_space() => {
                 unrenamed.insert(Arc::clone(&log.name), log.topic_id());
                 self.needs_sweep.store(true, Ordering::Release);
-                // Below metadata level 4, missing segments would fail the next start.
                 let segments = log.state.read().segments.clone();
-                let mut removable = segments.iter().filter(|_| self.disk.repairs());
-                removable.try_for_each(|segment| segment.remove(&self.disk))
+                segments.iter().try_for_each(|segment| segment.remove(&self.disk))
             }
             renamed => renamed,
         }
@@ -538,7 +531,7 @@ impl LogDirectory {
     /// Where the disk fails.
     pub fn checkpoint(&self) -> Result<(), LogError> {
         self.disk.measure_quarantine()?;
-        self.upgrade_root_files()?;
+        self.finish_conversion()?;
         self.write_inventory()?;
         let of = |offset: fn(&Log) -> Offset| {
             let logs = self.logs().into_iter().chain(self.futures());

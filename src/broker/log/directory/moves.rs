@@ -463,7 +463,7 @@ fn follow_start(source: &Log, future: &Log, now_ms: i64) -> Result<(), LogError>
         && let Some(last_epoch) = source.epoch_at(evicted.end.plus(-1))
         && let Some(incarnation) = source.evicted_incarnation()
     {
-        future.evict_dated(
+        future.evict(
             StoredCopy { end: evicted.end, last_epoch, incarnation },
             // Read after the offsets, so that it covers them.
             source.evicted_newest_ms(),
@@ -506,7 +506,7 @@ pub fn swap(
     future.flush()?;
     // With the start and the recovery point of the copy, under the name that it is about to get.
     to.checkpoint()?;
-    future.finish(future.keeps_manifest())?;
+    future.finish(true)?;
     if let Some(clean_to) = from.cleaner_point(&source.key) {
         to.disk.raise_cleaner_point(&source.key, clean_to)?;
     }

@@ -30,7 +30,7 @@ use crate::log::{
         dir::{Dir, is_directory_link},
         disk::Disk,
     },
-    write::journal::Survey,
+    write::journal::{RECEIPT_FILES, Survey},
 };
 
 /// A sync of the volume, the reserve and a deletion would all miss a log behind a link.
@@ -129,12 +129,13 @@ impl Opening {
         *disk.high_watermarks.offsets.lock() = read_offsets(&disk, HIGH_WATERMARKS)?;
         *disk.cleaner_points.offsets.lock() = read_offsets(&disk, CLEANER)?;
         // Numbers from earlier incarnations are not reused.
-        let (mut last_number, mut has_marker) = (0, false);
+        let (mut last_number, mut has_marker, mut has_receipts) = (0, false, false);
         let mut links = Vec::new();
         for entry in disk.run(Operation::List, "", |dir| dir.list(""))? {
             last_number = last_number.max(number_of(&entry.name).unwrap_or(0));
             found.is_marked |= entry.name == MARKED;
             has_marker |= entry.name == CLEAN_SHUTDOWN;
+            has_receipts |= RECEIPT_FILES.contains(&entry.name.as_str());
             if entry.is_dir && is_log_name(&entry.name) {
                 found.names.push(entry.name);
             } else if let Some(key) = moves::key_of(&entry.name).filter(|_| entry.is_dir) {
@@ -149,15 +150,14 @@ impl Opening {
         let moved = moves::read_moved(&disk, &found.names)?;
         disk.recovery_points.offsets.lock().clone_from(&found.recovery_points);
         disk.log_starts.offsets.lock().clone_from(&found.log_starts);
-        found.clean_epoch = read_clean_shutdown(&disk, has_marker, has_state)?;
-        let directory = LogDirectory {
+        let mut directory = LogDirectory {
             disk,
             lock: Mutex::new(Some(lock)),
             meta: RwLock::new(meta),
             logs: RwLock::default(),
             futures: RwLock::default(),
             moved: RwLock::new(moved),
-            broker_epoch: Mutex::new(found.clean_epoch),
+            broker_epoch: Mutex::default(),
             found,
             inventory: Inventory::default(),
             deletions: Mutex::new(last_number),
@@ -166,6 +166,12 @@ impl Opening {
             strays: Mutex::default(),
             closed: RwLock::default(),
         };
+        if directory.disk.has_old_layout() && (has_receipts || directory.has_own_manifest()?) {
+            directory.disk.end_old_layout();
+        }
+        let clean_epoch = read_clean_shutdown(&directory.disk, has_marker)?;
+        (directory.found.clean_epoch, *directory.broker_epoch.get_mut()) =
+            (clean_epoch, clean_epoch);
         let (survey, listed) = (directory.survey_journal()?, directory.read_inventory()?);
         let expected = directory.expected_logs(&listed, &survey.logs);
         Ok(Self { directory, survey, listed, expected, links })

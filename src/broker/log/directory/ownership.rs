@@ -379,6 +379,20 @@ impl LogDirectory {
         Ok(self.marked_topic(&self.contents(name)?, name).is_some())
     }
 
+    /// Whether one of this node's logs has a manifest. A foreign log's proves nothing about the node.
+    pub(super) fn has_own_manifest(&self) -> Result<bool, LogError> {
+        let is_manifest =
+            |entry: &Entry| entry.name == MANIFEST || Stamp::parse(&entry.name).is_some();
+        for name in &self.found.names {
+            if list_log_files(&self.disk, name)?.iter().any(is_manifest)
+                && self.has_own_marker(name)?
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     fn is_own(&self, contents: &Contents, path: &str, name: &str) -> bool {
         // Kafka names a future after a random ID, and Ottla after the topic ID.
         let is_own_name = path == name

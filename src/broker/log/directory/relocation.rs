@@ -85,7 +85,7 @@ impl<'a> Relocations<'a> {
             logs.retain(|(_, home)| is_same(home, to));
             if !from.was_clean() {
                 // Its clean shutdown does not vouch for these logs.
-                to.disk.begin()?;
+                to.disk.remove_clean_marker()?;
             }
             // The checkpoints may still have an earlier log of the same name.
             logs.iter().try_for_each(|(name, _)| to.forget(name))?;

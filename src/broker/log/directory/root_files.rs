@@ -1,16 +1,13 @@
 //! The small files in the root of a log directory, verified by two checksummed copies each.
 //!
-//! Kafka's formats have no checksum, so from metadata level 4 on they are only written. The node
-//! uses `ottla-copy.0.<name>` and `ottla-copy.1.<name>`, which start with a sequence number and a
-//! CRC. The newest intact copy wins, and the other files are rebuilt from it.
+//! Kafka's formats have no checksum, so they are read only until they have copies (`conversion`).
+//! The node uses `ottla-copy.0.<name>` and `ottla-copy.1.<name>`, which start with a sequence number
+//! and a CRC. The newest intact copy wins, and the other files are rebuilt from it.
 //!
 //! Invariant: all temporary files of a write are synced before the first is renamed. If a crash
 //! leaves the files different, a temporary file therefore remains, and no damage is reported.
 
-use std::{
-    io,
-    sync::{Arc, atomic::Ordering},
-};
+use std::{io, sync::Arc};
 
 use parking_lot::Mutex;
 use tracing::error;
@@ -183,8 +180,9 @@ impl Disk {
         name: &'static str,
     ) -> Result<Option<Vec<u8>>, LogError> {
         let stored = self.read_stored(name)?;
-        // Only metadata level 4 writes copies, and a level is never lowered.
-        self.repairs.fetch_or(stored.has_copies(), Ordering::AcqRel);
+        if stored.has_copies() {
+            self.end_old_layout();
+        }
         let had_copies = stored.has_copies() || (stored.exists() && self.state().has_all_copies);
         let version = if let Some(newest) = stored.newest() {
             self.rebuild_root(&stored, &newest)?;
@@ -213,15 +211,16 @@ impl Disk {
         Ok(content)
     }
 
-    /// Durably replaces a root file, unless it is unchanged. Below metadata level 4, only Kafka's
-    /// file is written.
+    /// Durably replaces a root file, unless it is unchanged. In the old layout, only Kafka's file is
+    /// written.
     pub(in crate::log) fn write_root(&self, name: &str, content: Vec<u8>) -> Result<(), LogError> {
         let mut current = self.root_files.of(name).lock();
         let sequence = current.as_ref().map_or(0, |version| version.sequence);
         if sequence > 0 && current.as_ref().is_some_and(|version| version.content == content) {
             return self.check();
         }
-        let version = Version { sequence: sequence + u64::from(self.repairs()), content };
+        let sequence = if self.has_old_layout() { 0 } else { sequence + 1 };
+        let version = Version { sequence, content };
         self.write_version(name, &version)?;
         *current = Some(version);
         Ok(())
@@ -252,7 +251,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Writes the copies of the files that predate metadata level 4. Requires that level.
+    /// Writes the copies of the files that have none, and records that all have them.
     pub(in crate::log) fn copy_root_files(&self) -> Result<(), LogError> {
         for name in NAMES {
             let mut current = self.root_files.of(name).lock();

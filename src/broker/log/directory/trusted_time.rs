@@ -7,7 +7,7 @@ use crate::log::error::LogError;
 const INTERVAL_MS: u64 = 5 * 60_000;
 
 impl LogDirectory {
-    /// `None` for a new directory, and below metadata level 4. Does no I/O.
+    /// `None` for a new or unconverted directory. Does no I/O.
     pub(crate) fn trusted_time_ms(&self) -> Option<i64> {
         self.disk.state().trusted_ms
     }
@@ -16,7 +16,7 @@ impl LogDirectory {
     pub(crate) fn record_trusted_time(&self, now_ms: i64) -> Result<(), LogError> {
         let is_recent =
             |stored_ms: i64| stored_ms <= now_ms && now_ms.abs_diff(stored_ms) < INTERVAL_MS;
-        if !self.disk.repairs() || self.trusted_time_ms().is_some_and(is_recent) {
+        if self.trusted_time_ms().is_some_and(is_recent) {
             return Ok(());
         }
         self.disk.update_state(|state| state.trusted_ms = Some(now_ms))

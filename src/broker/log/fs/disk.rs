@@ -59,7 +59,8 @@ pub(crate) struct Disk {
     failure: OnceLock<Arc<LogError>>,
     on_offline: Mutex<Vec<OnOffline>>,
     pub(in crate::log) on_damage: Mutex<Vec<OnDamage>>,
-    pub(in crate::log) repairs: Arc<AtomicBool>,
+    /// See `conversion`. Never set again once it is cleared.
+    pub(in crate::log) has_old_layout: AtomicBool,
     pub(in crate::log) rebuilt_files: AtomicU64,
     pub(in crate::log) quarantine: Quarantine,
     pub(in crate::log) root_files: RootFiles,
@@ -108,14 +109,12 @@ impl Checkpoint {
 impl Disk {
     pub(crate) fn new(dir: Arc<dyn Dir>) -> Self {
         let handles = Handles::new(dir.open_files_max());
-        let repairs = Arc::<AtomicBool>::default();
         let volume = Arc::new(Volume::new(Arc::clone(&dir)));
         Self {
             dir: RetryingDir {
                 dir,
                 handles: Arc::clone(&handles),
                 volume: Arc::clone(&volume),
-                repairs: Arc::clone(&repairs),
                 logs: Mutex::default(),
             },
             handles,
@@ -127,7 +126,7 @@ impl Disk {
             failure: OnceLock::new(),
             on_offline: Mutex::default(),
             on_damage: Mutex::default(),
-            repairs,
+            has_old_layout: AtomicBool::new(true),
             rebuilt_files: AtomicU64::new(0),
             quarantine: Quarantine::default(),
             root_files: RootFiles::default(),
@@ -160,11 +159,6 @@ impl Disk {
             }
             None => waiting.push(then),
         }
-    }
-
-    /// Whether the cluster has reached the metadata level that allows the files for repair.
-    pub(crate) fn repairs(&self) -> bool {
-        self.repairs.load(Ordering::Acquire)
     }
 
     /// Re-creates the directory of the log `name` whenever it is missing, until it is renamed.
@@ -300,8 +294,14 @@ impl Disk {
         self.handles.try_pin()
     }
 
-    /// Takes away the mark of a clean stop, before any log changes.
+    /// Must precede the first change of any log.
     pub(crate) fn begin(&self) -> Result<(), LogError> {
+        self.end_old_layout();
+        self.remove_clean_marker()
+    }
+
+    /// Durably removes the record of a clean shutdown.
+    pub(in crate::log) fn remove_clean_marker(&self) -> Result<(), LogError> {
         let mut marked = self.marked_clean.lock();
         if *marked {
             let _critical = self.critical()?;

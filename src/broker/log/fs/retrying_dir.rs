@@ -10,10 +10,7 @@ use std::{
     fmt,
     io::{self, IoSlice},
     os::fd::BorrowedFd,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::Arc,
 };
 
 use ottla_core::base::{TopicId, descriptors};
@@ -34,8 +31,6 @@ pub(in crate::log) struct RetryingDir {
     pub(in crate::log) dir: Arc<dyn Dir>,
     pub(in crate::log) handles: Arc<Handles>,
     pub(in crate::log) volume: Arc<Volume>,
-    /// Whether the metadata level allows the repair of the files that were removed.
-    pub(in crate::log) repairs: Arc<AtomicBool>,
     /// The directories of the logs that were opened, until they are renamed.
     pub(in crate::log) logs: Mutex<BTreeMap<Arc<str>, TopicId>>,
 }
@@ -74,7 +69,6 @@ impl RetryingDir {
     ) -> io::Result<()> {
         let is_removed = |_: &TopicId| {
             error.kind() == io::ErrorKind::NotFound
-                && self.repairs.load(Ordering::Acquire)
                 // Otherwise the whole volume may be unmounted.
                 && self.open(META_PROPERTIES, Open::Existing).is_ok()
         };

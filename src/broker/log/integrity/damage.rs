@@ -94,7 +94,7 @@ impl Log {
         self.state.read().lost_tail
     }
 
-    /// Adds evidence of a lost tail. Durable from metadata level 4. Blocks.
+    /// Durably adds evidence of a lost tail. Blocks.
     ///
     /// # Errors
     /// If the disk fails or the log is closed.

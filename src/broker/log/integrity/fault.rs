@@ -35,21 +35,12 @@ impl Segment {
             return;
         }
         let (log, base_offset, cause) = (&*self.log, self.base.0, &damage.cause);
-        if disk.repairs() {
-            tracing::warn!(
-                log,
-                base_offset,
-                cause,
-                "a segment is damaged and is not served until it is copied from another replica"
-            );
-        } else {
-            tracing::error!(
-                log,
-                base_offset,
-                cause,
-                "a segment is damaged; finish the upgrade to metadata level 4 to have it repaired"
-            );
-        }
+        tracing::warn!(
+            log,
+            base_offset,
+            cause,
+            "a segment is damaged and is not served until it is copied from another replica"
+        );
         disk.report_damage(&self.log);
     }
 
@@ -132,10 +123,9 @@ impl Segment {
 }
 
 impl Disk {
-    /// Returns `Corrupt` if only this file is affected and the node can repair it. Otherwise takes
-    /// the directory offline.
+    /// Returns `Corrupt` if only this file is affected. Otherwise takes the directory offline.
     pub(in crate::log) fn read_failed(&self, path: &str, error: io::Error) -> LogError {
-        if !self.repairs() || error.kind() == io::ErrorKind::PermissionDenied {
+        if error.kind() == io::ErrorKind::PermissionDenied {
             return self.failed(Operation::Read, path, error);
         }
         if let Err(offline) = self.probe_reads() {

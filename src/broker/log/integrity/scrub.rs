@@ -61,16 +61,11 @@ pub(crate) struct Scrubbed {
 
 impl Scrub {
     /// Continues the stored pass, or starts a new one.
-    pub(crate) fn begin(directory: &LogDirectory, now_ms: i64) -> Self {
+    pub(crate) fn begin(directory: &LogDirectory) -> Self {
         let (completed_ms, next, name) = read_progress(directory).unwrap_or_default();
         let mut logs = directory.logs();
         logs.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         logs.retain(|log| *log.name >= *name);
-        if !directory.disk.repairs() {
-            // Without stored progress, frequent restarts would never let it reach the last logs.
-            let first = now_ms.unsigned_abs() % logs.len().max(1) as u64;
-            logs.rotate_left(first as usize);
-        }
         let is_same_log = logs.first().is_some_and(|log| *log.name == *name);
         Self {
             logs: logs.iter().map(Arc::downgrade).collect(),
@@ -114,11 +109,8 @@ impl Scrub {
         Ok(done)
     }
 
-    /// Stores the progress, from metadata level 4 on.
+    /// Stores the progress.
     pub(crate) fn save(&self, directory: &LogDirectory) {
-        if !directory.disk.repairs() {
-            return;
-        }
         let reached = self.walk.as_ref().and_then(|walk| match walk {
             Walk::Whole(audit) => audit.scan.sequence.end,
             Walk::Rest(scan) => scan.sequence.end,

@@ -7,7 +7,7 @@
 //! A replica that replays a log or catches up also meets producers that expired long ago. If the budget
 //! is more than half used, it skips those whose records are older than the expiration time, unless it
 //! knows that they are live. A skipped producer could still be live, so the log keeps its ID in `skipped`
-//! and rejects what may be its retries. Snapshots store those IDs, so skipping needs metadata level 4.
+//! and rejects what may be its retries. Snapshots store those IDs.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -182,6 +182,6 @@ impl Log {
     pub(in crate::log) fn producer_pressure(&self) -> Option<Pressure<'_>> {
         let budget = self.disk.producer_budget.get().filter(|it| it.used() > it.limit() / 2)?;
         let expiration_ms = self.config().producer_id_expiration_ms;
-        self.disk.repairs().then_some(Pressure { budget, expiration_ms })
+        Some(Pressure { budget, expiration_ms })
     }
 }

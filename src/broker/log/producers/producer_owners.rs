@@ -1,9 +1,8 @@
 //! Stores whom a log's producers are charged to, so that a restart gives no principal a new share.
 //!
-//! The file exists from metadata level 4, and only while the budget is in demand or the log has
-//! reservations. It is written in the background and never synced, because a lost entry only leaves a
-//! producer without an owner. An entry has the producer ID, the owner, the time of admission and a
-//! CRC-32C, all big-endian.
+//! The file exists only while the budget is in demand or the log has reservations. It is written in the
+//! background and never synced, because a lost entry only leaves a producer without an owner. An entry
+//! has the producer ID, the owner, the time of admission and a CRC-32C, all big-endian.
 
 use std::{io::IoSlice, mem, sync::atomic::Ordering};
 
@@ -91,7 +90,7 @@ impl Disk {
     /// A producer without an owner is still charged after a restart, but a reservation would be lost.
     fn stores_owner(&self, id: ProducerId) -> bool {
         let is_in_demand = self.producer_budget.get().is_some_and(|budget| budget.stores_owners());
-        self.repairs() && (id.0 < 0 || is_in_demand)
+        id.0 < 0 || is_in_demand
     }
 }
 

@@ -153,7 +153,7 @@ impl Replay<'_> {
         let (segment, end) = self.segments[index.saturating_sub(1)].clone();
         self.at = Some(end);
         match segment.check_intact().and_then(|()| self.scan(&log.disk, &segment, from)) {
-            Err(error @ LogError::Corrupt { .. }) if log.keeps_manifest() => {
+            Err(error @ LogError::Corrupt { .. }) => {
                 segment.blame(&log.disk, error);
                 self.producers.lose_track(from);
                 Ok(Vec::new())

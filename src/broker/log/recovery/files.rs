@@ -54,7 +54,7 @@ pub(super) struct Files {
     pub(super) stamped_end: Offset,
     /// Set if the manifest is an older copy. A backup that ends here may have overwritten other files.
     pub(super) restored_end: Option<Offset>,
-    /// Whether the log may open with damage, which needs a manifest.
+    /// Whether the log may open with damage. The copy that ends a move may not.
     pub(super) tolerates_damage: bool,
 }
 
@@ -71,7 +71,7 @@ impl Files {
             manifest_problem: None,
             stamped_end: Offset::ZERO,
             restored_end: None,
-            tolerates_damage: false,
+            tolerates_damage: true,
         }
     }
 
@@ -81,9 +81,8 @@ impl Files {
             disk.run(Operation::Read, name, |dir| Ok(Loaded::read(dir, name, &entries)))?;
         let mut files = Self { checkpointed: known, ..Self::of_new_log(TopicId::NONE) };
         files.manifest_file = ManifestFile::open(disk, name, &entries, &loaded)?;
-        files.tolerates_damage = files.manifest_file.is_enabled(disk);
-        let topic_id = files.read_topic_id(disk, name, &entries, &mut loaded, known)?;
-        let mirror = files.read_mirror(disk, name, &entries, &loaded, known)?;
+        let topic_id = Self::read_topic_id(disk, name, &entries, &mut loaded, known)?;
+        let mirror = Self::read_mirror(disk, name, &entries, &loaded, known)?;
         files.epochs = Stored::read(disk, &format!("{name}/{LEADER_EPOCHS}"), Epochs::decode)?;
         let lost = loaded.stamp.filter(|stamp| stamp.has_lost_tail);
         files.manifest.lost_tail = lost.map(|stamp| LostTail::new(stamp.end, false));
@@ -131,7 +130,6 @@ impl Files {
     }
 
     fn read_topic_id(
-        &self,
         disk: &Disk,
         name: &str,
         entries: &[Entry],
@@ -155,9 +153,6 @@ impl Files {
                 let stored = if was_synced { stored } else { Stored::Missing };
                 stored.rewrite(disk, &file, encode_partition_metadata(id), was_synced).map(|()| id)
             }
-            (Stored::Damaged(damage), None) if was_synced && !self.tolerates_damage => {
-                Err(disk.corrupt(&file, 0, damage))
-            }
             (_, None) => {
                 if let (Stored::Damaged(damage), true) = (stored, was_synced) {
                     disk.note_rebuilt(&file, damage);
@@ -169,7 +164,6 @@ impl Files {
     }
 
     fn read_mirror(
-        &self,
         disk: &Disk,
         name: &str,
         entries: &[Entry],
@@ -184,9 +178,6 @@ impl Files {
         // If both are lost, `Log::prepare_mirror_with` restores the state from the cluster's metadata.
         let mirror = loaded.manifest.as_ref().map_or(found, |manifest| manifest.mirror);
         match stored {
-            Stored::Damaged(damage) if !self.tolerates_damage => {
-                Err(disk.corrupt(&file, 0, damage))
-            }
             Stored::Missing | Stored::Valid(_) if found == mirror => Ok(mirror),
             _ => stored.rewrite(disk, &file, mirror.encode(), known.clean).map(|()| mirror),
         }
@@ -199,7 +190,7 @@ impl Files {
         entries: &[Entry],
     ) -> Result<(), LogError> {
         let (manifest, file) = (&mut self.manifest, &self.manifest_file);
-        swap::complete(disk, name, entries, self.tolerates_damage, |offsets| {
+        swap::complete(disk, name, entries, |offsets| {
             self.segments.retain(|base, _| !offsets.contains(base));
             let segments = &mut manifest.segments;
             segments.retain(|it| it.base == offsets.start || !offsets.contains(&it.base));

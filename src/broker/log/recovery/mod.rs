@@ -4,8 +4,7 @@
 //! from the recovery point on are validated and their indexes are rebuilt. A torn write is truncated.
 //!
 //! Invariants:
-//! - Flushed records never disappear silently. From metadata level 4 they become a damaged range or a
-//!   lost tail. Below it, the directory goes offline.
+//! - Flushed records never disappear silently: they become a damaged range or a lost tail.
 //! - The leader epochs are right for every offset of the log, including its damaged ranges. The
 //!   exception is a sole replica, whose epochs no peer compares: it keeps the batches after a damaged
 //!   range even if an epoch may have started within it.
@@ -50,7 +49,7 @@ pub(crate) struct Checkpointed {
     pub(crate) clean: bool,
     pub(crate) recovery_point: Offset,
     pub(crate) log_start_offset: Offset,
-    /// Whether it is the partition's only replica. False below metadata level 4.
+    /// Whether it is the partition's only replica.
     pub(crate) is_sole: bool,
     /// A high watermark below which this replica had flushed everything.
     pub(crate) committed: Offset,

@@ -140,20 +140,11 @@ impl Log {
     /// returns the bytes that this frees. Rolls the active segment if it qualifies. Evicts nothing
     /// from a compacted log, or if the copy is outdated or ends beyond the log. Blocks.
     ///
+    /// The log stores `newest_ms`, the time of the copy's newest record below its end, if that is known.
+    ///
     /// # Errors
-    /// If the disk fails, the log is closed, or the metadata level is below 4.
+    /// If the disk fails or the log is closed.
     pub fn evict(
-        &self,
-        copy: StoredCopy,
-        high_watermark: Offset,
-        now_ms: i64,
-    ) -> Result<u64, LogError> {
-        self.evict_dated(copy, None, high_watermark, now_ms)
-    }
-
-    /// [`Self::evict`] for a copy that has no record after `newest_ms` below its end. The log stores
-    /// that time, so the caller must pass it only from metadata level 5.
-    pub(crate) fn evict_dated(
         &self,
         copy: StoredCopy,
         newest_ms: Option<i64>,
@@ -162,7 +153,6 @@ impl Log {
     ) -> Result<u64, LogError> {
         let _files = self.lock_files();
         self.check_open()?;
-        self.check_can_evict()?;
         if self.epoch_at(copy.end.plus(-1)) != Some(copy.last_epoch)
             || self.evicted_incarnation() > Some(copy.incarnation)
             || self.state.read().newest_copy > copy.incarnation
@@ -221,22 +211,10 @@ impl Log {
         self.disk.replace(&path(&self.name, base, ".snapshot"), &bytes)
     }
 
-    /// Without a manifest, recovery would take evicted records for deleted ones.
-    pub(in crate::log) fn check_can_evict(&self) -> Result<(), LogError> {
-        if self.keeps_manifest() {
-            return Ok(());
-        }
-        let cause = "tiered storage needs metadata level 4; finalize the upgrade first";
-        Err(self.rejection(Operation::Write, io::Error::other(cause)))
-    }
-
+    /// The error does not take the directory offline.
     pub(in crate::log) fn evicted_error(&self, offset: Offset, local_start: Offset) -> LogError {
-        self.rejection(Operation::Read, io::Error::other(Evicted { offset, local_start }))
-    }
-
-    /// An error that does not take the directory offline.
-    fn rejection(&self, operation: Operation, cause: io::Error) -> LogError {
+        let source = Arc::new(io::Error::other(Evicted { offset, local_start }));
         let path = self.disk.absolute(&self.name);
-        StorageError { operation, path, source: Arc::new(cause) }.into()
+        StorageError { operation: Operation::Read, path, source }.into()
     }
 }

@@ -206,9 +206,8 @@ impl Log {
     /// cluster's metadata. Nothing may append meanwhile. Blocks.
     ///
     /// # Errors
-    /// If the disk fails, the log is closed, or the metadata level is below 4.
+    /// If the disk fails or the log is closed.
     pub fn install_history(&self, history: &History) -> Result<(), LogError> {
-        self.check_can_evict()?;
         let _critical = self.disk.critical()?;
         self.truncate_fully_and_start_at(history.start)?;
         if self.mirror_epochs() == MirrorEpochs::NONE {

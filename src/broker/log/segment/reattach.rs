@@ -63,7 +63,7 @@ impl Segment {
         let path = self.path(kind);
         let is_attached = |dir: &dyn Dir| Ok(is_attached(dir, &path, &*file, 0));
         let is_detached = !disk.run(Operation::Read, &path, is_attached).ok()?;
-        (is_detached && disk.repairs() && self.damage().is_none()).then_some(file)
+        (is_detached && self.damage().is_none()).then_some(file)
     }
 
     fn reattach(&self, disk: &Disk) -> Result<(), LogError> {

@@ -101,21 +101,6 @@ fn large_appends_make_only_a_followers_directory_busy() {
 }
 
 #[test]
-fn a_directory_buffers_only_once_replay_notices_a_missing_journal() {
-    let directory = directory_below_level_4(&SimDir::new());
-    directory.enable_journal(16 << 20, 1).unwrap();
-    let log = create(&directory, Arc::default());
-    log.set_flushes_each_append(true);
-    let when_busy = || {
-        (0..100).for_each(|_| append(&log, b"a"));
-        directory.adapt_buffering()
-    };
-    assert_eq!(when_busy(), None);
-    directory.enable_repair();
-    assert_eq!(when_busy(), Some(true));
-}
-
-#[test]
 fn a_journal_that_is_damaged_after_a_kill_leaves_a_lost_tail_only_if_records_were_buffered() {
     for is_buffered in [true, false] {
         let dir = SimDir::new();

@@ -35,7 +35,6 @@ enum Step {
     },
     Kill,
     Restart,
-    Upgrade,
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -54,7 +53,6 @@ fn step() -> impl Strategy<Value = Step> {
         2 => any::<u64>().prop_map(|seed| Step::Crash { seed }),
         1 => Just(Step::Kill),
         1 => Just(Step::Restart),
-        1 => Just(Step::Upgrade),
     ]
 }
 
@@ -82,7 +80,6 @@ impl Model {
 
 struct World {
     dir: SimDir,
-    is_level_4: bool,
     directory: Option<LogDirectory>,
     /// Set if the node is short of memory, so that a replay skips producers.
     pressure: Option<Account>,
@@ -90,27 +87,19 @@ struct World {
     model: Model,
 }
 
-fn open(dir: &SimDir, is_level_4: bool) -> LogDirectory {
-    if is_level_4 { directory(dir) } else { directory_below_level_4(dir) }
-}
-
 impl World {
-    fn new(is_level_4: bool, has_pressure: bool) -> Self {
+    fn new(has_pressure: bool) -> Self {
         let dir = SimDir::new();
-        let directory = open(&dir, is_level_4);
+        let directory = directory(&dir);
         let pressure = has_pressure.then(|| apply_pressure(&directory));
         let log = create(&directory, small());
-        Self { dir, is_level_4, directory: Some(directory), pressure, log, model: Model::default() }
+        Self { dir, directory: Some(directory), pressure, log, model: Model::default() }
     }
 
     fn step(&mut self, step: &Step) {
         match step {
             Step::Append { records, size, producer, looks_expired } => {
                 self.append(*records, *size, *producer, *looks_expired);
-            }
-            Step::Upgrade => {
-                self.is_level_4 = true;
-                self.directory.as_ref().unwrap().enable_repair();
             }
             Step::Elect => {
                 self.model.epoch += 1;
@@ -199,7 +188,7 @@ impl World {
     fn reopen(&mut self) {
         let offline = offline::inspect(Arc::new(self.dir.clone()), Some("t-0")).unwrap();
         assert!(offline.problems.is_empty(), "{offline:?}");
-        let directory = open(&self.dir, self.is_level_4);
+        let directory = directory(&self.dir);
         self.pressure = self.pressure.take().map(|_| apply_pressure(&directory));
         self.log = match directory.found().first().cloned() {
             Some(name) => directory.load(&name, small(), NOW_MS).unwrap().0,
@@ -243,7 +232,7 @@ impl World {
         for (at, epoch) in (0..).zip(&self.model.epochs) {
             assert_eq!(self.log.state.read().epochs.of(Offset(at)), Some(*epoch), "at {at}");
         }
-        let may_skip = self.pressure.is_some() && self.is_level_4;
+        let may_skip = self.pressure.is_some();
         for retry in (0..3).flat_map(|id| self.model.sent_by(id).take(5)) {
             let is_known = self.log.state.read().producers.duplicate_of(retry).is_some();
             let is_rejected = || may_skip && !is_admitted(&self.log, "alice", retry);
@@ -263,10 +252,9 @@ proptest! {
     #[test]
     fn what_was_flushed_survives_every_crash(
         steps in prop::collection::vec(step(), 1..60),
-        is_level_4 in any::<bool>(),
         has_pressure in any::<bool>(),
     ) {
-        let mut world = World::new(is_level_4, has_pressure);
+        let mut world = World::new(has_pressure);
         for step in &steps {
             world.step(step);
             if !matches!(step, Step::Append { .. }) {

@@ -143,14 +143,8 @@ fn a_deletion_beside_a_flush_or_a_read_leaves_the_directory_online() {
 
 #[test]
 fn checkpoints_beside_a_cut_do_not_call_flushed_what_goes() {
-    checkpoint_beside_a_cut(Hooked::directory);
-    // Below metadata level 4.
-    checkpoint_beside_a_cut(|hooked| LogDirectory::open(Arc::new(hooked.clone())).unwrap());
-}
-
-fn checkpoint_beside_a_cut(open: fn(&Hooked) -> LogDirectory) {
     let hooked = Hooked::default();
-    let directory = Arc::new(open(&hooked));
+    let directory = Arc::new(hooked.directory());
     let log = create(&directory, small());
     for _ in 0..10 {
         log.append(&[batch(&[vec![1; 50]], None)], client()).unwrap();
@@ -271,9 +265,7 @@ struct Hooked {
 
 impl Hooked {
     fn directory(&self) -> LogDirectory {
-        let directory = LogDirectory::open(Arc::new(self.clone())).unwrap();
-        directory.enable_repair();
-        directory
+        LogDirectory::open(Arc::new(self.clone())).unwrap()
     }
 }
 

@@ -25,10 +25,7 @@ pub(super) enum Stop {
 
 impl Replica {
     pub(super) fn open(dir: &SimDir) -> Self {
-        Self::load(dir, directory(dir))
-    }
-
-    fn load(dir: &SimDir, directory: LogDirectory) -> Self {
+        let directory = directory(dir);
         for name in directory.found() {
             directory.load(&name, small(), NOW_MS).unwrap();
         }
@@ -357,13 +354,11 @@ fn missing_segments_are_noticed_without_the_manifest() {
 }
 
 #[test]
-fn a_log_from_below_level_4_adopts_a_manifest_and_gets_its_epochs_back() {
+fn a_log_of_the_old_layout_adopts_a_manifest_and_gets_its_epochs_back() {
     let (peer, epochs) = (Replica::peer(), "t-0/leader-epoch-checkpoint");
-    let dir = SimDir::new();
-    let earlier = Replica::load(&dir, directory_below_level_4(&dir));
-    earlier.fill(0..END.0);
-    let backup = earlier.stop(Stop::Clean).backup();
-    assert!(dir.list("t-0").unwrap().iter().all(|entry| !entry.name.contains("manifest")));
+    let dir = Replica::filled().stop(Stop::Clean);
+    revert_to_old_layout(&dir);
+    let backup = dir.backup();
     let len = backup.content(epochs).unwrap().len();
     for byte in 0..=len + 1 {
         let (dir, _case) = (SimDir::new(), Case(format!("byte {byte}")));
@@ -400,35 +395,29 @@ fn the_scrub_rewrites_small_files() {
 }
 
 #[test]
-fn a_new_log_needs_no_extra_sync() {
-    let syncs = [directory, directory_below_level_4].map(|open| {
-        let dir = SimDir::new();
-        let replica = Replica::load(&dir, open(&dir));
-        replica.fill(0..5);
-        replica.log.truncate_to(Offset(3)).unwrap();
-        replica.fill(3..5);
-        dir.operations(SimOperation::Sync)
-    });
-    assert_eq!(syncs[0], syncs[1]);
+fn a_new_log_with_one_segment_needs_no_manifest() {
+    let replica = Replica::open(&SimDir::new());
+    replica.fill(0..5);
+    replica.log.truncate_to(Offset(3)).unwrap();
+    replica.fill(3..5);
+    assert!(replica.dir.backup().files().all(|(path, _)| !path.contains("manifest")));
 }
 
 #[test]
 fn records_after_a_failed_sync_survive_the_loss_of_the_page_cache() {
-    for open in [directory, directory_below_level_4] {
-        let dir = SimDir::new();
-        let failing = Replica::load(&dir, open(&dir));
-        failing.fill(0..1);
-        failing.log.set_config(Arc::default());
-        failing.log.append(&[batch(&[vec![1; 20_000]], None)], client()).unwrap();
-        dir.fail_next_sync(".log");
-        failing.log.flush().unwrap_err();
-        dir.kill();
-        let restarted = Replica::load(&dir, open(&dir));
-        restarted.fill(1..3);
-        let acknowledged = read_all(&restarted.log);
-        dir.crash(1);
-        assert!(read_all(&Replica::load(&dir, open(&dir)).log) == acknowledged);
-    }
+    let dir = SimDir::new();
+    let failing = Replica::open(&dir);
+    failing.fill(0..1);
+    failing.log.set_config(Arc::default());
+    failing.log.append(&[batch(&[vec![1; 20_000]], None)], client()).unwrap();
+    dir.fail_next_sync(".log");
+    failing.log.flush().unwrap_err();
+    dir.kill();
+    let restarted = Replica::open(&dir);
+    restarted.fill(1..3);
+    let acknowledged = read_all(&restarted.log);
+    dir.crash(1);
+    assert!(read_all(&Replica::open(&dir).log) == acknowledged);
 }
 
 #[test]
@@ -479,7 +468,7 @@ fn a_directory_that_is_removed_from_an_open_log_affects_no_other_log() {
     replica.log.disk.forget(replica.log.state.read().segments[0].id);
     replica.fill(30..END.0);
     let directory = &replica.directory;
-    Scrub::begin(directory, NOW_MS).step(directory, u64::MAX, NOW_MS).unwrap();
+    Scrub::begin(directory).step(directory, u64::MAX, NOW_MS).unwrap();
     assert!(replica.log.damage_at(Offset::ZERO).is_some());
     replica.heal(&peer);
 

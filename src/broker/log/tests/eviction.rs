@@ -26,7 +26,7 @@ fn copy_until(end: i64) -> StoredCopy {
 
 pub(super) fn evict(log: &Log, end: Offset) -> Result<u64, LogError> {
     let last_epoch = log.epoch_at(end.plus(-1)).unwrap_or(LeaderEpoch::NONE);
-    log.evict(StoredCopy { end, last_epoch, incarnation: 3 }, end, NOW_MS)
+    log.evict(StoredCopy { end, last_epoch, incarnation: 3 }, None, end, NOW_MS)
 }
 
 /// A flushed log of offsets 2 to 19, whose offsets below 12 are evicted.
@@ -36,7 +36,7 @@ fn evicted(dir: &SimDir) -> (LogDirectory, Arc<Log>) {
     fill(&log, 20);
     log.delete_records(Offset(2), Offset(20)).unwrap();
     log.flush().unwrap();
-    assert!(log.evict(copy_until(14), Offset(20), NOW_MS).unwrap() > 12 * 900);
+    assert!(log.evict(copy_until(14), None, Offset(20), NOW_MS).unwrap() > 12 * 900);
     directory.checkpoint().unwrap();
     (directory, log)
 }
@@ -140,7 +140,7 @@ fn evicted_offsets_are_neither_deleted_nor_readable() {
 #[test]
 fn only_a_matching_current_copy_of_committed_records_allows_eviction() {
     let (_directory, log) = evicted(&SimDir::new());
-    let evict = |copy, committed| log.evict(copy, Offset(committed), NOW_MS).unwrap();
+    let evict = |copy, committed| log.evict(copy, None, Offset(committed), NOW_MS).unwrap();
     assert_eq!(evict(StoredCopy { last_epoch: LeaderEpoch(9), ..copy_until(20) }, 20), 0);
     assert_eq!(evict(StoredCopy { incarnation: 2, ..copy_until(20) }, 20), 0);
     assert_eq!(evict(copy_until(21), 21) + evict(copy_until(20), 15), 0);
@@ -151,15 +151,6 @@ fn only_a_matching_current_copy_of_committed_records_allows_eviction() {
     assert_eq!(offsets(&log), [20, 20, 20]);
     fill(&log, 25);
     assert_eq!(evict(StoredCopy { incarnation: 4, ..copy_until(25) }, 25), 0);
-}
-
-#[test]
-fn a_log_without_a_manifest_does_not_evict() {
-    let directory = directory_below_level_4(&SimDir::new());
-    let log = create(&directory, small());
-    fill(&log, 9);
-    assert!(evict(&log, Offset(8)).unwrap_err().to_string().contains("metadata level 4"));
-    assert_eq!((offsets(&log), log.is_offline()), ([0, 0, 9], false));
 }
 
 #[test]
@@ -330,7 +321,7 @@ fn the_age_of_evicted_records_survives_a_crash_until_an_eviction_does_not_know_i
     drop(evicted(&dir));
     for (end, newest_ms) in [(16, Some(7)), (20, None)] {
         let (directory, log) = reopen(&dir);
-        assert!(log.evict_dated(copy_until(end), newest_ms, Offset(20), NOW_MS).unwrap() > 0);
+        assert!(log.evict(copy_until(end), newest_ms, Offset(20), NOW_MS).unwrap() > 0);
         drop((directory, log));
         dir.crash(0);
         assert_eq!(reopen(&dir).1.evicted_newest_ms(), newest_ms);

@@ -17,7 +17,7 @@ fn config() -> Arc<LogConfig> {
 }
 
 fn open(dir: &SimDir, journal_bytes: u64) -> LogDirectory {
-    let directory = directory_below_level_4(dir);
+    let directory = directory(dir);
     directory.enable_journal(journal_bytes, 1).unwrap();
     for name in directory.found() {
         directory.load(&name, config(), NOW_MS).unwrap();
@@ -73,8 +73,6 @@ enum Step {
     /// The next start loses power after this many writes or syncs.
     CrashTwice(u64, bool, u32),
     Restart,
-    /// The cluster reaches metadata level 4, or 5.
-    Upgrade(bool),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -95,7 +93,6 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (any::<u64>(), any::<bool>(), 0..8u32)
             .prop_map(|(seed, sync, after)| Step::CrashTwice(seed, sync, after)),
         1 => Just(Step::Restart),
-        2 => any::<bool>().prop_map(Step::Upgrade),
     ]
 }
 
@@ -110,7 +107,6 @@ struct World {
     directory: LogDirectory,
     models: [Model; LOGS],
     written: u16,
-    has_receipts: bool,
     follows: bool,
 }
 
@@ -124,10 +120,6 @@ impl World {
     fn step(&mut self, step: &Step) -> Option<()> {
         let logs: Vec<_> =
             (0..LOGS).map(|at| log(&self.directory, at).ok()).collect::<Option<_>>()?;
-        if self.has_receipts {
-            self.directory.enable_repair();
-            self.directory.enable_receipts();
-        }
         if self.follows {
             self.directory.set_buffer_memory(u64::MAX);
         }
@@ -192,10 +184,6 @@ impl World {
                 drop(LogDirectory::open(Arc::new(self.dir.clone())));
                 self.crash(!seed);
             }
-            Step::Upgrade(has_receipts) => {
-                self.directory.enable_repair();
-                self.has_receipts |= has_receipts;
-            }
             Step::Restart => {
                 self.directory.close().ok()?;
                 self.models.iter_mut().for_each(|model| model.durable = model.records.len());
@@ -237,7 +225,7 @@ proptest! {
     ) {
         let dir = SimDir::new();
         let directory = open(&dir, 48 << 10);
-        let mut world = World { dir, directory, models: Default::default(), written: 0, has_receipts: false, follows: false };
+        let mut world = World { dir, directory, models: Default::default(), written: 0, follows: false };
         for step in &steps {
             if world.step(step).is_none() {
                 world.crash(seed);
@@ -261,7 +249,7 @@ fn a_thousand_logs_share_one_sync_for_their_creation_and_one_for_each_commit() {
     };
     let commit = || assert_eq!(directory.commit(&logs).unwrap(), [true; 1_000]);
     assert_eq!(syncs_of(&|| drop(directory.flush_all(&logs))), 1);
-    assert_eq!(syncs_of(&commit), 3, "the first commit also creates the file");
+    assert_eq!(syncs_of(&commit), 6, "the first commit also creates and anchors the file");
     assert_eq!(syncs_of(&commit), 1);
 
     dir.crash(1);
@@ -304,10 +292,11 @@ fn a_clean_shutdown_and_a_replay_both_remove_the_journal() {
 }
 
 #[test]
-fn below_level_4_damage_before_the_last_frame_is_an_error_and_a_torn_last_frame_is_not() {
+fn in_the_old_layout_damage_before_the_last_frame_is_an_error_and_a_torn_last_frame_is_not() {
     for (position, is_torn) in [(9, false), (4_096 + 20, false), (2 * 4_096 + 20, true)] {
         let dir = SimDir::new();
         journaled(&dir, &[b"a", b"b"]);
+        revert_to_old_layout(&dir);
         dir.corrupt(JOURNAL, position, 1);
         match LogDirectory::open(Arc::new(dir.clone())) {
             Ok(directory) if is_torn => {

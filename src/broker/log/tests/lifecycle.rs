@@ -308,24 +308,6 @@ fn an_aborted_transaction_is_listed_and_holds_the_last_stable_offset_until_repli
 }
 
 #[test]
-fn damage_below_the_recovery_point_takes_the_directory_offline_below_level_4() {
-    let dir = SimDir::new();
-    let directory = directory_below_level_4(&dir);
-    let log = create(&directory, small());
-    log.append(&[batch(&[vec![1; 100]], None)], client()).unwrap();
-    log.append(&[batch(&[vec![2; 100]], None)], client()).unwrap();
-    log.flush().unwrap();
-    directory.checkpoint().unwrap();
-    drop(directory);
-    dir.kill();
-    dir.corrupt("t-0/00000000000000000000.log", 90, 1);
-    let directory = directory_below_level_4(&dir);
-    let failed = directory.load("t-0", small(), NOW_MS);
-    assert!(matches!(failed, Err(LogError::Corrupt { position: 0, .. })), "{failed:?}");
-    assert!(directory.failure().is_some());
-}
-
-#[test]
 fn retention_and_deleted_records_move_the_start_for_good() {
     let dir = SimDir::new();
     let directory = directory(&dir);

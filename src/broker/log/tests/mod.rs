@@ -2,6 +2,7 @@
 
 mod buffering;
 mod compaction;
+pub(super) mod conversion;
 mod crash;
 mod cut;
 mod damage;
@@ -36,6 +37,7 @@ use ottla_core::{
     protocol::batch::{Attributes, BatchBuilder, BatchOptions, Batches, NewRecord, Producer},
 };
 
+use self::conversion::revert_to_old_layout;
 use super::{
     fs::dir,
     integrity::{manifest, offline},
@@ -105,19 +107,13 @@ pub(super) fn small() -> Arc<LogConfig> {
 }
 
 pub(super) fn directory(dir: &SimDir) -> LogDirectory {
-    let directory = directory_below_level_4(dir);
-    directory.enable_repair();
-    directory
-}
-
-fn directory_below_level_4(dir: &SimDir) -> LogDirectory {
     LogDirectory::open(Arc::new(dir.clone())).unwrap()
 }
 
 /// No crash may look like damage.
 #[track_caller]
 fn assert_undamaged(directory: &LogDirectory) {
-    Scrub::begin(directory, NOW_MS).step(directory, u64::MAX, NOW_MS).unwrap();
+    Scrub::begin(directory).step(directory, u64::MAX, NOW_MS).unwrap();
     for log in directory.logs().into_iter().chain(directory.futures()) {
         assert_eq!((log.damaged_ranges(), log.lost_tail()), (Vec::new(), None));
     }

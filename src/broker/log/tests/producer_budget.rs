@@ -296,25 +296,6 @@ fn a_partly_skipped_producer_continues_but_cannot_repeat_a_batch() {
 }
 
 #[test]
-fn snapshots_keep_the_released_format_below_level_4() {
-    let (_source, leader) = history(&SimDir::new());
-    let dir = SimDir::new();
-    let directory = directory_below_level_4(&dir);
-    let _pressure = apply_pressure(&directory);
-    copy(&leader, &create(&directory, Arc::default()), true);
-    drop(directory);
-
-    let directory = directory_below_level_4(&dir);
-    let _pressure = apply_pressure(&directory);
-    directory.load("t-0", Arc::default(), NOW_MS).unwrap();
-    directory.close().unwrap();
-    let snapshot = dir.backup().content("t-0/00000000000000000501.snapshot").unwrap().to_vec();
-    let id = |entry: &[u8]| i64::from_be_bytes(entry[..8].try_into().unwrap());
-    let ids: Vec<_> = snapshot[10..].chunks(46).map(id).collect();
-    assert_eq!(ids, (0..500).chain([999]).collect::<Vec<_>>());
-}
-
-#[test]
 fn a_skipped_producer_can_start_a_transaction_that_its_coordinator_verifies() {
     let (_directory, log, _) = follower(true);
     let header = Header::parse(&batch_at(399, 0, NOW_MS)).unwrap();

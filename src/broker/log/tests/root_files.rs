@@ -1,4 +1,4 @@
-//! Damage to the files of a log directory that belong to no single log, at metadata level 4.
+//! Damage to the files of a log directory that belong to no single log.
 
 use ottla_core::base::{BrokerEpoch, ClusterId, DirectoryId, NodeId};
 use uuid::Uuid;
@@ -28,7 +28,6 @@ fn try_start(dir: &SimDir) -> Option<(LogDirectory, Arc<Log>)> {
     if directory.found().is_empty() {
         directory.set_meta(META).ok()?;
     }
-    directory.enable_repair();
     directory.enable_journal(1 << 20, 1).ok()?;
     for name in directory.found() {
         if directory.claim(&name, Some(KnownTopic { id: TOPIC, is_replica: true })).ok()? {
@@ -142,25 +141,6 @@ fn a_scrub_or_shutdown_rebuilds_a_checkpoint_and_an_unverified_one_is_not_used()
     assert_eq!(inspect_directory(&dir), []);
     remove_copies();
     assert_eq!(start(&dir).0.high_watermark("t-0"), None);
-}
-
-#[test]
-fn nothing_new_is_written_below_level_4_and_the_upgrade_keeps_the_journal() {
-    let dir = SimDir::new();
-    let directory = directory_below_level_4(&dir);
-    directory.set_meta(META).unwrap();
-    let log = create(&directory, small());
-    directory.record_incarnation(Uuid::nil(), None).unwrap();
-    write(&directory, &log, "ab").unwrap();
-    directory.checkpoint().unwrap();
-    assert!(dir.backup().files().all(|(path, _)| !path.starts_with("ottla-copy")));
-    directory.enable_repair();
-    directory.checkpoint().unwrap();
-    dir.kill();
-    dir.truncate(SEGMENT, log.size_bytes() as usize / 2);
-    dir.remove(checkpoint::META_PROPERTIES);
-    let (directory, log) = start(&dir);
-    assert_eq!((directory.meta(), &*values(&log)), (Some(META), "ab"));
 }
 
 #[test]

@@ -26,7 +26,7 @@ fn epoch_of(batch: &[u8]) -> u32 {
 /// only of the first.
 fn kept_of(epochs: &[i32], bit: u8) -> i64 {
     let dir = SimDir::new();
-    let directory = directory_below_level_4(&dir);
+    let directory = directory(&dir);
     let log = create(&directory, Arc::default());
     let mut last = 0;
     for epoch in epochs {
@@ -41,7 +41,7 @@ fn kept_of(epochs: &[i32], bit: u8) -> i64 {
     drop((log, directory));
     dir.kill();
     dir.corrupt(FILE, last + LEADER_EPOCH.end - 1, bit);
-    let (log, _) = directory_below_level_4(&dir).load("t-0", Arc::default(), NOW_MS).unwrap();
+    let (log, _) = super::directory(&dir).load("t-0", Arc::default(), NOW_MS).unwrap();
     log.log_end_offset().0
 }
 
@@ -56,8 +56,8 @@ fn a_batch_that_falls_behind_two_others_is_cut_alone() {
 }
 
 proptest! {
-    /// What the CRC covers and what it does not: the rest of the log is a part of what was there, to
-    /// the byte.
+    /// What the CRC covers and what it does not: unless the segment is marked as damaged, the rest of
+    /// the log is a part of what was there, to the byte.
     #[test]
     fn a_flipped_bit_is_never_taken_for_what_was_written(
         epochs in prop::collection::vec((0..3u32, 1..4usize), 2..12),
@@ -67,7 +67,7 @@ proptest! {
         bit in 0..8u32,
     ) {
         let dir = SimDir::new();
-        let directory = directory_below_level_4(&dir);
+        let directory = directory(&dir);
         let log = create(&directory, Arc::default());
         let (mut epoch, mut ends) = (1, vec![0]);
         for (step, records) in &epochs {
@@ -109,8 +109,12 @@ proptest! {
             }
         }
 
-        let directory = directory_below_level_4(&dir);
+        let directory = super::directory(&dir);
         let (log, recovery) = directory.load("t-0", Arc::default(), NOW_MS).unwrap();
+        if log.is_damaged() {
+            prop_assert!(log.read(Offset::ZERO, log.log_end_offset(), 1, true).is_err());
+            return Ok(());
+        }
         let kept = bytes(&dir);
         prop_assert!(written.starts_with(&kept), "byte {at} of batch {of} was taken");
         prop_assert!(recovery.cut.is_some());

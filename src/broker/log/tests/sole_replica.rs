@@ -25,8 +25,6 @@ impl Node {
         let directories = opened.ok()?.into_iter().collect::<Result<Vec<_>, _>>().ok()?;
         for directory in &directories {
             directory.set_meta(META).ok()?;
-            directory.enable_repair();
-            directory.enable_receipts();
             directory.enable_journal(4 << 20, 1).ok()?;
             for name in directory.found() {
                 assert!(
@@ -320,7 +318,7 @@ fn a_running_node_replaces_a_journal_that_was_taken_from_it() {
 fn a_running_node_restores_open_segments_that_were_taken_from_it() {
     let triggers: [fn(&LogDirectory); 3] = [
         |directory| directory.reclaim_journal().unwrap(),
-        |directory| _ = Scrub::begin(directory, NOW_MS).step(directory, u64::MAX, NOW_MS).unwrap(),
+        |directory| _ = Scrub::begin(directory).step(directory, u64::MAX, NOW_MS).unwrap(),
         |directory| directory.close().unwrap(),
     ];
     for (path, records) in [(SEGMENT, 5), ("t-0", 5), ("t-0", 70)] {

@@ -28,11 +28,12 @@ enum Fault {
 enum History {
     Running,
     Restarted,
-    /// Written below metadata level 4, so without summaries.
+    /// Converted from the old layout, so without summaries.
     Upgraded,
 }
 
 const HISTORIES: [History; 3] = [History::Running, History::Restarted, History::Upgraded];
+const STOPPED: [History; 2] = [History::Restarted, History::Upgraded];
 
 fn config() -> Arc<LogConfig> {
     Arc::new(LogConfig {
@@ -45,9 +46,9 @@ fn config() -> Arc<LogConfig> {
 
 impl Fixture {
     /// Batches are `step` offsets apart.
-    fn write(step: i64, repairs: bool) -> Self {
+    fn write(step: i64) -> Self {
         let dir = SimDir::new();
-        let directory = if repairs { directory(&dir) } else { directory_below_level_4(&dir) };
+        let directory = directory(&dir);
         let log = create(&directory, config());
         for n in 0..36 {
             let producer =
@@ -69,8 +70,8 @@ impl Fixture {
     }
 
     fn new(step: i64, history: History) -> Self {
-        let written = Self::write(step, history != History::Upgraded);
-        if history == History::Running { written } else { Self::open(written.close()) }
+        let written = Self::write(step);
+        if history == History::Running { written } else { Self::open(written.close_for(history)) }
     }
 
     fn open(dir: SimDir) -> Self {
@@ -82,6 +83,15 @@ impl Fixture {
     fn close(self) -> SimDir {
         self.directory.close().unwrap();
         self.dir
+    }
+
+    /// The files that the next start finds.
+    fn close_for(self, history: History) -> SimDir {
+        let dir = self.close();
+        if history == History::Upgraded {
+            revert_to_old_layout(&dir);
+        }
+        dir
     }
 
     fn path(&self, segment: usize, kind: Kind) -> String {
@@ -113,7 +123,7 @@ impl Fixture {
     }
 
     fn scrub(&self) -> u64 {
-        let done = Scrub::begin(&self.directory, NOW_MS).step(&self.directory, u64::MAX, NOW_MS);
+        let done = Scrub::begin(&self.directory).step(&self.directory, u64::MAX, NOW_MS);
         done.unwrap().bytes
     }
 }
@@ -188,8 +198,7 @@ fn a_wrong_derived_file_changes_no_result_and_is_rebuilt() {
     for (history, kind) in HISTORIES.into_iter().flat_map(|it| DERIVED.map(|kind| (it, kind))) {
         let flips = (1..2 * entry_bytes(kind)).step_by(2).map(Fault::Flip);
         for fault in flips.chain(Fault::kinds(entry_bytes(kind))) {
-            let (mut fixture, case) =
-                (Fixture::write(1, history != History::Upgraded), (history, kind, fault));
+            let (mut fixture, case) = (Fixture::write(1), (history, kind, fault));
             let file = fixture.path(1, kind);
             let content = read_file(&fixture.dir, &file).unwrap();
             // Without a summary, a shorter offset index is only a sparser one.
@@ -198,7 +207,7 @@ fn a_wrong_derived_file_changes_no_result_and_is_rebuilt() {
             if history == History::Running {
                 fault.apply(&fixture.dir, &file);
             } else {
-                let dir = fixture.close();
+                let dir = fixture.close_for(history);
                 fault.apply(&dir, &file);
                 if history == History::Restarted || matches!(fault, Fault::Flip(_)) {
                     assert_eq!(reported(&dir), [file.as_str()], "{case:?}");
@@ -244,10 +253,10 @@ fn unknown_aborts_fail_only_the_reads_that_depend_on_them() {
 
 #[test]
 fn a_wrong_time_index_expires_nothing_early() {
-    for (repairs, fault) in
-        [true, false].into_iter().flat_map(|it| [(it, Fault::Truncate(12)), (it, Fault::Remove)])
+    for (history, fault) in
+        STOPPED.into_iter().flat_map(|it| [(it, Fault::Truncate(12)), (it, Fault::Remove)])
     {
-        let dir = Fixture::write(1, repairs).close();
+        let dir = Fixture::write(1).close_for(history);
         fault.apply(&dir, "t-0/00000000000000000000.timeindex");
         let fixture = Fixture::open(dir);
         assert_eq!(fixture.log.apply_retention(NOW_MS + 1_009, Offset(36)).unwrap(), 0);
@@ -287,7 +296,7 @@ fn the_scrub_gives_old_segments_a_summary() {
 fn the_scrub_continues_within_a_segment_after_a_restart() {
     let (mut fixture, mut bytes) = (Fixture::new(1, History::Running), 0);
     let is_done = (0..20).any(|_| {
-        let mut scrub = Scrub::begin(&fixture.directory, NOW_MS);
+        let mut scrub = Scrub::begin(&fixture.directory);
         let steps = [(); 5].map(|()| scrub.step(&fixture.directory, 1, NOW_MS).unwrap());
         bytes += steps.iter().map(|step| step.bytes).sum::<u64>();
         scrub.save(&fixture.directory);
@@ -297,7 +306,7 @@ fn the_scrub_continues_within_a_segment_after_a_restart() {
     });
     assert!(is_done);
     assert_eq!(bytes, fixture.log.size_bytes());
-    assert_eq!(Scrub::begin(&fixture.directory, 0).completed_ms, NOW_MS);
+    assert_eq!(Scrub::begin(&fixture.directory).completed_ms, NOW_MS);
 }
 
 #[test]
@@ -306,7 +315,7 @@ fn a_change_of_the_log_during_a_scrub_is_not_damage() {
     {
         let fixture = Fixture::new(4, history);
         let Fixture { directory, log, .. } = &fixture;
-        let mut scrub = Scrub::begin(directory, NOW_MS);
+        let mut scrub = Scrub::begin(directory);
         (0..steps).for_each(|_| assert!(!scrub.step(directory, 1, NOW_MS).unwrap().is_done));
         log.truncate_to(Offset(60)).unwrap();
         for _ in 0..9 {
@@ -346,15 +355,6 @@ fn reads_that_race_with_truncations_report_no_damage() {
 }
 
 #[test]
-fn below_level_4_damage_takes_the_directory_offline_when_it_is_read() {
-    let fixture = Fixture::write(1, false);
-    fixture.damage(0, Kind::Log, Fault::Flip(70));
-    fixture.scrub();
-    assert_eq!(fixture.damaged(), [0]);
-    assert!(fixture.observe(1)[0].is_none() && fixture.log.is_offline());
-}
-
-#[test]
 fn only_batches_of_the_last_second_are_fresh() {
     let log = create(&directory(&SimDir::new()), Arc::default());
     for ms in [0, 400, 800, 1_200] {
@@ -383,14 +383,14 @@ fn a_large_batch_is_verified_in_parts_and_again_if_a_response_reads_it_from_disk
 #[test]
 fn the_offline_check_finds_missing_records_and_wrong_epochs() {
     let faults = [Fault::Remove, Fault::Truncate(0), Fault::Truncate(BATCH_BYTES), Fault::Flip(15)];
-    for (fault, repairs) in faults.into_iter().flat_map(|fault| [(fault, true), (fault, false)]) {
+    for (fault, history) in faults.into_iter().flat_map(|fault| STOPPED.map(|it| (fault, it))) {
         let segments = [0, 10, 30].map(|base| format!("t-0/{base:020}.log"));
         for file in segments.into_iter().chain(["t-0/leader-epoch-checkpoint".to_owned()]) {
-            let dir = Fixture::write(1, repairs).close();
+            let dir = Fixture::write(1).close_for(history);
             assert!(reported(&dir).is_empty());
             if file.ends_with(".log") || !matches!(fault, Fault::Truncate(BATCH_BYTES)) {
                 fault.apply(&dir, &file);
-                assert!(!reported(&dir).is_empty(), "{file} {fault:?} {repairs}");
+                assert!(!reported(&dir).is_empty(), "{file} {fault:?} {history:?}");
             }
         }
     }

@@ -151,8 +151,6 @@ impl LogDirectory {
         let Buffering { budget, appends, .. } = &self.disk.buffering;
         let buffers = appends.swap(0, Ordering::Relaxed) >= BUSY_APPENDS
             && budget.max_bytes.load(Ordering::SeqCst) > 0
-            // Below level 4, replay does not notice a missing journal.
-            && self.disk.repairs()
             // A buffered append is acknowledged before its segment has allocated the space.
             && !self.disk.volume.reserve.lock().is_nearly_full();
         let is_recorded = self.disk.state().may_buffer;

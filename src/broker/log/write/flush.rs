@@ -263,7 +263,7 @@ impl Log {
         active.finish(&self.disk)?;
         let producers = self.state.read().producers.snapshot();
         self.write_snapshot(end, producers)?;
-        let has_manifest = self.manifest.exists() || (self.disk.repairs() && end > Offset::ZERO);
+        let has_manifest = self.manifest.exists() || end > Offset::ZERO;
         halted.flusher.write_epochs()?;
         if sync {
             // Each one makes others wait who write to the same disk: the records are mostly there.

@@ -139,9 +139,7 @@ impl Log {
             Ok((Some(position), end))
         });
         match found.map_err(|error| segment.blame(disk, error)) {
-            Err(LogError::Corrupt { .. })
-                if self.keeps_manifest() && segment.damage().is_some() =>
-            {
+            Err(LogError::Corrupt { .. }) if segment.damage().is_some() => {
                 let end = self.state.read().spans().find(|(_, end)| *end > offset).map(|it| it.1);
                 Ok((None, self.survey(segment, end.unwrap_or(offset))?.batch_start(offset)))
             }

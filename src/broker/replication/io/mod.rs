@@ -224,20 +224,14 @@ impl Partitions {
         times.any(|stalled_at| stalled_at.elapsed() < STALL_MEMORY)
     }
 
-    /// Enables repair and receipts at their metadata levels, and applies the bound of the quarantine.
+    /// Applies the bound of the quarantine.
     pub(super) fn configure_repair(&self, image: &MetadataImage) {
         let node = &self.config.node;
         let broker = image.config_map(&ConfigResource::broker(node.node_id));
         let cluster_default = image.config_map(&ConfigResource::all_brokers());
         let config = RepairConfig::resolve(node.layers(&broker, &cluster_default));
         let bytes = u64::try_from(config.quarantine_bytes).unwrap_or(0);
-        for (io, directory) in self.shared.io.iter().zip(self.directories()) {
-            if image.supports_repair() {
-                directory.enable_repair();
-            }
-            if image.supports_receipts() {
-                directory.enable_receipts();
-            }
+        for io in &self.shared.io {
             if io.quarantine_bytes.swap(bytes, Ordering::Relaxed) != bytes {
                 let own = Arc::clone(io);
                 io.background.spawn(move || {
@@ -251,13 +245,9 @@ impl Partitions {
         }
     }
 
-    /// Enables the journals and repair, each once the cluster can no longer be downgraded to a release
-    /// without it.
+    /// Applies the bound of the quarantine, and enables the journals on the first call.
     pub(super) fn enable_journals(&self, image: &MetadataImage) {
         self.configure_repair(image);
-        if !image.supports_journal() {
-            return;
-        }
         for (io, directory) in self.shared.io.iter().zip(self.directories()) {
             if io.has_journal.swap(true, Ordering::Relaxed) {
                 continue;

@@ -13,7 +13,6 @@ use ottla_core::{
 };
 
 use crate::{
-    control::metadata::{Batch, features::METADATA_VERSION, records::FeatureLevelRecord},
     log::{self, Dir as _, Origin, SimDir, SimOperation},
     replication::{
         Acks, AppendError, Carrier, Partition, Partitions,
@@ -23,10 +22,8 @@ use crate::{
 
 const TOPIC: TopicId = TopicId(uuid::Uuid::from_u128(7));
 
-async fn node(dir: &SimDir, partitions: i32, feature_level: i32) -> Partitions {
-    let level = FeatureLevelRecord { name: METADATA_VERSION.to_owned(), feature_level };
-    let batch = Batch { metadata_version: 1, records: vec![level.into()] };
-    opened(std::slice::from_ref(dir), &image(TOPIC, partitions).apply(2, &batch).0).await
+async fn node(dir: &SimDir, partitions: i32) -> Partitions {
+    opened(std::slice::from_ref(dir), &image(TOPIC, partitions)).await
 }
 
 fn partition(node: &Partitions, index: i32) -> Arc<Partition> {
@@ -56,7 +53,7 @@ async fn produce(to: &[Arc<Partition>], batches: &[Bytes]) -> Vec<Result<i64, Ap
 fn cost_of_produce_is_one_write_and_one_sync_for_all_partitions() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     let dir = SimDir::named("-a");
-    let node = runtime.block_on(node(&dir, 200, 3));
+    let node = runtime.block_on(node(&dir, 200));
     let all: Vec<_> = (0..200).map(|index| partition(&node, index)).collect();
     let count = || [SimOperation::Write, SimOperation::Sync].map(|kind| dir.operations(kind));
     let cost = |sequences: std::ops::Range<i32>| {
@@ -88,7 +85,7 @@ fn cost_of_produce_is_one_write_and_one_sync_for_all_partitions() {
 #[tokio::test(start_paused = true)]
 async fn a_busy_directory_frees_its_journal_in_the_background_and_survives_a_power_cut() {
     let dir = SimDir::named("-a");
-    let before = node(&dir, 3, 3).await;
+    let before = node(&dir, 3).await;
     let all: Vec<_> = (0..3).map(|index| partition(&before, index)).collect();
     let directory = &before.directories()[0];
     directory.set_buffering(true).unwrap();
@@ -103,13 +100,13 @@ async fn a_busy_directory_frees_its_journal_in_the_background_and_survives_a_pow
     assert!(!directory.has_retired_journal());
     assert!(all.iter().all(|partition| partition.log().recovery_point() == Offset(4)));
     dir.crash(1);
-    let after = node(&dir, 3, 3).await;
+    let after = node(&dir, 3).await;
     assert!((0..3).all(|index| partition(&after, index).log().log_end_offset() == Offset(6)));
 }
 
 #[tokio::test(start_paused = true)]
 async fn queued_appends_get_their_own_outcomes() {
-    let node = node(&SimDir::named("-a"), 1, 3).await;
+    let node = node(&SimDir::named("-a"), 1).await;
     let to = [partition(&node, 0)];
     let offsets = |outcomes: Vec<Result<i64, _>>| outcomes.into_iter().map(Result::ok).collect();
     let merged: Vec<_> = offsets(produce(&to, &[0, 1, 2].map(batch)).await);
@@ -125,17 +122,16 @@ async fn queued_appends_get_their_own_outcomes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_journal_is_used_only_from_its_feature_level_and_both_ways_survive_a_power_cut() {
-    for (level, seed) in [2, 3].into_iter().flat_map(|level| (0..8).map(move |seed| (level, seed)))
-    {
+async fn journaled_appends_survive_a_power_cut() {
+    for seed in 0..8 {
         let dir = SimDir::named("-a");
-        let before = node(&dir, 1, level).await;
+        let before = node(&dir, 1).await;
         for sequence in 0..3 {
             produce(&[partition(&before, 0)], &[batch(sequence)]).await[0].clone().unwrap();
         }
         let files = dir.list("").unwrap();
-        assert_eq!(files.iter().any(|file| file.name.contains("journal")), level == 3);
+        assert!(files.iter().any(|file| file.name.contains("journal")));
         dir.crash(seed);
-        assert_eq!(partition(&node(&dir, 1, level).await, 0).log().log_end_offset(), Offset(3));
+        assert_eq!(partition(&node(&dir, 1).await, 0).log().log_end_offset(), Offset(3));
     }
 }

@@ -293,7 +293,6 @@ async fn a_follower_truncates_committed_records_without_reporting_a_loss() {
 async fn a_truncation_into_evicted_records_waits_for_the_store_and_reopens_a_transaction() {
     for (is_lost, expected) in [(false, (2, Some(Offset(1)))), (true, (0, None))] {
         let directory = LogDirectory::open(Arc::new(SimDir::new())).unwrap();
-        directory.enable_repair();
         let partition = replica_in(directory, TopicConfig::default(), Blocking::inline());
         let mut marker = ABORT.batch(NOW_MS).to_vec();
         marker[..8].copy_from_slice(&2_i64.to_be_bytes());
@@ -308,7 +307,7 @@ async fn a_truncation_into_evicted_records_waits_for_the_store_and_reopens_a_tra
         };
         log.append(&batches.clone().map(Bytes::from), how).unwrap();
         log.high_watermark_moved(end);
-        log.evict(StoredCopy { end, last_epoch: leader_epoch, incarnation: 0 }, end, NOW_MS)
+        log.evict(StoredCopy { end, last_epoch: leader_epoch, incarnation: 0 }, None, end, NOW_MS)
             .unwrap();
         let (store, mut manifest) = (Store::new(1), Store::manifest(partition.id()));
         let chunk = store.upload(&mut manifest, batches.concat(), end, &[]).await;

@@ -44,7 +44,7 @@ impl Partition {
         Ok(exported?)
     }
 
-    /// [`Log::evict_dated`] below this replica's high watermark, in any role. Blocks.
+    /// [`Log::evict`] below this replica's high watermark, in any role. Blocks.
     pub(crate) fn evict(
         self: &Arc<Self>,
         copy: StoredCopy,
@@ -52,7 +52,7 @@ impl Partition {
         now_ms: i64,
     ) -> Result<u64, LogError> {
         let committed = self.known_high_watermark();
-        let freed = self.with_log(|log| log.evict_dated(copy, newest_ms, committed, now_ms))?;
+        let freed = self.with_log(|log| log.evict(copy, newest_ms, committed, now_ms))?;
         if freed > 0 {
             self.lead_on(&mut self.inner.lock());
         }

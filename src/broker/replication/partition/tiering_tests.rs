@@ -34,7 +34,6 @@ const PEER: NodeId = NodeId(2);
 /// A replica with two batches per segment.
 fn tiered() -> Arc<Partition> {
     let directory = LogDirectory::open(Arc::new(SimDir::new())).unwrap();
-    directory.enable_repair();
     let partition = replica_in(directory, TopicConfig::default(), Blocking::inline());
     partition.log().set_config(Arc::new(LogConfig { segment_bytes: 150, ..LogConfig::default() }));
     partition

@@ -81,8 +81,7 @@ impl Resignations {
             self.partitions.set_faulty_disk(is_faulty);
             if !is_faulty {
                 resigned.clear();
-            } else if self.published.image().supports_repair() && !Bug::HungLeaderStays.is_planted()
-            {
+            } else if !Bug::HungLeaderStays.is_planted() {
                 self.leave_disks(is_full, &mut resigned).await;
                 sleep(PROBE_TIMEOUT).await;
             }
@@ -133,7 +132,7 @@ impl Resignations {
             let replica = self.partitions.lookup(id).filter(|_| !is_last);
             let is_requested =
                 has_successor && replica.is_some_and(|replica| replica.resign(successors));
-            // A log report needs neither a log, nor metadata level 6, nor the current partition epoch.
+            // A log report needs neither a log nor the current partition epoch.
             if leaves_isr && !is_requested {
                 self.partitions.resign(id);
             }

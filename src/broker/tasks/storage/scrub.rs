@@ -110,7 +110,7 @@ impl Scrubber {
             }
             let (directory, now_ms) = (Arc::clone(&self.directory), self.clock.wall_ms());
             let step = self.threads.run(move || {
-                let mut scrub = scrub.unwrap_or_else(|| Scrub::begin(&directory, now_ms));
+                let mut scrub = scrub.unwrap_or_else(|| Scrub::begin(&directory));
                 let done = scrub.step(&directory, rate.min(STEP_MAX_BYTES), now_ms).ok()?;
                 if saves || done.is_done {
                     scrub.save(&directory);

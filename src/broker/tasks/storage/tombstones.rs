@@ -140,12 +140,9 @@ impl Tombstones {
                 continue;
             };
             floors.insert(id, Offset(i64::MAX));
-            // Without repair, no range is copied again, so it suffices that all have the tombstone.
-            if image.supports_repair() {
-                let query = CompactionQuery { id, leader_epoch: state.leader_epoch, target };
-                for peer in state.replicas.iter().filter(|peer| **peer != self.node) {
-                    queries.entry(*peer).or_default().push(query);
-                }
+            let query = CompactionQuery { id, leader_epoch: state.leader_epoch, target };
+            for peer in state.replicas.iter().filter(|peer| **peer != self.node) {
+                queries.entry(*peer).or_default().push(query);
             }
         }
         let reports =

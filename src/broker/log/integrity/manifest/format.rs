@@ -27,7 +27,7 @@ pub(in crate::log) struct Manifest {
     pub(in crate::log) evicted_below: Offset,
     /// The incarnation of the stored copy that has them.
     pub(in crate::log) evicted_to: u64,
-    /// None of them is newer than this. It is known only from metadata level 5.
+    /// None of them is newer than this. Evictions below metadata level 5 did not store it.
     pub(in crate::log) evicted_newest_ms: Option<i64>,
     /// Records below it are synced in their segments.
     pub(in crate::log) end: Offset,

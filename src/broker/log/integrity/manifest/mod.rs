@@ -1,5 +1,5 @@
 //! A log's manifest: the durable record of what the log must hold, which tells a missing segment from
-//! a deleted one. It needs metadata level 4.
+//! a deleted one.
 //!
 //! Invariants:
 //! - The manifest lists records only after they are synced, and stops listing them before they are
@@ -134,11 +134,6 @@ impl ManifestFile {
         self.exists.load(Ordering::Acquire)
     }
 
-    /// An existing manifest proves the metadata level, also to a node that has lost its metadata.
-    pub(in crate::log) fn is_enabled(&self, disk: &Disk) -> bool {
-        disk.repairs() || self.exists()
-    }
-
     /// Durably replaces the manifest. `build` runs under the lock, so no older state overwrites it.
     pub(in crate::log) fn write(
         &self,
@@ -161,10 +156,6 @@ impl ManifestFile {
 }
 
 impl Log {
-    pub(in crate::log) fn keeps_manifest(&self) -> bool {
-        self.manifest.is_enabled(&self.disk)
-    }
-
     /// Makes the next flush or clean shutdown write the manifest. Does no I/O.
     pub(in crate::log) fn note_summaries_changed(&self) {
         self.manifest.is_stale.store(true, Ordering::Release);
@@ -175,7 +166,7 @@ impl Log {
         if self.manifest.exists() {
             self.manifest.is_stale.load(Ordering::Acquire)
         } else {
-            self.disk.repairs() && segments > 1
+            segments > 1
         }
     }
 
@@ -209,11 +200,8 @@ impl Log {
         }
     }
 
-    /// Does nothing below metadata level 4. The caller holds one of the locks of [`Self::halt`].
+    /// The caller holds one of the locks of [`Self::halt`].
     pub(in crate::log) fn write_manifest(&self) -> Result<(), LogError> {
-        if !self.keeps_manifest() {
-            return Ok(());
-        }
         // The next clean shutdown must add the active segment's summary again.
         self.state.write().opened_clean_at = None;
         self.manifest.write(&self.disk, &self.name, || self.describe(false))

@@ -34,10 +34,13 @@ use parking_lot::Mutex;
 use rand::{SeedableRng as _, rngs::SmallRng};
 use serde::{Deserialize, Serialize};
 
-pub(in crate::log) use self::survey::{Survey, inspect};
 use self::{
     format::{BLOCK_BYTES, ENTRIES_MAX_BYTES, ENTRY_OVERHEAD_MAX_BYTES, FrameBuilder},
     writer::{Generation, JournaledLog, Writer, sync, write},
+};
+pub(in crate::log) use self::{
+    receipts::FILES as RECEIPT_FILES,
+    survey::{Survey, inspect},
 };
 use super::durable::Unflushed;
 use crate::log::{
@@ -82,8 +85,6 @@ pub(in crate::log) struct Journal {
     /// Held while a retired file is reclaimed. Taken before `writer`.
     reclaiming: Mutex<()>,
     is_enabled: AtomicBool,
-    /// Whether new generations get receipts.
-    has_receipts: AtomicBool,
     /// Where `guard` continues its check of the journaled logs.
     checked_logs: AtomicU64,
     has_active: AtomicBool,
@@ -224,11 +225,6 @@ impl LogDirectory {
         self.set_journal_append_max(APPEND_DEFAULT_MAX_BYTES);
         journal.is_enabled.store(true, Ordering::Release);
         Ok(())
-    }
-
-    /// Allows the receipts of metadata level 5, from the next generation on. Does no I/O.
-    pub(crate) fn enable_receipts(&self) {
-        self.disk.journal.has_receipts.store(true, Ordering::Release);
     }
 
     /// Sets the most unflushed bytes of one log that a commit takes. Does no I/O.

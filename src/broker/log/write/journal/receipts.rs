@@ -1,7 +1,7 @@
 //! Receipts: a record of each synced frame, outside the journal and without the frame's data.
 //!
 //! A journal cannot show that its newest frames are gone, or which logs a lost frame had. Its receipts
-//! can. They need metadata level 5, and docs/internals/journal.md has their format.
+//! can. docs/internals/journal.md has their format.
 //!
 //! Invariants:
 //! - A receipt is written after its frame is synced, so every receipt that survives is true.
@@ -22,7 +22,7 @@ use super::format::{BLOCK_BYTES, FRAME_HEADER_BYTES, decode_frame_header, frame_
 use crate::log::fs::dir::{Dir, File, Open, read_exact_at};
 
 /// The receipts of each journal file, in the root of the log directory.
-pub(super) const FILES: [&str; 2] = ["ottla-receipts.0", "ottla-receipts.1"];
+pub(in crate::log) const FILES: [&str; 2] = ["ottla-receipts.0", "ottla-receipts.1"];
 
 const NAME: u8 = 1;
 const DISCARD: u8 = 2;

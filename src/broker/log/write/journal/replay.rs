@@ -56,8 +56,8 @@ impl LogDirectory {
         let survey =
             disk.run(Operation::Read, "ottla-journal.*", |dir| Survey::read(dir, anchors))?;
         for (&slot, &(position, cause)) in &survey.damage {
-            // Below metadata level 4, a log cannot record a lost tail.
-            if !disk.repairs() {
+            // The old layout cannot record a lost tail, so the journal must stay as evidence.
+            if disk.has_old_layout() {
                 return Err(disk.corrupt(FILES[slot], position, Damage::Journal));
             }
             warn!(file = disk.absolute(FILES[slot]), position, cause, "the journal is damaged");

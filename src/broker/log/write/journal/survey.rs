@@ -88,8 +88,8 @@ pub(in crate::log) struct Survey {
 }
 
 impl Survey {
-    /// Reads the files that `anchors` name; others hold nothing that is needed. A directory below
-    /// metadata level 4 has no anchors, and the files' headers are trusted.
+    /// Reads the files that `anchors` name; others hold nothing that is needed. A directory
+    /// without a state has no anchors, and the files' headers are trusted.
     pub(super) fn read(dir: &dyn Dir, anchors: Option<[Option<Anchor>; 2]>) -> io::Result<Self> {
         let mut survey = Self::default();
         let mut sources = Vec::new();

@@ -74,8 +74,8 @@ impl<'a> Targets<'a> {
         let disk = &*home.disk;
         let Some(target) = self.target(place, end)? else { return Ok(0) };
         if position > target.len_bytes {
-            // Below metadata level 4, a log cannot open with a damaged range.
-            if !disk.repairs() {
+            // The old layout cannot record the loss. The log's recovery finds that it ends early.
+            if disk.has_old_layout() {
                 return Ok(0);
             }
             if !follows_loss {

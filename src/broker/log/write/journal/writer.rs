@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     io::{self, IoSlice},
-    sync::{Arc, Weak, atomic::Ordering},
+    sync::{Arc, Weak},
 };
 
 use ottla_core::base::Offset;
@@ -58,7 +58,7 @@ pub(super) struct Generation {
     pub(super) logs: BTreeMap<Arc<str>, JournaledLog>,
     /// Whether its [`Anchor`] is durable.
     pub(super) is_anchored: bool,
-    /// `None` below metadata level 5, and after a receipt has lacked space.
+    /// `None` after a receipt has lacked space.
     pub(super) receipts: Option<ReceiptWriter>,
 }
 
@@ -123,10 +123,7 @@ impl Writer {
         let (file, _) = self.files[slot].as_ref().expect("the file is open");
         write(disk, slot, &**file, 0, FrameBuilder::default().padded(&header, BLOCK_BYTES))?;
         let (end, logs) = (BLOCK_BYTES as u64, BTreeMap::new());
-        let mut receipts = None;
-        if disk.journal.has_receipts.load(Ordering::Acquire) {
-            receipts = write_receipts(disk, slot, |dir| ReceiptWriter::create(dir, slot))?;
-        }
+        let receipts = write_receipts(disk, slot, |dir| ReceiptWriter::create(dir, slot))?;
         self.active = Some(Generation {
             slot,
             salt,

@@ -113,7 +113,6 @@ async fn a_lost_replica_is_placed_on_a_volume_that_reports_no_size() {
 #[tokio::test(start_paused = true)]
 async fn a_move_that_meets_damage_waits_for_the_repair() {
     let (dirs, partitions, one) = about_to_end().await;
-    partitions.directories().iter().for_each(|directory| directory.enable_repair());
     let (log, path) = (one.partition.log(), "t-0/00000000000000000000.log");
     let intact = dirs[0].backup().content(path).unwrap().to_vec();
     dirs[0].corrupt(path, intact.len() - 1, 1);

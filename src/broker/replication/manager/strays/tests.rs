@@ -8,7 +8,9 @@ use uuid::Uuid;
 use super::*;
 use crate::{
     control::metadata::{Batch, records::RegisterBrokerRecord},
-    log::{Dir as _, MetaProperties, Open, SimDir, directory::ownership::MARKED},
+    log::{
+        Dir as _, MetaProperties, Open, SimDir, directory::ownership::MARKED, revert_to_old_layout,
+    },
     replication::tests::{DIRECTORY, INCARNATION, NODE, NOW_MS, append, image, opened},
 };
 
@@ -97,6 +99,7 @@ async fn used_directory() -> SimDir {
 /// The same as a release without owner markers leaves it.
 async fn unmarked_directory() -> SimDir {
     let dir = used_directory().await;
+    revert_to_old_layout(&dir);
     dir.remove_file(MARKED).unwrap();
     let marker = names(&dir, "t-0").into_iter().find(|name| name.starts_with("ottla-owner."));
     dir.remove_file(&format!("t-0/{}", marker.unwrap())).unwrap();

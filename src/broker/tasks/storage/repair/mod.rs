@@ -245,7 +245,7 @@ impl Task {
     fn tick(&mut self) {
         self.resolve_reports();
         let image = self.shared.repair.published.image();
-        let peers = image.brokers().filter(|broker| !broker.fenced && image.supports_repair());
+        let peers = image.brokers().filter(|broker| !broker.fenced);
         let peers = peers.map(|broker| (broker.id, broker.epoch)).collect();
         let former = std::mem::replace(&mut self.peers, peers);
         for id in self.schedule.damaged() {
@@ -268,12 +268,11 @@ impl Task {
     }
 
     fn apply_effects(&mut self) {
-        let Repair { partitions, published, metrics, .. } = &self.shared.repair;
+        let Repair { partitions, metrics, .. } = &self.shared.repair;
         while let Some(effect) = self.schedule.poll(self.now_ms()) {
             match effect {
                 Effect::SetRepairing(id, is_repairing) => {
-                    partitions
-                        .set_repairing(id, is_repairing && published.image().supports_repair());
+                    partitions.set_repairing(id, is_repairing);
                 }
                 Effect::StartRound { id, grace_ms } => {
                     let grace = Duration::from_millis(grace_ms);

@@ -52,8 +52,7 @@ impl<'a> Stored<'a> {
         let ((remote, keys), image) = (repair.remote.as_ref()?, repair.published.image());
         let (id, topic) = (partition.id(), &**partition.topic());
         let is_copy = image.is_reserved(topic) || partition.log().config().compact;
-        let (is_uploaded, may_have_tail) =
-            (is_copy || image.is_tiered(topic), is_copy && image.supports_tails());
+        let (is_uploaded, may_have_tail) = (is_copy || image.is_tiered(topic), is_copy);
         let place = Place { id, incarnation: image.remote_incarnation(id.topic) };
         let (manifest, tail, chunk) = (None, None, None);
         let stored = Self { remote, keys, partition, place, may_have_tail, manifest, tail, chunk };

@@ -40,7 +40,6 @@ impl Disk {
 
     fn open(files: SimDir, topic: u128) -> Self {
         let directory = LogDirectory::open(Arc::new(files.clone())).unwrap();
-        directory.enable_repair();
         for name in directory.found() {
             directory.load(&name, Arc::default(), 0).unwrap();
         }

@@ -25,7 +25,6 @@ async fn truncated(offset: i64, has_store: bool) -> (i64, Vec<i64>) {
     let (store, files) = (Store::new(1), SimDir::new());
     let mut tiered = Tiered::new(&store, 0);
     let (id, directory) = (tiered.manifest.place.id, LogDirectory::open(Arc::new(files)).unwrap());
-    directory.enable_repair();
     let log = directory.create("t", id.partition, id.topic, Arc::default(), 0).unwrap();
     let (origin, leader_epoch) = (Origin::Replication, LeaderEpoch(0));
     let how = Append { origin, leader_epoch, log_append_time_ms: None, now_ms: 0 };
@@ -60,7 +59,7 @@ async fn truncated(offset: i64, has_store: bool) -> (i64, Vec<i64>) {
         };
         store.upload_with(&mut tiered.manifest, found.batches.into(), trailer).await;
     }
-    log.evict(StoredCopy { end, last_epoch: leader_epoch, incarnation: 0 }, end, 0).unwrap();
+    log.evict(StoredCopy { end, last_epoch: leader_epoch, incarnation: 0 }, None, end, 0).unwrap();
     tiered.replica.evicted = log.evicted_offsets().unwrap();
 
     let mirror = crate::log::truncated_mirror(offset, 1);
