@@ -13,9 +13,7 @@ use ottla_core::{
 };
 
 use crate::{
-    control::metadata::{
-        ConfigResource, MetadataImage, TRANSACTION_TOPIC, features::COMPARED_RECOVERY,
-    },
+    control::metadata::{ConfigResource, MetadataImage, TRANSACTION_TOPIC},
     tiering::backup::{StoredTopic, Survey},
 };
 
@@ -37,14 +35,16 @@ pub struct ShorterLog {
     pub stored_end_offset: i64,
 }
 
-/// The partitions that the bucket may have records of. None if the nodes could not compare them.
+/// The partitions that the bucket may have records of. None if the nodes have no store to compare with.
+///
+/// The level of `image` does not matter, because the metadata is migrated before any log opens.
 pub(super) fn compared_partitions(
     config: &NodeConfig,
     image: &MetadataImage,
 ) -> Vec<TopicPartition> {
     let has_store =
         image.remote_store_id().is_some() && !matches!(super::remote::store(config), Ok(None));
-    if !has_store || image.metadata_version() < COMPARED_RECOVERY {
+    if !has_store {
         return Vec::new();
     }
     let mut partitions = Vec::new();

@@ -15,7 +15,7 @@ use crate::{
     control::{
         cluster::{Cluster, Controllers},
         controller::Request,
-        metadata::{ConfigResource, MetadataImage, RemoteRequest, features},
+        metadata::{ConfigResource, MetadataImage, RemoteRequest},
         quorum::Handle,
     },
     log::Dir,
@@ -98,10 +98,7 @@ pub(super) async fn start(
     tasks.spawn(keep(keeper, store.fingerprint(), cluster.controllers(), quorum.clone()));
     let handle = quorum.clone();
     tasks.spawn(backup::beat(remote.clone(), writer, rng.random(), move || duty(&handle)));
-    if !image.supports_tiering() {
-        let (name, level) = (features::METADATA_VERSION, features::TIERING);
-        warn!("{REMOTE_URL} is unused until {name} is {level}: run `ottla feature upgrade`");
-    } else if image.remote_store_id().is_none()
+    if image.remote_store_id().is_none()
         && let Ok(status @ Status::Rejected(_)) =
             time::timeout(FIRST_USE_WAIT, remote.first_status()).await
     {
@@ -129,7 +126,6 @@ fn lock_id(home: &dyn Dir) -> Option<String> {
 fn duty(quorum: &Handle) -> Duty {
     let status = quorum.status();
     match status.raft.leader {
-        _ if quorum.image().metadata_version() < features::RESTORE_CHECKS => Duty::None,
         _ if status.is_leader() => Duty::Leader,
         Some(_) => Duty::None,
         None => Duty::Leaderless,
@@ -160,10 +156,6 @@ impl Metadata for QuorumMetadata {
             let read = time::timeout(REQUEST_TIMEOUT, self.quorum.read_index()).await;
             read.map_err(no_quorum)?.map(drop).map_err(no_quorum)
         })
-    }
-
-    fn has_tokens(&self) -> bool {
-        self.quorum.image().metadata_version() >= features::HEARTBEAT_TOKENS
     }
 
     fn replace_token(&self, previous: u64, token: u64) -> Reply<'_, ()> {
@@ -197,7 +189,6 @@ async fn keep(mut keeper: Keeper, location: String, controllers: Controllers, qu
     loop {
         let image = quorum.image();
         let (seen, expected) = (recorded(&image), expected(&image, &location));
-        let needs_token = image.supports_tiering().then(RemoteRequest::token);
         drop(image);
         let request = match expected {
             Some(expected) => {
@@ -205,7 +196,7 @@ async fn keep(mut keeper: Keeper, location: String, controllers: Controllers, qu
                 let request = claimed.map(|id| RemoteRequest::store(id, expected.store_id));
                 request.or_else(|| keeper.offered_generation.map(RemoteRequest::resume))
             }
-            None => needs_token,
+            None => Some(RemoteRequest::token()),
         };
         if let Some(request) = request {
             let request = Request::AlterPartition(request.into_request());
@@ -231,9 +222,9 @@ async fn keep(mut keeper: Keeper, location: String, controllers: Controllers, qu
 }
 
 /// The metadata whose change calls for a check.
-fn recorded(image: &MetadataImage) -> (bool, bool, Option<String>, u64) {
+fn recorded(image: &MetadataImage) -> (bool, Option<String>, u64) {
     let (has_token, store_id) = (image.remote_token().is_some(), image.remote_store_id());
-    (image.supports_tiering(), has_token, store_id.map(str::to_owned), image.remote_generation())
+    (has_token, store_id.map(str::to_owned), image.remote_generation())
 }
 
 fn expected(image: &MetadataImage, location: &str) -> Option<Expected> {

@@ -131,8 +131,7 @@ impl Local {
         let Some(last) = log.epochs.iter().rfind(|it| it.start_offset < end) else { return false };
         let copy = StoredCopy { end, last_epoch: last.epoch, incarnation: settings.incarnation };
         let partition = Arc::clone(&self.partition);
-        let stores_age = self.shared.quorum.image().supports_evicted_age();
-        let newest_ms = manifest.newest_ms_below(end).filter(|_| stores_age);
+        let newest_ms = manifest.newest_ms_below(end);
         let evict = move || partition.evict(copy, newest_ms, now.wall_ms);
         match self.partition.io().background.run(evict).await {
             Ok(Ok(bytes)) => {

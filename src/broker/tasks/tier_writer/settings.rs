@@ -73,8 +73,6 @@ struct Source {
 pub(super) struct Resolver {
     config: Arc<NodeConfig>,
     key_id: u64,
-    has_tails: bool,
-    records_loss: bool,
     /// This broker's dynamic overrides, and the cluster's defaults.
     layers: [BTreeMap<String, String>; 2],
     node: Arc<NodeSettings>,
@@ -90,15 +88,11 @@ impl Resolver {
     pub(super) fn new(config: Arc<NodeConfig>, key_id: u64, image: &MetadataImage) -> Self {
         let layers = layers(&config, image);
         let node = Arc::new(NodeSettings::resolve(config.layers(&layers[0], &layers[1])));
-        let (has_tails, records_loss) = (image.supports_tails(), image.supports_lost_objects());
-        Self { config, key_id, has_tails, records_loss, layers, node, topics: BTreeMap::new() }
+        Self { config, key_id, layers, node, topics: BTreeMap::new() }
     }
 
     pub(super) fn update(&mut self, image: &MetadataImage) {
-        if layers(&self.config, image) != self.layers
-            || image.supports_tails() != self.has_tails
-            || image.supports_lost_objects() != self.records_loss
-        {
+        if layers(&self.config, image) != self.layers {
             *self = Self::new(Arc::clone(&self.config), self.key_id, image);
         }
         self.topics.retain(|id, _| image.topic(*id).is_some());
@@ -168,14 +162,13 @@ impl Resolver {
             interval_ms: repair.scrub_interval_ms.unsigned_abs(),
             bytes_per_second: repair.scrub_bytes_per_second.unsigned_abs(),
         });
-        policy.records_loss = self.records_loss;
         policy.evicted_scrub_ms =
             (self.node.scrub_requests_per_second > 0).then_some(self.node.scrub_interval_ms);
         (policy.uploads, policy.key_id) = (!remote.is_copy_disabled, self.key_id);
         if is_registry {
             // A restored record must not name a schema that the bucket lacks.
             policy.upload_interval_ms = 0;
-        } else if self.has_tails && node.upload_interval_ms > node.backup_interval_ms {
+        } else if node.upload_interval_ms > node.backup_interval_ms {
             policy.tail_interval_ms = Some(node.upload_interval_ms.unsigned_abs());
         }
         policy.topic = TopicInfo {

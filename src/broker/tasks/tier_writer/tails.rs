@@ -45,7 +45,7 @@ pub(super) async fn run(writer: &TierWriter, shared: &Shared) {
         rounds.collect(&mut batcher, claimed.generation).await;
         rounds.report("upload", rounds.store(&mut batcher, &claimed).await);
         rounds.report("delete", rounds.delete(&mut batcher, &*claimed.bucket).await);
-        if swept.elapsed() >= SWEEP_INTERVAL && writer.published.image().supports_tails() {
+        if swept.elapsed() >= SWEEP_INTERVAL {
             swept = started;
             rounds.report("load", rounds.sweep(&mut batcher, &*claimed.bucket).await);
         }

@@ -38,7 +38,8 @@ pub(crate) struct Header {
     /// Describes the secrets that it lacks because the controller had no key.
     #[prost(string, repeated, tag = "7")]
     pub(crate) omitted: Vec<String>,
-    /// From metadata level 5. It lacks the topics that the controller has not listed yet.
+    /// Empty in a backup from below metadata level 5. It lacks the topics that the controller has not
+    /// listed yet.
     #[prost(message, repeated, tag = "8")]
     pub(crate) manifests: Vec<Manifests>,
 }

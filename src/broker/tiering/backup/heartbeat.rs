@@ -28,7 +28,7 @@ const SETTLE_MAX: Duration = Duration::from_secs(2);
 pub(crate) enum Duty {
     Leader,
     Leaderless,
-    /// Another node leads, or the metadata level has no heartbeat.
+    /// Another node leads.
     None,
 }
 

@@ -22,7 +22,7 @@ use super::{
     format::{Header, Keys},
 };
 use crate::{
-    control::metadata::{MetadataImage, features},
+    control::metadata::MetadataImage,
     tiering::bucket::{Claimed, Condition, MAX_WHOLE_OBJECT_BYTES, Remote},
 };
 
@@ -157,10 +157,6 @@ impl Uploader {
         let is_current = self.stored.as_ref().is_some_and(|Stored { header, .. }| {
             header.index == image.applied_index() && header.voters == leadership.voters
         });
-        // Below level 4 the cluster does not use the store.
-        if !image.supports_tiering() {
-            return;
-        }
         if is_current
             && now - self.counted_at >= interval
             && let Ok(claimed) = self.remote.claimed()
@@ -197,12 +193,9 @@ impl Uploader {
     /// Runs a round of the census. A backup does not depend on its success.
     async fn count(&mut self, claimed: &Claimed, image: &MetadataImage) {
         self.counted_at = Instant::now();
-        if image.metadata_version() >= features::RESTORE_CHECKS {
-            let outcome =
-                timeout(CENSUS_TIMEOUT, self.census.update(&*claimed.bucket, image)).await;
-            if !matches!(outcome, Ok(Ok(()))) {
-                debug!(?outcome, "cannot list the partitions that have a manifest; will retry");
-            }
+        let outcome = timeout(CENSUS_TIMEOUT, self.census.update(&*claimed.bucket, image)).await;
+        if !matches!(outcome, Ok(Ok(()))) {
+            debug!(?outcome, "cannot list the partitions that have a manifest; will retry");
         }
     }
 
@@ -210,7 +203,7 @@ impl Uploader {
         let Leadership { image, term, last_peer_id, voters, .. } = leadership;
         let taken_ms = self.clock.wall_ms();
         let owner = Some((term, image.remote_store_id().map(str::to_owned)));
-        if self.census_of != owner && image.metadata_version() >= features::RESTORE_CHECKS {
+        if self.census_of != owner {
             (self.census, self.census_of) = (Census::inherit(&*claimed.bucket).await?, owner);
         }
         self.count(claimed, &image).await;

@@ -84,8 +84,7 @@ impl Admission {
             (self.is_admitted, self.is_restored) = (false, false);
             return Ok(fenced(AHEAD));
         }
-        // A recovered backup can be below the level of an original that still runs.
-        self.is_admitted |= stored.is_current(own) || !metadata.has_tokens() && stored.token == 0;
+        self.is_admitted |= stored.is_current(own);
         if self.is_admitted {
             return Ok(Verdict::Admitted);
         }

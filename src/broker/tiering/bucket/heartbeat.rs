@@ -67,9 +67,6 @@ pub(crate) trait Metadata: Debug + Send + Sync {
     /// Waits until [`Self::position`] shows everything that was committed before this call.
     fn catch_up(&self) -> Reply<'_, ()>;
 
-    /// Whether the metadata level allows tokens.
-    fn has_tokens(&self) -> bool;
-
     /// Asks the controller to replace the token `previous`, and waits until [`Self::position`] shows
     /// the outcome.
     fn replace_token(&self, previous: u64, token: u64) -> Reply<'_, ()>;
@@ -83,8 +80,7 @@ pub(crate) struct Beat {
     count: u64,
     interval_ms: u64,
     pub(crate) written_ms: i64,
-    /// From metadata level 6.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    /// Missing in a heartbeat that was written below metadata level 6.
     owner: Option<Owner>,
 }
 
@@ -166,9 +162,6 @@ impl HeartbeatWriter {
         mut found: Heartbeat,
         random: u64,
     ) -> Result<Heartbeat, BucketError> {
-        if !self.metadata.has_tokens() {
-            return self.repeat(bucket, &found).await;
-        }
         let own = self.metadata.position();
         if found.position().sequence() < own.sequence() {
             found = self.put(bucket, &found, Position { term: 0, ..own }).await?;
@@ -204,7 +197,7 @@ impl HeartbeatWriter {
             count: found.beat().map_or(0, |beat| beat.count.wrapping_add(1)),
             interval_ms: interval_for(self.metadata.backup_interval()).as_millis() as u64,
             written_ms: self.clock.wall_ms(),
-            owner: self.metadata.has_tokens().then_some(Owner { position, lock, checksum }),
+            owner: Some(Owner { position, lock, checksum }),
         };
         let bytes = Bytes::from(serde_json::to_vec(&beat).expect("these fields are valid JSON"));
         let when = found.version().cloned().map_or(Condition::Absent, Condition::Matches);

@@ -77,8 +77,6 @@ pub(crate) struct Policy {
     pub(crate) scrub: Option<ScrubPolicy>,
     /// How often each object of evicted records is checked, if at all.
     pub(crate) evicted_scrub_ms: Option<u64>,
-    /// Whether the metadata level lets a manifest record a lost object.
-    pub(crate) records_loss: bool,
     /// `remote.copy.lag.*`: what a segment must exceed before it is uploaded.
     pub(crate) lag: Option<Retention>,
     /// Unlimited for a copy and for a read-only mirror, whose log start offset others raise.
@@ -132,7 +130,6 @@ impl Policy {
             delete_delay_ms: broker.delete_delay_ms,
             scrub: None,
             evicted_scrub_ms: None,
-            records_loss: false,
             lag: None,
             total: Retention::default(),
             local: None,

@@ -30,8 +30,6 @@ pub(super) struct Quorum(Arc<Mutex<QuorumState>>);
 #[derive(Debug, Clone)]
 struct QuorumState {
     position: Position,
-    /// False below metadata level 6.
-    has_tokens: bool,
     /// The share of commits whose requests are lost, and of those whose responses are.
     failures: f64,
     rng: SmallRng,
@@ -41,12 +39,7 @@ impl Quorum {
     pub(super) fn new() -> Self {
         let (position, rng) =
             (Position { generation: 1, token: 0, term: 1 }, SmallRng::seed_from_u64(0));
-        Self(Arc::new(Mutex::new(QuorumState { position, has_tokens: true, failures: 0.0, rng })))
-    }
-
-    pub(super) fn below_level_6(self) -> Self {
-        self.0.lock().has_tokens = false;
-        self
+        Self(Arc::new(Mutex::new(QuorumState { position, failures: 0.0, rng })))
     }
 
     fn copy(&self) -> Self {
@@ -77,14 +70,10 @@ impl Metadata for Quorum {
         Box::pin(async { Ok(()) })
     }
 
-    fn has_tokens(&self) -> bool {
-        self.0.lock().has_tokens
-    }
-
     fn replace_token(&self, previous: u64, token: u64) -> Reply<'_, ()> {
         let state = &mut *self.0.lock();
         let [is_lost, times_out] = [(); 2].map(|()| state.rng.random_bool(state.failures));
-        if state.has_tokens && !is_lost && state.position.token == previous && token > previous {
+        if !is_lost && state.position.token == previous && token > previous {
             state.position.token = token;
         }
         let outcome = if is_lost || times_out {
@@ -271,33 +260,31 @@ async fn a_restored_cluster_does_not_wait_and_a_lifted_fence_is_not_for_a_copy()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_writes_below_level_6_and_through_the_upgrade_but_an_upgraded_copy_does_not() {
+async fn a_migrated_cluster_replaces_a_heartbeat_without_a_token_only_if_it_has_stopped() {
     let (bucket, quorum) = (claimed_bucket(1).await, Quorum::new());
     let copy = Process::leader(&read_only(&bucket), &quorum.copy(), "c");
-    quorum.0.lock().has_tokens = false;
     let old_beat = async |count| {
         let beat = r#"{"format":1,"node":2,"count":N,"interval_ms":15000,"written_ms":0}"#;
         put(&bucket, HEARTBEAT_KEY, beat.replace('N', &format!("{count}")).into()).await;
     };
     old_beat(0).await;
-    let node = Process::start(&bucket, &quorum, "a", Duty::None);
     for count in 1..5 {
-        assert_eq!(node.state_after(15 * SECOND).await, "ready");
+        sleep(15 * SECOND).await;
         old_beat(count).await;
     }
     sleep(5 * MINUTE).await;
     copy.assert_fenced("another running process");
 
-    quorum.elect().0.lock().has_tokens = true;
-    *node.duty.lock() = Duty::Leader;
-    assert_eq!(node.state_after(16 * SECOND).await, "ready");
+    let migrated = Process::leader(&bucket, &quorum, "a");
+    assert_ne!(migrated.state_after(MINUTE / 2).await, "ready");
+    assert_eq!(migrated.state_after(MINUTE).await, "ready");
     assert!(Heartbeat::read(&bucket).await.unwrap().position().is_current(quorum.position()));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_recovered_backup_below_level_6_does_not_fence_a_running_original() {
+async fn a_recovered_backup_without_a_token_does_not_fence_a_running_original() {
     let (bucket, quorum) = (claimed_bucket(1).await, Quorum::new());
-    let backup = quorum.copy().below_level_6();
+    let backup = quorum.copy();
     let original = Process::leader(&bucket, &quorum, "a");
     assert_eq!(original.state_after(MINUTE).await, "ready");
     backup.0.lock().position.generation = 2;
@@ -369,10 +356,9 @@ impl Site {
 }
 
 /// Returns the first invariant that does not hold.
-async fn simulate(seed: u64, has_tokens: bool) -> Result<(), &'static str> {
+async fn simulate(seed: u64) -> Result<(), &'static str> {
     let (bucket, mut rng) = (claimed_bucket(seed).await, SmallRng::seed_from_u64(seed));
     let mut sites = vec![Site::new(&bucket, Quorum::new(), seed)];
-    sites[0].quorum.0.lock().has_tokens = has_tokens;
     sites[0].restart(0);
     sleep(5 * MINUTE).await;
     for _ in 0..40 {
@@ -437,16 +423,15 @@ async fn observe(bucket: &SimulatedBucket, sites: &mut [Site]) -> Result<(), &'s
 #[tokio::test(start_paused = true)]
 async fn one_site_writes_through_snapshots_crashes_elections_and_faults() {
     for seed in 0..2 {
-        assert_eq!(simulate(seed, true).await, Ok(()), "seed {seed}");
+        assert_eq!(simulate(seed).await, Ok(()), "seed {seed}");
     }
-    assert!(simulate(0, false).await.is_err(), "without tokens, every site writes");
 }
 
 mod long {
     #[tokio::test(start_paused = true)]
     async fn one_site_writes_with_more_seeds() {
         for seed in 2..50 {
-            assert_eq!(super::simulate(seed, true).await, Ok(()), "seed {seed}");
+            assert_eq!(super::simulate(seed).await, Ok(()), "seed {seed}");
         }
     }
 }

@@ -148,7 +148,8 @@ async fn manifests_without_a_backup_still_give_a_cluster() {
     store(&bucket, &manifest("a", at(1, 0), 10)).await;
     let plan = restore(&bucket, &keys("")).await.unwrap();
     assert_eq!(*plan.image.partition(at(1, 0)).unwrap().replicas, [NodeId(1), NodeId(7)]);
-    assert!(plan.image.supports_repair() && plan.report.warnings[0].contains("no metadata backup"));
+    assert_eq!(plan.image.metadata_version(), Release::THIS.0);
+    assert!(plan.report.warnings[0].contains("no metadata backup"));
 }
 
 #[tokio::test(start_paused = true)]

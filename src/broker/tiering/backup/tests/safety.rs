@@ -283,7 +283,7 @@ async fn a_lost_partition_is_named_and_unused_ones_are_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_record_of_manifests_costs_five_listings_per_interval_and_needs_level_5() {
+async fn the_record_of_manifests_costs_five_listings_per_interval() {
     let bucket = SimulatedBucket::new(1);
     let image = cluster((1..=30).map(|id| topic(&format!("t{id}"), id, 20)));
     for id in 1..=30 {
@@ -299,24 +299,13 @@ async fn the_record_of_manifests_costs_five_listings_per_interval_and_needs_leve
     task.abort();
     let recorded = catalog::newest_header(&bucket).await.unwrap().manifests;
     assert_eq!((recorded.len(), &recorded[16].partitions[..]), (30, &[0, 9][..]));
-
-    let old = with(&MetadataImage::default(), Release(4).bootstrap(CLUSTER).records);
-    let bucket = SimulatedBucket::new(1);
-    let _task = controller(&bucket, &with(&old, topic("t", 1, 1)), 1);
-    sleep(10 * MINUTE).await;
-    assert_eq!(bucket.requests(), 2, "one backup, and the listing that prunes");
-    let header = catalog::newest_header(&bucket).await.unwrap();
-    assert!(header.term == 1 && header.manifests.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_formats_of_level_5_are_written_and_read() {
+async fn the_formats_of_level_5_are_kept() {
     let text = std::fs::read_to_string(FIXTURE).unwrap();
     let [heartbeat, claim, header] = Vec::from_iter(text.lines())[..] else { panic!("{text}") };
     let bucket = SimulatedBucket::new(1);
-    let writer = copies::Quorum::new().below_level_6().writer(3, "lock");
-    writer.advance(&bucket, Heartbeat::read(&bucket).await.unwrap(), 0).await.unwrap();
-    assert_eq!(bucket.peek(HEARTBEAT_KEY).unwrap(), heartbeat);
     put(&bucket, HEARTBEAT_KEY, heartbeat.to_owned().into()).await;
     assert_eq!(Heartbeat::read(&bucket).await.unwrap().beat().unwrap().written_ms, TAKEN_MS);
 

@@ -89,7 +89,7 @@ impl<V: Clone> Archiver<V> {
         next.describe(log);
         next.topic.clone_from(&policy.topic);
         next.written_ms = now.wall_ms;
-        next.lost.0 = self.suspected_loss().filter(|_| policy.records_loss);
+        next.lost.0 = self.suspected_loss();
         // This leader reads nothing below its local start. By skipping that in its first commit, it
         // has read every offset that a follower sees `verified_offset` pass afterwards.
         // A value above the end therefore tells followers that it cannot upload the records between.

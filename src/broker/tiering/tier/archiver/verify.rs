@@ -172,7 +172,7 @@ impl<V: Clone> Archiver<V> {
         }
         let must_record = match self.manifest.lost.0 {
             Some(_) => self.suspected_loss().is_none(),
-            None => policy.records_loss && self.lost_offsets().is_some(),
+            None => self.lost_offsets().is_some(),
         };
         if must_record {
             return self.commit_changes(inputs).map(Some);

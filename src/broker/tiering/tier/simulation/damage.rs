@@ -210,7 +210,7 @@ fn a_stored_checksum_does_not_overrule_the_damage_that_a_scrub_has_found() {
 fn a_new_leader_reports_or_replaces_the_object_that_its_predecessor_found_lost() {
     for (leader, expected) in [(0, Some("missing")), (1, None)] {
         let mut world = uploaded();
-        (world.policy.records_loss, world.nodes[0].surplus_end) = (true, Offset(20));
+        world.nodes[0].surplus_end = Offset(20);
         world.wake();
         world.run(1_000);
         world.damage_chunk(9);

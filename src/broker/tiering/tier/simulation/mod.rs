@@ -43,7 +43,6 @@ fn random_world(seed: u64) -> World {
     }
     policy.upload_bytes = random.random_range(1..6) * RECORD_BYTES;
     policy.evicted_scrub_ms = (seed % 5 < 2).then_some(15_000);
-    policy.records_loss = seed % 11 < 6;
     world.stores_age = seed % 11 < 6;
     world
 }

@@ -73,7 +73,7 @@ pub(super) struct World {
     pub(super) requests: u64,
     /// Those of `requests` that are writes.
     pub(super) writes: u64,
-    /// Whether the logs know the age of their evicted records, as from metadata level 5.
+    /// Whether the logs know the age of their evicted records. Earlier releases did not store it.
     pub(super) stores_age: bool,
     pub(super) checker: Checker,
     pub(super) damage: Damage,
@@ -91,7 +91,6 @@ pub(super) fn tiered() -> Policy {
         delete_delay_ms: 3_000,
         scrub: None,
         evicted_scrub_ms: None,
-        records_loss: false,
         lag: None,
         total: Retention::default(),
         local: Some(Retention::new(-1, 0)),
