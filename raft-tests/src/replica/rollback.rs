@@ -1,7 +1,10 @@
 //! Disks that go back in time without leaving a trace, and the log reports that elections then rely on.
 
 use ottla_broker::{
-    control::{controller::Request, metadata::LogReports},
+    control::{
+        controller::{LogReportsRequest, Request},
+        metadata::LogReports,
+    },
     replication::log_report,
 };
 
@@ -22,8 +25,8 @@ impl Sim {
             let (epoch, mut reports) = (partition.leader_epoch, LogReports::default());
             reports.logs =
                 vec![log_report(id, epoch, &life.log, life.high_watermark, self.is_strict)];
-            let request = Request::AlterPartition(reports.to_request(host.node, broker_epoch));
-            self.ask(at, RequestKind::Report, request);
+            let request = LogReportsRequest { node: host.node, epoch: broker_epoch, reports };
+            self.ask(at, RequestKind::Report, Request::LogReports(request));
         }
     }
 

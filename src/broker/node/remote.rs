@@ -160,9 +160,9 @@ impl Metadata for QuorumMetadata {
 
     fn replace_token(&self, previous: u64, token: u64) -> Reply<'_, ()> {
         Box::pin(async move {
-            let request = RemoteRequest::heartbeat(previous, token).into_request();
+            let request = RemoteRequest::heartbeat(previous, token);
             let deadline = Instant::now() + REQUEST_TIMEOUT;
-            let sent = self.controllers.request(Request::AlterPartition(request), None, deadline);
+            let sent = self.controllers.request(Request::Remote(request), None, deadline);
             let (_, index) = sent.await.map_err(no_quorum)?;
             time::timeout_at(deadline, self.quorum.wait_applied(index)).await.map_err(no_quorum)?;
             Ok(())
@@ -199,7 +199,7 @@ async fn keep(mut keeper: Keeper, location: String, controllers: Controllers, qu
             None => Some(RemoteRequest::token()),
         };
         if let Some(request) = request {
-            let request = Request::AlterPartition(request.into_request());
+            let request = Request::Remote(request);
             let outcome =
                 controllers.request(request, None, Instant::now() + REQUEST_TIMEOUT).await;
             // Only the metadata shows the result, because another node's request may have won.

@@ -7,7 +7,6 @@ use std::{
     time::Duration,
 };
 
-use kafka_protocol::messages::BrokerId;
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
 use ottla_core::{
     base::{Clock, LogLimit, NodeId, Offset, TopicId, TopicPartition},
@@ -26,11 +25,8 @@ use crate::{
     api::{ContextParts, Tiering},
     control::{
         cluster::{Controllers, view::Published},
-        controller::Request,
-        metadata::{
-            ConfigResource, MetadataImage,
-            restore::{OnDamage, RestoreRequest},
-        },
+        controller::{Request, RestoreStep},
+        metadata::{ConfigResource, MetadataImage, restore::OnDamage},
         quorum::Handle,
     },
     log::{AppendError, Log},
@@ -260,16 +256,14 @@ impl Restorer {
     /// Requests the election of the installed replicas. The next poll repeats what had no effect.
     async fn report(&self) {
         let installed = self.progress.iter().filter(|(_, it)| matches!(it, Progress::Installed(_)));
-        let installed: Vec<_> = installed.map(|(at, _)| (*at).into()).take(REPORTED_MAX).collect();
-        let Some(epoch) = self.partitions.broker_epoch().filter(|_| !installed.is_empty()) else {
+        let partitions: Vec<_> = installed.map(|(at, _)| *at).take(REPORTED_MAX).collect();
+        let Some(epoch) = self.partitions.broker_epoch().filter(|_| !partitions.is_empty()) else {
             return;
         };
-        let request = RestoreRequest { installed, ..RestoreRequest::default() }.to_request();
-        let request = request.with_broker_id(BrokerId(self.node.wire())).with_broker_epoch(epoch.0);
+        let request =
+            Request::Restore(RestoreStep::Installed { node: self.node, epoch, partitions });
         let deadline = Instant::now() + REPORT_TIMEOUT;
-        if let Err(error) =
-            self.controllers.request(Request::AlterPartition(request), None, deadline).await
-        {
+        if let Err(error) = self.controllers.request(request, None, deadline).await {
             debug!(%error, "cannot report restored partitions to the controller");
         }
     }

@@ -10,7 +10,7 @@ use tracing::debug;
 use crate::{
     control::{
         cluster::Controllers,
-        controller::{Request, Response},
+        controller::{LogReportsRequest, Request, Response},
         metadata::{LogReports, Takeover},
     },
     replication::{Partitions, ResignationCause},
@@ -55,7 +55,7 @@ impl LogReporter {
             let keeps_majority = cause == ResignationCause::Disk;
             for ids in self.partitions.resigning(cause).chunks(REQUEST_MAX) {
                 let resignations = ids.iter().copied().map(Into::into).collect();
-                self.send(&LogReports { resignations, keeps_majority, ..LogReports::default() })
+                self.send(LogReports { resignations, keeps_majority, ..LogReports::default() })
                     .await?;
                 self.partitions.handle_resigned(cause, ids);
             }
@@ -64,7 +64,7 @@ impl LogReporter {
         for partitions in self.partitions.leaderless().chunks(REQUEST_MAX) {
             let logs: Vec<_> = partitions.iter().filter_map(|one| one.log_report()).collect();
             if !logs.is_empty() {
-                index = self.send(&LogReports { logs, ..LogReports::default() }).await?;
+                index = self.send(LogReports { logs, ..LogReports::default() }).await?;
             }
         }
         Some(index)
@@ -73,16 +73,15 @@ impl LogReporter {
     /// Requests the leadership of a partition once. Returns whether the controller has responded.
     pub(crate) async fn take_over(&self, id: TopicPartition, leader_epoch: LeaderEpoch) -> bool {
         let takeovers = vec![Takeover { partition: id.into(), leader_epoch: leader_epoch.0 }];
-        self.send(&LogReports { takeovers, ..LogReports::default() }).await.is_some()
+        self.send(LogReports { takeovers, ..LogReports::default() }).await.is_some()
     }
 
-    async fn send(&self, reports: &LogReports) -> Option<u64> {
-        let request = reports.to_request(self.node, self.partitions.broker_epoch()?);
+    async fn send(&self, reports: LogReports) -> Option<u64> {
+        let (node, epoch) = (self.node, self.partitions.broker_epoch()?);
+        let request = Request::LogReports(LogReportsRequest { node, epoch, reports });
         let deadline = Instant::now() + REQUEST_TIMEOUT;
-        match self.controllers.request(Request::AlterPartition(request), None, deadline).await {
-            Ok((Response::AlterPartition(response), index)) if response.error_code == 0 => {
-                Some(index)
-            }
+        match self.controllers.request(request, None, deadline).await {
+            Ok((Response::LogReports(Ok(())), index)) => Some(index),
             outcome => {
                 // The heartbeats fail for the same reason, and warn about it.
                 debug!(?outcome, "cannot report logs to the controller; retrying");

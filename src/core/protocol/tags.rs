@@ -31,8 +31,6 @@ tags! {
     TIERING_REQUEST = 10_001 in [AlterPartition];
     /// A step of a restore from the object store. In the response, the error message.
     RESTORE_REQUEST = 10_010 in [AlterPartition];
-    /// The brokers that the failure detector found silent. It never leaves the process.
-    SILENT_BROKERS = 10_000 in [BrokerHeartbeat];
     /// Present and empty while a log directory of the broker is full or hangs.
     FAULTY_DISK = 10_001 in [BrokerHeartbeat];
 

@@ -20,8 +20,8 @@ use super::{
 use crate::{
     api::pipeline::{error::WireError, request::RequestContext},
     control::{
-        controller::{Request, Response},
-        metadata::restore::{RestoreRequest, RestoredTopic},
+        controller::{Request, Response, RestoreStep},
+        metadata::RestoredTopic,
     },
     tiering::{
         backup::{
@@ -141,8 +141,7 @@ async fn run(
         if count == 0 {
             return Err(invalid(format!("no partition of topic '{topic}' is being restored")));
         }
-        let accept_loss = Some(id.into());
-        send(context, RestoreRequest { accept_loss, validate_only, ..Default::default() }).await?;
+        send(context, RestoreStep::AcceptLoss { topic: id, validate_only }).await?;
         let (topic, id) = (topic.to_owned(), id.to_string());
         return Ok(TopicReport { topic, id, partition_count: count, ..Default::default() });
     }
@@ -157,7 +156,7 @@ async fn run(
     stored.find_missing(&*bucket, id).await.map_err(failed)?;
     let mut report = TopicReport { topic: name.to_owned(), ..stored.report(id) };
     report.replication_factor = request.replication_factor.unwrap_or(report.replication_factor);
-    let create = Some(RestoredTopic {
+    let restored = RestoredTopic {
         name: name.to_owned(),
         id: id.into(),
         incarnation: stored.incarnation,
@@ -165,12 +164,12 @@ async fn run(
         replication_factor: i32::try_from(report.replication_factor).unwrap_or(i32::MAX),
         configs: stored.configs(),
         leader_epoch: stored.leader_epoch,
-    });
+    };
     if !validate_only {
         let generation = context.image().remote_generation();
         stored.commit_tails(&*bucket, id, generation).await.map_err(failed)?;
     }
-    send(context, RestoreRequest { create, validate_only, ..Default::default() }).await?;
+    send(context, RestoreStep::Create { topic: restored, validate_only }).await?;
     Ok(report)
 }
 
@@ -199,16 +198,14 @@ fn find<'a>(
     }))
 }
 
-async fn send(context: &RequestContext, request: RestoreRequest) -> Result<(), WireError> {
+async fn send(context: &RequestContext, step: RestoreStep) -> Result<(), WireError> {
     let (controllers, deadline) = (&context.controllers, Instant::now() + CONTROLLER_TIMEOUT);
-    let request = Request::AlterPartition(request.to_request());
+    let request = Request::Restore(step);
     let decided = controllers.request(request, Some(controllers.new_id()), deadline).await;
-    let (Response::AlterPartition(response), index) = decided.map_err(|it| unanswered(&it))? else {
+    let (Response::Restore(result), index) = decided.map_err(|it| unanswered(&it))? else {
         return Err(E::UnknownServerError.into());
     };
-    if let Some(code) = E::try_from_code(response.error_code) {
-        return Err(WireError::new(code, RestoreRequest::reason(&response)));
-    }
+    result.map_err(|refusal| WireError::new(refusal.error, refusal.message))?;
     context.published.catch_up(&context.quorum, index).await;
     Ok(())
 }

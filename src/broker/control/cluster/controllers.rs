@@ -133,7 +133,7 @@ impl Controllers {
         let ask = Ask::Controller(encoded);
         match cluster.ask_leader(&ask, again, deadline).await {
             Ok(Answer::Decided(Decided { response, index })) => {
-                let response = wire::decode_response(response);
+                let response = wire::decode_response(&request, response);
                 Ok((response.map_err(|_| LeaderError::Unknown)?, index))
             }
             Ok(Answer::Done(_)) => Err(LeaderError::Unknown),

@@ -29,7 +29,7 @@
 //! gains it, the other way round. So no prefix of the entries has a fenced leader.
 
 pub(super) mod addresses;
-mod fencing;
+pub(super) mod fencing;
 
 use std::collections::BTreeMap;
 
@@ -337,9 +337,6 @@ impl Controller {
         now_ms: u64,
     ) -> Decision<BrokerHeartbeatResponse> {
         let response = BrokerHeartbeatResponse::default();
-        if let Some(list) = request.unknown_tagged_fields.get(&tags::SILENT_BROKERS) {
-            return self.fence_silent(image, list.clone(), now_ms).map(|()| response);
-        }
         let broker = match registered(image, request.broker_id.0, request.broker_epoch) {
             Ok(broker) => broker,
             Err(error) => return Decision::answer(response.with_error_code(error.code())),

@@ -21,7 +21,6 @@
 //! References: KIP-631, KIP-841 (fencing and ISR), KIP-858 (directories), KIP-966 (eligible leader
 //! replicas).
 
-mod alter_partition;
 mod brokers;
 mod budget;
 mod configs;
@@ -70,12 +69,13 @@ use crate::{
     },
 };
 
-use alter_partition::Purpose;
 use brokers::Lease;
 pub(crate) use brokers::addresses::AddressConflict;
+pub use brokers::fencing::{FenceSilentRequest, FenceSilentResponse};
 use damping::Damping;
 use draft::Draft;
 pub use draft::{ENTRY_MAX_BYTES, Refusal};
+pub use leadership::log_reports::LogReportsRequest;
 use leadership::log_reports::Reports;
 use leadership::upkeep::Upkeep;
 pub(crate) use leadership::upkeep::is_drained;
@@ -90,6 +90,7 @@ pub(crate) use principals::tokens::{TokenChange, TokenExpiry};
 pub use principals::users::{BootstrapSuperuserRequest, BootstrapSuperuserResponse};
 pub(crate) use request::{ControllerRequest, Requester};
 pub use request::{Forwarded, Request, Response};
+pub use restore::RestoreStep;
 pub(crate) use topics::illegal as illegal_topic_name;
 pub use voters::{ExcludeVoterRequest, ExcludeVoterResponse};
 
@@ -218,13 +219,15 @@ impl Controller {
             Request::UnregisterBroker(r) => {
                 self.unregister_broker(image, &r).map(Response::UnregisterBroker)
             }
-            Request::AlterPartition(r) => match Purpose::decode(&r) {
-                Purpose::ChangeIsr => isr::alter(&view, &r),
-                Purpose::ReportLogs(reports) => self.reports.handle(&view, &r, reports, now_ms),
-                Purpose::Tiering(request) => remote::decide(image, request, rng),
-                Purpose::Restore(request) => restore::decide(&view, &r, request, rng),
+            Request::FenceSilent(r) => {
+                self.fence_silent(image, &r, now_ms).map(Response::FenceSilent)
             }
-            .map(Response::AlterPartition),
+            Request::AlterPartition(r) => isr::alter(&view, &r).map(Response::AlterPartition),
+            Request::LogReports(r) => {
+                self.reports.handle(&view, r, now_ms).map(Response::LogReports)
+            }
+            Request::Remote(r) => remote::decide(image, &r, rng).map(Response::Remote),
+            Request::Restore(r) => restore::decide(&view, &r, rng).map(Response::Restore),
             Request::AssignReplicasToDirs(r) => {
                 directories::assign(&view, &r).map(Response::AssignReplicasToDirs)
             }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use kafka_protocol::{ResponseError, messages::AlterPartitionResponse};
+use kafka_protocol::ResponseError;
 use ottla_core::{
     config::{
         BrokerLayers, Change, REMOTE_STORAGE_ENABLE, REMOTE_URL, RemoteTopicConfig, Target,
@@ -29,13 +29,9 @@ type Configs = BTreeMap<String, String>;
 
 pub(super) fn decide(
     image: &MetadataImage,
-    request: Result<RemoteRequest, prost::DecodeError>,
+    request: &RemoteRequest,
     rng: &mut dyn Rng,
-) -> Decision<AlterPartitionResponse> {
-    let reject = |error: ResponseError| {
-        Decision::answer(AlterPartitionResponse::default().with_error_code(error.code()))
-    };
-    let Ok(request) = request else { return reject(ResponseError::InvalidRequest) };
+) -> Decision<Result<(), ResponseError>> {
     let (mut draft, generation) = (Draft::new(image), image.remote_generation());
     if request.needs_token && image.remote_token().is_none() {
         draft.add_alone(store_record(Some(&format!("{:016x}", rng.random::<u64>())), generation));
@@ -47,7 +43,7 @@ pub(super) fn decide(
         let may_replace = previous == request.previous_store_id.as_deref()
             && (previous.is_none() || image.tiered_topics().next().is_none());
         if !has_token || !may_replace || id.len() > STORE_ID_MAX_BYTES {
-            return reject(ResponseError::InvalidUpdateVersion);
+            return Decision::answer(Err(ResponseError::InvalidUpdateVersion));
         }
         draft.add_alone(store_record(Some(id), generation));
     }
@@ -59,7 +55,7 @@ pub(super) fn decide(
     if let Some(token) = request.heartbeat_token {
         let previous = image.heartbeat_token();
         if previous != request.previous_heartbeat_token || token <= previous {
-            return reject(ResponseError::InvalidUpdateVersion);
+            return Decision::answer(Err(ResponseError::InvalidUpdateVersion));
         }
         draft.add_alone(heartbeat_record(token));
     }
@@ -78,7 +74,7 @@ pub(super) fn decide(
             draft.add_alone(purge.to_record(Some(&after)));
         }
     }
-    draft.decide(AlterPartitionResponse::default())
+    draft.decide(Ok(()))
 }
 
 /// Whether a mirror topic takes this config from its source. Each cluster tiers for itself.

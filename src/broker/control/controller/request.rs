@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::{
+    ResponseError,
     messages::*,
     protocol::{Decodable, Encodable},
 };
@@ -16,10 +17,12 @@ use prost::Message;
 
 use super::{
     BootstrapSuperuserRequest, BootstrapSuperuserResponse, DelegationTokenRequest,
-    DelegationTokenResponse, ExcludeVoterRequest, ExcludeVoterResponse, LinkChangeRequest,
-    LinkChangeResponse, ReplicaSizesRequest, ReplicaSizesResponse, wire::WireError,
+    DelegationTokenResponse, ExcludeVoterRequest, ExcludeVoterResponse, FenceSilentRequest,
+    FenceSilentResponse, LinkChangeRequest, LinkChangeResponse, LogReportsRequest, Refusal,
+    ReplicaSizesRequest, ReplicaSizesResponse, RestoreStep,
+    wire::{WireError, tagged::Tagged as _},
 };
-use crate::limits::quota::Enforcement;
+use crate::{control::metadata::RemoteRequest, limits::quota::Enforcement};
 
 /// A request to the controller, with the type of its response.
 pub(crate) trait ControllerRequest {
@@ -59,12 +62,13 @@ pub(super) enum Kind {
 
 /// Defines the body encoding of [`Request`] or [`Response`].
 macro_rules! codec {
-    ($enum:ident, $($kafka:ident $version:literal),*; $($own:ident $key:literal),*; $($other:pat => $inner:expr)?) => {
+    ($enum:ident, $($kafka:ident $version:literal),*; $($own:ident $key:literal),*; $($tagged:ident),*; $($other:pat => $inner:expr)?) => {
         impl $enum {
             pub(super) fn kind(&self) -> Kind {
                 match self {
                     $(Self::$kafka(_) => Kind::Kafka(ApiKey::$kafka, $version),)*
                     $(Self::$own(_) => Kind::Own($key),)*
+                    $(Self::$tagged(_) => Self::AlterPartition(Default::default()).kind(),)*
                     $($other => $inner.kind(),)?
                 }
             }
@@ -73,6 +77,7 @@ macro_rules! codec {
                 match self {
                     $(Self::$kafka(body) => body.encode(into, $version).map_err(|_| WireError::Codec),)*
                     $(Self::$own(body) => body.encode(into).map_err(|_| WireError::Codec),)*
+                    $(Self::$tagged(body) => Self::AlterPartition(body.to_carrier()).encode_body(into),)*
                     $($other => $inner.encode_body(into),)?
                 }
             }
@@ -95,12 +100,14 @@ macro_rules! requests {
     (
         kafka { $($(#[$kafka_doc:meta])* $kafka:ident($kafka_request:ty => $kafka_response:ty) = $version:literal;)* }
         own { $($(#[$own_doc:meta])* $own:ident($own_request:ty => $own_response:ty) = $key:literal;)* }
+        tagged { $($(#[$tagged_doc:meta])* $tagged:ident($tagged_request:ty => $tagged_response:ty);)* }
     ) => {
         /// A request to the active controller.
         #[derive(Debug, Clone, PartialEq)]
         pub enum Request {
             $($(#[$kafka_doc])* $kafka($kafka_request),)*
             $($(#[$own_doc])* $own($own_request),)*
+            $($(#[$tagged_doc])* $tagged($tagged_request),)*
             /// Another request, sent on behalf of a client.
             Forwarded(Forwarded),
         }
@@ -110,14 +117,16 @@ macro_rules! requests {
         pub enum Response {
             $($kafka($kafka_response),)*
             $($own($own_response),)*
+            $($tagged($tagged_response),)*
         }
 
-        codec!(Request, $($kafka $version),*; $($own $key),*; Self::Forwarded(outer) => outer.request);
-        codec!(Response, $($kafka $version),*; $($own $key),*;);
+        codec!(Request, $($kafka $version),*; $($own $key),*; $($tagged),*; Self::Forwarded(outer) => outer.request);
+        codec!(Response, $($kafka $version),*; $($own $key),*; $($tagged),*;);
         $(requests!(@typed $kafka, $kafka_request, $kafka_response);)*
         $(requests!(@typed $own, $own_request, $own_response);)*
+        $(requests!(@typed $tagged, $tagged_request, $tagged_response);)*
 
-        /// A default request and response of every kind.
+        /// A default request and response of every kind that has its own key.
         #[cfg(test)]
         pub(super) fn defaults() -> Vec<(Request, Response)> {
             vec![
@@ -196,6 +205,17 @@ requests! {
         DelegationToken(DelegationTokenRequest => DelegationTokenResponse) = -4;
         /// Changes a cluster link or its mirror topics.
         LinkChange(LinkChangeRequest => LinkChangeResponse) = -5;
+        /// Fences the brokers that the failure detector found silent. It never leaves the process.
+        FenceSilent(FenceSilentRequest => FenceSilentResponse) = -6;
+    }
+    // Sent as AlterPartition, as `wire::tagged` describes.
+    tagged {
+        /// Reports the logs of leaderless partitions, resignations and takeovers.
+        LogReports(LogReportsRequest => Result<(), ResponseError>);
+        /// Records the cluster's object store, or the progress of a purge.
+        Remote(RemoteRequest => Result<(), ResponseError>);
+        /// Advances a restore from the object store.
+        Restore(RestoreStep => Result<(), Refusal>);
     }
 }
 

@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 use kafka_protocol::{
     ResponseError,
     messages::{
-        AlterPartitionRequest, AlterPartitionResponse, TopicName,
+        TopicName,
         create_topics_request::{CreatableTopic, CreatableTopicConfig},
     },
 };
-use ottla_core::base::{LeaderEpoch, NodeId, TopicId, TopicPartition};
+use ottla_core::base::{BrokerEpoch, LeaderEpoch, NodeId, TopicId, TopicPartition};
 use rand::Rng;
 use tracing::info;
 
@@ -31,7 +31,7 @@ use crate::{
         MetadataImage, Record, directory, is_internal,
         records::{LeaderChange, NodeList, PartitionChangeRecord, PartitionRecord},
         remote,
-        restore::{OnDamage, Restore, RestoreRequest, RestoredTopic},
+        restore::{OnDamage, Restore, RestoredTopic},
     },
     limits::quota::MutationQuota,
 };
@@ -40,34 +40,57 @@ const CHECK_INTERVAL_MS: u64 = 500;
 /// How long after the last broker joined a partition waits for one of its own replicas.
 pub(super) const JOIN_GRACE_MS: u64 = 30_000;
 
+/// A step of a restore from the object store.
+#[derive(Debug, Clone, PartialEq)]
+pub enum RestoreStep {
+    /// Creates a topic whose partitions wait for their history.
+    Create {
+        /// The topic.
+        topic: RestoredTopic,
+        /// Whether only to check the step.
+        validate_only: bool,
+    },
+    /// Lets the restore of a topic skip damaged objects.
+    AcceptLoss {
+        /// The topic.
+        topic: TopicId,
+        /// Whether only to check the step.
+        validate_only: bool,
+    },
+    /// Elects a broker for the partitions whose history it has installed durably.
+    Installed {
+        /// The broker.
+        node: NodeId,
+        /// The epoch of its registration.
+        epoch: BrokerEpoch,
+        /// The partitions.
+        partitions: Vec<TopicPartition>,
+    },
+}
+
 pub(super) fn decide(
     view: &View<'_>,
-    carrier: &AlterPartitionRequest,
-    request: Result<RestoreRequest, prost::DecodeError>,
+    step: &RestoreStep,
     rng: &mut dyn Rng,
-) -> Decision<AlterPartitionResponse> {
+) -> Decision<Result<(), Refusal>> {
     let mut draft = Draft::within_budgets(view);
-    let request = request.map_err(|_| Refusal::from(ResponseError::InvalidRequest));
-    let result = request.and_then(|request| {
-        if !request.installed.is_empty() {
-            let broker = registered(view.image, carrier.broker_id.0, carrier.broker_epoch)?;
-            request.installed.iter().for_each(|id| elect(&mut draft, (*id).into(), broker.id));
+    let (result, validate_only) = match step {
+        RestoreStep::Create { topic, validate_only } => {
+            (plan(view, topic, rng).and_then(|records| draft.add(records)), *validate_only)
         }
-        if let Some(topic) = request.accept_loss {
-            accept_loss(&mut draft, topic.into());
+        RestoreStep::AcceptLoss { topic, validate_only } => {
+            accept_loss(&mut draft, *topic);
+            (Ok(()), *validate_only)
         }
-        if let Some(topic) = &request.create {
-            draft.add(plan(view, topic, rng)?)?;
+        RestoreStep::Installed { node, epoch, partitions } => {
+            if let Err(error) = registered(view.image, node.wire(), epoch.0) {
+                return Decision::answer(Err(error.into()));
+            }
+            partitions.iter().for_each(|at| elect(&mut draft, *at, *node));
+            (Ok(()), false)
         }
-        Ok(request.validate_only)
-    });
-    match result {
-        Ok(false) => draft.decide(AlterPartitionResponse::default()),
-        Ok(true) => Decision::answer(AlterPartitionResponse::default()),
-        Err(Refusal { error, message }) => {
-            Decision::answer(RestoreRequest::rejection(error.code(), message))
-        }
-    }
+    };
+    if validate_only || result.is_err() { Decision::answer(result) } else { draft.decide(result) }
 }
 
 /// Does nothing if the report is late or its broker is fenced. The broker repeats it.

@@ -1,14 +1,6 @@
-//! What a broker reports to the controller about its logs, from metadata level 4. It is never stored.
-//!
-//! Reports are a tagged field of an AlterPartition request without topics, which identifies the
-//! broker's registration.
+//! What a broker reports to the controller about its logs. It is never stored.
 
-use kafka_protocol::messages::{AlterPartitionRequest, BrokerId};
-use ottla_core::{
-    base::{BrokerEpoch, NodeId, PartitionIndex, TopicPartition},
-    protocol::tags,
-};
-use prost::Message as _;
+use ottla_core::base::{PartitionIndex, TopicPartition};
 
 use super::records::Uuid;
 
@@ -23,8 +15,7 @@ pub struct LogReports {
     pub(crate) resignations: Vec<PartitionId>,
     #[prost(message, repeated, tag = "3")]
     pub(crate) takeovers: Vec<Takeover>,
-    /// Whether the resignations must leave a majority of the replicas in the ISR. Never stored, and
-    /// ignored by a controller before release 0.5.
+    /// Whether the resignations must leave a majority of the replicas in the ISR.
     #[prost(bool, tag = "4")]
     pub(crate) keeps_majority: bool,
 }
@@ -84,17 +75,6 @@ pub(crate) struct ReportedEpoch {
     pub(crate) epoch: i32,
     #[prost(int64, tag = "2")]
     pub(crate) start_offset: i64,
-}
-
-impl LogReports {
-    /// The request that carries these reports.
-    #[must_use]
-    pub fn to_request(&self, node: NodeId, epoch: BrokerEpoch) -> AlterPartitionRequest {
-        AlterPartitionRequest::default()
-            .with_broker_id(BrokerId(node.wire()))
-            .with_broker_epoch(epoch.0)
-            .with_unknown_tagged_field(tags::LOG_REPORTS, self.encode_to_vec().into())
-    }
 }
 
 impl LogReport {

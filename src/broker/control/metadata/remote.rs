@@ -12,14 +12,8 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use imbl::OrdMap;
-use kafka_protocol::{
-    messages::{AlterPartitionRequest, broker_registration_request::Feature},
-    protocol::StrBytes,
-};
-use ottla_core::{
-    base::TopicId, config::REMOTE_STORAGE_ENABLE, protocol::tags, service::ServiceName,
-};
-use prost::Message as _;
+use kafka_protocol::{messages::broker_registration_request::Feature, protocol::StrBytes};
+use ottla_core::{base::TopicId, config::REMOTE_STORAGE_ENABLE, service::ServiceName};
 
 use super::{
     Batch, Broker, ConfigResource, ConfigResourceType, MetadataDelta, MetadataImage, Record, Write,
@@ -340,10 +334,9 @@ impl MetadataDelta {
     }
 }
 
-/// A node's request to the controller about tiered storage. It is idempotent, and is sent as a tagged
-/// field of an AlterPartition request without topics.
+/// A node's request to the controller about tiered storage. It is idempotent.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct RemoteRequest {
+pub struct RemoteRequest {
     /// Draw the cluster's token, unless it has one.
     #[prost(bool, tag = "1")]
     pub(crate) needs_token: bool,
@@ -422,10 +415,5 @@ impl RemoteRequest {
         self.purges
             .iter()
             .map(|it| Purge { topic: it.topic_id.into(), incarnation: it.incarnation })
-    }
-
-    pub(crate) fn into_request(self) -> AlterPartitionRequest {
-        AlterPartitionRequest::default()
-            .with_unknown_tagged_field(tags::TIERING_REQUEST, self.encode_to_vec().into())
     }
 }

@@ -8,12 +8,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use kafka_protocol::messages::{AlterPartitionRequest, AlterPartitionResponse};
-use ottla_core::{
-    base::{LeaderEpoch, NodeId, TopicId, TopicPartition},
-    protocol::tags,
-};
-use prost::Message as _;
+use ottla_core::base::{LeaderEpoch, NodeId, TopicId, TopicPartition};
 
 use super::{
     MetadataDelta, MetadataImage, Record,
@@ -179,7 +174,7 @@ impl MetadataDelta {
     }
 }
 
-/// A request to the controller. It is a tagged field of an AlterPartition request without topics.
+/// The encoding of a [`RestoreStep`](crate::control::controller::RestoreStep).
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct RestoreRequest {
     /// The partitions whose history the sender has installed durably.
@@ -197,7 +192,7 @@ pub(crate) struct RestoreRequest {
 
 /// A topic as its manifests describe it.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct RestoredTopic {
+pub struct RestoredTopic {
     #[prost(string, tag = "1")]
     pub(crate) name: String,
     #[prost(message, required, tag = "2")]
@@ -213,24 +208,4 @@ pub(crate) struct RestoredTopic {
     /// The highest of any manifest.
     #[prost(int32, tag = "7")]
     pub(crate) leader_epoch: i32,
-}
-
-impl RestoreRequest {
-    /// The request that carries this. To report `installed`, set its broker ID and epoch.
-    pub(crate) fn to_request(&self) -> AlterPartitionRequest {
-        AlterPartitionRequest::default()
-            .with_unknown_tagged_field(tags::RESTORE_REQUEST, self.encode_to_vec().into())
-    }
-
-    /// The response with an error code and its message.
-    pub(crate) fn rejection(code: i16, message: String) -> AlterPartitionResponse {
-        let response = AlterPartitionResponse::default().with_error_code(code);
-        response.with_unknown_tagged_field(tags::RESTORE_REQUEST, message.into())
-    }
-
-    /// The message of a [`Self::rejection`].
-    pub(crate) fn reason(response: &AlterPartitionResponse) -> String {
-        let message = response.unknown_tagged_fields.get(&tags::RESTORE_REQUEST);
-        message.map(|bytes| String::from_utf8_lossy(bytes).into_owned()).unwrap_or_default()
-    }
 }

@@ -102,8 +102,7 @@ async fn delete_some(shared: &Shared, purge: Purge) -> Result<usize, BucketError
 
 /// The next round repeats a request whose effect the image does not show.
 async fn send(writer: &TierWriter, request: RemoteRequest) {
-    let (request, deadline) =
-        (Request::AlterPartition(request.into_request()), Instant::now() + REQUEST_TIMEOUT);
+    let (request, deadline) = (Request::Remote(request), Instant::now() + REQUEST_TIMEOUT);
     if let Err(error) = writer.controllers.request(request, None, deadline).await {
         debug!(%error, "cannot record the progress of a purge");
     }

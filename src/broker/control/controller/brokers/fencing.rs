@@ -4,12 +4,7 @@
 //! leave an ISR one after another, by the same rules as a single broker. An ISR that has no other
 //! unfenced member is emptied in one step, which makes them all eligible.
 
-use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use kafka_protocol::messages::BrokerHeartbeatRequest;
-use ottla_core::{
-    base::{BrokerEpoch, NodeId},
-    protocol::tags,
-};
+use ottla_core::base::{BrokerEpoch, NodeId};
 
 use super::{LastHeard, change_of, newest, registered};
 use crate::control::{
@@ -17,38 +12,48 @@ use crate::control::{
     metadata::MetadataImage,
 };
 
+/// The failure detector's request to fence brokers in one decision.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct FenceSilentRequest {
+    #[prost(message, repeated, tag = "1")]
+    brokers: Vec<SilentBroker>,
+}
+
+/// The response to a [`FenceSilentRequest`], which cannot fail.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct FenceSilentResponse {}
+
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+struct SilentBroker {
+    #[prost(int32, tag = "1")]
+    id: i32,
+    #[prost(int64, tag = "2")]
+    epoch: i64,
+}
+
 impl Request {
-    /// The failure detector's request. It goes only to the controller in the same process, so no
-    /// earlier release receives it.
     pub(crate) fn fence_silent(brokers: &[(NodeId, BrokerEpoch)]) -> Self {
-        let mut list = BytesMut::new();
-        for (node, epoch) in brokers {
-            list.put_i32(node.wire());
-            list.put_i64(epoch.0);
-        }
-        let request = BrokerHeartbeatRequest::default();
-        Self::BrokerHeartbeat(
-            request.with_unknown_tagged_field(tags::SILENT_BROKERS, list.freeze()),
-        )
+        let brokers =
+            brokers.iter().map(|(node, epoch)| SilentBroker { id: node.wire(), epoch: epoch.0 });
+        Self::FenceSilent(FenceSilentRequest { brokers: brokers.collect() })
     }
 }
 
 impl Controller {
-    /// Decides [`Request::fence_silent`]. Skips brokers that are fenced or have registered again.
-    pub(super) fn fence_silent(
+    /// Skips brokers that are fenced or have registered again.
+    pub(in crate::control::controller) fn fence_silent(
         &mut self,
         image: &MetadataImage,
-        mut list: Bytes,
+        request: &FenceSilentRequest,
         now_ms: u64,
-    ) -> Decision<()> {
-        let mut silent = Vec::new();
-        while let (Ok(id), Ok(epoch)) = (list.try_get_i32(), list.try_get_i64()) {
-            let broker = registered(image, id, epoch).ok().filter(|broker| !broker.fenced);
-            silent.extend(broker.map(|broker| broker.id));
-        }
+    ) -> Decision<FenceSilentResponse> {
+        let brokers =
+            request.brokers.iter().filter_map(|one| registered(image, one.id, one.epoch).ok());
+        let silent: Vec<_> =
+            brokers.filter(|broker| !broker.fenced).map(|broker| broker.id).collect();
         let mut draft = Draft::new(image);
         self.fence_failed(&mut draft, &silent, now_ms);
-        draft.decide(())
+        draft.decide(FenceSilentResponse {})
     }
 
     /// Fences unfenced brokers that are silent or whose leases have expired.

@@ -88,8 +88,8 @@ pub trait Decider: Send + 'static {
     /// An answer as bytes; `None` where it has none.
     fn encode(response: &Self::Response) -> Option<Vec<u8>>;
 
-    /// The answer that [`Decider::encode`] put into bytes, maybe in another release.
-    fn decode(bytes: &[u8]) -> Option<Self::Response>;
+    /// The response to `request` that [`Decider::encode`] encoded, maybe in another release.
+    fn decode(request: &Self::Request, bytes: &[u8]) -> Option<Self::Response>;
 
     /// Entries to propose because time has passed.
     fn tick(&mut self, image: &MetadataImage, now_ms: u64) -> Vec<Batch>;
@@ -108,7 +108,10 @@ impl Decider for Controller {
 
     fn tells_state(request: &Request) -> bool {
         // These come all the time, and keep nobody from being told otherwise by the next one.
-        !matches!(request, Request::BrokerHeartbeat(_) | Request::ReplicaSizes(_))
+        !matches!(
+            request,
+            Request::BrokerHeartbeat(_) | Request::FenceSilent(_) | Request::ReplicaSizes(_)
+        )
     }
 
     fn decide(
@@ -126,8 +129,8 @@ impl Decider for Controller {
         wire::encode_response(response).ok().map(Into::into)
     }
 
-    fn decode(bytes: &[u8]) -> Option<Response> {
-        wire::decode_response(Bytes::copy_from_slice(bytes)).ok()
+    fn decode(request: &Request, bytes: &[u8]) -> Option<Response> {
+        wire::decode_response(request, Bytes::copy_from_slice(bytes)).ok()
     }
 
     fn tick(&mut self, image: &MetadataImage, now_ms: u64) -> Vec<Batch> {
@@ -442,7 +445,7 @@ where
         let remembered = id.and_then(|id| term.image.decided_request(id));
         let tells_state = D::tells_state(&request);
         let (batches, response) = match remembered.map(|request| request.answer.as_deref()) {
-            Some(answer) => match answer.and_then(D::decode) {
+            Some(answer) => match answer.and_then(|bytes| D::decode(&request, bytes)) {
                 Some(response) => (Vec::new(), response),
                 None => {
                     let _ = done.send(Err(RequestError::Begun));

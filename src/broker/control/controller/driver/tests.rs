@@ -72,7 +72,7 @@ impl Decider for Counter {
         Some(response.to_be_bytes().to_vec())
     }
 
-    fn decode(bytes: &[u8]) -> Option<u64> {
+    fn decode(_: &Self::Request, bytes: &[u8]) -> Option<u64> {
         bytes.try_into().ok().map(u64::from_be_bytes)
     }
 

@@ -6,10 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use kafka_protocol::{
-    ResponseError,
-    messages::{AlterPartitionRequest, AlterPartitionResponse},
-};
+use kafka_protocol::ResponseError;
 use ottla_core::{
     base::{BrokerEpoch, LeaderEpoch, NodeId, TopicPartition},
     config::RepairConfig,
@@ -38,6 +35,17 @@ pub(in crate::control::controller) const GRACE_MS: u64 = 3_000;
 /// How long a partition may wait for evidence before the controller warns.
 const WARN_AFTER_MS: u64 = 10_000;
 
+/// A broker's reports about its logs.
+#[derive(Debug, Clone, PartialEq)]
+pub struct LogReportsRequest {
+    /// The broker.
+    pub node: NodeId,
+    /// The epoch of its registration.
+    pub epoch: BrokerEpoch,
+    /// What it reports.
+    pub reports: LogReports,
+}
+
 /// The reports for leaderless partitions.
 #[derive(Debug, Default)]
 pub(in crate::control::controller) struct Reports(BTreeMap<TopicPartition, Round>);
@@ -57,17 +65,13 @@ impl Reports {
     pub(in crate::control::controller) fn handle(
         &mut self,
         view: &View<'_>,
-        request: &AlterPartitionRequest,
-        reports: Result<LogReports, prost::DecodeError>,
+        request: LogReportsRequest,
         now_ms: u64,
-    ) -> Decision<AlterPartitionResponse> {
-        let response = AlterPartitionResponse::default();
-        let broker = registered(view.image, request.broker_id.0, request.broker_epoch);
-        let (broker, reports) = match (broker, reports.or(Err(ResponseError::InvalidRequest))) {
-            (Ok(broker), Ok(reports)) => (broker, reports),
-            (Err(error), _) | (_, Err(error)) => {
-                return Decision::answer(response.with_error_code(error.code()));
-            }
+    ) -> Decision<Result<(), ResponseError>> {
+        let LogReportsRequest { node, epoch, reports } = request;
+        let broker = match registered(view.image, node.wire(), epoch.0) {
+            Ok(broker) => broker,
+            Err(error) => return Decision::answer(Err(error)),
         };
         let (mut draft, mut rules) = (Draft::new(view.image), RulesByTopic::default());
         for at in reports.resignations.into_iter().map(TopicPartition::from) {
@@ -104,7 +108,7 @@ impl Reports {
                  committed records. Start its other replicas; `ottla topic damage` shows their logs"
             );
         }
-        draft.decide(response)
+        draft.decide(Ok(()))
     }
 
     /// What is known about the replicas of a leaderless partition.

@@ -5,7 +5,7 @@ use ottla_core::base::{BrokerEpoch, LeaderEpoch};
 
 use super::*;
 use crate::control::{
-    controller::leadership::log_reports::GRACE_MS,
+    controller::{LogReportsRequest, leadership::log_reports::GRACE_MS},
     metadata::{LogReport, LogReports, ReportedEpoch},
 };
 
@@ -23,7 +23,7 @@ impl World {
             };
             if image.broker(NodeId(id)).is_some_and(|broker| !broker.fenced) {
                 let logs = image.partitions_of(NodeId(id)).filter_map(report).collect();
-                self.send_reports(id, &LogReports { logs, ..LogReports::default() });
+                self.send_reports(id, LogReports { logs, ..LogReports::default() });
             }
         }
     }
@@ -35,9 +35,9 @@ impl World {
         self.report_logs();
     }
 
-    fn send_reports(&mut self, id: u32, reports: &LogReports) {
-        let request = reports.to_request(NodeId(id), BrokerEpoch(self.epoch(id)));
-        self.submit(Request::AlterPartition(request));
+    fn send_reports(&mut self, id: u32, reports: LogReports) {
+        let (node, epoch) = (NodeId(id), BrokerEpoch(self.epoch(id)));
+        self.submit(Request::LogReports(LogReportsRequest { node, epoch, reports }));
     }
 
     fn suspect(&mut self, id: u32) {
@@ -71,14 +71,14 @@ impl World {
 
     fn resign(&mut self, id: u32) -> (Option<u32>, Box<[NodeId]>) {
         let resignations = vec![self.at("a", 0).into()];
-        self.send_reports(id, &LogReports { resignations, ..LogReports::default() });
+        self.send_reports(id, LogReports { resignations, ..LogReports::default() });
         (self.elected(), self.partition("a", 0).isr)
     }
 
     fn take_over(&mut self, id: u32, leader_epoch: i32) -> Option<u32> {
         let partition = self.at("a", 0).into();
         let takeovers = vec![crate::control::metadata::Takeover { partition, leader_epoch }];
-        self.send_reports(id, &LogReports { takeovers, ..LogReports::default() });
+        self.send_reports(id, LogReports { takeovers, ..LogReports::default() });
         self.elected()
     }
 }
@@ -240,7 +240,7 @@ fn an_outvoted_log_does_not_lead_while_the_majority_is_fenced() {
         let partition = world.at("a", 0).into();
         let leader_epoch = world.partition("a", 0).leader_epoch.0;
         let logs = vec![LogReport { partition, leader_epoch, ..log(12) }];
-        world.send_reports(id, &LogReports { logs, ..LogReports::default() });
+        world.send_reports(id, LogReports { logs, ..LogReports::default() });
     }
     world.restart_with(2, log_of(&[(0, 0), (1, 10)], 11));
     world.report_logs_past_grace();
@@ -394,7 +394,7 @@ fn a_leader_with_a_faulty_disk_leaves_a_majority_in_the_isr() {
     for (id, leader) in [(1, 2), (2, 3)] {
         let resignations = vec![world.at("a", 0).into()];
         let reports = LogReports { resignations, keeps_majority: true, ..LogReports::default() };
-        world.send_reports(id, &reports);
+        world.send_reports(id, reports);
         assert_eq!((world.elected(), world.partition("a", 0).isr), (Some(leader), nodes(&[2, 3])));
     }
 }

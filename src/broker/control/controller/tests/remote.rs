@@ -26,13 +26,11 @@ impl World {
     }
 
     fn remote(&mut self, request: RemoteRequest) -> i16 {
-        let Response::AlterPartition(response) =
-            self.submit(Request::AlterPartition(request.into_request()))
-        else {
+        let Response::Remote(result) = self.submit(Request::Remote(request)) else {
             panic!("another response");
         };
         self.check_store();
-        response.error_code
+        result.err().map_or(0, |error| error.code())
     }
 
     fn remove_topic(&mut self, name: &str) {

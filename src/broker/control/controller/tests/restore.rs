@@ -1,15 +1,15 @@
 //! Partitions that are restored from the object store.
 
 use kafka_protocol::messages::{ElectLeadersRequest, elect_leaders_request::TopicPartitions};
-use ottla_core::base::LeaderEpoch;
+use ottla_core::base::{BrokerEpoch, LeaderEpoch};
 
 use super::*;
 use crate::control::{
-    controller::restore::JOIN_GRACE_MS,
+    controller::{RestoreStep, restore::JOIN_GRACE_MS},
     metadata::{
         Record,
         records::{PartitionRecord, TopicRecord},
-        restore::{OnDamage, RestoreRequest, RestoredTopic},
+        restore::{OnDamage, RestoredTopic},
     },
 };
 
@@ -29,17 +29,19 @@ impl World {
         world
     }
 
-    fn restore(&mut self, request: &RestoreRequest, sender: u32) -> i16 {
-        let request = request.to_request().with_broker_id(BrokerId(sender as i32));
-        match self.submit(Request::AlterPartition(request.with_broker_epoch(self.epoch(sender)))) {
-            Response::AlterPartition(response) => response.error_code,
+    fn restore(&mut self, step: RestoreStep) -> i16 {
+        match self.submit(Request::Restore(step)) {
+            Response::Restore(result) => result.err().map_or(0, |refusal| refusal.error.code()),
             other => panic!("{other:?}"),
         }
     }
 
     pub(super) fn installed(&mut self, node: u32, partition: i32) {
-        let installed = vec![self.at("t", partition).into()];
-        assert_eq!(self.restore(&RestoreRequest { installed, ..Default::default() }, node), 0);
+        let (epoch, partitions) = (BrokerEpoch(self.epoch(node)), vec![self.at("t", partition)]);
+        assert_eq!(
+            self.restore(RestoreStep::Installed { node: NodeId(node), epoch, partitions }),
+            0
+        );
     }
 }
 
@@ -63,8 +65,8 @@ fn only_a_replica_that_has_installed_the_history_is_elected() {
         (None, Some(NodeId(1)))
     );
 
-    let accept = RestoreRequest { accept_loss: Some(ID.into()), ..Default::default() };
-    assert_eq!(world.restore(&accept, 1), 0);
+    let accept = RestoreStep::AcceptLoss { topic: ID, validate_only: false };
+    assert_eq!(world.restore(accept), 0);
     assert_eq!(world.image.on_damage(at), Some(OnDamage::Skip));
     world.check_store();
 
@@ -102,7 +104,7 @@ fn a_topic_is_restored_with_its_id_unless_that_or_its_name_is_taken() {
     let mut world = World::with_brokers(3);
     world.create_one(topic("taken", 1, 1));
     let request = |name: &str, validate_only| {
-        let create = Some(RestoredTopic {
+        let topic = RestoredTopic {
             name: name.to_owned(),
             id: ID.into(),
             incarnation: 2,
@@ -110,16 +112,16 @@ fn a_topic_is_restored_with_its_id_unless_that_or_its_name_is_taken() {
             replication_factor: 3,
             configs: [("retention.ms".to_owned(), "-1".to_owned())].into(),
             leader_epoch: 40,
-        });
-        RestoreRequest { create, validate_only, ..Default::default() }
+        };
+        RestoreStep::Create { topic, validate_only }
     };
     let exists = ResponseError::TopicAlreadyExists.code();
-    assert_eq!(world.restore(&request("taken", false), 1), exists);
-    assert_ne!(world.restore(&request("__consumer_offsets", false), 1), 0);
-    assert_eq!(world.restore(&request("t", true), 1), 0);
+    assert_eq!(world.restore(request("taken", false)), exists);
+    assert_ne!(world.restore(request("__consumer_offsets", false)), 0);
+    assert_eq!(world.restore(request("t", true)), 0);
     assert!(world.image.topic(ID).is_none());
 
-    assert_eq!(world.restore(&request("t", false), 1), 0);
+    assert_eq!(world.restore(request("t", false)), 0);
     let partition = world.partition("t", 1);
     assert_eq!((partition.leader, partition.replicas.len()), (None, 3));
     assert!(partition.leader_epoch > LeaderEpoch(40) && world.image.is_restoring(world.at("t", 1)));
@@ -127,6 +129,6 @@ fn a_topic_is_restored_with_its_id_unless_that_or_its_name_is_taken() {
         (world.image.remote_incarnation(ID), world.config("t", "retention.ms")),
         (2, Some("-1"))
     );
-    assert_eq!(world.restore(&request("again", false), 1), exists);
+    assert_eq!(world.restore(request("again", false)), exists);
     world.check_store();
 }

@@ -23,8 +23,10 @@ impl World {
     fn decide_link(&mut self, change: Change) -> (Vec<Batch>, Result<(), ChangeError>) {
         let bytes = wire::encode_request(&Request::LinkChange(change.into()), None).unwrap();
         let (request, _) = wire::decode_request(bytes).unwrap();
-        let decision = self.controller.decide(&self.image, request, self.now_ms, &mut self.rng);
-        match wire::decode_response(wire::encode_response(&decision.response).unwrap()).unwrap() {
+        let decision =
+            self.controller.decide(&self.image, request.clone(), self.now_ms, &mut self.rng);
+        let bytes = wire::encode_response(&decision.response).unwrap();
+        match wire::decode_response(&request, bytes).unwrap() {
             Response::LinkChange(response) => (decision.batches, response.into()),
             other => panic!("{other:?}"),
         }

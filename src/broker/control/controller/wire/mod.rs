@@ -6,14 +6,16 @@
 //! |---|---|
 //! | 0 | nothing |
 //! | 1 | the request id, 16 bytes |
-//! | 2 | a length-delimited protobuf with the id and the requester; needs `ottla.metadata.version` 3 |
+//! | 2 | a length-delimited protobuf with the id and the requester |
 //!
 //! Kafka's request follows, from its header on. A response is its API key and version (big-endian
 //! `i16` each) and Kafka's response from its header on. Each API uses one version, which all releases
 //! of a rolling upgrade know; it is on the wire so that it can be raised. Ottla's own messages have a
-//! negative key, version 0, no header and a protobuf body.
+//! negative key, version 0, no header and a protobuf body, except for those in `tagged`.
 //!
 //! The shape guard checks every Kafka message before the codec decodes it.
+
+pub(super) mod tagged;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use kafka_protocol::{
@@ -147,7 +149,10 @@ pub fn decode_request(mut bytes: Bytes) -> Result<(Request, Option<RequestId>), 
         }
         Kind::Own(_) => bytes.advance(4),
     }
-    let request = Request::decode_body(kind, bytes)?;
+    let request = match Request::decode_body(kind, bytes)? {
+        Request::AlterPartition(carrier) => tagged::unpack_request(carrier)?,
+        request => request,
+    };
     let request = requester.into_iter().fold(request, Request::on_behalf_of);
     Ok((request, id.map(RequestId)))
 }
@@ -168,11 +173,11 @@ pub fn encode_response(response: &Response) -> Result<Bytes, WireError> {
     Ok(bytes.freeze())
 }
 
-/// Decodes a response.
+/// Decodes the response to `request`.
 ///
 /// # Errors
 /// See [`WireError`].
-pub fn decode_response(mut bytes: Bytes) -> Result<Response, WireError> {
+pub fn decode_response(request: &Request, mut bytes: Bytes) -> Result<Response, WireError> {
     let kind = peek_kind(&bytes)?;
     bytes.advance(4);
     if let Kind::Kafka(api, version) = kind {
@@ -180,7 +185,10 @@ pub fn decode_response(mut bytes: Bytes) -> Result<Response, WireError> {
         ResponseHeader::decode(&mut bytes, api.response_header_version(version))
             .map_err(|_| WireError::Codec)?;
     }
-    Response::decode_body(kind, bytes)
+    Ok(match Response::decode_body(kind, bytes)? {
+        Response::AlterPartition(carrier) => tagged::unpack_response(request, carrier),
+        response => response,
+    })
 }
 
 fn put_kind(kind: Kind, into: &mut BytesMut) {
@@ -236,9 +244,9 @@ mod tests {
         }
         let own = Request::ExcludeVoter(ExcludeVoterRequest { node_id: 7, excluded: true });
         let bytes = encode_request(&own, named).unwrap();
-        assert_eq!(decode_request(bytes).unwrap(), (own, named));
-        let own = Response::ExcludeVoter(ExcludeVoterResponse { error_code: 35 });
-        assert_eq!(decode_response(encode_response(&own).unwrap()).unwrap(), own);
+        assert_eq!(decode_request(bytes).unwrap(), (own.clone(), named));
+        let response = Response::ExcludeVoter(ExcludeVoterResponse { error_code: 35 });
+        assert_eq!(decode_response(&own, encode_response(&response).unwrap()).unwrap(), response);
         let sizes = TopicSizes {
             topic_id: TopicId(Uuid::from_u128(9)).into(),
             partitions: vec![0, 4],
@@ -259,7 +267,8 @@ mod tests {
         let topic = CreatableTopicResult::default().with_name(name).with_num_partitions(3);
         let response = CreateTopicsResponse::default().with_topics(vec![topic]);
         let response = Response::CreateTopics(response);
-        assert_eq!(decode_response(encode_response(&response).unwrap()).unwrap(), response);
+        let bytes = encode_response(&response).unwrap();
+        assert_eq!(decode_response(&request(), bytes).unwrap(), response);
     }
 
     #[test]
@@ -269,8 +278,9 @@ mod tests {
         assert_eq!(decode_request(encode_request(&null, None).unwrap()).unwrap(), (null, None));
         for (request, response) in defaults() {
             let bytes = encode_request(&request, None).unwrap();
-            assert_eq!(decode_request(bytes).unwrap(), (request, None));
-            assert_eq!(decode_response(encode_response(&response).unwrap()).unwrap(), response);
+            assert_eq!(decode_request(bytes).unwrap(), (request.clone(), None));
+            let bytes = encode_response(&response).unwrap();
+            assert_eq!(decode_response(&request, bytes).unwrap(), response);
         }
     }
 
@@ -334,7 +344,7 @@ mod tests {
                 bytes.put_slice(&tail);
                 let bytes = bytes.freeze();
                 let _ = decode_request(bytes.clone());
-                let _ = decode_response(bytes.slice(1..));
+                let _ = decode_response(&request, bytes.slice(1..));
             }
         }
     }
