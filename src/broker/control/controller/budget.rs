@@ -16,7 +16,7 @@ use super::{Controller, Refusal, Response, View};
 use crate::{
     control::metadata::{
         ConfigResource, ConfigResourceType, MetadataImage, Record, is_internal,
-        owners::Claim,
+        records::OwnerRecord,
         usage::{PARTITION_BYTES, REPLICA_BYTES, Resize, TOPIC_BYTES},
     },
     limits::budget::{Budgets, Exceeded, Kind, Need, Owner, Sender},
@@ -48,7 +48,7 @@ impl Limits {
     }
 
     /// The owner to store after the records of one element of a request, which has one resource.
-    pub(super) fn claim(self, image: &MetadataImage, records: &[Record]) -> Option<Claim> {
+    pub(super) fn claim(self, image: &MetadataImage, records: &[Record]) -> Option<OwnerRecord> {
         let creator = self.creator?;
         let group = i32::from(ConfigResourceType::Group.wire());
         let resource = records.iter().find_map(|record| match record {
@@ -61,13 +61,15 @@ impl Limits {
             _ => None,
         })?;
         // An existing owner is repeated, because the records may first remove the group's last config.
-        Some(Claim { owner: image.owner(&resource).unwrap_or(creator), resource })
+        Some(OwnerRecord { owner: image.owner(&resource).unwrap_or(creator), resource })
     }
 
-    /// Checks the records of one element of a request. The last one may be a [`Claim`].
+    /// Checks the records of one element of a request. The last one may set the owner.
     pub(super) fn admit(self, image: &MetadataImage, records: &[Record]) -> Result<(), Exceeded> {
-        let claimant = records.last().and_then(Claim::from_record).map(|claim| claim.owner);
-        let records = &records[..records.len() - usize::from(claimant.is_some())];
+        let claimant = match records.last() {
+            Some(Record::Owner(record)) => Some(record.owner),
+            _ => None,
+        };
         let is_exempt =
             |record: &Record| matches!(record, Record::Topic(topic) if is_internal(&topic.name));
         if records.iter().any(is_exempt) {

@@ -109,7 +109,7 @@ impl Draft {
             return Ok(());
         }
         let claim = self.limits.and_then(|limits| limits.claim(self.image(), &records));
-        records.extend(claim.map(|claim| claim.to_record()));
+        records.extend(claim.map(Record::Owner));
         let batch = Batch { metadata_version: self.version, records };
         let size_bytes = batch.encoded_len();
         let full = self.open_bytes + size_bytes > ENTRY_MAX_BYTES;

@@ -34,7 +34,7 @@ pub(super) fn decide(
 ) -> Decision<Result<(), ResponseError>> {
     let (mut draft, generation) = (Draft::new(image), image.remote_generation());
     if request.needs_token && image.remote_token().is_none() {
-        draft.add_alone(store_record(Some(&format!("{:016x}", rng.random::<u64>())), generation));
+        draft.add_alone(store_record(&format!("{:016x}", rng.random::<u64>()), generation));
     }
     if let Some(id) = request.store_id.as_deref().filter(|id| Some(*id) != image.remote_store_id())
     {
@@ -45,12 +45,12 @@ pub(super) fn decide(
         if !has_token || !may_replace || id.len() > STORE_ID_MAX_BYTES {
             return Decision::answer(Err(ResponseError::InvalidUpdateVersion));
         }
-        draft.add_alone(store_record(Some(id), generation));
+        draft.add_alone(store_record(id, generation));
     }
     if let Some(raised) = request.generation.filter(|it| *it > generation)
         && let Some(id) = image.remote_store_id()
     {
-        draft.add_alone(store_record(Some(id), raised));
+        draft.add_alone(store_record(id, raised));
     }
     if let Some(token) = request.heartbeat_token {
         let previous = image.heartbeat_token();

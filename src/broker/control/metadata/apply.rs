@@ -13,7 +13,6 @@ use ottla_core::{
 use crate::control::metadata::{
     Batch, Broker, ConfigResource, ConfigResourceType, MetadataDelta, MetadataImage, Overrides,
     Partition, Record, Topic, TopicDelta,
-    owners::Claim,
     records::{
         BrokerRegistrationChangeRecord, ConfigRecord, NodeList, PartitionChangeRecord,
         PartitionRecord, RegisterBrokerRecord,
@@ -43,12 +42,7 @@ impl MetadataImage {
 
 impl MetadataDelta {
     pub(crate) fn fold(&mut self, record: &Record) {
-        if self.fold_remote(record) {
-            return;
-        }
-        if let Some(Claim { resource, owner }) = Claim::from_record(record) {
-            return self.set_owner(resource, Some(owner));
-        }
+        self.note_remote(record);
         if let Record::RemoveTopic(record) = record
             && let Some(topic) = self.after.topic(record.topic_id.into())
         {
@@ -109,6 +103,8 @@ impl MetadataDelta {
             Record::MirrorTopic(record) => self.set_mirror(record),
             Record::MirrorPartitions(record) => self.set_mirror_partitions(record),
             Record::LinkAcl(record) => self.own_acl(record),
+            Record::Owner(record) => self.set_owner(record.resource.clone(), Some(record.owner)),
+            Record::Remote(record) => self.set_remote(record),
             Record::NoOp(_) => {}
             Record::VoterExclusion(record) => {
                 let id = NodeId(record.node_id);

@@ -42,6 +42,7 @@ pub(crate) mod restore;
 pub(crate) mod roles;
 pub(crate) mod services;
 mod store;
+mod stored;
 mod superusers;
 mod tokens;
 mod unclean;

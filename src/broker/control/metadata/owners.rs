@@ -14,34 +14,37 @@ use super::{
 };
 use crate::limits::budget::{Owner, Usage};
 
-/// [`Record`] cannot gain a variant, so a claim is a `ConfigRecord` with this name. It is not a valid
-/// key of a topic or group, and never becomes part of their configs.
-const CLAIM_KEY: &str = "#owner";
+/// The key of the config that stores an [`OwnerRecord`]. No topic or group can have such a config.
+const OWNER_KEY: &str = "#owner";
 
 /// Sets the owner of a topic, or of a group that has configs.
-#[derive(Debug)]
-pub(crate) struct Claim {
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OwnerRecord {
     pub(crate) resource: ConfigResource,
     pub(crate) owner: Owner,
 }
 
-impl Claim {
-    pub(crate) fn to_record(&self) -> Record {
-        Record::Config(ConfigRecord {
+impl OwnerRecord {
+    pub(super) fn to_config(&self) -> ConfigRecord {
+        ConfigRecord {
             resource_type: i32::from(self.resource.kind.wire()),
             resource_name: self.resource.name.to_string(),
-            name: CLAIM_KEY.to_owned(),
+            name: OWNER_KEY.to_owned(),
             value: Some(format!("{:016x}", self.owner.0)),
-        })
+        }
     }
 
-    pub(crate) fn from_record(record: &Record) -> Option<Self> {
-        let Record::Config(record) = record else { return None };
-        let value = record.value.as_ref().filter(|_| record.name == CLAIM_KEY)?;
-        let owner = Owner(u64::from_str_radix(value, 16).ok()?);
-        let resource = ConfigResource::of(record);
-        matches!(resource.kind, ConfigResourceType::Topic | ConfigResourceType::Group)
-            .then_some(Self { resource, owner })
+    pub(super) fn is_stored_in(config: &ConfigRecord) -> bool {
+        let kinds = [ConfigResourceType::Topic, ConfigResourceType::Group];
+        config.name == OWNER_KEY
+            && config.value.is_some()
+            && kinds.iter().any(|kind| i32::from(kind.wire()) == config.resource_type)
+    }
+
+    /// Parses a config for which [`Self::is_stored_in`] holds.
+    pub(super) fn from_config(config: &ConfigRecord) -> Option<Self> {
+        let owner = Owner(u64::from_str_radix(config.value.as_ref()?, 16).ok()?);
+        Some(Self { resource: ConfigResource::of(config), owner })
     }
 }
 
@@ -100,8 +103,9 @@ impl MetadataImage {
 
     pub(super) fn write_owner(&self, resource: &ConfigResource) -> Write {
         let key = [&[OWNER, resource.kind.wire() as u8][..], resource.name.as_bytes()].concat();
-        let claim = self.owner(resource).map(|owner| Claim { resource: resource.clone(), owner });
-        (key, claim.map(|claim| encode_record(claim.to_record())))
+        let record =
+            self.owner(resource).map(|owner| OwnerRecord { resource: resource.clone(), owner });
+        (key, record.map(|record| encode_record(Record::Owner(record))))
     }
 }
 

@@ -19,7 +19,10 @@ pub(crate) use super::links::records::LinkSettings;
 pub use super::links::records::{
     LastLinkIdRecord, LinkAclRecord, LinkRecord, MirrorPartitionsRecord, MirrorTopicRecord,
 };
+pub use super::owners::OwnerRecord;
 pub use super::quotas::{ClientQuotaRecord, QuotaEntityPart};
+pub use super::remote::RemoteRecord;
+use super::stored::{BatchMessage, RecordMessage};
 pub use super::superusers::BootstrapSuperuserRecord;
 pub use super::tokens::DelegationTokenRecord;
 pub use super::users::UserScramCredentialRecord;
@@ -67,123 +70,139 @@ macro_rules! identifiers {
 
 identifiers!(ClusterId, DirectoryId, TopicId);
 
-/// One change to the cluster's metadata.
-#[derive(Clone, PartialEq, prost::Oneof)]
-pub enum Record {
-    /// The cluster exists: the first record of its log.
-    #[prost(message, tag = "1")]
-    Cluster(ClusterRecord),
-    /// A feature has a level from here on.
-    #[prost(message, tag = "2")]
-    FeatureLevel(FeatureLevelRecord),
-    /// A broker started and has a new epoch.
-    #[prost(message, tag = "3")]
-    RegisterBroker(RegisterBrokerRecord),
-    /// A broker is gone for good.
-    #[prost(message, tag = "4")]
-    UnregisterBroker(UnregisterBrokerRecord),
-    /// A broker was fenced or unfenced, shuts down, or has other directories.
-    #[prost(message, tag = "5")]
-    BrokerRegistrationChange(BrokerRegistrationChangeRecord),
-    /// A topic exists.
-    #[prost(message, tag = "6")]
-    Topic(TopicRecord),
-    /// A partition exists, with its whole state.
-    #[prost(message, tag = "7")]
-    Partition(PartitionRecord),
-    /// A partition changed.
-    #[prost(message, tag = "8")]
-    PartitionChange(PartitionChangeRecord),
-    /// A topic is gone, with all its partitions and configuration.
-    #[prost(message, tag = "9")]
-    RemoveTopic(RemoveTopicRecord),
-    /// A configuration key of a resource was set or unset.
-    #[prost(message, tag = "10")]
-    Config(ConfigRecord),
-    /// A block of producer ids was handed to a broker.
-    #[prost(message, tag = "11")]
-    ProducerIds(ProducerIdsRecord),
-    /// Nothing: written to learn that the log still moves.
-    #[prost(message, tag = "12")]
-    NoOp(NoOpRecord),
-    /// A request was decided. Needs [`features::REQUESTS`].
-    #[prost(message, tag = "13")]
-    Request(RequestRecord),
-    /// An operator removed a voter, or allows it again. Needs [`features::EXCLUDED_VOTERS`].
-    #[prost(message, tag = "14")]
-    VoterExclusion(VoterExclusionRecord),
-    /// Partitions were pinned or unpinned. Needs [`features::PINS`].
-    #[prost(message, tag = "15")]
-    Pin(PinRecord),
-    /// An ACL was created or deleted. Needs [`features::SECURITY`].
-    #[prost(message, tag = "16")]
-    AccessControlEntry(AccessControlEntryRecord),
-    /// A user's SCRAM credential was set or removed. Needs [`features::SECURITY`].
-    #[prost(message, tag = "17")]
-    UserScramCredential(UserScramCredentialRecord),
-    /// A delegation token was created, changed or removed. Needs [`features::SECURITY`].
-    #[prost(message, tag = "18")]
-    DelegationToken(DelegationTokenRecord),
-    /// A client quota was set or removed. Needs [`features::SECURITY`].
-    #[prost(message, tag = "19")]
-    ClientQuota(ClientQuotaRecord),
-    /// The bootstrap superuser was created. Needs [`features::SECURITY`].
-    #[prost(message, tag = "20")]
-    BootstrapSuperuser(BootstrapSuperuserRecord),
-    /// A cluster link was created, changed or deleted. This and the next four records need
-    /// `ottla.metadata.version` 3.
-    #[prost(message, tag = "21")]
-    Link(LinkRecord),
-    /// A link ID was allocated.
-    #[prost(message, tag = "22")]
-    LastLinkId(LastLinkIdRecord),
-    /// A topic became a mirror.
-    #[prost(message, tag = "23")]
-    MirrorTopic(MirrorTopicRecord),
-    /// Mirror partitions were added, truncated, stopped or made writable.
-    #[prost(message, tag = "24")]
-    MirrorPartitions(MirrorPartitionsRecord),
-    /// A link created an ACL.
-    #[prost(message, tag = "25")]
-    LinkAcl(LinkAclRecord),
-}
+/// Defines [`Record`] and [`StoredRecord`] from the records that have a protobuf tag.
+macro_rules! records {
+    (pub enum Record { $($(#[doc = $doc:literal])* #[prost $tag:tt] $variant:ident($record:ident),)* }) => {
+        /// One change to the cluster's metadata.
+        #[derive(Debug, Clone, PartialEq)]
+        pub enum Record {
+            $($(#[doc = $doc])* $variant($record),)*
+            /// A topic or the configs of a group got an owner.
+            Owner(OwnerRecord),
+            /// The state of tiered storage changed.
+            Remote(RemoteRecord),
+        }
 
-macro_rules! into_record {
-    ($($variant:ident($record:ident)),* $(,)?) => {$(
-        impl From<$record> for Record {
+        /// A [`Record`] as it is encoded. Those without a tag are stored as configs with illegal names.
+        #[derive(Clone, PartialEq, prost::Oneof)]
+        pub(super) enum StoredRecord {
+            $(#[prost $tag] $variant($record),)*
+        }
+
+        impl From<Record> for StoredRecord {
+            fn from(record: Record) -> Self {
+                match record {
+                    $(Record::$variant(record) => Self::$variant(record),)*
+                    Record::Owner(record) => Self::Config(record.to_config()),
+                    Record::Remote(record) => Self::Config(record.to_config()),
+                }
+            }
+        }
+
+        impl StoredRecord {
+            /// `None` if a record that is stored as a config cannot be parsed.
+            fn into_record(self) -> Option<Record> {
+                match &self {
+                    Self::Config(config) if RemoteRecord::is_stored_in(config) => {
+                        return RemoteRecord::from_config(config).map(Record::Remote);
+                    }
+                    Self::Config(config) if OwnerRecord::is_stored_in(config) => {
+                        return OwnerRecord::from_config(config).map(Record::Owner);
+                    }
+                    _ => {}
+                }
+                Some(match self {
+                    $(Self::$variant(record) => Record::$variant(record),)*
+                })
+            }
+        }
+
+        $(impl From<$record> for Record {
             fn from(record: $record) -> Self {
                 Self::$variant(record)
             }
-        }
-    )*};
+        })*
+    };
 }
 
-into_record! {
-    Cluster(ClusterRecord),
-    FeatureLevel(FeatureLevelRecord),
-    RegisterBroker(RegisterBrokerRecord),
-    UnregisterBroker(UnregisterBrokerRecord),
-    BrokerRegistrationChange(BrokerRegistrationChangeRecord),
-    Topic(TopicRecord),
-    Partition(PartitionRecord),
-    PartitionChange(PartitionChangeRecord),
-    RemoveTopic(RemoveTopicRecord),
-    Config(ConfigRecord),
-    ProducerIds(ProducerIdsRecord),
-    NoOp(NoOpRecord),
-    Request(RequestRecord),
-    VoterExclusion(VoterExclusionRecord),
-    Pin(PinRecord),
-    AccessControlEntry(AccessControlEntryRecord),
-    UserScramCredential(UserScramCredentialRecord),
-    DelegationToken(DelegationTokenRecord),
-    BootstrapSuperuser(BootstrapSuperuserRecord),
-    ClientQuota(ClientQuotaRecord),
-    Link(LinkRecord),
-    LastLinkId(LastLinkIdRecord),
-    MirrorTopic(MirrorTopicRecord),
-    MirrorPartitions(MirrorPartitionsRecord),
-    LinkAcl(LinkAclRecord),
+records! {
+    pub enum Record {
+        /// The cluster exists: the first record of its log.
+        #[prost(message, tag = "1")]
+        Cluster(ClusterRecord),
+        /// A feature has a level from here on.
+        #[prost(message, tag = "2")]
+        FeatureLevel(FeatureLevelRecord),
+        /// A broker started and has a new epoch.
+        #[prost(message, tag = "3")]
+        RegisterBroker(RegisterBrokerRecord),
+        /// A broker is gone for good.
+        #[prost(message, tag = "4")]
+        UnregisterBroker(UnregisterBrokerRecord),
+        /// A broker was fenced or unfenced, shuts down, or has other directories.
+        #[prost(message, tag = "5")]
+        BrokerRegistrationChange(BrokerRegistrationChangeRecord),
+        /// A topic exists.
+        #[prost(message, tag = "6")]
+        Topic(TopicRecord),
+        /// A partition exists, with its whole state.
+        #[prost(message, tag = "7")]
+        Partition(PartitionRecord),
+        /// A partition changed.
+        #[prost(message, tag = "8")]
+        PartitionChange(PartitionChangeRecord),
+        /// A topic is gone, with all its partitions and configuration.
+        #[prost(message, tag = "9")]
+        RemoveTopic(RemoveTopicRecord),
+        /// A configuration key of a resource was set or unset.
+        #[prost(message, tag = "10")]
+        Config(ConfigRecord),
+        /// A block of producer ids was handed to a broker.
+        #[prost(message, tag = "11")]
+        ProducerIds(ProducerIdsRecord),
+        /// Nothing: written to learn that the log still moves.
+        #[prost(message, tag = "12")]
+        NoOp(NoOpRecord),
+        /// A request was decided.
+        #[prost(message, tag = "13")]
+        Request(RequestRecord),
+        /// An operator removed a voter, or allows it again.
+        #[prost(message, tag = "14")]
+        VoterExclusion(VoterExclusionRecord),
+        /// Partitions were pinned or unpinned.
+        #[prost(message, tag = "15")]
+        Pin(PinRecord),
+        /// An ACL was created or deleted.
+        #[prost(message, tag = "16")]
+        AccessControlEntry(AccessControlEntryRecord),
+        /// A user's SCRAM credential was set or removed.
+        #[prost(message, tag = "17")]
+        UserScramCredential(UserScramCredentialRecord),
+        /// A delegation token was created, changed or removed.
+        #[prost(message, tag = "18")]
+        DelegationToken(DelegationTokenRecord),
+        /// A client quota was set or removed.
+        #[prost(message, tag = "19")]
+        ClientQuota(ClientQuotaRecord),
+        /// The bootstrap superuser was created.
+        #[prost(message, tag = "20")]
+        BootstrapSuperuser(BootstrapSuperuserRecord),
+        /// A cluster link was created, changed or deleted.
+        #[prost(message, tag = "21")]
+        Link(LinkRecord),
+        /// A link ID was allocated.
+        #[prost(message, tag = "22")]
+        LastLinkId(LastLinkIdRecord),
+        /// A topic became a mirror.
+        #[prost(message, tag = "23")]
+        MirrorTopic(MirrorTopicRecord),
+        /// Mirror partitions were added, truncated, stopped or made writable.
+        #[prost(message, tag = "24")]
+        MirrorPartitions(MirrorPartitionsRecord),
+        /// A link created an ACL.
+        #[prost(message, tag = "25")]
+        LinkAcl(LinkAclRecord),
+    }
 }
 
 /// The cluster exists. Kafka keeps this id in `meta.properties` alone.
@@ -548,24 +567,6 @@ pub struct Batch {
     pub records: Vec<Record>,
 }
 
-#[derive(Clone, PartialEq, prost::Message)]
-struct BatchMessage {
-    #[prost(int32, tag = "1")]
-    metadata_version: i32,
-    #[prost(message, repeated, tag = "2")]
-    records: Vec<RecordMessage>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct RecordMessage {
-    #[prost(
-        oneof = "Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, \
-                23, 24, 25"
-    )]
-    record: Option<Record>,
-}
-
 /// Why a batch of metadata records cannot be folded by this node.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
@@ -603,7 +604,7 @@ impl Batch {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let records =
-            self.records.iter().map(|r| RecordMessage { record: Some(r.clone()) }).collect();
+            self.records.iter().map(|r| RecordMessage { record: Some(r.clone().into()) }).collect();
         BatchMessage { metadata_version: self.metadata_version, records }.encode_to_vec()
     }
 
@@ -612,7 +613,7 @@ impl Batch {
     pub fn encoded_len(&self) -> usize {
         let version = prost::encoding::int32::encoded_len(1, &self.metadata_version);
         let records = self.records.iter().map(|record| {
-            let len = record.encoded_len();
+            let len = StoredRecord::from(record.clone()).encoded_len();
             1 + prost::length_delimiter_len(len) + len
         });
         version + records.sum::<usize>()
@@ -634,19 +635,25 @@ impl Batch {
             return Err(DecodeError::UnsupportedVersion { version, supported });
         }
         let records = message.records.into_iter().enumerate();
-        let records = records
-            .map(|(position, r)| r.record.ok_or(DecodeError::UnknownRecord { position }))
-            .collect::<Result<_, _>>()?;
+        let records =
+            records.map(|(position, record)| unpack(record, position)).collect::<Result<_, _>>()?;
         Ok(Self { metadata_version: version, records })
     }
 }
 
 pub(crate) fn encode_record(record: Record) -> Vec<u8> {
-    RecordMessage { record: Some(record) }.encode_to_vec()
+    RecordMessage { record: Some(record.into()) }.encode_to_vec()
 }
 
 pub(crate) fn decode_record(bytes: &[u8]) -> Result<Record, DecodeError> {
-    RecordMessage::decode(bytes)?.record.ok_or(DecodeError::UnknownRecord { position: 0 })
+    unpack(RecordMessage::decode(bytes)?, 0)
+}
+
+fn unpack(message: RecordMessage, position: usize) -> Result<Record, DecodeError> {
+    message
+        .record
+        .and_then(StoredRecord::into_record)
+        .ok_or(DecodeError::UnknownRecord { position })
 }
 
 impl PartitionRecord {
@@ -668,6 +675,13 @@ impl BrokerRegistrationChangeRecord {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{
+        control::metadata::{
+            ConfigResource, Deletion, Purge,
+            remote::{heartbeat_record, incarnation_record, store_record},
+        },
+        limits::budget::Owner,
+    };
 
     #[test]
     fn a_batch_of_a_newer_release_is_refused() {
@@ -697,6 +711,64 @@ mod tests {
         let topic_id = Uuid { high: 1, low: 2 };
         let expected = Batch::new(vec![RemoveTopicRecord { topic_id }.into()]);
         assert_eq!(Batch::decode(&bytes).unwrap(), expected);
+    }
+
+    /// A batch of one record, as releases up to 0.5.0 wrote owners and the state of tiered storage.
+    fn config_bytes(
+        resource_type: i32,
+        resource: &str,
+        name: &str,
+        value: Option<&str>,
+    ) -> Vec<u8> {
+        let (resource_name, name) = (resource.to_owned(), name.to_owned());
+        let value = value.map(str::to_owned);
+        Batch::new(vec![ConfigRecord { resource_type, resource_name, name, value }.into()]).encode()
+    }
+
+    #[test]
+    fn records_that_are_stored_as_configs_keep_their_bytes() {
+        let topic = TopicId(uuid::Uuid::from_u128(7));
+        let directory = "topics/AAAAAAAAAAAAAAAAAAAABw";
+        let purge = |incarnation| Purge { topic, incarnation };
+        let deletion = |since_ms, is_purging| Deletion { name: "t".into(), since_ms, is_purging };
+        let owner = |resource| Record::Owner(OwnerRecord { resource, owner: Owner(0xab) });
+        let skip = Record::Remote(RemoteRecord::SkipLeaderEpochs { count: 9 });
+        let cases = [
+            (owner(ConfigResource::topic("t")), 2, "t", "#owner", Some("00000000000000ab")),
+            (owner(ConfigResource::group("a/b")), 32, "a/b", "#owner", Some("00000000000000ab")),
+            (store_record("a.b", 3), 2, "/", "#remote.store", Some("3 a.b")),
+            (heartbeat_record(5), 2, "/", "#remote.heartbeat", Some("5")),
+            (skip, 2, "/", "#remote.skip.epochs", Some("9")),
+            (incarnation_record(topic, 4), 2, directory, "#remote.incarnation", Some("4")),
+            (incarnation_record(topic, 0), 2, directory, "#remote.incarnation", None),
+            (purge(None).to_record(None), 2, directory, "#remote.deletion", None),
+            (
+                purge(None).to_record(Some(&deletion(None, false))),
+                2,
+                directory,
+                "#remote.deletion",
+                Some("t  false"),
+            ),
+            (
+                purge(Some(4)).to_record(Some(&deletion(Some(8), true))),
+                2,
+                "topics/AAAAAAAAAAAAAAAAAAAABw/4",
+                "#remote.deletion",
+                Some("t 8 true"),
+            ),
+        ];
+        for (record, resource_type, resource, name, value) in cases {
+            let batch = Batch::new(vec![record]);
+            let bytes = config_bytes(resource_type, resource, name, value);
+            assert_eq!((batch.encode(), batch.encoded_len()), (bytes.clone(), bytes.len()));
+            assert_eq!(Batch::decode(&bytes).unwrap(), batch);
+        }
+    }
+
+    #[test]
+    fn an_unknown_record_of_tiered_storage_is_not_taken_for_a_config() {
+        let decoded = Batch::decode(&config_bytes(2, "/", "#remote.future", Some("1")));
+        assert!(matches!(decoded, Err(DecodeError::UnknownRecord { position: 0 })));
     }
 
     #[test]

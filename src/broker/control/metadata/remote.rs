@@ -2,8 +2,7 @@
 //! incarnations of topics, and the objects that are to be deleted.
 //!
 //! A deletion follows from the record that removes a topic or turns its tiering off, so no path
-//! through the controller can forget it. [`Record`] cannot gain a variant, so every other change is a
-//! `ConfigRecord` of a topic whose name is illegal. Such a record never becomes a config.
+//! through the controller can forget it. Every other change is a [`RemoteRecord`].
 //!
 //! Invariants:
 //! - The generation and the incarnation of a topic never fall.
@@ -22,12 +21,13 @@ use super::{
     store::REMOTE,
 };
 
+// The keys of the configs that store each kind of `RemoteRecord`.
 const STORE: &str = "#remote.store";
 const INCARNATION: &str = "#remote.incarnation";
 const DELETION: &str = "#remote.deletion";
 const HEARTBEAT: &str = "#remote.heartbeat";
-/// An event that is never stored.
 const SKIP_EPOCHS: &str = "#remote.skip.epochs";
+
 /// Skipped in a recovery, so that a new leader epoch is above those in the logs and manifests.
 const SKIPPED_LEADER_EPOCHS: i32 = 10_000;
 /// With the fingerprint of its URL, a feature that a broker with a store registers.
@@ -35,9 +35,91 @@ const FEATURE: &str = "ottla.remote.store.";
 /// Separates the incarnations of generations, because a quorum recovery can forget some.
 const INCARNATIONS_PER_GENERATION: u64 = 1_000_000;
 
+/// A change to the state of tiered storage. It is stored as a config of a topic with an illegal name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RemoteRecord {
+    /// Sets the cluster's store.
+    Store {
+        /// The store ID, or only the token that it will start with.
+        id: Arc<str>,
+        /// The cluster's generation.
+        generation: u64,
+    },
+    /// Sets the token of the store's heartbeat.
+    Heartbeat {
+        /// The token.
+        token: u64,
+    },
+    /// Sets the incarnation of a topic.
+    Incarnation {
+        /// The topic.
+        topic: TopicId,
+        /// 0 removes the entry.
+        incarnation: u64,
+    },
+    /// Sets the progress of a purge.
+    Deletion {
+        /// The objects.
+        purge: Purge,
+        /// `None` removes the entry.
+        deletion: Option<Deletion>,
+    },
+    /// Raises the leader epoch of every partition. It is only in the log, never in the image.
+    SkipLeaderEpochs {
+        /// By how much.
+        count: i32,
+    },
+}
+
+impl RemoteRecord {
+    pub(super) fn to_config(&self) -> ConfigRecord {
+        let root = || "/".to_owned();
+        let (name, resource_name, value) = match self {
+            Self::Store { id, generation } => (STORE, root(), Some(format!("{generation} {id}"))),
+            Self::Heartbeat { token } => (HEARTBEAT, root(), Some(token.to_string())),
+            Self::Incarnation { topic, incarnation } => {
+                let directory = Purge { topic: *topic, incarnation: None }.directory();
+                (INCARNATION, directory, (*incarnation > 0).then(|| incarnation.to_string()))
+            }
+            Self::Deletion { purge, deletion } => {
+                (DELETION, purge.directory(), deletion.as_ref().map(Deletion::format))
+            }
+            Self::SkipLeaderEpochs { count } => (SKIP_EPOCHS, root(), Some(count.to_string())),
+        };
+        let resource_type = i32::from(ConfigResourceType::Topic.wire());
+        ConfigRecord { resource_type, resource_name, name: name.to_owned(), value }
+    }
+
+    pub(super) fn is_stored_in(config: &ConfigRecord) -> bool {
+        is_topic_config(config) && config.resource_name.contains('/')
+    }
+
+    /// Parses a config for which [`Self::is_stored_in`] holds.
+    pub(super) fn from_config(config: &ConfigRecord) -> Option<Self> {
+        let (purge, value) = (Purge::parse(&config.resource_name), config.value.as_deref());
+        Some(match (&*config.name, value) {
+            (STORE, Some(value)) => {
+                let (generation, id) = value.split_once(' ')?;
+                Self::Store { id: id.into(), generation: generation.parse().ok()? }
+            }
+            (HEARTBEAT, Some(token)) => Self::Heartbeat { token: token.parse().ok()? },
+            (INCARNATION, _) => {
+                let incarnation = value.unwrap_or("0").parse().ok()?;
+                Self::Incarnation { topic: purge?.topic, incarnation }
+            }
+            (DELETION, Some(value)) => {
+                Self::Deletion { purge: purge?, deletion: Some(Deletion::parse(value)?) }
+            }
+            (DELETION, None) => Self::Deletion { purge: purge?, deletion: None },
+            (SKIP_EPOCHS, Some(count)) => Self::SkipLeaderEpochs { count: count.parse().ok()? },
+            _ => return None,
+        })
+    }
+}
+
 /// Objects that are to be deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Purge {
+pub struct Purge {
     pub(crate) topic: TopicId,
     /// `None` for all incarnations of a deleted topic.
     pub(crate) incarnation: Option<u64>,
@@ -45,7 +127,7 @@ pub(crate) struct Purge {
 
 /// The progress of a [`Purge`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Deletion {
+pub struct Deletion {
     /// The name that the topic had.
     pub(crate) name: Arc<str>,
     /// The wall time at which the purger first saw it.
@@ -90,15 +172,16 @@ impl Purge {
 
     /// Sets the progress, or removes the entry.
     pub(crate) fn to_record(self, deletion: Option<&Deletion>) -> Record {
-        let value = deletion.map(|Deletion { name, since_ms, is_purging }| {
-            let since_ms = since_ms.map(|ms| ms.to_string()).unwrap_or_default();
-            format!("{name} {since_ms} {is_purging}")
-        });
-        record(DELETION, self.directory(), value)
+        Record::Remote(RemoteRecord::Deletion { purge: self, deletion: deletion.cloned() })
     }
 }
 
 impl Deletion {
+    fn format(&self) -> String {
+        let since_ms = self.since_ms.map(|ms| ms.to_string()).unwrap_or_default();
+        format!("{} {since_ms} {}", self.name, self.is_purging)
+    }
+
     fn parse(text: &str) -> Option<Self> {
         let mut words = text.split(' ');
         let (name, since_ms) = (words.next()?.into(), words.next()?.parse().ok());
@@ -106,25 +189,20 @@ impl Deletion {
     }
 }
 
-/// Sets the store ID, or only the token that it will start with, and the generation.
-pub(crate) fn store_record(store_id: Option<&str>, generation: u64) -> Record {
-    record(STORE, "/".to_owned(), store_id.map(|id| format!("{generation} {id}")))
+pub(crate) fn store_record(id: &str, generation: u64) -> Record {
+    Record::Remote(RemoteRecord::Store { id: id.into(), generation })
 }
 
-/// Sets the incarnation of a topic. 0 is not stored.
-pub(crate) fn incarnation_record(topic: TopicId, incarnation: u64) -> Record {
-    let directory = Purge { topic, incarnation: None }.directory();
-    record(INCARNATION, directory, (incarnation > 0).then(|| incarnation.to_string()))
+pub(crate) const fn incarnation_record(topic: TopicId, incarnation: u64) -> Record {
+    Record::Remote(RemoteRecord::Incarnation { topic, incarnation })
 }
 
-/// Sets the token of the store's heartbeat.
-pub(crate) fn heartbeat_record(token: u64) -> Record {
-    record(HEARTBEAT, "/".to_owned(), Some(token.to_string()))
+pub(crate) const fn heartbeat_record(token: u64) -> Record {
+    Record::Remote(RemoteRecord::Heartbeat { token })
 }
 
-fn record(name: &str, resource_name: String, value: Option<String>) -> Record {
-    let resource_type = i32::from(ConfigResourceType::Topic.wire());
-    ConfigRecord { resource_type, resource_name, name: name.to_owned(), value }.into()
+fn is_topic_config(config: &ConfigRecord) -> bool {
+    config.resource_type == i32::from(ConfigResourceType::Topic.wire())
 }
 
 /// The feature with which a broker registers the fingerprint of its store's URL.
@@ -208,8 +286,8 @@ impl MetadataImage {
     /// cluster has a store. Its manifests may have leader epochs that the survivor never saw.
     pub(super) fn next_generation(&self) -> Option<Batch> {
         let (id, generation) = self.remote.store.as_ref()?;
-        let skip = record(SKIP_EPOCHS, "/".to_owned(), Some(SKIPPED_LEADER_EPOCHS.to_string()));
-        let records = vec![store_record(Some(id), generation + 1), skip];
+        let skip = RemoteRecord::SkipLeaderEpochs { count: SKIPPED_LEADER_EPOCHS };
+        let records = vec![store_record(id, generation + 1), Record::Remote(skip)];
         Some(Batch { metadata_version: self.metadata_version(), records })
     }
 
@@ -217,42 +295,42 @@ impl MetadataImage {
         let incarnations = self.remote.incarnations.keys().copied().map(Key::Incarnation);
         let deletions = self.remote.deletions.keys().copied().map(Key::Deletion);
         let heartbeat = (self.heartbeat_token() > 0).then_some(Key::Heartbeat);
-        let keys = [Key::Store].into_iter().chain(heartbeat).chain(incarnations).chain(deletions);
+        let store = self.remote.store.is_some().then_some(Key::Store);
+        let keys = store.into_iter().chain(heartbeat).chain(incarnations).chain(deletions);
         keys.map(|key| self.write_remote(key))
     }
 
     pub(super) fn write_remote(&self, key: Key) -> Write {
         let record = match key {
             Key::Store => {
-                let id = self.remote.store.as_ref().map(|(id, _)| &**id);
-                store_record(id, self.remote_generation())
+                let (id, generation) =
+                    self.remote.store.clone().expect("no record removes the store");
+                RemoteRecord::Store { id, generation }
             }
-            Key::Heartbeat => heartbeat_record(self.heartbeat_token()),
-            Key::Incarnation(topic) => incarnation_record(topic, self.remote_incarnation(topic)),
-            Key::Deletion(purge) => purge.to_record(self.remote_deletion(purge)),
+            Key::Heartbeat => RemoteRecord::Heartbeat { token: self.heartbeat_token() },
+            Key::Incarnation(topic) => {
+                RemoteRecord::Incarnation { topic, incarnation: self.remote_incarnation(topic) }
+            }
+            Key::Deletion(purge) => {
+                RemoteRecord::Deletion { purge, deletion: self.remote_deletion(purge).cloned() }
+            }
         };
-        let Record::Config(config) = &record else { unreachable!("these are config records") };
+        let config = record.to_config();
         let key = [&[REMOTE], config.name.as_bytes(), config.resource_name.as_bytes()].concat();
-        (key, config.value.is_some().then(|| encode_record(record)))
+        (key, config.value.is_some().then(|| encode_record(Record::Remote(record))))
     }
 }
 
 impl MetadataDelta {
-    /// Applies what `record` changes of this state, before the record itself is applied. Returns
-    /// whether that is all.
-    pub(super) fn fold_remote(&mut self, record: &Record) -> bool {
+    /// Applies what another kind of record changes of this state. Call before that record is applied.
+    pub(super) fn note_remote(&mut self, record: &Record) {
         match record {
             Record::Config(record)
-                if record.resource_type == i32::from(ConfigResourceType::Topic.wire()) =>
+                if is_topic_config(record)
+                    && record.name == REMOTE_STORAGE_ENABLE
+                    && !is_true(record.value.as_deref()) =>
             {
-                if record.resource_name.contains('/') {
-                    let folded = self.set_remote(record);
-                    assert!(folded.is_some(), "{record:?} is no record of tiered storage");
-                    return true;
-                }
-                if record.name == REMOTE_STORAGE_ENABLE && !is_true(record.value.as_deref()) {
-                    self.end_incarnation(&record.resource_name);
-                }
+                self.end_incarnation(&record.resource_name);
             }
             Record::Topic(record) => {
                 // A deleted topic is being restored.
@@ -270,31 +348,26 @@ impl MetadataDelta {
             }
             _ => {}
         }
-        false
     }
 
-    /// `None` if the record is malformed.
-    fn set_remote(&mut self, record: &ConfigRecord) -> Option<()> {
-        let (purge, value) = (Purge::parse(&record.resource_name), record.value.as_deref());
-        match (&*record.name, value) {
-            (STORE, Some(value)) => {
-                let (generation, id) = value.split_once(' ')?;
-                self.after.remote.store = Some((id.into(), generation.parse().ok()?));
+    pub(super) fn set_remote(&mut self, record: &RemoteRecord) {
+        match record {
+            RemoteRecord::Store { id, generation } => {
+                self.after.remote.store = Some((Arc::clone(id), *generation));
                 self.remote.insert(Key::Store);
             }
-            (HEARTBEAT, Some(token)) => {
-                self.after.remote.heartbeat_token = token.parse().ok()?;
+            RemoteRecord::Heartbeat { token } => {
+                self.after.remote.heartbeat_token = *token;
                 self.remote.insert(Key::Heartbeat);
             }
-            (SKIP_EPOCHS, Some(count)) => self.skip_leader_epochs(count.parse().ok()?),
-            (INCARNATION, _) => {
-                self.set_incarnation(purge?.topic, value.map(str::parse).transpose().ok()?);
+            RemoteRecord::Incarnation { topic, incarnation } => {
+                self.set_incarnation(*topic, (*incarnation > 0).then_some(*incarnation));
             }
-            (DELETION, Some(value)) => self.set_deletion(purge?, Some(Deletion::parse(value)?)),
-            (DELETION, None) => self.set_deletion(purge?, None),
-            _ => return None,
+            RemoteRecord::Deletion { purge, deletion } => {
+                self.set_deletion(*purge, deletion.clone())
+            }
+            RemoteRecord::SkipLeaderEpochs { count } => self.skip_leader_epochs(*count),
         }
-        Some(())
     }
 
     fn end_incarnation(&mut self, name: &str) {

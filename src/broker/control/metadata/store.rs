@@ -256,9 +256,7 @@ impl ImageLoader {
         }
         delta.after.check_stored_link(&record)?;
         match (&record, request_number(key)) {
-            (Record::Config(config @ ConfigRecord { name, value: Some(value), .. }), _)
-                if !matches!(key.first(), Some(&OWNER | &REMOTE)) =>
-            {
+            (Record::Config(config @ ConfigRecord { name, value: Some(value), .. }), _) => {
                 if !self.setting.is_only(name, value) {
                     self.setting = Overrides::one(name.as_str().into(), value.as_str().into());
                 }

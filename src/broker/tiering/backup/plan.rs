@@ -298,6 +298,11 @@ impl<'a> Planner<'a> {
                         config.resource_name.clone_from(&self.topics[&topic.id].name);
                     }
                 }
+                Record::Owner(owned) if owned.resource.kind == ConfigResourceType::Topic => {
+                    if let Some(topic) = self.former.topic_by_name(&owned.resource.name) {
+                        owned.resource.name = self.topics[&topic.id].name.as_str().into();
+                    }
+                }
                 Record::Config(config)
                     if is_broker_config(config) && HOST_CONFIGS.contains(&&*config.name) =>
                 {
@@ -402,7 +407,7 @@ impl<'a> Planner<'a> {
             self.former.next_producer_id().0.saturating_add(SKIPPED_PRODUCER_IDS);
         self.records
             .push(ProducerIdsRecord { broker_id: 0, broker_epoch: -1, next_producer_id }.into());
-        self.records.push(remote::store_record(Some(&target.store_id), target.generation));
+        self.records.push(remote::store_record(&target.store_id, target.generation));
         // The grace period starts again, so that an operator has the time to restore such a topic.
         for (purge, deletion) in self.former.remote_purges().filter(|(_, it)| !it.is_purging) {
             self.records

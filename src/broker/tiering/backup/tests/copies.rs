@@ -11,11 +11,14 @@ use tokio::{
 };
 
 use super::*;
-use crate::tiering::{
-    backup::{Duty, beat},
-    bucket::{
-        BucketError, CLAIM_KEY, CLAIM_LEASE, Claim, ErrorKind, Expected, Faults, HEARTBEAT_KEY,
-        Heartbeat, HeartbeatWriter, Keeper, Metadata, Position, Remote, Reply, StoredClaim,
+use crate::{
+    control::metadata::records::encode_record,
+    tiering::{
+        backup::{Duty, beat},
+        bucket::{
+            BucketError, CLAIM_KEY, CLAIM_LEASE, Claim, ErrorKind, Expected, Faults, HEARTBEAT_KEY,
+            Heartbeat, HeartbeatWriter, Keeper, Metadata, Position, Remote, Reply, StoredClaim,
+        },
     },
 };
 
@@ -305,10 +308,10 @@ async fn the_formats_of_level_6_are_written_and_read() {
     assert_eq!(bucket.peek(HEARTBEAT_KEY).unwrap(), heartbeat);
     assert_eq!(Heartbeat::read(&bucket).await.unwrap().position().token, token);
 
-    let written = remote::heartbeat_record(token);
-    let Record::Config(config) = &written else { panic!("{written:?}") };
-    let value = config.value.as_deref().unwrap();
-    assert_eq!(format!("{} {} {value}", config.resource_name, config.name), record);
+    let [resource_name, name, value] =
+        Vec::from_iter(record.split(' ').map(str::to_owned)).try_into().unwrap();
+    let stored = ConfigRecord { resource_type: 2, resource_name, name, value: Some(value) };
+    assert_eq!(encode_record(remote::heartbeat_record(token)), encode_record(stored.into()));
 }
 
 /// A copy of the cluster in the simulation.

@@ -558,7 +558,7 @@ async fn a_restore_repeats_the_corrections_that_were_not_uploaded() {
         source.upload(&bucket, &mut offsets, &[1]).await;
         store(&bucket, &manifest("t", at(1, 0), 15)).await;
         let image = restored(&bucket).await;
-        let image = with(&image, vec![remote::store_record(Some("store"), 2 * RESTORED)]);
+        let image = with(&image, vec![remote::store_record("store", 2 * RESTORED)]);
         catalog::Ends([(id(1), vec![16])].into()).store(&bucket, 2 * RESTORED).await.unwrap();
 
         let disk = Disk::new(2);

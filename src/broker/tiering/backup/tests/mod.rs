@@ -53,7 +53,7 @@ fn with(image: &MetadataImage, records: Vec<Record>) -> MetadataImage {
 /// A cluster that has claimed the bucket, with these records.
 fn cluster(records: impl IntoIterator<Item = Vec<Record>>) -> MetadataImage {
     let image = with(&MetadataImage::default(), Release::THIS.bootstrap(CLUSTER).records);
-    let image = with(&image, vec![remote::store_record(Some("store"), 1)]);
+    let image = with(&image, vec![remote::store_record("store", 1)]);
     with(&image, records.into_iter().flatten().collect())
 }
 

@@ -195,7 +195,7 @@ async fn the_acls_of_groups_in_a_backup_of_an_earlier_release_stay_without_effec
         ..Rule::membership("t", "Group:g".parse().unwrap())
     };
     let mut records = Release(5).bootstrap(CLUSTER).records;
-    records.push(remote::store_record(Some("store"), 1));
+    records.push(remote::store_record("store", 1));
     records.push(AccessControlEntryRecord::of_rule(&acl, false).into());
     let bucket = SimulatedBucket::new(1);
     back_up(&bucket, &with(&MetadataImage::default(), records), &keys(KEY)).await;
