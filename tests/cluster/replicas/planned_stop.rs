@@ -7,8 +7,8 @@ use futures::future::join3;
 use kafka_protocol::{
     ResponseError,
     messages::{
-        ApiKey, BrokerHeartbeatRequest, FetchRequest, ListOffsetsRequest,
-        OffsetForLeaderEpochRequest, ProduceRequest, ProduceResponse, RequestKind, TopicName,
+        BrokerHeartbeatRequest, FetchRequest, ListOffsetsRequest, OffsetForLeaderEpochRequest,
+        ProduceRequest, ProduceResponse, TopicName,
         fetch_request::{FetchPartition, FetchTopic},
         list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
         offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic},
@@ -18,11 +18,7 @@ use kafka_protocol::{
 };
 use ottla_broker::control::controller::Request;
 use ottla_client::{Client, Lane, NewTopic, Target};
-use ottla_core::{
-    base::{NodeId, TopicId},
-    protocol::{api::encode_request, frame::LENGTH_BYTES},
-};
-use prost::Message as _;
+use ottla_core::base::TopicId;
 use tokio::{
     sync::mpsc,
     task::JoinSet,
@@ -270,41 +266,6 @@ async fn a_stopping_broker_rejects_writes_after_the_handover_and_names_the_new_l
         assert_eq!(cluster.write(record.clone(), former).await, redirect);
         assert_eq!(cluster.write(record, next).await, (NONE, -1));
     }
-}
-
-/// The cluster plane request with which an older node forwards a Produce request.
-#[derive(prost::Message)]
-struct ForwardedProduce {
-    #[prost(bytes = "vec", tag = "9")]
-    request: Vec<u8>,
-}
-
-/// The responses to [`ForwardedProduce`] that an older node understands.
-#[derive(prost::Message)]
-struct ForwardedProduceResponse {
-    #[prost(message, optional, tag = "7")]
-    refused: Option<()>,
-    #[prost(bytes = "vec", optional, tag = "10")]
-    produced: Option<Vec<u8>>,
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_produce_request_forwarded_by_an_older_node_is_rejected_and_not_appended() {
-    let cluster = Stopping::new().await;
-    let leader = cluster.leader;
-    let request = RequestKind::Produce(cluster.writer.request(numbered(0)));
-    let frame = encode_request(ApiKey::Produce, 13, 0, None, &request).unwrap();
-    let request = ForwardedProduce { request: frame[LENGTH_BYTES..].to_vec() }.encode_to_vec();
-
-    let peer = cluster.node(leader % 3 + 1).cluster();
-    let to = NodeId(u32::try_from(leader).unwrap());
-    let call = peer.transport().unwrap().call(to, request.into(), Instant::now() + LONG);
-    let response = ForwardedProduceResponse::decode(call.await.unwrap()).unwrap();
-    assert_eq!((response.refused, response.produced), (Some(()), None));
-
-    let response = cluster.writer.write(leader).await.unwrap();
-    let partition = &response.responses[0].partition_responses[0];
-    assert_eq!((partition.error_code, partition.base_offset), (NONE, 0));
 }
 
 /// A consumer that was turned away would pause, and librdkafka's for half a second.

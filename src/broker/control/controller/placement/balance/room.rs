@@ -35,12 +35,6 @@ impl Rooms {
         self.next().map_or(0, |at| self.0[at].bytes)
     }
 
-    /// How much there is in the fullest.
-    #[must_use]
-    pub fn least_bytes(&self) -> u64 {
-        self.0.iter().map(|room| room.bytes).min().unwrap_or(0)
-    }
-
     /// Counts in a replica that is yet to come.
     pub fn put(&mut self, bytes: u64) {
         self.add(None, bytes);
