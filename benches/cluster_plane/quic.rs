@@ -158,7 +158,7 @@ fn start(load: Load, credentials: &Credentials, service: impl Service) -> Result
     let config = TransportConfig::new(&config, directory);
     let mut options = Options::default();
     options.datagram_max_bytes = Some(load.datagram_bytes);
-    Ok(Transport::start_with(config, credentials, seams, Arc::new(service), options)?)
+    Ok(Transport::start(config, credentials, seams, Arc::new(service), options)?)
 }
 
 /// Takes the streams that the follower opens.

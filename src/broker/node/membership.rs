@@ -25,7 +25,6 @@ use super::{
 use crate::{
     control::{
         cluster::{Cluster, ClusterConfig, loopback_warnings},
-        metadata::Release,
         quorum::{
             self, Bootstrap, Environment, Handle, Identity, Member, Origin, Quorum, QuorumConfig,
         },
@@ -82,7 +81,7 @@ pub(super) async fn begin(
         suspicion_timeout: config.cluster_suspicion_timeout,
         seed: rng.random(),
     };
-    let cluster = Cluster::new_on(cluster_config, runtimes.clone());
+    let cluster = Cluster::new(cluster_config, runtimes.clone());
     cluster.set_static_min_isr(config);
     if let Some((location, _)) = owner::used(&labels, certified.is_some()) {
         cluster.set_used_directory(location);
@@ -279,25 +278,19 @@ fn connect(
     if socket.is_system() {
         cluster.set_system_address(address);
     }
-    // A simulated earlier release announces no features, like the real one.
-    let features =
-        if seams.release == Release::THIS { wire::LOG_START_REPORTS | wire::HISTORIES } else { 0 };
     let transport_config = TransportConfig {
         advertised,
-        features,
+        features: wire::FEATURES,
         ..TransportConfig::new(config, member.directory_id)
     };
     let mut options =
         transport::Options::for_node(config, &socket).map_err(transport::StartError::from)?;
-    if seams.release != Release::THIS {
-        options = transport::Options { accepts_extra_connections: false, ..Default::default() };
-    }
     options.runtimes = runtimes.clone();
     let transport_seams =
         transport::Seams { socket, clock: Arc::clone(&seams.clock), resolver, seed };
     let service = Arc::new(cluster.plane());
     let transport = metrics::with_local_recorder(&seams.registry, || {
-        Transport::start_with(transport_config, &credentials, transport_seams, service, options)
+        Transport::start(transport_config, &credentials, transport_seams, service, options)
     })?;
     let fingerprints = credentials.secret_fingerprints().join(",");
     if !fingerprints.is_empty() {

@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
 use ottla_core::{
-    base::{Clock as _, NodeId, SystemClock, TopicPartition},
+    base::{Clock as _, NodeId, Runtimes, SystemClock, TopicPartition},
     config::{NodeConfig, Sources},
 };
 use rand::{TryRng as _, rngs::SysRng};
@@ -336,14 +336,15 @@ pub(super) async fn query_seeds(
 ) -> Result<(Option<Description>, RunningMembers), ProcessError> {
     let system = |what| move |source| ProcessError::System { what, source };
     let clock = Arc::new(SystemClock);
-    let cluster = Cluster::new(ClusterConfig {
+    let cluster_config = ClusterConfig {
         member,
         cluster_id: Some(credentials.cluster_id()),
         seeds: config.seeds.clone(),
         voters_target: 0,
         suspicion_timeout: Duration::ZERO,
         seed: 0,
-    });
+    };
+    let cluster = Cluster::new(cluster_config, Runtimes::default());
     let socket = Socket::bind_host(&config.cluster_listener.host, 0);
     let socket = socket.map_err(system("open a socket"))?;
     let seed = SysRng.try_next_u64();
@@ -351,7 +352,8 @@ pub(super) async fn query_seeds(
         seed.map_err(|error| system("generate a random seed")(std::io::Error::other(error)))?;
     let seams = transport::Seams { socket, clock, resolver: Arc::new(SystemResolver), seed };
     let transport_config = TransportConfig::new(config, member.directory_id);
-    let started = Transport::start(transport_config, credentials, seams, Arc::new(Away));
+    let options = transport::Options::default();
+    let started = Transport::start(transport_config, credentials, seams, Arc::new(Away), options);
     let transport = started.map_err(|error| ProcessError::Start(Box::new(error.into())))?;
     cluster.connect(transport.clone());
     let deadline = Instant::now() + LOOK_MAX;

@@ -12,15 +12,14 @@
 //!           Acknowledge  2  (session u64, end i64) as often as there is room
 //!           Unsubscribe  3  session u64
 //!           Credit       4  budget u8, bytes u32
-//!           LogStarts    5  (session u64, log start i64) as often as there is room; only to a
-//!                           leader that announces `LOG_START_REPORTS`
+//!           LogStarts    5  (session u64, log start i64) as often as there is room
 //! leader    Answer       8  session u64, kind u8, epoch i32, offset i64
 //!           Push         9  session u64, from i64, high watermark i64, last stable offset i64,
 //!                           log start i64, batches up to the end of the frame
 //!           Close       10  session u64, refusal u8
 //!           Ask         11  budget u8
 //!           History     12  session u64, the log's state at its local start up to the end of the
-//!                           frame; only to a follower that announces `HISTORIES`
+//!                           frame
 //! ```
 //!
 //! Batches are slices: of the buffer that a produce request came in when a frame is sent, of the
@@ -44,10 +43,9 @@ pub const ACKNOWLEDGE_MAX: usize = 4096;
 /// What a push takes beside its batches.
 pub const PUSH_HEADER_BYTES: usize = 41;
 
-/// The transport feature bit of a node that sends and reads [`LogStarts`].
-pub(crate) const LOG_START_REPORTS: u64 = 1;
-/// The transport feature bit of a node that sends and reads [`HistoryReply`].
-pub(crate) const HISTORIES: u64 = 2;
+/// The transport feature bits without which 0.5.0 sends neither [`LogStarts`] (bit 0) nor
+/// [`HistoryReply`] (bit 1). This release sends them and never reads them.
+pub(crate) const FEATURES: u64 = 0b11;
 /// The largest [`HistoryReply`]. A producer takes up to 230 bytes of it, and a leader epoch 12.
 pub(crate) const HISTORY_MAX_BYTES: usize = 256 << 20;
 

@@ -73,12 +73,6 @@ pub trait Handler: Send + Sync + 'static {
         request: Frame,
         memory: &mut RequestMemory,
     ) -> impl Future<Output = Started> + Send;
-
-    /// Has no effect: the server does not call it.
-    #[deprecated(note = "a stopping server closes all connections at the same time")]
-    fn ends_last(&self, _: &Self::Session) -> bool {
-        false
-    }
 }
 
 /// What a listener has established about a connection before its first request.

@@ -47,7 +47,7 @@ mod snapshots;
 mod suspicion;
 pub(crate) mod topic_defaults;
 mod transactions;
-pub(crate) mod view;
+pub mod view;
 mod wire;
 pub mod zones;
 
@@ -62,8 +62,6 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
-use futures::future::BoxFuture;
 use ottla_core::{
     base::{ClusterId, NodeId, Runtimes},
     config::Address,
@@ -193,10 +191,6 @@ pub type ServeReplicas = Box<dyn Fn(StreamClass, Stream) + Send + Sync>;
 /// Serves a stream of a service that a peer has opened. Must not block.
 type ServeServices = Box<dyn Fn(StreamClass, Stream) + Send + Sync>;
 
-/// The argument of [`Cluster::serve_writes`]. It is never called.
-#[deprecated(note = "brokers do not forward Produce requests")]
-pub type ServeWrites = Box<dyn Fn(Bytes) -> BoxFuture<'static, Option<Bytes>> + Send + Sync>;
-
 impl fmt::Debug for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Cluster").field("member", &self.0.config.member).finish_non_exhaustive()
@@ -206,12 +200,7 @@ impl fmt::Debug for Cluster {
 impl Cluster {
     /// A node on its own, until it is [`Cluster::connect`]ed.
     #[must_use]
-    pub fn new(config: ClusterConfig) -> Self {
-        Self::new_on(config, Runtimes::default())
-    }
-
-    /// Like [`Cluster::new`], for a node that may have a separate control runtime.
-    pub(crate) fn new_on(config: ClusterConfig, runtimes: Runtimes) -> Self {
+    pub fn new(config: ClusterConfig, runtimes: Runtimes) -> Self {
         let rng = SmallRng::seed_from_u64(config.seed);
         Self(Arc::new(Shared {
             config,
@@ -308,22 +297,6 @@ impl Cluster {
     /// Sets the handler for the streams of peers' services. Only the first one has an effect.
     pub(crate) fn serve_services(&self, serve: ServeServices) {
         drop(self.0.services.set(serve));
-    }
-
-    /// Has no effect: Produce requests that peers forward are rejected.
-    #[deprecated(note = "brokers do not forward Produce requests")]
-    #[expect(deprecated)]
-    pub fn serve_writes(&self, _serve: ServeWrites) {}
-
-    /// Sends nothing and returns `None`, which means that there is no response.
-    #[deprecated(note = "brokers do not forward Produce requests")]
-    pub async fn produce(
-        &self,
-        _leader: NodeId,
-        _request: Bytes,
-        _deadline: Instant,
-    ) -> Option<Bytes> {
-        None
     }
 
     /// The transport, where there is one.

@@ -128,8 +128,6 @@ impl Cluster {
                 let cluster = self.clone();
                 self.0.runtimes.run(Workload::Data, async move { cluster.health_here() }).await
             }
-            // The sender then returns NOT_LEADER_OR_FOLLOWER to its producer, which retries here.
-            Ask::Produce(_) => Answer::refused("forwarded Produce requests are not supported"),
             Ask::Audit(events) => {
                 let cluster = self.clone();
                 let append = async move { cluster.append_audit_here(events).await };

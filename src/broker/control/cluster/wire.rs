@@ -1,4 +1,6 @@
 //! Requests of the cluster plane and their answers, as protobuf: fields are only ever added.
+//!
+//! Tag 9 of `Ask` and tag 10 of `Answer` are reserved.
 
 use bytes::Bytes;
 use ottla_core::{
@@ -41,17 +43,13 @@ pub(super) enum Ask {
     /// How much the tenants store in the partitions that the node leads.
     #[prost(message, tag = "19")]
     StorageUsage(super::reports::storage_usage::UsageRequest),
-    /// A Produce request that an older node forwards during its controlled shutdown. This node never
-    /// sends one and always rejects it.
-    #[prost(bytes = "bytes", tag = "9")]
-    Produce(Bytes),
-    /// Audit events for the leader of the audit topic. Older nodes reject it as unknown.
+    /// Audit events for the leader of the audit topic.
     #[prost(bytes = "bytes", tag = "10")]
     Audit(Bytes),
-    /// The offsets of some of the node's replicas. Older nodes reject it as unknown.
+    /// The offsets of some of the node's replicas.
     #[prost(message, tag = "15")]
     LogOffsets(super::reports::log_offsets::LogOffsets),
-    /// The node's health, for a stop check. Older nodes reject it as unknown.
+    /// The node's health, for a stop check.
     #[prost(message, tag = "13")]
     Health(Inquire),
 }
@@ -92,7 +90,6 @@ pub(super) enum Answer {
     /// To [`Ask::LogOffsets`].
     #[prost(message, tag = "15")]
     LogOffsets(super::reports::log_offsets::LogOffsets),
-    // Tag 10 is reserved: older nodes decode it as the response to `Ask::Produce`.
     /// To [`Ask::Health`].
     #[prost(message, tag = "13")]
     Health(super::can_stop::NodeHealth),
@@ -100,7 +97,7 @@ pub(super) enum Answer {
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct AskFrame {
-    #[prost(oneof = "Ask", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 13, 15, 19")]
+    #[prost(oneof = "Ask", tags = "1, 2, 3, 4, 5, 6, 7, 8, 10, 13, 15, 19")]
     ask: Option<Ask>,
 }
 
@@ -161,15 +158,14 @@ pub(super) struct Standing {
     /// Whether its logs are not open yet.
     #[prost(bool, tag = "4")]
     pub(super) is_starting: bool,
-    /// Set if the node is certain that no cluster has used it. Older nodes never set it.
+    /// Set if the node is certain that no cluster has used it.
     #[prost(message, optional, tag = "5")]
     pub(super) unused: Option<UnusedNode>,
     /// Whether its metadata store is damaged or went back in time, so that it cannot vote.
     #[prost(bool, tag = "6")]
     pub(super) has_bad_store: bool,
-    /// Older nodes never set it.
-    #[prost(message, optional, tag = "7")]
-    pub(super) clock: Option<ClockVote>,
+    #[prost(message, required, tag = "7")]
+    pub(super) clock: ClockVote,
 }
 
 /// A node's time, for the comparison of clocks.
@@ -317,7 +313,7 @@ pub(super) struct Join {
     /// The ids of some topics in the node's metadata.
     #[prost(bytes = "vec", repeated, tag = "4")]
     pub(super) topics: Vec<Vec<u8>>,
-    /// A summary of the node's committed log, from metadata level 4 on.
+    /// A summary of the node's committed log.
     #[prost(message, optional, tag = "5")]
     pub(super) history: Option<History>,
 }
@@ -326,8 +322,7 @@ pub(super) struct Join {
 pub(super) struct Joined {
     #[prost(uint64, tag = "1")]
     pub(super) peer_id: u64,
-    /// Whether this request created the peer id, so that no Raft log has used it. Older leaders
-    /// never set it.
+    /// Whether this request created the peer id, so that no Raft log has used it.
     #[prost(bool, tag = "2")]
     pub(super) is_new: bool,
 }

@@ -8,8 +8,7 @@
 //! that was granted the full buffer.
 //!
 //! All senders to a socket share its buffer, and only the receiver knows how many there are. It
-//! reports their number to each in a QUIC datagram (RFC 9221) of one byte. Older releases do not
-//! negotiate datagrams, and assume two senders.
+//! reports their number to each in a QUIC datagram (RFC 9221) of one byte.
 
 use std::{
     any::Any,
@@ -86,7 +85,7 @@ pub(super) async fn report_senders(shared: Arc<Shared>) {
         for (connections, received) in sockets.values() {
             let report = Bytes::from(vec![count_senders(received, buffer_bytes)]);
             for connection in connections {
-                // Fails for an older release. The next report replaces a lost one.
+                // The next report replaces a lost one.
                 connection.send_datagram(report.clone());
             }
         }

@@ -110,25 +110,12 @@ struct Inbound {
 
 impl Transport {
     /// Starts serving on the socket. No peer is dialed before [`Transport::set_peers`],
-    /// [`Transport::call`] or the like. Must be called within a tokio runtime; metrics go to the
+    /// [`Transport::call`] or the like. Must be called on the data runtime; metrics go to the
     /// recorder that is current here.
     ///
     /// # Errors
-    /// Where the socket or the credentials cannot be used.
-    pub fn start(
-        config: TransportConfig,
-        credentials: &Credentials,
-        seams: Seams,
-        service: Arc<dyn Service>,
-    ) -> Result<Self, StartError> {
-        Self::start_with(config, credentials, seams, service, Options::default())
-    }
-
-    /// Like [`Transport::start`], with `options`. Must be called on the data runtime.
-    ///
-    /// # Errors
     /// If a socket or the credentials cannot be used.
-    pub fn start_with(
+    pub fn start(
         config: TransportConfig,
         credentials: &Credentials,
         seams: Seams,
@@ -481,7 +468,6 @@ impl Shared {
             advertised: Some(self.config.advertised.clone()),
             incarnation: Some(self.incarnation),
             receive_buffer_bytes: self.receive_buffer_bytes,
-            bulk_connections_max: self.spread.accepted_max,
             index: 0,
             is_from_spare_port: false,
         }

@@ -23,8 +23,6 @@ use crate::peers::cert::{Identity, IdentityError};
 pub(super) struct Session {
     pub(super) connection: Connection,
     pub(super) peer: Arc<PeerInfo>,
-    /// How many bulk connections the peer accepts from this node.
-    pub(super) bulk_connections_max: u8,
 }
 
 /// A dialed connection whose other end has presented a node certificate of this cluster. No first
@@ -177,10 +175,9 @@ async fn exchange_hellos(
     if theirs.node_id == shared.node_id() && theirs.directory_id == shared.config.directory_id {
         return Err(RefuseError::Oneself(theirs.node_id));
     }
-    let bulk_connections_max = theirs.bulk_connections_max;
     let peer = Arc::new(check(shared, connection, certified, theirs, ours.lane)?);
     shared.incarnations.admit(&peer, connection).await?;
-    Ok(Session { connection: connection.clone(), peer, bulk_connections_max })
+    Ok(Session { connection: connection.clone(), peer })
 }
 
 /// A peer that has completed the handshake on a connection that it dialed.

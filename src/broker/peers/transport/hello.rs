@@ -98,6 +98,7 @@ struct Wire {
     incarnation: Option<u64>,
     #[prost(uint64, optional, tag = "13")]
     receive_buffer_bytes: Option<u64>,
+    /// Never read. Without it, 0.5.0 opens only one bulk connection to this node.
     #[prost(uint32, tag = "14")]
     bulk_connections_max: u32,
     #[prost(uint32, tag = "15")]
@@ -119,15 +120,13 @@ pub(super) struct Hello {
     pub(super) expects: Option<NodeId>,
     pub(super) software: String,
     pub(super) advertised: Option<Address>,
-    /// Another at each start of the node. Older releases do not say.
+    /// Changes at each start of the node. `None` for an old node that dials before the migration.
     pub(super) incarnation: Option<u64>,
-    /// The size of its UDP receive buffer. Older releases and simulated sockets omit it.
+    /// The size of its UDP receive buffer. Simulated sockets omit it.
     pub(super) receive_buffer_bytes: Option<u64>,
-    /// How many bulk connections it accepts from one peer. Older releases omit it and accept one.
-    pub(super) bulk_connections_max: u8,
     /// Which of the dialing node's bulk connections this is. Always 0 on other lanes.
     pub(super) index: u8,
-    /// Whether it dials from a port that accepts no connections. Older releases omit and ignore it.
+    /// Whether it dials from a port that accepts no connections.
     pub(super) is_from_spare_port: bool,
 }
 
@@ -176,7 +175,7 @@ impl Hello {
             advertised_port: self.advertised.as_ref().map_or(0, |at| u32::from(at.port)),
             incarnation: self.incarnation,
             receive_buffer_bytes: self.receive_buffer_bytes,
-            bulk_connections_max: self.bulk_connections_max.into(),
+            bulk_connections_max: BULK_CONNECTIONS_MAX.into(),
             index: self.index.into(),
             is_from_spare_port: self.is_from_spare_port,
         };
@@ -227,7 +226,6 @@ impl Hello {
             advertised: host.zip(port).map(|(host, port)| Address { host, port }),
             incarnation: wire.incarnation,
             receive_buffer_bytes: wire.receive_buffer_bytes,
-            bulk_connections_max: u8::try_from(wire.bulk_connections_max).unwrap_or(u8::MAX).max(1),
             index: index.ok_or(HelloError::Index(wire.index))?,
             is_from_spare_port: wire.is_from_spare_port,
         })

@@ -185,7 +185,7 @@ pub struct PeerInfo {
     pub software: String,
     /// Where it says that it is reached.
     pub advertised: Option<Address>,
-    /// Another at each start of the node. Older releases do not say.
+    /// Changes at each start of the node. `None` for an old node that dials before the migration.
     pub incarnation: Option<u64>,
     /// Where its datagrams come from.
     pub remote: SocketAddr,

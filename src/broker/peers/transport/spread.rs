@@ -4,7 +4,7 @@
 //! UDP 4-tuple. One connection therefore uses one core, one NIC queue and one network path.
 //!
 //! Bulk connection 0 carries every other stream class. The extra connections are
-//! dialed on first use, at the address of connection 0, and only if the peer's hello announces them.
+//! dialed on first use, at the address of connection 0.
 //! Each is dialed from a socket of its own, because the dialing follower is the side that receives
 //! the records. If that socket gets no response, the listener's socket is used instead.
 
@@ -41,8 +41,6 @@ pub struct Options {
     pub bulk_connections: u8,
     /// The sockets of bulk connections 1 and up. Those without one use the listener's.
     pub sockets: Vec<Socket>,
-    /// Whether peers may open several bulk connections. False simulates an older release.
-    pub accepts_extra_connections: bool,
     /// Replaces the largest datagram size on every path, within 1,200 to 8,952 bytes.
     pub datagram_max_bytes: Option<u16>,
     /// Control connections run on the control runtime.
@@ -56,7 +54,6 @@ impl Default for Options {
         Self {
             bulk_connections: 1,
             sockets: Vec::new(),
-            accepts_extra_connections: true,
             datagram_max_bytes: None,
             runtimes: Runtimes::default(),
             window_budget_bytes: windows::BUDGET_MAX_BYTES,
@@ -99,8 +96,6 @@ pub(super) type Lease = Arc<()>;
 /// The extra endpoints of a node, and the load of its bulk connections.
 pub(super) struct Spread {
     pub(super) connections: u8,
-    /// How many bulk connections a peer may open to this node.
-    pub(super) accepted_max: u8,
     /// Connection `n` is dialed from entry `n - 1`.
     pub(super) endpoints: Vec<Endpoint>,
     /// Of the connections that this node dials as a follower.
@@ -119,21 +114,20 @@ impl Spread {
             connections,
             receive_windows: Windows::new(options.window_budget_bytes, connections),
             send_windows: Windows::new(options.window_budget_bytes, connections),
-            accepted_max: if options.accepts_extra_connections { BULK_CONNECTIONS_MAX } else { 1 },
             endpoints,
             leases: Mutex::default(),
             fallbacks: LogLimit::default(),
         }
     }
 
-    /// Picks the connection with the fewest streams of `class`, among those that the peer accepts
-    /// and that fit in the budget for `peers`.
-    fn lease(&self, first: &Session, class: StreamClass, peers: usize) -> (u8, Lease) {
+    /// Picks the connection with the fewest streams of `class`, among those that fit in the budget
+    /// for `peers`.
+    fn lease(&self, node: NodeId, class: StreamClass, peers: usize) -> (u8, Lease) {
         let mut leases = self.leases.lock();
         let leases = leases
-            .entry((first.peer.node_id, class))
+            .entry((node, class))
             .or_insert_with(|| (0..self.connections).map(|_| Lease::default()).collect());
-        let usable = 0..self.receive_windows.connections(peers).min(first.bulk_connections_max);
+        let usable = 0..self.receive_windows.connections(peers);
         let index = usable.min_by_key(|index| Arc::strong_count(&leases[usize::from(*index)]));
         let index = index.unwrap_or(0);
         (index, Arc::clone(&leases[usize::from(index)]))
@@ -150,7 +144,7 @@ pub(super) async fn session(
     if !matches!(class, StreamClass::Replica | StreamClass::CatchUp) {
         return Ok((first, None));
     }
-    let (index, lease) = shared.spread.lease(&first, class, shared.peer_count());
+    let (index, lease) = shared.spread.lease(node, class, shared.peer_count());
     if index == 0 {
         return Ok((first, Some(lease)));
     }
@@ -171,7 +165,7 @@ pub(super) async fn dial(
     index: u8,
     profile: Profile,
 ) -> Result<Session, ConnectError> {
-    let first = shared.first_bulk_session(node).filter(|first| index < first.bulk_connections_max);
+    let first = shared.first_bulk_session(node);
     let remote = first.ok_or(ConnectError::NoAddress(node))?.peer.remote;
     let own = shared.spread.endpoints.get(usize::from(index) - 1);
     let mut attempts = Vec::new();

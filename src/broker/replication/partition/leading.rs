@@ -115,11 +115,9 @@ impl<'a> LogRead<'a> {
 
 impl FinishedRead<'_> {
     /// Completes the push. The stream must send it before the subscription's next turn.
-    pub(in crate::replication) fn into_turn(self) -> (Arc<Partition>, Session, Turn<'static>) {
+    pub(in crate::replication) fn into_turn(self) -> (Session, Turn<'static>) {
         let Self(LogRead { partition, stream, pushing, permit, .. }, read) = self;
-        let session = pushing.session;
-        let turn = partition.push_read(stream, pushing, read, permit);
-        (partition, session, turn)
+        (pushing.session, partition.push_read(stream, pushing, read, permit))
     }
 }
 

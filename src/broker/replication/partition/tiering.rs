@@ -123,15 +123,12 @@ impl Partition {
         // If the evicted records were deleted meanwhile, the next subscription needs no history.
         let history = history.ok_or(Refusal::OffsetOutOfRange)?;
         let frame = HistoryReply(subscribe.session, history).encode();
-        let remedy = if !stream.reads_histories {
-            "upgrade the follower's node"
-        } else if frame.len() > HISTORY_MAX_BYTES {
-            "the producer state exceeds 256 MiB; lower producer.id.expiration.ms"
-        } else {
+        if frame.len() <= HISTORY_MAX_BYTES {
             return Ok(frame);
-        };
+        }
         if let Some(more) = self.shared.misfits.permits() {
             let (log, follower) = (self.log(), stream.node());
+            let remedy = "the producer state exceeds 256 MiB; lower producer.id.expiration.ms";
             error!(log = log.name(), %follower, more, remedy, "cannot start a replica of a tiered log");
         }
         Err(Refusal::Storage)

@@ -168,17 +168,6 @@ async fn a_new_replica_copies_only_the_local_records() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_without_the_feature_is_rejected() {
-    let (leader, follower) = (leader().await, tiered());
-    let mut stream = stream(&leader);
-    stream.reads_histories = false;
-    follow(&follower, &leader);
-    assert_eq!(subscribe(&follower, &leader, &Arc::new(stream)).await, None);
-    pause().await;
-    assert_eq!(offsets(&follower), [0, 0, 0]);
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_subscription_that_eviction_overtakes_is_closed() {
     let (leader, follower) = (leader().await, tiered());
     let stream = Arc::new(stream(&leader));

@@ -28,7 +28,7 @@ use crate::{
         Budget, Partition, Partitions,
         subscription::{Answer, Refusal, Session},
         throttle::{Gates, Side, Stopped, Throttles},
-        wire::{HISTORIES, LOG_START_REPORTS, LogStarts, Reply, Request},
+        wire::{LogStarts, Reply, Request},
     },
 };
 
@@ -49,8 +49,6 @@ pub(in crate::replication) struct Downstream {
     class: StreamClass,
     outbox: Mutex<Outbox>,
     high_watermark_delay: Duration,
-    /// Whether the follower announces [`HISTORIES`].
-    pub(in crate::replication) reads_histories: bool,
     /// How often `Outbox::later` was emptied. Changed under the lock.
     later_round: AtomicU64,
     pub(super) wake: Arc<Notify>,
@@ -109,17 +107,13 @@ pub(in crate::replication) async fn serve(
     if partitions.config.broker().replica_selector_class.is_some() {
         down.high_watermark_delay = HIGH_WATERMARK_DELAY_WITH_SELECTOR;
     }
-    down.reads_histories = stream.peer.features & HISTORIES != 0;
     let down = Arc::new(down);
-    let reports_log_starts = stream.peer.features & LOG_START_REPORTS != 0;
     let Stream { sender, receiver, .. } = stream;
     // Two tasks, since neither side may wait for the other.
     let mut tasks = JoinSet::new();
     tasks.spawn(run_inline(Arc::clone(&down).read(receiver, partitions)));
     let writing = Arc::clone(&down);
-    tasks.spawn(run_inline(
-        async move { Writer::new(&writing, reports_log_starts).run(sender).await },
-    ));
+    tasks.spawn(run_inline(async move { Writer::new(&writing).run(sender).await }));
     if let Some(Ok(Err(end))) = tasks.join_next().await {
         debug!(%node, ?class, %end, "a follower's replication stream closed");
     }
@@ -141,7 +135,6 @@ impl Downstream {
             class,
             outbox: Mutex::default(),
             high_watermark_delay: HIGH_WATERMARK_DELAY,
-            reads_histories: true,
             later_round: AtomicU64::new(0),
             wake: Arc::default(),
             throttles,

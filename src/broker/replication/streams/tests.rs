@@ -75,7 +75,7 @@ fn write(writer: &mut Writer<'_>) -> (usize, Vec<u64>) {
 #[tokio::test(start_paused = true)]
 async fn small_batches_of_many_partitions_share_one_write() {
     let stream = stream();
-    let mut writer = Writer::new(&stream, true);
+    let mut writer = Writer::new(&stream);
     let partitions: Vec<_> = (0..200).map(|_| leader(Blocking::inline())).collect();
     for (partition, session) in partitions.iter().zip(0..) {
         subscribe(partition, &stream, session);
@@ -111,7 +111,7 @@ async fn a_slow_disk_delays_only_its_own_partitions() {
     append(&slow).await;
     append(&healthy).await;
     delay.set(Duration::from_secs(2));
-    let mut writer = Writer::new(&stream, true);
+    let mut writer = Writer::new(&stream);
     // Each new subscription supersedes the previous one, whose read keeps its place.
     let last = READS_MAX as u64 + 1;
     for session in 1..=last {

@@ -27,7 +27,7 @@ use crate::{
         Budget, Partition, Partitions,
         subscription::{Answer, Session, Subscribe},
         throttle::{Side, Throttles, until},
-        wire::{Acknowledged, HistoryReply, LOG_START_REPORTS, LogStarts, Reply, Request},
+        wire::{Acknowledged, HistoryReply, LogStarts, Reply, Request},
     },
 };
 
@@ -236,12 +236,11 @@ impl Upstream {
         stream: Stream,
         broker_epoch: BrokerEpoch,
     ) -> Result<(), StreamEnd> {
-        let reads_log_starts = stream.peer.features & LOG_START_REPORTS != 0;
         let Stream { sender, receiver, .. } = stream;
         // Two tasks, since neither side may wait for the other.
         let mut tasks = JoinSet::new();
         tasks.spawn(run_inline(batched(Box::pin(Arc::clone(self).read(receiver)))));
-        tasks.spawn(run_inline(Arc::clone(self).write(sender, broker_epoch, reads_log_starts)));
+        tasks.spawn(run_inline(Arc::clone(self).write(sender, broker_epoch)));
         let end = tokio::select! {
             biased;
             end = tasks.join_next() => end,
@@ -316,7 +315,6 @@ impl Upstream {
         self: Arc<Self>,
         mut sender: StreamSender,
         broker_epoch: BrokerEpoch,
-        reads_log_starts: bool,
     ) -> Result<(), StreamEnd> {
         let mut batch = FrameBatch::default();
         batch.push(&[], &[Request::Open { broker_epoch }.encode()])?;
@@ -338,7 +336,7 @@ impl Upstream {
             };
             // Before the acknowledgements, which must not overtake a lowered log start offset.
             let mut starts = log_starts.into_iter().peekable();
-            while reads_log_starts && starts.peek().is_some() {
+            while starts.peek().is_some() {
                 let frame = LogStarts(Acknowledged::collect(&mut starts));
                 batch.push(&[], &[frame.encode()])?;
             }

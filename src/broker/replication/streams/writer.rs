@@ -1,9 +1,6 @@
 //! The leader's writing side of a stream: collects the frames of many partitions into one write.
 
-use std::sync::Arc;
-
 use futures::FutureExt as _;
-use ottla_core::base::Offset;
 use tokio::{task::yield_now, time::Instant};
 
 use super::{
@@ -15,7 +12,6 @@ use crate::{
     handoff::next_round,
     peers::transport::{FrameBatch, StreamError, StreamSender},
     replication::{
-        Partition,
         partition::{FinishedRead, Turn},
         subscription::Session,
         throttle::until,
@@ -32,9 +28,6 @@ pub(super) struct Writer<'a> {
     stream: &'a Downstream,
     pub(super) batch: FrameBatch,
     reads: Reads<'a>,
-    /// The log start offsets in `batch`, if the follower is of a release that does not report them.
-    /// They count as reported once they are sent.
-    log_starts: Option<Vec<(Arc<Partition>, Session, Offset)>>,
 }
 
 /// Why [`Writer::fill`] stopped.
@@ -47,9 +40,8 @@ pub(super) enum Filled {
 }
 
 impl<'a> Writer<'a> {
-    pub(super) fn new(stream: &'a Downstream, follower_reports_log_starts: bool) -> Self {
-        let log_starts = (!follower_reports_log_starts).then(Vec::new);
-        Self { stream, batch: FrameBatch::default(), reads: Reads::default(), log_starts }
+    pub(super) fn new(stream: &'a Downstream) -> Self {
+        Self { stream, batch: FrameBatch::default(), reads: Reads::default() }
     }
 
     /// Writes until the stream fails.
@@ -59,9 +51,6 @@ impl<'a> Writer<'a> {
         loop {
             let filled = self.fill()?;
             sender.write_batch(&mut self.batch).await?;
-            for (partition, session, start) in self.log_starts.iter_mut().flat_map(std::mem::take) {
-                partition.log_start_reported(stream.node(), session, start);
-            }
             match filled {
                 // Lets the connection send what was written.
                 Filled::Full => yield_now().await,
@@ -91,7 +80,7 @@ impl<'a> Writer<'a> {
                     let Some(partition) = self.stream.partition(session) else { continue };
                     let can_read = |io: &_| self.reads.has_capacity(io);
                     let turn = partition.next_turn(self.stream, session, can_read);
-                    self.add(partition, session, turn)?;
+                    self.add(session, turn)?;
                 }
                 Next::Wait(at) => return Ok(Filled::Idle(at)),
             }
@@ -104,25 +93,15 @@ impl<'a> Writer<'a> {
     }
 
     fn add_read(&mut self, read: FinishedRead<'a>) -> Result<(), StreamError> {
-        let (partition, session, turn) = read.into_turn();
-        self.add(partition, session, turn)
+        let (session, turn) = read.into_turn();
+        self.add(session, turn)
     }
 
-    fn add(
-        &mut self,
-        partition: Arc<Partition>,
-        session: Session,
-        turn: Turn<'a>,
-    ) -> Result<(), StreamError> {
+    fn add(&mut self, session: Session, turn: Turn<'a>) -> Result<(), StreamError> {
         match turn {
             Turn::Nothing => {}
             Turn::Push { from, progress, records } => {
                 self.batch.push(&wire::push_head(session, from, progress), &records)?;
-                if let Some(log_starts) = &mut self.log_starts
-                    && progress.log_start_offset > Offset::ZERO
-                {
-                    log_starts.push((partition, session, progress.log_start_offset));
-                }
             }
             Turn::Close(refusal) => {
                 self.stream.forget(session);

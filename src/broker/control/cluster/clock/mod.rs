@@ -130,10 +130,10 @@ impl Cluster {
     ) -> BTreeMap<NodeId, Vote> {
         let response = self.ask(voter, Ask::Inquire(Inquire {}), deadline).await;
         let Ok(Answer::Standing(standing)) = response else { return BTreeMap::new() };
-        let relayed = standing.clock.iter().flat_map(|clock| &clock.relayed_ms);
+        let relayed = standing.clock.relayed_ms.iter();
         let mut votes: BTreeMap<_, _> =
             relayed.map(|(node, wall_ms)| (NodeId(*node), Vote::Time(*wall_ms))).collect();
-        votes.insert(voter, vote_of(standing.clock));
+        votes.insert(voter, standing.clock.wall_ms.map_or(Vote::Abstains, Vote::Time));
         votes
     }
 
@@ -148,8 +148,4 @@ impl Cluster {
         });
         vote.flatten().unwrap_or_default()
     }
-}
-
-fn vote_of(field: Option<ClockVote>) -> Vote {
-    field.map_or(Vote::Unsupported, |vote| vote.wall_ms.map_or(Vote::Abstains, Vote::Time))
 }

@@ -2,14 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use prost::Message as _;
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
 use super::{
     trust::{DOWNTIME_MAX_MS, SAMPLE_LIFETIME_MS},
     *,
 };
-use crate::control::cluster::wire::Standing;
 
 const MINUTE: i64 = 60_000;
 const HOUR: i64 = 60 * MINUTE;
@@ -25,7 +23,6 @@ struct Node {
     /// How long it was suspended, which its monotonic clock omits.
     suspended_ms: i64,
     is_reachable: bool,
-    is_old_release: bool,
 }
 
 struct World {
@@ -55,8 +52,7 @@ impl World {
         let now = Reading { monotonic_ms: self.elapsed_ms, wall_ms: self.true_ms() + error_ms };
         let mut trust = Trust::new(NodeId(index as u32), LIMITS, now, stored_ms);
         let verdict = trust.decide(now, &self.voters);
-        let (is_reachable, is_old_release) = (true, false);
-        Node { trust, verdict, error_ms, suspended_ms: 0, is_reachable, is_old_release }
+        Node { trust, verdict, error_ms, suspended_ms: 0, is_reachable: true }
     }
 
     fn restart(&mut self, index: usize, down_ms: i64, error_ms: i64) {
@@ -81,11 +77,7 @@ impl World {
         for voter in self.voters.clone() {
             let (at, peer) = (voter.0 as usize, &self.nodes[voter.0 as usize]);
             if at != index && peer.is_reachable && self.nodes[index].is_reachable {
-                let vote = ClockVote {
-                    wall_ms: peer.verdict.vote_ms(self.read(at)),
-                    ..ClockVote::default()
-                };
-                let vote = vote_of((!peer.is_old_release).then_some(vote));
+                let vote = peer.verdict.vote_ms(self.read(at)).map_or(Vote::Abstains, Vote::Time);
                 self.nodes[index].trust.handle_vote(voter, vote, now, now);
             }
         }
@@ -265,34 +257,6 @@ fn a_learner_follows_the_voters_and_has_no_vote() {
 }
 
 #[test]
-fn voters_of_an_earlier_release_neither_block_expiry_nor_hide_a_wrong_clock() {
-    let with_old = |errors_ms: &[i64], old: usize| {
-        let mut world = World::unpolled(errors_ms);
-        world.nodes.iter_mut().rev().take(old).for_each(|node| node.is_old_release = true);
-        world.advance(0);
-        world
-    };
-    assert_eq!(with_old(&[0, 0, 0], 1).trusted()[..2], [true; 2]);
-    assert_eq!(with_old(&[WEEK, 0, 0], 1).trusted()[..2], [false; 2]);
-    let mut world = with_old(&[0, 0, 0], 2);
-    world.nodes[1].is_reachable = false;
-    world.advance(HOUR);
-    assert!(world.trusted()[0]);
-    world.nodes[0].error_ms = WEEK;
-    world.advance(0);
-    assert!(!world.trusted()[0]);
-}
-
-#[test]
-fn an_abstention_differs_on_the_wire_from_an_earlier_release() {
-    let abstains = Some(ClockVote::default());
-    for (clock, vote) in [(None, Vote::Unsupported), (abstains, Vote::Abstains)] {
-        let bytes = Standing { clock, ..Standing::default() }.encode_to_vec();
-        assert_eq!(vote_of(Standing::decode(&*bytes).unwrap().clock), vote);
-    }
-}
-
-#[test]
 fn a_slow_response_or_one_from_before_a_jump_does_not_count() {
     let sent = Reading { monotonic_ms: 0, wall_ms: START_MS };
     for (late_ms, jump_ms, counts) in [(2_000, 0, true), (2_001, 0, false), (0, WEEK, false)] {
@@ -308,13 +272,10 @@ fn a_slow_response_or_one_from_before_a_jump_does_not_count() {
 fn the_first_response_does_not_decide_while_another_may_contradict_it() {
     let now = Reading { monotonic_ms: 0, wall_ms: START_MS + WEEK };
     let voters = (0..3).map(NodeId).collect();
-    for (stored_ms, first) in [(Some(START_MS), Vote::Time(now.wall_ms)), (None, Vote::Unsupported)]
-    {
-        let mut trust = Trust::new(NodeId(0), LIMITS, now, stored_ms);
-        for (voter, vote) in [(1, first), (2, Vote::Time(START_MS))] {
-            trust.handle_vote(NodeId(voter), vote, now, now);
-            assert!(trust.decide(now, &voters).distrust.is_some());
-        }
+    let mut trust = Trust::new(NodeId(0), LIMITS, now, Some(START_MS));
+    for (voter, wall_ms) in [(1, now.wall_ms), (2, START_MS)] {
+        trust.handle_vote(NodeId(voter), Vote::Time(wall_ms), now, now);
+        assert!(trust.decide(now, &voters).distrust.is_some());
     }
 }
 

@@ -63,8 +63,6 @@ pub(crate) enum Vote {
     Time(i64),
     /// It is starting, or its clock has an unaccepted jump.
     Abstains,
-    /// Its release does not report the time.
-    Unsupported,
 }
 
 /// Why the clock is not trusted.
@@ -148,7 +146,7 @@ impl Trust {
             Vote::Time(wall_ms) => {
                 Vote::Time(wall_ms.saturating_sub(sent.monotonic_ms + round_trip_ms / 2))
             }
-            other => other,
+            Vote::Abstains => Vote::Abstains,
         };
         self.samples.insert(voter, (vote, now.monotonic_ms));
     }
@@ -170,32 +168,26 @@ impl Trust {
             voters.contains(voter) && now.monotonic_ms - *at_ms <= SAMPLE_LIFETIME_MS
         });
         let (limits, own_ms) = (self.limits, self.own_offset_ms());
-        let (mut peers, mut unsupported) = (Vec::new(), 0);
-        for (vote, _) in self.samples.values() {
-            match vote {
-                Vote::Time(offset_ms) => peers.push(*offset_ms),
-                Vote::Unsupported => unsupported += 1,
-                Vote::Abstains => {}
-            }
-        }
+        let offsets = self.samples.values().filter_map(|(vote, _)| match vote {
+            Vote::Time(offset_ms) => Some(*offset_ms),
+            Vote::Abstains => None,
+        });
+        let mut peers: Vec<_> = offsets.collect();
         peers.sort_unstable();
         let peers_near = |ms: i64| peers.iter().filter(|peer| limits.agree(**peer, ms)).count();
         let (majority, is_voter) = (voters.len() / 2 + 1, voters.contains(&self.node));
         let agreeing = peers_near(own_ms) + usize::from(is_voter);
         let disagreeing = peers.len() - peers_near(own_ms);
-        // A voter whose first response may be in flight counts against the clock, so that the order
-        // of the responses decides nothing.
-        let silent = voters.len().saturating_sub(self.samples.len() + usize::from(is_voter));
-        let is_first_poll = now.monotonic_ms - self.sampling_since_ms <= ROUND_TRIP_MAX_MS;
-        let awaited = if is_first_poll { silent } else { 0 };
-        let against = disagreeing + awaited;
-        // Voters of an earlier release fill the majority, but cannot outweigh a disagreement.
-        let is_confirmed =
-            agreeing + unsupported >= majority && (against == 0 || agreeing > against);
+        let is_confirmed = agreeing >= majority;
 
         let by_ms = own_ms.saturating_sub(self.accepted_ms);
         let hold_ms = by_ms.saturating_abs().min(limits.hold_ms);
         let hold_left_ms = |jump: Jump| hold_ms.saturating_sub(now.monotonic_ms - jump.at_ms);
+        // A voter whose first response may be in flight counts against a jump, so that the order of
+        // the responses decides nothing.
+        let silent = voters.len().saturating_sub(self.samples.len() + usize::from(is_voter));
+        let is_first_poll = now.monotonic_ms - self.sampling_since_ms <= ROUND_TRIP_MAX_MS;
+        let awaited = if is_first_poll { silent } else { 0 };
         let is_correction =
             is_confirmed && peers_near(own_ms) > peers_near(self.accepted_ms) + awaited;
         if self.jump.take_if(|jump| is_correction || hold_left_ms(*jump) <= 0).is_some() {

@@ -182,7 +182,7 @@ impl Cluster {
     /// How this node stands, for others that look around.
     pub(in crate::control::cluster) fn standing(&self) -> Standing {
         let is_starting = self.0.figures.get().is_none();
-        let clock = Some(self.clock_vote());
+        let clock = self.clock_vote();
         let Some(quorum) = self.quorum() else {
             let unused = self.unused().as_ref().map(UnusedNode::new);
             let has_bad_store = self.0.store_damage.get().is_some();

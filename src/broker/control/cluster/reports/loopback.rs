@@ -87,7 +87,7 @@ fn warning(node: NodeId, listener: &str, host: &str) -> Option<String> {
 mod tests {
     use std::time::Duration;
 
-    use ottla_core::base::DirectoryId;
+    use ottla_core::base::{DirectoryId, Runtimes};
     use uuid::Uuid;
 
     use super::*;
@@ -137,14 +137,15 @@ mod tests {
             RegisterBrokerRecord { broker_id: 2, end_points: vec![endpoint], ..Default::default() };
         let image = MetadataImage::default().apply(1, &Batch::new(vec![broker.into()])).0;
         let warnings = |seeds| {
-            let cluster = Cluster::new(ClusterConfig {
+            let cluster_config = ClusterConfig {
                 member: Member { node_id: NodeId(1), directory_id: DirectoryId(Uuid::nil()) },
                 cluster_id: None,
                 seeds: config("a", "a", seeds).seeds,
                 voters_target: 0,
                 suspicion_timeout: Duration::ZERO,
                 seed: 1,
-            });
+            };
+            let cluster = Cluster::new(cluster_config, Runtimes::default());
             cluster.loopback_warnings(&image)
         };
         assert!(warnings("b:9192")[0].starts_with("node 2 advertises the loopback address"));

@@ -56,7 +56,10 @@ fn run<F: Future<Output = ()> + 'static>(
         let (socket, clock) = (SimUdp::bind(PORT).await, TokioClock::starting_at(EPOCH_MS));
         let seams = Seams { socket, clock, resolver, seed: 1 };
         let service = Arc::new(Echo(Arc::default()));
-        test(Transport::start(config(1), &credentials, seams, service).unwrap()).await;
+        test(
+            Transport::start(config(1), &credentials, seams, service, Options::default()).unwrap(),
+        )
+        .await;
         // Lets the peers log what they make of abandoned connections.
         sleep(Duration::from_millis(50)).await;
         Ok(())

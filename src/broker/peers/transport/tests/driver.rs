@@ -53,7 +53,7 @@ fn start_system(pki: &Pki, node: u32, runtimes: Runtimes) -> Transport {
         TransportConfig { connect_timeout: timeout, idle_timeout: timeout, ..config(node) };
     let (service, options) =
         (Arc::new(Echo(Arc::default())), Options { runtimes, ..Options::default() });
-    Transport::start_with(config, &pki.credentials(node), seams, service, options).unwrap()
+    Transport::start(config, &pki.credentials(node), seams, service, options).unwrap()
 }
 
 /// Blocks the only worker of `runtime` until the result is dropped.

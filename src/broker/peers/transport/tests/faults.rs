@@ -242,7 +242,8 @@ fn a_peer_is_found_again_after_its_address_changes() {
             seed: 1,
         };
         let service = Arc::new(Echo(Arc::clone(&ours)));
-        let transport = Transport::start(config(1), &credentials, seams, service).unwrap();
+        let transport =
+            Transport::start(config(1), &credentials, seams, service, Options::default()).unwrap();
         transport.set_peers(book(&[2]));
         chatter(&transport);
         next_message(&theirs).await;

@@ -76,7 +76,6 @@ fn hello(credentials: &Credentials) -> Hello {
         advertised: None,
         incarnation: None,
         receive_buffer_bytes: None,
-        bulk_connections_max: 1,
         index: 0,
         is_from_spare_port: false,
     }
@@ -310,7 +309,6 @@ proptest! {
             advertised: Some(address(1)),
             incarnation: Some(7),
             receive_buffer_bytes: Some(212_992),
-            bulk_connections_max: 8,
             index: 3,
             is_from_spare_port: false,
         };

@@ -36,7 +36,8 @@ impl Side {
             seed: 1,
         };
         let service = Arc::new(Echo(Arc::clone(seen)));
-        Transport::start(self.config, &self.credentials, seams, service).unwrap()
+        Transport::start(self.config, &self.credentials, seams, service, Options::default())
+            .unwrap()
     }
 }
 

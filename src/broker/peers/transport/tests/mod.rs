@@ -300,7 +300,14 @@ fn start_on(
         resolver: Arc::new(SimResolver),
         seed,
     };
-    Transport::start(config, credentials, seams, Arc::new(Echo(Arc::clone(seen)))).unwrap()
+    Transport::start(
+        config,
+        credentials,
+        seams,
+        Arc::new(Echo(Arc::clone(seen))),
+        Options::default(),
+    )
+    .unwrap()
 }
 
 fn sim(seed: u64) -> Sim<'static> {

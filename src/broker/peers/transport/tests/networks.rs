@@ -75,7 +75,14 @@ impl Datagrams for Firewall {
 fn start_system(pki: &Pki, node: u32, config: TransportConfig, socket: Socket) -> Transport {
     let (clock, resolver) = (TokioClock::starting_at(EPOCH_MS), Arc::new(SystemResolver));
     let seams = Seams { socket, clock, resolver, seed: u64::from(node) };
-    Transport::start(config, &pki.credentials(node), seams, Arc::new(Echo(Arc::default()))).unwrap()
+    Transport::start(
+        config,
+        &pki.credentials(node),
+        seams,
+        Arc::new(Echo(Arc::default())),
+        Options::default(),
+    )
+    .unwrap()
 }
 
 fn loopback() -> Socket {

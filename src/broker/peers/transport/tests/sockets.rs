@@ -23,7 +23,7 @@ fn start_system_with(pki: &Pki, node: u32, socket: Socket, options: Options) -> 
         ..config(node)
     };
     let service = Arc::new(Echo(Arc::default()));
-    Transport::start_with(config, &pki.credentials(node), seams, service, options).unwrap()
+    Transport::start(config, &pki.credentials(node), seams, service, options).unwrap()
 }
 
 fn at(ip: IpAddr, transport: &Transport) -> Address {

@@ -59,7 +59,7 @@ async fn start_spread(
     let seed = u64::from(node) + u64::from(port);
     let seams = Seams { socket: bind(port).await, clock, resolver, seed };
     let service = Arc::new(Echo(Arc::clone(seen)));
-    Transport::start_with(config(node), credentials, seams, service, options).unwrap()
+    Transport::start(config(node), credentials, seams, service, options).unwrap()
 }
 
 /// Node 1 with its view of node 2.
@@ -143,18 +143,6 @@ fn replica_streams_use_one_connection_and_source_port_each() {
 }
 
 #[test]
-fn a_peer_of_an_older_release_gets_one_connection() {
-    let older = Options { accepts_extra_connections: false, ..Options::default() };
-    run(three(), older, async |pair| {
-        for stream in pair.open_three().await {
-            transfer(stream).await.unwrap();
-        }
-        assert_eq!(pair.path.lock().sent_bytes.keys().collect::<Vec<_>>(), [&PORT]);
-        assert_eq!(pair.metric("ottla_cluster_connections", Lane::Bulk), 1);
-    });
-}
-
-#[test]
 fn a_firewall_that_admits_only_the_cluster_port_still_allows_several_connections() {
     run(three(), Options::default(), async |pair| {
         pair.path.lock().blocked_ports = [PORT + 1, PORT + 2].into();
@@ -200,13 +188,10 @@ fn a_restarted_node_loses_its_old_connections_before_they_time_out() {
 }
 
 #[test]
-fn a_hello_may_omit_the_connection_limit_but_not_exceed_it() {
+fn a_hello_may_not_exceed_the_connection_limit() {
     run(three(), Options::default(), async |pair| {
         let ours = pair.ours.shared().hello();
         let decode = |hello: Hello| Hello::decode(&hello.encode()[hello::HEAD_BYTES..]);
-        // Protobuf omits zeros, so this has the fields of an older release.
-        let older = decode(Hello { bulk_connections_max: 0, ..ours.clone() }).unwrap();
-        assert_eq!((older.bulk_connections_max, older.index), (1, 0));
         for (lane, index) in [(Lane::Bulk, 8), (Lane::Control, 1)] {
             let rejected = decode(Hello { lane, index, ..ours.clone() });
             assert_eq!(rejected, Err(HelloError::Index(index.into())));

@@ -137,7 +137,14 @@ fn the_system_s_sockets_carry_it_too() {
                 seed: u64::from(node),
             };
             let service = Arc::new(Echo(Arc::clone(seen)));
-            Transport::start(config(node), &pki.credentials(node), seams, service).unwrap()
+            Transport::start(
+                config(node),
+                &pki.credentials(node),
+                seams,
+                service,
+                Options::default(),
+            )
+            .unwrap()
         };
         let (one, two) = (Arc::<Seen>::default(), Arc::<Seen>::default());
         let (first, second) = (start(1, &one), start(2, &two));

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use ottla_core::base::{Blocking, ClusterId, DirectoryId, NodeId};
+use ottla_core::base::{Blocking, ClusterId, DirectoryId, NodeId, Runtimes};
 use parking_lot::Mutex;
 use tokio::{
     sync::watch,
@@ -95,14 +95,15 @@ impl Leader {
         let config = QuorumConfig::new(member(1), 1);
         let quorum = Quorum::start(config, Some(first.into()), environment).await.unwrap();
         assert!(followers.leader.set(quorum.handle()).is_ok());
-        let cluster = Cluster::new(ClusterConfig {
+        let cluster_config = ClusterConfig {
             member: member(1),
             cluster_id: None,
             seeds: Vec::new(),
             voters_target,
             suspicion_timeout: Duration::ZERO,
             seed: 1,
-        });
+        };
+        let cluster = Cluster::new(cluster_config, Runtimes::default());
         cluster.take_part(quorum.handle());
         Self { cluster, quorum, followers }
     }
