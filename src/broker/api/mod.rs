@@ -20,11 +20,8 @@ mod transactions;
 
 pub(crate) use admin::{node_report::Host, relay::Delegate, tiering::Tiering};
 pub use pipeline::context::{Context, ContextParts};
-pub(crate) use pipeline::context::{NodeParts, Parts};
 pub use pipeline::handler::Api;
 pub(crate) use share::delivery::share_leader;
-
-pub use crate::control::cluster::view::Published;
 
 /// The first of those with the same key each: to ask for the same thing over and over must not
 /// multiply the response.

@@ -203,10 +203,8 @@ impl Node {
         self.services.close_connections().await;
         self.audit_writer.flush().await;
         self.context.groups.shut_down();
-        if let Some(node) = self.context.node_parts() {
-            node.transactions.runtime().shut_down();
-            node.shares.runtime().shut_down();
-        }
+        self.context.transactions.runtime().shut_down();
+        self.context.shares.runtime().shut_down();
         // Logs may take a while to close.
         self.quorum.hand_over().await;
         self.tasks.shutdown().await;

@@ -12,9 +12,8 @@ use std::{
 };
 
 use ottla_broker::{
-    api::Published,
     control::{
-        cluster::{VotersChange, VotersError},
+        cluster::{VotersChange, VotersError, view::Published},
         metadata::{MetadataImage, Release},
         quorum::{self, MemStore},
     },

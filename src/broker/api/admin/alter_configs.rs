@@ -305,9 +305,8 @@ async fn decide<Q: ControllerRequest>(
 }
 
 async fn listeners(context: &Context, command: ListenerCommand) -> Result<(), String> {
-    let Some(control) = context.node_parts().map(|node| &node.listeners) else { return Ok(()) };
     let timeout_ms = u64::try_from(context.broker_config().request_timeout_ms).unwrap_or(0);
-    match timeout(Duration::from_millis(timeout_ms), control.call(command)).await {
+    match timeout(Duration::from_millis(timeout_ms), context.listeners.call(command)).await {
         Ok(outcome) => outcome.map_err(|error| error.to_string()),
         Err(_) => {
             Err("timed out opening the listeners; check their hosts and key stores".to_owned())

@@ -34,7 +34,7 @@ fn log(context: &RequestContext) -> Result<String, &'static str> {
     context
         .authorize(Operation::AlterConfigs, Resource::CLUSTER)
         .map_err(|_| "reading the log needs ALTER_CONFIGS on the cluster")?;
-    let log = context.node_parts().and_then(|node| node.log_level.as_ref());
+    let log = context.log_level.as_ref();
     Ok(log.ok_or("the application that embeds this node owns its log")?.recent_lines())
 }
 

@@ -85,7 +85,7 @@ fn log_of<'a>(context: &'a Context, broker: &str) -> Result<&'a LogLevel, WireEr
              that broker"
         )));
     }
-    context.node_parts().and_then(|node| node.log_level.as_ref()).ok_or_else(|| {
+    context.log_level.as_ref().ok_or_else(|| {
         invalid_request("The application that embeds this node controls its log levels".to_owned())
     })
 }

@@ -172,7 +172,7 @@ pub(in crate::api) async fn encoded(context: &RequestContext) -> Bytes {
 
 /// The body of `GET /metrics`. Returns `None` after a timeout.
 pub(super) async fn metrics(context: &RequestContext) -> Option<String> {
-    let host = context.node_parts()?.host.clone();
+    let host = context.host.clone();
     let rendered = async {
         let in_progress = Arc::clone(&host.in_progress).lock_owned().await;
         let render = move || {
@@ -185,7 +185,7 @@ pub(super) async fn metrics(context: &RequestContext) -> Option<String> {
 }
 
 async fn report(context: &RequestContext) -> Option<Fields> {
-    let host = context.node_parts()?.host.clone();
+    let host = context.host.clone();
     // The job holds the lock, because it continues after a timeout.
     let in_progress = Arc::clone(&host.in_progress).lock_owned().await;
     let budgets = budget_config(context);

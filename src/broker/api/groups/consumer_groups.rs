@@ -23,7 +23,7 @@ fn check_feature(context: &RequestContext) -> Result<(), WireError> {
     if context.image().supports_consumer_groups() {
         return Ok(());
     }
-    let message = "The consumer protocol needs group.version 1. Finalize the cluster's upgrade, or \
+    let message = "The consumer protocol needs group.version 1. Run 'ottla feature upgrade', or \
                    use group.protocol=classic.";
     Err(WireError::new(ResponseError::UnsupportedVersion, message))
 }

@@ -41,7 +41,7 @@ fn check_feature(context: &RequestContext) -> Result<(), WireError> {
     if context.image().supports_streams_groups() {
         return Ok(());
     }
-    let message = "The streams protocol needs streams.version 1. Finalize the cluster's upgrade, or \
+    let message = "The streams protocol needs streams.version 1. Run 'ottla feature upgrade', or \
                    use group.protocol=classic.";
     Err(WireError::new(ResponseError::UnsupportedVersion, message))
 }

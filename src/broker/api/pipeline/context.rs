@@ -13,7 +13,7 @@ use ottla_core::{
     security::acl::Authorizer,
     service::RecordValidator,
 };
-use tokio::{sync::watch, time::Instant};
+use tokio::time::Instant;
 
 use super::{
     connections::Connections, error::WireError, error_counts::ErrorCounts, throttler::Throttler,
@@ -45,11 +45,11 @@ use crate::{
             view::{DynamicConfig, Published, RecentlyFenced},
         },
         controller::{ControllerRequest, Request, Requester},
-        metadata::{MetadataImage, features, roles::Authorization},
+        metadata::{MetadataImage, roles::Authorization},
         quorum,
     },
     coordinators::{coordinator::WriteThrottle, group::Groups},
-    limits::budget::{self, Budgets, Kind},
+    limits::budget::{self, Budgets},
     observability::{LogLevel, Registry, telemetry::Telemetry},
     replication::Partitions,
 };
@@ -74,25 +74,13 @@ pub struct ContextParts {
     /// The group coordinator.
     pub groups: Groups,
     /// The ids of fetch sessions are drawn from a generator with this seed.
-    pub seed: u64,
-}
-
-/// The private successor of [`ContextParts`], which is released and cannot gain a field.
-pub(crate) struct Parts {
-    pub(crate) released: ContextParts,
+    pub(crate) seed: u64,
     /// The metadata publisher keeps these two up to date.
-    pub(crate) config: DynamicConfig,
+    pub(crate) dynamic_config: DynamicConfig,
     pub(crate) recently_fenced: RecentlyFenced,
     pub(crate) authenticator: Authenticator,
     pub(crate) audit: Audit,
     pub(crate) budgets: Budgets,
-    /// `None` for a context from [`Context::new`].
-    pub(crate) node: Option<NodeParts>,
-}
-
-/// What only the context of a `Node` has.
-#[derive(Debug)]
-pub(crate) struct NodeParts {
     pub(crate) listeners: ListenerControl,
     pub(crate) transactions: TxnChannel,
     pub(crate) shares: ShareChannel,
@@ -100,7 +88,7 @@ pub(crate) struct NodeParts {
     pub(crate) host: Host,
     /// `None` if the node has no object store.
     pub(crate) tiering: Option<Tiering>,
-    /// `None` if the application that embeds the node owns the log.
+    /// `None` if the node shares its process, and so the log, with others, as in tests.
     pub(crate) log_level: Option<LogLevel>,
 }
 
@@ -111,24 +99,18 @@ pub struct Context(Arc<Shared>);
 /// See [`Context`].
 #[derive(Debug)]
 pub struct Shared {
-    pub(crate) budgets: Budgets,
     parts: ContextParts,
-    config: DynamicConfig,
-    node_parts: Option<NodeParts>,
     /// Set once the Schema Registry runs on this node.
     pub(crate) record_validator: OnceLock<Arc<dyn RecordValidator>>,
     pub(crate) relay: Relay,
     pub(crate) link_commands: LinkCommands,
     pub(crate) telemetry: Arc<Telemetry>,
     authorization: Authorization,
-    pub(crate) authenticator: Authenticator,
-    pub(crate) audit: Audit,
     /// `None` if delegation tokens are disabled.
     pub(crate) tokens: Option<Tokens>,
     pub(in crate::api) connections: Connections,
     pub(in crate::api) fetch_sessions: Arc<FetchSessions>,
     pub(in crate::api) producer_ids: ProducerIds,
-    pub(in crate::api) recently_fenced: RecentlyFenced,
     pub(in crate::api) out_of_reach: OutOfReach,
     pub(in crate::api) probes: Probes,
     /// The index of the last image whose successor a request awaited in vain.
@@ -159,30 +141,8 @@ impl Deref for Shared {
 }
 
 impl Context {
-    /// A context over the parts of a node.
-    #[must_use]
-    pub fn new(parts: ContextParts) -> Self {
-        let config = DynamicConfig::new(Arc::clone(&parts.node), &parts.published.image());
-        let (authenticator, audit) = Default::default();
-        let (recently_fenced, budgets) = (RecentlyFenced::default(), Budgets::default());
-        let limits = BudgetConfig::resolve(parts.node.layers(&(), &()));
-        budgets.of(Kind::Telemetry).set_limit(Kind::Telemetry.limit(&limits));
-        let (released, node) = (parts, None);
-        Self::from_parts(Parts {
-            released,
-            config,
-            recently_fenced,
-            authenticator,
-            audit,
-            budgets,
-            node,
-        })
-    }
-
-    pub(crate) fn from_parts(parts: Parts) -> Self {
-        let Parts { released: parts, config, recently_fenced, authenticator, audit, budgets, node } =
-            parts;
-        let slots = config.current().max_incremental_fetch_session_cache_slots;
+    pub(crate) fn new(parts: ContextParts) -> Self {
+        let slots = parts.dynamic_config.current().max_incremental_fetch_session_cache_slots;
         let memory = budget::memory_limit(&BudgetConfig::resolve(parts.node.layers(&(), &())));
         // At about 150 bytes each, both limits together take at most a twentieth of the memory.
         let partitions = usize::try_from(memory / 4096).unwrap_or(usize::MAX).min(1_000_000);
@@ -200,23 +160,17 @@ impl Context {
             relay: Relay::default(),
             link_commands: LinkCommands::default(),
             // Another seed, so that instance ids are independent of fetch session ids.
-            telemetry: Arc::new(Telemetry::new(&telemetry, &budgets, !parts.seed)),
-            budgets,
+            telemetry: Arc::new(Telemetry::new(&telemetry, &parts.budgets, !parts.seed)),
             throttler: Throttler::new(&parts.node),
             commit_throttle: WriteThrottle::default(),
             traffic: Traffic::new(),
             error_counts: Arc::default(),
             authorization: Authorization::new(&parts.node),
-            authenticator,
-            audit,
             tokens: Tokens::new(&parts.node),
             parts,
-            config,
-            node_parts: node,
             connections: Connections::default(),
             fetch_sessions,
             producer_ids,
-            recently_fenced,
             out_of_reach: OutOfReach::default(),
             probes: Probes::default(),
             stalled_at: AtomicU64::new(0),
@@ -239,18 +193,13 @@ impl Context {
         }));
     }
 
-    /// `None` if the context does not belong to a `Node`.
-    pub(crate) fn node_parts(&self) -> Option<&NodeParts> {
-        self.0.node_parts.as_ref()
-    }
-
     /// `None` if the node has no object store.
     pub(in crate::api) fn tiering(&self) -> Option<&Tiering> {
-        self.node_parts()?.tiering.as_ref()
+        self.tiering.as_ref()
     }
 
     /// Returns a weak reference, as a function that upgrades it.
-    pub fn weakly(&self) -> impl Fn() -> Option<Self> + Send + Sync + use<> {
+    pub(in crate::api) fn weakly(&self) -> impl Fn() -> Option<Self> + Send + Sync + use<> {
         let shared = Arc::downgrade(&self.0);
         move || shared.upgrade().map(Self)
     }
@@ -275,18 +224,7 @@ impl Context {
     /// The settings of this broker that are in force.
     #[must_use]
     pub fn broker_config(&self) -> Arc<BrokerConfig> {
-        self.config.current()
-    }
-
-    /// Reloads the dynamic broker configuration from the published image.
-    pub fn configs_changed(&self) {
-        self.config.reload(&self.image());
-    }
-
-    /// Tells whenever settings of this broker may have changed.
-    #[must_use]
-    pub fn config_changes(&self) -> watch::Receiver<()> {
-        self.config.subscribe()
+        self.dynamic_config.current()
     }
 
     /// Has the controller decide a request, and waits until this node has applied the decision.
@@ -297,8 +235,6 @@ impl Context {
         requester: Option<Requester>,
         timeout_ms: i32,
     ) -> Result<Q::Response, WireError> {
-        // A controller of an older release cannot read the requester.
-        let requester = requester.filter(|_| self.image().metadata_version() >= features::SECURITY);
         let request = requester.into_iter().fold(request.into_request(), Request::on_behalf_of);
         let timeout = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
         let deadline = Instant::now() + timeout;

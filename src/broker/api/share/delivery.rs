@@ -9,7 +9,8 @@ use kafka_protocol::messages::{
     GroupId, share_acknowledge_response as acknowledged, share_fetch_response as fetched,
 };
 use ottla_core::{
-    base::{Blocking, NodeId, PartitionIndex, TopicId, TopicPartition},
+    base::{Blocking, Clock, NodeId, PartitionIndex, TopicId, TopicPartition},
+    config::NodeConfig,
     protocol::{
         ResponseError, StrBytes, fetch_response,
         generated::{
@@ -24,7 +25,7 @@ use tokio::time::Instant;
 use crate::{
     access::net::RecordSource,
     api::{
-        Context, ContextParts,
+        Context,
         admin::discovery::port,
         pipeline::{
             error::WireError, meter::Meter, reject::Reject, reply::Outcome, request::RequestContext,
@@ -37,6 +38,7 @@ use crate::{
             Confirmation, Delivery, Fetch, Limits, Parts, Piece, ShareLeader, Target, Turn,
         },
     },
+    control::cluster::view::Published,
     coordinators::share::{
         StateError,
         partition::{AckError, Acknowledgements},
@@ -92,14 +94,16 @@ impl From<SessionError> for WireError {
 
 /// Creates the part of a node that delivers records to share groups.
 pub(crate) fn share_leader(
-    parts: &ContextParts,
+    node: &Arc<NodeConfig>,
+    clock: &Arc<dyn Clock>,
+    published: &Published,
     channel: ShareChannel,
     budgets: &Budgets,
 ) -> Arc<ShareLeader> {
     ShareLeader::new(Parts {
-        node: Arc::clone(&parts.node),
-        clock: Arc::clone(&parts.clock),
-        published: parts.published.clone(),
+        node: Arc::clone(node),
+        clock: Arc::clone(clock),
+        published: published.clone(),
         channel,
         budget: Arc::clone(budgets.of(Kind::Share)),
         find_timestamp: |partition, timestamp_ms, end| {
@@ -109,15 +113,6 @@ pub(crate) fn share_leader(
             })
         },
     })
-}
-
-impl Context {
-    pub(crate) fn share_samples(
-        &self,
-        group: &str,
-    ) -> Option<Vec<ottla_core::service::ShareSample>> {
-        Some(self.node_parts()?.share_leader.samples(group))
-    }
 }
 
 /// ShareFetch 1–2.
@@ -194,7 +189,7 @@ fn identify<'a>(
     member: Option<&StrBytes>,
 ) -> Result<(&'a Arc<ShareLeader>, MemberKey), WireError> {
     context.shares()?;
-    let leader = &context.node_parts().ok_or(ResponseError::UnsupportedVersion)?.share_leader;
+    let leader = &context.share_leader;
     let group = group.ok_or_else(|| invalid("the request has no group id"))?;
     context.authorize(Operation::Read, Resource::group(group))?;
     let member = member.filter(|id| (1..=MEMBER_ID_MAX_CHARS).contains(&id.chars().count()));

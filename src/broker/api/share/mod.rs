@@ -17,12 +17,11 @@ use crate::{
 impl Context {
     /// The share coordinator, if the cluster has share groups.
     pub(in crate::api) fn shares(&self) -> Result<&ShareChannel, WireError> {
-        let channel = self.node_parts().map(|node| &node.shares);
-        let channel = channel.filter(|_| self.image().supports_share_groups());
-        channel.ok_or_else(|| {
-            let message = "Share groups need share.version 1. Finalize the cluster's upgrade.";
-            WireError::new(ResponseError::UnsupportedVersion, message)
-        })
+        if self.image().supports_share_groups() {
+            return Ok(&self.shares);
+        }
+        let message = "Share groups need share.version 1. Run 'ottla feature upgrade'.";
+        Err(WireError::new(ResponseError::UnsupportedVersion, message))
     }
 }
 

@@ -36,16 +36,15 @@ use crate::{
 impl Context {
     /// The transaction coordinator, unless `transaction.version` is 0.
     pub(super) fn transactions(&self) -> Result<&TxnChannel, WireError> {
-        let channel = self.node_parts().map(|node| &node.transactions);
-        let channel = channel.filter(|_| self.image().transaction_version() > 0);
+        if self.image().transaction_version() > 0 {
+            return Ok(&self.transactions);
+        }
         // The only code that both librdkafka and the Java client treat as final in FindCoordinator.
-        channel.ok_or_else(|| {
-            WireError::new(
-                ResponseError::TransactionalIdAuthorizationFailed,
-                "Transactions are disabled because transaction.version is 0; upgrade all nodes and \
-                 run 'ottla feature upgrade'",
-            )
-        })
+        Err(WireError::new(
+            ResponseError::TransactionalIdAuthorizationFailed,
+            "Transactions are disabled because transaction.version is 0; run \
+             'ottla feature upgrade'",
+        ))
     }
 }
 

@@ -371,7 +371,7 @@ impl Host for NodeHost {
     }
 
     fn share_samples(&self, group: &str) -> Option<Vec<ottla_core::service::ShareSample>> {
-        self.services.upgrade()?.context.share_samples(group)
+        Some(self.services.upgrade()?.context.share_leader.samples(group))
     }
 
     /// Also returns the offsets that were relayed for the last sample, so that the service needs no

@@ -7,7 +7,7 @@ use rand::RngExt;
 use super::{Handles, Startup, control::Security, coordinators::Coordinators};
 use crate::{
     access::net::{ListenerControl, Server},
-    api::{self, Api, Context, ContextParts, Host, NodeParts},
+    api::{self, Api, Context, ContextParts, Host},
     node::{restorer, services::Services},
     tasks::{limits, monitoring, token_expiry},
     tiering::{bucket::Remote, tier::Statuses},
@@ -23,40 +23,35 @@ impl Startup {
         listeners: ListenerControl,
     ) -> Context {
         let Self { config, seams, budgets, rng, tasks, .. } = self;
-        let released = ContextParts {
+        let (clock, published) = (&seams.clock, &handles.published);
+        let share_leader = api::share_leader(config, clock, published, shares.clone(), budgets);
+        share_leader.register(&seams.registry);
+        let mut parts = ContextParts {
             node: Arc::clone(config),
-            clock: Arc::clone(&seams.clock),
-            published: handles.published.clone(),
+            clock: Arc::clone(clock),
+            published: published.clone(),
             quorum: handles.quorum.clone(),
             controllers: handles.cluster.controllers(),
             cluster: handles.cluster.clone(),
             partitions: Arc::clone(&handles.partitions),
             groups,
             seed: rng.random(),
-        };
-        let share_leader = api::share_leader(&released, shares.clone(), budgets);
-        share_leader.register(&seams.registry);
-        let node = NodeParts {
+            dynamic_config: handles.dynamic.clone(),
+            recently_fenced,
+            authenticator,
+            audit,
+            budgets: budgets.clone(),
             listeners,
             transactions,
             shares: shares.clone(),
             share_leader,
             host: Host::new(seams.registry.clone(), &seams.directories, seams.metadata.clone()),
-            tiering: store.map(|(remote, statuses)| {
-                restorer::spawn(&released, remote, statuses, seams, tasks)
-            }),
+            tiering: None,
             log_level: seams.operator.log_level.clone(),
         };
-        let parts = api::Parts {
-            released,
-            config: handles.dynamic.clone(),
-            recently_fenced,
-            authenticator,
-            audit,
-            budgets: budgets.clone(),
-            node: Some(node),
-        };
-        let context = metrics::with_local_recorder(&seams.registry, || Context::from_parts(parts));
+        parts.tiering =
+            store.map(|(remote, statuses)| restorer::spawn(&parts, remote, statuses, seams, tasks));
+        let context = metrics::with_local_recorder(&seams.registry, || Context::new(parts));
         context.append_dead_letters_of(&shares);
         context.telemetry.register(&seams.registry);
         context.register_metrics(&seams.registry);
