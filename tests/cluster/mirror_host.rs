@@ -10,14 +10,10 @@ use kafka_protocol::messages::{
     delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic},
     offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
 };
-use ottla_broker::control::metadata::Release;
 use ottla_client::{Partition, TransactionConfig, TransactionalProducer, WireError, share_groups};
 use ottla_core::{
     base::{Offset, PartitionIndex, TopicId, TopicPartition},
-    link::{
-        Change, LinkHost, LinkId, LinkSpec, NewMirror, Released, SealedSecrets,
-        admin::{Command, ErrorKind, Reply},
-    },
+    link::{Change, LinkHost, LinkId, LinkSpec, NewMirror, Released, SealedSecrets},
     service::{Actor, Host, Service},
 };
 use tokio::time::{Instant, timeout};
@@ -189,17 +185,4 @@ async fn a_transaction_ends_although_a_failback_adopted_one_of_its_partitions() 
     assert_eq!(node.consume("other").await.len(), 1);
     assert!(node.consume("orders").await.is_empty());
     node.stop().await;
-}
-
-#[tokio::test]
-async fn commands_need_the_metadata_version_of_links() {
-    for (release, expected) in [
-        (Release::THIS, Ok(Reply::Links(Vec::new()))),
-        (Release::OLDEST, Err(ErrorKind::Unsupported)),
-    ] {
-        let node = TestCluster::try_standalone(release, &Machine::default(), &[]).await.unwrap();
-        let reply = node.client().link_command(Command::List, LONG).await.unwrap();
-        assert_eq!(reply.map_err(|error| error.kind), expected);
-        node.stop().await;
-    }
 }

@@ -6,7 +6,6 @@ use kafka_protocol::{
     messages::*,
     protocol::{Request, StrBytes},
 };
-use ottla_broker::control::metadata::Release;
 use ottla_core::{base::TopicId, protocol::ResponseError};
 use tokio::time::{sleep, timeout};
 
@@ -194,19 +193,12 @@ async fn update(node: &TestNode, feature: &'static str, level: i16, kind: i8) ->
 }
 
 #[tokio::test]
-async fn the_features_need_metadata_level_4_and_a_state_topic_that_keeps_its_records() {
-    let machine = Machine::default();
-    TestCluster::try_standalone(Release(3), &machine, &[]).await.unwrap().stop().await;
-    let node = TestCluster::standalone(&machine, SETTINGS).await;
+async fn share_groups_need_their_feature_and_a_state_topic_that_keeps_its_records() {
+    let node = TestCluster::standalone(&Machine::default(), SETTINGS).await;
+    assert_eq!(update(&node, "share.version", 0, 2).await, None);
     let key = "workers:AAAAAAAAAAAAAAAAAAAABw:0";
     assert_eq!(find(&node, key, 6).await, Some(ResponseError::UnsupportedVersion));
-    for feature in ["share.version", "streams.version"] {
-        let error = update(&node, feature, 1, 1).await.unwrap();
-        assert!(error.contains("Raise ottla.metadata.version to 4"), "{error}");
-    }
     node.create_topic(STATE_TOPIC).await;
-    assert_eq!(update(&node, "ottla.metadata.version", 4, 1).await, None);
-    assert_eq!(update(&node, "streams.version", 1, 1).await, None);
     assert!(update(&node, "share.version", 2, 1).await.unwrap().contains("delete it first"));
     let delete = DeleteTopicsRequest::default()
         .with_topic_names(vec![TopicName(STATE_TOPIC.into())])

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use kafka_protocol::{messages::*, protocol::StrBytes};
-use ottla_broker::control::metadata::Release;
 use ottla_client::Resource;
 use ottla_core::protocol::ResponseError;
 use tokio::time::{sleep, timeout};
@@ -151,17 +150,9 @@ async fn a_single_node_completes_a_transaction_whose_topic_was_deleted() {
 }
 
 #[tokio::test]
-async fn an_upgraded_cluster_has_transactions_only_after_the_levels_are_finalized() {
-    let machine = Machine::default();
-    TestCluster::try_standalone(Release(2), &machine, SETTINGS).await.unwrap().stop().await;
-    let nodes = [TestCluster::standalone(&machine, SETTINGS).await];
+async fn transactions_need_their_feature_which_cannot_be_disabled_once_used() {
+    let nodes = [TestCluster::standalone(&Machine::default(), SETTINGS).await];
     let node = &nodes[0];
-    let disabled = ResponseError::TransactionalIdAuthorizationFailed.code();
-    let found = find_coordinator(node).await;
-    assert_eq!((found.error_code, init(node).await.error_code), (disabled, disabled));
-    assert!(found.error_message.unwrap().contains("ottla feature upgrade"));
-    assert!(node.node.context().image().topic_by_name("__transaction_state").is_none());
-
     let update = async |updates: &[(&'static str, i16, i8)]| {
         let updates = updates.iter().map(|&(name, level, kind)| {
             let update = update_features_request::FeatureUpdateKey::default();
@@ -171,17 +162,19 @@ async fn an_upgraded_cluster_has_transactions_only_after_the_levels_are_finalize
         let response = call(&mut node.connect().await, &request, 2).await;
         response.error_message.filter(|_| response.error_code != 0).map(|text| text.to_string())
     };
-    for feature in ["transaction.version", "group.version"] {
-        assert!(update(&[(feature, 1, 1)]).await.unwrap().contains("Raise ottla.metadata.version"));
-    }
-    assert_eq!(
-        update(&[("transaction.version", 2, 1), ("ottla.metadata.version", 3, 1)]).await,
-        None
-    );
-    eventually("the level", || {
-        (node.node.context().image().transaction_version() == 2).then_some(())
-    })
-    .await;
+    let set_level = async |level: i16, kind| {
+        assert_eq!(update(&[("transaction.version", level, kind)]).await, None);
+        let is_applied = || node.node.context().image().transaction_version() == i32::from(level);
+        eventually("the level", || is_applied().then_some(())).await;
+    };
+    set_level(0, 2).await;
+    let disabled = ResponseError::TransactionalIdAuthorizationFailed.code();
+    let found = find_coordinator(node).await;
+    assert_eq!((found.error_code, init(node).await.error_code), (disabled, disabled));
+    assert!(found.error_message.unwrap().contains("ottla feature upgrade"));
+    assert!(node.node.context().image().topic_by_name("__transaction_state").is_none());
+
+    set_level(2, 1).await;
     node.create_topic("orders").await;
     let (_, commit) = begin(&nodes, &["orders"]).await;
     assert_eq!(call(&mut node.connect().await, &commit, 5).await.error_code, 0);

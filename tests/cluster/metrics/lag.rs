@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use ottla_broker::control::metadata::Release;
 use ottla_client::{
     Client, Committed, NewTopic, Partition, Producer, ProducerConfig, Record, Resource,
 };
@@ -56,10 +55,9 @@ fn is_coordinator(node: &TestNode) -> bool {
     !node.node.context().groups.led().is_empty()
 }
 
-/// At the last release's metadata level, which a cluster keeps until its upgrade is finalized.
 #[tokio::test(flavor = "multi_thread")]
 async fn on_five_nodes_the_sum_equals_the_lag_that_the_command_shows() {
-    let cluster = TestCluster::new(5).of_release(Release(3));
+    let cluster = TestCluster::new(5);
     let machines = [(); 5].map(|()| Machine::default());
     let nodes =
         cluster.all(&machines, &[KEEP_RECORDS, ("offsets.topic.num.partitions", "5")]).await;

@@ -6,14 +6,14 @@ use kafka_protocol::messages::{
     DeleteRecordsRequest, TopicName,
     delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic},
 };
-use ottla_broker::{control::metadata::Release, log::Dir as _, replication::Partition};
+use ottla_broker::{log::Dir as _, replication::Partition};
 use ottla_client::NewTopic;
 use ottla_core::{
-    base::{Offset, PartitionIndex, TopicPartition},
+    base::{PartitionIndex, TopicPartition},
     protocol::ResponseError,
 };
 
-use crate::common::{Machine, TestCluster, TestNode, call, eventually, record};
+use crate::common::{Machine, TestCluster, TestNode, call, record};
 
 const TIMED_OUT: i16 = ResponseError::RequestTimedOut.code();
 
@@ -85,15 +85,4 @@ async fn the_response_waits_until_every_live_replica_has_stored_the_offset() {
     nodes.pop().unwrap().0.stop().await;
     assert_eq!(delete_before(&nodes[0].0, "t", -1, 60_000).await, (0, 10));
     assert_eq!(checkpointed(&nodes[1].1).as_deref(), Some("t 0 10"));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn followers_that_do_not_report_the_offset_count_once_it_is_sent() {
-    let cluster = TestCluster::new(3).of_release(Release(2));
-    let nodes = three(&cluster).await;
-    assert_eq!(delete_before(&nodes[0].0, "t", 4, 60_000).await, (0, 4));
-    for (node, _) in &nodes {
-        let has_it = || (replica(node)?.log().log_start_offset() == Offset(4)).then_some(());
-        eventually("the replica has the log start offset", has_it).await;
-    }
 }

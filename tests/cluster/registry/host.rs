@@ -7,7 +7,6 @@ use futures::future::BoxFuture;
 use kafka_protocol::messages::{
     MetadataRequest, TopicName, metadata_request::MetadataRequestTopic,
 };
-use ottla_broker::control::metadata::Release;
 use ottla_client::WireError;
 use ottla_core::{
     base::NodeId,
@@ -102,12 +101,4 @@ async fn connections_have_the_rights_of_their_actor_on_every_broker() {
     assert_eq!(call().await, Err(HostError::NotServed(NodeId(3))));
     host_of(remote);
     assert!(call().await.unwrap() == request);
-}
-
-#[tokio::test]
-async fn no_stream_is_opened_while_the_cluster_may_contain_an_older_release() {
-    let cluster = TestCluster::new(3).of_release(Release(2));
-    let nodes = cluster.three(&[]).await;
-    let error = connect(&*host_of(&nodes[0]), &Actor::Service, &nodes[1]).await.err().unwrap();
-    assert!(error.to_string().contains("ottla feature upgrade"), "{error}");
 }

@@ -122,7 +122,7 @@ fn reassignments(
     };
     let mut response =
         ListPartitionReassignmentsResponse::default().with_error_message(None).with_topics(topics);
-    if lists_pins && image.supports_pins() {
+    if lists_pins {
         response.unknown_tagged_fields.insert(pins::TAG, bytes::Bytes::new());
     }
     response

@@ -31,7 +31,7 @@ use tokio::{
 };
 
 use super::link_audit::PendingCommand;
-use crate::{api::pipeline::request::RequestContext, control::metadata::features};
+use crate::api::pipeline::request::RequestContext;
 
 /// How long a command waits for the link service, which starts just after the listeners.
 const START_WAIT: Duration = Duration::from_secs(2);
@@ -159,14 +159,6 @@ async fn execute(context: &RequestContext, field: &[u8]) -> Outcome {
         return Err(denied(operation));
     }
     let audit = PendingCommand::start(context, &command);
-    if context.image().metadata_version() < features::LINKS {
-        let message = format!(
-            "cluster links need {} {}; upgrade every node, then run `ottla feature upgrade`",
-            features::METADATA_VERSION,
-            features::LINKS
-        );
-        return audit.reject(AdminError::new(ErrorKind::Unsupported, message));
-    }
     let deadline = Instant::now() + Duration::from_millis(timeout_ms.min(TIMEOUT_MAX_MS).into());
     context.link_commands.run(command, deadline, audit).await
 }

@@ -193,7 +193,7 @@ impl Reporter<'_> {
         NodeState {
             state: status.as_ref().map(|it| it.label().to_owned()),
             error: self.error(failed.map(ToString::to_string)),
-            is_supported: image.supports_tiering(),
+            is_supported: true,
             nodes_without_store: stores.remove(&None).unwrap_or_default(),
             stores: stores.into_values().collect(),
             hidden: self.hidden,

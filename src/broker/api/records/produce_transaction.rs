@@ -123,7 +123,7 @@ impl<'a> Transaction<'a> {
         }
         let (producer_id, producer_epoch) = self.producer;
         let registration = Registration {
-            principal: Some(self.context.caller.principal.as_str()),
+            principal: self.context.caller.principal.as_str(),
             transactional_id: &self.id,
             producer_id,
             producer_epoch,

@@ -187,7 +187,7 @@ async fn register(
         && let Ok(channel) = context.transactions()
     {
         let registration = Registration {
-            principal: Some(context.caller.principal.as_str()),
+            principal: context.caller.principal.as_str(),
             transactional_id: id,
             producer_id: producer.id,
             producer_epoch: producer.epoch,

@@ -150,7 +150,7 @@ async fn commit(
     if let Response::VerifyTransaction(ticket) = response {
         context.admit_marker((&request.transactional_id, producer_id), OFFSETS_TOPIC, shard.0)?;
         let registration = Registration {
-            principal: Some(context.caller.principal.as_str()),
+            principal: context.caller.principal.as_str(),
             transactional_id: &request.transactional_id,
             producer_id,
             producer_epoch,

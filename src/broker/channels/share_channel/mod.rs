@@ -4,7 +4,7 @@
 //! [`share::coordinator`](crate::coordinators::share::coordinator); this module routes, retries,
 //! and does the I/O for pruning and for dead letters.
 //!
-//! Nothing is sent while `share.version` is 0, so a node of an older release never gets a call.
+//! Nothing is sent while `share.version` is 0.
 
 mod copies;
 mod dead_letters;

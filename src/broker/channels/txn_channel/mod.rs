@@ -43,8 +43,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A request to add partitions to a transaction, or to verify that its producer added them.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Registration<'a> {
-    /// The client, for the log. `None` if an older release sent the registration.
-    pub(crate) principal: Option<&'a str>,
+    /// The client, to which the transaction's growth is charged.
+    pub(crate) principal: &'a str,
     pub(crate) transactional_id: &'a str,
     pub(crate) producer_id: ProducerId,
     pub(crate) producer_epoch: ProducerEpoch,
@@ -188,7 +188,7 @@ impl TxnChannel {
         if !registration.verify_only {
             let added = by_topic(partitions);
             let operation = Operation::Add { producer, partitions: added, protocol: Protocol::V2 };
-            let sender = registration.principal.and_then(|name| name.parse().ok());
+            let sender = registration.principal.parse().ok();
             let added = self.change(sender.as_ref(), id, operation, None).await;
             return vec![added.map(drop); partitions.len()];
         }

@@ -44,8 +44,8 @@ struct Register {
     transactional_id: String,
     #[prost(bool, tag = "2")]
     verify_only: bool,
-    #[prost(string, optional, tag = "3")]
-    principal: Option<String>,
+    #[prost(string, tag = "3")]
+    principal: String,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -69,7 +69,7 @@ impl Call {
         let Registration { producer_id, producer_epoch, partitions, verify_only, .. } =
             registration;
         let transactional_id = registration.transactional_id.to_owned();
-        let principal = registration.principal.map(str::to_owned);
+        let principal = registration.principal.to_owned();
         let action = Action::Register(Register { transactional_id, verify_only, principal });
         Self::new(producer_id, producer_epoch, partitions, action)
     }
@@ -128,7 +128,7 @@ impl Call {
     ) -> Option<Registration<'a>> {
         let Some(Action::Register(register)) = &self.action else { return None };
         Some(Registration {
-            principal: register.principal.as_deref(),
+            principal: &register.principal,
             transactional_id: &register.transactional_id,
             producer_id: ProducerId(self.producer_id),
             producer_epoch: ProducerEpoch(self.producer_epoch.try_into().ok()?),

@@ -64,8 +64,7 @@ impl Cluster {
         self.call_on(Channel::Transactions, node, request, deadline).await
     }
 
-    /// Like [`Self::call_transactions`]. `node` must support `share.version`, because an older release
-    /// would take the request for one of the transaction channel.
+    /// Like [`Self::call_transactions`], on the channel of share groups.
     pub(crate) async fn call_shares(
         &self,
         node: NodeId,

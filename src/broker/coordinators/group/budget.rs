@@ -24,8 +24,6 @@ use crate::limits::budget::{Account, Budgets, Exceeded, Kind, Need, Owner, Sende
 pub(super) struct Accounts {
     /// The sender of the request that is being handled.
     pub(super) sender: Sender,
-    /// Whether the metadata level allows an owner in a group's record.
-    pub(super) supports_owners: bool,
     groups: Account,
     offsets: Account,
     pending_offsets: Account,
@@ -87,7 +85,6 @@ impl Accounts {
     pub(super) fn new(budgets: &Budgets) -> Self {
         Self {
             sender: Sender::default(),
-            supports_owners: false,
             groups: budgets.account(Kind::Groups),
             offsets: budgets.account(Kind::Offsets),
             pending_offsets: budgets.account(Kind::OpenTransactions),
@@ -97,7 +94,7 @@ impl Accounts {
 
     /// The owner that the record of group `id` should store.
     pub(super) fn owner_to_store(&self, id: &str) -> Option<Owner> {
-        if !self.supports_owners || !self.groups.budget().stores_owners() {
+        if !self.groups.budget().stores_owners() {
             return None;
         }
         self.main_owner(id)

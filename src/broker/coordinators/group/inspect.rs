@@ -153,7 +153,7 @@ fn offset_value(committed: CommittedOffset) -> OffsetValue {
         commit_timestamp_ms: committed.commit_timestamp_ms,
         expire_timestamp_ms: committed.expire_timestamp_ms,
         topic_id: match committed.topic {
-            OffsetTopic::Stored(id) | OffsetTopic::InMemory(id) => Some(id.to_string()),
+            OffsetTopic::Stored(id) => Some(id.to_string()),
             OffsetTopic::Unknown => None,
         },
         mirror_leader_epoch: committed.mirror.map(|it| it.leader_epoch),

@@ -11,7 +11,7 @@
 //! and, over it, what only lives here: who awaits which answer, timers, members between two
 //! generations. Invariants:
 //! - A group exists here exactly if the decided records name it: by its metadata or by an offset.
-//! - Replaying the log gives the committed state, apart from topic IDs that no record stores.
+//! - Replaying the log gives the committed state.
 //! - Generations of a group only grow; a request with another generation changes nothing.
 //! - Every request is answered once: now, after its records are committed, or when its group moves.
 //!

@@ -281,7 +281,6 @@ impl Shard for GroupShard {
     }
 
     fn metadata_changed(&mut self, image: &Arc<MetadataImage>, now: Now, out: &mut Effects<Self>) {
-        self.accounts.supports_owners = image.supports_owners();
         let before = self.environment.topics_version.map(|_| Arc::clone(&self.topics.image));
         self.set_image(image, now);
         self.topics_changed(image, now, out);

@@ -49,8 +49,6 @@ pub(super) enum OffsetTopic {
     /// The offset was loaded from a record without a topic ID.
     #[default]
     Unknown,
-    /// The metadata level does not allow the ID in the record.
-    InMemory(TopicId),
     Stored(TopicId),
 }
 

@@ -18,19 +18,18 @@ const CLIENT_TRANSACTION_VERSION: usize = 2;
 // Differs from Kafka, which keeps this epoch in memory and so fences a producer that retries
 // InitProducerId across a failover. Kafka's tools skip the tag.
 const PREVIOUS_PRODUCER_EPOCH: usize = tags::TRANSACTION_PREVIOUS_EPOCH as usize;
-/// Written from metadata level 4.
 const OWNER: usize = tags::TRANSACTION_OWNER as usize;
 
 /// The record for `id`, which has at most `MAX_ID_BYTES`. `None` is a tombstone.
-pub(super) fn encode(id: &str, entry: Option<&Entry>, stores_owner: bool) -> Record {
+pub(super) fn encode(id: &str, entry: Option<&Entry>) -> Record {
     let mut key = Vec::with_capacity(4 + id.len());
     key.put_i16(KEY_VERSION);
     key.put_i16(i16::try_from(id.len()).expect("the shard rejects longer ids"));
     key.put_slice(id.as_bytes());
-    Record { key: key.into(), value: entry.map(|entry| encode_value(entry, stores_owner).into()) }
+    Record { key: key.into(), value: entry.map(|entry| encode_value(entry).into()) }
 }
 
-fn encode_value(entry: &Entry, stores_owner: bool) -> Vec<u8> {
+fn encode_value(entry: &Entry) -> Vec<u8> {
     let mut value = Vec::with_capacity(128);
     value.put_i16(VALUE_VERSION);
     value.put_i64(entry.producer.id.0);
@@ -56,7 +55,7 @@ fn encode_value(entry: &Entry, stores_owner: bool) -> Vec<u8> {
         (NEXT_PRODUCER_ID, entry.next_id.map(|id| id.0.to_be_bytes().to_vec())),
         (CLIENT_TRANSACTION_VERSION, (entry.protocol == Protocol::V2).then(|| vec![0, 2])),
         (PREVIOUS_PRODUCER_EPOCH, entry.previous.map(|it| it.epoch.0.to_be_bytes().to_vec())),
-        (OWNER, entry.owner.stored().filter(|_| stores_owner).map(Vec::from)),
+        (OWNER, entry.owner.stored().map(Vec::from)),
     ];
     put_varint(&mut value, tagged.iter().filter(|(_, field)| field.is_some()).count());
     for (tag, field) in tagged {

@@ -25,7 +25,6 @@ use super::{
     transitions::{self, Blocked, Step, Transition},
 };
 use crate::{
-    control::metadata::MetadataImage,
     coordinators::coordinator::{
         Effects, Failure, Now, Outbox, Record, ReplayError, Shard, Source, Token,
     },
@@ -55,8 +54,6 @@ pub(crate) struct TransactionShard {
     accounts: Accounts,
     /// The sender of the next request.
     sender: Sender,
-    /// Whether the metadata level allows owners in records.
-    stores_owners: bool,
     timers: Timers<Timer>,
     timeouts: Timeouts,
     is_clock_trusted: bool,
@@ -108,7 +105,6 @@ impl TransactionShard {
             entries: Entries::new(),
             accounts: Accounts::new(budgets),
             sender: Sender::default(),
-            stores_owners: false,
             timers: Timers::new(),
             timeouts: Timeouts::default(),
             is_clock_trusted: true,
@@ -176,7 +172,7 @@ impl TransactionShard {
         let entry = Arc::new(entry);
         let former = self.entries.insert(id.clone(), Arc::clone(&entry));
         self.accounts.replace(id, former.as_deref(), Some(&entry));
-        let record = records::encode(id, Some(&entry), self.stores_owners);
+        let record = records::encode(id, Some(&entry));
         out.write(vec![record], self.entries.clone());
         if entry.state != State::Ongoing {
             self.timers.cancel(&Timer::Transaction(id.clone()));
@@ -268,7 +264,7 @@ impl TransactionShard {
             {
                 self.entries.remove(id);
                 self.accounts.replace(id, Some(entry), None);
-                out.write(vec![records::encode(id, None, false)], self.entries.clone());
+                out.write(vec![records::encode(id, None)], self.entries.clone());
             }
         }
         self.timers
@@ -314,10 +310,6 @@ impl Shard for TransactionShard {
         self.check_clock(now);
         self.timers
             .set(Timer::IdExpiration, now.monotonic + self.config.id_expiration_check_interval);
-    }
-
-    fn metadata_changed(&mut self, image: &Arc<MetadataImage>, _: Now, _: &mut Effects<Self>) {
-        self.stores_owners = image.supports_repair();
     }
 
     fn set_sender(&mut self, principal: Principal) {

@@ -14,9 +14,7 @@ use axum::http::StatusCode;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use ottla_core::{
-    base::{
-        Blocking, Clock, ClusterId, NodeId, PartitionIndex, error_text::FEATURE_UPGRADE, host_port,
-    },
+    base::{Blocking, Clock, ClusterId, NodeId, PartitionIndex, host_port},
     config::{BudgetConfig, NodeConfig},
     http::{Caller, Credentials, Event, Guard as _, HttpError, LoginError, Outcome, Policy},
     link::Phase,
@@ -39,7 +37,7 @@ use crate::{
     access::audit::{denial_detail, truncate},
     control::{
         cluster::{reports::log_offsets::OffsetRanges, view::Published},
-        metadata::{Broker, features},
+        metadata::Broker,
         quorum,
     },
     limits::budget::{Budgets, memory_limit},
@@ -154,15 +152,7 @@ impl NodeHost {
         })
     }
 
-    /// Fails while the cluster may contain a release without the service lane.
     fn dialer(&self) -> io::Result<&Dialer> {
-        if self.published.image().metadata_version() < features::SERVICES {
-            return Err(io::Error::other(format!(
-                "services need {} {}; upgrade every node, then run '{FEATURE_UPGRADE}'",
-                features::METADATA_VERSION,
-                features::SERVICES
-            )));
-        }
         self.dialer.as_ref().ok_or_else(|| io::Error::other("this node has no cluster listener"))
     }
 

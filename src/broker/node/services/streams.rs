@@ -49,10 +49,8 @@ struct WireCaller {
     principal: String,
     #[prost(string, tag = "2")]
     address: String,
-    /// They have an effect only from metadata level 6, at which every node reads them.
     #[prost(string, repeated, tag = "3")]
     groups: Vec<String>,
-    /// A node that ignores it demands the full right.
     #[prost(bool, tag = "4")]
     is_masked: bool,
 }

@@ -322,14 +322,9 @@ impl Cluster {
             let who = Participant::new(0, member);
             let join = Join { who, wants_new_id: has_lost_store, ..Join::default() };
             reason = Some(match self.join_through(peer, standing, join).await {
-                Ok(Joined { peer_id, is_new }) if is_new || !has_lost_store => {
+                Ok(Joined { peer_id, .. }) => {
                     return Ok(Origin::Join { cluster_id: peer.cluster_id, peer_id });
                 }
-                Ok(_) => Blocker::fault(
-                    "this node has lost its metadata store, and the quorum leader runs a \
-                          release that cannot readmit it: upgrade the leader"
-                        .to_owned(),
-                ),
                 Err(why) => why,
             });
             self.0.formation.end_joining();
@@ -553,7 +548,10 @@ mod tests {
             seed: 1,
         };
         let cluster_id = ClusterId(uuid::Uuid::from_u128(2));
-        (Cluster::new(config), Bootstrap::single(member, cluster_id))
+        (
+            Cluster::new(config, ottla_core::base::Runtimes::default()),
+            Bootstrap::single(member, cluster_id),
+        )
     }
 
     #[tokio::test(start_paused = true)]

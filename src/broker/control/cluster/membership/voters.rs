@@ -170,20 +170,8 @@ impl Cluster {
         if join.who.member() != Some(who) {
             return Answer::refused("a node can only send a join request for itself");
         }
-        let voted = votes(&quorum.status(), who.node_id);
         match timeout_at(deadline, admit(quorum, who, join)).await {
             Ok(Ok(joined)) => {
-                let status = quorum.status();
-                let voters = status.configuration.conf_state.voters.len();
-                let target = self.voters_target(&quorum.image());
-                // This happens only below metadata level 4. The target may restore the vote.
-                if voted && !votes(&status, who.node_id) && voters >= target {
-                    warn!(
-                        node = %who.node_id, voters,
-                        "a voter rejoined as a learner with a different metadata store: the quorum \
-                         has one voter fewer until you run `ottla quorum add-voter {}`", who.node_id
-                    );
-                }
                 if joined.peer_id != join.who.peer_id {
                     self.fence_former(who.node_id).await;
                 }
@@ -415,7 +403,7 @@ fn successor(status: &Arc<Status>) -> Option<u64> {
 async fn admit(quorum: &Handle, who: Member, join: &Join) -> Result<Joined, Outcome> {
     let started = Instant::now();
     let claimed = join.who.peer_id;
-    let (mut has_removed, mut is_new) = (false, false);
+    let mut is_new = false;
     loop {
         let status = quorum.status();
         if !status.is_leader() {
@@ -434,7 +422,7 @@ async fn admit(quorum: &Handle, who: Member, join: &Join) -> Result<Joined, Outc
         if let Some(peer_id) = current.filter(|_| is_new || is_first_join) {
             return Ok(Joined { peer_id, is_new });
         }
-        if claimed != 0 && !has_removed {
+        if claimed != 0 {
             rejoin::check(&status.configuration, &quorum.image(), who, join)
                 .map_err(|error| not_readmitted(who, error))?;
         }
@@ -454,18 +442,13 @@ async fn admit(quorum: &Handle, who: Member, join: &Join) -> Result<Joined, Outc
             )));
         }
         // The directory's current peer id may have voted with a Raft log that the node has lost.
-        // Leaders of earlier releases would never complete a readmission.
-        let can_readmit = quorum.image().supports_repair();
-        let changed = match current {
-            // A voter on another disk is readmitted too, so that it gets its vote back.
-            _ if can_readmit && (current.is_some() || votes(&status, who.node_id)) => {
-                quorum.readmit(who).await
-            }
-            None => quorum.change(Change::Join(who)).await,
-            Some(peer_id) => quorum.change(Change::Remove(peer_id)).await,
+        // A voter on another disk is readmitted too, so that it gets its vote back.
+        let changed = if current.is_some() || votes(&status, who.node_id) {
+            quorum.readmit(who).await
+        } else {
+            quorum.change(Change::Join(who)).await
         };
         match changed {
-            Ok(_) if current.is_some() && !can_readmit => has_removed = true,
             Ok(_) => {
                 is_new = true;
                 let node = who.node_id;

@@ -3,7 +3,7 @@
 //!
 //! Each call has its own stream of the snapshot class, which uses the bulk connection at the lowest
 //! priority and so delays neither heartbeats nor replication. The first byte of the request tells it
-//! from a snapshot's header. Calls to peers need metadata level 4. Calls to this node always work.
+//! from a snapshot's header.
 
 mod wire;
 
@@ -113,8 +113,6 @@ pub(crate) enum ReplicaResponse {
 /// Why a call has no result.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReplicaCallError {
-    #[error("calls between replicas need metadata level 4: finish the cluster's upgrade")]
-    Unsupported,
     #[error("node {node} did not respond: {cause}")]
     Unreachable { node: NodeId, cause: NoResponse },
     #[error("node {node} rejected the request: {reason}")]
@@ -204,10 +202,8 @@ impl Cluster {
             let cluster = self.clone();
             let serve = async move { Ok(cluster.serve_replica_call(request).await) };
             timeout_at(deadline, self.0.runtimes.run(Workload::Data, serve)).await
-        } else if self.quorum().is_some_and(|quorum| quorum.image().supports_repair()) {
-            timeout_at(deadline, self.send_replica_call(node, request, deadline)).await
         } else {
-            return Err(ReplicaCallError::Unsupported);
+            timeout_at(deadline, self.send_replica_call(node, request, deadline)).await
         };
         match response.unwrap_or(Err(NoResponse::TimedOut)) {
             Ok(ReplicaResponse::Rejected(reason)) => {

@@ -43,9 +43,8 @@ pub struct Report {
     pub truncated: bool,
     /// Partitions with a problem in topics that the caller may not describe.
     pub hidden_partitions: usize,
-    /// False below metadata version 4. A node then reports only its own replicas.
+    /// Always true. The CLI of 0.5.0 reads both.
     pub repair_enabled: bool,
-    /// Also needs eligible leader replicas.
     pub elections_compare_logs: bool,
 }
 

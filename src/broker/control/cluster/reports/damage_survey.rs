@@ -32,11 +32,8 @@ pub(crate) struct DamageSurvey<'a> {
 
 impl<'a> DamageSurvey<'a> {
     pub(crate) fn new(cluster: &'a Cluster, image: &'a MetadataImage, deadline: Instant) -> Self {
-        let report = Report {
-            repair_enabled: image.supports_repair(),
-            elections_compare_logs: image.compares_logs(),
-            ..Report::default()
-        };
+        let report =
+            Report { repair_enabled: true, elections_compare_logs: true, ..Report::default() };
         Self { cluster, image, deadline, states: BTreeMap::new(), report }
     }
 
@@ -143,8 +140,7 @@ impl<'a> DamageSurvey<'a> {
         };
         let replicas: Vec<_> = partition.replicas.iter().map(replica).collect();
         let is_awaited = |replica: &&ReplicaReport| {
-            let is_silent = replica.log.is_none() && self.report.repair_enabled;
-            let is_unavailable = replica.fenced || replica.disk_offline || is_silent;
+            let is_unavailable = replica.fenced || replica.disk_offline || replica.log.is_none();
             partition.leader.is_none() && replica.was_in_sync && is_unavailable
         };
         Some(PartitionReport {

@@ -1,9 +1,6 @@
 //! Requests the log start offset and high watermark of a peer's replicas, for the lag metric. The
 //! same messages carry the timestamps of the records that groups read next.
 //!
-//! Unlike the calls in `replicas`, this works at every metadata level: an older node rejects the
-//! request as unknown, and the caller tries another replica.
-//!
 //! The quorum leader relays the requests for nodes with which the caller shares no partition, so that
 //! those two need no connection. It merges concurrent requests into a [`Batch`], so the messages of a
 //! partition's leader do not grow with the number of callers. Nothing is cached: an offset is always
@@ -31,7 +28,7 @@ use crate::control::{
         partition_message::partition_message,
         wire::{Answer, Ask},
     },
-    metadata::{MetadataImage, features},
+    metadata::MetadataImage,
 };
 
 /// The most partitions in one request: about 250 KiB.
@@ -81,10 +78,9 @@ pub(crate) type ServeTimestamps =
 pub(in crate::control::cluster) struct LogOffsets {
     #[prost(message, repeated, tag = "1")]
     partitions: Vec<Entry>,
-    /// Whether the receiver requests the offsets that it lacks from their leaders. 0.3.0 ignores it.
+    /// Whether the receiver requests the offsets that it lacks from their leaders.
     #[prost(bool, tag = "2")]
     relay: bool,
-    /// 0.3.0 ignores these, and returns none.
     #[prost(message, repeated, tag = "3")]
     timestamps: Vec<TimestampEntry>,
 }
@@ -233,10 +229,7 @@ impl Cluster {
         positions: &Positions,
         image: &MetadataImage,
     ) -> Option<Ask> {
-        if partitions.is_empty()
-            || image.metadata_version() < features::LOG_OFFSETS
-            || self.quorum()?.status().is_leader()
-        {
+        if partitions.is_empty() || self.quorum()?.status().is_leader() {
             return None;
         }
         let mut peers = BTreeSet::<NodeId>::new();

@@ -23,7 +23,7 @@ pub struct ClusterStatus {
     /// Misconfigurations that do not affect the quorum's availability.
     #[serde(default)]
     pub warnings: Vec<String>,
-    /// The racks, and what the loss of each would cost. Earlier releases do not report them.
+    /// The racks, and what the loss of each would cost.
     #[serde(default)]
     pub zones: Option<Zones>,
 }

@@ -95,7 +95,7 @@ pub struct NodeState {
     /// The `state` label of `ottla_remote_store_state`, or `None` if this node has no store.
     pub state: Option<String>,
     pub error: Option<String>,
-    /// Whether the cluster's metadata version has tiered storage.
+    /// Always true. The doctor of 0.5.0 reads it.
     pub is_supported: bool,
     /// The running nodes that have a store, grouped by its URL.
     pub stores: Vec<Vec<i32>>,
@@ -104,7 +104,6 @@ pub struct NodeState {
     pub hidden: u64,
     /// Only from the active controller.
     pub controller: Option<ControllerState>,
-    /// Release 0.3.0 reports neither these nor the margins.
     pub lasting_failures: Vec<LastingFailure>,
     /// For each log directory whose tiered logs grow, the time until it rejects writes if nothing is
     /// evicted.

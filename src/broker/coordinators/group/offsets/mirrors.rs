@@ -39,7 +39,6 @@ pub(in crate::coordinators::group) struct Mirror {
 }
 
 impl Mirror {
-    /// `None` also at metadata levels whose records have no tagged fields.
     pub(in crate::coordinators::group) fn find(
         image: &MetadataImage,
         topic: OffsetTopic,

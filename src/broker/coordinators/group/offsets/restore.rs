@@ -27,7 +27,7 @@ pub(crate) fn clamp_offset(
     let change =
         |topic, offset| Change::Offset { group: group.clone(), topic, partition, offset }.encode();
     let restored = match commit.topic {
-        OffsetTopic::Stored(id) | OffsetTopic::InMemory(id) => image.topic(id),
+        OffsetTopic::Stored(id) => image.topic(id),
         OffsetTopic::Unknown => image.topic_by_name(&topic),
     };
     let end = restored

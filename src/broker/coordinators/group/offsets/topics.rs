@@ -49,7 +49,9 @@ impl TopicIds {
         }
     }
 
-    fn set_image(&mut self, image: &Arc<MetadataImage>) {
+    /// Returns whether the image provides the ID for an offset that was loaded without one.
+    fn set_image(&mut self, image: &Arc<MetadataImage>) -> bool {
+        let unseen_before = self.unseen.len();
         if !image.has_same_topics(&self.image) {
             for topic in self.unseen.clone().iter().filter_map(|name| image.topic_by_name(name)) {
                 self.unseen.remove(&topic.name);
@@ -57,6 +59,7 @@ impl TopicIds {
             }
         }
         self.image = Arc::clone(image);
+        self.unseen.len() < unseen_before
     }
 
     /// The topic of a new commit. Fails if it was deleted after the handler had resolved its ID.
@@ -68,16 +71,12 @@ impl TopicIds {
         if !topic.topic_id.is_nil() && current != Some(TopicId(topic.topic_id)) {
             return Err(ResponseError::UnknownTopicOrPartition);
         }
-        Ok(match current {
-            Some(id) if self.image.supports_repair() => OffsetTopic::Stored(id),
-            Some(id) => OffsetTopic::InMemory(id),
-            None => OffsetTopic::Unknown,
-        })
+        Ok(current.map_or(OffsetTopic::Unknown, OffsetTopic::Stored))
     }
 
     fn id(&self, topic: &str, offset: &CommittedOffset) -> Option<TopicId> {
         match offset.topic {
-            OffsetTopic::Stored(id) | OffsetTopic::InMemory(id) => Some(id),
+            OffsetTopic::Stored(id) => Some(id),
             OffsetTopic::Unknown => self.assumed.get(topic).copied(),
         }
     }
@@ -120,9 +119,7 @@ impl GroupShard {
         now: Now,
         out: &mut Effects<Self>,
     ) {
-        let stored_ids = self.topics.image.supports_repair();
-        self.topics.set_image(image);
-        if !stored_ids {
+        if self.topics.set_image(image) {
             self.backfill_topic_ids(now, out);
         }
     }
@@ -151,15 +148,13 @@ impl GroupShard {
         cx.out.reply(token, Response::TopicsDeleted);
     }
 
-    /// Adds the topic ID to records that lack it, because an idle group never replaces them.
+    /// Adds the topic ID to the records that old releases wrote without one, because an idle group
+    /// never replaces them.
     pub(in crate::coordinators::group) fn backfill_topic_ids(
         &mut self,
         now: Now,
         out: &mut Effects<Self>,
     ) {
-        if !self.topics.image.supports_repair() {
-            return;
-        }
         let (state, mut is_postponed) = (&self.decided, false);
         let is_stored = |it: &CommittedOffset| matches!(it.topic, OffsetTopic::Stored(_));
         let changes = state.offset_keys().filter_map(|(group, topic, partition)| {

@@ -1,4 +1,4 @@
-//! Offsets belong to one topic ID, at every metadata level.
+//! Offsets belong to one topic ID, even if their records lack it.
 
 use ottla_core::base::TopicId;
 use uuid::Uuid;
@@ -10,8 +10,7 @@ use super::{
 use crate::{
     control::metadata::{
         Record as Metadata,
-        features::METADATA_VERSION,
-        records::{FeatureLevelRecord, RemoveTopicRecord, TopicRecord},
+        records::{RemoveTopicRecord, TopicRecord},
     },
     coordinators::group::CommittedOffsets,
 };
@@ -22,17 +21,19 @@ fn commit(group: &str, offset: i64) -> Request {
 
 impl Sim {
     /// A shard with offset 100 in topic `t`.
-    fn at_level(level: i32) -> Self {
+    fn with_offset() -> Self {
         let mut sim = Self::new();
-        sim.set_level(level);
         sim.recreate();
         sim.ask(commit(GROUP, 100));
         sim
     }
 
-    fn set_level(&mut self, feature_level: i32) {
-        let record = FeatureLevelRecord { name: METADATA_VERSION.to_owned(), feature_level };
-        self.change_metadata(vec![Metadata::FeatureLevel(record)]);
+    /// A shard that has loaded offset 100 from a record without a topic ID, and has not seen `t`.
+    fn with_old_record() -> Self {
+        let mut sim = Self::new();
+        sim.ask(commit(GROUP, 100));
+        sim.restart();
+        sim
     }
 
     /// Replaces `t` in one image, as if the node had skipped the one between.
@@ -79,8 +80,11 @@ impl Sim {
 
 #[test]
 fn a_late_deletion_removes_only_the_offsets_of_the_old_topic() {
-    for (level, reloads) in [(3, false), (3, true), (4, false), (4, true)] {
-        let mut sim = Sim::at_level(level);
+    for (is_old, reloads) in [(true, false), (true, true), (false, false), (false, true)] {
+        let mut sim = if is_old { Sim::with_old_record() } else { Sim::with_offset() };
+        if is_old {
+            sim.recreate();
+        }
         if reloads {
             sim.restart();
         }
@@ -98,7 +102,7 @@ fn a_late_deletion_removes_only_the_offsets_of_the_old_topic() {
 
 #[test]
 fn a_topic_that_returns_under_another_name_gives_its_successor_no_offset() {
-    let mut sim = Sim::at_level(4);
+    let mut sim = Sim::with_offset();
     let topic_id = sim.image.topic_by_name("t").unwrap().id.into();
     sim.recreate();
     sim.change_metadata(vec![Metadata::Topic(TopicRecord { name: "former".to_owned(), topic_id })]);
@@ -107,7 +111,7 @@ fn a_topic_that_returns_under_another_name_gives_its_successor_no_offset() {
 
 #[test]
 fn a_new_coordinator_finds_stale_offsets_also_if_they_have_their_own_retention() {
-    let mut sim = Sim::at_level(4);
+    let mut sim = Sim::with_offset();
     let Request::CommitOffsets { request, .. } = commit("old client", 100) else { panic!() };
     sim.ask(Request::CommitOffsets { request: request.with_retention_time_ms(9_000), version: 2 });
     sim.recreate();
@@ -118,7 +122,7 @@ fn a_new_coordinator_finds_stale_offsets_also_if_they_have_their_own_retention()
 
 #[test]
 fn a_coordinator_that_loads_with_an_old_image_keeps_the_offsets_of_the_new_topic() {
-    let mut sim = Sim::at_level(4);
+    let mut sim = Sim::with_offset();
     let old = Arc::clone(&sim.image);
     sim.recreate();
     sim.ask(commit(GROUP, 1));
@@ -133,7 +137,7 @@ fn a_coordinator_that_loads_with_an_old_image_keeps_the_offsets_of_the_new_topic
 #[test]
 fn only_a_transaction_on_the_new_topic_takes_effect() {
     for deletes in [false, true] {
-        let mut sim = Sim::at_level(4);
+        let mut sim = Sim::with_offset();
         sim.commit_pending(1, commit("old", 100));
         sim.recreate();
         sim.commit_pending(2, commit(GROUP, 1));
@@ -149,7 +153,7 @@ fn only_a_transaction_on_the_new_topic_takes_effect() {
 
 #[test]
 fn a_commit_that_was_resolved_before_the_deletion_is_rejected() {
-    let mut sim = Sim::at_level(4);
+    let mut sim = Sim::with_offset();
     let Request::CommitOffsets { mut request, version } = commit(GROUP, 101) else { panic!() };
     request.topics[0].topic_id = sim.image.topic_by_name("t").unwrap().id.0;
     sim.recreate();
@@ -164,12 +168,12 @@ fn a_commit_that_was_resolved_before_the_deletion_is_rejected() {
 }
 
 #[test]
-fn an_upgrade_adds_the_id_once_even_if_the_log_rejects_it_at_first() {
-    let mut sim = Sim::at_level(3);
-    sim.restart();
-    sim.advance(5_000);
+fn a_load_adds_the_id_once_even_if_the_log_rejects_it_at_first() {
+    let mut sim = Sim::new();
+    sim.ask(commit(GROUP, 100));
+    sim.recreate();
     sim.hold = true;
-    sim.set_level(4);
+    sim.restart();
     sim.advance(5_000);
     sim.refuse();
     assert_eq!(sim.value_versions(), [3]);
@@ -185,10 +189,10 @@ fn an_upgrade_adds_the_id_once_even_if_the_log_rejects_it_at_first() {
 }
 
 #[test]
-fn an_upgrade_does_not_overtake_an_open_transaction() {
-    let mut sim = Sim::at_level(3);
+fn adding_the_id_does_not_overtake_an_open_transaction() {
+    let mut sim = Sim::with_old_record();
     sim.commit_pending(1, commit(GROUP, 101));
-    sim.set_level(4);
+    sim.recreate();
     sim.advance(5_000);
     sim.ask(Request::EndTransaction(marker(1, 1, true)));
     sim.advance(5_000);

@@ -9,6 +9,10 @@ use crate::limits::budget::Kind;
 impl Harness {
     fn init_as(&mut self, user: &str, id: &str) -> Outcome {
         self.pipeline.shard_mut().set_sender(Principal::user(user));
+        self.init_without_sender(id)
+    }
+
+    fn init_without_sender(&mut self, id: &str) -> Outcome {
         let unused_id = Some(ProducerId(self.next as i64));
         let token =
             self.request(Request::Change { id: id.into(), operation: init(None), unused_id });
@@ -41,7 +45,7 @@ fn existing_ids_and_other_principals_work_when_no_new_id_fits() {
 fn ids_without_a_stored_owner_load_above_the_limit() {
     let mut shard = Harness::new();
     for n in 0..100 {
-        shard.init_as("alice", &n.to_string()).unwrap();
+        shard.init_without_sender(&n.to_string()).unwrap();
     }
     let budget = Arc::clone(shard.budgets.of(Kind::TransactionalIds));
     budget.set_limit(10_000);

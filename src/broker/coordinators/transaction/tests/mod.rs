@@ -92,7 +92,7 @@ impl Harness {
         let mut this = Self::new();
         let producer = Producer::new(this.call(init(None)).unwrap().id.0, epoch);
         let entry = Entry { producer, ..this.entry() };
-        this.log.push(records::encode(ID, Some(&entry), true));
+        this.log.push(records::encode(ID, Some(&entry)));
         this.fail_over();
         (this, producer)
     }

@@ -37,8 +37,8 @@ pub(super) enum Wait {
     #[error("a seed does not respond, and it may belong to a cluster")]
     SilentSeed,
     #[error(
-        "node {0} has not reported that it is unused. It is still starting, runs an older release, \
-         or has data of an existing cluster: check its /readyz"
+        "node {0} has not reported that it is unused. It is still starting, or has data \
+         of an existing cluster: check its /readyz"
     )]
     NotUnused(NodeId),
     #[error("two nodes claim node id {0}: give each a unique node.id")]

@@ -15,20 +15,16 @@ use tokio::{
 use uuid::Uuid;
 
 use super::{Outcome, Place, demote};
-use crate::{
-    captured_logs::CapturedLogs,
-    control::{
-        cluster::{
-            Cluster, ClusterConfig, VotersChange,
-            wire::{Answer, Join, Participant, Voters},
-        },
-        quorum::{
-            Bootstrap, Change, Environment, Handle, MemStore, Member, Peers, Quorum, QuorumConfig,
-            SnapshotSource,
-            raftpb::{Message, MessageType},
-        },
+use crate::control::{
+    cluster::{
+        Cluster, ClusterConfig, VotersChange,
+        wire::{Answer, Voters},
     },
-    peers::transport::{Lane, PeerInfo},
+    quorum::{
+        Bootstrap, Change, Environment, Handle, MemStore, Member, Peers, Quorum, QuorumConfig,
+        SnapshotSource,
+        raftpb::{Message, MessageType},
+    },
 };
 
 /// They acknowledge all that they are sent, and never campaign.
@@ -144,23 +140,6 @@ impl Leader {
             other => panic!("{other:?}"),
         }
     }
-
-    async fn take_in(&self, who: Member) -> Answer {
-        let from = PeerInfo {
-            node_id: who.node_id,
-            cluster_id: ClusterId(Uuid::from_u128(1)),
-            directory_id: who.directory_id,
-            version: 1,
-            features: 0,
-            software: String::new(),
-            advertised: None,
-            incarnation: None,
-            remote: "127.0.0.1:1".parse().unwrap(),
-            lane: Lane::Control,
-        };
-        let join = Join { who: Participant::new(0, who), ..Join::default() };
-        self.cluster.take_in(&from, &join, Instant::now() + Duration::from_secs(60)).await
-    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -213,17 +192,4 @@ async fn a_learner_that_never_catches_up_keeps_no_other_from_being_promoted() {
     let mut status = leader.quorum.handle().watch_status();
     let promoted = status.wait_for(|status| status.configuration.is_voter(3));
     drop(timeout(Duration::from_secs(60), promoted).await.expect("node 3 is promoted").unwrap());
-}
-
-#[tokio::test(start_paused = true)]
-async fn who_lost_its_vote_with_its_disk_is_named_once() {
-    let logs = CapturedLogs::warnings_of("ottla_broker::cluster");
-    let leader = Leader::of_three().await;
-    leader.lose(3).await;
-    let wiped = Member { directory_id: DirectoryId(Uuid::from_u128(33)), ..member(3) };
-    for _ in 0..2 {
-        assert!(matches!(leader.take_in(wiped).await, Answer::Joined(_)));
-    }
-    let text = logs.text();
-    assert_eq!(text.matches("`ottla quorum add-voter 3`").count(), 1, "{text}");
 }

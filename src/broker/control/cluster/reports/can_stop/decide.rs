@@ -32,8 +32,6 @@ pub(super) struct Facts {
 
 pub(super) enum Response {
     Health(NodeHealth),
-    /// It has its logs open, but its release reports no health.
-    EarlierRelease,
     /// It is starting, or has nearly stopped.
     LogsClosed,
 }
@@ -50,7 +48,7 @@ impl Facts {
     fn health(&self, node: NodeId) -> Option<&NodeHealth> {
         match self.responses.get(&node)? {
             Response::Health(health) => Some(health),
-            _ => None,
+            Response::LogsClosed => None,
         }
     }
 
@@ -62,7 +60,6 @@ impl Facts {
             (Some(_), None) => Kind::Unresponsive,
             _ if is_stopping => Kind::ShuttingDown,
             (Some(broker), _) if broker.in_controlled_shutdown => Kind::ShuttingDown,
-            (Some(_), Some(Response::EarlierRelease)) => return State::Ready,
             (Some(broker), Some(Response::Health(health)))
                 if health.problem.is_none()
                     && health.incarnation == broker.incarnation_id.as_bytes() =>
@@ -138,16 +135,12 @@ pub(super) fn decide(
     });
     let (accepted, blockers): (Vec<_>, Vec<_>) =
         described.partition(|blocker| request.accept_downtime && is_downtime(blocker.kind));
-    let earlier = facts.responses.iter().filter(|(_, one)| matches!(one, Response::EarlierRelease));
-    let warnings = earlier.map(|(node, _)| {
-        format!("node {node} runs an earlier release, which reports no damaged or slow replicas")
-    });
     Ok(Verdict {
         node: node.0,
         safe: blockers.is_empty(),
         blockers,
         accepted,
-        warnings: warnings.collect(),
+        warnings: Vec::new(),
     })
 }
 

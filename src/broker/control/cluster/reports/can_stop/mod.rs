@@ -49,7 +49,7 @@ pub struct Verdict {
     pub blockers: Vec<Blocker>,
     /// The blockers that [`Request::accept_downtime`] covers.
     pub accepted: Vec<Blocker>,
-    /// What could not be checked on nodes of an earlier release.
+    /// What could not be checked. Always empty, but the manual lists it in the JSON output.
     pub warnings: Vec<String>,
 }
 

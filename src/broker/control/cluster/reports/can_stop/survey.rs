@@ -25,9 +25,9 @@ use crate::{
         Cluster, Description, Replica,
         leader::AskError,
         partition_message::partition_message,
-        wire::{Answer, Ask, Figures, Inquire},
+        wire::{Answer, Ask, Inquire},
     },
-    peers::transport::{CallError, NotServed},
+    peers::transport::CallError,
 };
 
 /// The most faults in a node's response. A node with more does not count as ready.
@@ -226,18 +226,13 @@ impl Cluster {
     }
 
     async fn probe_health(&self, node: NodeId, deadline: Instant) -> Option<Response> {
-        let mut answer = if node == self.node_id() {
-            Ok(self.health_here())
+        let answer = if node == self.node_id() {
+            self.health_here()
         } else {
-            self.ask(node, Ask::Health(Inquire {}), deadline).await
+            self.ask(node, Ask::Health(Inquire {}), deadline).await.ok()?
         };
-        if let Err(AskError::Call(CallError::NotServed { reason: NotServed::Unknown, .. })) = answer
-        {
-            answer = self.ask(node, Ask::Figures(Figures {}), deadline).await;
-        }
-        Some(match answer.ok()? {
+        Some(match answer {
             Answer::Health(health) => Response::Health(health),
-            Answer::Figures(_) => Response::EarlierRelease,
             _ => Response::LogsClosed,
         })
     }

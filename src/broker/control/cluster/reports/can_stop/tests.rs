@@ -29,8 +29,6 @@ struct World {
     min_isr: Option<&'static str>,
     quorum: Description,
     health: BTreeMap<u32, NodeHealth>,
-    /// Take precedence over `health`.
-    earlier_release: Vec<u32>,
 }
 
 impl World {
@@ -70,7 +68,6 @@ impl World {
                 ..Default::default()
             },
             health: (1..=nodes).map(|node| (node, health(node))).collect(),
-            earlier_release: Vec::new(),
         }
     }
 
@@ -114,12 +111,11 @@ impl World {
             })
         }));
         let health = self.health.iter().map(|(node, one)| (*node, Response::Health(one.clone())));
-        let earlier = self.earlier_release.iter().map(|node| (*node, Response::EarlierRelease));
         Facts {
             image: Arc::new(MetadataImage::default().apply(COMMITTED, &Batch::new(records)).0),
             quorum: self.quorum.clone(),
             committed: COMMITTED,
-            responses: health.chain(earlier).map(|(node, one)| (NodeId(node), one)).collect(),
+            responses: health.map(|(node, one)| (NodeId(node), one)).collect(),
         }
     }
 
@@ -320,15 +316,6 @@ fn the_highest_default_of_min_isr_counts() {
     assert_eq!(world.blockers(stop(1)), []);
     world.health(2).default_min_isr = 3;
     assert_eq!(world.blockers(stop(1)), [(NoSpareReplica, 1)]);
-}
-
-#[test]
-fn a_node_of_an_earlier_release_counts_by_the_metadata_with_a_warning() {
-    let mut world = World { earlier_release: vec![3], ..World::three() };
-    let verdict = world.verdict(stop(1));
-    assert!(verdict.safe && verdict.warnings[0].starts_with("node 3 "), "{verdict:?}");
-    world.broker(3).in_controlled_shutdown = true;
-    assert_eq!(world.blockers(stop(1)), [(ShuttingDown, 3)]);
 }
 
 #[test]

@@ -166,7 +166,6 @@ fn a_member_keeps_its_tasks_when_its_group_cannot_grow() {
 fn a_group_keeps_its_owner_after_a_reload() {
     let mut app = App::new();
     app.limit(Kind::Groups, 100_000);
-    app.pipeline().shard_mut().accounts.supports_owners = true;
     app.user = Some("alice");
     app.step(joining("a"));
     app.step(joining("b"));
