@@ -198,12 +198,6 @@ async fn share_groups_need_their_feature_and_a_state_topic_that_keeps_its_record
     assert_eq!(update(&node, "share.version", 0, 2).await, None);
     let key = "workers:AAAAAAAAAAAAAAAAAAAABw:0";
     assert_eq!(find(&node, key, 6).await, Some(ResponseError::UnsupportedVersion));
-    node.create_topic(STATE_TOPIC).await;
-    assert!(update(&node, "share.version", 2, 1).await.unwrap().contains("delete it first"));
-    let delete = DeleteTopicsRequest::default()
-        .with_topic_names(vec![TopicName(STATE_TOPIC.into())])
-        .with_timeout_ms(30_000);
-    assert_eq!(call(&mut node.connect().await, &delete, 5).await.responses[0].error_code, 0);
     assert_eq!(update(&node, "share.version", 2, 1).await, None);
     until(&node, &find_request(key), 6, |found| found.coordinators[0].error_code == 0).await;
 

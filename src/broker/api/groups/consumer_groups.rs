@@ -16,7 +16,7 @@ use crate::{
         each_once,
         pipeline::{error::WireError, reject::Reject, request::RequestContext},
     },
-    coordinators::group::{Client, ConsumerHeartbeat, Request, Response, TopicFilter},
+    coordinators::group::{Client, ConsumerHeartbeat, Request, TopicFilter, response_of},
 };
 
 fn check_feature(context: &RequestContext) -> Result<(), WireError> {
@@ -51,11 +51,11 @@ pub(in crate::api) async fn heartbeat(
         Ok(heartbeat) => heartbeat,
         Err(rejection) => return rejection.into_response(),
     };
-    match context.groups_of_caller().call(&group, Request::ConsumerHeartbeat(heartbeat)).await {
-        Ok(Response::ConsumerHeartbeat(response)) => response,
-        Ok(other) => unreachable!("a ConsumerGroupHeartbeat got the response {other:?}"),
-        Err(failure) => ConsumerGroupHeartbeatResponse::default().with_error_code(failure.code()),
-    }
+    let groups = context.groups_of_caller();
+    let response = groups.call(&group, Request::ConsumerHeartbeat(heartbeat)).await;
+    response_of!(response, ConsumerHeartbeat).unwrap_or_else(|failure| {
+        ConsumerGroupHeartbeatResponse::default().with_error_code(failure.code())
+    })
 }
 
 /// Needs DESCRIBE on each topic in a group's assignments.
@@ -88,10 +88,8 @@ async fn describe_group(
     if id.is_empty() {
         return Err(ResponseError::InvalidGroupId.into());
     }
-    let group = match context.groups.call(id, Request::ConsumerDescribe(id.clone())).await? {
-        Response::ConsumerDescribe(group) => group,
-        other => unreachable!("a ConsumerGroupDescribe got the response {other:?}"),
-    };
+    let response = context.groups.call(id, Request::ConsumerDescribe(id.clone())).await;
+    let group = response_of!(response, ConsumerDescribe)?;
     for member in &group.members {
         let assigned = member.assignment.topic_partitions.iter();
         for topic in assigned.chain(&member.target_assignment.topic_partitions) {

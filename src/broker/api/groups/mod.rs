@@ -36,24 +36,13 @@ use ottla_core::{
 use super::each_once;
 use crate::coordinators::{
     coordinator::Failure,
-    group::{Client, Groups, Request, Response, ShareCall},
+    group::{Client, Groups, Request, response_of},
 };
 
 /// Which partitions there are: offsets are committed and deleted only for those.
 pub trait Topics {
     /// Whether the topic has the partition.
     fn has_partition(&self, topic: &str, partition: i32) -> bool;
-}
-
-/// Takes the one kind of response out that the request can have.
-macro_rules! expect {
-    ($result:expr, $kind:ident) => {
-        match $result {
-            Ok(Response::$kind(response)) => Ok(response),
-            Ok(other) => unreachable!("a {} was answered with {other:?}", stringify!($kind)),
-            Err(failure) => Err(failure),
-        }
-    };
 }
 
 /// JoinGroup 0–9.
@@ -65,7 +54,7 @@ pub async fn join_group(
 ) -> JoinGroupResponse {
     let (id, member) = (request.group_id.clone(), request.member_id.clone());
     let result = groups.call(&id, Request::Join { request, version, client }).await;
-    let mut response = expect!(result, Join).unwrap_or_else(|failure| {
+    let mut response = response_of!(result, Join).unwrap_or_else(|failure| {
         JoinGroupResponse::default()
             .with_error_code(failure.code())
             .with_generation_id(-1)
@@ -82,7 +71,7 @@ pub async fn join_group(
 /// SyncGroup 0–5.
 pub async fn sync_group(groups: &Groups, request: SyncGroupRequest) -> SyncGroupResponse {
     let id = request.group_id.clone();
-    expect!(groups.call(&id, Request::Sync(request)).await, Sync).unwrap_or_else(|failure| {
+    response_of!(groups.call(&id, Request::Sync(request)).await, Sync).unwrap_or_else(|failure| {
         let code = match failure {
             // The Java client gives up on the other code here; on this one it joins again.
             Failure::CoordinatorLoadInProgress => ResponseError::RebalanceInProgress.code(),
@@ -95,7 +84,7 @@ pub async fn sync_group(groups: &Groups, request: SyncGroupRequest) -> SyncGroup
 /// Heartbeat 0–4.
 pub async fn heartbeat(groups: &Groups, request: HeartbeatRequest) -> HeartbeatResponse {
     let id = request.group_id.clone();
-    expect!(groups.call(&id, Request::Heartbeat(request)).await, Heartbeat).unwrap_or_else(
+    response_of!(groups.call(&id, Request::Heartbeat(request)).await, Heartbeat).unwrap_or_else(
         |failure| match failure {
             // The session starts anew with the load: there is nothing for the member to do.
             Failure::CoordinatorLoadInProgress => HeartbeatResponse::default(),
@@ -115,7 +104,7 @@ pub async fn leave_group(
         request.members = vec![MemberIdentity::default().with_member_id(member)];
     }
     let id = request.group_id.clone();
-    let mut response = expect!(groups.call(&id, Request::Leave(request)).await, Leave)
+    let mut response = response_of!(groups.call(&id, Request::Leave(request)).await, Leave)
         .unwrap_or_else(|failure| LeaveGroupResponse::default().with_error_code(failure.code()));
     if version < 3 {
         let members = std::mem::take(&mut response.members);
@@ -164,7 +153,7 @@ pub async fn offset_commit(
     }
     let id = request.group_id.clone();
     let result = groups.call(&id, Request::CommitOffsets { request, version }).await;
-    let result = expect!(result, CommitOffsets);
+    let result = response_of!(result, CommitOffsets);
     for (sent, at) in places {
         let mut codes = match &result {
             Ok(answered) => {
@@ -262,7 +251,7 @@ async fn fetch_group(
 ) -> OffsetFetchResponseGroup {
     let id = group.group_id.clone();
     let result = groups.call(&id, Request::FetchOffsets { group, require_stable }).await;
-    expect!(result, FetchOffsets).unwrap_or_else(|failure| {
+    response_of!(result, FetchOffsets).unwrap_or_else(|failure| {
         // Consumers before 3.9 do not retry on COORDINATOR_NOT_AVAILABLE here.
         let failure = match failure {
             Failure::CoordinatorNotAvailable if require_stable => Failure::NotCoordinator,
@@ -280,7 +269,7 @@ pub async fn describe_groups(
 ) -> DescribeGroupsResponse {
     let calls = each_once(request.groups, Clone::clone).map(|id| async move {
         let asked = Request::Describe { groups: vec![id.clone()], version };
-        match expect!(groups.call(&id, asked).await, Describe) {
+        match response_of!(groups.call(&id, asked).await, Describe) {
             Ok(response) => response.groups,
             Err(failure) => vec![
                 DescribedGroup::default()
@@ -298,7 +287,7 @@ pub async fn describe_groups(
 pub async fn list_groups(groups: &Groups, request: ListGroupsRequest) -> ListGroupsResponse {
     let calls = groups.led().into_iter().map(|partition| {
         let asked = Request::List(request.clone());
-        async move { expect!(groups.call_partition(partition, asked).await, List) }
+        async move { response_of!(groups.call_partition(partition, asked).await, List) }
     });
     let mut response = ListGroupsResponse::default();
     for result in futures::future::join_all(calls).await {
@@ -327,7 +316,7 @@ pub async fn delete_groups(groups: &Groups, request: DeleteGroupsRequest) -> Del
     }
     let calls = by_partition.into_iter().map(|(partition, ids)| async move {
         let asked = Request::Delete { groups: ids.clone() };
-        match expect!(groups.call_partition(partition, asked).await, Delete) {
+        match response_of!(groups.call_partition(partition, asked).await, Delete) {
             Ok(response) => {
                 let results = response.results.into_iter();
                 futures::future::join_all(results.map(|it| finish_deletion(groups, it))).await
@@ -346,10 +335,11 @@ async fn finish_deletion(groups: &Groups, first: DeletableGroupResult) -> Deleta
         return first;
     }
     let id = first.group_id.clone();
-    if let Err(failure) = groups.ask(&id, |slot| ShareCall::AwaitState(id.clone(), slot)).await {
+    if let Err(failure) = groups.call(&id, Request::AwaitShareState(id.clone())).await {
         return refused_deletion(id, failure);
     }
-    match expect!(groups.call(&id, Request::Delete { groups: vec![id.clone()] }).await, Delete) {
+    match response_of!(groups.call(&id, Request::Delete { groups: vec![id.clone()] }).await, Delete)
+    {
         Ok(mut response) => response.results.pop().unwrap_or(first),
         Err(failure) => refused_deletion(id, failure),
     }
@@ -388,7 +378,7 @@ pub async fn offset_delete(
     request.topics.retain(|topic| !topic.partitions.is_empty());
     let id = request.group_id.clone();
     let result = groups.call(&id, Request::DeleteOffsets(request)).await;
-    let mut response = expect!(result, DeleteOffsets)
+    let mut response = response_of!(result, DeleteOffsets)
         .unwrap_or_else(|failure| OffsetDeleteResponse::default().with_error_code(failure.code()));
     if response.error_code == 0 {
         let mut known: BTreeMap<_, _> =

@@ -29,8 +29,8 @@ use crate::{
     },
     control::{cluster::topic_defaults::with_broker_defaults, controller::illegal_topic_name},
     coordinators::group::{
-        Client,
-        streams::{self, Call, DescriptionUpdate, Heartbeat, HeartbeatResult},
+        Client, Request, response_of,
+        streams::{self, DescriptionUpdate, Heartbeat, HeartbeatResult},
     },
 };
 
@@ -76,8 +76,9 @@ async fn try_heartbeat(
     let id = request.group_id.clone();
     let heartbeat = Box::new(Heartbeat::new(request, context.version, client)?);
     let groups = context.groups_of_caller();
+    let response = groups.call(&id, Request::StreamsHeartbeat(heartbeat)).await;
     let HeartbeatResult { mut response, missing_topics } =
-        groups.ask(&id, |slot| Call::Heartbeat(heartbeat, slot)).await??;
+        response_of!(response, StreamsHeartbeat)??;
     if !missing_topics.is_empty() {
         let created = create_topics(context, missing_topics).await;
         streams::report_creation(&mut response, &created.topics);
@@ -138,8 +139,8 @@ async fn describe_group(
     if id.is_empty() {
         return Err(ResponseError::InvalidGroupId.into());
     }
-    let call = |slot| Call::Describe { group: id.clone(), with_description, slot };
-    let group = context.groups.ask(id, call).await??;
+    let request = Request::StreamsDescribe { group: id.clone(), with_description };
+    let group = response_of!(context.groups.call(id, request).await, StreamsDescribe)??;
     let subtopologies = group.topology.iter().flat_map(|it| it.subtopologies.iter().flatten());
     let topics = subtopologies.flat_map(|it| {
         let internal = it.repartition_source_topics.iter().chain(&it.state_changelog_topics);
@@ -160,7 +161,8 @@ pub(in crate::api) async fn update_description(
         let id = request.group_id.clone();
         let update = DescriptionUpdate::new(request)?;
         let groups = context.groups_of_caller();
-        Ok(groups.ask(&id, |slot| Call::UpdateDescription(update, slot)).await??)
+        let response = groups.call(&id, Request::UpdateStreamsDescription(update)).await;
+        Ok(response_of!(response, UpdateStreamsDescription)??)
     }
     .await;
     match result {

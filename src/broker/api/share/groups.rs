@@ -14,7 +14,7 @@ use crate::{
         each_once,
         pipeline::{error::WireError, reject::Reject, request::RequestContext},
     },
-    coordinators::group::{Client, ShareCall, ShareHeartbeat},
+    coordinators::group::{Client, Request, ShareHeartbeat, response_of},
 };
 
 /// Kafka's limit on a member ID, in UTF-16 code units: the length of a UUID with hyphens.
@@ -48,7 +48,7 @@ async fn try_heartbeat(
     let id = request.group_id.clone();
     let heartbeat = ShareHeartbeat::new(request, client)?;
     let groups = context.groups_of_caller();
-    Ok(groups.ask(&id, |slot| ShareCall::Heartbeat(heartbeat, slot)).await??)
+    Ok(response_of!(groups.call(&id, Request::ShareHeartbeat(heartbeat)).await, ShareHeartbeat)??)
 }
 
 /// Needs DESCRIBE on each topic in a group's assignments.
@@ -81,7 +81,8 @@ async fn describe_group(
     if id.is_empty() {
         return Err(ResponseError::InvalidGroupId.into());
     }
-    let group = context.groups.ask(id, |slot| ShareCall::Describe(id.clone(), slot)).await??;
+    let response = context.groups.call(id, Request::ShareDescribe(id.clone())).await;
+    let group = response_of!(response, ShareDescribe)??;
     for topic in group.members.iter().flat_map(|member| &member.assignment.topic_partitions) {
         context.authorize(Operation::Describe, Resource::topic(&topic.topic_name))?;
     }

@@ -37,7 +37,7 @@ use crate::{
     },
     channels::share_channel::ShareChannel,
     coordinators::{
-        group::{Rejection, ShareCall, StartOffset, Unfinished},
+        group::{Rejection, Request, StartOffset, Unfinished, response_of},
         share::{ShareKey, StateOperation},
     },
 };
@@ -83,8 +83,8 @@ async fn describe_group(
         let topics = each_once(topics, |topic| topic.topic_name.clone());
         topics.map(|it| (it.topic_name, each_once(it.partitions, |at| *at).collect())).collect()
     } else {
-        let topics = context.groups.ask(&id, |slot| ShareCall::ListPartitions(id.clone(), slot));
-        let (topics, image) = (topics.await?, context.image());
+        let response = context.groups.call(&id, Request::ListSharePartitions(id.clone())).await;
+        let (topics, image) = (response_of!(response, ListSharePartitions)?, context.image());
         let topics = topics.into_iter().filter_map(|(topic, partitions)| {
             let name = &image.topic(topic)?.name;
             context.may(Operation::Describe, Resource::topic(name)).then(|| {
@@ -202,8 +202,8 @@ async fn alter_topics(
         topics.push(entry.with_topic_id(found.unwrap_or(TopicId::NONE).0));
     }
     let groups = context.groups_of_caller();
-    let results = groups.ask(id, |slot| ShareCall::AlterOffsets(id.clone(), offsets, slot));
-    let mut results = results.await??.into_iter();
+    let response = groups.call(id, Request::AlterShareOffsets(id.clone(), offsets)).await;
+    let mut results = response_of!(response, AlterShareOffsets)??.into_iter();
     let unfinished = await_state(context, id).await?;
     for topic in &mut topics {
         let id = TopicId(topic.topic_id);
@@ -245,8 +245,8 @@ async fn delete_topics(
             Err(error) => denied.push(with_error!(entry(name), error)),
         }
     }
-    let call = |slot| ShareCall::DeleteOffsets(id.clone(), allowed.clone(), slot);
-    let results = context.groups.ask(id, call).await??;
+    let deletion = Request::DeleteShareOffsets(id.clone(), allowed.clone());
+    let results = response_of!(context.groups.call(id, deletion).await, DeleteShareOffsets)??;
     let unfinished = await_state(context, id).await?;
     let topics = allowed.iter().zip(results).map(|(name, result)| match result {
         Ok(topic) => match unfinished.deletion(topic) {
@@ -267,7 +267,8 @@ fn check_group(context: &RequestContext, id: &GroupId) -> Result<(), WireError> 
 }
 
 async fn await_state(context: &RequestContext, id: &GroupId) -> Result<Unfinished, WireError> {
-    Ok(context.groups.ask(id, |slot| ShareCall::AwaitState(id.clone(), slot)).await?)
+    let response = context.groups.call(id, Request::AwaitShareState(id.clone())).await;
+    Ok(response_of!(response, AwaitShareState)?)
 }
 
 fn still_pending(error: ResponseError) -> WireError {

@@ -16,6 +16,7 @@ use super::{
     size,
     state::{Change, GroupMetadata},
     types::ManagedGroup,
+    wire,
 };
 use crate::limits::budget::{Account, Budgets, Exceeded, Kind, Need, Owner, Sender};
 
@@ -201,10 +202,19 @@ impl Request {
             Self::Sync(request) => &request.group_id,
             Self::Heartbeat(request) => &request.group_id,
             Self::Leave(request) => &request.group_id,
-            Self::ConsumerHeartbeat(call) => return call.0.charged_group(),
+            Self::ConsumerHeartbeat(heartbeat) => heartbeat.group_id(),
+            Self::ShareHeartbeat(heartbeat) => heartbeat.group_id(),
+            Self::AlterShareOffsets(id, _) | Self::DeleteShareOffsets(id, _) => id,
+            Self::ShareWorkFinished(outcome) => return Some(wire(&outcome.work.group).into()),
+            Self::StreamsHeartbeat(heartbeat) => heartbeat.group_id(),
+            Self::UpdateStreamsDescription(update) => &update.group,
             Self::CommitOffsets { request, .. } => &request.group_id,
             Self::CommitInTransaction(commit) => &commit.request.group_id,
             Self::ConsumerDescribe(_)
+            | Self::ShareDescribe(_)
+            | Self::ListSharePartitions(_)
+            | Self::AwaitShareState(_)
+            | Self::StreamsDescribe { .. }
             | Self::FetchOffsets { .. }
             | Self::DeleteOffsets(_)
             | Self::Describe { .. }

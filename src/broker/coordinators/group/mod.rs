@@ -21,7 +21,6 @@
 
 mod assignor;
 mod budget;
-mod calls;
 mod classic;
 mod consumer;
 mod describe;
@@ -49,15 +48,19 @@ use kafka_protocol::messages::{
     ConsumerGroupHeartbeatResponse, DeleteGroupsResponse, DescribeGroupsResponse, GroupId,
     HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest,
     LeaveGroupResponse, ListGroupsRequest, ListGroupsResponse, OffsetCommitRequest,
-    OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse, SyncGroupRequest,
-    SyncGroupResponse, TopicName, consumer_group_describe_response::DescribedGroup,
+    OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse, ShareGroupHeartbeatResponse,
+    SyncGroupRequest, SyncGroupResponse, TopicName,
+    consumer_group_describe_response::DescribedGroup,
     offset_fetch_request::OffsetFetchRequestGroup, offset_fetch_response::OffsetFetchResponseGroup,
+    share_group_describe_response,
 };
 use kafka_protocol::protocol::StrBytes;
+use ottla_core::{base::TopicId, protocol::generated::streams_group_describe_response};
 
 pub(crate) use self::metrics::{GROUP_STATES, GroupMetrics, GroupSummary};
-pub use calls::ConsumerHeartbeat;
-pub(crate) use consumer::{Settings as ConsumerSettings, TopicFilter};
+pub(crate) use consumer::{
+    Heartbeat as ConsumerHeartbeat, Settings as ConsumerSettings, TopicFilter,
+};
 pub use handle::Groups;
 pub use inspect::{InspectError, inspect_key, inspect_value};
 pub(crate) use managed::Rejection;
@@ -67,8 +70,7 @@ pub(crate) use offsets::restore::clamp_offset;
 pub use offsets::transactions::{Ticket, TransactionalCommit};
 pub use shard::GroupShard;
 pub(crate) use share::{
-    Call as ShareCall, Heartbeat as ShareHeartbeat, StartOffset, StateAction, StateFailure,
-    StateWork, Unfinished,
+    Heartbeat as ShareHeartbeat, StartOffset, StateAction, StateFailure, StateWork, Unfinished,
 };
 pub(crate) use share::{KEPT_OFFSET, recheck_share_state};
 
@@ -137,9 +139,26 @@ pub enum Request {
     Sync(SyncGroupRequest),
     Heartbeat(HeartbeatRequest),
     Leave(LeaveGroupRequest),
-    /// Also carries the requests to newer types of groups.
     ConsumerHeartbeat(ConsumerHeartbeat),
     ConsumerDescribe(GroupId),
+    ShareHeartbeat(ShareHeartbeat),
+    ShareDescribe(GroupId),
+    /// Lists the initialized partitions. An ID that names no share group has none.
+    ListSharePartitions(GroupId),
+    /// Starts to reset share partitions, and creates the group if necessary.
+    AlterShareOffsets(GroupId, Vec<StartOffset>),
+    /// Starts to delete the share partitions of topics, and returns the topics' IDs.
+    DeleteShareOffsets(GroupId, Vec<TopicName>),
+    /// Waits until the share coordinator has done the group's work, or an attempt has failed.
+    AwaitShareState(GroupId),
+    /// Reports the outcome of the share coordinator's work.
+    ShareWorkFinished(share::Outcome),
+    StreamsHeartbeat(Box<streams::Heartbeat>),
+    StreamsDescribe {
+        group: GroupId,
+        with_description: bool,
+    },
+    UpdateStreamsDescription(streams::DescriptionUpdate),
     CommitOffsets {
         request: OffsetCommitRequest,
         version: i16,
@@ -184,10 +203,34 @@ pub enum Response {
     Delete(DeleteGroupsResponse),
     ConsumerHeartbeat(ConsumerGroupHeartbeatResponse),
     ConsumerDescribe(DescribedGroup),
+    ShareHeartbeat(Result<ShareGroupHeartbeatResponse, Rejection>),
+    ShareDescribe(Result<share_group_describe_response::DescribedGroup, Rejection>),
+    ListSharePartitions(assignor::Assignment),
+    AlterShareOffsets(Results<()>),
+    DeleteShareOffsets(Results<TopicId>),
+    AwaitShareState(Unfinished),
+    ShareWorkFinished,
+    StreamsHeartbeat(Result<streams::HeartbeatResult, Rejection>),
+    StreamsDescribe(Result<streams_group_describe_response::DescribedGroup, Rejection>),
+    UpdateStreamsDescription(Result<(), Rejection>),
     TopicsDeleted,
     Committed(CommittedOffsets),
     TransactionEnded,
 }
+
+/// The result for each entry of a request, or the rejection of all.
+type Results<T> = Result<Vec<Result<T, Rejection>>, Rejection>;
+
+/// Unwraps the variant `$kind` in a `Result<Response, _>`, which is the only one that its request has.
+macro_rules! response_of {
+    ($result:expr, $kind:ident) => {
+        $result.map(|response| match response {
+            $crate::coordinators::group::Response::$kind(response) => response,
+            other => unreachable!("expected a {} response, not {other:?}", stringify!($kind)),
+        })
+    };
+}
+pub(crate) use response_of;
 
 /// The partition of the offsets topic that keeps `group_id`, as Kafka chooses it.
 ///

@@ -17,6 +17,7 @@ use super::{
     offsets::{
         Committer, committed::CommittedOffsets, topics::TopicIds, transactions::RecentMarkers,
     },
+    own,
     share::Jobs,
     state::{Change, State},
     streams::Transients,
@@ -327,8 +328,37 @@ impl Shard for GroupShard {
                     Err(error) => out.fail(token, error),
                 }
             }
-            Request::ConsumerHeartbeat(call) => self.handle_call(token, call.0, now, out),
+            Request::ConsumerHeartbeat(beat) => self.consumer_heartbeat(token, &beat, now, out),
             Request::ConsumerDescribe(group) => self.describe_consumer_group(token, group, out),
+            Request::ShareHeartbeat(beat) => self.share_heartbeat(token, &beat, now, out),
+            Request::ShareDescribe(id) => {
+                out.reply_now(token, Response::ShareDescribe(self.describe_share_group(id)));
+            }
+            Request::ListSharePartitions(id) => {
+                out.reply_now(token, Response::ListSharePartitions(self.share_partitions(&id)));
+            }
+            Request::AlterShareOffsets(id, offsets) => {
+                let results = self.alter_share_offsets(&id, &offsets, now, out);
+                out.reply(token, Response::AlterShareOffsets(results));
+            }
+            Request::DeleteShareOffsets(id, topics) => {
+                let results = self.delete_share_offsets(&id, &topics, now, out);
+                out.reply(token, Response::DeleteShareOffsets(results));
+            }
+            Request::AwaitShareState(id) => self.await_share_state(token, &own(&id), out),
+            Request::ShareWorkFinished(outcome) => {
+                self.share_work_finished(&outcome, now, out);
+                out.reply_now(token, Response::ShareWorkFinished);
+            }
+            Request::StreamsHeartbeat(beat) => self.streams_heartbeat(token, &beat, now, out),
+            Request::StreamsDescribe { group, with_description } => {
+                let described = self.describe_streams_group(&group, with_description);
+                out.reply_now(token, Response::StreamsDescribe(described));
+            }
+            Request::UpdateStreamsDescription(update) => {
+                let result = self.update_description(update, out);
+                out.reply(token, Response::UpdateStreamsDescription(result));
+            }
             Request::DeleteOffsets(request) => self.delete_offsets(token, &request, now, out),
             Request::Describe { groups, version } => self.describe(token, &groups, version, out),
             Request::List(request) => self.list(token, &request, out),

@@ -8,8 +8,7 @@ use kafka_protocol::{
 };
 
 use crate::coordinators::group::{
-    Client, ConsumerHeartbeat, Rejection,
-    calls::Call,
+    Client, Rejection,
     classic::join::MAX_NAME_BYTES,
     managed::{LEAVE_EPOCH, MAX_SUBSCRIBED_TOPICS, STATIC_LEAVE_EPOCH, is_blank},
     wire,
@@ -31,7 +30,7 @@ impl Rejection {
 
 /// A ConsumerGroupHeartbeat whose fields are consistent, with its sender.
 #[derive(Clone)]
-pub(crate) struct Heartbeat {
+pub struct Heartbeat {
     pub(super) request: ConsumerGroupHeartbeatRequest,
     pub(super) client: Client,
     /// Limits what the member's regular expression matches. `None` allows every topic.
@@ -47,7 +46,7 @@ impl fmt::Debug for Heartbeat {
     }
 }
 
-impl ConsumerHeartbeat {
+impl Heartbeat {
     /// # Errors
     /// `InvalidRequest` if the request is invalid whatever the state of its group.
     pub(crate) fn new(
@@ -58,12 +57,10 @@ impl ConsumerHeartbeat {
     ) -> Result<Self, Rejection> {
         match defect(&request, version) {
             Some(message) => Err(Rejection::new(ResponseError::InvalidRequest, message)),
-            None => Ok(Self(Call::Consumer(Heartbeat { request, client, may_describe }))),
+            None => Ok(Self { request, client, may_describe }),
         }
     }
-}
 
-impl Heartbeat {
     pub(in crate::coordinators::group) const fn group_id(&self) -> &GroupId {
         &self.request.group_id
     }

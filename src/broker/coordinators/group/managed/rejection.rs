@@ -6,7 +6,7 @@ use crate::limits::budget::Exceeded;
 
 /// An error code with its message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Rejection {
+pub struct Rejection {
     pub(crate) code: ResponseError,
     pub(crate) message: String,
 }

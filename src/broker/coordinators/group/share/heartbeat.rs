@@ -19,9 +19,8 @@ use super::{
 use crate::coordinators::{
     coordinator::{Effects, Now, Token},
     group::{
-        GroupShard, Rejection, Str,
+        GroupShard, Rejection, Response, Str,
         assignor::Assignment,
-        calls::Slot,
         managed::LEAVE_EPOCH,
         millis, own, own_opt,
         timers::{Kind, Timer},
@@ -36,11 +35,10 @@ fn session(group: &Str, member: &Str) -> Timer {
 }
 
 impl GroupShard {
-    pub(super) fn share_heartbeat(
+    pub(in crate::coordinators::group) fn share_heartbeat(
         &mut self,
         token: Token,
         heartbeat: &Heartbeat,
-        slot: &Slot<Outcome>,
         now: Now,
         out: &mut Effects<Self>,
     ) {
@@ -48,9 +46,9 @@ impl GroupShard {
         let (id, member) = (&heartbeat.request.group_id, heartbeat.request.member_id.as_str());
         let is_committed = self.is_member_committed::<Share>(id, member);
         if outcome.is_ok() && is_committed && !out.has_records() {
-            slot.reply_now(token, outcome, out);
+            out.reply_now(token, Response::ShareHeartbeat(outcome));
         } else {
-            slot.reply(token, outcome, out);
+            out.reply(token, Response::ShareHeartbeat(outcome));
         }
     }
 

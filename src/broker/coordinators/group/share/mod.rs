@@ -27,7 +27,7 @@ mod work;
 
 pub(crate) use partitions::{KEPT_OFFSET, Unfinished};
 pub(crate) use records::recheck_share_state;
-pub(crate) use request::{Call, Heartbeat, StartOffset};
+pub(crate) use request::{Heartbeat, StartOffset};
 pub(super) use state::ShareGroups;
-pub(super) use work::Jobs;
+pub(super) use work::{Jobs, Outcome};
 pub(crate) use work::{StateAction, StateFailure, StateWork};

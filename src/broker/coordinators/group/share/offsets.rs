@@ -32,7 +32,7 @@ fn check_empty(update: &Update) -> Result<(), Rejection> {
 }
 
 impl GroupShard {
-    pub(super) fn alter_share_offsets(
+    pub(in crate::coordinators::group) fn alter_share_offsets(
         &mut self,
         id: &str,
         offsets: &[StartOffset],
@@ -69,7 +69,7 @@ impl GroupShard {
         Ok(results)
     }
 
-    pub(super) fn delete_share_offsets(
+    pub(in crate::coordinators::group) fn delete_share_offsets(
         &mut self,
         id: &str,
         topics: &[TopicName],

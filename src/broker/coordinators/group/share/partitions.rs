@@ -98,8 +98,8 @@ impl Partitions {
 }
 
 /// The work of a group that the share coordinator has not done yet. It is retried.
-#[derive(Debug, Clone)]
-pub(crate) struct Unfinished {
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Unfinished {
     pub(super) partitions: Partitions,
     /// The errors of the last attempt.
     pub(super) errors: BTreeMap<(TopicId, i32), ResponseError>,

@@ -2,74 +2,27 @@
 
 use kafka_protocol::{
     error::ResponseError,
-    messages::{
-        GroupId, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse, TopicName,
-        share_group_describe_response::DescribedGroup,
-    },
+    messages::{GroupId, ShareGroupHeartbeatRequest},
 };
 use ottla_core::base::TopicId;
 
-use super::{partitions::Unfinished, work::Outcome};
-use crate::coordinators::{
-    coordinator::{Effects, Now, Token},
-    group::{
-        Client, GroupShard, Rejection,
-        assignor::Assignment,
-        calls::{self, Slot},
-        classic::join::MAX_NAME_BYTES,
-        managed::{LEAVE_EPOCH, MAX_SUBSCRIBED_TOPICS, is_blank},
-        own, wire,
-    },
+use crate::coordinators::group::{
+    Client, Rejection,
+    classic::join::MAX_NAME_BYTES,
+    managed::{LEAVE_EPOCH, MAX_SUBSCRIBED_TOPICS, is_blank},
 };
-
-/// The result for each entry of a request, or the rejection of all.
-type Results<T> = Result<Vec<Result<T, Rejection>>, Rejection>;
-
-/// A request to a share group.
-#[derive(Debug, Clone)]
-pub(crate) enum Call {
-    Heartbeat(Heartbeat, Slot<Result<ShareGroupHeartbeatResponse, Rejection>>),
-    Describe(GroupId, Slot<Result<DescribedGroup, Rejection>>),
-    /// Lists the initialized partitions. An ID that names no share group has none.
-    ListPartitions(GroupId, Slot<Assignment>),
-    /// Starts to reset share partitions, and creates the group if necessary.
-    AlterOffsets(GroupId, Vec<StartOffset>, Slot<Results<()>>),
-    /// Starts to delete the share partitions of topics, and returns the topics' IDs.
-    DeleteOffsets(GroupId, Vec<TopicName>, Slot<Results<TopicId>>),
-    /// Waits until the share coordinator has done the group's work, or an attempt has failed.
-    AwaitState(GroupId, Slot<Unfinished>),
-    /// Reports the outcome of an effect.
-    Finished(Outcome),
-}
 
 /// The offset at which a share partition restarts.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct StartOffset {
+pub struct StartOffset {
     pub(crate) topic: TopicId,
     pub(crate) partition: i32,
     pub(crate) offset: i64,
 }
 
-impl From<Call> for calls::Call {
-    fn from(call: Call) -> Self {
-        Self::Share(call)
-    }
-}
-
-impl Call {
-    pub(in crate::coordinators::group) fn charged_group(&self) -> Option<GroupId> {
-        match self {
-            Self::Heartbeat(heartbeat, _) => Some(heartbeat.request.group_id.clone()),
-            Self::AlterOffsets(id, ..) | Self::DeleteOffsets(id, ..) => Some(id.clone()),
-            Self::Finished(outcome) => Some(wire(&outcome.work.group).into()),
-            Self::Describe(..) | Self::ListPartitions(..) | Self::AwaitState(..) => None,
-        }
-    }
-}
-
 /// A ShareGroupHeartbeat whose fields are consistent, with its sender.
 #[derive(Debug, Clone)]
-pub(crate) struct Heartbeat {
+pub struct Heartbeat {
     pub(super) request: ShareGroupHeartbeatRequest,
     pub(super) client: Client,
 }
@@ -104,39 +57,8 @@ impl Heartbeat {
             None => Ok(Self { request, client }),
         }
     }
-}
 
-impl GroupShard {
-    pub(in crate::coordinators::group) fn handle_share_call(
-        &mut self,
-        token: Token,
-        call: Call,
-        now: Now,
-        out: &mut Effects<Self>,
-    ) {
-        match call {
-            Call::Heartbeat(heartbeat, slot) => {
-                self.share_heartbeat(token, &heartbeat, &slot, now, out);
-            }
-            Call::Describe(id, slot) => slot.reply_now(token, self.describe_share_group(id), out),
-            Call::ListPartitions(id, slot) => {
-                let group = self.committed.shares.get(&id);
-                let partitions = group.map(|group| group.partitions().initialized());
-                slot.reply_now(token, partitions.unwrap_or_default(), out);
-            }
-            Call::AlterOffsets(id, offsets, slot) => {
-                let results = self.alter_share_offsets(&id, &offsets, now, out);
-                slot.reply(token, results, out);
-            }
-            Call::DeleteOffsets(id, topics, slot) => {
-                let results = self.delete_share_offsets(&id, &topics, now, out);
-                slot.reply(token, results, out);
-            }
-            Call::AwaitState(id, slot) => self.await_share_state(token, &own(&id), slot, out),
-            Call::Finished(outcome) => {
-                self.share_work_finished(&outcome, now, out);
-                Slot::default().reply_now(token, (), out);
-            }
-        }
+    pub(in crate::coordinators::group) const fn group_id(&self) -> &GroupId {
+        &self.request.group_id
     }
 }

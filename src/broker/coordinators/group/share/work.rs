@@ -16,7 +16,6 @@ use tracing::warn;
 
 use super::{
     partitions::{Partitions, Unfinished},
-    request::Call,
     state::{Change, ShareGroups},
     update::Update,
 };
@@ -25,8 +24,7 @@ use crate::{
     coordinators::{
         coordinator::{Effects, Now, Outbox, Token},
         group::{
-            GroupShard, Request, Str,
-            calls::{self, Slot},
+            GroupShard, Request, Response, Str,
             managed::TargetEpoch,
             millis,
             shard::{Continuation, Step},
@@ -74,15 +72,15 @@ pub(crate) enum StateFailure {
 
 /// An attempt and its failures.
 #[derive(Debug, Clone)]
-pub(crate) struct Outcome {
-    pub(super) work: StateWork,
+pub struct Outcome {
+    pub(in crate::coordinators::group) work: StateWork,
     failures: BTreeMap<(TopicId, i32), StateFailure>,
 }
 
 impl StateWork {
     /// The request that reports the outcome to the shard.
     pub(crate) fn finish(self, failures: BTreeMap<(TopicId, i32), StateFailure>) -> Request {
-        calls::Call::Share(Call::Finished(Outcome { work: self, failures })).into()
+        Request::ShareWorkFinished(Outcome { work: self, failures })
     }
 }
 
@@ -98,7 +96,7 @@ pub(in crate::coordinators::group) struct Jobs {
 struct Job {
     is_in_flight: bool,
     failures: u32,
-    waiters: Vec<(Token, Slot<Unfinished>)>,
+    waiters: Vec<Token>,
 }
 
 impl ShareGroups {
@@ -116,7 +114,7 @@ impl ShareGroups {
 
 impl Jobs {
     pub(in crate::coordinators::group) fn unload(&mut self, out: &mut Effects<GroupShard>) {
-        for (token, _) in std::mem::take(self).groups.into_values().flat_map(|job| job.waiters) {
+        for token in std::mem::take(self).groups.into_values().flat_map(|job| job.waiters) {
             out.fail(token, ResponseError::NotCoordinator);
         }
     }
@@ -187,14 +185,13 @@ fn retry_timer(group: &Str) -> Timer {
 }
 
 impl GroupShard {
-    pub(super) fn await_share_state(
+    pub(in crate::coordinators::group) fn await_share_state(
         &mut self,
         token: Token,
         id: &Str,
-        slot: Slot<Unfinished>,
         out: &mut Effects<Self>,
     ) {
-        self.share_jobs.groups.entry(id.clone()).or_default().waiters.push((token, slot));
+        self.share_jobs.groups.entry(id.clone()).or_default().waiters.push(token);
         self.attempt_share_work(id, out);
     }
 
@@ -230,7 +227,7 @@ impl GroupShard {
         });
     }
 
-    pub(super) fn share_work_finished(
+    pub(in crate::coordinators::group) fn share_work_finished(
         &mut self,
         outcome: &Outcome,
         now: Now,
@@ -312,9 +309,10 @@ impl GroupShard {
     ) {
         let Some(job) = self.share_jobs.groups.get_mut(id) else { return };
         let group = self.decided.shares.get(id);
-        for (token, slot) in job.waiters.drain(..) {
+        for token in job.waiters.drain(..) {
             let partitions = group.map_or(Partitions::NONE, |group| group.partitions().clone());
-            slot.reply(token, Unfinished { partitions, errors: errors.clone() }, out);
+            let unfinished = Unfinished { partitions, errors: errors.clone() };
+            out.reply(token, Response::AwaitShareState(unfinished));
         }
     }
 

@@ -29,7 +29,7 @@ const AVAILABLE: i8 = 3;
 
 impl GroupShard {
     /// Describes the committed state of a group.
-    pub(super) fn describe_streams_group(
+    pub(in crate::coordinators::group) fn describe_streams_group(
         &self,
         id: &GroupId,
         with_description: bool,

@@ -34,8 +34,8 @@ const SINK: i8 = 3;
 
 /// A validated StreamsGroupTopologyDescriptionUpdate.
 #[derive(Debug, Clone)]
-pub(crate) struct DescriptionUpdate {
-    pub(super) group: GroupId,
+pub struct DescriptionUpdate {
+    pub(in crate::coordinators::group) group: GroupId,
     member: Str,
     topology_epoch: i32,
     /// Kafka reports a defect of the description only to a member with the right epoch.
@@ -119,7 +119,7 @@ fn node(node: Node) -> described::TopologyDescriptionNode {
 }
 
 impl GroupShard {
-    pub(super) fn update_description(
+    pub(in crate::coordinators::group) fn update_description(
         &mut self,
         request: DescriptionUpdate,
         out: &mut Effects<Self>,

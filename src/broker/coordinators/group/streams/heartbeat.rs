@@ -18,9 +18,10 @@ use super::{
     update::Update,
 };
 use crate::coordinators::{
-    coordinator::{Effects, Now},
+    coordinator::{Effects, Now, Token},
     group::{
-        GroupShard, Str, classic::GroupState, managed::LEAVE_EPOCH, millis, own, own_opt, state,
+        GroupShard, Response, Str, classic::GroupState, managed::LEAVE_EPOCH, millis, own, own_opt,
+        state,
     },
 };
 
@@ -28,15 +29,32 @@ use crate::coordinators::{
 const DESCRIPTION_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The outcome of a valid heartbeat.
-#[derive(Debug, Clone)]
-pub(crate) struct HeartbeatResult {
+#[derive(Debug, Clone, PartialEq)]
+pub struct HeartbeatResult {
     pub(crate) response: StreamsGroupHeartbeatResponse,
     /// The internal topics to create with the sender's rights.
     pub(crate) missing_topics: Vec<CreatableTopic>,
 }
 
 impl GroupShard {
-    pub(super) fn streams_heartbeat(
+    pub(in crate::coordinators::group) fn streams_heartbeat(
+        &mut self,
+        token: Token,
+        heartbeat: &Heartbeat,
+        now: Now,
+        out: &mut Effects<Self>,
+    ) {
+        let result = self.apply_streams_heartbeat(heartbeat, now, out);
+        let (group, member) = (heartbeat.group_id(), &heartbeat.request.member_id);
+        let is_committed = self.is_member_committed::<Streams>(group, member);
+        if result.is_ok() && !out.has_records() && is_committed {
+            out.reply_now(token, Response::StreamsHeartbeat(result));
+        } else {
+            out.reply(token, Response::StreamsHeartbeat(result));
+        }
+    }
+
+    fn apply_streams_heartbeat(
         &mut self,
         heartbeat: &Heartbeat,
         now: Now,

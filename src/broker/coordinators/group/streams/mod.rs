@@ -35,9 +35,6 @@ mod topology;
 mod transient;
 mod update;
 
-use kafka_protocol::messages::GroupId;
-use ottla_core::protocol::generated::streams_group_describe_response::DescribedGroup;
-
 pub(crate) use self::{
     description::DescriptionUpdate,
     heartbeat::HeartbeatResult,
@@ -47,67 +44,6 @@ pub(crate) use self::{
 };
 pub(super) use self::{state::StreamsGroups, timeouts::Timeout, transient::Transients};
 use super::{
-    GroupShard, Rejection,
-    calls::{self, Slot},
+    Rejection,
     managed::{Progress, STATIC_LEAVE_EPOCH, TargetEpoch},
 };
-use crate::coordinators::coordinator::{Effects, Now, Token};
-
-/// A request to a Streams group, with the slot for its response.
-#[derive(Debug, Clone)]
-pub(crate) enum Call {
-    Heartbeat(Box<Heartbeat>, Slot<Result<HeartbeatResult, Rejection>>),
-    Describe {
-        group: GroupId,
-        with_description: bool,
-        slot: Slot<Result<DescribedGroup, Rejection>>,
-    },
-    UpdateDescription(DescriptionUpdate, Slot<Result<(), Rejection>>),
-}
-
-impl From<Call> for calls::Call {
-    fn from(call: Call) -> Self {
-        Self::Streams(call)
-    }
-}
-
-impl Call {
-    /// The group that this call may create, grow or shrink.
-    pub(super) fn charged_group(&self) -> Option<GroupId> {
-        match self {
-            Self::Heartbeat(heartbeat, _) => Some(heartbeat.group_id().clone()),
-            Self::UpdateDescription(update, _) => Some(update.group.clone()),
-            Self::Describe { .. } => None,
-        }
-    }
-}
-
-impl GroupShard {
-    pub(super) fn handle_streams_call(
-        &mut self,
-        token: Token,
-        call: Call,
-        now: Now,
-        out: &mut Effects<Self>,
-    ) {
-        match call {
-            Call::Heartbeat(heartbeat, slot) => {
-                let result = self.streams_heartbeat(&heartbeat, now, out);
-                let (group, member) = (heartbeat.group_id(), &heartbeat.request.member_id);
-                let is_committed = self.is_member_committed::<state::Streams>(group, member);
-                if result.is_ok() && !out.has_records() && is_committed {
-                    slot.reply_now(token, result, out);
-                } else {
-                    slot.reply(token, result, out);
-                }
-            }
-            Call::Describe { group, with_description, slot } => {
-                slot.reply_now(token, self.describe_streams_group(&group, with_description), out);
-            }
-            Call::UpdateDescription(update, slot) => {
-                let result = self.update_description(update, out);
-                slot.reply(token, result, out);
-            }
-        }
-    }
-}

@@ -21,7 +21,7 @@ const MAX_REPORTED_TASKS: usize = 100_000;
 
 /// A StreamsGroupHeartbeat whose fields are consistent, with its sender.
 #[derive(Debug, Clone)]
-pub(crate) struct Heartbeat {
+pub struct Heartbeat {
     pub(super) request: Request,
     pub(super) version: i16,
     pub(super) client: Client,
@@ -44,7 +44,7 @@ impl Heartbeat {
         Ok(Self { request, version, client, topology: topology.map(Arc::new) })
     }
 
-    pub(super) const fn group_id(&self) -> &GroupId {
+    pub(in crate::coordinators::group) const fn group_id(&self) -> &GroupId {
         &self.request.group_id
     }
 

@@ -153,6 +153,12 @@ impl Sim {
         self.answer(token)
     }
 
+    /// Sends a request that must get its response immediately.
+    pub(super) fn try_ask(&mut self, request: Request) -> Result<Response, Failure> {
+        let token = self.send(request);
+        self.poll(token).expect("no response yet")
+    }
+
     /// Lets time pass, with every timer on its way.
     pub(super) fn advance(&mut self, ms: u64) {
         let until = self.now_ms + ms;

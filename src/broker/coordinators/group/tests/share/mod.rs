@@ -21,9 +21,8 @@ use crate::{
     coordinators::{
         coordinator::Outbox,
         group::{
-            Rejection, ShareCall, ShareHeartbeat, StartOffset, StateAction, StateFailure,
-            StateWork,
-            calls::{Call, Slot},
+            Rejection, ShareHeartbeat, StartOffset, StateAction, StateFailure, StateWork,
+            response_of,
         },
     },
 };
@@ -131,21 +130,6 @@ impl Shares {
         })]);
     }
 
-    fn start<T>(&mut self, make: impl FnOnce(Slot<T>) -> ShareCall) -> (Token, Slot<T>) {
-        let slot = Slot::default();
-        (self.sim.send(Call::Share(make(slot.clone())).into()), slot)
-    }
-
-    fn finish<T>(&mut self, (token, slot): (Token, Slot<T>)) -> T {
-        self.sim.answer(token);
-        slot.take()
-    }
-
-    fn call<T>(&mut self, make: impl FnOnce(Slot<T>) -> ShareCall) -> T {
-        let call = self.start(make);
-        self.finish(call)
-    }
-
     fn effect(&mut self) -> Option<StateWork> {
         self.sim.pipeline().shard_mut().poll_effect()
     }
@@ -159,7 +143,7 @@ impl Shares {
 
     fn beat(&mut self, beat: Beat) -> Result<ShareGroupHeartbeatResponse, Rejection> {
         let heartbeat = validated(beat)?;
-        self.call(|slot| ShareCall::Heartbeat(heartbeat, slot))
+        response_of!(self.sim.try_ask(Request::ShareHeartbeat(heartbeat)), ShareHeartbeat).unwrap()
     }
 
     /// The epoch and the assignment in the response to a heartbeat that must succeed.
@@ -178,18 +162,21 @@ impl Shares {
     }
 
     fn described(&mut self) -> Result<DescribedGroup, Rejection> {
-        self.call(|slot| ShareCall::Describe(s(GROUP).into(), slot))
+        let response = self.sim.try_ask(Request::ShareDescribe(s(GROUP).into()));
+        response_of!(response, ShareDescribe).unwrap()
     }
 
     fn alter(&mut self, topic: char, offsets: &[(i32, i64)]) -> Result<Vec<i16>, Rejection> {
         let offsets = alter(topic, offsets);
-        let results = self.call(|slot| ShareCall::AlterOffsets(s(GROUP).into(), offsets, slot))?;
+        let response = self.sim.try_ask(Request::AlterShareOffsets(s(GROUP).into(), offsets));
+        let results = response_of!(response, AlterShareOffsets).unwrap()?;
         Ok(results.into_iter().map(|it| it.map_or_else(|it| it.code.code(), |()| 0)).collect())
     }
 
     fn delete_offsets(&mut self, topic: &str) -> Result<TopicId, Rejection> {
         let topics = vec![s(topic).into()];
-        self.call(|slot| ShareCall::DeleteOffsets(s(GROUP).into(), topics, slot))?.remove(0)
+        let response = self.sim.try_ask(Request::DeleteShareOffsets(s(GROUP).into(), topics));
+        response_of!(response, DeleteShareOffsets).unwrap()?.remove(0)
     }
 
     fn delete_group(&mut self) -> Option<ResponseError> {
@@ -199,7 +186,8 @@ impl Shares {
     }
 
     fn initialized(&mut self) -> BTreeSet<(TopicId, i32)> {
-        let topics = self.call(|slot| ShareCall::ListPartitions(s(GROUP).into(), slot));
+        let response = self.sim.try_ask(Request::ListSharePartitions(s(GROUP).into()));
+        let topics = response_of!(response, ListSharePartitions).unwrap();
         topics.into_iter().flat_map(|(id, of)| of.into_iter().map(move |at| (id, at))).collect()
     }
 }

@@ -17,19 +17,18 @@ fn compact(log: &mut Vec<Record>, rng: &mut StdRng) {
 
 fn random_request(rng: &mut StdRng) -> Request {
     let (group, member) = (s(GROUP).into(), MEMBERS.choose(rng).unwrap());
-    let heartbeat = |beat| ShareCall::Heartbeat(validated(beat).unwrap(), Slot::default());
-    let call = match rng.random_range(0..12) {
+    let heartbeat = |beat| Request::ShareHeartbeat(validated(beat).unwrap());
+    match rng.random_range(0..12) {
         0 | 1 => heartbeat(joining(member, ["t", "u", "tu"].choose(rng).unwrap())),
         2..8 => heartbeat(beat(member, -1)),
         8 => {
             let offsets = alter('t', &[(rng.random_range(0..3), rng.random_range(0..3))]);
-            ShareCall::AlterOffsets(group, offsets, Slot::default())
+            Request::AlterShareOffsets(group, offsets)
         }
-        9 => ShareCall::DeleteOffsets(group, vec![s("t").into()], Slot::default()),
-        10 => ShareCall::AwaitState(group, Slot::default()),
-        _ => return Request::Delete { groups: vec![group] },
-    };
-    Call::Share(call).into()
+        9 => Request::DeleteShareOffsets(group, vec![s("t").into()]),
+        10 => Request::AwaitShareState(group),
+        _ => Request::Delete { groups: vec![group] },
+    }
 }
 
 fn run(seed: u64) {

@@ -9,15 +9,14 @@ const IN_PROGRESS: Option<ResponseError> = Some(ResponseError::CoordinatorLoadIn
 fn a_partition_is_initialized_after_the_commit_and_assigned_after_that() {
     let mut shares = Shares::new();
     (shares.sim.hold, shares.sim.user) = (true, Some("alice"));
-    let join = |slot| ShareCall::Heartbeat(validated(joining("a", "t")).unwrap(), slot);
-    let (token, _) = shares.start(join);
+    let token = shares.sim.send(Request::ShareHeartbeat(validated(joining("a", "t")).unwrap()));
     assert!(shares.effect().is_none());
     shares.sim.refuse();
     assert_eq!(shares.sim.poll(token), Some(Err(Failure::CoordinatorNotAvailable)));
     assert!(shares.effect().is_none() && shares.sim.listed().is_empty());
 
     shares.sim.hold = false;
-    shares.call(join).unwrap();
+    shares.step(joining("a", "t"));
     let first = shares.effect().unwrap();
     assert_ne!(first.owner, Owner::UNKNOWN);
     shares.sim.send(timed_out(&first));
@@ -81,24 +80,29 @@ fn offsets_are_altered_and_deleted_only_in_an_empty_group() {
 #[test]
 fn a_waiter_learns_of_a_failure_of_success_and_of_a_resignation() {
     let (mut shares, topic) = (Shares::new(), topic_id('t'));
-    let wait = |slot| ShareCall::AwaitState(s(GROUP).into(), slot);
+    let wait = || Request::AwaitShareState(s(GROUP).into());
+    let unfinished =
+        |sim: &mut Sim, token| response_of!(sim.poll(token).unwrap(), AwaitShareState).unwrap();
     shares.alter('t', &[(0, 7)]).unwrap();
     assert_eq!(shares.sim.listed(), ["share Empty"]);
-    let (waiter, work) = (shares.start(wait), shares.effect().unwrap());
+    let (waiter, work) = (shares.sim.send(wait()), shares.effect().unwrap());
     shares.sim.send(timed_out(&work));
-    let error = shares.finish(waiter).initialization(topic, 0);
+    let error = unfinished(&mut shares.sim, waiter).initialization(topic, 0);
     assert_eq!(error, Some(ResponseError::RequestTimedOut));
-    let (token, _) = shares.start(wait);
+    let token = shares.sim.send(wait());
     shares.sim.resign();
     assert_eq!(shares.sim.poll(token), Some(Err(Failure::NotCoordinator)));
-    let waiter = shares.start(wait);
+    let waiter = shares.sim.send(wait());
     shares.work();
-    assert_eq!(shares.finish(waiter).initialization(topic, 0), None);
+    assert_eq!(unfinished(&mut shares.sim, waiter).initialization(topic, 0), None);
 
     shares.delete_offsets("t").unwrap();
-    let (waiter, work) = (shares.start(wait), shares.effect().unwrap());
+    let (waiter, work) = (shares.sim.send(wait()), shares.effect().unwrap());
     shares.sim.send(timed_out(&work));
-    assert_eq!(shares.finish(waiter).deletion(topic), Some(ResponseError::RequestTimedOut));
+    assert_eq!(
+        unfinished(&mut shares.sim, waiter).deletion(topic),
+        Some(ResponseError::RequestTimedOut)
+    );
 }
 
 #[test]

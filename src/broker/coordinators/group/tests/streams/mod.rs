@@ -31,9 +31,8 @@ use crate::{
         records::{ConfigRecord, PartitionRecord, RemoveTopicRecord, TopicRecord},
     },
     coordinators::group::{
-        Rejection,
-        calls::{self, Slot},
-        streams::{Call, Heartbeat, HeartbeatResult},
+        Rejection, response_of,
+        streams::{Heartbeat, HeartbeatResult},
     },
 };
 
@@ -197,17 +196,6 @@ impl App {
         self.change_metadata(records);
     }
 
-    fn start<T>(&mut self, call: impl FnOnce(Slot<T>) -> Call) -> (Token, Slot<T>) {
-        let slot = Slot::default();
-        (self.send(calls::Call::from(call(slot.clone())).into()), slot)
-    }
-
-    fn call<T>(&mut self, call: impl FnOnce(Slot<T>) -> Call) -> T {
-        let (token, slot) = self.start(call);
-        self.answer(token);
-        slot.take()
-    }
-
     fn validate(request: Beat, version: i16) -> Result<Box<Heartbeat>, Rejection> {
         let client = Client { id: "client".to_owned(), host: "/127.0.0.1".to_owned() };
         Heartbeat::new(request, version, client).map(Box::new)
@@ -215,7 +203,8 @@ impl App {
 
     fn try_beat(&mut self, request: Beat, version: i16) -> Result<HeartbeatResult, Rejection> {
         let heartbeat = Self::validate(request, version)?;
-        let result = self.call(|slot| Call::Heartbeat(heartbeat, slot))?;
+        let response = self.try_ask(Request::StreamsHeartbeat(heartbeat));
+        let result = response_of!(response, StreamsHeartbeat).unwrap()?;
         kafka_protocol::protocol::Encodable::compute_size(&result.response, version).unwrap();
         Ok(result)
     }
@@ -247,7 +236,8 @@ impl App {
     }
 
     fn try_describe(&mut self) -> Result<DescribedGroup, Rejection> {
-        self.call(|slot| Call::Describe { group: s(GROUP).into(), with_description: true, slot })
+        let request = Request::StreamsDescribe { group: s(GROUP).into(), with_description: true };
+        response_of!(self.try_ask(request), StreamsDescribe).unwrap()
     }
 
     fn described(&mut self) -> DescribedGroup {

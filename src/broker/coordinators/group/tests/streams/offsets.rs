@@ -145,7 +145,7 @@ fn a_group_migrates_from_and_to_the_classic_protocol_only_while_it_is_empty() {
 
     app.hold = true;
     let heartbeat = App::validate(joining("a"), 1).unwrap();
-    let (token, _) = app.start(|slot| Call::Heartbeat(heartbeat, slot));
+    let token = app.send(Request::StreamsHeartbeat(heartbeat));
     app.refuse();
     app.hold = false;
     assert!(app.poll(token).unwrap().is_err());

@@ -8,8 +8,6 @@ const THREADS: usize = 6;
 /// With 100 ms per step, shorter than a session: only a thread that crashed can time out.
 const CHAOS_STEPS: usize = 300;
 
-type Pending = (Token, Slot<Result<HeartbeatResult, Rejection>>);
-
 /// Like the Java client, it reports its tasks only when they change, and after an error.
 #[derive(Default)]
 struct Thread {
@@ -21,7 +19,7 @@ struct Thread {
     /// What it runs, which includes tasks that it has yet to revoke.
     owned: Owned,
     reported: Option<Owned>,
-    in_flight: Option<Pending>,
+    in_flight: Option<Token>,
 }
 
 impl Thread {
@@ -34,9 +32,9 @@ impl Thread {
         }
     }
 
-    fn submit(&self, app: &mut App, request: Beat) -> Pending {
+    fn submit(&self, app: &mut App, request: Beat) -> Token {
         let heartbeat = App::validate(request.with_instance_id(self.instance.clone()), 1).unwrap();
-        app.start(|slot| Call::Heartbeat(heartbeat, slot))
+        app.send(Request::StreamsHeartbeat(heartbeat))
     }
 
     fn send(&mut self, app: &mut App) {
@@ -54,11 +52,11 @@ impl Thread {
     }
 
     fn receive(&mut self, app: &mut App, is_lost: bool) {
-        let Some(result) = self.in_flight.as_ref().and_then(|(token, _)| app.poll(*token)) else {
+        let Some(result) = self.in_flight.and_then(|token| app.poll(token)) else {
             return;
         };
-        let (_, slot) = self.in_flight.take().unwrap();
-        match result.ok().filter(|_| !is_lost).map(|_| slot.take()) {
+        self.in_flight = None;
+        match response_of!(result, StreamsHeartbeat).ok().filter(|_| !is_lost) {
             None => self.reported = None,
             Some(Ok(HeartbeatResult { response, .. })) => {
                 self.epoch = response.member_epoch;

@@ -25,8 +25,10 @@ impl App {
             .with_topology_description(
                 TopologyDescription::default().with_subtopologies(vec![subtopology]),
             );
-        let update = DescriptionUpdate::new(request);
-        let result = update.and_then(|it| self.call(|slot| Call::UpdateDescription(it, slot)));
+        let result = DescriptionUpdate::new(request).and_then(|update| {
+            let response = self.try_ask(Request::UpdateStreamsDescription(update));
+            response_of!(response, UpdateStreamsDescription).unwrap()
+        });
         result.err().map(|rejection| rejection.code)
     }
 
