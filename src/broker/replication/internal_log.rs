@@ -77,7 +77,7 @@ impl ShardLog for InternalLog {
                 return Err(coordinator::AppendError::TooLarge);
             }
             let carrier = Carrier { bytes: batches.iter().map(Bytes::len).sum(), memory: None };
-            let (epoch, acks, origin) = (Some(self.leader_epoch), Acks::All, Origin::Coordinator);
+            let (epoch, acks, origin) = (self.leader_epoch, Acks::All, Origin::Coordinator);
             let outcome = self.partition.append_in(epoch, batches, carrier, acks, origin);
             match outcome.await {
                 Ok(Ok(_)) => Ok(()),

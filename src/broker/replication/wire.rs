@@ -288,13 +288,7 @@ impl Request {
 
 /// What stands in front of a push's batches. The frame is this and then the batches, in parts of
 /// whatever buffers they lie in.
-#[must_use]
-pub fn push_header(session: Session, from: Offset, progress: Progress) -> Bytes {
-    Bytes::copy_from_slice(&push_head(session, from, progress))
-}
-
-/// Like [`push_header`], without an allocation.
-pub(super) fn push_head(
+pub(super) fn push_header(
     session: Session,
     from: Offset,
     progress: Progress,
@@ -330,7 +324,7 @@ impl Reply {
                 frame.put_i64(offset);
             }
             Self::Push(Pushed { session, from, progress, records }) => {
-                return [push_header(session, from, progress), records];
+                return [Bytes::copy_from_slice(&push_header(session, from, progress)), records];
             }
             Self::Close(session, refusal) => {
                 frame.put_u8(CLOSE);

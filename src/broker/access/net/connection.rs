@@ -117,7 +117,7 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
     let activity = Arc::new(Activity::default());
     let mut arrivals = Arrivals::new(Arc::clone(&activity));
     security.activity = Some(Arc::clone(&activity));
-    let session = shared.handler.open_secured(connection, security);
+    let session = shared.handler.open(connection, security);
     let limits = shared.limits.load_full();
     let (mut incoming, outgoing) = split(stream, send_file);
     let mut outgoing = Some(outgoing);

@@ -33,12 +33,7 @@ pub trait Handler: Send + Sync + 'static {
     }
 
     /// A connection has been accepted.
-    fn open(&self, connection: Connection) -> Self::Session;
-
-    /// Like [`Handler::open`], with what the listener established. The server calls this method.
-    fn open_secured(&self, connection: Connection, _: ConnectionSecurity) -> Self::Session {
-        self.open(connection)
-    }
+    fn open(&self, connection: Connection, security: ConnectionSecurity) -> Self::Session;
 
     /// A client's TLS handshake has failed, so the connection will not be opened.
     fn handshake_failed(&self, _: &Connection, _cause: &dyn std::error::Error) {}
@@ -212,12 +207,6 @@ impl Frame {
     #[must_use]
     pub fn api_key(&self) -> Option<i16> {
         self.payload.get(..2).map(|mut key| key.get_i16())
-    }
-
-    /// The version of the API.
-    #[must_use]
-    pub fn api_version(&self) -> Option<i16> {
-        self.payload.get(2..4).map(|mut version| version.get_i16())
     }
 
     /// The number that the response must repeat.

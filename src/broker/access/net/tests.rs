@@ -101,7 +101,7 @@ fn pattern(position: u64) -> u8 {
 impl Handler for Echo {
     type Session = ();
 
-    fn open(&self, _: Connection) {}
+    fn open(&self, _: Connection, _: ConnectionSecurity) {}
 
     async fn start(&self, (): &(), request: Frame, memory: &mut RequestMemory) -> Started {
         self.started.lock().push(request.payload.clone());
@@ -551,11 +551,7 @@ struct NamesListener;
 impl Handler for NamesListener {
     type Session = String;
 
-    fn open(&self, _: Connection) -> String {
-        String::new()
-    }
-
-    fn open_secured(&self, connection: Connection, security: ConnectionSecurity) -> String {
+    fn open(&self, connection: Connection, security: ConnectionSecurity) -> String {
         format!("{} {:?}", connection.listener, security.protocol)
     }
 

@@ -58,11 +58,6 @@ impl OutOfReach {
 }
 
 impl Context {
-    /// Records the brokers that were fenced between two images.
-    pub fn note_departures(&self, before: &MetadataImage, after: &MetadataImage) {
-        self.recently_fenced.update(before, after);
-    }
-
     /// Lets a client see a change that it has just made through another node, by waiting briefly for
     /// the metadata entries that this node has received. Contacts the controller only if `is_known`
     /// then finds that the image lacks something that the client has named.

@@ -3,12 +3,9 @@
 
 use std::net::IpAddr;
 
-use ottla_core::{
-    config::SecurityProtocol,
-    protocol::{
-        api::{self, Body},
-        messages::{ApiKey, RequestKind},
-    },
+use ottla_core::protocol::{
+    api::{self, Body},
+    messages::{ApiKey, RequestKind},
 };
 use tracing::debug;
 
@@ -54,11 +51,7 @@ impl Handler for Api {
         self.context.throttler.admit(self.context.image().quotas(), address)
     }
 
-    fn open(&self, connection: Connection) -> Session {
-        self.open_secured(connection, SecurityProtocol::Plaintext.into())
-    }
-
-    fn open_secured(&self, connection: Connection, security: ConnectionSecurity) -> Session {
+    fn open(&self, connection: Connection, security: ConnectionSecurity) -> Session {
         if let (Some(principal), Origin::Client) = (&security.principal, security.origin) {
             let login = tls_login(&connection);
             let principal = Some(principal.clone());

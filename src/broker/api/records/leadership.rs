@@ -75,14 +75,6 @@ impl Context {
         Some((successor_of(own, partition, &image)?, partition.leader_epoch))
     }
 
-    /// Whether others lead all that they could lead instead of this node.
-    #[must_use]
-    pub fn is_succeeded(&self) -> bool {
-        let (image, own) = (self.image(), self.node_id());
-        let mut partitions = image.partitions_of(own).filter_map(|id| image.partition(id));
-        partitions.all(|one| one.leader != Some(own) || successor_of(own, one, &image).is_none())
-    }
-
     /// Lets a client wait that may know of these partitions what this node has not heard yet.
     pub(in crate::api) async fn catch_up_with_client(&self, early: &[TopicPartition]) {
         // A node that stops is asked too late.

@@ -2,7 +2,7 @@
 //! comes into one, how Raft's messages and snapshots travel, and how a request reaches the leader.
 //!
 //! # A node's way into a cluster
-//! A node whose store is empty waits ([`Cluster::form`]), and looks around among its seeds:
+//! A node whose store is empty waits (`Cluster::find_cluster`), and looks around among its seeds:
 //! - somebody names it a first voter: the founding, once, of [`Cluster::bootstrap`];
 //! - a seed belongs to a cluster: the node asks its leader to be taken in, as a learner.
 //!

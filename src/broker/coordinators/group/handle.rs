@@ -1,16 +1,13 @@
 //! How the rest of the node asks the group coordinator.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use kafka_protocol::messages::TopicName;
-use ottla_core::{
-    base::{LeaderEpoch, PartitionIndex},
-    security::Principal,
-};
+use ottla_core::{base::PartitionIndex, security::Principal};
 use tracing::warn;
 
 use super::{CommittedOffsets, Config, GroupShard, Request, Response};
-use crate::coordinators::coordinator::{Failure, Runtime, ShardLog};
+use crate::coordinators::coordinator::{Failure, Runtime};
 
 /// How long a SyncGroup, or a JoinGroup beyond its rebalance timeout, may wait for its group: far
 /// longer than the group's own timers let it. It ends waits of requests whose group is stuck.
@@ -47,26 +44,6 @@ impl Groups {
     #[must_use]
     pub fn config(&self) -> &Config {
         &self.config
-    }
-
-    /// The offsets topic has `partitions` partitions; 0 if it does not exist.
-    pub fn topic_changed(&self, partitions: i32) {
-        self.runtime.set_partition_count(partitions);
-    }
-
-    /// This node leads a partition of the offsets topic since `leader_epoch`.
-    pub fn elected(
-        &self,
-        partition: PartitionIndex,
-        leader_epoch: LeaderEpoch,
-        log: Arc<dyn ShardLog>,
-    ) {
-        self.runtime.elected(partition, leader_epoch, log);
-    }
-
-    /// This node leads a partition of the offsets topic no more, as of `leader_epoch`.
-    pub fn resigned(&self, partition: PartitionIndex, leader_epoch: LeaderEpoch) {
-        self.runtime.resigned(partition, leader_epoch);
     }
 
     /// The node stops.
@@ -111,29 +88,14 @@ impl Groups {
         self.runtime.call_as(self.sender.clone(), partition, request, wait).await
     }
 
-    /// The topics that have committed or pending offsets in `partition`. Waits for its shard to load.
-    /// Empty if another node leads it.
-    pub async fn committed_topics(&self, partition: PartitionIndex) -> Vec<TopicName> {
-        self.find_topics(partition, CommittedOffsets::topics).await
-    }
-
-    /// Like [`Self::committed_topics`], but only for topic IDs that this node's image lacks.
+    /// The names under which `partition` has offsets of topics that this node's image lacks. Waits
+    /// for its shard to load. Empty if another node leads it.
     pub(crate) async fn stale_topics(&self, partition: PartitionIndex) -> Vec<TopicName> {
-        self.find_topics(partition, CommittedOffsets::stale_topics).await
-    }
-
-    async fn find_topics(
-        &self,
-        partition: PartitionIndex,
-        find: fn(&CommittedOffsets) -> BTreeSet<&str>,
-    ) -> Vec<TopicName> {
         loop {
             match self.call_partition(partition, Request::Committed).await {
                 Ok(Response::Committed(offsets)) => {
-                    return find(&offsets)
-                        .into_iter()
-                        .map(|name| super::wire(name).into())
-                        .collect();
+                    let names = offsets.stale_topics().into_iter();
+                    return names.map(|name| super::wire(name).into()).collect();
                 }
                 Err(_) if self.led().contains(&partition) => {
                     tokio::time::sleep(RETRY_INTERVAL).await;
@@ -143,18 +105,8 @@ impl Groups {
         }
     }
 
-    /// Deletes the offsets of deleted topics with these names from every shard that this node leads.
-    /// After a failure, it retries the names for which `is_gone` holds.
-    pub async fn topics_deleted(
-        &self,
-        topics: Vec<TopicName>,
-        is_gone: impl Fn(&TopicName) -> bool,
-    ) {
-        let delete = |partition| self.delete_stale_offsets(partition, topics.clone(), &is_gone);
-        futures::future::join_all(self.led().into_iter().map(delete)).await;
-    }
-
-    /// Like [`Self::topics_deleted`], for one shard.
+    /// Deletes the offsets of deleted topics with these names from the shard of `partition`. After a
+    /// failure, it retries the names for which `is_gone` holds.
     pub(crate) async fn delete_stale_offsets(
         &self,
         partition: PartitionIndex,

@@ -104,22 +104,22 @@ impl Partition {
         acks: Acks,
         origin: Origin,
     ) -> oneshot::Receiver<Result<Appended, AppendError>> {
-        self.append_in(None, batches, carrier, acks, origin)
+        self.append_checked(None, None, batches, carrier, acks, origin)
     }
 
-    /// As [`Self::append`], but only while this node leads in `epoch`, where there is one.
+    /// As [`Self::append`], but only while this node leads in `epoch`.
     pub(in crate::replication) fn append_in(
         self: &Arc<Self>,
-        epoch: Option<LeaderEpoch>,
+        epoch: LeaderEpoch,
         batches: Vec<Bytes>,
         carrier: Carrier,
         acks: Acks,
         origin: Origin,
     ) -> oneshot::Receiver<Result<Appended, AppendError>> {
-        self.append_checked(epoch, None, batches, carrier, acks, origin)
+        self.append_checked(Some(epoch), None, batches, carrier, acks, origin)
     }
 
-    /// As [`Self::append_in`], with a check that is atomic with the write.
+    /// As [`Self::append`], with an optional leader epoch and check that are atomic with the write.
     pub(super) fn append_checked(
         self: &Arc<Self>,
         epoch: Option<LeaderEpoch>,

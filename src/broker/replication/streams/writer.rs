@@ -101,7 +101,7 @@ impl<'a> Writer<'a> {
         match turn {
             Turn::Nothing => {}
             Turn::Push { from, progress, records } => {
-                self.batch.push(&wire::push_head(session, from, progress), &records)?;
+                self.batch.push(&wire::push_header(session, from, progress), &records)?;
             }
             Turn::Close(refusal) => {
                 self.stream.forget(session);

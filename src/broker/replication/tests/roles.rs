@@ -55,7 +55,7 @@ async fn what_was_written_for_one_epoch_is_not_written_in_the_next() {
     let partition = replica(&SimDir::new(), TopicConfig::default(), Blocking::inline());
     partition.assign(Assignment::Lead(registration(4, &[NODE]), Vec::new()), partition.config());
     let append = async |epoch| {
-        let (epoch, acks, origin) = (Some(LeaderEpoch(epoch)), Acks::Leader, Origin::Coordinator);
+        let (epoch, acks, origin) = (LeaderEpoch(epoch), Acks::Leader, Origin::Coordinator);
         partition.append_in(epoch, vec![batch()], Carrier::default(), acks, origin).await.unwrap()
     };
     assert!(matches!(append(3).await, Err(AppendError::NotLeader)));

@@ -139,13 +139,10 @@ impl Seed {
 impl Cluster {
     /// Waits until this node is an initial voter or a leader has admitted it. `say` receives what
     /// it is waiting for.
-    pub async fn form(&self, say: impl Fn(String) + Sync) -> Origin {
-        self.find_cluster(false, BTreeSet::new(), say).await
-    }
-
-    /// Like [`Self::form`]. If `has_lost_store` is set, this node's directory was a member before,
-    /// so the node accepts only a peer id that was never used. Unless `voters` is empty, they
-    /// bootstrap a cluster once all of them are unused. The caller must have found the store empty.
+    ///
+    /// If `has_lost_store` is set, this node's directory was a member before, so the node requests
+    /// a peer id that was never used. Unless `voters` is empty, they bootstrap a cluster once all of
+    /// them are unused. The caller must have found the store empty.
     pub(crate) async fn find_cluster(
         &self,
         has_lost_store: bool,

@@ -37,12 +37,6 @@ impl CommittedOffsets {
         topics.map(|partitions| partitions.len()).sum()
     }
 
-    /// The topics that have a committed or a pending offset, or a share partition.
-    pub(in crate::coordinators::group) fn topics(&self) -> BTreeSet<&str> {
-        let shared = self.state.shares.topics().map(|(_, name)| name);
-        self.state.offset_keys().map(|(_, topic, _)| &**topic).chain(shared).collect()
-    }
-
     /// The names under which the shard has offsets or share partitions of topics that its image lacks.
     pub(in crate::coordinators::group) fn stale_topics(&self) -> BTreeSet<&str> {
         let shared =

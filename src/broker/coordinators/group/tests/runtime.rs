@@ -94,7 +94,7 @@ fn groups_with(settings: Settings) -> Groups {
         GroupShard::new(Arc::clone(&shard_config), StdRng::seed_from_u64(1))
     });
     let groups = Groups::new(runtime, config);
-    groups.topic_changed(1);
+    groups.runtime().set_partition_count(1);
     groups
 }
 
@@ -139,26 +139,26 @@ const P0: PartitionIndex = PartitionIndex(0);
 async fn what_was_committed_is_there_after_leadership_came_back() {
     let (groups, log) = (groups(), Arc::new(MemLog::default()));
     assert_eq!(fetch(&groups, "g").await, Err(Failure::NotCoordinator));
-    groups.elected(P0, LeaderEpoch(1), Arc::clone(&log) as _);
+    groups.runtime().elected(P0, LeaderEpoch(1), Arc::clone(&log) as _);
     until_loaded(&groups).await;
     commit(&groups, "g", 7).await.unwrap();
-    groups.resigned(P0, LeaderEpoch(2));
+    groups.runtime().resigned(P0, LeaderEpoch(2));
     assert_eq!(fetch(&groups, "g").await, Err(Failure::NotCoordinator));
     log.slow_load.store(true, Ordering::Relaxed);
-    groups.elected(P0, LeaderEpoch(3), Arc::clone(&log) as _);
+    groups.runtime().elected(P0, LeaderEpoch(3), Arc::clone(&log) as _);
     tokio::time::sleep(Duration::from_millis(500)).await;
     assert_eq!(fetch(&groups, "g").await, Err(Failure::CoordinatorLoadInProgress));
     until_loaded(&groups).await;
     assert_eq!(fetch(&groups, "g").await, Ok(7));
     // News of the leadership before this one comes late.
-    groups.resigned(P0, LeaderEpoch(2));
+    groups.runtime().resigned(P0, LeaderEpoch(2));
     assert_eq!(fetch(&groups, "g").await, Ok(7));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_hung_log_keeps_no_buffer_of_a_request_that_has_timed_out() {
     let (groups, log) = (groups(), Arc::new(MemLog::default()));
-    groups.elected(P0, LeaderEpoch(1), Arc::clone(&log) as _);
+    groups.runtime().elected(P0, LeaderEpoch(1), Arc::clone(&log) as _);
     until_loaded(&groups).await;
     log.is_hung.store(true, Ordering::Relaxed);
     let buffer = Bytes::from(vec![b't'; 1 << 10]);
@@ -187,7 +187,7 @@ async fn a_hung_log_keeps_no_buffer_of_a_request_that_has_timed_out() {
 async fn a_hung_log_ends_up_rejecting_even_urgent_requests() {
     let groups = groups_with(Settings { max_pending_bytes: 1, ..Settings::default() });
     let log = Arc::new(MemLog::default());
-    groups.elected(P0, LeaderEpoch(1), Arc::clone(&log) as _);
+    groups.runtime().elected(P0, LeaderEpoch(1), Arc::clone(&log) as _);
     until_loaded(&groups).await;
     log.is_hung.store(true, Ordering::Relaxed);
     let partition = OffsetCommitRequestPartition::default()
@@ -211,7 +211,7 @@ async fn a_hung_log_ends_up_rejecting_even_urgent_requests() {
 #[tokio::test(start_paused = true)]
 async fn commits_that_arrive_together_share_a_batch() {
     let (groups, log) = (groups(), Arc::new(MemLog::default()));
-    groups.elected(P0, LeaderEpoch(1), Arc::clone(&log) as _);
+    groups.runtime().elected(P0, LeaderEpoch(1), Arc::clone(&log) as _);
     until_loaded(&groups).await;
     let names: Vec<_> = (0..100).map(|n| format!("g{n}")).collect();
     let commits = names.iter().map(|name| commit(&groups, name, 1));
@@ -222,7 +222,7 @@ async fn commits_that_arrive_together_share_a_batch() {
 #[tokio::test(start_paused = true)]
 async fn a_refused_batch_fails_its_requests_and_no_later_ones() {
     let (groups, log) = (groups(), Arc::new(MemLog::default()));
-    groups.elected(P0, LeaderEpoch(1), Arc::clone(&log) as _);
+    groups.runtime().elected(P0, LeaderEpoch(1), Arc::clone(&log) as _);
     until_loaded(&groups).await;
     commit(&groups, "g", 1).await.unwrap();
     *log.next_error.lock() = Some(AppendError::NotEnoughReplicas);
@@ -235,7 +235,7 @@ async fn a_refused_batch_fails_its_requests_and_no_later_ones() {
 #[tokio::test(start_paused = true)]
 async fn members_are_heard_while_much_waits_for_the_log() {
     let groups = groups_with(Settings { max_pending_bytes: 1, ..Settings::default() });
-    groups.elected(P0, LeaderEpoch(1), Arc::new(MemLog::default()));
+    groups.runtime().elected(P0, LeaderEpoch(1), Arc::new(MemLog::default()));
     until_loaded(&groups).await;
     let (first, second, heartbeat) = tokio::join!(
         commit(&groups, "g", 1),
@@ -249,18 +249,18 @@ async fn members_are_heard_while_much_waits_for_the_log() {
 #[tokio::test(start_paused = true)]
 async fn offsets_of_a_deleted_topic_go_once_the_log_takes_it() {
     let (groups, log) = (groups(), Arc::new(MemLog::default()));
-    groups.elected(P0, LeaderEpoch(1), Arc::clone(&log) as _);
+    groups.runtime().elected(P0, LeaderEpoch(1), Arc::clone(&log) as _);
     until_loaded(&groups).await;
     commit(&groups, "g", 1).await.unwrap();
     *log.next_error.lock() = Some(AppendError::NotEnoughReplicas);
-    groups.topics_deleted(vec![text("t").into()], |_| true).await;
+    groups.delete_stale_offsets(P0, vec![text("t").into()], |_| true).await;
     assert_eq!(fetch(&groups, "g").await, Ok(-1));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_batch_of_unknown_fate_makes_the_shard_load_again() {
     let (groups, log) = (groups(), Arc::new(MemLog::default()));
-    groups.elected(P0, LeaderEpoch(1), Arc::clone(&log) as _);
+    groups.runtime().elected(P0, LeaderEpoch(1), Arc::clone(&log) as _);
     until_loaded(&groups).await;
     commit(&groups, "g", 1).await.unwrap();
     *log.next_error.lock() = Some(AppendError::Storage);
@@ -274,7 +274,7 @@ async fn a_batch_of_unknown_fate_makes_the_shard_load_again() {
 #[ignore = "needs OTTLA_DUMP_DIR"]
 async fn a_segment_for_kafkas_dump_tool() {
     let (groups, log) = (groups(), Arc::new(MemLog::default()));
-    groups.elected(P0, LeaderEpoch(1), Arc::clone(&log) as _);
+    groups.runtime().elected(P0, LeaderEpoch(1), Arc::clone(&log) as _);
     until_loaded(&groups).await;
     commit(&groups, "g", 7).await.unwrap();
     let client =
@@ -317,15 +317,15 @@ async fn a_segment_for_kafkas_dump_tool() {
 #[tokio::test(start_paused = true)]
 async fn a_new_coordinator_knows_whose_offsets_it_has() {
     let (groups, log) = (groups(), Arc::new(MemLog::default()));
-    groups.elected(P0, LeaderEpoch(1), Arc::clone(&log) as _);
+    groups.runtime().elected(P0, LeaderEpoch(1), Arc::clone(&log) as _);
     until_loaded(&groups).await;
     commit(&groups, "g", 7).await.unwrap();
-    groups.resigned(P0, LeaderEpoch(2));
-    assert!(groups.committed_topics(P0).await.is_empty());
+    groups.runtime().resigned(P0, LeaderEpoch(2));
+    assert!(groups.stale_topics(P0).await.is_empty());
     log.slow_load.store(true, Ordering::Relaxed);
-    groups.elected(P0, LeaderEpoch(3), Arc::clone(&log) as _);
-    let topics = groups.committed_topics(P0).await;
+    groups.runtime().elected(P0, LeaderEpoch(3), Arc::clone(&log) as _);
+    let topics = groups.stale_topics(P0).await;
     assert_eq!(topics, [text("t")]);
-    groups.topics_deleted(topics, |_| true).await;
+    groups.delete_stale_offsets(P0, topics, |_| true).await;
     assert_eq!(fetch(&groups, "g").await, Ok(-1));
 }

@@ -289,7 +289,7 @@ fn a_commit_marker_does_not_restore_deleted_offsets() {
         let mut node = Node::new(vec![]);
         node.commit(1, 0, 10);
         let Ok(Response::Committed(offsets)) = node.call(Request::Committed) else { panic!() };
-        assert_eq!((offsets.iter().count(), offsets.topics()), (0, ["t"].into()));
+        assert_eq!((offsets.iter().count(), offsets.stale_topics()), (0, ["t"].into()));
         node.call(deletion).unwrap();
         assert_eq!(node.stable_offset(), Ok(-1));
         node.end(1, 1, true);

@@ -47,7 +47,7 @@ fn a_deleted_topic_is_forgotten_only_once_the_image_is_confirmed() {
     assert_eq!(shares.step(beat("a", 3)), (4, Some(Owned::new())));
     assert_eq!(shares.initialized().len(), 2);
     let Response::Committed(snapshot) = shares.sim.ask(Request::Committed) else { panic!() };
-    assert_eq!((snapshot.topics(), snapshot.stale_topics()), (["t"].into(), ["t"].into()));
+    assert_eq!(snapshot.stale_topics(), ["t"].into());
     shares.sim.ask(Request::TopicsDeleted(vec![s("t").into()]));
     assert!(shares.initialized().is_empty());
 }
