@@ -8,7 +8,7 @@ use ottla_core::{
         dry_run::{MAX_BYTES, Rejection, Step, TAG},
         messages::{ApiKey, CreateTopicsRequest},
     },
-    security::acl::Rule,
+    security::acl::Acl,
 };
 
 use super::{
@@ -137,6 +137,6 @@ fn config_step(holder: &Holder, changes: &[ConfigChange]) -> Step {
     }
 }
 
-fn sizes(acls: &[Rule]) -> Vec<u32> {
+fn sizes(acls: &[Acl]) -> Vec<u32> {
     acls.iter().map(|acl| u32::try_from(acl.text_bytes()).unwrap_or(u32::MAX)).collect()
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use ottla_client::{Client, WireError};
-use ottla_core::security::acl::RuleAdmin as _;
 
 use super::{
     error::ApplyError,
@@ -70,8 +69,8 @@ async fn send(client: &Client, request: &Request, throttle: Option<u64>) -> Resu
                 }
             }
         }
-        Request::CreateAcls(acls) => client.create_rules(acls).await?,
-        Request::DeleteAcls(acls) => client.delete_rules(acls).await?,
+        Request::CreateAcls(acls) => client.create_acls(acls).await?,
+        Request::DeleteAcls(acls) => client.delete_acls(acls).await?,
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use clap::{Args, builder::NonEmptyStringValueParser};
 use ottla_client::Client;
 use ottla_core::security::{
     Operation,
-    acl::{ObjectType, PatternType, Permission, Rule},
+    acl::{Acl, PatternType, Permission, ResourceType},
 };
 
 use super::{
@@ -46,7 +46,7 @@ pub(crate) async fn run(args: ExportArgs, client: &Client, out: &mut Out) -> Res
     };
     let sections: BTreeSet<_> = Section::ALL.into_iter().filter(is_selected).collect();
     let state = State::read(client, &sections, prefix).await?;
-    if !state.has_roles && state.acls.iter().flatten().any(Rule::is_shared) {
+    if !state.has_roles && state.acls.iter().flatten().any(Acl::is_shared) {
         warn("the ACLs of groups and roles match nobody here, but would apply in a new cluster");
     }
     let export = Export::new(&state, &sections);
@@ -168,16 +168,16 @@ fn nested(key: String, entries: Entries) -> Option<(String, Item)> {
 fn acls(state: &State) -> Vec<Item> {
     let mut grouped = BTreeMap::<_, Vec<String>>::new();
     for acl in state.acls.iter().flatten() {
-        let key = (&acl.principal, Rule { operation: Operation::All, ..acl.clone() });
+        let key = (&acl.principal, Acl { operation: Operation::All, ..acl.clone() });
         grouped.entry(key).or_default().push(operation_name(acl.operation));
     }
     let items = grouped.into_iter().map(|((principal, acl), operations)| {
         let mut fields = vec![entry("principal", principal.as_str())];
-        let is_membership = acl.resource_type == ObjectType::Role;
+        let is_membership = acl.resource_type == ResourceType::Role;
         fields.extend((!is_membership).then(|| entry("operations", operations)));
         let resource = ACL_RESOURCES.into_iter().find(|(_, kind)| *kind == acl.resource_type);
         fields.extend(resource.map(|(key, kind)| match kind {
-            ObjectType::Cluster => entry(key, true),
+            ResourceType::Cluster => entry(key, true),
             _ => entry(key, &*acl.resource_name),
         }));
         fields.extend((acl.pattern_type == PatternType::Prefixed).then(|| entry("prefixed", true)));

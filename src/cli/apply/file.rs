@@ -9,7 +9,7 @@ use ottla_core::{
     config::{Scope, canonical_name, convert_units, definition},
     security::{
         CLUSTER_NAME, Operation,
-        acl::{ObjectType, PatternType, Permission, Rule, WireAcl},
+        acl::{Acl, PatternType, Permission, ResourceType, WireAcl},
         quota::{Entity, QuotaKind},
         tenant::{self, STORAGE_LIMIT},
     },
@@ -52,7 +52,7 @@ pub(super) struct Declared {
     pub(super) topics: BTreeMap<String, Topic>,
     pub(super) configs: BTreeMap<Holder, At<Configs>>,
     /// Each ACL with its line.
-    pub(super) acls: BTreeMap<Rule, usize>,
+    pub(super) acls: BTreeMap<Acl, usize>,
     pub(super) quotas: BTreeMap<Entity, At<Limits>>,
 }
 
@@ -131,7 +131,7 @@ impl Declared {
         known.extend(ACL_RESOURCES.map(|(key, _)| key));
         let fields = node.fields("an ACL", &known)?;
         let (kind, names) = acl_resources(node, fields)?;
-        let operations = if kind == ObjectType::Role && !fields.contains_key("operations") {
+        let operations = if kind == ResourceType::Role && !fields.contains_key("operations") {
             vec![Operation::All]
         } else {
             operations(node, fields)?
@@ -150,7 +150,7 @@ impl Declared {
                     if self.acls.len() >= ACLS_MAX {
                         return Err(node.problem(format!("the file has more than {ACLS_MAX} ACLs")));
                     }
-                    let acl = Rule::try_from(WireAcl {
+                    let acl = Acl::try_from(WireAcl {
                         resource_type: kind.code(),
                         pattern_type: pattern.code(),
                         resource_name: name,
@@ -254,14 +254,14 @@ fn required<'a>(acl: &Node, fields: &'a Map, key: &str) -> Result<Vec<&'a str>, 
         .ok_or_else(|| acl.problem(format!("the ACL has no {key}")))
 }
 
-fn acl_resources<'a>(acl: &Node, fields: &'a Map) -> Result<(ObjectType, Vec<&'a str>), Problem> {
+fn acl_resources<'a>(acl: &Node, fields: &'a Map) -> Result<(ResourceType, Vec<&'a str>), Problem> {
     let given: Vec<_> =
         ACL_RESOURCES.into_iter().filter(|(key, _)| fields.contains_key(*key)).collect();
     match given[..] {
-        [(key, ObjectType::Cluster)] if flag(fields, key)? => {
-            Ok((ObjectType::Cluster, vec![CLUSTER_NAME]))
+        [(key, ResourceType::Cluster)] if flag(fields, key)? => {
+            Ok((ResourceType::Cluster, vec![CLUSTER_NAME]))
         }
-        [(key, kind)] if kind != ObjectType::Cluster => Ok((kind, required(acl, fields, key)?)),
+        [(key, kind)] if kind != ResourceType::Cluster => Ok((kind, required(acl, fields, key)?)),
         _ => Err(acl.problem(
             "an ACL needs exactly one type of resource, such as 'topic: NAME', 'group: NAME' or \
              'cluster: true'",

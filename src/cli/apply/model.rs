@@ -8,23 +8,23 @@ use ottla_core::{
     config::Scope,
     security::{
         Operation,
-        acl::{ObjectType, Rule},
+        acl::{Acl, ResourceType},
         quota::{CLIENT_ID, IP, USER},
     },
 };
 
 /// The key for each type of resource in an ACL. Except for `role`, these are the options of
 /// `ottla acl add`.
-pub(super) const ACL_RESOURCES: [(&str, ObjectType); ObjectType::VARIANTS.len()] = [
-    ("topic", ObjectType::Topic),
-    ("group", ObjectType::Group),
-    ("cluster", ObjectType::Cluster),
-    ("transactional_id", ObjectType::TransactionalId),
-    ("subject", ObjectType::Subject),
-    ("delegation_token", ObjectType::DelegationToken),
-    ("user_principal", ObjectType::User),
-    ("role", ObjectType::Role),
-    ("masked_topic", ObjectType::MaskedTopic),
+pub(super) const ACL_RESOURCES: [(&str, ResourceType); ResourceType::VARIANTS.len()] = [
+    ("topic", ResourceType::Topic),
+    ("group", ResourceType::Group),
+    ("cluster", ResourceType::Cluster),
+    ("transactional_id", ResourceType::TransactionalId),
+    ("subject", ResourceType::Subject),
+    ("delegation_token", ResourceType::DelegationToken),
+    ("user_principal", ResourceType::User),
+    ("role", ResourceType::Role),
+    ("masked_topic", ResourceType::MaskedTopic),
 ];
 
 /// Each type of quota entity, with the keys for a name and for the default.
@@ -159,8 +159,8 @@ impl Prefix<'_> {
         self.has_section(holder.section()) && self.has_name(&holder.resource().name())
     }
 
-    pub(super) fn has_acl(self, acl: &Rule) -> bool {
-        use ObjectType::{Cluster, DelegationToken, User};
+    pub(super) fn has_acl(self, acl: &Acl) -> bool {
+        use ResourceType::{Cluster, DelegationToken, User};
         let is_named = !matches!(acl.resource_type, Cluster | DelegationToken | User);
         self.0.is_none() || (is_named && self.has_name(&acl.resource_name))
     }

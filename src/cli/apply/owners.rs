@@ -10,7 +10,7 @@ use ottla_core::{
     link::is_followed_config,
     security::{
         Resource,
-        acl::{ObjectType, Rule},
+        acl::{Acl, ResourceType},
         quota::Entity,
         tenant,
     },
@@ -92,13 +92,13 @@ impl Owners {
     }
 
     /// Why `--prune` keeps an ACL. The cluster does not report which ACLs a link has copied.
-    pub(super) fn keeps_acl(&self, acl: &Rule) -> Option<&'static str> {
+    pub(super) fn keeps_acl(&self, acl: &Acl) -> Option<&'static str> {
         let user = acl.principal.name();
         if self.tenants.contains(user) && *acl.resource_name == *tenant::prefix(user) {
             return Some(OF_TENANT);
         }
         let is_copied = |mirror: &String| {
-            acl.resource_type == ObjectType::Group || acl.names(Resource::topic(mirror))
+            acl.resource_type == ResourceType::Group || acl.names(Resource::topic(mirror))
         };
         self.mirrors.iter().any(is_copied).then_some("a cluster link may have copied it")
     }

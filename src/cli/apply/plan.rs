@@ -12,7 +12,7 @@ use ottla_client::{ConfigChange, NewTopic};
 use ottla_core::{
     config::{Definition, Scope, Value, definition},
     security::{
-        acl::{ObjectType, PatternType, Rule},
+        acl::{Acl, PatternType, ResourceType},
         quota::{Entity, Name},
     },
 };
@@ -59,8 +59,8 @@ pub(super) enum Request {
     ChangeFactors(BTreeMap<String, Wanted>),
     AlterQuotas(Entity, Vec<(&'static str, Option<f64>)>),
     DeleteTopic(String),
-    CreateAcls(Vec<Rule>),
-    DeleteAcls(Vec<Rule>),
+    CreateAcls(Vec<Acl>),
+    DeleteAcls(Vec<Acl>),
 }
 
 /// A row of the plan. It never contains a secret.
@@ -459,19 +459,19 @@ impl Planner<'_> {
     fn acl_steps(
         &mut self,
         action: &'static str,
-        request: fn(Vec<Rule>) -> Request,
-        acls: &[&Rule],
+        request: fn(Vec<Acl>) -> Request,
+        acls: &[&Acl],
         of_cluster: bool,
     ) {
         let file = self.file;
-        let is_last = |acl: &Rule| match acl.resource_type {
-            ObjectType::Role => action == "delete",
-            kind => kind == ObjectType::Cluster,
+        let is_last = |acl: &Acl| match acl.resource_type {
+            ResourceType::Role => action == "delete",
+            kind => kind == ResourceType::Cluster,
         };
         let selected = acls.iter().copied().filter(|acl| is_last(acl) == of_cluster);
-        let selected: Vec<Rule> = selected.cloned().collect();
+        let selected: Vec<Acl> = selected.cloned().collect();
         for batch in selected.chunks(DELETE_BATCH) {
-            let change = |acl: &Rule| {
+            let change = |acl: &Acl| {
                 Change::new(action, "acl", &acl.to_string(), file.acls.get(acl).copied())
             };
             self.add(request(batch.to_vec()), batch.iter().map(change).collect());
@@ -479,7 +479,7 @@ impl Planner<'_> {
     }
 
     /// The cluster accepts ACLs that can never match. Existing ones pass, because `export` writes them.
-    fn check_new_acl(&mut self, acl: &Rule, line: usize) {
+    fn check_new_acl(&mut self, acl: &Acl, line: usize) {
         if let Err(error) = check_applies(acl.operation, acl.resource_type) {
             self.reject(Some(line), error);
         }
@@ -489,7 +489,7 @@ impl Planner<'_> {
                 "the host would match no client; give an IP address or a CIDR block",
             );
         }
-        if (acl.is_shared() || acl.resource_type == ObjectType::Role) && !self.state.has_roles {
+        if (acl.is_shared() || acl.resource_type == ResourceType::Role) && !self.state.has_roles {
             self.warn(line, ROLES_DISABLED);
         }
         if let Some(warning) = mismatch(&acl.principal) {

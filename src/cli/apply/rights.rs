@@ -9,10 +9,7 @@ use ottla_core::{
     protocol::messages::DescribeClusterRequest,
     security::{
         Operation, Principal, Resource,
-        acl::{
-            Authorizer, Decision, Groups, ObjectType, Rule, RuleAdmin as _, RuleFilter, Session,
-            Source,
-        },
+        acl::{Acl, AclFilter, Authorizer, Decision, Groups, ResourceType, Session, Source},
     },
 };
 use serde::Deserialize;
@@ -61,7 +58,8 @@ pub(super) async fn check_lockout(
     file: &Declared,
     plan: &mut Plan,
 ) -> Result<(), Failure> {
-    let matters = |acl: &&Rule| matches!(acl.resource_type, ObjectType::Cluster | ObjectType::Role);
+    let matters =
+        |acl: &&Acl| matches!(acl.resource_type, ResourceType::Cluster | ResourceType::Role);
     let (mut created, mut deleted) = (Vec::new(), Vec::new());
     for step in &plan.steps {
         match &step.request {
@@ -74,7 +72,7 @@ pub(super) async fn check_lockout(
         return Ok(());
     }
     // The state lacks what is outside --prefix.
-    let mut acls = client.rule_set(&[RuleFilter::of_type(ObjectType::Cluster)]).await?;
+    let mut acls = client.acl_set(&[AclFilter::of_type(ResourceType::Cluster)]).await?;
     created.iter().for_each(|acl| acls.insert((*acl).clone()));
     deleted.iter().for_each(|acl| acls.remove(acl));
     let mut line = created.iter().filter_map(|acl| file.acls.get(*acl)).min().copied();
@@ -92,7 +90,7 @@ pub(super) async fn check_lockout(
         if caller.is_superuser || verdict.is_allowed() {
             return Ok(());
         }
-        if let Decision::Rule { rule: denial, .. } = verdict {
+        if let Decision::Acl { acl: denial, .. } = verdict {
             line = file.acls.get(denial).copied().or(line);
         }
         format!(

@@ -9,7 +9,7 @@ use ottla_core::{
         admin::{Command, ErrorKind, Reply},
     },
     security::{
-        acl::{Rule, RuleAdmin as _, RuleFilter},
+        acl::{Acl, AclFilter},
         quota::Entity,
         tenant,
     },
@@ -40,7 +40,7 @@ pub(super) struct State {
     /// Has every topic and broker, with the reason if its configs cannot be read.
     pub(super) configs: BTreeMap<Holder, Result<Values, String>>,
     /// `None` if the cluster has no authorizer.
-    pub(super) acls: Option<BTreeSet<Rule>>,
+    pub(super) acls: Option<BTreeSet<Acl>>,
     /// Whether the ACLs of groups and roles apply.
     pub(super) has_roles: bool,
     pub(super) quotas: BTreeMap<Entity, BTreeMap<&'static str, f64>>,
@@ -71,7 +71,7 @@ impl State {
                         state.read_configs(client, Holder::ClientMetrics(name)).await?;
                     }
                 }
-                Section::Acls => match client.describe_rules(RuleFilter::default()).await {
+                Section::Acls => match client.describe_acls(AclFilter::default()).await {
                     Err(error) if error.wire() == Some(WireError::SecurityDisabled) => {}
                     acls => {
                         state.acls =

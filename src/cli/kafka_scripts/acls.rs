@@ -285,6 +285,10 @@ impl Acls {
         for filter in filters {
             acls.extend(client.describe_acls(filter).await?);
         }
+        // Only 'ottla acl' manages these.
+        acls.retain(|acl| {
+            !matches!(acl.resource_type, ResourceType::Role | ResourceType::MaskedTopic)
+        });
         for principal in
             self.principal.iter().map(Some).chain(self.principal.is_empty().then_some(None))
         {

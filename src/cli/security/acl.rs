@@ -11,9 +11,8 @@ use ottla_core::{
     security::{
         Operation, Principal, Resource,
         acl::{
-            Access, Authorizer, Decision, GROUP, Groups, Object, ObjectType, PatternFilter,
-            PatternType, Permission, ROLE, Rule, RuleAdmin as _, RuleFilter, RuleSet, Session,
-            Source, USER, WireAcl,
+            Access, Acl, AclFilter, AclSet, Authorizer, Decision, GROUP, Groups, PatternFilter,
+            PatternType, Permission, ROLE, ResourceType, Session, Source, USER, WireAcl,
         },
     },
     service::ServiceName,
@@ -187,34 +186,30 @@ fn operations() -> impl TypedValueParser<Value = Operation> {
 }
 
 impl Resources {
-    fn all(&self) -> Vec<Object<'_>> {
+    fn all(&self) -> Vec<Resource<'_>> {
         let named = [
-            (ObjectType::Topic, &self.topic),
-            (ObjectType::MaskedTopic, &self.masked_topic),
-            (ObjectType::Group, &self.group),
-            (ObjectType::TransactionalId, &self.transactional_id),
-            (ObjectType::Subject, &self.subject),
-            (ObjectType::DelegationToken, &self.delegation_token),
-            (ObjectType::User, &self.user_principal),
+            (ResourceType::Topic, &self.topic),
+            (ResourceType::MaskedTopic, &self.masked_topic),
+            (ResourceType::Group, &self.group),
+            (ResourceType::TransactionalId, &self.transactional_id),
+            (ResourceType::Subject, &self.subject),
+            (ResourceType::DelegationToken, &self.delegation_token),
+            (ResourceType::User, &self.user_principal),
         ];
         let named = named
             .into_iter()
-            .flat_map(|(kind, names)| names.iter().map(move |name| Object { kind, name }));
+            .flat_map(|(kind, names)| names.iter().map(move |name| Resource { kind, name }));
         named.chain(self.cluster.then_some(Resource::CLUSTER.into())).collect()
     }
 
-    fn at_least_one(&self) -> Result<Vec<Object<'_>>, Failure> {
+    fn at_least_one(&self) -> Result<Vec<Resource<'_>>, Failure> {
         Some(self.all()).filter(|all| !all.is_empty()).ok_or_else(|| {
             Failure::usage("name a resource, for example with --topic, --group or --cluster")
         })
     }
 }
 
-pub(crate) fn check_applies(
-    operation: Operation,
-    kind: impl Into<ObjectType>,
-) -> Result<(), Failure> {
-    let kind = kind.into();
+pub(crate) fn check_applies(operation: Operation, kind: ResourceType) -> Result<(), Failure> {
     if operation == Operation::All || kind.operations().contains(&operation) {
         return Ok(());
     }
@@ -227,27 +222,27 @@ pub(crate) fn check_applies(
 }
 
 /// The operations of `--producer` on a resource of this type.
-pub(crate) fn producer_operations(kind: impl Into<ObjectType>) -> &'static [Operation] {
+pub(crate) fn producer_operations(kind: ResourceType) -> &'static [Operation] {
     use Operation::{Create, Describe, Read, Write};
-    match kind.into() {
-        ObjectType::Topic => &[Write, Describe, Create],
-        ObjectType::TransactionalId => &[Write, Describe],
-        ObjectType::Subject => &[Read, Write],
+    match kind {
+        ResourceType::Topic => &[Write, Describe, Create],
+        ResourceType::TransactionalId => &[Write, Describe],
+        ResourceType::Subject => &[Read, Write],
         _ => &[],
     }
 }
 
 /// The operations of `--consumer` on a resource of this type.
-pub(crate) fn consumer_operations(kind: impl Into<ObjectType>) -> &'static [Operation] {
-    match kind.into() {
-        ObjectType::Topic => &[Operation::Read, Operation::Describe],
-        ObjectType::Group | ObjectType::Subject => &[Operation::Read],
+pub(crate) fn consumer_operations(kind: ResourceType) -> &'static [Operation] {
+    match kind {
+        ResourceType::Topic => &[Operation::Read, Operation::Describe],
+        ResourceType::Group | ResourceType::Subject => &[Operation::Read],
         _ => &[],
     }
 }
 
 impl Rules {
-    fn operations_on(&self, kind: ObjectType) -> Result<Vec<Operation>, Failure> {
+    fn operations_on(&self, kind: ResourceType) -> Result<Vec<Operation>, Failure> {
         let mut operations = self.operation.clone();
         if self.producer {
             operations.extend(producer_operations(kind));
@@ -266,11 +261,11 @@ impl Rules {
     }
 
     /// One ACL for each combination of resource, operation, principal and host.
-    fn acls(&self) -> Result<Vec<Rule>, Failure> {
+    fn acls(&self) -> Result<Vec<Acl>, Failure> {
         let permission = if self.deny { Permission::Deny } else { Permission::Allow };
         let mut acls = BTreeSet::new();
         for resource in self.resources.at_least_one()? {
-            let is_prefix = self.prefixed && resource.kind != ObjectType::Cluster;
+            let is_prefix = self.prefixed && resource.kind != ResourceType::Cluster;
             let pattern = if is_prefix { PatternType::Prefixed } else { PatternType::Literal };
             for operation in self.operations_on(resource.kind)? {
                 for (principal, host) in self
@@ -278,7 +273,7 @@ impl Rules {
                     .iter()
                     .flat_map(|one| self.host.iter().map(move |host| (one, host)))
                 {
-                    let acl = Rule::try_from(WireAcl {
+                    let acl = Acl::try_from(WireAcl {
                         resource_type: resource.kind.code(),
                         pattern_type: pattern.code(),
                         resource_name: resource.name,
@@ -309,9 +304,9 @@ pub(crate) async fn run(
                     "--host {host} would match no client; give an IP address or a CIDR block"
                 )));
             }
-            client.create_rules(&acls).await?;
+            client.create_acls(&acls).await?;
             rules.principals.iter().filter_map(mismatch).for_each(|warning| warn(&warning));
-            if acls.iter().any(Rule::is_shared) && !client.has_roles().await? {
+            if acls.iter().any(Acl::is_shared) && !client.has_roles().await? {
                 warn(ROLES_DISABLED);
             }
             print(&acls, out)
@@ -319,7 +314,7 @@ pub(crate) async fn run(
         AclCommand::List(args) => {
             let principal = args.principal.as_ref().map(Principal::as_str);
             let mut acls =
-                client.describe_rules(RuleFilter { principal, ..RuleFilter::default() }).await?;
+                client.describe_acls(AclFilter { principal, ..AclFilter::default() }).await?;
             let resources = args.resources.all();
             acls.retain(|acl| resources.is_empty() || resources.iter().any(|one| acl.names(*one)));
             acls.sort();
@@ -332,16 +327,16 @@ pub(crate) async fn run(
 
 /// The order in which to create ACLs, and its reverse in which to delete them. A membership can both
 /// deny and allow.
-pub(crate) fn strictness(acl: &Rule) -> (Permission, bool) {
-    (acl.permission, acl.resource_type != ObjectType::Role)
+pub(crate) fn strictness(acl: &Acl) -> (Permission, bool) {
+    (acl.permission, acl.resource_type != ResourceType::Role)
 }
 
 async fn remove(args: &Remove, client: &Client, out: &mut Out) -> Result<(), Failure> {
     let wanted = if args.all { None } else { Some(args.rules.acls()?) };
     let mut found = Vec::new();
     for principal in &args.rules.principals {
-        let filter = RuleFilter { principal: Some(principal.as_str()), ..RuleFilter::default() };
-        found.extend(client.describe_rules(filter).await?);
+        let filter = AclFilter { principal: Some(principal.as_str()), ..AclFilter::default() };
+        found.extend(client.describe_acls(filter).await?);
     }
     found.retain(|acl| wanted.as_ref().is_none_or(|wanted| wanted.contains(acl)));
     if found.is_empty() {
@@ -351,7 +346,7 @@ async fn remove(args: &Remove, client: &Client, out: &mut Out) -> Result<(), Fai
     let mut ordered = found.clone();
     ordered.sort_by_key(|acl| std::cmp::Reverse(strictness(acl)));
     for batch in ordered.chunks(DELETE_BATCH) {
-        client.delete_rules(batch).await?;
+        client.delete_acls(batch).await?;
     }
     out.note("Removed:")?;
     print(&found, out)
@@ -378,16 +373,16 @@ async fn check(args: &Check, client: &Client, out: &mut Out) -> Result<(), Failu
     }));
     let groups = groups.map_err(|error| Failure::usage(format!("--in-group: {error}")))?;
     // The ACLs of the cluster decide who may read a service's topic.
-    let mut filters = vec![RuleFilter::of_type(ObjectType::Cluster)];
+    let mut filters = vec![AclFilter::of_type(ResourceType::Cluster)];
     for resource in &resources {
         args.operation.iter().try_for_each(|operation| check_applies(*operation, resource.kind))?;
         let (resource_name, pattern) = (Some(resource.name), PatternFilter::Match);
         let kinds = if TOPICS.contains(&resource.kind) { &TOPICS[..] } else { &[resource.kind] };
-        let filter = |kind| RuleFilter { resource_name, pattern, ..RuleFilter::of_type(kind) };
+        let filter = |kind| AclFilter { resource_name, pattern, ..AclFilter::of_type(kind) };
         filters.extend(kinds.iter().copied().map(filter));
     }
-    let (acls, authorizer) = (client.rule_set(&filters).await?, authorizer(client).await?);
-    let is_shared = |acl: &Rule| acl.is_shared() && resources.iter().any(|one| acl.names(*one));
+    let (acls, authorizer) = (client.acl_set(&filters).await?, authorizer(client).await?);
+    let is_shared = |acl: &Acl| acl.is_shared() && resources.iter().any(|one| acl.names(*one));
     if !acls.has_roles() && (!groups.is_empty() || acls.iter().any(is_shared)) {
         warn(ROLES_DISABLED);
     }
@@ -402,7 +397,7 @@ async fn check(args: &Check, client: &Client, out: &mut Out) -> Result<(), Failu
         for operation in if all { resource.kind.operations() } else { &args.operation } {
             let decision = if is_reserved {
                 access.decide_reserved(*operation, resource)
-            } else if resource.kind == ObjectType::MaskedTopic {
+            } else if resource.kind == ResourceType::MaskedTopic {
                 access.decide_masked(resource.name)
             } else {
                 access.decide(*operation, resource)
@@ -416,11 +411,7 @@ async fn check(args: &Check, client: &Client, out: &mut Out) -> Result<(), Failu
                 allowed: decision.is_allowed(),
                 reason: format!("{decision}{masking}"),
                 via: decision.via().map(Principal::to_string).collect(),
-                acl: if let Decision::Rule { rule, .. } = decision {
-                    Some(rule.into())
-                } else {
-                    None
-                },
+                acl: if let Decision::Acl { acl, .. } = decision { Some(acl.into()) } else { None },
             });
         }
     }
@@ -435,14 +426,16 @@ async fn check(args: &Check, client: &Client, out: &mut Out) -> Result<(), Failu
 fn check_groups(
     principal: &Principal,
     given: &Groups,
-    acls: &RuleSet,
-    resources: &[Object<'_>],
+    acls: &AclSet,
+    resources: &[Resource<'_>],
 ) -> Result<(), Failure> {
     given.iter().chain([principal]).filter_map(mismatch).for_each(|warning| warn(&warning));
-    let has_cluster = resources.iter().any(|one| one.kind == ObjectType::Cluster);
-    let decides = |acl: &Rule| has_cluster || acl.resource_type != ObjectType::Cluster;
-    let matters = |acl: &&Rule| match acl.resource_type {
-        ObjectType::Role => acls.scan(Some(&format!("{ROLE}:{}", acl.resource_name))).any(decides),
+    let has_cluster = resources.iter().any(|one| one.kind == ResourceType::Cluster);
+    let decides = |acl: &Acl| has_cluster || acl.resource_type != ResourceType::Cluster;
+    let matters = |acl: &&Acl| match acl.resource_type {
+        ResourceType::Role => {
+            acls.scan(Some(&format!("{ROLE}:{}", acl.resource_name))).any(decides)
+        }
         _ => decides(acl),
     };
     let of_groups = acls.iter().filter(|acl| acl.principal.kind() == GROUP).filter(matters);
@@ -464,17 +457,17 @@ fn check_groups(
 }
 
 /// The types whose rules decide together what the console shows of a topic.
-const TOPICS: [ObjectType; 2] = [ObjectType::Topic, ObjectType::MaskedTopic];
+const TOPICS: [ResourceType; 2] = [ResourceType::Topic, ResourceType::MaskedTopic];
 
 /// What the other of those types adds to a decision about READ.
-fn masking(access: &mut Access<'_, '_>, resource: Object<'_>) -> String {
+fn masking(access: &mut Access<'_, '_>, resource: Resource<'_>) -> String {
     let full = access.decide(Operation::Read, Resource::topic(resource.name));
     let masked = access.decide_masked(resource.name);
     match resource.kind {
-        ObjectType::Topic if masked.is_allowed() && !full.is_allowed() => {
+        ResourceType::Topic if masked.is_allowed() && !full.is_allowed() => {
             format!("; the console shows a masked view, because of {masked}")
         }
-        ObjectType::MaskedTopic if full.is_allowed() => {
+        ResourceType::MaskedTopic if full.is_allowed() => {
             format!("; nothing is masked, because READ on the topic is allowed ({full})")
         }
         _ => String::new(),
@@ -482,13 +475,12 @@ fn masking(access: &mut Access<'_, '_>, resource: Object<'_>) -> String {
 }
 
 /// Whether the resource belongs to the Schema Registry. Fenced brokers cannot be checked.
-async fn is_reserved(client: &Client, mut resource: Object<'_>) -> Result<bool, Failure> {
-    if resource.kind == ObjectType::MaskedTopic {
-        resource.kind = ObjectType::Topic;
+async fn is_reserved(client: &Client, mut resource: Resource<'_>) -> Result<bool, Failure> {
+    if resource.kind == ResourceType::MaskedTopic {
+        resource.kind = ResourceType::Topic;
     }
-    let released = resource.kind.released().map(|kind| Resource { kind, name: resource.name });
-    let is_used = released.and_then(ServiceName::user_of).is_some();
-    if !is_used || resource.kind != ObjectType::Topic {
+    let is_used = ServiceName::user_of(resource).is_some();
+    if !is_used || resource.kind != ResourceType::Topic {
         return Ok(is_used);
     }
     let keys = ["ottla.registry.enabled".to_owned()];
@@ -529,8 +521,8 @@ struct Row<'a> {
     host: &'a str,
 }
 
-impl<'a> From<&'a Rule> for Row<'a> {
-    fn from(acl: &'a Rule) -> Self {
+impl<'a> From<&'a Acl> for Row<'a> {
+    fn from(acl: &'a Acl) -> Self {
         Self {
             principal: acl.principal.as_str(),
             permission: acl.permission.name(),
@@ -543,7 +535,7 @@ impl<'a> From<&'a Rule> for Row<'a> {
     }
 }
 
-pub(crate) fn print(acls: &[Rule], out: &mut Out) -> Result<(), Failure> {
+pub(crate) fn print(acls: &[Acl], out: &mut Out) -> Result<(), Failure> {
     let rows: Vec<Row<'_>> = acls.iter().map(Row::from).collect();
     let columns = ["principal", "permission", "operation", "type", "pattern", "name", "host"];
     out.rows(&rows, &columns, |row| {

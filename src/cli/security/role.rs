@@ -14,7 +14,7 @@ use ottla_core::{
     },
     security::{
         Principal,
-        acl::{GROUP, ObjectType, ROLE, ROLES_VERSION, Rule, RuleAdmin as _, RuleFilter, USER},
+        acl::{Acl, AclFilter, GROUP, ROLE, ROLES_VERSION, ResourceType, USER},
     },
 };
 use serde::Serialize;
@@ -58,9 +58,9 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    fn rules(&self) -> Result<Vec<Rule>, Failure> {
+    fn rules(&self) -> Result<Vec<Acl>, Failure> {
         let members = BTreeSet::from_iter(&self.members).into_iter();
-        let rules = members.map(|member| Rule::membership(&self.role, member.clone()));
+        let rules = members.map(|member| Acl::membership(&self.role, member.clone()));
         rules.map(|rule| rule.check().map(|()| rule).map_err(Failure::usage)).collect()
     }
 }
@@ -83,7 +83,7 @@ pub(crate) async fn run(
             if !client.has_roles().await? {
                 warn(ROLES_DISABLED);
             }
-            client.create_rules(&rules).await?;
+            client.create_acls(&rules).await?;
             warn_of_members(&members.members, client).await;
             report(&rules, "added", out)
         }
@@ -91,17 +91,16 @@ pub(crate) async fn run(
         RoleCommand::Remove(members) => {
             let (rules, role) = (members.rules()?, &members.role);
             let filter =
-                RuleFilter { resource_name: Some(role), ..RuleFilter::of_type(ObjectType::Role) };
-            let current = BTreeSet::from_iter(client.describe_rules(filter).await?);
-            if let Some(Rule { principal, .. }) = rules.iter().find(|rule| !current.contains(rule))
-            {
+                AclFilter { resource_name: Some(role), ..AclFilter::of_type(ResourceType::Role) };
+            let current = BTreeSet::from_iter(client.describe_acls(filter).await?);
+            if let Some(Acl { principal, .. }) = rules.iter().find(|rule| !current.contains(rule)) {
                 return Err(Failure::usage(printable(&format!(
                     "{principal} is not a member of the role {role}, so nothing was removed; see \
                      'ottla role list'"
                 ))));
             }
             for batch in rules.chunks(DELETE_BATCH) {
-                client.delete_rules(batch).await?;
+                client.delete_acls(batch).await?;
             }
             report(&rules, "removed", out)
         }
@@ -112,7 +111,7 @@ pub(crate) async fn run(
 /// Warns of members that match nobody. A group's ID without its prefix is a valid user name.
 async fn warn_of_members(members: &[Principal], client: &Client) {
     // The members are stored, so a failure costs only this hint.
-    let rules = client.describe_rules(RuleFilter::default()).await.unwrap_or_default();
+    let rules = client.describe_acls(AclFilter::default()).await.unwrap_or_default();
     let groups = rules.iter().map(|rule| &rule.principal).filter(|it| it.kind() == GROUP);
     let groups = BTreeSet::from_iter(groups.map(Principal::name));
     for member in members {
@@ -124,7 +123,7 @@ async fn warn_of_members(members: &[Principal], client: &Client) {
     }
 }
 
-fn report(memberships: &[Rule], result: &str, out: &mut Out) -> Result<(), Failure> {
+fn report(memberships: &[Acl], result: &str, out: &mut Out) -> Result<(), Failure> {
     #[derive(Serialize)]
     struct Row<'a> {
         role: &'a str,
@@ -144,10 +143,10 @@ async fn list(
     client: &Client,
     out: &mut Out,
 ) -> Result<(), Failure> {
-    let rules = BTreeSet::from_iter(client.describe_rules(RuleFilter::default()).await?);
+    let rules = BTreeSet::from_iter(client.describe_acls(AclFilter::default()).await?);
     let mut roles = BTreeMap::<&str, Role<'_>>::new();
     for rule in &rules {
-        if rule.resource_type == ObjectType::Role {
+        if rule.resource_type == ResourceType::Role {
             roles.entry(&rule.resource_name).or_default().members.push(rule.principal.as_str());
         } else if rule.principal.kind() == ROLE {
             roles.entry(rule.principal.name()).or_default().acls += 1;
@@ -171,8 +170,8 @@ async fn enable(execute: bool, client: &Client, out: &mut Out) -> Result<(), Fai
         out.note("Groups and roles are already enabled.")?;
         return if out.is_json() { acl::print(&[], out) } else { Ok(()) };
     }
-    let mut rules = client.describe_rules(RuleFilter::default()).await?;
-    rules.retain(|rule| rule.is_shared() || rule.resource_type == ObjectType::Role);
+    let mut rules = client.describe_acls(AclFilter::default()).await?;
+    rules.retain(|rule| rule.is_shared() || rule.resource_type == ResourceType::Role);
     rules.sort_by(|one, other| (&one.principal, one).cmp(&(&other.principal, other)));
     out.note(&format!("{} stored ACL(s) and membership(s) start to apply:", rules.len()))?;
     acl::print(&rules, out)?;

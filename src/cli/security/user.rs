@@ -11,7 +11,7 @@ use clap::{
 };
 use ottla_client::{Client, ScramUser};
 use ottla_core::security::{
-    acl::{ObjectType, RuleAdmin as _, RuleFilter},
+    acl::{AclFilter, ResourceType},
     scram::{ITERATIONS_MAX, ITERATIONS_MIN, ScramHash},
 };
 use serde::Serialize;
@@ -141,9 +141,9 @@ pub(crate) async fn run(
 async fn warn_of_roles(user: &str, client: &Client) {
     let principal = format!("User:{user}");
     let filter =
-        RuleFilter { principal: Some(&principal), ..RuleFilter::of_type(ObjectType::Role) };
+        AclFilter { principal: Some(&principal), ..AclFilter::of_type(ResourceType::Role) };
     // This fails in a cluster without roles. The node logs the same warning in any case.
-    for membership in client.describe_rules(filter).await.unwrap_or_default() {
+    for membership in client.describe_acls(filter).await.unwrap_or_default() {
         let role = membership.resource_name;
         warn(&printable(&format!(
             "{principal} is still a member of the role {role}; remove it with 'ottla role remove'"

@@ -6,9 +6,7 @@
 use std::collections::BTreeSet;
 
 use ottla_client::{Client, ClientError};
-use ottla_core::security::acl::{
-    Acl, GROUP, ObjectType, Permission, ROLE, Rule, RuleAdmin as _, RuleFilter,
-};
+use ottla_core::security::acl::{Acl, AclFilter, GROUP, Permission, ROLE, ResourceType};
 
 use super::{
     acls,
@@ -75,10 +73,10 @@ pub(super) async fn check_members(
 }
 
 /// The memberships, or `None` if none can apply, as in Kafka and in releases up to 0.4.0.
-async fn memberships(client: &Client) -> Result<Option<BTreeSet<Rule>>, ClientError> {
+async fn memberships(client: &Client) -> Result<Option<BTreeSet<Acl>>, ClientError> {
     if !client.has_roles().await? {
         return Ok(None);
     }
-    let rules = client.describe_rules(RuleFilter::of_type(ObjectType::Role)).await?;
+    let rules = client.describe_acls(AclFilter::of_type(ResourceType::Role)).await?;
     Ok(Some(BTreeSet::from_iter(rules)))
 }

@@ -19,9 +19,7 @@ use ottla_core::{
     protocol::tags::CALLER_GROUPS,
     security::{
         Operation, Principal, Resource,
-        acl::{
-            Authorizer, Groups, ObjectType, RuleAdmin as _, RuleFilter, RuleSet, Session, Source,
-        },
+        acl::{AclFilter, AclSet, Authorizer, Groups, ResourceType, Session, Source},
         random_bytes,
     },
 };
@@ -96,7 +94,7 @@ impl Cluster {
 
     /// Whether the cluster has an authorizer. Fails if the worker may not describe ACLs.
     pub(super) async fn has_authorizer(&self) -> Result<bool, ClientError> {
-        match self.worker.describe_rules(RuleFilter::of_type(ObjectType::Cluster)).await {
+        match self.worker.describe_acls(AclFilter::of_type(ResourceType::Cluster)).await {
             Err(error) if error.wire() == Some(WireError::SecurityDisabled) => Ok(false),
             described => described.map(|_| true),
         }
@@ -104,7 +102,7 @@ impl Cluster {
 
     /// The right that the ACLs give a principal, as [`right_in`] decides it.
     pub(super) async fn right_in_acls(&self, principal: &Principal) -> Result<Right, ClientError> {
-        match self.worker.rule_set(&[RuleFilter::of_type(ObjectType::Cluster)]).await {
+        match self.worker.acl_set(&[AclFilter::of_type(ResourceType::Cluster)]).await {
             Err(error) if error.wire() == Some(WireError::SecurityDisabled) => Ok(Right::Alter),
             rules => Ok(right_in(&rules?, principal)),
         }
@@ -178,7 +176,7 @@ pub(super) async fn principal_of(client: &Client) -> Result<Option<Principal>, C
 
 /// The right that ACLs give a principal. Superusers are not visible in them. A denial applies
 /// whatever its host is, and a permission only if it is for every host.
-fn right_in(rules: &RuleSet, principal: &Principal) -> Right {
+fn right_in(rules: &AclSet, principal: &Principal) -> Right {
     let mut session = Session::default();
     let mut access = session.access(&Authorizer::default(), rules, principal, Source::Anywhere);
     let mut may = |operation| access.decide(operation, Resource::CLUSTER).is_allowed();
@@ -191,14 +189,14 @@ fn right_in(rules: &RuleSet, principal: &Principal) -> Right {
 
 #[cfg(test)]
 mod tests {
-    use ottla_core::security::acl::{CLUSTER_NAME, Permission, Rule, WireAcl};
+    use ottla_core::security::acl::{Acl, CLUSTER_NAME, Permission, WireAcl};
 
     use super::*;
 
     fn right(rules: &[(&str, &str, Operation, Permission)]) -> Right {
         let acl = |&(principal, host, operation, permission): &(_, _, Operation, Permission)| {
-            Rule::try_from(WireAcl {
-                resource_type: ObjectType::Cluster.code(),
+            Acl::try_from(WireAcl {
+                resource_type: ResourceType::Cluster.code(),
                 pattern_type: 3,
                 resource_name: CLUSTER_NAME,
                 principal,
@@ -208,8 +206,8 @@ mod tests {
             })
             .unwrap()
         };
-        let mut rules: RuleSet = rules.iter().map(acl).collect();
-        rules.insert(Rule::membership("r", Principal::user("a")));
+        let mut rules: AclSet = rules.iter().map(acl).collect();
+        rules.insert(Acl::membership("r", Principal::user("a")));
         rules.set_roles(true);
         right_in(&rules, &Principal::user("a"))
     }

@@ -8,10 +8,7 @@
 use ottla_client::{Client, ClientError, WireError, inspect};
 use ottla_core::security::{
     Operation, Principal,
-    acl::{
-        Authorizer, Decision, Object, ObjectType, RuleAdmin as _, RuleFilter, RuleSet, Session,
-        Source,
-    },
+    acl::{AclFilter, AclSet, Authorizer, Decision, Resource, ResourceType, Session, Source},
 };
 
 use super::client_error;
@@ -20,8 +17,8 @@ use crate::model::{ErrorKind, Result};
 /// The ACLs of all subjects, and the members of roles.
 pub(super) struct SubjectAcls {
     /// `Topic` on Apache Kafka, which has no subject ACLs. A topic's ACLs then apply to its subjects.
-    kind: ObjectType,
-    rules: RuleSet,
+    kind: ResourceType,
+    rules: AclSet,
 }
 
 impl SubjectAcls {
@@ -41,10 +38,10 @@ impl SubjectAcls {
         // Kafka returns no error for an unknown resource type.
         let features = inspect::features(server).await?;
         let is_ottla = features.iter().any(|feature| feature.name.starts_with("ottla."));
-        let kind = if is_ottla { ObjectType::Subject } else { ObjectType::Topic };
-        let rules = match server.rule_set(&[RuleFilter::of_type(kind)]).await {
+        let kind = if is_ottla { ResourceType::Subject } else { ResourceType::Topic };
+        let rules = match server.acl_set(&[AclFilter::of_type(kind)]).await {
             // Without an authorizer, every user is an administrator.
-            Err(error) if error.wire() == Some(WireError::SecurityDisabled) => RuleSet::default(),
+            Err(error) if error.wire() == Some(WireError::SecurityDisabled) => AclSet::default(),
             described => described?,
         };
         Ok(Self { kind, rules })
@@ -63,10 +60,10 @@ impl SubjectAcls {
             session.access(&Authorizer::default(), &self.rules, caller, Source::Anywhere);
         for subject in subjects {
             let topic = subject.strip_suffix("-key").or_else(|| subject.strip_suffix("-value"));
-            let name = topic.filter(|_| self.kind == ObjectType::Topic).unwrap_or(subject);
-            match access.decide(operation, Object { kind: self.kind, name }) {
+            let name = topic.filter(|_| self.kind == ResourceType::Topic).unwrap_or(subject);
+            match access.decide(operation, Resource { kind: self.kind, name }) {
                 decision if decision.is_allowed() => return Some(true),
-                Decision::Rule { .. } => {}
+                Decision::Acl { .. } => {}
                 _ => verdict = None,
             }
         }
@@ -76,7 +73,7 @@ impl SubjectAcls {
 
 #[cfg(test)]
 mod tests {
-    use ottla_core::security::acl::{Groups, PatternType, Permission, Rule};
+    use ottla_core::security::acl::{Acl, Groups, PatternType, Permission};
 
     use super::*;
 
@@ -84,7 +81,7 @@ mod tests {
     fn a_subject_is_allowed_only_if_that_is_certain() {
         use {Operation::*, Permission::*};
         let rules = |kind| {
-            let acl = |(name, host, operation, permission): (&str, &str, _, _)| Rule {
+            let acl = |(name, host, operation, permission): (&str, &str, _, _)| Acl {
                 resource_type: kind,
                 pattern_type: if name.ends_with('.') {
                     PatternType::Prefixed
@@ -106,13 +103,13 @@ mod tests {
                 ("shared", "*", Read, Allow),
                 ("local", "10.0.0.1", Read, Allow),
             ];
-            let mut rules = RuleSet::from_iter(acls.map(acl));
-            rules.insert(Rule::membership("r", "Group:g".parse().unwrap()));
+            let mut rules = AclSet::from_iter(acls.map(acl));
+            rules.insert(Acl::membership("r", "Group:g".parse().unwrap()));
             rules.set_roles(true);
             SubjectAcls { kind, rules }
         };
         let caller = Groups::new(["g"]).unwrap().attach(&Principal::user("a"));
-        let (ottla, kafka) = (rules(ObjectType::Subject), rules(ObjectType::Topic));
+        let (ottla, kafka) = (rules(ResourceType::Subject), rules(ResourceType::Topic));
         for (acls, operation, subjects, expected) in [
             (&ottla, Delete, "own.a-value", Some(true)),
             (&ottla, Read, "own.secret.a-value", Some(false)),

@@ -11,7 +11,7 @@ use ottla_core::{
     protocol::{ResponseError, StrBytes, generated, operator, pins},
     security::{
         CLUSTER_NAME, Operation,
-        acl::{ObjectType, PatternType, Permission, WireAcl},
+        acl::{PatternType, Permission, ResourceType, WireAcl},
         scram::ScramHash,
     },
 };
@@ -492,7 +492,7 @@ fn add_acl(changes: &Changes<'_>, code: Option<i16>, acl: WireAcl<'_>, note: Opt
         (None, 1) => "ANY",
         (None, _) => "UNKNOWN",
     };
-    let kind = ObjectType::from_code(acl.resource_type).map(ObjectType::name);
+    let kind = ResourceType::from_code(acl.resource_type).map(ResourceType::name);
     let permission = Permission::from_code(acl.permission).map(Permission::name);
     let operation = Operation::from_code(acl.operation).map(Operation::name);
     let pattern = PatternType::from_code(acl.pattern_type).map(PatternType::name);

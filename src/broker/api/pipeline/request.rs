@@ -187,7 +187,7 @@ impl RequestContext {
             return service_may(service, self.key, operation, state_topic);
         }
         let image = self.image();
-        self.with_access(&image, |access| access.allows_any(operation, kind.into())).unwrap_or(true)
+        self.with_access(&image, |access| access.allows_any(operation, kind)).unwrap_or(true)
     }
 
     /// Checks an operation that the caller requested, and records a denial.

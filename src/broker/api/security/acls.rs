@@ -10,7 +10,7 @@ use kafka_protocol::messages::{
     DescribeAclsRequest, DescribeAclsResponse,
     describe_acls_response::{AclDescription, DescribeAclsResource},
 };
-use ottla_core::{protocol::ResponseError, security::acl::RuleFilter};
+use ottla_core::{protocol::ResponseError, security::acl::AclFilter};
 
 use crate::api::pipeline::{error::WireError, reject::Reject, request::RequestContext};
 
@@ -29,14 +29,14 @@ pub(in crate::api) async fn describe_acls(
     if context.authorizer().is_none() {
         return request.reject(context.version, &security_disabled());
     }
-    let codes = RuleFilter::from_codes(
+    let codes = AclFilter::from_codes(
         request.resource_type_filter,
         request.pattern_type_filter,
         request.operation,
         request.permission_type,
     );
     let filter = match codes {
-        Ok(codes) => RuleFilter {
+        Ok(codes) => AclFilter {
             resource_name: request.resource_name_filter.as_deref(),
             principal: request.principal_filter.as_deref(),
             host: request.host_filter.as_deref(),

@@ -1,6 +1,6 @@
 //! ACLs in the metadata: their record, and their keys in the store.
 
-use ottla_core::security::acl::{Acl, AclError, Rule, RuleSet, WireAcl};
+use ottla_core::security::acl::{Acl, AclError, AclSet, WireAcl};
 use prost::Message as _;
 
 use super::{MetadataDelta, MetadataImage, Write, records::encode_record, store};
@@ -29,10 +29,6 @@ pub struct AccessControlEntryRecord {
 
 impl AccessControlEntryRecord {
     pub(crate) fn new(acl: &Acl, removed: bool) -> Self {
-        Self::of_rule(&acl.into(), removed)
-    }
-
-    pub(crate) fn of_rule(acl: &Rule, removed: bool) -> Self {
         Self {
             resource_type: acl.resource_type.code().into(),
             pattern_type: acl.pattern_type.code().into(),
@@ -46,12 +42,8 @@ impl AccessControlEntryRecord {
     }
 
     pub(crate) fn acl(&self) -> Result<Acl, AclError> {
-        self.rule()?.released()
-    }
-
-    pub(crate) fn rule(&self) -> Result<Rule, AclError> {
         let code = |code: i32| i8::try_from(code).unwrap_or(0);
-        Rule::try_from(WireAcl {
+        Acl::try_from(WireAcl {
             resource_type: code(self.resource_type),
             pattern_type: code(self.pattern_type),
             resource_name: &self.resource_name,
@@ -64,13 +56,13 @@ impl AccessControlEntryRecord {
 }
 
 impl MetadataImage {
-    pub(crate) const fn acls(&self) -> &RuleSet {
+    pub(crate) const fn acls(&self) -> &AclSet {
         &self.acls
     }
 
     /// The key is the encoded record, which identifies the ACL.
-    pub(super) fn write_acl(&self, acl: &Rule) -> Write {
-        let record = AccessControlEntryRecord::of_rule(acl, false);
+    pub(super) fn write_acl(&self, acl: &Acl) -> Write {
+        let record = AccessControlEntryRecord::new(acl, false);
         let key = [&[store::ACL][..], &record.encode_to_vec()].concat();
         (key, self.acls.contains(acl).then(|| encode_record(record.into())))
     }
@@ -78,12 +70,10 @@ impl MetadataImage {
 
 impl MetadataDelta {
     pub(super) fn change_acl(&mut self, record: &AccessControlEntryRecord) {
-        let acl = record.rule().expect("the controller writes only valid ACLs");
+        let acl = record.acl().expect("the controller writes only valid ACLs");
         if record.removed {
             self.after.acls.remove(&acl);
-            if let Ok(acl) = acl.released() {
-                self.disown_acl(&acl);
-            }
+            self.disown_acl(&acl);
         } else {
             self.after.acls.insert(acl.clone());
         }
@@ -93,27 +83,27 @@ impl MetadataDelta {
 
 #[cfg(test)]
 mod tests {
-    use ottla_core::security::acl::{ObjectType, Operation, PatternType};
+    use ottla_core::security::acl::{Operation, PatternType, ResourceType};
 
     use super::*;
 
     #[test]
     fn the_records_of_level_6_keep_their_bytes() {
-        let member = Rule::membership("billing", "Group:/eng/pay".parse().unwrap());
-        let masked = Rule {
-            resource_type: ObjectType::MaskedTopic,
+        let member = Acl::membership("billing", "Group:/eng/pay".parse().unwrap());
+        let masked = Acl {
+            resource_type: ResourceType::MaskedTopic,
             pattern_type: PatternType::Prefixed,
             operation: Operation::Read,
-            ..Rule::membership("orders.", "Role:support".parse().unwrap())
+            ..Acl::membership("orders.", "Role:support".parse().unwrap())
         };
         let fixture =
             include_str!("../../../../tests/release/fixtures/metadata-version-6-acls.txt");
         assert_eq!(fixture.lines().count(), 2);
-        for (line, rule) in fixture.lines().zip([member, masked]) {
+        for (line, acl) in fixture.lines().zip([member, masked]) {
             let bytes = line.split(' ').map(|byte| u8::from_str_radix(byte, 16).unwrap());
             let record = AccessControlEntryRecord::decode(&*Vec::from_iter(bytes)).unwrap();
-            assert_eq!(record, AccessControlEntryRecord::of_rule(&rule, false));
-            assert_eq!(record.rule(), Ok(rule));
+            assert_eq!(record, AccessControlEntryRecord::new(&acl, false));
+            assert_eq!(record.acl(), Ok(acl));
         }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ottla_core::{
     base::{NodeId, PartitionIndex, TopicId, TopicPartition},
     security::{
-        acl::Rule,
+        acl::Acl,
         quota::{Entity, QuotaKind},
     },
 };
@@ -28,7 +28,7 @@ pub struct MetadataDelta {
     /// The tenants whose storage limit changed.
     pub(super) storage_limits: BTreeSet<String>,
     /// The ACLs that were created or deleted.
-    pub(super) acls: BTreeSet<Rule>,
+    pub(super) acls: BTreeSet<Acl>,
     pub(super) scram_credentials: BTreeSet<CredentialKey>,
     pub(super) delegation_tokens: BTreeSet<Arc<str>>,
     pub(super) bootstrap_superusers: BTreeSet<Arc<str>>,

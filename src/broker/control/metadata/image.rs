@@ -8,7 +8,7 @@ use ottla_core::{
         BrokerEpoch, ClusterId, DirectoryId, LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex,
         ProducerId, TopicId, TopicPartition,
     },
-    security::{acl::RuleSet, quota::Quotas, scram::ScramCredential},
+    security::{acl::AclSet, quota::Quotas, scram::ScramCredential},
 };
 
 use super::users::CredentialKey;
@@ -369,7 +369,7 @@ pub struct MetadataImage {
     pub(super) partition_count: usize,
     pub(super) configs: OrdMap<ConfigResource, Overrides>,
     pub(super) quotas: Quotas,
-    pub(super) acls: RuleSet,
+    pub(super) acls: AclSet,
     pub(super) scram_credentials: OrdMap<CredentialKey, ScramCredential>,
     pub(super) delegation_tokens: super::DelegationTokens,
     pub(super) bootstrap_superusers: OrdSet<Arc<str>>,

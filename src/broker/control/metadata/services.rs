@@ -88,7 +88,7 @@ impl MetadataImage {
     ) -> Option<Decision<'r>> {
         let topic = Masked::topic_of(operation, resource)?;
         let is_excluded = self.belongs_to_service(Resource::topic(topic))
-            || access.decide(operation, resource).is_denied_by_rule();
+            || access.decide(operation, resource).is_denied_by_acl();
         Some(access.decide_masked(topic)).filter(|it| it.is_allowed() && !is_excluded)
     }
 }

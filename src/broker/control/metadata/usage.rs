@@ -55,7 +55,7 @@ impl MetadataImage {
     pub(crate) fn resize_by(&self, record: &Record) -> Option<Resize> {
         let (owner, before, after) = match record {
             Record::AccessControlEntry(record) => {
-                let acl = record.rule().ok()?;
+                let acl = record.acl().ok()?;
                 let bytes = ENTRY_BYTES + acl.text_bytes();
                 (
                     ACLS,

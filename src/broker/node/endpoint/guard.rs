@@ -25,7 +25,7 @@ use ottla_core::{
     http::{Caller, Credentials, Event, Guard, HttpError, LoginError, Outcome, Policy},
     security::{
         Operation, Principal, Resource, Secret,
-        acl::{Authorizer, Decision, Masked, Object, ObjectType, Session, Source},
+        acl::{Authorizer, Decision, Masked, ResourceType, Session, Source},
         scram::ScramHash,
     },
 };
@@ -210,9 +210,9 @@ impl NodeGuard {
         let (authorizer, source) = (self.authorizer()?, Source::Address(caller.address.ip()));
         let mut session = self.session.lock();
         let mut access = session.access(authorizer, image.acls(), &caller.principal, source);
-        let view = Object { kind: ObjectType::MaskedTopic, name: topic };
-        let has_acl = matches!(access.decide(Operation::Read, view), Decision::Rule { .. });
-        Some(access.decide_masked(topic)).filter(|it| has_acl && it.is_denied_by_rule())
+        let view = Resource { kind: ResourceType::MaskedTopic, name: topic };
+        let has_acl = matches!(access.decide(Operation::Read, view), Decision::Acl { .. });
+        Some(access.decide_masked(topic)).filter(|it| has_acl && it.is_denied_by_acl())
     }
 
     fn overrides(&self, image: &MetadataImage) -> Overrides {

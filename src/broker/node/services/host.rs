@@ -322,9 +322,9 @@ impl Host for NodeHost {
         // Many clients send their credentials only after a 401.
         let is_anonymous = *principal == Principal::anonymous();
         let status = if is_anonymous { StatusCode::UNAUTHORIZED } else { StatusCode::FORBIDDEN };
-        let message = if let Decision::Rule { rule, .. } = &denial {
+        let message = if let Decision::Acl { acl, .. } = &denial {
             let via = denial.via_text().map(|via| format!(" through {via}")).unwrap_or_default();
-            let denied = rule.operation;
+            let denied = acl.operation;
             format!("{principal} is denied {operation} on {resource} by a DENY of {denied}{via}")
         } else {
             format!("{principal} needs an ACL for {operation} on {resource}")

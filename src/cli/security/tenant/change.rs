@@ -9,7 +9,7 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use ottla_client::{Client, ClientError, ClientSecurity, PerElement, TransactionFilter, WireError};
 use ottla_core::security::{
     Principal, Secret,
-    acl::{RuleAdmin as _, RuleFilter},
+    acl::AclFilter,
     quota::{Entity, Name, QuotaKind, Quotas},
     random_bytes,
     scram::{ITERATIONS_MIN, ScramHash},
@@ -203,7 +203,7 @@ pub(super) async fn create(
     let storage_limit = args.limits.storage_limit;
     set_limits(client, name, &limits, storage_limit).await?;
     let granted = async {
-        client.create_rules(&tenant_acls(name)).await?;
+        client.create_acls(&tenant_acls(name)).await?;
         match &login {
             Some(login) => login.apply(client, name, &current, frontend).await,
             None => Ok(()),
@@ -360,15 +360,15 @@ pub(super) async fn delete(
     let quotas = client.describe_quotas().await?;
     require_tenant(&quotas, name)?;
     let (principal, prefix) = (Principal::user(name), tenant::prefix(name));
-    let filter = RuleFilter { principal: Some(principal.as_str()), ..RuleFilter::default() };
-    let mut acls = client.describe_rules(filter).await?;
+    let filter = AclFilter { principal: Some(principal.as_str()), ..AclFilter::default() };
+    let mut acls = client.describe_acls(filter).await?;
     // An interruption must not leave an ALLOW without the DENY that restricts it.
     acls.sort_by_key(|acl| std::cmp::Reverse(strictness(acl)));
 
     let deleted = async {
         // First, because this also stops the clients that are already logged in.
         for batch in acls.chunks(DELETE_BATCH) {
-            client.delete_rules(batch).await?;
+            client.delete_acls(batch).await?;
         }
         for hash in ScramHash::ALL {
             client.delete_scram_credential(name, hash).await?;

@@ -17,8 +17,7 @@ use ottla_core::{
     security::{
         Operation, Principal,
         acl::{
-            EVERYONE, GROUP, ObjectType, PatternType, Permission, ROLE, Rule, RuleAdmin as _,
-            RuleFilter, WILDCARD,
+            Acl, AclFilter, EVERYONE, GROUP, PatternType, Permission, ROLE, ResourceType, WILDCARD,
         },
         quota::{Entity, Name, Quotas},
         tenant,
@@ -33,18 +32,18 @@ const MECHANISMS: &str = "sasl.enabled.mechanisms";
 /// The rights of a tenant under its prefix. Each also implies DESCRIBE, except DESCRIBE_CONFIGS.
 ///
 /// ALTER_CONFIGS on groups is left out: any number of group ids could add configs to the metadata.
-const RIGHTS: [(ObjectType, Operation); 6] = [
-    (ObjectType::Topic, Operation::All),
-    (ObjectType::Group, Operation::Read),
-    (ObjectType::Group, Operation::Delete),
-    (ObjectType::Group, Operation::DescribeConfigs),
-    (ObjectType::TransactionalId, Operation::Write),
-    (ObjectType::Subject, Operation::All),
+const RIGHTS: [(ResourceType, Operation); 6] = [
+    (ResourceType::Topic, Operation::All),
+    (ResourceType::Group, Operation::Read),
+    (ResourceType::Group, Operation::Delete),
+    (ResourceType::Group, Operation::DescribeConfigs),
+    (ResourceType::TransactionalId, Operation::Write),
+    (ResourceType::Subject, Operation::All),
 ];
 
 /// The ACLs that `tenant create` adds.
-pub(super) fn tenant_acls(name: &str) -> [Rule; RIGHTS.len()] {
-    RIGHTS.map(|(resource_type, operation)| Rule {
+pub(super) fn tenant_acls(name: &str) -> [Acl; RIGHTS.len()] {
+    RIGHTS.map(|(resource_type, operation)| Acl {
         resource_type,
         pattern_type: PatternType::Prefixed,
         resource_name: tenant::prefix(name).into(),
@@ -79,7 +78,7 @@ pub(super) struct Finding {
 #[derive(Debug, Default)]
 pub(super) struct Policies {
     pub(super) quotas: Quotas,
-    acls: BTreeSet<Rule>,
+    acls: BTreeSet<Acl>,
     /// The configs of each node. Those of a fenced node are unknown.
     pub(super) nodes: Vec<(i32, Option<Vec<ConfigEntry>>)>,
     /// The nodes that are not fenced, but did not return their configs in time.
@@ -112,7 +111,7 @@ impl Policies {
 
     async fn read_metadata(client: &Client) -> Result<(Self, Vec<BrokerDescription>), Failure> {
         let quotas = client.describe_quotas().await?;
-        let acls = match client.describe_rules(RuleFilter::default()).await {
+        let acls = match client.describe_acls(AclFilter::default()).await {
             // The review reports the node.
             Err(error) if error.wire() == Some(WireError::SecurityDisabled) => Vec::new(),
             acls => acls?,
@@ -149,7 +148,7 @@ impl Policies {
         let others: Vec<_> = self.quotas.tenants().filter(|other| *other != name).collect();
         let (own, prefix) = (tenant_acls(name), tenant::prefix(name));
         let (memberships, acls): (Vec<_>, Vec<_>) =
-            self.acls.iter().partition(|acl| acl.resource_type == ObjectType::Role);
+            self.acls.iter().partition(|acl| acl.resource_type == ResourceType::Role);
         let mut members = BTreeMap::<&str, Vec<&Principal>>::new();
         for membership in memberships {
             members.entry(&membership.resource_name).or_default().push(&membership.principal);
@@ -160,7 +159,7 @@ impl Policies {
                 members.get(acl.principal.name()).filter(|_| acl.principal.kind() == ROLE);
             let itself = vec![&acl.principal];
             let rated = of_role.unwrap_or(&itself).iter().filter_map(|holder| {
-                let held = Rule { principal: (*holder).clone(), ..acl.clone() };
+                let held = Acl { principal: (*holder).clone(), ..acl.clone() };
                 let rating = review_acl(name, &prefix, &others, &held);
                 let of_group = (has_groups && holder.kind() == GROUP)
                     .then(|| review_group(name, &prefix, &others, acl));
@@ -245,7 +244,7 @@ fn review_acl(
     name: &str,
     prefix: &str,
     others: &[&str],
-    acl: &Rule,
+    acl: &Acl,
 ) -> Option<(Severity, &'static str)> {
     use Severity::{Breach, InUse, Notice};
     let user = (acl.principal.kind() == "User").then(|| acl.principal.name());
@@ -276,7 +275,7 @@ fn review_acl(
     if is_own {
         return Some((InUse, "gives the tenant further rights"));
     }
-    let adds_partitions = acl.resource_type == ObjectType::Topic
+    let adds_partitions = acl.resource_type == ResourceType::Topic
         && matches!(acl.operation, Operation::All | Operation::Create | Operation::Alter);
     adds_partitions.then_some((Notice, "lets the tenant add partitions that no limit counts"))
 }
@@ -287,9 +286,9 @@ fn review_group(
     name: &str,
     prefix: &str,
     others: &[&str],
-    acl: &Rule,
+    acl: &Acl,
 ) -> Option<(Severity, &'static str)> {
-    let public = Rule { principal: Principal::user(WILDCARD), ..acl.clone() };
+    let public = Acl { principal: Principal::user(WILDCARD), ..acl.clone() };
     let is_breach =
         matches!(review_acl(name, prefix, others, &public), Some((Severity::Breach, _)));
     let effect =
@@ -298,8 +297,8 @@ fn review_group(
 }
 
 /// Whether the ACL covers any topic, group, transactional id or subject that starts with `prefix`.
-fn overlaps(acl: &Rule, prefix: &str) -> bool {
-    use ObjectType::{Group, MaskedTopic, Subject, Topic, TransactionalId};
+fn overlaps(acl: &Acl, prefix: &str) -> bool {
+    use ResourceType::{Group, MaskedTopic, Subject, Topic, TransactionalId};
     let name = &*acl.resource_name;
     let is_wider = match acl.pattern_type {
         PatternType::Literal => name == WILDCARD,
@@ -310,16 +309,16 @@ fn overlaps(acl: &Rule, prefix: &str) -> bool {
 }
 
 /// Whether the ACL lets its principal list or change the cluster, or obtain others' tokens.
-fn is_cluster_wide(acl: &Rule) -> bool {
+fn is_cluster_wide(acl: &Acl) -> bool {
     match acl.resource_type {
-        ObjectType::Cluster => acl.operation != Operation::IdempotentWrite,
-        ObjectType::User | ObjectType::DelegationToken => true,
-        ObjectType::Topic
-        | ObjectType::Group
-        | ObjectType::TransactionalId
-        | ObjectType::MaskedTopic
-        | ObjectType::Role
-        | ObjectType::Subject => false,
+        ResourceType::Cluster => acl.operation != Operation::IdempotentWrite,
+        ResourceType::User | ResourceType::DelegationToken => true,
+        ResourceType::Topic
+        | ResourceType::Group
+        | ResourceType::TransactionalId
+        | ResourceType::MaskedTopic
+        | ResourceType::Role
+        | ResourceType::Subject => false,
     }
 }
 
@@ -330,14 +329,14 @@ mod tests {
     use super::{Severity::*, *};
 
     /// Parses `USER PERMISSION OPERATION TYPE NAME`. A name that ends in `+` is a prefix.
-    fn acl(line: &str) -> Rule {
+    fn acl(line: &str) -> Acl {
         let words: Vec<_> = line.split(' ').collect();
         let prefix = words[4].strip_suffix('+');
-        Rule {
+        Acl {
             principal: crate::security::acl::principal(words[0]).unwrap(),
             permission: *Permission::VARIANTS.iter().find(|one| one.name() == words[1]).unwrap(),
             operation: *Operation::VARIANTS.iter().find(|one| one.name() == words[2]).unwrap(),
-            resource_type: *ObjectType::VARIANTS.iter().find(|t| t.name() == words[3]).unwrap(),
+            resource_type: *ResourceType::VARIANTS.iter().find(|t| t.name() == words[3]).unwrap(),
             pattern_type: prefix.map_or(PatternType::Literal, |_| PatternType::Prefixed),
             resource_name: prefix.unwrap_or(words[4]).into(),
             hosts: WILDCARD.parse().unwrap(),

@@ -6,9 +6,7 @@ use axum::Json;
 use ottla_client::{Client, ClientError, WireError};
 use ottla_core::security::{
     Operation, Principal,
-    acl::{
-        ObjectType, PatternType, Permission, Rule, RuleAdmin as _, RuleFilter, WILDCARD, WireAcl,
-    },
+    acl::{Acl, AclFilter, PatternType, Permission, ResourceType, WILDCARD, WireAcl},
 };
 use serde::{Deserialize, Serialize};
 
@@ -38,8 +36,8 @@ fn any_host() -> String {
     WILDCARD.to_owned()
 }
 
-impl From<&Rule> for Binding {
-    fn from(acl: &Rule) -> Self {
+impl From<&Acl> for Binding {
+    fn from(acl: &Acl) -> Self {
         Self {
             principal: acl.principal.as_str().to_owned(),
             host: acl.hosts.as_str().to_owned(),
@@ -54,9 +52,9 @@ impl From<&Rule> for Binding {
 
 impl Binding {
     /// Accepts every ACL that a broker can store, so that each can be deleted.
-    fn parse(&self) -> Result<Rule, ApiError> {
-        let acl = Rule::try_from(WireAcl {
-            resource_type: variant("resource_type", &self.resource_type, ObjectType::VARIANTS)?
+    fn parse(&self) -> Result<Acl, ApiError> {
+        let acl = Acl::try_from(WireAcl {
+            resource_type: variant("resource_type", &self.resource_type, ResourceType::VARIANTS)?
                 .code(),
             pattern_type: variant("pattern_type", &self.pattern_type, PatternType::VARIANTS)?
                 .code(),
@@ -70,7 +68,7 @@ impl Binding {
     }
 
     /// Also rejects an ACL that could never match a request.
-    fn parse_new(&self) -> Result<Rule, ApiError> {
+    fn parse_new(&self) -> Result<Acl, ApiError> {
         let acl = self.parse()?;
         acl.check().map_err(ApiError::bad_request)?;
         let (operation, kind) = (acl.operation, acl.resource_type);
@@ -113,8 +111,8 @@ fn principal(text: &str) -> Result<Principal, ApiError> {
 }
 
 /// All ACLs, or `None` if the broker has no authorizer.
-pub(super) async fn all(client: &Client) -> Result<Option<Vec<Rule>>, ClientError> {
-    match client.describe_rules(RuleFilter::default()).await {
+pub(super) async fn all(client: &Client) -> Result<Option<Vec<Acl>>, ClientError> {
+    match client.describe_acls(AclFilter::default()).await {
         Err(error) if error.wire() == Some(WireError::SecurityDisabled) => Ok(None),
         acls => acls.map(Some),
     }
@@ -152,13 +150,13 @@ pub(super) async fn list(
     Params(filter): Params<Filter>,
 ) -> Result<Json<Acls>, ApiError> {
     let principal = filter.principal.as_deref().map(principal).transpose()?;
-    let kind = filter.resource_type.map(|it| variant("resource_type", &it, ObjectType::VARIANTS));
+    let kind = filter.resource_type.map(|it| variant("resource_type", &it, ResourceType::VARIANTS));
     let permission = filter.permission.map(|it| variant("permission", &it, Permission::VARIANTS));
-    let filter = RuleFilter {
+    let filter = AclFilter {
         principal: principal.as_ref().map(Principal::as_str),
         resource_type: kind.transpose()?,
         permission: permission.transpose()?,
-        ..RuleFilter::default()
+        ..AclFilter::default()
     };
     let client = call.client()?;
     let (acls, has_roles) = (all(&client).await?, client.has_roles().await?);
@@ -168,18 +166,18 @@ pub(super) async fn list(
         let texts = [acl.principal.as_str(), &acl.resource_name, acl.hosts.as_str()];
         // A filter without a resource type would leave out the hidden types.
         let resource_type = filter.resource_type.or(Some(acl.resource_type));
-        RuleFilter { resource_type, ..filter }.matches(acl)
+        AclFilter { resource_type, ..filter }.matches(acl)
             && texts.iter().any(|text| listing.search.matches(text))
     });
     acls.sort_unstable_by(|one, other| (&one.principal, one).cmp(&(&other.principal, other)));
     let (acls, total) = listing.page(acls)?;
 
     let presets = &call.shared.tools.security;
-    let resource_types = ObjectType::VARIANTS.iter().map(|kind| TypeDescription {
+    let resource_types = ResourceType::VARIANTS.iter().map(|kind| TypeDescription {
         name: kind.name(),
         operations: names(kind.operations()),
-        producer: names(kind.released().map_or(&[], |it| presets.producer_operations(it))),
-        consumer: names(kind.released().map_or(&[], |it| presets.consumer_operations(it))),
+        producer: names(presets.producer_operations(*kind)),
+        consumer: names(presets.consumer_operations(*kind)),
     });
     let acls = acls.iter().map(Binding::from).collect();
     Ok(Json(Acls {
@@ -205,7 +203,7 @@ pub(super) async fn create(
         return Err(ApiError::bad_request(format!("give 1 to {CREATE_MAX} ACLs")));
     }
     let acls = input.acls.iter().map(Binding::parse_new).collect::<Result<Vec<_>, _>>()?;
-    call.client()?.create_rules(&acls).await?;
+    call.client()?.create_acls(&acls).await?;
     Ok(Json(Bindings { acls: acls.iter().map(Binding::from).collect() }))
 }
 
@@ -223,15 +221,15 @@ pub(super) async fn delete(
     let acl = deletion.binding.parse()?;
     call::confirm(&acl.resource_name, deletion.confirm.as_deref())?;
     let client = call.client()?;
-    let filter = RuleFilter {
+    let filter = AclFilter {
         principal: Some(acl.principal.as_str()),
         resource_type: Some(acl.resource_type),
-        ..RuleFilter::default()
+        ..AclFilter::default()
     };
-    if !client.describe_rules(filter).await?.contains(&acl) {
+    if !client.describe_acls(filter).await?.contains(&acl) {
         return Err(ApiError::not_found(format!("this ACL does not exist: {acl}")));
     }
-    client.delete_rules(std::slice::from_ref(&acl)).await?;
+    client.delete_acls(std::slice::from_ref(&acl)).await?;
     Ok(Json(Bindings { acls: vec![Binding::from(&acl)] }))
 }
 

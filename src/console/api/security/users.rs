@@ -12,7 +12,7 @@ use ottla_core::{
     base::Blocking,
     security::{
         Secret,
-        acl::ObjectType,
+        acl::ResourceType,
         quota::NAME_MAX_BYTES,
         scram::{ITERATIONS_MIN, ScramHash, random_salt},
     },
@@ -68,7 +68,7 @@ pub(super) async fn list(
     let (mut counts, mut roles) = (BTreeMap::<_, usize>::new(), BTreeMap::<_, Vec<_>>::new());
     for acl in acls.iter().flatten().filter(|acl| acl.principal.kind() == "User") {
         *counts.entry(acl.principal.name()).or_default() += 1;
-        if acl.resource_type == ObjectType::Role {
+        if acl.resource_type == ResourceType::Role {
             roles.entry(acl.principal.name()).or_default().push(acl.resource_name.to_string());
         }
     }

@@ -25,25 +25,25 @@ fn group(index: usize) -> String {
     format!("{:08x}-0000-4000-8000-000000000000", (index as u32).wrapping_mul(0x9e37_79b9))
 }
 
-fn allow(principal: &str, pattern_type: PatternType, name: &str) -> Rule {
-    let rule = Rule::membership(name, principal.parse().unwrap());
-    Rule { resource_type: ObjectType::Topic, pattern_type, operation: Operation::Read, ..rule }
+fn allow(principal: &str, pattern_type: PatternType, name: &str) -> Acl {
+    let acl = Acl::membership(name, principal.parse().unwrap());
+    Acl { resource_type: ResourceType::Topic, pattern_type, operation: Operation::Read, ..acl }
 }
 
 struct Side {
-    rules: RuleSet,
+    acls: AclSet,
     caller: Principal,
     session: Session,
     fastest: Duration,
 }
 
 impl Side {
-    fn new(rules: impl Iterator<Item = Rule>, groups: usize) -> Self {
-        let mut rules: RuleSet = rules.collect();
-        rules.set_roles(true);
-        assert!(rules.len() >= TOPICS);
+    fn new(acls: impl Iterator<Item = Acl>, groups: usize) -> Self {
+        let mut acls: AclSet = acls.collect();
+        acls.set_roles(true);
+        assert!(acls.len() >= TOPICS);
         let caller = Groups::new((0..groups).map(group)).unwrap().attach(&Principal::user("alice"));
-        Self { rules, caller, session: Session::default(), fastest: Duration::MAX }
+        Self { acls, caller, session: Session::default(), fastest: Duration::MAX }
     }
 
     #[expect(clippy::disallowed_methods, reason = "a measurement")]
@@ -54,7 +54,7 @@ impl Side {
             .with_isr_nodes([1, 2, 3].map(Into::into).into());
         let described = topics.iter().map(|name| {
             let mut access =
-                self.session.access(&authorizer, &self.rules, &self.caller, Source::Unknown);
+                self.session.access(&authorizer, &self.acls, &self.caller, Source::Unknown);
             assert!(access.allows(Operation::Describe, Resource::topic(name)));
             MetadataResponseTopic::default()
                 .with_name(Some(TopicName(name.clone().into())))
@@ -93,7 +93,7 @@ fn the_cost_of_two_hundred_groups() {
         })
     };
     let members =
-        (0..GROUPS).map(|at| Rule::membership(&group(at), holder(GROUP, at).parse().unwrap()));
+        (0..GROUPS).map(|at| Acl::membership(&group(at), holder(GROUP, at).parse().unwrap()));
     for (layout, mut plain, mut grouped) in [
         ("a group per topic", Side::new(each_topic(USER), 0), Side::new(each_topic(GROUP), GROUPS)),
         (

@@ -1,6 +1,6 @@
 //! The filters of DescribeAcls and DeleteAcls.
 
-use super::{AclError, ObjectType, Operation, PatternType, Permission, Rule, known};
+use super::{Acl, AclError, Operation, PatternType, Permission, ResourceType, known};
 
 /// Kafka's code for "any value" in every enum of a filter.
 const ANY: i8 = 1;
@@ -19,10 +19,10 @@ pub enum PatternFilter {
     Exactly(PatternType),
 }
 
-/// Selects rules. A field that is `None` matches every rule, except those of [`ObjectType::HIDDEN`].
+/// Selects ACLs. A field that is `None` matches every ACL, except those of [`ResourceType::HIDDEN`].
 #[derive(Debug, Clone, Copy, Default)]
-pub struct RuleFilter<'a> {
-    pub resource_type: Option<ObjectType>,
+pub struct AclFilter<'a> {
+    pub resource_type: Option<ResourceType>,
     pub pattern: PatternFilter,
     pub resource_name: Option<&'a str>,
     pub principal: Option<&'a str>,
@@ -31,10 +31,10 @@ pub struct RuleFilter<'a> {
     pub permission: Option<Permission>,
 }
 
-impl RuleFilter<'_> {
-    /// Selects every rule of one type.
+impl AclFilter<'_> {
+    /// Selects every ACL of one type.
     #[must_use]
-    pub fn of_type(kind: ObjectType) -> Self {
+    pub fn of_type(kind: ResourceType) -> Self {
         Self { resource_type: Some(kind), ..Self::default() }
     }
 
@@ -61,7 +61,7 @@ impl RuleFilter<'_> {
             code => PatternFilter::Exactly(known("pattern type", code, PatternType::from_code)?),
         };
         Ok(Self {
-            resource_type: optional("resource type", resource_type, ObjectType::from_code)?,
+            resource_type: optional("resource type", resource_type, ResourceType::from_code)?,
             pattern,
             operation: optional("operation", operation, Operation::from_code)?,
             permission: optional("permission type", permission, Permission::from_code)?,
@@ -78,7 +78,7 @@ impl RuleFilter<'_> {
             PatternFilter::Exactly(pattern) => pattern.code(),
         };
         [
-            self.resource_type.map_or(ANY, ObjectType::code),
+            self.resource_type.map_or(ANY, ResourceType::code),
             pattern,
             self.operation.map_or(ANY, Operation::code),
             self.permission.map_or(ANY, Permission::code),
@@ -87,15 +87,17 @@ impl RuleFilter<'_> {
 
     /// Whether the filter selects `acl`.
     #[must_use]
-    pub fn matches(&self, acl: &Rule) -> bool {
+    pub fn matches(&self, acl: &Acl) -> bool {
         let name_matches = |name| match self.pattern {
             PatternFilter::Match => acl.pattern_type.includes(&acl.resource_name, name),
             _ => *acl.resource_name == *name,
         };
         !matches!(self.pattern, PatternFilter::Exactly(pattern) if pattern != acl.pattern_type)
-            && self.resource_type.map_or(!ObjectType::HIDDEN.contains(&acl.resource_type), |kind| {
-                kind == acl.resource_type
-            })
+            && self
+                .resource_type
+                .map_or(!ResourceType::HIDDEN.contains(&acl.resource_type), |kind| {
+                    kind == acl.resource_type
+                })
             && self.resource_name.is_none_or(name_matches)
             && self.principal.is_none_or(|principal| principal == acl.principal.as_str())
             && self.host.is_none_or(|host| host == acl.hosts.as_str())

@@ -1,4 +1,4 @@
-//! A persistent set of rules, indexed so that a decision does not depend on their number.
+//! A persistent set of ACLs, indexed so that a decision does not depend on their number.
 //!
 //! Both indexes are ordered maps with byte-string keys that end in the resource name. The prefixes
 //! of a name are found by repeatedly taking the greatest key that is not above it.
@@ -14,18 +14,18 @@ use std::{
 
 use imbl::{OrdMap, OrdSet};
 
-use super::{Object, ObjectType, PatternType, Principal, Rule, RuleFilter, WILDCARD};
+use super::{Acl, AclFilter, PatternType, Principal, Resource, ResourceType, WILDCARD};
 
 type Key = Arc<[u8]>;
 
 /// Numbers the versions of all sets, so that clones that diverge never share a number.
 static LAST_VERSION: AtomicU64 = AtomicU64::new(0);
 
-/// A set of rules. Clones share structure.
+/// A set of ACLs. Clones share structure.
 #[derive(Debug, Clone, Default)]
-pub struct RuleSet {
+pub struct AclSet {
     /// By principal and resource pattern. Each list is sorted and not empty.
-    by_principal: OrdMap<Key, Arc<[Rule]>>,
+    by_principal: OrdMap<Key, Arc<[Acl]>>,
     /// The same lists by resource pattern, under the empty principal.
     by_pattern: OrdMap<Key, Holders>,
     len: usize,
@@ -33,13 +33,13 @@ pub struct RuleSet {
     version: u64,
 }
 
-/// The rules of one resource pattern, by principal.
+/// The ACLs of one resource pattern, by principal.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Holders(OrdSet<List>);
 
-/// The rules of one principal for one pattern. It compares as the principal.
+/// The ACLs of one principal for one pattern. It compares as the principal.
 #[derive(Debug, Clone)]
-struct List(Arc<[Rule]>);
+struct List(Arc<[Acl]>);
 
 impl List {
     fn principal(&self) -> &str {
@@ -78,11 +78,11 @@ impl Holders {
         self.0.len()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &[Rule])> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &[Acl])> {
         self.0.iter().map(|list| (list.principal(), &*list.0))
     }
 
-    pub(super) fn rules_of(&self, principal: &str) -> &[Rule] {
+    pub(super) fn acls_of(&self, principal: &str) -> &[Acl] {
         self.0.get(principal).map_or(&[], |list| &list.0)
     }
 }
@@ -91,7 +91,7 @@ impl Holders {
 fn write_key(
     key: &mut Vec<u8>,
     principal: &str,
-    kind: ObjectType,
+    kind: ResourceType,
     pattern: PatternType,
     name: &str,
 ) {
@@ -101,14 +101,14 @@ fn write_key(
     key.extend_from_slice(name.as_bytes());
 }
 
-fn key_of(principal: &str, rule: &Rule) -> Key {
+fn key_of(principal: &str, acl: &Acl) -> Key {
     let mut key = Vec::new();
-    write_key(&mut key, principal, rule.resource_type, rule.pattern_type, &rule.resource_name);
+    write_key(&mut key, principal, acl.resource_type, acl.pattern_type, &acl.resource_name);
     key.into()
 }
 
-impl RuleSet {
-    /// The number of rules.
+impl AclSet {
+    /// The number of ACLs.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.len
@@ -119,7 +119,7 @@ impl RuleSet {
         self.len == 0
     }
 
-    /// Whether groups and memberships apply. Otherwise the rules of groups and roles match nobody.
+    /// Whether groups and memberships apply. Otherwise the ACLs of groups and roles match nobody.
     #[must_use]
     pub const fn has_roles(&self) -> bool {
         self.has_roles
@@ -130,31 +130,31 @@ impl RuleSet {
         self.version
     }
 
-    /// All rules, ordered by principal.
-    pub fn iter(&self) -> impl Iterator<Item = &Rule> {
+    /// All ACLs, ordered by principal.
+    pub fn iter(&self) -> impl Iterator<Item = &Acl> {
         self.scan(None)
     }
 
-    /// The rules that `filter` selects. Scans all rules unless it names a principal.
-    pub fn select<'a>(&'a self, filter: RuleFilter<'a>) -> impl Iterator<Item = &'a Rule> {
-        self.scan(filter.principal).filter(move |rule| filter.matches(rule))
+    /// The ACLs that `filter` selects. Scans all ACLs unless it names a principal.
+    pub fn select<'a>(&'a self, filter: AclFilter<'a>) -> impl Iterator<Item = &'a Acl> {
+        self.scan(filter.principal).filter(move |acl| filter.matches(acl))
     }
 
-    /// The rules of one principal, or all of them.
-    pub fn scan<'a>(&'a self, principal: Option<&str>) -> impl Iterator<Item = &'a Rule> + use<'a> {
+    /// The ACLs of one principal, or all of them.
+    pub fn scan<'a>(&'a self, principal: Option<&str>) -> impl Iterator<Item = &'a Acl> + use<'a> {
         self.starting_with(principal.map_or(Vec::new(), |name| [name.as_bytes(), &[0]].concat()))
     }
 
-    /// The rules of one principal for one type.
+    /// The ACLs of one principal for one type.
     pub fn scan_type<'a>(
         &'a self,
         principal: &str,
-        kind: ObjectType,
-    ) -> impl Iterator<Item = &'a Rule> + use<'a> {
+        kind: ResourceType,
+    ) -> impl Iterator<Item = &'a Acl> + use<'a> {
         // An authenticated name may contain a NUL and so produce another principal's key.
         let length = principal.len();
-        let rules = self.starting_with([principal.as_bytes(), &[0, kind as u8]].concat());
-        rules.filter(move |rule| rule.principal.as_str().len() == length)
+        let acls = self.starting_with([principal.as_bytes(), &[0, kind as u8]].concat());
+        acls.filter(move |acl| acl.principal.as_str().len() == length)
     }
 
     /// The names of the roles that list exactly this member, whether or not memberships apply.
@@ -162,39 +162,39 @@ impl RuleSet {
         &'a self,
         member: &Principal,
     ) -> impl Iterator<Item = &'a str> + use<'a> {
-        self.scan_type(member.as_str(), ObjectType::Role).map(|rule| &*rule.resource_name)
+        self.scan_type(member.as_str(), ResourceType::Role).map(|acl| &*acl.resource_name)
     }
 
-    fn starting_with(&self, head: Vec<u8>) -> impl Iterator<Item = &Rule> {
+    fn starting_with(&self, head: Vec<u8>) -> impl Iterator<Item = &Acl> {
         let lists = self.by_principal.range(Key::from(&head[..])..);
-        lists.take_while(move |(key, _)| key.starts_with(&head)).flat_map(|(_, rules)| rules.iter())
+        lists.take_while(move |(key, _)| key.starts_with(&head)).flat_map(|(_, acls)| acls.iter())
     }
 
-    fn list_of(&self, rule: &Rule) -> &[Rule] {
-        self.by_principal.get(&key_of(rule.principal.as_str(), rule)).map_or(&[], |list| list)
+    fn list_of(&self, acl: &Acl) -> &[Acl] {
+        self.by_principal.get(&key_of(acl.principal.as_str(), acl)).map_or(&[], |list| list)
     }
 
     #[must_use]
-    pub fn contains(&self, rule: &Rule) -> bool {
-        self.list_of(rule).binary_search(rule).is_ok()
+    pub fn contains(&self, acl: &Acl) -> bool {
+        self.list_of(acl).binary_search(acl).is_ok()
     }
 
-    /// Adds a rule unless it is present.
-    pub fn insert(&mut self, rule: Rule) {
-        let list = self.list_of(&rule);
-        if let Err(at) = list.binary_search(&rule) {
-            let list = [&list[..at], std::slice::from_ref(&rule), &list[at..]].concat();
-            self.replace_list(&rule, list);
+    /// Adds an ACL unless it is present.
+    pub fn insert(&mut self, acl: Acl) {
+        let list = self.list_of(&acl);
+        if let Err(at) = list.binary_search(&acl) {
+            let list = [&list[..at], std::slice::from_ref(&acl), &list[at..]].concat();
+            self.replace_list(&acl, list);
             self.len += 1;
         }
     }
 
-    /// Removes a rule if it is present.
-    pub fn remove(&mut self, rule: &Rule) {
-        let list = self.list_of(rule);
-        if let Ok(at) = list.binary_search(rule) {
+    /// Removes an ACL if it is present.
+    pub fn remove(&mut self, acl: &Acl) {
+        let list = self.list_of(acl);
+        if let Ok(at) = list.binary_search(acl) {
             let list = [&list[..at], &list[at + 1..]].concat();
-            self.replace_list(rule, list);
+            self.replace_list(acl, list);
             self.len -= 1;
         }
     }
@@ -209,11 +209,11 @@ impl RuleSet {
         self.version = LAST_VERSION.fetch_add(1, atomic::Ordering::Relaxed) + 1;
     }
 
-    /// Sets the rules that have the principal and the pattern of `rule`.
-    fn replace_list(&mut self, rule: &Rule, list: Vec<Rule>) {
-        let (key, pattern) = (key_of(rule.principal.as_str(), rule), key_of("", rule));
+    /// Sets the ACLs that have the principal and the pattern of `acl`.
+    fn replace_list(&mut self, acl: &Acl, list: Vec<Acl>) {
+        let (key, pattern) = (key_of(acl.principal.as_str(), acl), key_of("", acl));
         let Holders(holders) = self.by_pattern.entry(Arc::clone(&pattern)).or_default();
-        holders.remove(rule.principal.as_str());
+        holders.remove(acl.principal.as_str());
         if list.is_empty() {
             self.by_principal.remove(&key);
         } else {
@@ -227,22 +227,22 @@ impl RuleSet {
         self.change_version();
     }
 
-    /// Calls `visit` with each pattern that includes `object`. The number identifies the pattern
+    /// Calls `visit` with each pattern that includes `resource`. The number identifies the pattern
     /// within this version.
     pub(super) fn visit_patterns<'a>(
         &'a self,
-        object: Object<'_>,
+        resource: Resource<'_>,
         mut visit: impl FnMut(usize, &'a Holders),
     ) {
-        let mut key = Vec::with_capacity(object.name.len() + 4);
-        for name in [object.name, WILDCARD] {
-            write_key(&mut key, "", object.kind, PatternType::Literal, name);
+        let mut key = Vec::with_capacity(resource.name.len() + 4);
+        for name in [resource.name, WILDCARD] {
+            write_key(&mut key, "", resource.kind, PatternType::Literal, name);
             if let Some((found, holders)) = self.by_pattern.get_key_value(&key[..]) {
                 visit(found.as_ptr().addr(), holders);
             }
         }
-        write_key(&mut key, "", object.kind, PatternType::Prefixed, object.name);
-        let name_start = key.len() - object.name.len();
+        write_key(&mut key, "", resource.kind, PatternType::Prefixed, resource.name);
+        let name_start = key.len() - resource.name.len();
         while key.len() > name_start {
             let Some((found, holders)) = self.by_pattern.get_prev(&key[..]) else { return };
             let common = found.iter().zip(&key).take_while(|(a, b)| a == b).count();
@@ -256,18 +256,18 @@ impl RuleSet {
     }
 }
 
-impl PartialEq for RuleSet {
+impl PartialEq for AclSet {
     fn eq(&self, other: &Self) -> bool {
         self.has_roles == other.has_roles && self.by_principal == other.by_principal
     }
 }
 
-impl Eq for RuleSet {}
+impl Eq for AclSet {}
 
-impl FromIterator<Rule> for RuleSet {
-    fn from_iter<I: IntoIterator<Item = Rule>>(rules: I) -> Self {
+impl FromIterator<Acl> for AclSet {
+    fn from_iter<I: IntoIterator<Item = Acl>>(acls: I) -> Self {
         let mut set = Self::default();
-        rules.into_iter().for_each(|rule| set.insert(rule));
+        acls.into_iter().for_each(|acl| set.insert(acl));
         set
     }
 }

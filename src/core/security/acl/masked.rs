@@ -3,10 +3,10 @@
 //! Invariants:
 //! - The right applies only to a caller that the console has marked as [`Masked`]. No login yields
 //!   the mark, and the console masks every record that it reads with it.
-//! - Only a rule grants the right, never `allow.everyone.if.no.acl.found`.
+//! - Only an ACL grants the right, never `allow.everyone.if.no.acl.found`.
 //! - A DENY of anything that the right stands in for wins.
 
-use super::{Access, Decision, Object, ObjectType, Operation, Principal, Resource, ResourceType};
+use super::{Access, Decision, Operation, Principal, Resource, ResourceType};
 
 /// What the right stands in for on its topic.
 const OPERATIONS: [Operation; 3] =
@@ -47,8 +47,8 @@ impl Masked {
 impl Decision<'_> {
     /// Whether a DENY decided.
     #[must_use]
-    pub fn is_denied_by_rule(&self) -> bool {
-        matches!(self, Self::Rule { .. }) && !self.is_allowed()
+    pub fn is_denied_by_acl(&self) -> bool {
+        matches!(self, Self::Acl { .. }) && !self.is_allowed()
     }
 }
 
@@ -56,11 +56,13 @@ impl<'r> Access<'_, 'r> {
     /// Decides whether the caller may browse `topic` masked. The topic must not belong to a service.
     pub fn decide_masked(&mut self, topic: &str) -> Decision<'r> {
         let mut of_topic = OPERATIONS.into_iter().map(|it| self.decide(it, Resource::topic(topic)));
-        if let Some(denial) = of_topic.find(Decision::is_denied_by_rule) {
+        if let Some(denial) = of_topic.find(Decision::is_denied_by_acl) {
             return denial;
         }
-        match self.decide(Operation::Read, Object { kind: ObjectType::MaskedTopic, name: topic }) {
-            Decision::Unprotected => Decision::NoRule,
+        match self
+            .decide(Operation::Read, Resource { kind: ResourceType::MaskedTopic, name: topic })
+        {
+            Decision::Unprotected => Decision::NoAcl,
             decision => decision,
         }
     }

@@ -5,14 +5,6 @@
 //! neither matches, the operation is denied, unless no ACL at all names the resource and
 //! `allow.everyone.if.no.acl.found` is set.
 //!
-//! `ottla_core::security` re-exports the released types, which cannot grow. Each has a successor:
-//!
-//! | Released | Successor |
-//! |---|---|
-//! | [`ResourceType`], [`Resource`] | [`ObjectType`], [`Object`] |
-//! | [`Acl`], [`AclFilter`], [`Acls`] | [`Rule`], [`RuleFilter`], [`RuleSet`] |
-//! | The methods of [`Authorizer`], [`Verdict`] | [`Access`], [`Decision`] |
-//!
 //! References: KIP-11, KIP-140, KIP-290 (prefixes), KIP-679 (write to any topic), KIP-801.
 
 mod authorizer;
@@ -23,7 +15,6 @@ mod hosts;
 mod index;
 mod masked;
 mod principal;
-mod released;
 mod resource;
 #[cfg(test)]
 mod tests;
@@ -31,13 +22,12 @@ mod tests;
 use std::{fmt, sync::Arc};
 
 pub use authorizer::{Access, Authorizer, Decision, Session, Source};
-pub use filter::{PatternFilter, RuleFilter};
+pub use filter::{AclFilter, PatternFilter};
 pub use hosts::Hosts;
-pub use index::RuleSet;
+pub use index::AclSet;
 pub use masked::Masked;
 pub use principal::{GROUP, Groups, GroupsError, Principal, PrincipalError, ROLE, USER};
-pub use released::{Acl, AclFilter, Acls, Verdict};
-pub use resource::{CLUSTER_NAME, Object, ObjectType, Operation, Resource, ResourceType};
+pub use resource::{CLUSTER_NAME, Operation, Resource, ResourceType};
 
 /// Defines an enum whose variants have Kafka's wire codes and names.
 macro_rules! wire_enum {
@@ -119,42 +109,16 @@ wire_enum! {
     }
 }
 
-/// One rule: a principal is allowed or denied an operation on some resources from some hosts.
+/// Allows or denies a principal an operation on some resources from some hosts.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Rule {
-    pub resource_type: ObjectType,
+pub struct Acl {
+    pub resource_type: ResourceType,
     pub pattern_type: PatternType,
     pub resource_name: Arc<str>,
     pub principal: Principal,
     pub hosts: Hosts,
     pub operation: Operation,
     pub permission: Permission,
-}
-
-/// The calls of a client that cover every [`ObjectType`]. All are idempotent.
-pub trait RuleAdmin {
-    type Error;
-
-    /// Fails with the first rejection.
-    fn create_rules(&self, rules: &[Rule]) -> impl Future<Output = Result<(), Self::Error>> + Send;
-
-    /// A filter without a resource type also selects the hidden types.
-    fn describe_rules(
-        &self,
-        filter: RuleFilter<'_>,
-    ) -> impl Future<Output = Result<Vec<Rule>, Self::Error>> + Send;
-
-    /// Deletes exactly these rules. Fails with the first rejection.
-    fn delete_rules(&self, rules: &[Rule]) -> impl Future<Output = Result<(), Self::Error>> + Send;
-
-    /// Whether [`ROLES_VERSION`] is enabled.
-    fn has_roles(&self) -> impl Future<Output = Result<bool, Self::Error>> + Send;
-
-    /// The rules that `filters` select, and the memberships if they apply.
-    fn rule_set(
-        &self,
-        filters: &[RuleFilter<'_>],
-    ) -> impl Future<Output = Result<RuleSet, Self::Error>> + Send;
 }
 
 /// An ACL as Kafka's messages and the metadata log carry it.
@@ -190,7 +154,7 @@ fn known<T>(field: &'static str, code: i8, parse: fn(i8) -> Option<T>) -> Result
     parse(code).ok_or(AclError::Code { field, code })
 }
 
-impl TryFrom<WireAcl<'_>> for Rule {
+impl TryFrom<WireAcl<'_>> for Acl {
     type Error = AclError;
 
     fn try_from(wire: WireAcl<'_>) -> Result<Self, AclError> {
@@ -203,8 +167,8 @@ impl TryFrom<WireAcl<'_>> for Rule {
         if let Some((field, _)) = texts.into_iter().find(|(_, text)| is_invalid(text)) {
             return Err(AclError::Text(field));
         }
-        let resource_type = known("resource type", wire.resource_type, ObjectType::from_code)?;
-        if resource_type == ObjectType::Cluster && wire.resource_name != CLUSTER_NAME {
+        let resource_type = known("resource type", wire.resource_type, ResourceType::from_code)?;
+        if resource_type == ResourceType::Cluster && wire.resource_name != CLUSTER_NAME {
             return Err(AclError::ClusterName);
         }
         if wire.resource_name.is_empty() {
@@ -222,7 +186,7 @@ impl TryFrom<WireAcl<'_>> for Rule {
     }
 }
 
-impl Rule {
+impl Acl {
     /// The length of the text that the memory budget charges for.
     #[must_use]
     pub fn text_bytes(&self) -> usize {
@@ -231,17 +195,16 @@ impl Rule {
 
     /// Whether the resource pattern includes `resource`.
     #[must_use]
-    #[expect(single_use_lifetimes, reason = "`impl Trait` cannot elide it")]
-    pub fn names<'a>(&self, object: impl Into<Object<'a>>) -> bool {
-        let Object { kind, name } = object.into();
+    pub fn names(&self, resource: Resource<'_>) -> bool {
+        let Resource { kind, name } = resource;
         self.resource_type == kind && self.pattern_type.includes(&self.resource_name, name)
     }
 
-    /// The rule that makes `member` a member of the role.
+    /// The ACL that makes `member` a member of the role.
     #[must_use]
     pub fn membership(role: &str, member: Principal) -> Self {
         Self {
-            resource_type: ObjectType::Role,
+            resource_type: ResourceType::Role,
             pattern_type: PatternType::Literal,
             resource_name: role.into(),
             principal: member,
@@ -257,7 +220,7 @@ impl Rule {
         matches!(self.principal.kind(), GROUP | ROLE)
     }
 
-    /// Checks a new rule. Kafka stores an ACL that can have no effect, but the types that it lacks
+    /// Checks a new ACL. Kafka stores an ACL that can have no effect, but the types that it lacks
     /// are strict.
     ///
     /// # Errors
@@ -270,17 +233,17 @@ impl Rule {
             kind => kind == USER && !member.name().is_empty(),
         };
         match self.resource_type {
-            ObjectType::Role if !is_member => {
+            ResourceType::Role if !is_member => {
                 Err("a member of a role is User:NAME, User:* or Group:NAME, and never another role")
             }
-            ObjectType::Role if !is_single(name) || name.starts_with("Role:") => {
+            ResourceType::Role if !is_single(name) || name.starts_with("Role:") => {
                 Err("give one role by its name, such as payments, without 'Role:'")
             }
-            ObjectType::Role if *self != Self::membership(name, member.clone()) => {
+            ResourceType::Role if *self != Self::membership(name, member.clone()) => {
                 Err("a membership allows ALL from every host on one role; put denials, hosts and \
                  prefixes in the ACLs of the role")
             }
-            ObjectType::MaskedTopic
+            ResourceType::MaskedTopic
                 if !matches!(self.operation, Operation::Read | Operation::All) =>
             {
                 Err("the only operation on a masked topic is READ")
@@ -303,7 +266,7 @@ impl Rule {
     }
 }
 
-impl fmt::Display for Rule {
+impl fmt::Display for Acl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,

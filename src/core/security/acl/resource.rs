@@ -40,11 +40,18 @@ wire_enum! {
         User = 7 "USER",
         // Differs from Kafka: a subject of the Schema Registry.
         Subject = 100 "SUBJECT",
+        // Differs from Kafka: an ACL on a role makes its principal a member.
+        Role = 101 "ROLE",
+        // Differs from Kafka: a topic, of which the console shows only the listed fields.
+        MaskedTopic = 102 "MASKED_TOPIC",
     }
 }
 
 impl ResourceType {
-    /// The operations that apply to resources of this type.
+    /// The types that Kafka's clients do not know. Only a filter with such a type selects its ACLs.
+    pub const HIDDEN: [Self; 3] = [Self::Subject, Self::Role, Self::MaskedTopic];
+
+    /// The operations that apply to resources of this type, besides `All`.
     #[must_use]
     pub const fn operations(self) -> &'static [Operation] {
         use Operation::*;
@@ -66,6 +73,8 @@ impl ResourceType {
             Self::DelegationToken => &[Describe],
             Self::User => &[CreateTokens, DescribeTokens],
             Self::Subject => &[Read, Write, Delete, Describe, DescribeConfigs, AlterConfigs],
+            Self::Role => &[],
+            Self::MaskedTopic => &[Read],
         }
     }
 
@@ -73,69 +82,12 @@ impl ResourceType {
     #[must_use]
     pub const fn denied(self) -> ResponseError {
         match self {
-            Self::Topic => ResponseError::TopicAuthorizationFailed,
+            Self::Topic | Self::MaskedTopic => ResponseError::TopicAuthorizationFailed,
             Self::Group => ResponseError::GroupAuthorizationFailed,
-            Self::Cluster | Self::Subject => ResponseError::ClusterAuthorizationFailed,
+            Self::Cluster | Self::Subject | Self::Role => ResponseError::ClusterAuthorizationFailed,
             Self::TransactionalId => ResponseError::TransactionalIdAuthorizationFailed,
             Self::DelegationToken | Self::User => ResponseError::DelegationTokenAuthorizationFailed,
         }
-    }
-}
-
-wire_enum! {
-    /// The successor of [`ResourceType`]. The two further types need metadata level 6.
-    ObjectType {
-        Topic = 2 "TOPIC",
-        Group = 3 "GROUP",
-        Cluster = 4 "CLUSTER",
-        TransactionalId = 5 "TRANSACTIONAL_ID",
-        DelegationToken = 6 "DELEGATION_TOKEN",
-        User = 7 "USER",
-        Subject = 100 "SUBJECT",
-        // A rule makes its principal a member.
-        Role = 101 "ROLE",
-        // A topic, of which the console shows only the listed fields.
-        MaskedTopic = 102 "MASKED_TOPIC",
-    }
-}
-
-impl ObjectType {
-    /// The types that Kafka's clients do not know. Only a filter with such a type selects its rules.
-    pub const HIDDEN: [Self; 3] = [Self::Subject, Self::Role, Self::MaskedTopic];
-
-    /// `None` for the types that need metadata level 6.
-    #[must_use]
-    pub const fn released(self) -> Option<ResourceType> {
-        ResourceType::from_code(self.code())
-    }
-
-    /// The operations that apply, besides `All`.
-    #[must_use]
-    pub const fn operations(self) -> &'static [Operation] {
-        match (self.released(), self) {
-            (Some(kind), _) => kind.operations(),
-            (None, Self::MaskedTopic) => &[Operation::Read],
-            (None, _) => &[],
-        }
-    }
-}
-
-impl From<ResourceType> for ObjectType {
-    fn from(kind: ResourceType) -> Self {
-        Self::from_code(kind.code()).expect("the successor has every released type")
-    }
-}
-
-/// The successor of [`Resource`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Object<'a> {
-    pub kind: ObjectType,
-    pub name: &'a str,
-}
-
-impl<'a> From<Resource<'a>> for Object<'a> {
-    fn from(resource: Resource<'a>) -> Self {
-        Self { kind: resource.kind.into(), name: resource.name }
     }
 }
 

@@ -5,7 +5,11 @@ use proptest::prelude::*;
 use super::*;
 
 /// Parses "ALLOW User:a READ topic[*] [host]"; a trailing `+` on the name makes it a prefix.
+/// "MEMBER of ROLE" is a membership.
 fn acl(text: &str) -> Acl {
+    if let Some((member, role)) = text.split_once(" of ") {
+        return Acl::membership(role, member.parse().unwrap());
+    }
     let words: Vec<&str> = text.split(' ').collect();
     let prefix = words[3].strip_suffix('+');
     Acl {
@@ -19,17 +23,19 @@ fn acl(text: &str) -> Acl {
     }
 }
 
-fn set(texts: &[&str]) -> Acls {
+fn set(texts: &[&str]) -> AclSet {
     texts.iter().map(|text| acl(text)).collect()
 }
 
-fn address() -> Option<IpAddr> {
-    "10.1.2.3".parse().ok()
+fn source() -> Source {
+    Source::Address(IpAddr::from([10, 1, 2, 3]))
 }
 
 fn allows(authorizer: &Authorizer, acls: &[&str], operation: Operation, topic: &str) -> bool {
     let (acls, user) = (set(acls), Principal::user("a"));
-    authorizer.decide(&acls, &user, address(), operation, Resource::topic(topic)).is_allowed()
+    Session::default()
+        .access(authorizer, &acls, &user, source())
+        .allows(operation, Resource::topic(topic))
 }
 
 #[test]
@@ -82,7 +88,9 @@ fn any_acl_on_a_resource_ends_the_default_permission() {
 fn writing_to_any_topic_needs_a_grant_that_no_denial_covers() {
     let any = |acls: &[&str]| {
         let (user, kind) = (Principal::user("a"), ResourceType::Topic);
-        Authorizer::default().allows_any(&set(acls), &user, address(), Operation::Write, kind)
+        Session::default()
+            .access(&Authorizer::default(), &set(acls), &user, source())
+            .allows_any(Operation::Write, kind)
     };
     assert!(!any(&["ALLOW User:a READ orders"]));
     assert!(any(&["ALLOW User:a WRITE orders"]));
@@ -111,7 +119,7 @@ proptest! {
         ),
         topic in "[ab]{0,4}",
     ) {
-        let (mut acls, mut model) = (Acls::default(), std::collections::BTreeSet::new());
+        let (mut acls, mut model) = (AclSet::default(), std::collections::BTreeSet::new());
         for (add, text) in &changes {
             if *add {
                 acls.insert(acl(text));
@@ -121,30 +129,23 @@ proptest! {
                 model.remove(&acl(text));
             }
         }
-        prop_assert_eq!(&acls, &model.iter().cloned().collect::<Acls>());
+        prop_assert_eq!(&acls, &model.iter().cloned().collect::<AclSet>());
         let resource = Resource::topic(&topic);
         let named: Vec<&Acl> = model.iter().filter(|acl| acl.names(resource)).collect();
         let own = || named.iter().filter(|acl| acl.principal.name() != "ab");
         let expected = named.is_empty()
             || (own().next().is_some() && own().all(|acl| acl.permission == Permission::Allow));
         let open = Authorizer::new("", true).unwrap();
-        let verdict = open.decide(&acls, &Principal::user("a"), address(), Operation::Read, resource);
-        prop_assert_eq!(verdict.is_allowed(), expected);
+        let (user, mut session) = (Principal::user("a"), Session::default());
+        let mut access = session.access(&open, &acls, &user, source());
+        prop_assert_eq!(access.allows(Operation::Read, resource), expected);
     }
 }
 
-/// Like [`acl`]. `MEMBER of ROLE` is a membership.
-fn rule(text: &str) -> Rule {
-    match text.split_once(" of ") {
-        Some((member, role)) => Rule::membership(role, member.parse().unwrap()),
-        None => (&acl(text)).into(),
-    }
-}
-
-fn with_roles(texts: &[&str]) -> RuleSet {
-    let mut rules: RuleSet = texts.iter().map(|text| rule(text)).collect();
-    rules.set_roles(true);
-    rules
+fn with_roles(texts: &[&str]) -> AclSet {
+    let mut acls = set(texts);
+    acls.set_roles(true);
+    acls
 }
 
 fn member_of(groups: &[impl AsRef<str>]) -> Principal {
@@ -152,7 +153,7 @@ fn member_of(groups: &[impl AsRef<str>]) -> Principal {
 }
 
 #[test]
-fn a_decision_names_the_most_direct_way_to_its_rule() {
+fn a_decision_names_the_most_direct_way_to_its_acl() {
     let (of_role, of_group) = ("ALLOW Role:r READ t", "ALLOW Group:g READ t");
     let cases: &[(&[&str], Option<&str>)] = &[
         (&[of_group], Some("Group:g")),
@@ -162,9 +163,9 @@ fn a_decision_names_the_most_direct_way_to_its_rule() {
         (&["ALLOW User:a READ t", "DENY Role:r ALL t+", "User:* of r"], Some("Role:r")),
     ];
     for (texts, expected) in cases {
-        let (rules, mut session) = (with_roles(texts), Session::default());
+        let (acls, mut session) = (with_roles(texts), Session::default());
         let caller = member_of(&["g"]);
-        let mut access = session.access(&Authorizer::default(), &rules, &caller, Source::Unknown);
+        let mut access = session.access(&Authorizer::default(), &acls, &caller, Source::Unknown);
         let via = access.decide(Operation::Read, Resource::topic("t")).via_text();
         assert_eq!(via.as_deref(), *expected, "{texts:?}");
     }
@@ -172,26 +173,26 @@ fn a_decision_names_the_most_direct_way_to_its_rule() {
 
 #[test]
 fn a_name_with_a_nul_gets_no_role_of_another_user() {
-    let rules = with_roles(&["User:a of r", "ALLOW Role:r READ t"]);
+    let acls = with_roles(&["User:a of r", "ALLOW Role:r READ t"]);
     let (caller, mut session) = (Principal::user("a\0\x65\x03r"), Session::default());
-    let mut access = session.access(&Authorizer::default(), &rules, &caller, Source::Unknown);
-    assert_eq!(access.decide(Operation::Read, Resource::topic("t")), Decision::NoRule);
+    let mut access = session.access(&Authorizer::default(), &acls, &caller, Source::Unknown);
+    assert_eq!(access.decide(Operation::Read, Resource::topic("t")), Decision::NoAcl);
 }
 
 #[test]
 fn a_membership_is_plain_and_hidden_from_filters_of_other_types() {
-    let valid = rule("User:a of r");
-    assert!(valid.check().is_ok() && valid.released().is_err());
-    assert!(!RuleFilter::default().matches(&valid));
-    assert!(RuleFilter::of_type(ObjectType::Role).matches(&valid));
+    let valid = acl("User:a of r");
+    assert!(valid.check().is_ok());
+    assert!(!AclFilter::default().matches(&valid));
+    assert!(AclFilter::of_type(ResourceType::Role).matches(&valid));
     let invalid = ["Role:q of r", "Group:* of r", "User: of r", "User:a of *", "User:a of Role:r"];
-    for rule in invalid.map(rule).into_iter().chain([
-        Rule { permission: Permission::Deny, ..valid.clone() },
-        Rule { pattern_type: PatternType::Prefixed, ..valid.clone() },
-        Rule { hosts: "10.0.0.1".parse().unwrap(), ..valid.clone() },
-        Rule { resource_type: ObjectType::MaskedTopic, operation: Operation::Write, ..valid },
+    for acl in invalid.map(acl).into_iter().chain([
+        Acl { permission: Permission::Deny, ..valid.clone() },
+        Acl { pattern_type: PatternType::Prefixed, ..valid.clone() },
+        Acl { hosts: "10.0.0.1".parse().unwrap(), ..valid.clone() },
+        Acl { resource_type: ResourceType::MaskedTopic, operation: Operation::Write, ..valid },
     ]) {
-        assert!(rule.check().is_err(), "{rule}");
+        assert!(acl.check().is_err(), "{acl}");
     }
 }
 
@@ -207,32 +208,32 @@ fn groups_and_their_denial_survive_the_report_to_a_service() {
 
 /// The specification, by scanning.
 struct Model<'a> {
-    rules: &'a std::collections::BTreeSet<Rule>,
+    acls: &'a std::collections::BTreeSet<Acl>,
     has_roles: bool,
 }
 
 impl Model<'_> {
-    fn rules_of(&self, groups: &[String]) -> Vec<&Rule> {
+    fn acls_of(&self, groups: &[String]) -> Vec<&Acl> {
         let mut names = vec!["User:a".to_owned(), "User:*".to_owned()];
         if self.has_roles {
             names.extend(groups.iter().map(|group| format!("Group:{group}")));
-            let joined = self.rules.iter().filter(|rule| {
-                rule.resource_type == ObjectType::Role
-                    && names.contains(&rule.principal.to_string())
+            let joined = self.acls.iter().filter(|acl| {
+                acl.resource_type == ResourceType::Role
+                    && names.contains(&acl.principal.to_string())
             });
-            let roles: Vec<_> = joined.map(|rule| format!("Role:{}", rule.resource_name)).collect();
+            let roles: Vec<_> = joined.map(|acl| format!("Role:{}", acl.resource_name)).collect();
             names.extend(roles);
         }
-        self.rules.iter().filter(|rule| names.contains(&rule.principal.to_string())).collect()
+        self.acls.iter().filter(|acl| names.contains(&acl.principal.to_string())).collect()
     }
 
     fn allows(&self, groups: &[String], operation: Operation, topic: &str) -> bool {
         let has = |permission, operations: &[Operation]| {
-            self.rules_of(groups).iter().any(|rule| {
-                rule.permission == permission
-                    && rule.names(Resource::topic(topic))
-                    && ["*", "10.1.2.3"].contains(&rule.hosts.as_str())
-                    && operations.contains(&rule.operation)
+            self.acls_of(groups).iter().any(|acl| {
+                acl.permission == permission
+                    && acl.names(Resource::topic(topic))
+                    && ["*", "10.1.2.3"].contains(&acl.hosts.as_str())
+                    && operations.contains(&acl.operation)
             })
         };
         // READ implies the only other operation that is decided here.
@@ -241,7 +242,7 @@ impl Model<'_> {
     }
 
     fn denials(&self, groups: &[String]) -> usize {
-        self.rules_of(groups).iter().filter(|rule| rule.permission == Permission::Deny).count()
+        self.acls_of(groups).iter().filter(|acl| acl.permission == Permission::Deny).count()
     }
 }
 
@@ -272,37 +273,37 @@ proptest! {
     /// Patterns get enough principals for the session to remember decisions.
     #[test]
     fn one_session_agrees_with_the_model_after_every_change(steps in prop::collection::vec(step(), 1..80)) {
-        let (mut rules, mut stored) = (with_roles(&[]), std::collections::BTreeSet::new());
+        let (mut acls, mut stored) = (with_roles(&[]), std::collections::BTreeSet::new());
         let (mut session, mut groups) = (Session::default(), vec!["0".to_owned()]);
         for step in steps {
             match step {
                 Step::Insert(text) => {
-                    rules.insert(rule(&text));
-                    stored.insert(rule(&text));
+                    acls.insert(acl(&text));
+                    stored.insert(acl(&text));
                 }
                 Step::Remove(_) if stored.is_empty() => {}
                 Step::Remove(index) => {
                     let removed = stored.iter().nth(index.index(stored.len())).unwrap().clone();
-                    rules.remove(&removed);
+                    acls.remove(&removed);
                     stored.remove(&removed);
                 }
-                Step::SetRoles(are_enabled) => rules.set_roles(are_enabled),
+                Step::SetRoles(are_enabled) => acls.set_roles(are_enabled),
                 Step::LogIn(names) => groups = names,
             }
-            let model = Model { rules: &stored, has_roles: rules.has_roles() };
-            let (caller, source) = (member_of(&groups), Source::Address(address().unwrap()));
-            let mut access = session.access(&Authorizer::default(), &rules, &caller, source);
+            let model = Model { acls: &stored, has_roles: acls.has_roles() };
+            let (caller, source) = (member_of(&groups), source());
+            let mut access = session.access(&Authorizer::default(), &acls, &caller, source);
             for operation in [Operation::Read, Operation::Describe] {
                 // Each stands for all names that the same patterns match.
                 let topics = ["a", "ab", "ac", "b"];
                 let expected = topics.map(|topic| model.allows(&groups, operation, topic));
                 let found = topics.map(|it| access.decide(operation, Resource::topic(it)).is_allowed());
                 prop_assert_eq!(found, expected, "{}", operation);
-                prop_assert_eq!(access.allows_any(operation, ObjectType::Topic), expected.contains(&true));
+                prop_assert_eq!(access.allows_any(operation, ResourceType::Topic), expected.contains(&true));
             }
             let escapes = model.denials(&groups) > model.denials(&[]);
             prop_assert_eq!(access.group_denial().is_some(), escapes);
-            prop_assert_eq!(rules.len(), stored.len());
+            prop_assert_eq!(acls.len(), stored.len());
         }
     }
 }

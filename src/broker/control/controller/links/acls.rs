@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use ottla_core::{
     link::Link,
-    security::acl::{Acl, Permission},
+    security::acl::{Acl, Permission, ResourceType},
 };
 
 use super::violation;
@@ -27,11 +27,16 @@ pub(super) fn set(
     add: &[Acl],
     remove: &[Acl],
 ) -> Result<(), Refusal> {
+    // Release 0.5.0 cannot apply a link's record with these types.
+    let unsupported = [ResourceType::Role, ResourceType::MaskedTopic];
+    if let Some(acl) = add.iter().find(|acl| unsupported.contains(&acl.resource_type)) {
+        return Err(violation(format!("a link cannot copy the ACL: {acl}")));
+    }
     let kept: BTreeSet<&Acl> = add.iter().collect();
     let order = [(Permission::Deny, Permission::Allow), (Permission::Allow, Permission::Deny)];
     for (added, removed) in order {
         for acl in add.iter().filter(|acl| acl.permission == added) {
-            if !draft.image().acls().contains(&acl.into()) {
+            if !draft.image().acls().contains(acl) {
                 let creation = AccessControlEntryRecord::new(acl, false);
                 write(draft, link, vec![creation.into(), LinkAclRecord::new(link.id, acl).into()])?;
             }

@@ -12,7 +12,7 @@ use kafka_protocol::{
         delete_acls_response::{DeleteAclsFilterResult, DeleteAclsMatchingAcl},
     },
 };
-use ottla_core::security::acl::{AclError, Rule, RuleFilter, WireAcl};
+use ottla_core::security::acl::{Acl, AclError, AclFilter, WireAcl};
 
 use crate::control::{
     controller::{
@@ -47,7 +47,7 @@ pub(in crate::control::controller) fn create(
 }
 
 fn create_one(draft: &mut Draft, creation: &AclCreation) -> Result<(), Refusal> {
-    let acl = Rule::try_from(WireAcl {
+    let acl = Acl::try_from(WireAcl {
         resource_type: creation.resource_type,
         pattern_type: creation.resource_pattern_type,
         resource_name: &creation.resource_name,
@@ -61,7 +61,7 @@ fn create_one(draft: &mut Draft, creation: &AclCreation) -> Result<(), Refusal> 
     if draft.image().acls().contains(&acl) {
         return Ok(());
     }
-    draft.add(vec![AccessControlEntryRecord::of_rule(&acl, false).into()])
+    draft.add(vec![AccessControlEntryRecord::new(&acl, false).into()])
 }
 
 pub(in crate::control::controller) fn delete(
@@ -94,14 +94,14 @@ fn delete_matching<'a>(
     draft: &mut Draft,
     budget: &mut Budget,
     filter: &'a DeleteAclsFilter,
-) -> Result<Vec<&'a Rule>, Refusal> {
-    let codes = RuleFilter::from_codes(
+) -> Result<Vec<&'a Acl>, Refusal> {
+    let codes = AclFilter::from_codes(
         filter.resource_type_filter,
         filter.pattern_type_filter,
         filter.operation,
         filter.permission_type,
     );
-    let filter = RuleFilter {
+    let filter = AclFilter {
         resource_name: filter.resource_name_filter.as_deref(),
         principal: filter.principal_filter.as_deref(),
         host: filter.host_filter.as_deref(),
@@ -123,15 +123,14 @@ fn delete_matching<'a>(
         }
     }
     let remaining = matched.iter().filter(|acl| draft.image().acls().contains(acl));
-    let records =
-        remaining.map(|acl| AccessControlEntryRecord::of_rule(acl, true).into()).collect();
+    let records = remaining.map(|acl| AccessControlEntryRecord::new(acl, true).into()).collect();
     draft.add(records).map_err(|refusal| {
         Refusal::new(refusal.error, "The matching ACLs exceed 1 MiB. Send narrower filters.")
     })?;
     Ok(matched)
 }
 
-fn matching(acl: &Rule) -> DeleteAclsMatchingAcl {
+fn matching(acl: &Acl) -> DeleteAclsMatchingAcl {
     DeleteAclsMatchingAcl::default()
         .with_error_message(None)
         .with_resource_type(acl.resource_type.code())

@@ -26,7 +26,7 @@ impl MetadataImage {
             }
         }
         for (link, acl) in &self.links.acls {
-            if !self.links.links.contains_key(link) || !self.acls.contains(&acl.into()) {
+            if !self.links.links.contains_key(link) || !self.acls.contains(acl) {
                 return violation(*link, "an owned ACL and its link exist");
             }
         }

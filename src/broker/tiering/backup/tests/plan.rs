@@ -1,6 +1,6 @@
 //! The metadata of a restored cluster.
 
-use ottla_core::security::acl::{ObjectType, ROLES_VERSION, Rule};
+use ottla_core::security::acl::{Acl, ROLES_VERSION, ResourceType};
 
 use super::*;
 use crate::{
@@ -174,12 +174,12 @@ async fn the_copy_of_a_topic_that_is_no_longer_compacted_is_not_restored() {
 
 #[tokio::test(start_paused = true)]
 async fn memberships_are_restored_and_roles_stay_as_enabled_as_they_were() {
-    let member = Rule::membership("billing", "User:alice".parse().unwrap());
+    let member = Acl::membership("billing", "User:alice".parse().unwrap());
     for feature_level in [0, 1] {
         let bucket = SimulatedBucket::new(1);
         let former = cluster([vec![
             FeatureLevelRecord { name: ROLES_VERSION.to_owned(), feature_level }.into(),
-            AccessControlEntryRecord::of_rule(&member, false).into(),
+            AccessControlEntryRecord::new(&member, false).into(),
         ]]);
         back_up(&bucket, &former, &keys(KEY)).await;
         let plan = restore(&bucket, &keys(KEY)).await.unwrap();
@@ -190,13 +190,13 @@ async fn memberships_are_restored_and_roles_stay_as_enabled_as_they_were() {
 
 #[tokio::test(start_paused = true)]
 async fn the_acls_of_groups_in_a_backup_of_an_earlier_release_stay_without_effect() {
-    let acl = Rule {
-        resource_type: ObjectType::Topic,
-        ..Rule::membership("t", "Group:g".parse().unwrap())
+    let acl = Acl {
+        resource_type: ResourceType::Topic,
+        ..Acl::membership("t", "Group:g".parse().unwrap())
     };
     let mut records = Release(5).bootstrap(CLUSTER).records;
     records.push(remote::store_record("store", 1));
-    records.push(AccessControlEntryRecord::of_rule(&acl, false).into());
+    records.push(AccessControlEntryRecord::new(&acl, false).into());
     let bucket = SimulatedBucket::new(1);
     back_up(&bucket, &with(&MetadataImage::default(), records), &keys(KEY)).await;
     let image = restore(&bucket, &keys(KEY)).await.unwrap().image;
