@@ -10,7 +10,7 @@ use axum::{
 use ottla_client::{Client, Connect};
 use ottla_core::{
     http::Caller,
-    security::{Operation, Resource, acl::Masked},
+    security::{Operation, Resource},
     service::Host,
 };
 use serde::de::DeserializeOwned;
@@ -76,12 +76,12 @@ impl Call {
     /// with it, because that masks them.
     pub(crate) fn masked(&self) -> Self {
         let mut call = self.clone();
-        call.caller.principal = Masked::set(call.caller.principal, true);
+        call.caller.identity.is_masked = true;
         call
     }
 
     pub(crate) const fn is_masked(&self) -> bool {
-        Masked::is(&self.caller.principal)
+        self.caller.identity.is_masked
     }
 
     /// Whether the caller has only the masked right to a topic's records.

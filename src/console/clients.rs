@@ -5,7 +5,6 @@ use std::{sync::Arc, time::Duration};
 use ottla_client::{Client, ClientConfig, Connect, HostConnect};
 use ottla_core::{
     http::Caller,
-    security::acl::Masked,
     service::{Actor, Host},
 };
 use ottla_service::CallerCache;
@@ -22,13 +21,11 @@ const OPERATION_TIMEOUT: Duration = Duration::from_secs(8);
 pub(crate) struct Clients {
     host: Arc<dyn Host>,
     cache: CallerCache<Client>,
-    /// Apart, because their connections have further rights.
-    masked: CallerCache<Client>,
 }
 
 impl Clients {
     pub(crate) fn new(host: Arc<dyn Host>) -> Self {
-        Self { host, cache: CallerCache::new(CLIENTS), masked: CallerCache::new(CLIENTS) }
+        Self { host, cache: CallerCache::new(CLIENTS) }
     }
 
     pub(crate) fn create(&self, caller: &Caller) -> Result<Client, ApiError> {
@@ -50,7 +47,6 @@ impl Clients {
     }
 
     pub(crate) fn cached(&self, caller: &Caller) -> Result<Client, ApiError> {
-        let cache = if Masked::is(&caller.principal) { &self.masked } else { &self.cache };
-        cache.get_or_create(caller, || self.create(caller), Client::clone)
+        self.cache.get_or_create(caller, || self.create(caller), Client::clone)
     }
 }

@@ -18,7 +18,7 @@ use ottla_core::{
         Accept, Caller, Credentials, Event, Guard, HttpError, Limits, LoginError, Policy, Routes,
         Server,
     },
-    security::{Operation, Principal, Resource},
+    security::{CallerIdentity, Operation, Resource},
     service::{Actor, Duplex, Host, HostError},
 };
 use parking_lot::Mutex;
@@ -181,10 +181,10 @@ impl Host for FakeHost {
     fn authenticate<'a>(
         &'a self,
         credentials: &'a Credentials,
-    ) -> BoxFuture<'a, Result<Principal, LoginError>> {
+    ) -> BoxFuture<'a, Result<CallerIdentity, LoginError>> {
         Box::pin(ready(Ok(match credentials {
-            Credentials::Basic { user, .. } => Principal::user(user),
-            Credentials::Bearer(_) => caller().principal,
+            Credentials::Basic { user, .. } => CallerIdentity::user(user),
+            Credentials::Bearer(_) => caller().identity,
         })))
     }
 
@@ -223,7 +223,7 @@ impl Guard for FakeGuard {
         self.0.policy()
     }
 
-    async fn authenticate(&self, credentials: &Credentials) -> Result<Principal, LoginError> {
+    async fn authenticate(&self, credentials: &Credentials) -> Result<CallerIdentity, LoginError> {
         self.0.authenticate(credentials).await
     }
 
@@ -238,7 +238,7 @@ impl Guard for FakeGuard {
 
 /// The caller of [`TestServer::call`].
 pub(crate) fn caller() -> Caller {
-    Caller { principal: Principal::user("alice"), address: (Ipv4Addr::LOCALHOST, 1).into() }
+    Caller { identity: CallerIdentity::user("alice"), address: (Ipv4Addr::LOCALHOST, 1).into() }
 }
 
 /// An empty registry.

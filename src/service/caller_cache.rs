@@ -8,7 +8,7 @@ use std::{
 };
 
 use ottla_client::Client;
-use ottla_core::{http::Caller, security::acl::Groups};
+use ottla_core::{http::Caller, security::CallerIdentity};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -19,8 +19,8 @@ const UNKNOWN_TOPICS: usize = 100;
 /// every topic that it has listed or used, even after the topic's deletion.
 const METADATA_ENTRIES: usize = 100_000;
 
-/// ACLs depend on the principal, its groups and its address.
-type Entries<T> = Mutex<BTreeMap<(String, Groups, IpAddr), Entry<T>>>;
+/// A client's rights depend on the caller's identity and address.
+type Entries<T> = Mutex<BTreeMap<(CallerIdentity, IpAddr), Entry<T>>>;
 
 #[derive(Debug)]
 struct Entry<T> {
@@ -53,11 +53,7 @@ impl<T: Clone + Send + 'static> CallerCache<T> {
         connect: impl FnOnce() -> Result<Client, E>,
         build: impl FnOnce(&Client) -> T,
     ) -> Result<T, E> {
-        let key = (
-            caller.principal.to_string(),
-            Groups::of(&caller.principal).clone(),
-            caller.address.ip(),
-        );
+        let key = (caller.identity.clone(), caller.address.ip());
         let mut entries = self.entries.lock();
         if let Some(entry) = entries.get_mut(&key)
             && entry.client.view().errors.len() < UNKNOWN_TOPICS
@@ -118,6 +114,9 @@ async fn expire<T>(entries: Weak<Entries<T>>) {
 
 #[cfg(test)]
 mod tests {
+    use ottla_client::{ClientConfig, TcpConnect};
+    use ottla_core::security::acl::Groups;
+
     use super::*;
 
     #[test]
@@ -125,5 +124,25 @@ mod tests {
         let mut entries = BTreeMap::from([('a', 9), ('b', 4), ('c', 2), ('d', 4), ('e', 4)]);
         drop_largest(&mut entries, |size| *size, 10);
         assert_eq!(String::from_iter(entries.keys()), "bcd");
+    }
+
+    #[tokio::test]
+    async fn callers_with_one_name_but_other_groups_or_another_mark_share_no_client() {
+        let (cache, plain) = (CallerCache::new(8), CallerIdentity::user("a"));
+        let member = CallerIdentity { groups: Groups::new(["g"]).unwrap(), ..plain.clone() };
+        let masked = CallerIdentity { is_masked: true, ..plain.clone() };
+        let value = |(identity, new)| {
+            let caller = Caller { identity, address: ([127, 0, 0, 1], 1).into() };
+            // It is never used, and so connects to nothing.
+            let bootstrap = vec!["localhost:9092".to_owned()];
+            let config = ClientConfig { bootstrap, ..ClientConfig::default() };
+            cache
+                .get_or_create(&caller, || Client::new(config, Arc::new(TcpConnect)), |_| new)
+                .unwrap()
+        };
+        assert_eq!(
+            [(plain.clone(), 0), (member, 1), (masked, 2), (plain, 3)].map(value),
+            [0, 1, 2, 0]
+        );
     }
 }

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use ottla_core::{
     http::{Caller, Credentials, Event, Guard, HttpError, LoginError, Outcome, Policy},
-    security::Principal,
+    security::CallerIdentity,
     service::Host,
 };
 
@@ -22,7 +22,7 @@ impl Guard for HostGuard {
         self.host.policy()
     }
 
-    async fn authenticate(&self, credentials: &Credentials) -> Result<Principal, LoginError> {
+    async fn authenticate(&self, credentials: &Credentials) -> Result<CallerIdentity, LoginError> {
         self.host.authenticate(credentials).await
     }
 

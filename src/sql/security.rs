@@ -19,7 +19,7 @@ use ottla_core::{
     http::{
         Caller, Credentials, Event, Guard, HttpError, LoginError, Outcome, Policy, unlisted_host,
     },
-    security::Principal,
+    security::{CallerIdentity, Principal},
 };
 use ottla_service::security::{Clients, ClusterAccess, Owner, Right, Service};
 use tracing::debug;
@@ -92,12 +92,12 @@ impl Guard for Security {
         }
     }
 
-    async fn authenticate(&self, credentials: &Credentials) -> Result<Principal, LoginError> {
-        let principal = self.access.authenticate(credentials).await?;
+    async fn authenticate(&self, credentials: &Credentials) -> Result<CallerIdentity, LoginError> {
+        let caller = self.access.authenticate(credentials).await?;
         if let Credentials::Bearer(token) = credentials {
-            self.bearers.insert(&principal, token);
+            self.bearers.insert(&caller, token);
         }
-        Ok(principal)
+        Ok(caller)
     }
 
     fn authorize(&self, caller: &Caller, (): ()) -> Result<(), HttpError> {
@@ -177,7 +177,10 @@ mod tests {
             secured.clients(&User::anonymous()).await.err(),
             Some(Error::forbidden(NO_OWNER))
         );
-        let caller = |principal| Caller { principal, address: ([127, 0, 0, 1], 1).into() };
+        let caller = |principal| Caller {
+            identity: CallerIdentity::without_groups(principal),
+            address: ([127, 0, 0, 1], 1).into(),
+        };
         assert_eq!(secured.authorize(&caller(Principal::user("a")), ()), Ok(()));
         assert!(secured.authorize(&caller(Principal::service("unverified")), ()).is_err());
 

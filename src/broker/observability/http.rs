@@ -26,7 +26,7 @@ use ottla_core::{
         Accept, Access, AuditNote, Caller, Credentials, Event, Guard, HttpError, LoginError,
         Policy, Routes, Server,
     },
-    security::Principal,
+    security::CallerIdentity,
 };
 use serde_json::json;
 use tokio::{sync::Mutex, time::Instant};
@@ -127,8 +127,8 @@ impl Guard for Unguarded {
         Ok(Policy::Open)
     }
 
-    async fn authenticate(&self, _: &Credentials) -> Result<Principal, LoginError> {
-        Ok(Principal::anonymous())
+    async fn authenticate(&self, _: &Credentials) -> Result<CallerIdentity, LoginError> {
+        Ok(CallerIdentity::anonymous())
     }
 
     fn authorize(&self, _: &Caller, _: Right) -> Result<(), HttpError> {

@@ -8,7 +8,7 @@ use ottla_client::{Client, Lane, Target, retrying};
 use ottla_core::{
     protocol::messages::DescribeClusterRequest,
     security::{
-        Operation, Principal, Resource,
+        CallerIdentity, Operation, Resource,
         acl::{Acl, AclFilter, Authorizer, Decision, Groups, ResourceType, Session, Source},
     },
 };
@@ -80,12 +80,12 @@ pub(super) async fn check_lockout(
     let caller = reply.ok().and_then(|json| {
         let caller: Caller = serde_json::from_str(&json).ok()?;
         let authorizer = Authorizer::new("", caller.is_allowed_without_acls).ok()?;
-        let user: Principal = caller.principal.parse().ok()?;
-        Some((Groups::new(&caller.groups).ok()?.attach(&user), authorizer, caller))
+        let groups = Groups::new(&caller.groups).ok()?;
+        Some((CallerIdentity::new(caller.principal.parse().ok()?, groups), authorizer, caller))
     });
-    let message = if let Some((principal, authorizer, caller)) = caller {
+    let message = if let Some((identity, authorizer, caller)) = caller {
         let verdict = Session::default()
-            .access(&authorizer, &acls, &principal, Source::Address(caller.address))
+            .access(&authorizer, &acls, &identity, Source::Address(caller.address))
             .decide(Operation::Alter, Resource::CLUSTER);
         if caller.is_superuser || verdict.is_allowed() {
             return Ok(());
@@ -93,6 +93,7 @@ pub(super) async fn check_lockout(
         if let Decision::Acl { acl: denial, .. } = verdict {
             line = file.acls.get(denial).copied().or(line);
         }
+        let principal = identity.principal;
         format!(
             "you ({principal}) would lose ALTER on the cluster, and could not change ACLs again; \
              allow it in the file, or pass --allow-lockout"

@@ -9,7 +9,7 @@ use clap::{
 use ottla_client::{self as client, Client};
 use ottla_core::{
     security::{
-        Operation, Principal, Resource,
+        CallerIdentity, Operation, Principal, Resource,
         acl::{
             Access, Acl, AclFilter, AclSet, Authorizer, Decision, GROUP, Groups, PatternFilter,
             PatternType, Permission, ROLE, ResourceType, Session, Source, USER, WireAcl,
@@ -387,7 +387,8 @@ async fn check(args: &Check, client: &Client, out: &mut Out) -> Result<(), Failu
         warn(ROLES_DISABLED);
     }
     check_groups(&args.principal, &groups, &acls, &resources)?;
-    let (caller, mut session) = (groups.attach(&args.principal), Session::default());
+    let (caller, mut session) =
+        (CallerIdentity::new(args.principal.clone(), groups), Session::default());
     let source = args.host.map_or(Source::Unknown, Source::Address);
     let mut access = session.access(&authorizer, &acls, &caller, source);
     let mut decisions = Vec::new();

@@ -10,7 +10,7 @@ use axum::{
 };
 use ottla_core::{
     http::{AuditNote, Caller, Guard as _, HttpError, Peer, identify_sender},
-    security::Principal,
+    security::{CallerIdentity, Principal},
 };
 use serde_json::{Map, Value as Json};
 
@@ -19,7 +19,7 @@ use crate::security::Right;
 
 pub(super) struct Call {
     pub(super) app: Arc<App>,
-    pub(super) caller: Principal,
+    pub(super) caller: CallerIdentity,
     pub(super) method: Method,
     /// The path and the query, as they were sent.
     pub(super) target: String,
@@ -70,9 +70,9 @@ impl FromRequest<Arc<App>> for Call {
 
 /// The admitted caller. For a change, its OAuth token logs in again: nothing checks a group's DENY
 /// after a connector has started. A forwarded request has no token, but the groups of that login.
-async fn current_caller(app: &App, head: &Parts) -> Result<Principal, Response> {
+async fn current_caller(app: &App, head: &Parts) -> Result<CallerIdentity, Response> {
     let Some(mut caller) = head.extensions.get::<Caller>().cloned() else {
-        return Ok(Principal::anonymous());
+        return Ok(CallerIdentity::anonymous());
     };
     let credentials = head.headers.get(header::AUTHORIZATION).and_then(|it| it.to_str().ok());
     let scheme = credentials.and_then(|text| text.split_whitespace().next());
@@ -80,11 +80,11 @@ async fn current_caller(app: &App, head: &Parts) -> Result<Principal, Response> 
     if has_token && !head.method.is_safe() && caller.principal != Principal::anonymous() {
         let guard = &app.security.uncached;
         let peer = Peer::of(&head.extensions).map_err(HttpError::into_response)?;
-        let principal = identify_sender(guard, head, &peer, head.method.to_string()).await?;
-        caller.principal = principal.unwrap_or_else(Principal::anonymous);
+        let identity = identify_sender(guard, head, &peer, head.method.to_string()).await?;
+        caller.identity = identity.unwrap_or_else(CallerIdentity::anonymous);
         guard.authorize(&caller, Right::Alter).map_err(HttpError::into_response)?;
     }
-    Ok(caller.principal)
+    Ok(caller.identity)
 }
 
 impl Call {

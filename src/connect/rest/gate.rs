@@ -75,8 +75,12 @@ async fn admit(app: &App, is_https: bool, request: Request) -> Result<Request, R
     } else if !head.headers.contains_key(header::AUTHORIZATION) {
         let peer = Peer::of(&head.extensions).map_err(HttpError::into_response)?;
         let action = head.method.to_string();
-        if let Some(principal) = identify_sender(&*app.security, &head, &peer, action).await? {
-            app.security.access.load_right(&principal).await.map_err(HttpError::into_response)?;
+        if let Some(caller) = identify_sender(&*app.security, &head, &peer, action).await? {
+            app.security
+                .access
+                .load_right(&caller.principal)
+                .await
+                .map_err(HttpError::into_response)?;
         }
     }
     Ok(Request::from_parts(head, body))
@@ -89,13 +93,13 @@ async fn accept_forwarded(app: &App, head: &mut Parts, body: Body) -> Result<Bod
     let path = head.uri.path_and_query().map_or("", |path| path.as_str());
     let request = Forwarded { method: head.method.as_str(), path, body: &body };
     let signed = head.headers.get(peers::CALLER).and_then(|value| value.to_str().ok());
-    let principal = signed.and_then(|signed| app.security.verify_caller(signed, request));
-    let principal = principal.ok_or_else(|| {
+    let caller = signed.and_then(|signed| app.security.verify_caller(signed, request));
+    let caller = caller.ok_or_else(|| {
         let message = "the signature of a forwarded request is invalid; check that all workers \
                        have the same ottla.connect.secret.key and synchronized clocks";
         ApiError::new(StatusCode::FORBIDDEN, message)
     })?;
-    head.extensions.insert(SessionUser(principal));
+    head.extensions.insert(SessionUser(caller));
     Ok(body.into())
 }
 

@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc, time::Durat
 
 use axum::{Json, http::StatusCode, response::IntoResponse as _};
 use futures::FutureExt as _;
+use ottla_core::security::CallerIdentity;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::{
@@ -38,9 +39,17 @@ const RUNNING_MAX: usize = 2;
 /// With those whose results are kept.
 const COMPARISONS_MAX: usize = 100;
 
-/// The comparisons of this worker, by their caller, their sink and their ID.
+/// Identifies a comparison. Only a caller with the same groups has passed the checks of its start.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    caller: CallerIdentity,
+    sink: String,
+    id: String,
+}
+
+/// The comparisons of this worker.
 #[derive(Clone, Default)]
-pub(crate) struct Comparisons(Arc<Mutex<BTreeMap<[String; 3], Arc<Job>>>>);
+pub(crate) struct Comparisons(Arc<Mutex<BTreeMap<Key, Arc<Job>>>>);
 
 struct Job {
     progress: Progress,
@@ -168,7 +177,8 @@ pub(super) async fn backlog(call: Call) -> Reply {
 pub(super) async fn compare(call: Call) -> Reply {
     let call = &call;
     call.on_leader(|herder| async move {
-        let key = [call.caller.as_str(), call.name(), call.segment("id")].map(str::to_owned);
+        let (sink, id) = (call.name().to_owned(), call.segment("id").to_owned());
+        let key = Key { caller: call.caller.clone(), sink, id };
         let known = call.app.comparisons.0.lock().get(&key).cloned();
         let job = match known {
             Some(job) => job,
@@ -199,7 +209,7 @@ async fn find_source(herder: &Herder, sink: &ConnectorInfo) -> Result<ConnectorI
     })
 }
 
-async fn start(call: &Call, herder: &Herder, key: [String; 3]) -> Result<Arc<Job>, ApiError> {
+async fn start(call: &Call, herder: &Herder, key: Key) -> Result<Arc<Job>, ApiError> {
     let options: Options = serde_json::from_value(call.object()?.into())
         .map_err(|error| ApiError::bad_request(format!("the body is malformed: {error}")))?;
     let sink_info = herder.connector(call.name()).await?;

@@ -71,7 +71,7 @@ impl Call {
             .header(header::CONTENT_TYPE, "application/json")
             .body(self.body.clone());
         // An anonymous caller passed an open API, which proves no right to a secured one.
-        if self.caller != ottla_core::security::Principal::anonymous()
+        if self.caller.principal != ottla_core::security::Principal::anonymous()
             && let Some(caller) = self.app.security.sign_caller(&self.caller, right, signed)
         {
             request = request.header(CALLER, caller);

@@ -6,7 +6,7 @@
 use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use ottla_core::{
     http::{Caller, Credentials, Event, Guard, HttpError, LoginError, Policy},
-    security::{Principal, acl::Groups},
+    security::{CallerIdentity, acl::Groups},
 };
 
 use super::{Right, Security};
@@ -32,20 +32,20 @@ impl<'a> Forwarded<'a> {
 
 impl Security {
     /// The group or role with a DENY for `caller` that connectors are not subject to.
-    pub(crate) fn escaped_denial<'a>(&self, caller: &'a Principal) -> Option<&'a str> {
-        Groups::of(caller).denial().filter(|_| !self.runs_as_worker)
+    pub(crate) fn escaped_denial<'a>(&self, caller: &'a CallerIdentity) -> Option<&'a str> {
+        caller.groups.denial().filter(|_| !self.runs_as_worker)
     }
 
     /// Vouches for the caller of a request that this worker has authorized with `right`.
     pub(crate) fn sign_caller(
         &self,
-        caller: &Principal,
+        caller: &CallerIdentity,
         right: Right,
         request: Forwarded<'_>,
     ) -> Option<String> {
-        let (now, principal) = (self.environment.clock.wall_ms(), BASE64.encode(caller.as_str()));
-        let (mut claim, groups) = (format!("{now} {right:?} {principal}"), Groups::of(caller));
-        // A worker of an earlier release rejects this part, and so cannot ignore the groups.
+        let (now, principal) =
+            (self.environment.clock.wall_ms(), BASE64.encode(caller.principal.as_str()));
+        let (mut claim, groups) = (format!("{now} {right:?} {principal}"), &caller.groups);
         if !groups.is_empty() {
             claim = format!("{claim} {}", BASE64.encode(groups.encode(groups.denial())));
         }
@@ -54,7 +54,11 @@ impl Security {
     }
 
     /// Returns the caller that another worker vouches for, if it has at least `right`.
-    pub(crate) fn verify_caller(&self, header: &str, request: Forwarded<'_>) -> Option<Principal> {
+    pub(crate) fn verify_caller(
+        &self,
+        header: &str,
+        request: Forwarded<'_>,
+    ) -> Option<CallerIdentity> {
         let (claim, signature) = header.rsplit_once(' ')?;
         if !self.keyring.verify(&request.message(&self.group, claim), signature) {
             return None;
@@ -66,11 +70,11 @@ impl Security {
         }
         let text = |part: &str| String::from_utf8(BASE64.decode(part).ok()?).ok();
         let groups = Groups::decode(&text(parts.next().unwrap_or_default())?).ok()?;
-        let principal = groups.attach(&text(principal)?.parse().ok()?);
+        let caller = CallerIdentity::new(text(principal)?.parse().ok()?, groups);
         let right =
             [Right::Describe, Right::Alter].into_iter().find(|it| format!("{it:?}") == right)?;
-        self.access.accept_right(&principal, right);
-        Some(principal)
+        self.access.accept_right(&caller, right);
+        Some(caller)
     }
 }
 
@@ -86,7 +90,7 @@ impl Guard for Security {
         }
     }
 
-    async fn authenticate(&self, credentials: &Credentials) -> Result<Principal, LoginError> {
+    async fn authenticate(&self, credentials: &Credentials) -> Result<CallerIdentity, LoginError> {
         self.access.authenticate(credentials).await
     }
 
@@ -110,9 +114,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_signed_caller_is_valid_for_one_request_key_group_and_minute() {
-        let (worker, alice) = (security(&[KEY]), Principal::user("CN=a b"));
+        let (worker, alice) = (security(&[KEY]), CallerIdentity::user("CN=a b"));
         let header = worker.sign_caller(&alice, Right::Describe, REQUEST).unwrap();
-        let caller = Caller { principal: alice.clone(), address: ([127, 0, 0, 1], 1).into() };
+        let caller = Caller { identity: alice.clone(), address: ([127, 0, 0, 1], 1).into() };
         let status = |right| worker.authorize(&caller, right).err().map(|it| it.status().as_u16());
         for other in [
             Forwarded { method: "DELETE", ..REQUEST },
@@ -134,5 +138,18 @@ mod tests {
         tokio::time::advance(Duration::from_secs(61)).await;
         assert_eq!(worker.verify_caller(&header, REQUEST), None);
         assert_eq!(status(Right::Describe), Some(503));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_signed_caller_keeps_its_groups_and_their_denial() {
+        let (worker, groups) = (security(&[KEY]), Groups::decode("g\0Group:g").unwrap());
+        let member = CallerIdentity { groups, ..CallerIdentity::user("a") };
+        let header = worker.sign_caller(&member, Right::Alter, REQUEST).unwrap();
+        let verified = worker.verify_caller(&header, REQUEST).unwrap();
+        assert_eq!(verified, member);
+
+        worker.access.set_secured(true);
+        let error = worker.clients_of(&verified).await.err().unwrap();
+        assert!(error.to_string().contains("would escape a DENY"), "{error}");
     }
 }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use ottla_core::security::Principal;
+use ottla_core::security::{CallerIdentity, Principal};
 
 use super::{
     NEEDS_KEY, Owner, Security,
@@ -132,7 +132,7 @@ impl Security {
         &self,
         name: &str,
         submission: &Submission,
-        caller: &Principal,
+        caller: &CallerIdentity,
         previous: Option<&StoredConfig>,
     ) -> Result<StoredConfig> {
         let owner = self.owner(caller).await?;
@@ -143,17 +143,22 @@ impl Security {
     }
 
     /// Clients with the rights that a connector of `caller` would have.
-    pub(crate) async fn clients_of(&self, caller: &Principal) -> Result<Arc<dyn Clients>> {
+    pub(crate) async fn clients_of(&self, caller: &CallerIdentity) -> Result<Arc<dyn Clients>> {
         self.clients(self.owner(caller).await?.as_ref()).await
     }
 
-    /// `None` on an unsecured cluster.
-    async fn owner(&self, caller: &Principal) -> Result<Option<Owner>> {
+    /// `None` on an unsecured cluster. Fails if the owner would escape a DENY of the caller's groups.
+    async fn owner(&self, caller: &CallerIdentity) -> Result<Option<Owner>> {
         if !self.access.is_secured().await? {
             return Ok(None);
         }
-        let is_user = self.needs_token(caller).await? && self.access.is_user(caller).await?;
-        Ok(Some(Owner { principal: caller.clone(), is_user }))
+        if !self.runs_as_worker {
+            self.access.check_groups(caller)?;
+        }
+        let principal = caller.principal.clone();
+        let is_user =
+            self.needs_token(&principal).await? && self.access.is_user(&principal).await?;
+        Ok(Some(Owner { principal, is_user }))
     }
 
     pub(super) fn seal(

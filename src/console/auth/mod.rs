@@ -28,7 +28,7 @@ use axum::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use ottla_core::{
     http::{Credentials, Event, Outcome, Peer, SessionUser, identify_sender, log_in},
-    security::Principal,
+    security::{CallerIdentity, Principal},
     service::{ConsoleSettings, Host},
 };
 use ottla_service::HostGuard;
@@ -118,7 +118,10 @@ impl Visit {
     }
 
     /// Who sent the request, by its `Authorization` header, session or client certificate.
-    pub(crate) async fn sender(&self, head: &mut Parts) -> Result<Option<Principal>, Response> {
+    pub(crate) async fn sender(
+        &self,
+        head: &mut Parts,
+    ) -> Result<Option<CallerIdentity>, Response> {
         self.resume_session(head).await;
         identify_sender(&self.guard(), head, &self.peer, self.action.clone()).await
     }
@@ -145,15 +148,14 @@ impl Visit {
     pub(crate) async fn start_session(
         &self,
         credentials: Credentials,
-    ) -> Result<(Principal, HeaderValue), Response> {
-        let principal =
-            log_in(&self.guard(), &credentials, &self.peer, self.action.clone()).await?;
+    ) -> Result<(CallerIdentity, HeaderValue), Response> {
+        let identity = log_in(&self.guard(), &credentials, &self.peer, self.action.clone()).await?;
         if let Some(replaced) = self.session_key() {
             self.auth.sessions.end(replaced);
         }
-        let id = self.auth.sessions.start(principal.clone(), credentials);
-        self.audit(principal.clone(), "logged in to the console");
-        Ok((principal, self.session_cookie().set(id.expose())))
+        let id = self.auth.sessions.start(identity.clone(), credentials);
+        self.audit(identity.principal.clone(), "logged in to the console");
+        Ok((identity, self.session_cookie().set(id.expose())))
     }
 
     /// Ends the request's session, if it has one. Returns the `Set-Cookie` header.
@@ -173,7 +175,7 @@ impl Visit {
         Some(key)
     }
 
-    async fn session_user(&self, key: SessionKey, activity: Activity) -> Option<Principal> {
+    async fn session_user(&self, key: SessionKey, activity: Activity) -> Option<CallerIdentity> {
         let verify = |credentials: Credentials| async move {
             self.host().authenticate(&credentials).await.ok()
         };

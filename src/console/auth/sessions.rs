@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use ottla_core::{
     http::Credentials,
-    security::{Principal, Secret, acl::Groups, random_bytes},
+    security::{CallerIdentity, Principal, Secret, random_bytes},
 };
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
@@ -41,7 +41,7 @@ pub(super) enum Activity {
 
 #[derive(Debug)]
 struct Session {
-    principal: Principal,
+    identity: CallerIdentity,
     credentials: Credentials,
     started: Instant,
     used: Instant,
@@ -63,46 +63,46 @@ impl Sessions {
     }
 
     /// Starts a session with credentials that have just been verified, and returns its ID.
-    pub(super) fn start(&self, principal: Principal, credentials: Credentials) -> Secret {
+    pub(super) fn start(&self, identity: CallerIdentity, credentials: Credentials) -> Secret {
         self.remove_expired();
         let (id, now) = (URL_SAFE_NO_PAD.encode(random_bytes::<32>()), Instant::now());
         let mut table = self.table.lock();
-        evict(&mut table, SESSIONS_PER_USER, |session| session.principal == principal);
+        evict(&mut table, SESSIONS_PER_USER, |session| {
+            session.identity.principal == identity.principal
+        });
         evict(&mut table, SESSIONS, |_| true);
-        let session = Session { principal, credentials, started: now, used: now, verified: now };
+        let session = Session { identity, credentials, started: now, used: now, verified: now };
         table.insert(SessionKey::of(&id), session);
         Secret::new(id)
     }
 
     /// Returns the session's user, or `None` if the session has ended. `verify` returns the user
     /// that credentials currently identify.
-    pub(super) async fn resume<F: Future<Output = Option<Principal>>>(
+    pub(super) async fn resume<F: Future<Output = Option<CallerIdentity>>>(
         &self,
         key: SessionKey,
         activity: Activity,
         verify: impl FnOnce(Credentials) -> F,
-    ) -> Option<Principal> {
+    ) -> Option<CallerIdentity> {
         let now = Instant::now();
-        let (principal, credentials) = {
+        let (identity, credentials) = {
             let mut table = self.table.lock();
             let session = table.get_mut(&key).filter(|session| self.is_live(session))?;
             if activity == Activity::User {
                 session.used = now;
             }
             if session.verified.elapsed() < VERIFICATION_INTERVAL {
-                return Some(session.principal.clone());
+                return Some(session.identity.clone());
             }
-            (session.principal.clone(), session.credentials.clone())
+            (session.identity.clone(), session.credentials.clone())
         };
-        let is_same =
-            |now: Principal| now == principal && Groups::of(&now) == Groups::of(&principal);
-        if !verify(credentials).await.is_some_and(is_same) {
+        if verify(credentials).await.as_ref() != Some(&identity) {
             self.end(key);
             return None;
         }
         // The user may have logged out in the meantime.
         self.table.lock().get_mut(&key)?.verified = now;
-        Some(principal)
+        Some(identity)
     }
 
     /// The credentials of a session's login, if the session has not ended.
@@ -113,7 +113,7 @@ impl Sessions {
 
     /// Returns the session's user, if the session existed.
     pub(super) fn end(&self, key: SessionKey) -> Option<Principal> {
-        self.table.lock().remove(&key).map(|session| session.principal)
+        self.table.lock().remove(&key).map(|session| session.identity.principal)
     }
 
     /// Drops the credentials of expired sessions.
@@ -140,6 +140,7 @@ fn evict(table: &mut Table, limit: usize, matches: impl Fn(&Session) -> bool) {
 mod tests {
     use std::future::ready;
 
+    use ottla_core::security::acl::Groups;
     use tokio::time::advance;
 
     use super::*;
@@ -151,14 +152,14 @@ mod tests {
     }
 
     fn start(sessions: &Sessions, user: &str) -> SessionKey {
-        let id = sessions.start(Principal::user(user), Credentials::Bearer(Secret::new(user)));
+        let id = sessions.start(CallerIdentity::user(user), Credentials::Bearer(Secret::new(user)));
         SessionKey::of(id.expose())
     }
 
     /// A token is its user's name.
     async fn is_valid(sessions: &Sessions, key: SessionKey, activity: Activity) -> bool {
         let verify = |credentials| match credentials {
-            Credentials::Bearer(token) => ready(Some(Principal::user(token.expose()))),
+            Credentials::Bearer(token) => ready(Some(CallerIdentity::user(token.expose()))),
             Credentials::Basic { .. } => ready(None),
         };
         sessions.resume(key, activity, verify).await.is_some()
@@ -179,11 +180,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_session_ends_permanently_when_its_credentials_stop_identifying_its_user() {
-        for verified in [None, Some(Principal::user("bob"))] {
+        let member = CallerIdentity::new(Principal::user("alice"), Groups::new(["g"]).unwrap());
+        for verified in [None, Some(CallerIdentity::user("bob")), Some(member)] {
             let sessions = sessions();
             let key = start(&sessions, "alice");
             let resume = || sessions.resume(key, Activity::User, |_| ready(verified.clone()));
-            assert_eq!(resume().await, Some(Principal::user("alice")));
+            assert_eq!(resume().await, Some(CallerIdentity::user("alice")));
             advance(VERIFICATION_INTERVAL).await;
             assert_eq!(resume().await, None);
             assert!(!is_valid(&sessions, key, Activity::User).await);

@@ -1,9 +1,9 @@
 //! The interface through which a service authenticates, authorizes and audits its requests.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, ops::Deref, time::Duration};
 
 use super::{Credentials, HttpError};
-use crate::security::Principal;
+use crate::security::{CallerIdentity, Principal};
 
 /// The access rule of a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,8 +28,16 @@ pub enum Policy {
 /// The sender of a request. Handlers of guarded routes can extract it as an `Extension`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller {
-    pub principal: Principal,
+    pub identity: CallerIdentity,
     pub address: SocketAddr,
+}
+
+impl Deref for Caller {
+    type Target = CallerIdentity;
+
+    fn deref(&self) -> &CallerIdentity {
+        &self.identity
+    }
 }
 
 /// Why credentials were not accepted.
@@ -81,7 +89,7 @@ pub trait Guard: Send + Sync + 'static {
     fn authenticate(
         &self,
         credentials: &Credentials,
-    ) -> impl Future<Output = Result<Principal, LoginError>> + Send;
+    ) -> impl Future<Output = Result<CallerIdentity, LoginError>> + Send;
 
     /// Checks a right. The error for a missing one is [`HttpError::forbidden`] and names it.
     fn authorize(&self, caller: &Caller, right: Self::Right) -> Result<(), HttpError>;

@@ -17,7 +17,7 @@ use super::{
     Access, Caller, Credentials, Event, Guard, HttpError, LoginError, Outcome, Policy,
     cross_site::is_cross_site, server::Peer,
 };
-use crate::security::Principal;
+use crate::security::{CallerIdentity, Principal};
 
 /// The longest part of an unverified user name that is audited.
 const CLAIMED_NAME_MAX_CHARS: usize = 128;
@@ -118,7 +118,7 @@ type Rule<G> = (Arc<G>, <G as Guard>::Right, Arc<str>);
 /// The user of a session that the service has verified. A middleware adds it to a request as an
 /// extension. It ranks below an `Authorization` header and above a client certificate.
 #[derive(Debug, Clone)]
-pub struct SessionUser(pub Principal);
+pub struct SessionUser(pub CallerIdentity);
 
 async fn check<G: Guard>(
     State((guard, right, path)): State<Rule<G>>,
@@ -144,7 +144,7 @@ pub async fn run_guarded<G: Guard, F: Future<Output = Response>>(
         Err(error) => return error.into_response(),
     };
     let caller = match admit(guard, &head, &peer, right).await {
-        Ok(principal) => Caller { principal, address: peer.address },
+        Ok(identity) => Caller { identity, address: peer.address },
         Err(rejection) => return reject(guard, rejection, peer.address, action).await,
     };
     head.extensions.insert(caller.clone());
@@ -168,9 +168,9 @@ pub async fn identify_sender(
     head: &Parts,
     peer: &Peer,
     action: String,
-) -> Result<Option<Principal>, Response> {
+) -> Result<Option<CallerIdentity>, Response> {
     match identify(guard, head, peer).await {
-        Ok(principal) => Ok(principal),
+        Ok(identity) => Ok(identity),
         Err(rejection) => Err(reject(guard, rejection, peer.address, action).await),
     }
 }
@@ -184,9 +184,9 @@ pub async fn log_in(
     credentials: &Credentials,
     peer: &Peer,
     action: String,
-) -> Result<Principal, Response> {
+) -> Result<CallerIdentity, Response> {
     match verify(guard, credentials).await {
-        Ok(principal) => Ok(principal),
+        Ok(identity) => Ok(identity),
         Err(rejection) => Err(reject(guard, rejection, peer.address, action).await),
     }
 }
@@ -196,22 +196,22 @@ async fn admit<G: Guard>(
     head: &Parts,
     peer: &Peer,
     right: G::Right,
-) -> Result<Principal, Rejection> {
+) -> Result<CallerIdentity, Rejection> {
     let policy = guard.policy(right).await.map_err(Rejection::Undecided)?;
     if policy == Policy::Open {
-        return Ok(Principal::anonymous());
+        return Ok(CallerIdentity::anonymous());
     }
     let identified = identify(guard, head, peer).await?;
     let is_anonymous = identified.is_none();
-    let principal = identified.unwrap_or_else(Principal::anonymous);
-    let caller = Caller { principal, address: peer.address };
+    let identity = identified.unwrap_or_else(CallerIdentity::anonymous);
+    let caller = Caller { identity, address: peer.address };
     let error = if !head.method.is_safe() && is_cross_site(&head.headers, peer.is_encrypted) {
         HttpError::forbidden(CROSS_SITE)
     } else if is_anonymous && policy == Policy::Authenticated {
         HttpError::new(StatusCode::UNAUTHORIZED, NO_CREDENTIALS)
     } else {
         match guard.authorize(&caller, right) {
-            Ok(()) => return Ok(caller.principal),
+            Ok(()) => return Ok(caller.identity),
             Err(error) if error.status().is_server_error() => {
                 return Err(Rejection::Undecided(error));
             }
@@ -220,7 +220,7 @@ async fn admit<G: Guard>(
             Err(error) => error,
         }
     };
-    Err(Rejection::Denied { principal: caller.principal, error })
+    Err(Rejection::Denied { principal: caller.identity.principal, error })
 }
 
 /// Returns `None` if there are no credentials. A wrong header never falls back to the certificate.
@@ -228,20 +228,24 @@ async fn identify(
     guard: &impl Guard,
     head: &Parts,
     peer: &Peer,
-) -> Result<Option<Principal>, Rejection> {
+) -> Result<Option<CallerIdentity>, Rejection> {
     let unusable =
         |cause: String| Rejection::Login { claimed: None, message: cause.clone(), cause };
     let credentials = Credentials::from_headers(&head.headers);
     let Some(credentials) = credentials.map_err(|error| unusable(error.to_string()))? else {
-        if let Some(SessionUser(principal)) = head.extensions.get() {
-            return Ok(Some(principal.clone()));
+        if let Some(SessionUser(identity)) = head.extensions.get() {
+            return Ok(Some(identity.clone()));
         }
-        return peer.certificate.clone().transpose().map_err(unusable);
+        let principal = peer.certificate.clone().transpose().map_err(unusable)?;
+        return Ok(principal.map(CallerIdentity::without_groups));
     };
     verify(guard, &credentials).await.map(Some)
 }
 
-async fn verify(guard: &impl Guard, credentials: &Credentials) -> Result<Principal, Rejection> {
+async fn verify(
+    guard: &impl Guard,
+    credentials: &Credentials,
+) -> Result<CallerIdentity, Rejection> {
     guard.authenticate(credentials).await.map_err(|LoginError { message, cause }| {
         Rejection::Login { claimed: claimed_user(credentials), message, cause }
     })

@@ -27,7 +27,7 @@ use tokio::{
 };
 
 use super::*;
-use crate::security::{Principal, Properties};
+use crate::security::{CallerIdentity, Principal, Properties};
 
 const PEER: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -61,9 +61,9 @@ impl Guard for Tokens {
         Ok(self.policy)
     }
 
-    async fn authenticate(&self, credentials: &Credentials) -> Result<Principal, LoginError> {
+    async fn authenticate(&self, credentials: &Credentials) -> Result<CallerIdentity, LoginError> {
         match credentials {
-            Credentials::Bearer(token) => Ok(Principal::user(token.expose())),
+            Credentials::Bearer(token) => Ok(CallerIdentity::user(token.expose())),
             Credentials::Basic { .. } => {
                 Err(LoginError { message: "wrong password".into(), cause: "no such user".into() })
             }
@@ -82,7 +82,7 @@ impl Guard for Tokens {
 /// Any cookie is a session of `admin`.
 async fn resume_session(mut request: Request, next: Next) -> Response {
     if request.headers().contains_key("cookie") {
-        request.extensions_mut().insert(SessionUser(Principal::user("admin")));
+        request.extensions_mut().insert(SessionUser(CallerIdentity::user("admin")));
     }
     next.run(request).await
 }

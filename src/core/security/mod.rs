@@ -14,7 +14,9 @@ pub mod scram;
 mod secret;
 pub mod tenant;
 
-pub use acl::{CLUSTER_NAME, Operation, Principal, PrincipalError, Resource, ResourceType};
+pub use acl::{
+    CLUSTER_NAME, CallerIdentity, Operation, Principal, PrincipalError, Resource, ResourceType,
+};
 pub use mechanism::{Mechanism, UnknownMechanism};
 pub use properties::{Properties, PropertyError};
 pub use secret::{Secret, constant_time_eq, random_bytes};

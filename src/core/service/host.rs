@@ -13,7 +13,7 @@ use super::{RecordValidator, Reservation, ServiceBudget};
 use crate::{
     base::{Blocking, Clock, ClusterId, NodeId},
     http::{Caller, Credentials, Event, HttpError, LoginError, Policy},
-    security::{Operation, Principal, Resource, ResourceType},
+    security::{CallerIdentity, Operation, Principal, Resource, ResourceType},
 };
 
 /// A service that runs inside a node.
@@ -164,7 +164,7 @@ pub trait Host: fmt::Debug + Send + Sync + 'static {
     fn authenticate<'a>(
         &'a self,
         credentials: &'a Credentials,
-    ) -> BoxFuture<'a, Result<Principal, LoginError>>;
+    ) -> BoxFuture<'a, Result<CallerIdentity, LoginError>>;
 
     /// Checks a right and audits a denial. The error names the right. Its status is 403, or 401 for
     /// an anonymous caller.

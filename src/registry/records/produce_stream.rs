@@ -219,7 +219,7 @@ async fn log_in_again(call: &Call, head: &Parts) -> Result<(), ApiError> {
     let action = "POST /v3/clusters/{cluster}/topics/{topic}/records".to_owned();
     let peer = Peer::of(&head.extensions)?;
     match identify_sender(&guard, head, &peer, action).await {
-        Ok(Some(principal)) if principal == call.caller.principal => Ok(()),
+        Ok(Some(identity)) if identity == call.caller.identity => Ok(()),
         _ => Err(ApiError::new(code::UNAUTHENTICATED, "the credentials are no longer valid")),
     }
 }

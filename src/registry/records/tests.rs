@@ -67,7 +67,7 @@ async fn sessions_are_separate_bounded_and_expire() {
     let sessions = Sessions::new(Arc::new(FakeHost::default()));
     let of = |name: &str| {
         let mut caller = caller();
-        caller.principal = Principal::user(name);
+        caller.identity.principal = Principal::user(name);
         Arc::downgrade(&sessions.of(&caller).unwrap())
     };
     let first = of("first");

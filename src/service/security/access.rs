@@ -4,7 +4,7 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use ottla_client::{Client, ClientError, ClientSecurity, WireError};
-use ottla_core::security::{Principal, acl::Groups};
+use ottla_core::security::{CallerIdentity, Principal};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
@@ -99,16 +99,18 @@ impl ClusterAccess {
         Arc::new(OwnClients { cluster: Arc::clone(&self.cluster), revocation })
     }
 
-    /// Creates clients with the owner's rights. Fails if the owner lacks the service's right. They
-    /// lack the groups of its login, so this also fails if they would escape a DENY.
+    /// Checks that a job of `caller` would escape no DENY of its groups, which an [`Owner`] lacks.
+    pub fn check_groups(&self, caller: &CallerIdentity) -> Result<()> {
+        caller.groups.check_job(self.cluster.service.job).map_err(Error::fatal)
+    }
+
+    /// Creates clients with the owner's rights. Fails if the owner lacks the service's right. A
+    /// caller may become an owner only if it passes [`Self::check_groups`].
     pub async fn owner_clients(&self, owner: &Owner) -> Result<Arc<dyn Clients>> {
-        let groups = Groups::of(&owner.principal);
-        groups.check_job(self.cluster.service.job).map_err(Error::fatal)?;
         if self.is_own(&owner.principal).await? {
             return Ok(self.own_clients(None));
         }
-        let principal = Groups::default().attach(&owner.principal);
-        Ok(self.owners.lease(&Owner { principal, ..*owner }).await?)
+        Ok(self.owners.lease(owner).await?)
     }
 
     /// The owner of what `caller` creates. The result is cached like a login.

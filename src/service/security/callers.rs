@@ -9,7 +9,7 @@ use ottla_client::{AuthenticationError, ClientError, Target};
 use ottla_core::{
     base::LogLimit,
     http::{Caller, Credentials, Event, Guard, HttpError, LoginError, Outcome, Policy},
-    security::{Mechanism, Principal, acl::Groups, random_bytes, scram::ScramHash},
+    security::{CallerIdentity, Mechanism, Principal, random_bytes, scram::ScramHash},
 };
 use ottla_logging::{AUDIT_CHANGE, AUDIT_EVENT};
 use parking_lot::Mutex;
@@ -37,8 +37,8 @@ const WRONG: &str = "the cluster rejected the credentials";
 /// What is known about recent callers.
 pub(super) struct Callers {
     digest_key: hmac::Key,
-    logins: Mutex<Cache<Vec<u8>, Principal>>,
-    rights: Mutex<Cache<(Principal, Groups), Right>>,
+    logins: Mutex<Cache<Vec<u8>, CallerIdentity>>,
+    rights: Mutex<Cache<CallerIdentity, Right>>,
     /// Whether a principal has SCRAM credentials.
     pub(super) users: Mutex<Cache<Principal, bool>>,
     permits: Semaphore,
@@ -76,11 +76,6 @@ impl<K: Ord + Clone, V: Clone> Cache<K, V> {
     }
 }
 
-/// Two logins of one user can differ in their groups, and so in their rights.
-fn login_key(principal: &Principal) -> (Principal, Groups) {
-    (principal.clone(), Groups::of(principal).clone())
-}
-
 /// Why credentials give no principal.
 enum Failure {
     Rejected(LoginError),
@@ -93,17 +88,18 @@ fn rejected(message: &str, cause: impl ToString) -> Failure {
 
 impl ClusterAccess {
     /// Records a right that another instance of the service has verified.
-    pub fn accept_right(&self, principal: &Principal, right: Right) {
+    pub fn accept_right(&self, caller: &CallerIdentity, right: Right) {
         let mut rights = self.callers.rights.lock();
         // A request for which Describe sufficed does not lower a higher right.
-        if rights.get(&login_key(principal), self.interval).is_none_or(|known| known < right) {
-            rights.insert(login_key(principal), right);
+        if rights.get(caller, self.interval).is_none_or(|known| known < right) {
+            rights.insert(caller.clone(), right);
         }
     }
 
     /// Looks up the right of a caller with a client certificate, for [`Guard::authorize`].
     pub async fn load_right(&self, principal: &Principal) -> Result<(), HttpError> {
-        if self.callers.rights.lock().get(&login_key(principal), self.interval).is_some() {
+        let caller = CallerIdentity::without_groups(principal.clone());
+        if self.callers.rights.lock().get(&caller, self.interval).is_some() {
             return Ok(());
         }
         let lookup = async {
@@ -111,7 +107,7 @@ impl ClusterAccess {
             match self.owners.right_of(principal).await {
                 // The cluster issues no token for this principal.
                 Err(Error::Fatal(_)) => {
-                    self.cluster.right_in_acls(principal).await.map_err(Error::retriable)
+                    self.cluster.right_in_acls(&caller).await.map_err(Error::retriable)
                 }
                 right => right,
             }
@@ -121,18 +117,18 @@ impl ClusterAccess {
             right.unwrap_or_else(|_| Err(Error::retriable("timed out"))).map_err(|error| {
                 HttpError::unavailable(format!("cannot look up the rights of {principal}: {error}"))
             })?;
-        self.callers.rights.lock().insert(login_key(principal), right);
+        self.callers.rights.lock().insert(caller, right);
         Ok(())
     }
 
-    async fn log_in(&self, credentials: &Credentials) -> Result<Principal, Failure> {
+    async fn log_in(&self, credentials: &Credentials) -> Result<CallerIdentity, Failure> {
         let parts = match credentials {
             Credentials::Basic { user, password } => vec![user.as_str(), password.expose()],
             Credentials::Bearer(token) => vec![token.expose()],
         };
         let digest = hmac::sign(&self.callers.digest_key, &join(&parts)).as_ref().to_vec();
-        if let Some(principal) = self.callers.logins.lock().get(&digest, self.interval) {
-            return Ok(principal);
+        if let Some(caller) = self.callers.logins.lock().get(&digest, self.interval) {
+            return Ok(caller);
         }
         let _permit = self.callers.permits.acquire().await;
         if self.cluster.sasl_bootstrap.is_none() {
@@ -143,16 +139,16 @@ impl ClusterAccess {
             );
             return Err(rejected(&message, &message));
         }
-        let (principal, right) = self.try_mechanisms(credentials).await?;
-        self.callers.rights.lock().insert(login_key(&principal), right);
-        self.callers.logins.lock().insert(digest, principal.clone());
-        Ok(principal)
+        let (caller, right) = self.try_mechanisms(credentials).await?;
+        self.callers.rights.lock().insert(caller.clone(), right);
+        self.callers.logins.lock().insert(digest, caller.clone());
+        Ok(caller)
     }
 
     async fn try_mechanisms(
         &self,
         credentials: &Credentials,
-    ) -> Result<(Principal, Right), Failure> {
+    ) -> Result<(CallerIdentity, Right), Failure> {
         let unavailable = |error: ClientError| Failure::Unavailable(error.to_string());
         let security = &self.cluster.security;
         let logins = match credentials {
@@ -177,16 +173,16 @@ impl ClusterAccess {
                     _ => return Err(unavailable(error)),
                 },
             };
-            let principal = match credentials {
-                Credentials::Basic { user, .. } => Some(Principal::user(user)),
+            let caller = match credentials {
+                Credentials::Basic { user, .. } => Some(CallerIdentity::user(user)),
                 Credentials::Bearer(_) => {
                     let user = principal_of(&client).await.map_err(unavailable)?;
                     let groups = groups_of(&client).await.map_err(unavailable)?;
-                    user.zip(groups).map(|(user, groups)| groups.attach(&user))
+                    user.zip(groups).map(|(user, groups)| CallerIdentity::new(user, groups))
                 }
             };
             let unnamed = || rejected(WRONG, "the cluster did not name the token's principal");
-            return Ok((principal.ok_or_else(unnamed)?, right));
+            return Ok((caller.ok_or_else(unnamed)?, right));
         }
         Err(rejected(WRONG, cause))
     }
@@ -216,9 +212,9 @@ impl Guard for ClusterAccess {
         Ok(if is_secured { Policy::Authenticated } else { Policy::Open })
     }
 
-    async fn authenticate(&self, credentials: &Credentials) -> Result<Principal, LoginError> {
+    async fn authenticate(&self, credentials: &Credentials) -> Result<CallerIdentity, LoginError> {
         let cause = match timeout(LOGIN_TIMEOUT, self.log_in(credentials)).await {
-            Ok(Ok(principal)) => return Ok(principal),
+            Ok(Ok(caller)) => return Ok(caller),
             Ok(Err(Failure::Rejected(error))) => return Err(error),
             Ok(Err(Failure::Unavailable(cause))) => cause,
             Err(_) => "timed out".to_owned(),
@@ -227,12 +223,12 @@ impl Guard for ClusterAccess {
             warn!(cause, suppressed, "cannot verify the credentials of a REST request");
         }
         // An error here would be a 401. `authorize` responds with 503 instead.
-        Ok(unverified())
+        Ok(CallerIdentity::without_groups(unverified()))
     }
 
     fn authorize(&self, caller: &Caller, right: Right) -> Result<(), HttpError> {
         let principal = &caller.principal;
-        let known = self.callers.rights.lock().get(&login_key(principal), self.interval + GRACE);
+        let known = self.callers.rights.lock().get(&caller.identity, self.interval + GRACE);
         // Every verified caller has the lowest right, so that one needs no lookup.
         let known = known.or_else(|| (right == Right::None).then_some(right));
         match known.filter(|_| *principal != unverified()) {
@@ -268,6 +264,7 @@ impl Guard for ClusterAccess {
 #[cfg(test)]
 mod tests {
     use ottla_client::ClientSecurity;
+    use ottla_core::security::acl::Groups;
 
     use super::*;
     use crate::security::AccessSettings;
@@ -282,27 +279,30 @@ mod tests {
         without_tokens: "",
     };
 
+    /// Connects to nothing. `own` is the worker's mechanism.
+    fn access(own: &str) -> ClusterAccess {
+        let login = [
+            ("security.protocol", "SASL_PLAINTEXT"),
+            ("sasl.username", "a"),
+            ("sasl.password", "b"),
+            ("sasl.mechanism", own),
+        ];
+        let settings = AccessSettings {
+            service: &SERVICE,
+            bootstrap: vec!["localhost:9092".to_owned()],
+            sasl_bootstrap: None,
+            client_id: "test".to_owned(),
+            security: ClientSecurity::from_settings(login).unwrap(),
+            authenticates: true,
+            interval: GRACE,
+            token_lifetime: GRACE,
+        };
+        ClusterAccess::new(settings).unwrap()
+    }
+
     #[test]
     fn a_password_is_sent_in_the_clear_only_if_the_workers_own_is() {
-        let mechanisms = |own: &str| {
-            let login = [
-                ("security.protocol", "SASL_PLAINTEXT"),
-                ("sasl.username", "a"),
-                ("sasl.password", "b"),
-                ("sasl.mechanism", own),
-            ];
-            let settings = AccessSettings {
-                service: &SERVICE,
-                bootstrap: vec!["localhost:9092".to_owned()],
-                sasl_bootstrap: None,
-                client_id: "test".to_owned(),
-                security: ClientSecurity::from_settings(login).unwrap(),
-                authenticates: true,
-                interval: GRACE,
-                token_lifetime: GRACE,
-            };
-            ClusterAccess::new(settings).unwrap().password_mechanisms()
-        };
+        let mechanisms = |own| access(own).password_mechanisms();
         assert_eq!(mechanisms("SCRAM-SHA-512"), [Some(ScramHash::Sha512), Some(ScramHash::Sha256)]);
         assert_eq!(mechanisms("PLAIN")[0], None);
     }
@@ -314,5 +314,17 @@ mod tests {
         tokio::time::advance(Duration::from_secs(1)).await;
         (0..CACHE_CAPACITY).for_each(|key| cache.insert(key, ()));
         assert_eq!((cache.0.len(), cache.get(&usize::MAX, Duration::MAX)), (CACHE_CAPACITY, None));
+    }
+
+    #[test]
+    fn a_right_does_not_pass_to_a_caller_with_other_groups() {
+        let (access, plain) = (access("PLAIN"), CallerIdentity::user("a"));
+        let member = CallerIdentity { groups: Groups::new(["g"]).unwrap(), ..plain.clone() };
+        access.accept_right(&plain, Right::Alter);
+        let may_alter = |identity| {
+            let caller = Caller { identity, address: ([127, 0, 0, 1], 1).into() };
+            access.authorize(&caller, Right::Alter).is_ok()
+        };
+        assert_eq!([plain, member].map(may_alter), [true, false]);
     }
 }

@@ -18,7 +18,7 @@ use ottla_client::{
 use ottla_core::{
     protocol::tags::CALLER_GROUPS,
     security::{
-        Operation, Principal, Resource,
+        CallerIdentity, Operation, Principal, Resource,
         acl::{AclFilter, AclSet, Authorizer, Groups, ResourceType, Session, Source},
         random_bytes,
     },
@@ -100,11 +100,14 @@ impl Cluster {
         }
     }
 
-    /// The right that the ACLs give a principal, as [`right_in`] decides it.
-    pub(super) async fn right_in_acls(&self, principal: &Principal) -> Result<Right, ClientError> {
+    /// The right that the ACLs give a caller, as [`right_in`] decides it.
+    pub(super) async fn right_in_acls(
+        &self,
+        caller: &CallerIdentity,
+    ) -> Result<Right, ClientError> {
         match self.worker.acl_set(&[AclFilter::of_type(ResourceType::Cluster)]).await {
             Err(error) if error.wire() == Some(WireError::SecurityDisabled) => Ok(Right::Alter),
-            rules => Ok(right_in(&rules?, principal)),
+            rules => Ok(right_in(&rules?, caller)),
         }
     }
 
@@ -174,11 +177,11 @@ pub(super) async fn principal_of(client: &Client) -> Result<Option<Principal>, C
     Ok(is_known.then_some(principal))
 }
 
-/// The right that ACLs give a principal. Superusers are not visible in them. A denial applies
+/// The right that ACLs give a caller. Superusers are not visible in them. A denial applies
 /// whatever its host is, and a permission only if it is for every host.
-fn right_in(rules: &AclSet, principal: &Principal) -> Right {
+fn right_in(rules: &AclSet, caller: &CallerIdentity) -> Right {
     let mut session = Session::default();
-    let mut access = session.access(&Authorizer::default(), rules, principal, Source::Anywhere);
+    let mut access = session.access(&Authorizer::default(), rules, caller, Source::Anywhere);
     let mut may = |operation| access.decide(operation, Resource::CLUSTER).is_allowed();
     match (may(Operation::Describe), may(Operation::Alter)) {
         (false, _) => Right::None,
@@ -209,7 +212,7 @@ mod tests {
         let mut rules: AclSet = rules.iter().map(acl).collect();
         rules.insert(Acl::membership("r", Principal::user("a")));
         rules.set_roles(true);
-        right_in(&rules, &Principal::user("a"))
+        right_in(&rules, &CallerIdentity::user("a"))
     }
 
     #[test]

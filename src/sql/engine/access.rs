@@ -16,7 +16,7 @@ use kafka_protocol::messages::DescribeClusterRequest;
 use ottla_client::{Client, Lane, Producer, ProducerConfig, Target, retrying};
 use ottla_core::{
     base::TopicId,
-    security::{Operation, Principal, acl::Groups},
+    security::{CallerIdentity, Operation, Principal, acl::Groups},
 };
 use ottla_service::security::Clients;
 use parking_lot::Mutex;
@@ -113,9 +113,13 @@ impl Users {
         self.open((user.clone(), Groups::default()), None).await
     }
 
-    /// The access of `user` with the groups that `caller` carries.
-    pub(super) async fn of_caller(&self, user: &User, caller: &Principal) -> Result<Arc<Access>> {
-        let groups = Groups::of(caller);
+    /// The access of `user` with the groups of `caller`.
+    pub(super) async fn of_caller(
+        &self,
+        user: &User,
+        caller: &CallerIdentity,
+    ) -> Result<Arc<Access>> {
+        let groups = &caller.groups;
         if groups.is_empty() {
             return self.access(user).await;
         }
@@ -328,7 +332,8 @@ impl Access {
 
     async fn meets(&self, acls: &SubjectAcls, need: &SubjectNeed) -> Result<bool> {
         let user = self.user.principal.parse().unwrap_or_else(|_| Principal::anonymous());
-        match acls.allow_any(&self.groups.clone().attach(&user), need.operation, &need.subjects) {
+        let caller = CallerIdentity::new(user, self.groups.clone());
+        match acls.allow_any(&caller, need.operation, &need.subjects) {
             Some(is_allowed) => Ok(is_allowed),
             None => self.is_administrator().await,
         }

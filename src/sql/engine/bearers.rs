@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use ottla_client::{Client, ClientConfig, ClientSecurity, TcpConnect};
 use ottla_core::{
     base::{Clock as _, SystemClock},
-    security::{Principal, Secret, acl::Groups, random_bytes},
+    security::{CallerIdentity, Secret, random_bytes},
 };
 use ottla_service::{
     Error, Result,
@@ -27,7 +27,7 @@ const LIFETIME_MAX_S: f64 = 365.0 * 24.0 * 3600.0;
 pub(crate) struct Bearers {
     bootstrap: Vec<String>,
     security: ClientSecurity,
-    logins: Mutex<BTreeMap<(Principal, Groups), Arc<Bearer>>>,
+    logins: Mutex<BTreeMap<CallerIdentity, Arc<Bearer>>>,
 }
 
 struct Bearer {
@@ -44,9 +44,10 @@ impl Bearers {
     }
 
     /// Records the token that the cluster has verified as `caller`.
-    pub(crate) fn insert(&self, caller: &Principal, token: &Secret) {
-        let (key, mut logins) = ((caller.clone(), Groups::of(caller).clone()), self.logins.lock());
-        if key.1.is_empty() || logins.get(&key).is_some_and(|known| known.token == *token) {
+    pub(crate) fn insert(&self, caller: &CallerIdentity, token: &Secret) {
+        let mut logins = self.logins.lock();
+        if caller.groups.is_empty() || logins.get(caller).is_some_and(|known| known.token == *token)
+        {
             return;
         }
         let now = Instant::now();
@@ -60,14 +61,13 @@ impl Bearers {
         if let Some(login) = self.security.with_bearer(token) {
             let expires_at = now + lifetime(token.expose()).unwrap_or_default();
             let (token, bootstrap) = (token.clone(), self.bootstrap.clone());
-            logins.insert(key, Arc::new(Bearer { token, bootstrap, login, expires_at }));
+            logins.insert(caller.clone(), Arc::new(Bearer { token, bootstrap, login, expires_at }));
         }
     }
 
     /// Returns the same value until the caller sends another token.
-    pub(super) fn clients(&self, caller: &Principal) -> Option<Arc<dyn Clients>> {
-        let key = (caller.clone(), Groups::of(caller).clone());
-        Some(Arc::clone(self.logins.lock().get(&key)?) as _)
+    pub(super) fn clients(&self, caller: &CallerIdentity) -> Option<Arc<dyn Clients>> {
+        Some(Arc::clone(self.logins.lock().get(caller)?) as _)
     }
 }
 
@@ -93,5 +93,25 @@ impl Clients for Bearer {
             sleep_until(self.expires_at).await;
             Error::fatal("the OAuth token has expired; send the statement again with a new one")
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ottla_core::security::acl::Groups;
+
+    use super::*;
+
+    #[test]
+    fn a_token_serves_only_callers_with_its_groups() {
+        let (bootstrap, security, logins) = Default::default();
+        let bearers = Bearers { bootstrap, security, logins };
+        let member = |group| CallerIdentity {
+            groups: Groups::new([group]).unwrap(),
+            ..CallerIdentity::user("a")
+        };
+        bearers.insert(&member("g"), &Secret::new("token"));
+        let callers = [member("g"), member("h"), CallerIdentity::user("a")];
+        assert_eq!(callers.map(|caller| bearers.clients(&caller).is_some()), [true, false, false]);
     }
 }

@@ -51,7 +51,7 @@ use std::{
 };
 
 use ottla_client::{Client, ClientError, WireError};
-use ottla_core::{base::Clock, security::Principal};
+use ottla_core::{base::Clock, security::CallerIdentity};
 use ottla_service::topic_log;
 use parking_lot::Mutex;
 use tokio::{
@@ -218,11 +218,11 @@ impl Engine {
     }
 
     /// A session without overrides and variables, for an authenticated caller.
-    pub async fn session(&self, principal: &Principal) -> Result<Session> {
-        let user = self.shared.options.authority.user(principal).await?;
+    pub async fn session(&self, caller: &CallerIdentity) -> Result<Session> {
+        let user = self.shared.options.authority.user(&caller.principal).await?;
         Ok(Session::new(
             Arc::clone(&self.shared),
-            self.shared.users.of_caller(&user, principal).await?,
+            self.shared.users.of_caller(&user, caller).await?,
         ))
     }
 

@@ -13,7 +13,10 @@ use std::{collections::BTreeMap, env, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use futures::{StreamExt as _, future::BoxFuture};
 use ottla_client::{Client, ClientConfig, Resource, TcpConnect};
-use ottla_core::{base::SystemClock, security::Principal};
+use ottla_core::{
+    base::SystemClock,
+    security::{CallerIdentity, Principal},
+};
 use ottla_service::security::Clients;
 use tempfile::TempDir;
 use tokio::{
@@ -136,7 +139,7 @@ impl Server {
     }
 
     async fn session(&self) -> Session {
-        self.engine.session(&Principal::user("alice")).await.unwrap()
+        self.engine.session(&CallerIdentity::user("alice")).await.unwrap()
     }
 
     async fn start_query(&self, text: &str) -> Result<Rows> {

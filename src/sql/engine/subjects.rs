@@ -7,7 +7,7 @@
 
 use ottla_client::{Client, ClientError, WireError, inspect};
 use ottla_core::security::{
-    Operation, Principal,
+    CallerIdentity, Operation,
     acl::{AclFilter, AclSet, Authorizer, Decision, Resource, ResourceType, Session, Source},
 };
 
@@ -51,7 +51,7 @@ impl SubjectAcls {
     /// of them. Otherwise it returns `None`, because one of them has no ACL for the caller.
     pub(super) fn allow_any(
         &self,
-        caller: &Principal,
+        caller: &CallerIdentity,
         operation: Operation,
         subjects: &[String],
     ) -> Option<bool> {
@@ -73,7 +73,7 @@ impl SubjectAcls {
 
 #[cfg(test)]
 mod tests {
-    use ottla_core::security::acl::{Acl, Groups, PatternType, Permission};
+    use ottla_core::security::acl::{Acl, Groups, PatternType, Permission, Principal};
 
     use super::*;
 
@@ -108,7 +108,7 @@ mod tests {
             rules.set_roles(true);
             SubjectAcls { kind, rules }
         };
-        let caller = Groups::new(["g"]).unwrap().attach(&Principal::user("a"));
+        let caller = CallerIdentity::new(Principal::user("a"), Groups::new(["g"]).unwrap());
         let (ottla, kafka) = (rules(ResourceType::Subject), rules(ResourceType::Topic));
         for (acls, operation, subjects, expected) in [
             (&ottla, Delete, "own.a-value", Some(true)),

@@ -66,7 +66,7 @@ pub(super) async fn stream(
     let kind = request::negotiate(&head.headers, &[DELIMITED, JSON, KSQL_JSON])?;
     let mut lines = Lines::new(body);
     let Arguments { target } = request::parse(&lines.next().await?.unwrap_or_default())?;
-    let session = app.engine.session(&caller.principal).await?;
+    let session = app.engine.session(&caller.identity).await?;
     let (inserter, ended) = session.insert_stream(&target).await?;
     note.set(format!("opened an insert stream into {target}"));
     let (sender, sent) = mpsc::channel(IN_FLIGHT_ROWS);

@@ -46,7 +46,7 @@ impl Statements {
         let text = self.ksql.or(self.sql).ok_or_else(|| {
             ApiError::bad_request("the request has no statement; put it in the field ksql or sql")
         })?;
-        let mut session = app.engine.session(&caller.principal).await?;
+        let mut session = app.engine.session(&caller.identity).await?;
         for (key, value) in self.streams_properties.into_iter().chain(self.properties).flatten() {
             let set = session.set_property(&key, scalar(&key, value)?.as_deref());
             set.map_err(ApiError::bad_request)?;

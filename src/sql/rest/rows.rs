@@ -113,7 +113,7 @@ pub(super) async fn close_query(
         query_id: String,
     }
     let Close { query_id } = request::read(body).await?;
-    app.engine.session(&caller.principal).await?.close_query(&query_id).await?;
+    app.engine.session(&caller.identity).await?.close_query(&query_id).await?;
     Ok(request::json(&headers, &json!({})))
 }
 

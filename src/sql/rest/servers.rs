@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 
 use ottla_core::{
     http::{Caller, Credentials, Event, Guard, HttpError, LoginError, Policy, Server, Streaming},
-    security::Principal,
+    security::CallerIdentity,
 };
 use ottla_service::process::Socket;
 use serde_json::{Value, json};
@@ -28,8 +28,8 @@ impl Guard for Open {
         Ok(Policy::Open)
     }
 
-    async fn authenticate(&self, _: &Credentials) -> Result<Principal, LoginError> {
-        Ok(Principal::anonymous())
+    async fn authenticate(&self, _: &Credentials) -> Result<CallerIdentity, LoginError> {
+        Ok(CallerIdentity::anonymous())
     }
 
     fn authorize(&self, _: &Caller, (): ()) -> Result<(), HttpError> {

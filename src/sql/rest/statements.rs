@@ -81,7 +81,7 @@ pub(super) async fn statuses(
     Extension(caller): Extension<Caller>,
     headers: HeaderMap,
 ) -> Reply {
-    let commands = app.engine.session(&caller.principal).await?.commands().await?;
+    let commands = app.engine.session(&caller.identity).await?.commands().await?;
     let statuses: Map<_, _> = commands.into_iter().map(|it| (it.id, "SUCCESS".into())).collect();
     Ok(request::json(&headers, &json!({ "commandStatuses": statuses })))
 }
@@ -93,7 +93,7 @@ pub(super) async fn status(
     Path(id): Path<String>,
     headers: HeaderMap,
 ) -> Reply {
-    let commands = app.engine.session(&caller.principal).await?.commands().await?;
+    let commands = app.engine.session(&caller.identity).await?.commands().await?;
     let found = commands.iter().rfind(|it| it.id == id || it.id.replace('`', "") == id);
     let status = found.ok_or_else(|| {
         let message = format!("there is no recent command {id}; GET /status lists them");
@@ -107,7 +107,7 @@ pub(super) async fn queries(
     Extension(caller): Extension<Caller>,
     headers: HeaderMap,
 ) -> Reply {
-    let queries = app.engine.session(&caller.principal).await?.queries().await?;
+    let queries = app.engine.session(&caller.identity).await?.queries().await?;
     let queries: Value = queries.iter().map(entities::query_summary).collect();
     Ok(request::json(&headers, &json!({ "queries": queries })))
 }
@@ -118,7 +118,7 @@ pub(super) async fn is_valid_property(
     Path(key): Path<String>,
     headers: HeaderMap,
 ) -> Reply {
-    let mut session = app.engine.session(&caller.principal).await?;
+    let mut session = app.engine.session(&caller.identity).await?;
     session.set_property(&key, None).map_err(ApiError::bad_request)?;
     Ok(request::json(&headers, &true.into()))
 }

@@ -54,6 +54,6 @@ pub(super) async fn health(State(app): State<App>, headers: HeaderMap) -> Respon
 }
 
 pub(super) async fn metrics(State(app): State<App>, Extension(caller): Extension<Caller>) -> Reply {
-    app.engine.session(&caller.principal).await?.require_monitor().await?;
+    app.engine.session(&caller.identity).await?.require_monitor().await?;
     Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], (app.metrics)()).into_response())
 }

@@ -11,7 +11,7 @@ use ottla_client::WireError;
 use ottla_core::{
     base::NodeId,
     http::Caller,
-    security::Principal,
+    security::CallerIdentity,
     service::{Actor, Duplex, Host, HostError, Service, ServiceName},
 };
 use tokio::time::Instant;
@@ -37,7 +37,10 @@ pub(crate) fn host_of(node: &TestNode) -> Arc<dyn Host> {
 }
 
 fn alice_at(address: &str) -> Actor {
-    Actor::Caller(Caller { principal: Principal::user("alice"), address: address.parse().unwrap() })
+    Actor::Caller(Caller {
+        identity: CallerIdentity::user("alice"),
+        address: address.parse().unwrap(),
+    })
 }
 
 async fn connect(host: &dyn Host, actor: &Actor, to: &TestNode) -> io::Result<Box<dyn Duplex>> {

@@ -22,7 +22,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use ottla_core::{
     config::{BrokerLayers, ListenerSet},
     security::{
-        Mechanism, Principal, Secret,
+        CallerIdentity, Mechanism, Principal, Secret,
         acl::{GROUP, ROLE},
     },
 };
@@ -38,7 +38,7 @@ pub(crate) use tokens::Tokens;
 /// A verified identity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Login {
-    pub(crate) principal: Principal,
+    pub(crate) identity: CallerIdentity,
     /// When the credential expires, in milliseconds since the epoch.
     pub(crate) expires_at_ms: Option<i64>,
     /// If the credential is a delegation token, the principal that requested it.
@@ -47,7 +47,7 @@ pub(crate) struct Login {
 
 impl Login {
     pub(crate) fn user(name: &str) -> Self {
-        Self { principal: Principal::user(name), expires_at_ms: None, token_requester: None }
+        Self { identity: CallerIdentity::user(name), expires_at_ms: None, token_requester: None }
     }
 }
 

@@ -11,7 +11,10 @@ use bytes::Bytes;
 use imbl::ordmap::DiffItem;
 use ottla_core::{
     config::NodeConfig,
-    security::scram::{ITERATIONS_MIN, ScramCredential, ScramHash},
+    security::{
+        CallerIdentity,
+        scram::{ITERATIONS_MIN, ScramCredential, ScramHash},
+    },
 };
 use parking_lot::Mutex;
 use ring::{digest, hmac};
@@ -124,7 +127,7 @@ pub(super) fn login(token_id: &str, environment: Environment<'_>) -> Result<Logi
     let token = token.ok_or("the delegation token does not exist")?;
     let principal = |text: &str| text.parse().map_err(|_| "the delegation token is malformed");
     Ok(Login {
-        principal: principal(&token.owner)?,
+        identity: CallerIdentity::without_groups(principal(&token.owner)?),
         // The session rejects an expired token, with a clear error, once the client has proved that
         // it holds the token.
         expires_at_ms: Some(token.expiry_timestamp_ms),

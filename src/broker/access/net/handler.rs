@@ -15,7 +15,7 @@ use std::{
 use bytes::{Buf, Bytes};
 use futures::future::BoxFuture;
 use ottla_core::{
-    base::Blocking, config::SecurityProtocol, security::Principal, service::ServiceName,
+    base::Blocking, config::SecurityProtocol, security::CallerIdentity, service::ServiceName,
 };
 use tokio::time::Instant;
 
@@ -75,8 +75,8 @@ pub trait Handler: Send + Sync + 'static {
 pub struct ConnectionSecurity {
     /// The listener's security protocol.
     pub protocol: SecurityProtocol,
-    /// The principal of the client's certificate, or the one that a service connects as.
-    pub(crate) principal: Option<Principal>,
+    /// The identity of the client's certificate, or the one that a service connects as.
+    pub(crate) identity: Option<CallerIdentity>,
     pub(crate) origin: Origin,
     /// The connection's counters, which the server adds before it opens the session.
     pub(crate) activity: Option<Arc<Activity>>,
@@ -95,7 +95,7 @@ pub(crate) enum Origin {
 
 impl From<SecurityProtocol> for ConnectionSecurity {
     fn from(protocol: SecurityProtocol) -> Self {
-        Self { protocol, principal: None, origin: Origin::Client, activity: None }
+        Self { protocol, identity: None, origin: Origin::Client, activity: None }
     }
 }
 

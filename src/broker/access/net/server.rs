@@ -17,6 +17,7 @@ use futures::FutureExt as _;
 use ottla_core::{
     base::{Blocking, LogLimit, descriptors},
     config::SecurityProtocol,
+    security::CallerIdentity,
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt as _},
@@ -329,7 +330,8 @@ async fn serve_tls<L: Listener, H: Handler>(
         // Boxed, so that an established connection does not keep the handshake's memory.
         secured = Box::pin(handshake) => secured?,
     };
-    let security = ConnectionSecurity { principal, ..protocol.into() };
+    let identity = principal.map(CallerIdentity::without_groups);
+    let security = ConnectionSecurity { identity, ..protocol.into() };
     let end = connection::serve(shared, connection, security, &mut stream, None, stop).await;
     // Sends close_notify if the socket has space. Without it, clients report a truncated stream.
     let _ = stream.shutdown().now_or_never();

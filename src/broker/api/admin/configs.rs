@@ -20,7 +20,7 @@ use ottla_core::{
     base::NodeId,
     config::{self, Entry, NodeConfig, TopicLayers},
     protocol::ResponseError,
-    security::{Operation, acl::Masked, masking::VISIBLE_FIELDS},
+    security::{Operation, masking::VISIBLE_FIELDS},
 };
 
 use super::{discovery::unknown_topic, loggers, relay};
@@ -64,7 +64,7 @@ pub(in crate::api) async fn describe_configs(
             loggers::describe(context, &resource.resource_name)
         } else {
             entries(&image, &context.node, &resource).map(|mut entries| {
-                let is_masked = Masked::is(&context.caller.principal) && {
+                let is_masked = context.caller.is_masked && {
                     let owner = configured(resource.resource_type, &resource.resource_name);
                     !context.may_unmasked(Operation::DescribeConfigs, owner)
                 };

@@ -16,7 +16,7 @@ use kafka_protocol::messages::{
 use ottla_core::{
     base::PartitionIndex,
     protocol::{ResponseError, nodes, tags::CALLER_GROUPS},
-    security::{Operation, Resource, acl::Groups},
+    security::{Operation, Resource},
 };
 
 use super::discovery::{
@@ -52,8 +52,7 @@ pub(in crate::api) async fn describe_cluster(
     }
     // Also before roles are enabled, so that no login that a service has cached lacks its groups.
     if request.unknown_tagged_fields.contains_key(&CALLER_GROUPS) {
-        let groups =
-            Groups::of(&context.caller.principal).encode(context.group_denial().as_deref());
+        let groups = context.caller.groups.encode(context.group_denial().as_deref());
         response.unknown_tagged_fields.insert(CALLER_GROUPS, groups.into());
     }
     if request.include_cluster_authorized_operations && response.error_code == 0 {

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use ottla_core::security::{
     Operation, Resource,
-    acl::{AclSet, Decision, Groups, Session, Source},
+    acl::{AclSet, Decision, Session, Source},
 };
 use serde_json::json;
 
@@ -49,13 +49,13 @@ async fn metrics(context: &RequestContext) -> Result<String, &'static str> {
 /// What the caller needs to predict its own rights under other ACLs.
 fn caller(context: &RequestContext) -> Result<String, &'static str> {
     let authorizer = context.authorizer().ok_or("the node has no authorizer")?;
-    let (principal, no_acls) = (&context.caller.principal, AclSet::default());
+    let (identity, no_acls) = (&context.caller.identity, AclSet::default());
     let decision = Session::default()
-        .access(authorizer, &no_acls, principal, Source::Unknown)
+        .access(authorizer, &no_acls, identity, Source::Unknown)
         .decide(Operation::Alter, Resource::CLUSTER);
     let caller = json!({
-        "principal": principal.as_str(),
-        "groups": Groups::of(principal).names(),
+        "principal": identity.principal.as_str(),
+        "groups": identity.groups.names(),
         "address": context.caller.address.ip().to_canonical(),
         "is_superuser": decision == Decision::SuperUser,
         "is_allowed_without_acls": decision.is_allowed(),

@@ -11,7 +11,9 @@ use kafka_protocol::{
     messages::{RequestHeader, ResponseHeader},
     protocol::{Decodable, Encodable, HeaderVersion, Request},
 };
-use ottla_core::{base::NodeId, protocol::ResponseError, security::Principal, service::Duplex};
+use ottla_core::{
+    base::NodeId, protocol::ResponseError, security::CallerIdentity, service::Duplex,
+};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     sync::Semaphore,
@@ -31,7 +33,7 @@ pub(crate) trait Delegate: fmt::Debug + Send + Sync {
     fn connect(
         &self,
         node: NodeId,
-        principal: Principal,
+        identity: CallerIdentity,
         address: SocketAddr,
         deadline: Instant,
     ) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>>;
@@ -94,7 +96,7 @@ async fn exchange(
     let delegate = relay.delegate.get().ok_or(io::ErrorKind::NotConnected)?;
     let _slot = relay.slots.acquire().await;
     let mut stream =
-        delegate.connect(node, caller.principal.clone(), caller.address, deadline).await?;
+        delegate.connect(node, caller.identity.clone(), caller.address, deadline).await?;
     stream.write_u32(bounded(request.len())? as u32).await?;
     stream.write_all(&request).await?;
     let length = bounded(stream.read_u32().await? as usize)?;

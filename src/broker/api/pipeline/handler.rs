@@ -52,9 +52,9 @@ impl Handler for Api {
     }
 
     fn open(&self, connection: Connection, security: ConnectionSecurity) -> Session {
-        if let (Some(principal), Origin::Client) = (&security.principal, security.origin) {
+        if let (Some(identity), Origin::Client) = (&security.identity, security.origin) {
             let login = tls_login(&connection);
-            let principal = Some(principal.clone());
+            let principal = Some(identity.principal.clone());
             self.context.audit.record(Event { succeeded: true, principal, ..login });
         }
         Session::new(&self.context, connection, security)

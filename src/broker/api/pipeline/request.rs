@@ -13,7 +13,7 @@ use ottla_core::{
     config::SecurityProtocol,
     protocol::Key,
     security::{
-        Operation, Principal, Resource, ResourceType,
+        CallerIdentity, Operation, Resource, ResourceType,
         acl::{Access, Session, Source},
     },
 };
@@ -40,7 +40,7 @@ use crate::{
 /// The client at the other end of a connection.
 #[derive(Debug)]
 pub(in crate::api) struct Caller {
-    pub(in crate::api) principal: Principal,
+    pub(in crate::api) identity: CallerIdentity,
     pub(in crate::api) address: SocketAddr,
     /// The name of the listener that accepted the connection.
     pub(in crate::api) listener: Arc<str>,
@@ -54,6 +54,14 @@ pub(in crate::api) struct Caller {
     pub(in crate::api) shares: Arc<ShareConnection>,
     pub(in crate::api) software: Arc<ClientSoftware>,
     pub(in crate::api) is_dismissed: Arc<AtomicBool>,
+}
+
+impl Deref for Caller {
+    type Target = CallerIdentity;
+
+    fn deref(&self) -> &CallerIdentity {
+        &self.identity
+    }
 }
 
 impl Caller {
@@ -143,9 +151,9 @@ impl RequestContext {
         image: &'r MetadataImage,
         decide: impl FnOnce(&mut Access<'_, 'r>) -> T,
     ) -> Option<T> {
-        let Caller { principal, address, session, .. } = &*self.caller;
+        let Caller { identity, address, session, .. } = &*self.caller;
         let (authorizer, source) = (self.authorizer()?, Source::Address(address.ip()));
-        Some(decide(&mut session.lock().access(authorizer, image.acls(), principal, source)))
+        Some(decide(&mut session.lock().access(authorizer, image.acls(), identity, source)))
     }
 
     /// Whether the caller may perform `operation` on `resource`. Use it to filter a listing or to

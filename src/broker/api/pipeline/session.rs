@@ -17,7 +17,7 @@ use kafka_protocol::messages::{
 };
 use ottla_core::{
     protocol::ResponseError,
-    security::{Mechanism, Principal, acl::Groups},
+    security::{CallerIdentity, Mechanism, Principal},
 };
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -101,11 +101,11 @@ impl Session {
         connection: Connection,
         security: ConnectionSecurity,
     ) -> Self {
-        let ConnectionSecurity { protocol, principal, origin, activity } = security;
+        let ConnectionSecurity { protocol, identity, origin, activity } = security;
         let has_sasl = protocol.has_sasl();
         let caller = Caller {
             // On a SASL listener the login decides, whatever the certificate says.
-            principal: principal.filter(|_| !has_sasl).unwrap_or_else(Principal::anonymous),
+            identity: identity.filter(|_| !has_sasl).unwrap_or_else(CallerIdentity::anonymous),
             address: connection.peer,
             listener: Arc::clone(&connection.listener),
             protocol,
@@ -293,10 +293,10 @@ impl Session {
         now_ms: i64,
     ) -> Result<Option<Duration>, AuthError> {
         let mut state = self.0.lock();
-        if attempt.is_reauthentication && login.principal != state.caller.principal {
+        if attempt.is_reauthentication && login.identity.principal != state.caller.principal {
             return Err(AuthError::new(format!(
                 "cannot change the principal from {} to {} by re-authenticating",
-                state.caller.principal, login.principal
+                state.caller.principal, login.identity.principal
             )));
         }
         // A lifetime of 0 would tell the client that the session never ends.
@@ -307,7 +307,7 @@ impl Session {
         let lifetime = remaining.into_iter().chain(attempt.max_session).min();
         let lifetime = lifetime.map(|lifetime| lifetime.min(SESSION_MAX));
         state.caller = Arc::new(Caller {
-            principal: login.principal.clone(),
+            identity: login.identity.clone(),
             is_token: login.token_requester.is_some(),
             listener: Arc::clone(&state.caller.listener),
             grants: Grants::default(),
@@ -318,7 +318,7 @@ impl Session {
             is_dismissed: Arc::clone(&state.caller.is_dismissed),
             ..*state.caller
         });
-        *state.registration.principal.lock() = Some(login.principal.clone());
+        *state.registration.principal.lock() = Some(login.identity.principal.clone());
         let expires_at = lifetime.map(|lifetime| Instant::now() + lifetime);
         state.phase = Phase::Authenticated { mechanism: attempt.mechanism, expires_at };
         state.login_deadline = None;
@@ -337,12 +337,12 @@ impl Session {
     ) {
         let caller = self.caller();
         let (principal, detail) = match outcome {
-            Ok(Login { principal, token_requester, .. }) => {
+            Ok(Login { identity, token_requester, .. }) => {
                 let detail = |requester| format!("delegation token requested by {requester}");
-                let groups = Groups::of(principal).iter();
+                let groups = identity.groups.iter();
                 let groups = groups.map(|group| format!("group={}", quoted(group.name())));
                 let items = token_requester.iter().map(detail).chain(groups);
-                (Some(principal.clone()), Vec::from_iter(items).join(", "))
+                (Some(identity.principal.clone()), Vec::from_iter(items).join(", "))
             }
             Err(error) => {
                 let known = Some(&caller.principal).filter(|one| **one != Principal::anonymous());

@@ -3,7 +3,7 @@
 use kafka_protocol::messages::ApiKey;
 use ottla_core::{
     protocol::Key,
-    security::{Operation, Resource, ResourceType, acl::Masked},
+    security::{Operation, Resource, ResourceType},
 };
 
 use crate::{
@@ -48,7 +48,7 @@ impl RequestContext {
 
     /// If the caller has the right, the audit detail that names its group or role.
     fn masked_grant(&self, operation: Operation, resource: Resource<'_>) -> Option<String> {
-        if !Masked::is(&self.caller.principal) || !is_browsing(self.key, operation, resource) {
+        if !self.caller.is_masked || !is_browsing(self.key, operation, resource) {
             return None;
         }
         let image = self.image();

@@ -9,7 +9,7 @@ use ottla_core::{
     config::NodeConfig,
     security::{
         Operation, Resource, ResourceType,
-        acl::{Access, Decision, Masked},
+        acl::{Access, Decision},
     },
     service::ServiceName,
 };
@@ -79,14 +79,14 @@ impl MetadataImage {
     }
 
     /// The decision that lets the masked right stand in for `operation` on `resource`, if there is
-    /// one. It applies only to a [`Masked`] caller.
+    /// one. It applies only to a masked caller.
     pub(crate) fn masked_grant<'r>(
         &self,
         access: &mut Access<'_, 'r>,
         operation: Operation,
         resource: Resource<'_>,
     ) -> Option<Decision<'r>> {
-        let topic = Masked::topic_of(operation, resource)?;
+        let topic = resource.masked_topic_for(operation)?;
         let is_excluded = self.belongs_to_service(Resource::topic(topic))
             || access.decide(operation, resource).is_denied_by_acl();
         Some(access.decide_masked(topic)).filter(|it| it.is_allowed() && !is_excluded)

@@ -24,8 +24,8 @@ use ottla_core::{
     config::{HttpListener, Listener, ListenerSet, NodeConfig, SecurityProtocol},
     http::{Caller, Credentials, Event, Guard, HttpError, LoginError, Outcome, Policy},
     security::{
-        Operation, Principal, Resource, Secret,
-        acl::{Authorizer, Decision, Masked, ResourceType, Session, Source},
+        CallerIdentity, Operation, Resource, Secret,
+        acl::{Authorizer, Decision, ResourceType, Session, Source},
         scram::ScramHash,
     },
 };
@@ -192,9 +192,9 @@ impl NodeGuard {
     ) -> Option<Decision<'r>> {
         let (authorizer, source) = (self.authorizer()?, Source::Address(caller.address.ip()));
         let mut session = self.session.lock();
-        let mut access = session.access(authorizer, image.acls(), &caller.principal, source);
+        let mut access = session.access(authorizer, image.acls(), &caller.identity, source);
         let decision = image.decide(&mut access, operation, resource);
-        if !decision.is_allowed() && Masked::is(&caller.principal) {
+        if !decision.is_allowed() && caller.is_masked {
             return image.masked_grant(&mut access, operation, resource).or(Some(decision));
         }
         Some(decision)
@@ -209,7 +209,7 @@ impl NodeGuard {
     ) -> Option<Decision<'r>> {
         let (authorizer, source) = (self.authorizer()?, Source::Address(caller.address.ip()));
         let mut session = self.session.lock();
-        let mut access = session.access(authorizer, image.acls(), &caller.principal, source);
+        let mut access = session.access(authorizer, image.acls(), &caller.identity, source);
         let view = Resource { kind: ResourceType::MaskedTopic, name: topic };
         let has_acl = matches!(access.decide(Operation::Read, view), Decision::Acl { .. });
         Some(access.decide_masked(topic)).filter(|it| has_acl && it.is_denied_by_acl())
@@ -232,7 +232,7 @@ impl NodeGuard {
         image: &MetadataImage,
         user: &str,
         password: &Secret,
-    ) -> Result<Principal, AuthError> {
+    ) -> Result<CallerIdentity, AuthError> {
         let is_pending_superuser = self.config.bootstrap_superuser_name() == Some(user)
             && !image.has_scram_user(user)
             && !image.has_bootstrapped_superuser(user);
@@ -241,7 +241,9 @@ impl NodeGuard {
             let config = Arc::clone(&self.config);
             let read = services.blocking.run(move || config.bootstrap_superuser()).await;
             match read.map_err(AuthError::new)? {
-                Ok(Some(first)) if first.password == *password => return Ok(Principal::user(user)),
+                Ok(Some(first)) if first.password == *password => {
+                    return Ok(CallerIdentity::user(user));
+                }
                 Ok(_) => file_error = Some("the password is not the one in its file".to_owned()),
                 Err(error) => file_error = Some(error.to_string()),
             }
@@ -262,7 +264,7 @@ impl NodeGuard {
             login.await.map(drop)
         };
         match (self.passwords.verify(user, password, &inputs, verification).await, file_error) {
-            (Ok(()), _) => Ok(Principal::user(user)),
+            (Ok(()), _) => Ok(CallerIdentity::user(user)),
             (Err(_), Some(cause)) => Err(AuthError::bad_credentials(user, cause)),
             (Err(error), None) => Err(error),
         }
@@ -273,13 +275,13 @@ impl NodeGuard {
         services: &Services,
         image: &MetadataImage,
         token: &Secret,
-    ) -> Result<Principal, AuthError> {
+    ) -> Result<CallerIdentity, AuthError> {
         let [broker, cluster_default] = self.overrides(image);
         let layers = || self.config.layers(&broker, &cluster_default);
         let login =
             services.authenticator.verify_bearer(layers(), token.expose(), SystemClock.wall_ms());
         services.authenticator.warn_of_ignored_groups(image);
-        Ok(login.await?.principal)
+        Ok(login.await?.identity)
     }
 }
 
@@ -308,7 +310,7 @@ impl Guard for NodeGuard {
         Ok(policy)
     }
 
-    async fn authenticate(&self, credentials: &Credentials) -> Result<Principal, LoginError> {
+    async fn authenticate(&self, credentials: &Credentials) -> Result<CallerIdentity, LoginError> {
         self.warn_of_plaintext();
         let (stage, image) = self.trusted_metadata();
         let verified = match (self.state.services(), credentials) {

@@ -18,7 +18,7 @@ use ottla_core::{
     config::{BudgetConfig, NodeConfig},
     http::{Caller, Credentials, Event, Guard as _, HttpError, LoginError, Outcome, Policy},
     link::Phase,
-    security::{Operation, Principal, Resource, acl::Decision},
+    security::{CallerIdentity, Operation, Principal, Resource, acl::Decision},
     service::{
         Actor, Duplex, Host, HostError, RecordValidator, Reservation, ServiceBudget, ServiceName,
     },
@@ -290,7 +290,7 @@ impl Host for NodeHost {
     fn authenticate<'a>(
         &'a self,
         credentials: &'a Credentials,
-    ) -> BoxFuture<'a, Result<Principal, LoginError>> {
+    ) -> BoxFuture<'a, Result<CallerIdentity, LoginError>> {
         Box::pin(self.guard.authenticate(credentials))
     }
 

@@ -25,7 +25,7 @@ use futures::future::join_all;
 use ottla_core::{
     base::Blocking,
     config::{HttpListener, SecurityProtocol},
-    security::{Principal, acl::Masked},
+    security::{CallerIdentity, Principal},
     service::{Actor, Duplex, Host, Service, ServiceName},
 };
 use parking_lot::Mutex;
@@ -174,22 +174,22 @@ impl Services {
         actor: Actor,
         stream: S,
     ) -> impl Future<Output = ()> + Send + use<S> {
-        let (principal, address, origin) = match actor {
+        let (identity, address, origin) = match actor {
             Actor::Service => (
-                Principal::service(service.coordination_id()),
+                CallerIdentity::without_groups(Principal::service(service.coordination_id())),
                 SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
                 Origin::Service(service),
             ),
             Actor::Caller(caller) => {
                 // No other service masks what it reads.
-                let is_masked = service == ServiceName::Console && Masked::is(&caller.principal);
-                (Masked::set(caller.principal, is_masked), caller.address, Origin::Delegated)
+                let is_masked = service == ServiceName::Console && caller.is_masked;
+                (CallerIdentity { is_masked, ..caller.identity }, caller.address, Origin::Delegated)
             }
         };
         // No login is due, and the connection cannot request delegation tokens.
         let protocol = SecurityProtocol::Plaintext;
         let security =
-            ConnectionSecurity { protocol, principal: Some(principal), origin, activity: None };
+            ConnectionSecurity { protocol, identity: Some(identity), origin, activity: None };
         self.server.serve_stream(stream, address, listener_of(service).name, security)
     }
 

@@ -13,10 +13,7 @@ use futures::future::BoxFuture;
 use ottla_core::{
     base::NodeId,
     http::Caller,
-    security::{
-        Principal,
-        acl::{Groups, Masked},
-    },
+    security::{CallerIdentity, acl::Groups},
     service::{Actor, Duplex, HostError, ServiceName},
 };
 use prost::Message as _;
@@ -58,11 +55,14 @@ struct WireCaller {
 fn encode_header(service: ServiceName, actor: &Actor) -> Bytes {
     let caller = match actor {
         Actor::Service => None,
-        Actor::Caller(Caller { principal, address }) => Some(WireCaller {
+        Actor::Caller(Caller {
+            identity: CallerIdentity { principal, groups, is_masked },
+            address,
+        }) => Some(WireCaller {
             principal: principal.to_string(),
             address: address.to_string(),
-            groups: Groups::of(principal).names(),
-            is_masked: Masked::is(principal),
+            groups: groups.names(),
+            is_masked: *is_masked,
         }),
     };
     Header { service: service.as_str().to_owned(), caller }.encode_to_vec().into()
@@ -74,9 +74,9 @@ fn decode_header(frame: Bytes) -> Option<(ServiceName, Actor)> {
     let Some(WireCaller { principal, address, groups, is_masked }) = header.caller else {
         return Some((service, Actor::Service));
     };
-    let principal = Groups::new(groups).ok()?.attach(&principal.parse().ok()?);
-    let caller =
-        Caller { principal: Masked::set(principal, is_masked), address: address.parse().ok()? };
+    let (principal, groups) = (principal.parse().ok()?, Groups::new(groups).ok()?);
+    let identity = CallerIdentity { principal, groups, is_masked };
+    let caller = Caller { identity, address: address.parse().ok()? };
     Some((service, Actor::Caller(caller)))
 }
 
@@ -122,12 +122,12 @@ impl Delegate for Dialer {
     fn connect(
         &self,
         node: NodeId,
-        principal: Principal,
+        identity: CallerIdentity,
         address: SocketAddr,
         deadline: Instant,
     ) -> BoxFuture<'_, io::Result<Box<dyn Duplex>>> {
         Box::pin(async move {
-            let actor = Actor::Caller(Caller { principal, address });
+            let actor = Actor::Caller(Caller { identity, address });
             let opened = self.open(node, StreamClass::ServiceConnection, &actor, deadline).await;
             let stream: Box<dyn Duplex> =
                 Box::new(opened.map_err(io::Error::other)?.into_byte_stream(()));
@@ -176,20 +176,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_callers_groups_reach_the_other_node() {
+    fn a_callers_groups_and_mark_reach_the_other_node() {
         let groups = Groups::new(["/eng/pay", "b"]).unwrap();
-        let principal = groups.clone().attach(&Principal::user("a"));
-        let actor = Actor::Caller(Caller { principal, address: "[::1]:5".parse().unwrap() });
+        let identity = CallerIdentity { groups, is_masked: true, ..CallerIdentity::user("a") };
+        let actor = Actor::Caller(Caller { identity, address: "[::1]:5".parse().unwrap() });
         let decoded = decode_header(encode_header(ServiceName::Console, &actor));
-        let Some((_, Actor::Caller(caller))) = decoded else { panic!("{decoded:?}") };
-        assert_eq!(*Groups::of(&caller.principal), groups);
+        assert_eq!(decoded, Some((ServiceName::Console, actor)));
     }
 
     #[test]
     fn a_malformed_caller_never_becomes_the_service() {
         let service = ServiceName::Registry;
         let caller =
-            Caller { principal: Principal::user("a"), address: "[::1]:5".parse().unwrap() };
+            Caller { identity: CallerIdentity::user("a"), address: "[::1]:5".parse().unwrap() };
         for actor in [Actor::Service, Actor::Caller(caller)] {
             assert_eq!(decode_header(encode_header(service, &actor)), Some((service, actor)));
         }

@@ -4,10 +4,7 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use ottla_console::tools::Decoded;
-use ottla_core::{
-    http::Caller,
-    security::acl::{Groups, Masked},
-};
+use ottla_core::{http::Caller, security::CallerIdentity};
 use ottla_registry::{
     catalog::{ApiError, Catalog, code},
     format::{Format, Schema, plain::JsonStyle},
@@ -27,8 +24,8 @@ use super::{
 const FAILURE_LIFETIME: Duration = Duration::from_secs(5);
 const FAILURES_MAX: usize = 1_024;
 
-/// A principal, its groups, whether it is masked, its address and a schema ID.
-type Lookup = (String, Groups, bool, IpAddr, SchemaId);
+/// A caller, its address and a schema ID.
+type Lookup = (CallerIdentity, IpAddr, SchemaId);
 
 /// The name of a format in the console's API.
 pub(super) const fn format_name(format: Format) -> &'static str {
@@ -70,7 +67,7 @@ impl Decoder {
     ) -> Result<Option<Decoded>, ApiError> {
         let Ok(Frame { id, .. }) = Frame::read(header.as_deref(), &data) else { return Ok(None) };
         let (state, version) = self.authorized(catalog, caller, id).await?;
-        let (format, json) = if Masked::is(&caller.principal) {
+        let (format, json) = if caller.is_masked {
             let schema = catalog.parsed(&state, &version).await?;
             catalog.run(move || decode_for_mask(&schema, header.as_deref(), &data)).await??
         } else {
@@ -86,9 +83,7 @@ impl Decoder {
         caller: &Caller,
         id: SchemaId,
     ) -> Result<(Arc<State>, Version), ApiError> {
-        let (groups, is_masked) =
-            (Groups::of(&caller.principal).clone(), Masked::is(&caller.principal));
-        let lookup = (caller.principal.to_string(), groups, is_masked, caller.address.ip(), id);
+        let lookup = (caller.identity.clone(), caller.address.ip(), id);
         if let Some((at, error)) = self.failures.lock().get(&lookup)
             && at.elapsed() < FAILURE_LIFETIME
         {

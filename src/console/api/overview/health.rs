@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
 use axum::Json;
-use ottla_core::security::{Operation, Resource, acl::Groups};
+use ottla_core::security::{CallerIdentity, Operation, Resource};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -42,7 +42,7 @@ pub(super) struct Health {
 }
 
 /// What a caller's rights depend on.
-type Key = (String, Groups, IpAddr);
+type Key = (CallerIdentity, IpAddr);
 /// Locked while the checks run, so that a caller's concurrent requests share one run.
 type Entry = Arc<AsyncMutex<Option<(Instant, Result<Health, ApiError>)>>>;
 
@@ -89,8 +89,7 @@ pub(super) async fn get(
 
 async fn cached(call: &Call, refresh: bool) -> Result<Health, ApiError> {
     let cache = &call.shared.health;
-    let (principal, address) = (&call.caller.principal, call.caller.address.ip());
-    let entry = cache.entry((principal.to_string(), Groups::of(principal).clone(), address));
+    let entry = cache.entry((call.caller.identity.clone(), call.caller.address.ip()));
     let mut entry = entry.lock().await;
     if let Some((finished, result)) = &*entry {
         let max_age = if refresh || result.is_err() { REFRESH_INTERVAL } else { MAX_AGE };
@@ -112,18 +111,22 @@ async fn check(call: &Call) -> Result<Health, ApiError> {
 
 #[cfg(test)]
 mod tests {
+    use ottla_core::security::acl::Groups;
+
     use super::*;
 
     #[test]
     fn callers_have_separate_entries_and_their_number_is_bounded() {
         let cache = HealthCache::default();
-        let entry = |name: &str| {
-            cache.entry((name.to_owned(), Groups::default(), IpAddr::from([127, 0, 0, 1])))
-        };
-        assert!(Arc::ptr_eq(&entry("User:a"), &entry("User:a")));
-        assert!(!Arc::ptr_eq(&entry("User:a"), &entry("User:b")));
-        for user in 0..100 {
-            entry(&format!("User:{user}"));
+        let entry = |caller| cache.entry((caller, IpAddr::from([127, 0, 0, 1])));
+        let user = CallerIdentity::user;
+        assert!(Arc::ptr_eq(&entry(user("a")), &entry(user("a"))));
+        let member = CallerIdentity { groups: Groups::new(["g"]).unwrap(), ..user("a") };
+        for other in [user("b"), member] {
+            assert!(!Arc::ptr_eq(&entry(user("a")), &entry(other)));
+        }
+        for number in 0..100 {
+            entry(CallerIdentity::user(&number.to_string()));
         }
         assert_eq!(cache.entries.lock().len(), CALLERS);
     }

@@ -7,7 +7,7 @@ use axum::{
 };
 use ottla_core::{
     http::{Credentials, Policy},
-    security::{Principal, Secret},
+    security::{CallerIdentity, Secret},
 };
 use serde::{Deserialize, Serialize};
 
@@ -34,13 +34,13 @@ struct Session {
 }
 
 impl Session {
-    fn new(visit: &Visit, policy: Policy, user: Option<Principal>) -> Self {
+    fn new(visit: &Visit, policy: Policy, user: Option<CallerIdentity>) -> Self {
         let (host, login_required) = (&visit.shared.host, policy == Policy::Authenticated);
         Self {
             authenticated: user.is_some(),
             login_required,
             cluster_id: (user.is_some() || !login_required).then(|| host.cluster_id().to_string()),
-            principal: user.map(|user| user.as_str().to_owned()),
+            principal: user.map(|user| user.principal.to_string()),
             oidc: visit.offers_oidc(),
             node_id: host.node_id().wire(),
             version: env!("CARGO_PKG_VERSION"),

@@ -10,8 +10,8 @@ use std::{collections::BTreeSet, fmt, net::IpAddr, sync::Arc};
 use rustc_hash::FxHashMap;
 
 use super::{
-    Acl, AclSet, Groups, Operation, PatternType, Permission, Principal, PrincipalError, ROLE,
-    Resource, ResourceType, USER, WILDCARD, index::Holders,
+    Acl, AclSet, CallerIdentity, Groups, Operation, PatternType, Permission, Principal,
+    PrincipalError, ROLE, Resource, ResourceType, USER, WILDCARD, index::Holders,
 };
 
 /// The most lookups for which an intersection is not worth remembering.
@@ -133,7 +133,8 @@ pub struct Session(Option<Resolved>);
 #[derive(Debug)]
 struct Resolved {
     version: u64,
-    caller: Principal,
+    user: Principal,
+    groups: Groups,
     source: Source,
     /// Each principal, and the group without which the caller would not have it.
     principals: FxHashMap<Arc<str>, Option<Principal>>,
@@ -142,21 +143,20 @@ struct Resolved {
 }
 
 impl Session {
-    /// The rights of `caller`, with the groups that it carries.
+    /// The rights of `caller`. Only a masked caller may use those of [`Access::decide_masked`].
     pub fn access<'s, 'r>(
         &'s mut self,
         authorizer: &Authorizer,
         acls: &'r AclSet,
-        caller: &Principal,
+        caller: &CallerIdentity,
         source: Source,
     ) -> Access<'s, 'r> {
         self.0.take_if(|known| {
             (known.version, known.source) != (acls.version(), source)
-                || known.caller != *caller
-                || Groups::of(&known.caller) != Groups::of(caller)
+                || (&known.user, &known.groups) != (&caller.principal, &caller.groups)
         });
         Access {
-            is_superuser: authorizer.super_users.contains(caller),
+            is_superuser: authorizer.super_users.contains(&caller.principal),
             allow_if_no_acl: authorizer.allow_if_no_acl,
             acls,
             resolved: self.0.get_or_insert_with(|| Resolved::new(acls, caller, source)),
@@ -165,11 +165,11 @@ impl Session {
 }
 
 impl Resolved {
-    fn new(acls: &AclSet, caller: &Principal, source: Source) -> Self {
+    fn new(acls: &AclSet, caller: &CallerIdentity, source: Source) -> Self {
         let everyone = Principal::new(USER, WILDCARD);
-        let groups = Groups::of(caller).iter().filter(|_| acls.has_roles());
+        let groups = caller.groups.iter().filter(|_| acls.has_roles());
         // The user comes first, so that a role that it joined itself is attributed to no group.
-        let members = [(caller, None), (&everyone, None)].into_iter();
+        let members = [(&caller.principal, None), (&everyone, None)].into_iter();
         let mut principals = FxHashMap::default();
         for (member, group) in members.chain(groups.map(|group| (group, Some(group)))) {
             principals.entry(Arc::clone(&member.0)).or_insert_with(|| group.cloned());
@@ -177,14 +177,20 @@ impl Resolved {
                 principals.entry(Principal::new(ROLE, role).0).or_insert_with(|| group.cloned());
             }
         }
-        let (version, caller, remembered) = (acls.version(), caller.clone(), FxHashMap::default());
-        Self { version, caller, source, principals, remembered }
+        Self {
+            version: acls.version(),
+            user: caller.principal.clone(),
+            groups: caller.groups.clone(),
+            source,
+            principals,
+            remembered: FxHashMap::default(),
+        }
     }
 
     /// Orders ACLs so that the least one decides. Among equal permissions, the user's own is the
     /// most direct reason.
     fn rank<'r>(&self, acl: &'r Acl) -> (Permission, bool, bool, &'r Principal) {
-        (acl.permission, acl.principal != self.caller, acl.is_shared(), &acl.principal)
+        (acl.permission, acl.principal != self.user, acl.is_shared(), &acl.principal)
     }
 
     /// The ACL that decides `operation` among those of one pattern.

@@ -32,7 +32,7 @@ fn allow(principal: &str, pattern_type: PatternType, name: &str) -> Acl {
 
 struct Side {
     acls: AclSet,
-    caller: Principal,
+    caller: CallerIdentity,
     session: Session,
     fastest: Duration,
 }
@@ -42,7 +42,10 @@ impl Side {
         let mut acls: AclSet = acls.collect();
         acls.set_roles(true);
         assert!(acls.len() >= TOPICS);
-        let caller = Groups::new((0..groups).map(group)).unwrap().attach(&Principal::user("alice"));
+        let caller = CallerIdentity::new(
+            Principal::user("alice"),
+            Groups::new((0..groups).map(group)).unwrap(),
+        );
         Self { acls, caller, session: Session::default(), fastest: Duration::MAX }
     }
 

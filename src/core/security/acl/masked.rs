@@ -1,43 +1,27 @@
 //! The right to browse a topic in the console, with only its listed fields.
 //!
 //! Invariants:
-//! - The right applies only to a caller that the console has marked as [`Masked`]. No login yields
-//!   the mark, and the console masks every record that it reads with it.
+//! - The right applies only to a caller that the console has marked
+//!   ([`is_masked`](super::CallerIdentity::is_masked)). No login yields the mark, and
+//!   the console masks every record that it reads with it.
 //! - Only an ACL grants the right, never `allow.everyone.if.no.acl.found`.
 //! - A DENY of anything that the right stands in for wins.
 
-use super::{Access, Decision, Operation, Principal, Resource, ResourceType};
+use super::{Access, Decision, Operation, Resource, ResourceType};
 
 /// What the right stands in for on its topic.
 const OPERATIONS: [Operation; 3] =
     [Operation::Read, Operation::Describe, Operation::DescribeConfigs];
 
-/// The mark of a caller for whom the console masks records. Like groups, it travels in the principal
-/// and is no part of its identity.
-#[derive(Debug)]
-pub struct Masked;
-
-impl Masked {
-    #[must_use]
-    pub const fn is(principal: &Principal) -> bool {
-        principal.2
-    }
-
-    /// Returns `principal` with or without the mark.
-    #[must_use]
-    pub const fn set(mut principal: Principal, is_masked: bool) -> Principal {
-        principal.2 = is_masked;
-        principal
-    }
-
-    /// The topic whose masked right can stand in for `operation` on `resource`. Decoding needs the
+impl<'a> Resource<'a> {
+    /// The topic whose masked right can stand in for `operation` on this resource. Decoding needs the
     /// schemas of the topic's own subjects.
     #[must_use]
-    pub fn topic_of(operation: Operation, resource: Resource<'_>) -> Option<&str> {
-        match resource.kind {
-            ResourceType::Topic if OPERATIONS.contains(&operation) => Some(resource.name),
+    pub fn masked_topic_for(self, operation: Operation) -> Option<&'a str> {
+        match self.kind {
+            ResourceType::Topic if OPERATIONS.contains(&operation) => Some(self.name),
             ResourceType::Subject if operation == Operation::Read => {
-                ["-key", "-value"].into_iter().find_map(|part| resource.name.strip_suffix(part))
+                ["-key", "-value"].into_iter().find_map(|part| self.name.strip_suffix(part))
             }
             _ => None,
         }

@@ -10,6 +10,7 @@
 mod authorizer;
 #[cfg(test)]
 mod benchmark;
+mod caller;
 mod filter;
 mod hosts;
 mod index;
@@ -22,11 +23,11 @@ mod tests;
 use std::{fmt, sync::Arc};
 
 pub use authorizer::{Access, Authorizer, Decision, Session, Source};
+pub use caller::{CallerIdentity, Groups, GroupsError};
 pub use filter::{AclFilter, PatternFilter};
 pub use hosts::Hosts;
 pub use index::AclSet;
-pub use masked::Masked;
-pub use principal::{GROUP, Groups, GroupsError, Principal, PrincipalError, ROLE, USER};
+pub use principal::{GROUP, Principal, PrincipalError, ROLE, USER};
 pub use resource::{CLUSTER_NAME, Operation, Resource, ResourceType};
 
 /// Defines an enum whose variants have Kafka's wire codes and names.

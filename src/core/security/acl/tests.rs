@@ -32,7 +32,7 @@ fn source() -> Source {
 }
 
 fn allows(authorizer: &Authorizer, acls: &[&str], operation: Operation, topic: &str) -> bool {
-    let (acls, user) = (set(acls), Principal::user("a"));
+    let (acls, user) = (set(acls), CallerIdentity::user("a"));
     Session::default()
         .access(authorizer, &acls, &user, source())
         .allows(operation, Resource::topic(topic))
@@ -87,7 +87,7 @@ fn any_acl_on_a_resource_ends_the_default_permission() {
 #[test]
 fn writing_to_any_topic_needs_a_grant_that_no_denial_covers() {
     let any = |acls: &[&str]| {
-        let (user, kind) = (Principal::user("a"), ResourceType::Topic);
+        let (user, kind) = (CallerIdentity::user("a"), ResourceType::Topic);
         Session::default()
             .access(&Authorizer::default(), &set(acls), &user, source())
             .allows_any(Operation::Write, kind)
@@ -136,7 +136,7 @@ proptest! {
         let expected = named.is_empty()
             || (own().next().is_some() && own().all(|acl| acl.permission == Permission::Allow));
         let open = Authorizer::new("", true).unwrap();
-        let (user, mut session) = (Principal::user("a"), Session::default());
+        let (user, mut session) = (CallerIdentity::user("a"), Session::default());
         let mut access = session.access(&open, &acls, &user, source());
         prop_assert_eq!(access.allows(Operation::Read, resource), expected);
     }
@@ -148,8 +148,8 @@ fn with_roles(texts: &[&str]) -> AclSet {
     acls
 }
 
-fn member_of(groups: &[impl AsRef<str>]) -> Principal {
-    Groups::new(groups).unwrap().attach(&Principal::user("a"))
+fn member_of(groups: &[impl AsRef<str>]) -> CallerIdentity {
+    CallerIdentity::new(Principal::user("a"), Groups::new(groups).unwrap())
 }
 
 #[test]
@@ -172,9 +172,28 @@ fn a_decision_names_the_most_direct_way_to_its_acl() {
 }
 
 #[test]
+fn a_map_keeps_apart_two_callers_with_one_name() {
+    let masked = CallerIdentity { is_masked: true, ..CallerIdentity::user("a") };
+    let callers = [CallerIdentity::user("a"), member_of(&["g"]), member_of(&["h"]), masked];
+    assert!(callers[1..].iter().all(|other| *other != callers[0]));
+    assert_eq!(std::collections::BTreeSet::from(callers).len(), 4);
+}
+
+#[test]
+fn a_session_keeps_apart_two_callers_with_one_name() {
+    let acls = with_roles(&["ALLOW User:a READ t", "DENY Group:g READ t"]);
+    let (plain, denied, mut session) =
+        (CallerIdentity::user("a"), member_of(&["g"]), Session::default());
+    for (caller, expected) in [(&plain, true), (&denied, false), (&plain, true)] {
+        let mut access = session.access(&Authorizer::default(), &acls, caller, source());
+        assert_eq!(access.allows(Operation::Read, Resource::topic("t")), expected);
+    }
+}
+
+#[test]
 fn a_name_with_a_nul_gets_no_role_of_another_user() {
     let acls = with_roles(&["User:a of r", "ALLOW Role:r READ t"]);
-    let (caller, mut session) = (Principal::user("a\0\x65\x03r"), Session::default());
+    let (caller, mut session) = (CallerIdentity::user("a\0\x65\x03r"), Session::default());
     let mut access = session.access(&Authorizer::default(), &acls, &caller, Source::Unknown);
     assert_eq!(access.decide(Operation::Read, Resource::topic("t")), Decision::NoAcl);
 }

@@ -19,7 +19,7 @@ use ottla_core::{
     config::{Scope, definition},
     http::{Caller, Credentials, Event, HttpError, LoginError, Policy},
     link::*,
-    security::{Operation, Principal, Resource},
+    security::{CallerIdentity, Operation, Resource},
     service::{Actor, Duplex, Host, HostError},
 };
 use parking_lot::Mutex;
@@ -222,8 +222,8 @@ impl Host for Node {
     fn authenticate<'a>(
         &'a self,
         _: &'a Credentials,
-    ) -> BoxFuture<'a, Result<Principal, LoginError>> {
-        Box::pin(ready(Ok(Principal::anonymous())))
+    ) -> BoxFuture<'a, Result<CallerIdentity, LoginError>> {
+        Box::pin(ready(Ok(CallerIdentity::anonymous())))
     }
 
     fn authorize(&self, _: &Caller, _: Operation, _: Resource<'_>) -> Result<(), HttpError> {

@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use ottla_core::security::{Principal, acl::Groups};
+use ottla_core::security::CallerIdentity;
 use parking_lot::Mutex;
 use tokio::{
     sync::OwnedMutexGuard,
@@ -40,9 +40,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Key {
-    pub(super) principal: String,
     /// The instance's client has the groups of its creator's token.
-    pub(super) groups: Groups,
+    pub(super) caller: CallerIdentity,
     pub(super) group: String,
     pub(super) name: String,
 }
@@ -98,19 +97,14 @@ impl Instances {
         instances
     }
 
-    pub(super) fn insert(
-        &self,
-        key: Key,
-        owner: &Principal,
-        instance: Instance,
-    ) -> Result<(), ApiError> {
+    pub(super) fn insert(&self, key: Key, instance: Instance) -> Result<(), ApiError> {
         let mut by_key = self.by_key.lock();
         let Entry::Vacant(entry) = by_key.entry(key) else {
             let message = "A consumer instance with this name already exists in the group; delete \
                            it or choose another name";
             return Err(ApiError::new(INSTANCE_EXISTS, message));
         };
-        let slot = Some(self.slots.take(owner)?);
+        let slot = Some(self.slots.take(&entry.key().caller.principal)?);
         entry.insert(Arc::new(Held { instance, slot }.into()));
         Ok(())
     }
@@ -166,8 +160,9 @@ impl Instances {
                 held.try_lock_owned().ok().filter(|it| it.instance.used.elapsed() >= idle)?;
             let closed = self.close(&key, Lease(held));
             Some(async move {
-                let (Key { principal, group, name, .. }, error) = (key, closed.await.err());
+                let (Key { caller, group, name }, error) = (key, closed.await.err());
                 let error = error.map(|error| error.message);
+                let principal = caller.principal.as_str();
                 info!(principal, group, name, error, "closed an unused consumer instance");
             })
         });
@@ -190,6 +185,8 @@ async fn expire(instances: Weak<Instances>) {
 
 #[cfg(test)]
 mod tests {
+    use ottla_core::security::acl::Groups;
+
     use super::*;
     use crate::{
         records::{consumers::settings::Settings, memory::Memory},
@@ -197,12 +194,7 @@ mod tests {
     };
 
     fn key(user: &str, name: usize) -> Key {
-        Key {
-            principal: user.to_owned(),
-            groups: Groups::default(),
-            group: "g".to_owned(),
-            name: name.to_string(),
-        }
+        Key { caller: CallerIdentity::user(user), group: "g".to_owned(), name: name.to_string() }
     }
 
     #[tokio::test(start_paused = true)]
@@ -211,7 +203,7 @@ mod tests {
         let create = |user: &str, name| {
             let memory = Memory::new(Arc::new(FakeHost::default()), caller(), "g", &instances);
             let instance = Instance::new("g".to_owned(), Settings::default(), memory).unwrap();
-            let created = instances.insert(key(user, name), &Principal::user(user), instance);
+            let created = instances.insert(key(user, name), instance);
             created.map_err(|error| error.code)
         };
         for user in ["a", "b"] {
@@ -222,6 +214,10 @@ mod tests {
             (create("a", 0), create("c", 0)),
             (Err(INSTANCE_EXISTS), Err(TOO_MANY_REQUESTS))
         );
+
+        let mut of_member = key("a", 0);
+        of_member.caller.groups = Groups::new(["g"]).unwrap();
+        assert!(instances.lease(&of_member).await.is_err());
 
         let in_use = instances.lease(&key("a", 0)).await.unwrap();
         sleep(IDLE_TIMEOUT / 2).await;

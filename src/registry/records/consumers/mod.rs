@@ -18,7 +18,7 @@ use std::{
 use ottla_client::{Committed, OffsetSpec, Partition};
 use ottla_core::{
     base::java_regex,
-    security::{Operation, Resource, acl::Groups},
+    security::{Operation, Resource},
 };
 use ottla_schema::quoted;
 use ottla_service::rest::escape;
@@ -47,8 +47,7 @@ fn invalid(message: impl std::fmt::Display) -> ApiError {
 
 fn key(call: &Call, name: Option<&str>) -> Key {
     Key {
-        principal: call.caller.principal.as_str().to_owned(),
-        groups: Groups::of(&call.caller.principal).clone(),
+        caller: call.caller.identity.clone(),
         group: call.param("group").unwrap_or_default().to_owned(),
         name: name.unwrap_or_default().to_owned(),
     }
@@ -82,7 +81,7 @@ pub(super) async fn create(call: Call) -> Reply {
     let base_uri = format!("{}/consumers/{group}/instances/{name}", call.origin()?);
     let body = json!({ "instance_id": key.name, "base_uri": base_uri });
     let instance = Instance::new(key.group.clone(), settings, call.memory(&key.group))?;
-    call.gateway.instances.insert(key, &call.caller.principal, instance)?;
+    call.gateway.instances.insert(key, instance)?;
     call.reply_v2(body.to_string())
 }
 

@@ -22,7 +22,7 @@ use std::sync::{
 use futures::future::select_ok;
 use ottla_core::{
     base::error_text::GROUPS_CLAIM,
-    security::{Properties, jaas::JaasEntry, oauth::parse_client_first},
+    security::{CallerIdentity, Properties, jaas::JaasEntry, oauth::parse_client_first},
 };
 use tokio::time::Instant;
 use tracing::warn;
@@ -95,9 +95,9 @@ impl OAuthBearer {
     pub(super) async fn step(&self, message: &[u8], now_ms: i64) -> Result<Step, AuthError> {
         let first = parse_client_first(message).map_err(AuthError::new)?;
         let login = self.verify(first.token, now_ms).await.map_err(invalid_token)?;
-        if first.authorization_id.is_some_and(|name| name != login.principal.name()) {
+        if first.authorization_id.is_some_and(|name| name != login.identity.principal.name()) {
             let error = AuthError::new("the authorization id differs from the token's subject");
-            return Err(AuthError { claimed: Some(login.principal), ..error });
+            return Err(AuthError { claimed: Some(login.identity.principal), ..error });
         }
         Ok(Step::Done(Vec::new(), login))
     }
@@ -134,7 +134,7 @@ impl OAuthBearer {
         let Identity { principal, expires_at_ms } = self.policy.check(&claims, now_ms)?;
         Ok(match self.groups.as_ref().map(|groups| groups.read(&claims)).transpose() {
             Ok(groups) => Ok(Login {
-                principal: groups.unwrap_or_default().attach(&principal),
+                identity: CallerIdentity::new(principal, groups.unwrap_or_default()),
                 expires_at_ms: Some(expires_at_ms),
                 token_requester: None,
             }),

@@ -19,7 +19,7 @@ use ottla_console::{ApiError, tools::Decoded};
 use ottla_core::{
     config::{ConsoleMode, NodeConfig},
     http::Caller,
-    security::{Operation, Resource, acl::Masked},
+    security::{Operation, Resource},
     service::Host,
 };
 use ottla_registry::{
@@ -105,7 +105,7 @@ impl ExternalRegistry {
         let loaded =
             timeout(DECODE_WAIT, self.look_up(id)).await.map_err(|_| self.timed_out())??;
         self.authorize(caller, &loaded)?;
-        let is_masked = Masked::is(&caller.principal);
+        let is_masked = caller.is_masked;
         self.compute(move || {
             let (schema, schema_id) = (&loaded.schema, loaded.id);
             let frame = Frame::read(header.as_deref(), &data).map_err(ApiError::bad_request)?;

@@ -9,7 +9,7 @@ use ottla_core::{
     http::{Caller, Credentials, Event, HttpError, LoginError, Policy},
     link::*,
     protocol::batch::Batch,
-    security::{Operation, Principal, Resource},
+    security::{CallerIdentity, Operation, Resource},
     service::{Actor, Duplex, Host, HostError},
 };
 use parking_lot::Mutex;
@@ -276,7 +276,7 @@ impl Host for Node {
     fn authenticate<'a>(
         &'a self,
         _: &'a Credentials,
-    ) -> BoxFuture<'a, Result<Principal, LoginError>> {
+    ) -> BoxFuture<'a, Result<CallerIdentity, LoginError>> {
         unreachable!()
     }
 
