@@ -43,7 +43,6 @@ crate::outcome::counts! {
 pub fn run(options: Options<Bug>) -> anyhow::Result<Outcome<Counts>> {
     let nodes = options.nodes.or(Some(if options.seed.is_multiple_of(4) { 5 } else { 3 }));
     let mut sim = Sim::random(Options { nodes, ..options }, 8_000..20_000)?;
-    sim.damage.is_enabled = true;
     sim.at(500, Event::Damage);
     sim.finish(|sim| sim.damage.counts)
 }
@@ -57,7 +56,6 @@ struct Backup {
 /// The simulation's state for this module.
 #[derive(Default)]
 pub(super) struct Damage {
-    pub(super) is_enabled: bool,
     /// The host whose store is bad.
     pub(super) host: Option<usize>,
     /// When it can start again.

@@ -412,11 +412,7 @@ impl Sim {
         if node.life.is_some() || node.peer_id.is_none() || self.is_store_unusable(host) {
             return Ok(());
         }
-        let tuning = Tuning {
-            seed: self.rng.random(),
-            bug: self.options.bug,
-            has_evidence: self.damage.is_enabled,
-        };
+        let tuning = Tuning { seed: self.rng.random(), bug: self.options.bug };
         self.nodes[host].start(tuning)?;
         self.checker.started(&self.nodes[host])?;
         self.say(|| format!("node {} starts", host + 1));

@@ -78,8 +78,6 @@ pub(crate) struct Life {
 pub(crate) struct Tuning {
     pub(crate) seed: u64,
     pub(crate) bug: Planted<Bug>,
-    /// Whether the core sends the evidence that reveals a rolled-back store.
-    pub(crate) has_evidence: bool,
 }
 
 impl Tuning {
@@ -128,9 +126,6 @@ impl Node {
         self.incarnation += 1;
         let loaded = self.store.load()?;
         let mut core = Core::new(tuning.config(peer_id), &loaded)?;
-        if tuning.has_evidence {
-            core.enable_evidence();
-        }
         let Point { index, configuration, .. } = loaded.applied;
         self.life = Some(Life {
             core,

@@ -8,7 +8,10 @@ use std::collections::BTreeMap;
 use prost::Message as _;
 
 use super::history::History;
-use crate::control::quorum::store::EVIDENCE_FIELD;
+
+/// The protobuf field that the core adds to the hard state and to messages. Far above the field
+/// numbers of the Raft library.
+const EVIDENCE_FIELD: u32 = 1_000;
 
 /// What a peer's store is known to have held. No crash takes either number back.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]

@@ -39,8 +39,7 @@ pub(crate) struct Integrity {
     pub(crate) diverged_from: Option<u64>,
     /// The peer that this node has followed under the module's exception.
     pub(crate) followed: Option<u64>,
-    /// `None` below the metadata level that exchanges it.
-    pub(crate) history: Option<History>,
+    pub(crate) history: History,
 }
 
 /// A voter's response to a pre-vote.
@@ -55,8 +54,6 @@ struct Report {
 /// The core's state for this module.
 #[derive(Debug, Default)]
 pub(super) struct Rollback {
-    /// Whether evidence is sent and stored.
-    is_enabled: bool,
     /// What is stored with the hard state.
     known: Evidence,
     /// The commit index up to which the history is recorded.
@@ -73,23 +70,15 @@ pub(super) struct Rollback {
 
 impl Rollback {
     pub(super) fn load(hard_state: &HardState) -> Self {
-        let known = Evidence::read(hard_state);
-        Self { is_enabled: known.is_some(), known: known.unwrap_or_default(), ..Self::default() }
+        Self { known: Evidence::read(hard_state).unwrap_or_default(), ..Self::default() }
     }
 
     pub(super) fn store(&self, hard_state: &mut HardState) {
-        if self.is_enabled {
-            self.known.attach_to(hard_state);
-        }
+        self.known.attach_to(hard_state);
     }
 }
 
 impl Core {
-    /// Starts to send and store the evidence that reveals a rolled-back store.
-    pub const fn enable_evidence(&mut self) {
-        self.rollback.is_enabled = true;
-    }
-
     /// Whether this node's store lacks a term or an entry that the node once acknowledged.
     #[must_use]
     pub const fn is_rolled_back(&self) -> bool {
@@ -107,7 +96,7 @@ impl Core {
             is_rolled_back: self.is_rolled_back(),
             diverged_from: self.diverged_from(),
             followed: self.rollback.followed,
-            history: self.rollback.is_enabled.then(|| self.rollback.known.history.clone()),
+            history: self.rollback.known.history.clone(),
         }
     }
 
@@ -131,12 +120,11 @@ impl Core {
                 self.rollback.diverged = Some((peer, self.ticks));
                 return false;
             }
-            self.enable_evidence();
             if let Some(floor) = evidence.floors.get(&self.config.peer_id) {
                 self.require(*floor, peer);
             }
         }
-        // A heartbeat commits no more than its receiver has acknowledged, in every release.
+        // A heartbeat commits no more than its receiver has acknowledged.
         if kind == MessageType::MsgHeartbeat && message.term >= self.term() {
             self.require(Floor { term: 0, index: message.commit }, peer);
         }
@@ -276,7 +264,7 @@ impl Core {
     }
 
     pub(super) fn attach_evidence(&self, messages: &mut [Message]) {
-        if !self.rollback.is_enabled || messages.is_empty() {
+        if messages.is_empty() {
             return;
         }
         let log = &self.raw.raft.raft_log;

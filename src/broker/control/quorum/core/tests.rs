@@ -263,7 +263,6 @@ fn equal_terms_and_indexes_of_different_leaders_do_not_match() {
     // Peer 1 leads term 2 twice, as it can after it was restored together with peer 2.
     let [first, second] = [7, 8].map(|seed| {
         let mut leader = voter(1, seed);
-        leader.enable_evidence();
         lead(&mut leader);
         (0..2).for_each(|_| leader.tick());
         on_a_fast_disk(&mut leader).into_iter().find(|message| message.to == 3).unwrap()

@@ -400,7 +400,7 @@ mod long {
         all.remove(&first).unwrap().stop().await.unwrap();
         let survivor = &stores[first as usize - 1];
         let wanted = recovery::survey(&**survivor).unwrap().confirmation();
-        recovery::recover(&**survivor, &wanted).unwrap();
+        recovery::recover_and_append(&**survivor, &wanted, &[]).unwrap();
 
         let (deposed, joined) = (survivor.recorded(), stores[3].recorded());
         assert!(deposed.overwrites > 0 && deposed.compactions > 0, "{deposed:?}");

@@ -58,7 +58,8 @@ const MESSAGES_MAX: usize = 4096;
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
 /// Deltas kept for a slow subscriber before it gets the whole image.
 const UPDATES_MAX: usize = 1024;
-const DEFAULT_ELECTION_TICKS: u32 = CoreConfig::new(1, 0).election_ticks as u32;
+const TICK_MS: u64 = 50;
+const DEFAULT_ELECTION_TICKS: u64 = CoreConfig::new(1, 0).election_ticks as u64;
 
 /// How the quorum runs.
 #[derive(Debug, Clone)]
@@ -69,6 +70,9 @@ pub struct QuorumConfig {
     pub cluster_id: Option<ClusterId>,
     /// Milliseconds per tick of the core.
     pub tick_ms: u64,
+    /// It is rounded up to whole ticks. The heartbeat interval does not depend on it, so the failure
+    /// detector and voters with other timeouts are unaffected.
+    pub election_timeout: Duration,
     /// Entries that stay in the log behind the stored image, for a peer that was away.
     pub log_margin_entries: u64,
     /// Bytes that do at most: with large entries there are fewer of them. The log becomes no larger
@@ -85,7 +89,8 @@ impl QuorumConfig {
         Self {
             member,
             cluster_id: None,
-            tick_ms: 50,
+            tick_ms: TICK_MS,
+            election_timeout: Duration::from_millis(TICK_MS * DEFAULT_ELECTION_TICKS),
             log_margin_entries: 10_000,
             log_margin_bytes: 64 << 20,
             seed,
@@ -258,23 +263,11 @@ impl<M: Machine> Quorum<M> {
         origin: Option<Origin>,
         environment: Environment,
     ) -> Result<Self, StartError> {
-        let election_timeout = tick_of(&config) * DEFAULT_ELECTION_TICKS;
-        Self::start_with(config, election_timeout, origin, environment).await
-    }
-
-    /// Like [`Quorum::start`], with an election timeout that is rounded up to whole ticks. The
-    /// heartbeat interval does not change, so the failure detector and voters with other timeouts
-    /// are unaffected.
-    pub(crate) async fn start_with(
-        config: QuorumConfig,
-        election_timeout: Duration,
-        origin: Option<Origin>,
-        environment: Environment,
-    ) -> Result<Self, StartError> {
         let store = Arc::clone(&environment.store);
         let expected = config.clone();
         let (identity, loaded, image) =
             environment.blocking.run(move || open::<M>(&*store, &expected, origin)).await??;
+        let election_timeout = config.election_timeout;
         let election_ticks = election_timeout.as_millis().div_ceil(tick_of(&config).as_millis());
         let defaults = CoreConfig::new(identity.peer_id, config.seed);
         let core_config = CoreConfig {

@@ -256,9 +256,6 @@ impl<M: Machine> Turn<M> {
             Event::Persisted(number) => self.core.persisted(number),
             Event::Applied(index) => {
                 self.applied_entries += 1;
-                if self.shared.published.load().image.exchanges_evidence() {
-                    self.core.enable_evidence();
-                }
                 self.core.applied(index);
                 self.transfers.applied(index);
             }

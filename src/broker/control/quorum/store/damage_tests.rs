@@ -71,15 +71,12 @@ fn files(directory: &Path) -> Files {
     entries.map(read).collect()
 }
 
-/// A write whose hard state has the field that the core adds from metadata level 4 on.
-fn level_4_write() -> Write {
-    let mut hard_state = HardState { term: 1, ..HardState::default() };
-    hard_state.mut_unknown_fields().add_length_delimited(1_000, Vec::new());
-    Write { hard_state: Some(hard_state), ..Write::default() }
+fn hard_state_write() -> Write {
+    Write { hard_state: Some(HardState { term: 1, ..HardState::default() }), ..Write::default() }
 }
 
 fn append(store: &dyn Store, index: u64) {
-    store.persist(&[Write { entries: vec![entry(index, 1)], ..level_4_write() }]).unwrap();
+    store.persist(&[Write { entries: vec![entry(index, 1)], ..hard_state_write() }]).unwrap();
     let point = Point { index, term: 1, configuration: configuration() };
     let writes = vec![(format!("key-{index}").into(), Some("value".into()))];
     store.apply(&Applied { point, writes }).unwrap();
@@ -201,7 +198,7 @@ fn concurrent_writes_and_flushes_do_not_look_like_damage() {
 fn only_the_latest_replaced_store_is_kept() {
     let Fixture { mut store, path, _home, .. } = Fixture::new();
     for peer_id in [7, 8] {
-        store.persist(&[level_4_write()]).unwrap();
+        store.persist(&[hard_state_write()]).unwrap();
         drop(store);
         Damage::Flipped.apply(&log_of(&path).0, None);
         let damaged = files(&path);
@@ -217,35 +214,14 @@ fn only_the_latest_replaced_store_is_kept() {
 }
 
 #[test]
-fn the_synced_file_has_its_released_size_below_level_4() {
+fn opening_a_store_does_not_extend_a_short_synced_file() {
     let home = tempfile::tempdir().unwrap();
     let size_bytes = || fs::metadata(home.path().join(synced::FILE)).unwrap().len();
     let store = RocksStore::open(home.path()).unwrap();
     store.initialize(identity(), Some(configuration())).unwrap();
-    let hard_state = Some(HardState { term: 1, ..HardState::default() });
-    store.persist(&[Write { hard_state, ..Write::default() }]).unwrap();
     drop(store);
     let store = RocksStore::open(home.path()).unwrap();
     assert_eq!(size_bytes(), 16);
-    store.persist(&[level_4_write()]).unwrap();
+    store.persist(&[hard_state_write()]).unwrap();
     assert_eq!(size_bytes(), 64);
-}
-
-#[test]
-fn a_replaced_store_leaves_no_directory_below_level_4() {
-    for damage in [None, Some(Damage::Flipped), Some(Damage::Unreadable)] {
-        let home = tempfile::tempdir().unwrap();
-        let path = home.path().join("quorum");
-        RocksStore::open(&path).unwrap().initialize(identity(), Some(configuration())).unwrap();
-        if let Some(damage) = damage {
-            damage.apply(&log_of(&path).0, None);
-        }
-        let store = ReplaceableStore::open(&path).unwrap();
-        assert_eq!(store.load().is_err(), damage.is_some(), "{damage:?}");
-
-        let identity = Identity { peer_id: 7, ..identity() };
-        store.replace(identity).unwrap();
-        assert_eq!(store.load().unwrap(), Loaded { identity: Some(identity), ..Loaded::default() });
-        assert_eq!(files(home.path()).len(), 1, "{damage:?}");
-    }
 }

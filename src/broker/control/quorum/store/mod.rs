@@ -41,10 +41,6 @@ use super::{
     machine::ImageWrite,
 };
 
-/// The protobuf field that the core adds to the hard state and to messages from metadata level 4 on.
-/// Far above the field numbers of the Raft library.
-pub(super) const EVIDENCE_FIELD: u32 = 1_000;
-
 /// Why the store failed. After a failed write its state is unknown, so only a call that lacked disk
 /// space may be repeated.
 #[derive(Debug, thiserror::Error)]

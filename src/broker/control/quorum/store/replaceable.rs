@@ -21,11 +21,10 @@ use super::{
     Applied, ImageReader, Loaded, Recovered, RocksStore, Store, StoreError, Write,
     rocks::{BUFFER_BYTES, Unfinished},
     rocks_space::{no_space, undoing_failure},
-    synced,
 };
 use crate::control::quorum::identity::{Configuration, Identity};
 
-/// Appended to the directory name of a replaced store of metadata level 4. Only the latest is kept.
+/// Appended to the directory name of a replaced store. Only the latest is kept.
 pub(super) const KEPT_EXTENSION: &str = "damaged";
 
 /// The database is not opened with less, because the attempt would only take space from the logs.
@@ -156,29 +155,6 @@ impl ReplaceableStore {
         tracing::info!(path = %kept.display(), "kept the replaced metadata store");
         File::open(path.join(".."))?.sync_all()
     }
-
-    /// Deletes the store's files. `CURRENT` goes first, so that a crash leaves no store that opens
-    /// with a part of its state.
-    fn clear(&self) -> io::Result<()> {
-        let remove = |path: &Path| {
-            if path.is_dir() {
-                // The store creates no directories, so one that has contents stays.
-                let _ = fs::remove_dir(path);
-                return Ok(());
-            }
-            match fs::remove_file(path) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-                removed => removed,
-            }
-        };
-        let directory = File::open(&self.path)?;
-        remove(&self.path.join("CURRENT"))?;
-        directory.sync_all()?;
-        for entry in fs::read_dir(&self.path)? {
-            remove(&entry?.path())?;
-        }
-        directory.sync_all()
-    }
 }
 
 /// True if the volume does not report its space.
@@ -252,11 +228,7 @@ impl Store for ReplaceableStore {
         (*store, *self.unfinished.lock()) = (None, None);
         // An earlier attempt may have lacked the space for it.
         fs::create_dir_all(&self.path)?;
-        if synced::is_extended(&self.path) {
-            self.set_aside()?;
-        } else {
-            self.clear()?;
-        }
+        self.set_aside()?;
         drop(store);
         self.initialize(identity, None)
     }

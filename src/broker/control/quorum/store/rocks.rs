@@ -23,7 +23,7 @@ use rocksdb::{
 };
 
 use super::{
-    Applied, EVIDENCE_FIELD, ImageReader, Loaded, Point, Recovered, Store, StoreError, Write,
+    Applied, ImageReader, Loaded, Point, Recovered, Store, StoreError, Write,
     rocks_image::RocksImage,
     rocks_staging::{Staging, image_key},
     rocks_verify::{WAL, verify},
@@ -274,9 +274,7 @@ impl RocksStore {
                 .write_to_bytes()
                 .map_err(|_| StoreError::Corrupt { what: "new hard state" })?;
             batch.put_cf(self.family(STATE), HARD_STATE, bytes);
-            if hard_state.get_unknown_fields().get(EVIDENCE_FIELD).is_some() {
-                self.synced.extend_format();
-            }
+            self.synced.extend_format();
         }
         Ok(())
     }

@@ -15,12 +15,12 @@ use std::{
 use parking_lot::Mutex;
 
 pub(super) const FILE: &str = "synced";
-/// The size of the file below metadata level 4.
+/// The size of the file in a store from before 0.3.0. It grows with the first write of Raft's state, so
+/// that a node which waits for its migration changes no format.
 const SEQUENCE_BYTES: usize = 16;
 
-/// Whether the file in `directory` was written at metadata level 4 or later. This needs no readable
-/// database.
-pub(super) fn is_extended(directory: &Path) -> bool {
+/// Whether the file in `directory` has all four numbers.
+fn is_extended(directory: &Path) -> bool {
     let file = fs::metadata(directory.join(FILE));
     file.is_ok_and(|file| file.is_file() && file.len() > SEQUENCE_BYTES as u64)
 }
@@ -69,8 +69,8 @@ impl Manifest {
     }
 }
 
-/// The content of the file: four numbers, each followed by its complement. Below metadata level 4,
-/// only the first is stored.
+/// The content of the file: four numbers, each followed by its complement. An older file has only the
+/// first.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Position {
     /// RocksDB's sequence number of the last synced write.
@@ -121,7 +121,7 @@ impl Synced {
         Self { directory: directory.to_owned(), position: Mutex::default(), is_extended }
     }
 
-    /// Stores the manifest's prefix too from now on. Requires metadata level 4.
+    /// Stores the manifest's prefix too from now on.
     pub(super) fn extend_format(&self) {
         self.is_extended.store(true, Ordering::Relaxed);
     }
