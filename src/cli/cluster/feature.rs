@@ -17,9 +17,9 @@ use crate::common::{
 pub(crate) enum Feature {
     /// List each feature's level, and the highest level that all online nodes support
     List,
-    /// Finalize an upgrade by raising all features, or one; ottla.metadata.version cannot be
-    /// lowered again
-    #[command(visible_alias = "finalize", alias = "finalise")]
+    /// Finalize an upgrade now, without waiting for the controller, by raising all features or one;
+    /// ottla.metadata.version cannot be lowered again
+    #[command(visible_alias = "finalize")]
     Upgrade {
         /// Feature and its new level (default: every feature, to the highest level that all nodes
         /// support)
@@ -36,7 +36,7 @@ fn feature_level(text: &str) -> Result<(String, i16), String> {
         let level = level.parse().ok().filter(|level| *level >= 0)?;
         (!name.is_empty()).then(|| (name.to_owned(), level))
     });
-    parsed.ok_or_else(|| "expected FEATURE=LEVEL, such as ottla.metadata.version=3".to_owned())
+    parsed.ok_or_else(|| "expected FEATURE=LEVEL, such as ottla.metadata.version=7".to_owned())
 }
 
 pub(crate) async fn run(command: Feature, client: &Client, out: &mut Out) -> Result<(), Failure> {

@@ -142,6 +142,7 @@ impl Controller {
         self.fence_expired(&mut draft, now_ms);
         self.reports.retain_leaderless(image);
         self.upkeep.tick(&self.config, &mut self.sizes, &mut draft, now_ms);
+        self.upgrade.tick(&self.config, &mut draft, now_ms);
         draft.decide(())
     }
 

@@ -1,4 +1,9 @@
-//! Finalized levels of features: raised while every broker supports them.
+//! Changes the finalized levels of features on request. [`upgrade`] raises them without one.
+
+mod upgrade;
+
+#[cfg(test)]
+mod tests;
 
 use kafka_protocol::{
     ResponseError,
@@ -11,14 +16,19 @@ use ottla_core::{
     base::error_text::ROLE_ENABLE, protocol::tags::ROLES_REVIEWED, security::acl::ROLES_VERSION,
 };
 
+pub(super) use self::upgrade::{AutomaticUpgrade, migration};
 use crate::control::{
     controller::{
-        Decision, View, configs,
+        Decision, View,
         draft::{Draft, Refusal, wire},
         share_topic,
     },
     metadata::{
-        AUDIT_TOPIC, MetadataImage, SHARE_STATE_TOPIC, TRANSACTION_TOPIC, features,
+        AUDIT_TOPIC, Broker, MetadataImage, Record, SHARE_STATE_TOPIC, TRANSACTION_TOPIC,
+        features::{
+            AUDIT_TOPIC_VERSION, ELIGIBLE_LEADER_REPLICAS_VERSION, METADATA_VERSION, SHARE_VERSION,
+            SUPPORTED, TRANSACTION_VERSION,
+        },
         records::FeatureLevelRecord,
     },
 };
@@ -38,14 +48,11 @@ pub(super) fn update(
     let mut failure = None;
     // Other features depend on the metadata version, so one request can raise them all.
     let mut updates: Vec<_> = request.feature_updates.iter().collect();
-    updates.sort_by_key(|update| update.feature.as_str() != features::METADATA_VERSION);
+    updates.sort_by_key(|update| update.feature.as_str() != METADATA_VERSION);
     let is_reviewed = request.unknown_tagged_fields.contains_key(&ROLES_REVIEWED);
     for update in updates {
         let result =
-            update_one(draft.image(), update, is_reviewed).and_then(|record| match record {
-                Some(record) => draft.add(vec![record.into()]),
-                None => Ok(()),
-            });
+            update_one(draft.image(), update, is_reviewed).and_then(|records| draft.add(records));
         let (code, message) = wire(&result);
         failure = failure.or_else(|| result.err());
         results.push(
@@ -55,8 +62,6 @@ pub(super) fn update(
                 .with_error_message(message),
         );
     }
-    let agreed = configs::agree_on_min_isr(&view.at(&draft.image().clone()));
-    failure = failure.or_else(|| draft.add(agreed).err());
     let response = UpdateFeaturesResponse::default().with_error_message(None);
     match failure {
         Some(refusal) => {
@@ -73,7 +78,7 @@ fn update_one(
     image: &MetadataImage,
     update: &FeatureUpdateKey,
     is_reviewed: bool,
-) -> Result<Option<FeatureLevelRecord>, Refusal> {
+) -> Result<Vec<Record>, Refusal> {
     let (name, level) = (update.feature.as_str(), i32::from(update.max_version_level));
     let refuse = |reason: String| {
         let message = format!("Invalid update version {level} for feature {name}. {reason}");
@@ -82,7 +87,7 @@ fn update_one(
     if !UPGRADE_TYPES.contains(&update.upgrade_type) {
         return refuse("The controller does not support this upgrade type.".to_owned());
     }
-    let Some(supported) = features::SUPPORTED.iter().find(|feature| feature.name == name) else {
+    let Some(supported) = SUPPORTED.iter().find(|feature| feature.name == name) else {
         return refuse("This controller does not support the feature.".to_owned());
     };
     if level < supported.min || level > supported.max {
@@ -91,13 +96,8 @@ fn update_one(
             supported.min, supported.max
         ));
     }
-    for broker in image.nodes() {
-        let range = broker.features.iter().find(|feature| feature.name == name);
-        let holds = range
-            .is_some_and(|r| (r.min_supported_version..=r.max_supported_version).contains(&level));
-        if !holds && level != 0 {
-            return refuse(format!("Broker {} does not support this level.", broker.id));
-        }
+    if let Some(node) = image.nodes().find(|node| level != 0 && !supports(node, name, level)) {
+        return refuse(format!("Broker {} does not support this level.", node.id));
     }
     let current = image.feature(name).unwrap_or(0);
     let upgrade = update.upgrade_type == UPGRADE;
@@ -107,77 +107,77 @@ fn update_one(
     if level > current && !upgrade {
         return refuse("Cannot downgrade to a newer level.".to_owned());
     }
-    if level < current && name == features::METADATA_VERSION {
-        return refuse(
-            "The metadata may contain records that require the current level.".to_owned(),
-        );
+    if level == current {
+        return Ok(Vec::new());
     }
-    let reserves_name =
-        name == features::METADATA_VERSION && (current + 1..=level).contains(&features::SECURITY);
-    if reserves_name && image.topic_by_name(AUDIT_TOPIC).is_some() {
-        return refuse(format!(
-            "This level reserves the name {AUDIT_TOPIC}; copy that topic's records and delete it."
-        ));
+    if image.metadata_version() < supported.since {
+        return refuse(format!("Raise {METADATA_VERSION} to {} first.", supported.since));
     }
-    if let Some(reason) = coordinator_blocker(image, name, current, level) {
+    if let Some(reason) = blocker(image, name, level, is_reviewed) {
         return refuse(reason);
     }
-    if name == ROLES_VERSION
-        && level != current
-        && let Some(reason) = roles_blocker(image, level, is_reviewed)
-    {
-        return refuse(reason);
-    }
-    let record = FeatureLevelRecord { name: name.to_owned(), feature_level: level };
-    Ok((level != current).then_some(record))
+    Ok(match name {
+        METADATA_VERSION => upgrade::raise(image, level),
+        _ => vec![FeatureLevelRecord { name: name.to_owned(), feature_level: level }.into()],
+    })
 }
 
-/// Why groups and roles cannot be switched to `level`. Earlier releases store their ACLs without
-/// effect, so a tool that raises every feature must not activate those.
-fn roles_blocker(image: &MetadataImage, level: i32, is_reviewed: bool) -> Option<String> {
-    let count = image.acls().iter().filter(|acl| acl.is_shared()).count();
-    if level == 0 {
-        (count > 0).then(|| format!("{count} ACL(s) name a group or a role; delete them first."))
-    } else if image.metadata_version() < features::ROLES {
-        Some(format!("Raise {} to {} first.", features::METADATA_VERSION, features::ROLES))
-    } else {
-        (count > 0 && !is_reviewed).then(|| {
-            format!(
-                "{count} stored ACL(s) of groups and roles would take effect; run '{ROLE_ENABLE}'."
-            )
-        })
-    }
+/// The record that enables eligible leader replicas, if an earlier release ran without them.
+pub(super) fn enable_eligible_leader_replicas(image: &MetadataImage) -> Option<Record> {
+    let name = ELIGIBLE_LEADER_REPLICAS_VERSION;
+    let record = || FeatureLevelRecord { name: name.to_owned(), feature_level: 1 }.into();
+    image.feature(name).is_none().then(record)
 }
 
-/// Why a feature of the coordinators cannot go from `current` to `level`.
-fn coordinator_blocker(
-    image: &MetadataImage,
-    name: &str,
-    current: i32,
-    level: i32,
-) -> Option<String> {
-    use features::{
-        GROUP_VERSION, METADATA_VERSION, SHARE_VERSION, STREAMS_VERSION, TRANSACTION_VERSION,
-    };
-    let needed = match name {
-        _ if level == current => return None,
-        TRANSACTION_VERSION | GROUP_VERSION => features::COORDINATOR_FEATURES,
-        SHARE_VERSION | STREAMS_VERSION => features::SHARE_AND_STREAMS,
+/// Whether a node has registered support for this level of a feature.
+fn supports(node: &Broker, name: &str, level: i32) -> bool {
+    let range = node.features.iter().find(|feature| feature.name == name);
+    range.is_some_and(|it| (it.min_supported_version..=it.max_supported_version).contains(&level))
+}
+
+/// Why a feature cannot change to `level`, which differs from its current one.
+fn blocker(image: &MetadataImage, name: &str, level: i32, is_reviewed: bool) -> Option<String> {
+    let current = image.feature(name).unwrap_or(0);
+    let exists = |topic: &str| image.topic_by_name(topic).is_some();
+    let reason = match name {
+        METADATA_VERSION if level < current => {
+            "The metadata may contain records that require the current level."
+        }
+        ELIGIBLE_LEADER_REPLICAS_VERSION if level == 0 => "Every leader election depends on it.",
+        AUDIT_TOPIC_VERSION if level == 0 => "Clients could then change the audit log.",
+        AUDIT_TOPIC_VERSION if exists(AUDIT_TOPIC) => return Some(name_is_taken(AUDIT_TOPIC)),
+        SHARE_VERSION if current == 0 && share_topic::is_hand_made(image) => {
+            return Some(name_is_taken(SHARE_STATE_TOPIC));
+        }
+        // No coordinator has created it, so it lacks the coordinator's configs.
+        TRANSACTION_VERSION if current == 0 && exists(TRANSACTION_TOPIC) => {
+            return Some(name_is_taken(TRANSACTION_TOPIC));
+        }
+        TRANSACTION_VERSION if level == 0 && exists(TRANSACTION_TOPIC) => {
+            "Transactions are in use, and level 0 would disable them."
+        }
+        ROLES_VERSION => return roles_blocker(image, level, is_reviewed),
         _ => return None,
     };
-    if level > 0 && image.metadata_version() < needed {
-        return Some(format!("Raise {METADATA_VERSION} to {needed} first."));
-    }
-    if name == SHARE_VERSION && current == 0 && share_topic::is_hand_made(image) {
-        return Some(format!("The topic {SHARE_STATE_TOPIC} already exists; delete it first."));
-    }
-    if name != TRANSACTION_VERSION || image.topic_by_name(TRANSACTION_TOPIC).is_none() {
-        return None;
-    }
-    match (current, level) {
-        // Created by hand, so it lacks the coordinator's configs. Clients could never write to it.
-        (0, _) => Some(format!("The topic {TRANSACTION_TOPIC} already exists; delete it first.")),
-        (_, 0) => Some("Transactions are in use, and level 0 would disable them.".to_owned()),
-        _ => None,
+    Some(reason.to_owned())
+}
+
+fn name_is_taken(topic: &str) -> String {
+    format!(
+        "The topic {topic} already exists; copy its records if you need them, and delete it first."
+    )
+}
+
+/// Why groups and roles cannot be switched to `level`. At level 0 their ACLs are stored without
+/// effect, so only a review may activate those.
+fn roles_blocker(image: &MetadataImage, level: i32, is_reviewed: bool) -> Option<String> {
+    let count = image.acls().iter().filter(|acl| acl.is_shared()).count();
+    match (count, level) {
+        (0, _) => None,
+        (_, 0) => Some(format!("{count} ACL(s) name a group or a role; delete them first.")),
+        _ if is_reviewed => None,
+        _ => Some(format!(
+            "{count} stored ACL(s) of groups and roles would take effect; run '{ROLE_ENABLE}'."
+        )),
     }
 }

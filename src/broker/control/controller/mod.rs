@@ -139,6 +139,7 @@ pub struct Controller {
     reports: Reports,
     damping: Damping,
     upkeep: Upkeep,
+    upgrade: features::AutomaticUpgrade,
     sizes: Sizes,
     /// The usage of `controller_mutation_rate` quotas.
     mutations: Buckets,
@@ -159,6 +160,7 @@ impl Controller {
             reports: Reports::default(),
             damping: Damping::new(),
             upkeep,
+            upgrade: features::AutomaticUpgrade::default(),
             sizes,
             mutations: Buckets::default(),
             budgets: Budgets::default(),
@@ -167,19 +169,24 @@ impl Controller {
         controller
     }
 
-    /// What to propose before anything is decided: in a new cluster, that it exists, and what all are
-    /// to agree about.
+    /// The entries that precede every decision: the bootstrap of a new cluster or the migration of an
+    /// old one, and the settings that elections depend on.
     pub fn begin(&self, image: &MetadataImage) -> Vec<Batch> {
-        let mut draft = Draft::new(image);
+        let migration = features::migration(image, self.config.release);
+        let mut draft = match &migration {
+            Some(batch) => Draft::new(&image.apply(image.applied_index() + 1, batch).0),
+            None => Draft::new(image),
+        };
         if image.cluster_id().is_none() {
             for record in self.config.release.bootstrap(self.config.cluster_id).records {
                 draft.add_alone(record);
             }
         }
-        let view = View { image, config: &self.config };
-        let agreed = configs::agree_on_min_isr(&view.at(&draft.image().clone()));
-        agreed.into_iter().for_each(|record| draft.add_alone(record));
-        draft.decide(()).batches
+        let mut records = Vec::from_iter(features::enable_eligible_leader_replicas(draft.image()));
+        let view = View { image: draft.image(), config: &self.config };
+        records.extend(configs::agree_on_min_isr(&view));
+        draft.add_together(records);
+        migration.into_iter().chain(draft.decide(()).batches).collect()
     }
 
     /// Decides `request` against `image`, which holds every decision before this one.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_broker::control::metadata::features::METADATA_VERSION;
 use ottla_client::{Feature, Partition, inspect::Voter};
 use ottla_core::security::acl::ROLES_VERSION;
 
@@ -348,7 +349,7 @@ pub(super) fn upgrade(facts: &Facts, out: &mut Diagnosis) {
         let (level, highest) = levels.entry(&feature.name).or_default();
         (*level, *highest) = (feature.level.max(*level), feature.max_supported.max(*highest));
     }
-    let finish = "finish the rolling upgrade, then run 'ottla feature upgrade'";
+    let finish = "finish the rolling upgrade; the feature levels cannot rise until then";
     let mut is_mixed = false;
     for (node, features) in &known {
         let outdated = levels.iter().find_map(|(name, (_, highest))| {
@@ -369,6 +370,21 @@ pub(super) fn upgrade(facts: &Facts, out: &mut Diagnosis) {
         out.report(Fault::MixedReleases, "cluster", cause, finish);
         is_mixed = true;
     }
+    if let Some((level, highest)) =
+        levels.get(METADATA_VERSION).filter(|(level, highest)| level < highest)
+    {
+        for node in facts.nodes.iter().filter(|node| node.fenced) {
+            out.report(
+                Fault::UpgradeNotFinalized,
+                &node.object(),
+                format!("the node is fenced, so {METADATA_VERSION} stays at {level} instead of {highest}"),
+                format!(
+                    "start it with the new release, or run 'ottla node unregister {}' if it will not return",
+                    node.id
+                ),
+            );
+        }
+    }
     let behind = levels.iter().filter(|(_, (level, highest))| level < highest);
     let behind: Vec<_> =
         behind.map(|(name, (level, highest))| format!("{name} {level} of {highest}")).collect();
@@ -380,7 +396,11 @@ pub(super) fn upgrade(facts: &Facts, out: &mut Diagnosis) {
             format!("all nodes support higher feature levels: {}", some_of(&behind)),
             match &behind[..] {
                 [only] if only.starts_with(ROLES_VERSION) => "run 'ottla role enable'",
-                _ => "once you no longer need to downgrade, run 'ottla feature upgrade'",
+                _ if behind.iter().any(|feature| feature.starts_with(METADATA_VERSION)) => {
+                    "wait for ottla.feature.upgrade.delay.ms, or run 'ottla feature upgrade' once you \
+                     no longer need to downgrade"
+                }
+                _ => "unless you have lowered them on purpose, run 'ottla feature upgrade'",
             },
         );
     }

@@ -452,6 +452,17 @@ fn each_planted_fault_causes_exactly_its_finding() {
 }
 
 #[test]
+fn a_fenced_node_that_blocks_the_next_level_is_named() {
+    let diagnosis = after(|facts| {
+        facts.set_features(6, [7; 3]);
+        facts.disconnect(true, Contact::Unreachable("x".into()));
+    });
+    let finding = diagnosis.findings.iter().find(|it| it.id == UpgradeNotFinalized).unwrap();
+    assert_eq!(finding.object, "node 2");
+    assert!(finding.cause.contains("stays at 6 instead of 7"), "{finding:#?}");
+}
+
+#[test]
 fn every_fault_is_tested_and_documented() {
     let page = include_str!("../../../../docs/reference/findings.md");
     for fault in Fault::value_variants() {

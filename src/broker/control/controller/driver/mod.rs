@@ -38,7 +38,7 @@ use tokio::{
 use super::{Controller, Decision, ENTRY_MAX_BYTES, Request, Response, wire};
 pub use crate::control::metadata::RequestId;
 use crate::control::{
-    metadata::{ANSWER_MAX_BYTES, Batch, MetadataImage, features, records::RequestRecord},
+    metadata::{ANSWER_MAX_BYTES, Batch, MetadataImage, records::RequestRecord},
     quorum::{Handle, ProposeError, ReadError, Speculation, Status},
 };
 
@@ -456,7 +456,7 @@ where
                 let image = &term.image;
                 let (mut batches, response) =
                     term.decider.decide(image, request, now_ms, &mut self.rng);
-                if let Some(id) = id.filter(|_| image.metadata_version() >= features::REQUESTS) {
+                if let Some(id) = id {
                     remember(id, D::encode(&response), &mut batches);
                 }
                 (batches, response)
@@ -535,17 +535,15 @@ fn remember(id: RequestId, answer: Option<Vec<u8>>, batches: &mut Vec<Batch>) {
     let Some(last) = batches.last_mut() else { return };
     let answer = answer.filter(|answer| answer.len() <= ANSWER_MAX_BYTES);
     let record = RequestRecord { id: id.0.into(), answer };
-    let version = last.metadata_version.max(features::REQUESTS);
+    let metadata_version = last.metadata_version;
     if last.encoded_len() + record.encoded_len() <= ENTRY_MAX_BYTES {
-        last.metadata_version = version;
         last.records.push(record.into());
     } else {
-        batches.push(Batch { metadata_version: version, records: vec![record.into()] });
+        batches.push(Batch { metadata_version, records: vec![record.into()] });
     }
     if batches.len() > 1 {
         // Fits what entries have in reserve.
         let begun = RequestRecord { id: id.0.into(), answer: None };
-        batches[0].metadata_version = version;
         batches[0].records.push(begun.into());
     }
 }
