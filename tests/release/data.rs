@@ -11,7 +11,9 @@ use kafka_protocol::messages::{
     InitProducerIdRequest, ProduceRequest, TopicName,
     produce_request::{PartitionProduceData, TopicProduceData},
 };
-use ottla_broker::control::metadata::features::{METADATA_VERSION, METADATA_VERSION_MAX};
+use ottla_broker::control::metadata::features::{
+    METADATA_VERSION, METADATA_VERSION_MAX, METADATA_VERSION_MIN, SUPPORTED,
+};
 use ottla_client::{Lane, Target};
 use ottla_core::protocol::batch::Batch;
 use serde_json::{Value, json};
@@ -70,6 +72,16 @@ fn one_node_of_9d890c8_opens() {
 #[test]
 fn three_nodes_of_9d890c8_open() {
     check_fixture("9d890c8-3-nodes", 3, 5);
+}
+
+#[test]
+fn one_node_of_e21c2e3_opens() {
+    check_fixture("e21c2e3-1-node", 1, 6);
+}
+
+#[test]
+fn three_nodes_of_e21c2e3_open() {
+    check_fixture("e21c2e3-3-nodes", 3, 6);
 }
 
 /// One principal wrote the fixture, so a rejection must report that it holds all of the budget's use.
@@ -143,7 +155,8 @@ fn data_moves_between_rocksdb_builds() {
     assert!(!files(&dir.path().join("node-1/quorum"), "sst").is_empty(), "no SST file was written");
 }
 
-/// Opens a fixture that was written at `metadata_version`, upgrades it and opens it again.
+/// Opens a fixture that was written at `metadata_version`, which migrates or upgrades it, and opens it
+/// again.
 fn check_fixture(name: &str, nodes: u16, metadata_version: i32) {
     let dir = unpack_fixture(name);
     let expected = read_expected(&fixture_file(name, "jsonl"));
@@ -152,34 +165,28 @@ fn check_fixture(name: &str, nodes: u16, metadata_version: i32) {
     let cluster = Cluster::start(&current_binary(), dir.path(), nodes);
     check_contents(&cluster, &expected);
     check_producer_state(&cluster, &last_batch);
-    assert_eq!(finalized_metadata_version(&cluster), metadata_version, "a start changed the level");
-    check_scrub_finds_nothing(&cluster, nodes);
-    drop(cluster);
-    let check_files = |level| {
-        for node in 1..=nodes {
-            let files = level_4_files(&dir.path().join(format!("node-{node}")));
-            assert_eq!(files.is_empty(), level < 4, "node {node} at level {level}: {files:?}");
-            let synced = fs::read(dir.path().join(format!("node-{node}/quorum/synced")));
-            let size_bytes = synced.expect("read the synced position").len();
-            assert_eq!(size_bytes, if level < 4 { 16 } else { 64 }, "node {node} at level {level}");
-        }
-    };
-    check_files(metadata_version);
-
-    let cluster = Cluster::start(&current_binary(), dir.path(), nodes);
-    // A node is outdated until its new registration is committed.
-    let upgrade = format!("feature upgrade {METADATA_VERSION}={METADATA_VERSION_MAX}");
-    eventually(|| cluster.command(&upgrade));
+    if metadata_version == METADATA_VERSION_MIN {
+        assert_eq!(feature_level(&cluster, METADATA_VERSION), metadata_version, "no way back");
+        // A node is outdated until its new registration is committed.
+        let upgrade = format!("feature upgrade {METADATA_VERSION}={METADATA_VERSION_MAX}");
+        eventually(|| cluster.command(&upgrade));
+    }
     eventually(|| cluster.command("topic pin zstd"));
     check_scrub_finds_nothing(&cluster, nodes);
     drop(cluster);
-    check_files(METADATA_VERSION_MAX);
+    for node in 1..=nodes {
+        let dir = dir.path().join(format!("node-{node}"));
+        assert!(!level_4_files(&dir).is_empty(), "node {node} has not converted its logs");
+        assert_eq!(fs::read(dir.join("quorum/synced")).expect("read the position").len(), 64);
+    }
 
     // This start reads what the current build wrote on top of the release's files.
     let cluster = Cluster::start(&current_binary(), dir.path(), nodes);
     check_contents(&cluster, &expected);
     check_producer_state(&cluster, &last_batch);
-    assert_eq!(finalized_metadata_version(&cluster), METADATA_VERSION_MAX);
+    for feature in SUPPORTED {
+        assert_eq!(feature_level(&cluster, feature.name), feature.max, "{}", feature.name);
+    }
     check_contents(&cluster, &[("topic pins zstd".to_owned(), json!([[{ "topic": "zstd" }]]))]);
     fs::write(dir.path().join("input"), "new").expect("write the input");
     cluster.must("produce idempotent --file input");
@@ -189,11 +196,11 @@ fn check_fixture(name: &str, nodes: u16, metadata_version: i32) {
     check_scrub_finds_nothing(&cluster, nodes);
 }
 
-fn finalized_metadata_version(cluster: &Cluster) -> Value {
-    let output = cluster.must("feature list");
+pub(crate) fn feature_level(cluster: &Cluster, name: &str) -> Value {
+    let output = eventually(|| cluster.command("feature list"));
     let mut features = output[0].as_array().expect("a list of features").iter();
-    let feature = features.find(|feature| feature["feature"] == METADATA_VERSION);
-    feature.expect("the metadata version")["level"].clone()
+    let feature = features.find(|feature| feature["feature"] == name);
+    feature.expect("the feature")["level"].clone()
 }
 
 pub(crate) fn fixture_file(name: &str, extension: &str) -> PathBuf {

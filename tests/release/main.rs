@@ -7,6 +7,8 @@ mod commands;
 mod damage;
 mod data;
 mod json_fields;
+#[cfg(test)]
+mod migration;
 mod record_schema;
 mod records;
 mod routes;

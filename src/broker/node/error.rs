@@ -6,7 +6,11 @@ use ottla_core::base::{BlockingStopped, ClusterId, NodeId};
 
 use super::NodeFailure;
 use crate::{
-    control::{cluster::RESTORE_ADVICE, quorum},
+    control::{
+        cluster::{OutdatedCluster, RESTORE_ADVICE},
+        metadata::RolesError,
+        quorum,
+    },
     log::{LogError, OpenError},
     peers::transport,
     replication,
@@ -91,6 +95,15 @@ pub enum StartError {
         /// The cluster.
         cluster: ClusterId,
     },
+    /// The cluster that this node has joined runs an older release.
+    #[error(transparent)]
+    OutdatedCluster(#[from] OutdatedCluster),
+    /// The node cannot have its configured roles.
+    #[error(transparent)]
+    Roles(#[from] RolesError),
+    /// The object store cannot be used.
+    #[error(transparent)]
+    ObjectStore(Box<dyn std::error::Error + Send + Sync>),
     /// The partitions could not be opened.
     #[error(transparent)]
     Partitions(#[from] replication::OpenError),

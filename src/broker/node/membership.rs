@@ -12,7 +12,7 @@ use tokio::{sync::watch, task::JoinSet};
 use tracing::{info, warn};
 
 use super::{
-    NodeSeams, StartError,
+    Seams, StartError,
     directories::{
         self, Directories,
         owner::{self, Label},
@@ -24,9 +24,10 @@ use super::{
 };
 use crate::{
     control::{
-        cluster::{Cluster, ClusterConfig, loopback_warnings},
+        cluster::{Cluster, ClusterConfig, MIGRATES, loopback_warnings},
         quorum::{
-            self, Bootstrap, Environment, Handle, Identity, Member, Origin, Quorum, QuorumConfig,
+            self, Bootstrap, Environment, Handle, Identity, Member, Origin, OutdatedStore, Quorum,
+            QuorumConfig,
         },
     },
     observability::Readiness,
@@ -64,7 +65,7 @@ pub struct ClusterSeams {
 pub(super) async fn begin(
     config: &NodeConfig,
     directories: &Directories,
-    seams: &mut NodeSeams,
+    seams: &mut Seams,
     runtimes: &Runtimes,
     rng: &mut StdRng,
 ) -> Result<(Cluster, Quorum), StartError> {
@@ -94,7 +95,14 @@ pub(super) async fn begin(
     }
     seams.operator.serve(cluster.clone());
 
+    if let Some(store) = read_outdated_store(seams, member).await? {
+        let report = |blocker: String| seams.readiness.set(QUORUM, Err(blocker));
+        cluster.await_upgraded_nodes(&store, &config.migration_absent_nodes(), report).await;
+        seams.readiness.set(QUORUM, Err(readiness::NO_LEADER.to_owned()));
+    }
+
     let mut quorum_config = QuorumConfig::new(member, rng.random());
+    quorum_config.election_timeout = config.election_timeout();
     quorum_config.cluster_id = cluster_id;
     let memory = BudgetConfig::resolve(config.layers(&(), &()));
     quorum_config.log_margin_bytes =
@@ -107,10 +115,9 @@ pub(super) async fn begin(
     };
     let start = |origin: Option<Origin>| {
         let (quorum_config, environment) = (quorum_config.clone(), environment.clone());
-        let timeout = config.election_timeout();
         until_space(&seams.readiness, move || {
             let (config, environment) = (quorum_config.clone(), environment.clone());
-            let start = Quorum::start_with(config, timeout, origin.clone(), environment);
+            let start = Quorum::start(config, origin.clone(), environment);
             runtimes.run(Workload::Control, start)
         })
     };
@@ -197,6 +204,22 @@ pub(super) async fn begin(
     Ok((cluster, quorum))
 }
 
+/// The content of the metadata store, if it needs a migration. A damaged store needs none, because the
+/// start of the quorum either replaces it or fails.
+async fn read_outdated_store(
+    seams: &Seams,
+    member: Member,
+) -> Result<Option<OutdatedStore>, quorum::StartError> {
+    let read = until_space(&seams.readiness, || {
+        let (store, blocking) = (Arc::clone(&seams.store), seams.quorum_io.clone());
+        async move { Ok(blocking.run(move || OutdatedStore::read(&*store, member)).await??) }
+    });
+    match read.await {
+        Err(quorum::StartError::Store(error)) if error.is_damage() => Ok(None),
+        read => read,
+    }
+}
+
 /// Repeats `attempt` while the metadata store lacks disk space.
 async fn until_space<T, F: Future<Output = Result<T, quorum::StartError>>>(
     readiness: &Readiness,
@@ -268,7 +291,7 @@ fn connect(
     config: &NodeConfig,
     member: Member,
     cluster_seams: ClusterSeams,
-    seams: &NodeSeams,
+    seams: &Seams,
     runtimes: &Runtimes,
     seed: u64,
 ) -> Result<(), StartError> {
@@ -280,7 +303,7 @@ fn connect(
     }
     let transport_config = TransportConfig {
         advertised,
-        features: wire::FEATURES,
+        features: wire::FEATURES | MIGRATES,
         ..TransportConfig::new(config, member.directory_id)
     };
     let mut options =

@@ -10,7 +10,7 @@ use ottla_core::config::{NodeConfig, RepairConfig};
 use tokio::time::{Instant, sleep};
 use tracing::{error, warn};
 
-use super::{NodeSeams, process::in_words};
+use super::{Seams, process::in_words};
 use crate::{
     control::{
         cluster::Cluster,
@@ -94,7 +94,7 @@ impl Health {
 /// Verifies the store periodically. Calls the fatal hook if a restart would repair it.
 pub(super) fn scrub(
     config: &NodeConfig,
-    seams: &NodeSeams,
+    seams: &Seams,
     cluster: &Cluster,
     quorum: &Handle,
 ) -> impl Future<Output = ()> + use<> {

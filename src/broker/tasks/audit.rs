@@ -176,7 +176,13 @@ impl Writer {
             let deadline = self.next_fallback().into_iter().chain(self.audit.next_deadline()).min();
             tokio::select! {
                 biased;
-                result = &mut write, if !write.is_terminated() => self.handle_written(result),
+                result = &mut write, if !write.is_terminated() => {
+                    // Retries cannot succeed, so a shutdown need not wait for them.
+                    if matches!(result, Err(WriteError::NameIsTaken)) {
+                        flush = None;
+                    }
+                    self.handle_written(result);
+                }
                 Some(command) = commands.recv() => match command {
                     Command::Attach(topic) => self.topic = Some(topic),
                     Command::Flush(done) => flush = Some(done),

@@ -68,6 +68,11 @@ struct AppendRequest {
 /// Why events are not known to be committed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum WriteError {
+    #[error(
+        "a user's topic had that name before the cluster's migration; copy its records, delete it, \
+         and run 'ottla feature upgrade'"
+    )]
+    NameIsTaken,
     #[error("cannot create the topic: {0}")]
     Controller(#[from] LeaderError),
     #[error("cannot create the topic: the controller returned {0}")]
@@ -144,6 +149,9 @@ impl AuditTopic {
         records: Vec<TopicRecord>,
         deadline: Instant,
     ) -> Result<(), WriteError> {
+        if !self.published.image().has_audit_topic() {
+            return Err(WriteError::NameIsTaken);
+        }
         if partition_of(&self.published.image()).is_none() {
             self.create(deadline).await?;
         }

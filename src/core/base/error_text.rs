@@ -9,8 +9,6 @@ use std::fmt::Display;
 pub const BEFORE_BUDGET_KEY: &str = ", or raise ";
 /// The flag that a rejection by a tenant's partition limit names.
 pub const PARTITION_LIMIT_FLAG: &str = "--partition-limit";
-/// The command that a node names if it cannot reach another node's services before an upgrade.
-pub const FEATURE_UPGRADE: &str = "ottla feature upgrade";
 /// The command that the controller names if stored ACLs keep it from enabling roles.
 pub const ROLE_ENABLE: &str = "ottla role enable";
 /// The key that every rejection of a token's groups names.

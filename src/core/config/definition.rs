@@ -164,6 +164,7 @@ impl Definition {
             || super::subsystems::authorizer::KEYS.contains(&self.name)
             || super::subsystems::schema_validation::KEYS.contains(&self.name)
             || self.name == super::subsystems::formation::TOPICS
+            || self.name == crate::security::masking::VISIBLE_FIELDS
             || super::sources::KEYS.contains(&self.name)
             || super::checks::security::KEYS_IN_EFFECT.contains(&self.name)
             || super::subsystems::tls::KEYS.contains(&self.name)

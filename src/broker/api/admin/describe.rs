@@ -242,7 +242,7 @@ impl Page {
             DescribeTopicPartitionsResponseTopic::default()
                 .with_name(Some(topic_name(&topic.name)))
                 .with_topic_id(topic.id.0)
-                .with_is_internal(topic.is_internal())
+                .with_is_internal(image.is_reserved(&topic.name))
                 .with_partitions(partitions),
         );
         self.next.is_none()

@@ -395,7 +395,7 @@ impl View<'_> {
         MetadataResponseTopic::default()
             .with_name(Some(topic_name(&topic.name)))
             .with_topic_id(topic.id.0)
-            .with_is_internal(topic.is_internal())
+            .with_is_internal(self.image.is_reserved(&topic.name))
             .with_partitions(partitions.collect())
     }
 

@@ -111,7 +111,7 @@ fn remove_audit_topic(
     context: &RequestContext,
     request: &mut DeleteTopicsRequest,
 ) -> Option<DeletableTopicResult> {
-    if !context.audit.uses_topic() {
+    if !context.audit.uses_topic() || !context.image().is_reserved(AUDIT_TOPIC) {
         return None;
     }
     let id = context.image().topic_by_name(AUDIT_TOPIC).map(|topic| topic.id.0);

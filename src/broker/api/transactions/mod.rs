@@ -156,7 +156,7 @@ fn check_partitions(
     for topic in &transaction.topics {
         let access = id_access.and_then(|()| match &*topic.name.0 {
             _ if !is_client => Ok(()),
-            name if metadata::is_internal(name) => Err(ResponseError::TopicAuthorizationFailed),
+            name if image.is_reserved(name) => Err(ResponseError::TopicAuthorizationFailed),
             name => context.authorize(Right::Write, Resource::topic(name)).map_err(|it| it.code),
         });
         let found = image.topic_by_name(&topic.name);

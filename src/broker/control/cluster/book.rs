@@ -87,7 +87,7 @@ impl Cluster {
 }
 
 /// Where the brokers say that other nodes reach them.
-fn places_of(image: &MetadataImage) -> BTreeMap<NodeId, Address> {
+pub(super) fn places_of(image: &MetadataImage) -> BTreeMap<NodeId, Address> {
     let place = |broker: &std::sync::Arc<Broker>| {
         let endpoint = broker.endpoint(CLUSTER_LISTENER)?;
         let port = u16::try_from(endpoint.port).ok()?;

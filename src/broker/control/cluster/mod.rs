@@ -15,7 +15,8 @@
 //! With `ottla.bootstrap.voters`, the nodes run the same bootstrap without a command
 //! (`self_bootstrap`).
 //!
-//! A node whose peer id was removed while it was down rejoins under a new one (`rejoin`).
+//! A node whose peer id was removed while it was down rejoins under a new one (`rejoin`). A node
+//! with metadata of an older level first waits until all nodes are upgraded (`migration`).
 //!
 //! # State it owns
 //! What this node has promised, the node ids behind Raft's peer ids, and the transport's address
@@ -72,7 +73,7 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 pub(crate) use self::audit::AuditAppendError;
-pub(crate) use self::membership::rejoin::RESTORE_ADVICE;
+pub(crate) use self::membership::{migration::MIGRATES, rejoin::RESTORE_ADVICE};
 pub(crate) use self::replicas::{
     CompactionQuery, REPLICA_STATES_MAX, ReplicaCallError, ReplicaRequest, ReplicaResponse,
     ReplicaState, WantedRange,
@@ -85,6 +86,7 @@ pub use self::{
     leader::LeaderError,
     membership::{
         bootstrap::{BootstrapError, Founded},
+        migration::OutdatedCluster,
         voters::{VotersChange, VotersError},
     },
     reports::{
@@ -168,6 +170,7 @@ struct Shared {
     blocker: Mutex<Option<String>>,
     /// Set while a seed belongs to another quorum.
     seed_warning: Mutex<Option<String>>,
+    migration: Mutex<wire::MigrationStage>,
     /// See [`Cluster::is_shut_out`].
     is_shut_out: Mutex<bool>,
     controller: OnceLock<driver::Client<Controller>>,
@@ -222,6 +225,7 @@ impl Cluster {
             static_min_isr: OnceLock::new(),
             blocker: Mutex::default(),
             seed_warning: Mutex::default(),
+            migration: Mutex::default(),
             is_shut_out: Mutex::default(),
             controller: OnceLock::new(),
             replicas: OnceLock::new(),

@@ -56,7 +56,9 @@ impl Cluster {
     pub(super) fn hear(&self, from: &PeerInfo, message: &Message) -> bool {
         let Some(quorum) = self.quorum() else { return false };
         let status = quorum.status();
-        if life_of(message.from) != life_of(status.identity.peer_id) {
+        if life_of(message.from) != life_of(status.identity.peer_id)
+            || self.is_excluded_by_migration(from)
+        {
             return false;
         }
         match status.configuration.members.get(&message.from) {

@@ -166,6 +166,19 @@ pub(super) struct Standing {
     pub(super) has_bad_store: bool,
     #[prost(message, required, tag = "7")]
     pub(super) clock: ClockVote,
+    #[prost(enumeration = "MigrationStage", tag = "8")]
+    pub(super) migration: i32,
+}
+
+/// How far a node is with the migration of older metadata.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
+pub(super) enum MigrationStage {
+    /// The node has no metadata yet, or runs an older release.
+    Unknown = 0,
+    /// It waits for the other nodes to be upgraded.
+    Waiting = 1,
+    /// It has started its quorum for the migration, or its metadata needs none.
+    Started = 2,
 }
 
 /// A node's time, for the comparison of clocks.

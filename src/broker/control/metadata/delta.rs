@@ -121,12 +121,6 @@ impl MetadataDelta {
         &self.features
     }
 
-    /// Whether the cluster came into being.
-    #[must_use]
-    pub const fn is_bootstrap(&self) -> bool {
-        self.cluster
-    }
-
     /// Whether nothing but the applied index moved.
     #[must_use]
     pub fn is_empty(&self) -> bool {

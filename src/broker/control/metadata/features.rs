@@ -19,58 +19,6 @@ pub const METADATA_VERSION: &str = "ottla.metadata.version";
 pub const METADATA_VERSION_MIN: i32 = 6;
 /// The level of this release. A new record, field or file format needs it.
 pub const METADATA_VERSION_MAX: i32 = 7;
-/// The first level with ACLs, users, delegation tokens and quotas, and at which requests to the
-/// controller carry the client's principal.
-pub const SECURITY: i32 = 3;
-/// The level from which on decided requests are remembered.
-pub const REQUESTS: i32 = 2;
-/// The level from which on voters that were removed are remembered.
-pub const EXCLUDED_VOTERS: i32 = 2;
-/// The first level at which log directories use a journal, which earlier releases do not replay.
-const JOURNAL: i32 = 3;
-/// The first level at which partitions can be pinned.
-pub const PINS: i32 = 3;
-/// The first level at which [`TRANSACTION_VERSION`] and [`GROUP_VERSION`] can be raised. It cannot
-/// be lowered, so a release that would misread the coordinators' records never rejoins.
-pub const COORDINATOR_FEATURES: i32 = 3;
-
-/// The first level at which every broker accepts the streams of services.
-pub(crate) const SERVICES: i32 = 3;
-/// The first level with cluster links and mirror topics.
-pub(crate) const LINKS: i32 = 3;
-/// The first level at which logs record what they should hold, replicas repair each other, and the
-/// controller compares logs before it elects a restarted replica.
-pub(crate) const REPAIR: i32 = 4;
-/// The first level at which tenants can have a storage limit.
-pub(crate) const STORAGE_LIMITS: i32 = 4;
-/// The first level at which topics and groups store whose memory budget they are charged to.
-const OWNERS: i32 = 4;
-/// The first level at which [`SHARE_VERSION`] and [`STREAMS_VERSION`] can be raised.
-pub(crate) const SHARE_AND_STREAMS: i32 = 4;
-/// The first level at which every node serves requests for log offsets.
-pub(crate) const LOG_OFFSETS: i32 = 4;
-/// The first level with tiered storage.
-pub(crate) const TIERING: i32 = 4;
-/// The first level at which journals have receipts.
-const RECEIPTS: i32 = 5;
-/// The first level at which the object store has a heartbeat, and backups record the manifests.
-pub(crate) const RESTORE_CHECKS: i32 = 5;
-/// The first level at which nodes store the tails of copies in batches, which a restore must read.
-const TAILS: i32 = 5;
-/// The first level at which a manifest records a lost object.
-const LOST_OBJECTS: i32 = 5;
-/// The first level at which a log stores the age of its evicted records.
-const EVICTED_AGE: i32 = 5;
-/// The first level with controller-only nodes. Earlier releases would give them replicas.
-pub(super) const CONTROLLER_ONLY_NODES: i32 = 5;
-/// The first level at which a quorum recovery makes each leader compare its log with the bucket.
-pub(crate) const COMPARED_RECOVERY: i32 = 5;
-/// The first level at which the object store's heartbeat has a token, which excludes a cluster's copies.
-pub(crate) const HEARTBEAT_TOKENS: i32 = 6;
-/// The first level at which a leader can resign with an AlterPartition request.
-const RESIGNING_LEADERS: i32 = 6;
-/// The first level with ACLs on roles and masked topics, and at which [`ROLES_VERSION`] can be raised.
-pub(crate) const ROLES: i32 = 6;
 
 /// Kafka's feature for transactions. Level 2 is the protocol of KIP-890.
 // Differs from Kafka: level 0 means no transactions at all.
@@ -210,46 +158,5 @@ impl MetadataImage {
 
     pub(crate) fn supports_streams_groups(&self) -> bool {
         self.feature(STREAMS_VERSION).unwrap_or(0) >= 1
-    }
-
-    pub(crate) fn supports_journal(&self) -> bool {
-        self.metadata_version() >= JOURNAL
-    }
-
-    pub(crate) fn supports_receipts(&self) -> bool {
-        self.metadata_version() >= RECEIPTS
-    }
-
-    pub(crate) fn supports_tails(&self) -> bool {
-        self.metadata_version() >= TAILS
-    }
-
-    pub(crate) fn supports_lost_objects(&self) -> bool {
-        self.metadata_version() >= LOST_OBJECTS
-    }
-
-    pub(crate) fn supports_evicted_age(&self) -> bool {
-        self.metadata_version() >= EVICTED_AGE
-    }
-
-    pub(crate) fn supports_repair(&self) -> bool {
-        self.metadata_version() >= REPAIR
-    }
-
-    /// Whether the controller compares logs before it elects a replica that has crashed.
-    pub(crate) fn compares_logs(&self) -> bool {
-        self.supports_repair() && self.feature("eligible.leader.replicas.version").unwrap_or(0) > 0
-    }
-
-    pub(crate) fn supports_resigning_leaders(&self) -> bool {
-        self.metadata_version() >= RESIGNING_LEADERS
-    }
-
-    pub(crate) fn supports_owners(&self) -> bool {
-        self.metadata_version() >= OWNERS
-    }
-
-    pub(crate) fn supports_pins(&self) -> bool {
-        self.metadata_version() >= PINS
     }
 }

@@ -248,12 +248,6 @@ impl Topic {
     pub fn partition(&self, index: PartitionIndex) -> Option<&Arc<Partition>> {
         self.partitions.get(&index)
     }
-
-    /// Whether Kafka treats topics of this name as its own.
-    #[must_use]
-    pub fn is_internal(&self) -> bool {
-        is_internal(&self.name)
-    }
 }
 
 /// Keeps the offsets that groups commit.

@@ -69,5 +69,6 @@ pub use remote::RemoteRequest;
 pub(crate) use remote::{Deletion, Purge};
 pub use requests::{ANSWER_MAX_BYTES, DecidedRequest, RequestId};
 pub use restore::RestoredTopic;
+pub use roles::RolesError;
 pub use store::{ImageLoader, LoadError, Write};
 pub(crate) use tokens::DelegationTokens;

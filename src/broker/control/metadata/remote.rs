@@ -223,10 +223,6 @@ impl Broker {
 }
 
 impl MetadataImage {
-    pub(crate) fn supports_tiering(&self) -> bool {
-        self.metadata_version() >= features::TIERING
-    }
-
     /// Whether the topic has `remote.storage.enable=true`.
     pub(crate) fn is_tiered(&self, topic: &str) -> bool {
         is_true(self.config_value(&ConfigResource::topic(topic), REMOTE_STORAGE_ENABLE))

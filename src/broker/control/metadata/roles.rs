@@ -79,7 +79,7 @@ impl Authorization {
      is unchanged. Start the node with its previous process.roles and listeners, and run \
      'ottla node decommission {node}' first"
 )]
-pub(crate) struct RolesError {
+pub struct RolesError {
     node: NodeId,
     replicas: usize,
 }

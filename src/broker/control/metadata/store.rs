@@ -213,6 +213,14 @@ impl MetadataImage {
         }
         loader.finish()
     }
+
+    /// Reads only the cluster ID and the features, from the first pairs of a store.
+    pub(crate) fn load_features<K: AsRef<[u8]>, V: AsRef<[u8]>>(
+        pairs: impl IntoIterator<Item = (K, V)>,
+    ) -> Result<Self, LoadError> {
+        let is_wanted = |key: &K| matches!(key.as_ref().first(), Some(&CLUSTER | &FEATURE));
+        Self::load(pairs.into_iter().filter(|(key, _)| is_wanted(key)))
+    }
 }
 
 /// An image on its way back from a store: see [`MetadataImage::load`].

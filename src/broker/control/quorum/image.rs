@@ -2,8 +2,40 @@
 
 use bytes::Bytes;
 
-use super::machine::{ApplyError, ImageWrite, Loader, Machine, UnreadableImage};
+use super::{
+    Configuration, Member, Store, StoreError, last_image,
+    machine::{ApplyError, ImageWrite, Loader, Machine, UnreadableImage},
+};
 use crate::control::metadata::{Batch, ImageLoader, MetadataDelta, MetadataImage};
+
+/// Holds the first pairs of a stored image, which have its features.
+const FEATURES_BYTES: usize = 4096;
+
+/// The content of a store whose metadata needs a migration.
+#[derive(Debug)]
+pub(crate) struct OutdatedStore {
+    /// The metadata after the last entry, whether or not that is committed.
+    pub(crate) image: MetadataImage,
+    pub(crate) configuration: Configuration,
+}
+
+impl OutdatedStore {
+    /// `None` if the metadata needs no migration, or the store is not that of `member`.
+    pub(crate) fn read(store: &dyn Store, member: Member) -> Result<Option<Self>, StoreError> {
+        // A level is never lowered, so most starts need not load the whole image twice.
+        let first_pairs = store.open_image()?.read(None, FEATURES_BYTES)?;
+        let features = MetadataImage::load_features(first_pairs);
+        if features.is_ok_and(|image| image.cluster_id().is_some() && !image.needs_migration()) {
+            return Ok(None);
+        }
+        let loaded = store.load()?;
+        if loaded.identity.is_none_or(|identity| identity.member != member) {
+            return Ok(None);
+        }
+        let (image, configuration) = (last_image(store)?, loaded.applied.configuration);
+        Ok(image.needs_migration().then_some(Self { image, configuration }))
+    }
+}
 
 impl Machine for MetadataImage {
     type Delta = MetadataDelta;
@@ -22,10 +54,6 @@ impl Machine for MetadataImage {
     fn writes(&self, delta: &MetadataDelta) -> Vec<ImageWrite> {
         let writes = delta.writes().into_iter();
         writes.map(|(key, value)| (key.into(), value.map(Bytes::from))).collect()
-    }
-
-    fn exchanges_evidence(&self) -> bool {
-        self.supports_repair()
     }
 }
 

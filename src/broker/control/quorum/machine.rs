@@ -42,11 +42,6 @@ pub trait Machine: Sized + Send + Sync + 'static {
 
     /// The change in its stored form, given the state after it.
     fn writes(&self, delta: &Self::Delta) -> Vec<ImageWrite>;
-
-    /// Whether all nodes exchange the evidence that reveals a rolled-back store.
-    fn exchanges_evidence(&self) -> bool {
-        false
-    }
 }
 
 /// A state on its way back from its stored form: pair by pair, so that it can be read while the rest

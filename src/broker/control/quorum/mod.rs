@@ -48,7 +48,8 @@ pub mod store;
 
 pub(crate) use self::{
     core::History,
-    recovery::{last_image, recover_comparing, restore},
+    image::OutdatedStore,
+    recovery::{last_image, restore},
     store::ReplaceableStore,
 };
 pub use self::{
@@ -62,7 +63,7 @@ pub use self::{
     },
     identity::{Configuration, Identity, Member, life_of},
     machine::{ApplyError, ImageWrite, Loader, Machine, UnreadableImage},
-    recovery::{RecoverError, Survey, recover, recover_cluster, survey},
+    recovery::{RecoverError, Survey, recover, survey},
     store::{MemStore, RocksStore, Store, StoreError},
 };
 

@@ -119,31 +119,16 @@ fn look_at(store: &dyn Store, loaded: &Loaded) -> Result<Survey, RecoverError> {
     })
 }
 
-/// Makes the survivor the sole voter and leaves its state machine unchanged. `confirmation` is
-/// [`Survey::confirmation`].
+/// Makes the survivor the sole voter. The same write fences all brokers, so that the surviving
+/// replicas lead when their nodes return.
+///
+/// `confirmation` is [`Survey::confirmation`]. `lost` are the nodes whose partition logs are
+/// permanently lost. The next leader of each of the `compared` partitions first gets the records
+/// that the object store has and it lacks.
 ///
 /// # Errors
 /// If the confirmation is wrong or the store fails. A failed store must be reopened.
-pub fn recover(store: &dyn Store, confirmation: &str) -> Result<Identity, RecoverError> {
-    recover_and_append(store, confirmation, &[])
-}
-
-/// Like [`recover`], and in the same write fences all brokers so that the surviving replicas lead
-/// when their nodes return. `lost` are the nodes whose partition logs are permanently lost.
-///
-/// # Errors
-/// As for [`recover`].
-pub fn recover_cluster(
-    store: &dyn Store,
-    confirmation: &str,
-    lost: &BTreeSet<NodeId>,
-) -> Result<Identity, RecoverError> {
-    recover_comparing(store, confirmation, lost, &[])
-}
-
-/// Like [`recover_cluster`]. The next leader of each of the `compared` partitions first gets the
-/// records that the object store has and it lacks.
-pub(crate) fn recover_comparing(
+pub fn recover(
     store: &dyn Store,
     confirmation: &str,
     lost: &BTreeSet<NodeId>,
@@ -155,7 +140,7 @@ pub(crate) fn recover_comparing(
     recover_and_append(store, confirmation, &batches)
 }
 
-fn recover_and_append(
+pub(super) fn recover_and_append(
     store: &dyn Store,
     confirmation: &str,
     batches: &[Batch],
@@ -203,8 +188,8 @@ pub(crate) fn restore(
     store.recover(&Recovered { identity, hard_state, point, tail: Vec::new() })
 }
 
-/// The metadata after the survivor's last entry, whether or not that is committed.
-pub(crate) fn last_image(store: &dyn Store) -> Result<MetadataImage, RecoverError> {
+/// The metadata after the store's last entry, whether or not that is committed.
+pub(crate) fn last_image(store: &dyn Store) -> Result<MetadataImage, StoreError> {
     let mut image: MetadataImage = load_image(store).map_err(|error| match error {
         StartError::Store(error) => error,
         _ => StoreError::Corrupt { what: "image" },
@@ -263,7 +248,7 @@ mod tests {
         let survey = survey(&store).unwrap();
         assert_eq!((survey.last_term, survey.last_index, survey.commit), (4, 4, 3));
         assert_eq!(survey.voters().len(), 3);
-        let identity = recover(&store, &survey.confirmation()).unwrap();
+        let identity = recover_and_append(&store, &survey.confirmation(), &[]).unwrap();
         assert_eq!(life_of(identity.peer_id), life_of(survey.identity.peer_id) + 1);
 
         let loaded = store.load().unwrap();
@@ -328,7 +313,7 @@ mod tests {
         let before = store.load().unwrap();
         let wanted = survey(&store).unwrap().confirmation();
         for wrong in ["", "yes", &wanted[1..]] {
-            let refused = recover(&store, wrong).unwrap_err();
+            let refused = recover_and_append(&store, wrong, &[]).unwrap_err();
             assert!(refused.to_string().contains(&wanted), "{refused}");
         }
         assert_eq!(store.load().unwrap(), before);

@@ -57,7 +57,8 @@ impl Startup {
         Ok((Security { authenticator, audit }, writer))
     }
 
-    /// Returns once the node has applied the metadata that was committed when it arrived.
+    /// Returns once the node has applied the metadata that was committed when it arrived, and that
+    /// is at a supported level.
     pub(super) async fn start_control_plane(&mut self) -> Result<ControlPlane, StartError> {
         let Self { config, seams, runtimes, rng, .. } = self;
         let directories = directories::open(config, seams, rng).await?;
@@ -72,10 +73,9 @@ impl Startup {
         membership::keep(&cluster, &handle, &seams.readiness, stop, runtimes, tasks);
         tasks.spawn(metadata_store::scrub(config, seams, &cluster, &handle));
         membership::caught_up(&handle).await;
+        cluster.await_migration(&handle).await?;
         if config.is_controller_only() {
-            // Before a log is opened. The released enum has no other variant for any error.
-            let checked = handle.image().check_controller_only(config.node_id);
-            checked.map_err(|error| StartError::Security(error.into()))?;
+            handle.image().check_controller_only(config.node_id)?;
         }
         seams.operator.security.caught_up(handle.clone());
         let stored_ms = directories.logs().iter().filter_map(|one| one.log.trusted_time_ms()).max();

@@ -31,7 +31,7 @@ use rand::{SeedableRng, rngs::StdRng};
 use tokio::{sync::watch, task::JoinSet};
 
 use super::{
-    Node, NodeSeams, StartError, check::check_config, readiness::SERVING, startup_topics, superuser,
+    Node, Seams, StartError, check::check_config, readiness::SERVING, startup_topics, superuser,
 };
 use crate::{
     access::net::{Listener, ListenerControl},
@@ -51,7 +51,7 @@ use crate::{
 /// What every phase uses.
 struct Startup {
     config: Arc<NodeConfig>,
-    seams: NodeSeams,
+    seams: Seams,
     runtimes: Runtimes,
     /// The clock of `seams`, with its verdict on the wall time.
     clock: Arc<NodeClock>,
@@ -75,7 +75,7 @@ struct Handles {
 /// Returns once the node serves clients on `listeners`.
 pub(super) async fn run<L: Listener>(
     config: Arc<NodeConfig>,
-    mut seams: NodeSeams,
+    mut seams: Seams,
     listeners: Vec<(String, L)>,
     runtimes: &Runtimes,
 ) -> Result<Node, StartError> {

@@ -100,7 +100,8 @@ impl Creator {
         let expected =
             replicas.fold(config.seeds.len().max(config.bootstrap_voters().len()), usize::max);
         let is_complete = |image: &MetadataImage| {
-            active_brokers(image) >= expected || image.topics().any(|topic| !topic.is_internal())
+            active_brokers(image) >= expected
+                || image.topics().any(|topic| !image.is_reserved(&topic.name))
         };
         let _ = timeout(PEER_TIMEOUT, self.published.wait_until(is_complete)).await;
     }

@@ -26,13 +26,11 @@ const FIRST_SUBSCRIPTION_MS: u64 = 5_000;
 pub(crate) struct SlowPolicy {
     /// `ottla.replica.slow.threshold.ms`. With `None`, no replica is judged.
     pub(crate) threshold_ms: Option<u64>,
-    /// Whether the controller accepts an ISR without the leader.
-    pub(crate) may_resign: bool,
 }
 
 impl SlowPolicy {
-    pub(crate) const OFF: Self = Self { threshold_ms: None, may_resign: false };
-    pub(super) const DEFAULT: Self = Self { threshold_ms: Some(100), may_resign: true };
+    pub(crate) const OFF: Self = Self { threshold_ms: None };
+    pub(super) const DEFAULT: Self = Self { threshold_ms: Some(100) };
 }
 
 /// Bugs that the simulations must find.
@@ -126,12 +124,9 @@ impl Leader {
     }
 
     /// Requests once that one of `successors` leads. They become the ISR if they are a quorum, and
-    /// otherwise the ISR stays. Returns `false` if the controller would not understand the request.
-    pub(crate) fn resign(&mut self, successors: BTreeSet<NodeId>) -> bool {
-        if self.policy.may_resign {
-            self.successors = successors;
-        }
-        self.policy.may_resign
+    /// otherwise the ISR stays.
+    pub(crate) fn resign(&mut self, successors: BTreeSet<NodeId>) {
+        self.successors = successors;
     }
 
     /// Updates the record of every replica.
@@ -199,7 +194,7 @@ impl Leader {
             self.registration.isr.contains(node) && self.registration.active.contains_key(node)
         });
         if successors.is_empty() {
-            let is_slow = self.policy.may_resign && self.pace.is_slow(self.now_ms);
+            let is_slow = self.pace.is_slow(self.now_ms);
             return (is_slow && self.has_reliable_quorum()).then(|| self.reliable().collect());
         }
         Some(successors)

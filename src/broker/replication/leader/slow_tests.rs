@@ -157,15 +157,10 @@ fn a_single_write_is_enough_to_find_a_hung_follower() {
 }
 
 #[test]
-fn a_slow_leader_resigns_if_the_controller_understands_that() {
+fn a_slow_leader_resigns() {
     let mut run = Run::new(3, 2);
     assert_eq!(run.run(&[400, 2, 2], 2_000).isrs(), [[2, 3]]);
     assert!(run.leader.has_resigned());
-
-    let mut run = Run::new(3, 2);
-    run.leader.set_slow_policy(SlowPolicy { may_resign: false, ..SlowPolicy::DEFAULT });
-    assert!(run.run(&[400, 2, 2], 5_000).requests.is_empty());
-    assert!(!run.leader.resign([NodeId(2)].into()));
 }
 
 #[test]
@@ -189,7 +184,7 @@ fn nothing_changes_unless_one_replica_is_far_slower_than_a_quorum() {
 fn a_distant_follower_stays_and_the_rule_can_be_turned_off() {
     assert!(Run::with_round_trip(3, 2, 200).run(&[2, 2, 230], 10_000).requests.is_empty());
     let mut run = Run::new(3, 2);
-    run.leader.set_slow_policy(SlowPolicy { threshold_ms: None, ..SlowPolicy::DEFAULT });
+    run.leader.set_slow_policy(SlowPolicy::OFF);
     assert!(run.run(&[2, 2, HUNG], 29_000).requests.is_empty());
     assert_eq!(run.run(&[2, 2, HUNG], 2_000).isrs(), [[1, 2]]);
 }
@@ -312,7 +307,7 @@ fn a_reassignment_neither_readmits_a_slow_replica_nor_removes_a_new_one() {
 #[test]
 fn a_rejected_resignation_leaves_the_leader_in_office() {
     let mut leader = Run::new(3, 2).leader;
-    assert!(leader.resign([2, 3].map(NodeId).into()));
+    leader.resign([2, 3].map(NodeId).into());
     let asked = leader.poll_alter_partition(0).unwrap();
     leader.handle_altered(asked.number, Err(AlterError::Outdated), 0);
     assert!(!leader.has_resigned());

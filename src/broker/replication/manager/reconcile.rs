@@ -193,7 +193,6 @@ impl Partitions {
         let found = node.layers(&own, &cluster_default).find("ottla.replica.slow.threshold.ms");
         let policy = SlowPolicy {
             threshold_ms: found.value.and_then(|value| u64::try_from(value.as_integer()?).ok()),
-            may_resign: true,
         };
         let former = std::mem::replace(&mut *self.shared.slow_policy.lock(), policy);
         if former != policy {

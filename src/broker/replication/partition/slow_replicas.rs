@@ -45,7 +45,7 @@ impl Partition {
 
     /// See [`Leader::resign`]. Returns `false` unless this replica leads.
     pub(crate) fn resign(self: &Arc<Self>, successors: BTreeSet<NodeId>) -> bool {
-        self.tell_leader(|leader| leader.resign(successors)).unwrap_or(false)
+        self.tell_leader(|leader| leader.resign(successors)).is_some()
     }
 
     /// This node cannot connect to `nodes`. Returns whether the leader resigns because of that.
@@ -65,7 +65,9 @@ impl Partition {
             // the others have died. The index spreads the partitions over the successors.
             let in_sync: Vec<_> = lost.iter().filter(|id| registration.isr.contains(id)).collect();
             let index = (self.id.partition.0.unsigned_abs() as usize).checked_rem(in_sync.len());
-            index.is_some_and(|index| leader.resign([*in_sync[index]].into()))
+            let Some(index) = index else { return false };
+            leader.resign([*in_sync[index]].into());
+            true
         };
         self.tell_leader(tell).unwrap_or(false)
     }

@@ -27,8 +27,8 @@ use crate::{
             leader::AskError,
             reports::diagnosis::{Cause, Diagnosis, Unreachable},
             wire::{
-                Answer, Ask, Found, Inquire, Join, Joined, Leader, Participant, Promise, Standing,
-                UnusedNode,
+                Answer, Ask, Found, Inquire, Join, Joined, Leader, MigrationStage, Participant,
+                Promise, Standing, UnusedNode,
             },
         },
         quorum::{Bootstrap, Configuration, Member, Origin},
@@ -179,11 +179,24 @@ impl Cluster {
     /// How this node stands, for others that look around.
     pub(in crate::control::cluster) fn standing(&self) -> Standing {
         let is_starting = self.0.figures.get().is_none();
-        let clock = self.clock_vote();
+        let (clock, stage) = (self.clock_vote(), self.migration_stage());
+        let migration = stage.into();
         let Some(quorum) = self.quorum() else {
             let unused = self.unused().as_ref().map(UnusedNode::new);
             let has_bad_store = self.0.store_damage.get().is_some();
-            return Standing { is_starting, unused, has_bad_store, clock, ..Standing::default() };
+            // A node that waits for its migration has a Raft log, although its quorum does not run.
+            let is_member = stage != MigrationStage::Unknown;
+            let (found, leader) = (None, None);
+            return Standing {
+                is_member,
+                found,
+                leader,
+                is_starting,
+                unused,
+                has_bad_store,
+                clock,
+                migration,
+            };
         };
         let status = quorum.status();
         let found = first_voters(&status.configuration).map(|voters| {
@@ -198,6 +211,7 @@ impl Cluster {
             unused: None,
             has_bad_store: quorum.integrity().is_rolled_back,
             clock,
+            migration,
         }
     }
 
@@ -319,9 +333,15 @@ impl Cluster {
             let who = Participant::new(0, member);
             let join = Join { who, wants_new_id: has_lost_store, ..Join::default() };
             reason = Some(match self.join_through(peer, standing, join).await {
-                Ok(Joined { peer_id, .. }) => {
+                Ok(Joined { peer_id, is_new }) if is_new || !has_lost_store => {
                     return Ok(Origin::Join { cluster_id: peer.cluster_id, peer_id });
                 }
+                // Without its store, this node cannot tell that the cluster awaits its migration.
+                Ok(_) => Blocker::fault(
+                    "this node has lost its metadata store, and the quorum leader runs a release \
+                     that cannot readmit it: upgrade all nodes"
+                        .to_owned(),
+                ),
                 Err(why) => why,
             });
             self.0.formation.end_joining();

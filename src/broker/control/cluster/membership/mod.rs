@@ -4,6 +4,7 @@ pub(super) mod bootstrap;
 mod foreign_seeds;
 pub(super) mod formation;
 pub(super) mod leaderless;
+pub(super) mod migration;
 pub(super) mod rejoin;
 pub(super) mod restored;
 pub(super) mod self_bootstrap;

@@ -109,7 +109,7 @@ impl Cluster {
         let peer_id = if gives_up_id { 0 } else { quorum.status().identity.peer_id };
         Join {
             who: Participant::new(peer_id, self.member()),
-            history: integrity.history,
+            history: Some(integrity.history),
             wants_new_id: may_rejoin,
             applied: image.applied_index(),
             topics: topics.map(|topic| topic.id.0.as_bytes().to_vec()).collect(),
@@ -120,9 +120,9 @@ impl Cluster {
 /// Whether the joining node's committed log contradicts the leader's. A quorum recovery gives up
 /// entries deliberately, and [`check`] decides about the nodes from before it.
 pub(in crate::control::cluster) fn has_diverged(quorum: &Handle, join: &Join) -> bool {
-    let histories = quorum.integrity().history.zip(join.history.as_ref());
+    let ours = quorum.integrity().history;
     life_of(join.who.peer_id) == life_of(quorum.status().identity.peer_id)
-        && histories.is_some_and(|(ours, theirs)| ours.contradicts(theirs))
+        && join.history.as_ref().is_some_and(|theirs| ours.contradicts(theirs))
 }
 
 /// Decides on the leader whether `who`, whose peer id is not a member, may get a new one.
