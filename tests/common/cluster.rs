@@ -16,6 +16,7 @@ use ottla_broker::{
     peers::cert::{self, Credentials, Files, NewNode},
 };
 use ottla_client::TcpConnect;
+use ottla_core::tls::FileValues;
 use ottla_core::{
     base::{Blocking, Clock, NodeId, Runtimes, SystemClock},
     config::NodeConfig,
@@ -300,6 +301,9 @@ impl<'a> Launch<'a> {
             }),
             beginning,
             release,
+            tls_files: FileValues::default(),
+            bucket: None,
+            first_users: None,
             fatal: Arc::new(|fatal| panic!("fatal quorum error: {fatal}")),
         };
         let reserve = |name: &String| {
@@ -318,7 +322,7 @@ impl<'a> Launch<'a> {
             for directory in seams.directories.iter().chain(&seams.metadata) {
                 eventually("the directory is unlocked", || directory.lock().ok().map(drop)).await;
             }
-            let node = Node::start_on(config, seams, listeners, &runtimes).await?;
+            let node = Node::start(config, seams, listeners, &runtimes).await?;
             node.start_links(|host, node| LinkService::start(host, node, Arc::new(TcpConnect)));
             Ok(node)
         });

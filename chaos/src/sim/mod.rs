@@ -21,6 +21,7 @@ use ottla_broker::{
     observability::{Readiness, Registry},
 };
 use ottla_client::{Client, ClientConfig, Compression};
+use ottla_core::{base::Runtimes, tls::FileValues};
 use ottla_core::{
     base::{Blocking, TokioClock},
     config::NodeConfig,
@@ -132,11 +133,14 @@ impl Machine {
             cluster: None,
             beginning: Beginning::Alone,
             release: Release::THIS,
+            tls_files: FileValues::default(),
+            bucket: None,
+            first_users: None,
             fatal: Arc::new(move |error| *fatal.lock() = Some(error.to_string())),
         };
         let listener = SimListener::bind(PORT).await?;
         let listeners = vec![("PLAINTEXT".to_owned(), listener)];
-        let _node = Node::start(self.config, seams, listeners).await?;
+        let _node = Node::start(self.config, seams, listeners, &Runtimes::default()).await?;
         info!("the node is ready");
         std::future::pending().await
     }

@@ -61,7 +61,6 @@ use crate::{
 };
 
 use readiness::{DIRECTORIES, QUORUM, RECOVERY, SERVING, SHUTTING_DOWN};
-use seams::NodeSeams;
 
 pub use crate::tiering::bucket::check as remote_check;
 pub use check::check_settings;
@@ -76,13 +75,11 @@ pub use process::{ProcessError, server};
 pub use process::{Ready, run_node, run_node_with};
 pub use recover::{
     AffectedPartition, FormerVoter, RecoverError, Recovery, RecoveryError, Survivor, recover,
-    recover_cluster,
 };
 pub use recover_bucket::ShorterLog;
 pub use restore::{
     RestoreError, RestoreOptions, restore_cluster, restore_cluster_with, restore_report,
 };
-pub use seams::ExtraSeams;
 pub use seams::Seams;
 pub use services::{ConsoleParts, Launcher, Launchers, ServiceListener};
 pub use unfence::unfence_cluster;
@@ -118,8 +115,9 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts a node that serves clients on `listeners`, named as in its configuration. Returns
-    /// once it does. Must be called within a tokio runtime.
+    /// Starts a node that serves clients on `listeners`, named as in its configuration, and returns
+    /// once it does. Raft, the controller and heartbeats run on the control runtime. Must be called on
+    /// the data runtime.
     ///
     /// # Errors
     /// See [`StartError`].
@@ -127,35 +125,9 @@ impl Node {
         config: Arc<NodeConfig>,
         seams: Seams,
         listeners: Vec<(String, L)>,
-    ) -> Result<Self, StartError> {
-        Self::start_on(config, seams, listeners, &Runtimes::default()).await
-    }
-
-    /// Like [`Node::start`], with Raft, the controller and heartbeats on the control runtime. Must be
-    /// called on the data runtime.
-    ///
-    /// # Errors
-    /// See [`StartError`].
-    pub async fn start_on<L: Listener>(
-        config: Arc<NodeConfig>,
-        seams: Seams,
-        listeners: Vec<(String, L)>,
         runtimes: &Runtimes,
     ) -> Result<Self, StartError> {
-        Self::start_with(config, (seams, ExtraSeams::default()), listeners, runtimes).await
-    }
-
-    /// Like [`Node::start_on`], with further seams.
-    ///
-    /// # Errors
-    /// See [`StartError`].
-    pub async fn start_with<L: Listener>(
-        config: Arc<NodeConfig>,
-        seams: (Seams, ExtraSeams),
-        listeners: Vec<(String, L)>,
-        runtimes: &Runtimes,
-    ) -> Result<Self, StartError> {
-        start::run(config, seams.into(), listeners, runtimes).await
+        start::run(config, seams, listeners, runtimes).await
     }
 
     /// The addresses that the node advertises to clients.

@@ -23,7 +23,7 @@ use tokio::{
 use tracing::{error, info, warn};
 
 use super::{
-    Beginning, ClusterSeams, Node, NodeFailure, NodeSeams, Operator, READINESS, StartError,
+    Beginning, ClusterSeams, Node, NodeFailure, Operator, READINESS, Seams, StartError,
     credentials,
     directories::{
         foreign,
@@ -275,7 +275,7 @@ async fn serve(
         let watch = files.map(|files| watch_files(&config, files, &seams, hangup));
         ClusterSeams { credentials, socket, resolver: Arc::new(SystemResolver), watch }
     });
-    let start = super::start::run(Arc::clone(&config), seams, listeners, runtimes);
+    let start = Node::start(Arc::clone(&config), seams, listeners, runtimes);
     let signal = async {
         tokio::select! {
             _ = terminate.recv() => {}
@@ -384,7 +384,7 @@ fn seams(
     readiness: Readiness,
     operator: Operator,
     beginning: Beginning,
-) -> Result<NodeSeams, ProcessError> {
+) -> Result<Seams, ProcessError> {
     let system = |what| move |source| ProcessError::System { what, source };
     let (store, mut directories) = directories.open()?;
     let metadata = config.metadata_dir.is_some().then(|| directories.remove(0));
@@ -392,7 +392,7 @@ fn seams(
     let seed = SysRng
         .try_next_u64()
         .map_err(|error| system("generate a random seed")(io::Error::other(error)))?;
-    Ok(NodeSeams {
+    Ok(Seams {
         clock: Arc::new(SystemClock),
         directories,
         metadata,
@@ -430,7 +430,7 @@ fn bind_cluster(config: &NodeConfig) -> Result<Option<(Credentials, Socket)>, Pr
 fn watch_files(
     config: &NodeConfig,
     files: cert::Files,
-    seams: &NodeSeams,
+    seams: &Seams,
     mut hangup: Signal,
 ) -> cert::Watch {
     let watch_config =

@@ -156,7 +156,7 @@ pub struct AffectedPartition {
     pub out_of_sync: Vec<u32>,
 }
 
-/// Why [`recover_cluster`] changed nothing.
+/// Why [`recover`] changed nothing.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     /// See [`RecoverError`].
@@ -177,23 +177,11 @@ pub enum RecoveryError {
 }
 
 /// Inspects the stopped node whose config file is `config`. With the right `confirmation`, makes it
-/// the only voter. [`recover_cluster`] also takes the lost nodes and lists the lost partitions.
-///
-/// # Errors
-/// See [`RecoverError`].
-pub async fn recover(config: &Path, confirmation: Option<&str>) -> Result<Survivor, RecoverError> {
-    let config = load(config)?;
-    let stopped = Stopped::open(&config, confirmation)?;
-    stopped.query_seeds(&config).await?.ok();
-    let compared = compared_partitions(&config, &quorum::last_image(&stopped.store)?);
-    stopped.recover(&BTreeSet::new(), &compared)
-}
-
-/// Like [`recover`], given the nodes whose partition logs are permanently `lost`.
+/// the only voter. `lost` are the nodes whose partition logs are permanently lost.
 ///
 /// # Errors
 /// See [`RecoveryError`].
-pub async fn recover_cluster(
+pub async fn recover(
     config: &Path,
     confirmation: Option<&str>,
     lost: &BTreeSet<NodeId>,
@@ -209,7 +197,8 @@ pub async fn recover_cluster(
     if voters.len() > 1 && available.count() > voters.len() / 2 {
         return Err(RecoveryError::MajorityRemains(own.node_id));
     }
-    let image = quorum::last_image(&stopped.store).map_err(RecoverError::from)?;
+    let image =
+        quorum::last_image(&stopped.store).map_err(|error| RecoverError::Quorum(error.into()))?;
     let is_peer = |node: NodeId| {
         let is_member = survey.configuration.members.values().any(|one| one.node_id == node);
         let is_broker = image.broker(node).is_some() || image.replica_count(node) > 0;
@@ -322,7 +311,7 @@ impl<'a> Stopped<'a> {
         drop(store);
         let recovered = directories.keeping_owner(|| -> Result<_, RecoverError> {
             let store = directories.open_store(QUORUM_DIRECTORY)?;
-            Ok(quorum::recover_comparing(&store, confirmation, lost, compared)?)
+            Ok(quorum::recover(&store, confirmation, lost, compared)?)
         })??;
         Ok(survivor(&survey, Some(recovered.peer_id)))
     }

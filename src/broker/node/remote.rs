@@ -10,7 +10,7 @@ use tokio::{
 };
 use tracing::{debug, info, warn};
 
-use super::{NodeSeams, StartError};
+use super::{Seams, StartError};
 use crate::{
     control::{
         cluster::{Cluster, Controllers},
@@ -50,8 +50,7 @@ enum RemoteError {
 
 impl From<RemoteError> for StartError {
     fn from(error: RemoteError) -> Self {
-        // The released enum has no other variant for any error.
-        Self::Security(error.into())
+        Self::ObjectStore(error.into())
     }
 }
 
@@ -65,7 +64,7 @@ pub(super) fn store(config: &NodeConfig) -> Result<Option<Store>, SetupError> {
 /// Once the cluster has used a store, no fault of that store fails or delays a start.
 pub(super) async fn start(
     config: &NodeConfig,
-    seams: &NodeSeams,
+    seams: &Seams,
     (cluster, quorum): (&Cluster, &Handle),
     rng: &mut StdRng,
     tasks: &mut JoinSet<()>,

@@ -20,7 +20,7 @@ use tokio::{
 };
 use tracing::{debug, error, warn};
 
-use super::NodeSeams;
+use super::Seams;
 use crate::{
     api::{ContextParts, Tiering},
     control::{
@@ -54,7 +54,7 @@ pub(super) fn spawn(
     context: &ContextParts,
     remote: &Remote,
     statuses: Arc<Statuses>,
-    seams: &NodeSeams,
+    seams: &Seams,
     tasks: &mut JoinSet<()>,
 ) -> Tiering {
     let keys = keys(&context.node).expect("the node has checked its config");

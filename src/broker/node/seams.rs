@@ -1,7 +1,4 @@
 //! What connects a node to its environment: clocks, disks, the network and randomness.
-//!
-//! [`Seams`] is released and cannot gain a field, so the node works with [`NodeSeams`]. Add a new seam
-//! there, and to [`ExtraSeams`] if a simulation must replace it.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -20,53 +17,6 @@ use crate::{
     observability::{Readiness, Registry},
     tiering::bucket::SharedBucket,
 };
-
-/// All seams. [`Seams`] and [`ExtraSeams`] describe the fields.
-pub(super) struct NodeSeams {
-    pub(super) clock: Arc<dyn Clock>,
-    pub(super) directories: Vec<Arc<dyn Dir>>,
-    pub(super) metadata: Option<Arc<dyn Dir>>,
-    pub(super) store: Arc<dyn Store>,
-    pub(super) log_io: Blocking,
-    pub(super) quorum_io: Blocking,
-    pub(super) seed: u64,
-    pub(super) fatal: FatalHook,
-    pub(super) registry: Registry,
-    pub(super) readiness: Readiness,
-    pub(super) operator: Operator,
-    pub(super) cluster: Option<ClusterSeams>,
-    pub(super) beginning: Beginning,
-    pub(super) release: Release,
-    /// The TLS settings and the object store's access key that were read from files.
-    pub(super) tls_files: FileValues,
-    pub(super) bucket: Option<SharedBucket>,
-    /// The directory in which `kafka-storage format` may have left users.
-    pub(super) first_users: Option<PathBuf>,
-}
-
-impl From<(Seams, ExtraSeams)> for NodeSeams {
-    fn from((seams, extra): (Seams, ExtraSeams)) -> Self {
-        Self {
-            clock: seams.clock,
-            directories: seams.directories,
-            metadata: seams.metadata,
-            store: seams.store,
-            log_io: seams.log_io,
-            quorum_io: seams.quorum_io,
-            seed: seams.seed,
-            fatal: seams.fatal,
-            registry: seams.registry,
-            readiness: seams.readiness,
-            operator: seams.operator,
-            cluster: seams.cluster,
-            beginning: seams.beginning,
-            release: seams.release,
-            tls_files: FileValues::default(),
-            bucket: extra.bucket,
-            first_users: None,
-        }
-    }
-}
 
 /// Everything through which a node touches the world, its listeners apart.
 pub struct Seams {
@@ -98,11 +48,10 @@ pub struct Seams {
     pub beginning: Beginning,
     /// What it takes part as.
     pub release: Release,
-}
-
-/// The seams that the released [`Seams`] cannot gain.
-#[derive(Debug, Clone, Default)]
-pub struct ExtraSeams {
+    /// The TLS settings and the object store's access key that were read from files.
+    pub tls_files: FileValues,
     /// Replaces the store that `ottla.remote.url` names. That key must still be set.
     pub bucket: Option<SharedBucket>,
+    /// The directory in which `kafka-storage format` may have left users.
+    pub first_users: Option<PathBuf>,
 }

@@ -18,7 +18,7 @@ use ottla_core::{
 use tokio::time::{self, Instant};
 use tracing::{info, warn};
 
-use super::{NodeSeams, StartError};
+use super::{Seams, StartError};
 use crate::control::{
     cluster::{Controllers, view::Published},
     controller::{BootstrapSuperuserRequest, Request, Response},
@@ -39,7 +39,7 @@ impl PendingUser {
     pub(super) async fn prepare(
         config: &Arc<NodeConfig>,
         image: &MetadataImage,
-        seams: &NodeSeams,
+        seams: &Seams,
     ) -> Result<Vec<Self>, StartError> {
         let blocking = &seams.log_io;
         let mut users: Vec<(String, BTreeMap<ScramHash, Secret>)> = Vec::new();
@@ -118,7 +118,7 @@ impl PendingUser {
 
 /// Deletes the file of `kafka-storage format`, so that no later start depends on it. Call it after
 /// [`PendingUser::create`].
-pub(super) async fn remove_file(seams: &NodeSeams) -> Result<(), StartError> {
+pub(super) async fn remove_file(seams: &Seams) -> Result<(), StartError> {
     let Some(directory) = &seams.first_users else { return Ok(()) };
     let path = directory.join(first_users::FILE);
     let remove = move || match fs::remove_file(&path) {

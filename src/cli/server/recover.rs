@@ -29,7 +29,7 @@ pub(crate) struct RecoverArgs {
 
 pub(crate) async fn run(args: &RecoverArgs, out: &mut Out) -> Result<(), Failure> {
     let lost = args.lost.iter().copied().map(NodeId).collect();
-    let recovery = node::recover_cluster(&args.config, args.confirm.as_deref(), &lost).await;
+    let recovery = node::recover(&args.config, args.confirm.as_deref(), &lost).await;
     let recovery = recovery.map_err(|error| match error {
         RecoveryError::Recover(error) => Failure::Recover(error),
         RecoveryError::NotAPeer(_) => Failure::usage(format!("--lost: {error}")),
@@ -145,9 +145,8 @@ fn print_shorter_logs(recovery: &Recovery, out: &mut Out) -> Result<(), Failure>
     let effect = if compared > 0 {
         "It restores them before it leads a tiered or compacted topic."
     } else {
-        "If this node leads them, those records are lost, because ottla.metadata.version is below \
-         5. Unless another survivor has them, consider 'ottla cluster restore' instead; its \
-         --dry-run shows what it keeps."
+        "If this node leads them, those records are lost. Unless another survivor has them, \
+         consider 'ottla cluster restore' instead; its --dry-run shows what it keeps."
     };
     out.note(&format!(
         "The object store has records that this node lacks in {} partition(s). {effect} --output \

@@ -24,9 +24,9 @@ async fn a_survivor_of_a_lost_majority_goes_on_alone_and_takes_nodes_in() {
     let survivor = &machines[0];
     let survey = quorum::survey(survivor.store()).unwrap();
     assert_eq!(survey.voters().len(), 3);
-    let refused = quorum::recover(survivor.store(), "yes").unwrap_err();
+    let refused = quorum::recover(survivor.store(), "yes", &[].into(), &[]).unwrap_err();
     assert!(matches!(refused, RecoverError::NotConfirmed { .. }), "{refused}");
-    quorum::recover_cluster(survivor.store(), &survey.confirmation(), &[NodeId(2)].into()).unwrap();
+    quorum::recover(survivor.store(), &survey.confirmation(), &[NodeId(2)].into(), &[]).unwrap();
 
     let first = cluster.start(1, survivor, &[1, 2, 3]).serves().await;
     assert_eq!(voters(&first.describe().await), [1]);

@@ -353,7 +353,7 @@ impl Backend for Machines {
         let best = survivors.iter().max_by_key(|(survey, _)| (survey.last_term, survey.last_index));
         let (survey, store) = best.expect("half of the nodes survive");
         let lost = lost.iter().copied().map(NodeId).collect();
-        quorum::recover_cluster(&**store, &survey.confirmation(), &lost).map(drop).map_err(failed)
+        quorum::recover(&**store, &survey.confirmation(), &lost, &[]).map(drop).map_err(failed)
     }
 
     fn flip_bit(

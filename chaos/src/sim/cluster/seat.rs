@@ -18,12 +18,13 @@ use ottla_broker::{
         quorum::{self, MemStore},
     },
     log::{Dir, SimDir},
-    node::{Beginning, ClusterSeams, ExtraSeams, Node, Operator, READINESS, Seams},
+    node::{Beginning, ClusterSeams, Node, Operator, READINESS, Seams},
     observability::{Readiness, Registry},
     peers::cert::{self, CertError, NewNode},
     replication::Partitions,
     tiering::bucket::SimulatedBucket,
 };
+use ottla_core::tls::FileValues;
 use ottla_core::{
     base::{Blocking, Clock, FurtherDelay, NodeId, Runtimes, TokioClock, stalls},
     config::NodeConfig,
@@ -336,6 +337,9 @@ impl Seat {
             }),
             beginning: Beginning::Waits,
             release: self.release(),
+            tls_files: FileValues::default(),
+            bucket: self.bucket.clone().map(|bucket| Arc::new(bucket) as _),
+            first_users: None,
             fatal: Arc::new(move |error| fatal.ends(error.to_string())),
         };
         let (asks, asked) = mpsc::unbounded_channel();
@@ -351,10 +355,8 @@ impl Seat {
         }
         let mut stop = self.stop.subscribe();
         let (config, runtimes) = (Arc::clone(&self.config), Runtimes::default());
-        let mut extra = ExtraSeams::default();
-        extra.bucket = self.bucket.clone().map(|bucket| Arc::new(bucket) as _);
         tokio::select! {
-            started = Node::start_with(config, (seams, extra), listeners, &runtimes) => match started {
+            started = Node::start(config, seams, listeners, &runtimes) => match started {
                 Ok(node) => self.serve(node, registry).await,
                 Err(error) => self.ends(format!("failed to start: {}", with_causes(&error))),
             },

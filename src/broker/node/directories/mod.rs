@@ -14,7 +14,7 @@ use rand::Rng;
 use tracing::warn;
 
 use self::owner::Label;
-use super::{NodeSeams, StartError, new_directory_id, readiness::DIRECTORIES};
+use super::{Seams, StartError, new_directory_id, readiness::DIRECTORIES};
 use crate::{
     control::{metadata::directory, quorum::Identity},
     log::{Dir, LogDirectory, LogError, MetaProperties, OpenError},
@@ -55,7 +55,7 @@ impl Directories {
 /// Opens the directories; one that was never used gets an id.
 pub(super) async fn open(
     config: &NodeConfig,
-    seams: &NodeSeams,
+    seams: &Seams,
     rng: &mut impl Rng,
 ) -> Result<Directories, StartError> {
     let dirs: Vec<_> = seams.metadata.iter().chain(&seams.directories).cloned().collect();
@@ -92,7 +92,7 @@ pub(super) async fn open(
 
 /// The metadata store gets its identity before the directories get the cluster's id. A store that
 /// cannot be read may have one.
-async fn has_joined(seams: &NodeSeams) -> Result<bool, StartError> {
+async fn has_joined(seams: &Seams) -> Result<bool, StartError> {
     let store = Arc::clone(&seams.store);
     let is_unused = move || store.load().is_ok_and(|loaded| loaded.identity.is_none());
     Ok(!seams.quorum_io.run(is_unused).await?)
@@ -101,7 +101,7 @@ async fn has_joined(seams: &NodeSeams) -> Result<bool, StartError> {
 /// Waits while a directory lacks the space to replay its journal.
 async fn open_all(
     dirs: &[Arc<dyn Dir>],
-    seams: &NodeSeams,
+    seams: &Seams,
 ) -> Result<Vec<Result<LogDirectory, LogError>>, StartError> {
     let mut is_logged = false;
     loop {

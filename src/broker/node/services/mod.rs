@@ -33,7 +33,7 @@ use tokio::{task::JoinSet, time::timeout};
 use tracing::warn;
 
 use super::{
-    Node, NodeSeams,
+    Node, Seams,
     endpoint::{Availability, SecurityState},
 };
 use crate::{
@@ -101,11 +101,7 @@ impl Node {
 
 impl Services {
     /// Accepts the streams of other nodes' services from now on.
-    pub(super) fn new(
-        context: &Context,
-        server: &Arc<Server<Api>>,
-        seams: &NodeSeams,
-    ) -> Arc<Self> {
+    pub(super) fn new(context: &Context, server: &Arc<Server<Api>>, seams: &Seams) -> Arc<Self> {
         let services = Arc::new(Self {
             context: context.clone(),
             server: Arc::clone(server),
