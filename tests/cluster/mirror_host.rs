@@ -18,7 +18,7 @@ use ottla_core::{
 };
 use tokio::time::{Instant, timeout};
 
-use crate::common::{LONG, Machine, TestCluster, TestNode, call, record, serve, serve_with};
+use crate::common::{LONG, TestNode, call, record, serve, serve_with};
 
 /// Stands in for a node's link service, with a link named `dr`.
 pub(crate) struct Linked {

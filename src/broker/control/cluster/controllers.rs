@@ -8,13 +8,10 @@ use super::{
     Cluster, LeaderError,
     wire::{Answer, Ask, Decided, Done},
 };
-use crate::control::{
-    controller::{
-        Request, Response,
-        driver::{RequestError, RequestId},
-        wire,
-    },
-    metadata::features,
+use crate::control::controller::{
+    Request, Response,
+    driver::{RequestError, RequestId},
+    wire,
 };
 
 /// Asks the active controller, over changes of it. Cheap to clone.
@@ -79,8 +76,7 @@ impl Controllers {
 
     /// Has the controller decide, and returns its answer with the index of an entry by which an
     /// image holds all that the answer says. A change of the controller meanwhile is waited out. A
-    /// request with an `id` is not decided twice: where the cluster is too old to remember it, it
-    /// is not sent again where it may have been decided.
+    /// request with an `id` is not decided twice.
     ///
     /// # Errors
     /// Where no controller answered in time. See [`LeaderError`].
@@ -90,9 +86,7 @@ impl Controllers {
         id: Option<RequestId>,
         deadline: Instant,
     ) -> Result<(Response, u64), LeaderError> {
-        let quorum = self.0.quorum().ok_or(LeaderError::NoCluster)?;
-        let again = id.is_none() || quorum.image().metadata_version() >= features::REQUESTS;
-        self.send(request, id, again, deadline).await
+        self.send(request, id, true, deadline).await
     }
 
     /// As [`Controllers::request`], for a request that must not be on its way twice: once it may
