@@ -19,7 +19,6 @@ use std::{
     time::Duration,
 };
 
-use futures::future::join_all;
 use kafka_protocol::messages::{BrokerHeartbeatRequest, BrokerId};
 use ottla_core::base::{BrokerEpoch, NodeId};
 use tokio::{
@@ -220,39 +219,15 @@ impl Cluster {
 
     /// Has the broker fenced that this node was before a crash, where `image`, which is of the time
     /// before it registers anew, still has that one serve. Others then lead while it recovers its logs.
-    ///
-    /// Unless the controller compares logs, partitions wait for the broker that is fenced last. The
-    /// predecessor is then fenced only if another ISR member is serving.
     pub async fn fence_predecessor(&self, image: &MetadataImage) {
         let own = self.node_id();
         let Some(former) = image.broker(own).filter(|broker| !broker.fenced) else { return };
-        let held = image.partitions_of(own).filter_map(|at| image.partition(at));
-        let in_sync = held.filter(|partition| partition.isr.contains(&own));
-        let mut heirs: BTreeSet<_> = in_sync.flat_map(|one| one.isr.iter().copied()).collect();
-        heirs.remove(&own);
-        if !image.compares_logs()
-            && !join_all(heirs.into_iter().map(|heir| self.serves(heir))).await.contains(&true)
-        {
-            return;
-        }
         info!(epoch = %former.epoch, "fencing this node's previous incarnation after a crash");
         let request = to_fence(own, former.epoch);
         let deadline = Instant::now() + FENCE_TIMEOUT;
         if let Err(error) = self.controllers().request(request, None, deadline).await {
             warn!(%error, "this node's previous incarnation is not fenced yet");
         }
-    }
-
-    /// Waits until a broker answers, or is fenced. Returns whether it has its logs open.
-    async fn serves(&self, node: NodeId) -> bool {
-        let is_unfenced = |quorum: &Handle| quorum.image().broker(node).is_some_and(|b| !b.fenced);
-        while self.quorum().is_some_and(is_unfenced) {
-            match self.has_logs_open(node, Instant::now() + GRACE).await {
-                Some(serves) => return serves,
-                None => sleep(RETRY_INTERVAL).await,
-            }
-        }
-        false
     }
 
     /// Has `brokers` fenced in one decision. Returns whether it was committed.
