@@ -59,13 +59,7 @@ impl Fixture {
         topic: &str,
         format: FormatKind,
     ) -> Arc<Source> {
-        let of = |kind, is_unwrapped| Format {
-            kind,
-            is_unwrapped,
-            delimiter: None,
-            schema_id: None,
-            schema_name: None,
-        };
+        let of = |kind, is_unwrapped| Format { is_unwrapped, ..Format::of(kind) };
         let source = Arc::new(Source {
             name: name.to_owned(),
             kind,

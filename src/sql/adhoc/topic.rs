@@ -137,8 +137,8 @@ pub(super) const fn raw_type(is_binary: bool) -> SqlType {
     if is_binary { SqlType::Bytes } else { SqlType::String }
 }
 
-const fn format(kind: FormatKind, is_unwrapped: bool) -> Format {
-    Format { kind, is_unwrapped, delimiter: None, schema_id: None, schema_name: None }
+fn format(kind: FormatKind, is_unwrapped: bool) -> Format {
+    Format { is_unwrapped, ..Format::of(kind) }
 }
 
 /// The latest schema of the part's subject, unless the sampled records do not use one.

@@ -143,7 +143,7 @@ impl Session {
             }
             format.is_unwrapped = part == Part::Key || with.wraps_single_value()? == Some(false);
             // A Protobuf key is always a message, whose fields are the key columns.
-            format.is_unwrapped &= format.kind != FormatKind::Protobuf;
+            format.is_unwrapped &= format.kind() != FormatKind::Protobuf;
             let inferred = self.registry().infer_as(topic, part, format, matches_ksqldb).await;
             match inferred.map_err(|error| error.at(with.position(&id_key)))? {
                 Some(inferred) => {
@@ -279,7 +279,7 @@ pub(super) fn wrap(
     with: &With<'_>,
     properties: &Properties,
 ) -> Result<()> {
-    let kind = format.kind;
+    let kind = format.kind();
     let stated = with.wraps_single_value()?.filter(|_| part == Part::Value);
     // The server's default applies only where there is a choice.
     let default = properties.wraps_single_values().filter(|wraps| {

@@ -253,7 +253,7 @@ impl Session {
             .map_err(|error| error.context("set KAFKA_TOPIC").at(name.position))?;
         self.check_not_internal(&topic)?;
         let first = &inputs.first;
-        let inherited_key = match first.key_format.kind {
+        let inherited_key = match first.key_format.kind() {
             FormatKind::None if !result.keys.is_empty() => properties.key_format(),
             _ => first.key_format.clone(),
         };
@@ -379,8 +379,8 @@ pub(super) fn check_kind(create: &Create, result: &ResultShape) -> Result<()> {
 /// The stated format, or else the source's, with its delimiter and its representation of nulls.
 fn sink_format(with: &With<'_>, part: Part, inherited: &Format) -> Result<Format> {
     let stated = with.format(part)?.filter(|stated| stated.name() != inherited.name());
-    let codec = inherited.codec();
-    let codec = stated.map_or(codec, |it| it.codec().with_nullable(codec.nullable()));
+    let codec = inherited.codec;
+    let codec = stated.map_or(codec, |it| it.codec.with_nullable(codec.nullable()));
     with.format_options(part, Format::of(codec))
 }
 

@@ -79,7 +79,6 @@ pub use self::{
         ResultRow, Rows, SourceDescription, SourceDetails, TopicListing,
     },
     session::{Executed, Failed, Session},
-    with::format_name,
 };
 pub(crate) use crate::runtime::ErrorReport;
 use crate::{

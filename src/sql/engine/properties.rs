@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::with::{named_format, plain};
+use super::with::named_format;
 use crate::{
     adhoc::{Choices, SAMPLE_ALL, SKIPPED_AS_ERROR},
     model::{
@@ -248,7 +248,7 @@ impl Properties {
     }
 
     pub(super) fn key_format(&self) -> Format {
-        self.format(KEY_FORMAT).unwrap_or_else(|| plain(FormatKind::Kafka))
+        self.format(KEY_FORMAT).unwrap_or_else(|| Format::of(FormatKind::Kafka))
     }
 
     pub(super) fn value_format(&self) -> Option<Format> {

@@ -82,7 +82,7 @@ pub(super) fn plan(
     let (topology, selected) =
         definition.planner().persistent(&definition.query()?, &definition.catalog())?;
     let mut sink = definition.sink.clone();
-    if [&sink.key_format, &sink.value_format].iter().any(|it| it.kind == FormatKind::Protobuf) {
+    if [&sink.key_format, &sink.value_format].iter().any(|it| it.kind() == FormatKind::Protobuf) {
         sink.set_selected(&selected);
     }
     let reads = definition.sources.iter().map(|source| source.topic.clone()).collect();

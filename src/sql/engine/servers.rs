@@ -239,7 +239,7 @@ async fn assertions_wait_for_topics_and_schemas() {
     tokio::join!(server.check(waiting), server.check(&create));
     let session = server.session().await;
     let (topic, avro) =
-        (format!("{}orders", server.prefix), super::with::plain(crate::model::FormatKind::Avro));
+        (format!("{}orders", server.prefix), crate::model::Format::of(crate::model::Codec::Avro));
     let id = session
         .registry()
         .infer(&topic, format::Part::Value, &avro)

@@ -265,7 +265,7 @@ impl State {
         let mut new_value_format = new.value_format.clone();
         // A schema with more columns has another ID.
         new_value_format.schema_id = old.value_format.schema_id;
-        if new_value_format.kind == FormatKind::Delimited {
+        if new_value_format.kind() == FormatKind::Delimited {
             // It writes one column as it writes several.
             new_value_format.is_unwrapped = old.value_format.is_unwrapped;
         }

@@ -39,25 +39,14 @@ const KINDS: [FormatKind; 7] = {
     [Avro, Delimited, Json, JsonSr, Kafka, FormatKind::None, Protobuf]
 };
 
-/// The name of a format in SQL.
-#[must_use]
-pub fn format_name(kind: FormatKind) -> &'static str {
-    plain(kind).name()
-}
-
 /// The format with this name, and the default options.
 pub(super) fn named_format(name: &str) -> Result<Format> {
-    let mut all = Vec::from(KINDS.map(plain));
+    let mut all = Vec::from(KINDS.map(Format::of));
     all.push(Format::of(Codec::ProtobufNosr(None)));
     all.iter().find(|format| format.name().eq_ignore_ascii_case(name)).cloned().ok_or_else(|| {
         let names = Vec::from_iter(all.iter().map(Format::name)).join(", ");
         Error::statement(format!("the format '{name}' is not supported; use one of {names}"))
     })
-}
-
-/// A format with the default options.
-pub(super) const fn plain(kind: FormatKind) -> Format {
-    Format { kind, is_unwrapped: false, delimiter: None, schema_id: None, schema_name: None }
 }
 
 pub(super) const fn prefix(part: Part) -> &'static str {
@@ -156,7 +145,7 @@ impl<'a> With<'a> {
         };
         let format = self.text(key).map(named_format).transpose();
         match format.map_err(|error| error.at(self.position(key)))? {
-            Some(Format { kind: FormatKind::None, .. }) if part == Part::Value => {
+            Some(Format { codec: Codec::None, .. }) if part == Part::Value => {
                 Err(self.invalid(key, "cannot be NONE, which is only for keys"))
             }
             format => Ok(format),
@@ -168,7 +157,7 @@ impl<'a> With<'a> {
         let key = |suffix: &str| format!("{}_{suffix}", prefix(part));
         let [delimiter, id, name, avro_name] =
             ["DELIMITER", "SCHEMA_ID", "SCHEMA_FULL_NAME", "AVRO_SCHEMA_FULL_NAME"].map(key);
-        let (kind, nullable) = (format.kind, key("PROTOBUF_NULLABLE_REPRESENTATION"));
+        let (kind, nullable) = (format.kind(), key("PROTOBUF_NULLABLE_REPRESENTATION"));
         for (key, applies) in [
             (&delimiter, kind == FormatKind::Delimited),
             (&id, format.uses_registry()),
@@ -189,15 +178,14 @@ impl<'a> With<'a> {
                 (_, Some(only), None) if !only.is_whitespace() => only,
                 _ => return Err(self.invalid(&delimiter, "must be one character, SPACE or TAB")),
             };
-            format = format.with_codec(Codec::Delimited(Some(character)));
+            format.codec = Codec::Delimited(Some(character));
         }
         if let Some(text) = self.text(&nullable) {
-            let codec = format.codec().with_nullable(Some(match &*text.to_ascii_uppercase() {
+            format.codec = format.codec.with_nullable(Some(match &*text.to_ascii_uppercase() {
                 "OPTIONAL" => NullableRepresentation::Optional,
                 "WRAPPER" => NullableRepresentation::Wrapper,
                 _ => return Err(self.invalid(&nullable, "must be OPTIONAL or WRAPPER")),
             }));
-            format = format.with_codec(codec);
         }
         format.schema_id = self.number(&id, 0..=i32::MAX)?;
         format.schema_name = match (self.text(&name), self.text(&avro_name)) {

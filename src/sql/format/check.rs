@@ -7,7 +7,7 @@ use crate::model::{
 
 /// Checks that `format` can hold `columns`: their number, their types and the wrapping.
 pub fn check_columns(format: &Format, part: Part, columns: &[Column]) -> Result<()> {
-    let (kind, name) = (format.kind, format.name());
+    let (kind, name) = (format.kind(), format.name());
     let fail = |reason: &str| Err(Error::statement(format!("the {part} format {name} {reason}")));
     match kind {
         FormatKind::None if part == Part::Value => return fail("is only for keys"),
@@ -22,10 +22,7 @@ pub fn check_columns(format: &Format, part: Part, columns: &[Column]) -> Result<
         }
         _ => {}
     }
-    if format.stray_delimiter().is_some() {
-        return fail("has no delimiter");
-    }
-    if let Codec::Delimited(Some('"' | '\r' | '\n')) = format.codec() {
+    if let Codec::Delimited(Some('"' | '\r' | '\n')) = format.codec {
         return fail("cannot use a quote or a line break as delimiter");
     }
     if !format.uses_registry() && (format.schema_id.is_some() || format.schema_name.is_some()) {
@@ -41,7 +38,7 @@ pub fn check_columns(format: &Format, part: Part, columns: &[Column]) -> Result<
 
 fn unsupported(format: &Format, part: Part, sql_type: &SqlType) -> Option<&'static str> {
     use SqlType::{Array, Bigint, Boolean, Decimal, Integer, Map, Struct};
-    let (kind, inner) = (format.kind, |sql_type: &SqlType| unsupported(format, part, sql_type));
+    let (kind, inner) = (format.kind(), |sql_type: &SqlType| unsupported(format, part, sql_type));
     match (kind, sql_type) {
         (FormatKind::Kafka, Boolean | Decimal { .. } | Array(_) | Map(..) | Struct(_)) => {
             Some("Kafka has no serializer for it; use JSON or AVRO")
@@ -58,7 +55,7 @@ fn unsupported(format: &Format, part: Part, sql_type: &SqlType) -> Option<&'stat
             _ => Some("the keys of a map must be strings"),
         },
         (_, Array(element))
-            if matches!(format.codec(), Codec::ProtobufNosr(_))
+            if matches!(format.codec, Codec::ProtobufNosr(_))
                 && matches!(**element, Array(_) | Map(..)) =>
         {
             Some("Protobuf has no arrays of arrays or of maps; put the inner one in a STRUCT")

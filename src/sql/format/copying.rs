@@ -9,7 +9,7 @@ pub(crate) fn can_copy(source: &Source, sink: &Source, part: Part, copying: &Cop
     if read.is_empty() || sink.matches_ksqldb() || from.name() != to.name() {
         return false;
     }
-    let options = |it: &Format| (it.codec(), it.is_unwrapped && it.kind != FormatKind::Json);
+    let options = |it: &Format| (it.codec, it.is_unwrapped && it.kind() != FormatKind::Json);
     let is_whole = is_whole(source, sink, part, copying);
     match to.uses_registry() {
         true => is_whole || part == Part::Value,

@@ -51,7 +51,7 @@ enum Reader {
 impl Reader {
     fn new(source: &Source, part: Part, registry: &Registry) -> Result<Self> {
         let (format, columns) = part.of(source);
-        Ok(match format.codec() {
+        Ok(match format.codec {
             _ if columns.is_empty() => Self::Nothing,
             Codec::None => Self::Nothing,
             Codec::Kafka => Self::Kafka { has_replaced: false },
@@ -204,7 +204,7 @@ impl Decoder {
                 self.read_types[part as usize].push(column.sql_type.clone());
             }
             let (format, columns) = part.of(sink);
-            if matches!(format.kind, FormatKind::Json | FormatKind::JsonSr)
+            if matches!(format.kind(), FormatKind::Json | FormatKind::JsonSr)
                 && columns.contains(column)
             {
                 match reader {

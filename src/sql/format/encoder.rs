@@ -54,7 +54,7 @@ enum Writer {
 impl Writer {
     fn new(source: &Arc<Source>, part: Part, registry: &Registry) -> Result<Self> {
         let (format, columns) = part.of(source);
-        Ok(match format.codec() {
+        Ok(match format.codec {
             _ if columns.is_empty() && part == Part::Key => Self::Nothing,
             Codec::None => Self::Nothing,
             Codec::Kafka => Self::Kafka,
@@ -81,7 +81,7 @@ impl Writer {
         out: &mut Vec<u8>,
     ) -> Result<bool> {
         let (format, columns) = part.of(source);
-        let is_bare = format.kind == FormatKind::Kafka || bare_column(format, columns).is_some();
+        let is_bare = format.kind() == FormatKind::Kafka || bare_column(format, columns).is_some();
         if part == Part::Value && is_bare && matches!(values, [Value::Null]) {
             return Ok(false);
         }
@@ -136,8 +136,10 @@ impl Writer {
             Self::Registry(writer) if !writer.uses_plain_schema() => {
                 writer.has_zeroed(values, bytes).await
             }
-            _ => Ok(format.codec().nullable().is_none()
-                && protobuf::has_null_primitive(columns, values)),
+            _ => {
+                Ok(format.codec.nullable().is_none()
+                    && protobuf::has_null_primitive(columns, values))
+            }
         }
     }
 }
@@ -293,7 +295,7 @@ impl Encoder {
                     Err(error) => return Err(error),
                 }
                 is_uncopied |= matches!(writer, Writer::Registry(it) if it.has_changed);
-                if format.kind == FormatKind::Protobuf
+                if format.kind() == FormatKind::Protobuf
                     && writer.has_zeroed(source, part, values, buffer).await?
                 {
                     // As a key of zeros, it would equal another key.

@@ -18,8 +18,8 @@ fn described<'a>(
     [key, value]: [Option<&'a Bytes>; 2],
 ) -> Option<&'a Bytes> {
     match part {
-        wire::Part::Key => key.filter(|_| source.key_format.kind == FormatKind::Kafka),
-        wire::Part::Value => value.filter(|_| source.value_format.kind == FormatKind::Kafka),
+        wire::Part::Key => key.filter(|_| source.key_format.kind() == FormatKind::Kafka),
+        wire::Part::Value => value.filter(|_| source.value_format.kind() == FormatKind::Kafka),
     }
 }
 

@@ -83,9 +83,9 @@ impl fmt::Display for Part {
 impl Format {
     /// Its name in SQL.
     pub(crate) fn name(&self) -> &'static str {
-        match self.codec() {
+        match self.codec {
             Codec::ProtobufNosr(_) => "PROTOBUF_NOSR",
-            _ => name_of(self.kind),
+            _ => name_of(self.kind()),
         }
     }
 }

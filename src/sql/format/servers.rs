@@ -119,7 +119,7 @@ async fn a_foreign_schema_is_matched_by_name_and_kept() {
     );
     let by_id = Format { schema_id: Some(id), ..source.value_format.clone() };
     assert!(infer(&by_id).await.unwrap().starts_with("STRUCT<`id` INTEGER"));
-    let other = Format { kind: FormatKind::Protobuf, ..source.value_format.clone() };
+    let other = Format { codec: Codec::Protobuf(None), ..source.value_format.clone() };
     assert_eq!(infer(&other).await.unwrap_err().kind, ErrorKind::Statement);
 
     let (string, double) = (SqlType::String, SqlType::Double);
@@ -319,7 +319,7 @@ async fn protobuf_has_the_same_message_with_and_without_a_registry() {
             (FormatKind::Kafka, Vec::new()),
             (FormatKind::Protobuf, all.clone()),
         ));
-        with.value_format = with.value_format.with_codec(Codec::Protobuf(nullable));
+        with.value_format.codec = Codec::Protobuf(nullable);
         let without = tests::without_registry(with.clone());
         let mut text = String::new();
         for row in &rows {

@@ -21,11 +21,8 @@ pub(super) fn columns(columns: &[(&str, SqlType)]) -> Vec<Column> {
 
 pub(super) fn source(key: (FormatKind, Vec<Column>), value: (FormatKind, Vec<Column>)) -> Source {
     let format = |kind, part, columns: &[Column]| Format {
-        kind,
         is_unwrapped: is_unwrapped(kind, part, columns.len(), None).unwrap(),
-        delimiter: None,
-        schema_id: None,
-        schema_name: None,
+        ..Format::of(kind)
     };
     Source {
         name: "PAGE_VIEWS".into(),
@@ -234,7 +231,7 @@ fn delimited_follows_rfc_4180() {
     ] {
         assert_eq!(read(&mut decoder(&source), &source, value), expected);
     }
-    source.value_format.delimiter = Some('¦');
+    source.value_format.codec = Codec::Delimited(Some('¦'));
     for (first, expected) in [("a,b", "a,b¦"), ("a¦", "\"a¦\"¦"), ("", "\"\"¦"), ("#", "\"#\"¦")]
     {
         let event = Event { row: Some(vec![first.into(), Value::Null]), ..Event::default() };
@@ -462,8 +459,8 @@ proptest! {
 }
 
 pub(super) fn without_registry(source: Source) -> Source {
-    let codec = Codec::ProtobufNosr(source.value_format.codec().nullable());
-    Source { value_format: source.value_format.with_codec(codec), ..source }
+    let codec = Codec::ProtobufNosr(source.value_format.codec.nullable());
+    Source { value_format: Format { codec, ..source.value_format }, ..source }
 }
 
 #[test]

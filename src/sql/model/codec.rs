@@ -1,13 +1,7 @@
-//! [`Codec`], the private successor of a [`Format`]'s `kind` and `delimiter`, and the stored form.
-//!
-//! `Format` and `FormatKind` are released and cannot grow, and every public plan contains them. So a
-//! `Format` carries Protobuf's options as a private-use character in `delimiter`, which no statement
-//! can set for that kind. Only [`Format::codec`] and [`Format::of`] know the characters, and they are
-//! never stored. Other code reads and writes a `Codec`.
+//! The [`Codec`] of a [`Format`], and the form in which a format is stored.
 
 use serde::{Deserialize, Serialize};
 
-use self::NullableRepresentation::{Optional, Wrapper};
 use super::{Format, FormatKind};
 
 /// How a Protobuf message distinguishes a null primitive from zero.
@@ -35,14 +29,20 @@ pub(crate) enum Codec {
     ProtobufNosr(Option<NullableRepresentation>),
 }
 
-/// The codecs that a `FormatKind` cannot express.
-const CARRIED: [(char, Codec); 5] = [
-    ('\u{e000}', Codec::Protobuf(Some(Optional))),
-    ('\u{e001}', Codec::Protobuf(Some(Wrapper))),
-    ('\u{e002}', Codec::ProtobufNosr(None)),
-    ('\u{e003}', Codec::ProtobufNosr(Some(Optional))),
-    ('\u{e004}', Codec::ProtobufNosr(Some(Wrapper))),
-];
+/// The codec of a kind, with the default options.
+impl From<FormatKind> for Codec {
+    fn from(kind: FormatKind) -> Self {
+        match kind {
+            FormatKind::None => Self::None,
+            FormatKind::Kafka => Self::Kafka,
+            FormatKind::Json => Self::Json,
+            FormatKind::JsonSr => Self::JsonSr,
+            FormatKind::Delimited => Self::Delimited(None),
+            FormatKind::Avro => Self::Avro,
+            FormatKind::Protobuf => Self::Protobuf(None),
+        }
+    }
+}
 
 impl Codec {
     const fn kind(self) -> FormatKind {
@@ -76,47 +76,16 @@ impl Codec {
 
 impl Format {
     /// A format that wraps its columns and names no schema.
-    pub(crate) fn of(codec: Codec) -> Self {
-        let delimiter = match codec {
-            Codec::Delimited(delimiter) => delimiter,
-            _ => CARRIED.iter().find(|it| it.1 == codec).map(|it| it.0),
-        };
-        Self {
-            kind: codec.kind(),
-            is_unwrapped: false,
-            delimiter,
-            schema_id: None,
-            schema_name: None,
-        }
+    pub(crate) fn of(codec: impl Into<Codec>) -> Self {
+        Self { codec: codec.into(), is_unwrapped: false, schema_id: None, schema_name: None }
     }
 
-    pub(crate) fn codec(&self) -> Codec {
-        match self.kind {
-            FormatKind::None => Codec::None,
-            FormatKind::Kafka => Codec::Kafka,
-            FormatKind::Json => Codec::Json,
-            FormatKind::JsonSr => Codec::JsonSr,
-            FormatKind::Delimited => Codec::Delimited(self.delimiter),
-            FormatKind::Avro => Codec::Avro,
-            FormatKind::Protobuf => {
-                let carried = CARRIED.iter().find(|it| Some(it.0) == self.delimiter);
-                carried.map_or(Codec::Protobuf(None), |it| it.1)
-            }
-        }
+    pub(crate) const fn kind(&self) -> FormatKind {
+        self.codec.kind()
     }
 
-    pub(crate) fn with_codec(self, codec: Codec) -> Self {
-        let Self { kind, delimiter, .. } = Self::of(codec);
-        Self { kind, delimiter, ..self }
-    }
-
-    pub(crate) fn uses_registry(&self) -> bool {
-        matches!(self.codec(), Codec::JsonSr | Codec::Avro | Codec::Protobuf(_))
-    }
-
-    /// A delimiter that the codec has no use for. Only a caller of the public API can set one.
-    pub(crate) fn stray_delimiter(&self) -> Option<char> {
-        self.delimiter.filter(|_| Self::of(self.codec()).delimiter.is_none())
+    pub(crate) const fn uses_registry(&self) -> bool {
+        matches!(self.codec, Codec::JsonSr | Codec::Avro | Codec::Protobuf(_))
     }
 }
 
@@ -141,22 +110,13 @@ enum StoredKind {
 }
 
 impl From<Format> for StoredFormat {
-    fn from(format: Format) -> Self {
-        let codec = format.codec();
-        Self {
-            kind: match codec {
-                Codec::ProtobufNosr(_) => StoredKind::Nosr,
-                _ => StoredKind::Other(format.kind),
-            },
-            is_unwrapped: format.is_unwrapped,
-            delimiter: match codec {
-                Codec::Delimited(delimiter) => delimiter,
-                _ => format.stray_delimiter(),
-            },
-            schema_id: format.schema_id,
-            nullable: codec.nullable(),
-            schema_name: format.schema_name,
-        }
+    fn from(Format { codec, is_unwrapped, schema_id, schema_name }: Format) -> Self {
+        let (kind, delimiter) = match codec {
+            Codec::ProtobufNosr(_) => (StoredKind::Nosr, None),
+            Codec::Delimited(delimiter) => (StoredKind::Other(codec.kind()), delimiter),
+            _ => (StoredKind::Other(codec.kind()), None),
+        };
+        Self { kind, is_unwrapped, delimiter, schema_id, schema_name, nullable: codec.nullable() }
     }
 }
 
@@ -164,53 +124,45 @@ impl From<StoredFormat> for Format {
     fn from(stored: StoredFormat) -> Self {
         let StoredFormat { kind, is_unwrapped, delimiter, schema_id, schema_name, nullable } =
             stored;
-        let format = |kind| Self { kind, is_unwrapped, delimiter, schema_id, schema_name };
-        match kind {
-            StoredKind::Nosr => {
-                format(FormatKind::Protobuf).with_codec(Codec::ProtobufNosr(nullable))
-            }
-            StoredKind::Other(kind @ FormatKind::Protobuf) if nullable.is_some() => {
-                format(kind).with_codec(Codec::Protobuf(nullable))
-            }
-            StoredKind::Other(kind) => format(kind),
-        }
+        let codec = match kind {
+            StoredKind::Nosr => Codec::ProtobufNosr(nullable),
+            StoredKind::Other(FormatKind::Delimited) => Codec::Delimited(delimiter),
+            StoredKind::Other(kind) => Codec::from(kind).with_nullable(nullable),
+        };
+        Self { codec, is_unwrapped, schema_id, schema_name }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{
+        NullableRepresentation::{Optional, Wrapper},
+        *,
+    };
 
     #[test]
     fn the_stored_forms_are_pinned() {
-        let mut seen = Vec::new();
-        for (kind, is_nosr) in [("PROTOBUF", false), ("PROTOBUF_NOSR", true)] {
-            for (more, nullable) in [
-                ("", None),
-                (r#","nullable":"OPTIONAL""#, Some(Optional)),
-                (r#","nullable":"WRAPPER""#, Some(Wrapper)),
-            ] {
-                let text = format!(
-                    r#"{{"kind":"{kind}","is_unwrapped":false,"delimiter":null,"schema_id":null,"schema_name":null{more}}}"#
-                );
-                let format: Format = serde_json::from_str(&text).unwrap();
-                assert_eq!(
-                    (format.uses_registry(), format.codec().nullable()),
-                    (!is_nosr, nullable)
-                );
-                assert_eq!(serde_json::to_string(&format).unwrap(), text);
-                assert!(!seen.contains(&format));
-                seen.push(format);
-            }
+        let (optional, wrapper) = (r#","nullable":"OPTIONAL""#, r#","nullable":"WRAPPER""#);
+        for (codec, kind, delimiter, more) in [
+            (Codec::None, "NONE", "null", ""),
+            (Codec::Kafka, "KAFKA", "null", ""),
+            (Codec::Json, "JSON", "null", ""),
+            (Codec::JsonSr, "JSON_SR", "null", ""),
+            (Codec::Avro, "AVRO", "null", ""),
+            (Codec::Delimited(None), "DELIMITED", "null", ""),
+            (Codec::Delimited(Some(';')), "DELIMITED", r#"";""#, ""),
+            (Codec::Protobuf(None), "PROTOBUF", "null", ""),
+            (Codec::Protobuf(Some(Optional)), "PROTOBUF", "null", optional),
+            (Codec::Protobuf(Some(Wrapper)), "PROTOBUF", "null", wrapper),
+            (Codec::ProtobufNosr(None), "PROTOBUF_NOSR", "null", ""),
+            (Codec::ProtobufNosr(Some(Optional)), "PROTOBUF_NOSR", "null", optional),
+            (Codec::ProtobufNosr(Some(Wrapper)), "PROTOBUF_NOSR", "null", wrapper),
+        ] {
+            let text = format!(
+                r#"{{"kind":"{kind}","is_unwrapped":false,"delimiter":{delimiter},"schema_id":null,"schema_name":null{more}}}"#
+            );
+            assert_eq!(serde_json::from_str::<Format>(&text).unwrap(), Format::of(codec));
+            assert_eq!(serde_json::to_string(&Format::of(codec)).unwrap(), text);
         }
-        assert_eq!(seen[5].clone().with_codec(Codec::ProtobufNosr(None)), seen[3]);
-        assert_eq!(seen[1].clone().with_codec(Codec::Protobuf(None)), seen[0]);
-    }
-
-    #[test]
-    fn another_format_keeps_any_delimiter() {
-        let text = "{\"kind\":\"DELIMITED\",\"is_unwrapped\":false,\"delimiter\":\"\u{e003}\"}";
-        let codec = serde_json::from_str::<Format>(text).unwrap().codec();
-        assert_eq!(codec.with_nullable(Some(Wrapper)), Codec::Delimited(Some('\u{e003}')));
     }
 }

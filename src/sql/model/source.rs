@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Field, SqlType, codec::StoredFormat};
+use super::{Codec, Field, SqlType, codec::StoredFormat};
 
 pub type Column = Field;
 
@@ -15,6 +15,7 @@ pub enum SourceKind {
     Table,
 }
 
+/// A [`Codec`] without its options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum FormatKind {
@@ -29,22 +30,13 @@ pub enum FormatKind {
     Protobuf,
 }
 
-impl FormatKind {
-    #[must_use]
-    pub const fn uses_registry(self) -> bool {
-        matches!(self, Self::JsonSr | Self::Avro | Self::Protobuf)
-    }
-}
-
 /// The encoding of a key or a value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredFormat", into = "StoredFormat")]
 pub struct Format {
-    pub kind: FormatKind,
+    pub(crate) codec: Codec,
     /// Whether a single column is written as a bare value instead of a record with one field.
     pub is_unwrapped: bool,
-    /// For `DELIMITED`. The default is a comma. For Protobuf, it stands for that format's options.
-    pub delimiter: Option<char>,
     /// The registered schema to write with, instead of one derived from the columns.
     pub schema_id: Option<i32>,
     pub schema_name: Option<String>,

@@ -141,8 +141,8 @@ fn are_alike(a: &Partitioning, b: &Partitioning) -> bool {
         (Partitioning::Internal, Partitioning::Internal) => true,
         // A wrapped key contains the column's name.
         (Partitioning::Like(a), Partitioning::Like(b)) => {
-            let has_names = a.key_format.kind == FormatKind::Json;
-            let has_quotes = a.key_format.kind == FormatKind::Delimited;
+            let has_names = a.key_format.kind() == FormatKind::Json;
+            let has_quotes = a.key_format.kind() == FormatKind::Delimited;
             a.key_format == b.key_format
                 && (!has_quotes || a.matches_ksqldb() == b.matches_ksqldb())
                 && (!has_names || a.key_format.is_unwrapped || a.keys == b.keys)

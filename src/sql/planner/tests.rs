@@ -45,16 +45,13 @@ fn catalog(sql: &str) -> Catalog {
                 source.columns.iter().filter(|c| (c.role == ColumnRole::Value) == is_value);
             columns.map(|c| Column::new(&c.name.text, c.sql_type.clone())).collect()
         };
-        let format = |name| Format {
-            kind: match name {
+        let format = |name| {
+            let kind = match name {
                 Some("AVRO") => FormatKind::Avro,
                 Some(_) => FormatKind::Json,
                 None => FormatKind::Kafka,
-            },
-            is_unwrapped: true,
-            delimiter: None,
-            schema_id: None,
-            schema_name: None,
+            };
+            Format { is_unwrapped: true, ..Format::of(kind) }
         };
         let window = property("WINDOW_TYPE").map(|name| match name {
             "SESSION" => WindowKind::Session { gap_ms: 0 },

@@ -8,7 +8,7 @@ use super::{
     super::{reconciler, topics},
     *,
 };
-use crate::{model::FormatKind, runtime::Incarnation};
+use crate::{model::Codec, runtime::Incarnation};
 
 const COPY: &str = "CREATE STREAM copy (item STRING KEY, n INT) WITH (KAFKA_TOPIC='$copy', \
                     VALUE_FORMAT='JSON', PARTITIONS=1);";
@@ -76,7 +76,7 @@ async fn a_failed_statement_leaves_no_topic_and_no_schema() {
     // The subject exists before its topic, and the sink's value is incompatible with it.
     let state = server.engine.shared.commands.state();
     let mut other = crate::model::Source::clone(&state.catalog.sources["ORDERS"]);
-    (other.topic, other.value_format.kind) = (format!("{}C", server.prefix), FormatKind::Avro);
+    (other.topic, other.value_format.codec) = (format!("{}C", server.prefix), Codec::Avro);
     server.engine.shared.options.registry.register(&other, false).await.unwrap();
     let script = r#"
         CREATE STREAM c WITH (FORMAT='AVRO') AS SELECT item, ARRAY[n] AS n FROM orders;

@@ -117,7 +117,7 @@ impl Copier {
         let (Some(format), Some(frame)) = (&self.stated, frame) else {
             return Ok(None);
         };
-        let (id, kind) = (format.schema_id.unwrap_or_default(), schema_type(format.kind));
+        let (id, kind) = (format.schema_id.unwrap_or_default(), schema_type(format.kind()));
         if self.guid.is_none() && matches!(frame.id, SchemaId::Guid(_)) {
             let guid = Box::pin(connection.client.guid("", id)).await;
             // It is not the record's fault.

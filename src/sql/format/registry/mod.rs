@@ -123,7 +123,7 @@ impl Registry {
         format: &Format,
         matches_ksqldb: bool,
     ) -> Result<Option<Inferred>> {
-        let connection = self.connection(format.kind)?;
+        let connection = self.connection(format.kind())?;
         let schema_id = match format.schema_id {
             Some(id) => id,
             None => match connection.latest(topic, part).await? {
@@ -132,7 +132,7 @@ impl Registry {
             },
         };
         let failed = |error: Error| {
-            let name = name_of(format.kind);
+            let name = name_of(format.kind());
             in_statement(error).context(format_args!(
                 "cannot infer the {part} columns of topic {topic} from schema {schema_id} as {name}"
             ))
@@ -296,11 +296,11 @@ impl Connection {
         part: Part,
         more: &[(&str, &str)],
     ) -> Result<Box<dyn Converter>> {
-        let nullable = format.codec().nullable().map(|nullable| match nullable {
+        let nullable = format.codec.nullable().map(|nullable| match nullable {
             NullableRepresentation::Optional => ("optional.for.nullables", "true"),
             NullableRepresentation::Wrapper => ("wrapper.for.nullables", "true"),
         });
-        self.converter(format.kind, part, &[more, nullable.as_slice()].concat())
+        self.converter(format.kind(), part, &[more, nullable.as_slice()].concat())
     }
 
     /// A converter that never registers a schema.

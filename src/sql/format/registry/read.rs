@@ -69,7 +69,7 @@ impl Reader {
     pub(in crate::format) fn new(registry: &Registry, source: &Source, part: Part) -> Result<Self> {
         let ((format, columns), sql_type) = (part.of(source), schema::type_of(source, part));
         let is_exact = source.has_flag(EXACT);
-        let connection = registry.connection(format.kind)?;
+        let connection = registry.connection(format.kind())?;
         Ok(Self {
             is_exact,
             connection: Arc::clone(connection),
@@ -84,7 +84,7 @@ impl Reader {
             needed: Vec::new(),
             watched: Vec::new(),
             alteration: None,
-            schema_type: schema_type(format.kind),
+            schema_type: schema_type(format.kind()),
             copier: None,
             original: None,
             plans: SchemaCache::default(),

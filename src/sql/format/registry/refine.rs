@@ -17,7 +17,7 @@ use crate::{
 
 /// Whether the derived schemas of this format can lack something.
 pub(super) fn is_refinable(format: &Format) -> bool {
-    format.uses_registry() && format.kind != FormatKind::Avro && format.schema_id.is_none()
+    format.uses_registry() && format.kind() != FormatKind::Avro && format.schema_id.is_none()
 }
 
 impl Registry {
@@ -67,7 +67,7 @@ impl Registry {
     /// The schema of the source's schema ID, or its latest one.
     async fn current(&self, source: &Source, part: Part) -> Result<Option<SchemaRef>> {
         let format = part.of(source).0;
-        let connection = self.connection(format.kind)?;
+        let connection = self.connection(format.kind())?;
         let id = match format.schema_id {
             Some(id) => id,
             None => match connection.latest(&source.topic, part).await? {
@@ -108,19 +108,19 @@ pub(super) fn refine(format: &Format, own: &SqlType, derived: &Schema, other: &S
         (SqlType::Array(own), Type::Array(derived)) => *derived = inner(own, derived, item),
         (SqlType::Map(own_key, own), Type::Map { key, value }) => {
             *value = inner(own, value, item);
-            if (format.kind, &**own_key) == (FormatKind::Protobuf, &SqlType::Bigint)
+            if (format.kind(), &**own_key) == (FormatKind::Protobuf, &SqlType::Bigint)
                 && matches!(&other.kind, Type::Map { key, .. } if schema::is_unsigned(key))
             {
                 *key = schema::unsigned(Schema::clone(key)).into();
             }
         }
-        (SqlType::String, _) if format.kind == FormatKind::JsonSr && untyped.is_some() => {
+        (SqlType::String, _) if format.kind() == FormatKind::JsonSr && untyped.is_some() => {
             return schema::untyped().with_optional(derived.optional);
         }
         (SqlType::Decimal { .. } | SqlType::Date | SqlType::Time | SqlType::Timestamp, _) => {}
-        _ if format.kind == FormatKind::Protobuf => {
+        _ if format.kind() == FormatKind::Protobuf => {
             let is_unsigned = *own == SqlType::Bigint && schema::is_unsigned(other);
-            let needs_presence = match format.codec().nullable() {
+            let needs_presence = match format.codec.nullable() {
                 None => other.parameters.contains_key(PRESENCE),
                 Some(NullableRepresentation::Wrapper) => is_unsigned,
                 Some(NullableRepresentation::Optional) => false,

@@ -31,7 +31,7 @@ pub(super) async fn registered(
     let actual = schema.as_ref().and_then(|schema| schema.name.as_deref());
     match &like.name {
         Some(name)
-            if format.kind == FormatKind::Protobuf && simple(Some(name)) != simple(actual) =>
+            if format.kind() == FormatKind::Protobuf && simple(Some(name)) != simple(actual) =>
         {
             Err(Error::data(format!("it has no top-level message named {name}")))
         }
@@ -49,7 +49,7 @@ pub(super) fn type_of(source: &Source, part: Part) -> SqlType {
 /// The schema that ksqlDB derives from a source's columns.
 pub(super) fn derive(source: &Source, part: Part) -> Schema {
     let (format, sql_type) = (part.of(source).0, type_of(source, part));
-    let name = (format.kind == FormatKind::Avro).then(|| match (&format.schema_name, part) {
+    let name = (format.kind() == FormatKind::Avro).then(|| match (&format.schema_name, part) {
         (Some(name), _) => name.clone(),
         (None, Part::Key) => format!("{NAMESPACE}.{}Key", camel_case(&source.name)),
         (None, Part::Value) => format!("{NAMESPACE}.KsqlDataSourceSchema"),

@@ -60,7 +60,7 @@ pub(super) async fn register(
     let plain = schema::derive(source, part);
     let definition = subject.definition(&plain)?;
     if part == Part::Value
-        || part.of(source).0.codec().nullable() == Some(NullableRepresentation::Wrapper)
+        || part.of(source).0.codec.nullable() == Some(NullableRepresentation::Wrapper)
     {
         let kept = match latest {
             Some(id) => subject.refined_like(id).await?.map(|(schema, _)| schema),

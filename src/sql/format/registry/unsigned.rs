@@ -35,7 +35,7 @@ impl Origin {
             let (format, copying) = (source_part.of(source).0, source.copying());
             let is_copied = copying.parts[part as usize]
                 && (part == Part::Key || copying.values.get(index).is_some_and(Option::is_some));
-            let is_protobuf = format.kind == FormatKind::Protobuf && format.uses_registry();
+            let is_protobuf = format.kind() == FormatKind::Protobuf && format.uses_registry();
             (own_part == part && is_protobuf && !is_copied).then(|| Self {
                 index,
                 source: Arc::clone(source),
@@ -51,7 +51,7 @@ impl Origin {
 /// because it passed through an expression or came from a format without a registry.
 pub(super) fn may_hide_unsigned(sink: &Source, part: Part, sources: &[&Arc<Source>]) -> bool {
     let formats = sources.iter().flat_map(|it| [&it.key_format, &it.value_format]);
-    let mut protobuf = formats.filter(|it| it.kind == FormatKind::Protobuf).peekable();
+    let mut protobuf = formats.filter(|it| it.kind() == FormatKind::Protobuf).peekable();
     let is_own = |position: usize| (position < sink.keys.len()) == (part == Part::Key);
     let selected = sink.selected().iter().filter(|it| is_own(it.position)).count();
     let computes = selected < part.of(sink).1.len();

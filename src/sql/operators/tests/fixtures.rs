@@ -125,13 +125,7 @@ impl AggregateState for HistoryState {
 }
 
 pub(super) fn source(name: &str) -> Input {
-    let format = Format {
-        kind: FormatKind::Kafka,
-        is_unwrapped: true,
-        delimiter: None,
-        schema_id: None,
-        schema_name: None,
-    };
+    let format = Format { is_unwrapped: true, ..Format::of(FormatKind::Kafka) };
     Input::Source(Arc::new(Source {
         name: name.into(),
         kind: SourceKind::Stream,

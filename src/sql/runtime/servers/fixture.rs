@@ -152,13 +152,7 @@ impl Service {
         let new =
             NewTopic { name: topic.clone(), partitions: Some(partitions), ..NewTopic::default() };
         self.client.create_topic(&new, false).await.unwrap();
-        let format = |kind| Format {
-            kind,
-            is_unwrapped: true,
-            delimiter: None,
-            schema_id: None,
-            schema_name: None,
-        };
+        let format = |kind| Format { is_unwrapped: true, ..Format::of(kind) };
         Arc::new(Source {
             name: name.to_owned(),
             kind,
