@@ -117,10 +117,10 @@ impl KsqlFunction {
         let mut types = types.map_err(to_datafusion)?;
         // DataFusion's integer literals are `BIGINT`. The cast fails if a value does not fit, so the
         // first arguments, which are usually the data, are narrowed last.
-        functions::resolve_in(self.mode, self.upper, &types).or_else(|error| {
+        functions::resolve(self.mode, self.upper, &types).or_else(|error| {
             let narrowed = (0..types.len()).rev().find_map(|index| {
                 *types[index].as_mut().filter(|it| **it == SqlType::Bigint)? = SqlType::Integer;
-                functions::resolve_in(self.mode, self.upper, &types).ok()
+                functions::resolve(self.mode, self.upper, &types).ok()
             });
             narrowed.ok_or_else(|| to_datafusion(error))
         })

@@ -120,14 +120,6 @@ pub struct Response {
     pub rows: BoxStream<'static, Result<Vec<Row>>>,
 }
 
-/// Plans the query. The result of `EXPLAIN` has the `STRING` columns `PLAN_TYPE` and `PLAN`.
-///
-/// The query keeps `slot`, its admission, until its process has stopped, even if the caller has
-/// cancelled. It releases it before the rows end.
-pub async fn query(request: Request, slot: impl Send + 'static) -> Result<Response> {
-    query_as(request, Choices::default(), Warnings::default(), slot, std::future::pending()).await
-}
-
 /// Receives a query's warnings, which contain no text of the user's.
 pub(crate) type Warnings = Arc<Mutex<Vec<String>>>;
 
@@ -143,8 +135,12 @@ pub(crate) struct Choices {
     pub(crate) samples_all: bool,
 }
 
-/// The query fails as soon as `interrupted` completes, whatever it is doing.
-pub(crate) async fn query_as(
+/// Plans the query. The result of `EXPLAIN` has the `STRING` columns `PLAN_TYPE` and `PLAN`.
+///
+/// The query keeps `slot`, its admission, until its process has stopped, even if the caller has
+/// cancelled. It releases it before the rows end. It fails as soon as `interrupted` completes,
+/// whatever it is doing.
+pub(crate) async fn query(
     request: Request,
     choices: Choices,
     warnings: Warnings,

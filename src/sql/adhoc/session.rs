@@ -34,7 +34,7 @@ pub(super) fn aggregates(matches_ksqldb: bool) -> Vec<Arc<AggregateUDF>> {
     let mut aggregates = Defaults::default_aggregate_functions();
     aggregates.retain(|function| function.name() != "sum");
     aggregates.push(Arc::new(ExactSum::default().into()));
-    aggregates.extend(crate::aggregates::udafs_with(matches_ksqldb).into_iter().map(Arc::new));
+    aggregates.extend(crate::aggregates::udafs(matches_ksqldb).into_iter().map(Arc::new));
     aggregates
 }
 

@@ -31,7 +31,7 @@ impl Fixture {
     }
 
     pub(super) async fn start(&self, text: &str) -> Result<Response> {
-        query(self.request(text), ()).await
+        query(self.request(text), Choices::default(), Warnings::default(), (), pending()).await
     }
 
     /// The query starts at line 3, column 5.
@@ -275,9 +275,7 @@ async fn a_function_with_two_meanings_gets_a_warning_unless_one_was_chosen() {
     for (choice, expected) in [(None, "ROUND SUBSTRING"), (Some(false), ""), (Some(true), "")] {
         let warnings = Warnings::default();
         let choices = Choices { matches_ksqldb: choice, ..Choices::default() };
-        query_as(fixture.request(text), choices, Arc::clone(&warnings), (), pending())
-            .await
-            .unwrap();
+        query(fixture.request(text), choices, Arc::clone(&warnings), (), pending()).await.unwrap();
         let warnings = warnings.lock().clone();
         let names = Vec::from_iter(warnings.iter().filter_map(|it| it.split(' ').next()));
         assert_eq!(names.join(" "), expected);
@@ -291,7 +289,7 @@ async fn attr_counts_null_as_a_value_if_it_matches_ksqldb() {
     for choice in [false, true] {
         let request = fixture.request("SELECT ATTR(column1) FROM (VALUES ('x'), (NULL))");
         let choices = Choices { matches_ksqldb: Some(choice), ..Choices::default() };
-        let response = query_as(request, choices, Warnings::default(), (), pending()).await;
+        let response = query(request, choices, Warnings::default(), (), pending()).await;
         let rows = response.unwrap().rows.try_concat().await.unwrap();
         assert_eq!(rows[0][0].is_null(), choice);
     }

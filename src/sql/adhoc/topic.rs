@@ -157,7 +157,8 @@ async fn schema(
         || parts.any(|(headers, bytes)| part.names_schema(headers, bytes));
     if may_be_framed
         && let Some(kind) = registry.format_of(topic, part).await?
-        && let Some(schema) = registry.infer(topic, part, &format(kind, part == Part::Key)).await?
+        && let Some(schema) =
+            registry.infer(topic, part, &format(kind, part == Part::Key), false).await?
     {
         return Ok(Some((format(kind, schema.is_unwrapped), schema.columns)));
     }

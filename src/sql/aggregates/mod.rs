@@ -36,8 +36,7 @@ use std::sync::{
 
 use ottla_core::base::{Clock, SystemClock};
 
-pub use self::udaf::udafs;
-pub(crate) use self::udaf::udafs_with;
+pub(crate) use self::udaf::udafs;
 use self::{
     function::Call,
     state::{Input, Oversized, State, corrupt},

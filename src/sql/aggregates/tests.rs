@@ -290,7 +290,7 @@ fn every_function_is_described() {
 #[tokio::test]
 async fn datafusion_runs_the_udafs() {
     let context = SessionContext::new_with_config(SessionConfig::new().with_target_partitions(2));
-    udafs().into_iter().for_each(|udaf| context.register_udaf(udaf));
+    udafs(false).into_iter().for_each(|udaf| context.register_udaf(udaf));
     let sql = "SELECT topk(n, s, 1), histogram(s), topkdistinct(k, 2), stddev_sample(n) \
                FROM (VALUES (1, 'a', 0), (3, 'b', 0), (2, 'a', 0)) AS t (n, s, k) GROUP BY k";
     let batches = context.sql(sql).await.unwrap().collect().await.unwrap();

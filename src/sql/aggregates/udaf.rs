@@ -25,13 +25,7 @@ use crate::{
 
 /// The functions for ad-hoc queries, with lower-case names. The others have unbounded counterparts
 /// in DataFusion, or need an order of rows that such a query lacks.
-#[must_use]
-pub fn udafs() -> Vec<AggregateUDF> {
-    udafs_with(false)
-}
-
-/// Like [`udafs`], for a value of `ottla.sql.match.ksqldb`.
-pub(crate) fn udafs_with(matches_ksqldb: bool) -> Vec<AggregateUDF> {
+pub(crate) fn udafs(matches_ksqldb: bool) -> Vec<AggregateUDF> {
     let names = ["attr", "histogram", "stddev_sample", "sum_list", "topk", "topkdistinct"];
     let signature = || Signature::variadic_any(Volatility::Immutable);
     let udaf = |name| Udaf { name, signature: signature(), matches_ksqldb };

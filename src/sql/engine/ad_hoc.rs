@@ -69,7 +69,7 @@ impl Session {
             (Arc::clone(&self.warnings), self.interruption(Arc::clone(&query), grant));
         // The slot is free before the listing reports the end.
         let adhoc::Response { columns, rows } =
-            adhoc::query_as(request, choices, warnings, (slot, listed), interrupted).await?;
+            adhoc::query(request, choices, warnings, (slot, listed), interrupted).await?;
         let batches = rows.map_ok(move |rows| {
             query.rows.fetch_add(rows.len() as u64, Ordering::Relaxed);
             let row = |values| ResultRow { values, is_tombstone: false };

@@ -144,7 +144,7 @@ impl Session {
             format.is_unwrapped = part == Part::Key || with.wraps_single_value()? == Some(false);
             // A Protobuf key is always a message, whose fields are the key columns.
             format.is_unwrapped &= format.kind() != FormatKind::Protobuf;
-            let inferred = self.registry().infer_as(topic, part, format, matches_ksqldb).await;
+            let inferred = self.registry().infer(topic, part, format, matches_ksqldb).await;
             match inferred.map_err(|error| error.at(with.position(&id_key)))? {
                 Some(inferred) => {
                     format.is_unwrapped = inferred.is_unwrapped;

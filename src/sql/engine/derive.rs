@@ -282,7 +282,7 @@ impl Session {
             wrap(format, part, columns.len(), with, &properties)?;
             if format.schema_id.is_some() {
                 let key = format!("{}_SCHEMA_ID", prefix(part));
-                let schema = self.registry().infer_as(topic, part, format, matches_ksqldb).await?;
+                let schema = self.registry().infer(topic, part, format, matches_ksqldb).await?;
                 let schema = schema.ok_or_else(|| with.invalid(&key, "names no schema"))?;
                 format.is_unwrapped = schema.is_unwrapped;
                 check_schema(columns, &schema.columns, schema.is_unwrapped)

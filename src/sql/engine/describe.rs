@@ -149,7 +149,7 @@ impl Session {
         for query in queries {
             requests.push(async move {
                 let group = query.group.clone()?;
-                let progress = self.shared.options.runtime.stage_progress(&query.id);
+                let progress = self.shared.options.runtime.progress(&query.id);
                 Some((group, timeout_at(deadline, progress).await.ok()?.ok()?))
             });
         }

@@ -271,10 +271,9 @@ fn evaluate(
     let (mut row, mut bytes) = (vec![Value::Null; columns.len()], 0);
     for (place, expression) in places.iter().zip(expressions) {
         let Column { name, sql_type } = &columns[*place];
-        row[*place] =
-            expression::constant_in(semantics, expression, sql_type).map_err(|error| {
-                error.context(format!("invalid value for {name}")).at(syntax::position(expression))
-            })?;
+        row[*place] = expression::constant(semantics, expression, sql_type).map_err(|error| {
+            error.context(format!("invalid value for {name}")).at(syntax::position(expression))
+        })?;
         bytes += value_size(&row[*place]);
         if bytes > VALUES_BYTES {
             let message =

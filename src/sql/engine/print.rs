@@ -132,8 +132,8 @@ impl Printing {
     async fn print(&mut self, partition: i32, record: &ConsumedRecord, lines: &mut Vec<String>) {
         let [key_id, value_id] =
             [Part::Key, Part::Value].map(|it| it.schema_header(&record.headers));
-        let key = self.keys.print_with_header(record.key.as_ref(), key_id).await;
-        let value = self.values.print_with_header(record.value.as_ref(), value_id).await;
+        let key = self.keys.print(record.key.as_ref(), key_id).await;
+        let value = self.values.print(record.value.as_ref(), value_id).await;
         let current = [("Key", self.keys.formats()), ("Value", self.values.formats())];
         for ((part, formats), reported) in current.into_iter().zip(&mut self.formats) {
             if formats != *reported {

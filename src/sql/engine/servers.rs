@@ -242,7 +242,7 @@ async fn assertions_wait_for_topics_and_schemas() {
         (format!("{}orders", server.prefix), crate::model::Format::of(crate::model::Codec::Avro));
     let id = session
         .registry()
-        .infer(&topic, format::Part::Value, &avro)
+        .infer(&topic, format::Part::Value, &avro, false)
         .await
         .unwrap()
         .unwrap()

@@ -279,10 +279,10 @@ fn call(scope: &Scope, name: &str, arguments: Vec<Term>) -> Result<Term> {
     // String literals are coerced only if no overload accepts them as strings.
     let mode =
         functions::Mode { survives_failures: true, matches_ksqldb: scope.semantics.matches_ksqldb };
-    let call = functions::resolve_in(mode, name, &types).or_else(|error| {
+    let call = functions::resolve(mode, name, &types).or_else(|error| {
         let is_text = |argument: &Term| matches!(argument.literal, Some(Value::String(_)));
         let types = arguments.iter().map(|it| it.sql_type.clone().filter(|_| !is_text(it)));
-        functions::resolve_in(mode, name, &Vec::from_iter(types)).map_err(|_| error)
+        functions::resolve(mode, name, &Vec::from_iter(types)).map_err(|_| error)
     })?;
     let constants: Vec<_> = arguments.iter().map(|argument| argument.literal.clone()).collect();
     functions::check_constants(name, &constants)?;

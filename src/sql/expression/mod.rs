@@ -184,11 +184,7 @@ pub fn table_functions(
 
 /// Evaluates an expression without columns, and coerces it as `INSERT VALUES` does: a number fits
 /// any numeric type that holds it, and a string fits the time types.
-pub fn constant(expr: &Expr, target: &SqlType) -> Result<Value> {
-    constant_in(Semantics::default(), expr, target)
-}
-
-pub(crate) fn constant_in(semantics: Semantics, expr: &Expr, target: &SqlType) -> Result<Value> {
+pub(crate) fn constant(semantics: Semantics, expr: &Expr, target: &SqlType) -> Result<Value> {
     let scope = Scope::default().with(semantics);
     let term = Compiler::new(&scope).converted(expr, target, Conversion::Assignment)?;
     let evaluator = Evaluator::new(vec![scope.expression(term, label(expr))])?;

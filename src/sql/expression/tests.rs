@@ -24,7 +24,11 @@ pub(crate) fn row(scope: &Scope, constants: &str) -> Row {
     let list = parse(&format!("ARRAY[{constants}]"));
     let constants = syntax::children(&list);
     assert_eq!(constants.len(), scope.width());
-    constants.iter().zip(scope.types()).map(|(expr, to)| constant(expr, to).unwrap()).collect()
+    constants
+        .iter()
+        .zip(scope.types())
+        .map(|(expr, to)| constant(Semantics::default(), expr, to).unwrap())
+        .collect()
 }
 
 pub(crate) fn show(value: &Value, sql_type: &SqlType) -> String {
@@ -110,7 +114,7 @@ fn constants_are_assigned_only_if_they_fit() {
     check_golden(include_str!("testdata/constants.txt"), |input| {
         let (sql, target) = input.split_once(" INTO ").unwrap();
         let target = sql_type(target);
-        Ok(show(&constant(&parse(sql), &target)?, &target))
+        Ok(show(&constant(Semantics::default(), &parse(sql), &target)?, &target))
     });
 }
 

@@ -75,17 +75,8 @@ impl Printer {
         Self { topic: topic.to_owned(), converters, guard, candidates, has_data: false }
     }
 
-    /// The text of one key or value, such as `<null>`.
-    pub async fn print(&mut self, bytes: Option<&Bytes>) -> String {
-        self.print_with_header(bytes, None).await
-    }
-
-    /// Like [`Self::print`], with the record's schema ID header for these bytes.
-    pub(crate) async fn print_with_header(
-        &mut self,
-        bytes: Option<&Bytes>,
-        header: Option<&Bytes>,
-    ) -> String {
+    /// The text of one key or value, such as `<null>`. `header` is its schema ID header.
+    pub(crate) async fn print(&mut self, bytes: Option<&Bytes>, header: Option<&Bytes>) -> String {
         let Some(bytes) = bytes else { return "<null>".to_owned() };
         self.has_data = true;
         let (mut preferred, mut fallback) = (None, None);

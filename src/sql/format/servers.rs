@@ -58,17 +58,20 @@ async fn every_type_survives_each_format_and_its_inference() {
         let (topic, format) = (&source.topic, &source.value_format);
         let mut encoder = Encoder::new(source.clone().into(), &registry).unwrap();
         assert_eq!(encoder.encode_key(&key.to_vec()).await.unwrap_err().kind, ErrorKind::Data);
-        assert_eq!(registry.infer(topic, Part::Value, format).await, Ok(None));
+        assert_eq!(registry.infer(topic, Part::Value, format, false).await, Ok(None));
         registry.register(&source, false).await.unwrap();
         assert_eq!(registry.format_of(topic, Part::Key).await, Ok(Some(kind)));
-        assert_eq!(registry.infer(topic, Part::Value, format).await.unwrap().unwrap().columns, all);
+        assert_eq!(
+            registry.infer(topic, Part::Value, format, false).await.unwrap().unwrap().columns,
+            all
+        );
 
         let record = encode(&registry, &source, key, &row).await.unwrap();
         assert_eq!(encoder.encode_key(&key.to_vec()).await.unwrap(), record.key);
         let expected = text(&[&source.keys[..], &all].concat(), &[key, &row].concat());
         assert_eq!(decode(&registry, &source, &record).await, Ok(expected));
         let mut printer = Printer::new(topic, Part::Value, &registry);
-        assert!(printer.print(record.value.as_ref()).await.contains(r#""M":-0.50"#));
+        assert!(printer.print(record.value.as_ref(), None).await.contains(r#""M":-0.50"#));
         assert_eq!(printer.formats(), name_of(kind));
 
         let record =
@@ -110,7 +113,7 @@ async fn a_foreign_schema_is_matched_by_name_and_kept() {
     );
     let id = client.register(&subject, &definition, false).await.unwrap();
     let infer = async |format: &Format| {
-        let inferred = registry.infer(&source.topic, Part::Value, format).await?.unwrap();
+        let inferred = registry.infer(&source.topic, Part::Value, format, false).await?.unwrap();
         Result::<_>::Ok(SqlType::Struct(inferred.columns).to_string())
     };
     assert_eq!(
@@ -197,17 +200,20 @@ async fn every_use_of_the_registry_needs_the_users_right() {
     assert_denied(encode(&reader, &source, &[], &row).await, "needs WRITE on subject");
     let record = encode(&user(&[(Read, &own), (Write, &own)]), &source, &[], &row).await.unwrap();
     assert_denied(encode(&nobody, &source, &[], &row).await, "needs READ on subject");
-    assert_denied(nobody.infer(topic, Part::Value, format).await, "needs READ on subject");
+    assert_denied(nobody.infer(topic, Part::Value, format, false).await, "needs READ on subject");
     assert_eq!(nobody.format_of(topic, Part::Value).await, Ok(None));
     assert_denied(reader.delete_subjects(&source).await, "needs DELETE on subject");
 
-    let id = reader.infer(topic, Part::Value, format).await.unwrap().unwrap().schema_id;
+    let id = reader.infer(topic, Part::Value, format, false).await.unwrap().unwrap().schema_id;
     let mut by_id = on_new_topic(source.clone());
     by_id.value_format.schema_id = Some(id);
     let other = format!("{}-value", by_id.topic);
     let stranger = user(&[(Read, &other), (Write, &other)]);
     let of_schema = format!("needs READ on a subject of schema {id}");
-    assert_denied(stranger.infer(&by_id.topic, Part::Value, &by_id.value_format).await, &of_schema);
+    assert_denied(
+        stranger.infer(&by_id.topic, Part::Value, &by_id.value_format, false).await,
+        &of_schema,
+    );
     assert_denied(stranger.has_schema(None, Some(id)).await, &of_schema);
     assert_denied(stranger.has_schema(Some(&own), None).await, "needs READ on subject");
     assert_eq!(reader.has_schema(Some(&own), Some(id)).await, Ok(true));
@@ -229,7 +235,8 @@ async fn every_use_of_the_registry_needs_the_users_right() {
     assert_denied(decode(&stranger, &source, &by_guid).await, &of_schema);
     assert_eq!(decode(&stranger, &by_id, &by_guid).await, Err(error));
     for (registry, shows_schema) in [(&reader, true), (&stranger, false)] {
-        let printed = Printer::new(topic, Part::Value, registry).print(record.value.as_ref()).await;
+        let printed =
+            Printer::new(topic, Part::Value, registry).print(record.value.as_ref(), None).await;
         assert_eq!(printed.contains(&name), shows_schema, "{printed}");
     }
 
@@ -246,9 +253,9 @@ async fn every_use_of_the_registry_needs_the_users_right() {
     let references = json!([{"name": inner, "subject": own, "version": 1}]);
     let referring = json!({"schema": outer.to_string(), "references": references});
     client.register(&other, &serde_json::from_value(referring).unwrap(), false).await.unwrap();
-    assert_denied(stranger.infer(&by_id.topic, Part::Value, format).await, "references");
+    assert_denied(stranger.infer(&by_id.topic, Part::Value, format, false).await, "references");
     let both = user(&[(Read, &other), (Read, &own)]);
-    assert!(both.infer(&by_id.topic, Part::Value, format).await.unwrap().is_some());
+    assert!(both.infer(&by_id.topic, Part::Value, format, false).await.unwrap().is_some());
 
     let alias = on_new_topic(source.clone());
     let aliased = format!("{}-value", alias.topic);
@@ -276,7 +283,7 @@ async fn narrower_types_are_written_back() {
         {"name":"d","type":{"type":"bytes","logicalType":"decimal","precision":50,"scale":40}}]}"#;
     let definition = Definition { schema: schema.into(), ..Definition::default() };
     client.register(&format!("{}-value", source.topic), &definition, false).await.unwrap();
-    let inferred = registry.infer(&source.topic, Part::Value, &source.value_format).await;
+    let inferred = registry.infer(&source.topic, Part::Value, &source.value_format, false).await;
     source.values = inferred.unwrap().unwrap().columns;
     source.values[1].sql_type = SqlType::Double;
     let write = async |row: &str| {
@@ -330,7 +337,7 @@ async fn protobuf_has_the_same_message_with_and_without_a_registry() {
             assert_eq!(decode(&registry, &with, &framed).await.unwrap(), text, "{nullable:?}");
         }
         assert_eq!(text.starts_with("[null,null,null,null,null,null,null,"), nullable.is_some());
-        let inferred = registry.infer(&with.topic, Part::Value, &with.value_format).await;
+        let inferred = registry.infer(&with.topic, Part::Value, &with.value_format, false).await;
         assert_eq!(inferred.unwrap().unwrap().columns, all);
     }
 }

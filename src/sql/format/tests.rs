@@ -422,7 +422,7 @@ fn the_printer_narrows_its_guess() {
     let print = |records: &[&[u8]]| {
         let mut printer = Printer::new("t", Part::Key, &Registry::default());
         let mut print =
-            |bytes: &&[u8]| block_on(printer.print(Some(&Bytes::copy_from_slice(bytes))));
+            |bytes: &&[u8]| block_on(printer.print(Some(&Bytes::copy_from_slice(bytes)), None));
         let texts: Vec<_> = records.iter().map(&mut print).collect();
         format!("{}: {}", printer.formats(), texts.join(" "))
     };

@@ -156,11 +156,7 @@ fn kind_of(category: &str) -> Kind {
 
 /// Selects the overload of a scalar or table function. `name` is upper case, and `None` is the type
 /// of an untyped `NULL`. The caller adds the position to an error.
-pub fn resolve(name: &str, arguments: &[Option<SqlType>]) -> Result<Call> {
-    resolve_in(Mode::default(), name, arguments)
-}
-
-pub(crate) fn resolve_in(mode: Mode, name: &str, arguments: &[Option<SqlType>]) -> Result<Call> {
+pub(crate) fn resolve(mode: Mode, name: &str, arguments: &[Option<SqlType>]) -> Result<Call> {
     let (category, function) = find(name).ok_or_else(|| unknown(name, []))?;
     let overloads = function.overloads();
     let matches = overloads.iter().filter_map(|overload| overload.bind(arguments));

@@ -97,7 +97,7 @@ fn overloads() -> Vec<(usize, Vec<SqlType>, SqlType)> {
     for (index, (category, function)) in all().enumerate() {
         for overload in function.overloads() {
             let types: Vec<_> = overload.variant().parameters.iter().map(concrete).collect();
-            let call = resolve(function.name, &types).unwrap();
+            let call = resolve(Mode::default(), function.name, &types).unwrap();
             if category != TABLE {
                 overloads.push((index, call.arguments, call.result));
             }

@@ -71,28 +71,56 @@ impl Driver {
                     }
                 }
             }
-            let mut output = Results(Vec::new(), &mut self.rejected);
-            task.process_into(batch, store, &mut output).unwrap();
+            let mut output = Collected::default();
+            task.process(batch, store, &mut output).unwrap();
             if flushes {
-                task.flush_into(store, &mut output).unwrap();
+                task.flush(store, &mut output).unwrap();
             }
-            outputs.push(output.0);
+            self.rejected.append(&mut output.rejected);
+            outputs.push(output.results);
         }
         outputs.pop().unwrap()
     }
 }
 
-struct Results<'a>(Batch, &'a mut Vec<Rejected>);
+/// A [`Sink`] that keeps everything in memory.
+#[derive(Default)]
+pub(super) struct Collected {
+    results: Batch,
+    rejected: Vec<Rejected>,
+    pub(super) late: usize,
+}
 
-impl Sink for Results<'_> {
+impl Collected {
+    /// What `task` produces from `events`, which all belong to one input and have no headers.
+    pub(super) fn of(
+        task: &mut Task,
+        store: &mut MemoryStore,
+        input: usize,
+        events: impl IntoIterator<Item = Event>,
+    ) -> Self {
+        let events = events.into_iter().map(|event| (input, Headers::default(), event));
+        let mut output = Self::default();
+        task.process(events.collect(), store, &mut output).unwrap();
+        output
+    }
+
+    pub(super) fn into_events(self) -> Vec<Event> {
+        self.results.into_iter().map(|(_, event)| event).collect()
+    }
+}
+
+impl Sink for Collected {
     fn emit(&mut self, batch: Batch) -> Result<()> {
-        self.0.extend(batch);
+        self.results.extend(batch);
         Ok(())
     }
 
     fn reject(&mut self, rejected: Rejected) {
-        self.1.push(rejected);
+        self.rejected.push(rejected);
     }
 
-    fn count_late(&mut self) {}
+    fn count_late(&mut self) {
+        self.late += 1;
+    }
 }

@@ -27,4 +27,4 @@ mod timeline;
 pub(crate) use driver::Driver;
 pub use memory_store::MemoryStore;
 pub(crate) use pipeline::{Batch, Sink};
-pub use task::{Collected, Options, Output, Task, is_stateful};
+pub use task::{Options, Task, is_stateful};

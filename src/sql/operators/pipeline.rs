@@ -26,10 +26,14 @@ pub(crate) type Batch = Vec<(Cause, Event)>;
 
 /// The end of a pipeline.
 pub(crate) trait Sink {
+    /// Takes the next results, in order. One call to a task may emit any number of chunks, each of
+    /// a bounded size. This may block for back-pressure. An error aborts the task's call.
     fn emit(&mut self, batch: Batch) -> Result<()>;
 
+    /// Takes an entry for the processing log.
     fn reject(&mut self, rejected: Rejected);
 
+    /// Counts a record that a window or a join dropped because it was late.
     fn count_late(&mut self);
 }
 

@@ -14,7 +14,7 @@ use super::{
     table::{Materialize, StreamTableJoin, TableJoin},
 };
 use crate::model::{
-    Error, Event, Headers, Rejected, Result, Store, WindowKind, Windowing,
+    Error, Event, Headers, Result, Store, WindowKind, Windowing,
     plan::{Aggregation, Join, Node, Stage},
 };
 
@@ -32,42 +32,6 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Self {
         Self { cache_bytes: 0, live_state_bytes: 4 << 20 }
-    }
-}
-
-/// Receives what a task produces.
-pub trait Output {
-    /// Takes the next results, in order. One call to a task may emit any number of chunks, each of
-    /// a bounded size. This may block for back-pressure. An error aborts the task's call.
-    fn emit(&mut self, events: Vec<Event>) -> Result<()>;
-
-    /// Takes an entry for the processing log.
-    fn reject(&mut self, rejected: Rejected);
-
-    /// Counts a record that a window or a join dropped because it was late.
-    fn count_late(&mut self);
-}
-
-/// An [`Output`] that keeps everything in memory.
-#[derive(Debug, Default)]
-pub struct Collected {
-    pub events: Vec<Event>,
-    pub rejected: Vec<Rejected>,
-    pub late: usize,
-}
-
-impl Output for Collected {
-    fn emit(&mut self, mut events: Vec<Event>) -> Result<()> {
-        self.events.append(&mut events);
-        Ok(())
-    }
-
-    fn reject(&mut self, rejected: Rejected) {
-        self.rejected.push(rejected);
-    }
-
-    fn count_late(&mut self) {
-        self.late += 1;
     }
 }
 
@@ -106,24 +70,9 @@ impl Task {
         Self { pipeline: builder.build(&stage.root, coalesces), inputs }
     }
 
-    /// Processes events in the given order. Each comes with its index in `Stage::inputs`.
-    pub fn process(
-        &mut self,
-        events: Vec<(usize, Event)>,
-        store: &mut dyn Store,
-        output: &mut dyn Output,
-    ) -> Result<()> {
-        let events = events.into_iter().map(|(input, event)| (input, Headers::default(), event));
-        self.process_into(events.collect(), store, &mut Results(output))
-    }
-
-    /// Emits coalesced updates, and writes all cached state to the store. Call it before each commit.
-    pub fn flush(&mut self, store: &mut dyn Store, output: &mut dyn Output) -> Result<()> {
-        self.flush_into(store, &mut Results(output))
-    }
-
-    /// Like [`process`](Self::process). Each result has the headers of the event that caused it.
-    pub(crate) fn process_into(
+    /// Processes events in the given order. Each comes with its index in `Stage::inputs`. Each result
+    /// has the headers of the event that caused it.
+    pub(crate) fn process(
         &mut self,
         events: Vec<(usize, Headers, Event)>,
         store: &mut dyn Store,
@@ -146,24 +95,9 @@ impl Task {
         self.pipeline.process(&mut self.inputs, store, sink)
     }
 
-    pub(crate) fn flush_into(&mut self, store: &mut dyn Store, sink: &mut dyn Sink) -> Result<()> {
+    /// Emits coalesced updates, and writes all cached state to the store. Call it before each commit.
+    pub(crate) fn flush(&mut self, store: &mut dyn Store, sink: &mut dyn Sink) -> Result<()> {
         self.pipeline.flush(store, sink)
-    }
-}
-
-struct Results<'a>(&'a mut dyn Output);
-
-impl Sink for Results<'_> {
-    fn emit(&mut self, batch: Batch) -> Result<()> {
-        self.0.emit(batch.into_iter().map(|(_, event)| event).collect())
-    }
-
-    fn reject(&mut self, rejected: Rejected) {
-        self.0.reject(rejected);
-    }
-
-    fn count_late(&mut self) {
-        self.0.count_late();
     }
 }
 

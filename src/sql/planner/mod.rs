@@ -72,6 +72,7 @@ impl Planner<'_> {
         Self { semantics, sink: &[] }
     }
 
+    /// Plans a continuous query. The same query and sources always give the same plan.
     pub(crate) fn plan(
         self,
         query: &Query,
@@ -93,6 +94,7 @@ impl Planner<'_> {
         })
     }
 
+    /// Plans a query without `EMIT`. Returns `None` if it is an ad-hoc query.
     pub(crate) fn pull(self, query: &Query, catalog: &Catalog) -> Result<Option<PullPlan>> {
         planning(query, || Ok(pull::plan(query, catalog, self)?.map(|(plan, _)| plan)))
     }
@@ -107,6 +109,7 @@ impl Planner<'_> {
         planning(query, || passed::find(query, catalog, self, sink))
     }
 
+    /// The plan as text, for `EXPLAIN`. For a client's query without `EMIT`, it is the pull plan.
     pub(crate) fn explain(
         self,
         query: &Query,
@@ -121,21 +124,6 @@ impl Planner<'_> {
             Ok(text.unwrap_or_else(|| "Ad-hoc query\n".to_owned()))
         })
     }
-}
-
-/// Plans a continuous query. The same query and sources always give the same plan.
-pub fn plan(query: &Query, catalog: &Catalog, purpose: Purpose) -> Result<Topology> {
-    Planner::default().plan(query, catalog, purpose)
-}
-
-/// Plans a query without `EMIT`. Returns `None` if it is an ad-hoc query.
-pub fn pull(query: &Query, catalog: &Catalog) -> Result<Option<PullPlan>> {
-    Planner::default().pull(query, catalog)
-}
-
-/// The plan as text, for `EXPLAIN`. For a client's query without `EMIT`, it is the pull plan.
-pub fn explain(query: &Query, catalog: &Catalog, purpose: Purpose) -> Result<String> {
-    Planner::default().explain(query, catalog, purpose)
 }
 
 /// Checks that the persistent query `new` can continue from the state, offsets and output of `old`.

@@ -190,7 +190,7 @@ fn constant(expr: &Expr, sql_type: &SqlType, semantics: Semantics) -> Option<Val
     if is_double && !matches!(sql_type, SqlType::Double | SqlType::Integer) {
         return None;
     }
-    expression::constant_in(semantics, expr, sql_type).ok()
+    expression::constant(semantics, expr, sql_type).ok()
 }
 
 /// The values of the `BIGINT` column `name` that can satisfy `condition`.
@@ -199,7 +199,7 @@ fn range(condition: &Expr, name: &str, semantics: Semantics) -> RangeInclusive<i
     let bound = |expr: &Expr| {
         let compiled = Scope::default().compile(expr).ok()?;
         let is_whole = matches!(compiled.sql_type()?, SqlType::Integer | SqlType::Bigint);
-        match expression::constant_in(semantics, expr, &SqlType::Bigint) {
+        match expression::constant(semantics, expr, &SqlType::Bigint) {
             Ok(Value::Bigint(value)) if is_whole => Some(value),
             _ => None,
         }

@@ -90,14 +90,14 @@ fn queries(sql: &str) -> Vec<(Query, Purpose)> {
 /// `None` is an ad-hoc query.
 fn topology(query: &Query, catalog: &Catalog, purpose: Purpose) -> Result<Option<Topology>> {
     if purpose == Purpose::Push && query.emit.is_none() {
-        return Ok(pull(query, catalog)?.map(|plan| plan.topology));
+        return Ok(Planner::default().pull(query, catalog)?.map(|plan| plan.topology));
     }
-    plan(query, catalog, purpose).map(Some)
+    Planner::default().plan(query, catalog, purpose).map(Some)
 }
 
 fn describe(sql: &str, catalog: &Catalog) -> Result<String> {
     let (query, purpose) = queries(sql).remove(0);
-    let mut text = explain(&query, catalog, purpose)?;
+    let mut text = Planner::default().explain(&query, catalog, purpose)?;
     if let Some(Topology { result, .. }) = topology(&query, catalog, purpose)? {
         let columns =
             |all: &[Column]| list(all.iter().map(|c| format!("{} {}", c.name, c.sql_type)));
@@ -141,7 +141,9 @@ fn event<'a>(line: &'a str, catalog: &Catalog) -> (&'a str, Event) {
     let literals = syntax::parse_expression(&literals, &Types::new()).unwrap();
     let values = syntax::children(&literals).into_iter().zip(source.columns());
     let mut row: Row = values
-        .map(|(expr, column)| expression::constant(expr, &column.sql_type).unwrap())
+        .map(|(expr, column)| {
+            expression::constant(Semantics::default(), expr, &column.sql_type).unwrap()
+        })
         .collect();
     let key = row[..source.keys.len()].to_vec();
     row.extend([Value::Bigint(timestamp_ms), Value::Integer(0), Value::Bigint(0)]);
@@ -214,7 +216,7 @@ fn a_batch_with_large_results_equals_its_single_records() {
         ("JSON_KEYS", format!("{} FROM json_keys WHERE 8 / id > 0", copies("label"))),
     ] {
         let (query, purpose) = queries(&format!("SELECT {sql} EMIT CHANGES")).remove(0);
-        let topology = plan(&query, &catalog, purpose).unwrap();
+        let topology = Planner::default().plan(&query, &catalog, purpose).unwrap();
         let columns = catalog.sources[source].row_columns();
         let record = |id| {
             let value = |column: &Column| match &*column.name {
@@ -238,7 +240,7 @@ fn a_batch_with_large_results_equals_its_single_records() {
 #[test]
 fn pull_keys_have_the_key_columns_types() {
     let (query, _) = queries("SELECT * FROM pairs WHERE b IN (3, 4) AND a = 1 LIMIT 7").remove(0);
-    let plan = pull(&query, &catalog(SOURCES)).unwrap().unwrap();
+    let plan = Planner::default().pull(&query, &catalog(SOURCES)).unwrap().unwrap();
     let keys = [3, 4].map(|b| vec![Value::Integer(1), Value::Bigint(b)]);
     assert_eq!((plan.keys, plan.limit), (Some(keys.to_vec()), Some(7)));
 }
@@ -293,7 +295,8 @@ fn the_largest_queries_plan_on_a_small_stack() {
         let joins = (1..JOINED_SOURCES).map(|n| format!(" JOIN t{n} ON t{}.v = t{n}.id", n - 1));
         let deepest = format!("t0.v{}", " + 1".repeat(DEPTH - 1));
         let sql = format!("SELECT {deepest} FROM t0{} EMIT CHANGES", joins.collect::<String>());
-        let topology = plan(&queries(&sql)[0].0, &catalog, Purpose::Push).unwrap();
+        let topology =
+            Planner::default().plan(&queries(&sql)[0].0, &catalog, Purpose::Push).unwrap();
         assert_eq!(topology.stages.len(), 2 * JOINED_SOURCES - 1);
     };
     std::thread::Builder::new().stack_size(512 << 10).spawn(check).unwrap().join().unwrap();

@@ -348,11 +348,7 @@ impl Runtime {
     }
 
     /// Reads the group's offsets and the ends of its input partitions from the cluster.
-    pub async fn progress(&self, id: &str) -> Result<Vec<PartitionProgress>> {
-        Ok(self.stage_progress(id).await?.into_iter().map(|(_, progress)| progress).collect())
-    }
-
-    pub(crate) async fn stage_progress(&self, id: &str) -> Result<Vec<StageProgress>> {
+    pub(crate) async fn progress(&self, id: &str) -> Result<Vec<StageProgress>> {
         let definition = self.0.queries.lock().get(id).map(Supervisor::definition);
         let definition = definition
             .ok_or_else(|| Error::statement(format_args!("query {id} is not running")))?;

@@ -134,7 +134,7 @@ async fn a_misfit_after_the_first_rows_fails_with_its_offset() {
 
     let choices = Choices { samples_all: true, ..Choices::default() };
     let response =
-        query_as(fixture.request(&text), choices, Warnings::default(), (), std::future::pending())
+        query(fixture.request(&text), choices, Warnings::default(), (), std::future::pending())
             .await;
     let rows = response.unwrap().rows.try_concat().await.unwrap();
     assert_eq!((rows.len(), &rows[4000][0]), (4300, &Value::Double(1.5)));

@@ -105,18 +105,9 @@ impl Registry {
     /// `None` if the subject does not exist. `format.is_unwrapped` asks for one column, `ROWKEY` or
     /// `ROWVAL`, even if the schema is a record. A schema that is no record always gives that.
     ///
-    /// Names are in upper case, unless the format has a schema ID.
-    pub async fn infer(
-        &self,
-        topic: &str,
-        part: Part,
-        format: &Format,
-    ) -> Result<Option<Inferred>> {
-        self.infer_as(topic, part, format, false).await
-    }
-
-    /// The same, for a source that [matches ksqlDB](Source::matches_ksqldb) or does not.
-    pub(crate) async fn infer_as(
+    /// Names are in upper case, unless the format has a schema ID. `matches_ksqldb` is the
+    /// [source's](Source::matches_ksqldb).
+    pub(crate) async fn infer(
         &self,
         topic: &str,
         part: Part,

@@ -10,10 +10,10 @@ use super::{
 };
 use crate::{
     model::{
-        Direction, Entry, Event, Rejected, Result, Store,
+        Direction, Entry, Headers, Rejected, Result, Store,
         plan::{Aggregation, Node},
     },
-    operators::{MemoryStore, Options, Output, Task},
+    operators::{Batch, MemoryStore, Options, Sink, Task},
 };
 
 #[derive(Default)]
@@ -48,8 +48,8 @@ impl Store for CountingStore {
 #[derive(Default)]
 struct Chunks(Vec<usize>);
 
-impl Output for Chunks {
-    fn emit(&mut self, events: Vec<Event>) -> Result<()> {
+impl Sink for Chunks {
+    fn emit(&mut self, events: Batch) -> Result<()> {
         self.0.push(events.len());
         Ok(())
     }
@@ -73,7 +73,8 @@ impl Harness {
     }
 
     fn process(&mut self, input: usize, records: impl IntoIterator<Item = String>) -> Vec<usize> {
-        let events = records.into_iter().map(|record| (input, event(&record))).collect();
+        let events =
+            records.into_iter().map(|record| (input, Headers::default(), event(&record))).collect();
         let mut chunks = Chunks::default();
         self.task.process(events, &mut self.store, &mut chunks).unwrap();
         chunks.0

@@ -12,7 +12,7 @@ use crate::{
         Error, Event, RejectedAt, Row, TableFunctions, Value, Window, WindowKind, Windowing,
         plan::Node,
     },
-    operators::{Collected, Driver, MemoryStore, Options, Task},
+    operators::{Driver, MemoryStore, Options, Task, driver::Collected},
 };
 
 /// A topology, its records, and its updates.
@@ -113,10 +113,9 @@ fn each_late_record_is_counted_once() {
         ("session 5 0 - changes", "a 1 20, a 2 3, b 3 14", 2),
         ("streams Inner 5 5 0", "a 1 20, a 2 11, a 3 10", 1),
     ] {
-        let events = records.split(", ").map(|record| (0, event(record))).collect();
+        let events = records.split(", ").map(event);
         let mut task = Task::new(plan(topology).stages.remove(0), Options::default());
-        let mut output = Collected::default();
-        task.process(events, &mut MemoryStore::default(), &mut output).unwrap();
+        let output = Collected::of(&mut task, &mut MemoryStore::default(), 0, events);
         assert_eq!(output.late, late, "{topology}: {records}");
     }
 }
@@ -180,11 +179,8 @@ fn stored_bytes_do_not_change() {
     writeln!(actual, "subscriptions, then responses").unwrap();
     let mut events = ["k ax 1", "k bx 2", "k _x 3", "k ax 4", "k - 5"].map(event).to_vec();
     for stage in &plan("foreign-key Left").stages[..2] {
-        let (batch, mut output) =
-            (events.into_iter().map(|e| (0, e)).collect(), Collected::default());
         let mut task = Task::new(stage.clone(), Options::default());
-        task.process(batch, &mut MemoryStore::default(), &mut output).unwrap();
-        events = output.events;
+        events = Collected::of(&mut task, &mut MemoryStore::default(), 0, events).into_events();
         for event in &events {
             writeln!(actual, "  {}", hex(&encoding::encode_event(event))).unwrap();
         }

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     model::{Event, Row, Value},
-    operators::{Collected, MemoryStore, Options, Task},
+    operators::{MemoryStore, Options, Task, driver::Collected},
 };
 
 const KEYS: [&str; 3] = ["a", "b", "c"];
@@ -24,10 +24,8 @@ struct Partition {
 
 impl Partition {
     fn step(&mut self, queue: usize, input: usize) -> Vec<Event> {
-        let batch = self.queues[queue].pop_front().map(|event| (input, event));
-        let mut output = Collected::default();
-        self.task.process(batch.into_iter().collect(), &mut self.store, &mut output).unwrap();
-        output.events
+        let event = self.queues[queue].pop_front();
+        Collected::of(&mut self.task, &mut self.store, input, event).into_events()
     }
 }
 

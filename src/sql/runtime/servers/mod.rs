@@ -80,11 +80,11 @@ async fn an_aggregate_moves_between_servers_and_leaves_nothing_behind() {
     service.produce(&stream, numbered(3_000..4_000)).await;
     assert_exact_counts(&service.consume(&sink.topic, 4_000).await, 4_000);
     eventually("no lag", async || {
-        first.progress("Q").await.unwrap().iter().all(|it| it.lag() == 0)
+        first.progress("Q").await.unwrap().iter().all(|(_, it)| it.lag() == 0)
     })
     .await;
     let is_purged =
-        |it: &PartitionProgress| it.topic.ends_with("repartition") && it.start_offset > 0;
+        |(_, it): &StageProgress| it.topic.ends_with("repartition") && it.start_offset > 0;
     eventually("a purge", async || first.progress("Q").await.unwrap().iter().any(is_purged)).await;
     first.set_paused("Q", true).await;
     let Counters { consumed, produced, restored, .. } = status(&first).counters;
@@ -147,7 +147,7 @@ async fn a_query_starts_at_its_statement_and_is_paused_replaced_and_revoked() {
     server.set_paused("Q", true).await;
     service.produce(&stream, [("b", "2", 1)]).await;
     assert_eq!((status(&server).state, status(&server).counters.rejected), (QueryState::Paused, 1));
-    assert!(server.progress("Q").await.unwrap()[0].lag() >= 1);
+    assert!(server.progress("Q").await.unwrap()[0].1.lag() >= 1);
     // The replacement selects ROWPARTITION.
     query.topology = select(&stream, 3);
     server.prepare_replacement(&query, &start).await.unwrap();

@@ -216,7 +216,7 @@ impl<D: Destination> Runner<D> {
             let events = self.next_chunk(now, worker)?;
             let count = events.len();
             if count > 0 {
-                self.call(worker, |task, store, output| task.process_into(events, store, output))?;
+                self.call(worker, |task, store, output| task.process(events, store, output))?;
             }
             // One event can cause thousands of results, so only cheap events come in large chunks.
             let started = std::mem::replace(&mut now, Instant::now());
@@ -234,7 +234,7 @@ impl<D: Destination> Runner<D> {
     /// Emits the operators' coalesced updates, and writes their cached state to the store.
     pub(in crate::runtime) fn flush(&mut self, worker: &mut Worker) -> Result<()> {
         self.is_dirty = false;
-        self.call(worker, operators::Task::flush_into)
+        self.call(worker, operators::Task::flush)
     }
 
     fn heads(&self) -> Vec<Head> {

@@ -83,8 +83,8 @@ impl Pull {
                 events.into_iter().map(|event| (0, Headers::default(), event)),
                 MemoryStore::default(),
             );
-            self.operators.process_into(events.collect(), &mut store, &mut output)?;
-            self.operators.flush_into(&mut store, &mut output)?;
+            self.operators.process(events.collect(), &mut store, &mut output)?;
+            self.operators.flush(&mut store, &mut output)?;
         }
         worker.yield_core();
         Ok(())
