@@ -73,7 +73,7 @@ pub use self::isolation::exit_if_child;
 pub(crate) use self::skipped::SKIPPED_AS_ERROR;
 use self::{
     errors::from_datafusion,
-    isolation::{Cluster, Program},
+    isolation::{CHILD_ARGUMENTS, Cluster},
     names::Names,
     tables::Inputs,
     using::UsingPlanner,
@@ -148,8 +148,7 @@ pub(crate) async fn query(
     interrupted: impl Future<Output = Error> + Send + 'static,
 ) -> Result<Response> {
     let start = request.position;
-    let response =
-        isolation::start(Program::current(), request, choices, warnings, slot, interrupted);
+    let response = isolation::start(CHILD_ARGUMENTS, request, choices, warnings, slot, interrupted);
     response.await.map_err(|error| error.at(start))
 }
 

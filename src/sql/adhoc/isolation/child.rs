@@ -9,17 +9,17 @@ use std::{
     mem,
     os::{fd::AsFd as _, unix::net::UnixStream},
     process,
-    sync::{Arc, atomic::Ordering},
-    thread::{self, JoinHandle},
+    sync::Arc,
+    thread,
 };
 
 use futures::TryStreamExt as _;
 use rustix::process::{DumpableBehavior, Resource, Rlimit, set_dumpable_behavior, setrlimit};
-use tokio::{runtime::Handle, sync::oneshot};
+use tokio::runtime::Handle;
 
 use super::{
     cluster::Cluster,
-    launch::{CAN_BE_CHILD, MARKER},
+    launch::MARKER,
     memory,
     protocol::{self, Failure, FromChild, Job},
 };
@@ -35,61 +35,35 @@ const FRAME_COST: usize = 8 << 20;
 /// An error may quote a value of any size.
 const ERROR_BYTES: usize = 64 << 10;
 
-/// If a server has started this process for an ad-hoc query, runs that query and exits. Otherwise it
-/// returns, and this process's own ad-hoc queries get child processes.
-///
-/// A program that embeds the server calls this at the start of `main`.
+/// If a server has started this process for an ad-hoc query, runs that query and exits. `main` must
+/// call this first.
 pub fn exit_if_child() {
     if env::var_os(MARKER).is_none() {
-        CAN_BE_CHILD.store(true, Ordering::Relaxed);
         return;
     }
-    let Err(error) = run_in_process() else { process::exit(0) };
+    let Err(error) = run() else { process::exit(0) };
     let _ = writeln!(io::stderr(), "cannot run an ad-hoc query: {error}");
     process::exit(1);
 }
 
-fn run_in_process() -> io::Result<()> {
+/// Returns when the server closes the socket.
+fn run() -> io::Result<()> {
     rustix::thread::set_name(c"ottla-sql-adhoc")?;
     setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) })?;
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    let confine = |job: &Job| {
-        // A core pattern that is a pipe ignores the limit. This makes /proc/PID read-only for the
-        // server, which has set the OOM score by now.
-        set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
-        memory::confine(job.limits)
-    };
-    run(socket, confine).map(drop)
-}
-
-/// Returns when the query's threads have stopped.
-pub(super) fn run_in_thread(socket: UnixStream) {
-    if let Ok(query) = run(socket, |_| Ok(())) {
-        drop(query.join());
-    }
-}
-
-/// Returns the query's thread when the server closes the socket.
-fn run(
-    socket: UnixStream,
-    confine: impl FnOnce(&Job) -> io::Result<()>,
-) -> io::Result<JoinHandle<()>> {
     let cluster = Cluster::new(socket.try_clone()?);
     let mut reader = BufReader::new(socket);
     let (job, _): (Job, _) = protocol::read_frame(&mut reader)?;
-    confine(&job)?;
-    let (_connected, disconnected) = oneshot::channel::<()>();
+    // A core pattern that is a pipe ignores the limit. This makes /proc/PID read-only for the
+    // server, which has set the OOM score by now.
+    set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
+    memory::confine(job.limits)?;
     let server = cluster.clone();
     let query = move || {
         let limits = job.limits;
         threads::run(
             limits.parallelism,
-            async |io| {
-                tokio::select! {
-                    result = send_results(job, &server, io) => result,
-                    _ = disconnected => Ok(()),
-                }
-            },
+            async |io| send_results(job, &server, io).await,
             |result| {
                 let failure = result.err().map(|mut error| {
                     if memory::is_exhaustion(&error) {
@@ -102,10 +76,9 @@ fn run(
             },
         );
     };
-    let query =
-        thread::Builder::new().name(threads::NAME.into()).stack_size(STACK_BYTES).spawn(query)?;
+    thread::Builder::new().name(threads::NAME.into()).stack_size(STACK_BYTES).spawn(query)?;
     cluster.receive(&mut reader);
-    Ok(query)
+    Ok(())
 }
 
 async fn send_results(job: Job, server: &Cluster, io: Handle) -> Result<()> {

@@ -7,11 +7,7 @@ use std::{
         unix::{net::UnixStream as BlockingStream, process::ExitStatusExt as _},
     },
     process::{ExitStatus, Stdio},
-    sync::{
-        Once,
-        atomic::{AtomicBool, Ordering},
-    },
-    thread,
+    sync::Once,
     time::Duration,
 };
 
@@ -20,13 +16,12 @@ use tokio::{
     io::AsyncReadExt as _,
     net::UnixStream,
     process::{Child, ChildStderr, Command},
-    sync::oneshot,
     task::JoinHandle,
     time::timeout,
 };
 use tracing::warn;
 
-use super::{child, memory};
+use super::memory;
 use crate::{adhoc::Limits, model::Error};
 
 /// The name that `ps` shows.
@@ -52,61 +47,29 @@ const ALLOCATOR: (&str, &str) = ("_RJEM_MALLOC_CONF", "narenas:1,retain:false,di
 const STDERR_BYTES: usize = 4096;
 /// How long a child that has closed its socket may take to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
-const NOT_ISOLATED: &str = "ad-hoc queries run inside the server's process, where one can exhaust \
-                            its memory; call ottla_sql::adhoc::exit_if_child at the start of main";
 
-/// Whether this program becomes a child if it is started with the marker.
-pub(super) static CAN_BE_CHILD: AtomicBool = AtomicBool::new(false);
+/// The arguments with which this program reaches [`exit_if_child`](super::exit_if_child).
+pub(in crate::adhoc) const CHILD_ARGUMENTS: &[&str] = if cfg!(test) {
+    &["--exact", "adhoc::isolation::tests::a_child_is_confined", "--nocapture"]
+} else {
+    &[]
+};
 
-/// What runs a query.
-#[derive(Debug, Clone, Copy)]
-pub(in crate::adhoc) enum Program {
-    /// This program, with these arguments.
-    Own(&'static [&'static str]),
-    /// A thread, for a program that embeds the server and cannot be started as a child.
-    Thread,
-}
-
-impl Program {
-    pub(in crate::adhoc) fn current() -> Self {
-        if cfg!(test) {
-            Self::Own(&["--exact", "adhoc::isolation::tests::a_child_is_confined", "--nocapture"])
-        } else if CAN_BE_CHILD.load(Ordering::Relaxed) {
-            Self::Own(&[])
-        } else {
-            Self::Thread
-        }
-    }
-}
-
-pub(super) enum Runner {
-    Process {
-        child: Box<Child>,
-        stderr: JoinHandle<String>,
-        limits: Limits,
-    },
-    /// Closes when the thread ends.
-    Thread(oneshot::Receiver<()>),
+/// The process of one query.
+pub(super) struct Runner {
+    child: Child,
+    stderr: JoinHandle<String>,
+    limits: Limits,
 }
 
 impl Runner {
     /// The child waits for its job on the socket.
-    pub(super) fn start(program: Program, limits: Limits) -> io::Result<(Self, UnixStream)> {
+    pub(super) fn start(arguments: &[&str], limits: Limits) -> io::Result<(Self, UnixStream)> {
         let (ours, theirs) = BlockingStream::pair()?;
         ours.set_nonblocking(true)?;
         let ours = UnixStream::from_std(ours)?;
-        let Program::Own(arguments) = program else {
-            static LOGGED: Once = Once::new();
-            LOGGED.call_once(|| warn!("{NOT_ISOLATED}"));
-            let (running, ended) = oneshot::channel();
-            thread::Builder::new().name(NAME.into()).spawn(move || {
-                child::run_in_thread(theirs);
-                drop::<oneshot::Sender<()>>(running);
-            })?;
-            return Ok((Self::Thread(ended), ours));
-        };
         let inherited = INHERITED.into_iter().filter_map(|name| Some((name, env::var_os(name)?)));
-        let child = Command::new(OWN_PROGRAM)
+        let mut child = Command::new(OWN_PROGRAM)
             .arg0(NAME)
             .args(arguments)
             .env_clear()
@@ -119,22 +82,13 @@ impl Runner {
             .process_group(0)
             .kill_on_drop(true)
             .spawn()?;
-        let mut child = Box::new(child);
         child.id().into_iter().for_each(prefer_as_victim);
         let stderr = tokio::spawn(tail(child.stderr.take()));
-        Ok((Self::Process { child, stderr, limits }, ours))
+        Ok((Self { child, stderr, limits }, ours))
     }
 
-    pub(super) fn warning(&self) -> Option<String> {
-        matches!(self, Self::Thread(_)).then(|| NOT_ISOLATED.to_owned())
-    }
-
-    /// A thread stops only after its socket has closed, and after the batch in progress.
-    pub(super) async fn stop(self) {
-        match self {
-            Self::Process { mut child, .. } => drop(child.kill().await),
-            Self::Thread(ended) => drop(ended.await),
-        }
+    pub(super) async fn stop(mut self) {
+        drop(self.child.kill().await);
     }
 
     /// Stops a child whose socket failed with `broken`, and returns the query's error.
@@ -143,10 +97,7 @@ impl Runner {
             warn!(error = %broken, "lost the connection to an ad-hoc query");
             Error::fatal(format!("the query's process failed: {broken}; report this as a bug"))
         };
-        let Self::Process { mut child, stderr, limits } = self else {
-            self.stop().await;
-            return unexplained();
-        };
+        let Self { mut child, stderr, limits } = self;
         let Ok(Ok(status)) = timeout(EXIT_TIMEOUT, child.wait()).await else {
             drop(child.kill().await);
             return unexplained();

@@ -44,7 +44,7 @@ use self::{
     memory::Admission,
     protocol::{FromChild, Job},
 };
-pub(super) use self::{cluster::Cluster, launch::Program};
+pub(super) use self::{cluster::Cluster, launch::CHILD_ARGUMENTS};
 use super::{Choices, Request, Response, Warnings};
 use crate::{
     encoding::Reader,
@@ -60,8 +60,9 @@ enum Output {
 
 /// Starts the query, and returns when its columns are known. It stops when the caller drops this
 /// future or the rows, or fails when `interrupted` completes, even if its rows are not being read.
+/// `arguments` are those of its process.
 pub(super) async fn start(
-    program: Program,
+    arguments: &'static [&'static str],
     request: Request,
     choices: Choices,
     warnings: Warnings,
@@ -71,7 +72,7 @@ pub(super) async fn start(
     let (sender, mut outputs) = mpsc::channel(1);
     let (ended, end) = oneshot::channel();
     tokio::spawn(async move {
-        let result = supervise(program, request, choices, warnings, sender, interrupted).await;
+        let result = supervise(arguments, request, choices, warnings, sender, interrupted).await;
         drop(slot);
         drop(ended.send(result));
     });
@@ -95,20 +96,19 @@ pub(super) async fn start(
 
 /// Returns after the child has stopped.
 async fn supervise(
-    program: Program,
+    arguments: &'static [&'static str],
     request: Request,
     choices: Choices,
     warnings: Warnings,
     sender: mpsc::Sender<Output>,
     interrupted: impl Future<Output = Error>,
 ) -> Result<()> {
-    let (runner, socket) = Runner::start(program, request.limits).map_err(|error| {
+    let (runner, socket) = Runner::start(arguments, request.limits).map_err(|error| {
         Error::retriable(format!(
             "cannot start the query's process: {error}; check the server's limits on processes, \
              files and memory"
         ))
     })?;
-    warnings.lock().extend(runner.warning());
     let result = tokio::select! {
         biased;
         error = interrupted => Ok(Err(error)),

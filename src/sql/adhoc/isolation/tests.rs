@@ -22,8 +22,8 @@ fn fixture() -> (Fixture, TcpListener) {
     (Fixture::new(listener.local_addr().unwrap().to_string()), listener)
 }
 
-async fn run(program: Program, request: Request) -> Result<Response> {
-    start(program, request, Choices::default(), Warnings::default(), (), pending()).await
+async fn run(arguments: &'static [&'static str], request: Request) -> Result<Response> {
+    start(arguments, request, Choices::default(), Warnings::default(), (), pending()).await
 }
 
 /// The children of this thread, which runs all tasks of its test. It includes zombies.
@@ -72,8 +72,7 @@ async fn an_interruption_or_a_cancellation_reaps_the_child_before_it_frees_the_s
         let (request, slot) = (fixture.request(text), Arc::clone(&slots).try_acquire_owned());
         let interrupted = interrupted.map(Result::unwrap);
         let (choices, warnings) = Default::default();
-        let query =
-            start(Program::current(), request, choices, warnings, slot.unwrap(), interrupted);
+        let query = start(CHILD_ARGUMENTS, request, choices, warnings, slot.unwrap(), interrupted);
         let mut query = Box::pin(futures::future::maybe_done(query));
         while query.as_mut().now_or_never().is_none()
             && (children().is_empty() || text.contains("range"))
@@ -122,25 +121,9 @@ async fn a_stack_overflow_fails_only_the_query() {
             .unwrap();
         recurse(0);
     }
-    let program = Program::Own(&["a_stack_overflow_fails_only_the_query"]);
-    let error = run(program, fixture().0.request("SELECT 1")).await.err().unwrap();
+    let arguments = &["a_stack_overflow_fails_only_the_query"];
+    let error = run(arguments, fixture().0.request("SELECT 1")).await.err().unwrap();
     assert!(error.message.contains("overflowed its stack"), "{error}");
-}
-
-#[tokio::test]
-async fn a_program_that_cannot_be_a_child_uses_a_thread_and_warns() {
-    let ((fixture, _broker), warnings) = (fixture(), Warnings::default());
-    let slots = Arc::new(Semaphore::new(1));
-    let (request, slot) =
-        (fixture.request(ENDLESS), Arc::clone(&slots).try_acquire_owned().unwrap());
-    let query =
-        start(Program::Thread, request, Choices::default(), warnings.clone(), slot, pending());
-    let mut rows = query.await.unwrap().rows;
-    assert_eq!(rows.try_next().await.unwrap().unwrap()[1], [Value::Bigint(1)]);
-    assert_eq!(children(), [0; 0]);
-    assert!(warnings.lock()[0].contains("inside the server's process"));
-    drop(rows);
-    drop(slots.acquire().await.unwrap());
 }
 
 #[test]
