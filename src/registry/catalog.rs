@@ -65,12 +65,8 @@ fn unavailable(cause: &str) -> ApiError {
 }
 
 impl Catalog {
-    #[must_use]
-    pub fn new(host: Arc<dyn Host>, store: Arc<dyn Store<State>>) -> Self {
-        Self::with_indexes(host, store, false)
-    }
-
-    pub(crate) fn with_indexes(
+    /// `counts_map_entries` is `ottla.registry.protobuf.count.map.entries`.
+    pub(crate) fn new(
         host: Arc<dyn Host>,
         store: Arc<dyn Store<State>>,
         counts_map_entries: bool,
@@ -187,17 +183,6 @@ impl Catalog {
     #[must_use]
     pub fn is_allowed(&self, caller: &Caller, operation: Operation, subject: &str) -> bool {
         self.0.host.is_allowed(caller, operation, Resource::subject(subject))
-    }
-
-    /// Checks that the ID exists, and that the caller may read one of its subjects.
-    pub fn authorize_id(
-        &self,
-        caller: &Caller,
-        state: &State,
-        context: &str,
-        id: i32,
-    ) -> Result<(), ApiError> {
-        self.readable(caller, state.versions_of_id(context, id), id).map(drop)
     }
 
     /// The first of the versions of the schema `name` that the caller may read.

@@ -67,7 +67,7 @@ impl MemoryStore {
     }
 
     fn append(&self, state: &mut Arc<State>, entries: &[Entry]) {
-        entries.iter().for_each(|entry| Arc::make_mut(state).apply(entry));
+        entries.iter().for_each(|entry| Arc::make_mut(state).apply(entry, None));
         self.log.lock().extend_from_slice(entries);
     }
 
@@ -251,7 +251,7 @@ pub(crate) struct Fixture {
 impl Fixture {
     pub(crate) fn new() -> Self {
         let (host, store) = (Arc::new(FakeHost::default()), Arc::new(MemoryStore::default()));
-        Self { catalog: Catalog::new(host.clone(), store.clone()), host, store }
+        Self { catalog: Catalog::new(host.clone(), store.clone(), false), host, store }
     }
 
     pub(crate) fn guard(&self) -> Arc<FakeGuard> {

@@ -153,7 +153,7 @@ impl Schemas for Registries {
             return Box::pin(external.encode(caller, subject, json, style));
         }
         self.with(move |catalog| async move {
-            catalog.encode_as(caller, &qualified(subject), json, style).await
+            catalog.encode(caller, &qualified(subject), json, style).await
         })
     }
 

@@ -32,7 +32,7 @@ pub(crate) fn launchers(config: &NodeConfig, accepts_any_port: bool) -> Result<L
     let registry = Launcher {
         name: ServiceName::Registry,
         start: Box::new(move |host, listener, tls| {
-            let registry = Registry::start_with_indexes(host, listener, tls, counts_map_entries);
+            let registry = Registry::start(host, listener, tls, counts_map_entries);
             registries.set_local(Arc::clone(&registry));
             registry
         }),

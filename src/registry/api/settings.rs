@@ -12,7 +12,7 @@ use super::{
 use crate::{
     catalog::{ApiError, code},
     state::{
-        Command, DEFAULT_CONTEXT, Level, Mode, ModeBody, Patch, Settings, State, context_of,
+        Command, Config, DEFAULT_CONTEXT, Level, Mode, ModeBody, Patch, State, context_of,
         describe, name_of, qualify,
     },
 };
@@ -57,9 +57,9 @@ fn not_set(code: u32, setting: &str, scope: &str) -> ApiError {
 }
 
 /// A scope's own config. Clients expect a level, so an absent one is inherited.
-fn own_config(state: &State, scope: &str) -> Option<Settings> {
-    let mut own = state.own_settings(scope)?.clone();
-    own.config.compatibility_level = state.config(scope).compatibility_level;
+fn own_config(state: &State, scope: &str) -> Option<Config> {
+    let mut own = state.own_config(scope)?.clone();
+    own.compatibility_level = state.config(scope).compatibility_level;
     Some(own)
 }
 
@@ -67,7 +67,7 @@ pub(super) async fn config(call: Call) -> Reply {
     let scope = authorized_scope(&call, Operation::DescribeConfigs)?;
     let state = call.catalog.latest().await?;
     let config =
-        if inherits(&call) { Some(state.settings(&scope)) } else { own_config(&state, &scope) };
+        if inherits(&call) { Some(state.config(&scope)) } else { own_config(&state, &scope) };
     json(&config.ok_or_else(|| not_set(code::CONFIG_NOT_FOUND, "config", &scope))?)
 }
 
@@ -83,8 +83,8 @@ pub(super) async fn update_config(call: Call) -> Reply {
         }
         patch.insert(LEVEL.to_owned(), serde_json::json!(level));
     }
-    let mut patch = Settings::check_patch(&scope, patch)?;
-    call.catalog.submit(&Command::configure(scope, patch.clone())).await?;
+    let mut patch = Config::check_patch(&scope, patch)?;
+    call.catalog.submit(&Command::PatchConfig { scope, patch: patch.clone() }).await?;
     if let Some(level) = patch.remove(LEVEL) {
         patch.insert(LEVEL_IN_UPDATE.to_owned(), level);
     }
@@ -101,7 +101,7 @@ fn previous<T>(scope: &str, own: Option<T>, inherited: T) -> Result<T, ApiError>
 pub(super) async fn delete_config(call: Call) -> Reply {
     let scope = scope_to_change(&call, "delete the config")?;
     let state = call.catalog.latest().await?;
-    let config = previous(&scope, own_config(&state, &scope), state.settings(&scope))?;
+    let config = previous(&scope, own_config(&state, &scope), state.config(&scope))?;
     call.catalog.submit(&Command::DeleteConfig { scope }).await?;
     json(&config)
 }

@@ -16,7 +16,7 @@ use crate::{
     },
     records::{DECODED_BYTES, STRUCTURED_BYTES},
     state::{
-        Command, LATEST, Level, Outcome, Patch, SchemaRequest, Seen, Settings, State, Version,
+        Command, Config, LATEST, Level, Outcome, Patch, SchemaRequest, Seen, State, Version,
         is_global,
     },
     wire::{self, Frame, SchemaId},
@@ -67,16 +67,16 @@ impl Catalog {
         self.authorize_scope(caller, Operation::AlterConfigs, &scope)?;
         if level.is_none() {
             let state = self.latest().await?;
-            let Some(mut rest) = state.own_settings(&scope).cloned() else { return Ok(()) };
-            if rest.config.compatibility_level.take().is_none() {
+            let Some(mut rest) = state.own_config(&scope).cloned() else { return Ok(()) };
+            if rest.compatibility_level.take().is_none() {
                 return Ok(());
             }
-            if rest == Settings::default() {
+            if rest == Config::default() {
                 return self.submit(&Command::DeleteConfig { scope }).await.map(drop);
             }
         }
         let patch = Patch::from_iter([("compatibilityLevel".to_owned(), serde_json::json!(level))]);
-        self.submit(&Command::configure(scope, patch)).await.map(drop)
+        self.submit(&Command::PatchConfig { scope, patch }).await.map(drop)
     }
 
     /// Soft-deletes one version or all, and returns their numbers. Checks the caller's rights.
@@ -111,19 +111,9 @@ impl Catalog {
         }
     }
 
-    /// Encodes JSON text with the latest version of a subject. Checks the caller's rights.
+    /// Encodes JSON text with the latest version of a subject. Checks the caller's rights. It also
+    /// returns a warning if the JSON probably does not mean what was typed.
     pub async fn encode(
-        &self,
-        caller: &Caller,
-        subject: &str,
-        json: &str,
-    ) -> Result<Bytes, ApiError> {
-        self.encode_as(caller, subject, json, JsonStyle::Standard).await.map(|(bytes, _)| bytes)
-    }
-
-    /// Like [`Self::encode`], for JSON in either style. It also returns a warning if the JSON
-    /// probably does not mean what was typed.
-    pub async fn encode_as(
         &self,
         caller: &Caller,
         subject: &str,
@@ -154,17 +144,6 @@ impl Catalog {
         .await?
     }
 
-    /// Converts a payload to JSON text. The caller's rights must have been checked.
-    pub async fn decode(
-        &self,
-        state: &State,
-        version: &Version,
-        payload: Bytes,
-    ) -> Result<(Format, String), ApiError> {
-        let data = wire::join(version.id, &payload).into();
-        self.decode_as(state, version, None, data, JsonStyle::Standard).await
-    }
-
     /// The version whose schema a record names, if the caller may read it.
     pub fn authorize_named<'a>(
         &self,
@@ -176,8 +155,9 @@ impl Catalog {
         self.readable(caller, state.versions_named(context, id), id)
     }
 
-    /// Like [`Self::decode`], for a whole key or value with its schema ID header.
-    pub async fn decode_as(
+    /// Converts a key or a value, with its schema ID header, to JSON text. The caller's rights must
+    /// have been checked.
+    pub async fn decode(
         &self,
         state: &State,
         version: &Version,

@@ -39,25 +39,16 @@ pub struct Registry {
 
 impl Registry {
     /// Serves HTTP on `listener`, or HTTPS with `tls`. It does not wait for the cluster. Must be
-    /// called within a tokio runtime; its metrics use the current recorder.
+    /// called within a tokio runtime; its metrics use the current recorder. `counts_map_entries` is
+    /// `ottla.registry.protobuf.count.map.entries`.
     pub fn start(
-        host: Arc<dyn Host>,
-        listener: impl Accept + 'static,
-        tls: Option<Tls>,
-    ) -> Arc<Self> {
-        Self::start_with_indexes(host, listener, tls, false)
-    }
-
-    /// Like [`Self::start`], with the value of `ottla.registry.protobuf.count.map.entries`.
-    pub fn start_with_indexes(
         host: Arc<dyn Host>,
         listener: impl Accept + 'static,
         tls: Option<Tls>,
         counts_map_entries: bool,
     ) -> Arc<Self> {
         let store = TopicStore::start(Arc::clone(&host));
-        let catalog =
-            Catalog::with_indexes(Arc::clone(&host), Arc::clone(&store) as _, counts_map_entries);
+        let catalog = Catalog::new(Arc::clone(&host), Arc::clone(&store) as _, counts_map_entries);
         host.set_record_validator(Arc::new(Validator::new(catalog.clone())));
         let (stopping, mut stop) = watch::channel(false);
         let bodies_bytes =

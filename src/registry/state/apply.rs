@@ -9,7 +9,7 @@ use tracing::warn;
 use uuid::Uuid;
 
 use super::{
-    Context, IdUse, ModeBody, Settings, Slot, State, Version, context_of,
+    Config, Context, IdUse, ModeBody, Slot, State, Version, context_of,
     guid::guid_pairs,
     names::{bare, is_within},
     qualify,
@@ -22,11 +22,7 @@ use crate::store::{Decision, Entry, Machine};
 pub(super) const WARNINGS: usize = 20;
 
 impl Machine for State {
-    fn apply(&mut self, entry: &Entry) {
-        self.apply_at(entry, None);
-    }
-
-    fn apply_at(&mut self, entry: &Entry, timestamp_ms: Option<i64>) {
+    fn apply(&mut self, entry: &Entry, timestamp_ms: Option<i64>) {
         let applied = Key::decode(&entry.key).and_then(|key| {
             self.track_spelling(&key, entry);
             self.apply_value(key, entry.value.as_deref(), timestamp_ms)
@@ -91,7 +87,7 @@ impl State {
             }
             (Key::Config { subject }, value) => {
                 let scope = subject.unwrap_or_default();
-                let new = value.map(from_slice::<Settings>).transpose()?;
+                let new = value.map(from_slice::<Config>).transpose()?;
                 self.memory_bytes += new.as_ref().map_or(0, |new| setting_bytes(&scope, new));
                 let old = match new {
                     Some(new) => self.configs.insert(scope.as_str().into(), Arc::new(new)),

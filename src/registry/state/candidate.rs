@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize, de::IgnoredAny};
 use uuid::Uuid;
 
 use super::{
-    Contract, Digest, LATEST, Matching, Metadata, Reference, RuleSet, Settings, State,
-    StoredSchema, Version, context_of,
+    Config, Contract, Digest, LATEST, Matching, Metadata, Reference, RuleSet, State, StoredSchema,
+    Version, context_of,
     guid::confluent_guid,
     record::or_default,
     references::too_many_references,
@@ -99,8 +99,8 @@ pub(crate) struct Candidate<'a> {
     must_be_latest: bool,
     /// Only a text that is already stored, or being imported, may fail to parse.
     pub(super) parsed: Result<Schema, ApiError>,
-    /// The settings that apply to the subject.
-    pub(super) settings: Settings,
+    /// The config that applies to the subject.
+    pub(super) config: Config,
     /// The GUID that Confluent would give it.
     pub(super) guid: Uuid,
     /// What a registration would store. Its contract includes inherited and configured parts.
@@ -115,9 +115,9 @@ pub(crate) struct Candidate<'a> {
 impl Candidate<'_> {
     /// Applies the rules from which existing and imported schemas are exempt.
     pub(crate) fn check_new(&self) -> Result<(), ApiError> {
-        self.schema.contract.check_rules(self.settings.config.validate_rules)?;
+        self.schema.contract.check_rules(self.config.validate_rules)?;
         match &self.parsed {
-            Ok(parsed) if self.settings.validate_new_schemas != Some(false) => {
+            Ok(parsed) if self.config.validate_new_schemas != Some(false) => {
                 parsed.check_new().map_err(|error| {
                     let remedy = "the config validateNewSchemas=false accepts such a schema";
                     ApiError::invalid_schema(format!("{error} ({remedy})"))
@@ -178,8 +178,7 @@ impl State {
         let is_importing = self.mode(subject) == super::Mode::Import;
         // Some clients send 0 for "none".
         let id = request.id.filter(|id| *id > 0 || (*id == 0 && is_importing));
-        let (settings, requested) = (self.settings(subject), request.contract());
-        let config = &settings.config;
+        let (config, requested) = (self.config(subject), request.contract());
         let Source { format, text: sent, mut references } = self.source(subject, request)?;
         let mut parsed = self.parse_text(subject, format, sent, &references);
         // A Java serializer that asks for normalization does not count map entries in its indexes.
@@ -240,7 +239,7 @@ impl State {
             version: request.version.filter(|version| *version > 0),
             must_be_latest: id.is_none() && request.version == Some(LATEST),
             parsed,
-            settings,
+            config,
             guid,
             schema: schema.into(),
             requested,

@@ -6,9 +6,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Config, Mode, Patch, SchemaRequest, Seen, State,
+    Mode, Patch, SchemaRequest, Seen, State,
     record::{SchemaValue, to_json},
-    settings::members,
 };
 use crate::{
     error::{ApiError, code},
@@ -18,26 +17,42 @@ use crate::{
 /// A change to the registry. Subjects and scopes are qualified.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Command {
-    Register { subject: String, request: SchemaRequest, normalize: bool },
-    DeleteVersion { subject: String, seen: Seen, permanent: bool },
-    DeleteSubject { subject: String, seen: Seen, permanent: bool },
-    UpdateConfig { scope: String, update: Config },
-    PatchConfig { scope: String, patch: Patch },
-    DeleteConfig { scope: String },
-    SetMode { scope: String, mode: Mode, force: bool },
-    DeleteMode { scope: String },
-    DeleteContext { context: String },
-}
-
-impl Command {
-    /// A writer of release 0.2.0 would drop parts of an `UpdateConfig` that it does not know, but
-    /// rejects a `PatchConfig`.
-    pub(crate) fn configure(scope: String, patch: Patch) -> Self {
-        match serde_json::from_value::<Config>(patch.clone().into()) {
-            Ok(update) if members(&update) == patch => Self::UpdateConfig { scope, update },
-            _ => Self::PatchConfig { scope, patch },
-        }
-    }
+    Register {
+        subject: String,
+        request: SchemaRequest,
+        normalize: bool,
+    },
+    DeleteVersion {
+        subject: String,
+        seen: Seen,
+        permanent: bool,
+    },
+    DeleteSubject {
+        subject: String,
+        seen: Seen,
+        permanent: bool,
+    },
+    /// A node of release 0.5.0 sends most patches under the aliases.
+    #[serde(alias = "UpdateConfig")]
+    PatchConfig {
+        scope: String,
+        #[serde(alias = "update")]
+        patch: Patch,
+    },
+    DeleteConfig {
+        scope: String,
+    },
+    SetMode {
+        scope: String,
+        mode: Mode,
+        force: bool,
+    },
+    DeleteMode {
+        scope: String,
+    },
+    DeleteContext {
+        context: String,
+    },
 }
 
 /// The result of a command that succeeded.
@@ -96,9 +111,6 @@ impl State {
             }
             Command::DeleteVersion { subject, seen, permanent } => {
                 self.delete_version(&subject, seen, permanent)?
-            }
-            Command::UpdateConfig { scope, update } => {
-                self.update_config(&scope, members(&update))?
             }
             Command::PatchConfig { scope, patch } => self.update_config(&scope, patch)?,
             Command::DeleteConfig { scope } => self.delete_config(&scope)?,

@@ -107,7 +107,7 @@ impl State {
         candidate: &Candidate<'_>,
         only: Option<&Version>,
     ) -> Vec<String> {
-        let config = &candidate.settings.config;
+        let config = &candidate.config;
         if config.validate_fields == Some(true) {
             let messages =
                 reserved_fields(candidate, only.or_else(|| self.latest(candidate.subject)));
@@ -142,7 +142,7 @@ impl State {
     }
 
     fn compare(&self, candidate: &Candidate<'_>, old: &Version, level: Level) -> Vec<String> {
-        let (number, is_lenient) = (old.version, candidate.settings.is_lenient());
+        let (number, is_lenient) = (old.version, candidate.config.is_lenient());
         let new = match &candidate.parsed {
             Ok(new) => new,
             Err(_) if candidate.schema.content == old.schema.content => return Vec::new(),

@@ -50,7 +50,7 @@ pub(crate) use record::to_json;
 pub(crate) use schema::{Digest, LATEST};
 pub use schema::{Reference, StoredSchema, Version};
 pub use settings::{Config, Mode};
-pub(crate) use settings::{ModeBody, Patch, Settings, dropped_members};
+pub(crate) use settings::{ModeBody, Patch, dropped_members};
 pub(crate) use tags::TaggedRequest;
 
 use crate::error::ApiError;
@@ -112,7 +112,7 @@ pub struct State {
     guids: OrdSet<(Uuid, Option<Slot>)>,
     /// Pairs of a referenced version and a version that refers to it.
     referrers: OrdSet<(Slot, Option<Slot>)>,
-    configs: OrdMap<Arc<str>, Arc<Settings>>,
+    configs: OrdMap<Arc<str>, Arc<Config>>,
     modes: OrdMap<Arc<str>, Mode>,
     /// Pairs of Ottla's spelling of a key and another registry's. Compaction keeps a record for
     /// each spelling, so a deletion needs a tombstone for each.

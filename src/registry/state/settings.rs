@@ -42,27 +42,15 @@ pub(crate) struct ModeBody {
 
 /// The settings of a scope. An absent one is inherited, except for `alias`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct Config {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub alias: Option<String>,
-    #[serde(
-        default,
-        deserialize_with = "quoted::deserialize",
-        skip_serializing_if = "Option::is_none"
-    )]
+    #[serde(deserialize_with = "quoted::deserialize", skip_serializing_if = "Option::is_none")]
     pub normalize: Option<bool>,
-    #[serde(
-        default,
-        deserialize_with = "quoted::deserialize",
-        skip_serializing_if = "Option::is_none"
-    )]
+    #[serde(deserialize_with = "quoted::deserialize", skip_serializing_if = "Option::is_none")]
     pub validate_fields: Option<bool>,
-    #[serde(
-        default,
-        deserialize_with = "quoted::deserialize",
-        skip_serializing_if = "Option::is_none"
-    )]
+    #[serde(deserialize_with = "quoted::deserialize", skip_serializing_if = "Option::is_none")]
     pub validate_rules: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compatibility_level: Option<Level>,
@@ -77,10 +65,19 @@ pub struct Config {
     pub default_rule_set: Option<Box<RuleSet>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub override_rule_set: Option<Box<RuleSet>>,
+    /// Text, because a mirrored record may have a policy that Ottla lacks. That counts as `STRICT`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    compatibility_policy: Option<String>,
+    #[serde(deserialize_with = "quoted::deserialize", skip_serializing_if = "Option::is_none")]
+    pub(super) validate_new_schemas: Option<bool>,
+    /// Selects Confluent's behaviour wherever release 0.2.0 documented another. Only the registry's
+    /// own config has it.
+    #[serde(deserialize_with = "quoted::deserialize", skip_serializing_if = "Option::is_none")]
+    ottla_match_confluent: Option<bool>,
 }
 
 impl Config {
-    /// Takes each absent setting from `other`, except for the alias.
+    /// Takes each absent setting from `other`, except for the alias and `ottlaMatchConfluent`.
     fn inheriting(self, other: &Self) -> Self {
         let other = other.clone();
         Self {
@@ -94,6 +91,9 @@ impl Config {
             override_metadata: self.override_metadata.or(other.override_metadata),
             default_rule_set: self.default_rule_set.or(other.default_rule_set),
             override_rule_set: self.override_rule_set.or(other.override_rule_set),
+            compatibility_policy: self.compatibility_policy.or(other.compatibility_policy),
+            validate_new_schemas: self.validate_new_schemas.or(other.validate_new_schemas),
+            ottla_match_confluent: self.ottla_match_confluent,
         }
     }
 
@@ -122,35 +122,64 @@ impl Config {
             contract.check_rules(None)
         })
     }
+
+    pub(super) fn is_lenient(&self) -> bool {
+        self.compatibility_policy.as_deref() == Some("LENIENT")
+    }
+
+    fn from_members(members: Patch) -> Result<Self, ApiError> {
+        serde_json::from_value(members.into()).map_err(unprocessable)
+    }
+
+    /// Gives each value its stored spelling. Rejects a setting that would have no effect on `scope`.
+    pub(crate) fn check_patch(scope: &str, mut patch: Patch) -> Result<Patch, ApiError> {
+        let mut given = Self::from_members(patch.clone())?;
+        given.check()?;
+        if let Some(policy) = &mut given.compatibility_policy {
+            policy.make_ascii_uppercase();
+            if !matches!(policy.as_str(), "STRICT" | "LENIENT") {
+                let message = "Invalid compatibility policy; use STRICT or LENIENT";
+                return Err(ApiError::new(code::INVALID_COMPATIBILITY, message));
+            }
+        }
+        if given.ottla_match_confluent.is_some() && !scope.is_empty() {
+            return Err(unprocessable(
+                "ottlaMatchConfluent applies to the registry; set it on /config",
+            ));
+        }
+        if name_of(scope).is_empty() && given.alias.as_ref().is_some_and(|to| !to.is_empty()) {
+            return Err(unprocessable(
+                "only a subject can have an alias; set it on /config/SUBJECT",
+            ));
+        }
+        let mut known = members(&given);
+        let is_unknown =
+            |(name, value): &(&String, &Value)| !value.is_null() && !known.contains_key(*name);
+        if let Some((name, _)) = patch.iter().find(is_unknown) {
+            return Err(unprocessable(format!("Ottla has no setting {name:?}; remove it")));
+        }
+        for (name, value) in &known {
+            if let Some(path) =
+                patch.get(name).and_then(|given| dropped_members(given, value).pop())
+            {
+                return Err(unprocessable(format!("{name} has no member {path:?}; remove it")));
+            }
+        }
+        patch.append(&mut known);
+        Ok(patch)
+    }
 }
 
 /// A change to a scope's settings, by their names in a record. `null` removes a setting.
 pub(crate) type Patch = Map<String, Value>;
-
-/// A [`Config`], with the settings that its released struct cannot gain.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub(crate) struct Settings {
-    #[serde(flatten)]
-    pub(crate) config: Config,
-    /// Text, because a mirrored record may have a policy that Ottla lacks. That counts as `STRICT`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    compatibility_policy: Option<String>,
-    #[serde(deserialize_with = "quoted::deserialize", skip_serializing_if = "Option::is_none")]
-    pub(super) validate_new_schemas: Option<bool>,
-    /// Selects Confluent's behaviour wherever release 0.2.0 documented another. Only the registry's
-    /// own config has it.
-    #[serde(deserialize_with = "quoted::deserialize", skip_serializing_if = "Option::is_none")]
-    ottla_match_confluent: Option<bool>,
-}
 
 fn unprocessable(cause: impl std::fmt::Display) -> ApiError {
     ApiError::new(code::UNPROCESSABLE, format!("Invalid config: {cause}"))
 }
 
 /// The settings that are present.
-pub(super) fn members(settings: &impl Serialize) -> Patch {
-    match serde_json::to_value(settings) {
+fn members(config: &Config) -> Patch {
+    match serde_json::to_value(config) {
         Ok(Value::Object(members)) => members,
         _ => Patch::new(),
     }
@@ -182,70 +211,10 @@ pub(crate) fn dropped_members(given: &Value, stored: &Value) -> Vec<String> {
     }
 }
 
-impl Settings {
-    fn inheriting(self, wider: &Self) -> Self {
-        Self {
-            config: self.config.inheriting(&wider.config),
-            compatibility_policy: self
-                .compatibility_policy
-                .or_else(|| wider.compatibility_policy.clone()),
-            validate_new_schemas: self.validate_new_schemas.or(wider.validate_new_schemas),
-            ottla_match_confluent: self.ottla_match_confluent,
-        }
-    }
-
-    pub(super) fn is_lenient(&self) -> bool {
-        self.compatibility_policy.as_deref() == Some("LENIENT")
-    }
-
-    fn from_members(members: Patch) -> Result<Self, ApiError> {
-        serde_json::from_value(members.into()).map_err(unprocessable)
-    }
-
-    /// Gives each value its stored spelling. Rejects a setting that would have no effect on `scope`.
-    pub(crate) fn check_patch(scope: &str, mut patch: Patch) -> Result<Patch, ApiError> {
-        let mut given = Self::from_members(patch.clone())?;
-        given.config.check()?;
-        if let Some(policy) = &mut given.compatibility_policy {
-            policy.make_ascii_uppercase();
-            if !matches!(policy.as_str(), "STRICT" | "LENIENT") {
-                let message = "Invalid compatibility policy; use STRICT or LENIENT";
-                return Err(ApiError::new(code::INVALID_COMPATIBILITY, message));
-            }
-        }
-        if given.ottla_match_confluent.is_some() && !scope.is_empty() {
-            return Err(unprocessable(
-                "ottlaMatchConfluent applies to the registry; set it on /config",
-            ));
-        }
-        if name_of(scope).is_empty() && given.config.alias.as_ref().is_some_and(|to| !to.is_empty())
-        {
-            return Err(unprocessable(
-                "only a subject can have an alias; set it on /config/SUBJECT",
-            ));
-        }
-        let mut known = members(&given);
-        let is_unknown =
-            |(name, value): &(&String, &Value)| !value.is_null() && !known.contains_key(*name);
-        if let Some((name, _)) = patch.iter().find(is_unknown) {
-            return Err(unprocessable(format!("Ottla has no setting {name:?}; remove it")));
-        }
-        for (name, value) in &known {
-            if let Some(path) =
-                patch.get(name).and_then(|given| dropped_members(given, value).pop())
-            {
-                return Err(unprocessable(format!("{name} has no member {path:?}; remove it")));
-            }
-        }
-        patch.append(&mut known);
-        Ok(patch)
-    }
-}
-
 impl State {
     /// Whether `ottlaMatchConfluent` is set.
     pub(crate) fn matches_confluent(&self) -> bool {
-        self.own_settings("").is_some_and(|own| own.ottla_match_confluent == Some(true))
+        self.own_config("").is_some_and(|own| own.ottla_match_confluent == Some(true))
     }
 
     /// Whether the registry's config and mode apply to `scope`.
@@ -260,30 +229,19 @@ impl State {
         narrow.into_iter().chain(registry).chain([ALL_CONTEXTS.to_owned()])
     }
 
-    pub(crate) fn own_settings(&self, scope: &str) -> Option<&Settings> {
-        self.configs.get(scope).map(|settings| &**settings)
-    }
-
-    /// The settings that apply to a scope. They always have a compatibility level.
-    pub(crate) fn settings(&self, scope: &str) -> Settings {
-        let mut settings = self.own_settings(scope).cloned().unwrap_or_default();
-        for wider in self.lineage(scope).skip(1).filter_map(|scope| self.own_settings(&scope)) {
-            settings = settings.inheriting(wider);
-        }
-        settings.config.compatibility_level.get_or_insert_default();
-        settings
-    }
-
     /// The config that was set for exactly this scope.
-    #[must_use]
-    pub fn own_config(&self, scope: &str) -> Option<&Config> {
-        self.own_settings(scope).map(|settings| &settings.config)
+    pub(crate) fn own_config(&self, scope: &str) -> Option<&Config> {
+        self.configs.get(scope).map(|config| &**config)
     }
 
     /// The config that applies to a scope. It always has a compatibility level.
-    #[must_use]
-    pub fn config(&self, scope: &str) -> Config {
-        self.settings(scope).config
+    pub(crate) fn config(&self, scope: &str) -> Config {
+        let mut config = self.own_config(scope).cloned().unwrap_or_default();
+        for wider in self.lineage(scope).skip(1).filter_map(|scope| self.own_config(&scope)) {
+            config = config.inheriting(wider);
+        }
+        config.compatibility_level.get_or_insert_default();
+        config
     }
 
     /// The mode that was set for exactly this scope.
@@ -313,18 +271,18 @@ impl State {
     /// Changes the settings that `patch` has. An empty alias or group also removes that setting.
     pub(super) fn update_config(&self, scope: &str, patch: Patch) -> Result<Vec<Entry>, ApiError> {
         check_scope(scope)?;
-        let mut patch = Settings::check_patch(scope, patch)?;
+        let mut patch = Config::check_patch(scope, patch)?;
         self.check_writable(scope)?;
-        let current = self.own_settings(scope);
+        let current = self.own_config(scope);
         let mut merged = current.map(members).unwrap_or_default();
         merged.append(&mut patch);
-        let mut settings = Settings::from_members(merged)?;
-        settings.config.alias.take_if(|alias| alias.is_empty());
-        settings.config.compatibility_group.take_if(|group| group.is_empty());
-        if current == Some(&settings) {
+        let mut config = Config::from_members(merged)?;
+        config.alias.take_if(|alias| alias.is_empty());
+        config.compatibility_group.take_if(|group| group.is_empty());
+        if current == Some(&config) {
             return Ok(Vec::new());
         }
-        Ok(vec![Key::config(scope).entry(&Scoped::new(scope, settings))])
+        Ok(vec![Key::config(scope).entry(&Scoped::new(scope, config))])
     }
 
     pub(super) fn delete_config(&self, scope: &str) -> Result<Vec<Entry>, ApiError> {

@@ -53,9 +53,6 @@ impl Command {
     /// The scope and the size of the config or mode that it sets.
     pub(crate) fn added_setting(&self) -> Option<(&str, usize)> {
         match self {
-            Self::UpdateConfig { scope, update } => {
-                Some((scope.as_str(), setting_bytes(scope, update)))
-            }
             Self::PatchConfig { scope, patch } => {
                 Some((scope.as_str(), setting_bytes(scope, patch)))
             }

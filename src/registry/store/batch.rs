@@ -44,7 +44,7 @@ impl<M: Machine> Batch<M> {
             )));
         }
         for entry in entries {
-            self.state.apply(&entry);
+            self.state.apply(&entry, None);
             self.size_bytes += size_bytes(&entry);
             self.entries.push(entry);
         }

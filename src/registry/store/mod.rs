@@ -49,12 +49,7 @@ pub struct Decision {
 pub trait Machine: Clone + Default + Send + Sync + 'static {
     /// Applies a committed record. A record that it cannot understand is skipped. The entry's
     /// bytes are slices of a fetch response, so a machine copies what it keeps.
-    fn apply(&mut self, entry: &Entry);
-
-    /// [`Self::apply`] for a record that may have a timestamp.
-    fn apply_at(&mut self, entry: &Entry, _timestamp_ms: Option<i64>) {
-        self.apply(entry);
-    }
+    fn apply(&mut self, entry: &Entry, timestamp_ms: Option<i64>);
 
     /// The estimated memory of the state, which is charged to the `schemas` budget.
     fn memory_bytes(&self) -> usize {
@@ -104,7 +99,7 @@ struct Table(std::collections::BTreeMap<Bytes, Bytes>);
 
 #[cfg(test)]
 impl Machine for Table {
-    fn apply(&mut self, entry: &Entry) {
+    fn apply(&mut self, entry: &Entry, _: Option<i64>) {
         match &entry.value {
             Some(value) => self.0.insert(entry.key.clone(), value.clone()),
             None => self.0.remove(&entry.key),

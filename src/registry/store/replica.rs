@@ -52,7 +52,7 @@ impl<M: Machine> Replica<M> {
         for record in fetched.raw_records()? {
             if let Some(key) = record.key {
                 let timestamp_ms = Some(record.timestamp_ms).filter(|ms| *ms >= 0);
-                self.state.apply_at(&Entry { key, value: record.value }, timestamp_ms);
+                self.state.apply(&Entry { key, value: record.value }, timestamp_ms);
             }
         }
         (self.next.offset, self.last_epoch) = (Offset(last.last_offset + 1), last_epoch);

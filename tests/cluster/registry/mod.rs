@@ -59,7 +59,7 @@ impl TestRegistry {
     pub(crate) async fn start(node: &TestNode) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let start = |host| Registry::start(host, Loopback(listener), None);
+        let start = |host| Registry::start(host, Loopback(listener), None, false);
         node.node.start_service(ServiceName::Registry, start);
         Self::at(&url, &TestCa::new().trust_store())
     }

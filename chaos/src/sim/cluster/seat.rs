@@ -416,7 +416,7 @@ impl Seat {
     async fn start_registry(&self, node: &Node) -> io::Result<()> {
         if self.config.registry_listener().is_some() {
             let listener = SimListener::bind(REGISTRY_PORT).await?;
-            let start = |host| SchemaRegistry::start(host, listener, None);
+            let start = |host| SchemaRegistry::start(host, listener, None, false);
             node.start_service(ServiceName::Registry, start);
         }
         Ok(())

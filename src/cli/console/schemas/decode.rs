@@ -71,7 +71,7 @@ impl Decoder {
             let schema = catalog.parsed(&state, &version).await?;
             catalog.run(move || decode_for_mask(&schema, header.as_deref(), &data)).await??
         } else {
-            catalog.decode_as(&state, &version, header, data, style).await?
+            catalog.decode(&state, &version, header, data, style).await?
         };
         Ok(Some(Decoded { format: format_name(format), schema_id: version.id, json }))
     }

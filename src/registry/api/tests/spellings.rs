@@ -24,7 +24,7 @@ impl Api {
         let key = r#"{"keytype":"SCHEMA","subject":"s","version":1,"magic":1}"#.into();
         let value = json!({ "id": 1, "schemaType": "PROTOBUF", "schema": STORED, "ottlaForm": "canonical" });
         store.load(&[crate::store::Entry { key, value: Some(value.to_string().into()) }]);
-        let catalog = Catalog::with_indexes(host.clone(), store.clone(), counts_map_entries);
+        let catalog = Catalog::new(host.clone(), store.clone(), counts_map_entries);
         let fixture = Fixture { catalog, host, store };
         let routes = crate::api::routes(fixture.guard(), (), fixture.catalog.clone());
         Self { server: serve(routes).await, fixture }

@@ -63,7 +63,7 @@ fn assert_same(before: &State, after: &State) {
 impl Registry {
     fn load(log: Vec<Entry>) -> Self {
         let mut state = State::default();
-        log.iter().for_each(|entry| state.apply(entry));
+        log.iter().for_each(|entry| state.apply(entry, None));
         Self { state, log }
     }
 
@@ -73,7 +73,7 @@ impl Registry {
 
     fn run_once(&mut self, command: &Command) -> Result<Outcome, ApiError> {
         let decision = self.state.decide(&to_json(command), 7);
-        decision.entries.iter().for_each(|entry| self.state.apply(entry));
+        decision.entries.iter().for_each(|entry| self.state.apply(entry, None));
         self.log.extend(decision.entries);
         Outcome::decode(&decision.response)
     }
@@ -100,8 +100,8 @@ impl Registry {
     }
 
     fn configure(&mut self, scope: &str, config: Value) {
-        let update = serde_json::from_value(config).unwrap();
-        self.run(&Command::UpdateConfig { scope: scope.into(), update }).unwrap();
+        let patch = serde_json::from_value(config).unwrap();
+        self.run(&Command::PatchConfig { scope: scope.into(), patch }).unwrap();
     }
 
     fn set_mode(&mut self, scope: &str, mode: Mode) {
@@ -285,14 +285,11 @@ fn references_are_resolved_once_in_order_and_cycles_end() {
 }
 
 #[test]
-fn a_config_change_that_the_released_writer_would_truncate_is_a_new_command() {
-    let is_released = |patch: Value| {
-        let command = Command::configure(String::new(), serde_json::from_value(patch).unwrap());
-        matches!(command, Command::UpdateConfig { .. })
-    };
-    assert!(is_released(json!({ "compatibilityLevel": "FULL", "normalize": true })));
-    assert!(!is_released(json!({ "normalize": null })));
-    assert!(!is_released(json!({ "normalize": true, "validateNewSchemas": false })));
+fn a_config_update_from_release_0_5_0_is_a_patch() {
+    let sent = r#"{"UpdateConfig":{"scope":"s","update":{"normalize":true}}}"#;
+    let command: Command = serde_json::from_str(sent).unwrap();
+    let expected = json!({ "PatchConfig": { "scope": "s", "patch": { "normalize": true } } });
+    assert_eq!(json!(command), expected);
 }
 
 #[test]
@@ -300,7 +297,7 @@ fn a_version_without_a_time_has_that_of_its_record() {
     let mut state = State::default();
     for (version, ts, expected) in [(1, None, 5), (2, Some(3), 3)] {
         let value = json!({ "id": 1, "schema": "\"int\"", "ts": ts });
-        state.apply_at(&record::Key::schema("s", version).entry(&value), Some(5));
+        state.apply(&record::Key::schema("s", version).entry(&value), Some(5));
         assert_eq!(state.latest("s").unwrap().timestamp_ms, Some(expected));
     }
 }
@@ -321,7 +318,7 @@ mod long {
         for id in 1..=100_000 {
             let text = record(&["a", "b", "c", "d", "e", "f", &format!("g{id}?")]).schema;
             let value = json!({ "id": id, "schema": text });
-            registry.state.apply(&record::Key::schema(&format!("s{id}"), 1).entry(&value));
+            registry.state.apply(&record::Key::schema(&format!("s{id}"), 1).entry(&value), None);
         }
         assert_eq!(registry.state.schema("", 54_321).map(|found| &*found.subject), Some("s54321"));
         for n in 1..=1_000 {
