@@ -6,13 +6,11 @@ use std::{
 };
 
 use flate2::{Compression, Crc, read::DeflateDecoder, write::DeflateEncoder};
+use ottla_data::converter::avro::{write_bytes, write_long};
 use ottla_schema::avro::{Blocks, Mismatch, Reader};
 use ring::rand::{SecureRandom, SystemRandom};
 
-use crate::{
-    api::{Error, Result},
-    converter::avro::{write_bytes, write_long},
-};
+use crate::api::{Error, Result};
 
 const MAGIC: &[u8] = b"Obj\x01";
 const BLOCK_BYTES: usize = 128 << 10;

@@ -1,7 +1,4 @@
-//! Converters between Kafka Connect's values and the bytes in a topic.
-
-pub(crate) use ottla_data::converter::infer;
-pub use ottla_data::converter::{avro, json, registry, text};
+//! Registers the converters, which `ottla-data` implements.
 
 use crate::api::Catalog;
 

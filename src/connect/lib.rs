@@ -27,21 +27,3 @@ pub mod transform;
 mod transport;
 mod validate;
 pub mod worker;
-
-/// The worker's sockets and stop signals.
-pub mod process {
-    pub use ottla_service::process::{Socket, stop_requested};
-}
-
-/// The log on standard error.
-pub mod logging {
-    pub(crate) use ottla_service::logging::Logger;
-    pub use ottla_service::logging::Loggers;
-}
-
-/// The compacted topics that hold a cluster's configs, offsets and statuses.
-pub mod topic_log {
-    pub use ottla_service::topic_log::{
-        TopicLog, client_error, create_if_missing, ensure_compacted, exists, transaction_error,
-    };
-}

@@ -28,7 +28,7 @@ pub(crate) async fn validate(
     if submission.errors.is_empty()
         && let (Some(kind), Some(config)) = (&checked.kind, &checked.config)
     {
-        let online = async { kind.connector().review(config, environment).await };
+        let online = async { kind.connector().validate(config, environment).await };
         let failed = |message: &str| vec![Problem::new("connector.class", message)];
         validation.errors.extend(match timeout(TIMEOUT, AssertUnwindSafe(online).catch_unwind()).await {
             Ok(Ok(found)) => {

@@ -10,6 +10,7 @@ use ottla_core::{
     http::{Limits, Server, Tls, TlsLoadError},
     tls::TlsError,
 };
+use ottla_service::{logging::Loggers, process::Socket};
 use tokio::{
     net::TcpListener,
     sync::watch,
@@ -20,8 +21,6 @@ use tracing::{info, warn};
 use crate::{
     api::{self, Catalog, Environment, Part, with_prefix},
     distributed::{self, Herder, HerderError},
-    logging::Loggers,
-    process::Socket,
     rest::{self, App, Peers, Startup},
     security::Security,
     settings::{Listener, Settings},

@@ -11,7 +11,7 @@ use ottla_core::base::TopicId;
 use ottla_data::api::is_named;
 
 use super::{
-    Config, ConfigDef, Converter, Environment, Error, Origin, Plugin, Problem, RawConfig, Record,
+    Config, ConfigDef, Converter, Environment, Error, History, Origin, Plugin, RawConfig, Record,
     Report, Result, SinkOffsets, SinkRecord, SourceBatch, SourceOffset, SourceOffsets,
     SourcePartition, TaskId, Validation,
 };
@@ -44,18 +44,7 @@ pub trait Connector: Send + Sync {
         &'a self,
         config: &'a Config,
         environment: &'a Environment,
-    ) -> BoxFuture<'a, Vec<Problem>>;
-
-    /// [`validate`](Self::validate), with the warnings about the external system.
-    fn review<'a>(
-        &'a self,
-        config: &'a Config,
-        environment: &'a Environment,
-    ) -> BoxFuture<'a, Validation> {
-        Box::pin(async {
-            Validation { errors: self.validate(config, environment).await, ..Validation::default() }
-        })
-    }
+    ) -> BoxFuture<'a, Validation>;
 
     /// Describes what no other connector may use, with the key that selects it. `config` is as
     /// stored: its references are not resolved, and its secrets are not readable.
@@ -92,22 +81,14 @@ pub trait SourceConnector: Connector {
         offset: Option<&SourceOffset>,
     ) -> Result<()>;
 
-    /// Starts a task after `offsets`, which are all of the connector's committed offsets.
+    /// Starts a task after `offsets`, which are all of the connector's committed offsets. `cluster` is a
+    /// name that no other Connect cluster has.
     fn start(
         &self,
+        cluster: String,
         context: TaskContext,
         offsets: SourceOffsets,
     ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>>;
-
-    /// Like [`start`](Self::start), with a name that no other Connect cluster has.
-    fn start_in(
-        &self,
-        _cluster: String,
-        context: TaskContext,
-        offsets: SourceOffsets,
-    ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {
-        self.start(context, offsets)
-    }
 }
 
 pub trait SourceTask: Send {
@@ -132,7 +113,12 @@ pub trait SourceTask: Send {
 }
 
 pub trait SinkConnector: Connector {
-    fn start(&self, context: TaskContext) -> BoxFuture<'static, Result<Box<dyn SinkTask>>>;
+    /// Starts a task. A sink that stores its own offsets checks them against `history`.
+    fn start(
+        &self,
+        context: TaskContext,
+        history: History,
+    ) -> BoxFuture<'static, Result<Box<dyn SinkTask>>>;
 
     /// Whether the sink stores headers as text. The default header converter then infers no types,
     /// which would turn `007` into `7`.
@@ -149,26 +135,16 @@ pub trait SinkConnector: Connector {
 
     /// Applies a user's change of the group's offsets, for a sink that tracks its own progress.
     /// The connector is stopped. `None` removes an offset, or in place of `changes` all of them.
+    /// `topics` has the IDs of the topics in `changes`.
     fn alter_offsets<'a>(
         &'a self,
+        _topics: BTreeMap<String, TopicId>,
         _connector: &'a str,
         _config: &'a Config,
         _environment: &'a Environment,
         _changes: Option<BTreeMap<Partition, Option<i64>>>,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async { Ok(()) })
-    }
-
-    /// Like [`alter_offsets`](Self::alter_offsets), with the IDs of the topics in `changes`.
-    fn alter_offsets_in<'a>(
-        &'a self,
-        _topics: BTreeMap<String, TopicId>,
-        connector: &'a str,
-        config: &'a Config,
-        environment: &'a Environment,
-        changes: Option<BTreeMap<Partition, Option<i64>>>,
-    ) -> BoxFuture<'a, Result<()>> {
-        self.alter_offsets(connector, config, environment, changes)
     }
 }
 

@@ -72,14 +72,6 @@ impl Connector for Datagen {
         &'a self,
         config: &'a Config,
         environment: &'a Environment,
-    ) -> BoxFuture<'a, Vec<Problem>> {
-        Box::pin(async { Vec::from_iter(DataSet::new(config, &environment.sandbox).err()) })
-    }
-
-    fn review<'a>(
-        &'a self,
-        config: &'a Config,
-        environment: &'a Environment,
     ) -> BoxFuture<'a, Validation> {
         Box::pin(async {
             match DataSet::new(config, &environment.sandbox) {
@@ -109,6 +101,7 @@ impl SourceConnector for Datagen {
 
     fn start(
         &self,
+        _cluster: String,
         context: TaskContext,
         offsets: SourceOffsets,
     ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {

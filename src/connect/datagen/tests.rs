@@ -13,7 +13,10 @@ fn config(keys: &[(&str, &str)]) -> Config {
 async fn start(config: &Config, task: u32, offsets: SourceOffsets) -> Box<dyn SourceTask> {
     let environment = Environment { sandbox: Arc::default(), clock: TokioClock::starting_at(0) };
     let id = TaskId { connector: "c".into(), task };
-    Datagen.start(TaskContext { id, config: config.clone(), environment }, offsets).await.unwrap()
+    Datagen
+        .start(String::new(), TaskContext { id, config: config.clone(), environment }, offsets)
+        .await
+        .unwrap()
 }
 
 fn values(schema: &Json, count: u64) -> Vec<Value> {
@@ -201,7 +204,7 @@ async fn an_annotation_without_effect_is_a_problem() {
 
 async fn warnings(config: &Config) -> String {
     let environment = Environment { sandbox: Arc::default(), clock: TokioClock::starting_at(0) };
-    let Validation { errors, warnings } = Datagen.review(config, &environment).await;
+    let Validation { errors, warnings } = Datagen.validate(config, &environment).await;
     assert_eq!(errors, []);
     warnings.into_iter().map(|warning| warning.message).collect()
 }

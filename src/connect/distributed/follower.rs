@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use ottla_client::{Client, ConsumedRecord};
+use ottla_service::topic_log::TopicLog;
 use tokio::{
     sync::{mpsc, oneshot},
     time::sleep,
@@ -16,10 +17,7 @@ use super::{
     state::State,
     statuses::Statuses,
 };
-use crate::{
-    api::{Error, Result},
-    topic_log::TopicLog,
-};
+use crate::api::{Error, Result};
 
 const MAX_WAITERS: usize = 1024;
 

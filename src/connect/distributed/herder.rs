@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use ottla_client::{Client, NewTopic};
+use ottla_service::topic_log::ensure_compacted;
 use tokio::{
     sync::{Mutex, Notify, watch},
     task::JoinSet,
@@ -28,8 +29,7 @@ use crate::{
         Catalog, Environment, Error, LossChanges, Losses, Preparer, RawConfig, RunState, Status,
         StoredConfig, TargetState, TaskId,
     },
-    task::{DetailedMetrics, OffsetEntry, Runtime, RuntimeSettings, TaskMetrics},
-    topic_log::ensure_compacted,
+    task::{OffsetEntry, Runtime, RuntimeSettings, TaskMetrics},
 };
 
 type Result<T> = std::result::Result<T, HerderError>;
@@ -212,10 +212,6 @@ impl Herder {
 
     pub(crate) fn runtime(&self) -> &Runtime {
         &self.shared.runtime
-    }
-
-    pub(crate) fn detailed_metrics(&self, name: &str) -> Vec<DetailedMetrics> {
-        self.shared.runtime.detailed_metrics(name)
     }
 
     pub async fn create(

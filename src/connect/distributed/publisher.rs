@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use ottla_client::{Client, ClientError, Producer, ProducerConfig};
+use ottla_service::topic_log::client_error;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
@@ -11,7 +12,6 @@ use super::{
     codec::Entry,
     shared::{Shared, backoff, within},
 };
-use crate::topic_log::client_error;
 
 const MAX_BATCH: usize = 1000;
 /// Limits the rate at which two workers that both claim a task overwrite each other's reports.

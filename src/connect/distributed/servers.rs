@@ -13,6 +13,7 @@ use ottla_client::{
     TcpConnect, TransactionConfig, TransactionalProducer,
 };
 use ottla_core::base::{Clock as _, SystemClock};
+use ottla_service::topic_log::{TopicLog, create_if_missing, ensure_compacted};
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
@@ -23,10 +24,9 @@ use crate::{
         Catalog, Clients, Config, ConfigDef, Connector, ConnectorKind, Converter, Data,
         Environment, Error, Plugin, Prepared, Preparer, Problem, RawConfig, Record, Report, Result,
         RunState, SourceBatch, SourceConnector, SourceOffset, SourceOffsets, SourcePartition,
-        SourceTask, StoredConfig, TargetState, TaskContext, TaskId,
+        SourceTask, StoredConfig, TargetState, TaskContext, TaskId, Validation,
     },
     task::OffsetEntry,
-    topic_log::{TopicLog, create_if_missing, ensure_compacted},
 };
 
 /// What the test connector does, and what its tasks have done.
@@ -67,8 +67,8 @@ impl Connector for Once {
         ConfigDef::default()
     }
 
-    fn validate<'a>(&'a self, _: &'a Config, _: &'a Environment) -> BoxFuture<'a, Vec<Problem>> {
-        Box::pin(async { Vec::new() })
+    fn validate<'a>(&'a self, _: &'a Config, _: &'a Environment) -> BoxFuture<'a, Validation> {
+        Box::pin(async { Validation::default() })
     }
 
     fn task_configs<'a>(
@@ -94,6 +94,7 @@ impl SourceConnector for Once {
 
     fn start(
         &self,
+        _cluster: String,
         TaskContext { id, .. }: TaskContext,
         offsets: SourceOffsets,
     ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {

@@ -65,12 +65,7 @@ impl Holder {
             let preparer = shared.runtime.preparer();
             let is_trusted =
                 preparer.trusts_tasks(&id.connector, &spec.stored, keys, signature.as_deref());
-            shared.runtime.start_stored_task(
-                spec,
-                is_trusted,
-                host,
-                Some(Arc::<Self>::clone(&self)),
-            )
+            shared.runtime.start_task(spec, is_trusted, host, Some(Arc::<Self>::clone(&self)))
         });
         let has_missed_start = self.goal.is_runnable && handle.is_none();
         while !has_missed_start && shared.read(|state| self.is_wanted(state)) {

@@ -7,6 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use ottla_client::{TransactionConfig, TransactionError, TransactionalProducer};
+use ottla_service::topic_log::transaction_error;
 use tokio::{
     sync::{Mutex, MutexGuard, Notify},
     time::{sleep, timeout},
@@ -19,7 +20,6 @@ use super::{
     shared::{Shared, backoff, within},
     state::State,
 };
-use crate::topic_log::transaction_error;
 
 /// Readers wait this long for the transaction of a crashed leader if no other worker takes over.
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(10);

@@ -5,14 +5,13 @@ use std::{
     io::Write as _,
 };
 
+use ottla_data::converter::json::write_string;
+
 use super::{
     document::{self, TIMESTAMP, Writer},
     keys::{ON_NULL, TIMESTAMP_FIELDS, VERSION_HEADER},
 };
-use crate::{
-    api::{Config, Error, Origin, Problem, Record, Result, SinkRecord, Value},
-    converter::json::write_string,
-};
+use crate::api::{Config, Error, Origin, Problem, Record, Result, SinkRecord, Value};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Operation {

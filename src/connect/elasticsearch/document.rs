@@ -1,9 +1,8 @@
 //! Writes a record's value as a document, and its key as an ID. No I/O.
 
-use crate::{
-    api::{Data, Error, MAX_DEPTH, Result, Schema, Type, Value, logical},
-    converter::json::{self, DecimalFormat, Style},
-};
+use ottla_data::converter::json::{self, DecimalFormat, Style};
+
+use crate::api::{Data, Error, MAX_DEPTH, Result, Schema, Type, Value, logical};
 
 pub(super) const TIMESTAMP: &str = "@timestamp";
 const MAX_ID_BYTES: usize = 512;

@@ -28,8 +28,8 @@ use futures::{FutureExt as _, future::BoxFuture};
 
 use self::task::Task;
 use crate::api::{
-    Catalog, Config, ConfigDef, Connector, ConnectorKind, Environment, Error, Problem, Result,
-    SinkConnector, SinkTask, TaskContext, Validation,
+    Catalog, Config, ConfigDef, Connector, ConnectorKind, Environment, Error, History, Problem,
+    Result, SinkConnector, SinkTask, TaskContext, Validation,
 };
 
 pub(crate) fn register(catalog: &mut Catalog) {
@@ -73,14 +73,6 @@ impl Connector for ElasticsearchSink {
         &'a self,
         config: &'a Config,
         environment: &'a Environment,
-    ) -> BoxFuture<'a, Vec<Problem>> {
-        Box::pin(self.review(config, environment).map(|found| found.errors))
-    }
-
-    fn review<'a>(
-        &'a self,
-        config: &'a Config,
-        environment: &'a Environment,
     ) -> BoxFuture<'a, Validation> {
         Box::pin(async {
             let mut found = validate::review(config, &environment.sandbox).await;
@@ -91,7 +83,11 @@ impl Connector for ElasticsearchSink {
 }
 
 impl SinkConnector for ElasticsearchSink {
-    fn start(&self, context: TaskContext) -> BoxFuture<'static, Result<Box<dyn SinkTask>>> {
+    fn start(
+        &self,
+        context: TaskContext,
+        _: History,
+    ) -> BoxFuture<'static, Result<Box<dyn SinkTask>>> {
         let checked = self.check_keys(&context.config);
         Box::pin(async move {
             let task =

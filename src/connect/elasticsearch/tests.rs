@@ -10,16 +10,14 @@ use axum::{
 };
 use ottla_client::Partition;
 use ottla_core::{security::Properties, tls};
+use ottla_data::converter::json;
 use parking_lot::Mutex;
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 use serde_json::{Value as Json, json};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
-use crate::{
-    api::{Data, Origin, Record, Rejected, Sandbox, SinkRecord, Value},
-    converter::json,
-};
+use crate::api::{Data, Origin, Record, Rejected, Sandbox, SinkRecord, Value};
 
 /// `keys` are `name=value` pairs, separated by spaces.
 pub(super) fn config(url: &str, keys: &str) -> Config {

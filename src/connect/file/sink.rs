@@ -9,15 +9,13 @@ use std::{
 
 use futures::future::BoxFuture;
 use ottla_core::base::run_blocking_inline;
+use ottla_data::converter::text;
 use rustix::fs::{FlockOperation, flock};
 
 use super::{confined::ConfinedPath, reader::is_same_file};
-use crate::{
-    api::{
-        Config, ConfigDef, Connector, Environment, Error, Key, KeyType, Problem, Rejected, Result,
-        SinkConnector, SinkOffsets, SinkRecord, SinkTask, TaskContext,
-    },
-    converter::text,
+use crate::api::{
+    Config, ConfigDef, Connector, Environment, Error, History, Key, KeyType, Rejected, Result,
+    SinkConnector, SinkOffsets, SinkRecord, SinkTask, TaskContext, Validation,
 };
 
 /// A task of release 0.2.0 holds the lock for as long as it runs, so the wait is limited.
@@ -40,13 +38,20 @@ impl Connector for FileSink {
         &'a self,
         config: &'a Config,
         environment: &'a Environment,
-    ) -> BoxFuture<'a, Vec<Problem>> {
-        Box::pin(async { ConfinedPath::validate(config, &environment.sandbox) })
+    ) -> BoxFuture<'a, Validation> {
+        Box::pin(async {
+            let errors = ConfinedPath::validate(config, &environment.sandbox);
+            Validation { errors, warnings: Vec::new() }
+        })
     }
 }
 
 impl SinkConnector for FileSink {
-    fn start(&self, context: TaskContext) -> BoxFuture<'static, Result<Box<dyn SinkTask>>> {
+    fn start(
+        &self,
+        context: TaskContext,
+        _: History,
+    ) -> BoxFuture<'static, Result<Box<dyn SinkTask>>> {
         Box::pin(async move {
             let path = ConfinedPath::new(&context.config, &context.environment.sandbox)?;
             let file = run_blocking_inline(|| path.open_to_append())?;

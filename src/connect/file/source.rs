@@ -15,9 +15,9 @@ use super::{
     offset::Offset,
 };
 use crate::api::{
-    Config, ConfigDef, Connector, Data, Environment, Error, Key, KeyType, Problem, RawConfig,
-    Record, Report, Result, Schema, SchemaRef, SourceBatch, SourceConnector, SourceOffset,
-    SourceOffsets, SourcePartition, SourceTask, TaskContext, Type, Value,
+    Config, ConfigDef, Connector, Data, Environment, Error, Key, KeyType, RawConfig, Record,
+    Report, Result, Schema, SchemaRef, SourceBatch, SourceConnector, SourceOffset, SourceOffsets,
+    SourcePartition, SourceTask, TaskContext, Type, Validation, Value,
 };
 
 const IDLE_WAIT: Duration = Duration::from_millis(100);
@@ -58,8 +58,11 @@ impl Connector for FileSource {
         &'a self,
         config: &'a Config,
         environment: &'a Environment,
-    ) -> BoxFuture<'a, Vec<Problem>> {
-        Box::pin(async { ConfinedPath::validate(config, &environment.sandbox) })
+    ) -> BoxFuture<'a, Validation> {
+        Box::pin(async {
+            let errors = ConfinedPath::validate(config, &environment.sandbox);
+            Validation { errors, warnings: Vec::new() }
+        })
     }
 
     fn task_configs<'a>(
@@ -92,6 +95,7 @@ impl SourceConnector for FileSource {
 
     fn start(
         &self,
+        _cluster: String,
         context: TaskContext,
         offsets: SourceOffsets,
     ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {

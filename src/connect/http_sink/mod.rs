@@ -19,9 +19,9 @@ use self::{
     request::{Batch, Template},
 };
 use crate::api::{
-    Catalog, Config, ConfigDef, Connector, ConnectorKind, Environment, Error, Problem, Rejected,
-    Report, Result, Sandbox, SinkConnector, SinkOffsets, SinkRecord, SinkTask, TaskContext,
-    Validation,
+    Catalog, Config, ConfigDef, Connector, ConnectorKind, Environment, Error, History, Problem,
+    Rejected, Report, Result, Sandbox, SinkConnector, SinkOffsets, SinkRecord, SinkTask,
+    TaskContext, Validation,
 };
 use crate::http::{self, is_denial};
 
@@ -47,34 +47,27 @@ impl Connector for HttpSink {
         &'a self,
         config: &'a Config,
         environment: &'a Environment,
-    ) -> BoxFuture<'a, Vec<Problem>> {
-        Box::pin(async {
-            // The endpoint itself gets no request, because any could have an effect.
-            let mut task = match Task::new(config, &environment.sandbox) {
-                Ok(task) => task,
-                Err(problem) => return vec![problem],
-            };
-            Vec::from_iter(task.client.authorization().await.err().map(|error| match error {
-                Error::Retriable(message) => Problem::new("oauth2.token.url", message),
-                error => Problem::new("oauth2.client.secret", error),
-            }))
-        })
-    }
-
-    fn review<'a>(
-        &'a self,
-        config: &'a Config,
-        environment: &'a Environment,
     ) -> BoxFuture<'a, Validation> {
         Box::pin(async {
-            let errors = self.validate(config, environment).await;
-            Validation { errors, warnings: keys::ignored(config) }
+            // The endpoint itself gets no request, because any could have an effect.
+            let problem = match Task::new(config, &environment.sandbox) {
+                Ok(mut task) => task.client.authorization().await.err().map(|error| match error {
+                    Error::Retriable(message) => Problem::new("oauth2.token.url", message),
+                    error => Problem::new("oauth2.client.secret", error),
+                }),
+                Err(problem) => Some(problem),
+            };
+            Validation { errors: Vec::from_iter(problem), warnings: keys::ignored(config) }
         })
     }
 }
 
 impl SinkConnector for HttpSink {
-    fn start(&self, context: TaskContext) -> BoxFuture<'static, Result<Box<dyn SinkTask>>> {
+    fn start(
+        &self,
+        context: TaskContext,
+        _: History,
+    ) -> BoxFuture<'static, Result<Box<dyn SinkTask>>> {
         Box::pin(async move {
             let task = Task::new(&context.config, &context.environment.sandbox);
             let task: Box<dyn SinkTask> = Box::new(task.map_err(|it| Error::fatal(it.message))?);

@@ -1,14 +1,12 @@
 //! Turns records into the methods, URLs and bodies of requests. No I/O.
 
 use bytes::Bytes;
+use ottla_data::converter::{json, text};
 use ottla_service::rest::escape;
 use reqwest::{Method, StatusCode, Url};
 
 use super::keys::untrimmed;
-use crate::{
-    api::{Config, Data, Error, Origin, Problem, Record, Result, Sandbox, Value, logical},
-    converter::{json, text},
-};
+use crate::api::{Config, Data, Error, Origin, Problem, Record, Result, Sandbox, Value, logical};
 
 const URL: &str = "http.api.url";
 const TOPIC: &str = "${topic}";

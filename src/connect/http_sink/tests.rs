@@ -186,7 +186,7 @@ async fn a_token_is_reused_until_the_endpoint_rejects_it() {
     assert_eq!(issuer.requests(), [request; 2]);
 
     let environment = Environment { sandbox: Arc::default(), clock: Arc::new(SystemClock) };
-    let problems = HttpSink.validate(&config(&server.url, &keys[..4]), &environment).await;
+    let problems = HttpSink.validate(&config(&server.url, &keys[..4]), &environment).await.errors;
     assert_eq!(problems[0].key, "oauth2.client.secret");
     assert_eq!(issuer.log.lock().headers[2]["authorization"], "Basic aWQ6cyY=");
 }
@@ -298,7 +298,7 @@ async fn a_key_without_effect_is_a_warning() {
         let pairs: Vec<_> = keys.split(' ').filter_map(|pair| pair.split_once('=')).collect();
         let environment = Environment { sandbox: Arc::default(), clock: Arc::new(SystemClock) };
         // Validation sends no request to the endpoint.
-        let found = HttpSink.review(&config("http://127.0.0.1/", &pairs), &environment).await;
+        let found = HttpSink.validate(&config("http://127.0.0.1/", &pairs), &environment).await;
         let names: Vec<_> = found.warnings.iter().map(|it| &*it.key).collect();
         assert_eq!((found.errors, &*names.join(" ")), (vec![], expected), "{keys}");
     }

@@ -101,12 +101,13 @@ impl Fixture {
 
     /// Validates a config, and returns each problem as `key: message`.
     pub(super) async fn problems(&self, connector: &dyn Connector, keys: &str) -> String {
-        let problems = connector.validate(&self.config(connector, keys), &self.environment).await;
+        let problems =
+            connector.validate(&self.config(connector, keys), &self.environment).await.errors;
         problems.iter().map(|problem| format!("{}: {}\n", problem.key, problem.message)).collect()
     }
 
     pub(super) async fn warnings(&self, connector: &dyn Connector, keys: &str) -> String {
-        let found = connector.review(&self.config(connector, keys), &self.environment).await;
+        let found = connector.validate(&self.config(connector, keys), &self.environment).await;
         found.warnings.into_iter().map(|it| it.message + "\n").collect()
     }
 

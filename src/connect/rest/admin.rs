@@ -9,11 +9,12 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use futures::future::join_all;
+use ottla_service::logging::Logger;
 use serde_json::{Map, Value, json};
 use tracing::level_filters::LevelFilter;
 
 use super::{ApiError, App, Reply, Startup, VERSION, call::Call};
-use crate::{distributed::Health, logging::Logger};
+use crate::distributed::Health;
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 const LOGGER_NAME_MAX_BYTES: usize = 256;

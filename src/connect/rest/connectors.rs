@@ -15,7 +15,7 @@ use super::{ApiError, App, Reply, VERSION, call::Call, configs::find, error::if_
 use crate::{
     api::{Loss, Status, TargetState, TaskId},
     distributed::{ConnectorInfo, TaskInfo},
-    task::{DetailedMetrics, OffsetEntry},
+    task::{OffsetEntry, TaskMetrics},
 };
 
 /// How long a request for metrics waits for another worker.
@@ -260,17 +260,17 @@ pub(super) async fn reset_offsets(call: Call) -> Reply {
 pub(super) async fn metrics(call: Call) -> Reply {
     #[derive(Deserialize)]
     struct Body {
-        tasks: Vec<DetailedMetrics>,
+        tasks: Vec<TaskMetrics>,
     }
     let (call, herder) = (&call, &call.app.herder().await?);
     if call.is_forwarded {
-        return ok(json!({ "tasks": herder.detailed_metrics(call.name()) }));
+        return ok(json!({ "tasks": herder.metrics(call.name()) }));
     }
     let info = call.connector().await?;
     let urls: BTreeSet<_> = info.tasks.iter().filter_map(|task| task.worker_url.clone()).collect();
     let collect = |url: String| async move {
         if url == call.app.url {
-            return Some((url, herder.detailed_metrics(call.name())));
+            return Some((url, herder.metrics(call.name())));
         }
         let received = call.send(&url, METRICS_TIMEOUT).await.ok()?;
         Some((url, serde_json::from_slice::<Body>(&received.body).ok()?.tasks))
@@ -279,7 +279,7 @@ pub(super) async fn metrics(call: Call) -> Reply {
         join_all(urls.into_iter().map(collect)).await.into_iter().flatten().collect();
     let describe = |task: &TaskInfo| {
         let (url, all) = by_worker.iter().find(|(url, _)| Some(url) == task.worker_url.as_ref())?;
-        let mut metrics = json!(all.iter().find(|metrics| metrics.totals.task == task.id.task)?);
+        let mut metrics = json!(all.iter().find(|metrics| metrics.task == task.id.task)?);
         metrics["worker_id"] = json!(url.split_once("://")?.1);
         Some(metrics)
     };

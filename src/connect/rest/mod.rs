@@ -21,6 +21,7 @@ use std::{sync::Arc, time::Duration};
 use axum::routing::MethodFilter as Method;
 use metrics_exporter_prometheus::PrometheusHandle;
 use ottla_core::http::{Access, Routes};
+use ottla_service::logging::Loggers;
 use tokio::{sync::watch, time::timeout};
 
 use self::error::{ApiError, Reply};
@@ -28,7 +29,6 @@ pub(crate) use self::{mirrors::Comparisons, peers::Peers};
 use crate::{
     api::{Catalog, Environment},
     distributed::Herder,
-    logging::Loggers,
     security::{Right, Security},
 };
 

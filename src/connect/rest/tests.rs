@@ -10,7 +10,7 @@ use tokio::{net::TcpListener, sync::oneshot, task::JoinHandle, time::sleep};
 
 use super::*;
 use crate::{
-    api::{self, Config, ConfigDef, ConnectorKind, Key, KeyType, Problem, TaskContext},
+    api::{self, Config, ConfigDef, ConnectorKind, Key, KeyType, Problem, TaskContext, Validation},
     settings::Settings,
     worker::{Worker, WorkerError},
 };
@@ -30,15 +30,12 @@ impl api::Connector for Careless {
         ConfigDef::default().group("Test", keys)
     }
 
-    fn validate<'a>(
-        &'a self,
-        config: &'a Config,
-        _: &'a Environment,
-    ) -> BoxFuture<'a, Vec<Problem>> {
+    fn validate<'a>(&'a self, config: &'a Config, _: &'a Environment) -> BoxFuture<'a, Validation> {
         Box::pin(async move {
             assert_ne!(config.text("host"), "panic");
             let problem = Problem::new("pin", format!("{} is wrong", config.text("pin")));
-            Vec::from_iter((config.text("pin") != "hunter2").then_some(problem))
+            let errors = Vec::from_iter((config.text("pin") != "hunter2").then_some(problem));
+            Validation { errors, warnings: Vec::new() }
         })
     }
 }

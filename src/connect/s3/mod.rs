@@ -28,7 +28,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use futures::future::BoxFuture;
 use ottla_client::Partition;
-use ottla_core::base::run_blocking_inline;
+use ottla_core::base::{TopicId, run_blocking_inline};
 
 use self::{commit::Bucket, settings::Settings, task::Task};
 use crate::api::{
@@ -63,39 +63,33 @@ impl Connector for S3Sink {
         &'a self,
         config: &'a Config,
         environment: &'a Environment,
-    ) -> BoxFuture<'a, Vec<Problem>> {
+    ) -> BoxFuture<'a, Validation> {
         Box::pin(async {
             let store = run_blocking_inline(|| client::connect(config, &environment.sandbox));
-            match (Settings::new(config), store) {
+            let errors = match (Settings::new(config), store) {
                 (Ok(settings), Ok(store)) => {
                     let directory = commit::parse_path(&settings.commit_prefix).unwrap_or_default();
                     Vec::from_iter(client::check_access(&*store, &directory).await)
                 }
                 (settings, store) => settings.err().into_iter().chain(store.err()).collect(),
-            }
-        })
-    }
-
-    fn review<'a>(
-        &'a self,
-        config: &'a Config,
-        environment: &'a Environment,
-    ) -> BoxFuture<'a, Validation> {
-        Box::pin(async {
-            let errors = self.validate(config, environment).await;
+            };
             Validation { errors, warnings: keys::ignored(config) }
         })
     }
 }
 
 impl SinkConnector for S3Sink {
-    fn start(&self, context: TaskContext) -> BoxFuture<'static, Result<Box<dyn SinkTask>>> {
+    fn start(
+        &self,
+        context: TaskContext,
+        history: History,
+    ) -> BoxFuture<'static, Result<Box<dyn SinkTask>>> {
         Box::pin(async move {
             let TaskContext { id, config, environment } = context;
             let (settings, bucket) = open(&id.connector, &config, &environment)?;
             bucket.check(id.task).await?;
-            let (clock, history) = (environment.clock, History::of_starting_task());
-            let task: Box<dyn SinkTask> = Box::new(Task::new(settings, bucket, clock, history));
+            let task: Box<dyn SinkTask> =
+                Box::new(Task::new(settings, bucket, environment.clock, history));
             Ok(task)
         })
     }
@@ -106,6 +100,7 @@ impl SinkConnector for S3Sink {
 
     fn alter_offsets<'a>(
         &'a self,
+        _topics: BTreeMap<String, TopicId>,
         connector: &'a str,
         config: &'a Config,
         environment: &'a Environment,

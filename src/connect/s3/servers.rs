@@ -43,7 +43,7 @@ impl Directory {
     }
 
     async fn open(&self, keys: &[(&str, &str)]) -> (Box<dyn SinkTask>, Option<i64>) {
-        let mut task = S3Sink.start(self.context(keys)).await.unwrap();
+        let mut task = S3Sink.start(self.context(keys), History::default()).await.unwrap();
         let offsets = task.open(&[(Partition::new("t", 0), None)]).await.unwrap();
         (task, offsets.into_values().next())
     }
@@ -59,12 +59,15 @@ impl Directory {
 async fn validation_reports_wrong_keys_and_a_missing_bucket() {
     let directory = Directory::new();
     let TaskContext { config, environment, .. } = directory.context(&[]);
-    assert_eq!(S3Sink.validate(&config, &environment).await, []);
+    assert_eq!(S3Sink.validate(&config, &environment).await.errors, []);
     for key in [ACCESS_KEY, SECRET_KEY, BUCKET] {
         let context = directory.context(&[(key, &directory.0)]);
-        let problems = S3Sink.validate(&context.config, &environment).await;
+        let problems = S3Sink.validate(&context.config, &environment).await.errors;
         assert_eq!(Vec::from_iter(problems.iter().map(|it| &it.key)), [key], "{problems:?}");
-        assert!(matches!(S3Sink.start(context).await, Err(Error::Fatal(_))), "{key}");
+        assert!(
+            matches!(S3Sink.start(context, History::default()).await, Err(Error::Fatal(_))),
+            "{key}"
+        );
     }
 }
 
@@ -83,7 +86,7 @@ async fn a_zombie_is_fenced_and_a_reset_starts_again() {
     assert_eq!(objects["t+0+0000000003.json"], "{\"id\":3,\"group\":0}\n");
 
     let TaskContext { id, config, environment } = directory.context(&[]);
-    S3Sink.alter_offsets(&id.connector, &config, &environment, None).await.unwrap();
+    S3Sink.alter_offsets([].into(), &id.connector, &config, &environment, None).await.unwrap();
     assert_eq!(directory.open(&[]).await.1, None);
     let commits = directory.objects(&[], "commits").await;
     assert_eq!(Vec::from_iter(commits.keys()), ["a%2Fb c/+probe-0", "a%2Fb c/t/0/manifest"]);

@@ -385,10 +385,14 @@ async fn a_store_without_conditional_puts_is_rejected_and_its_errors_are_not_quo
 
     let config = config(&[("store.url", &url), (keys::ACCESS_KEY, "a"), (keys::SECRET_KEY, "b")]);
     let environment = Environment { sandbox: Arc::default(), clock: TokioClock::starting_at(0) };
-    let Problem { message, .. } = S3Sink.validate(&config, &environment).await.remove(0);
+    let Problem { message, .. } = S3Sink.validate(&config, &environment).await.errors.remove(0);
     assert!(message.contains("403 (AccessDenied)") && !message.contains("the-token"), "{message}");
     let id = TaskId { connector: "c".into(), task: 0 };
-    let error = S3Sink.start(TaskContext { id, config, environment }).await.err().unwrap();
+    let error = S3Sink
+        .start(TaskContext { id, config, environment }, History::default())
+        .await
+        .err()
+        .unwrap();
     assert!(matches!(error, Error::Fatal(text) if text.contains("If-None-Match")));
     server.abort();
 }
@@ -418,7 +422,7 @@ async fn a_key_without_effect_is_a_warning() {
         let environment =
             Environment { sandbox: Arc::default(), clock: TokioClock::starting_at(0) };
         // Without credentials, validation sends no request.
-        let found = S3Sink.review(&config(&pairs), &environment).await;
+        let found = S3Sink.validate(&config(&pairs), &environment).await;
         let names: Vec<_> = found.warnings.iter().map(|it| &*it.key).collect();
         assert_eq!(names.join(" "), expected, "{keys}");
     }

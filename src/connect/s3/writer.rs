@@ -8,6 +8,8 @@ use std::{
     hash::{DefaultHasher, Hasher},
 };
 
+use ottla_data::converter::json::{self, Style};
+
 use super::{
     commit::{Committer, run_all},
     projection::is_same,
@@ -15,10 +17,7 @@ use super::{
     settings::{OnNull, Settings},
     siblings::{OpenFile, Row, Siblings},
 };
-use crate::{
-    api::{Data, Error, History, Origin, Report, Result, SchemaRef, SinkRecord},
-    converter::json::{self, Style},
-};
+use crate::api::{Data, Error, History, Origin, Report, Result, SchemaRef, SinkRecord};
 
 /// The most objects in one commit, which bounds the manifest.
 const MAX_FILES: usize = 1000;

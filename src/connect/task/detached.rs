@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 use ottla_client::{
     Client, ConsumedRecord, Consumer, ConsumerConfig, OffsetSpec, Partition, WireError, bulk,
 };
+use ottla_service::topic_log::client_error;
 use tokio::{sync::watch, time::Instant};
 
 use super::{
@@ -19,12 +20,9 @@ use super::{
     source::offsets::OffsetStore,
     supervisor::{Command, Reporter, Run},
 };
-use crate::{
-    api::{
-        Clients, Config, ConnectorKind, Environment, Error, Origin, Prepared, Record, Result,
-        RunState, SinkOffsets, SinkRecord, SourceOffsets, TaskId,
-    },
-    topic_log::client_error,
+use crate::api::{
+    Clients, Config, ConnectorKind, Environment, Error, Origin, Prepared, Record, Result, RunState,
+    SinkOffsets, SinkRecord, SourceOffsets, TaskId,
 };
 
 const POLL: Duration = Duration::from_secs(1);

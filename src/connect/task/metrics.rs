@@ -17,7 +17,7 @@ const WINDOW_SECONDS: u64 = 10;
 /// The shortest time between two log lines about the records of one reason.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A snapshot of one task's counters.
+/// A snapshot of one task's counters, as the REST API returns it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct TaskMetrics {
     pub task: u32,
@@ -30,14 +30,6 @@ pub struct TaskMetrics {
     /// Records that `errors.tolerance=all` skipped.
     pub skipped: u64,
     pub records_per_second: f64,
-}
-
-/// What the REST API returns for a task. A worker of release 0.2.0 sends only the totals.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct DetailedMetrics {
-    #[serde(flatten)]
-    pub(crate) totals: TaskMetrics,
     /// The number of current problems.
     pub(crate) problems: usize,
     pub(crate) skipped_by_reason: BTreeMap<String, u64>,
@@ -86,9 +78,8 @@ impl Tally {
 
 #[derive(Debug, Default)]
 struct Totals {
-    problems: usize,
-    commits: Option<CommitMetrics>,
     reasons: BTreeMap<(Outcome, &'static str), Tally>,
+    /// Without the rate and the counts by reason.
     snapshot: TaskMetrics,
     /// The records of each recent second since the start.
     seconds: VecDeque<(u64, u64)>,
@@ -181,7 +172,7 @@ impl Counters {
 
     pub(super) fn set_problems(&self, count: usize) {
         // A difference, because the task's next incarnation on this worker shares the gauge.
-        let before = std::mem::replace(&mut self.totals.lock().problems, count);
+        let before = std::mem::replace(&mut self.totals.lock().snapshot.problems, count);
         self.problems.increment(count as f64 - before as f64);
     }
 
@@ -194,7 +185,7 @@ impl Counters {
         counter!("ottla_connect_committed_rows_total", &labels).increment(rows);
         gauge!("ottla_connect_pending_rows", &labels).set(now.pending_rows as f64);
         gauge!("ottla_connect_commit_lag_seconds", &labels).set(lag.as_secs_f64());
-        let commits = &mut self.totals.lock().commits;
+        let commits = &mut self.totals.lock().snapshot.commits;
         let total = commits.unwrap_or_default();
         *commits = Some(CommitMetrics {
             count: total.count + count,
@@ -206,23 +197,9 @@ impl Counters {
 
     /// A run that ends discards its pending rows.
     pub(super) fn clear_pending_rows(&self) {
-        if self.totals.lock().commits.is_some() {
+        if self.totals.lock().snapshot.commits.is_some() {
             self.add_commits(Commits::default(), Commits::default());
         }
-    }
-
-    pub(super) fn details(&self) -> DetailedMetrics {
-        let mut details = DetailedMetrics { totals: self.snapshot(), ..DetailedMetrics::default() };
-        let totals = self.totals.lock();
-        (details.problems, details.commits) = (totals.problems, totals.commits);
-        for ((outcome, reason), tally) in &totals.reasons {
-            let by_reason = match outcome {
-                Outcome::Skipped => &mut details.skipped_by_reason,
-                Outcome::Altered => &mut details.altered_by_reason,
-            };
-            by_reason.insert((*reason).to_owned(), tally.total);
-        }
-        details
     }
 
     pub(super) fn snapshot(&self) -> TaskMetrics {
@@ -232,7 +209,16 @@ impl Counters {
         let recent = totals.seconds.iter().filter(|(second, _)| *second >= first);
         let records: u64 = recent.map(|(_, count)| count).sum();
         let seconds = (elapsed.as_secs_f64() - first as f64).max(1.0);
-        TaskMetrics { records_per_second: records as f64 / seconds, ..totals.snapshot }
+        let mut metrics = totals.snapshot.clone();
+        metrics.records_per_second = records as f64 / seconds;
+        for ((outcome, reason), tally) in &totals.reasons {
+            let by_reason = match outcome {
+                Outcome::Skipped => &mut metrics.skipped_by_reason,
+                Outcome::Altered => &mut metrics.altered_by_reason,
+            };
+            by_reason.insert((*reason).to_owned(), tally.total);
+        }
+        metrics
     }
 }
 
@@ -252,29 +238,21 @@ mod tests {
         assert_eq!(lines, [Some(2), None, None, Some(4), None, Some(1)]);
     }
 
-    #[test]
-    fn the_metrics_of_an_older_worker_are_readable() {
-        let old =
-            r#"{"task":1,"records":2,"bytes":3,"errors":4,"skipped":5,"records_per_second":0.0}"#;
-        let details: DetailedMetrics = serde_json::from_str(old).unwrap();
-        assert_eq!((details.totals.skipped, details.problems), (5, 0));
-    }
-
     #[tokio::test(start_paused = true)]
     async fn the_commit_lag_grows_until_the_run_ends_and_totals_outlast_it() {
         let counters = Counters::new(&TaskId { connector: "c".into(), task: 0 });
         counters.clear_pending_rows();
-        assert_eq!(counters.details().commits, None);
+        assert_eq!(counters.snapshot().commits, None);
         let pending_since = Some(Instant::now());
         let run = Commits { count: 1, rows: 5, pending_rows: 2, pending_since };
         counters.add_commits(Commits::default(), run);
         tokio::time::advance(Duration::from_secs(3)).await;
         counters.add_commits(run, run);
         let expected = CommitMetrics { count: 1, rows: 5, pending_rows: 2, lag_ms: 3000 };
-        assert_eq!(counters.details().commits, Some(expected));
+        assert_eq!(counters.snapshot().commits, Some(expected));
         counters.clear_pending_rows();
         let expected = CommitMetrics { pending_rows: 0, lag_ms: 0, ..expected };
-        assert_eq!(counters.details().commits, Some(expected));
+        assert_eq!(counters.snapshot().commits, Some(expected));
     }
 
     #[tokio::test(start_paused = true)]

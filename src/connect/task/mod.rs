@@ -32,10 +32,12 @@ use std::{
 
 use futures::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 use ottla_client::{Client, NewTopic, TransactionConfig, TransactionalProducer};
+use ottla_service::topic_log::{self, transaction_error};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
+pub(crate) use self::detached::{ConnectorPair, DetachedConnector};
 use self::{
     check::OTHER_PLUGINS,
     metrics::Counters,
@@ -48,16 +50,9 @@ pub use self::{
     nulls::null_warning,
     supervisor::TaskHandle,
 };
-pub(crate) use self::{
-    detached::{ConnectorPair, DetachedConnector},
-    metrics::DetailedMetrics,
-};
-use crate::{
-    api::{
-        Catalog, Config, ConnectorKind, Environment, Error, LossStore, Prepared, Preparer,
-        RawConfig, Result, RunState, SourceOffset, StoredConfig, TaskId,
-    },
-    topic_log::{self, transaction_error},
+use crate::api::{
+    Catalog, Config, ConnectorKind, Environment, Error, LossStore, Prepared, Preparer, RawConfig,
+    Result, RunState, SourceOffset, StoredConfig, TaskId,
 };
 
 /// The worker's keys that affect tasks.
@@ -163,14 +158,10 @@ impl Runtime {
     }
 
     /// Starts a task in the background. Failures are reported to `host`.
-    #[must_use]
-    pub fn start_task(&self, spec: TaskSpec, host: Arc<dyn TaskHost>) -> TaskHandle {
-        self.start_stored_task(spec, true, host, None)
-    }
-
+    ///
     /// Unless the task's keys are trusted, each run first checks them against the connector's.
     /// Without a store, a problem about lost data lasts only until the task stops.
-    pub(crate) fn start_stored_task(
+    pub(crate) fn start_task(
         &self,
         spec: TaskSpec,
         is_trusted: bool,
@@ -217,15 +208,10 @@ impl Runtime {
     }
 
     /// The metrics of the connector's tasks on this worker, since each was started here.
-    #[must_use]
-    pub fn metrics(&self, connector: &str) -> Vec<TaskMetrics> {
-        self.detailed_metrics(connector).into_iter().map(|it| it.totals).collect()
-    }
-
-    pub(crate) fn detailed_metrics(&self, connector: &str) -> Vec<DetailedMetrics> {
+    pub(crate) fn metrics(&self, connector: &str) -> Vec<TaskMetrics> {
         let counters = self.0.counters.lock();
         let own = counters.iter().filter(|(id, _)| id.connector == connector);
-        own.filter_map(|(_, counters)| Some(counters.upgrade()?.details())).collect()
+        own.filter_map(|(_, counters)| Some(counters.upgrade()?.snapshot())).collect()
     }
 
     /// The Kafka cluster's ID and `group.id`.

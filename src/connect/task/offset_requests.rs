@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use ottla_client::{Client, ClientError, Committed, Partition, WireError, group_offsets};
+use ottla_service::topic_log::{self, client_error};
 use serde_json::{Value as Json, json};
 use tokio::time::timeout;
 
@@ -19,7 +20,6 @@ use crate::{
     },
     cdc::Capture,
     iceberg,
-    topic_log::{self, client_error},
 };
 
 /// How long a change of a sink's offsets waits for the partitions' leaders.
@@ -141,8 +141,7 @@ impl Runtime {
                 }
                 let topics =
                     client.view().topics.values().map(|it| (it.name.to_string(), it.id)).collect();
-                sink.alter_offsets_in(topics, connector, &config, &self.0.environment, changes)
-                    .await
+                sink.alter_offsets(topics, connector, &config, &self.0.environment, changes).await
             }
             (ConnectorKind::Source(_), _) => Ok(()),
         }

@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use super::{Runtime, RuntimeSettings, TaskHost};
-use crate::api::*;
+use crate::api::{History, Validation, *};
 
 /// Parses `key=value` pairs that are separated by spaces.
 pub(super) fn raw(pairs: &str) -> RawConfig {
@@ -331,8 +331,8 @@ impl Connector for ListSource {
         ConfigDef::default().group("List", [Key::new("topic", KeyType::String, ""), exact])
     }
 
-    fn validate<'a>(&'a self, _: &'a Config, _: &'a Environment) -> BoxFuture<'a, Vec<Problem>> {
-        Box::pin(async { Vec::new() })
+    fn validate<'a>(&'a self, _: &'a Config, _: &'a Environment) -> BoxFuture<'a, Validation> {
+        Box::pin(async { Validation::default() })
     }
 }
 
@@ -348,6 +348,7 @@ impl SourceConnector for ListSource {
 
     fn start(
         &self,
+        _cluster: String,
         context: TaskContext,
         offsets: SourceOffsets,
     ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {
@@ -405,13 +406,17 @@ impl Connector for ListSink {
         ConfigDef::default()
     }
 
-    fn validate<'a>(&'a self, _: &'a Config, _: &'a Environment) -> BoxFuture<'a, Vec<Problem>> {
-        Box::pin(async { Vec::new() })
+    fn validate<'a>(&'a self, _: &'a Config, _: &'a Environment) -> BoxFuture<'a, Validation> {
+        Box::pin(async { Validation::default() })
     }
 }
 
 impl SinkConnector for ListSink {
-    fn start(&self, context: TaskContext) -> BoxFuture<'static, Result<Box<dyn SinkTask>>> {
+    fn start(
+        &self,
+        context: TaskContext,
+        _: History,
+    ) -> BoxFuture<'static, Result<Box<dyn SinkTask>>> {
         let task = ListWriter { probe: self.0.clone(), task: context.id.task, checks: None };
         Box::pin(async { Ok(Box::new(task) as Box<dyn SinkTask>) })
     }

@@ -6,17 +6,15 @@ use bigdecimal::{
     BigDecimal, ToPrimitive as _, Zero as _,
     num_bigint::{BigInt, ToBigInt as _},
 };
+use ottla_data::converter::text;
 
 use super::{
     Nulls, Side, check_not_empty, keys, replace_null_key,
     row::{self, Row, in_field, type_name},
 };
-use crate::{
-    api::{
-        Config, ConfigDef, Data, Error, Key, KeyType, Record, Report, Result, Schema, SchemaCache,
-        SchemaRef, Transform, Type, Value, logical,
-    },
-    converter::text,
+use crate::api::{
+    Config, ConfigDef, Data, Error, Key, KeyType, Record, Report, Result, Schema, SchemaCache,
+    SchemaRef, Transform, Type, Value, logical,
 };
 
 const TARGETS: [Type; 8] = [

@@ -2,18 +2,17 @@
 
 use std::sync::Arc;
 
+use ottla_data::converter;
+
 use super::{
     Nulls, Side, check_not_empty, keys, list, replace_null_key,
     reshape::Selection,
     row::{self, Row},
     text_or_empty,
 };
-use crate::{
-    api::{
-        Config, ConfigDef, Data, Error, Header, Importance, Key, KeyType, Record, Report, Result,
-        Schema, Transform, Type,
-    },
-    converter,
+use crate::api::{
+    Config, ConfigDef, Data, Error, Header, Importance, Key, KeyType, Record, Report, Result,
+    Schema, Transform, Type,
 };
 
 pub(super) struct DropHeaders(Vec<Arc<str>>);

@@ -55,11 +55,6 @@ const RESET: &str = "the group's offsets were beyond the end of the log, as afte
     auto.offset.reset has moved the sink. If it lacks records, stop the connector, and set its offsets \
     with 'ottla connect offsets'. A restart of the task clears this";
 
-tokio::task_local! {
-    /// `SinkTask` and `TaskContext` are released, so neither can gain a private member for this.
-    static STARTING: History;
-}
-
 /// The next offset to consume, and the leader epoch of the records before it. An offset that a user
 /// has set, or that release 0.4.0 has stored, has no epoch and no mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -162,15 +157,6 @@ pub(crate) struct History {
 impl History {
     pub(crate) fn new(cluster: Arc<dyn Cluster>, task: String, report: Report) -> Self {
         Self { cluster: Some(cluster), task, report, known: Arc::default() }
-    }
-
-    /// Runs the future of `SinkConnector::start`, in which [`Self::of_starting_task`] returns this.
-    pub(crate) async fn offer<T>(&self, start: impl Future<Output = T>) -> T {
-        STARTING.scope(self.clone(), start).await
-    }
-
-    pub(crate) fn of_starting_task() -> Self {
-        STARTING.try_with(Self::clone).unwrap_or_default()
     }
 
     /// Returns once the losses that the run has reported are durable.

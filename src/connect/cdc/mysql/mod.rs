@@ -32,8 +32,8 @@ use futures::future::BoxFuture;
 
 use super::{hidden, names, signal};
 use crate::api::{
-    Config, ConfigDef, Connector, Environment, Problem, RawConfig, Result, SourceConnector,
-    SourceOffset, SourceOffsets, SourcePartition, SourceTask, TaskContext, Validation,
+    Config, ConfigDef, Connector, Environment, RawConfig, Result, SourceConnector, SourceOffset,
+    SourceOffsets, SourcePartition, SourceTask, TaskContext, Validation,
 };
 
 /// Either class works with either server. The class decides the names in the records.
@@ -59,14 +59,6 @@ impl Connector for MySqlConnector {
     }
 
     fn validate<'a>(
-        &'a self,
-        config: &'a Config,
-        environment: &'a Environment,
-    ) -> BoxFuture<'a, Vec<Problem>> {
-        Box::pin(async { self.review(config, environment).await.errors })
-    }
-
-    fn review<'a>(
         &'a self,
         config: &'a Config,
         environment: &'a Environment,
@@ -110,6 +102,7 @@ impl SourceConnector for MySqlConnector {
 
     fn start(
         &self,
+        _cluster: String,
         context: TaskContext,
         offsets: SourceOffsets,
     ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {

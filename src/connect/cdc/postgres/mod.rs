@@ -34,8 +34,8 @@ use futures::future::BoxFuture;
 
 use super::{MAX_BATCH_BYTES, names};
 use crate::api::{
-    Config, ConfigDef, Connector, Environment, Problem, RawConfig, Result, SourceConnector,
-    SourceOffset, SourceOffsets, SourcePartition, SourceTask, TaskContext, Validation,
+    Config, ConfigDef, Connector, Environment, RawConfig, Result, SourceConnector, SourceOffset,
+    SourceOffsets, SourcePartition, SourceTask, TaskContext, Validation,
 };
 
 pub(super) struct PostgresConnector;
@@ -54,14 +54,6 @@ impl Connector for PostgresConnector {
     }
 
     fn validate<'a>(
-        &'a self,
-        config: &'a Config,
-        environment: &'a Environment,
-    ) -> BoxFuture<'a, Vec<Problem>> {
-        Box::pin(async { self.review(config, environment).await.errors })
-    }
-
-    fn review<'a>(
         &'a self,
         config: &'a Config,
         environment: &'a Environment,
@@ -109,14 +101,6 @@ impl SourceConnector for PostgresConnector {
     }
 
     fn start(
-        &self,
-        context: TaskContext,
-        offsets: SourceOffsets,
-    ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {
-        self.start_in(String::new(), context, offsets)
-    }
-
-    fn start_in(
         &self,
         cluster: String,
         context: TaskContext,

@@ -63,7 +63,10 @@ impl Files {
     async fn source(&self, file: &Path, position: u64) -> Box<dyn SourceTask> {
         let offset = SourceOffset::from_iter([("position".into(), position.into())]);
         let offsets = [(SourcePartition::new(&json!({"filename": file})), offset)];
-        FileSource.start(self.context(&FileSource, file), offsets.into()).await.unwrap()
+        FileSource
+            .start(String::new(), self.context(&FileSource, file), offsets.into())
+            .await
+            .unwrap()
     }
 }
 
@@ -87,7 +90,7 @@ impl Tail {
     async fn poll(&mut self) -> Result<()> {
         if self.task.is_none() {
             let context = self.files.context_with(&FileSource, &self.log, &self.keys);
-            self.task = Some(FileSource.start(context, self.offsets.clone()).await?);
+            self.task = Some(FileSource.start(String::new(), context, self.offsets.clone()).await?);
         }
         let batch = self.task.as_mut().unwrap().poll().await?;
         self.lines.extend(batch.records.iter().map(|it| it.value.value.as_str().unwrap().into()));
@@ -172,9 +175,16 @@ async fn only_regular_files_in_allowed_directories_are_accepted() {
     let names = ["../other/f", "link", "dangling", "fifo", "."];
     for file in names.map(|name| files.path("allowed").join(name)) {
         let context = files.context(&FileSink, &file);
-        assert_eq!(FileSink.validate(&context.config, &context.environment).await.len(), 1);
-        assert!(matches!(FileSink.start(context).await, Err(Error::Fatal(_))), "{file:?}");
-        let started = FileSource.start(files.context(&FileSource, &file), SourceOffsets::new());
+        assert_eq!(FileSink.validate(&context.config, &context.environment).await.errors.len(), 1);
+        assert!(
+            matches!(FileSink.start(context, History::default()).await, Err(Error::Fatal(_))),
+            "{file:?}"
+        );
+        let started = FileSource.start(
+            String::new(),
+            files.context(&FileSource, &file),
+            SourceOffsets::new(),
+        );
         assert!(matches!(started.await, Err(Error::Fatal(_))), "{file:?}");
     }
     assert_eq!(FileSink.definition().validate(&RawConfig::new()).errors[0].key, "file");
@@ -228,7 +238,8 @@ async fn the_sink_appends_lines_follows_a_rotation_and_commits_nothing_for_a_del
     let records = Vec::from(values.map(record));
     let consumed = SinkOffsets::from([(partition.clone(), 3)]);
 
-    let mut task = FileSink.start(files.context(&FileSink, &file)).await.unwrap();
+    let mut task =
+        FileSink.start(files.context(&FileSink, &file), History::default()).await.unwrap();
     assert_eq!(task.put(records.clone(), false).await, Ok(Vec::new()));
     assert_eq!(task.pre_commit(&consumed).await, Ok(consumed.clone()));
     assert_eq!(fs::read_to_string(&file).unwrap(), "torn\né\nnull\nStruct{id=1}\n");

@@ -15,6 +15,7 @@ use std::{
 };
 
 use ottla_client::{Client, Committed, Consumer, ConsumerConfig, OffsetSpec, Partition};
+use ottla_service::topic_log::{client_error, exists};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -25,7 +26,6 @@ use crate::{
         catalog::Table,
         spec::{Announcement, DataFile, TableMetadata},
     },
-    topic_log::{client_error, exists},
 };
 
 /// The control topic and the group follow, joined with a dot.

@@ -4,6 +4,7 @@
 use std::{borrow::Cow, collections::BTreeSet};
 
 use bytes::Bytes;
+use ottla_data::converter::{avro, json};
 
 use super::{
     change::{Change, Operation},
@@ -14,7 +15,6 @@ use crate::{
         Config, Data, Error, Field, Header, Problem, Result, Schema, SchemaRef, SinkRecord, Type,
         Value, logical,
     },
-    converter::{avro, json},
     postgres::placeholder::Placeholder,
 };
 

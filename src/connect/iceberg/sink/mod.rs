@@ -167,14 +167,6 @@ impl Connector for IcebergSink {
         &'a self,
         config: &'a Config,
         environment: &'a Environment,
-    ) -> BoxFuture<'a, Vec<Problem>> {
-        Box::pin(async { self.review(config, environment).await.errors })
-    }
-
-    fn review<'a>(
-        &'a self,
-        config: &'a Config,
-        environment: &'a Environment,
     ) -> BoxFuture<'a, Validation> {
         Box::pin(async {
             let mut found = Validation { errors: Vec::new(), warnings: tabular::warnings(config) };
@@ -186,13 +178,16 @@ impl Connector for IcebergSink {
 }
 
 impl SinkConnector for IcebergSink {
-    fn start(&self, context: TaskContext) -> BoxFuture<'static, Result<Box<dyn SinkTask>>> {
+    fn start(
+        &self,
+        context: TaskContext,
+        history: History,
+    ) -> BoxFuture<'static, Result<Box<dyn SinkTask>>> {
         Box::pin(async move {
             let TaskContext { id, config, environment } = context;
             let (settings, catalog) =
                 open(&config, &environment).map_err(|it| Error::fatal(it.message))?;
             catalog.check().await?;
-            let history = History::of_starting_task();
             let task: Box<dyn SinkTask> =
                 Box::new(Task::new(id.connector, settings, catalog, history));
             Ok(task)
@@ -207,7 +202,7 @@ impl SinkConnector for IcebergSink {
         true
     }
 
-    fn alter_offsets_in<'a>(
+    fn alter_offsets<'a>(
         &'a self,
         topics: BTreeMap<String, TopicId>,
         connector: &'a str,

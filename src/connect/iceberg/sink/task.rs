@@ -19,6 +19,7 @@ use futures::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 use indexmap::IndexMap;
 use ottla_client::{Client, Partition};
 use ottla_core::base::TopicId;
+use ottla_service::topic_log::client_error;
 use tokio::time::Instant;
 
 use super::{
@@ -39,7 +40,6 @@ use crate::{
         commit::{CONCURRENCY, Handover, Offsets, Source, TableWriter, never_data},
         rows::Pool,
     },
-    topic_log::client_error,
 };
 
 /// The most tables that a task has open, and the most missing ones that it remembers.

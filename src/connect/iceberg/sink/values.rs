@@ -8,12 +8,11 @@ use std::borrow::Cow;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bigdecimal::{BigDecimal, ToPrimitive as _};
 use jiff::{civil, fmt::temporal::Pieces};
-use ottla_data::api::LOGICAL_TYPE;
+use ottla_data::{api::LOGICAL_TYPE, converter::json};
 
 use super::envelope::Typed;
 use crate::{
     api::{Error, Result, Schema, Value, logical},
-    converter::json,
     iceberg::{
         rows::signed,
         spec::{Literal, Type},

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use ottla_data::converter::avro::write_long;
 use ottla_schema::avro::{Blocks, Reader};
 use serde_json::{Value as Json, json};
 
 use crate::{
     api::{Error, Result},
     avro_file::{FileReader, malformed},
-    converter::avro::write_long,
 };
 
 /// A manifest's schema has about half as many levels.

@@ -1,5 +1,6 @@
 //! Manifests: the files of one partition spec, each with the snapshot that added or removed it.
 
+use ottla_data::converter::avro::write_long;
 use serde_json::json;
 
 use super::{
@@ -10,7 +11,6 @@ use super::{
 use crate::{
     api::Result,
     avro_file::{Codec, FileWriter},
-    converter::avro::write_long,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,5 +1,7 @@
 //! Manifest lists: the manifests of one snapshot.
 
+use ottla_data::converter::avro::{write_bytes, write_long};
+
 use super::{
     Snapshot,
     avro::{Datum, list, optional, read_file, record, required, write_list, write_optional},
@@ -7,7 +9,6 @@ use super::{
 use crate::{
     api::Result,
     avro_file::{Codec, FileWriter},
-    converter::avro::{write_bytes, write_long},
 };
 
 /// The range of one partition field in a manifest.

@@ -31,6 +31,7 @@ use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
 use ottla_client::Partition;
+use ottla_core::base::TopicId;
 
 use self::{
     options::{Options, PROGRESS_TABLE},
@@ -44,8 +45,8 @@ use super::{
 };
 use crate::{
     api::{
-        Config, ConfigDef, Connector, Environment, Error, Problem, Result, SinkConnector, SinkTask,
-        TaskContext, Validation,
+        Config, ConfigDef, Connector, Environment, Error, History, Problem, Result, SinkConnector,
+        SinkTask, TaskContext, Validation,
     },
     transport::ConnectCause,
 };
@@ -80,14 +81,6 @@ impl Connector for JdbcSink {
         &'a self,
         config: &'a Config,
         environment: &'a Environment,
-    ) -> BoxFuture<'a, Vec<Problem>> {
-        Box::pin(async { self.review(config, environment).await.errors })
-    }
-
-    fn review<'a>(
-        &'a self,
-        config: &'a Config,
-        environment: &'a Environment,
     ) -> BoxFuture<'a, Validation> {
         Box::pin(async {
             let mut found = connection::review(config, Vec::new());
@@ -105,12 +98,17 @@ impl Connector for JdbcSink {
 }
 
 impl SinkConnector for JdbcSink {
-    fn start(&self, context: TaskContext) -> BoxFuture<'static, Result<Box<dyn SinkTask>>> {
-        Box::pin(task::start(context, self.0))
+    fn start(
+        &self,
+        context: TaskContext,
+        history: History,
+    ) -> BoxFuture<'static, Result<Box<dyn SinkTask>>> {
+        Box::pin(task::start(context, history, self.0))
     }
 
     fn alter_offsets<'a>(
         &'a self,
+        _topics: BTreeMap<String, TopicId>,
         connector: &'a str,
         config: &'a Config,
         environment: &'a Environment,
@@ -123,7 +121,9 @@ impl SinkConnector for JdbcSink {
             }
             let client = options.database.connect(&environment.sandbox, &[]).await?;
             let partitions = changes.map(|changes| changes.into_keys().collect());
-            Progress::new(connector, &options)?.forget(&client, partitions).await
+            Progress::new(connector, &options, History::default())?
+                .forget(&client, partitions)
+                .await
         }))
     }
 }
@@ -160,7 +160,8 @@ async fn check_tables(
         Vec::new()
     };
     let catalog = Catalog::prepare(&client).await?;
-    let progress = Progress::new("", options).and(Problems::new("", options)).err();
+    let progress =
+        Progress::new("", options, History::default()).and(Problems::new("", options)).err();
     let mut problems = Vec::from_iter(progress.map(|error| Problem::new(PROGRESS_TABLE, error)));
     for topic in topics {
         let check = async {

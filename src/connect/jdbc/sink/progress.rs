@@ -67,13 +67,13 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    pub(super) fn new(connector: &str, options: &Options) -> Result<Self> {
+    pub(super) fn new(connector: &str, options: &Options, history: History) -> Result<Self> {
         let parse = |name| TableName::parse(name, options).map_err(not_data);
         Ok(Self {
             connector: connector.to_owned(),
             literal: options.dialect().literal(connector).map_err(not_data)?,
             table: options.progress_table.as_deref().map(parse).transpose()?,
-            history: History::of_starting_task(),
+            history,
             is_usable: false,
             retry_at: Instant::now(),
             topic_ids: BTreeMap::new(),

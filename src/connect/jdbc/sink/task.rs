@@ -19,14 +19,20 @@ use super::{
     writer::{State, TIMEOUT, Writer},
 };
 use crate::{
-    api::{Error, Rejected, Report, Result, SinkOffsets, SinkRecord, SinkTask, TaskContext},
+    api::{
+        Error, History, Rejected, Report, Result, SinkOffsets, SinkRecord, SinkTask, TaskContext,
+    },
     jdbc::{
         connection::{CATALOG_TIMEOUT, Database, not_data, within},
         session::{Dialect, Session},
     },
 };
 
-pub(super) async fn start(context: TaskContext, flavor: Flavor) -> Result<Box<dyn SinkTask>> {
+pub(super) async fn start(
+    context: TaskContext,
+    history: History,
+    flavor: Flavor,
+) -> Result<Box<dyn SinkTask>> {
     let options = Options::new(&context.config, flavor).map_err(|p| Error::Fatal(p.message))?;
     let settings = [
         ("default_transaction_isolation", "read committed"),
@@ -52,7 +58,7 @@ pub(super) async fn start(context: TaskContext, flavor: Flavor) -> Result<Box<dy
     within(CATALOG_TIMEOUT, problems.load(&client)).await?;
     Ok(Box::new(Task {
         catalog: within(CATALOG_TIMEOUT, Catalog::prepare(&client)).await?,
-        progress: Progress::new(&context.id.connector, &options)?,
+        progress: Progress::new(&context.id.connector, &options, history)?,
         problems,
         inspector: Inspector::default(),
         permission: Permission::default(),

@@ -41,14 +41,6 @@ impl Connector for JdbcSource {
         &'a self,
         config: &'a Config,
         environment: &'a Environment,
-    ) -> BoxFuture<'a, Vec<Problem>> {
-        Box::pin(async { self.review(config, environment).await.errors })
-    }
-
-    fn review<'a>(
-        &'a self,
-        config: &'a Config,
-        environment: &'a Environment,
     ) -> BoxFuture<'a, Validation> {
         Box::pin(async {
             let mut review = connection::review(config, Vec::new());
@@ -117,6 +109,7 @@ impl SourceConnector for JdbcSource {
 
     fn start(
         &self,
+        _cluster: String,
         context: TaskContext,
         offsets: SourceOffsets,
     ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {

@@ -1,10 +1,11 @@
 //! Avro object container files.
 
+use ottla_data::converter::avro::{self, Options};
+
 use super::Encoder;
 use crate::{
     api::{Data, Result, SchemaRef},
     avro_file::{Codec, FileWriter},
-    converter::avro::{self, Options},
 };
 
 /// An estimate of a parsed schema's memory for each byte of its text.

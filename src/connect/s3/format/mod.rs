@@ -8,6 +8,10 @@ mod parquet;
 pub(super) mod tests;
 
 use ::parquet::basic::{Compression, GzipLevel, ZstdLevel};
+use ottla_data::converter::{
+    avro::Options,
+    json::{DecimalFormat, Style},
+};
 
 use self::{
     avro::AvroEncoder,
@@ -18,10 +22,6 @@ use super::keys::{HEADERS_FORMAT, KEYS_FORMAT};
 use crate::{
     api::{Config, Data, Error, Part, Result, SchemaRef},
     avro_file::Codec,
-    converter::{
-        avro::Options,
-        json::{DecimalFormat, Style},
-    },
 };
 
 /// Encodes values of one schema.

@@ -4,6 +4,7 @@ use ottla_client::{
     ConsumedRecord, Consumer, ConsumerConfig, GroupConfig, Partition, Producer, ProducerConfig,
     Record, Resource,
 };
+use ottla_service::topic_log::TopicLog;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -11,7 +12,6 @@ use super::{
     testing::{self, Probe, State, raw},
     *,
 };
-use crate::topic_log::TopicLog;
 
 mod recreated;
 mod reports;
@@ -69,7 +69,7 @@ impl Fixture {
     fn start(&self, task: u32) -> TaskHandle {
         let id = TaskId { connector: self.name.clone(), task };
         let spec = TaskSpec { id, stored: self.stored.clone(), keys: raw(""), is_paused: false };
-        self.runtime.start_task(spec, Arc::new(self.probe.clone()))
+        self.runtime.start_task(spec, true, Arc::new(self.probe.clone()), None)
     }
 
     /// Starts task 0, with the probe as its store.
@@ -77,7 +77,7 @@ impl Fixture {
         let id = TaskId { connector: self.name.clone(), task: 0 };
         let spec = TaskSpec { id, stored: self.stored.clone(), keys: raw(""), is_paused: false };
         let probe = Arc::new(self.probe.clone());
-        self.runtime.start_stored_task(spec, true, probe.clone(), Some(probe))
+        self.runtime.start_task(spec, true, probe.clone(), Some(probe))
     }
 
     async fn until(&self, condition: impl Fn(&State) -> bool) {

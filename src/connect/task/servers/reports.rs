@@ -13,7 +13,7 @@ impl Fixture {
 
     /// The number of problems, and the counts of skipped and of altered records.
     fn findings(&self) -> Json {
-        let it = self.runtime.detailed_metrics(&self.name).remove(0);
+        let it = self.runtime.metrics(&self.name).remove(0);
         json!([it.problems, it.skipped_by_reason, it.altered_by_reason])
     }
 }
@@ -142,7 +142,7 @@ async fn untrusted_keys_run_only_if_the_connector_computes_the_same() {
         let it = Fixture::source("", "a");
         let id = TaskId { connector: it.name.clone(), task };
         let spec = TaskSpec { id, stored: it.stored.clone(), keys: raw(keys), is_paused: false };
-        let _task = it.runtime.start_stored_task(spec, false, Arc::new(it.probe.clone()), None);
+        let _task = it.runtime.start_task(spec, false, Arc::new(it.probe.clone()), None);
         let trace = it.status(RunState::Running).await;
         assert_eq!(trace.contains("no valid signature"), !is_genuine, "{trace}");
         it.until(|state| state.acknowledged == i64::from(is_genuine)).await;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use ottla_client::{Client, ConsumedRecord, Header, NewTopic, Partition, Producer, Record};
+use ottla_service::topic_log;
 
 use crate::{
     api::Result,
@@ -10,7 +11,6 @@ use crate::{
         keys::DEAD_LETTER_TOPIC, overrides::ProducerSettings, pipeline::Failure,
         source::output::Writer, supervisor::Run,
     },
-    topic_log,
 };
 
 const CONTEXT: &str = "cannot store a dead letter";

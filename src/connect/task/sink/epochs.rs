@@ -15,12 +15,12 @@ use ottla_core::protocol::{
         offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic},
     },
 };
+use ottla_service::topic_log::client_error;
 
 use super::{inputs::unless_deleted, stamp::Stamp};
 use crate::{
     api::{Cluster, EpochEnd, Error, Mark, Position, Positions, Result},
     task::supervisor::Run,
-    topic_log::client_error,
 };
 
 /// A response may be empty while a broker throttles the client, or loads a segment from its store.

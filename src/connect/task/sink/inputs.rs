@@ -4,13 +4,13 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use ottla_client::{Client, Partition, WireError, retrying};
 use ottla_core::base::TopicId;
+use ottla_service::topic_log::client_error;
 use regex::Regex;
 use tokio::time::sleep;
 
 use crate::{
     api::{Config, Error, Result},
     task::keys,
-    topic_log::client_error,
 };
 
 /// How often a task checks whether a missing topic has been created, or an awaited one deleted.

@@ -28,6 +28,7 @@ use ottla_client::{
     OffsetSpec, Partition, WireError,
 };
 use ottla_core::base::TopicId;
+use ottla_service::topic_log::client_error;
 use tokio::{sync::mpsc, time::Instant};
 
 #[cfg(test)]
@@ -47,12 +48,9 @@ use super::{
     pipeline::{Failure, Pipeline, Stage},
     supervisor::{Exit, Run, contain_panic},
 };
-use crate::{
-    api::{
-        Error, History, Mark, Origin, Position, Rejected, Result, SinkConnector, SinkOffsets,
-        SinkRecord, SinkTask,
-    },
-    topic_log::client_error,
+use crate::api::{
+    Error, History, Mark, Origin, Position, Rejected, Result, SinkConnector, SinkOffsets,
+    SinkRecord, SinkTask,
 };
 
 /// The longest time between two calls to `put`.
@@ -130,7 +128,7 @@ impl Runner {
             pipeline,
             inputs: Inputs::new(&run.config)?,
             dead_letters: DeadLetters::open(run, &client).await?,
-            task: history.offer(connector.start(run.context())).await?,
+            task: connector.start(run.context(), history.clone()).await?,
             consumer: Member::new(client.clone(), settings.consumer.clone()),
             client,
             settings,

@@ -16,6 +16,7 @@ mod topics;
 use std::{sync::Arc, time::Duration};
 
 use ottla_client::{Producer, TransactionConfig, TransactionalProducer};
+use ottla_service::topic_log::transaction_error;
 use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
@@ -34,10 +35,7 @@ use super::{
     pipeline::{Failure, Outgoing, Pipeline, Stage},
     supervisor::{Exit, Run, Spawned},
 };
-use crate::{
-    api::{Error, Result, SourceBatch, SourceConnector, SourceOffsets, SourceTask, TaskId},
-    topic_log::transaction_error,
-};
+use crate::api::{Error, Result, SourceBatch, SourceConnector, SourceOffsets, SourceTask, TaskId};
 
 /// The serialized records that may wait for the writer. One larger batch may wait alone.
 const QUEUE_BYTES: usize = 4 << 20;
@@ -74,7 +72,7 @@ pub(super) async fn run(run: &Arc<Run>, connector: &dyn SourceConnector) -> Resu
         };
         let cluster = run.runtime.cluster_name().await?;
         let dismissed = run.reporter.remove_dismissed(&mut offsets);
-        let task = connector.start_in(cluster, run.context(), offsets).await?;
+        let task = connector.start(cluster, run.context(), offsets).await?;
         Ok(Some((output, task, dismissed)))
     };
     let Some(started) = run.unless_interrupted(start).await else { return Ok(Exit::Interrupted) };

@@ -12,6 +12,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use ottla_client::{Client, ConsumedRecord, NewTopic, Producer, ProducerConfig, Record};
 use ottla_core::base::Clock;
+use ottla_service::topic_log::{self, TopicLog};
 use serde_json::Value as Json;
 use tokio::time::timeout;
 
@@ -19,7 +20,6 @@ use super::output::Writer;
 use crate::{
     api::{Error, RawConfig, Result, SourceOffset, SourceOffsets, SourcePartition},
     task::Runtime,
-    topic_log::{self, TopicLog},
 };
 
 /// How long the copy to the worker's topic may delay a task.

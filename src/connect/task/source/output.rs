@@ -7,13 +7,13 @@ use ottla_client::{
     ClientError, Producer, Receipt, Record, SendError, TransactionError, TransactionalProducer,
     WireError,
 };
+use ottla_service::topic_log::{client_error, transaction_error};
 use tokio::time::timeout;
 
 use super::{offsets::OffsetStore, topics::Topics};
 use crate::{
     api::{Error, Result, SourceOffsets},
     task::pipeline::Outgoing,
-    topic_log::{client_error, transaction_error},
 };
 
 /// After this, the coordinator or the next producer aborts the transaction.

@@ -3,13 +3,13 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use ottla_client::{Client, NewTopic, WireError, retrying};
+use ottla_service::topic_log::{self, client_error};
 use regex::Regex;
 use tokio::time::{Instant, sleep};
 
 use crate::{
     api::{Config, Error, RawConfig, Result, with_prefix},
     task::keys,
-    topic_log::{self, client_error},
 };
 
 /// How long the broker may take to create a topic automatically.

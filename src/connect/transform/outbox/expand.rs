@@ -6,11 +6,9 @@ use std::{mem, sync::Arc};
 
 use bigdecimal::BigDecimal;
 use indexmap::IndexMap;
+use ottla_data::converter::json;
 
-use crate::{
-    api::{Adjustment, Config, Field, Report, Schema, SchemaRef, Type, Value},
-    converter::json,
-};
+use crate::api::{Adjustment, Config, Field, Report, Schema, SchemaRef, Type, Value};
 
 /// The values and the bytes of names that one byte of a payload may expand to. Each object in an
 /// array gets the members of all others, and each name repeats those of its parents.

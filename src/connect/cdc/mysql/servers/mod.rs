@@ -78,7 +78,7 @@ impl Fixture {
     }
 
     async fn try_start(&self) -> Result<Task> {
-        self.connector().start(self.context(), self.offsets.clone()).await
+        self.connector().start(String::new(), self.context(), self.offsets.clone()).await
     }
 
     /// The statements of other tests can delay a snapshot's lock.

@@ -118,7 +118,7 @@ impl Fixture {
 
     /// The keys and messages of the validation's errors, and of its warnings.
     async fn review(&self) -> [String; 2] {
-        let found = PostgresConnector.review(&self.parsed(), &self.environment).await;
+        let found = PostgresConnector.validate(&self.parsed(), &self.environment).await;
         let line = |problem: &Problem| format!("{}: {}\n", problem.key, problem.message);
         [found.errors, found.warnings].map(|problems| problems.iter().map(line).collect())
     }
@@ -203,7 +203,7 @@ impl Fixture {
         let id = TaskId { connector: self.config["name"].clone(), task: 0 };
         let context =
             TaskContext { id, config: self.parsed(), environment: self.environment.clone() };
-        PostgresConnector.start_in(self.cluster.to_owned(), context, self.offsets.clone()).await
+        PostgresConnector.start(self.cluster.to_owned(), context, self.offsets.clone()).await
     }
 
     async fn start(&self) -> Task {

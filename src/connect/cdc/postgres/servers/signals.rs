@@ -198,7 +198,7 @@ async fn a_signal_that_cannot_be_followed_is_reported_until_its_row_is_deleted()
     assert_eq!((failures(&task), fixture.requested()), (String::new(), Json::Null));
 
     fixture.set(&[("signal.data.collection", "public.t")]);
-    let problems = PostgresConnector.validate(&fixture.parsed(), &fixture.environment).await;
+    let problems = PostgresConnector.validate(&fixture.parsed(), &fixture.environment).await.errors;
     assert!(problems.iter().any(|it| it.message.contains("lacks one of the columns")));
     fixture.stop(task).await;
 }
@@ -386,7 +386,8 @@ async fn with_concurrent_writes_and_kills_the_copy_ends_equal_and_never_goes_bac
 async fn a_failover_slot_is_created_or_converted_if_the_server_has_them() {
     let mut fixture = Fixture::new(ROWS, &[("slot.failover", "true")]).await;
     if fixture.sql("SELECT current_setting('server_version_num')::int < 170000").await == ["t"] {
-        let problems = PostgresConnector.validate(&fixture.parsed(), &fixture.environment).await;
+        let problems =
+            PostgresConnector.validate(&fixture.parsed(), &fixture.environment).await.errors;
         assert!(problems.iter().any(|it| it.key == "slot.failover"), "{problems:?}");
         return assert_fatal(fixture.try_start().await, "needs PostgreSQL 17");
     }

@@ -446,7 +446,7 @@ async fn an_appended_table_becomes_a_mirror_and_a_replay_converges() {
         assert_eq!(it.live().await, ["- 4", "1 5", "3 6"]);
         let (config, topics) = (it.config(MIRROR), BTreeMap::from([("t".to_owned(), TOPIC_ID)]));
         let changes = Some([(partition(), Some(4))].into());
-        IcebergSink.alter_offsets_in(topics, "c", &config, &it.environment, changes).await.unwrap();
+        IcebergSink.alter_offsets(topics, "c", &config, &it.environment, changes).await.unwrap();
     }
 }
 
@@ -501,7 +501,7 @@ async fn equality_deletes_and_format_3_are_rejected() {
     run.put([event("c", 2, "")]).await;
     assert!(commit(&mut run.task, 2).await.unwrap_err().to_string().contains("equality deletes"));
     for cause in ["equality deletes", "format version 3"] {
-        let errors = IcebergSink.review(&it.config(MIRROR), &it.environment).await.errors;
+        let errors = IcebergSink.validate(&it.config(MIRROR), &it.environment).await.errors;
         assert!(errors[0].message.contains(cause), "{errors:?}");
         it.edit_metadata(|it| (it["format-version"], it["next-row-id"]) = (3.into(), 0.into()));
     }
@@ -640,7 +640,7 @@ async fn a_replayed_key_change_with_unchanged_values_is_reported() {
         run.commit(log.concat()).await;
         assert!(run.problems().is_empty());
         let (config, topics) = (it.config(MIRROR), BTreeMap::from([("t".to_owned(), TOPIC_ID)]));
-        IcebergSink.alter_offsets_in(topics, "c", &config, &it.environment, changes).await.unwrap();
+        IcebergSink.alter_offsets(topics, "c", &config, &it.environment, changes).await.unwrap();
         // The stored form, which later releases must read.
         let property = "ottla.replays.AAAAAAAAAAAAAAAAAAAAAQ.c";
         assert_eq!(it.table("db.t").await.metadata.properties[property], r#"{"0":5}"#);

@@ -6,6 +6,7 @@ use std::{collections::BTreeMap, fs, path::PathBuf, sync::Arc};
 
 use ottla_client::Partition;
 use ottla_core::base::{SystemClock, TopicId};
+use ottla_data::converter::{avro, json};
 use parquet::file::{reader::FileReader as _, serialized_reader::SerializedFileReader};
 
 use super::{
@@ -20,7 +21,6 @@ use super::{
 };
 use crate::{
     api::*,
-    converter::{avro, json},
     iceberg::{
         catalog::TableName,
         rows::{Encoder, Format, WriteOptions},
@@ -298,7 +298,7 @@ async fn offsets_follow_commits_and_a_new_owner_fences_the_old_one() {
     let (config, topics) = (it.config(""), BTreeMap::from([("t".to_owned(), TOPIC_ID)]));
     for (changes, start) in [(Some([(partition(), Some(2))].into()), Some(2)), (None, None)] {
         let altered =
-            IcebergSink.alter_offsets_in(topics.clone(), "c", &config, &it.environment, changes);
+            IcebergSink.alter_offsets(topics.clone(), "c", &config, &it.environment, changes);
         altered.await.unwrap();
         assert_eq!(it.open("", None).await.1, start);
     }
@@ -599,7 +599,7 @@ async fn each_key_is_used_rejected_or_warned_about() {
         raw.retain(|key, _| !key.ends_with("upkeep.enabled"));
         let mut found = definition.validate(&raw);
         if let Ok(config) = definition.parse(raw) {
-            let online = IcebergSink.review(&config, &it.environment).await;
+            let online = IcebergSink.validate(&config, &it.environment).await;
             found.errors.extend(online.errors);
             found.warnings.extend(online.warnings);
         }
@@ -619,7 +619,7 @@ async fn columns_that_spark_cannot_read_are_warned_about() {
     let schema = Schema::new(Type::Struct(vec![Field::new("clock", logical::time())]));
     both[1].record.value = Data::new(schema, Value::Struct(vec![Value::Int32(1)]));
     assert_eq!(task.put(both, false).await, Ok(Vec::new()));
-    let warnings = IcebergSink.review(&it.config(""), &it.environment).await.warnings;
+    let warnings = IcebergSink.validate(&it.config(""), &it.environment).await.warnings;
     let named = warnings.iter().filter_map(|it| it.message.split('\'').nth(3));
     assert_eq!(Vec::from_iter(named), ["_deleted", "clock"]);
 }

@@ -17,8 +17,8 @@ use ottla_client::Partition;
 use super::{Flavor, JdbcSink};
 use crate::{
     api::{
-        Data, Error, Field, Header, Origin, Record, Schema, SinkConnector as _, SinkRecord,
-        SinkTask, Type, Value,
+        Data, Error, Field, Header, History, Origin, Record, Schema, SinkConnector as _,
+        SinkRecord, SinkTask, Type, Value,
     },
     jdbc::testing::{Fixture, assert_contains},
 };
@@ -35,7 +35,7 @@ fn partition() -> Partition {
 }
 
 async fn start(db: &Fixture, sink: &JdbcSink, keys: &str) -> Box<dyn SinkTask> {
-    sink.start(db.context(db.config(sink, keys))).await.unwrap()
+    sink.start(db.context(db.config(sink, keys)), History::default()).await.unwrap()
 }
 
 fn optional(kind: Type) -> Schema {

@@ -372,7 +372,10 @@ mod long {
             assert_eq!(open().await.get(&partition()), Some(&3));
             let (config, changes) =
                 (db.config(&DEBEZIUM, REPLICA), Some([(partition(), None)].into()));
-            DEBEZIUM.alter_offsets(&db.schema, &config, &db.environment, changes).await.unwrap();
+            DEBEZIUM
+                .alter_offsets([].into(), &db.schema, &config, &db.environment, changes)
+                .await
+                .unwrap();
             assert!(open().await.is_empty());
 
             let keys = format!("{REPLICA} | connection.sessionVariables=foreign_key_checks=0");

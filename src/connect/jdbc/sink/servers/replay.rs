@@ -8,15 +8,26 @@ use super::{
 };
 use crate::api::ModelLog;
 
-/// Starts a task, and returns it with the offset that it seeks to.
+async fn start_with(db: &Fixture, keys: &str, history: History) -> Box<dyn SinkTask> {
+    let config = db.config(&CONFLUENT, &format!("{UPSERT} | {keys}"));
+    CONFLUENT.start(db.context(config), history).await.unwrap()
+}
+
+/// Returns the task with the offset that it seeks to.
+async fn assign(
+    mut task: Box<dyn SinkTask>,
+    committed: Option<i64>,
+) -> (Box<dyn SinkTask>, Option<i64>) {
+    let offsets = task.open(&[(partition(), committed)]).await.unwrap();
+    (task, offsets.get(&partition()).copied())
+}
+
 async fn open(
     db: &Fixture,
     keys: &str,
     committed: Option<i64>,
 ) -> (Box<dyn SinkTask>, Option<i64>) {
-    let mut task = start(db, &CONFLUENT, &format!("{UPSERT} | {keys}")).await;
-    let offsets = task.open(&[(partition(), committed)]).await.unwrap();
-    (task, offsets.get(&partition()).copied())
+    assign(start_with(db, keys, History::default()).await, committed).await
 }
 
 async fn crash_after_offset_12(db: &Fixture) {
@@ -57,7 +68,10 @@ async fn a_user_can_move_the_offsets_or_create_the_topic_again() {
     for changes in [None, Some([(partition(), Some(10))].into())] {
         crash_after_offset_12(&db).await;
         let config = db.config(&CONFLUENT, UPSERT);
-        CONFLUENT.alter_offsets(&db.schema, &config, &db.environment, changes).await.unwrap();
+        CONFLUENT
+            .alter_offsets([].into(), &db.schema, &config, &db.environment, changes)
+            .await
+            .unwrap();
         assert_eq!(open(&db, "", Some(10)).await.1, None);
     }
     crash_after_offset_12(&db).await;
@@ -70,7 +84,8 @@ async fn a_user_can_move_the_offsets_or_create_the_topic_again() {
 pub(super) async fn check_rewritten_log(db: &Fixture) {
     let log = ModelLog::new(20);
     let first = log.history();
-    let (mut task, _) = first.offer(open(db, "", Some(10))).await;
+    let reopen = async |committed| assign(start_with(db, "", log.history()).await, committed).await;
+    let (mut task, _) = assign(start_with(db, "", first.clone()).await, Some(10)).await;
     log.read(&first, &partition(), 10..14).await.unwrap();
     for (offset, id) in [(10, 8), (12, 6)] {
         let records = numbered(offset, [child(id, None), child(id + 1, Some(id))]);
@@ -80,18 +95,18 @@ pub(super) async fn check_rewritten_log(db: &Fixture) {
     // The stored format.
     let sql = "SELECT topic_id, next_offset FROM ottla_sink_progress ORDER BY topic_id";
     assert_eq!(db.sql(sql).await, ["|14", "leader_epoch:0:13:0|14"]);
-    assert_eq!(log.history().offer(open(db, "", Some(10))).await.1, Some(14));
+    assert_eq!(reopen(Some(10)).await.1, Some(14));
 
     log.restore(13);
-    let mut task = log.history().offer(start(db, &CONFLUENT, UPSERT)).await;
+    let mut task = start_with(db, "", log.history()).await;
     assert!(task.open(&[(partition(), Some(10))]).await.is_err());
     // The restore has also moved the group below the offset that the entry was written with.
     assert!(task.open(&[(partition(), Some(5))]).await.is_err());
     drop(task);
 
     log.rewrite(11);
-    assert_eq!(log.history().offer(open(db, "", Some(10))).await.1, Some(11));
-    let (mut task, offset) = log.history().offer(open(db, "", Some(12))).await;
+    assert_eq!(reopen(Some(10)).await.1, Some(11));
+    let (mut task, offset) = reopen(Some(12)).await;
     assert_eq!(offset, Some(12));
     task.close(&[partition()]).await.unwrap();
     assert!(db.sql(sql).await.is_empty());

@@ -15,7 +15,7 @@ async fn start(db: &Fixture, keys: &str, offsets: &SourceOffsets) -> Box<dyn Sou
     let mut raw = config.raw().clone();
     raw.extend(JdbcSource.task_configs(&config, 1, &db.environment).await.unwrap().remove(0));
     let context = db.context(JdbcSource.definition().parse(raw).unwrap());
-    JdbcSource.start(context, offsets.clone()).await.unwrap()
+    JdbcSource.start(String::new(), context, offsets.clone()).await.unwrap()
 }
 
 /// The next batch that has records, or the task's failure.

@@ -236,7 +236,7 @@ mod long {
                         &JdbcSource,
                         &format!("mode=timestamp | timestamp.column.name={keys}"),
                     );
-                    counts.push(JdbcSource.review(&config, &db.environment).await.warnings.len());
+                    counts.push(JdbcSource.validate(&config, &db.environment).await.warnings.len());
                 }
             }
             assert_eq!(counts, [1, 0, 0, 0, 0, 0]);

@@ -72,7 +72,7 @@ impl Fixture {
     async fn review(&self) -> [String; 2] {
         let (TaskContext { config, environment, .. }, connector) =
             (self.context(), self.connector());
-        let found = connector.review(&config, &environment).await;
+        let found = connector.validate(&config, &environment).await;
         [found.errors, found.warnings]
             .map(|all| all.iter().map(|it| it.message.clone() + "\n").collect())
     }

@@ -49,7 +49,7 @@ async fn a_transformed_delete_is_applied_or_reported() {
             "{keys}"
         );
         let config = it.config(&format!("{keys}|{transform}"));
-        let warnings = IcebergSink.review(&config, &it.environment).await.warnings;
+        let warnings = IcebergSink.validate(&config, &it.environment).await.warnings;
         assert_eq!(
             format!("{warnings:?}").contains("each delete becomes a row"),
             is_warned,
@@ -61,7 +61,7 @@ async fn a_transformed_delete_is_applied_or_reported() {
 #[tokio::test]
 async fn tabulars_keys_need_key_columns_for_rows_that_no_mirror_has_written() {
     let it = Fixture::new();
-    let errors = async |keys| IcebergSink.review(&it.config(keys), &it.environment).await.errors;
+    let errors = async |keys| IcebergSink.validate(&it.config(keys), &it.environment).await.errors;
     it.run("").await.commit([record("{'user': 1}", "{'id': 1, 'user': 1}")]).await;
     for keys in [".cdc-field=op", ".upsert-mode-enabled=true"] {
         assert!(errors(keys).await[0].message.contains("no identifier fields"), "{keys}");
@@ -173,7 +173,7 @@ async fn a_row_that_is_marked_as_deleted_is_reported() {
 async fn validation_warns_of_an_inferred_key_and_of_another_java_sink() {
     let it = Fixture::new();
     let warns = async |keys: &str, text: &str| {
-        let warnings = IcebergSink.review(&it.config(keys), &it.environment).await.warnings;
+        let warnings = IcebergSink.validate(&it.config(keys), &it.environment).await.warnings;
         warnings.iter().any(|it| it.message.contains(text))
     };
     assert!(warns(".cdc-field=op", "only appends").await);
@@ -195,7 +195,7 @@ async fn a_type_of_format_3_is_not_called_invalid() {
     let it = Fixture::new();
     it.run("").await.commit([record("null", "{'n': 1}")]).await;
     it.edit_metadata(|it| it["schemas"][0]["fields"][0]["type"] = "timestamp_ns".into());
-    let error = &IcebergSink.review(&it.config(""), &it.environment).await.errors[0].message;
+    let error = &IcebergSink.validate(&it.config(""), &it.environment).await.errors[0].message;
     assert!(
         error.contains("'timestamp_ns' is not supported; write") && !error.contains("invalid"),
         "{error}"
