@@ -23,11 +23,11 @@ use parking_lot::RwLock;
 use tokio::sync::Semaphore;
 
 use cache::Cache;
+use ottla_schema::format::Schema;
 
-pub use crate::error::{ApiError, code};
 use crate::{
     charge::Charge,
-    format::Schema,
+    error::{ApiError, code},
     state::{
         Command, Outcome, Reference, SchemaRequest, State, Version, context_of, is_global, qualify,
         to_json,
@@ -106,13 +106,13 @@ impl Catalog {
 
     /// The parsed schema of a version, if it is in the cache.
     #[must_use]
-    pub fn cached(&self, _state: &State, version: &Version) -> Option<Arc<Schema>> {
+    pub fn cached(&self, version: &Version) -> Option<Arc<Schema>> {
         self.0.cache.read().get(version)
     }
 
     /// The parsed schema of a version of `state`.
     pub async fn parsed(&self, state: &State, version: &Version) -> Result<Arc<Schema>, ApiError> {
-        if let Some(schema) = self.cached(state, version) {
+        if let Some(schema) = self.cached(version) {
             return Ok(schema);
         }
         let (catalog, state, version) = (self.clone(), state.clone(), version.clone());
@@ -122,7 +122,7 @@ impl Catalog {
     /// The blocking part of [`Self::parsed`].
     fn parse(&self, state: &State, version: &Version) -> Result<Arc<Schema>, ApiError> {
         // Another job may have parsed it while this one waited.
-        if let Some(schema) = self.cached(state, version) {
+        if let Some(schema) = self.cached(version) {
             return Ok(schema);
         }
         let mut schema = state.parse(version)?;

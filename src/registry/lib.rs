@@ -16,5 +16,3 @@ pub mod store;
 mod testing;
 pub mod validation;
 mod warnings;
-
-pub use ottla_schema::{client, format, wire};

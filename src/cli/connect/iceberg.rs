@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use ottla_client::{Client, Consumer, ConsumerConfig, OffsetSpec, Partition};
-use ottla_registry::{
-    catalog::code,
+use ottla_schema::{
     client::{RegistryError, VersionName},
+    error::code,
     format::Format,
 };
 use reqwest::Method;

@@ -20,11 +20,11 @@ use ottla_console::{
     },
 };
 use ottla_core::{config::NodeConfig, http::Caller, service::Host};
-use ottla_registry::{
-    catalog::{ApiError as RegistryError, Catalog},
+use ottla_registry::{catalog::Catalog, service::Registry, state::SchemaRequest};
+use ottla_schema::{
+    error::ApiError as RegistryError,
     format::plain::JsonStyle,
-    service::Registry,
-    state::{DEFAULT_CONTEXT, Reference, SchemaRequest, qualify},
+    subject::{DEFAULT_CONTEXT, Reference, qualify},
 };
 
 use self::{decode::Decoder, external::ExternalRegistry};

@@ -13,7 +13,7 @@ use ottla_client::{
     TransactionConfig, retrying,
 };
 use ottla_core::base::{Clock as _, SystemClock};
-use ottla_registry::wire::Part;
+use ottla_schema::wire::Part;
 
 use super::{
     lines::{LineError, Lines},

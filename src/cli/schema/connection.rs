@@ -2,7 +2,7 @@
 
 use clap::Args;
 use ottla_client::ClientSecurity;
-use ottla_registry::client::RegistryClient;
+use ottla_schema::client::RegistryClient;
 use reqwest::Url;
 
 use crate::{

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use clap::Args;
 use ottla_client::Partition;
 use ottla_core::protocol::batch::Record;
-use ottla_registry::{
-    catalog::code,
+use ottla_schema::{
     client::{RegistryClient, RegistryError},
+    error::code,
     format::{Schema, plain::JsonStyle},
     wire::{Frame, Part, SchemaId},
 };

@@ -4,13 +4,13 @@ use bytes::Bytes;
 use clap::{Args, builder::NonEmptyStringValueParser};
 use ottla_client::{Header, Record};
 use ottla_core::base::error_text::USE_PLAIN_JSON;
-use ottla_registry::{
+use ottla_schema::{
     client::{RegistryClient, VersionName},
     format::{
         Schema,
         plain::{JsonError, JsonStyle},
     },
-    state::{context_of, qualify},
+    subject::{context_of, qualify},
     wire::{self, Part},
 };
 use uuid::Uuid;

@@ -1,7 +1,7 @@
 //! The failures of the commands that use the Schema Registry.
 
 use ottla_client::AuthenticationError;
-use ottla_registry::{catalog::code, client::RegistryError};
+use ottla_schema::{client::RegistryError, error::code};
 
 use super::printable;
 use crate::common::failure::Failure;

@@ -10,10 +10,6 @@ mod transfer;
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand, ValueEnum, builder::NonEmptyStringValueParser};
-use ottla_registry::{
-    client::{Config, RegistryClient, SubjectVersion, VersionName},
-    format::Format,
-};
 use serde::Serialize;
 use serde_json::json;
 
@@ -30,6 +26,10 @@ use super::{
         output::{Out, join, or_dash, warn},
         unreachable::report_slow,
     },
+};
+use ottla_schema::{
+    client::{Config, RegistryClient, SubjectVersion, VersionName},
+    format::Format,
 };
 use source::Source;
 

@@ -8,10 +8,10 @@ use std::{
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use ottla_core::base::text::decode_file;
-use ottla_registry::{
+use ottla_schema::{
     client::{Definition, RegistryClient, VersionName},
     format::{Format, limits},
-    state::{Reference, context_of, qualify},
+    subject::{Reference, context_of, qualify},
 };
 
 use crate::common::failure::Failure;

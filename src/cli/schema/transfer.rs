@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, builder::NonEmptyStringValueParser};
-use ottla_registry::client::{Archive, Import, RegistryClient};
+use ottla_schema::client::{Archive, Import, RegistryClient};
 use serde_json::json;
 
 use super::{SERVICE, SchemaFailure, printable, source::read_text};

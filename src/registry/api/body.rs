@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::call::Call;
 use crate::{
-    catalog::ApiError,
+    error::ApiError,
     state::{TaggedRequest, Version, dropped_members, qualify},
 };
 

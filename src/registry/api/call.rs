@@ -15,7 +15,8 @@ use serde::de::DeserializeOwned;
 
 use super::response::{MEDIA_TYPES, essence};
 use crate::{
-    catalog::{ApiError, Catalog, code},
+    catalog::Catalog,
+    error::{ApiError, code},
     state::{DEFAULT_CONTEXT, LATEST, State, context_of, name_of, qualify},
     warnings::Warnings,
 };

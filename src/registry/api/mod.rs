@@ -30,7 +30,8 @@ use call::Call;
 use response::{Reply, json, negotiate, relabel};
 
 use crate::{
-    catalog::{ApiError, Catalog, code},
+    catalog::Catalog,
+    error::{ApiError, code},
     warnings::Warnings,
 };
 

@@ -7,13 +7,12 @@ use axum::{
     http::{HeaderMap, HeaderValue, header},
     response::Response,
 };
+use ottla_schema::format::Format;
 use serde::Serialize;
 
 use super::call::Call;
 use crate::{
-    catalog::{ApiError, code},
-    error::MEDIA_TYPE,
-    format::Format,
+    error::{ApiError, MEDIA_TYPE, code},
     state::{Metadata, Reference, RuleSet, State, Version, to_json},
 };
 

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use ottla_core::security::Operation;
+use ottla_schema::format::Format;
 use serde_json::json;
 use uuid::Uuid;
 
@@ -11,8 +12,7 @@ use super::{
     response::{Reply, SchemaBody, array, formatted, json, raw},
 };
 use crate::{
-    catalog::ApiError,
-    format::Format,
+    error::ApiError,
     state::{DEFAULT_CONTEXT, State, Version, context_of, name_of, qualify, to_json},
 };
 

@@ -10,7 +10,7 @@ use super::{
     response::{Reply, json},
 };
 use crate::{
-    catalog::{ApiError, code},
+    error::{ApiError, code},
     state::{
         Command, Config, DEFAULT_CONTEXT, Level, Mode, ModeBody, Patch, State, context_of,
         describe, name_of, qualify,

@@ -12,7 +12,7 @@ use super::{
     response::{Reply, SchemaBody, array, formatted, in_format, json, raw, version_reply},
 };
 use crate::{
-    catalog::{ApiError, code},
+    error::{ApiError, code},
     state::{Command, LATEST, SchemaRequest, Seen, State, TaggedRequest, to_json},
 };
 

@@ -11,12 +11,10 @@ use std::{
     },
 };
 
+use ottla_schema::format::Schema;
 use uuid::Uuid;
 
-use crate::{
-    format::Schema,
-    state::{Digest, Version},
-};
+use crate::state::{Digest, Version};
 
 /// The capacity on a node with at least 2 GiB.
 const CAPACITY_BYTES: usize = 64 << 20;
@@ -99,9 +97,10 @@ impl Cache {
 
 #[cfg(test)]
 mod tests {
+    use ottla_schema::format::Format;
+
     use super::*;
     use crate::{
-        format::Format,
         state::SchemaRequest,
         testing::{Fixture, caller},
     };

@@ -5,9 +5,11 @@
 
 use std::sync::Arc;
 
-use super::{ApiError, Catalog};
+use ottla_schema::format::Format;
+
+use super::Catalog;
 use crate::{
-    format::Format,
+    error::ApiError,
     state::{Candidate, Matching, SchemaRequest, State, Version, context_of},
 };
 

@@ -7,19 +7,22 @@ use ottla_core::{
     http::Caller,
     security::{Operation, Resource},
 };
-
-use super::{ApiError, Catalog, code};
-use crate::{
+use ottla_schema::{
     format::{
         Format,
         plain::{JsonError, JsonStyle},
     },
+    wire::{self, Frame, SchemaId},
+};
+
+use super::Catalog;
+use crate::{
+    error::{ApiError, code},
     records::{DECODED_BYTES, STRUCTURED_BYTES},
     state::{
         Command, Config, LATEST, Level, Outcome, Patch, SchemaRequest, Seen, State, Version,
         is_global,
     },
-    wire::{self, Frame, SchemaId},
 };
 
 fn unprocessable(message: String) -> ApiError {

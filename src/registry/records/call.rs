@@ -24,7 +24,8 @@ use super::{
     sessions::Session,
 };
 use crate::{
-    catalog::{ApiError, Catalog, code},
+    catalog::Catalog,
+    error::{ApiError, code},
     service::Share,
     warnings::Warnings,
 };

@@ -9,6 +9,13 @@ use ottla_core::{
     http::{Event, Outcome},
     security::Operation,
 };
+use ottla_schema::{
+    format::{
+        Format, Schema,
+        plain::{JsonError, JsonStyle},
+    },
+    wire,
+};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -19,13 +26,8 @@ use super::{
     text::compact_json,
 };
 use crate::{
-    catalog::{ApiError, code},
-    format::{
-        Format, Schema,
-        plain::{JsonError, JsonStyle},
-    },
+    error::{ApiError, code},
     state::{SchemaRequest, State, Version},
-    wire,
 };
 
 /// The records of one request.

@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use ottla_client::{ClientError, SendError, TopicView, WireError};
 
-use crate::catalog::{ApiError, code};
+use crate::error::{ApiError, code};
 
 pub(super) const CLUSTER_NOT_FOUND: u32 = 404;
 pub(super) const TOPIC_NOT_FOUND: u32 = 40401;

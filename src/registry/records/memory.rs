@@ -22,7 +22,7 @@ use super::{
     failure::from_kafka,
     sessions::{TIMEOUT, client_config},
 };
-use crate::{catalog::ApiError, charge::Charge, connect};
+use crate::{charge::Charge, connect, error::ApiError};
 
 /// The estimated memory of a client with its tasks and its connections for metadata and the group.
 const CLIENT_BYTES: usize = 64 << 10;

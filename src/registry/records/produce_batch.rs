@@ -12,7 +12,7 @@ use super::{
     produce_v2::bounded,
     produce_v3::{Parsed, open, write},
 };
-use crate::catalog::ApiError;
+use crate::error::ApiError;
 
 const ID_CHARS: usize = 80;
 

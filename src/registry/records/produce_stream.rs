@@ -33,7 +33,7 @@ use super::{
     produce_v3::{Parsed, Reports, empty_body, lines, open, write},
 };
 use crate::{
-    catalog::{ApiError, code},
+    error::{ApiError, code},
     service::{BODY_BYTES, Share, is_administrative},
 };
 

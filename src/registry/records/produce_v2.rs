@@ -7,6 +7,7 @@ use std::{fmt, marker::PhantomData};
 
 use ottla_client::{Delivery, Record, TopicView};
 use ottla_core::security::Operation;
+use ottla_schema::format::{Format, with_large_stack};
 use serde::{
     Deserialize, Deserializer,
     de::{IgnoredAny, SeqAccess, Visitor},
@@ -22,8 +23,7 @@ use super::{
     sessions::Outgoing,
 };
 use crate::{
-    catalog::{ApiError, code},
-    format::{Format, with_large_stack},
+    error::{ApiError, code},
     state::DEFAULT_CONTEXT,
     warnings::Warnings,
 };

@@ -7,6 +7,10 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use ottla_client::{Delivery, Header, Record, TopicView};
 use ottla_core::security::Operation;
+use ottla_schema::{
+    format::{Format, Schema, with_large_stack},
+    wire::Part,
+};
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::{Value, json, value::RawValue};
 
@@ -19,10 +23,8 @@ use super::{
     text::{format_time, parse_time},
 };
 use crate::{
-    catalog::{ApiError, code},
-    format::{Format, Schema, with_large_stack},
+    error::{ApiError, code},
     state::{DEFAULT_CONTEXT, LATEST, context_of, qualify},
-    wire::Part,
 };
 
 /// The different schemas that one body may name.

@@ -17,7 +17,7 @@ use super::{
     slots::Slot,
     text::parse_time,
 };
-use crate::catalog::ApiError;
+use crate::error::ApiError;
 
 const DEFAULT_SIZE: PageSize = PageSize { records: 100, bytes: 1 << 20 };
 const LARGEST_SIZE: PageSize = PageSize { records: 10_000, bytes: 8 << 20 };

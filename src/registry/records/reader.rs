@@ -11,6 +11,7 @@ use std::{
 
 use ottla_client::{Client, Consumer, ConsumerConfig, Fetched, Partition, RawBatch};
 use ottla_core::protocol::batch::{HEADER_BYTES, Record, RecordLimits, Records};
+use ottla_schema::{format::with_large_stack, wire::SchemaId};
 
 use super::{
     call::Call,
@@ -19,7 +20,7 @@ use super::{
     range::Options,
     render::{Renderer, Schemas, without_excess},
 };
-use crate::{catalog::ApiError, charge::Charge, format::with_large_stack, wire::SchemaId};
+use crate::{charge::Charge, error::ApiError};
 
 /// The records of a page, before they are rendered.
 const PAGE_RECORDS: usize = 500;

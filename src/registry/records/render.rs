@@ -7,14 +7,14 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use ottla_core::protocol::batch::Record;
+use ottla_schema::{
+    format::{Schema, plain::JsonStyle},
+    wire::{Frame, Part, SchemaId},
+};
 use serde::Deserialize;
 use serde_json::{Value, de::from_str, json, value::RawValue};
 
 use super::text::compact_json;
-use crate::{
-    format::{Schema, plain::JsonStyle},
-    wire::{Frame, Part, SchemaId},
-};
 
 /// A larger record is reported without its contents.
 const RECORD_BYTES: usize = 8 << 20;

@@ -19,8 +19,8 @@ use tokio::{
 
 use super::failure::{TOO_MANY_REQUESTS, from_kafka, from_send};
 use crate::{
-    catalog::{ApiError, code},
     connect,
+    error::{ApiError, code},
     service::Share,
 };
 

@@ -6,7 +6,7 @@ use ottla_core::security::Principal;
 use parking_lot::Mutex;
 
 use super::failure::TOO_MANY_REQUESTS;
-use crate::catalog::ApiError;
+use crate::error::ApiError;
 
 type Counts = Arc<Mutex<BTreeMap<String, usize>>>;
 

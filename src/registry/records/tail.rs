@@ -20,7 +20,7 @@ use super::{
     reader::{Page, PageSize, Positions, Reader},
     slots::Slot,
 };
-use crate::catalog::ApiError;
+use crate::error::ApiError;
 
 /// Keeps an event's ID within the size of a request header.
 const PARTITIONS: usize = 512;

@@ -2,6 +2,10 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use ottla_core::{base::Offset, protocol::batch::Record, security::Principal};
+use ottla_schema::{
+    format::{Format, Schema},
+    wire::{self, SchemaId::Id},
+};
 use serde_json::{Value, json};
 
 use super::{
@@ -11,11 +15,7 @@ use super::{
     tail::Cursor,
     text::{compact_json, format_time, parse_time},
 };
-use crate::{
-    format::{Format, Schema},
-    testing::{FakeHost, caller},
-    wire::{self, SchemaId::Id},
-};
+use crate::testing::{FakeHost, caller};
 
 #[test]
 fn compact_json_keeps_strings_numbers_and_order() {

@@ -2,7 +2,7 @@
 
 use time::{Date, Month, OffsetDateTime};
 
-pub(super) use crate::format::plain::compact_json;
+pub(super) use ottla_schema::format::plain::compact_json;
 
 /// Parses `2026-01-31T12:00:00.5+01:00` to milliseconds since the epoch, which it must not precede.
 pub(super) fn parse_time(text: &str) -> Option<i64> {

@@ -8,7 +8,10 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use ottla_schema::quoted;
+use ottla_schema::{
+    format::{Format, Schema, limits},
+    quoted,
+};
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use uuid::Uuid;
 
@@ -20,10 +23,7 @@ use super::{
     references::too_many_references,
     schema::{Form, Respelled},
 };
-use crate::{
-    error::{ApiError, code},
-    format::{Format, Schema, limits},
-};
+use crate::error::{ApiError, code};
 
 /// The name or the subject of a reference.
 const REFERENCE_NAME_BYTES: usize = 1_024;

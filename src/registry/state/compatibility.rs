@@ -2,15 +2,15 @@
 
 use std::{fmt, str::FromStr, time::Duration};
 
-use ottla_schema::{has_field, lenient_incompatibilities};
+use ottla_schema::{
+    format::{Incompatibility, Schema, limits},
+    has_field, lenient_incompatibilities,
+};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{State, Version, candidate::Candidate};
-use crate::{
-    error::{ApiError, code},
-    format::{Incompatibility, Schema, limits},
-};
+use crate::error::{ApiError, code};
 
 /// The text, with references, that one check may parse. It bounds how long the writer is busy.
 const CHECKED_BYTES: usize = 64 << 20;

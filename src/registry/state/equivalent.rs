@@ -3,8 +3,9 @@
 //! It defines the references of an Avro schema in place, and reprints a Protobuf schema in its own
 //! order. Only a search within one subject accepts these, and only if no version has the exact text.
 
+use ottla_schema::format::{Format, Schema};
+
 use super::{Digest, State, StoredSchema, Version, candidate::Candidate, schema::Form};
-use crate::format::{Format, Schema};
 
 /// Which versions a candidate equals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,13 +6,15 @@
 use std::sync::Arc;
 
 use md5::{Digest as _, Md5};
-use ottla_schema::subject::{bare, context_of};
+use ottla_schema::{
+    subject::{bare, context_of},
+    wire::SchemaId,
+};
 use uuid::Uuid;
 
 use super::{
     Contract, Digest, Reference, Slot, State, StoredSchema, Version, candidate::Candidate,
 };
-use crate::wire::SchemaId;
 
 /// The GUID that Confluent computes. An empty part of `contract` differs from an absent one.
 pub(super) fn confluent_guid(text: &str, references: &[Reference], contract: &Contract) -> Uuid {

@@ -6,6 +6,7 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use ottla_schema::format::Format;
 use serde::{Deserialize, Deserializer, Serialize};
 use uuid::Uuid;
 
@@ -16,7 +17,7 @@ use super::{
     qualify,
     schema::{Digest, Form},
 };
-use crate::{format::Format, store::Entry};
+use crate::store::Entry;
 
 /// The only tenant of a self-managed Confluent registry.
 const TENANT: &str = "default";

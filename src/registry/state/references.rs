@@ -5,11 +5,10 @@ use std::{
     sync::Arc,
 };
 
+use ottla_schema::format::{Dependency, Format, Schema, limits};
+
 use super::{LATEST, Reference, State, Version, context_of, qualify};
-use crate::{
-    error::ApiError,
-    format::{Dependency, Format, Schema, limits},
-};
+use crate::error::ApiError;
 
 /// The references that one resolution follows, including repeated ones.
 const EDGES: usize = 20_000;

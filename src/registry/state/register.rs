@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ottla_schema::format::limits;
 use uuid::Uuid;
 
 use super::{
@@ -12,10 +13,7 @@ use super::{
     names::check_subject,
     record::{SchemaValue, context_entry},
 };
-use crate::{
-    error::{ApiError, code},
-    format::limits,
-};
+use crate::error::{ApiError, code};
 
 /// The value of a SCHEMA record, which must fit the topic's limit of 8 MiB for a batch.
 const RECORD_BYTES: usize = 7 << 20;

@@ -2,13 +2,13 @@
 
 use std::sync::{Arc, OnceLock};
 
+use ottla_schema::format::Format;
 pub use ottla_schema::subject::Reference;
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{Contract, context_of, qualify, record::to_json};
-use crate::format::Format;
 
 /// The version number that stands for a subject's latest version.
 pub(crate) const LATEST: i32 = -1;

@@ -13,17 +13,17 @@ use ottla_core::{
         ValidationRules,
     },
 };
+use ottla_schema::{
+    format::{PayloadError, Schema, with_large_stack},
+    wire::{Frame, FrameError, Part, SchemaId},
+};
 use tokio::time::Instant;
 
 use super::{
     rule_of,
     survey::{SCHEMAS_PER_BATCH, SchemaUse},
 };
-use crate::{
-    format::{PayloadError, Schema, with_large_stack},
-    state::{State, Version, context_of, qualify},
-    wire::{Frame, FrameError, Part, SchemaId},
-};
+use crate::state::{State, Version, context_of, qualify};
 
 /// The records that one verdict names. The pass stops there.
 pub(super) const REJECTIONS_MAX: usize = 100;

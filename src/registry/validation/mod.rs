@@ -35,8 +35,9 @@ use ottla_core::{
 };
 use tokio::sync::Semaphore;
 
-use crate::{catalog::Catalog, state::State, wire::Part};
+use crate::{catalog::Catalog, state::State};
 use check::{RecordCheck, Subjects, Verdict};
+use ottla_schema::wire::Part;
 use survey::{SchemaUse, Survey};
 
 /// The most that an async worker decompresses of one batch, unless it has the much faster LZ4.

@@ -6,9 +6,9 @@ use ottla_core::{
     protocol::batch::{Batch, HeaderSlices, RecordError, RecordLimits},
     service::ValidationRules,
 };
+use ottla_schema::wire::{Frame, Part, SchemaId};
 
 use super::check::frame;
-use crate::wire::{Frame, Part, SchemaId};
 
 /// The different schemas that the keys and values of one batch may use.
 pub(super) const SCHEMAS_PER_BATCH: usize = 1_000;

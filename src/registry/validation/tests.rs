@@ -1,4 +1,5 @@
 use ottla_core::protocol::batch::{BatchBuilder, BatchOptions, NewRecord};
+use ottla_schema::{format::Format, wire};
 
 use super::{
     check::{PAYLOAD_MAX_BYTES, REJECTIONS_MAX},
@@ -6,10 +7,8 @@ use super::{
     *,
 };
 use crate::{
-    format::Format,
     state::SchemaRequest,
     testing::{Fixture, caller},
-    wire,
 };
 
 const USER: &str =

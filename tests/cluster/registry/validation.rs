@@ -6,7 +6,7 @@ use ottla_core::protocol::{
     ResponseError,
     batch::{BatchBuilder, BatchOptions, NewRecord},
 };
-use ottla_registry::wire;
+use ottla_schema::wire;
 
 use super::{ENABLED, TestRegistry};
 use crate::{

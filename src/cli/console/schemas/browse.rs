@@ -11,8 +11,12 @@ use ottla_core::{
     security::{Operation, Resource},
 };
 use ottla_registry::{
-    catalog::{ApiError, Catalog, code},
-    state::{State, Version, context_of, qualify},
+    catalog::Catalog,
+    state::{State, Version},
+};
+use ottla_schema::{
+    error::{ApiError, code},
+    subject::{context_of, qualify},
 };
 use tokio::time::timeout;
 

@@ -6,12 +6,16 @@ use bytes::Bytes;
 use ottla_console::tools::Decoded;
 use ottla_core::{http::Caller, security::CallerIdentity};
 use ottla_registry::{
-    catalog::{ApiError, Catalog, code},
+    catalog::Catalog,
+    state::{State, Version},
+};
+use ottla_schema::{
+    error::{ApiError, code},
     format::{Format, Schema, plain::JsonStyle},
-    state::{DEFAULT_CONTEXT, State, Version},
+    subject::DEFAULT_CONTEXT,
+    to_partial_json,
     wire::{Frame, SchemaId},
 };
-use ottla_schema::to_partial_json;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 

@@ -6,7 +6,7 @@
 
 use clap::Args;
 use ottla_core::protocol::batch::Record;
-use ottla_registry::{
+use ottla_schema::{
     format::plain::JsonStyle,
     wire::{Frame, Part, SchemaId},
 };

@@ -17,7 +17,7 @@ use ottla_core::{
     base::{Clock as _, SystemClock},
     protocol::batch::HEADER_BYTES,
 };
-use ottla_registry::wire::Part;
+use ottla_schema::wire::Part;
 
 pub(crate) use self::{
     error::RecordError,

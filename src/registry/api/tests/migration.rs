@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use ottla_client::ClientSecurity;
-use ottla_schema::protobuf::is_descriptor;
-
-use super::*;
-use crate::{
+use ottla_schema::{
     client::{Archive, Import, RegistryClient},
     format::{Format, Schema},
-    store::Entry,
+    protobuf::is_descriptor,
 };
+
+use super::*;
+use crate::store::Entry;
 
 /// The GUIDs of `"int"`, as Confluent 8.2.0 and Ottla 0.2.0 returned them.
 const INT: &str = "ef524ea1-b91e-7317-3d93-8ade36c1db32";

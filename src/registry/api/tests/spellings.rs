@@ -60,8 +60,8 @@ async fn a_setting_restores_the_released_indexes_for_every_client() {
     let api = Api::upgraded(true).await;
     assert_eq!(api.second_nested(1).await, "Order.Paid");
     let served = api.get("/schemas/ids/1").await["schema"].take();
-    let parsed = crate::format::Schema::parse(
-        crate::format::Format::Protobuf,
+    let parsed = ottla_schema::format::Schema::parse(
+        ottla_schema::format::Format::Protobuf,
         served.as_str().unwrap(),
         &[],
     );

@@ -155,7 +155,7 @@ async fn references_are_resolved_and_protect_their_targets() {
     assert_eq!(resolved["items"]["fields"][0]["name"], "x");
     assert_eq!(api.get("/schemas/ids/2?format=serialized").await, referring("base", 1));
     let state = api.fixture.catalog.latest().await.unwrap();
-    assert!(api.fixture.catalog.cached(&state, state.latest("user").unwrap()).is_some());
+    assert!(api.fixture.catalog.cached(state.latest("user").unwrap()).is_some());
     let foreign = with(referring("base", 1), "schemaType", json!("JSON"));
     assert!(api.rejects("POST /subjects/j/versions", foreign, 42201).await.contains("is AVRO"));
 

@@ -9,7 +9,7 @@ use serde_json::{Value, json, value::RawValue};
 
 use super::{Api, List, NOT_FOUND, Place};
 use crate::{
-    catalog::{ApiError, code},
+    error::{ApiError, code},
     records::{
         call::{Call, Reply, no_content},
         failure::bad_request,

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{Api, List, NOT_FOUND, Place};
 use crate::{
-    catalog::ApiError,
+    error::ApiError,
     records::call::{Call, JSON, Reply, reply},
 };
 

@@ -18,7 +18,7 @@ use super::{
     call::{Call, JSON, Reply, reply},
     failure::{TOO_LARGE, TOO_MANY_REQUESTS, TOPIC_NOT_FOUND, from_kafka},
 };
-use crate::catalog::{ApiError, code};
+use crate::error::{ApiError, code};
 
 const NOT_FOUND: u32 = 404;
 /// Version 3's code for an unknown topic or partition.

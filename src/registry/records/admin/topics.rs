@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{Api, Place, UNKNOWN_TOPIC, configs::check_unique};
 use crate::{
-    catalog::{ApiError, code},
+    error::{ApiError, code},
     records::{
         call::{Call, JSON, Reply, no_content, reply},
         failure::{PARTITION_NOT_FOUND, TOPIC_NOT_FOUND, bad_request},

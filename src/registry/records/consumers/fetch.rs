@@ -22,8 +22,8 @@ use super::{
     settings::{FORMATS, Format, RESPONSE_BYTES, WAIT_MAX},
 };
 use crate::{
-    catalog::{ApiError, code},
     charge::Charge,
+    error::{ApiError, code},
     records::{
         call::{Call, Reply, reply},
         failure::{KAFKA_FAILED, WRONG_FORMAT, bad_request},

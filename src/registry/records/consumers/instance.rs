@@ -24,8 +24,8 @@ use super::{
     settings::Settings,
 };
 use crate::{
-    catalog::{ApiError, code},
     charge::Charge,
+    error::{ApiError, code},
     records::{
         call::Call,
         failure::{COMMIT_REJECTED, ILLEGAL_STATE, OUT_OF_RANGE, from_kafka},

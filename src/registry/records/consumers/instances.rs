@@ -21,7 +21,7 @@ use tracing::info;
 
 use super::instance::Instance;
 use crate::{
-    catalog::ApiError,
+    error::ApiError,
     records::{
         failure::{INSTANCE_EXISTS, INSTANCE_NOT_FOUND, TOO_MANY_REQUESTS},
         slots::{Slot, Slots},

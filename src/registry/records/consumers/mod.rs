@@ -29,7 +29,7 @@ use super::{
     call::{Call, Reply, TOPIC_NAME_BYTES, fresh_topic, no_content},
     failure::{INVALID_CONSUMER_CONFIG, check_partition, from_kafka},
 };
-use crate::catalog::{ApiError, code};
+use crate::error::{ApiError, code};
 pub(super) use fetch::records;
 use instance::{Instance, Pattern, TOPICS, mutually_exclusive};
 pub(super) use instances::Instances;

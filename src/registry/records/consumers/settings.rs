@@ -7,7 +7,7 @@ use ottla_schema::quoted;
 use serde::Deserialize;
 
 use crate::{
-    catalog::ApiError,
+    error::ApiError,
     records::{failure::INVALID_CONSUMER_CONFIG, reader::FETCH_BYTES, render::View},
 };
 

@@ -6,12 +6,12 @@ mod mirrored;
 
 use std::collections::BTreeMap;
 
+use ottla_schema::format::Format;
 use serde_json::{Value, json};
 
 use super::*;
 use crate::{
     error::code,
-    format::Format,
     store::{Entry, Machine as _},
 };
 

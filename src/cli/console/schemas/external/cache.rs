@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use ottla_console::ApiError;
-use ottla_registry::{format::Schema, wire::SchemaId};
+use ottla_schema::{format::Schema, wire::SchemaId};
 use tokio::time::Instant;
 
 /// A schema never changes, but its subjects do, and they decide who may use it.
@@ -58,7 +58,7 @@ impl Cache {
 
 #[cfg(test)]
 mod tests {
-    use ottla_registry::format::Format;
+    use ottla_schema::format::Format;
 
     use super::*;
 

@@ -13,9 +13,9 @@ use ottla_core::{
     config::{NodeConfig, Value},
     security::Secret,
 };
-use ottla_registry::{
-    catalog::code,
+use ottla_schema::{
     client::{Http, RegistryClient, RegistryError},
+    error::code,
 };
 use ottla_service::rest::{self, Resend, Servers};
 use reqwest::{Method, StatusCode, Url};

@@ -22,16 +22,16 @@ use ottla_core::{
     security::{Operation, Resource},
     service::Host,
 };
-use ottla_registry::{
+use ottla_schema::{
     client::{Definition, RegistryError, VersionName},
     format::{
         Schema,
         plain::{JsonError, JsonStyle},
     },
-    state::{DEFAULT_CONTEXT, context_of},
+    subject::{DEFAULT_CONTEXT, context_of},
+    to_partial_json,
     wire::{self, Frame, SchemaId},
 };
-use ottla_schema::to_partial_json;
 use parking_lot::Mutex;
 use tokio::{
     sync::OwnedMutexGuard,
