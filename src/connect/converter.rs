@@ -3,7 +3,7 @@
 use crate::api::Catalog;
 
 /// Adds every converter.
-pub fn register(catalog: &mut Catalog) {
+pub(crate) fn register(catalog: &mut Catalog) {
     catalog.converters.extend(ottla_data::converter::plugins());
 }
 

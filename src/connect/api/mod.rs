@@ -20,23 +20,21 @@ pub(crate) use losses::{
     KnownTopic, KnownTopics, Loss, LossChanges, LossStore, Losses, TopicChanges, copied_loss_id,
     loss_id, shell_word,
 };
-pub use ottla_data::api::{
+pub(crate) use ottla_data::api::{
     Converter, Data, Environment, Field, MAX_DEPTH, Part, Plugin, Schema, SchemaCache, SchemaRef,
     Type, Value, logical,
 };
-pub use ottla_service::{
+pub(crate) use ottla_service::{
     Config, ConfigDef, Error, Importance, Key, KeyType, Problem, RawConfig, Result, Sandbox,
     Validation, security::Clients, with_prefix,
 };
-pub(crate) use plugin::OwnershipChecks;
-pub use plugin::{
-    Catalog, Connector, ConnectorKind, Predicate, Rejected, SinkConnector, SinkTask,
-    SourceConnector, SourceTask, TaskContext, Transform,
+pub(crate) use plugin::{
+    Catalog, Connector, ConnectorKind, OwnershipChecks, Predicate, Rejected, SinkConnector,
+    SinkTask, SourceConnector, SourceTask, TaskContext, Transform,
 };
-pub use record::{
+pub(crate) use record::{
     Header, Origin, Record, SinkOffsets, SinkRecord, SourceBatch, SourceOffset, SourceOffsets,
     SourcePartition,
 };
-pub use report::Report;
-pub(crate) use report::{Commits, PROBLEM_PREFIX};
-pub use state::{Prepared, Preparer, RunState, Status, StoredConfig, TargetState, TaskId};
+pub(crate) use report::{Commits, PROBLEM_PREFIX, Report};
+pub(crate) use state::{Prepared, Preparer, RunState, Status, StoredConfig, TargetState, TaskId};

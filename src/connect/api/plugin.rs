@@ -18,7 +18,7 @@ use super::{
 
 /// What a task starts with.
 #[derive(Clone)]
-pub struct TaskContext {
+pub(crate) struct TaskContext {
     pub id: TaskId,
     /// The connector's config, overlaid with this task's keys.
     pub config: Config,
@@ -26,7 +26,7 @@ pub struct TaskContext {
 }
 
 /// What sources and sinks have in common. Implementations hold no state.
-pub trait Connector: Send + Sync {
+pub(crate) trait Connector: Send + Sync {
     /// The class name, followed by its aliases. The simple name is accepted without being listed.
     fn classes(&self) -> &'static [&'static str];
 
@@ -65,7 +65,7 @@ pub trait Connector: Send + Sync {
     }
 }
 
-pub trait SourceConnector: Connector {
+pub(crate) trait SourceConnector: Connector {
     /// Whether a task resumes exactly after the offsets of any batch.
     fn supports_exactly_once(&self, config: &Config) -> bool;
 
@@ -91,7 +91,7 @@ pub trait SourceConnector: Connector {
     ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>>;
 }
 
-pub trait SourceTask: Send {
+pub(crate) trait SourceTask: Send {
     /// Returns a bounded batch, or an empty one after at most about 500 ms without data. The
     /// runtime never cancels a poll and then polls again.
     fn poll(&mut self) -> BoxFuture<'_, Result<SourceBatch>>;
@@ -112,7 +112,7 @@ pub trait SourceTask: Send {
     }
 }
 
-pub trait SinkConnector: Connector {
+pub(crate) trait SinkConnector: Connector {
     /// Starts a task. A sink that stores its own offsets checks them against `history`.
     fn start(
         &self,
@@ -150,7 +150,7 @@ pub trait SinkConnector: Connector {
 
 /// A record that a sink cannot store, and has skipped.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Rejected {
+pub(crate) struct Rejected {
     pub origin: Origin,
     pub error: Error,
 }
@@ -160,7 +160,7 @@ pub struct Rejected {
 pub(crate) type OwnershipChecks =
     tokio::sync::mpsc::Sender<tokio::sync::oneshot::Sender<Result<()>>>;
 
-pub trait SinkTask: Send {
+pub(crate) trait SinkTask: Send {
     /// Receives the current ID of a topic before [`open`](Self::open), if the cluster reports one.
     /// A sink that tracks its own progress needs it to recognize a topic that was created again.
     fn identify_topic(&mut self, _topic: &str, _id: TopicId) {}
@@ -224,7 +224,7 @@ pub trait SinkTask: Send {
     }
 }
 
-pub trait Transform: Send {
+pub(crate) trait Transform: Send {
     /// Returns the changed record, or `None` to drop it.
     fn apply(&mut self, record: Record) -> Result<Option<Record>>;
 
@@ -240,19 +240,19 @@ pub trait Transform: Send {
     }
 }
 
-pub trait Predicate: Send {
+pub(crate) trait Predicate: Send {
     fn test(&self, record: &Record) -> bool;
 }
 
 #[derive(Clone)]
-pub enum ConnectorKind {
+pub(crate) enum ConnectorKind {
     Source(Arc<dyn SourceConnector>),
     Sink(Arc<dyn SinkConnector>),
 }
 
 impl ConnectorKind {
     #[must_use]
-    pub fn connector(&self) -> &dyn Connector {
+    pub(crate) fn connector(&self) -> &dyn Connector {
         match self {
             Self::Source(source) => &**source,
             Self::Sink(sink) => &**sink,
@@ -263,31 +263,31 @@ impl ConnectorKind {
 /// The plugins of a worker.
 #[derive(Default)]
 pub struct Catalog {
-    pub connectors: Vec<ConnectorKind>,
-    pub converters: Vec<Plugin<dyn Converter>>,
-    pub transforms: Vec<Plugin<dyn Transform>>,
-    pub predicates: Vec<Plugin<dyn Predicate>>,
+    pub(crate) connectors: Vec<ConnectorKind>,
+    pub(crate) converters: Vec<Plugin<dyn Converter>>,
+    pub(crate) transforms: Vec<Plugin<dyn Transform>>,
+    pub(crate) predicates: Vec<Plugin<dyn Predicate>>,
 }
 
 impl Catalog {
     /// Finds a connector by its class, its simple name, or that name without `Connector`.
     #[must_use]
-    pub fn connector(&self, name: &str) -> Option<&ConnectorKind> {
+    pub(crate) fn connector(&self, name: &str) -> Option<&ConnectorKind> {
         self.connectors.iter().find(|kind| is_named(kind.connector().classes(), name, "Connector"))
     }
 
     #[must_use]
-    pub fn converter(&self, name: &str) -> Option<&Plugin<dyn Converter>> {
+    pub(crate) fn converter(&self, name: &str) -> Option<&Plugin<dyn Converter>> {
         self.converters.iter().find(|plugin| is_named(plugin.classes, name, "Converter"))
     }
 
     #[must_use]
-    pub fn transform(&self, name: &str) -> Option<&Plugin<dyn Transform>> {
+    pub(crate) fn transform(&self, name: &str) -> Option<&Plugin<dyn Transform>> {
         self.transforms.iter().find(|plugin| is_named(plugin.classes, name, "Transformation"))
     }
 
     #[must_use]
-    pub fn predicate(&self, name: &str) -> Option<&Plugin<dyn Predicate>> {
+    pub(crate) fn predicate(&self, name: &str) -> Option<&Plugin<dyn Predicate>> {
         self.predicates.iter().find(|plugin| is_named(plugin.classes, name, "Predicate"))
     }
 }

@@ -8,13 +8,13 @@ use serde_json::{Map, Value as Json};
 use super::Data;
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct Header {
+pub(crate) struct Header {
     pub name: Arc<str>,
     pub data: Data,
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Record {
+pub(crate) struct Record {
     pub topic: Arc<str>,
     /// A source leaves it empty to partition by key.
     pub partition: Option<i32>,
@@ -28,46 +28,46 @@ pub struct Record {
 
 /// The position of a consumed record.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Origin {
+pub(crate) struct Origin {
     pub partition: Partition,
     pub offset: i64,
 }
 
 /// A converted and transformed record for a sink.
 #[derive(Debug, Clone, PartialEq)]
-pub struct SinkRecord {
+pub(crate) struct SinkRecord {
     pub origin: Origin,
     pub record: Record,
 }
 
 /// The next offset to consume, by partition.
-pub type SinkOffsets = BTreeMap<Partition, i64>;
+pub(crate) type SinkOffsets = BTreeMap<Partition, i64>;
 
 /// A stream in the external system, such as `{"server": "shop"}`, as JSON with sorted keys.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SourcePartition(Arc<str>);
+pub(crate) struct SourcePartition(Arc<str>);
 
 impl SourcePartition {
     /// `fields` is a JSON object.
     #[must_use]
-    pub fn new(fields: &Json) -> Self {
+    pub(crate) fn new(fields: &Json) -> Self {
         Self(fields.to_string().into())
     }
 
     #[must_use]
-    pub fn to_json(&self) -> Json {
+    pub(crate) fn to_json(&self) -> Json {
         serde_json::from_str(&self.0).unwrap_or_default()
     }
 }
 
 /// A position in a [`SourcePartition`], with primitive values.
-pub type SourceOffset = Map<String, Json>;
+pub(crate) type SourceOffset = Map<String, Json>;
 
-pub type SourceOffsets = BTreeMap<SourcePartition, SourceOffset>;
+pub(crate) type SourceOffsets = BTreeMap<SourcePartition, SourceOffset>;
 
 /// The result of one poll.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct SourceBatch {
+pub(crate) struct SourceBatch {
     pub records: Vec<Record>,
     /// Where to resume after these records, for the partitions that advanced. It may advance
     /// without records. It is stored only once these and all earlier records are durable.

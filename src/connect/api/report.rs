@@ -47,12 +47,12 @@ struct Entries {
 ///
 /// A reason is a metric's label in snake case, such as `tombstone`.
 #[derive(Debug, Clone, Default)]
-pub struct Report(Arc<Mutex<Entries>>);
+pub(crate) struct Report(Arc<Mutex<Entries>>);
 
 impl Report {
     /// Shows `message` until the problem with this key is cleared or replaced, or the task stops.
     /// The message states the cause and the fix.
-    pub fn set_problem(&self, key: &str, message: impl Into<String>) {
+    pub(crate) fn set_problem(&self, key: &str, message: impl Into<String>) {
         self.0.lock().problems.insert(key.to_owned(), message.into());
     }
 
@@ -109,17 +109,17 @@ impl Report {
         std::mem::take(&mut self.0.lock().loss_changes)
     }
 
-    pub fn clear_problem(&self, key: &str) {
+    pub(crate) fn clear_problem(&self, key: &str) {
         self.0.lock().problems.remove(key);
     }
 
     /// Counts records that the plugin did not deliver.
-    pub fn add_skipped(&self, reason: &'static str, count: u64) {
+    pub(crate) fn add_skipped(&self, reason: &'static str, count: u64) {
         add(&mut self.0.lock().skipped, reason, count);
     }
 
     /// Counts records that the plugin delivered with a value that differs from the original.
-    pub fn add_altered(&self, reason: &'static str, count: u64) {
+    pub(crate) fn add_altered(&self, reason: &'static str, count: u64) {
         add(&mut self.0.lock().altered, reason, count);
     }
 
@@ -134,7 +134,7 @@ impl Report {
 
     /// The message of each problem by key, except the past ones that the runtime has taken.
     #[must_use]
-    pub fn problems(&self) -> BTreeMap<String, String> {
+    pub(crate) fn problems(&self) -> BTreeMap<String, String> {
         let Entries { problems, loss_changes, copies, .. } = &*self.0.lock();
         let raised = loss_changes.raised.iter().map(|(key, [_, last])| (key, last));
         let all = problems.iter().chain(copies).chain(raised);
@@ -148,7 +148,7 @@ impl Report {
 
     /// The total of skipped records, by reason.
     #[must_use]
-    pub fn skipped(&self) -> BTreeMap<&'static str, u64> {
+    pub(crate) fn skipped(&self) -> BTreeMap<&'static str, u64> {
         self.0.lock().skipped.clone()
     }
 
@@ -159,7 +159,7 @@ impl Report {
 
     /// The total of altered records, by reason.
     #[must_use]
-    pub fn altered(&self) -> BTreeMap<&'static str, u64> {
+    pub(crate) fn altered(&self) -> BTreeMap<&'static str, u64> {
         self.0.lock().altered.clone()
     }
 }

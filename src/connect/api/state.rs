@@ -21,7 +21,7 @@ impl fmt::Display for TaskId {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
-pub enum TargetState {
+pub(crate) enum TargetState {
     #[default]
     Started,
     Paused,
@@ -30,7 +30,7 @@ pub enum TargetState {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
-pub enum RunState {
+pub(crate) enum RunState {
     Unassigned,
     Running,
     Paused,
@@ -41,7 +41,7 @@ pub enum RunState {
 
 /// The status of a connector or a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Status {
+pub(crate) struct Status {
     pub state: RunState,
     pub worker_id: String,
     /// The error of a failure, or the error that a running task is retrying after.
@@ -51,7 +51,7 @@ pub struct Status {
 
 /// A connector's config as the config topic holds it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StoredConfig {
+pub(crate) struct StoredConfig {
     /// What the REST API returns: literal secrets are masked, and provider references unresolved.
     pub properties: RawConfig,
     /// The encrypted values of the masked keys.
@@ -64,7 +64,7 @@ pub struct StoredConfig {
 
 /// A connector's config with its secrets, and its access to the cluster.
 #[derive(Clone)]
-pub struct Prepared {
+pub(crate) struct Prepared {
     /// Includes the worker's default converters, if the connector names none.
     pub config: RawConfig,
     pub clients: Arc<dyn Clients>,
@@ -73,7 +73,7 @@ pub struct Prepared {
 }
 
 /// Decrypts and resolves stored configs. Called whenever a connector or a task starts.
-pub trait Preparer: Send + Sync {
+pub(crate) trait Preparer: Send + Sync {
     fn prepare<'a>(
         &'a self,
         connector: &'a str,

@@ -23,7 +23,7 @@ use crate::api::{Catalog, ConnectorKind};
 /// A batch ends once its rows took this many bytes on the wire.
 const MAX_BATCH_BYTES: usize = 4 << 20;
 
-pub fn register(catalog: &mut Catalog) {
+pub(crate) fn register(catalog: &mut Catalog) {
     catalog.connectors.push(ConnectorKind::Source(Arc::new(postgres::PostgresConnector)));
     for is_mariadb in [false, true] {
         let connector = mysql::MySqlConnector { is_mariadb };

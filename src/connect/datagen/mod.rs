@@ -33,7 +33,7 @@ const MAX_BATCH_RECORDS: usize = 1000;
 const MAX_BATCH_BYTES: usize = 4 << 20;
 const MAX_WAIT: Duration = Duration::from_millis(250);
 
-pub fn register(catalog: &mut Catalog) {
+pub(crate) fn register(catalog: &mut Catalog) {
     catalog.connectors.push(ConnectorKind::Source(Arc::new(Datagen)));
 }
 

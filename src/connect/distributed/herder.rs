@@ -38,7 +38,7 @@ type Result<T> = std::result::Result<T, HerderError>;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Health {
+pub(crate) enum Health {
     /// The worker has not joined the group yet.
     Starting,
     Healthy,
@@ -47,7 +47,7 @@ pub enum Health {
 
 /// A connector, with its tasks in the order of their ids.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ConnectorInfo {
+pub(crate) struct ConnectorInfo {
     pub name: String,
     pub config: StoredConfig,
     /// Changes with `config`. See [`Herder::replace_if`].
@@ -60,7 +60,7 @@ pub struct ConnectorInfo {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TaskInfo {
+pub(crate) struct TaskInfo {
     pub id: TaskId,
     /// The connector's masked properties, overlaid with the task's keys.
     pub config: RawConfig,
@@ -74,7 +74,7 @@ pub struct TaskInfo {
 /// Reads work on every worker and include every completed write. Writes return
 /// [`HerderError::NotLeader`] on a follower. The caller validates configs.
 #[derive(Clone)]
-pub struct Herder {
+pub(crate) struct Herder {
     pub(super) shared: Arc<Shared>,
     group: Arc<Group>,
     loops: Arc<Mutex<JoinSet<()>>>,
@@ -84,7 +84,7 @@ pub struct Herder {
 
 impl Herder {
     /// Creates and reads the internal topics, and joins the group in the background.
-    pub async fn start(
+    pub(crate) async fn start(
         settings: Settings,
         client: Client,
         catalog: Arc<Catalog>,
@@ -143,7 +143,7 @@ impl Herder {
     }
 
     /// Stops this worker's tasks and leaves the group. Other workers take the tasks immediately.
-    pub async fn shutdown(&self) {
+    pub(crate) async fn shutdown(&self) {
         let mut loops = self.loops.lock().await;
         if loops.is_empty() {
             return;
@@ -160,7 +160,7 @@ impl Herder {
     }
 
     #[must_use]
-    pub fn health(&self) -> Health {
+    pub(crate) fn health(&self) -> Health {
         if let Err(error) = self.shared.check_config_topic() {
             return Health::Unhealthy(error.to_string());
         }
@@ -174,39 +174,39 @@ impl Herder {
     }
 
     #[must_use]
-    pub fn leader_url(&self) -> Option<String> {
+    pub(crate) fn leader_url(&self) -> Option<String> {
         self.shared.read(|state| state.leader_url().cloned())
     }
 
     /// The advertised URLs of the group's members.
     #[must_use]
-    pub fn worker_urls(&self) -> Vec<String> {
+    pub(crate) fn worker_urls(&self) -> Vec<String> {
         self.shared.read(|state| state.plan.shares.values().map(|it| it.url.clone()).collect())
     }
 
     /// Waits until a leader is known, and fails unless it is this worker.
-    pub async fn require_leader(&self) -> Result<()> {
+    pub(crate) async fn require_leader(&self) -> Result<()> {
         let known = self.shared.until(|state| state.member.is_some() || state.is_stopping);
         let _ = timeout(STEP_TIMEOUT, known).await;
         self.shared.read(State::check_leader)
     }
 
     /// All connectors, sorted by name.
-    pub async fn connectors(&self) -> Result<Vec<ConnectorInfo>> {
+    pub(crate) async fn connectors(&self) -> Result<Vec<ConnectorInfo>> {
         self.shared.refresh().await?;
         self.shared.read(|state| {
             state.configs.connectors.keys().map(|name| describe(state, name)).collect()
         })
     }
 
-    pub async fn connector(&self, name: &str) -> Result<ConnectorInfo> {
+    pub(crate) async fn connector(&self, name: &str) -> Result<ConnectorInfo> {
         self.shared.refresh().await?;
         self.shared.read(|state| describe(state, name))
     }
 
     /// The metrics of the connector's tasks on this worker.
     #[must_use]
-    pub fn metrics(&self, name: &str) -> Vec<TaskMetrics> {
+    pub(crate) fn metrics(&self, name: &str) -> Vec<TaskMetrics> {
         self.shared.runtime.metrics(name)
     }
 
@@ -214,7 +214,7 @@ impl Herder {
         &self.shared.runtime
     }
 
-    pub async fn create(
+    pub(crate) async fn create(
         &self,
         name: &str,
         config: StoredConfig,
@@ -224,12 +224,16 @@ impl Herder {
     }
 
     /// Creates a connector or replaces its config. Also returns whether it was created.
-    pub async fn put(&self, name: &str, config: StoredConfig) -> Result<(ConnectorInfo, bool)> {
+    pub(crate) async fn put(
+        &self,
+        name: &str,
+        config: StoredConfig,
+    ) -> Result<(ConnectorInfo, bool)> {
         self.store(name, config, Expect::Any, TargetState::Started).await
     }
 
     /// Replaces a config if `revision` is still its revision.
-    pub async fn replace_if(
+    pub(crate) async fn replace_if(
         &self,
         name: &str,
         revision: i64,
@@ -238,7 +242,7 @@ impl Herder {
         Ok(self.store(name, config, Expect::Revision(revision), TargetState::Started).await?.0)
     }
 
-    pub async fn delete(&self, name: &str) -> Result<()> {
+    pub(crate) async fn delete(&self, name: &str) -> Result<()> {
         let _lock = self.lock(name).await?;
         write(&self.shared, Command::Delete { name: name.to_owned() }, |_| ()).await?;
         // The leader removes them too, but only if the connector is not created again first.
@@ -249,13 +253,13 @@ impl Herder {
         Ok(())
     }
 
-    pub async fn set_target_state(&self, name: &str, target: TargetState) -> Result<()> {
+    pub(crate) async fn set_target_state(&self, name: &str, target: TargetState) -> Result<()> {
         let _lock = self.lock(name).await?;
         write(&self.shared, Command::SetTarget { name: name.to_owned(), target }, |_| ()).await
     }
 
     /// Returns the connector with `RESTARTING` as the state of everything that restarts.
-    pub async fn restart_connector(
+    pub(crate) async fn restart_connector(
         &self,
         name: &str,
         include_tasks: bool,
@@ -280,14 +284,14 @@ impl Herder {
         }
     }
 
-    pub async fn restart_task(&self, id: &TaskId) -> Result<()> {
+    pub(crate) async fn restart_task(&self, id: &TaskId) -> Result<()> {
         self.require_leader().await?;
         let (name, tasks) = (id.connector.clone(), vec![id.task]);
         write(&self.shared, Command::Restart { name, connector: false, tasks }, |_| ()).await
     }
 
     /// Works on every worker, and succeeds for an unknown connector, as in Kafka Connect.
-    pub async fn reset_topics(&self, name: &str) -> Result<()> {
+    pub(crate) async fn reset_topics(&self, name: &str) -> Result<()> {
         self.remove_statuses(|all| all.topic_keys(name).collect()).await
     }
 
@@ -319,17 +323,17 @@ impl Herder {
     }
 
     /// Works on every worker, in every state of the connector.
-    pub async fn offsets(&self, name: &str) -> Result<Vec<OffsetEntry>> {
+    pub(crate) async fn offsets(&self, name: &str) -> Result<Vec<OffsetEntry>> {
         self.shared.refresh_configs().await?;
         let connector = self.shared.read(|state| state.configs.connector(name).cloned())?;
         leader::call("reading offsets", self.shared.runtime.offsets(name, &connector.config)).await
     }
 
-    pub async fn alter_offsets(&self, name: &str, entries: &[OffsetEntry]) -> Result<()> {
+    pub(crate) async fn alter_offsets(&self, name: &str, entries: &[OffsetEntry]) -> Result<()> {
         self.change_offsets(name, Some(entries)).await
     }
 
-    pub async fn reset_offsets(&self, name: &str) -> Result<()> {
+    pub(crate) async fn reset_offsets(&self, name: &str) -> Result<()> {
         self.change_offsets(name, None).await
     }
 

@@ -31,6 +31,6 @@ mod supervisor;
 mod tests;
 mod writer;
 
-pub use error::HerderError;
-pub use herder::{ConnectorInfo, Health, Herder, TaskInfo};
-pub use settings::{Settings, StorageTopic};
+pub(crate) use error::HerderError;
+pub(crate) use herder::{ConnectorInfo, Health, Herder, TaskInfo};
+pub(crate) use settings::{Settings, StorageTopic};

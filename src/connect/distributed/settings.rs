@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub(crate) struct Settings {
     /// `group.id`.
     pub group_id: String,
     /// The advertised `host:port`, which statuses show.
@@ -36,7 +36,7 @@ pub struct Settings {
 
 /// An internal topic. `None` selects a default when the topic is created.
 #[derive(Debug, Clone)]
-pub struct StorageTopic {
+pub(crate) struct StorageTopic {
     pub name: String,
     pub partitions: Option<i32>,
     /// -1 is the broker's default, and `None` that of state topics.
@@ -46,7 +46,7 @@ pub struct StorageTopic {
 impl Settings {
     /// The defaults. The topics are `{group_id}-configs`, `-status` and `-offsets`.
     #[must_use]
-    pub fn new(group_id: &str, worker_id: &str, url: &str) -> Self {
+    pub(crate) fn new(group_id: &str, worker_id: &str, url: &str) -> Self {
         let topic = |suffix| StorageTopic {
             name: format!("{group_id}-{suffix}"),
             partitions: None,

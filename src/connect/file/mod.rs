@@ -16,7 +16,7 @@ use std::{io::Read, sync::Arc};
 pub(crate) use self::confined::{io_error, open_directory};
 use crate::api::{Catalog, ConnectorKind, Error, Result, Sandbox};
 
-pub fn register(catalog: &mut Catalog) {
+pub(crate) fn register(catalog: &mut Catalog) {
     catalog.connectors.push(ConnectorKind::Source(Arc::new(source::FileSource)));
     catalog.connectors.push(ConnectorKind::Sink(Arc::new(sink::FileSink)));
 }

@@ -28,7 +28,7 @@ use crate::http::{self, is_denial};
 /// The key of the problem that the endpoint accepts no record.
 const SKIPPING: &str = "skipping";
 
-pub fn register(catalog: &mut Catalog) {
+pub(crate) fn register(catalog: &mut Catalog) {
     catalog.connectors.push(ConnectorKind::Sink(Arc::new(HttpSink)));
 }
 

@@ -21,7 +21,7 @@ use crate::api::{Catalog, ConnectorKind};
 /// The start of the names of the sink's own tables, which the source does not select by default.
 const DEFAULT_PROGRESS_TABLE: &str = "ottla_sink_progress";
 
-pub fn register(catalog: &mut Catalog) {
+pub(crate) fn register(catalog: &mut Catalog) {
     catalog.connectors.extend([
         ConnectorKind::Source(Arc::new(source::JdbcSource)),
         ConnectorKind::Sink(Arc::new(sink::JdbcSink(sink::Flavor::Confluent))),

@@ -17,7 +17,7 @@ use crate::{
 
 /// The settings that determine the text form of values. [`connect`] applies them, and a
 /// replication connection passes them in its startup message.
-pub const SESSION_SETTINGS: &[(&str, &str)] = &[
+pub(crate) const SESSION_SETTINGS: &[(&str, &str)] = &[
     ("TimeZone", "UTC"),
     ("DateStyle", "ISO, YMD"),
     ("IntervalStyle", "iso_8601"),
@@ -31,7 +31,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A tokio-postgres client. Dropping it closes the connection, even with a statement in flight.
 #[derive(Debug)]
-pub struct Client {
+pub(crate) struct Client {
     inner: tokio_postgres::Client,
     _alive: oneshot::Sender<()>,
 }
@@ -51,7 +51,7 @@ impl DerefMut for Client {
 }
 
 /// Connects, authenticates and applies [`SESSION_SETTINGS`]. Never returns [`Error::Data`].
-pub async fn connect(settings: &Settings, sandbox: &Sandbox) -> Result<Client> {
+pub(crate) async fn connect(settings: &Settings, sandbox: &Sandbox) -> Result<Client> {
     try_connect(settings, sandbox).await.map_err(Error::from)
 }
 

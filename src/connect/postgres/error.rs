@@ -9,7 +9,7 @@ use crate::api::Error;
 
 /// Classifies an error of tokio-postgres. Add the operation with [`Error::context`].
 #[must_use]
-pub fn classify(error: &tokio_postgres::Error) -> Error {
+pub(crate) fn classify(error: &tokio_postgres::Error) -> Error {
     if let Some(server) = error.as_db_error() {
         let is_raised = server.routine() == Some("exec_stmt_raise");
         return classify_code(
@@ -33,7 +33,7 @@ const RAISED: &str = "a trigger or function raised an error, whose text is in th
 
 /// Classifies the fields `C` and `M` of an ErrorResponse.
 #[must_use]
-pub fn classify_code(code: &str, message: &str) -> Error {
+pub(crate) fn classify_code(code: &str, message: &str) -> Error {
     let (kind, advice): (fn(String) -> Error, _) = match (code, code.get(..2).unwrap_or_default()) {
         ("28P01", _) => (Error::Fatal, "check the user and the password"),
         (_, "28") => (Error::Fatal, "check the user, sslmode and the server's pg_hba.conf"),

@@ -16,9 +16,8 @@ pub(crate) mod testing;
 mod tests;
 mod tls;
 
-pub(crate) use client::try_connect;
-pub use client::{Client, SESSION_SETTINGS, connect};
-pub use error::{classify, classify_code};
-pub use quote::{MAX_IDENTIFIER_BYTES, quote_identifier, quote_literal, quote_table};
-pub use settings::{Settings, SslMode};
-pub use stream::{Io, Stream, connect_stream};
+pub(crate) use client::{Client, SESSION_SETTINGS, connect, try_connect};
+pub(crate) use error::{classify, classify_code};
+pub(crate) use quote::{MAX_IDENTIFIER_BYTES, quote_identifier, quote_literal, quote_table};
+pub(crate) use settings::{Settings, SslMode};
+pub(crate) use stream::{Io, Stream, connect_stream};

@@ -3,10 +3,10 @@
 use crate::api::{Error, Result};
 
 /// PostgreSQL truncates a longer name, so two different ones could denote the same object.
-pub const MAX_IDENTIFIER_BYTES: usize = 63;
+pub(crate) const MAX_IDENTIFIER_BYTES: usize = 63;
 
 /// Quotes a name. An empty or overlong one, or one with a NUL byte, is an [`Error::Data`].
-pub fn quote_identifier(name: &str) -> Result<String> {
+pub(crate) fn quote_identifier(name: &str) -> Result<String> {
     let reason = if name.is_empty() {
         "is empty".to_owned()
     } else if name.contains('\0') {
@@ -21,7 +21,7 @@ pub fn quote_identifier(name: &str) -> Result<String> {
 }
 
 /// Returns `"schema"."table"`.
-pub fn quote_table(schema: &str, table: &str) -> Result<String> {
+pub(crate) fn quote_table(schema: &str, table: &str) -> Result<String> {
     Ok(format!("{}.{}", quote_identifier(schema)?, quote_identifier(table)?))
 }
 
@@ -29,7 +29,7 @@ pub fn quote_table(schema: &str, table: &str) -> Result<String> {
 ///
 /// The result does not depend on `standard_conforming_strings`. It is not for replication
 /// commands, whose grammar lacks the `E'…'` form that a backslash needs.
-pub fn quote_literal(text: &str) -> Result<String> {
+pub(crate) fn quote_literal(text: &str) -> Result<String> {
     if text.contains('\0') {
         return Err(Error::data("a string contains a NUL byte, which PostgreSQL does not allow"));
     }

@@ -8,7 +8,7 @@ use crate::api::{Config, Error, Result};
 
 /// libpq's `sslmode`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SslMode {
+pub(crate) enum SslMode {
     Disable,
     /// Differs from libpq, which tries plaintext first: it acts as [`Self::Prefer`].
     Allow,
@@ -22,7 +22,7 @@ pub enum SslMode {
 
 impl SslMode {
     /// The values that [`FromStr`] accepts.
-    pub const NAMES: &[&str] =
+    pub(crate) const NAMES: &[&str] =
         &["disable", "allow", "prefer", "require", "verify-ca", "verify-full"];
 }
 
@@ -47,7 +47,7 @@ impl FromStr for SslMode {
 
 /// How to reach a database. Files are paths as configured; connecting checks them in the sandbox.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub(crate) struct Settings {
     pub host: String,
     pub port: u16,
     pub database: String,
@@ -69,7 +69,7 @@ pub struct Settings {
 impl Settings {
     /// Settings without a password, with [`SslMode::Prefer`] and a timeout of 10 seconds.
     #[must_use]
-    pub fn new(host: &str, port: u16, database: &str, user: &str) -> Self {
+    pub(crate) fn new(host: &str, port: u16, database: &str, user: &str) -> Self {
         Self {
             host: host.to_owned(),
             port,

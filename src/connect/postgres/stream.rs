@@ -16,15 +16,15 @@ use crate::{
     transport::{connect_tcp, start_tls},
 };
 
-pub trait Io: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Io for T {}
 
 /// A plaintext or TLS connection. Flush it after writing.
-pub type Stream = Box<dyn Io>;
+pub(crate) type Stream = Box<dyn Io>;
 
 /// Returns a connection that is ready for the startup message.
-pub async fn connect_stream(settings: &Settings, sandbox: &Sandbox) -> Result<Stream> {
+pub(crate) async fn connect_stream(settings: &Settings, sandbox: &Sandbox) -> Result<Stream> {
     let connect = async {
         let tcp = connect_tcp(&settings.host, settings.port, settings.connect_timeout, sandbox);
         if settings.ssl_mode == SslMode::Disable {

@@ -36,7 +36,7 @@ use crate::api::{
     Result, SinkConnector, SinkTask, TaskContext, Validation,
 };
 
-pub fn register(catalog: &mut Catalog) {
+pub(crate) fn register(catalog: &mut Catalog) {
     catalog.connectors.push(ConnectorKind::Sink(Arc::new(S3Sink)));
 }
 

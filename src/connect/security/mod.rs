@@ -20,7 +20,7 @@ mod tests;
 use std::{sync::Arc, time::Duration};
 
 use ottla_client::{Client, ClientError};
-pub use ottla_service::security::{AccessSettings, ClusterAccess, Owner, Right, Service};
+pub(crate) use ottla_service::security::{AccessSettings, ClusterAccess, Owner, Right, Service};
 
 use self::keyring::Keyring;
 pub(crate) use self::{

@@ -17,7 +17,7 @@ use ottla_core::{
     security::{Properties, Secret},
     tls::FileValues,
 };
-pub use ottla_service::settings::{
+pub(crate) use ottla_service::settings::{
     Listener, SettingsError, addresses, authenticates, describe, host_name, https, listeners, read,
     secret,
 };

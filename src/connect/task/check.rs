@@ -29,7 +29,7 @@ pub(super) const CONVERTERS: [(&str, Part); 3] = [
 
 /// A key under its full name, such as `transforms.route.regex`.
 #[derive(Debug, Clone)]
-pub struct NamedKey {
+pub(crate) struct NamedKey {
     pub name: String,
     /// The heading, such as `Transforms: route`.
     pub group: String,
@@ -39,7 +39,7 @@ pub struct NamedKey {
 
 /// The result of [`check`].
 #[derive(Clone, Default)]
-pub struct Checked {
+pub(crate) struct Checked {
     /// `None` if `connector.class` is missing or unknown, which is then the only error.
     pub kind: Option<ConnectorKind>,
     /// The common keys, the connector's, and those of its converters, transforms, predicates and
@@ -56,7 +56,7 @@ pub struct Checked {
 /// Validates `config`, whose provider references are resolved. `exactly_once` is
 /// [`RuntimeSettings::exactly_once`](super::RuntimeSettings::exactly_once).
 #[must_use]
-pub fn check(
+pub(crate) fn check(
     catalog: &Catalog,
     environment: &Environment,
     exactly_once: bool,

@@ -18,7 +18,7 @@ const DAY_MS: i64 = 86_400_000;
 
 /// The keys of every source connector.
 #[must_use]
-pub fn source_definition() -> ConfigDef {
+pub(crate) fn source_definition() -> ConfigDef {
     let creation = "Names of groups of topics that are created with their own settings.";
     let support = "With required, validation fails unless delivery is exactly once.";
     let boundary = "When to commit a transaction: after a poll, at an interval, or where the \
@@ -48,7 +48,7 @@ pub fn source_definition() -> ConfigDef {
 
 /// The keys of every sink connector.
 #[must_use]
-pub fn sink_definition() -> ConfigDef {
+pub(crate) fn sink_definition() -> ConfigDef {
     let topics = vec![
         Key::new("topics", List, "The topics to consume.").importance(High).check(topics),
         Key::new("topics.regex", Text, "Consumes the topics whose whole name matches.")

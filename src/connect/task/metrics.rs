@@ -19,7 +19,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A snapshot of one task's counters, as the REST API returns it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct TaskMetrics {
+pub(crate) struct TaskMetrics {
     pub task: u32,
     /// Records that a source produced or a sink accepted, including repeats after a restart.
     pub records: u64,

@@ -37,14 +37,14 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
-pub(crate) use self::detached::{ConnectorPair, DetachedConnector};
 use self::{
     check::OTHER_PLUGINS,
     metrics::Counters,
     supervisor::{Reporter, contain_panic, redact},
 };
-pub use self::{
+pub(crate) use self::{
     check::{Checked, NamedKey, check},
+    detached::{ConnectorPair, DetachedConnector},
     keys::{sink_definition, source_definition},
     metrics::TaskMetrics,
     nulls::null_warning,
@@ -57,7 +57,7 @@ use crate::api::{
 
 /// The worker's keys that affect tasks.
 #[derive(Debug, Clone)]
-pub struct RuntimeSettings {
+pub(crate) struct RuntimeSettings {
     /// `group.id`, the prefix of transactional IDs.
     pub group_id: String,
     /// `offset.storage.*`. A connector's own offsets topic gets the same settings.
@@ -69,7 +69,7 @@ pub struct RuntimeSettings {
 }
 
 /// What a task needs from the herder. The synchronous methods must not block.
-pub trait TaskHost: Send + Sync {
+pub(crate) trait TaskHost: Send + Sync {
     /// Receives each change to `Running`, `Paused` or `Failed`, and of the trace. The herder reports
     /// `Unassigned` after [`TaskHandle::stop`].
     fn status(&self, id: &TaskId, state: RunState, trace: Option<String>);
@@ -86,7 +86,7 @@ pub trait TaskHost: Send + Sync {
 
 /// A task to start.
 #[derive(Debug, Clone)]
-pub struct TaskSpec {
+pub(crate) struct TaskSpec {
     pub id: TaskId,
     pub stored: StoredConfig,
     /// This task's entry of [`Runtime::task_configs`].
@@ -96,7 +96,7 @@ pub struct TaskSpec {
 
 /// An element of `offsets` in the REST API, for a source or a sink.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OffsetEntry {
+pub(crate) struct OffsetEntry {
     pub partition: Json,
     /// `None` removes the offset.
     pub offset: Option<SourceOffset>,
@@ -104,7 +104,7 @@ pub struct OffsetEntry {
 
 /// The task runtime of a worker. Cheap to clone.
 #[derive(Clone)]
-pub struct Runtime(Arc<Inner>);
+pub(crate) struct Runtime(Arc<Inner>);
 
 struct Inner {
     settings: RuntimeSettings,
@@ -118,7 +118,7 @@ struct Inner {
 impl Runtime {
     /// `client` has the worker's own rights.
     #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         settings: RuntimeSettings,
         client: Client,
         catalog: Arc<Catalog>,
@@ -130,12 +130,12 @@ impl Runtime {
     }
 
     /// Creates the worker's offsets topic unless it exists, and checks that it is compacted.
-    pub async fn create_offsets_topic(&self) -> Result<()> {
+    pub(crate) async fn create_offsets_topic(&self) -> Result<()> {
         topic_log::ensure_compacted(&self.0.client, &self.0.settings.offsets_topic).await.map(drop)
     }
 
     /// Checks a connector's config and returns the keys of each of its tasks. Errors are redacted.
-    pub async fn task_configs(
+    pub(crate) async fn task_configs(
         &self,
         connector: &str,
         stored: &StoredConfig,
@@ -181,7 +181,7 @@ impl Runtime {
 
     /// Fences the producers of tasks `0..count` of a source, and ends their open transactions. Does
     /// nothing for a sink, or if the worker has exactly-once support disabled.
-    pub async fn fence_tasks(
+    pub(crate) async fn fence_tasks(
         &self,
         connector: &str,
         stored: &StoredConfig,

@@ -10,7 +10,11 @@ const IGNORE: &str = "ignore.default.for.nullables";
 
 /// `config` includes the worker's default converter, and `is_inherited` is whether it applies.
 #[must_use]
-pub fn null_warning(catalog: &Catalog, config: &RawConfig, is_inherited: bool) -> Option<Problem> {
+pub(crate) fn null_warning(
+    catalog: &Catalog,
+    config: &RawConfig,
+    is_inherited: bool,
+) -> Option<Problem> {
     let kind = catalog.connector(config.get("connector.class")?.trim())?;
     let class = config.get(CONVERTER)?.trim();
     let definition = (catalog.converter(class)?.definition)();

@@ -30,7 +30,7 @@ type SinkChanges = BTreeMap<Partition, Option<i64>>;
 
 impl Runtime {
     /// The committed offsets of a source or a sink.
-    pub async fn offsets(
+    pub(crate) async fn offsets(
         &self,
         connector: &str,
         stored: &StoredConfig,
@@ -61,7 +61,7 @@ impl Runtime {
 
     /// Changes the offsets of a stopped connector, whose tasks the caller has fenced.
     /// [`Error::Data`] means that the request is invalid.
-    pub async fn alter_offsets(
+    pub(crate) async fn alter_offsets(
         &self,
         connector: &str,
         stored: &StoredConfig,
@@ -88,7 +88,7 @@ impl Runtime {
     }
 
     /// Removes all offsets of a stopped connector, whose tasks the caller has fenced.
-    pub async fn reset_offsets(&self, connector: &str, stored: &StoredConfig) -> Result<()> {
+    pub(crate) async fn reset_offsets(&self, connector: &str, stored: &StoredConfig) -> Result<()> {
         let prepared = self.0.preparer.prepare(connector, stored).await?;
         guarded(&prepared, async {
             if let ConnectorKind::Source(_) = self.kind(&prepared.config)? {

@@ -56,7 +56,7 @@ pub(super) enum Exit {
 }
 
 /// A running task. Dropping it aborts the task without a final commit.
-pub struct TaskHandle {
+pub(crate) struct TaskHandle {
     commands: watch::Sender<Command>,
     reporter: Arc<Reporter>,
     supervisor: Spawned<()>,
@@ -82,7 +82,7 @@ impl TaskHandle {
     }
 
     /// Pauses or resumes the task.
-    pub fn set_paused(&self, is_paused: bool) {
+    pub(crate) fn set_paused(&self, is_paused: bool) {
         let command = Command::from_paused(is_paused);
         self.commands.send_if_modified(|old| std::mem::replace(old, command) != command);
     }
@@ -93,7 +93,7 @@ impl TaskHandle {
     }
 
     /// Commits and stops the task, or aborts it after `limit`. No status follows the return.
-    pub async fn stop(mut self, limit: Duration) {
+    pub(crate) async fn stop(mut self, limit: Duration) {
         self.commands.send_replace(Command::Stop);
         if timeout(limit, &mut self.supervisor.0).await.is_err() {
             tracing::warn!(task = %self.reporter.id, ?limit, "aborting a task that did not stop");
@@ -102,7 +102,7 @@ impl TaskHandle {
 
     /// Whether the task has exited, because it failed or is no longer current.
     #[must_use]
-    pub fn is_finished(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         self.supervisor.0.is_finished()
     }
 }

@@ -12,7 +12,7 @@ mod extract;
 mod flatten;
 mod headers;
 mod insert;
-pub mod java_regex;
+pub(crate) mod java_regex;
 mod logical_router;
 mod mask;
 mod new_record_state;
@@ -35,7 +35,7 @@ const REPLACE_NULL: &str = "replace.null.with.default";
 const SYNTAX: &str = "field.syntax.version";
 
 /// Adds every transform and predicate.
-pub fn register(catalog: &mut Catalog) {
+pub(crate) fn register(catalog: &mut Catalog) {
     macro_rules! add {
         ($name:expr, $definition:expr, $create:expr) => {
             catalog.transforms.push(Plugin {
