@@ -45,7 +45,7 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    ottla_sql::adhoc::exit_if_child();
+    ottla_sql::exit_if_child();
     run_main(|| run(&Arguments::parse()))
 }
 

@@ -45,7 +45,7 @@ const NO_OWNER: &str = "the query has no owner, because it was created before th
                         secured; create it again as the user that it should run as";
 
 /// The REST API's [`Guard`] and the engine's [`Authority`].
-pub struct Security {
+pub(crate) struct Security {
     pub(crate) access: ClusterAccess,
     pub(crate) bearers: Arc<Bearers>,
     /// Without a secret key, commands are not signed, so their users cannot be trusted.
@@ -56,7 +56,7 @@ pub struct Security {
 
 impl Security {
     /// Connects to nothing yet. Fails if a bootstrap address is malformed.
-    pub fn new(settings: &Settings) -> Result<Self, ClientError> {
+    pub(crate) fn new(settings: &Settings) -> Result<Self, ClientError> {
         let access = settings.access(&SQL);
         Ok(Self {
             bearers: Arc::new(Bearers::new(&access)),

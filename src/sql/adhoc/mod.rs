@@ -85,7 +85,7 @@ use crate::{
 };
 
 #[derive(Debug, Clone, Copy)]
-pub struct Limits {
+pub(crate) struct Limits {
     /// What the sorts, joins, aggregations and scans of one query may hold. The limit of its process
     /// is derived from it.
     pub memory_bytes: usize,
@@ -99,7 +99,7 @@ impl Default for Limits {
     }
 }
 
-pub struct Request {
+pub(crate) struct Request {
     /// One query, or `EXPLAIN` of one, with variables substituted.
     pub text: String,
     /// Where `text` starts in the request.
@@ -113,7 +113,7 @@ pub struct Request {
     pub on_rejected: Arc<dyn Fn(Rejected) + Send + Sync>,
 }
 
-pub struct Response {
+pub(crate) struct Response {
     pub columns: Vec<Column>,
     /// Batches that are not empty. The query waits while a batch is unread, ends after an error,
     /// and is cancelled when the stream is dropped.

@@ -59,7 +59,7 @@ const SEQUENCE_BITS: u32 = 20;
 
 /// Compiles calls for which [`is_aggregate`](crate::expression::is_aggregate) holds, and returns
 /// the type of each. If `input` is a table, a function that cannot retract is rejected by name.
-pub fn compile(
+pub(crate) fn compile(
     scope: &Scope,
     calls: &[&Expr],
     input: SourceKind,
@@ -78,7 +78,7 @@ pub fn compile(
 
 /// The aggregate functions and the functions with lambdas, for `SHOW FUNCTIONS`.
 #[must_use]
-pub fn descriptions() -> Vec<Description> {
+pub(crate) fn descriptions() -> Vec<Description> {
     let mut descriptions = function::descriptions();
     descriptions.extend(expression::lambda_descriptions());
     descriptions

@@ -9,7 +9,7 @@ use crate::model::{Error, Result};
 
 /// The fields that the formatted value has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fields {
+pub(crate) enum Fields {
     Date,
     Time,
     All,

@@ -12,10 +12,10 @@ mod tests;
 mod zone;
 
 use jiff::{SignedDuration, civil::DateTime, tz::TimeZone};
-pub use ottla_data::date_pattern::MILLIS_PER_DAY;
+pub(crate) use ottla_data::date_pattern::MILLIS_PER_DAY;
 use ottla_data::date_pattern::{DAYS, EPOCH, MAX_PATTERN_BYTES, MONTHS, Token, tokens};
 
-pub use self::{
+pub(crate) use self::{
     format::Fields,
     zone::{instant_millis, time_zone},
 };
@@ -32,10 +32,10 @@ enum Item {
 }
 
 #[derive(Debug, Clone)]
-pub struct DatePattern(Vec<Item>);
+pub(crate) struct DatePattern(Vec<Item>);
 
 impl DatePattern {
-    pub fn new(pattern: &str) -> Result<Self> {
+    pub(crate) fn new(pattern: &str) -> Result<Self> {
         let items = if pattern.len() > MAX_PATTERN_BYTES {
             Err(format!("it is longer than {MAX_PATTERN_BYTES} bytes"))
         } else {
@@ -45,18 +45,18 @@ impl DatePattern {
     }
 
     /// Returns milliseconds since the epoch. Text without a zone or an offset is in UTC.
-    pub fn parse_millis(&self, text: &str) -> Result<i64> {
+    pub(crate) fn parse_millis(&self, text: &str) -> Result<i64> {
         self.parse_in(text, &TimeZone::UTC)
     }
 
     /// Returns milliseconds since the epoch. Text without a zone or an offset is in `zone`.
-    pub fn parse_in(&self, text: &str, zone: &TimeZone) -> Result<i64> {
+    pub(crate) fn parse_in(&self, text: &str, zone: &TimeZone) -> Result<i64> {
         let (local, parsed_zone) = parse::parse(&self.0, text, false)?;
         instant_millis(local, parsed_zone.as_ref().unwrap_or(zone))
     }
 
     /// Returns the date and time as written, in milliseconds since the epoch. It ignores any zone.
-    pub fn parse_local(&self, text: &str) -> Result<i64> {
+    pub(crate) fn parse_local(&self, text: &str) -> Result<i64> {
         Ok(local_millis(parse::parse(&self.0, text, false)?.0))
     }
 
@@ -66,19 +66,19 @@ impl DatePattern {
     }
 
     /// Formats an instant. A letter that is not among `fields` fails, unless it is optional.
-    pub fn format(&self, millis: i64, zone: &TimeZone, fields: Fields) -> Result<String> {
+    pub(crate) fn format(&self, millis: i64, zone: &TimeZone, fields: Fields) -> Result<String> {
         format::format(&self.0, millis, zone, fields)
     }
 }
 
 /// The date and time in UTC of `millis` since the epoch.
-pub fn civil_time(millis: i64) -> Result<DateTime> {
+pub(crate) fn civil_time(millis: i64) -> Result<DateTime> {
     EPOCH.checked_add(SignedDuration::from_millis(millis)).map_err(|_| out_of_range())
 }
 
 /// Reverses [`civil_time`], and rounds down to a millisecond.
 #[must_use]
-pub fn local_millis(time: DateTime) -> i64 {
+pub(crate) fn local_millis(time: DateTime) -> i64 {
     time.duration_since(EPOCH).as_nanos().div_euclid(1_000_000) as i64
 }
 

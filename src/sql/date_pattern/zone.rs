@@ -11,7 +11,7 @@ use crate::model::{Error, Result};
 const MAX_OFFSET_SECONDS: i32 = 18 * 3600;
 
 /// Accepts a region such as `Europe/Paris`, or an offset such as `Z`, `+02:00` or `GMT-5`.
-pub fn time_zone(id: &str) -> Result<TimeZone> {
+pub(crate) fn time_zone(id: &str) -> Result<TimeZone> {
     let prefixed = ["UTC", "GMT", "UT"].iter().find_map(|prefix| id.strip_prefix(prefix));
     let zone = match offset(prefixed.unwrap_or(id)) {
         Some((seconds, "")) => fixed(seconds),
@@ -25,7 +25,7 @@ pub fn time_zone(id: &str) -> Result<TimeZone> {
 
 /// The instant of a local time. As in Java, a time in a gap moves forward by the gap's length, and
 /// a time that occurs twice is the earlier one.
-pub fn instant_millis(local: DateTime, zone: &TimeZone) -> Result<i64> {
+pub(crate) fn instant_millis(local: DateTime, zone: &TimeZone) -> Result<i64> {
     let instant = zone.to_timestamp(local).map_err(|_| out_of_range())?;
     Ok(instant.as_nanosecond().div_euclid(1_000_000) as i64)
 }

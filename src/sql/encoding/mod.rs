@@ -10,12 +10,12 @@ mod tests;
 
 use bytes::Bytes;
 use ottla_client::Header;
-pub use reader::Reader;
+pub(crate) use reader::Reader;
 
 use crate::model::{Event, Headers, Result, Row, Value, Window};
 
 /// The first byte of every encoded row and event, and of every value in a task's store.
-pub const VERSION: u8 = 1;
+pub(crate) const VERSION: u8 = 1;
 
 mod tag {
     pub(super) const NULL: u8 = 0;
@@ -42,13 +42,13 @@ const CANONICAL_NAN: u64 = 0x7ff8_0000_0000_0000;
 
 /// A row with its version.
 #[must_use]
-pub fn encode_row(row: &[Value]) -> Vec<u8> {
+pub(crate) fn encode_row(row: &[Value]) -> Vec<u8> {
     let mut out = vec![VERSION];
     write_row(row, &mut out);
     out
 }
 
-pub fn decode_row(bytes: &[u8]) -> Result<Row> {
+pub(crate) fn decode_row(bytes: &[u8]) -> Result<Row> {
     let mut reader = Reader::versioned(bytes)?;
     let row = reader.row()?;
     reader.finish().map(|()| row)
@@ -56,7 +56,7 @@ pub fn decode_row(bytes: &[u8]) -> Result<Row> {
 
 /// The bytes that identify and partition a key. See [`write_key`].
 #[must_use]
-pub fn encode_key(key: &[Value]) -> Vec<u8> {
+pub(crate) fn encode_key(key: &[Value]) -> Vec<u8> {
     let mut out = Vec::new();
     write_key(key, &mut out);
     out
@@ -64,14 +64,14 @@ pub fn encode_key(key: &[Value]) -> Vec<u8> {
 
 /// The value of a record in a repartition topic: the whole event, including its key and timestamp.
 #[must_use]
-pub fn encode_event(event: &Event) -> Vec<u8> {
+pub(crate) fn encode_event(event: &Event) -> Vec<u8> {
     let mut out = Vec::with_capacity(64);
     write_event(event, &mut out);
     out
 }
 
 /// Appends what [`encode_event`] returns.
-pub fn write_event(event: &Event, out: &mut Vec<u8>) {
+pub(crate) fn write_event(event: &Event, out: &mut Vec<u8>) {
     let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
     out.push(VERSION);
     out.push(
@@ -90,7 +90,7 @@ pub fn write_event(event: &Event, out: &mut Vec<u8>) {
     }
 }
 
-pub fn decode_event(bytes: &[u8]) -> Result<Event> {
+pub(crate) fn decode_event(bytes: &[u8]) -> Result<Event> {
     let mut reader = Reader::versioned(bytes)?;
     let flags = reader.byte()?;
     let mut event =
@@ -140,7 +140,7 @@ pub(crate) fn decode_headers(bytes: &[u8]) -> Result<Headers> {
 }
 
 /// Appends a row without a version. [`Reader::row`] reads it.
-pub fn write_row(row: &[Value], out: &mut Vec<u8>) {
+pub(crate) fn write_row(row: &[Value], out: &mut Vec<u8>) {
     write_values::<false>(row, out);
 }
 
@@ -148,17 +148,17 @@ pub fn write_row(row: &[Value], out: &mut Vec<u8>) {
 ///
 /// Equal keys have equal bytes, whatever the order of a map's entries. No key is a prefix of another.
 /// The order of the bytes is not the order of the values.
-pub fn write_key(key: &[Value], out: &mut Vec<u8>) {
+pub(crate) fn write_key(key: &[Value], out: &mut Vec<u8>) {
     write_values::<true>(key, out);
 }
 
 /// Appends eight bytes whose order is that of the numbers. [`Reader::ordered`] reads them.
-pub fn write_ordered(number: i64, out: &mut Vec<u8>) {
+pub(crate) fn write_ordered(number: i64, out: &mut Vec<u8>) {
     out.extend_from_slice(&(number ^ i64::MIN).to_be_bytes());
 }
 
 /// Appends a zigzag varint. [`Reader::signed`] reads it.
-pub fn write_signed(number: i64, out: &mut Vec<u8>) {
+pub(crate) fn write_signed(number: i64, out: &mut Vec<u8>) {
     write_unsigned(((number << 1) ^ (number >> 63)).cast_unsigned(), out);
 }
 

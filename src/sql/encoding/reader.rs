@@ -10,18 +10,18 @@ const MAX_RESERVED: usize = 1024;
 
 /// A cursor over encoded bytes. Every error is `Fatal`.
 #[derive(Debug)]
-pub struct Reader<'a> {
+pub(crate) struct Reader<'a> {
     rest: &'a [u8],
 }
 
 impl<'a> Reader<'a> {
     #[must_use]
-    pub const fn new(bytes: &'a [u8]) -> Self {
+    pub(crate) const fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes }
     }
 
     /// Checks and skips the version.
-    pub fn versioned(bytes: &'a [u8]) -> Result<Self> {
+    pub(crate) fn versioned(bytes: &'a [u8]) -> Result<Self> {
         let mut reader = Self::new(bytes);
         match reader.byte()? {
             VERSION => Ok(reader),
@@ -34,33 +34,33 @@ impl<'a> Reader<'a> {
 
     /// The bytes that have not been read.
     #[must_use]
-    pub const fn rest(&self) -> &'a [u8] {
+    pub(crate) const fn rest(&self) -> &'a [u8] {
         self.rest
     }
 
     /// Fails if bytes remain.
-    pub fn finish(self) -> Result<()> {
+    pub(crate) fn finish(self) -> Result<()> {
         if self.rest.is_empty() { Ok(()) } else { Err(corrupt("it has trailing bytes")) }
     }
 
-    pub fn byte(&mut self) -> Result<u8> {
+    pub(crate) fn byte(&mut self) -> Result<u8> {
         self.array().map(|[byte]| byte)
     }
 
-    pub fn ordered(&mut self) -> Result<i64> {
+    pub(crate) fn ordered(&mut self) -> Result<i64> {
         self.array().map(|bytes| i64::from_be_bytes(bytes) ^ i64::MIN)
     }
 
-    pub fn signed(&mut self) -> Result<i64> {
+    pub(crate) fn signed(&mut self) -> Result<i64> {
         let zigzag = self.unsigned()?;
         Ok((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed())
     }
 
-    pub fn row(&mut self) -> Result<Row> {
+    pub(crate) fn row(&mut self) -> Result<Row> {
         self.values(0)
     }
 
-    pub fn take(&mut self, length: usize) -> Result<&'a [u8]> {
+    pub(crate) fn take(&mut self, length: usize) -> Result<&'a [u8]> {
         let (bytes, rest) = self.rest.split_at_checked(length).ok_or_else(truncated)?;
         self.rest = rest;
         Ok(bytes)

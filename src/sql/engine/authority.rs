@@ -12,7 +12,7 @@ use crate::model::Result;
 
 /// The user of a statement, or the owner of a query. It is stored in the command topic.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct User {
+pub(crate) struct User {
     /// In Kafka's form, such as `User:alice`. It is `User:ANONYMOUS` on an unsecured cluster.
     pub principal: String,
     /// Whether it had SCRAM credentials. Only then can its deletion be observed.
@@ -21,7 +21,7 @@ pub struct User {
 
 impl User {
     #[must_use]
-    pub fn anonymous() -> Self {
+    pub(crate) fn anonymous() -> Self {
         Self { principal: Principal::anonymous().to_string(), has_credentials: false }
     }
 }
@@ -37,7 +37,7 @@ impl fmt::Display for User {
 /// The engine finds a user's rights on topics itself, through these clients, and caches them. Every
 /// request calls `is_secured` and `user`, so both must usually return without contacting a broker.
 #[async_trait]
-pub trait Authority: Send + Sync + 'static {
+pub(crate) trait Authority: Send + Sync + 'static {
     /// Whether rights are enforced. It fails with a retriable error while that is unknown.
     async fn is_secured(&self) -> Result<bool>;
 

@@ -33,7 +33,7 @@ const CONCURRENT_REQUESTS: usize = 16;
 
 impl Session {
     /// The persistent queries and this server's push and ad-hoc queries, with their lag.
-    pub async fn queries(&self) -> Result<Vec<QueryListing>> {
+    pub(crate) async fn queries(&self) -> Result<Vec<QueryListing>> {
         let mut queries = self.visible_queries(&*self.shared.commands.recent().await).await?;
         let progress = self.progress(&queries).await;
         for query in &mut queries {

@@ -32,7 +32,7 @@ const VALUES_BYTES: usize = 16 << 20;
 const TIME_SLICE: Duration = Duration::from_millis(10);
 
 /// Writes rows to one stream or table.
-pub struct Inserter {
+pub(crate) struct Inserter {
     source: Arc<Source>,
     columns: Vec<Column>,
     encoder: Encoder,
@@ -44,7 +44,7 @@ pub struct Inserter {
 }
 
 /// A row that was handed to the producer.
-pub struct Pending {
+pub(crate) struct Pending {
     receipt: Receipt,
     source: Arc<Source>,
     access: Arc<Access>,
@@ -55,7 +55,7 @@ pub struct Pending {
 impl Session {
     /// Opens an insert stream. `target` is an identifier, with or without quotes. The future
     /// completes when the stream must end, because of a revoked right or a shutdown.
-    pub async fn insert_stream(
+    pub(crate) async fn insert_stream(
         &self,
         target: &str,
     ) -> Result<(Inserter, BoxFuture<'static, Error>)> {
@@ -172,12 +172,12 @@ impl Session {
 impl Inserter {
     /// The layout of a row: the key columns, the value columns and `ROWTIME`.
     #[must_use]
-    pub fn columns(&self) -> &[Column] {
+    pub(crate) fn columns(&self) -> &[Column] {
         &self.columns
     }
 
     /// Hands a row to the producer, and waits while its buffer is full. Rows keep their order.
-    pub async fn send(&mut self, row: Row) -> Result<Pending> {
+    pub(crate) async fn send(&mut self, row: Row) -> Result<Pending> {
         let record = self.encode(row).await?;
         self.produce(record).await
     }
@@ -217,7 +217,7 @@ impl Inserter {
 
 impl Pending {
     /// Returns when all in-sync replicas have the row.
-    pub async fn written(mut self) -> Result<()> {
+    pub(crate) async fn written(mut self) -> Result<()> {
         let Err(failure) = self.receipt.outcome().await else { return Ok(()) };
         self.access.discard_producer();
         let mut error = client_error(&failure.error).context(action(&self.source));

@@ -61,24 +61,21 @@ use tokio::{
 };
 use tracing::warn;
 
-pub(crate) use self::bearers::Bearers;
 use self::{
     access::Users, command::Codec, command_topic::CommandTopic, properties::Properties,
     state::State, threads::StatementThreads, transient::Transients,
 };
 pub(crate) use self::{
     activity::Activity,
-    session::Answer,
-    workers::{CONNECT_URL, Workers},
-};
-pub use self::{
     authority::{Authority, User},
+    bearers::Bearers,
     insert::{Inserter, Pending},
     outcome::{
         Batch, CommandStatus, Ending, Explanation, Outcome, Property, QueryKind, QueryListing,
         ResultRow, Rows, SourceDescription, SourceDetails, TopicListing,
     },
-    session::{Executed, Failed, Session},
+    session::{Answer, Executed, Failed, Session},
+    workers::{CONNECT_URL, Workers},
 };
 pub(crate) use crate::runtime::ErrorReport;
 use crate::{
@@ -91,7 +88,7 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the result of a health check is reused. Anyone may request one.
 const HEALTH_MAX_AGE: Duration = Duration::from_secs(1);
 
-pub struct Options {
+pub(crate) struct Options {
     pub service_id: String,
     pub authority: Arc<dyn Authority>,
     pub runtime: Runtime,
@@ -121,7 +118,7 @@ pub struct Options {
 
 /// Clones share the engine.
 #[derive(Clone)]
-pub struct Engine {
+pub(crate) struct Engine {
     shared: Arc<Shared>,
     /// Aborted when the last clone is dropped.
     tasks: Arc<Mutex<JoinSet<()>>>,
@@ -151,7 +148,7 @@ struct Shared {
 impl Engine {
     /// Creates and replays the command topic, and starts the persistent queries. After a retriable
     /// error, such as an unreachable cluster, it can be called again.
-    pub async fn start(mut options: Options) -> Result<Self> {
+    pub(crate) async fn start(mut options: Options) -> Result<Self> {
         let defaults = Properties::of_server(&options.properties)?;
         let client = options.authority.server_client("ottla-sql-commands")?;
         let codec = Codec::new(&options.service_id, &std::mem::take(&mut options.secret_keys));
@@ -210,14 +207,14 @@ impl Engine {
 
     /// Stops following the command topic and ends the transient queries. Call it before the
     /// runtime's shutdown.
-    pub async fn shutdown(&self) {
+    pub(crate) async fn shutdown(&self) {
         self.shared.transients.stop_all();
         let mut tasks = std::mem::take(&mut *self.tasks.lock());
         tasks.shutdown().await;
     }
 
     /// A session without overrides and variables, for an authenticated caller.
-    pub async fn session(&self, caller: &CallerIdentity) -> Result<Session> {
+    pub(crate) async fn session(&self, caller: &CallerIdentity) -> Result<Session> {
         let user = self.shared.options.authority.user(&caller.principal).await?;
         Ok(Session::new(
             Arc::clone(&self.shared),
@@ -231,22 +228,22 @@ impl Engine {
     }
 
     #[must_use]
-    pub fn service_id(&self) -> &str {
+    pub(crate) fn service_id(&self) -> &str {
         &self.shared.options.service_id
     }
 
     #[must_use]
-    pub fn cluster_id(&self) -> Option<Arc<str>> {
+    pub(crate) fn cluster_id(&self) -> Option<Arc<str>> {
         self.shared.client.view().cluster_id.clone()
     }
 
     /// False after a command that this server cannot replay.
     #[must_use]
-    pub fn follows_commands(&self) -> bool {
+    pub(crate) fn follows_commands(&self) -> bool {
         self.shared.commands.state().failure.is_none()
     }
 
-    pub async fn reaches_cluster(&self) -> bool {
+    pub(crate) async fn reaches_cluster(&self) -> bool {
         let mut probe = self.shared.probe.lock().await;
         if let Some((_, is_reachable)) = probe.filter(|(at, _)| at.elapsed() < HEALTH_MAX_AGE) {
             return is_reachable;

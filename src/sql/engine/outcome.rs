@@ -13,7 +13,7 @@ use crate::{
 
 /// The result of a statement that is not a query.
 #[derive(Debug)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// `INSERT VALUES`, `SET` and `DEFINE` return nothing.
     Done,
     Command(CommandStatus),
@@ -38,7 +38,7 @@ pub enum Outcome {
 
 /// A change of the catalog or of a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CommandStatus {
+pub(crate) struct CommandStatus {
     /// Such as ``stream/`ORDERS`/create``.
     pub id: String,
     pub message: String,
@@ -50,7 +50,7 @@ pub struct CommandStatus {
 }
 
 #[derive(Debug)]
-pub struct SourceDescription {
+pub(crate) struct SourceDescription {
     pub source: Arc<Source>,
     pub readers: Vec<QueryListing>,
     pub writers: Vec<QueryListing>,
@@ -59,7 +59,7 @@ pub struct SourceDescription {
 }
 
 #[derive(Debug)]
-pub struct SourceDetails {
+pub(crate) struct SourceDetails {
     /// Both counts are 0 if the topic does not exist.
     pub partitions: i32,
     pub replication_factor: i16,
@@ -68,7 +68,7 @@ pub struct SourceDetails {
 }
 
 #[derive(Debug)]
-pub struct TopicListing {
+pub(crate) struct TopicListing {
     pub name: String,
     /// The replica count of each partition.
     pub replicas: Vec<usize>,
@@ -78,7 +78,7 @@ pub struct TopicListing {
 }
 
 #[derive(Debug, Clone)]
-pub struct QueryListing {
+pub(crate) struct QueryListing {
     pub id: String,
     pub statement: String,
     pub sources: Vec<String>,
@@ -93,7 +93,7 @@ pub struct QueryListing {
 
 /// The plan of a query that runs, or of a statement.
 #[derive(Debug)]
-pub struct Explanation {
+pub(crate) struct Explanation {
     pub query: Option<QueryListing>,
     pub statement: String,
     pub kind: QueryKind,
@@ -107,7 +107,7 @@ pub struct Explanation {
 }
 
 #[derive(Debug)]
-pub struct Property {
+pub(crate) struct Property {
     pub name: String,
     pub value: Option<String>,
     /// Whether a request may set it.
@@ -117,7 +117,7 @@ pub struct Property {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum QueryKind {
+pub(crate) enum QueryKind {
     Persistent,
     Push,
     Pull,
@@ -127,7 +127,7 @@ pub enum QueryKind {
 }
 
 /// The result of `SELECT` or `PRINT`.
-pub struct Rows {
+pub(crate) struct Rows {
     /// `/close-query` and `TERMINATE` accept the ID of a push query or of `PRINT`.
     pub id: String,
     pub kind: QueryKind,
@@ -140,21 +140,21 @@ pub struct Rows {
 }
 
 #[derive(Debug, PartialEq)]
-pub enum Batch {
+pub(crate) enum Batch {
     /// Not empty.
     Rows(Vec<ResultRow>),
     End(Ending),
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct ResultRow {
+pub(crate) struct ResultRow {
     pub values: Row,
     /// Whether a table's row was deleted. Only the key and window columns then have values.
     pub is_tombstone: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ending {
+pub(crate) enum Ending {
     /// The query read all its input, or was closed.
     Complete,
     LimitReached,

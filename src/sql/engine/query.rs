@@ -32,7 +32,7 @@ pub(super) fn random_id() -> u64 {
 impl Session {
     /// Starts one `SELECT` or `PRINT`, which `SET` and `DEFINE` statements may precede. Without
     /// `has_tombstones`, a push query on a table omits the deletions of rows.
-    pub async fn query(&mut self, text: &str, has_tombstones: bool) -> Result<Rows, Failed> {
+    pub(crate) async fn query(&mut self, text: &str, has_tombstones: bool) -> Result<Rows, Failed> {
         let shared = Arc::clone(&self.shared);
         shared.threads.run(Box::pin(self.query_in_place(text, has_tombstones))).await
     }
@@ -50,7 +50,7 @@ impl Session {
     }
 
     /// Ends a push query, an ad-hoc query or a `PRINT` of this server.
-    pub async fn close_query(&self, id: &str) -> Result<()> {
+    pub(crate) async fn close_query(&self, id: &str) -> Result<()> {
         let query = self.shared.transients.find(id).ok_or_else(|| {
             Error::statement(format!("no query with the ID {id} runs on this server"))
         })?;

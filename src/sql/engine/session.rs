@@ -37,7 +37,7 @@ const MAX_RESULTS: usize = 1000;
 const RESULT_BYTES: usize = 32 << 20;
 
 /// A user with property overrides and variables. `SET` and `DEFINE` last as long as it does.
-pub struct Session {
+pub(crate) struct Session {
     pub(super) shared: Arc<Shared>,
     pub(super) access: Arc<Access>,
     pub(super) overrides: Properties,
@@ -51,7 +51,7 @@ pub struct Session {
 }
 
 #[derive(Debug)]
-pub struct Executed {
+pub(crate) struct Executed {
     pub statement: String,
     pub outcome: Outcome,
 }
@@ -65,7 +65,7 @@ pub(crate) enum Answer {
 
 /// The first statement of a request that failed.
 #[derive(Debug)]
-pub struct Failed {
+pub(crate) struct Failed {
     pub error: Error,
     pub statement: String,
     /// Whether it failed only because it is a query, which needs [`Session::query`].
@@ -111,19 +111,19 @@ impl Session {
         }
     }
 
-    pub fn set_property(&mut self, key: &str, value: Option<&str>) -> Result<()> {
+    pub(crate) fn set_property(&mut self, key: &str, value: Option<&str>) -> Result<()> {
         match value {
             Some(value) => self.overrides.set_override(key, value, &self.shared.defaults),
             None => self.overrides.unset(key),
         }
     }
 
-    pub fn define(&mut self, name: &str, value: Option<&str>) -> Result<()> {
+    pub(crate) fn define(&mut self, name: &str, value: Option<&str>) -> Result<()> {
         define(&mut self.variables, name, value)
     }
 
     /// Waits until this server has carried out the command with this sequence number.
-    pub async fn wait_for(&self, sequence: u64) -> Result<()> {
+    pub(crate) async fn wait_for(&self, sequence: u64) -> Result<()> {
         let mut reconciled = self.shared.reconciled.subscribe();
         let reached = async { Ok(reconciled.wait_for(|count| *count > sequence).await.is_ok()) };
         let action = format!("waiting for command {sequence}");
@@ -132,7 +132,7 @@ impl Session {
 
     /// Runs statements in order, until one fails. After a syntax error, none has run. Do not cancel
     /// it, because a statement may have several effects.
-    pub async fn execute(&mut self, text: &str) -> Result<Vec<Executed>, Failed> {
+    pub(crate) async fn execute(&mut self, text: &str) -> Result<Vec<Executed>, Failed> {
         let mut answers = Vec::new();
         let result = self.answer(text, &mut answers).await;
         let executed = answers.into_iter().map(|answer| match answer {
@@ -182,7 +182,7 @@ impl Session {
     }
 
     /// The latest commands, oldest first: the user's own, or all for an administrator.
-    pub async fn commands(&self) -> Result<Vec<CommandStatus>> {
+    pub(crate) async fn commands(&self) -> Result<Vec<CommandStatus>> {
         let state = self.shared.commands.recent().await;
         let sees_all = self.access.is_administrator().await?;
         let visible = (state.history.iter())
@@ -191,7 +191,7 @@ impl Session {
     }
 
     /// Checks the right to read the metrics, which name the queries of all users.
-    pub async fn require_monitor(&self) -> Result<()> {
+    pub(crate) async fn require_monitor(&self) -> Result<()> {
         if self.access.may_on_cluster(Operation::Describe).await? {
             return Ok(());
         }

@@ -28,7 +28,7 @@ static NULL: Value = Value::Null;
 
 /// The Arrow type of a column. Every nested field is nullable, except a map's key.
 #[must_use]
-pub fn data_type(sql_type: &SqlType) -> DataType {
+pub(crate) fn data_type(sql_type: &SqlType) -> DataType {
     match sql_type {
         SqlType::Boolean => DataType::Boolean,
         SqlType::Integer => DataType::Int32,
@@ -52,7 +52,7 @@ pub fn data_type(sql_type: &SqlType) -> DataType {
 
 /// A nullable Arrow field.
 #[must_use]
-pub fn field(name: &str, sql_type: &SqlType) -> ArrowField {
+pub(crate) fn field(name: &str, sql_type: &SqlType) -> ArrowField {
     ArrowField::new(name, data_type(sql_type), true)
 }
 
@@ -75,7 +75,7 @@ fn struct_fields(fields: &[Field]) -> Fields {
 /// The narrowest type that holds the values of an Arrow type, with times in milliseconds.
 /// `Null` is `STRING`. Intervals, durations and unions have no counterpart.
 #[must_use]
-pub fn sql_type(data_type: &DataType) -> Option<SqlType> {
+pub(crate) fn sql_type(data_type: &DataType) -> Option<SqlType> {
     Some(match data_type {
         DataType::Boolean => SqlType::Boolean,
         DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::UInt8 | DataType::UInt16 => {
@@ -128,7 +128,7 @@ pub fn sql_type(data_type: &DataType) -> Option<SqlType> {
 
 /// Builds an array of [`data_type`]. A value of another type becomes null, and a map entry with a
 /// null key is dropped.
-pub fn array<'a, I: IntoIterator<Item = &'a Value>>(
+pub(crate) fn array<'a, I: IntoIterator<Item = &'a Value>>(
     sql_type: &SqlType,
     values: I,
 ) -> Result<ArrayRef> {
@@ -245,7 +245,7 @@ fn nulls(values: &[&Value], is_valid: fn(&Value) -> bool) -> Option<NullBuffer> 
 }
 
 /// Reads every value of an array as the type that [`sql_type`] returns for it.
-pub fn values(array: &dyn Array) -> Result<Vec<Value>> {
+pub(crate) fn values(array: &dyn Array) -> Result<Vec<Value>> {
     Ok(match array.data_type() {
         DataType::Null => vec![Value::Null; array.len()],
         DataType::Boolean => {
@@ -340,7 +340,7 @@ fn regroup<T>(
 }
 
 /// Converts one value, as [`array()`] does.
-pub fn scalar(sql_type: &SqlType, value: &Value) -> Result<ScalarValue> {
+pub(crate) fn scalar(sql_type: &SqlType, value: &Value) -> Result<ScalarValue> {
     Ok(match value {
         Value::Integer(number) => ScalarValue::Int32(Some(*number)),
         Value::Bigint(number) => ScalarValue::Int64(Some(*number)),
@@ -350,7 +350,7 @@ pub fn scalar(sql_type: &SqlType, value: &Value) -> Result<ScalarValue> {
 }
 
 /// Converts one value, as [`values`] does.
-pub fn value(scalar: &ScalarValue) -> Result<Value> {
+pub(crate) fn value(scalar: &ScalarValue) -> Result<Value> {
     Ok(match scalar {
         ScalarValue::Int32(number) => number.map_or(Value::Null, Value::Integer),
         ScalarValue::Int64(number) => number.map_or(Value::Null, Value::Bigint),

@@ -57,7 +57,7 @@ pub(super) fn decimal(whole: u8, scale: u8) -> SqlType {
 
 /// The narrowest type that both types widen to.
 #[must_use]
-pub fn common_type(left: &SqlType, right: &SqlType) -> Option<SqlType> {
+pub(crate) fn common_type(left: &SqlType, right: &SqlType) -> Option<SqlType> {
     use SqlType::{Array, Bigint, Double, Integer, Map, Struct};
     Some(match (left, right) {
         _ if left == right => left.clone(),

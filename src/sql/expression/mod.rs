@@ -8,7 +8,7 @@
 //! in `kernels`. No error from evaluation contains a value, because the processing log receives it.
 
 mod arithmetic;
-pub mod arrow;
+pub(crate) mod arrow;
 mod budget;
 mod cast;
 mod coercion;
@@ -25,7 +25,7 @@ mod scope;
 mod short_circuit;
 #[cfg(test)]
 pub(crate) mod tests;
-pub mod text;
+pub(crate) mod text;
 mod tree;
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -34,12 +34,13 @@ use datafusion::{common::ScalarValue, logical_expr::Expr as Logical};
 
 pub(crate) use self::{
     arithmetic::wraps_around,
-    coercion::{is_nested, is_numeric},
+    coercion::{common_type, is_nested, is_numeric},
     evaluation::{Evaluator, cause},
     kernels::external,
     lambda::descriptions as lambda_descriptions,
+    scope::Scope,
+    tree::calls,
 };
-pub use self::{coercion::common_type, scope::Scope, tree::calls};
 use self::{compiler::Compiler, constructors::Conversion};
 use crate::{
     functions::{self, Kind},
@@ -55,7 +56,7 @@ const LABEL_LENGTH: usize = 120;
 
 /// A type-checked scalar expression over the rows of a [`Scope`].
 #[derive(Debug, Clone)]
-pub struct Expression {
+pub(crate) struct Expression {
     term: Term,
     /// The types of the scope's columns.
     row: Arc<Vec<SqlType>>,
@@ -109,43 +110,43 @@ impl Term {
 impl Expression {
     /// `None` is the type of a bare `NULL`.
     #[must_use]
-    pub const fn sql_type(&self) -> Option<&SqlType> {
+    pub(crate) const fn sql_type(&self) -> Option<&SqlType> {
         self.term.sql_type.as_ref()
     }
 
     /// The type of a result column. An untyped `NULL` is an error that suggests a cast.
-    pub fn column_type(&self) -> Result<SqlType> {
+    pub(crate) fn column_type(&self) -> Result<SqlType> {
         self.term.known_type()
     }
 
     /// The position in the row, if the expression is only a column.
     #[must_use]
-    pub fn as_column(&self) -> Option<usize> {
+    pub(crate) fn as_column(&self) -> Option<usize> {
         let Logical::Column(column) = &self.term.logical else { return None };
         column.name.parse().ok()
     }
 
     /// The value, if the expression is only a literal.
     #[must_use]
-    pub const fn as_literal(&self) -> Option<&Value> {
+    pub(crate) const fn as_literal(&self) -> Option<&Value> {
         self.term.literal.as_ref()
     }
 
     /// The positions that the expression reads.
     #[must_use]
-    pub fn columns(&self) -> BTreeSet<usize> {
+    pub(crate) fn columns(&self) -> BTreeSet<usize> {
         let columns = self.term.logical.column_refs();
         columns.into_iter().filter_map(|column| column.name.parse().ok()).collect()
     }
 
     /// Applies an implicit coercion, such as from `INTEGER` to `BIGINT`, or fails.
-    pub fn coerce(self, target: &SqlType) -> Result<Self> {
+    pub(crate) fn coerce(self, target: &SqlType) -> Result<Self> {
         Ok(Self { term: self.term.coerce(target)?, ..self })
     }
 
     /// The first of the expressions that is not null, as for the key of a full outer join. They
     /// must come from one scope.
-    pub fn coalesce(expressions: Vec<Self>) -> Result<Self> {
+    pub(crate) fn coalesce(expressions: Vec<Self>) -> Result<Self> {
         let row = expressions.iter().map(|each| &each.row).max_by_key(|row| row.len());
         let row = row.cloned().unwrap_or_default();
         let label = expressions.first().map(|first| first.label.clone()).unwrap_or_default();
@@ -164,12 +165,12 @@ fn label(expr: &Expr) -> String {
 }
 
 /// Evaluates the expressions in order. Those that are only columns do not use Arrow.
-pub fn projection(expressions: Vec<Expression>) -> Result<Arc<dyn Projection>> {
+pub(crate) fn projection(expressions: Vec<Expression>) -> Result<Arc<dyn Projection>> {
     Ok(Arc::new(Evaluator::new(expressions)?))
 }
 
 /// Compiles calls for which [`is_table_function`] holds, and returns the type of each.
-pub fn table_functions(
+pub(crate) fn table_functions(
     scope: &Scope,
     calls: &[&Expr],
 ) -> Result<(Arc<dyn TableFunctions>, Vec<SqlType>)> {
@@ -199,7 +200,7 @@ pub(crate) fn constant(semantics: Semantics, expr: &Expr, target: &SqlType) -> R
 
 /// Whether the upper-case `name` is an aggregate function.
 #[must_use]
-pub fn is_aggregate(name: &str) -> bool {
+pub(crate) fn is_aggregate(name: &str) -> bool {
     aggregate_names().any(|known| known == name)
 }
 
@@ -217,6 +218,6 @@ pub(crate) fn unknown_function(name: &str) -> Error {
 
 /// Whether the upper-case `name` is a table function.
 #[must_use]
-pub fn is_table_function(name: &str) -> bool {
+pub(crate) fn is_table_function(name: &str) -> bool {
     functions::kind(name) == Some(Kind::Table)
 }

@@ -20,7 +20,7 @@ const SUGGESTION_SIMILARITY: f64 = 0.6;
 
 /// The layout of a row, and the names and bound expressions that refer to its positions.
 #[derive(Debug, Clone, Default)]
-pub struct Scope {
+pub(crate) struct Scope {
     types: Arc<Vec<SqlType>>,
     /// The qualifier and the position of each column with a name.
     names: BTreeMap<String, Vec<(Option<String>, usize)>>,
@@ -33,7 +33,7 @@ pub struct Scope {
 
 impl Scope {
     /// A row of `columns`, which can also be written as `qualifier.column`.
-    pub fn of(qualifier: Option<&str>, columns: impl IntoIterator<Item = Column>) -> Self {
+    pub(crate) fn of(qualifier: Option<&str>, columns: impl IntoIterator<Item = Column>) -> Self {
         let mut scope = Self::default();
         for column in columns {
             scope.push(qualifier, column);
@@ -45,7 +45,7 @@ impl Scope {
     /// mentions `GROUP BY`, unless it is inside a [bound](Self::bind) expression. Names that are
     /// added to the new scope, such as `WINDOWSTART`, take precedence.
     #[must_use]
-    pub fn grouped(input: &Self) -> Self {
+    pub(crate) fn grouped(input: &Self) -> Self {
         Self { input: Some(Arc::new(input.clone())), ..Self::default() }.with(input.semantics)
     }
 
@@ -54,27 +54,27 @@ impl Scope {
     }
 
     /// Appends a column, and returns its position.
-    pub fn push(&mut self, qualifier: Option<&str>, column: Column) -> usize {
+    pub(crate) fn push(&mut self, qualifier: Option<&str>, column: Column) -> usize {
         let position = self.push_unnamed(column.sql_type);
         self.alias(qualifier, &column.name, position);
         position
     }
 
     /// Appends a column without a name, and returns its position.
-    pub fn push_unnamed(&mut self, sql_type: SqlType) -> usize {
+    pub(crate) fn push_unnamed(&mut self, sql_type: SqlType) -> usize {
         Arc::make_mut(&mut self.types).push(sql_type);
         self.types.len() - 1
     }
 
     /// Adds a name for a position. An unqualified name is ambiguous if it refers to several
     /// positions, unless it was itself added without a qualifier.
-    pub fn alias(&mut self, qualifier: Option<&str>, name: &str, position: usize) {
+    pub(crate) fn alias(&mut self, qualifier: Option<&str>, name: &str, position: usize) {
         let entry = (qualifier.map(str::to_owned), position);
         self.names.entry(name.to_owned()).or_default().push(entry);
     }
 
     /// Appends the columns and names of `right`, as a join does.
-    pub fn extend(&mut self, right: &Self) {
+    pub(crate) fn extend(&mut self, right: &Self) {
         let offset = self.width();
         Arc::make_mut(&mut self.types).extend_from_slice(&right.types);
         for (name, entries) in &right.names {
@@ -86,13 +86,13 @@ impl Scope {
 
     /// Makes every occurrence of `expr` read `position`. Use it for group keys, aggregate calls and
     /// table function calls. Parentheses and optional qualifiers do not affect the match.
-    pub fn bind(&mut self, expr: &Expr, position: usize) {
+    pub(crate) fn bind(&mut self, expr: &Expr, position: usize) {
         self.bindings.entry(self.canonical(expr)).or_insert(position);
     }
 
     /// The position that `expr` as a whole is bound to or names.
     #[must_use]
-    pub fn position_of(&self, expr: &Expr) -> Option<usize> {
+    pub(crate) fn position_of(&self, expr: &Expr) -> Option<usize> {
         let named = tree::name(expr).and_then(|(qualifier, name)| self.find(qualifier, name).ok());
         if named.is_some() || self.bindings.is_empty() {
             return named;
@@ -102,22 +102,22 @@ impl Scope {
 
     /// Whether two expressions differ only in parentheses and optional qualifiers.
     #[must_use]
-    pub fn are_same(&self, left: &Expr, right: &Expr) -> bool {
+    pub(crate) fn are_same(&self, left: &Expr, right: &Expr) -> bool {
         self.canonical(left) == self.canonical(right)
     }
 
     #[must_use]
-    pub fn width(&self) -> usize {
+    pub(crate) fn width(&self) -> usize {
         self.types.len()
     }
 
     #[must_use]
-    pub fn types(&self) -> &[SqlType] {
+    pub(crate) fn types(&self) -> &[SqlType] {
         &self.types
     }
 
     /// Resolves a name. The error for an unknown or ambiguous one has no position.
-    pub fn find(&self, qualifier: Option<&str>, name: &str) -> Result<usize> {
+    pub(crate) fn find(&self, qualifier: Option<&str>, name: &str) -> Result<usize> {
         match self.candidates(qualifier, name)[..] {
             [position] => Ok(position),
             [] => Err(self.unknown(qualifier, name)),
@@ -133,7 +133,7 @@ impl Scope {
     }
 
     /// The positions that `expr` reads. It is not type-checked, so it may contain aggregate calls.
-    pub fn columns_read(&self, expr: &Expr) -> Result<BTreeSet<usize>> {
+    pub(crate) fn columns_read(&self, expr: &Expr) -> Result<BTreeSet<usize>> {
         let mut positions = BTreeSet::new();
         self.collect_columns(expr, &mut Vec::new(), &mut positions)?;
         Ok(positions)
@@ -141,17 +141,17 @@ impl Scope {
 
     /// The expression that reads a position below [`width`](Self::width).
     #[must_use]
-    pub fn column(&self, position: usize) -> Expression {
+    pub(crate) fn column(&self, position: usize) -> Expression {
         self.expression(self.term(position), format!("column {}", position + 1))
     }
 
     /// Type-checks `expr`. An aggregate or table function call must be bound.
-    pub fn compile(&self, expr: &Expr) -> Result<Expression> {
+    pub(crate) fn compile(&self, expr: &Expr) -> Result<Expression> {
         Ok(self.expression(Compiler::new(self).compile(expr)?, label(expr)))
     }
 
     /// Compiles the condition of a `clause` such as `WHERE`, which must be a `BOOLEAN`.
-    pub fn predicate(&self, expr: &Expr, clause: &str) -> Result<Expression> {
+    pub(crate) fn predicate(&self, expr: &Expr, clause: &str) -> Result<Expression> {
         let what = format!("the condition of {clause}");
         let term = Compiler::new(self).compile(expr)?.expect(&SqlType::Boolean, &what)?;
         Ok(self.expression(term, label(expr)))

@@ -20,7 +20,7 @@ static TIMESTAMP_PATTERN: LazyLock<Option<Regex>> =
     LazyLock::new(|| Regex::new(&format!("^{DATE}(?:[T ](?:{TIME}(?:{ZONE})?)?)?$")).ok());
 
 /// Writes a value as `CAST(value AS STRING)` does. Inside a collection, null is `null`.
-pub fn format(value: &Value, sql_type: &SqlType) -> Result<String> {
+pub(crate) fn format(value: &Value, sql_type: &SqlType) -> Result<String> {
     let joined = |parts: Result<Vec<String>>, separator| parts.map(|parts| parts.join(separator));
     Ok(match (value, sql_type) {
         (Value::Null, _) => "null".to_owned(),
@@ -56,7 +56,7 @@ pub fn format(value: &Value, sql_type: &SqlType) -> Result<String> {
 
 /// Java's `Double.toString`.
 #[must_use]
-pub fn format_double(number: f64) -> String {
+pub(crate) fn format_double(number: f64) -> String {
     if number.is_infinite() {
         return if number > 0.0 { "Infinity" } else { "-Infinity" }.to_owned();
     }
@@ -69,7 +69,7 @@ pub fn format_double(number: f64) -> String {
 
 /// Writes every digit of the scale, and no exponent.
 #[must_use]
-pub fn format_decimal(unscaled: i128, scale: u8) -> String {
+pub(crate) fn format_decimal(unscaled: i128, scale: u8) -> String {
     let scale = usize::from(scale);
     let mut text = format!("{:0width$}", unscaled.unsigned_abs(), width = scale + 1);
     if scale > 0 {
@@ -88,7 +88,7 @@ fn civil(millis: i64) -> Result<DateTime> {
 }
 
 /// Reads a value as `CAST(text AS type)` does.
-pub fn parse(text: &str, sql_type: &SqlType) -> Result<Value> {
+pub(crate) fn parse(text: &str, sql_type: &SqlType) -> Result<Value> {
     let text = text.trim();
     let invalid = || Error::data(format!("the text is not a valid {sql_type}"));
     Ok(match sql_type {
@@ -118,7 +118,7 @@ pub fn parse(text: &str, sql_type: &SqlType) -> Result<Value> {
 
 /// Reads an ISO 8601 timestamp, of which only the year is required, as milliseconds since the
 /// epoch. Without an offset it is in UTC.
-pub fn parse_timestamp(text: &str) -> Result<i64> {
+pub(crate) fn parse_timestamp(text: &str) -> Result<i64> {
     timestamp(text).ok_or_else(|| not_in_form("a timestamp", "yyyy-MM-ddTHH:mm:ss[.SSS][+HH:mm]"))
 }
 

@@ -8,7 +8,7 @@ use crate::{
 /// The outermost calls in `expr` whose names match, from left to right. For example,
 /// `calls(expr, is_aggregate)`.
 #[must_use]
-pub fn calls(expr: &Expr, matches: fn(&str) -> bool) -> Vec<Expr> {
+pub(crate) fn calls(expr: &Expr, matches: fn(&str) -> bool) -> Vec<Expr> {
     let (mut found, mut pending) = (Vec::new(), vec![expr]);
     while let Some(expr) = pending.pop() {
         match syntax::call(expr) {

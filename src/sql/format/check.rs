@@ -6,7 +6,7 @@ use crate::model::{
 };
 
 /// Checks that `format` can hold `columns`: their number, their types and the wrapping.
-pub fn check_columns(format: &Format, part: Part, columns: &[Column]) -> Result<()> {
+pub(crate) fn check_columns(format: &Format, part: Part, columns: &[Column]) -> Result<()> {
     let (kind, name) = (format.kind(), format.name());
     let fail = |reason: &str| Err(Error::statement(format!("the {part} format {name} {reason}")));
     match kind {
@@ -67,7 +67,7 @@ fn unsupported(format: &Format, part: Part, sql_type: &SqlType) -> Option<&'stat
 }
 
 /// Checks both formats, the header columns and the timestamp column of a source.
-pub fn check_source(source: &Source) -> Result<()> {
+pub(crate) fn check_source(source: &Source) -> Result<()> {
     check_columns(&source.key_format, Part::Key, &source.keys)?;
     check_columns(&source.value_format, Part::Value, &source.values)?;
     let entry = [("KEY", SqlType::String), ("VALUE", SqlType::Bytes)];
@@ -94,7 +94,7 @@ pub fn check_source(source: &Source) -> Result<()> {
 }
 
 /// The value of [`Format::is_unwrapped`]. `wraps` is the `WRAP_SINGLE_VALUE` property.
-pub fn is_unwrapped(
+pub(crate) fn is_unwrapped(
     kind: FormatKind,
     part: Part,
     columns: usize,

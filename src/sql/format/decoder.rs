@@ -15,7 +15,7 @@ use crate::model::{
 };
 
 /// Reads a source's records.
-pub struct Decoder {
+pub(crate) struct Decoder {
     source: Arc<Source>,
     key: Reader,
     value: Reader,
@@ -169,7 +169,7 @@ fn unreadable(source: &Source, part: Part, error: Error) -> Error {
 }
 
 impl Decoder {
-    pub fn new(source: Arc<Source>, registry: &Registry) -> Result<Self> {
+    pub(crate) fn new(source: Arc<Source>, registry: &Registry) -> Result<Self> {
         Ok(Self {
             key: Reader::new(&source, Part::Key, registry)?,
             value: Reader::new(&source, Part::Value, registry)?,
@@ -242,7 +242,7 @@ impl Decoder {
     /// Lets the decoder leave a column of [`Source::row_columns`] null if `needed` is false for it.
     /// A value of the wrong type in such a column does not reject its record.
     #[must_use]
-    pub fn with_mask(mut self, needed: &[bool]) -> Self {
+    pub(crate) fn with_mask(mut self, needed: &[bool]) -> Self {
         let keys = self.source.keys.len();
         for (index, (own, is_needed)) in self.needed.iter_mut().zip(needed).enumerate() {
             let is_timestamp = self.timestamp.as_ref().is_some_and(|it| it.index == index);
@@ -269,7 +269,7 @@ impl Decoder {
     ///
     /// Fails only if the registry does (`Retriable` or `Fatal`), or for an invalid timestamp that the
     /// query must not skip. `out` then has the earlier records.
-    pub async fn decode(
+    pub(crate) async fn decode(
         &mut self,
         partition: i32,
         records: &[ConsumedRecord],

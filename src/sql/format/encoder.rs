@@ -18,7 +18,7 @@ use crate::model::{
 const CHUNK_BYTES: usize = 32 << 10;
 
 /// Writes a source's records.
-pub struct Encoder {
+pub(crate) struct Encoder {
     source: Arc<Source>,
     key: Writer,
     value: Writer,
@@ -145,7 +145,7 @@ impl Writer {
 }
 
 impl Encoder {
-    pub fn new(source: Arc<Source>, registry: &Registry) -> Result<Self> {
+    pub(crate) fn new(source: Arc<Source>, registry: &Registry) -> Result<Self> {
         Ok(Self {
             key: Writer::new(&source, Part::Key, registry)?,
             value: Writer::new(&source, Part::Value, registry)?,
@@ -205,7 +205,7 @@ impl Encoder {
     /// `Event::row` its value columns. A timestamp column replaces `Event::timestamp_ms`.
     ///
     /// Fails only if the registry does (`Retriable` or `Fatal`). `out` then has the earlier events.
-    pub async fn encode(
+    pub(crate) async fn encode(
         &mut self,
         events: &[Event],
         out: &mut Vec<Result<Record, Rejected>>,
@@ -325,7 +325,7 @@ impl Encoder {
     }
 
     /// The bytes of a key without a window, or `None` for a null key. It registers no schema.
-    pub async fn encode_key(&mut self, key: &Row) -> Result<Option<Bytes>> {
+    pub(crate) async fn encode_key(&mut self, key: &Row) -> Result<Option<Bytes>> {
         let written = !self.is_null_key(key)
             && self
                 .key
@@ -350,7 +350,7 @@ impl Encoder {
 
     /// The partition of an encoded record: murmur2 of its key without the window. `None` without a key.
     #[must_use]
-    pub fn partition(&self, record: &Record, partitions: i32) -> Option<i32> {
+    pub(crate) fn partition(&self, record: &Record, partitions: i32) -> Option<i32> {
         let suffix = self.source.window.map_or(0, |it| window::suffix_bytes(it.kind));
         let key = record.key.as_deref()?;
         Some(partition_for_key(&key[..key.len().saturating_sub(suffix)], partitions))

@@ -10,7 +10,7 @@ mod decoder;
 mod delimited;
 mod encoder;
 mod headers;
-pub mod json;
+pub(crate) mod json;
 mod kafka;
 mod printer;
 mod protobuf;
@@ -31,23 +31,20 @@ use indexmap::IndexMap;
 use ottla_client::Header;
 use ottla_schema::wire;
 
-pub use self::{
+pub(crate) use self::{
     check::{check_columns, check_source, is_unwrapped},
+    copying::can_copy,
     decoder::Decoder,
     encoder::Encoder,
     printer::Printer,
-    records::read_records,
+    records::{RENAMED_HEADER, read_noting_renamed, read_records},
     registry::{Inferred, RecordedNeeds, Registry, SubjectNeed, SubjectRights},
-};
-pub(crate) use self::{
-    copying::can_copy,
-    records::{RENAMED_HEADER, read_noting_renamed},
 };
 use crate::model::{Codec, Column, Error, Format, FormatKind, Result, Source, Value};
 
 /// A record's key or its value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Part {
+pub(crate) enum Part {
     Key,
     Value,
 }

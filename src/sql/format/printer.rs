@@ -21,7 +21,7 @@ const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 const WINDOW_MAX_MS: i64 = 1 << 43;
 
 /// Formats the keys or the values of a topic whose format is unknown, for `PRINT`.
-pub struct Printer {
+pub(crate) struct Printer {
     topic: String,
     converters: Vec<(FormatKind, Box<dyn Converter>)>,
     guard: IdGuard,
@@ -49,7 +49,7 @@ enum Encoding {
 
 impl Printer {
     #[must_use]
-    pub fn new(topic: &str, part: Part, registry: &Registry) -> Self {
+    pub(crate) fn new(topic: &str, part: Part, registry: &Registry) -> Self {
         use Encoding::{Bigint, Double, Int, Json, String};
         let kinds = [FormatKind::Avro, FormatKind::Protobuf, FormatKind::JsonSr].into_iter();
         let converters: Vec<_> =
@@ -96,7 +96,7 @@ impl Printer {
 
     /// The formats that fit all data so far, such as `JSON or KAFKA_STRING`.
     #[must_use]
-    pub fn formats(&self) -> String {
+    pub(crate) fn formats(&self) -> String {
         let name = |Candidate { encoding, window, .. }: &Candidate| {
             let name = match encoding {
                 Encoding::Registry(index) => name_of(self.converters[*index].0),

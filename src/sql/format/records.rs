@@ -9,7 +9,7 @@ pub(crate) const RENAMED_HEADER: &str =
     "replaced invalid UTF-8 in the name of a header; produce it as UTF-8";
 
 /// Replaces invalid UTF-8 in a header's name, as Java's consumer does, so that no query stops there.
-pub fn read_records(batch: &RawBatch) -> Result<Vec<ConsumedRecord>, BatchError> {
+pub(crate) fn read_records(batch: &RawBatch) -> Result<Vec<ConsumedRecord>, BatchError> {
     read_noting_renamed(batch).map(|(records, _)| records)
 }
 

@@ -53,7 +53,7 @@ const SIMILARITY: f64 = 0.82;
 
 /// A function, specialized for the argument types of one call.
 #[derive(Debug, Clone)]
-pub struct Call {
+pub(crate) struct Call {
     /// Takes and returns the Arrow types of `expression::arrow`. For a table function, it returns
     /// an array with one element for each output row; a null array has none.
     pub function: Arc<ScalarUDF>,
@@ -64,14 +64,14 @@ pub struct Call {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     Scalar,
     Table,
 }
 
 /// An entry of `SHOW FUNCTIONS` and `DESCRIBE FUNCTION`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Description {
+pub(crate) struct Description {
     pub name: &'static str,
     pub kind: Kind,
     pub category: &'static str,
@@ -81,7 +81,7 @@ pub struct Description {
 
 /// One overload. `T`, `K` and `V` stand for any type, and `P` for one that is not nested.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Variant {
+pub(crate) struct Variant {
     /// The name and type of each parameter.
     pub parameters: Vec<(String, String)>,
     /// Whether the last parameter may repeat.
@@ -182,7 +182,7 @@ pub(crate) fn resolve(mode: Mode, name: &str, arguments: &[Option<SqlType>]) -> 
 }
 
 /// The error for an unknown function. It suggests a similar name, of this module or of `others`.
-pub fn unknown(name: &str, others: impl IntoIterator<Item = &'static str>) -> Error {
+pub(crate) fn unknown(name: &str, others: impl IntoIterator<Item = &'static str>) -> Error {
     let names = all().map(|(_, function)| function.name).chain(others);
     let scored = names.map(|known| (strsim::jaro_winkler(name, known), known));
     let advice = match scored.max_by(|left, right| left.0.total_cmp(&right.0)) {
@@ -194,25 +194,25 @@ pub fn unknown(name: &str, others: impl IntoIterator<Item = &'static str>) -> Er
 
 /// The kind of the function `name`, if this module has it.
 #[must_use]
-pub fn kind(name: &str) -> Option<Kind> {
+pub(crate) fn kind(name: &str) -> Option<Kind> {
     find(name).map(|(category, _)| kind_of(category))
 }
 
 /// The names of the scalar functions.
-pub fn scalar_names() -> impl Iterator<Item = &'static str> {
+pub(crate) fn scalar_names() -> impl Iterator<Item = &'static str> {
     all().filter(|(category, _)| *category != TABLE).map(|(_, function)| function.name)
 }
 
 /// Whether the first argument of `name` is an interval unit, as in `DATEADD(DAYS, 1, d)`. The caller
 /// passes that identifier as a `STRING` literal.
 #[must_use]
-pub fn takes_unit(name: &str) -> bool {
+pub(crate) fn takes_unit(name: &str) -> bool {
     find(name).is_some_and(|(_, function)| function.signatures.starts_with("unit UNIT"))
 }
 
 /// Rejects constant arguments that would fail for every row, such as an unknown interval unit or a
 /// malformed pattern. `constants` has `None` for each argument that is not a literal.
-pub fn check_constants(name: &str, constants: &[Option<Value>]) -> Result<()> {
+pub(crate) fn check_constants(name: &str, constants: &[Option<Value>]) -> Result<()> {
     let overloads = find(name).map(|(_, function)| function.overloads()).unwrap_or_default();
     let Some(overload) = overloads.iter().find(|it| it.names().count() == constants.len()) else {
         return Ok(());
@@ -235,7 +235,7 @@ pub fn check_constants(name: &str, constants: &[Option<Value>]) -> Result<()> {
 
 /// Every function of this module, sorted by name.
 #[must_use]
-pub fn descriptions() -> Vec<Description> {
+pub(crate) fn descriptions() -> Vec<Description> {
     let describe = |(category, function): (&'static str, &Function)| Description {
         name: function.name,
         kind: kind_of(category),

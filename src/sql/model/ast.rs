@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-pub use sqlparser::ast::Expr;
+pub(crate) use sqlparser::ast::Expr;
 
 use super::{Position, SourceKind, SqlType, Windowing, plan::JoinKind};
 
@@ -15,7 +15,7 @@ pub(crate) fn aggregate_names() -> impl Iterator<Item = &'static str> {
 }
 
 /// The names of the aggregate functions, except `ATTR` and `SUM_LIST`.
-pub const AGGREGATES: [&str; 16] = [
+pub(crate) const AGGREGATES: [&str; 16] = [
     "AVG",
     "COLLECT_LIST",
     "COLLECT_SET",
@@ -35,13 +35,13 @@ pub const AGGREGATES: [&str; 16] = [
 ];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Name {
+pub(crate) struct Name {
     pub text: String,
     pub position: Position,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub enum Statement {
+pub(crate) enum Statement {
     CreateSource(CreateSource),
     CreateAsSelect {
         create: Create,
@@ -121,7 +121,7 @@ pub enum Statement {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Assertion {
+pub(crate) struct Assertion {
     pub object: Asserted,
     /// False for `NOT EXISTS`.
     pub exists: bool,
@@ -129,7 +129,7 @@ pub struct Assertion {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Asserted {
+pub(crate) enum Asserted {
     Topic {
         name: Name,
         properties: Properties,
@@ -142,14 +142,14 @@ pub enum Asserted {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Control {
+pub(crate) enum Control {
     Terminate,
     Pause,
     Resume,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Listing {
+pub(crate) enum Listing {
     Sources(SourceKind),
     Topics { all: bool },
     Queries,
@@ -160,10 +160,10 @@ pub enum Listing {
 }
 
 /// A `WITH` clause: the position and the literal's text, by upper-case key.
-pub type Properties = BTreeMap<String, (Position, String)>;
+pub(crate) type Properties = BTreeMap<String, (Position, String)>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Create {
+pub(crate) struct Create {
     pub kind: SourceKind,
     pub name: Name,
     pub or_replace: bool,
@@ -172,21 +172,21 @@ pub struct Create {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CreateSource {
+pub(crate) struct CreateSource {
     pub create: Create,
     pub is_read_only: bool,
     pub columns: Vec<ColumnDefinition>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ColumnDefinition {
+pub(crate) struct ColumnDefinition {
     pub name: Name,
     pub sql_type: SqlType,
     pub role: ColumnRole,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ColumnRole {
+pub(crate) enum ColumnRole {
     Value,
     Key,
     PrimaryKey,
@@ -195,7 +195,7 @@ pub enum ColumnRole {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct Query {
+pub(crate) struct Query {
     pub position: Position,
     pub items: Vec<SelectItem>,
     pub from: Relation,
@@ -210,13 +210,13 @@ pub struct Query {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Emit {
+pub(crate) enum Emit {
     Changes,
     Final,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub enum SelectItem {
+pub(crate) enum SelectItem {
     /// `*` or `source.*`.
     Wildcard(Option<Name>),
     /// `expression->*`.
@@ -225,13 +225,13 @@ pub enum SelectItem {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Relation {
+pub(crate) struct Relation {
     pub source: Name,
     pub alias: Option<Name>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct JoinClause {
+pub(crate) struct JoinClause {
     pub kind: JoinKind,
     pub relation: Relation,
     pub within: Option<Within>,
@@ -239,7 +239,7 @@ pub struct JoinClause {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Within {
+pub(crate) struct Within {
     pub before_ms: i64,
     pub after_ms: i64,
     pub grace_ms: Option<i64>,

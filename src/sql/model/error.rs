@@ -4,7 +4,7 @@ use std::fmt;
 
 use ottla_core::base::error_text::position_prefix;
 
-pub type Result<T, E = Error> = std::result::Result<T, E>;
+pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// A place in a request's SQL text. Both numbers start at 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,40 +37,40 @@ pub struct Error {
 }
 
 impl Error {
-    pub fn new(kind: ErrorKind, message: impl fmt::Display) -> Self {
+    pub(crate) fn new(kind: ErrorKind, message: impl fmt::Display) -> Self {
         Self { kind, message: message.to_string(), position: None }
     }
 
-    pub fn statement(message: impl fmt::Display) -> Self {
+    pub(crate) fn statement(message: impl fmt::Display) -> Self {
         Self::new(ErrorKind::Statement, message)
     }
 
-    pub fn forbidden(message: impl fmt::Display) -> Self {
+    pub(crate) fn forbidden(message: impl fmt::Display) -> Self {
         Self::new(ErrorKind::Forbidden, message)
     }
 
-    pub fn data(message: impl fmt::Display) -> Self {
+    pub(crate) fn data(message: impl fmt::Display) -> Self {
         Self::new(ErrorKind::Data, message)
     }
 
-    pub fn retriable(message: impl fmt::Display) -> Self {
+    pub(crate) fn retriable(message: impl fmt::Display) -> Self {
         Self::new(ErrorKind::Retriable, message)
     }
 
-    pub fn fatal(message: impl fmt::Display) -> Self {
+    pub(crate) fn fatal(message: impl fmt::Display) -> Self {
         Self::new(ErrorKind::Fatal, message)
     }
 
     /// Sets the position, unless the error already has a more exact one.
     #[must_use]
-    pub fn at(mut self, position: impl Into<Option<Position>>) -> Self {
+    pub(crate) fn at(mut self, position: impl Into<Option<Position>>) -> Self {
         self.position = self.position.or_else(|| position.into());
         self
     }
 
     /// Prepends `context` to the message.
     #[must_use]
-    pub fn context(mut self, context: impl fmt::Display) -> Self {
+    pub(crate) fn context(mut self, context: impl fmt::Display) -> Self {
         self.message = format!("{context}: {}", self.message);
         self
     }

@@ -12,7 +12,7 @@ use std::{any::Any, fmt::Debug};
 use super::{Error, Result, Row};
 
 /// A list of scalar expressions.
-pub trait Projection: Debug + Send + Sync {
+pub(crate) trait Projection: Debug + Send + Sync {
     /// Returns one row of results for each row.
     fn evaluate(&self, rows: &[&Row], errors: &mut Vec<Error>) -> Option<Vec<Row>>;
 
@@ -23,16 +23,16 @@ pub trait Projection: Debug + Send + Sync {
 }
 
 /// The table functions of one query, such as `EXPLODE`.
-pub trait TableFunctions: Debug + Send + Sync {
+pub(crate) trait TableFunctions: Debug + Send + Sync {
     /// Returns the functions' results for each row, zipped and padded with nulls.
     fn evaluate(&self, rows: &[&Row], errors: &mut Vec<Error>) -> Option<Vec<Vec<Row>>>;
 }
 
 /// The evaluated arguments of a batch. Only the [`Aggregates`] that created them can read them.
-pub type AggregateArguments = Box<dyn Any + Send>;
+pub(crate) type AggregateArguments = Box<dyn Any + Send>;
 
 /// The aggregate calls of one query.
-pub trait Aggregates: Debug + Send + Sync {
+pub(crate) trait Aggregates: Debug + Send + Sync {
     fn arguments(
         &self,
         rows: &[&Row],
@@ -47,7 +47,7 @@ pub trait Aggregates: Debug + Send + Sync {
 }
 
 /// The state of every aggregate call for one group.
-pub trait AggregateState: Send {
+pub(crate) trait AggregateState: Send {
     /// Adds row `index` of a batch. A `Data` error, such as an overflow, leaves a usable state.
     fn add(&mut self, arguments: &AggregateArguments, index: usize) -> Result<()>;
 

@@ -4,14 +4,14 @@ use super::{Error, Row};
 
 /// A time window is half-open. A session includes its end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Window {
+pub(crate) struct Window {
     pub start_ms: i64,
     pub end_ms: i64,
 }
 
 /// A record of a stream, or a change of a table.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Event {
+pub(crate) struct Event {
     /// One value for each key column. A null key has only nulls.
     pub key: Row,
     pub window: Option<Window>,
@@ -23,7 +23,7 @@ pub struct Event {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RejectedAt {
+pub(crate) enum RejectedAt {
     Deserialization,
     Processing,
     Serialization,
@@ -32,7 +32,7 @@ pub enum RejectedAt {
 
 /// An entry for the processing log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Rejected {
+pub(crate) struct Rejected {
     pub at: RejectedAt,
     pub error: Error,
     /// The record's topic, partition and offset, if they are known.

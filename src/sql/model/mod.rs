@@ -2,15 +2,15 @@
 //!
 //! It imports no other module of this crate, and nothing of DataFusion.
 
-pub mod ast;
+pub(crate) mod ast;
 mod codec;
 mod copying;
 mod error;
 mod evaluate;
 mod event;
 mod headers;
-pub mod limits;
-pub mod plan;
+pub(crate) mod limits;
+pub(crate) mod plan;
 mod semantics;
 mod size;
 mod source;
@@ -20,16 +20,18 @@ mod value;
 
 pub(crate) use codec::{Codec, NullableRepresentation};
 pub(crate) use copying::{Copying, Detail, Original, Selected};
-pub use error::{Error, ErrorKind, Position, Result};
-pub use evaluate::{AggregateArguments, AggregateState, Aggregates, Projection, TableFunctions};
-pub use event::{Event, Rejected, RejectedAt, Window};
+pub(crate) use error::{Error, ErrorKind, Position, Result};
+pub(crate) use evaluate::{
+    AggregateArguments, AggregateState, Aggregates, Projection, TableFunctions,
+};
+pub(crate) use event::{Event, Rejected, RejectedAt, Window};
 pub(crate) use headers::{Headers, headers_size};
 pub(crate) use semantics::{EXACT, MATCH_KSQLDB, Semantics, THROW_ON_INVALID_TIMESTAMP};
 pub(crate) use size::{event_size, row_size, value_size};
-pub use source::{
+pub(crate) use source::{
     Catalog, Column, Format, FormatKind, HeaderColumn, Source, SourceKind, TimestampColumn,
     WindowKind, Windowing,
 };
-pub use store::{Direction, Entry, Store};
-pub use types::{Field, SqlType};
-pub use value::{Row, Value};
+pub(crate) use store::{Direction, Entry, Store};
+pub(crate) use types::{Field, SqlType};
+pub(crate) use value::{Row, Value};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::{Aggregates, Column, Projection, Source, SourceKind, TableFunctions, Windowing};
 
 #[derive(Debug, Clone)]
-pub struct Topology {
+pub(crate) struct Topology {
     /// Each stage reads only sources and earlier stages. The last one produces the result.
     pub stages: Vec<Arc<Stage>>,
     pub result: ResultShape,
@@ -33,7 +33,7 @@ impl Topology {
 
 /// What the last stage's events contain.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ResultShape {
+pub(crate) struct ResultShape {
     pub kind: SourceKind,
     /// The columns of `Event::key`.
     pub keys: Vec<Column>,
@@ -43,7 +43,7 @@ pub struct ResultShape {
 }
 
 #[derive(Debug)]
-pub struct Stage {
+pub(crate) struct Stage {
     pub inputs: Vec<Input>,
     /// The partition count of every input, and so the number of tasks.
     pub partitions: i32,
@@ -51,7 +51,7 @@ pub struct Stage {
 }
 
 #[derive(Debug, Clone)]
-pub enum Input {
+pub(crate) enum Input {
     /// Events have the layout of [`Source::row_columns`].
     Source(Arc<Source>),
     /// The events of an earlier stage, repartitioned by key. Each stage feeds one input.
@@ -59,7 +59,7 @@ pub enum Input {
 }
 
 #[derive(Debug, Clone)]
-pub enum Partitioning {
+pub(crate) enum Partitioning {
     /// By the internal encoding of the key, without its window.
     Internal,
     /// As a producer would partition the key in this source's format, to meet its records.
@@ -68,10 +68,10 @@ pub enum Partitioning {
 
 /// Prefixes an operator's keys in its task's store. It is unique within a stage, is not 0, and does
 /// not change if `CREATE OR REPLACE` adds a filter or a column.
-pub type StateId = u8;
+pub(crate) type StateId = u8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum JoinKind {
+pub(crate) enum JoinKind {
     Inner,
     Left,
     Right,
@@ -80,7 +80,7 @@ pub enum JoinKind {
 
 /// A joined row is the left row followed by the right row. A missing side has only nulls.
 #[derive(Debug)]
-pub struct Join {
+pub(crate) struct Join {
     pub kind: JoinKind,
     pub left: Box<Node>,
     pub right: Box<Node>,
@@ -90,7 +90,7 @@ pub struct Join {
 }
 
 #[derive(Debug)]
-pub enum Node {
+pub(crate) enum Node {
     /// The events of `Stage::inputs[input]`. A table drops null keys. A stream's tombstones pass
     /// only through `Project` and `Rekey`.
     Input {
@@ -163,7 +163,7 @@ pub enum Node {
 /// Groups by `Event::key`. A result row is the key, the aggregates' results, `ROWTIME`, and for a
 /// window `WINDOWSTART` and `WINDOWEND`.
 #[derive(Debug)]
-pub struct Aggregation {
+pub(crate) struct Aggregation {
     pub input: Box<Node>,
     /// A table's changes retract their `old` rows.
     pub input_kind: SourceKind,

@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{Codec, Field, SqlType, codec::StoredFormat};
 
-pub type Column = Field;
+pub(crate) type Column = Field;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum SourceKind {
+pub(crate) enum SourceKind {
     Stream,
     Table,
 }
@@ -18,7 +18,7 @@ pub enum SourceKind {
 /// A [`Codec`] without its options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-pub enum FormatKind {
+pub(crate) enum FormatKind {
     /// For a key only: it is ignored, and written as null.
     None,
     Kafka,
@@ -33,7 +33,7 @@ pub enum FormatKind {
 /// The encoding of a key or a value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredFormat", into = "StoredFormat")]
-pub struct Format {
+pub(crate) struct Format {
     pub(crate) codec: Codec,
     /// Whether a single column is written as a bare value instead of a record with one field.
     pub is_unwrapped: bool,
@@ -44,7 +44,7 @@ pub struct Format {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum WindowKind {
+pub(crate) enum WindowKind {
     Tumbling {
         size_ms: i64,
     },
@@ -60,7 +60,7 @@ pub enum WindowKind {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Windowing {
+pub(crate) struct Windowing {
     pub kind: WindowKind,
     pub grace_ms: Option<i64>,
     pub retention_ms: Option<i64>,
@@ -68,21 +68,21 @@ pub struct Windowing {
 
 /// A column with all headers, or with the last value of one header.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HeaderColumn {
+pub(crate) struct HeaderColumn {
     pub column: Column,
     pub header: Option<String>,
 }
 
 /// The column that replaces the record's timestamp as `ROWTIME`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TimestampColumn {
+pub(crate) struct TimestampColumn {
     pub name: String,
     /// A `java.time` pattern, for a `STRING` column.
     pub pattern: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Source {
+pub(crate) struct Source {
     pub name: String,
     pub kind: SourceKind,
     pub topic: String,
@@ -103,14 +103,14 @@ pub struct Source {
 
 impl Source {
     /// The columns that a user declared: keys, values, then headers.
-    pub fn columns(&self) -> impl Iterator<Item = &Column> {
+    pub(crate) fn columns(&self) -> impl Iterator<Item = &Column> {
         let headers = self.headers.iter().map(|header| &header.column);
         self.keys.iter().chain(&self.values).chain(headers)
     }
 
     /// The layout of a decoded row: [`columns`](Self::columns), then the pseudo-columns.
     #[must_use]
-    pub fn row_columns(&self) -> Vec<Column> {
+    pub(crate) fn row_columns(&self) -> Vec<Column> {
         let mut columns: Vec<Column> = self.columns().cloned().collect();
         columns.push(Column::new("ROWTIME", SqlType::Bigint));
         columns.push(Column::new("ROWPARTITION", SqlType::Integer));
@@ -125,7 +125,7 @@ impl Source {
 
 /// The names that a statement can refer to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Catalog {
+pub(crate) struct Catalog {
     pub sources: BTreeMap<String, Arc<Source>>,
     pub types: BTreeMap<String, SqlType>,
 }

@@ -6,17 +6,17 @@ use bytes::Bytes;
 
 use super::Result;
 
-pub type Entry = (Bytes, Bytes);
+pub(crate) type Entry = (Bytes, Bytes);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Direction {
+pub(crate) enum Direction {
     Forward,
     Backward,
 }
 
 /// One task's ordered map. Reads see earlier writes. The runtime commits the writes together with
 /// the task's outputs and input offsets, or discards them together with the task.
-pub trait Store: Send {
+pub(crate) trait Store: Send {
     fn get(&mut self, key: &[u8]) -> Result<Option<Bytes>>;
 
     /// Neither the key nor the value is empty.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// Every type is nullable. The serialized form is stored in the command topic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum SqlType {
+pub(crate) enum SqlType {
     Boolean,
     Integer,
     Bigint,
@@ -25,14 +25,14 @@ pub enum SqlType {
 
 /// A field of a struct. Its name is exact: the parser has already folded unquoted names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Field {
+pub(crate) struct Field {
     pub name: String,
     #[serde(rename = "type")]
     pub sql_type: SqlType,
 }
 
 impl Field {
-    pub fn new(name: impl Into<String>, sql_type: SqlType) -> Self {
+    pub(crate) fn new(name: impl Into<String>, sql_type: SqlType) -> Self {
         Self { name: name.into(), sql_type }
     }
 }
@@ -40,7 +40,7 @@ impl Field {
 impl SqlType {
     /// The name without parameters, such as `ARRAY`.
     #[must_use]
-    pub const fn base_name(&self) -> &'static str {
+    pub(crate) const fn base_name(&self) -> &'static str {
         match self {
             Self::Boolean => "BOOLEAN",
             Self::Integer => "INTEGER",

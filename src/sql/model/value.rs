@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-pub type Row = Vec<Value>;
+pub(crate) type Row = Vec<Value>;
 
 /// A value of the [`SqlType`](super::SqlType) with the same name.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub enum Value {
+pub(crate) enum Value {
     #[default]
     Null,
     Boolean(bool),
@@ -35,7 +35,7 @@ pub enum Value {
 
 impl Value {
     #[must_use]
-    pub const fn is_null(&self) -> bool {
+    pub(crate) const fn is_null(&self) -> bool {
         matches!(self, Self::Null)
     }
 }

@@ -11,7 +11,7 @@ use crate::model::{Direction, Entry, Result, Store};
 
 /// It has no size limit.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct MemoryStore {
+pub(crate) struct MemoryStore {
     pub entries: BTreeMap<Bytes, Bytes>,
 }
 

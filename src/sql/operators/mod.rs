@@ -25,6 +25,6 @@ mod timeline;
 
 #[cfg(test)]
 pub(crate) use driver::Driver;
-pub use memory_store::MemoryStore;
+pub(crate) use memory_store::MemoryStore;
 pub(crate) use pipeline::{Batch, Sink};
-pub use task::{Options, Task, is_stateful};
+pub(crate) use task::{Options, Task, is_stateful};

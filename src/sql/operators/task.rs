@@ -19,7 +19,7 @@ use crate::model::{
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Options {
+pub(crate) struct Options {
     /// This task's share of `cache.max.bytes.buffering`. With 0, every input record emits its
     /// updates immediately. Otherwise a table's updates are coalesced per key until
     /// [`Task::flush`], or until the cache is full.
@@ -37,7 +37,7 @@ impl Default for Options {
 
 /// Whether the stage's tasks use their store. They never use keys that start with byte 0.
 #[must_use]
-pub fn is_stateful(stage: &Stage) -> bool {
+pub(crate) fn is_stateful(stage: &Stage) -> bool {
     let mut node = &stage.root;
     loop {
         match node {
@@ -55,14 +55,14 @@ pub fn is_stateful(stage: &Stage) -> bool {
 ///
 /// Every call must receive the same store. After an error, or an aborted transaction, discard the
 /// task together with the store's uncommitted writes.
-pub struct Task {
+pub(crate) struct Task {
     pipeline: Pipeline,
     inputs: Vec<Batch>,
 }
 
 impl Task {
     #[must_use]
-    pub fn new(stage: Arc<Stage>, options: Options) -> Self {
+    pub(crate) fn new(stage: Arc<Stage>, options: Options) -> Self {
         let coalesces = options.cache_bytes > 0;
         let memory_bytes = if coalesces { options.cache_bytes } else { options.live_state_bytes };
         let builder = Builder { cache_bytes: memory_bytes / count_caches(&stage.root).max(1) };

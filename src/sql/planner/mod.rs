@@ -35,7 +35,7 @@ use crate::{
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
+pub(crate) enum Purpose {
     /// The result goes to a topic. Its keys must be selected, and are not among its values. The
     /// caller compares the result's kind and columns with the sink's.
     Persistent,
@@ -45,7 +45,7 @@ pub enum Purpose {
 
 /// A query that reads the current contents of one stream or table.
 #[derive(Debug, Clone)]
-pub struct PullPlan {
+pub(crate) struct PullPlan {
     pub source: Arc<Source>,
     /// The distinct keys to look up in a table, with the types of its key columns. `None` is a scan.
     pub keys: Option<Vec<Row>>,
@@ -128,7 +128,7 @@ impl Planner<'_> {
 
 /// Checks that the persistent query `new` can continue from the state, offsets and output of `old`.
 /// Each query comes with the sources that it is planned against.
-pub fn check_upgrade(old: (&Query, &Catalog), new: (&Query, &Catalog)) -> Result<()> {
+pub(crate) fn check_upgrade(old: (&Query, &Catalog), new: (&Query, &Catalog)) -> Result<()> {
     planning(new.0, || {
         let plan = |(query, catalog)| {
             continuous::plan(query, catalog, Purpose::Persistent, Planner::default())

@@ -35,7 +35,7 @@ use self::error::ApiError;
 use crate::engine::Engine;
 
 /// The paths whose request bodies stay open.
-pub const OPEN_BODIES: &[&str] = &["/inserts-stream"];
+pub(crate) const OPEN_BODIES: &[&str] = &["/inserts-stream"];
 
 const JSON: &str = "application/json";
 const KSQL_JSON: &str = "application/vnd.ksql.v1+json";
@@ -47,7 +47,7 @@ const RESPONSE_HEADERS: [(&str, &str); 3] = [
     ("cross-origin-resource-policy", "same-origin"),
 ];
 
-pub struct Options {
+pub(crate) struct Options {
     pub engine: Engine,
     /// Renders the body of `GET /metrics`.
     pub metrics: Arc<dyn Fn() -> String + Send + Sync>,
@@ -59,7 +59,7 @@ type App = Arc<Options>;
 /// statement. An `HttpError` of the guard is returned in ksqlDB's error format.
 ///
 /// Each route sets its own body limit.
-pub fn routes<G: Guard<Right = ()>>(guard: Arc<G>, options: Options) -> Routes<G> {
+pub(crate) fn routes<G: Guard<Right = ()>>(guard: Arc<G>, options: Options) -> Routes<G> {
     const USER: Access<()> = Access::Needs(());
     let (get, post) = (MethodFilter::GET, MethodFilter::POST);
     Routes::<G, App>::new(guard)
@@ -104,7 +104,7 @@ fn panicked() -> Response {
 
 /// Gives ksqlDB's body to the errors of the router and of the shared HTTP layer.
 #[must_use]
-pub fn in_ksql_format(response: Response) -> Response {
+pub(crate) fn in_ksql_format(response: Response) -> Response {
     let (status, kind) = (response.status(), response.headers().get(header::CONTENT_TYPE));
     let error = match response.extensions().get::<HttpError>() {
         Some(error) => ApiError::new(status, error),

@@ -10,7 +10,7 @@ use crate::model::Result;
 
 /// The queries, by ID, that the commands before `next_sequence` have created.
 #[derive(Debug, Clone, Default)]
-pub struct Replayed {
+pub(crate) struct Replayed {
     pub next_sequence: u64,
     pub existing: Vec<(String, Option<Incarnation>)>,
     pub terminated: Vec<(String, Option<Incarnation>)>,

@@ -47,7 +47,6 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-pub(crate) use self::transient::causes::ErrorReport;
 use self::{
     compute::{Background, Compute},
     database::Database,
@@ -60,18 +59,16 @@ use self::{
         table_copy::{self, TableCopies},
     },
 };
-pub use self::{
+pub(crate) use self::{
     leftovers::Replayed,
     processing_log::PROCESSING_LOG_COLUMNS,
     query::{
         Counters, Failure, Incarnation, OffsetReset, Owner, PartitionProgress, PersistentQuery,
-        PullQuery, PushQuery, QuerySettings, QueryState, QueryStatus, Start, StartOffsets, TaskId,
+        PullQuery, PushQuery, QuerySettings, QueryState, QueryStatus, StageProgress, Start,
+        StartOffsets, TaskId,
     },
-    transient::events::Events,
-};
-pub(crate) use self::{
-    query::StageProgress,
     statistics::{Errors, Meter, SharedStatistics, Statistics},
+    transient::{causes::ErrorReport, events::Events},
 };
 use crate::{
     format::Registry,
@@ -83,7 +80,7 @@ const CLEAN_UP_WAIT: Duration = Duration::from_secs(1);
 
 /// What a server may use.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Resources {
+pub(crate) struct Resources {
     /// The threads that process records. The default is the number of cores.
     pub threads: usize,
     /// RocksDB's block cache, for all queries together.
@@ -105,7 +102,7 @@ impl Default for Resources {
     }
 }
 
-pub struct Options {
+pub(crate) struct Options {
     pub service_id: String,
     /// A client with the server's own rights. Each query uses connections of its own.
     pub client: Client,
@@ -175,7 +172,7 @@ fn processing_log_topic(service_id: &str) -> String {
 
 /// Clones share the runtime. Dropping the last one stops its persistent queries without a commit.
 #[derive(Clone)]
-pub struct Runtime(Arc<Inner>);
+pub(crate) struct Runtime(Arc<Inner>);
 
 struct Inner {
     shared: Arc<Shared>,
@@ -196,7 +193,7 @@ async fn drop_idle_tables(inner: Weak<Inner>) {
 
 impl Runtime {
     /// Opens the state directory. It contacts no broker, and must be called inside a tokio runtime.
-    pub fn open(options: Options) -> Result<Self> {
+    pub(crate) fn open(options: Options) -> Result<Self> {
         let Options {
             service_id,
             client,
@@ -230,26 +227,26 @@ impl Runtime {
 
     /// The prefix of the groups and internal topics of all persistent queries.
     #[must_use]
-    pub fn prefix(&self) -> String {
+    pub(crate) fn prefix(&self) -> String {
         layout::service_prefix(&self.0.shared.service_id)
     }
 
     /// The consumer group of a persistent query.
     #[must_use]
-    pub fn group(&self, id: &str, incarnation: Option<Incarnation>) -> String {
+    pub(crate) fn group(&self, id: &str, incarnation: Option<Incarnation>) -> String {
         self.0.shared.names(id, incarnation).group
     }
 
     /// The repartition and changelog topics of a persistent query.
     #[must_use]
-    pub fn internal_topics(&self, query: &PersistentQuery, start: &Start) -> Vec<String> {
+    pub(crate) fn internal_topics(&self, query: &PersistentQuery, start: &Start) -> Vec<String> {
         let names = self.0.shared.names(&query.id, start.incarnation);
         names.internal_topics(&query.topology).into_iter().map(|topic| topic.name).collect()
     }
 
     /// Creates a new query's internal topics and finds its start offsets. The caller commits these
     /// in one transaction with the query's command, or else calls [`discard`](Self::discard).
-    pub async fn prepare(
+    pub(crate) async fn prepare(
         &self,
         query: &PersistentQuery,
         incarnation: Incarnation,
@@ -262,18 +259,22 @@ impl Runtime {
 
     /// Deletes, in the background, the topics of a query that was prepared but not created. Set
     /// `deletes_group` only if no query has or can get the same group.
-    pub fn discard(&self, id: &str, incarnation: Incarnation, deletes_group: bool) {
+    pub(crate) fn discard(&self, id: &str, incarnation: Incarnation, deletes_group: bool) {
         drop(self.clean_up(self.0.shared.names(id, Some(incarnation)), deletes_group));
     }
 
     /// Like [`prepare`](Self::prepare) for `CREATE OR REPLACE`, which keeps the ID and the `Start`.
-    pub async fn prepare_replacement(&self, query: &PersistentQuery, start: &Start) -> Result<()> {
+    pub(crate) async fn prepare_replacement(
+        &self,
+        query: &PersistentQuery,
+        start: &Start,
+    ) -> Result<()> {
         let names = self.0.shared.names(&query.id, start.incarnation);
         provision::prepare_replacement(query, &names, &self.0.shared.client(&names.group)?).await
     }
 
     /// Runs a query in the background. It replaces a running query with the same ID in place.
-    pub fn start(&self, query: PersistentQuery, start: Start, is_paused: bool) {
+    pub(crate) fn start(&self, query: PersistentQuery, start: Start, is_paused: bool) {
         let (id, definition) = (query.id.clone(), Definition { query, start });
         let mut queries = self.0.queries.lock();
         match queries.get(&id) {
@@ -289,7 +290,7 @@ impl Runtime {
 
     /// Pauses or resumes a query. A pause returns when this server has committed its work, or
     /// after a timeout.
-    pub async fn set_paused(&self, id: &str, is_paused: bool) {
+    pub(crate) async fn set_paused(&self, id: &str, is_paused: bool) {
         let settled = self.0.queries.lock().get(id).map(|query| query.set_paused(is_paused));
         if let Some(settled) = settled {
             settled.await;
@@ -298,7 +299,7 @@ impl Runtime {
 
     /// Stops a query and deletes its local state. Its group and internal topics are deleted in the
     /// background, when every server has left the group.
-    pub async fn terminate(&self, id: &str) {
+    pub(crate) async fn terminate(&self, id: &str) {
         let Some(query) = self.0.queries.lock().remove(id) else { return };
         let (shared, names) =
             (Arc::clone(&self.0.shared), query.definition().names(&self.0.shared));
@@ -327,7 +328,7 @@ impl Runtime {
 
     /// Finishes, in the background, the clean-ups that a crash or a shutdown interrupted. Call it
     /// once, after starting the replayed queries.
-    pub fn remove_leftovers(&self, replayed: Replayed) {
+    pub(crate) fn remove_leftovers(&self, replayed: Replayed) {
         let (shared, inner) = (Arc::clone(&self.0.shared), Arc::downgrade(&self.0));
         self.spawn_clean_up(async move {
             if let Err(error) = leftovers::remove(&shared, &inner, &replayed).await {
@@ -338,7 +339,7 @@ impl Runtime {
 
     /// `None` if the query was not started.
     #[must_use]
-    pub fn status(&self, id: &str) -> Option<QueryStatus> {
+    pub(crate) fn status(&self, id: &str) -> Option<QueryStatus> {
         self.0.queries.lock().get(id).map(Supervisor::status)
     }
 
@@ -378,13 +379,13 @@ impl Runtime {
     }
 
     /// Starts a push query. It misses no record that is written after this call returns.
-    pub async fn push(&self, query: PushQuery) -> Result<Events> {
+    pub(crate) async fn push(&self, query: PushQuery) -> Result<Events> {
         push::start(&self.0.shared, query, false).await
     }
 
     /// Runs a pull query. A stream is scanned from its start to its current end. The first query
     /// on a table waits until the table's copy has caught up.
-    pub async fn pull(&self, query: PullQuery) -> Result<Events> {
+    pub(crate) async fn pull(&self, query: PullQuery) -> Result<Events> {
         metrics::counter!("ottla_sql_pull_queries_total").increment(1);
         let shared = &self.0.shared;
         if query.source.kind == SourceKind::Stream {
@@ -397,12 +398,12 @@ impl Runtime {
     }
 
     /// Drops the copy of a table that was dropped or replaced.
-    pub fn drop_table(&self, name: &str) {
+    pub(crate) fn drop_table(&self, name: &str) {
         self.0.tables.remove(name);
     }
 
     /// Creates the processing log's topic unless it exists, and returns its name.
-    pub async fn create_processing_log(&self) -> Result<String> {
+    pub(crate) async fn create_processing_log(&self) -> Result<String> {
         let topic = NewTopic {
             name: processing_log_topic(&self.0.shared.service_id),
             partitions: Some(1),
@@ -414,7 +415,7 @@ impl Runtime {
     }
 
     /// Writes to the processing log, unless the rate limit is exceeded.
-    pub fn log(&self, query_id: &str, rejected: &Rejected) {
+    pub(crate) fn log(&self, query_id: &str, rejected: &Rejected) {
         self.0.shared.processing_log.transient(query_id).reject(rejected);
     }
 
@@ -431,7 +432,7 @@ impl Runtime {
     }
 
     /// Commits every persistent query and leaves its group.
-    pub async fn shutdown(&self) {
+    pub(crate) async fn shutdown(&self) {
         let queries = std::mem::take(&mut *self.0.queries.lock());
         futures::future::join_all(queries.into_values().map(Supervisor::stop)).await;
         self.0.clean_ups.lock().clear();

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The columns of the processing log's stream. Its values are JSON, and it has no key.
-pub const PROCESSING_LOG_COLUMNS: &str = "logger VARCHAR, level VARCHAR, time BIGINT, message \
+pub(crate) const PROCESSING_LOG_COLUMNS: &str = "logger VARCHAR, level VARCHAR, time BIGINT, message \
     STRUCT<type INT, deserializationError STRUCT<target VARCHAR, errorMessage VARCHAR, recordB64 \
     VARCHAR, cause ARRAY<VARCHAR>, `topic` VARCHAR>, recordProcessingError STRUCT<errorMessage \
     VARCHAR, record VARCHAR, cause ARRAY<VARCHAR>>, productionError STRUCT<errorMessage VARCHAR>, \

@@ -15,7 +15,7 @@ use crate::{
 
 /// The user whose rights a query has.
 #[async_trait]
-pub trait Owner: Send + Sync {
+pub(crate) trait Owner: Send + Sync {
     /// Called whenever the query starts or restarts. An error or a revocation stops the query.
     async fn clients(&self) -> Result<Arc<dyn Clients>>;
 
@@ -26,14 +26,14 @@ pub trait Owner: Send + Sync {
 
 /// `auto.offset.reset`. It applies to streams, because tables always start at the earliest offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OffsetReset {
+pub(crate) enum OffsetReset {
     Earliest,
     Latest,
 }
 
 /// The `ksql.streams.*` settings of one query.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct QuerySettings {
+pub(crate) struct QuerySettings {
     pub commit_interval: Duration,
     /// `cache.max.bytes.buffering`, for all of the query's tasks on one server.
     pub cache_bytes: usize,
@@ -60,7 +60,7 @@ impl Default for QuerySettings {
 
 /// A query that writes to a topic, and that all servers run together.
 #[derive(Clone)]
-pub struct PersistentQuery {
+pub(crate) struct PersistentQuery {
     pub id: String,
     pub topology: Topology,
     pub sink: Arc<Source>,
@@ -70,7 +70,7 @@ pub struct PersistentQuery {
 
 /// Where a persistent query starts. It is stored in the query's command, and a replacement keeps it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Start {
+pub(crate) struct Start {
     pub(super) created_ms: i64,
     pub(super) topics: BTreeMap<String, TopicStart>,
     /// Without it, the query's ID alone names its group and topics.
@@ -81,7 +81,7 @@ pub struct Start {
 /// One attempt to create a query. No two attempts share an internal topic, and no two queries that
 /// were created share a group or local state. So a clean-up is safe however late it runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Incarnation {
+pub(crate) struct Incarnation {
     /// The only sequence number with which its command can be written.
     pub sequence: u64,
     /// Distinguishes the attempts at one sequence number.
@@ -92,14 +92,14 @@ pub struct Incarnation {
 
 impl Incarnation {
     #[must_use]
-    pub fn new(sequence: u64, reuses_id: bool) -> Self {
+    pub(crate) fn new(sequence: u64, reuses_id: bool) -> Self {
         Self { sequence, nonce: u32::from_le_bytes(random_bytes()), reuses_id }
     }
 }
 
 /// The first offsets of a new query's group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StartOffsets {
+pub(crate) struct StartOffsets {
     pub group: String,
     pub offsets: BTreeMap<Partition, i64>,
 }
@@ -114,7 +114,7 @@ pub(super) struct TopicStart {
 
 /// A query that streams its results to one client.
 #[derive(Clone)]
-pub struct PushQuery {
+pub(crate) struct PushQuery {
     pub id: String,
     pub topology: Topology,
     pub settings: QuerySettings,
@@ -124,7 +124,7 @@ pub struct PushQuery {
 
 /// A query that reads the current contents of one stream or table. See `planner::PullPlan`.
 #[derive(Clone)]
-pub struct PullQuery {
+pub(crate) struct PullQuery {
     pub id: String,
     pub source: Arc<Source>,
     /// The keys to look up in a table. `None` is a scan.
@@ -139,7 +139,7 @@ pub struct PullQuery {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum QueryState {
+pub(crate) enum QueryState {
     /// The query is connecting or joining its group.
     #[default]
     Rebalancing,
@@ -151,14 +151,14 @@ pub enum QueryState {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failure {
+pub(crate) struct Failure {
     pub timestamp_ms: i64,
     pub error: Error,
 }
 
 /// Counted on this server, since it started the query. Only committed work counts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Counters {
+pub(crate) struct Counters {
     /// The records read from sources.
     pub consumed: u64,
     /// The records written to the sink.
@@ -175,14 +175,14 @@ pub struct Counters {
 
 /// One stage for one partition of its inputs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct TaskId {
+pub(crate) struct TaskId {
     pub stage: usize,
     pub partition: i32,
 }
 
 /// A persistent query's status on this server.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct QueryStatus {
+pub(crate) struct QueryStatus {
     pub state: QueryState,
     /// The most recent failures, oldest first. They remain after the query has recovered.
     pub failures: Vec<Failure>,
@@ -194,7 +194,7 @@ pub struct QueryStatus {
 
 /// The progress of all servers together in one input partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PartitionProgress {
+pub(crate) struct PartitionProgress {
     pub topic: String,
     pub partition: i32,
     pub start_offset: i64,
@@ -207,7 +207,7 @@ pub(crate) type StageProgress = (usize, PartitionProgress);
 
 impl PartitionProgress {
     #[must_use]
-    pub fn lag(&self) -> i64 {
+    pub(crate) fn lag(&self) -> i64 {
         let position = self.committed_offset.unwrap_or(0).max(self.start_offset);
         (self.end_offset - position).max(0)
     }

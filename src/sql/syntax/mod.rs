@@ -53,13 +53,11 @@ pub(crate) use self::{
     connectors::ConnectorStatement,
     expressions::{call_of, split_alias},
     lines::{Locator, with_line_feeds},
-};
-use self::{lexer::Kind, parser::Parser};
-pub use self::{
     print::{quote, text},
     tree::{call, children, children_mut, field, position},
     types::{TYPE_DEPTH, type_depth},
 };
+use self::{lexer::Kind, parser::Parser};
 use crate::model::{
     Position, Result, SqlType,
     ast::{Expr, Statement},
@@ -68,28 +66,28 @@ use crate::model::{
 const START: Position = Position { line: 1, column: 1 };
 
 /// Custom types, by name.
-pub type Types = BTreeMap<String, SqlType>;
+pub(crate) type Types = BTreeMap<String, SqlType>;
 
 /// The values of `DEFINE`, by name. Names are matched without regard to case.
-pub type Variables = BTreeMap<String, String>;
+pub(crate) type Variables = BTreeMap<String, String>;
 
 /// One statement of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Piece {
+pub(crate) struct Piece {
     /// From the first token up to and including the semicolon, which the last statement may lack.
     pub text: String,
     pub position: Position,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct Parsed {
+pub(crate) struct Parsed {
     pub statement: Statement,
     /// The text after variables were substituted. [`parse_stored`] gives the same statement for it.
     pub text: String,
 }
 
 /// Splits a request into statements, and skips empty ones.
-pub fn split(text: &str) -> Result<Vec<Piece>> {
+pub(crate) fn split(text: &str) -> Result<Vec<Piece>> {
     let text = &*lexer::normalize(text, START)?;
     let lexemes = lexer::lex(text, START)?;
     let statements = lexemes.split_inclusive(|lexeme| lexeme.kind == Kind::Symbol(";"));
@@ -104,7 +102,7 @@ pub fn split(text: &str) -> Result<Vec<Piece>> {
 }
 
 /// Substitutes variables and parses one statement. Positions refer to the text as it was written.
-pub fn parse(piece: &Piece, variables: &Variables, types: &Types) -> Result<Parsed> {
+pub(crate) fn parse(piece: &Piece, variables: &Variables, types: &Types) -> Result<Parsed> {
     let (statement, text) = parse_with(piece, variables, types, |parser| parser.statement())?;
     Ok(Parsed { statement, text })
 }
@@ -154,7 +152,7 @@ fn parse_with<T>(
 ///
 /// A CR does not end a comment here. [`parse`] has replaced such a CR with LF, and a query that
 /// release 0.3.0 or earlier stored must keep the plan that its state belongs to.
-pub fn parse_stored(text: &str, types: &Types) -> Result<Statement> {
+pub(crate) fn parse_stored(text: &str, types: &Types) -> Result<Statement> {
     only_statement(Parser::new(text, lexer::lex(text, START)?, START, types), |parser| {
         parser.statement()
     })
@@ -167,7 +165,7 @@ fn only_statement<T>(mut parser: Parser<'_>, rule: Rule<T>) -> Result<T> {
     Ok(statement)
 }
 
-pub fn parse_type(text: &str, types: &Types) -> Result<SqlType> {
+pub(crate) fn parse_type(text: &str, types: &Types) -> Result<SqlType> {
     let text = &*lexer::normalize(text, START)?;
     let mut parser = Parser::new(text, lexer::lex(text, START)?, START, types);
     let sql_type = parser.sql_type()?;
@@ -175,7 +173,7 @@ pub fn parse_type(text: &str, types: &Types) -> Result<SqlType> {
     Ok(sql_type)
 }
 
-pub fn parse_expression(text: &str, types: &Types) -> Result<Expr> {
+pub(crate) fn parse_expression(text: &str, types: &Types) -> Result<Expr> {
     let text = &*lexer::normalize(text, START)?;
     let mut parser = Parser::new(text, lexer::lex(text, START)?, START, types);
     let expr = parser.expression()?;
@@ -184,6 +182,6 @@ pub fn parse_expression(text: &str, types: &Types) -> Result<Expr> {
 }
 
 /// The target of an `Expr::Cast`.
-pub fn cast_type(data_type: &DataType) -> Result<SqlType> {
+pub(crate) fn cast_type(data_type: &DataType) -> Result<SqlType> {
     parse_type(&data_type.to_string(), &Types::new())
 }

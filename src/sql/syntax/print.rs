@@ -9,7 +9,7 @@ use super::{
 };
 
 /// An identifier as SQL, in backquotes only if it needs them.
-pub fn quote(name: &str) -> String {
+pub(crate) fn quote(name: &str) -> String {
     let is_plain = name.starts_with(|ch: char| ch.is_ascii_uppercase() || ch == '_')
         && name.chars().all(|ch| ch.is_ascii_uppercase() || ch.is_ascii_digit() || ch == '_')
         && !is_reserved(name);
@@ -17,7 +17,7 @@ pub fn quote(name: &str) -> String {
 }
 
 /// An expression as SQL, with only the parentheses that it needs.
-pub fn text(expr: &Expr) -> String {
+pub(crate) fn text(expr: &Expr) -> String {
     if let Some((base, name)) = field(expr) {
         return format!("{}->{}", operand(base, Level::Primary), quote(name));
     }

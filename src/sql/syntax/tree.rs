@@ -81,23 +81,23 @@ macro_rules! children {
 }
 
 /// The operands of a node, in the order of the text. A field's name is not an operand.
-pub fn children(expr: &Expr) -> Vec<&Expr> {
+pub(crate) fn children(expr: &Expr) -> Vec<&Expr> {
     children!(expr, &)
 }
 
 /// Like [`children`], for rewriting.
-pub fn children_mut(expr: &mut Expr) -> Vec<&mut Expr> {
+pub(crate) fn children_mut(expr: &mut Expr) -> Vec<&mut Expr> {
     children!(expr, &mut)
 }
 
 /// The name and the arguments, if `expr` is a function call.
-pub fn call(expr: &Expr) -> Option<(&str, Vec<&Expr>)> {
+pub(crate) fn call(expr: &Expr) -> Option<(&str, Vec<&Expr>)> {
     let Expr::Function(function) = expr else { return None };
     Some((&function.name.0.first()?.as_ident()?.value, children(expr)))
 }
 
 /// The struct and the field's name, if `expr` is `a->b`.
-pub fn field(expr: &Expr) -> Option<(&Expr, &str)> {
+pub(crate) fn field(expr: &Expr) -> Option<(&Expr, &str)> {
     if let Expr::BinaryOp { left, op: BinaryOperator::Arrow, right } = expr
         && let Expr::Value(name) = &**right
         && let Value::SingleQuotedString(name) = &name.value
@@ -108,7 +108,7 @@ pub fn field(expr: &Expr) -> Option<(&Expr, &str)> {
 }
 
 /// The position of an expression's first name or literal.
-pub fn position(expr: &Expr) -> Option<Position> {
+pub(crate) fn position(expr: &Expr) -> Option<Position> {
     let span = match expr {
         Expr::Identifier(name) => name.span,
         Expr::CompoundIdentifier(names) => names.first()?.span,

@@ -8,14 +8,14 @@ use crate::model::{Error, Field, Result, SqlType, limits::DECIMAL_PRECISION};
 
 /// The nesting of a stored type. Its JSON form in the command topic takes three levels for each
 /// struct, and must stay within the 128 levels that the JSON parser reads.
-pub const TYPE_DEPTH: usize = 32;
+pub(crate) const TYPE_DEPTH: usize = 32;
 
 /// The fields and elements in one statement's types. Custom types that contain each other would
 /// otherwise grow exponentially.
 const TYPE_NODES: usize = 100_000;
 
 /// The nesting of a type. That of a primitive type is 1.
-pub fn type_depth(sql_type: &SqlType) -> usize {
+pub(crate) fn type_depth(sql_type: &SqlType) -> usize {
     1 + parts(sql_type).into_iter().map(type_depth).max().unwrap_or(0)
 }
 

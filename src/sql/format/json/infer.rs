@@ -19,7 +19,7 @@ const INNER_FIELDS_MAX: usize = 20_000;
 
 /// The columns of sampled JSON objects, under their exact names, for ad-hoc queries. `None` if
 /// most samples are not objects. A field with conflicting types is a `STRING`.
-pub fn infer(samples: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Option<Vec<Column>> {
+pub(crate) fn infer(samples: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Option<Vec<Column>> {
     let (mut inference, mut balance) = (Inference::default(), 0_i64);
     for sample in samples {
         balance += if inference.add(sample.as_ref(), |_| false) { 1 } else { -1 };

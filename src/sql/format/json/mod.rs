@@ -8,9 +8,8 @@ mod shape;
 mod split;
 mod write;
 
-pub(crate) use self::infer::{Found, Inference};
-pub use self::{
-    infer::infer,
+pub(crate) use self::{
+    infer::{Found, Inference, infer},
     read::read_row,
     write::{write, write_row},
 };

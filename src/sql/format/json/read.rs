@@ -23,7 +23,7 @@ const REMEMBERED_NAME_BYTES: usize = 128;
 
 /// Reads an object of `/inserts-stream`, and returns one value for each column. Names match
 /// exactly, in backticks, or else in upper case. An unknown name is an error.
-pub fn read_row(text: &[u8], columns: &[Column]) -> Result<Row> {
+pub(crate) fn read_row(text: &[u8], columns: &[Column]) -> Result<Row> {
     let mut row = vec![Value::Null; columns.len()];
     match Reader::object(columns).run(text, true, &mut Budget::for_payload(text.len()), &mut row)? {
         true => Ok(row),

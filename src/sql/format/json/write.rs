@@ -8,12 +8,12 @@ use crate::{
 };
 
 /// Appends one value for the REST API. A decimal keeps all its digits.
-pub fn write(out: &mut Vec<u8>, sql_type: &SqlType, value: &Value) {
+pub(crate) fn write(out: &mut Vec<u8>, sql_type: &SqlType, value: &Value) {
     append::<true, false>(out, sql_type, value);
 }
 
 /// Appends a row for the REST API, as an array.
-pub fn write_row(out: &mut Vec<u8>, columns: &[Column], row: &[Value]) {
+pub(crate) fn write_row(out: &mut Vec<u8>, columns: &[Column], row: &[Value]) {
     list(out, *b"[]", columns.iter().zip(row), |out, (column, value)| {
         write(out, &column.sql_type, value);
     });

@@ -31,7 +31,7 @@ use ottla_schema::{
 };
 use ottla_service::Sandbox;
 
-pub use self::rights::{RecordedNeeds, SubjectNeed, SubjectRights};
+pub(crate) use self::rights::{RecordedNeeds, SubjectNeed, SubjectRights};
 pub(super) use self::{details::Copier, read::Reader, rights::IdGuard, write::Writer};
 use super::{Part, name_of};
 use crate::model::{
@@ -41,7 +41,7 @@ use crate::model::{
 
 /// The columns of a registered schema.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Inferred {
+pub(crate) struct Inferred {
     pub schema_id: i32,
     pub columns: Vec<Column>,
     /// The value of [`Format::is_unwrapped`].
@@ -50,7 +50,7 @@ pub struct Inferred {
 
 /// The Schema Registry. The default has none, and rejects the formats that need one.
 #[derive(Clone, Default)]
-pub struct Registry(Option<Arc<Connection>>);
+pub(crate) struct Registry(Option<Arc<Connection>>);
 
 #[derive(Clone)]
 struct Connection {
@@ -70,7 +70,7 @@ impl fmt::Debug for Registry {
 
 impl Registry {
     /// `settings` has a converter's keys, such as `schema.registry.url`. Connects to nothing yet.
-    pub fn new(settings: BTreeMap<String, String>) -> Result<Self> {
+    pub(crate) fn new(settings: BTreeMap<String, String>) -> Result<Self> {
         // Only the operator names files here, so they need no confinement.
         let sandbox = Sandbox { directories: vec!["/".into()], ..Sandbox::default() };
         let config = connection::definition().parse(settings.clone()).map_err(converted)?;
@@ -82,7 +82,7 @@ impl Registry {
 
     /// The same registry, limited to a user's rights. Statements and queries use only this form.
     #[must_use]
-    pub fn with_rights(&self, rights: Arc<dyn SubjectRights>) -> Self {
+    pub(crate) fn with_rights(&self, rights: Arc<dyn SubjectRights>) -> Self {
         let rights = Some(rights);
         Self(self.0.as_ref().map(|it| Arc::new(Connection { rights, ..Connection::clone(it) })))
     }
@@ -97,7 +97,7 @@ impl Registry {
     }
 
     #[must_use]
-    pub const fn is_configured(&self) -> bool {
+    pub(crate) const fn is_configured(&self) -> bool {
         self.0.is_some()
     }
 
@@ -150,7 +150,7 @@ impl Registry {
 
     /// The format of the latest version of the topic's subject, if there is a registry and a subject
     /// that the user may read.
-    pub async fn format_of(&self, topic: &str, part: Part) -> Result<Option<FormatKind>> {
+    pub(crate) async fn format_of(&self, topic: &str, part: Part) -> Result<Option<FormatKind>> {
         let Some(connection) = &self.0 else { return Ok(None) };
         let latest = match connection.latest(topic, part).await {
             Err(error) if error.kind == ErrorKind::Forbidden => None,
@@ -163,12 +163,12 @@ impl Registry {
     /// Registers the schemas that a source's records are written with, and fails if one is
     /// incompatible. Without `replaces`, as for `CREATE STREAM`, a subject that exists is left alone.
     /// It does nothing for a format without a registry.
-    pub async fn register(&self, source: &Source, replaces: bool) -> Result<()> {
+    pub(crate) async fn register(&self, source: &Source, replaces: bool) -> Result<()> {
         self.register_parts(source, &[None, None], replaces, false).await
     }
 
     /// Fails if [`register`](Self::register) would, and changes nothing.
-    pub async fn check(&self, source: &Source, replaces: bool) -> Result<()> {
+    pub(crate) async fn check(&self, source: &Source, replaces: bool) -> Result<()> {
         self.register_parts(source, &[None, None], replaces, true).await
     }
 
@@ -205,7 +205,7 @@ impl Registry {
     }
 
     /// Whether the subject exists, the ID exists, or the ID is a version of the subject.
-    pub async fn has_schema(&self, subject: Option<&str>, id: Option<i32>) -> Result<bool> {
+    pub(crate) async fn has_schema(&self, subject: Option<&str>, id: Option<i32>) -> Result<bool> {
         let Some(connection) = &self.0 else {
             return Err(Error::statement(
                 "there is no Schema Registry; start the server with ksql.schema.registry.url",
@@ -237,7 +237,7 @@ impl Registry {
     }
 
     /// Checks that the user may call [`delete_subjects`](Self::delete_subjects).
-    pub async fn check_deletion(&self, source: &Source) -> Result<()> {
+    pub(crate) async fn check_deletion(&self, source: &Source) -> Result<()> {
         let Some(connection) = &self.0 else { return Ok(()) };
         for part in registered_parts(source) {
             connection.require(Operation::Delete, &subject(&source.topic, part)).await?;
@@ -246,7 +246,7 @@ impl Registry {
     }
 
     /// Soft-deletes the subjects of a source's registry formats, for `DROP … DELETE TOPIC`.
-    pub async fn delete_subjects(&self, source: &Source) -> Result<()> {
+    pub(crate) async fn delete_subjects(&self, source: &Source) -> Result<()> {
         self.check_deletion(source).await?;
         for part in registered_parts(source) {
             let client = &self.connection(part.of(source).0.kind)?.client;

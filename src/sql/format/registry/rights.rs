@@ -35,7 +35,7 @@ const REJECTION_TTL: Duration = Duration::from_secs(10);
 
 /// An operation that a user must be allowed on at least one of some subjects.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SubjectNeed {
+pub(crate) struct SubjectNeed {
     pub operation: Operation,
     pub subjects: Vec<String>,
     /// For errors, such as `subject 'orders-value'`. It reveals no name that the user did not give.
@@ -44,7 +44,7 @@ pub struct SubjectNeed {
 
 /// One user's rights on subjects.
 #[async_trait]
-pub trait SubjectRights: Send + Sync {
+pub(crate) trait SubjectRights: Send + Sync {
     /// False on an unsecured cluster.
     async fn are_enforced(&self) -> Result<bool>;
 
@@ -53,19 +53,19 @@ pub trait SubjectRights: Send + Sync {
 
 /// The rights of a reader whose results outlive its query. It records what it was allowed, so that a
 /// later query notices a revocation.
-pub struct RecordedNeeds {
+pub(crate) struct RecordedNeeds {
     user: Arc<dyn SubjectRights>,
     needs: Mutex<BTreeSet<Arc<SubjectNeed>>>,
 }
 
 impl RecordedNeeds {
     #[must_use]
-    pub fn new(user: Arc<dyn SubjectRights>) -> Self {
+    pub(crate) fn new(user: Arc<dyn SubjectRights>) -> Self {
         Self { user, needs: Mutex::default() }
     }
 
     /// Checks that `user` could still read everything that was read so far.
-    pub async fn check(&self, user: &dyn SubjectRights) -> Result<()> {
+    pub(crate) async fn check(&self, user: &dyn SubjectRights) -> Result<()> {
         let needs = self.needs.lock().clone();
         for need in needs {
             user.authorize(&need).await?;

@@ -25,7 +25,7 @@ const QUEUE_BATCHES: usize = 2;
 /// The results of a transient query, in batches. An error is the last item. The query waits while
 /// the stream is not polled, and is cancelled when it is dropped.
 #[derive(Debug)]
-pub struct Events {
+pub(crate) struct Events {
     receiver: Option<mpsc::Receiver<Result<Vec<Event>>>>,
     pub(crate) statistics: SharedStatistics,
     /// Of the table copy that a pull query reads.
