@@ -1,12 +1,12 @@
 //! Ottla's cluster links, which mirror topics from Kafka or another Ottla cluster with their offsets.
 //!
 //! The service runs in every node. It reaches the node through [`ottla_core::link::LinkHost`], and
-//! both clusters through the Kafka protocol. No item of this crate is a stable API.
+//! both clusters through the Kafka protocol. This crate is internal.
 
 mod admin;
 mod environment;
 mod local;
-pub mod mirror;
+mod mirror;
 mod service;
 pub mod source;
 mod sync;

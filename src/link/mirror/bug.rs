@@ -2,7 +2,7 @@
 
 /// Has an effect only with the `planted-bugs` feature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Bug {
+pub(crate) enum Bug {
     /// The leader appends without comparing its tail with the source's log.
     SkipVerification,
     /// A promotion leaves transactions open.
@@ -17,7 +17,7 @@ pub enum Bug {
 
 impl Bug {
     /// Each bug with its name in `OTTLA_PLANTED_BUG`.
-    pub const ALL: [(Self, &'static str); 5] = [
+    pub(crate) const ALL: [(Self, &'static str); 5] = [
         (Self::SkipVerification, "link-skip-verification"),
         (Self::SkipAbort, "link-skip-abort"),
         (Self::DropControlBatches, "link-drop-control-batches"),

@@ -12,7 +12,7 @@ mod machine;
 mod sim;
 mod stopping;
 
-pub use bug::Bug;
+pub(crate) use bug::Bug;
 pub(crate) use driver::Mirrors;
 
 /// The reason in the status of a partition whose leader has unreadable records.
