@@ -97,7 +97,11 @@ impl Catalog {
     }
 
     /// This node's state if the ID has a live version in it, otherwise the latest state.
-    pub async fn state_with_id(&self, context: &str, id: i32) -> Result<Arc<State>, ApiError> {
+    pub(crate) async fn state_with_id(
+        &self,
+        context: &str,
+        id: i32,
+    ) -> Result<Arc<State>, ApiError> {
         match self.0.store.local() {
             Ok(state) if state.schema(context, id).is_some_and(|found| !found.deleted) => Ok(state),
             _ => self.latest().await,
@@ -106,7 +110,7 @@ impl Catalog {
 
     /// The parsed schema of a version, if it is in the cache.
     #[must_use]
-    pub fn cached(&self, version: &Version) -> Option<Arc<Schema>> {
+    pub(crate) fn cached(&self, version: &Version) -> Option<Arc<Schema>> {
         self.0.cache.read().get(version)
     }
 
@@ -211,7 +215,7 @@ impl Catalog {
     }
 
     /// Checks Read on the direct and indirect references of a schema of `subject`.
-    pub fn authorize_references(
+    pub(crate) fn authorize_references(
         &self,
         caller: &Caller,
         state: &State,

@@ -11,7 +11,7 @@ const CLIENT_ID: &str = "ottla-registry";
 ///
 /// # Errors
 /// If one of the host's bootstrap servers is not `host:port`.
-pub fn client(host: &Arc<dyn Host>, actor: Actor) -> Result<Client, ClientError> {
+pub(crate) fn client(host: &Arc<dyn Host>, actor: Actor) -> Result<Client, ClientError> {
     client_with(host, actor, ClientConfig::default())
 }
 
@@ -19,7 +19,7 @@ pub fn client(host: &Arc<dyn Host>, actor: Actor) -> Result<Client, ClientError>
 ///
 /// # Errors
 /// As [`client`].
-pub fn client_with(
+pub(crate) fn client_with(
     host: &Arc<dyn Host>,
     actor: Actor,
     config: ClientConfig,

@@ -1,7 +1,6 @@
 //! Maps the store's errors to those of the REST API.
 
-pub(crate) use ottla_schema::error::MEDIA_TYPE;
-pub use ottla_schema::error::{ApiError, code};
+pub(crate) use ottla_schema::error::{ApiError, MEDIA_TYPE, code};
 
 use crate::store::StoreError;
 

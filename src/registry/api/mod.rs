@@ -36,7 +36,7 @@ use crate::{
 };
 
 /// The largest request body. It holds a schema of the largest size with its JSON escapes.
-pub const BODY_BYTES: usize = 8 << 20;
+pub(crate) const BODY_BYTES: usize = 8 << 20;
 
 type Handler = fn(Call) -> BoxFuture<'static, Reply>;
 
@@ -104,7 +104,11 @@ const TOP_LEVEL: &[Route] = table! {
 /// The routes of the API and the router's fallback. `guard` must grant `right` to every caller that
 /// may reach the handlers.
 #[must_use]
-pub fn routes<G: Guard, S>(guard: Arc<G>, right: G::Right, catalog: Catalog) -> Routes<G, S> {
+pub(crate) fn routes<G: Guard, S>(
+    guard: Arc<G>,
+    right: G::Right,
+    catalog: Catalog,
+) -> Routes<G, S> {
     let mut routes = Routes::new(guard);
     let tables = [("", CONTEXTUAL), ("/contexts/{context}", CONTEXTUAL), ("", TOP_LEVEL)];
     for (prefix, table) in tables {

@@ -196,7 +196,7 @@ impl RuleSet {
 
 /// The metadata and the rule set of a schema. Both are part of its identity.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct Contract {
+pub(crate) struct Contract {
     pub metadata: Option<Box<Metadata>>,
     pub rule_set: Option<Box<RuleSet>>,
 }

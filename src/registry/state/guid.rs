@@ -37,7 +37,7 @@ fn guids_of(version: &Version) -> impl Iterator<Item = Uuid> {
 
 impl State {
     /// The versions with this GUID, in all contexts.
-    pub fn versions_of_guid(&self, guid: Uuid) -> impl Iterator<Item = &Version> {
+    pub(crate) fn versions_of_guid(&self, guid: Uuid) -> impl Iterator<Item = &Version> {
         let uses = self.guids.range((guid, None)..).take_while(move |(other, _)| *other == guid);
         uses.filter_map(move |(_, slot)| self.with_guid(self.at(slot.as_ref()?)?, guid))
     }

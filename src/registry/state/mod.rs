@@ -40,17 +40,16 @@ pub(crate) use candidate::Candidate;
 pub use candidate::SchemaRequest;
 pub(crate) use command::{Command, Outcome};
 pub use compatibility::Level;
-pub use contract::{Contract, Metadata, RuleSet};
+pub(crate) use contract::Contract;
+pub use contract::{Metadata, RuleSet};
 pub(crate) use delete::Seen;
 pub(crate) use equivalent::Matching;
 use names::bare;
-pub use names::{DEFAULT_CONTEXT, context_of, qualify};
-pub(crate) use names::{describe, is_global, name_of};
+pub(crate) use names::{DEFAULT_CONTEXT, context_of, describe, is_global, name_of, qualify};
 pub(crate) use record::to_json;
-pub(crate) use schema::{Digest, LATEST};
-pub use schema::{Reference, StoredSchema, Version};
-pub use settings::{Config, Mode};
-pub(crate) use settings::{ModeBody, Patch, dropped_members};
+pub(crate) use schema::{Digest, LATEST, Reference};
+pub use schema::{StoredSchema, Version};
+pub(crate) use settings::{Config, Mode, ModeBody, Patch, dropped_members};
 pub(crate) use tags::TaggedRequest;
 
 use crate::error::ApiError;
@@ -147,12 +146,12 @@ impl State {
 
     /// A version with this ID: a live one if there is one, otherwise a soft-deleted one.
     #[must_use]
-    pub fn schema(&self, context: &str, id: i32) -> Option<&Version> {
+    pub(crate) fn schema(&self, context: &str, id: i32) -> Option<&Version> {
         self.versions_of_id(context, id).next()
     }
 
     /// The versions with this ID: first the live ones, then the soft-deleted ones.
-    pub fn versions_of_id<'a>(
+    pub(crate) fn versions_of_id<'a>(
         &'a self,
         context: &str,
         id: i32,
@@ -184,13 +183,13 @@ impl State {
 
     /// Whether a live version of `subject` has this ID.
     #[must_use]
-    pub fn is_live_under(&self, subject: &str, id: i32) -> bool {
+    pub(crate) fn is_live_under(&self, subject: &str, id: i32) -> bool {
         self.uses_under(subject, id, false).next().is_some()
     }
 
     /// The highest ID that the context has used.
     #[must_use]
-    pub fn max_id(&self, context: &str) -> i32 {
+    pub(crate) fn max_id(&self, context: &str) -> i32 {
         self.context(context).map_or(0, |context| context.max_id)
     }
 
@@ -217,7 +216,7 @@ impl State {
 
     /// Whether the subject has a live version.
     #[must_use]
-    pub fn is_live(&self, subject: &str) -> bool {
+    pub(crate) fn is_live(&self, subject: &str) -> bool {
         self.subjects.get(subject).is_some_and(|subject| subject.live > 0)
     }
 
@@ -246,7 +245,7 @@ impl State {
     }
 
     /// The contexts other than the default one, each with its leading dot.
-    pub fn named_contexts(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn named_contexts(&self) -> impl Iterator<Item = String> {
         let listed = self.contexts.iter().filter(|(name, context)| {
             !name.is_empty() && (context.is_declared || !context.uses.is_empty())
         });

@@ -3,8 +3,7 @@
 //! `:.context:` is the *scope* of a whole context in configs and modes. The empty string is the
 //! global scope.
 
-pub use ottla_schema::subject::{DEFAULT_CONTEXT, context_of, qualify};
-pub(crate) use ottla_schema::subject::{bare, name_of};
+pub(crate) use ottla_schema::subject::{DEFAULT_CONTEXT, bare, context_of, name_of, qualify};
 
 use crate::error::{ApiError, code};
 

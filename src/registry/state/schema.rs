@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use ottla_schema::format::Format;
-pub use ottla_schema::subject::Reference;
+pub(crate) use ottla_schema::subject::Reference;
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -76,7 +76,7 @@ pub struct StoredSchema {
     pub format: Format,
     pub text: Arc<str>,
     pub references: Vec<Reference>,
-    pub contract: Contract,
+    pub(crate) contract: Contract,
     /// Covers the format, the text and the references.
     pub(crate) content: Digest,
     pub(super) form: Form,

@@ -23,7 +23,7 @@ const GROUP_BYTES: usize = 1_024;
 /// The writes that a subject accepts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
-pub enum Mode {
+pub(crate) enum Mode {
     #[default]
     ReadWrite,
     ReadOnly,
@@ -43,7 +43,7 @@ pub(crate) struct ModeBody {
 /// The settings of a scope. An absent one is inherited, except for `alias`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Config {
+pub(crate) struct Config {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub alias: Option<String>,
     #[serde(deserialize_with = "quoted::deserialize", skip_serializing_if = "Option::is_none")]
@@ -246,13 +246,13 @@ impl State {
 
     /// The mode that was set for exactly this scope.
     #[must_use]
-    pub fn own_mode(&self, scope: &str) -> Option<Mode> {
+    pub(crate) fn own_mode(&self, scope: &str) -> Option<Mode> {
         self.modes.get(scope).copied()
     }
 
     /// The mode that applies to a scope.
     #[must_use]
-    pub fn mode(&self, scope: &str) -> Mode {
+    pub(crate) fn mode(&self, scope: &str) -> Mode {
         let modes = self.lineage(scope).filter_map(|scope| self.own_mode(&scope));
         let prevailing = |narrow, wide| if wide == Mode::ReadOnlyOverride { wide } else { narrow };
         modes.reduce(prevailing).unwrap_or_default()

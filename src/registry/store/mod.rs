@@ -26,11 +26,11 @@ use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-pub use topic_store::TopicStore;
+pub(crate) use topic_store::TopicStore;
 
 /// One record of the state topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entry {
+pub(crate) struct Entry {
     pub key: Bytes,
     /// `None` is a tombstone.
     pub value: Option<Bytes>,
@@ -38,7 +38,7 @@ pub struct Entry {
 
 /// The outcome of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Decision {
+pub(crate) struct Decision {
     /// Written atomically. Empty if the command changes nothing.
     pub entries: Vec<Entry>,
     /// Returned to the submitter once the entries are committed.
@@ -46,7 +46,7 @@ pub struct Decision {
 }
 
 /// State that is built from the topic's records. It does no I/O, and a clone is cheap.
-pub trait Machine: Clone + Default + Send + Sync + 'static {
+pub(crate) trait Machine: Clone + Default + Send + Sync + 'static {
     /// Applies a committed record. A record that it cannot understand is skipped. The entry's
     /// bytes are slices of a fetch response, so a machine copies what it keeps.
     fn apply(&mut self, entry: &Entry, timestamp_ms: Option<i64>);

@@ -41,7 +41,7 @@ const PENDING_BYTES: usize = 64 << 20;
 const COMMAND_BYTES_MIN: usize = 64 << 10;
 
 /// A [`Store`] on the `_schemas` topic. Dropping it aborts its tasks.
-pub struct TopicStore<M> {
+pub(crate) struct TopicStore<M> {
     host: Arc<dyn Host>,
     status: watch::Sender<Status<M>>,
     barrier: Arc<Barrier>,
@@ -93,7 +93,7 @@ impl<M> fmt::Debug for TopicStore<M> {
 impl<M: Machine> TopicStore<M> {
     /// Spawns the store's tasks on the current runtime, with metrics of the current recorder.
     #[must_use]
-    pub fn start(host: Arc<dyn Host>) -> Arc<Self> {
+    pub(crate) fn start(host: Arc<dyn Host>) -> Arc<Self> {
         let (seen, status) = (watch::Sender::new(None), watch::Sender::new(Status::Loading));
         let (barrier, election) = (Arc::new(Barrier::new()), Arc::new(Election::new()));
         let (queue, commands) = mpsc::unbounded_channel();
@@ -137,7 +137,7 @@ impl<M: Machine> TopicStore<M> {
     }
 
     /// Handles a [`Host::call`] from another node. It never forwards the command again.
-    pub async fn handle_call(&self, request: Bytes) -> Bytes {
+    pub(crate) async fn handle_call(&self, request: Bytes) -> Bytes {
         let outcome = async {
             let command = forward::decode_request(&request)?;
             let permit = self.admit(&command).ok_or(WriteError::Overloaded)?;
@@ -149,7 +149,7 @@ impl<M: Machine> TopicStore<M> {
 
     /// Finishes the current transaction, hands the writer's role over, and ends the tasks. Takes at
     /// most 2 s, and needs the node's broker to be running.
-    pub async fn stop(&self) {
+    pub(crate) async fn stop(&self) {
         let Some(tasks) = self.tasks.lock().take() else { return };
         tasks.writer.stop().await;
         tasks.member.stop().await;

@@ -64,7 +64,7 @@ fn needs_only_id(rule: ValidationRule) -> bool {
 
 /// The registry's [`RecordValidator`].
 #[derive(Debug)]
-pub struct Validator {
+pub(crate) struct Validator {
     catalog: Catalog,
     /// Apart from the registry's own, so that producers cannot delay its requests.
     threads: OnceLock<Blocking>,
@@ -73,7 +73,7 @@ pub struct Validator {
 
 impl Validator {
     #[must_use]
-    pub const fn new(catalog: Catalog) -> Self {
+    pub(crate) const fn new(catalog: Catalog) -> Self {
         Self { catalog, threads: OnceLock::new(), slots: Semaphore::const_new(CONCURRENT_BATCHES) }
     }
 
