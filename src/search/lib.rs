@@ -1,4 +1,4 @@
-//! Conditions on records, for the console and `ottla consume`.
+//! Conditions on records, for the console and `ottla consume`. This crate is internal.
 //!
 //! Invariants:
 //! - A search reads a record only through its [`View`], so it cannot find what the view hides.

@@ -19,7 +19,7 @@ pub const PRECISION: &str = "connect.decimal.precision";
 /// The largest magnitude of a decimal's scale. PostgreSQL's limit.
 pub const MAX_SCALE: i32 = 16_383;
 /// The longest unscaled value of a decimal, which holds PostgreSQL's largest.
-pub const MAX_DECIMAL_BYTES: usize = 64 << 10;
+pub(crate) const MAX_DECIMAL_BYTES: usize = 64 << 10;
 
 #[must_use]
 pub fn decimal(scale: i32) -> Schema {

@@ -34,7 +34,7 @@ pub fn parse(bytes: &[u8]) -> Result<Value> {
 }
 
 /// Parses the JSON that [`write_value`](super::write_value) writes for `schema`.
-pub fn parse_as(schema: &Schema, bytes: &[u8]) -> Result<Value> {
+pub(crate) fn parse_as(schema: &Schema, bytes: &[u8]) -> Result<Value> {
     Reader::new(bytes.len(), true).read(Some(schema), &Json::parse(bytes)?)
 }
 
