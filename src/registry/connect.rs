@@ -7,19 +7,12 @@ use ottla_core::service::{Actor, Host};
 
 const CLIENT_ID: &str = "ottla-registry";
 
-/// A client with the default timeouts that acts as `actor`. It connects when it is first used.
+/// A client that acts as `actor`, with the timeouts and limits of `config`. It connects when it is
+/// first used.
 ///
 /// # Errors
 /// If one of the host's bootstrap servers is not `host:port`.
-pub(crate) fn client(host: &Arc<dyn Host>, actor: Actor) -> Result<Client, ClientError> {
-    client_with(host, actor, ClientConfig::default())
-}
-
-/// Like [`client`], with the timeouts and limits of `config`.
-///
-/// # Errors
-/// As [`client`].
-pub(crate) fn client_with(
+pub(crate) fn client(
     host: &Arc<dyn Host>,
     actor: Actor,
     config: ClientConfig,
@@ -27,7 +20,7 @@ pub(crate) fn client_with(
     client_of(host, actor, ClientConfig { bootstrap: host.bootstrap_servers(), ..config })
 }
 
-/// Like [`client_with`], but keeps the bootstrap servers of `config`.
+/// Like [`client`], but keeps the bootstrap servers of `config`.
 pub(crate) fn client_of(
     host: &Arc<dyn Host>,
     actor: Actor,

@@ -31,8 +31,8 @@ use tokio::{
 };
 
 use crate::{
-    api,
     catalog::Catalog,
+    service::BODY_BYTES,
     state::State,
     store::{Entry, Machine as _, Store, StoreError},
 };
@@ -286,7 +286,7 @@ pub(crate) struct RawResponse {
 pub(crate) async fn serve<G: Guard>(routes: Routes<G>) -> TestServer {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let limits = Limits { body_bytes: api::BODY_BYTES, ..Limits::default() };
+    let limits = Limits { body_bytes: BODY_BYTES, ..Limits::default() };
     let server = Server { limits, tls: None };
     TestServer { url, task: tokio::spawn(server.serve(Listener(listener), routes, pending())) }
 }

@@ -173,8 +173,8 @@ impl Herder {
         })
     }
 
-    #[must_use]
-    pub(crate) fn leader_url(&self) -> Option<String> {
+    #[cfg(test)]
+    pub(super) fn leader_url(&self) -> Option<String> {
         self.shared.read(|state| state.leader_url().cloned())
     }
 

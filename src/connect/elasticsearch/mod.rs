@@ -24,7 +24,7 @@ mod validate;
 
 use std::sync::Arc;
 
-use futures::{FutureExt as _, future::BoxFuture};
+use futures::future::BoxFuture;
 
 use self::task::Task;
 use crate::api::{

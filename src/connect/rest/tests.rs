@@ -41,7 +41,11 @@ impl api::Connector for Careless {
 }
 
 impl api::SinkConnector for Careless {
-    fn start(&self, task: TaskContext) -> BoxFuture<'static, api::Result<Box<dyn api::SinkTask>>> {
+    fn start(
+        &self,
+        task: TaskContext,
+        _: api::History,
+    ) -> BoxFuture<'static, api::Result<Box<dyn api::SinkTask>>> {
         Box::pin(
             async move { Err(api::Error::fatal(format!("{} expired", task.config.text("pin")))) },
         )

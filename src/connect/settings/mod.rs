@@ -18,8 +18,7 @@ use ottla_core::{
     tls::FileValues,
 };
 pub(crate) use ottla_service::settings::{
-    Listener, SettingsError, addresses, authenticates, describe, host_name, https, listeners, read,
-    secret,
+    Listener, SettingsError, addresses, authenticates, host_name, https, listeners, read, secret,
 };
 use ottla_service::settings::{https_files, invalid, is_host};
 

@@ -101,8 +101,8 @@ impl TaskHandle {
     }
 
     /// Whether the task has exited, because it failed or is no longer current.
-    #[must_use]
-    pub(crate) fn is_finished(&self) -> bool {
+    #[cfg(test)]
+    pub(super) fn is_finished(&self) -> bool {
         self.supervisor.0.is_finished()
     }
 }

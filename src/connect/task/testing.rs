@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use super::{Runtime, RuntimeSettings, TaskHost};
-use crate::api::{History, Validation, *};
+use crate::api::*;
 
 /// Parses `key=value` pairs that are separated by spaces.
 pub(super) fn raw(pairs: &str) -> RawConfig {

@@ -35,9 +35,6 @@ use crate::{
     warnings::Warnings,
 };
 
-/// The largest request body. It holds a schema of the largest size with its JSON escapes.
-pub(crate) const BODY_BYTES: usize = 8 << 20;
-
 type Handler = fn(Call) -> BoxFuture<'static, Reply>;
 
 struct Route {

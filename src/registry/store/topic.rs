@@ -24,7 +24,7 @@ use super::{
     failure::Failure,
     link::{Link, client_config},
 };
-use crate::connect::client_with;
+use crate::connect;
 
 pub(super) const TOPIC: &str = ServiceName::Registry.state_topic();
 pub(super) const MESSAGE_BYTES: usize = 8 << 20;
@@ -161,7 +161,7 @@ impl Topic {
 
 /// Creates the topic with as many replicas as the controller can place, unless it exists.
 pub(super) async fn create(host: &Arc<dyn Host>) -> Result<(), Failure> {
-    let client = client_with(host, Actor::Service, client_config())?;
+    let client = connect::client(host, Actor::Service, client_config())?;
     let topic = NewTopic {
         name: TOPIC.to_owned(),
         partitions: Some(1),

@@ -29,7 +29,7 @@ use super::{
     replica::Snapshot,
     topic::{Bound, Position, TOPIC, Topic},
 };
-use crate::connect::client_with;
+use crate::connect;
 
 /// The limit on each step of a session that waits for the cluster.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -148,7 +148,7 @@ impl<M: Machine> Writer<M> {
             delivery_timeout: STEP_TIMEOUT,
             ..ProducerConfig::default()
         };
-        let client = client_with(&self.host, Actor::Service, client_config())?;
+        let client = connect::client(&self.host, Actor::Service, client_config())?;
         // A deposed writer finds out here, instead of fencing its successor again and again.
         self.election.confirm().await;
         let producer = TransactionalProducer::init(client, config).await?;

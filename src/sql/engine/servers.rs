@@ -212,7 +212,7 @@ fn summary(outcome: &Outcome) -> String {
         Outcome::Description(described) => {
             let source = &described.source;
             let columns = source.columns().map(|it| format!("{} {}", it.name, it.sql_type));
-            let formats = [&source.key_format, &source.value_format].map(|it| it.kind);
+            let formats = [&source.key_format, &source.value_format].map(|it| it.kind());
             format!("{} in {} as {formats:?}", join(columns.collect()), source.topic)
         }
         Outcome::Queries(queries) => {

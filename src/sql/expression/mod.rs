@@ -39,7 +39,6 @@ pub(crate) use self::{
     kernels::external,
     lambda::descriptions as lambda_descriptions,
     scope::Scope,
-    tree::calls,
 };
 use self::{compiler::Compiler, constructors::Conversion};
 use crate::{

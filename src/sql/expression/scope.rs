@@ -100,19 +100,13 @@ impl Scope {
         self.bindings.get(&self.canonical(expr)).copied()
     }
 
-    /// Whether two expressions differ only in parentheses and optional qualifiers.
-    #[must_use]
-    pub(crate) fn are_same(&self, left: &Expr, right: &Expr) -> bool {
-        self.canonical(left) == self.canonical(right)
-    }
-
     #[must_use]
     pub(crate) fn width(&self) -> usize {
         self.types.len()
     }
 
-    #[must_use]
-    pub(crate) fn types(&self) -> &[SqlType] {
+    #[cfg(test)]
+    pub(super) fn types(&self) -> &[SqlType] {
         &self.types
     }
 
@@ -130,13 +124,6 @@ impl Scope {
                 Err(Error::statement(format!("column {name} is ambiguous; write {choices}")))
             }
         }
-    }
-
-    /// The positions that `expr` reads. It is not type-checked, so it may contain aggregate calls.
-    pub(crate) fn columns_read(&self, expr: &Expr) -> Result<BTreeSet<usize>> {
-        let mut positions = BTreeSet::new();
-        self.collect_columns(expr, &mut Vec::new(), &mut positions)?;
-        Ok(positions)
     }
 
     /// The expression that reads a position below [`width`](Self::width).
@@ -182,25 +169,6 @@ impl Scope {
             }
             (position, _) => Ok(position),
         }
-    }
-
-    fn collect_columns<'a>(
-        &self,
-        expr: &'a Expr,
-        variables: &mut Vec<&'a str>,
-        positions: &mut BTreeSet<usize>,
-    ) -> Result<()> {
-        if let Some(position) = self.resolve(expr, variables)? {
-            positions.insert(position);
-            return Ok(());
-        }
-        let outer = variables.len();
-        variables.extend(tree::parameters(expr));
-        for child in syntax::children(expr) {
-            self.collect_columns(child, variables, positions)?;
-        }
-        variables.truncate(outer);
-        Ok(())
     }
 
     fn candidates(&self, qualifier: Option<&str>, name: &str) -> Vec<usize> {

@@ -1,7 +1,5 @@
 //! Golden tests of expressions, and tests of batches, scopes and limits.
 
-use std::collections::BTreeSet;
-
 use super::*;
 use crate::model::{Column, Row, Semantics};
 
@@ -200,11 +198,6 @@ fn a_grouped_scope_reads_bound_expressions() {
     assert_eq!(grouped.compile(&parse("K")).unwrap().as_column(), Some(0));
     let error = grouped.compile(&parse("1 + V")).unwrap_err().to_string();
     assert!(error.starts_with("line 1:5: column V is not part of GROUP BY"), "{error}");
-
-    let expr = parse("SUM(V) + MAX(REDUCE(A, 0, (K, X) => K + X))");
-    assert_eq!(input.columns_read(&expr).unwrap(), BTreeSet::from([1, 2]));
-    let found: Vec<_> = calls(&expr, is_aggregate).iter().map(syntax::text).collect();
-    assert_eq!(found, ["SUM(V)", "MAX(REDUCE(A, 0, (K, X) => K + X))"]);
 }
 
 #[test]

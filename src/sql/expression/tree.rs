@@ -1,23 +1,6 @@
 //! Traversal of parsed expressions.
 
-use crate::{
-    model::ast::Expr,
-    syntax::{self, children},
-};
-
-/// The outermost calls in `expr` whose names match, from left to right. For example,
-/// `calls(expr, is_aggregate)`.
-#[must_use]
-pub(crate) fn calls(expr: &Expr, matches: fn(&str) -> bool) -> Vec<Expr> {
-    let (mut found, mut pending) = (Vec::new(), vec![expr]);
-    while let Some(expr) = pending.pop() {
-        match syntax::call(expr) {
-            Some((name, _)) if matches(name) => found.push(expr.clone()),
-            _ => pending.extend(children(expr).into_iter().rev()),
-        }
-    }
-    found
-}
+use crate::{model::ast::Expr, syntax::children};
 
 /// Whether `matches` holds for `expr` or any expression inside it.
 pub(super) fn any<'a>(expr: &'a Expr, matches: &mut impl FnMut(&'a Expr) -> bool) -> bool {

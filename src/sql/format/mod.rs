@@ -38,7 +38,7 @@ pub(crate) use self::{
     encoder::Encoder,
     printer::Printer,
     records::{RENAMED_HEADER, read_noting_renamed, read_records},
-    registry::{Inferred, RecordedNeeds, Registry, SubjectNeed, SubjectRights},
+    registry::{RecordedNeeds, Registry, SubjectNeed, SubjectRights},
 };
 use crate::model::{Codec, Column, Error, Format, FormatKind, Result, Source, Value};
 

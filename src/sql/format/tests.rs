@@ -345,24 +345,28 @@ fn a_format_rejects_the_columns_that_it_cannot_hold() {
     assert!(error.message.contains("ksql.schema.registry.url"));
 }
 
+fn inferred(samples: &[impl AsRef<[u8]>]) -> Vec<Column> {
+    let mut inference = json::Inference::default();
+    for sample in samples {
+        inference.add(sample.as_ref(), |_| false);
+    }
+    inference.columns()
+}
+
 #[test]
 fn columns_are_inferred_from_samples() {
-    let infer = |samples: &[&str]| {
-        json::infer(samples.iter().map(|it| it.as_bytes()))
-            .map(|it| SqlType::Struct(it).to_string())
-    };
+    let infer = |samples: &[&str]| SqlType::Struct(inferred(samples)).to_string();
     let samples = [
         r#"{"z":1,"n":1,"c":1,"o":{"a":[]},"u":null}"#,
         r#"{"n":1.5,"c":{},"o":{"a":[true]}}"#,
         "{",
     ];
     assert_eq!(
-        infer(&samples).unwrap(),
+        infer(&samples),
         "STRUCT<`z` BIGINT, `n` DOUBLE, `c` STRING, `o` STRUCT<`a` ARRAY<BOOLEAN>>, `u` STRING>"
     );
-    assert_eq!([infer(&[]), infer(&[r#"{"a":1}"#, "1", "x"])], [None, None]);
     let deep = format!(r#"{{"a":{}{}}}"#, "[".repeat(10_000), "]".repeat(10_000));
-    assert_eq!(infer(&[&deep]).unwrap().matches("ARRAY").count(), 16);
+    assert_eq!(infer(&[&deep]).matches("ARRAY").count(), 16);
 }
 
 #[test]
@@ -380,7 +384,7 @@ fn an_inferred_type_keeps_every_number() {
         ("1 1e-400", "STRING"),
     ] {
         let records = Vec::from_iter(numbers.split(' ').map(|it| format!(r#"{{"n":{it}}}"#)));
-        assert_eq!(json::infer(&records).unwrap()[0].sql_type.to_string(), expected, "{numbers}");
+        assert_eq!(inferred(&records)[0].sql_type.to_string(), expected, "{numbers}");
     }
 }
 

@@ -63,9 +63,9 @@ pub(crate) use self::{
     leftovers::Replayed,
     processing_log::PROCESSING_LOG_COLUMNS,
     query::{
-        Counters, Failure, Incarnation, OffsetReset, Owner, PartitionProgress, PersistentQuery,
-        PullQuery, PushQuery, QuerySettings, QueryState, QueryStatus, StageProgress, Start,
-        StartOffsets, TaskId,
+        Failure, Incarnation, OffsetReset, Owner, PartitionProgress, PersistentQuery, PullQuery,
+        PushQuery, QuerySettings, QueryState, QueryStatus, StageProgress, Start, StartOffsets,
+        TaskId,
     },
     statistics::{Errors, Meter, SharedStatistics, Statistics},
     transient::{causes::ErrorReport, events::Events},
@@ -414,13 +414,8 @@ impl Runtime {
         Ok(topic.name)
     }
 
-    /// Writes to the processing log, unless the rate limit is exceeded.
-    pub(crate) fn log(&self, query_id: &str, rejected: &Rejected) {
-        self.0.shared.processing_log.transient(query_id).reject(rejected);
-    }
-
-    /// The same for all entries of one ad-hoc query, which the statistics count. An entry at
-    /// `Processing` is an altered record.
+    /// Writes an ad-hoc query's entries to the processing log, within the rate limit. The statistics
+    /// count them all. An entry at `Processing` is an altered record.
     pub(crate) fn logger(&self, query_id: &str) -> (impl Fn(&Rejected) + use<>, SharedStatistics) {
         let logger = self.0.shared.processing_log.transient(query_id);
         let statistics = logger.statistics.clone();

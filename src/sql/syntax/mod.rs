@@ -3,7 +3,7 @@
 //! sqlparser's tokenizer splits the text. The grammar is written out here, so that it accepts only
 //! the dialect and bounds the depth of a tree while it builds the tree.
 //!
-//! Expressions are sqlparser's [`Expr`], but only these nodes occur. Parentheses leave no node.
+//! Expressions are sqlparser's `Expr`, but only these nodes occur. Parentheses leave no node.
 //!
 //! | SQL | node |
 //! |---|---|
@@ -58,10 +58,7 @@ pub(crate) use self::{
     types::{TYPE_DEPTH, type_depth},
 };
 use self::{lexer::Kind, parser::Parser};
-use crate::model::{
-    Position, Result, SqlType,
-    ast::{Expr, Statement},
-};
+use crate::model::{Position, Result, SqlType, ast::Statement};
 
 const START: Position = Position { line: 1, column: 1 };
 
@@ -173,7 +170,8 @@ pub(crate) fn parse_type(text: &str, types: &Types) -> Result<SqlType> {
     Ok(sql_type)
 }
 
-pub(crate) fn parse_expression(text: &str, types: &Types) -> Result<Expr> {
+#[cfg(test)]
+pub(crate) fn parse_expression(text: &str, types: &Types) -> Result<crate::model::ast::Expr> {
     let text = &*lexer::normalize(text, START)?;
     let mut parser = Parser::new(text, lexer::lex(text, START)?, START, types);
     let expr = parser.expression()?;

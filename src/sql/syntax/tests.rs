@@ -5,7 +5,7 @@ use regex::Regex;
 
 use super::*;
 use crate::model::{
-    ast::{Query, SelectItem},
+    ast::{Expr, Query, SelectItem},
     limits::{DEPTH, STATEMENT_BYTES},
 };
 

@@ -9,7 +9,7 @@ use tokio::{sync::Semaphore, time::sleep};
 use super::{memory::Cgroups, *};
 use crate::{
     adhoc::{Limits, tests::Fixture},
-    model::{ErrorKind, Field, SqlType, Value},
+    model::{ErrorKind, Field, SqlType},
 };
 
 /// Does not yield, and does not end.

@@ -17,16 +17,6 @@ use crate::{
 /// The fields of all inner objects together.
 const INNER_FIELDS_MAX: usize = 20_000;
 
-/// The columns of sampled JSON objects, under their exact names, for ad-hoc queries. `None` if
-/// most samples are not objects. A field with conflicting types is a `STRING`.
-pub(crate) fn infer(samples: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Option<Vec<Column>> {
-    let (mut inference, mut balance) = (Inference::default(), 0_i64);
-    for sample in samples {
-        balance += if inference.add(sample.as_ref(), |_| false) { 1 } else { -1 };
-    }
-    Some(inference.columns()).filter(|columns| balance >= 0 && !columns.is_empty())
-}
-
 /// The fields of the records that were added, in order of appearance.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Inference {

@@ -9,9 +9,9 @@ mod split;
 mod write;
 
 pub(crate) use self::{
-    infer::{Found, Inference, infer},
+    infer::{Found, Inference},
     read::read_row,
-    write::{write, write_row},
+    write::write_row,
 };
 pub(super) use self::{read::Reader, write::Writer};
 

@@ -8,7 +8,7 @@ use crate::{
 };
 
 /// Appends one value for the REST API. A decimal keeps all its digits.
-pub(crate) fn write(out: &mut Vec<u8>, sql_type: &SqlType, value: &Value) {
+fn write(out: &mut Vec<u8>, sql_type: &SqlType, value: &Value) {
     append::<true, false>(out, sql_type, value);
 }
 

@@ -146,7 +146,7 @@ impl Copier {
         values: &[Value],
     ) -> (Option<Original>, Option<Alteration>) {
         let (is_key, is_intact) = (self.part == Part::Key, *details == Detail::None);
-        let is_json = |it: &Format| schema_type(it.kind) == SchemaType::Json;
+        let is_json = |it: &Format| schema_type(it.kind()) == SchemaType::Json;
         // The white space and the order in a JSON key would select its partition.
         let whole =
             whole.filter(|_| !(is_key && is_intact && self.stated.as_ref().is_some_and(is_json)));

@@ -191,7 +191,7 @@ impl Registry {
         is_dry_run: bool,
     ) -> Result<()> {
         for part in registered_parts(source) {
-            let connection = self.connection(part.of(source).0.kind)?;
+            let connection = self.connection(part.of(source).0.kind())?;
             let origin = origins[part as usize].as_ref();
             let registered =
                 subjects::register(connection, source, part, origin, replaces, is_dry_run);
@@ -249,7 +249,7 @@ impl Registry {
     pub(crate) async fn delete_subjects(&self, source: &Source) -> Result<()> {
         self.check_deletion(source).await?;
         for part in registered_parts(source) {
-            let client = &self.connection(part.of(source).0.kind)?.client;
+            let client = &self.connection(part.of(source).0.kind())?.client;
             let subject = subject(&source.topic, part);
             found(client.delete(&subject, None, false).await)
                 .map_err(|error| error.context(format_args!("cannot delete subject {subject}")))?;

@@ -113,7 +113,7 @@ impl<'a> Subject<'a> {
 
     fn definition(&self, derived: &Schema) -> Result<Definition> {
         let schema = self.converter.derive_schema(derived);
-        let schema_type = schema_type(self.part.of(self.source).0.kind);
+        let schema_type = schema_type(self.part.of(self.source).0.kind());
         Ok(Definition { schema_type, schema: schema.map_err(converted)?, ..Definition::default() })
     }
 

@@ -51,7 +51,7 @@ impl Writer {
         source: &Arc<Source>,
         part: Part,
     ) -> Result<Self> {
-        let connection = Arc::clone(registry.connection(part.of(source).0.kind)?);
+        let connection = Arc::clone(registry.connection(part.of(source).0.kind())?);
         Ok(Self {
             connection,
             nulls: None,

@@ -8,6 +8,7 @@ use futures::StreamExt as _;
 use ottla_client::{Record, TransactionConfig, TransactionalProducer};
 
 use self::fixture::{SourceKind::*, *};
+use super::query::Counters;
 
 const KEYS: usize = 500;
 

@@ -404,7 +404,7 @@ mod long {
                  &useUnicode=true&enabledTLSProtocols=TLSv1.2 | auto.create=true",
                 db.schema
             );
-            let review = crate::api::Connector::review(
+            let review = crate::api::Connector::validate(
                 &CONFLUENT,
                 &db.config(&CONFLUENT, &keys),
                 &db.environment,
