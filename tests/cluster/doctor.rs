@@ -345,10 +345,10 @@ async fn an_open_listener_is_found() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upgrade_is_unfinished_until_the_features_are_raised() {
     let machine = Machine::default();
-    TestCluster::try_standalone(Release(2), &machine, &[]).await.unwrap().stop().await;
+    TestCluster::try_standalone(Release::OLDEST, &machine, &[]).await.unwrap().stop().await;
     let node = TestCluster::standalone(&machine, &[]).await;
     let report = finds(node.address, "", 4, &["upgrade-not-finalized cluster"]).await;
-    assert_mentions(&report["findings"], "ottla.metadata.version 2 of");
+    assert_mentions(&report["findings"], "ottla.metadata.version 6 of");
     node.command("feature upgrade").await.assert(0, "");
     finds(node.address, "", 0, &[]).await;
 }

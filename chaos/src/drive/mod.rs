@@ -132,10 +132,6 @@ impl<'a, B: Backend, P: FnMut(String)> Driver<'a, B, P> {
                 self.leave_out(why);
                 continue;
             }
-            if upgrades && step.fault == (Fault::Corrupt { files: Files::Metadata }) {
-                self.leave_out(format!("{}: before the upgrade, it needs an operator", step.fault));
-                continue;
-            }
             moments.push((step.at, true, index));
             moments.push((step.at + step.lasts, false, index));
         }

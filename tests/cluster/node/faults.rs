@@ -12,7 +12,6 @@ use kafka_protocol::{
     protocol::StrBytes,
 };
 use ottla_broker::{
-    control::metadata::Release,
     log::{Dir as _, SimDir, SimFault, SimOperation},
     node::NodeFailure,
 };
@@ -369,29 +368,6 @@ async fn any_log_directory_may_fail_where_none_has_the_metadata() {
     served.stop().await;
 
     machine.first().clear_faults();
-    let served = TestCluster::standalone(&machine, SETTINGS).await;
-    assert_eq!(numbers(&served, "t").await, all(0..100));
-    served.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn below_level_4_a_node_whose_only_directory_is_damaged_does_not_start() {
-    let machine = Machine::default();
-    let served = TestCluster::try_standalone(Release(3), &machine, SETTINGS).await.unwrap();
-    served.create_topic("t").await;
-    write(&served, "t", 0..100).await;
-    served.node.context().partitions.checkpoint();
-    crash(&machine, served).await;
-    machine.first().corrupt(FIRST, 100, 1);
-    let error = TestCluster::try_standalone(Release(3), &machine, SETTINGS)
-        .await
-        .err()
-        .unwrap()
-        .to_string();
-    assert!(error.contains("/simulated/t-0/00000000000000000000.log is corrupt"), "{error}");
-    assert!(error.contains("keep the directory's files"), "{error}");
-
-    machine.first().corrupt(FIRST, 100, 1);
     let served = TestCluster::standalone(&machine, SETTINGS).await;
     assert_eq!(numbers(&served, "t").await, all(0..100));
     served.stop().await;

@@ -29,7 +29,7 @@ use super::{
 };
 use crate::{
     channels::txn_channel::{Registration, TxnChannel, by_topic},
-    control::metadata::{self, OFFSETS_TOPIC},
+    control::metadata::OFFSETS_TOPIC,
     coordinators::transaction::{Entry, Operation, Producer, Protocol, State},
 };
 

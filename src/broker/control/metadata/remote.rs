@@ -16,7 +16,6 @@ use ottla_core::{base::TopicId, config::REMOTE_STORAGE_ENABLE, service::ServiceN
 
 use super::{
     Batch, Broker, ConfigResource, ConfigResourceType, MetadataDelta, MetadataImage, Record, Write,
-    features,
     records::{ConfigRecord, Uuid, encode_record},
     store::REMOTE,
 };

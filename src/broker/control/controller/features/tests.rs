@@ -1,5 +1,5 @@
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
-use ottla_core::base::{ClusterId, NodeId, TopicId};
+use ottla_core::{base::{ClusterId, NodeId, TopicId}, security::acl::{Acl, ResourceType}};
 use uuid::Uuid;
 
 use super::*;
@@ -9,7 +9,7 @@ use crate::control::{
         Batch, ConfigResourceType, Release,
         features::{GROUP_VERSION, METADATA_VERSION_MAX, METADATA_VERSION_MIN, STREAMS_VERSION},
         records::{
-            BrokerFeature, ConfigRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord,
+            AccessControlEntryRecord, BrokerFeature, ConfigRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord,
         },
     },
 };
@@ -150,6 +150,22 @@ fn a_migration_leaves_topics_with_internal_names_to_their_user() {
         // No release let clients write to a topic with a coordinator's name.
         assert_eq!(site.image.is_reserved(topic), topic != AUDIT_TOPIC);
         assert!(site.request(feature, 1).unwrap_err().contains(topic), "{feature}");
+    }
+}
+
+#[test]
+fn stored_acls_of_groups_and_roles_wait_for_their_review() {
+    for principal in ["Group:staff", "Role:admin"] {
+        let mut site = Site::at(3);
+        let acl = Acl {
+            resource_type: ResourceType::Topic,
+            ..Acl::membership("t", principal.parse().unwrap())
+        };
+        site.add(AccessControlEntryRecord::new(&acl, false));
+        site.activate_controller();
+        assert_eq!(site.levels_below_maximum(), [ROLES_VERSION]);
+        assert!(site.image.acls().contains(&acl) && !site.image.acls().has_roles());
+        assert!(site.request(ROLES_VERSION, 1).unwrap_err().contains(ROLE_ENABLE));
     }
 }
 

@@ -6,9 +6,7 @@ use kafka_protocol::messages::{
 };
 
 use super::*;
-use crate::control::metadata::{features, records::FeatureLevelRecord};
-
-const ELR: &str = "eligible.leader.replicas.version";
+use crate::control::metadata::{ConfigResourceType, features, records::{ConfigRecord, FeatureLevelRecord}};
 
 impl World {
     pub(super) fn elect(
@@ -134,28 +132,9 @@ fn a_level_goes_the_way_that_the_upgrade_type_says() {
         (0, 3, false, 0, None),
     ];
     for (level, upgrade_type, validate_only, code, after) in steps {
-        assert_eq!(world.update_feature(ELR, level, upgrade_type, validate_only), code);
-        assert_eq!(world.image.feature(ELR), after);
+        assert_eq!(world.update_feature(features::GROUP_VERSION, level, upgrade_type, validate_only), code);
+        assert_eq!(world.image.feature(features::GROUP_VERSION), after);
     }
-}
-
-#[test]
-fn who_was_eligible_may_lead_though_that_was_turned_off() {
-    let mut world = World::with_brokers(2);
-    let topic = assigned("a", &[(0, &[1, 2])]);
-    world.create_one(with_config(topic, "min.insync.replicas", Some("2")));
-    // One after the other goes, and the second comes back.
-    for id in [1, 2] {
-        assert_eq!(world.beat(id, |beat| beat.with_want_fence(true)).0, 0);
-    }
-    assert_eq!(world.partition("a", 0).leader, None);
-    assert!(!world.partition("a", 0).eligible_leader_replicas.is_empty());
-    assert_eq!(world.update_feature(ELR, 0, 2, false), 0);
-    // One that may have lost its tail is eligible no more.
-    world.start(1, -1);
-    assert_eq!(world.partition("a", 0).leader, None);
-    world.heartbeat(2, false);
-    assert_eq!(world.partition("a", 0).leader, Some(NodeId(2)));
 }
 
 #[test]
@@ -164,10 +143,19 @@ fn the_metadata_say_the_minimum_whatever_the_files_of_nodes_do() {
     let (all, one) = (ConfigResource::all_brokers(), ConfigResource::broker(NodeId(1)));
     let mut world = World::with_brokers(1);
     assert_eq!(world.image.config_value(&all, MIN_ISR), Some("1"));
-    // Without eligible leader replicas nothing rests on it.
-    assert_eq!(world.update_feature(ELR, 0, 2, false), 0);
-    assert_eq!(world.alter_config(4, "", &[(MIN_ISR, 1, None)]), 0);
-    assert_eq!(world.alter_config(4, "1", &[(MIN_ISR, 0, Some("3"))]), 0);
+    // What release 0.5.0 could store while eligible leader replicas were off.
+    let name = features::ELIGIBLE_LEADER_REPLICAS_VERSION.to_owned();
+    let minimum = |resource_name: &str, value: Option<&str>| ConfigRecord {
+        resource_type: ConfigResourceType::Broker.wire().into(),
+        resource_name: resource_name.to_owned(),
+        name: MIN_ISR.to_owned(),
+        value: value.map(str::to_owned),
+    };
+    world.apply(&[Batch::new(vec![
+        FeatureLevelRecord { name, feature_level: 0 }.into(),
+        minimum("", None).into(),
+        minimum("1", Some("3")).into(),
+    ])]);
     let activate = |world: &mut World, min_isr: &str| {
         let mut config = Config::defaults(NodeId(2), ClusterId(Uuid::from_u128(1)));
         config.file = [(MIN_ISR.to_owned(), min_isr.to_owned())].into();
@@ -176,8 +164,6 @@ fn the_metadata_say_the_minimum_whatever_the_files_of_nodes_do() {
         world.apply(&batches);
     };
     activate(&mut world, "2");
-    assert_eq!(world.image.config_value(&all, MIN_ISR), None);
-    assert_eq!(world.update_feature(ELR, 1, 1, false), 0);
     assert_eq!(world.image.config_value(&all, MIN_ISR), Some("2"));
     assert_eq!(world.image.config_value(&one, MIN_ISR), None);
     // The next controller has another file.
@@ -209,64 +195,3 @@ fn a_feature_is_not_raised_beyond_what_a_broker_supports() {
     assert_eq!(world.update_feature("no.such.feature", 1, 1, false), refused);
 }
 
-/// A rolling upgrade: a cluster of an older release, whose nodes are replaced one by one.
-#[test]
-fn records_of_a_newer_release_wait_until_every_node_reads_them_and_the_level_is_raised() {
-    let mut world = World::new();
-    let older = FeatureLevelRecord { name: features::METADATA_VERSION.into(), feature_level: 1 };
-    world.apply(&[Batch::new(vec![older.into()])]);
-    world.release = Release::OLDEST;
-    world.start(3, -1);
-    world.release = Release::THIS;
-    (1..=2).for_each(|id| world.start(id, -1));
-    let exclude = Request::ExcludeVoter(ExcludeVoterRequest { node_id: 9, excluded: true });
-    let unsupported = i32::from(ResponseError::UnsupportedVersion.code());
-    let gated = Response::ExcludeVoter(ExcludeVoterResponse { error_code: unsupported });
-    assert_eq!(world.submit(exclude.clone()), gated);
-
-    let refused = ResponseError::InvalidUpdateVersion.code();
-    let (code, said) = world.update_level(features::METADATA_VERSION, 2, 1, false);
-    assert!(code == refused && said.contains("Broker 3 does not support"), "{code} {said}");
-    let epoch = world.epoch(3);
-    world.start(3, epoch);
-    assert_eq!(world.submit(exclude.clone()), gated);
-    assert_eq!(world.update_feature(features::METADATA_VERSION, 2, 1, false), 0);
-    let done = Response::ExcludeVoter(ExcludeVoterResponse { error_code: 0 });
-    assert_eq!(world.submit(exclude), done);
-
-    // There is no way back, and none for nodes of the older release.
-    let (code, said) = world.update_level(features::METADATA_VERSION, 1, 2, false);
-    assert!(code == refused && said.contains("records that require the current level"), "{said}");
-    world.release = Release::OLDEST;
-    assert_eq!(world.register(4, -1), ResponseError::UnsupportedVersion.code());
-    world.check_store();
-}
-
-#[test]
-fn a_cluster_at_level_2_accepts_level_2_nodes_until_an_operator_raises_the_level() {
-    let mut world = World::new();
-    let highest = features::METADATA_VERSION_MAX;
-    assert_eq!(
-        world.image.metadata_version(),
-        highest,
-        "a new cluster starts at the highest level"
-    );
-    let older = FeatureLevelRecord { name: features::METADATA_VERSION.into(), feature_level: 2 };
-    world.apply(&[Batch::new(vec![older.into()])]);
-    (1..=2).for_each(|id| world.start(id, -1));
-    assert_eq!(world.controller.begin(&world.image), [], "a new controller keeps the level");
-    let request = CreateTopicsRequest::default().with_topics(vec![assigned("a", &[(0, &[1, 2])])]);
-    let request = Request::CreateTopics(request);
-    let decision = world.controller.decide(&world.image, request, 0, &mut world.rng);
-    assert_eq!(decision.batches.iter().map(|batch| batch.metadata_version).max(), Some(2));
-
-    world.release = Release(2);
-    world.start(2, world.epoch(2));
-    let (_, message) = world.update_level(features::METADATA_VERSION, 3, 1, false);
-    assert!(message.contains("Broker 2 does not support"), "{message}");
-    world.release = Release::THIS;
-    world.start(2, world.epoch(2));
-    assert_eq!(world.update_feature(features::METADATA_VERSION, 3, 1, false), 0);
-    world.release = Release(2);
-    assert_eq!(world.register(3, -1), ResponseError::UnsupportedVersion.code());
-}
