@@ -14,7 +14,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::base::stalls::{self, Stall};
 use parking_lot::{Condvar, Mutex};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tokio::{
@@ -23,6 +22,9 @@ use tokio::{
     task::{JoinHandle, block_in_place},
     time,
 };
+
+/// Maps the name of a simulated pool to the extra delay of a job that starts now.
+pub type PoolStall = Arc<dyn Fn(&str) -> Duration + Send + Sync>;
 
 /// Runs blocking work on the calling task's thread, after moving that thread's other tasks to
 /// another worker. Other futures in the caller's own task wait.
@@ -198,7 +200,7 @@ struct Simulated {
     further: FurtherDelay,
     /// Empty, except in a sibling.
     name: String,
-    stall: Option<Stall>,
+    stall: PoolStall,
 }
 
 /// By how much a simulated disk takes longer than usual. Clones share it, so that it may change
@@ -220,8 +222,7 @@ impl Simulated {
 
     /// What the injected faults add to a job that starts now.
     fn injected_delay(&self) -> Duration {
-        let stalled = self.stall.as_ref().map_or(Duration::ZERO, |stall| stall(&self.name));
-        *self.further.0.lock() + stalled
+        *self.further.0.lock() + (self.stall)(&self.name)
     }
 
     /// Runs `job` in its own task, which continues if the caller stops waiting.
@@ -328,8 +329,13 @@ impl Blocking {
     /// As [`Self::simulated`], each job `further` later than that.
     #[must_use]
     pub fn slowed(seed: u64, slowest: Duration, further: FurtherDelay) -> Self {
-        let rng = Arc::new(Mutex::new(SmallRng::seed_from_u64(seed)));
-        let (name, stall) = (String::new(), stalls::current());
+        Self::stalled(seed, slowest, further, Arc::new(|_| Duration::ZERO))
+    }
+
+    /// As [`Self::slowed`]. `stall` also delays the jobs of this pool and of its siblings.
+    #[must_use]
+    pub fn stalled(seed: u64, slowest: Duration, further: FurtherDelay, stall: PoolStall) -> Self {
+        let (rng, name) = (Arc::new(Mutex::new(SmallRng::seed_from_u64(seed))), String::new());
         Self(Kind::Simulated(Arc::new(Simulated { rng, slowest, further, name, stall })))
     }
 

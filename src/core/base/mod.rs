@@ -21,11 +21,10 @@ mod race;
 pub mod reload;
 mod runtimes;
 mod sharded;
-pub mod stalls;
 pub mod text;
 
 pub use address::host_port;
-pub use blocking::{Blocking, BlockingStopped, FurtherDelay};
+pub use blocking::{Blocking, BlockingStopped, FurtherDelay, PoolStall};
 pub use blocking::{PoolUsage, lower_thread_priority, run_blocking_inline};
 pub use clock::{Clock, SystemClock, TokioClock};
 pub use ids::{

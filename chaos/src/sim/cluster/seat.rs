@@ -26,7 +26,7 @@ use ottla_broker::{
 };
 use ottla_core::tls::FileValues;
 use ottla_core::{
-    base::{Blocking, Clock, FurtherDelay, NodeId, Runtimes, TokioClock, stalls},
+    base::{Blocking, Clock, FurtherDelay, NodeId, Runtimes, TokioClock},
     config::NodeConfig,
     service::ServiceName,
 };
@@ -375,7 +375,7 @@ impl Seat {
     ) -> Blocking {
         let disks = Arc::clone(&self.stalls);
         let stall = Arc::new(move |pool: &str| stalled(&disks, pool));
-        stalls::with(stall, || Blocking::slowed(seed, SLOWEST_DISK, further.clone()))
+        Blocking::stalled(seed, SLOWEST_DISK, further.clone(), stall)
     }
 
     async fn serve(&self, node: Node, registry: Registry) {

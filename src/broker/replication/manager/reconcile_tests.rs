@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use ottla_core::base::{Blocking, PartitionIndex, TopicId, TopicPartition};
+use ottla_core::base::{Blocking, FurtherDelay, PartitionIndex, TopicId, TopicPartition};
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
@@ -78,8 +78,7 @@ async fn with_hanging_disk(
     let flag = Arc::clone(&hangs);
     let stall =
         move |pool: &str| HANG * u32::from(pool == "dir0-bg" && flag.load(Ordering::Relaxed));
-    let blocking =
-        ottla_core::base::stalls::with(Arc::new(stall), || Blocking::simulated(1, Duration::ZERO));
+    let blocking = Blocking::stalled(1, Duration::ZERO, FurtherDelay::default(), Arc::new(stall));
     let partitions = opened_on(blocking, dirs, image).await;
     hangs.store(true, Ordering::Relaxed);
     (partitions, hangs)
