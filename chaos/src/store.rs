@@ -46,14 +46,15 @@ impl Conditions {
     }
 
     fn unreliable(rng: &mut StdRng) -> Self {
-        let mut faults = Faults::default();
-        faults.latency = Duration::from_millis(rng.random_range(5..=60));
-        faults.failures = rng.random_range(0.0..0.1);
-        faults.lost_responses = rng.random_range(0.0..0.25);
-        faults.late_writes = rng.random_range(0.0..0.2);
-        faults.late_by = Duration::from_millis(rng.random_range(50..=3_000));
-        faults.damaged_reads = rng.random_range(0.0..0.05);
-        faults.damaged_chunks = rng.random_range(0.0..0.1);
+        let faults = Faults {
+            latency: Duration::from_millis(rng.random_range(5..=60)),
+            failures: rng.random_range(0.0..0.1),
+            lost_responses: rng.random_range(0.0..0.25),
+            late_writes: rng.random_range(0.0..0.2),
+            late_by: Duration::from_millis(rng.random_range(50..=3_000)),
+            damaged_reads: rng.random_range(0.0..0.05),
+            damaged_chunks: rng.random_range(0.0..0.1),
+        };
         Self { faults, is_down: false }
     }
 

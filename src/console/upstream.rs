@@ -360,8 +360,8 @@ mod tests {
     }
 
     async fn send(urls: &[&str], sender: Sender, method: Method) -> Result<Vec<u8>, ApiError> {
-        let mut settings = UpstreamSettings::default();
-        settings.urls = urls.iter().map(ToString::to_string).collect();
+        let urls = urls.iter().map(ToString::to_string).collect();
+        let settings = UpstreamSettings { urls, ..UpstreamSettings::default() };
         let path = format!("/connectors/{}", segment("../a b?\t%\u{e9}").unwrap());
         let request = Request::new(method, &path, None);
         Upstream::new(CONNECT, settings).send(&Blocking::inline(), &sender, request).await

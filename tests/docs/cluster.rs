@@ -21,8 +21,7 @@ fn one_config_file_forms_a_three_node_cluster() {
         let text = text.replace("/etc/ottla/cluster.secret", secret_file.to_str().unwrap());
         let file = directory.path().join("ottla.toml");
         fs::write(&file, format!("node.id = {id}\n{text}")).unwrap();
-        let mut sources = Sources::default();
-        sources.file = Some(file);
+        let sources = Sources { file: Some(file), ..Sources::default() };
         sources.load().unwrap_or_else(|error| panic!("{error}\n{text}")).config
     };
     let page = Page::read(&in_repository("docs/cluster/setup.md"));

@@ -125,7 +125,7 @@ impl Node {
         let Some(peer_id) = self.peer_id else { return Ok(()) };
         self.incarnation += 1;
         let loaded = self.store.load()?;
-        let mut core = Core::new(tuning.config(peer_id), &loaded)?;
+        let core = Core::new(tuning.config(peer_id), &loaded)?;
         let Point { index, configuration, .. } = loaded.applied;
         self.life = Some(Life {
             core,

@@ -77,9 +77,7 @@ pub use recover::{
     AffectedPartition, FormerVoter, RecoverError, Recovery, RecoveryError, Survivor, recover,
 };
 pub use recover_bucket::ShorterLog;
-pub use restore::{
-    RestoreError, RestoreOptions, restore_cluster, restore_cluster_with, restore_report,
-};
+pub use restore::{RestoreError, RestoreOptions, restore_cluster, restore_report};
 pub use seams::Seams;
 pub use services::{ConsoleParts, Launcher, Launchers, ServiceListener};
 pub use unfence::unfence_cluster;

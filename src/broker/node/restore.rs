@@ -152,24 +152,12 @@ impl Source {
 
 /// Restores the metadata of the cluster in the object store that the file `config` names, and fences
 /// that cluster. `backup` names a metadata backup other than the newest. A dry run only reads the
-/// object store, and also works on a node that has data or is running.
+/// object store, and also works on a node that has data or is running. `notify` receives the reason
+/// of each wait.
 ///
 /// # Errors
 /// See [`RestoreError`].
 pub async fn restore_cluster(
-    config: &Path,
-    backup: Option<&str>,
-    dry_run: bool,
-) -> Result<ClusterReport, RestoreError> {
-    let options = RestoreOptions { backup, dry_run, force: None };
-    restore_cluster_with(config, options, Arc::new(|line: &str| tracing::info!("{line}"))).await
-}
-
-/// [`restore_cluster`] with all options. `notify` receives the reason of each wait.
-///
-/// # Errors
-/// See [`RestoreError`].
-pub async fn restore_cluster_with(
     config: &Path,
     RestoreOptions { backup, dry_run, force }: RestoreOptions<'_>,
     notify: Notify,

@@ -78,12 +78,13 @@ impl StopError {
 }
 
 pub(crate) async fn run(args: &CanStop, client: &Client, out: &mut Out) -> Result<(), Failure> {
-    let mut request = Request::default();
-    request.node = args.node.or(args.after).unwrap_or_default();
-    request.after = args.after.is_some();
-    request.accept_downtime = args.accept_downtime;
-    // The broker's verdict must arrive before the client gives up.
-    request.timeout_ms = u32::try_from(client.config().request_timeout.as_millis() / 10 * 9).ok();
+    let request = Request {
+        node: args.node.or(args.after).unwrap_or_default(),
+        after: args.after.is_some(),
+        accept_downtime: args.accept_downtime,
+        // The broker's verdict must arrive before the client gives up.
+        timeout_ms: u32::try_from(client.config().request_timeout.as_millis() / 10 * 9).ok(),
+    };
 
     let (started, mut reported) = (Instant::now(), None::<Instant>);
     let verdict = loop {

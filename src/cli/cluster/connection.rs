@@ -86,18 +86,19 @@ pub(crate) struct ListArgs {
 
 impl ListArgs {
     fn into_query(self) -> Result<Query, Failure> {
-        let mut query = Query::default();
-        query.node = self.node;
-        query.listener = self.listener;
-        query.user = self.user;
-        query.address = self.ip;
-        query.client_id = self.client_id;
-        query.software = self.software;
-        query.min_idle_ms =
-            self.idle.unwrap_or_default().as_millis().try_into().unwrap_or(u64::MAX);
-        query.sort = serde_json::from_value(self.sort.replace('-', "_").into())?;
-        query.reverse = self.reverse;
-        query.limit = Some(self.limit);
+        let query = Query {
+            node: self.node,
+            listener: self.listener,
+            user: self.user,
+            address: self.ip,
+            client_id: self.client_id,
+            software: self.software,
+            min_idle_ms: self.idle.unwrap_or_default().as_millis().try_into().unwrap_or(u64::MAX),
+            sort: serde_json::from_value(self.sort.replace('-', "_").into())?,
+            reverse: self.reverse,
+            limit: Some(self.limit),
+            ..Query::default()
+        };
         query.validate().map_err(|error| Failure::usage(error.to_string()))?;
         Ok(query)
     }

@@ -84,7 +84,7 @@ pub(crate) async fn cluster(args: &RestoreCluster, out: &mut Out) -> Result<(), 
     let mut options = RestoreOptions::default();
     (options.backup, options.force) = (args.backup.as_deref(), args.force.as_deref());
     options.dry_run = args.dry_run;
-    let report = node::restore_cluster_with(&args.config, options, notices(&spinner)).await;
+    let report = node::restore_cluster(&args.config, options, notices(&spinner)).await;
     spinner.finish_and_clear();
     let report = report?;
     report.warnings.iter().for_each(|warning| warn(&printable(warning)));

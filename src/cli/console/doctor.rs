@@ -35,8 +35,7 @@ impl Doctor for Checks {
         limit: Duration,
     ) -> BoxFuture<'a, Result<TopicDamage, ClientError>> {
         Box::pin(async move {
-            let mut damage = TopicDamage::default();
-            damage.checked = true;
+            let mut damage = TopicDamage { checked: true, ..TopicDamage::default() };
             match request::problems(client, Some(topic), limit).await? {
                 Some(report) => {
                     damage.problems = problem::all(&report).into_iter().map(row).collect();

@@ -96,8 +96,7 @@ async fn plan_elections(
 ) -> Result<ElectionPlan, ApiError> {
     let topics: Vec<_> = topic.map(str::to_owned).into_iter().collect();
     let mut rows = elect::needed(&topics, is_unclean, client).await?;
-    let mut plan = ElectionPlan::default();
-    plan.total = rows.len();
+    let mut plan = ElectionPlan { total: rows.len(), ..ElectionPlan::default() };
     rows.sort_by_key(|row| row.candidates.is_empty());
     rows.truncate(PLAN_MOVES_MAX);
     if is_unclean && !rows.is_empty() {

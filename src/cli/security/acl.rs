@@ -199,7 +199,7 @@ impl Resources {
         let named = named
             .into_iter()
             .flat_map(|(kind, names)| names.iter().map(move |name| Resource { kind, name }));
-        named.chain(self.cluster.then_some(Resource::CLUSTER.into())).collect()
+        named.chain(self.cluster.then_some(Resource::CLUSTER)).collect()
     }
 
     fn at_least_one(&self) -> Result<Vec<Resource<'_>>, Failure> {

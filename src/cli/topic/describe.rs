@@ -265,11 +265,7 @@ async fn add_remotes(
     let remotes = remote::of_leaders(client, &led, within).await;
     let is_copy = remotes.values().flatten().next().map(|it| it.is_copy);
     let is_copy = is_copy.or(is_enabled.then_some(is_compacted));
-    let unknown = is_copy.map(|is_copy| {
-        let mut remote = Remote::default();
-        remote.is_copy = is_copy;
-        remote
-    });
+    let unknown = is_copy.map(|is_copy| Remote { is_copy, ..Remote::default() });
     for row in rows {
         row.remote = remotes.get(&at(row)).copied().flatten().or(unknown);
     }

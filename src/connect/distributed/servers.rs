@@ -22,7 +22,7 @@ use super::{ConnectorInfo, Health, Herder, HerderError, Settings};
 use crate::{
     api::{
         Catalog, Clients, Config, ConfigDef, Connector, ConnectorKind, Converter, Data,
-        Environment, Error, Plugin, Prepared, Preparer, Problem, RawConfig, Record, Report, Result,
+        Environment, Error, Plugin, Prepared, Preparer, RawConfig, Record, Report, Result,
         RunState, SourceBatch, SourceConnector, SourceOffset, SourceOffsets, SourcePartition,
         SourceTask, StoredConfig, TargetState, TaskContext, TaskId, Validation,
     },

@@ -234,6 +234,18 @@ impl State {
         self.configs.get(scope).map(|config| &**config)
     }
 
+    /// The compatibility level that was set for exactly this scope.
+    #[must_use]
+    pub fn own_level(&self, scope: &str) -> Option<Level> {
+        self.own_config(scope)?.compatibility_level
+    }
+
+    /// The compatibility level that applies to a scope.
+    #[must_use]
+    pub fn effective_level(&self, scope: &str) -> Level {
+        self.config(scope).compatibility_level.unwrap_or_default()
+    }
+
     /// The config that applies to a scope. It always has a compatibility level.
     pub(crate) fn config(&self, scope: &str) -> Config {
         let mut config = self.own_config(scope).cloned().unwrap_or_default();

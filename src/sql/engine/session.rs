@@ -130,8 +130,8 @@ impl Session {
         within(SEQUENCE_TIMEOUT, &action, reached).await.map(drop)
     }
 
-    /// Runs statements in order, until one fails. After a syntax error, none has run. Do not cancel
-    /// it, because a statement may have several effects.
+    /// Like [`answer`](Self::answer), without the results of connector statements.
+    #[cfg(test)]
     pub(crate) async fn execute(&mut self, text: &str) -> Result<Vec<Executed>, Failed> {
         let mut answers = Vec::new();
         let result = self.answer(text, &mut answers).await;
@@ -145,8 +145,9 @@ impl Session {
         }
     }
 
-    /// Like [`execute`](Self::execute), with the results of connector statements. After a failure,
-    /// `answers` has those of the earlier statements.
+    /// Runs statements in order, until one fails. `answers` then has the results of the earlier ones.
+    /// After a syntax error, none has run. Do not cancel it, because a statement may have several
+    /// effects.
     pub(crate) async fn answer(
         &mut self,
         text: &str,

@@ -33,6 +33,7 @@ pub(crate) struct Scope {
 
 impl Scope {
     /// A row of `columns`, which can also be written as `qualifier.column`.
+    #[cfg(test)]
     pub(crate) fn of(qualifier: Option<&str>, columns: impl IntoIterator<Item = Column>) -> Self {
         let mut scope = Self::default();
         for column in columns {
@@ -73,17 +74,6 @@ impl Scope {
         self.names.entry(name.to_owned()).or_default().push(entry);
     }
 
-    /// Appends the columns and names of `right`, as a join does.
-    pub(crate) fn extend(&mut self, right: &Self) {
-        let offset = self.width();
-        Arc::make_mut(&mut self.types).extend_from_slice(&right.types);
-        for (name, entries) in &right.names {
-            for (qualifier, position) in entries {
-                self.alias(qualifier.as_deref(), name, offset + position);
-            }
-        }
-    }
-
     /// Makes every occurrence of `expr` read `position`. Use it for group keys, aggregate calls and
     /// table function calls. Parentheses and optional qualifiers do not affect the match.
     pub(crate) fn bind(&mut self, expr: &Expr, position: usize) {
@@ -100,7 +90,7 @@ impl Scope {
         self.bindings.get(&self.canonical(expr)).copied()
     }
 
-    #[must_use]
+    #[cfg(test)]
     pub(crate) fn width(&self) -> usize {
         self.types.len()
     }

@@ -203,7 +203,7 @@ fn a_grouped_scope_reads_bound_expressions() {
 #[test]
 fn a_joined_scope_needs_qualifiers_for_shared_names() {
     let mut joined = scope(&["K INT", "V INT"]);
-    joined.extend(&Scope::of(Some("U"), [Column::new("K", SqlType::Bigint)]));
+    joined.push(Some("U"), Column::new("K", SqlType::Bigint));
     assert_eq!((joined.find(Some("U"), "K"), joined.find(None, "V")), (Ok(2), Ok(1)));
     let error = joined.find(None, "K").unwrap_err();
     assert_eq!(error.message, "column K is ambiguous; write T.K or U.K");

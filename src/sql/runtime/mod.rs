@@ -238,7 +238,7 @@ impl Runtime {
     }
 
     /// The repartition and changelog topics of a persistent query.
-    #[must_use]
+    #[cfg(test)]
     pub(crate) fn internal_topics(&self, query: &PersistentQuery, start: &Start) -> Vec<String> {
         let names = self.0.shared.names(&query.id, start.incarnation);
         names.internal_topics(&query.topology).into_iter().map(|topic| topic.name).collect()

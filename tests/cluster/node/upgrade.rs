@@ -1,6 +1,8 @@
 //! Releases that come and go.
 
-use ottla_broker::control::metadata::{AUDIT_TOPIC, Batch, Release, features::AUDIT_TOPIC_VERSION, records::FeatureLevelRecord};
+use ottla_broker::control::metadata::{
+    AUDIT_TOPIC, Batch, Release, features::AUDIT_TOPIC_VERSION, records::FeatureLevelRecord,
+};
 
 use crate::common::{Machine, TestCluster, TestNode, eventually, record};
 
@@ -21,7 +23,8 @@ async fn an_older_release_than_the_cluster_was_upgraded_to_says_that_it_needs_a_
 async fn the_controller_raises_the_level_once_the_last_node_runs_the_new_release() {
     let level = |node: &TestNode| node.node.context().image().metadata_version();
     let no_delay = [("ottla.feature.upgrade.delay.ms", "0")];
-    let (cluster, machines) = (TestCluster::new(2).of_release(Release::OLDEST), [Machine::default()]);
+    let (cluster, machines) =
+        (TestCluster::new(2).of_release(Release::OLDEST), [Machine::default()]);
     let first = cluster.all(&machines, &no_delay).await.remove(0);
     let (cluster, machine) = (cluster.of_release(Release::THIS), Machine::default());
     let second = cluster.start_with(2, &machine, &[1], &no_delay).serves().await;
@@ -54,5 +57,6 @@ async fn a_users_topic_with_the_audit_logs_name_is_an_ordinary_topic() {
     node.command(&raise).await.assert(1, "delete it first");
     node.command(&format!("topic delete {AUDIT_TOPIC} --yes")).await.assert(0, "");
     node.command(&raise).await.assert(0, "");
+    node.command(&format!("topic create {AUDIT_TOPIC}")).await.assert(1, "Only nodes create");
     node.stop().await;
 }

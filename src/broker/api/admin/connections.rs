@@ -44,10 +44,8 @@ fn without_listener(context: &RequestContext) -> Vec<MissingNode> {
     let (image, listener) = (context.image(), context.listener());
     let mut nodes = Vec::new();
     for broker in image.brokers().filter(|broker| broker.endpoint(listener).is_none()) {
-        let mut missing = MissingNode::default();
-        missing.node = broker.id.wire();
-        missing.reason = format!("it lacks the listener {listener}; connect to another listener");
-        nodes.push(missing);
+        let reason = format!("it lacks the listener {listener}; connect to another listener");
+        nodes.push(MissingNode { node: broker.id.wire(), reason });
     }
     nodes
 }

@@ -359,7 +359,7 @@ impl MetadataDelta {
                 self.set_incarnation(*topic, (*incarnation > 0).then_some(*incarnation));
             }
             RemoteRecord::Deletion { purge, deletion } => {
-                self.set_deletion(*purge, deletion.clone())
+                self.set_deletion(*purge, deletion.clone());
             }
             RemoteRecord::SkipLeaderEpochs { count } => self.skip_leader_epochs(*count),
         }

@@ -42,12 +42,15 @@ fn try_start(dir: &SimDir) -> Option<LogDirectory> {
     Some(directory)
 }
 
-fn contents(directory: &LogDirectory) -> Vec<Vec<(Offset, Vec<u8>)>> {
+/// The offsets and bytes of one log's records.
+type Records = Vec<(Offset, Vec<u8>)>;
+
+fn contents(directory: &LogDirectory) -> Vec<Records> {
     directory.logs().iter().map(|log| read_all(log)).collect()
 }
 
 /// A stopped directory, and the records of its logs. After a crash, only the journal has those of `t-1`.
-fn written(is_clean: bool) -> (SimDir, Vec<Vec<(Offset, Vec<u8>)>>) {
+fn written(is_clean: bool) -> (SimDir, Vec<Records>) {
     let dir = SimDir::new();
     let directory = directory(&dir);
     directory.set_meta(META).unwrap();

@@ -94,9 +94,11 @@ async fn explain_rejections(client: &Client, nodes: &mut [Node], limit: Duration
     let is_closed = |node: &Node| node.fenced && matches!(node.contact, Contact::Unreachable(_));
     let healthy = nodes.iter().find(|node| !node.fenced).map(|node| node.id.unsigned_abs());
     let Some(healthy) = healthy.filter(|_| nodes.iter().any(is_closed)) else { return };
-    let mut request = Request::default();
-    request.node = healthy;
-    request.timeout_ms = u32::try_from(limit.as_millis() / 10 * 9).ok();
+    let request = Request {
+        node: healthy,
+        timeout_ms: u32::try_from(limit.as_millis() / 10 * 9).ok(),
+        ..Request::default()
+    };
     let Ok(Ok(verdict)) = timeout(limit, can_stop::check(client, request)).await else { return };
     for node in nodes.iter_mut().filter(|node| is_closed(node)) {
         let cause = (Kind::NotReady, Some(node.id.unsigned_abs()));

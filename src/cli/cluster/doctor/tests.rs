@@ -60,9 +60,8 @@ fn node(id: i32) -> Node {
         }],
         ..NodeReport::default()
     };
-    let mut feature = Feature::default();
-    feature.name = "ottla.metadata.version".to_owned();
-    (feature.level, feature.max_supported) = (3, 3);
+    let name = "ottla.metadata.version".to_owned();
+    let feature = Feature { name, level: 3, max_supported: 3, ..Feature::default() };
     Node {
         id,
         address: format!("node{id}:9092"),

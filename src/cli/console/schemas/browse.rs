@@ -74,13 +74,13 @@ impl View {
     }
 
     fn level(&self, scope: &str) -> String {
-        self.state.config(scope).compatibility_level.unwrap_or_default().to_string()
+        self.state.effective_level(scope).to_string()
     }
 
     fn summary(&self, latest: &Version) -> SubjectSummary {
         let name = &*latest.subject;
         let shows_level = self.allows(Operation::DescribeConfigs, name);
-        let own_level = self.state.own_config(name).and_then(|own| own.compatibility_level);
+        let own_level = self.state.own_level(name);
         SubjectSummary {
             name: name.to_owned(),
             format: self.allows(Operation::Read, name).then(|| latest.schema.format.name()),

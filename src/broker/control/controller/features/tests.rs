@@ -1,5 +1,8 @@
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
-use ottla_core::{base::{ClusterId, NodeId, TopicId}, security::acl::{Acl, ResourceType}};
+use ottla_core::{
+    base::{ClusterId, NodeId, TopicId},
+    security::acl::{Acl, ResourceType},
+};
 use uuid::Uuid;
 
 use super::*;
@@ -9,7 +12,8 @@ use crate::control::{
         Batch, ConfigResourceType, Release,
         features::{GROUP_VERSION, METADATA_VERSION_MAX, METADATA_VERSION_MIN, STREAMS_VERSION},
         records::{
-            AccessControlEntryRecord, BrokerFeature, ConfigRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord,
+            AccessControlEntryRecord, BrokerFeature, ConfigRecord, PartitionRecord,
+            RegisterBrokerRecord, TopicRecord,
         },
     },
 };

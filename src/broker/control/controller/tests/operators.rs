@@ -6,7 +6,10 @@ use kafka_protocol::messages::{
 };
 
 use super::*;
-use crate::control::metadata::{ConfigResourceType, features, records::{ConfigRecord, FeatureLevelRecord}};
+use crate::control::metadata::{
+    ConfigResourceType, features,
+    records::{ConfigRecord, FeatureLevelRecord},
+};
 
 impl World {
     pub(super) fn elect(
@@ -132,7 +135,10 @@ fn a_level_goes_the_way_that_the_upgrade_type_says() {
         (0, 3, false, 0, None),
     ];
     for (level, upgrade_type, validate_only, code, after) in steps {
-        assert_eq!(world.update_feature(features::GROUP_VERSION, level, upgrade_type, validate_only), code);
+        assert_eq!(
+            world.update_feature(features::GROUP_VERSION, level, upgrade_type, validate_only),
+            code
+        );
         assert_eq!(world.image.feature(features::GROUP_VERSION), after);
     }
 }
@@ -194,4 +200,3 @@ fn a_feature_is_not_raised_beyond_what_a_broker_supports() {
     assert_eq!(world.update_feature(features::METADATA_VERSION, 99, 1, false), refused);
     assert_eq!(world.update_feature("no.such.feature", 1, 1, false), refused);
 }
-

@@ -6,7 +6,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use protobuf::Message as _;
 use tempfile::TempDir;
 
 use super::{
