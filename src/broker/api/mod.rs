@@ -19,8 +19,9 @@ mod share;
 mod transactions;
 
 pub(crate) use admin::{node_report::Host, relay::Delegate, tiering::Tiering};
-pub use pipeline::context::{Context, ContextParts};
-pub use pipeline::handler::Api;
+pub use pipeline::context::Context;
+pub(crate) use pipeline::context::ContextParts;
+pub(crate) use pipeline::handler::Api;
 pub(crate) use share::delivery::share_leader;
 
 /// The first of those with the same key each: to ask for the same thing over and over must not

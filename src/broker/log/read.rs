@@ -29,15 +29,11 @@ pub(super) const MAX_RETRIES: usize = 8;
 
 /// Where the records of a timestamp lie: the batch that a caller must look into.
 #[derive(Debug, Clone)]
-pub struct TimestampBatch {
+pub(crate) struct TimestampBatch {
     /// The whole batch.
     pub slice: FileSlice,
-    /// Its highest timestamp.
-    pub max_timestamp_ms: i64,
     /// Offset of its last record.
     pub last_offset: Offset,
-    /// The epoch it was written in.
-    pub leader_epoch: ottla_core::base::LeaderEpoch,
 }
 
 /// The result of [`Log::read_cached`].
@@ -92,7 +88,7 @@ impl Log {
     ///
     /// # Errors
     /// As [`Self::read`].
-    pub fn read_records(
+    pub(crate) fn read_records(
         &self,
         from: Offset,
         upper_bound: Offset,
@@ -216,7 +212,7 @@ impl Log {
     /// About how many bytes the log has from `offset` on. Reads nothing: within a segment, records are
     /// taken to be of one size.
     #[must_use]
-    pub fn bytes_from(&self, offset: Offset) -> u64 {
+    pub(crate) fn bytes_from(&self, offset: Offset) -> u64 {
         let state = self.state.read();
         let offset = offset.max(state.evicted_below);
         let first = state.segment_at(offset);
@@ -232,7 +228,7 @@ impl Log {
 
     /// How many bytes lie behind a slice of this log.
     #[must_use]
-    pub fn bytes_behind(&self, slice: &FileSlice) -> u64 {
+    pub(crate) fn bytes_behind(&self, slice: &FileSlice) -> u64 {
         let state = self.state.read();
         let later = state.segments.iter().filter(|segment| segment.base > slice.segment.base);
         let later: u64 = later.map(|segment| u64::from(segment.size_bytes())).sum();
@@ -244,7 +240,7 @@ impl Log {
     ///
     /// # Errors
     /// Where the disk fails.
-    pub fn batch_for_timestamp(
+    pub(crate) fn batch_for_timestamp(
         &self,
         timestamp_ms: i64,
         from: Offset,
@@ -258,9 +254,7 @@ impl Log {
                     {
                         return Ok(Some(TimestampBatch {
                             slice: self.slice_of(segment, &found)?,
-                            max_timestamp_ms: found.header.max_timestamp_ms,
                             last_offset: found.header.last_offset(),
-                            leader_epoch: found.header.leader_epoch,
                         }));
                     }
                 }
@@ -372,7 +366,7 @@ impl Log {
 
     /// The highest timestamp in the log and the last offset of the first batch that has it.
     #[must_use]
-    pub fn max_timestamp(&self) -> Option<TimestampOffset> {
+    pub(crate) fn max_timestamp(&self) -> Option<TimestampOffset> {
         let state = self.state.read();
         let highest = state.segments.iter().filter_map(|segment| segment.max_timestamp());
         // Of equal timestamps the first counts.

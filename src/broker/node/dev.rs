@@ -5,12 +5,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ottla_core::{
-    base::{Clock as _, NodeId, SystemClock},
-    config::{Loaded, NodeConfig},
-};
+use ottla_core::base::{Clock as _, NodeId, SystemClock};
 
-use super::process::{ProcessError, run_node};
 use crate::peers::cert::{self, CertError};
 
 /// Certificates of all nodes, within their directory.
@@ -91,14 +87,4 @@ impl DevNode {
 
 fn listener(first_port: u16, number: u16) -> String {
     format!("127.0.0.1:{}", first_port.saturating_add(number - 1))
-}
-
-/// Serves the one node of a cluster for development, on loopback, until SIGTERM or SIGINT.
-///
-/// # Errors
-/// See [`ProcessError`].
-pub fn dev(node: &DevNode, ready: impl FnOnce(&str)) -> Result<(), ProcessError> {
-    let mut loaded = Loaded::from(NodeConfig::from_settings(node.settings()?)?);
-    loaded.is_standalone = true;
-    run_node(loaded, None, ready)
 }

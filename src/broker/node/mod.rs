@@ -64,22 +64,18 @@ use readiness::{DIRECTORIES, QUORUM, RECOVERY, SERVING, SHUTTING_DOWN};
 
 pub use crate::tiering::bucket::check as remote_check;
 pub use check::check_settings;
-pub use dev::{DevNode, dev};
+pub use dev::DevNode;
 pub use directories::foreign::check_directory;
 pub use error::StartError;
 pub use failure::NodeFailure;
 pub use fatal::restart_for_repairs;
 pub use membership::{Beginning, ClusterSeams};
 pub use operator::{BootstrapRequest, Operator, VotersChangeRequest, VotersRequest};
-pub use process::{ProcessError, server};
-pub use process::{Ready, run_node, run_node_with};
-pub use recover::{
-    AffectedPartition, FormerVoter, RecoverError, Recovery, RecoveryError, Survivor, recover,
-};
-pub use recover_bucket::ShorterLog;
+pub use process::{ProcessError, Ready, run_node};
+pub use recover::{AffectedPartition, RecoverError, Recovery, RecoveryError, Survivor, recover};
 pub use restore::{RestoreError, RestoreOptions, restore_cluster, restore_report};
 pub use seams::Seams;
-pub use services::{ConsoleParts, Launcher, Launchers, ServiceListener};
+pub use services::{ConsoleParts, Launcher, Launchers};
 pub use unfence::unfence_cluster;
 
 /// The conditions of [`Seams::readiness`].

@@ -129,27 +129,6 @@ pub enum ProcessError {
     Failed(#[source] NodeFailure),
 }
 
-/// Serves as the file `config` says, until SIGTERM or SIGINT. `ready` hears of it once clients are
-/// served, with the addresses they reach the node under.
-///
-/// # Errors
-/// See [`ProcessError`].
-pub fn server(config: &Path, ready: impl FnOnce(&str)) -> Result<(), ProcessError> {
-    run_node(NodeConfig::load(config)?.into(), None, ready)
-}
-
-/// Like [`server`], with settings from any sources. `log_level` overrides `ottla.log.level`.
-///
-/// # Errors
-/// See [`ProcessError`].
-pub fn run_node(
-    loaded: Loaded,
-    log_level: Option<&str>,
-    ready: impl FnOnce(&str),
-) -> Result<(), ProcessError> {
-    run_node_with(loaded, log_level, Launchers::default(), |node| ready(&node.servers))
-}
-
 /// The addresses of a node that has started.
 #[derive(Debug, Default)]
 pub struct Ready {
@@ -159,11 +138,12 @@ pub struct Ready {
     pub services: BTreeMap<ServiceName, String>,
 }
 
-/// Like [`run_node`], and also runs those of `launchers` that the configuration enables.
+/// Runs a node, and those of `launchers` that its configuration enables, until SIGTERM or SIGINT.
+/// `log_level` overrides `ottla.log.level`. Calls `ready` once the node serves clients.
 ///
 /// # Errors
 /// See [`ProcessError`].
-pub fn run_node_with(
+pub fn run_node(
     loaded: Loaded,
     log_level: Option<&str>,
     launchers: Launchers,

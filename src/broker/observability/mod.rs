@@ -26,9 +26,9 @@ pub(crate) mod telemetry;
 mod tests;
 
 pub(crate) use loggers::{LOGGER_LEVELS, ROOT_LOGGER, logger_level};
-pub use logging::{InvalidLevel, LogLevel};
-pub use process::process_metrics;
+pub(crate) use logging::LogLevel;
+pub(crate) use process::process_metrics;
 pub use readiness::{Condition, Readiness};
 pub use registry::Registry;
-pub use render::Render;
+pub(crate) use render::Render;
 pub(crate) use render::{Labels, OTHER};

@@ -72,7 +72,7 @@ impl Registry {
 
     /// Has `hook` add metrics whenever the registry is rendered, instead of keeping them up to date
     /// in between. It runs on the thread that renders and must not wait for I/O.
-    pub fn on_render(&self, hook: Box<dyn Fn(&mut Render) + Send + Sync>) {
+    pub(crate) fn on_render(&self, hook: Box<dyn Fn(&mut Render) + Send + Sync>) {
         self.shared.hooks.write().push(Arc::from(hook));
     }
 

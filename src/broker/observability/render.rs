@@ -13,7 +13,7 @@ pub(crate) const OTHER: &str = "(other)";
 ///
 /// Keeps all samples of a name together, as the format requires, in whatever order they are added.
 #[derive(Debug, Default)]
-pub struct Render {
+pub(crate) struct Render {
     families: BTreeMap<String, Samples>,
     is_detailed: bool,
 }
@@ -112,13 +112,13 @@ impl Render {
 
     /// Adds a sample of the gauge `name`. Names end in their unit; names and labels are like those
     /// of a Rust variable.
-    pub fn gauge(&mut self, name: &str, help: &str, labels: &[(&str, &str)], value: f64) {
+    pub(crate) fn gauge(&mut self, name: &str, help: &str, labels: &[(&str, &str)], value: f64) {
         self.add(name, help, Kind::Gauge, labels, value);
     }
 
     /// Adds a sample of the counter `name`, which only rises while the process runs. Names end in
     /// `_total`.
-    pub fn counter(&mut self, name: &str, help: &str, labels: &[(&str, &str)], value: f64) {
+    pub(crate) fn counter(&mut self, name: &str, help: &str, labels: &[(&str, &str)], value: f64) {
         self.add(name, help, Kind::Counter, labels, value);
     }
 

@@ -9,8 +9,9 @@ use tokio::{
 };
 
 use super::{
-    InvalidLevel, LogLevel, Readiness, Registry, Render,
+    LogLevel, Readiness, Registry, Render,
     http::{self, Sources},
+    logging::InvalidLevel,
     logging::SetLevelError,
     process, process_metrics,
 };

@@ -21,7 +21,7 @@ use super::{
 const REQUEST_MAX: usize = 1_000;
 
 /// Takes a question to the controller; none where it gave no answer in time.
-pub type AskController<'a> = &'a (
+pub(crate) type AskController<'a> = &'a (
         dyn Fn(AlterPartitionRequest) -> BoxFuture<'static, Option<AlterPartitionResponse>>
             + Send
             + Sync
@@ -63,7 +63,7 @@ impl IsrQuestions {
 
 impl Partitions {
     /// Asks what the partitions want to know, until it is dropped.
-    pub async fn ask_controller(&self, ask: AskController<'_>) {
+    pub(crate) async fn ask_controller(&self, ask: AskController<'_>) {
         let questions = &self.shared.questions;
         loop {
             let taken = questions.take();

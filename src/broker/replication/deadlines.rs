@@ -64,7 +64,7 @@ impl Partitions {
     }
 
     /// Looks after partitions in time, until it is dropped.
-    pub async fn keep_deadlines(&self) {
+    pub(crate) async fn keep_deadlines(&self) {
         let deadlines = &self.shared.deadlines;
         loop {
             match deadlines.due(self.shared.now_ms()) {

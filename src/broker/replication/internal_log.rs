@@ -13,7 +13,7 @@ use crate::{
 
 /// One leadership of this node over a partition of an internal topic.
 #[derive(Debug)]
-pub struct InternalLog {
+pub(crate) struct InternalLog {
     partition: Arc<Partition>,
     leader_epoch: LeaderEpoch,
 }
@@ -21,7 +21,7 @@ pub struct InternalLog {
 impl InternalLog {
     /// The leadership of `partition` in `leader_epoch`.
     #[must_use]
-    pub const fn new(partition: Arc<Partition>, leader_epoch: LeaderEpoch) -> Self {
+    pub(crate) const fn new(partition: Arc<Partition>, leader_epoch: LeaderEpoch) -> Self {
         Self { partition, leader_epoch }
     }
 

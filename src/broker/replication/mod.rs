@@ -44,26 +44,27 @@ mod waiting;
 pub mod wire;
 pub(crate) mod zone_traffic;
 
-pub use alter::AskController;
 pub use bug::Bug;
-pub use internal_log::InternalLog;
+pub(crate) use internal_log::InternalLog;
 pub(crate) use io::{DirectoryIo, HANG_TIMEOUT};
 pub(crate) use manager::Obstacle;
-pub use manager::directories::Misplaced;
+pub(crate) use manager::PartitionsConfig;
+pub(crate) use manager::directories::Misplaced;
 pub(crate) use manager::log_reports::ResignationCause;
 pub use manager::log_reports::log_report;
+pub use manager::moves::Move;
 pub(crate) use manager::moves::split as split_log_name;
-pub use manager::moves::{Move, MoveError, Stepped};
+pub(crate) use manager::moves::{MoveError, Stepped};
 pub use manager::replacement::Lost;
-pub use manager::{OpenError, Partitions, PartitionsConfig};
+pub use manager::{OpenError, Partitions};
 pub use metrics::Metrics;
-pub use partition::{
-    Acks, AppendError, Appended, Carrier, FetchError, Fetched, Isolation, Lag, Partition, Source,
-};
+pub(crate) use partition::Appended;
+pub use partition::{Acks, Carrier, Fetched, Isolation, Lag, Partition, Source};
+pub(crate) use partition::{AppendError, FetchError};
 pub(crate) use partition::{Offsets, PartitionRead, ReadRequest, Records, TxnGuard, TxnProtocol};
 pub(crate) use rejections::Destination;
 pub(crate) use space::{SPACE_RETRY, with_space};
-pub use streams::Opener;
+pub(crate) use streams::Opener;
 pub use throttle::Budget;
 pub(crate) use topic_traffic::{RequestCounts, TopicRequest};
 pub(crate) use waiting::{FetchWait, Watch};

@@ -98,7 +98,7 @@ pub(crate) fn server(args: ServerArgs, log_level: Option<&str>) -> Result<(), Fa
     let ready = |node: &node::Ready| announce(&(Addresses::from(node).announcement() + &last_line));
     node::restart_for_repairs();
     let launchers = launchers(&loaded.config, args.any_service_port)?;
-    Ok(node::run_node_with(loaded, log_level, launchers, ready)?)
+    Ok(node::run_node(loaded, log_level, launchers, ready)?)
 }
 
 pub(crate) fn dev(args: &DevArgs, log_level: Option<&str>) -> Result<(), Failure> {
@@ -167,7 +167,7 @@ pub(crate) fn dev(args: &DevArgs, log_level: Option<&str>) -> Result<(), Failure
             let workers = Arc::clone(&workers);
             launchers.before_stop = Some(Box::new(move || workers.iter().for_each(Worker::stop)));
         }
-        node::run_node_with(loaded, log_level, launchers, ready)?;
+        node::run_node(loaded, log_level, launchers, ready)?;
         return worker_failure.take().map_or(Ok(()), Err);
     }
     let nodes = (1..=args.nodes).map(node).collect();

@@ -38,21 +38,19 @@ use std::{net::IpAddr, time::Duration};
 use ottla_core::base::HashMap;
 
 pub(crate) use activity::{Activity, WAITING_APIS};
-pub use admission::Admit;
-pub use budget::RequestMemory;
+pub(crate) use admission::Admit;
+pub(crate) use budget::RequestMemory;
 pub(crate) use control::{
     ListenError, ListenerCommand, ListenerCommands, ListenerControl, Proposal,
 };
 pub(crate) use handler::Origin;
-pub use handler::{
-    CloseReason, Connection, ConnectionSecurity, Frame, Gate, Handler, Part, RecordSource, Reply,
-    Response, Started,
-};
+pub(crate) use handler::{CloseReason, ConnectionSecurity};
+pub use handler::{Connection, Frame, Gate, Handler, Part, Reply, Response};
+pub(crate) use handler::{RecordSource, Started};
 pub use listener::{Listener, SocketBuffers, TcpListener};
 pub(crate) use listener_counts::ListenerTable;
 pub(crate) use server::Closing;
 pub use server::Server;
-pub use stream::SendFile;
 pub(crate) use tls::{TlsAcceptor, TlsSettings};
 
 /// What clients may take.

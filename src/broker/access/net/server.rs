@@ -138,8 +138,8 @@ impl<H: Handler> Server<H> {
     }
 
     /// The bytes of requests that are in memory.
-    #[must_use]
-    pub fn request_memory_bytes(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn request_memory_bytes(&self) -> usize {
         self.shared.budget.used_bytes()
     }
 

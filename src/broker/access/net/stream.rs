@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Moves up to a number of bytes of a file, from a position on, to the stream: `sendfile(2)`.
 /// Returns how many, 0 where the file ends. Waits as a write does.
-pub type SendFile<S> =
+pub(crate) type SendFile<S> =
     fn(&S, &mut Context<'_>, BorrowedFd<'_>, u64, usize) -> Poll<io::Result<usize>>;
 
 /// Reads.

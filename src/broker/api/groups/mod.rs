@@ -46,7 +46,7 @@ pub trait Topics {
 }
 
 /// JoinGroup 0–9.
-pub async fn join_group(
+pub(crate) async fn join_group(
     groups: &Groups,
     request: JoinGroupRequest,
     version: i16,
@@ -69,7 +69,7 @@ pub async fn join_group(
 }
 
 /// SyncGroup 0–5.
-pub async fn sync_group(groups: &Groups, request: SyncGroupRequest) -> SyncGroupResponse {
+pub(crate) async fn sync_group(groups: &Groups, request: SyncGroupRequest) -> SyncGroupResponse {
     let id = request.group_id.clone();
     response_of!(groups.call(&id, Request::Sync(request)).await, Sync).unwrap_or_else(|failure| {
         let code = match failure {
@@ -94,7 +94,7 @@ pub async fn heartbeat(groups: &Groups, request: HeartbeatRequest) -> HeartbeatR
 }
 
 /// LeaveGroup 0–5.
-pub async fn leave_group(
+pub(crate) async fn leave_group(
     groups: &Groups,
     mut request: LeaveGroupRequest,
     version: i16,
@@ -116,7 +116,7 @@ pub async fn leave_group(
 }
 
 /// OffsetCommit 2–10. Every topic must have its name, also in version 10.
-pub async fn offset_commit(
+pub(crate) async fn offset_commit(
     groups: &Groups,
     mut request: OffsetCommitRequest,
     version: i16,
@@ -173,7 +173,7 @@ pub async fn offset_commit(
 }
 
 /// OffsetFetch 1–10. Every topic must have its name, also in version 10.
-pub async fn offset_fetch(
+pub(crate) async fn offset_fetch(
     groups: &Groups,
     request: OffsetFetchRequest,
     version: i16,
@@ -262,7 +262,7 @@ async fn fetch_group(
 }
 
 /// DescribeGroups 0–6.
-pub async fn describe_groups(
+pub(crate) async fn describe_groups(
     groups: &Groups,
     request: DescribeGroupsRequest,
     version: i16,
@@ -350,7 +350,7 @@ fn refused_deletion(id: GroupId, failure: Failure) -> DeletableGroupResult {
 }
 
 /// OffsetDelete 0.
-pub async fn offset_delete(
+pub(crate) async fn offset_delete(
     groups: &Groups,
     mut request: OffsetDeleteRequest,
     topics: &impl Topics,

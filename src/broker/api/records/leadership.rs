@@ -54,7 +54,7 @@ impl Context {
 
     /// Whether this node has said that it stops.
     #[must_use]
-    pub fn is_leaving(&self) -> bool {
+    pub(crate) fn is_leaving(&self) -> bool {
         self.image().broker(self.node_id()).is_some_and(|own| own.in_controlled_shutdown)
     }
 

@@ -27,7 +27,7 @@ const ELECTION_GRACE: Duration = Duration::from_secs(1);
 impl Cluster {
     /// Keeps the book as the configuration and the registrations of brokers have it, until the
     /// quorum stops.
-    pub async fn keep_book(self) {
+    pub(crate) async fn keep_book(self) {
         let (Some(transport), Some(quorum)) = (self.transport(), self.quorum()) else { return };
         let mut status = quorum.watch_status();
         let mut known: Option<(Configuration, BTreeMap<NodeId, Address>)> = None;

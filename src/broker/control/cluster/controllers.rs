@@ -94,7 +94,7 @@ impl Controllers {
     ///
     /// # Errors
     /// See [`LeaderError`].
-    pub async fn request_once(
+    pub(crate) async fn request_once(
         &self,
         request: Request,
         deadline: Instant,

@@ -81,28 +81,27 @@ pub(crate) use self::replicas::{
 pub(crate) use self::reports::damage_survey::DamageSurvey;
 pub(crate) use self::reports::loopback::loopback_warnings;
 pub(crate) use self::suspicion::{EXIT_WATCH_FEATURE, SUSPICION_MAX};
+pub(crate) use self::{
+    controllers::Controllers, leader::LeaderError, membership::migration::OutdatedCluster,
+    reports::figures::SayFigures, service::Plane,
+};
+use self::{
+    membership::formation::Formation,
+    reports::{log_offsets, storage_usage},
+};
 pub use self::{
-    controllers::Controllers,
-    leader::LeaderError,
     membership::{
         bootstrap::{BootstrapError, Founded},
-        migration::OutdatedCluster,
         voters::{VotersChange, VotersError},
     },
     reports::{
         description::{Description, Replica},
         figures::{
             BrokerState, BrokerSummary, ClusterSummary, LagFigures, MovesSummary, NodeFigures,
-            SayFigures,
         },
         status::ClusterStatus,
         summary::{FoundingSummary, MemberRole, MemberSummary, NodeSummary, QuorumSummary},
     },
-    service::Plane,
-};
-use self::{
-    membership::formation::Formation,
-    reports::{log_offsets, storage_usage},
 };
 use crate::{
     control::{
@@ -257,7 +256,7 @@ impl Cluster {
 
     /// What the transport serves.
     #[must_use]
-    pub fn plane(&self) -> Plane {
+    pub(crate) fn plane(&self) -> Plane {
         Plane::new(self)
     }
 
@@ -268,7 +267,7 @@ impl Cluster {
     }
 
     /// The node takes part, by `quorum`. Once.
-    pub fn take_part(&self, quorum: Handle) {
+    pub(crate) fn take_part(&self, quorum: Handle) {
         drop(self.0.quorum.set(quorum));
         self.0.formation.belongs();
     }
@@ -289,12 +288,12 @@ impl Cluster {
     }
 
     /// Whoever asks the controller while this node is it asks `controller`. Once.
-    pub fn serve_controller(&self, controller: driver::Client<Controller>) {
+    pub(crate) fn serve_controller(&self, controller: driver::Client<Controller>) {
         drop(self.0.controller.set(controller));
     }
 
     /// Streams of replicas that peers open from now on go to `serve`. Once.
-    pub fn serve_replicas(&self, serve: ServeReplicas) {
+    pub(crate) fn serve_replicas(&self, serve: ServeReplicas) {
         drop(self.0.replicas.set(serve));
     }
 

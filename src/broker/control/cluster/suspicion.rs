@@ -82,7 +82,7 @@ impl Cluster {
     }
 
     /// Has silent brokers fenced whenever this node leads, also while it stops.
-    pub async fn suspect_silent(self) {
+    pub(crate) async fn suspect_silent(self) {
         let Some(quorum) = self.quorum().cloned() else { return };
         let limit = self.0.config.suspicion_timeout;
         if !limit.is_zero() {
@@ -219,7 +219,7 @@ impl Cluster {
 
     /// Has the broker fenced that this node was before a crash, where `image`, which is of the time
     /// before it registers anew, still has that one serve. Others then lead while it recovers its logs.
-    pub async fn fence_predecessor(&self, image: &MetadataImage) {
+    pub(crate) async fn fence_predecessor(&self, image: &MetadataImage) {
         let own = self.node_id();
         let Some(former) = image.broker(own).filter(|broker| !broker.fenced) else { return };
         info!(epoch = %former.epoch, "fencing this node's previous incarnation after a crash");

@@ -167,7 +167,7 @@ impl Controller {
 
     /// When [`Controller::tick`] has something to do next, if nothing else happens.
     #[must_use]
-    pub fn next_tick_ms(&self) -> Option<u64> {
+    pub(crate) fn next_tick_ms(&self) -> Option<u64> {
         let leases = self.leases.values().map(|lease| lease.expires_ms);
         leases.chain([self.upkeep.due_ms()]).min()
     }

@@ -9,7 +9,7 @@ use crate::control::{
 };
 
 /// The most that an entry holds, encoded.
-pub const ENTRY_MAX_BYTES: usize = (1 << 20) - 1024;
+pub(crate) const ENTRY_MAX_BYTES: usize = (1 << 20) - 1024;
 /// The most entries that a request of a user may take.
 const ENTRIES_MAX: usize = 16;
 

@@ -71,28 +71,32 @@ use crate::{
 
 use brokers::Lease;
 pub(crate) use brokers::addresses::AddressConflict;
-pub use brokers::fencing::{FenceSilentRequest, FenceSilentResponse};
+pub(crate) use brokers::fencing::{FenceSilentRequest, FenceSilentResponse};
 use damping::Damping;
 use draft::Draft;
-pub use draft::{ENTRY_MAX_BYTES, Refusal};
+pub(crate) use draft::ENTRY_MAX_BYTES;
+pub use draft::Refusal;
 pub use leadership::log_reports::LogReportsRequest;
 use leadership::log_reports::Reports;
 use leadership::upkeep::Upkeep;
 pub(crate) use leadership::upkeep::is_drained;
 pub(crate) use leadership::zones::LeaderImbalance;
-pub use links::{LinkChangeRequest, LinkChangeResponse};
+pub(crate) use links::{LinkChangeRequest, LinkChangeResponse};
 pub use placement::balance;
 use placement::sizes::Sizes;
-pub use placement::sizes::{DirectoryRoom, ReplicaSizesRequest, ReplicaSizesResponse, TopicSizes};
+pub(crate) use placement::sizes::{
+    DirectoryRoom, ReplicaSizesRequest, ReplicaSizesResponse, TopicSizes,
+};
 use principals::tenants::Author;
-pub use principals::tokens::{DelegationTokenRequest, DelegationTokenResponse};
+pub(crate) use principals::tokens::{DelegationTokenRequest, DelegationTokenResponse};
 pub(crate) use principals::tokens::{TokenChange, TokenExpiry};
-pub use principals::users::{BootstrapSuperuserRequest, BootstrapSuperuserResponse};
+pub(crate) use principals::users::{BootstrapSuperuserRequest, BootstrapSuperuserResponse};
+pub(crate) use request::Forwarded;
 pub(crate) use request::{ControllerRequest, Requester};
-pub use request::{Forwarded, Request, Response};
-pub use restore::RestoreStep;
+pub use request::{Request, Response};
+pub(crate) use restore::RestoreStep;
 pub(crate) use topics::illegal as illegal_topic_name;
-pub use voters::{ExcludeVoterRequest, ExcludeVoterResponse};
+pub(crate) use voters::{ExcludeVoterRequest, ExcludeVoterResponse};
 
 /// What to propose, and what to answer once all of it is applied (at once where it is nothing).
 #[derive(Debug, Clone, PartialEq)]

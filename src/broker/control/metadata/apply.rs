@@ -330,7 +330,7 @@ impl Partition {
 impl Topic {
     /// The number that the next partition gets.
     #[must_use]
-    pub fn next_partition(&self) -> PartitionIndex {
+    pub(crate) fn next_partition(&self) -> PartitionIndex {
         PartitionIndex(self.partitions.len() as i32)
     }
 }

@@ -22,17 +22,17 @@ pub const METADATA_VERSION_MAX: i32 = 7;
 
 /// Kafka's feature for transactions. Level 2 is the protocol of KIP-890.
 // Differs from Kafka: level 0 means no transactions at all.
-pub const TRANSACTION_VERSION: &str = "transaction.version";
+pub(crate) const TRANSACTION_VERSION: &str = "transaction.version";
 /// Kafka's feature for groups. Level 1 adds the consumer protocol of KIP-848.
-pub const GROUP_VERSION: &str = "group.version";
+pub(crate) const GROUP_VERSION: &str = "group.version";
 /// Kafka's feature for share groups (KIP-932). Level 2 adds dead-letter topics (KIP-1191).
-pub const SHARE_VERSION: &str = "share.version";
+pub(crate) const SHARE_VERSION: &str = "share.version";
 /// Kafka's feature for Streams groups (KIP-1071).
-pub const STREAMS_VERSION: &str = "streams.version";
+pub(crate) const STREAMS_VERSION: &str = "streams.version";
 
 /// Kafka's feature for eligible leader replicas (KIP-966).
 // Differs from Kafka: it is always at level 1, because every election depends on it.
-pub const ELIGIBLE_LEADER_REPLICAS_VERSION: &str = "eligible.leader.replicas.version";
+pub(crate) const ELIGIBLE_LEADER_REPLICAS_VERSION: &str = "eligible.leader.replicas.version";
 /// Level 1 reserves the name of the audit topic. It stays at 0 while a user's topic has that name.
 pub const AUDIT_TOPIC_VERSION: &str = "ottla.audit.topic.version";
 /// The first level of [`METADATA_VERSION`] at which [`AUDIT_TOPIC_VERSION`] counts. Before, the name
@@ -144,7 +144,7 @@ impl MetadataImage {
 
     /// Whether groups may use the consumer protocol of KIP-848.
     #[must_use]
-    pub fn supports_consumer_groups(&self) -> bool {
+    pub(crate) fn supports_consumer_groups(&self) -> bool {
         self.feature(GROUP_VERSION).unwrap_or(0) >= 1
     }
 

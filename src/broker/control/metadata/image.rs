@@ -24,11 +24,11 @@ pub mod directory {
     use uuid::Uuid;
 
     /// The broker has not said yet.
-    pub const UNASSIGNED: DirectoryId = DirectoryId(Uuid::from_u128(0));
+    pub(crate) const UNASSIGNED: DirectoryId = DirectoryId(Uuid::from_u128(0));
     /// A directory that is offline, without saying which.
-    pub const LOST: DirectoryId = DirectoryId(Uuid::from_u128(1));
+    pub(crate) const LOST: DirectoryId = DirectoryId(Uuid::from_u128(1));
     /// From before directories had ids.
-    pub const MIGRATING: DirectoryId = DirectoryId(Uuid::from_u128(2));
+    pub(crate) const MIGRATING: DirectoryId = DirectoryId(Uuid::from_u128(2));
 }
 
 /// A broker as it registered.
@@ -63,13 +63,13 @@ impl Broker {
 
     /// Whether it has said that it stops, and is not gone yet.
     #[must_use]
-    pub const fn is_leaving(&self) -> bool {
+    pub(crate) const fn is_leaving(&self) -> bool {
         !self.fenced && self.in_controlled_shutdown
     }
 
     /// Whether replicas in `directory` are online as far as the broker said.
     #[must_use]
-    pub fn has_online(&self, directory: DirectoryId) -> bool {
+    pub(crate) fn has_online(&self, directory: DirectoryId) -> bool {
         match directory {
             directory::UNASSIGNED | directory::MIGRATING => true,
             directory::LOST => false,
@@ -168,7 +168,7 @@ impl Partition {
     }
 
     /// The brokers that hold it once the reassignment under way, if any, has ended.
-    pub fn target_replicas(&self) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn target_replicas(&self) -> impl Iterator<Item = NodeId> {
         self.replicas.iter().copied().filter(|node| !self.removing_replicas.contains(node))
     }
 
@@ -254,7 +254,7 @@ impl Topic {
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
 /// Stores the state of the transaction coordinators.
-pub const TRANSACTION_TOPIC: &str = "__transaction_state";
+pub(crate) const TRANSACTION_TOPIC: &str = "__transaction_state";
 
 /// Stores the delivery state of share groups.
 pub(crate) const SHARE_STATE_TOPIC: &str = "__share_group_state";
@@ -294,7 +294,7 @@ pub enum ConfigResourceType {
 impl ConfigResourceType {
     /// The type of Kafka's number.
     #[must_use]
-    pub const fn from_wire(number: i8) -> Option<Self> {
+    pub(crate) const fn from_wire(number: i8) -> Option<Self> {
         Some(match number {
             2 => Self::Topic,
             4 => Self::Broker,
@@ -336,7 +336,7 @@ impl ConfigResource {
 
     /// The default configuration of all brokers.
     #[must_use]
-    pub fn all_brokers() -> Self {
+    pub(crate) fn all_brokers() -> Self {
         Self { kind: ConfigResourceType::Broker, name: "".into() }
     }
 
@@ -429,7 +429,7 @@ impl MetadataImage {
 
     /// The highest epoch that a broker ever had.
     #[must_use]
-    pub const fn last_broker_epoch(&self) -> BrokerEpoch {
+    pub(crate) const fn last_broker_epoch(&self) -> BrokerEpoch {
         self.last_broker_epoch
     }
 
@@ -451,7 +451,10 @@ impl MetadataImage {
     }
 
     /// The topics whose names are not before `name`, sorted by name.
-    pub fn topics_from<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a Topic> + use<'a> {
+    pub(crate) fn topics_from<'a>(
+        &'a self,
+        name: &str,
+    ) -> impl Iterator<Item = &'a Topic> + use<'a> {
         self.topic_ids
             .range::<_, str>((Bound::Included(name), Bound::Unbounded))
             .filter_map(|(_, id)| self.topics.get(id))
@@ -522,7 +525,7 @@ impl MetadataImage {
 
     /// What is known of a request that was decided, if it is remembered.
     #[must_use]
-    pub fn decided_request(&self, id: RequestId) -> Option<&DecidedRequest> {
+    pub(crate) fn decided_request(&self, id: RequestId) -> Option<&DecidedRequest> {
         self.requests.find(id)
     }
 
@@ -538,13 +541,13 @@ impl MetadataImage {
     }
 
     /// The nodes that are not to become voters by themselves.
-    pub fn excluded_voters(&self) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn excluded_voters(&self) -> impl Iterator<Item = NodeId> {
         self.excluded_voters.iter().copied()
     }
 
     /// The first producer id that nobody was given.
     #[must_use]
-    pub const fn next_producer_id(&self) -> ProducerId {
+    pub(crate) const fn next_producer_id(&self) -> ProducerId {
         self.next_producer_id
     }
 }

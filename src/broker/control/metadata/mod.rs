@@ -49,26 +49,30 @@ mod unclean;
 pub(crate) mod usage;
 mod users;
 
-pub use delta::{MetadataDelta, TopicDelta};
+pub use delta::MetadataDelta;
+pub(crate) use delta::TopicDelta;
 pub use features::Release;
 pub(crate) use group_settings::GroupSettings;
 pub use image::AUDIT_TOPIC;
+pub(crate) use image::TRANSACTION_TOPIC;
 pub use image::{
-    Broker, ConfigResource, ConfigResourceType, MetadataImage, OFFSETS_TOPIC, Partition,
-    TRANSACTION_TOPIC, Topic, directory,
+    Broker, ConfigResource, ConfigResourceType, MetadataImage, OFFSETS_TOPIC, Partition, Topic,
+    directory,
 };
 pub(crate) use image::{SHARE_STATE_TOPIC, is_internal};
 pub use invariants::Violation;
 pub use log_report::{LogReport, LogReports};
 pub(crate) use log_report::{ReportedEpoch, Takeover};
-pub use ottla_core::config::CLUSTER_LISTENER;
+pub(crate) use ottla_core::config::CLUSTER_LISTENER;
 pub use overrides::Overrides;
 pub(crate) use pins::Pin;
-pub use records::{Batch, DecodeError, Record};
-pub use remote::RemoteRequest;
+pub(crate) use records::DecodeError;
+pub use records::{Batch, Record};
+pub(crate) use remote::RemoteRequest;
 pub(crate) use remote::{Deletion, Purge};
-pub use requests::{ANSWER_MAX_BYTES, DecidedRequest, RequestId};
-pub use restore::RestoredTopic;
-pub use roles::RolesError;
-pub use store::{ImageLoader, LoadError, Write};
+pub(crate) use requests::{ANSWER_MAX_BYTES, DecidedRequest, RequestId};
+pub(crate) use restore::RestoredTopic;
+pub(crate) use roles::RolesError;
+pub(crate) use store::LoadError;
+pub use store::{ImageLoader, Write};
 pub(crate) use tokens::DelegationTokens;

@@ -14,18 +14,18 @@ use ottla_core::base::{
 };
 use prost::Message;
 
-pub use super::acls::AccessControlEntryRecord;
+pub(crate) use super::acls::AccessControlEntryRecord;
 pub(crate) use super::links::records::LinkSettings;
-pub use super::links::records::{
+pub(crate) use super::links::records::{
     LastLinkIdRecord, LinkAclRecord, LinkRecord, MirrorPartitionsRecord, MirrorTopicRecord,
 };
-pub use super::owners::OwnerRecord;
-pub use super::quotas::{ClientQuotaRecord, QuotaEntityPart};
-pub use super::remote::RemoteRecord;
+pub(crate) use super::owners::OwnerRecord;
+pub(crate) use super::quotas::ClientQuotaRecord;
+pub(crate) use super::remote::RemoteRecord;
 use super::stored::{BatchMessage, RecordMessage};
-pub use super::superusers::BootstrapSuperuserRecord;
-pub use super::tokens::DelegationTokenRecord;
-pub use super::users::UserScramCredentialRecord;
+pub(crate) use super::superusers::BootstrapSuperuserRecord;
+pub(crate) use super::tokens::DelegationTokenRecord;
+pub(crate) use super::users::UserScramCredentialRecord;
 use crate::control::metadata::features;
 
 /// A 128-bit identifier on disk.

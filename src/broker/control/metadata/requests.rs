@@ -15,7 +15,7 @@ pub(super) const REQUESTS_MAX: usize = 4096;
 /// The most that their answers take together.
 pub(super) const ANSWERS_MAX_BYTES: usize = 8 << 20;
 /// The longest answer that is remembered; of a longer one only that there was one.
-pub const ANSWER_MAX_BYTES: usize = 256 << 10;
+pub(crate) const ANSWER_MAX_BYTES: usize = 256 << 10;
 
 /// Names a request, so that it is decided once however often it is asked. Made by the node that
 /// took the request from its client.
@@ -24,7 +24,7 @@ pub struct RequestId(pub uuid::Uuid);
 
 /// What is known of a request that was decided.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DecidedRequest {
+pub(crate) struct DecidedRequest {
     /// Its name.
     pub id: RequestId,
     /// The answer, in the encoding of who decided it. `None` where the change was not made whole,

@@ -19,7 +19,7 @@ impl MetadataImage {
     /// The leader epoch since which no election may have dropped committed records, or
     /// [`LeaderEpoch::NONE`] if none ever has.
     #[must_use]
-    pub fn unclean_epoch(&self, at: TopicPartition) -> LeaderEpoch {
+    pub(crate) fn unclean_epoch(&self, at: TopicPartition) -> LeaderEpoch {
         self.unclean_epochs.get(&at).copied().unwrap_or(LeaderEpoch::NONE)
     }
 

@@ -274,7 +274,7 @@ impl<M: Machine> Handle<M> {
     }
 
     /// Waits until the image holds the entry at `index`. The caller sets the deadline.
-    pub async fn wait_applied(&self, index: u64) {
+    pub(crate) async fn wait_applied(&self, index: u64) {
         // The sender lives in `shared`, so this cannot fail.
         let _ = self.shared.applied.subscribe().wait_for(|applied| *applied >= index).await;
     }
@@ -297,7 +297,7 @@ impl<M: Machine> Handle<M> {
     ///
     /// # Errors
     /// [`ProposeError::Stopped`]; the others come through the receiver.
-    pub async fn start_propose(
+    pub(crate) async fn start_propose(
         &self,
         data: Vec<u8>,
         speculation: Option<Speculation>,
@@ -399,7 +399,10 @@ impl<M: Machine> Handle<M> {
     ///
     /// # Errors
     /// See [`SnapshotError`].
-    pub async fn receive_snapshot(&self, header: Message) -> Result<SnapshotSink, SnapshotError> {
+    pub(crate) async fn receive_snapshot(
+        &self,
+        header: Message,
+    ) -> Result<SnapshotSink, SnapshotError> {
         SnapshotSink::begin(header, self.commands.clone()).await
     }
 }

@@ -44,7 +44,7 @@ const PEER_IDS_PER_LIFE: u64 = 1_000_000;
 
 /// Which life of a cluster a peer belongs to: 0 for the first, one more after each recovery.
 #[must_use]
-pub const fn life_of(peer_id: u64) -> u64 {
+pub(crate) const fn life_of(peer_id: u64) -> u64 {
     peer_id / PEER_IDS_PER_LIFE
 }
 
@@ -95,7 +95,7 @@ impl Configuration {
 
     /// Whether `peer_id` alone decides.
     #[must_use]
-    pub fn is_sole_voter(&self, peer_id: u64) -> bool {
+    pub(crate) fn is_sole_voter(&self, peer_id: u64) -> bool {
         self.conf_state.voters == [peer_id] && self.conf_state.voters_outgoing.is_empty()
     }
 

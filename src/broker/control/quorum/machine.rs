@@ -19,7 +19,7 @@ pub struct ApplyError {
 pub struct UnreadableImage(#[source] pub Box<dyn std::error::Error + Send + Sync>);
 
 /// One change of the stored image: a key, and its value or its absence.
-pub type ImageWrite = (Bytes, Option<Bytes>);
+pub(crate) type ImageWrite = (Bytes, Option<Bytes>);
 
 /// An immutable state that entries are folded into, stored as keys and values.
 ///

@@ -46,23 +46,27 @@ mod recovery;
 pub(crate) mod slowness;
 pub mod store;
 
+#[cfg(test)]
+pub(crate) use self::driver::NoPeers;
 pub(crate) use self::{
-    core::History,
+    core::ChangeError,
+    driver::{Environment, Fatal},
+};
+pub(crate) use self::{
+    core::{CAUGHT_UP_MAX_ENTRIES, History},
+    driver::{FatalHook, SnapshotError, SnapshotSource},
+    handle::{MembersError, ProposeError, Speculation},
+    identity::life_of,
     image::OutdatedStore,
     recovery::{last_image, restore},
     store::ReplaceableStore,
 };
 pub use self::{
-    core::{CAUGHT_UP_MAX_ENTRIES, Change, ChangeError, Core, CoreConfig, CoreError, Effects},
-    driver::{
-        Bootstrap, Environment, Fatal, FatalHook, NoPeers, Origin, Peers, Position, Quorum,
-        QuorumConfig, SnapshotError, SnapshotSink, SnapshotSource, StartError,
-    },
-    handle::{
-        Handle, MembersError, ProposeError, ReadError, Speculation, Status, Subscription, Update,
-    },
-    identity::{Configuration, Identity, Member, life_of},
-    machine::{ApplyError, ImageWrite, Loader, Machine, UnreadableImage},
+    core::{Change, Core, CoreConfig, CoreError, Effects},
+    driver::{Bootstrap, Origin, Peers, Position, Quorum, QuorumConfig, StartError},
+    handle::{Handle, ReadError, Status, Subscription, Update},
+    identity::{Configuration, Identity, Member},
+    machine::{ApplyError, Machine},
     recovery::{RecoverError, Survey, recover, survey},
     store::{MemStore, RocksStore, Store, StoreError},
 };

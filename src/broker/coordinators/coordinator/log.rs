@@ -106,7 +106,7 @@ pub enum AppendError {
 impl AppendError {
     /// Whether the batch is certainly not in the log, so that the state can go back and go on.
     #[must_use]
-    pub const fn is_refusal(self) -> bool {
+    pub(crate) const fn is_refusal(self) -> bool {
         match self {
             Self::NotEnoughReplicas
             | Self::TooLarge
@@ -118,7 +118,7 @@ impl AppendError {
 
     /// What a client is told whose request depended on the batch, as Kafka maps it.
     #[must_use]
-    pub const fn response_error(self) -> ResponseError {
+    pub(crate) const fn response_error(self) -> ResponseError {
         match self {
             Self::NotEnoughReplicas => ResponseError::CoordinatorNotAvailable,
             Self::TooLarge => ResponseError::UnknownServerError,

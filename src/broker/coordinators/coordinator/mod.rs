@@ -23,10 +23,12 @@ mod shard;
 mod task;
 mod throttle;
 
-pub use log::{AppendError, BoxFuture, ReadError, ShardLog};
-pub use pipeline::Pipeline;
+pub(crate) use log::{AppendError, ShardLog};
+pub use log::{BoxFuture, ReadError};
+pub(crate) use pipeline::Pipeline;
 pub(crate) use runtime::partition_for;
 pub use runtime::{Runtime, Settings};
-pub use shard::Outbox;
-pub use shard::{Effects, Failure, Now, Record, ReplayError, Shard, Source, Token};
+pub(crate) use shard::Outbox;
+pub use shard::{Effects, Failure, Now, Record, Source, Token};
+pub(crate) use shard::{ReplayError, Shard};
 pub(crate) use throttle::{InFlight, WriteThrottle};

@@ -88,7 +88,7 @@ impl<S: Shard> Pipeline<S> {
     }
 
     /// Decides on batches up to this from now on.
-    pub const fn set_max_batch_bytes(&mut self, bytes: usize) {
+    pub(crate) const fn set_max_batch_bytes(&mut self, bytes: usize) {
         self.max_batch_bytes = bytes;
     }
 
@@ -102,7 +102,7 @@ impl<S: Shard> Pipeline<S> {
     }
 
     /// When [`expire`](Self::expire) is to be called next, on the monotonic clock.
-    pub fn next_deadline(&self) -> Option<Duration> {
+    pub(crate) fn next_deadline(&self) -> Option<Duration> {
         self.shard.next_deadline()
     }
 
@@ -135,7 +135,7 @@ impl<S: Shard> Pipeline<S> {
     /// Starts an append of the next batch, unless one is in flight. A marker has no records.
     ///
     /// [`committed`](Self::committed) or [`failed`](Self::failed) must follow, once.
-    pub fn take_batch(&mut self) -> Option<(&[Record], Source)> {
+    pub(crate) fn take_batch(&mut self) -> Option<(&[Record], Source)> {
         if !self.in_flight.is_empty() {
             return None;
         }
@@ -202,13 +202,13 @@ impl<S: Shard> Pipeline<S> {
     }
 
     /// Responses that are due.
-    pub fn take_replies(&mut self) -> Vec<Reply<S>> {
+    pub(crate) fn take_replies(&mut self) -> Vec<Reply<S>> {
         mem::take(&mut self.out)
     }
 
     /// Unloads the shard and returns all outstanding responses. Requests that wait for a record fail
     /// with `failure`.
-    pub fn unload(mut self, failure: Failure) -> Vec<Reply<S>> {
+    pub(crate) fn unload(mut self, failure: Failure) -> Vec<Reply<S>> {
         for chunk in self.in_flight.drain(..).chain(self.waiting.drain(..)) {
             self.out.extend(chunk.replies.into_iter().map(|(_, (token, _))| (token, Err(failure))));
         }

@@ -131,7 +131,7 @@ impl<S: Shard> Runtime<S> {
     }
 
     /// Creates a runtime whose shards have outbound effects, which `execute` performs.
-    pub fn with_outbox(
+    pub(crate) fn with_outbox(
         settings: Settings,
         clock: Arc<dyn Clock>,
         make: impl Fn(PartitionIndex, LeaderEpoch) -> S + Send + Sync + 'static,
@@ -218,7 +218,7 @@ impl<S: Shard> Runtime<S> {
     }
 
     /// This node leads `partition` no more, as of `leader_epoch`: ends its shard.
-    pub fn resigned(&self, partition: PartitionIndex, leader_epoch: LeaderEpoch) {
+    pub(crate) fn resigned(&self, partition: PartitionIndex, leader_epoch: LeaderEpoch) {
         let mut shards = self.0.shards.lock();
         if shards.get(&partition).is_some_and(|entry| entry.leader_epoch <= leader_epoch) {
             shards.remove(&partition);
@@ -226,7 +226,7 @@ impl<S: Shard> Runtime<S> {
     }
 
     /// Ends every shard: the node stops.
-    pub fn shut_down(&self) {
+    pub(crate) fn shut_down(&self) {
         self.0.shards.lock().clear();
     }
 

@@ -202,7 +202,12 @@ impl<S: Shard> Effects<S> {
     }
 
     /// Appends `records` in one batch, on behalf of a transaction's producer.
-    pub fn write_from(&mut self, source: Source, records: Vec<Record>, after: S::Checkpoint) {
+    pub(crate) fn write_from(
+        &mut self,
+        source: Source,
+        records: Vec<Record>,
+        after: S::Checkpoint,
+    ) {
         if !records.is_empty() {
             self.atoms.push(Atom { records, source, marker: None, after });
         }

@@ -47,7 +47,7 @@ impl Groups {
     }
 
     /// The node stops.
-    pub fn shut_down(&self) {
+    pub(crate) fn shut_down(&self) {
         self.runtime.shut_down();
     }
 
@@ -55,7 +55,7 @@ impl Groups {
     ///
     /// # Errors
     /// `CoordinatorNotAvailable` while there is no offsets topic.
-    pub fn partition_for(&self, group_id: &str) -> Result<PartitionIndex, Failure> {
+    pub(crate) fn partition_for(&self, group_id: &str) -> Result<PartitionIndex, Failure> {
         self.runtime.partition_for(group_id)
     }
 
@@ -79,7 +79,7 @@ impl Groups {
     ///
     /// # Errors
     /// As [`call`](Self::call).
-    pub async fn call_partition(
+    pub(crate) async fn call_partition(
         &self,
         partition: PartitionIndex,
         request: Request,

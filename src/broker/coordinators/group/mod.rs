@@ -62,13 +62,14 @@ pub(crate) use consumer::{
     Heartbeat as ConsumerHeartbeat, Settings as ConsumerSettings, TopicFilter,
 };
 pub use handle::Groups;
-pub use inspect::{InspectError, inspect_key, inspect_value};
+pub use inspect::{inspect_key, inspect_value};
 pub(crate) use managed::Rejection;
-pub use offsets::committed::{CommittedOffsets, GroupOffset};
+pub(crate) use offsets::committed::CommittedOffsets;
 pub(crate) use offsets::mirrors::set_from_link;
 pub(crate) use offsets::restore::clamp_offset;
-pub use offsets::transactions::{Ticket, TransactionalCommit};
-pub use shard::GroupShard;
+pub(crate) use offsets::transactions::Ticket;
+pub(crate) use offsets::transactions::TransactionalCommit;
+pub(crate) use shard::GroupShard;
 pub(crate) use share::{
     Heartbeat as ShareHeartbeat, StartOffset, StateAction, StateFailure, StateWork, Unfinished,
 };
@@ -231,14 +232,6 @@ macro_rules! response_of {
     };
 }
 pub(crate) use response_of;
-
-/// The partition of the offsets topic that keeps `group_id`, as Kafka chooses it.
-///
-/// `partitions` is the topic's number of partitions and positive.
-#[must_use]
-pub fn partition_for(group_id: &str, partitions: i32) -> i32 {
-    crate::coordinators::coordinator::partition_for(group_id, partitions)
-}
 
 fn wire(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())

@@ -21,7 +21,7 @@ pub(in crate::log) const RECLAIM_MIN_BYTES: u32 = 128 << 10;
 
 /// How to compact.
 #[derive(Debug, Clone, Copy)]
-pub struct Compact {
+pub(crate) struct Compact {
     /// Now.
     pub now_ms: i64,
     /// The last stable offset: nothing from there on is touched.
@@ -32,7 +32,7 @@ pub struct Compact {
 
 /// How much a compaction would have to do.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Dirtiness {
+pub(crate) struct Dirtiness {
     /// Bytes that are clean.
     pub clean_bytes: u64,
     /// Bytes that could be cleaned.
@@ -47,13 +47,13 @@ impl Dirtiness {
     /// Whether a compaction is worth it: records wait for longer than `max.compaction.lag.ms`, or
     /// the ratio is above `min.cleanable.dirty.ratio`.
     #[must_use]
-    pub fn is_due(&self, config: &LogConfig) -> bool {
+    pub(crate) fn is_due(&self, config: &LogConfig) -> bool {
         self.overdue || self.ratio > config.min_cleanable_dirty_ratio
     }
 
     /// Orders logs by urgency: what is overdue, then what is dirtiest.
     #[must_use]
-    pub fn cmp_urgency(&self, other: &Self) -> std::cmp::Ordering {
+    pub(crate) fn cmp_urgency(&self, other: &Self) -> std::cmp::Ordering {
         self.overdue.cmp(&other.overdue).then(self.ratio.total_cmp(&other.ratio))
     }
 }
@@ -85,7 +85,7 @@ impl Plan {
 impl Log {
     /// How dirty the log is; none where nothing can be compacted now.
     #[must_use]
-    pub fn dirtiness(&self, now_ms: i64, stable_offset: Offset) -> Option<Dirtiness> {
+    pub(crate) fn dirtiness(&self, now_ms: i64, stable_offset: Offset) -> Option<Dirtiness> {
         self.check_open().ok()?;
         if self.compacting.load(Ordering::Acquire) {
             return None;
@@ -109,7 +109,7 @@ impl Log {
 
     /// Begins to compact what is dirty and may be touched; none beside another compaction.
     #[must_use]
-    pub fn begin_compaction(self: &Arc<Self>, how: Compact) -> Option<Compaction> {
+    pub(crate) fn begin_compaction(self: &Arc<Self>, how: Compact) -> Option<Compaction> {
         Some(Compaction::new(self.take_turn()?, how))
     }
 

@@ -46,7 +46,7 @@ const STEP_BYTES: u64 = 1 << 20;
 
 /// Why a log was not compacted. It stays as it was, and can be read and written.
 #[derive(Debug, thiserror::Error)]
-pub enum CompactError {
+pub(crate) enum CompactError {
     /// The disk failed, or the records of a batch do not decode (`Corrupt`, which leaves the
     /// directory online).
     #[error(transparent)]
@@ -105,7 +105,7 @@ impl Drop for Turn {
 }
 
 /// A compaction under way. Blocks in [`Self::step`] only.
-pub struct Compaction {
+pub(crate) struct Compaction {
     turn: Turn,
     config: Arc<LogConfig>,
     how: Compact,
@@ -220,7 +220,7 @@ impl Compaction {
 
     /// The log.
     #[must_use]
-    pub const fn log(&self) -> &Arc<Log> {
+    pub(crate) const fn log(&self) -> &Arc<Log> {
         &self.turn.0
     }
 
@@ -229,7 +229,7 @@ impl Compaction {
     ///
     /// # Errors
     /// See [`CompactError`].
-    pub fn step(&mut self) -> Result<Step, CompactError> {
+    pub(crate) fn step(&mut self) -> Result<Step, CompactError> {
         let step = match std::mem::replace(&mut self.stage, Stage::Done) {
             Stage::Begin => self.begin(),
             Stage::Map(mapping) => self.map(mapping),
@@ -244,7 +244,7 @@ impl Compaction {
     }
 
     /// Gives up and removes what was written so far. Blocks.
-    pub fn abandon(mut self) {
+    pub(crate) fn abandon(mut self) {
         if let Stage::Rewrite(rewriting) = &self.stage
             && let Some(group) = &rewriting.group
         {

@@ -159,7 +159,7 @@ impl LogDirectory {
     }
 
     /// Calls `then` once, when the directory goes offline, or at once where it is.
-    pub fn on_offline(&self, then: impl Fn(&LogError) + Send + Sync + 'static) {
+    pub(crate) fn on_offline(&self, then: impl Fn(&LogError) + Send + Sync + 'static) {
         self.disk.on_offline(Box::new(then));
     }
 
@@ -193,7 +193,7 @@ impl LogDirectory {
 
     /// Files that are open now.
     #[must_use]
-    pub fn open_handles(&self) -> usize {
+    pub(crate) fn open_handles(&self) -> usize {
         self.disk.open_handles()
     }
 
@@ -439,7 +439,7 @@ impl LogDirectory {
     ///
     /// # Errors
     /// Where the disk fails, or the directory closes; the next start finds those that are left.
-    pub fn delete_all(&self, logs: &[(&str, PartitionIndex)]) -> Result<(), LogError> {
+    pub(crate) fn delete_all(&self, logs: &[(&str, PartitionIndex)]) -> Result<(), LogError> {
         let names = logs.iter().map(|(topic, partition)| log_name(topic, *partition));
         let names: Vec<_> = names.filter(|name| self.logs.read().contains_key(&**name)).collect();
         let Some(first) = names.first() else { return Ok(()) };

@@ -97,7 +97,7 @@ pub struct Copied {
 
 /// The right to copy a log, which is not compacted as long as this lives.
 #[derive(Debug)]
-pub struct CopyTurn(#[expect(dead_code, reason = "held for its drop")] Turn);
+pub(crate) struct CopyTurn(#[expect(dead_code, reason = "held for its drop")] Turn);
 
 /// The name of the log that a directory holds the future of.
 pub(in crate::log) fn key_of(name: &str) -> Option<&str> {
@@ -124,7 +124,7 @@ fn write_moved(disk: &Disk, moved: &Offsets) -> Result<(), LogError> {
 impl Log {
     /// Keeps the log from being compacted while it is copied; none while a compaction runs.
     #[must_use]
-    pub fn begin_copy(self: &Arc<Self>) -> Option<CopyTurn> {
+    pub(crate) fn begin_copy(self: &Arc<Self>) -> Option<CopyTurn> {
         self.take_turn().map(CopyTurn)
     }
 
@@ -158,7 +158,7 @@ impl LogDirectory {
     }
 
     /// The logs whose futures lay here when the directory was opened.
-    pub fn found_futures(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn found_futures(&self) -> impl Iterator<Item = &str> {
         self.found.futures.keys().map(String::as_str)
     }
 
@@ -168,7 +168,7 @@ impl LogDirectory {
     ///
     /// # Errors
     /// Where the disk fails.
-    pub fn load_future(
+    pub(crate) fn load_future(
         &self,
         of: &str,
         source: &Log,
@@ -196,7 +196,7 @@ impl LogDirectory {
     ///
     /// # Errors
     /// Where the disk fails.
-    pub fn delete_found_future(&self, of: &str) -> Result<(), LogError> {
+    pub(crate) fn delete_found_future(&self, of: &str) -> Result<(), LogError> {
         let Some(name) = self.found.futures.get(of) else { return Ok(()) };
         self.delete_unopened(name, of)
     }
@@ -205,7 +205,7 @@ impl LogDirectory {
     ///
     /// # Errors
     /// Where the disk fails.
-    pub fn begin_future(
+    pub(crate) fn begin_future(
         &self,
         of: &Log,
         config: Arc<LogConfig>,
@@ -233,7 +233,7 @@ impl LogDirectory {
     ///
     /// # Errors
     /// Where the disk fails.
-    pub fn drop_future(&self, future: &Log) -> Result<(), LogError> {
+    pub(crate) fn drop_future(&self, future: &Log) -> Result<(), LogError> {
         let _open = self.stay_open(&future.key)?;
         if self.futures.write().remove(&future.key).is_none() {
             return Ok(());
@@ -259,7 +259,7 @@ impl LogDirectory {
     ///
     /// # Errors
     /// Where the disk fails.
-    pub fn keep_moved(&self, name: &str) -> Result<(), LogError> {
+    pub(crate) fn keep_moved(&self, name: &str) -> Result<(), LogError> {
         self.change_moved(|moved| moved.remove(name).is_some())
     }
 
@@ -288,7 +288,7 @@ impl LogDirectory {
     ///
     /// # Errors
     /// Where the disk fails.
-    pub fn delete_moved(&self, name: &str) -> Result<(), LogError> {
+    pub(crate) fn delete_moved(&self, name: &str) -> Result<(), LogError> {
         if !self.moved.read().contains_key(name) {
             return Ok(());
         }
@@ -302,7 +302,7 @@ impl LogDirectory {
     ///
     /// # Errors
     /// Where the disk fails.
-    pub fn set_aside(&self, log: &Log) -> Result<(), LogError> {
+    pub(crate) fn set_aside(&self, log: &Log) -> Result<(), LogError> {
         let _critical = self.disk.critical()?;
         self.disk.discard_journaled(&log.name, ALL_SEGMENTS, || log.flush().map(drop))?;
         log.write_buffer()?;

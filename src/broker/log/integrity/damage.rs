@@ -14,7 +14,7 @@ use crate::log::{
 
 /// The offsets of a segment that cannot be read completely.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DamagedRange {
+pub(crate) struct DamagedRange {
     /// Never empty, and never below the log start offset.
     pub offsets: Range<Offset>,
     /// Names the file and what is wrong with it.
@@ -54,7 +54,7 @@ impl State {
 impl Log {
     /// The damaged ranges, oldest first. Does no I/O.
     #[must_use]
-    pub fn damaged_ranges(&self) -> Vec<DamagedRange> {
+    pub(crate) fn damaged_ranges(&self) -> Vec<DamagedRange> {
         let state = self.state.read();
         let ranges = state.spans().filter_map(|(segment, end)| {
             let cause = segment.damage()?.cause.clone();
@@ -98,7 +98,7 @@ impl Log {
     ///
     /// # Errors
     /// If the disk fails or the log is closed.
-    pub fn mark_lost_tail(&self, lost: LostTail) -> Result<(), LogError> {
+    pub(crate) fn mark_lost_tail(&self, lost: LostTail) -> Result<(), LogError> {
         self.change_lost_tail(|earlier| Some(lost.merge(earlier)))
     }
 
@@ -106,7 +106,7 @@ impl Log {
     ///
     /// # Errors
     /// If the disk fails or the log is closed.
-    pub fn clear_lost_tail(&self) -> Result<(), LogError> {
+    pub(crate) fn clear_lost_tail(&self) -> Result<(), LogError> {
         if self.lost_tail().is_some() {
             self.flush()?;
         }

@@ -24,7 +24,7 @@ impl Log {
     /// The first offset of a transaction that is open, or whose marker is not below
     /// `high_watermark`. The last stable offset is the lower of the two.
     #[must_use]
-    pub fn first_unstable_offset(&self, high_watermark: Offset) -> Option<Offset> {
+    pub(crate) fn first_unstable_offset(&self, high_watermark: Offset) -> Option<Offset> {
         let state = self.state.read();
         let first = state.producers.first_unstable_offset(high_watermark)?;
         let first = first.plus(CoordinationBug::StableOffsetOffByOne.is_planted().into());
@@ -32,7 +32,7 @@ impl Log {
     }
 
     /// Lets the log forget the transactions and undo entries below the high watermark.
-    pub fn high_watermark_moved(&self, high_watermark: Offset) {
+    pub(crate) fn high_watermark_moved(&self, high_watermark: Offset) {
         self.release_transactions(high_watermark);
     }
 

@@ -207,7 +207,7 @@ impl Log {
     ///
     /// # Errors
     /// If the disk fails or the log is closed.
-    pub fn install_history(&self, history: &History) -> Result<(), LogError> {
+    pub(crate) fn install_history(&self, history: &History) -> Result<(), LogError> {
         let _critical = self.disk.critical()?;
         self.truncate_fully_and_start_at(history.start)?;
         if self.mirror_epochs() == MirrorEpochs::NONE {

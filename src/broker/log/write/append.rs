@@ -57,7 +57,7 @@ impl Log {
     ///
     /// # Errors
     /// See [`AppendError`]. Nothing was appended then.
-    pub fn append_stamped(
+    pub(crate) fn append_stamped(
         &self,
         batches: &[Bytes],
         how: Append,

@@ -187,7 +187,7 @@ impl Log {
     ///
     /// # Errors
     /// Where the disk fails.
-    pub fn checkpoint_epochs(&self) -> Result<(), LogError> {
+    pub(crate) fn checkpoint_epochs(&self) -> Result<(), LogError> {
         // The epochs that a truncation in progress has removed may return after a crash.
         let (_files, flusher) = (self.lock_files(), self.flusher());
         self.check_open()?;

@@ -332,7 +332,7 @@ impl Log {
 
     /// Raises the log start offset, as far as the log's end. The segments below go with the next
     /// [`Self::apply_retention`].
-    pub fn raise_start(&self, to: Offset) {
+    pub(crate) fn raise_start(&self, to: Offset) {
         let mut state = self.state.write();
         state.log_start_offset = to.min(state.log_end_offset).max(state.log_start_offset);
     }

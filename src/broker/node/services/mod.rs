@@ -41,8 +41,9 @@ use crate::{
     api::{Api, Context},
     observability::Registry,
 };
+pub(crate) use launch::ServiceListener;
 pub(super) use launch::{AttachConsole, CreateConsole, Reserved, StartLinks};
-pub use launch::{ConsoleParts, Launcher, Launchers, ServiceListener};
+pub use launch::{ConsoleParts, Launcher, Launchers};
 
 /// How long a stopping node waits for its services.
 const STOP_MAX: Duration = Duration::from_secs(8);

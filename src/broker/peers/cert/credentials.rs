@@ -72,7 +72,7 @@ impl Credentials {
 
     /// When the last of the trusted certificates ends.
     #[must_use]
-    pub const fn ca_not_after_ms(&self) -> i64 {
+    pub(crate) const fn ca_not_after_ms(&self) -> i64 {
         self.ca_not_after_ms
     }
 

@@ -74,7 +74,7 @@ impl Identity {
     ///
     /// # Errors
     /// Where it does not name exactly one identity.
-    pub fn of_certificate(der: &[u8]) -> Result<Self, IdentityError> {
+    pub(crate) fn of_certificate(der: &[u8]) -> Result<Self, IdentityError> {
         let (_, certificate) =
             X509Certificate::from_der(der).map_err(|_| IdentityError::Malformed)?;
         let mut uris = uris(&certificate)?.into_iter().filter(|uri| uri.starts_with(SCHEME));

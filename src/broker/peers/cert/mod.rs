@@ -39,13 +39,14 @@ mod summary;
 mod tests;
 mod watch;
 
+pub(crate) use self::identity::IdentityError;
 pub(crate) use self::{automatic::claimed_fingerprint, renewal::Renewal};
 pub use self::{automatic::export_ca, files::new_secret, listener::development_listener};
 pub use self::{
     credentials::Credentials,
     error::{CertError, Role},
     files::{Files, NewNode, Request, development, new_ca, new_node, new_request},
-    identity::{Identity, IdentityError, ParseIdentityError},
+    identity::Identity,
     summary::{Summary, read_summaries},
-    watch::{EXPIRY_WARNING, Watch, WatchConfig},
+    watch::{Watch, WatchConfig},
 };

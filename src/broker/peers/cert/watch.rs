@@ -13,7 +13,7 @@ use tracing::{error, info, warn};
 use super::{credentials::Credentials, error::CertError, files::Files, summary::day};
 
 /// How long before its end a certificate is warned of.
-pub const EXPIRY_WARNING: Duration = Duration::from_secs(30 * 24 * 3600);
+pub(crate) const EXPIRY_WARNING: Duration = Duration::from_secs(30 * 24 * 3600);
 /// How often the warning is repeated.
 const WARN_EVERY: Duration = Duration::from_secs(24 * 3600);
 

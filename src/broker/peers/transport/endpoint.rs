@@ -311,7 +311,7 @@ impl Transport {
     ///
     /// # Errors
     /// Where nobody answers, or nobody whom this node may talk to.
-    pub async fn discover(
+    pub(crate) async fn discover(
         &self,
         address: &Address,
         deadline: Instant,
@@ -406,7 +406,7 @@ impl Transport {
     ///
     /// # Errors
     /// Where they cannot be used; the old ones stay in use.
-    pub fn set_credentials(&self, credentials: &Credentials) -> Result<(), TlsError> {
+    pub(crate) fn set_credentials(&self, credentials: &Credentials) -> Result<(), TlsError> {
         let shared = &self.shared;
         debug_assert_eq!(credentials.identity(), shared.identity, "the watch refuses others");
         let liveness =

@@ -147,7 +147,7 @@ impl ConnectError {
 
     /// Whether somebody has to do something before it can work: a matter of identity or trust.
     #[must_use]
-    pub fn is_refusal(&self) -> bool {
+    pub(crate) fn is_refusal(&self) -> bool {
         match self {
             Self::Refused { .. } => true,
             Self::Ended { source, .. } => is_rejection(source),
@@ -343,7 +343,7 @@ pub enum CallError {
 impl CallError {
     /// Whether the peer may have served the request nevertheless.
     #[must_use]
-    pub const fn may_have_been_served(&self) -> bool {
+    pub(crate) const fn may_have_been_served(&self) -> bool {
         matches!(self, Self::TimedOut(_) | Self::Lost { .. })
     }
 }

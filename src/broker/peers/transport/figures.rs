@@ -148,7 +148,7 @@ impl Transport {
     /// About how much processor time encryption, packets and timers have taken. What is done with
     /// what was carried is not in it.
     #[must_use]
-    pub fn cpu_seconds(&self) -> f64 {
+    pub(crate) fn cpu_seconds(&self) -> f64 {
         self.shared().meter.seconds()
     }
 

@@ -79,20 +79,22 @@ use ottla_core::{
 };
 use tokio::time::Instant;
 
+pub(crate) use self::error::TlsError;
 pub(crate) use self::frames::FrameBatch;
 pub use self::spread::Options;
 pub use self::{
     endpoint::Transport,
-    error::{
-        CallError, ConnectError, NotServed, OpenError, RefuseError, StartError, StreamError,
-        TlsError,
-    },
+    error::{ConnectError, NotServed, OpenError, StartError},
     figures::{Figure, LinkStatus},
-    hello::{HelloError, Lane, VERSIONS},
+    hello::{Lane, VERSIONS},
     resolve::{Resolve, SystemResolver},
     socket::{Datagrams, Socket},
-    stream::{Stream, StreamReceiver, StreamSender},
+    stream::Stream,
     traffic::Traffic,
+};
+pub(crate) use self::{
+    error::{CallError, RefuseError, StreamError},
+    stream::{StreamReceiver, StreamSender},
 };
 
 /// How the transport runs.

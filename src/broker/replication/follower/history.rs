@@ -8,7 +8,7 @@ use crate::{log::History, replication::subscription::Session};
 
 impl Follower {
     /// The leader has responded to a subscription with the state at its local start offset.
-    pub fn handle_history(&mut self, session: Session, history: History, now_ms: u64) {
+    pub(crate) fn handle_history(&mut self, session: Session, history: History, now_ms: u64) {
         if !matches!(self.state, State::Subscribing(asked, _) if asked == session) {
             return;
         }
@@ -24,7 +24,7 @@ impl Follower {
     }
 
     /// The history that the [`Action::StartAt`] just polled must install, if any.
-    pub fn take_history(&mut self) -> Option<History> {
+    pub(crate) fn take_history(&mut self) -> Option<History> {
         self.history.take().map(|history| *history)
     }
 }

@@ -38,7 +38,7 @@ use ottla_core::{
     protocol::batch::Header,
 };
 
-pub use self::batches::PushError;
+pub(crate) use self::batches::PushError;
 pub use self::log_start::LogStartCheckpoint;
 use self::{conflict::Probe, invariants::Checked, log_start::LogStart};
 use super::{
@@ -224,7 +224,7 @@ impl Follower {
 
     /// Whether its log is a prefix of the leader's, and batches come in.
     #[must_use]
-    pub const fn is_following(&self) -> bool {
+    pub(crate) const fn is_following(&self) -> bool {
         matches!(self.state, State::Following(_))
     }
 
@@ -286,7 +286,7 @@ impl Follower {
     }
 
     /// Other settings are in force.
-    pub fn set_flush_messages(&mut self, flush_messages: i64) {
+    pub(crate) fn set_flush_messages(&mut self, flush_messages: i64) {
         self.config.flush_messages = flush_messages;
         self.acknowledge();
     }

@@ -41,7 +41,7 @@ impl Leader {
     /// Whether the required log start offset has not been sent to a follower yet. Such a push is
     /// neither delayed nor throttled.
     #[must_use]
-    pub fn owes_log_start(&self, node: NodeId) -> bool {
+    pub(crate) fn owes_log_start(&self, node: NodeId) -> bool {
         self.followers.get(&node).is_some_and(|follower| {
             follower.told.unwrap_or_default().log_start_offset < self.required_log_start
         })

@@ -232,12 +232,6 @@ impl Leader {
         self.registration.leader_epoch
     }
 
-    /// Where the log ended when it took over.
-    #[must_use]
-    pub const fn epoch_start(&self) -> Offset {
-        self.epoch_start
-    }
-
     /// Where the log ends.
     #[must_use]
     pub const fn log_end_offset(&self) -> Offset {
@@ -275,7 +269,7 @@ impl Leader {
     /// Whether a replica in sync is not served at present: nothing more is committed until it is back,
     /// or the controller has taken it out of the ISR.
     #[must_use]
-    pub fn misses_replica(&self) -> bool {
+    pub(crate) fn misses_replica(&self) -> bool {
         let is_served = |node| self.followers.get(node).is_some_and(|one| one.session.is_some());
         let mut others = self.registration.isr.iter().filter(|node| **node != self.config.node);
         others.any(|node| !is_served(node))

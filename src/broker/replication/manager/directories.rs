@@ -30,7 +30,7 @@ pub(in crate::replication) enum PlaceError {
 }
 
 /// The replicas of this node whose directory the image does not name as it is.
-pub type Misplaced = BTreeMap<TopicPartition, DirectoryId>;
+pub(crate) type Misplaced = BTreeMap<TopicPartition, DirectoryId>;
 
 /// How many logs were placed in each directory but are not created yet.
 #[derive(Default)]

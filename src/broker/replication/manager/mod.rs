@@ -204,7 +204,7 @@ impl Partitions {
     /// Says whether the controller answers this node. While it does not, others may lead what this node
     /// led: where a replica in sync is missing, too, clients are sent away instead of waiting here for
     /// what may never be committed. What is committed is still served.
-    pub fn set_out_of_touch(&self, is_so: bool) {
+    pub(crate) fn set_out_of_touch(&self, is_so: bool) {
         let was_so = self.shared.out_of_touch.swap(is_so, Ordering::Relaxed);
         if is_so && !was_so {
             self.all().iter().for_each(Partition::handle_deadline);
@@ -265,7 +265,7 @@ impl Partitions {
 
     /// How many replicas should be here and could not be opened.
     #[must_use]
-    pub fn offline_count(&self) -> usize {
+    pub(crate) fn offline_count(&self) -> usize {
         self.offline.read().len()
     }
 
@@ -281,7 +281,7 @@ impl Partitions {
     }
 
     /// Stops leading and following everywhere, so that whoever waits is told. The logs stay open.
-    pub fn rest_all(&self) {
+    pub(crate) fn rest_all(&self) {
         for partition in self.all() {
             partition.rest();
         }

@@ -33,7 +33,7 @@ const FUTURE_BYTES: usize = 40;
 
 /// Why a replica does not move.
 #[derive(Debug, Clone, thiserror::Error)]
-pub enum MoveError {
+pub(crate) enum MoveError {
     /// This node has no such directory.
     #[error("{path} is not in log.dirs of this node")]
     NoDirectory {
@@ -166,7 +166,7 @@ impl Partitions {
     ///
     /// # Errors
     /// See [`MoveError`]. A replica that is not here yet is begun in that directory once it comes.
-    pub async fn move_replica(
+    pub(crate) async fn move_replica(
         &self,
         topic: &str,
         id: Option<TopicPartition>,

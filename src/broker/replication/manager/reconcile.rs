@@ -96,7 +96,7 @@ impl Partitions {
     ///
     /// # Errors
     /// Where the node stops.
-    pub async fn reconcile(&self, image: &MetadataImage) -> Result<(), OpenError> {
+    pub(crate) async fn reconcile(&self, image: &MetadataImage) -> Result<(), OpenError> {
         let configs = TopicConfigs::new(&self.config.node, image);
         let mine: BTreeSet<_> = image.partitions_of(self.config.node.node_id).collect();
         self.know_oneself(image);

@@ -27,7 +27,6 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use ottla_core::base::{BlockingStopped, DirectoryId, TopicPartition};
 
-use super::moves::remove_left;
 use crate::{
     control::metadata::MetadataImage,
     log::{LogDirectory, Space},
@@ -125,18 +124,7 @@ impl Partitions {
     }
 
     /// Assigns these replicas to other directories, which is then reported to the controller. Returns
-    /// how many fit. Blocks.
-    pub fn place_anew(&self, image: &MetadataImage, lost: Vec<Lost>) -> usize {
-        let spaces =
-            self.working_directories().map(|one| (Arc::clone(one), one.space_limit().ok()));
-        let planned = self.plan_replacements(lost, spaces.collect());
-        for (directory, name) in self.stale_copies(image, &planned) {
-            remove_left(&directory, &name);
-        }
-        self.report_replacements(planned)
-    }
-
-    /// Like [`Self::place_anew`], on the directories' threads. A stalled directory gets no replicas.
+    /// how many fit. A stalled directory gets no replicas.
     pub(crate) async fn replace_lost(
         &self,
         image: &MetadataImage,

@@ -221,13 +221,13 @@ impl Records {
 impl Partition {
     /// The end of what this replica knows to be committed and decided, whether it leads or not.
     #[must_use]
-    pub fn stable_end(&self) -> Offset {
+    pub(crate) fn stable_end(&self) -> Offset {
         let inner = self.inner.lock();
         self.last_stable_offset(&inner, inner.high_watermark)
     }
 
     /// Waits until it does what the metadata said last: an append or a cut may have to end first.
-    pub async fn role_taken_up(self: &Arc<Self>) {
+    pub(crate) async fn role_taken_up(self: &Arc<Self>) {
         let wait = FetchWait::missing(i64::MAX);
         let _guard = self.wait(Arc::clone(&wait));
         while self.inner.lock().next_role.is_some() {
@@ -239,7 +239,7 @@ impl Partition {
     ///
     /// # Errors
     /// Where this node does not lead, or not for long enough to know.
-    pub fn visible_end(&self, isolation: Isolation) -> Result<Offset, FetchError> {
+    pub(crate) fn visible_end(&self, isolation: Isolation) -> Result<Offset, FetchError> {
         let inner = self.inner.lock();
         let leader = inner.role.leader().ok_or(FetchError::NotLeader)?;
         let high_watermark =
@@ -287,7 +287,7 @@ impl Partition {
     ///
     /// # Errors
     /// Where it is not the one in which this node leads, or serves.
-    pub fn check_leader_epoch(
+    pub(crate) fn check_leader_epoch(
         &self,
         believed: LeaderEpoch,
         source: Source,

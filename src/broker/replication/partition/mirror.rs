@@ -59,7 +59,7 @@ impl Partition {
     /// This node's leadership of a read-only mirror in `leader_epoch`. Waits for a pending role
     /// change and its truncation. `None` if the node then does not lead in that epoch, if the
     /// partition is writable, or if its log is offline.
-    pub async fn mirror_log(
+    pub(crate) async fn mirror_log(
         self: &Arc<Self>,
         leader_epoch: LeaderEpoch,
     ) -> Option<Arc<dyn MirrorLog>> {

@@ -59,7 +59,8 @@ use tokio::{task::AbortHandle, time::Instant};
 
 pub use self::append::Carrier;
 pub(super) use self::deletion::StartCheckpoints;
-pub use self::fetch::{FetchError, Fetched, Isolation, Source};
+pub(crate) use self::fetch::FetchError;
+pub use self::fetch::{Fetched, Isolation, Source};
 pub(crate) use self::fetch::{Offsets, PartitionRead, ReadRequest, Records};
 pub(crate) use self::transactions::{TxnGuard, TxnProtocol};
 use self::{
@@ -352,7 +353,7 @@ impl Partition {
 
     /// Whether this node leads and has too few replicas in sync to take an `acks=all` write.
     #[must_use]
-    pub fn is_under_min_isr(&self) -> bool {
+    pub(crate) fn is_under_min_isr(&self) -> bool {
         self.inner.lock().role.leader().is_some_and(|leader| !leader.has_min_isr())
     }
 

@@ -170,7 +170,7 @@ impl Partition {
 
     /// Appends a transaction marker. The outcome arrives when it is committed. A retry is appended
     /// again, so that it too is acknowledged only when the transaction's end is durable.
-    pub fn append_marker(
+    pub(crate) fn append_marker(
         self: &Arc<Self>,
         marker: Marker,
     ) -> oneshot::Receiver<Result<Appended, AppendError>> {

@@ -15,7 +15,7 @@ mod tests;
 mod up;
 mod writer;
 
-pub use self::up::Opener;
+pub(crate) use self::up::Opener;
 pub(super) use self::{
     down::{Downstream, Permit, serve},
     queue::Priority,

@@ -45,7 +45,7 @@ const UNUSED_INTERVAL: Duration = Duration::from_secs(10);
 const SESSION_BITS: u32 = 28;
 
 /// Opens streams to other nodes.
-pub type Opener = Arc<
+pub(crate) type Opener = Arc<
     dyn Fn(NodeId, StreamClass, Instant) -> BoxFuture<'static, Result<Stream, OpenError>>
         + Send
         + Sync,

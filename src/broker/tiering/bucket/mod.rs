@@ -28,17 +28,20 @@ mod tokens;
 use std::{fmt::Debug, ops::Range, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+pub use claim::Claim;
+pub(crate) use claim::ClaimError;
 pub(crate) use claim::{CLAIM_KEY, StoredClaim};
-pub use claim::{Claim, ClaimError};
 pub use error::{BucketError, ErrorKind};
 use futures::future::BoxFuture;
 pub(crate) use heartbeat::{
     HEARTBEAT_KEY, Heartbeat, HeartbeatWriter, Metadata, Position, STALE_INTERVALS, interval_for,
 };
-pub use location::{SetupError, Store};
+pub(crate) use location::SetupError;
+pub use location::Store;
 pub(crate) use probe::{probe, probe_as};
+pub(crate) use remote::Claimed;
 pub(crate) use remote::{CLAIM_LEASE, Expected, Keeper};
-pub use remote::{Claimed, Remote, Status};
+pub use remote::{Remote, Status};
 pub use simulated::{Faults, SimulatedBucket};
 #[cfg(test)]
 pub(crate) use tests::mock::throttling_s3;

@@ -53,7 +53,7 @@ enum Attempt {
 impl Cluster {
     /// Searches for the leader whenever none is known, until the quorum stops. `say` receives the
     /// reason why there is none, if it is known.
-    pub async fn stay_known(self, say: impl Fn(Option<String>)) {
+    pub(crate) async fn stay_known(self, say: impl Fn(Option<String>)) {
         let Some(quorum) = self.quorum() else { return };
         let mut status = quorum.watch_status();
         while status.wait_for(|status| status.raft.leader.is_none()).await.is_ok() {

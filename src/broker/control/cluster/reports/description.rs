@@ -121,7 +121,7 @@ impl Cluster {
 
     /// The same for a node that does not run: asks the leaders that its seeds know. None where no
     /// leader that a majority confirms answers.
-    pub async fn describe_from_outside(&self, deadline: Instant) -> Option<Description> {
+    pub(crate) async fn describe_from_outside(&self, deadline: Instant) -> Option<Description> {
         for (_, seed) in self.ask_seeds().await {
             let Seed::Node(peer, standing) = seed else { continue };
             let Some(leader) = &standing.leader else { continue };

@@ -167,12 +167,12 @@ impl LagFigures {
 }
 
 /// Says what this node holds and does.
-pub type SayFigures = Box<dyn Fn() -> Option<NodeFigures> + Send + Sync>;
+pub(crate) type SayFigures = Box<dyn Fn() -> Option<NodeFigures> + Send + Sync>;
 
 impl Cluster {
     /// Whoever asks for this node's figures is told what `say` returns: none once the node has
     /// stopped. Once. It must neither block nor hold the cluster.
-    pub fn serve_figures(&self, say: SayFigures) {
+    pub(crate) fn serve_figures(&self, say: SayFigures) {
         drop(self.0.figures.set(say));
     }
 

@@ -36,7 +36,7 @@ use tokio::{
 };
 
 use super::{Controller, Decision, ENTRY_MAX_BYTES, Request, Response, wire};
-pub use crate::control::metadata::RequestId;
+pub(crate) use crate::control::metadata::RequestId;
 use crate::control::{
     metadata::{ANSWER_MAX_BYTES, Batch, MetadataImage, records::RequestRecord},
     quorum::{Handle, ProposeError, ReadError, Speculation, Status},

@@ -30,7 +30,7 @@ use crate::control::metadata::{
     MetadataImage,
     records::{LastLinkIdRecord, LinkRecord},
 };
-pub use request::{LinkChangeRequest, LinkChangeResponse};
+pub(crate) use request::{LinkChangeRequest, LinkChangeResponse};
 
 pub(super) const LINKS_MAX: usize = 64;
 /// Leaves capacity in an entry for the fields that a pause or a cutover sets.

@@ -161,7 +161,7 @@ pub fn decode_request(mut bytes: Bytes) -> Result<(Request, Option<RequestId>), 
 ///
 /// # Errors
 /// If the codec cannot express it.
-pub fn encode_response(response: &Response) -> Result<Bytes, WireError> {
+pub(crate) fn encode_response(response: &Response) -> Result<Bytes, WireError> {
     let mut bytes = BytesMut::new();
     put_kind(response.kind(), &mut bytes);
     if let Kind::Kafka(api, version) = response.kind() {

@@ -44,14 +44,13 @@ use raft::{
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
+pub(crate) use self::members::ChangeError;
 pub(super) use self::members::Proposal;
+pub(crate) use self::types::{CAUGHT_UP_MAX_ENTRIES, CoreStatus, PeerProgress, Proposed};
 pub use self::{
     bug::Bug,
-    members::{Change, ChangeError},
-    types::{
-        Apply, CAUGHT_UP_MAX_ENTRIES, Committed, CoreConfig, CoreError, CoreStatus, Effects,
-        PeerProgress, Proposed,
-    },
+    members::Change,
+    types::{Apply, Committed, CoreConfig, CoreError, Effects},
 };
 use self::{
     evidence::Evidence, extension::Extension, large_appends::LargeAppends, point::snapshot_at,
@@ -260,7 +259,7 @@ impl Core {
 
     /// Whether a leader could answer a linearizable read: it has committed in its own term.
     #[must_use]
-    pub fn can_read(&self) -> bool {
+    pub(crate) fn can_read(&self) -> bool {
         self.is_leader() && self.raw.raft.commit_to_current_term()
     }
 
@@ -588,7 +587,7 @@ impl Core {
     /// Up to where the log is to be forgotten, if the image is stored up to `stored`: it keeps
     /// `entries` and `bytes` for a peer that was away, and becomes no larger than twice either.
     #[must_use]
-    pub fn compaction_point(&self, stored: u64, entries: u64, bytes: u64) -> Option<u64> {
+    pub(crate) fn compaction_point(&self, stored: u64, entries: u64, bytes: u64) -> Option<u64> {
         let (truncated, sizes) = (self.truncated().0, self.raw.store().sizes());
         let is_long = stored.saturating_sub(truncated) >= 2 * entries.max(1);
         let by_entries = is_long.then(|| stored - entries);

@@ -15,7 +15,7 @@ use crate::control::quorum::{
 };
 
 /// A peer that misses at most this many entries is as good as up to date.
-pub const CAUGHT_UP_MAX_ENTRIES: u64 = 128;
+pub(crate) const CAUGHT_UP_MAX_ENTRIES: u64 = 128;
 
 /// Bounds and intervals of the core. Ticks are the shell's.
 #[derive(Debug, Clone)]

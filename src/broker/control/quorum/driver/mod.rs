@@ -38,7 +38,8 @@ use tokio::{
 };
 
 pub(super) use self::apply::load_image;
-pub use self::snapshot::{Position, SnapshotError, SnapshotSink, SnapshotSource};
+pub use self::snapshot::Position;
+pub(crate) use self::snapshot::{SnapshotError, SnapshotSink, SnapshotSource};
 use super::{
     core::{Core, CoreConfig, CoreError},
     handle::{Command, Handle, Inbound, Published, Shared, Status},
@@ -216,9 +217,11 @@ pub trait Peers: Send + Sync + 'static {
 }
 
 /// There are no other peers.
+#[cfg(test)]
 #[derive(Debug, Clone, Copy)]
-pub struct NoPeers;
+pub(crate) struct NoPeers;
 
+#[cfg(test)]
 impl Peers for NoPeers {
     fn send(&self, _: Vec<Message>) {}
 

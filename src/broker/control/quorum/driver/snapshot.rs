@@ -219,7 +219,7 @@ pub(in crate::control::quorum) enum Receive {
 
 /// Takes a snapshot in. See the module.
 #[derive(Debug)]
-pub struct SnapshotSink {
+pub(crate) struct SnapshotSink {
     id: SnapshotId,
     header: Message,
     position: Position,
@@ -249,7 +249,7 @@ impl SnapshotSink {
 
     /// Behind what the sender is to go on.
     #[must_use]
-    pub const fn position(&self) -> &Position {
+    pub(crate) const fn position(&self) -> &Position {
         &self.position
     }
 
@@ -257,7 +257,7 @@ impl SnapshotSink {
     ///
     /// # Errors
     /// After any the sink is of no use any more.
-    pub async fn put(&mut self, chunk: Bytes) -> Result<&Position, SnapshotError> {
+    pub(crate) async fn put(&mut self, chunk: Bytes) -> Result<&Position, SnapshotError> {
         let pairs = decode(chunk)?;
         if pairs.first().map(|(key, _)| Some(key) <= self.position.0.as_ref()) == Some(true) {
             return Err(SnapshotError::Malformed);
@@ -273,7 +273,7 @@ impl SnapshotSink {
     ///
     /// # Errors
     /// Where it is of no use any more.
-    pub async fn finish(self) -> Result<(), SnapshotError> {
+    pub(crate) async fn finish(self) -> Result<(), SnapshotError> {
         let (id, header) = (self.id, self.header);
         ask(&self.commands, |reply| Receive::Finish { id, header, reply }).await
     }

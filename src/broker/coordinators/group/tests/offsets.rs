@@ -6,9 +6,9 @@ use kafka_protocol::messages::{
 };
 
 use super::*;
-use crate::coordinators::group::{
-    partition_for,
-    state::{Change, CommittedOffset, GroupMetadata, MemberMetadata, MirrorCommit, OffsetTopic},
+use crate::coordinators::coordinator::partition_for;
+use crate::coordinators::group::state::{
+    Change, CommittedOffset, GroupMetadata, MemberMetadata, MirrorCommit, OffsetTopic,
 };
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;

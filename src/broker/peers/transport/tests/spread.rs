@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::peers::transport::hello::Hello;
+use crate::peers::transport::hello::{Hello, HelloError};
 
 const MIB: usize = 1 << 20;
 

@@ -93,7 +93,7 @@ async fn a_replica_begins_anew_in_the_directory_that_it_has_left() {
     let (dirs, partitions) = moved().await;
     fail(&dirs[1], &partitions.directories()[1]);
     let lost = saying(&[OTHER], directory::LOST);
-    assert_eq!(partitions.place_anew(&lost, partitions.lost(&lost)), 1);
+    assert_eq!(partitions.replace_lost(&lost, partitions.lost(&lost)).await.unwrap(), 1);
     assert_eq!(to_tell(&partitions), Some(OLD));
     partitions.reconcile(&saying(&[OTHER], OLD)).await.unwrap();
     assert_eq!(partitions.lookup(AT).unwrap().log().log_end_offset(), Offset::ZERO);
@@ -107,7 +107,6 @@ async fn a_lost_replica_is_placed_on_a_volume_that_reports_no_size() {
     let lost = saying(&[OTHER], directory::LOST);
     assert_eq!(partitions.replace_lost(&lost, partitions.lost(&lost)).await.unwrap(), 1);
     assert_eq!(to_tell(&partitions), Some(OLD));
-    assert_eq!(partitions.place_anew(&lost, partitions.lost(&lost)), 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -35,7 +35,7 @@ impl Cluster {
 
     /// While this node leads, promotes learners up to the target and spreads the voters over the
     /// racks. It never promotes a node that an operator has removed.
-    pub async fn keep_voters(self, mut stop: watch::Receiver<bool>) {
+    pub(crate) async fn keep_voters(self, mut stop: watch::Receiver<bool>) {
         let Some(quorum) = self.quorum() else { return };
         let mut pending: Option<(Step, Instant)> = None;
         loop {
