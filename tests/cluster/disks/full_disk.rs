@@ -164,6 +164,8 @@ async fn each_way_to_delete_frees_space_before_the_next_retention_check() {
     node.create_topic("bulk").await;
     fill(&node, "bulk").await;
     node.stop().await;
+    // The shutdown removes the journal, which can free more than the reserve.
+    machine.first().set_capacity(Some(VOLUME_BYTES - free_bytes(machine.first()) + 2 * MIB));
 
     let node = TestCluster::standalone(&machine, &settings).await;
     is_blocked(&node, true).await;
