@@ -66,7 +66,7 @@ pub(crate) const BROKER: &[(&str, &[Rule])] = &[
             quorum"),
         // Bootstrap, joining, Raft over the transport, snapshots, controller routing, voters,
         // calls between replicas, damage reports.
-        ("cluster", "base config transport metadata quorum controller"),
+        ("cluster", "base protocol config transport metadata quorum controller"),
     ]),
     ("access", &[
         // Listeners, TLS, connections, limits, response writing.
@@ -101,7 +101,7 @@ pub(crate) const BROKER: &[(&str, &[Rule])] = &[
         // Reads evicted records from the object store: cache, downloads, read-ahead.
         ("tier_reader", "base protocol config log bucket tier"),
         // Metadata backups, and the restore of a cluster or a topic from the object store.
-        ("backup", "base protocol link config log metadata coordinator share group bucket \
+        ("backup", "base protocol link security config log metadata coordinator share group bucket \
             tier"),
     ]),
     ("replication", &[

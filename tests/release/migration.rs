@@ -169,6 +169,8 @@ fn a_recovered_quorum_migrates_without_its_lost_nodes() {
 
         let survivor = site.start_as(&current_binary(), 1, ports, &seeds, "");
         wait_until_ready(&survivor);
+        // The nodes stopped in turn, so the survivor had left some of the ISRs.
+        eventually(|| survivor.command("topic elect-leaders --all --unclean --execute"));
         check_contents(&survivor, &site.reads());
     }
 }

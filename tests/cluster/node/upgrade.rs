@@ -55,7 +55,7 @@ async fn a_users_topic_with_the_audit_logs_name_is_an_ordinary_topic() {
     assert_eq!(node.consume(AUDIT_TOPIC).await.len(), 1);
     let raise = format!("feature upgrade {AUDIT_TOPIC_VERSION}=1");
     node.command(&raise).await.assert(1, "delete it first");
-    node.command(&format!("topic delete {AUDIT_TOPIC} --yes")).await.assert(0, "");
+    node.command(&format!("topic delete {AUDIT_TOPIC}")).await.assert(0, "");
     node.command(&raise).await.assert(0, "");
     node.command(&format!("topic create {AUDIT_TOPIC}")).await.assert(1, "Only nodes create");
     node.stop().await;
