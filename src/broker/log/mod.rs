@@ -67,7 +67,6 @@ pub(crate) use integrity::patch::{LiveRecords, LiveScan, Patch, PatchError};
 pub(crate) use integrity::repair_source::{RepairSource, Surveys};
 pub(crate) use integrity::scrub::Scrub;
 pub(crate) use mirror::MirrorEpochs;
-pub(crate) use partition::Appended;
 pub use partition::{Append, Log};
 pub(crate) use partition::{FileSlice, StampedHeader};
 pub(crate) use producers::ActiveProducer;

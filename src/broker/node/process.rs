@@ -1,12 +1,6 @@
 //! A node as a process: `ottla server` and `ottla dev`.
 
-use std::{
-    collections::BTreeMap,
-    io,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::Duration};
 
 use futures::FutureExt as _;
 use ottla_core::{

@@ -32,14 +32,14 @@ const LOGIN_DECODED_MAX_BYTES: usize = 4 << 10;
 
 /// Handles the requests of client connections.
 #[derive(Debug, Clone)]
-pub struct Api {
+pub(crate) struct Api {
     context: Context,
 }
 
 impl Api {
     /// Creates a handler that serves requests from `context`.
     #[must_use]
-    pub const fn new(context: Context) -> Self {
+    pub(crate) const fn new(context: Context) -> Self {
         Self { context }
     }
 }

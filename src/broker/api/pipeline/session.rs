@@ -43,7 +43,7 @@ const SESSION_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 /// The state of one connection.
 #[derive(Debug)]
-pub struct Session(Mutex<State>);
+pub(crate) struct Session(Mutex<State>);
 
 #[derive(Debug)]
 struct State {

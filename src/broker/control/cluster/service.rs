@@ -19,7 +19,7 @@ use crate::{
 
 /// Serves the transport. Holds the cluster weakly, as the cluster holds the transport.
 #[derive(Clone)]
-pub struct Plane(Weak<Shared>);
+pub(crate) struct Plane(Weak<Shared>);
 
 impl std::fmt::Debug for Plane {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

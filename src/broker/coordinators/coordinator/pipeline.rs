@@ -63,7 +63,7 @@ struct Chunk<S: Shard> {
 /// [`committed`](Self::committed), [`failed`](Self::failed). *Outputs*:
 /// [`take_batch`](Self::take_batch), [`take_replies`](Self::take_replies),
 /// [`next_deadline`](Self::next_deadline).
-pub struct Pipeline<S: Shard> {
+pub(crate) struct Pipeline<S: Shard> {
     shard: S,
     /// What the committed records make up.
     settled: S::Checkpoint,
@@ -76,7 +76,7 @@ pub struct Pipeline<S: Shard> {
 
 impl<S: Shard> Pipeline<S> {
     /// A pipeline for a shard whose log has been replayed, with batches up to `max_batch_bytes`.
-    pub fn new(mut shard: S, max_batch_bytes: usize, now: Now) -> Self {
+    pub(crate) fn new(mut shard: S, max_batch_bytes: usize, now: Now) -> Self {
         let settled = shard.checkpoint();
         shard.committed(&settled);
         let mut effects = Effects::new();
@@ -93,7 +93,8 @@ impl<S: Shard> Pipeline<S> {
     }
 
     /// The shard, to look at.
-    pub fn shard(&self) -> &S {
+    #[cfg(test)]
+    pub(crate) fn shard(&self) -> &S {
         &self.shard
     }
 
@@ -107,12 +108,12 @@ impl<S: Shard> Pipeline<S> {
     }
 
     /// Bytes decided and not yet committed.
-    pub fn pending_bytes(&self) -> usize {
+    pub(crate) fn pending_bytes(&self) -> usize {
         self.in_flight.iter().chain(&self.waiting).map(|chunk| chunk.size_bytes).sum()
     }
 
     /// Puts a request to the shard.
-    pub fn request(&mut self, token: Token, request: S::Request, now: Now) {
+    pub(crate) fn request(&mut self, token: Token, request: S::Request, now: Now) {
         let mut effects = Effects::new();
         self.shard.handle(token, request, now, &mut effects);
         self.absorb(effects, now);
@@ -126,7 +127,7 @@ impl<S: Shard> Pipeline<S> {
     }
 
     /// Lets the shard act on its timers.
-    pub fn expire(&mut self, now: Now) {
+    pub(crate) fn expire(&mut self, now: Now) {
         let mut effects = Effects::new();
         self.shard.expire(now, &mut effects);
         self.absorb(effects, now);
@@ -162,7 +163,7 @@ impl<S: Shard> Pipeline<S> {
     }
 
     /// Reports that the append in flight is committed.
-    pub fn committed(&mut self, now: Now) {
+    pub(crate) fn committed(&mut self, now: Now) {
         assert!(!self.in_flight.is_empty(), "an outcome was reported without an append in flight");
         let mut continuations = vec![];
         for chunk in self.in_flight.drain(..) {
@@ -178,7 +179,7 @@ impl<S: Shard> Pipeline<S> {
     /// that wait for a record fail.
     ///
     /// If the batches may be in the log, call [`unload`](Self::unload) instead.
-    pub fn failed(&mut self, error: AppendError, now: Now) {
+    pub(crate) fn failed(&mut self, error: AppendError, now: Now) {
         assert!(error.is_refusal(), "cannot roll back an append that may be in the log: {error}");
         // Retriable: a single request is never too large here, unless the limit was just lowered.
         let failure = Failure::CoordinatorNotAvailable;

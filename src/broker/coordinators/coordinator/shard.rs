@@ -159,7 +159,7 @@ pub trait Shard: Send + Sized + 'static {
 /// The runtime polls after every input and runs the effects concurrently. Each yields a request that
 /// reports its outcome to the shard, and is cancelled if the shard is unloaded. An effect that depends
 /// on a record must be queued from [`Shard::complete`].
-pub trait Outbox: Shard {
+pub(crate) trait Outbox: Shard {
     /// An outbound action.
     type Effect;
 

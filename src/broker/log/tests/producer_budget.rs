@@ -3,6 +3,7 @@
 use ottla_core::{base::TopicPartition, protocol::batch::Header, security::Principal};
 
 use super::*;
+use crate::log::partition::Appended;
 use crate::{
     limits::budget::{Account, Budget, Budgets, Kind, Owner},
     log::producers::producer_budget::PRODUCER_BYTES,

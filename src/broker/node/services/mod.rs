@@ -41,7 +41,6 @@ use crate::{
     api::{Api, Context},
     observability::Registry,
 };
-pub(crate) use launch::ServiceListener;
 pub(super) use launch::{AttachConsole, CreateConsole, Reserved, StartLinks};
 pub use launch::{ConsoleParts, Launcher, Launchers};
 

@@ -79,7 +79,6 @@ use ottla_core::{
 };
 use tokio::time::Instant;
 
-pub(crate) use self::error::TlsError;
 pub(crate) use self::frames::FrameBatch;
 pub use self::spread::Options;
 pub use self::{

@@ -39,7 +39,7 @@ use tokio::{
 
 pub(super) use self::apply::load_image;
 pub use self::snapshot::Position;
-pub(crate) use self::snapshot::{SnapshotError, SnapshotSink, SnapshotSource};
+pub(crate) use self::snapshot::{SnapshotError, SnapshotSource};
 use super::{
     core::{Core, CoreConfig, CoreError},
     handle::{Command, Handle, Inbound, Published, Shared, Status},

@@ -45,7 +45,7 @@ const MAX_CLOCK_EPOCH: i32 = 2_000_000_000;
 
 /// One attempt at the operations that a group needs from the share coordinator.
 #[derive(Debug, Clone)]
-pub struct StateWork {
+pub(crate) struct StateWork {
     pub(crate) group: Str,
     pub(crate) state_epoch: i32,
     /// Whom new state is charged to.
