@@ -176,6 +176,32 @@ fn a_recovered_quorum_migrates_without_its_lost_nodes() {
 }
 
 #[test]
+fn a_minority_of_the_voters_does_not_start_the_migration() {
+    let site = Site::new("e26cc3e-3-nodes");
+    let [node] = site.start(&current_binary(), ["ottla.migration.absent.nodes=2,3"]);
+    wait_for_readiness(&node, 503, "needs a majority of the voters");
+}
+
+#[test]
+#[ignore = "needs OTTLA_RELEASED_BIN"]
+fn a_node_that_missed_level_6_catches_up_from_a_leader_of_the_last_release() {
+    let released = env::var_os("OTTLA_RELEASED_BIN").expect("OTTLA_RELEASED_BIN is not set");
+    let (site, released) = (Site::new("9d890c8-3-nodes"), fs::canonicalize(released).unwrap());
+    let mut nodes = Vec::from(site.start(&released, [""; 3]));
+    nodes.iter().for_each(wait_until_ready);
+    drop(nodes.pop());
+    eventually(|| nodes[0].command("feature upgrade ottla.metadata.version=6"));
+
+    let late = site.start_third(&current_binary(), &nodes);
+    wait_for_readiness(&late, 503, "start this node once with their release");
+    drop(nodes.pop());
+    let seeds = [nodes[0].ports().cluster, late.ports().cluster];
+    let _second = site.start_as(&current_binary(), 2, Ports::reserve(), &seeds, "");
+    wait_until_ready(&late);
+    check_contents(&late, &site.reads());
+}
+
+#[test]
 #[ignore = "needs OTTLA_RELEASED_BIN"]
 fn a_rolling_upgrade_below_level_6_waits_and_can_go_back() {
     let released = env::var_os("OTTLA_RELEASED_BIN").expect("OTTLA_RELEASED_BIN is not set");

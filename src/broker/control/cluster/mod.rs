@@ -170,6 +170,8 @@ struct Shared {
     /// Set while a seed belongs to another quorum.
     seed_warning: Mutex<Option<String>>,
     migration: Mutex<wire::MigrationStage>,
+    /// The nodes that the migration ignores, each of which is logged once.
+    outdated_peers: Mutex<BTreeSet<NodeId>>,
     /// See [`Cluster::is_shut_out`].
     is_shut_out: Mutex<bool>,
     controller: OnceLock<driver::Client<Controller>>,
@@ -225,6 +227,7 @@ impl Cluster {
             blocker: Mutex::default(),
             seed_warning: Mutex::default(),
             migration: Mutex::default(),
+            outdated_peers: Mutex::default(),
             is_shut_out: Mutex::default(),
             controller: OnceLock::new(),
             replicas: OnceLock::new(),

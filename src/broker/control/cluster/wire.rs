@@ -177,8 +177,10 @@ pub(super) enum MigrationStage {
     Unknown = 0,
     /// It waits for the other nodes to be upgraded.
     Waiting = 1,
-    /// It has started its quorum for the migration, or its metadata needs none.
+    /// It has started its quorum for the migration.
     Started = 2,
+    /// It knows that the quorum has committed a supported level.
+    Finished = 3,
 }
 
 /// A node's time, for the comparison of clocks.

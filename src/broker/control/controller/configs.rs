@@ -260,7 +260,16 @@ pub(super) fn agree_on_min_isr(view: &View<'_>) -> Vec<Record> {
             && image.config_value(resource, MIN_ISR).is_some()
     };
     let ones = image.configs().map(|(resource, _)| resource).filter(is_of_one);
-    set.into_iter().chain(ones.map(|one| record(one, MIN_ISR.to_owned(), None))).collect()
+    let removals = ones.map(|one| {
+        let (broker, value) = (&*one.name, image.config_value(one, MIN_ISR));
+        tracing::warn!(
+            broker,
+            value,
+            "deleting one broker's {MIN_ISR}; set it for the cluster or for topics"
+        );
+        record(one, MIN_ISR.to_owned(), None)
+    });
+    set.into_iter().chain(removals).collect()
 }
 
 /// See [`agree_on_min_isr`].

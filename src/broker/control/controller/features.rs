@@ -97,7 +97,11 @@ fn update_one(
         ));
     }
     if let Some(node) = image.nodes().find(|node| level != 0 && !supports(node, name, level)) {
-        return refuse(format!("Broker {} does not support this level.", node.id));
+        return refuse(format!(
+            "Broker {} does not support this level. Start it with the new release, or unregister \
+             it if it will not return.",
+            node.id
+        ));
     }
     let current = image.feature(name).unwrap_or(0);
     let upgrade = update.upgrade_type == UPGRADE;

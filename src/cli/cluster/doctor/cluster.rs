@@ -397,10 +397,13 @@ pub(super) fn upgrade(facts: &Facts, out: &mut Diagnosis) {
             match &behind[..] {
                 [only] if only.starts_with(ROLES_VERSION) => "run 'ottla role enable'",
                 _ if behind.iter().any(|feature| feature.starts_with(METADATA_VERSION)) => {
-                    "wait for ottla.feature.upgrade.delay.ms, or run 'ottla feature upgrade' once you \
-                     no longer need to downgrade"
+                    "run 'ottla feature upgrade' once you no longer need to downgrade; from level 6, \
+                     the controller does so after ottla.feature.upgrade.delay.ms, unless that is -1"
                 }
-                _ => "unless you have lowered them on purpose, run 'ottla feature upgrade'",
+                _ => {
+                    "unless you have lowered them on purpose, run 'ottla feature upgrade'; it names \
+                     the topic or the ACLs that keep a feature off"
+                }
             },
         );
     }

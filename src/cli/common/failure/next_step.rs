@@ -54,9 +54,7 @@ fn client_step(error: &ClientError) -> Option<&'static str> {
         (Some(E::LogDirNotFound), _) => {
             "run 'ottla node directories' to see the node's log directories"
         }
-        (Some(E::InvalidUpdateVersion), _) => {
-            "run 'ottla feature list' to see the levels and the nodes that need an upgrade"
-        }
+        (Some(E::InvalidUpdateVersion), _) => "run 'ottla feature list' to see the levels",
         (Some(E::PreferredLeaderNotAvailable), _) => {
             "start the partition's preferred replica, and wait until 'ottla topic describe' shows \
              it in the ISR"

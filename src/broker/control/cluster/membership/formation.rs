@@ -365,6 +365,13 @@ impl Cluster {
         standing: &Standing,
         join: Join,
     ) -> Result<Joined, Blocker> {
+        if standing.migration() == MigrationStage::Waiting {
+            return Err(Blocker::fault(format!(
+                "node {} waits for the migration of its cluster's metadata; its log and /readyz \
+                 name the cause. This node joins afterwards",
+                peer.node_id
+            )));
+        }
         // A learner may still name this node's previous incarnation as the leader.
         let leader = standing.leader.as_ref().filter(|leader| leader.node_id != self.node_id().0);
         let Some(leader) = leader else {

@@ -7,8 +7,10 @@
 //!
 //! # Invariants
 //! - A waiting node takes no part in Raft and opens no log, so its previous release can still start.
-//! - Until the level is raised, a node ignores Raft messages from older releases. One of those could
-//!   otherwise lead the quorum at the old level.
+//! - No node starts while an older release responds, or without a majority of the voters, unless the
+//!   level is already raised. The others could otherwise serve at the old level meanwhile.
+//! - Until it knows that the level is raised, a node ignores Raft messages from older releases. One of
+//!   those could otherwise lead the quorum at the old level.
 //! - The stage is kept in memory. A node that restarts before the level is raised waits again.
 
 use std::{
@@ -45,8 +47,8 @@ const GUIDE: &str = "docs/upgrades/migration.md";
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the cluster is at {METADATA_VERSION} {level}, and its quorum leader, node {leader}, runs an \
-     older release. This release needs level {METADATA_VERSION_MIN}: upgrade the existing nodes \
-     before you add this one (see {GUIDE})"
+     older release. This release needs level {METADATA_VERSION_MIN}: migrate the existing nodes \
+     (see {GUIDE}), and then start this one again. Until then, the quorum lists it as inactive"
 )]
 pub struct OutdatedCluster {
     level: i32,
@@ -60,55 +62,104 @@ enum Peer {
     Outdated(String),
     /// It runs this release.
     Upgraded,
-    /// It has started the migration, or its metadata needs none.
+    /// It has found that the migration may start.
     Started,
+    /// It knows that the quorum has committed a supported level.
+    Finished,
 }
 
-/// The nodes that keep the migration from starting.
+/// The nodes that this node's metadata and settings name.
+#[derive(Debug)]
+struct Roster {
+    own: NodeId,
+    /// The other nodes that must run this release.
+    expected: BTreeSet<NodeId>,
+    voters: BTreeSet<NodeId>,
+    /// The nodes in `ottla.migration.absent.nodes`.
+    absent: BTreeSet<NodeId>,
+}
+
+impl Roster {
+    /// A quorum recovery has given up on the nodes that have not registered since, and they cannot
+    /// take part in Raft until the new leader readmits them.
+    fn new(store: &OutdatedStore, own: NodeId, absent: &BTreeSet<NodeId>) -> Self {
+        let registered = store.image.nodes().filter(|node| node.recovered_at().is_none());
+        let members = store.configuration.members.iter();
+        let voters = members.filter(|(peer, _)| store.configuration.is_voter(**peer));
+        let voters: BTreeSet<NodeId> = voters.map(|(_, member)| member.node_id).collect();
+        let nodes = registered.map(|node| node.id).chain(voters.iter().copied());
+        let expected = nodes.filter(|node| *node != own).collect();
+        Self { own, expected, voters, absent: absent.clone() }
+    }
+
+    /// `None` if the migration may start. A node that responds is not absent, whatever the operator
+    /// has declared: it may belong to a quorum that still runs.
+    fn blockers(&self, found: &BTreeMap<NodeId, Peer>) -> Option<Blockers> {
+        let responding = self.voters.iter().filter(|id| **id == self.own || found.contains_key(id));
+        let is_minority = responding.count() <= self.voters.len() / 2;
+        // That node has already counted the voters, and may have another list of absent nodes.
+        let is_released = found.values().any(|peer| *peer == Peer::Started);
+        let mut blockers = Blockers::default();
+        for node in &self.expected {
+            let is_needed =
+                !self.absent.contains(node) || is_minority && self.voters.contains(node);
+            match found.get(node) {
+                Some(Peer::Outdated(version)) => blockers.outdated.push((*node, version.clone())),
+                None if is_needed && !is_released => blockers.silent.push(*node),
+                _ => {}
+            }
+        }
+        let unknown = self.absent.difference(&self.expected).copied().collect();
+        (blockers != Blockers::default()).then_some(Blockers { is_minority, unknown, ..blockers })
+    }
+}
+
+/// What keeps the migration from starting.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Blockers {
     outdated: Vec<(NodeId, String)>,
     silent: Vec<NodeId>,
+    /// Whether too few voters respond to form a quorum.
+    is_minority: bool,
+    /// The nodes that are declared absent, but are not among the other nodes.
+    unknown: Vec<NodeId>,
 }
 
 impl Blockers {
-    /// `None` if the migration may start. A node that responds is not absent, whatever the operator
-    /// has declared: it may belong to a quorum that still runs.
-    fn find(
-        expected: &BTreeSet<NodeId>,
-        absent: &BTreeSet<NodeId>,
-        found: &BTreeMap<NodeId, Peer>,
-    ) -> Option<Self> {
-        if found.values().any(|peer| *peer == Peer::Started) {
-            return None;
-        }
-        let mut blockers = Self::default();
-        for node in expected {
-            match found.get(node) {
-                Some(Peer::Outdated(version)) => blockers.outdated.push((*node, version.clone())),
-                None if !absent.contains(node) => blockers.silent.push(*node),
-                _ => {}
-            }
-        }
-        (blockers != Self::default()).then_some(blockers)
-    }
-
     /// `rejection` explains why a seed has rejected this node's connection, if one has.
     fn explain(&self, level: i32, rejection: Option<String>) -> String {
+        let list = |nodes: &[NodeId]| Vec::from_iter(nodes.iter().map(NodeId::to_string)).join(",");
         let mut sentences = vec![format!(
-            "the metadata is at {METADATA_VERSION} {level}, and its migration waits until every \
-             node runs this release"
+            "this node's metadata is at {METADATA_VERSION} {level}, and its migration waits until \
+             every node runs this release"
         )];
         if !self.outdated.is_empty() {
             let nodes = self.outdated.iter().map(|(node, version)| format!("{node} ({version})"));
             let nodes = nodes.collect::<Vec<_>>().join(", ");
-            sentences.push(format!("Stop and upgrade the nodes with an older release: {nodes}"));
+            sentences.push(format!(
+                "Stop and upgrade the nodes with an older release: {nodes}. If `ottla feature list` \
+                 shows level {METADATA_VERSION_MIN} for them, start this node once with their \
+                 release instead"
+            ));
         }
         if !self.silent.is_empty() {
-            let nodes = self.silent.iter().map(NodeId::to_string).collect::<Vec<_>>().join(",");
+            let nodes = list(&self.silent);
+            let otherwise = if self.is_minority {
+                "The migration needs a majority of the voters; if that is lost, see `ottla quorum \
+                 recover`"
+                    .to_owned()
+            } else {
+                format!(
+                    "If they cannot start, restart this node with \
+                     ottla.migration.absent.nodes={nodes}"
+                )
+            };
+            sentences.push(format!("Start the nodes that do not respond: {nodes}. {otherwise}"));
+        }
+        if !self.unknown.is_empty() {
             sentences.push(format!(
-                "Start the nodes that do not respond: {nodes}. If they are down and cannot start, \
-                 restart this node with ottla.migration.absent.nodes={nodes}"
+                "ottla.migration.absent.nodes names {}, which is not among the other nodes",
+                list(&self.unknown)
             ));
         }
         sentences.extend(rejection.map(|rejection| format!("Also, {rejection}")));
@@ -116,16 +167,6 @@ impl Blockers {
             .push(format!("Until then, the previous release can still start here (see {GUIDE})"));
         sentences.join(". ")
     }
-}
-
-/// The other nodes that must run this release. A quorum recovery has given up on those that have not
-/// registered since, and they cannot take part in Raft until the new leader readmits them.
-fn expected_nodes(store: &OutdatedStore, own: NodeId) -> BTreeSet<NodeId> {
-    let registered = store.image.nodes().filter(|node| node.recovered_at().is_none());
-    let members = store.configuration.members.iter();
-    let voters = members.filter(|(peer, _)| store.configuration.is_voter(**peer));
-    let nodes = registered.map(|node| node.id).chain(voters.map(|(_, member)| member.node_id));
-    nodes.filter(|node| *node != own).collect()
 }
 
 /// The nodes that have responded among `seeds`.
@@ -136,6 +177,7 @@ fn classify<'a>(seeds: impl Iterator<Item = &'a Seed>) -> impl Iterator<Item = (
         let state = match standing.migration() {
             _ if peer.features & MIGRATES == 0 => Peer::Outdated(peer.software.clone()),
             MigrationStage::Started => Peer::Started,
+            MigrationStage::Finished => Peer::Finished,
             MigrationStage::Unknown | MigrationStage::Waiting => Peer::Upgraded,
         };
         Some((peer.node_id, state))
@@ -152,11 +194,16 @@ impl Cluster {
     ) {
         *self.0.migration.lock() = MigrationStage::Waiting;
         let (level, addresses) = (store.image.metadata_version(), places_of(&store.image));
-        let expected = expected_nodes(store, self.node_id());
+        let roster = Roster::new(store, self.node_id(), absent);
         report(Blockers::default().explain(level, None));
-        while !expected.is_empty() {
-            let (found, rejection) = self.poll_nodes(&expected, &addresses).await;
-            let Some(blockers) = Blockers::find(&expected, absent, &found) else { break };
+        let mut stage = MigrationStage::Started;
+        while !roster.expected.is_empty() {
+            let (found, rejection) = self.poll_nodes(&roster.expected, &addresses).await;
+            if found.values().any(|peer| *peer == Peer::Finished) {
+                stage = MigrationStage::Finished;
+                break;
+            }
+            let Some(blockers) = roster.blockers(&found) else { break };
             let text = blockers.explain(level, rejection);
             if self.0.blocker.lock().replace(text.clone()).as_ref() != Some(&text) {
                 warn!("{text}");
@@ -164,9 +211,9 @@ impl Cluster {
             }
             sleep(POLL_INTERVAL).await;
         }
-        info!(level, "starting the migration; the previous release cannot start here again");
+        info!(level, "starting the migration, which cannot be undone");
         *self.0.blocker.lock() = None;
-        *self.0.migration.lock() = MigrationStage::Started;
+        *self.0.migration.lock() = stage;
     }
 
     /// Polls the seeds and the connected nodes, and then the other `expected` nodes at their
@@ -180,7 +227,7 @@ impl Cluster {
         let (seeds, callers) = tokio::join!(self.ask_seeds(), self.ask_callers(deadline));
         let mut found: BTreeMap<NodeId, Peer> =
             classify(seeds.iter().map(|(_, seed)| seed).chain(&callers)).collect();
-        if !found.values().any(|peer| *peer == Peer::Started) {
+        if !found.values().any(|peer| *peer == Peer::Finished) {
             let missing = expected.iter().filter(|node| !found.contains_key(node));
             let untried = missing
                 .filter_map(|node| addresses.get(node))
@@ -213,11 +260,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// Whether a quorum leader responds that it has not started a migration.
+    /// Whether a quorum leader responds as an older release.
     async fn is_outdated(&self, leader: NodeId) -> bool {
         let deadline = Instant::now() + RESPONSE_TIMEOUT;
         match self.ask(leader, Ask::Inquire(Inquire {}), deadline).await {
-            Ok(Answer::Standing(standing)) => standing.migration() != MigrationStage::Started,
+            Ok(Answer::Standing(standing)) => standing.migration() == MigrationStage::Unknown,
             _ => false,
         }
     }
@@ -226,16 +273,24 @@ impl Cluster {
     pub(super) fn migration_stage(&self) -> MigrationStage {
         let image = self.quorum().map(Handle::image);
         if image.is_some_and(|image| image.cluster_id().is_some() && !image.needs_migration()) {
-            return MigrationStage::Started;
+            return MigrationStage::Finished;
         }
         *self.0.migration.lock()
     }
 
     /// Whether Raft messages from `peer` must be ignored, because it could keep the old level.
     pub(in crate::control::cluster) fn is_excluded_by_migration(&self, peer: &PeerInfo) -> bool {
-        peer.features & MIGRATES == 0
+        let is_excluded = peer.features & MIGRATES == 0
             && *self.0.migration.lock() == MigrationStage::Started
-            && self.quorum().is_some_and(|quorum| quorum.image().needs_migration())
+            && self.quorum().is_some_and(|quorum| quorum.image().needs_migration());
+        if is_excluded && self.0.outdated_peers.lock().insert(peer.node_id) {
+            warn!(
+                node = %peer.node_id,
+                "ignoring a node that runs an older release, because the migration has started; \
+                 stop and upgrade it (see {GUIDE})"
+            );
+        }
+        is_excluded
     }
 }
 
@@ -243,10 +298,12 @@ impl Cluster {
 mod tests {
     use super::*;
 
+    /// What node 1 of three voters makes of a poll.
     fn blockers(absent: &[u32], found: &[(u32, Peer)]) -> Option<Blockers> {
-        let absent = absent.iter().copied().map(NodeId).collect();
+        let ids = |nodes: &[u32]| nodes.iter().copied().map(NodeId).collect();
+        let (expected, voters) = (ids(&[2, 3]), ids(&[1, 2, 3]));
         let found = found.iter().map(|(node, peer)| (NodeId(*node), peer.clone())).collect();
-        Blockers::find(&[2, 3].map(NodeId).into(), &absent, &found)
+        Roster { own: NodeId(1), expected, voters, absent: ids(absent) }.blockers(&found)
     }
 
     fn outdated() -> Peer {
@@ -256,22 +313,33 @@ mod tests {
     #[test]
     fn the_migration_waits_for_every_node_that_is_not_declared_absent() {
         assert_eq!(blockers(&[], &[(2, Peer::Upgraded), (3, Peer::Upgraded)]), None);
-        assert_eq!(blockers(&[], &[(2, Peer::Upgraded)]).unwrap().silent, [NodeId(3)]);
         assert_eq!(blockers(&[3], &[(2, Peer::Upgraded)]), None);
-        assert_eq!(blockers(&[4], &[]).unwrap().silent, [2, 3].map(NodeId));
-    }
-
-    #[test]
-    fn a_node_that_runs_an_older_release_cannot_be_declared_absent() {
-        let text = blockers(&[3], &[(3, outdated())]).unwrap().explain(5, None);
-        for expected in ["version 5", "older release: 3 (0.4.0-dev)", "absent.nodes=2."] {
+        let text = blockers(&[1, 9], &[(2, Peer::Upgraded)]).unwrap().explain(5, None);
+        for expected in ["version 5", "absent.nodes=3.", "names 1,9, which is not"] {
             assert!(text.contains(expected), "{text}");
         }
     }
 
     #[test]
-    fn a_node_that_has_started_releases_the_others() {
-        assert_eq!(blockers(&[], &[(2, Peer::Started), (3, outdated())]), None);
+    fn a_majority_of_the_voters_cannot_be_declared_absent() {
+        for absent in [&[][..], &[2, 3]] {
+            let text = blockers(absent, &[]).unwrap().explain(5, None);
+            assert!(text.contains("respond: 2,3.") && text.contains("quorum recover"), "{text}");
+            assert!(!text.contains("absent.nodes"), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_node_that_runs_an_older_release_always_blocks() {
+        for other in [Peer::Upgraded, Peer::Started] {
+            let text = blockers(&[3], &[(2, other), (3, outdated())]).unwrap().explain(5, None);
+            assert!(text.contains("older release: 3 (0.4.0-dev)"), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_node_that_has_started_releases_those_that_wait_for_silent_nodes() {
+        assert_eq!(blockers(&[], &[(2, Peer::Started)]), None);
         assert_eq!(blockers(&[], &[(4, Peer::Started)]), None);
     }
 }
