@@ -54,8 +54,11 @@ mod tests {
             ("ssl.keystore.password", "changeit"),
             ("ssl.truststore.location", store),
             ("ssl.client.auth", "required"),
-            ("listener.name.ssl.ssl.principal.mapping.rules", "RULE:.*/guest/"),
-            ("listener.name.sasl_ssl.sasl.kerberos.principal.to.local.rules", r"RULE:[1:$1](\w+)"),
+            ("listener.name.ssl.ssl.principal.mapping.rules", "RULE:^CN=(.*)+$/$1/"),
+            (
+                "listener.name.sasl_ssl.sasl.kerberos.principal.to.local.rules",
+                "RULE:[1:$1]s/(.*)+/$1/",
+            ),
             ("listener.name.sasl_ssl.oauthbearer.sasl.jaas.config", &jaas),
         ];
         let settings = settings.map(|(key, value)| (key.to_owned(), value.to_owned()));

@@ -362,6 +362,7 @@ fn a_disk_that_fails_reads_and_writes_keeps_its_identity() {
     let (node_id, directory_id) = (NodeId(1), DirectoryId(uuid::Uuid::from_u128(1)));
     let meta = MetaProperties { cluster_id: None, node_id, directory_id };
     world.directories[1].set_meta(meta).unwrap();
+    world.directories[1].checkpoint().unwrap();
     for operation in [SimOperation::Read, SimOperation::Write] {
         world.step(&Step::Fault { second: true, operation, after: 0 });
     }

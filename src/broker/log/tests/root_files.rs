@@ -390,7 +390,7 @@ fn every_sign_of_lost_records_is_logged() {
         dir.truncate(SEGMENT, 0);
         dir.corrupt(JOURNAL, 3 * 4_096 + 20, 1);
     });
-    assert!(text.contains("last frame") && text.contains("high watermark"), "{text}");
+    assert!(text.contains("the journal is damaged") && text.contains("lost its newest"), "{text}");
     let text = warnings(&|dir| copies_of("state").iter().for_each(|copy| dir.remove(copy)));
     assert!(text.contains("cannot confirm that a log directory is current"), "{text}");
     let text = warnings(&|dir| dir.remove("t-0"));

@@ -283,7 +283,11 @@ const CASES: &[Case] = &[
         f.nodes[1].quorum_problem = Some("it went back".into());
     }),
     (LeaderZoneUnknown, "topic t", "broker: x", |f| f.set_for_topic("ottla.leader.zones", "x")),
-    (LeaderZoneUnknown, "cluster", "--brokers", |f| f.set("ottla.leader.zones", "x")),
+    (LeaderZoneUnknown, "cluster", "--brokers", |f| {
+        for node in &mut f.nodes {
+            node.settings.as_mut().unwrap().extend(settings(&[("ottla.leader.zones", "x")]));
+        }
+    }),
     (LeaderZonesDiffer, "cluster", "controller changes", |f| {
         f.give_each_node_a_zone();
         f.set("ottla.leader.zones", "z1");

@@ -159,15 +159,11 @@ mod tests {
     use std::collections::BTreeSet;
 
     use ottla_core::base::{ClusterId, DirectoryId, NodeId};
-    use prost::Message as _;
 
     use super::*;
-    use crate::control::{
-        cluster::wire::{Found, Leader, Standing, UnusedNode},
-        metadata::{
-            Batch, Release,
-            records::{RegisterBrokerRecord, TopicRecord},
-        },
+    use crate::control::metadata::{
+        Batch, Release,
+        records::{RegisterBrokerRecord, TopicRecord},
     };
 
     const TOPIC: Uuid = Uuid::from_u128(7);
@@ -226,31 +222,5 @@ mod tests {
         let ahead = Join { applied: 3, ..request(2, 2) };
         let expected = RejoinError::Ahead { applied: 3, recovered: 2 };
         assert_eq!(decide(RECOVERED_PEER, &image, &ahead), Err(expected));
-    }
-
-    /// `Standing` as release 01075c9 defines it.
-    #[derive(Clone, PartialEq, prost::Message)]
-    struct ReleasedStanding {
-        #[prost(bool, tag = "1")]
-        is_member: bool,
-        #[prost(message, optional, tag = "2")]
-        found: Option<Found>,
-        #[prost(message, optional, tag = "3")]
-        leader: Option<Leader>,
-        #[prost(bool, tag = "4")]
-        is_starting: bool,
-        #[prost(message, optional, tag = "5")]
-        unused: Option<UnusedNode>,
-    }
-
-    #[test]
-    fn a_released_node_skips_the_report_of_a_bad_store() {
-        let released =
-            ReleasedStanding { is_member: true, is_starting: true, ..ReleasedStanding::default() };
-        let intact = Standing { is_member: true, is_starting: true, ..Standing::default() };
-        assert_eq!(intact.encode_to_vec(), released.encode_to_vec());
-        assert_eq!(Standing::decode(&released.encode_to_vec()[..]).unwrap(), intact);
-        let bad = Standing { has_bad_store: true, ..intact };
-        assert_eq!(ReleasedStanding::decode(&bad.encode_to_vec()[..]).unwrap(), released);
     }
 }

@@ -219,6 +219,8 @@ fn opening_a_store_does_not_extend_a_short_synced_file() {
     let store = RocksStore::open(home.path()).unwrap();
     store.initialize(identity(), Some(configuration())).unwrap();
     drop(store);
+    let file = fs::File::options().write(true).open(home.path().join(synced::FILE)).unwrap();
+    file.set_len(16).unwrap();
     let store = RocksStore::open(home.path()).unwrap();
     assert_eq!(size_bytes(), 16);
     store.persist(&[hard_state_write()]).unwrap();
