@@ -116,7 +116,7 @@ impl Scope {
         }
     }
 
-    /// The expression that reads a position below [`width`](Self::width).
+    /// The expression that reads a position of this scope.
     #[must_use]
     pub(crate) fn column(&self, position: usize) -> Expression {
         self.expression(self.term(position), format!("column {}", position + 1))
