@@ -271,8 +271,10 @@ fn report(failure: &Failure) {
         Failure::Doctor(verdict) if verdict.has_only_warnings() => "warning",
         _ => "error",
     };
-    let step = next_step(failure).map(|step| format!("  next: {step}\n")).unwrap_or_default();
-    ottla_logging::print_error(&format!("{level}: {}\n{step}", with_causes(failure)));
+    let escape = if failure.has_lines() { output::printable_text } else { output::printable };
+    let message = escape(&with_causes(failure));
+    let step = next_step(failure).map(|step| format!("  next: {}\n", output::printable(&step)));
+    ottla_logging::print_error(&format!("{level}: {message}\n{}", step.unwrap_or_default()));
 }
 
 fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {

@@ -59,7 +59,7 @@ pub(crate) async fn run(args: ExportArgs, client: &Client, out: &mut Out) -> Res
     };
     // YAML has the deliberate omissions as comments.
     for note in export.omitted.iter().filter(|_| is_json).chain(&export.unreadable) {
-        warn(&format!("not exported: {}", printable(note)));
+        warn(&format!("not exported: {note}"));
     }
     match args.file.filter(|path| path.as_os_str() != "-") {
         Some(path) => {

@@ -47,7 +47,7 @@ use super::{
     cluster::config::{warn_of_settings, warn_of_unused},
     common::{
         failure::Failure,
-        output::{Out, printable, warn},
+        output::{Out, warn},
         units,
     },
 };
@@ -140,7 +140,7 @@ pub(super) async fn run(args: ApplyArgs, client: &Client, out: &mut Out) -> Resu
         return Err(ApplyError::Invalid { file, problems: plan.problems }.into());
     }
     for warning in &plan.warnings {
-        warn(&printable(warning));
+        warn(warning);
     }
     print::text(&plan, out)?;
     if plan.steps.is_empty() {

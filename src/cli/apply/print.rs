@@ -3,10 +3,7 @@
 use serde_json::json;
 
 use super::plan::{Change, Kept, Plan, Request};
-use crate::common::{
-    failure::Failure,
-    output::{Out, printable},
-};
+use crate::common::{failure::Failure, output::Out};
 
 /// The text lists this many objects that `--prune` keeps.
 const KEPT_MAX: usize = 20;
@@ -31,18 +28,15 @@ pub(super) fn text(plan: &Plan, out: &mut Out) -> Result<(), Failure> {
         let Change { action, kind, name, key, from, to, .. } = change;
         if heading.replace((kind, name)) != Some((kind, name)) {
             let verb = if key.is_some() { "alter" } else { *action };
-            out.note(printable(&format!("{verb} {kind} {name}")).trim_end())?;
+            out.note(format!("{verb} {kind} {name}").trim_end())?;
         }
         if let Some(key) = key {
             let from = from.as_ref().map(|from| format!("{from} -> ")).unwrap_or_default();
-            out.note(&printable(&format!(
-                "  {key}: {from}{}",
-                to.as_deref().unwrap_or("(unset)")
-            )))?;
+            out.note(&format!("  {key}: {from}{}", to.as_deref().unwrap_or("(unset)")))?;
         }
     }
     for Kept { object, reason } in plan.kept.iter().take(KEPT_MAX) {
-        out.note(&printable(&format!("keep {object}: {reason}")))?;
+        out.note(&format!("keep {object}: {reason}"))?;
     }
     if plan.kept.len() > KEPT_MAX {
         out.note(&format!("keep {} more; --output json lists all", plan.kept.len() - KEPT_MAX))?;

@@ -132,13 +132,13 @@ fn print(verdict: &Verdict, is_after: bool, out: &mut Out) -> Result<(), Failure
     if out.is_json() {
         return out.json(verdict);
     }
-    verdict.warnings.iter().for_each(|warning| warn(&printable(warning)));
+    verdict.warnings.iter().for_each(|warning| warn(warning));
     for blocker in &verdict.accepted {
-        out.note(&format!("accepted: {}", summary(blocker)))?;
+        out.text(&format!("accepted: {}", summary(blocker)))?;
     }
     for blocker in &verdict.blockers {
         let next_step = printable(&blocker.next_step);
-        out.note(&format!("blocker: {}\n  next: {next_step}", summary(blocker)))?;
+        out.text(&format!("blocker: {}\n  next: {next_step}", summary(blocker)))?;
     }
     match (verdict.safe, is_after) {
         (false, _) => Ok(()),

@@ -40,7 +40,7 @@ pub(crate) fn run(args: CheckArgs, out: &mut Out) -> Result<(), Failure> {
     for warning in check_settings(&loaded)? {
         warn(&warning);
     }
-    let cells = |row: &Row| vec![row.key.clone(), printable(&row.value), row.source.clone()];
+    let cells = |row: &Row| vec![row.key.clone(), row.value.clone(), row.source.clone()];
     out.rows(&rows(&loaded), &["key", "value", "source"], cells)?;
     out.note("the configuration is valid")
 }
@@ -75,11 +75,4 @@ pub(crate) fn rows(loaded: &Loaded) -> Vec<Row> {
         Some(Row { key: key.clone(), value: value.to_string(), source, line })
     };
     loaded.origins.iter().filter_map(row).collect()
-}
-
-/// Escapes control characters, which a terminal would act on.
-fn printable(text: &str) -> String {
-    let escape =
-        |c: char| if c.is_control() { c.escape_debug().to_string() } else { c.to_string() };
-    text.chars().map(escape).collect()
 }

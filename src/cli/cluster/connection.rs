@@ -12,7 +12,7 @@ use ottla_core::{
 
 use crate::common::{
     failure::Failure,
-    output::{Out, printable, warn},
+    output::{Out, warn},
     times,
 };
 
@@ -131,8 +131,7 @@ pub(crate) async fn run(
         return Ok(());
     }
     let nodes = listing.missing_nodes.iter();
-    let nodes: Vec<_> =
-        nodes.map(|it| format!("node {} ({})", it.node, printable(&it.reason))).collect();
+    let nodes: Vec<_> = nodes.map(|it| format!("node {} ({})", it.node, it.reason)).collect();
     let missing = format!("it lacks the connections of {}", nodes.join(", "));
     if listing.missing_nodes.iter().all(|it| it.reason.contains(CANNOT_LIST_CONNECTIONS)) {
         let next_step = "connect to an Ottla cluster";

@@ -6,7 +6,7 @@
 use ottla_client::{Client, Resource, WireError};
 use ottla_core::{config::DEAD_LETTER_TOPIC_ENABLE, security::tenant};
 
-use crate::common::output::{printable, warn};
+use crate::common::output::warn;
 
 const TOPIC_KEY: &str = "errors.deadletterqueue.topic.name";
 const PREFIX_KEY: &str = "errors.deadletterqueue.topic.name.prefix";
@@ -18,10 +18,10 @@ pub(crate) async fn warn_if_unusable(client: &Client, settings: &[(String, Strin
     if let Some(topic) = topic.filter(|topic| !topic.is_empty())
         && let Some(problem) = problem(client, topic).await
     {
-        warn(&printable(&format!(
+        warn(&format!(
             "the dead-letter topic {topic} {problem}; until then, rejected records stay pending, and \
              the oldest lose their dead letters if too many accumulate"
-        )));
+        ));
     }
 }
 

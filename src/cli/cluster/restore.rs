@@ -10,13 +10,13 @@ use ottla_broker::node::{
     restore_report::{ClusterReport, Records, TAG, TopicReport, TopicRequest, UnfenceReport},
 };
 use ottla_client::{Client, Target, WireError};
-use ottla_core::protocol::messages::DescribeQuorumRequest;
+use ottla_core::{base::shell_word, protocol::messages::DescribeQuorumRequest};
 use tokio::time::{Instant, sleep};
 
 use crate::common::{
     admin_error::AdminError,
     failure::Failure,
-    output::{Out, or_dash, printable, progress, tell, warn},
+    output::{Out, or_dash, progress, tell, warn},
     times::utc,
 };
 
@@ -76,7 +76,7 @@ pub(crate) struct RestoreTopic {
 fn notices(spinner: &ProgressBar) -> Arc<dyn Fn(&str) + Send + Sync> {
     let spinner = spinner.clone();
     // There is nowhere to report a failure to write to standard error.
-    Arc::new(move |line: &str| drop(tell(&spinner, &printable(line))))
+    Arc::new(move |line: &str| drop(tell(&spinner, line)))
 }
 
 pub(crate) async fn cluster(args: &RestoreCluster, out: &mut Out) -> Result<(), Failure> {
@@ -87,14 +87,14 @@ pub(crate) async fn cluster(args: &RestoreCluster, out: &mut Out) -> Result<(), 
     let report = node::restore_cluster(&args.config, options, notices(&spinner)).await;
     spinner.finish_and_clear();
     let report = report?;
-    report.warnings.iter().for_each(|warning| warn(&printable(warning)));
+    report.warnings.iter().for_each(|warning| warn(warning));
     if out.is_json() {
         return out.json(&report);
     }
     print_metadata(&report, out)?;
     print_topics(&report.topics, out)?;
     let ClusterReport { cluster_id, node, nodes_needed, .. } = &report;
-    out.note(&if let Some(token) = &report.force_token {
+    out.text(&if let Some(token) = &report.force_token {
         let (written, seconds) = (or_dash(report.last_write_ms.map(utc)), report.watch_ms.div_ceil(1_000));
         format!(
             "\nThis was a dry run. The former cluster's last write to the object store was at \
@@ -121,13 +121,13 @@ pub(crate) async fn unfence(args: &Unfence, out: &mut Out) -> Result<(), Failure
         return out.json(&report);
     }
     let UnfenceReport { cluster_id, resumed_generation, restored_generation, .. } = &report;
-    out.note(&match &report.confirmation {
+    out.text(&match &report.confirmation {
         Some(token) => format!(
             "A restore (generation {restored_generation}) has fenced cluster {cluster_id} (generation \
              {resumed_generation}), and the restored node has not used the object store.\nNothing was \
              changed. To fence the restored node instead, and let that cluster upload and evict \
              again:\n  ottla cluster unfence --config {} --confirm {token}",
-            args.config.display()
+            shell_word(&args.config.to_string_lossy())
         ),
         None => format!(
             "Cluster {cluster_id} resumes its uploads at its next check of the object store, if it \
@@ -138,7 +138,7 @@ pub(crate) async fn unfence(args: &Unfence, out: &mut Out) -> Result<(), Failure
 }
 
 fn print_metadata(report: &ClusterReport, out: &mut Out) -> Result<(), Failure> {
-    out.note(&format!("cluster {}, generation {}\n", report.cluster_id, report.generation))?;
+    out.text(&format!("cluster {}, generation {}\n", report.cluster_id, report.generation))?;
     let Some(metadata) = &report.metadata else { return Ok(()) };
     let columns = [
         "backup",
@@ -158,7 +158,7 @@ fn print_metadata(report: &ClusterReport, out: &mut Out) -> Result<(), Failure> 
         let cells = [it.backup.clone(), utc(it.taken_ms), encrypted].into_iter();
         cells.chain(counts.map(|count| count.to_string())).collect()
     })?;
-    out.note(&format!("backups, newest first: {}\n", report.backups.join(", ")))
+    out.text(&format!("backups, newest first: {}\n", report.backups.join(", ")))
 }
 
 fn print_topics(topics: &[TopicReport], out: &mut Out) -> Result<(), Failure> {
@@ -176,7 +176,7 @@ fn print_topics(topics: &[TopicReport], out: &mut Out) -> Result<(), Failure> {
             _ => "skipped",
         };
         vec![
-            printable(&topic.topic),
+            topic.topic.clone(),
             topic.id.clone(),
             records.to_owned(),
             topic.partition_count.to_string(),
@@ -188,14 +188,14 @@ fn print_topics(topics: &[TopicReport], out: &mut Out) -> Result<(), Failure> {
     })?;
     let empty = topics.iter().filter(|topic| topic.records == Records::Empty).count();
     if empty > 0 {
-        out.note(&format!(
-            "\n{empty} topic(s) come back empty: they were not tiered, or the bucket has no \
+        out.paragraph(&format!(
+            "{empty} topic(s) come back empty: they were not tiered, or the bucket has no \
              records of them that are still retained."
         ))?;
     }
     for topic in topics {
         for note in &topic.notes {
-            out.note(&printable(&format!("{} ({}): {note}", topic.topic, topic.id)))?;
+            out.note(&format!("{} ({}): {note}", topic.topic, topic.id))?;
         }
     }
     Ok(())
@@ -225,7 +225,7 @@ pub(crate) async fn topic(
         ));
     }
     print_topics(&topics, out)?;
-    out.note(&if dry_run {
+    out.text(&if dry_run {
         "\nThis was a dry run.".to_owned()
     } else {
         format!("\nRestoring {topic}. Each partition gets a leader once its history is installed.")
@@ -245,7 +245,7 @@ async fn send(client: &Client, request: &TopicRequest) -> Result<Vec<TopicReport
         if response.error_code != WireError::ThrottlingQuotaExceeded.code() || left == 0 {
             break response;
         }
-        let reason = printable(response.error_message.as_deref().unwrap_or_default());
+        let reason = response.error_message.as_deref().unwrap_or_default();
         warn(&format!("{reason}; retrying for up to {left} s more"));
         sleep(pause.mul_f64(rand::random_range(0.5..=1.0))).await;
         pause = RETRY_PAUSE_MAX.min(pause * 2);
@@ -262,6 +262,6 @@ async fn send(client: &Client, request: &TopicRequest) -> Result<Vec<TopicReport
         None => "list the topics in the object store".to_owned(),
     };
     let reason = message.filter(|text: &String| !text.is_empty());
-    let reason = printable(&reason.unwrap_or_else(|| format!("{error:?}")));
+    let reason = reason.unwrap_or_else(|| format!("{error:?}"));
     Err(AdminError::RestoreRejected { action, error, reason }.into())
 }

@@ -2,6 +2,9 @@
 //!
 //! A failed write fails the command. A closed pipe does not: further output is discarded, so that
 //! the command still finishes its work and exits with its own status.
+//!
+//! Clients choose the names that commands print, so everything except [`Out::write`] and JSON is
+//! escaped here. Only a caller that puts a name into text with several lines needs [`printable`].
 
 use std::{
     io::{self, BufWriter, IsTerminal as _, Write},
@@ -99,14 +102,27 @@ impl Out {
         print(&mut self.writer).and_then(|()| self.writer.flush()).map_err(Failure::Output)
     }
 
-    /// Prints a line, unless the format is JSON.
-    pub(crate) fn note(&mut self, text: &str) -> Result<(), Failure> {
-        if self.is_json() { Ok(()) } else { self.write(|writer| writeln!(writer, "{text}")) }
+    /// Prints one line, unless the format is JSON.
+    pub(crate) fn note(&mut self, line: &str) -> Result<(), Failure> {
+        self.text(&printable(line))
+    }
+
+    /// Like [`Out::note`], after an empty line.
+    pub(crate) fn paragraph(&mut self, line: &str) -> Result<(), Failure> {
+        self.text(&format!("\n{}", printable(line)))
+    }
+
+    /// Like [`Out::note`], but keeps line breaks and tabs.
+    pub(crate) fn text(&mut self, text: &str) -> Result<(), Failure> {
+        if self.is_json() {
+            return Ok(());
+        }
+        self.write(|writer| writeln!(writer, "{}", printable_text(text)))
     }
 
     /// Explains the table above it. Only a terminal gets this, because scripts parse tables.
     pub(crate) fn legend(&mut self, text: &str) -> Result<(), Failure> {
-        if io::stdout().is_terminal() { self.note(&format!("\n{text}")) } else { Ok(()) }
+        if io::stdout().is_terminal() { self.paragraph(text) } else { Ok(()) }
     }
 
     pub(crate) fn json(&mut self, value: &impl Serialize) -> Result<(), Failure> {
@@ -131,7 +147,7 @@ impl Out {
         table.set_header(columns.iter().map(|column| column.to_uppercase()));
         let numeric = |text: &String| text == "-" || text.parse::<f64>().is_ok();
         for row in &cells {
-            table.add_row(row);
+            table.add_row(row.iter().map(|cell| printable(cell)));
         }
         for column in 0..columns.len() {
             if !cells.is_empty()
@@ -161,18 +177,23 @@ pub(crate) fn progress(total: Option<u64>, what: &str) -> indicatif::ProgressBar
     if let Ok(style) = indicatif::ProgressStyle::with_template(template) {
         bar.set_style(style);
     }
-    bar.set_message(what.to_owned());
+    bar.set_message(printable(what));
     bar
 }
 
 /// A line on standard error, beside the bar if there is one.
 pub(crate) fn tell(bar: &indicatif::ProgressBar, line: &str) -> io::Result<()> {
-    ignore_closed_pipe(bar.suspend(|| writeln!(io::stderr(), "{line}")))
+    ignore_closed_pipe(bar.suspend(|| writeln!(io::stderr(), "{}", printable(line))))
 }
 
-/// Prints a warning to standard error, in every output format.
-pub(crate) fn warn(text: &str) {
-    ottla_logging::print_error(&format!("warning: {text}\n"));
+/// Prints a warning of one line to standard error, in every output format.
+pub(crate) fn warn(line: &str) {
+    warn_text(&printable(line));
+}
+
+/// Like [`warn`], but keeps line breaks and tabs.
+pub(crate) fn warn_text(text: &str) {
+    ottla_logging::print_error(&format!("warning: {}\n", printable_text(text)));
 }
 
 /// Treats a write to a pipe whose reader has exited as a success.
@@ -204,12 +225,32 @@ pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
-/// Text from a server as one line, with the control characters that a terminal acts on escaped.
-pub(crate) fn printable(text: &str) -> String {
-    if !text.contains(char::is_control) {
-        return text.to_owned();
+/// A row for [`Out::rows`].
+pub(crate) fn cells<const N: usize>(texts: [&str; N]) -> Vec<String> {
+    texts.map(str::to_owned).into()
+}
+
+/// Escapes the control characters that a terminal acts on, except those in `kept`.
+fn escape(text: &str, kept: &[char]) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        if character.is_control() && !kept.contains(&character) {
+            escaped.extend(character.escape_default());
+        } else {
+            escaped.push(character);
+        }
     }
-    crate::security::acl::cells([text]).concat()
+    escaped
+}
+
+/// `text` with its line breaks and tabs, and other control characters escaped.
+pub(crate) fn printable_text(text: &str) -> String {
+    escape(text, &['\n', '\t'])
+}
+
+/// `text` as one line, with all control characters escaped. A second call changes nothing.
+pub(crate) fn printable(text: &str) -> String {
+    escape(text, &[])
 }
 
 /// The same, but it keeps line breaks and indents each further line.

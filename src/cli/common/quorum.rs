@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::{
     failure::{CHECK_CLUSTER, Failure, next_step},
-    output::{printable, warn},
+    output::warn,
 };
 use crate::Shared;
 
@@ -30,7 +30,7 @@ pub(crate) async fn explain_timeout(failure: &Failure, shared: &Shared) {
         && let Ok(Some(cause)) =
             timeout(2 * CONFIRM_TIMEOUT, problem(&client, CONFIRM_TIMEOUT)).await
     {
-        warn(&printable(&format!("the broker has no metadata quorum: {cause}")));
+        warn(&format!("the broker has no metadata quorum: {cause}"));
     }
 }
 

@@ -21,6 +21,8 @@ Results go to standard output, as tables or, with `--output json`, as JSON. Erro
 to standard error. Durations are written as `500ms`, `30s`, `5m`, `2h`, `7d` or in ISO 8601
 (`PT1H30M`). Sizes and rates are bytes, or have a unit such as `KiB`, `MiB`, `GiB` or `MB`. Config
 values take the same units: `retention.ms=7d`, `segment.bytes=1GiB`.
+
+Tables and messages show control characters as escapes, such as `\\n`. JSON has the exact names.
 ";
 
 const CONFIGURATION_INTRO: &str = r#"Ottla accepts every broker, topic, group and

@@ -13,6 +13,7 @@ use std::{
 use clap::{ArgMatches, Args, parser::ValueSource};
 use ottla_client::{ClientSecurity, SettingsError};
 use ottla_core::{
+    base::shell_word,
     config::{
         jaas_file, jvm_stores,
         properties::{self, PropertiesError},
@@ -239,8 +240,8 @@ impl Settings {
             _ if self.file.get(key).is_some() => pass,
             Some(name) => format!(
                 "{pass}, or save it with: ottla profile create {name} --force --command-config \
-                 '{}' --set {key}={value}",
-                path.replace('\'', r"'\''")
+                 {} --set {key}={value}",
+                shell_word(&path)
             ),
             None => format!("{pass}, or add {key}={value} to {path}"),
         }

@@ -14,7 +14,7 @@ use ottla_client::{ClientError, Connect, Delay, DelayObserver, Stream, TcpConnec
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::output::{printable, warn};
+use super::output::warn;
 
 /// A failure that ends sooner is not reported.
 pub(super) const QUIET_PERIOD: Duration = Duration::from_millis(500);
@@ -57,7 +57,7 @@ impl DelayObserver for DelayWarnings {
             _ => format!("still waiting for the broker at {address}; see --timeout"),
         };
         if self.0.lock().insert((address.to_owned(), delay)) {
-            warn(&printable(&warning));
+            warn(&warning);
         }
     }
 }
@@ -110,7 +110,7 @@ impl Connect for ReportingConnect {
 
     fn observe(&self, host: &str, port: u16, failure: Option<&ClientError>) {
         if let Some(warning) = self.warning(host, port, failure) {
-            warn(&printable(&warning));
+            warn(&warning);
         }
     }
 }

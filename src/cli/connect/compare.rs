@@ -139,19 +139,19 @@ fn print(tables: &[Table], out: &mut Out) -> Result<(), Failure> {
         let sources = Some(it.sources.join(",")).filter(|names| !names.is_empty());
         let texts = [&or_dash(sources), &or_dash(it.iceberg_table.as_ref()), &it.result];
         let counts = [it.compared, it.in_flight, it.missing, it.extra, it.different];
-        let texts = texts.into_iter().map(|text| printable(text));
+        let texts = texts.into_iter().cloned();
         texts.chain(counts.map(|count| count.to_string())).collect()
     })?;
     for table in tables.iter().filter(|it| !it.keys.is_empty() || !it.notes.is_empty()) {
         let name = table.iceberg_table.clone().unwrap_or_else(|| table.sources.join(","));
-        out.note(&format!("\n{}:", printable(&name)))?;
+        out.paragraph(&format!("{name}:"))?;
         for Difference { kind, key, columns } in &table.keys {
             let columns =
                 Some(format!(" in {}", columns.join(", "))).filter(|_| !columns.is_empty());
-            out.note(&printable(&format!("  {kind:<9}  {key}{}", columns.unwrap_or_default())))?;
+            out.note(&format!("  {kind:<9}  {key}{}", columns.unwrap_or_default()))?;
         }
         for note in &table.notes {
-            out.note(&format!("  Note: {}", printable_lines(note)))?;
+            out.text(&format!("  Note: {}", printable_lines(note)))?;
         }
     }
     Ok(())

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     common::{
         failure::Failure,
-        output::{Out, warn},
+        output::{Out, cells, warn, warn_text},
     },
     server::serve::setting,
 };
@@ -157,9 +157,7 @@ pub(super) async fn show(
     if out.is_json() {
         return out.json(&config);
     }
-    out.rows(&Vec::from_iter(config), &["key", "value"], |(key, value)| {
-        vec![printable(key), printable(value)]
-    })
+    out.rows(&Vec::from_iter(config), &["key", "value"], |(key, value)| cells([key, value]))
 }
 
 /// Prints and returns the warnings. If there are errors, it fails, after printing them as JSON.
@@ -185,7 +183,7 @@ pub(super) async fn validate(
             }
             validation => validation?,
         };
-    warnings.iter().for_each(|warning| warn(&warning.line()));
+    warnings.iter().for_each(|warning| warn_text(&warning.line()));
     let mut errors = Vec::new();
     for KeyErrors { name, errors: messages } in configs.into_iter().filter_map(|it| it.value) {
         let problem = |message: Option<String>| Problem {

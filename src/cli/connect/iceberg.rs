@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use ottla_client::{Client, Consumer, ConsumerConfig, OffsetSpec, Partition};
+use ottla_core::base::shell_word;
 use ottla_schema::{
     client::{RegistryError, VersionName},
     error::code,
@@ -21,7 +22,7 @@ use crate::{
     Shared,
     common::{
         failure::Failure,
-        output::{Out, printable, warn},
+        output::{Out, cells, printable, warn},
         service_url::CONNECT,
         times,
     },
@@ -312,18 +313,17 @@ pub(crate) async fn run(
         }));
     }
     if args.dry_run {
-        out.rows(&Vec::from_iter(config), &["key", "value"], |(key, value)| {
-            vec![printable(key), printable(value)]
-        })?;
+        out.rows(&Vec::from_iter(config), &["key", "value"], |(key, value)| cells([key, value]))?;
         return out.note(
             "Dry run: the config is valid, and nothing changed. Keys from --set are not shown.",
         );
     }
     let [duckdb, pyiceberg] = queries.map(|query| printable(&query));
-    out.note(&format!(
+    out.text(&format!(
         "connector {name}: {result}\n\nThe table {} has rows after the first commit, which \
-         'ottla connect describe {name}' shows. To query it:\n\n  DuckDB:    {duckdb}\n  PyIceberg: {pyiceberg}",
-        printable(&table.unwrap_or_default())
+         'ottla connect describe {}' shows. To query it:\n\n  DuckDB:    {duckdb}\n  PyIceberg: {pyiceberg}",
+        printable(&table.unwrap_or_default()),
+        shell_word(name.as_str())
     ))
 }
 
@@ -367,11 +367,12 @@ pub(super) async fn check_group(
     if config.contains_key(GROUP) || client.committed(&group, None).await?.is_empty() {
         return Ok(());
     }
+    let word = shell_word(&group);
     match workers.change(Method::GET, &name.path(""), None).await {
         Err(error) if error.is_not_found() => Err(Failure::usage(format!(
             "an earlier connector has left offsets in the group '{group}', so this one would not read \
-             the topic from its start. Run 'ottla group delete {group}' first, or continue from \
-             them with {set_option} {GROUP}={group}"
+             the topic from its start. Run 'ottla group delete {word}' first, or continue from \
+             them with {set_option} {GROUP}={word}"
         ))),
         found => Ok(found?),
     }

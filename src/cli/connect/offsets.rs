@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use super::{
     ConnectError,
     client::{ConnectClient, Name},
-    input, printable,
+    input,
     report::Status,
 };
 use crate::common::{failure::Failure, output::Out};
@@ -84,11 +84,11 @@ fn sink_entry(text: &str) -> Result<Entry, &'static str> {
 fn cell(fields: Option<&Map<String, Value>>) -> String {
     let Some(fields) = fields else { return "-".to_owned() };
     let topic = fields.get("kafka_topic").and_then(Value::as_str);
-    printable(&match (topic.zip(fields.get("kafka_partition")), fields.get("kafka_offset")) {
+    match (topic.zip(fields.get("kafka_partition")), fields.get("kafka_offset")) {
         (Some((topic, partition)), _) => format!("{topic}:{partition}"),
         (None, Some(offset)) => offset.to_string(),
         (None, None) => json!(fields).to_string(),
-    })
+    }
 }
 
 pub(super) async fn run(
@@ -146,7 +146,7 @@ async fn change(
             return Err(ConnectError::NotStopped(name.to_string()).into());
         }
         // Kafka Connect reports here if the connector keeps further offsets in an external system.
-        message = printable(response?["message"].as_str().unwrap_or_default());
+        message = String::from(response?["message"].as_str().unwrap_or_default());
     } else if entries.is_none()
         // Kafka Connect has no such path.
         && let Ok(found) = client.get::<Value>(&name.path("/problems")).await

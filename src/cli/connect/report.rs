@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_core::base::shell_word;
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -179,7 +180,7 @@ pub(super) async fn describe(
     let Status { kind, connector, tasks, .. } = &status;
     let texts = [kind.as_deref(), Some(&connector.state), connector.worker_id.as_deref()];
     let [kind, state, worker] = texts.map(cell);
-    out.note(&format!(
+    out.text(&format!(
         "Connector: {name}\nType:      {kind}\nState:     {state}\nWorker:    {worker}"
     ))?;
     if !tasks.is_empty() {
@@ -195,19 +196,21 @@ pub(super) async fn describe(
                 }
                 false => "it commits nothing now".to_owned(),
             };
-            out.note(&format!(
-                "\nTask {} has committed {rows} row(s) in {count} commit(s); {pending}",
+            out.paragraph(&format!(
+                "Task {} has committed {rows} row(s) in {count} commit(s); {pending}",
                 it.task
             ))?;
         }
         for (verb, counts) in
             [("skipped", &it.skipped_by_reason), ("altered", &it.altered_by_reason)]
         {
-            let counts =
-                counts.iter().map(|(reason, count)| format!("{} {count}", printable(reason)));
+            let counts = counts.iter().map(|(reason, count)| format!("{reason} {count}"));
             let counts = counts.collect::<Vec<_>>().join(", ");
             if !counts.is_empty() {
-                out.note(&format!("\nRecords that task {} {verb}, by reason: {counts}", it.task))?;
+                out.paragraph(&format!(
+                    "Records that task {} {verb}, by reason: {counts}",
+                    it.task
+                ))?;
             }
         }
     }
@@ -218,13 +221,14 @@ pub(super) async fn describe(
         let (error, problems) = state.error_and_problems();
         for (heading, text) in [("Error", error), ("Problems", problems)] {
             if let Some(text) = text {
-                out.note(&format!("\n{heading} of {label}:\n  {}", printable_lines(text)))?;
+                out.text(&format!("\n{heading} of {label}:\n  {}", printable_lines(text)))?;
             }
         }
     }
     if all.iter().any(|(_, state)| state.state == "FAILED") {
-        out.note(&format!(
-            "\nRemove the cause, then run 'ottla connect restart {name} --only-failed'."
+        out.paragraph(&format!(
+            "Remove the cause, then run 'ottla connect restart {} --only-failed'.",
+            shell_word(name.as_str())
         ))?;
     }
     Ok(())
@@ -234,8 +238,7 @@ fn print_tasks(tasks: &[Task], out: &mut Out) -> Result<(), Failure> {
     let columns = ["task", "state", "worker", "records/s", "records", "bytes", "errors", "skipped"];
     let shown = if tasks.iter().any(|task| task.metrics.is_some()) { columns.len() } else { 3 };
     out.rows(tasks, &columns[..shown], |Task { id, state, metrics }| {
-        let mut cells =
-            vec![id.to_string(), printable(&state.state), cell(state.worker_id.as_deref())];
+        let mut cells = vec![id.to_string(), state.state.clone(), cell(state.worker_id.as_deref())];
         if let Some(it) = metrics {
             cells.push(format!("{:.1}", it.records_per_second));
             cells.extend([it.records, it.bytes, it.errors, it.skipped].map(|it| it.to_string()));

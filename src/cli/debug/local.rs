@@ -7,7 +7,7 @@ use std::{
 };
 
 use ottla_core::{
-    base::text::decode_file,
+    base::{shell_word, text::decode_file},
     config::{Rejected, Sources, properties},
 };
 use serde_json::json;
@@ -36,8 +36,8 @@ pub(super) fn config(index: usize, path: &Path, redactor: &mut Redactor) -> Item
         Ok(loaded) => (loaded, true),
         Err(Rejected { remainder: Some(loaded), .. }) => (*loaded, false),
         Err(_) => {
-            let reason =
-                format!("cannot load it; 'ottla config check {}' shows why", path.display());
+            let file = shell_word(&path.to_string_lossy());
+            let reason = format!("cannot load it; 'ottla config check {file}' shows why");
             return (name, Err(reason));
         }
     };

@@ -24,7 +24,7 @@ use super::{
     common::{
         failure::Failure,
         operator::{DEFAULT_HTTP, Endpoint, HTTP_VARIABLE},
-        output::{Out, printable},
+        output::Out,
         settings::{Origin, Settings},
         times, units,
     },
@@ -96,7 +96,7 @@ pub(super) async fn run(
         out.json(&json!({ "file": path.to_string_lossy(), "manifest": manifest }))?;
     }
     for missing in &manifest.missing {
-        out.note(&printable(&format!("missing {}: {}", missing.path, missing.reason)))?;
+        out.note(&format!("missing {}: {}", missing.path, missing.reason))?;
     }
     out.note(&format!(
         "Wrote {} with {} file(s). It names hosts, topics and users, so review it before you share it.",

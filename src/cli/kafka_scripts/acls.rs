@@ -299,7 +299,7 @@ impl Acls {
             let shown: Vec<_> = shown.cloned().collect();
             for acls in shown.chunk_by(|one, other| Selection::of(one) == Selection::of(other)) {
                 let resource = Selection::of(&acls[0]).text();
-                out.note(&format!("Current ACLs for resource `{resource}`:\n{}", entries(acls)))?;
+                out.text(&format!("Current ACLs for resource `{resource}`:\n{}", entries(acls)))?;
             }
         }
         Ok(())
@@ -321,7 +321,7 @@ async fn add(
         warn(&format!("the host {} matches no client; use an IP address", acl.hosts.as_str()));
     }
     if !new.is_empty() {
-        out.note(&format!("Adding ACLs for resource `{resource}`: \n {}", entries(&new)))?;
+        out.text(&format!("Adding ACLs for resource `{resource}`: \n {}", entries(&new)))?;
         client.create_acls(&new).await?;
     }
     Ok(())
@@ -334,7 +334,7 @@ fn confirm(selection: Selection<'_>, acls: &[Acl], out: &mut Out) -> Result<bool
         _ => format!("remove ACLs: \n {} from", entries(acls)),
     };
     let resource = selection.text();
-    out.note(&format!("Are you sure you want to {action} resource filter `{resource}`? (y/n)"))?;
+    out.text(&format!("Are you sure you want to {action} resource filter `{resource}`? (y/n)"))?;
     let mut reply = String::new();
     if io::stdin().read_line(&mut reply)? == 0 {
         return Err(Failure::usage("standard input has no reply to the prompt; pass --force"));

@@ -86,7 +86,7 @@ async fn print_endpoints(with_fenced: bool, client: &Client, out: &mut Out) -> R
     }
     let columns =
         [("ID", 10), ("HOST", 1), ("PORT", 10), ("RACK", 10), ("STATE", 10), ("ENDPOINT_TYPE", 15)];
-    out.note(&text::table(&columns, &rows, " "))
+    out.text(&text::table(&columns, &rows, " "))
 }
 
 /// An unreachable broker is only reported, so that its failure leaves the other containers healthy.
@@ -97,7 +97,7 @@ async fn print_versions(client: &Client, out: &mut Out) -> Result<(), Failure> {
         let rack = rack.as_deref().unwrap_or("null");
         let text = result.unwrap_or_else(|error| format!("ERROR: {error}"));
         // A Metadata response has no fenced brokers.
-        out.note(&format!("{host}:{port} (id: {node} rack: {rack} isFenced: false) -> {text}"))?;
+        out.text(&format!("{host}:{port} (id: {node} rack: {rack} isFenced: false) -> {text}"))?;
     }
     Ok(())
 }

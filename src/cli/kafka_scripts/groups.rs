@@ -142,7 +142,7 @@ impl Script for Groups {
 impl Groups {
     fn print_list(&self, groups: &[GroupListing], out: &mut Out) -> Result<(), Failure> {
         if self.types.is_none() && self.state.is_none() {
-            return groups.iter().try_for_each(|it| out.note(&printable(&it.group)));
+            return groups.iter().try_for_each(|it| out.note(&it.group));
         }
         let allows = |filter: &Option<Vec<String>>, value: &str| {
             let wanted = filter.as_deref().unwrap_or_default();
@@ -163,7 +163,7 @@ impl Groups {
         let mut columns = vec![("GROUP", longest + 10)];
         columns.extend(self.types.is_some().then_some(("TYPE", 20)));
         columns.extend(self.state.is_some().then_some(("STATE", 20)));
-        out.note(&text::table(&columns, &rows, " "))
+        out.text(&text::table(&columns, &rows, " "))
     }
 
     async fn print_group(
@@ -174,8 +174,8 @@ impl Groups {
         out: &mut Out,
     ) -> Result<(), Failure> {
         let Some(group) = find(name, client).await? else {
-            return out.note(&format!(
-                "\nError: Executing consumer group command failed due to \
+            return out.paragraph(&format!(
+                "Error: Executing consumer group command failed due to \
                  org.apache.kafka.common.errors.GroupIdNotFoundException: Group {name} not found."
             ));
         };
@@ -212,10 +212,9 @@ impl Groups {
         let (target, mut rows) = (self.to.target(), Vec::new());
         for group in groups {
             if let Some(active) = find(group, client).await?.filter(|it| it.state != "Empty") {
-                out.note(&format!(
-                    "\nError: Assignments can only be reset if the group '{}' is inactive, but the \
+                out.paragraph(&format!(
+                    "Error: Assignments can only be reset if the group '{group}' is inactive, but the \
                      current state is {}.",
-                    printable(group),
                     active.state
                 ))?;
                 continue;
@@ -283,15 +282,15 @@ async fn delete(groups: &[String], client: &Client, out: &mut Out) -> Result<(),
         return out
             .note(&format!("Deletion of requested consumer groups ({deleted}) was successful."));
     }
-    out.note(&format!("\nError: Deletion of some consumer groups failed:\n{problems}"))?;
+    out.text(&format!("\nError: Deletion of some consumer groups failed:\n{problems}"))?;
     if !deleted.is_empty() {
-        out.note(&format!("\nThese consumer groups were deleted successfully: {deleted}"))?;
+        out.paragraph(&format!("These consumer groups were deleted successfully: {deleted}"))?;
     }
     result
 }
 
 fn print(columns: &[(&str, usize)], rows: &[Vec<String>], out: &mut Out) -> Result<(), Failure> {
-    out.note(&format!("\n{}", text::table(columns, rows, " ")))
+    out.text(&format!("\n{}", text::table(columns, rows, " ")))
 }
 
 fn print_offsets(group: &str, progress: Progress, out: &mut Out) -> Result<(), Failure> {

@@ -32,7 +32,7 @@ use clap::Args;
 
 use super::common::{
     failure::Failure,
-    output::{Format, Out},
+    output::{Format, Out, printable},
 };
 
 /// On each line, a script and the `ottla` command for its tasks. The image links every name.
@@ -99,7 +99,7 @@ impl Call {
             )),
             Err(failure) => {
                 if let Some(exception) = text::exception(&failure) {
-                    text::to_stderr(&exception);
+                    text::to_stderr(&printable(&exception));
                 }
                 super::report(&failure);
             }

@@ -37,7 +37,7 @@ pub(super) fn parse<S: Script>(call: &Call, out: &mut Out) -> Result<Option<S>, 
         Ok(matches) => matches,
         Err(error) => {
             match error.kind() {
-                ErrorKind::DisplayHelp => out.note(error.to_string().trim_end())?,
+                ErrorKind::DisplayHelp => out.text(error.to_string().trim_end())?,
                 ErrorKind::DisplayVersion => out.note(VERSION)?,
                 _ => return Err(usage(&error)),
             }

@@ -52,9 +52,9 @@ impl Script for Quorum {
         let client = &self.connection.open().await?;
         let state = retrying!(client, client.deadline(), State::read(client))?;
         if self.status {
-            out.note(&state.status(client.view().cluster_id.as_deref().unwrap_or("null")))?;
+            out.text(&state.status(client.view().cluster_id.as_deref().unwrap_or("null")))?;
         } else if self.replication {
-            out.note(&state.replication(self.human_readable))?;
+            out.text(&state.replication(self.human_readable))?;
         }
         Ok(())
     }

@@ -6,12 +6,12 @@ use ottla_client::{ClientError, WireError};
 
 use crate::common::{
     failure::{Failure, with_causes},
-    output::printable,
+    output::{printable, printable_text},
 };
 
 pub(super) fn to_stderr(line: &str) {
     // There is nowhere to report a failure to write to standard error.
-    drop(writeln!(io::stderr(), "{line}"));
+    drop(writeln!(io::stderr(), "{}", printable_text(line)));
 }
 
 /// Left-aligned columns, each with a title and a minimum width. A width of 0 turns padding off.

@@ -17,7 +17,7 @@ use ottla_core::protocol::{
 
 use crate::common::{
     failure::Failure,
-    output::{Out, join},
+    output::{Out, join, printable},
 };
 
 #[derive(Debug, Args)]
@@ -71,7 +71,7 @@ pub(super) async fn print(
             let is_added = |node: &i32| reassignment.is_some_and(|it| it.adding.contains(node));
             let factor = partition.replicas.iter().filter(|node| !is_added(node)).count();
             if shows_all && partition.partition == 0 {
-                out.note(&topic_line(topic, factor, &configs))?;
+                out.text(&topic_line(topic, factor, &configs))?;
             }
             let (in_sync, is_leaderless) = (partition.isr.len(), partition.leader < 0);
             let is_under_min = is_leaderless || in_sync < min_isr;
@@ -83,7 +83,7 @@ pub(super) async fn print(
             {
                 let last =
                     if is_under_min { last_known_elr(&id, client).await? } else { Vec::new() };
-                out.note(&partition_line(&topic.name, partition, reassignment, &last))?;
+                out.text(&partition_line(&topic.name, partition, reassignment, &last))?;
             }
         }
     }
@@ -98,7 +98,7 @@ fn topic_line(topic: &TopicDescription, factor: usize, configs: &[ConfigEntry]) 
         topic.name,
         topic.id,
         topic.partitions.len(),
-        configs.join(",")
+        printable(&configs.join(","))
     )
 }
 

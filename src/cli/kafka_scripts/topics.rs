@@ -122,7 +122,7 @@ impl Topics {
         let names = topics.iter().map(|topic| topic.name.to_string());
         let names: Vec<_> = names.filter(|name| wanted.matches(name)).collect();
         if self.list {
-            return out.note(&names.join("\n"));
+            return out.text(&names.join("\n"));
         }
         if names.is_empty() {
             let Some(name) = self.topic.as_ref().filter(|_| !self.if_exists) else { return Ok(()) };

@@ -20,7 +20,11 @@ use ottla_core::link::admin::{AdminError, Command, ErrorKind, LinkStatus, Reply}
 use self::source::SourceProperties;
 use super::{
     Shared,
-    common::{failure::Failure, output::Out, times, units},
+    common::{
+        failure::Failure,
+        output::{Out, printable_text},
+        times, units,
+    },
 };
 
 #[derive(Debug, Subcommand)]
@@ -181,7 +185,7 @@ pub(super) struct Failover {
 /// Why a `link` command failed. Each message includes the next step.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LinkError {
-    #[error("{}", printable_lines(&.0.message))]
+    #[error("{}", .0.message)]
     Rejected(AdminError),
     #[error("the broker sent the reply to another command; use the cluster's release of ottla")]
     UnexpectedReply,
@@ -298,20 +302,11 @@ fn can_confirm() -> bool {
 
 /// Prints `consequences` and `question` to the terminal, and fails unless the user agrees.
 fn confirm(consequences: &str, question: &str) -> Result<(), Failure> {
-    write!(io::stderr(), "{}\n{question} [y/N] ", printable_lines(consequences))?;
+    write!(io::stderr(), "{}\n{question} [y/N] ", printable_text(consequences))?;
     let mut line = String::new();
     io::stdin().read_line(&mut line)?;
     let is_yes = matches!(line.trim().to_ascii_lowercase().as_str(), "y" | "yes");
     if is_yes { Ok(()) } else { Err(LinkError::Declined.into()) }
-}
-
-/// Escapes control characters, because the source and its users choose much of the text.
-fn printable(text: &str) -> String {
-    super::security::acl::cells([text]).concat()
-}
-
-fn printable_lines(text: &str) -> String {
-    text.split('\n').map(printable).collect::<Vec<_>>().join("\n")
 }
 
 fn milliseconds(duration: Duration) -> u32 {

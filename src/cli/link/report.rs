@@ -9,14 +9,10 @@ use ottla_core::link::{
     },
 };
 
-use super::printable;
-use crate::{
-    common::{
-        failure::Failure,
-        output::{Out, or_dash, warn},
-        times::utc,
-    },
-    security::acl::cells,
+use crate::common::{
+    failure::Failure,
+    output::{Out, cells, or_dash, printable, warn},
+    times::utc,
 };
 
 /// The most items in a list of groups or of partitions' reasons. JSON output has all.
@@ -78,7 +74,7 @@ pub(super) fn describe(
         ("share groups", text.to_owned())
     });
     for (name, value) in fields.into_iter().chain(shares).chain(properties) {
-        out.note(&format!("{name:<16}{}", printable(&value)))?;
+        out.note(&format!("{name:<16}{value}"))?;
     }
     if !link.topics.is_empty() {
         out.note("")?;
@@ -146,8 +142,8 @@ fn reasons(link: &LinkStatus) -> Vec<String> {
             1;
     }
     let line = |((_, reason), (first, count)): (&(bool, &String), &(String, usize))| match count {
-        1 => printable(&format!("partition {first}: {reason}")),
-        _ => printable(&format!("partition {first} and {} more: {reason}", count - 1)),
+        1 => format!("partition {first}: {reason}"),
+        _ => format!("partition {first} and {} more: {reason}", count - 1),
     };
     limited(by_reason.iter().map(line).collect())
 }
@@ -157,7 +153,7 @@ pub(super) fn changed(link: &LinkStatus, verb: &str, out: &mut Out) -> Result<()
     if out.is_json() {
         return out.json(link);
     }
-    out.note(&format!("{verb} link {}.", printable(&link.spec.name)))?;
+    out.note(&format!("{verb} link {}.", link.spec.name))?;
     if link.state != LinkState::Paused {
         warn_all(&link.problems);
         reasons(link).iter().for_each(|line| warn(line));
@@ -210,10 +206,10 @@ pub(super) fn plan(
         plan.topics.len(),
         plan.groups.len(),
         plan.acl_count,
-        printable(&plan.source_cluster_id),
+        plan.source_cluster_id,
     ))?;
     if is_dry_run {
-        section("Groups", &limited(plan.groups.iter().map(|id| printable(id)).collect()), out)?;
+        section("Groups", &limited(plan.groups.clone()), out)?;
     } else {
         out.note(&format!("Follow its progress with 'ottla link describe {name}'."))?;
     }
@@ -226,7 +222,7 @@ pub(super) fn plan(
 
 fn unsupported_configs(topic: &PlannedTopic) -> impl Iterator<Item = String> {
     let configs = topic.unsupported_configs.iter();
-    configs.map(|(key, value)| printable(&format!("topic {}: {key}={value}", topic.name)))
+    configs.map(|(key, value)| format!("topic {}: {key}={value}", topic.name))
 }
 
 pub(super) fn cutover(cutover: &Cutover, is_dry_run: bool, out: &mut Out) -> Result<(), Failure> {
@@ -298,7 +294,8 @@ fn section(title: &str, lines: &[String], out: &mut Out) -> Result<(), Failure> 
     if lines.is_empty() {
         return Ok(());
     }
-    out.note(&format!("\n{title}:\n  - {}", lines.join("\n  - ")))
+    out.paragraph(&format!("{title}:"))?;
+    lines.iter().try_for_each(|line| out.note(&format!("  - {line}")))
 }
 
 fn limited(mut lines: Vec<String>) -> Vec<String> {

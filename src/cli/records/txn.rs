@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use clap::{Args, Subcommand};
 use ottla_client::{Client, Partition, ProducerState, TransactionFilter, retrying};
-use ottla_core::base::{Clock as _, SystemClock};
+use ottla_core::base::{Clock as _, SystemClock, shell_word};
 use serde::Serialize;
 
 use crate::common::{
@@ -113,7 +113,7 @@ impl AbortError {
             ),
             Self::NotHanging { id, .. } => format!(
                 "run 'ottla txn abort {}' to abort it in all of its partitions",
-                id.as_deref().unwrap_or("ID")
+                shell_word(id.as_deref().unwrap_or("ID"))
             ),
             Self::TooRecent { .. } => "a live transaction appears to hang if you may not describe \
                  its transactional id; if you may describe all ids, pass --min-age 0s"

@@ -12,7 +12,7 @@ use ottla_core::config::{REMOTE_URL, Sources};
 use super::{
     common::{
         failure::Failure,
-        output::{Out, printable, progress, warn},
+        output::{Out, cells, progress, warn},
         signals::StopSignals,
     },
     server::serve::Overrides,
@@ -91,11 +91,12 @@ fn print(report: &Report, out: &mut Out) -> Result<(), Failure> {
             None if it.is_failed() => "see below",
             None => &it.detail,
         };
-        [it.check, it.result, &it.duration_ms.to_string(), detail].map(printable).to_vec()
+        cells([it.check, it.result, &it.duration_ms.to_string(), detail])
     })?;
     for Outcome { check, detail, next, .. } in &report.checks {
         if let Some(next) = next {
-            out.note(&format!("\n{check}: {}\n  next: {next}", printable(detail)))?;
+            out.paragraph(&format!("{check}: {detail}"))?;
+            out.note(&format!("  next: {next}"))?;
         }
     }
     Ok(())

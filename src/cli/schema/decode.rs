@@ -14,7 +14,7 @@ use ottla_schema::{
 };
 use serde_json::value::RawValue;
 
-use super::{SchemaFailure, connection::RegistryArgs, printable};
+use super::{SchemaFailure, connection::RegistryArgs};
 use crate::{
     Shared,
     common::{failure::Failure, output::warn},
@@ -135,7 +135,7 @@ impl Decoder {
         if let Some((part, cause)) = failed {
             self.failures += 1;
             if self.failures <= WARNINGS {
-                let (offset, cause) = (record.offset.0, printable(&cause));
+                let offset = record.offset.0;
                 warn(&format!(
                     "cannot decode the {part} at offset {offset} of {partition}: {cause}"
                 ));

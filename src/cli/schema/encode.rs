@@ -15,7 +15,7 @@ use ottla_schema::{
 };
 use uuid::Uuid;
 
-use super::{connection::RegistryArgs, printable, source::version};
+use super::{connection::RegistryArgs, source::version};
 use crate::{
     Shared,
     common::{failure::Failure, output::warn},
@@ -182,7 +182,7 @@ struct Encoder {
 
 /// A message of the codecs, which name no option.
 fn for_terminal(message: &str) -> String {
-    printable(message).replace(USE_PLAIN_JSON, "add --plain-json")
+    message.replace(USE_PLAIN_JSON, "add --plain-json")
 }
 
 impl Encoder {

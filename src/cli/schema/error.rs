@@ -3,12 +3,11 @@
 use ottla_client::AuthenticationError;
 use ottla_schema::{client::RegistryError, error::code};
 
-use super::printable;
 use crate::common::failure::Failure;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SchemaFailure {
-    #[error("{}", printable(&.0.to_string()))]
+    #[error("{0}")]
     Registry(Box<RegistryError>),
     #[error("the schema is incompatible with subject {0:?}")]
     Incompatible(String),

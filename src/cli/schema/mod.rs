@@ -134,8 +134,8 @@ enum Level {
     FullTransitive,
 }
 
-/// Text from a registry, with the control characters that a terminal would act on escaped.
-fn printable(text: &str) -> String {
+/// Escapes control characters as JSON does, so that a printed schema stays valid.
+fn escape_schema(text: &str) -> String {
     let escape = |c: char| match c {
         '\n' | '\t' => c.to_string(),
         _ if c.is_control() => format!("\\u{:04x}", u32::from(c)),
@@ -193,7 +193,7 @@ fn print_rows(rows: &[Row], out: &mut Out) -> Result<(), Failure> {
     out.rows(rows, &["subject", "version", "id", "type", "state"], |row| {
         let state = if row.deleted { "soft-deleted" } else { "live" }.to_owned();
         let Row { subject, version, id, format, .. } = row;
-        vec![printable(subject), or_dash(*version), or_dash(*id), or_dash(*format), state]
+        vec![subject.clone(), or_dash(*version), or_dash(*id), or_dash(*format), state]
     })
 }
 
@@ -245,7 +245,7 @@ async fn get(client: &RegistryClient, args: GetArgs, out: &mut Out) -> Result<()
             (json!(found), found.definition.schema)
         }
     };
-    if out.is_json() { out.json(&json) } else { out.note(printable(&text).trim_end()) }
+    if out.is_json() { out.json(&json) } else { out.text(escape_schema(&text).trim_end()) }
 }
 
 async fn register(
@@ -265,7 +265,7 @@ async fn register(
     if let (Err(_), Some(config)) = (&registered, previous_config)
         && let Err(error) = client.set_config(subject, config).await
     {
-        warn(&format!("the subject keeps the new level: {}", printable(&error.to_string())));
+        warn(&format!("the subject keeps the new level: {error}"));
     }
     let id = registered?;
     // A user who may write the subject need not be allowed to read it.
@@ -292,7 +292,7 @@ async fn check(
     if verdict.is_compatible {
         return out.note(&format!("The schema is compatible with subject {:?}.", source.subject));
     }
-    verdict.messages.iter().try_for_each(|message| out.note(&printable(message)))?;
+    verdict.messages.iter().try_for_each(|message| out.text(message))?;
     Err(SchemaFailure::Incompatible(source.subject.clone()).into())
 }
 
@@ -317,7 +317,7 @@ async fn delete(client: &RegistryClient, args: DeleteArgs, out: &mut Out) -> Res
     };
     let row = json!({ "subject": subject, "versions": versions, "result": result });
     out.rows(&[row], &["subject", "versions", "result"], |_| {
-        vec![printable(&subject), join(&versions), result.to_owned()]
+        vec![subject.clone(), join(&versions), result.to_owned()]
     })?;
     match (is_dry_run, permanent) {
         (false, _) => Ok(()),

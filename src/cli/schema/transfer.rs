@@ -6,7 +6,7 @@ use clap::{Args, builder::NonEmptyStringValueParser};
 use ottla_schema::client::{Archive, Import, RegistryClient};
 use serde_json::json;
 
-use super::{SERVICE, SchemaFailure, printable, source::read_text};
+use super::{SERVICE, SchemaFailure, source::read_text};
 use crate::common::{
     failure::Failure,
     output::{Out, progress, warn},
@@ -64,8 +64,8 @@ pub(super) async fn import(
 ) -> Result<(), Failure> {
     let archive = serde_json::from_str(&read_text(&args.file, ARCHIVE_BYTES)?);
     let archive: Archive = archive.map_err(|error| {
-        let (path, cause) = (args.file.display(), printable(&error.to_string()));
-        Failure::usage(format!("{path} is not a file from 'ottla schema export': {cause}"))
+        let path = args.file.display();
+        Failure::usage(format!("{path} is not a file from 'ottla schema export': {error}"))
     })?;
     let mut import = report_slow(SERVICE, Box::pin(Import::plan(client, &archive))).await?;
     let summary = import.summary();

@@ -21,7 +21,7 @@ use serde::Serialize;
 
 use crate::common::{
     failure::Failure,
-    output::{Out, printable, warn},
+    output::{Out, cells, warn},
 };
 
 /// ACLs per DeleteAcls request. Even the largest ACLs then stay within a request's size limit.
@@ -154,7 +154,7 @@ pub(crate) fn mismatch(principal: &Principal) -> Option<String> {
         (USER | GROUP | ROLE, _) => return None,
         _ => "does not start with 'User:', 'Group:' or 'Role:'",
     };
-    Some(printable(&format!("{principal} {reason}")))
+    Some(format!("{principal} {reason}"))
 }
 
 const OPERATION_NAMES: [&str; Operation::VARIANTS.len()] = [
@@ -550,11 +550,4 @@ pub(crate) fn print(acls: &[Acl], out: &mut Out) -> Result<(), Failure> {
             row.host,
         ])
     })
-}
-
-/// Escapes control characters, so that a name cannot forge a row or control the terminal.
-pub(crate) fn cells<const N: usize>(texts: [&str; N]) -> Vec<String> {
-    let escape =
-        |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
-    texts.iter().map(|text| text.chars().map(escape).collect()).collect()
 }

@@ -19,10 +19,10 @@ use ottla_core::{
 };
 use serde::Serialize;
 
-use super::acl::{self, DELETE_BATCH, ROLES_DISABLED, cells, mismatch, principal};
+use super::acl::{self, DELETE_BATCH, ROLES_DISABLED, mismatch, principal};
 use crate::common::{
     failure::Failure,
-    output::{Out, printable, warn},
+    output::{Out, cells, printable, warn},
     requests::{check, text},
 };
 
@@ -118,7 +118,7 @@ async fn warn_of_members(members: &[Principal], client: &Client) {
         if let Some(warning) = mismatch(member) {
             warn(&warning);
         } else if member.kind() == USER && member.name() != "*" && groups.contains(member.name()) {
-            warn(&printable(&format!("{member} is a user; write Group:NAME for that group")));
+            warn(&format!("{member} is a user; write Group:NAME for that group"));
         }
     }
 }

@@ -9,8 +9,12 @@ use ottla_client::{Client, DelegationToken};
 use ottla_core::security::Principal;
 use serde::Serialize;
 
-use super::acl::{cells, principal};
-use crate::common::{failure::Failure, output::Out, times};
+use super::acl::principal;
+use crate::common::{
+    failure::Failure,
+    output::{Out, cells},
+    times,
+};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {

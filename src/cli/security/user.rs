@@ -16,10 +16,10 @@ use ottla_core::security::{
 };
 use serde::Serialize;
 
-use super::{acl::cells, password};
+use super::password;
 use crate::common::{
     failure::Failure,
-    output::{Out, printable, warn},
+    output::{Out, cells, warn},
 };
 
 #[derive(Debug, Subcommand)]
@@ -145,9 +145,9 @@ async fn warn_of_roles(user: &str, client: &Client) {
     // This fails in a cluster without roles. The node logs the same warning in any case.
     for membership in client.describe_acls(filter).await.unwrap_or_default() {
         let role = membership.resource_name;
-        warn(&printable(&format!(
+        warn(&format!(
             "{principal} is still a member of the role {role}; remove it with 'ottla role remove'"
-        )));
+        ));
     }
 }
 

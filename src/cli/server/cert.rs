@@ -9,7 +9,7 @@ use std::{
 use clap::{Args, Subcommand};
 use ottla_broker::peers::cert::{self, Files, NewNode, Request, Summary};
 use ottla_core::{
-    base::{Clock as _, ClusterId, NodeId, SystemClock, text},
+    base::{Clock as _, ClusterId, NodeId, SystemClock, shell_word, text},
     config::{ClusterSecret, ClusterSecrets},
 };
 use serde::Serialize;
@@ -176,7 +176,8 @@ fn report_ca(dir: &Path, cluster_id: ClusterId, out: &mut Out) -> Result<(), Fai
     }
     out.note(&format!("created the CA for cluster {cluster_id} in {shown}"))?;
     out.note(&format!(
-        "  next: for each node, run 'ottla cert node --ca {shown} --node ID --host NAME'"
+        "  next: for each node, run 'ottla cert node --ca {} --node ID --host NAME'",
+        shell_word(&dir.to_string_lossy())
     ))
 }
 

@@ -12,7 +12,7 @@ use std::{
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use ottla_broker::peers::cert::{self, Files};
 use ottla_core::{
-    base::{Clock as _, SystemClock},
+    base::{Clock as _, SystemClock, shell_word},
     config::{properties, read_password},
     security::{Properties, Secret, jaas, random_bytes},
 };
@@ -142,8 +142,8 @@ impl Secure {
         );
         private_file::write(&kcat, &text)?;
         let password_file = self.directory.join(PASSWORD_FILE);
-        let [java, kcat, ca, password_file] =
-            [&java, &kcat, &self.tls.ca, &password_file].map(|path| shell_word(path));
+        let [java, kcat, ca, password_file] = [&java, &kcat, &self.tls.ca, &password_file]
+            .map(|path| shell_word(&path.to_string_lossy()));
         Ok(format!(
             "
 Protocol:        SASL_SSL with SCRAM-SHA-256, SCRAM-SHA-512 or PLAIN
@@ -158,13 +158,4 @@ Connect with:
 "
         ))
     }
-}
-
-/// A path that can be pasted into a shell.
-fn shell_word(path: &Path) -> String {
-    let text = path.to_string_lossy();
-    if text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-+".contains(&byte)) {
-        return text.into_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
 }

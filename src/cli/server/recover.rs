@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use clap::Args;
 use ottla_broker::node::{self, AffectedPartition, Recovery, RecoveryError, Survivor};
-use ottla_core::base::NodeId;
+use ottla_core::base::{NodeId, shell_word};
 
 use crate::common::{
     failure::Failure,
-    output::{Out, printable, warn},
+    output::{Out, printable, warn, warn_text},
 };
 
 /// The most rows in a table of partitions. JSON output has all of them.
@@ -41,8 +41,8 @@ pub(crate) async fn run(args: &RecoverArgs, out: &mut Out) -> Result<(), Failure
     let survivor = &recovery.survivor;
     if let Some(peer) = survivor.recovered_as {
         print_partitions(&recovery, args, out)?;
-        return out.note(&format!(
-            "\nnode {} is now the only voter of cluster {}, as peer {peer}. Start it. Then start \
+        return out.paragraph(&format!(
+            "node {} is now the only voter of cluster {}, as peer {peer}. Start it. Then start \
              the other survivors, one at a time and with their disks unchanged: they rejoin as \
              learners and keep their records. Promote them with 'ottla quorum add-voter'.",
             survivor.node, survivor.cluster_id
@@ -59,7 +59,7 @@ pub(crate) async fn run(args: &RecoverArgs, out: &mut Out) -> Result<(), Failure
              is to take over the object store; that fences the original",
         );
     }
-    out.note(&format!(
+    out.text(&format!(
         "
 Recover only if a majority of the voters is permanently lost. If you can restart them, do that.
 Compare LAST TERM, then LAST INDEX, on all surviving nodes, and recover the node with the highest.
@@ -73,7 +73,7 @@ alongside the new one (split brain). Make sure that the lost voters cannot start
 To make this node the only voter:
   ottla quorum recover --config {}{lost} --confirm {}",
         survivor.last_index,
-        args.config.display(),
+        shell_word(&args.config.to_string_lossy()),
         survivor.confirmation
     ))
 }
@@ -127,13 +127,13 @@ fn print_partitions(recovery: &Recovery, args: &RecoverArgs, out: &mut Out) -> R
 
 fn print_shorter_logs(recovery: &Recovery, out: &mut Out) -> Result<(), Failure> {
     if let Some(error) = &recovery.object_store_error {
-        warn(&printable(&format!(
+        warn(&format!(
             "the object store may have records that this node lacks, but cannot be read: {error}"
-        )));
+        ));
     }
     let (logs, compared) = (&recovery.shorter_logs, recovery.compared_partitions);
     if compared > 0 {
-        out.note(&format!(
+        out.text(&format!(
             "{compared} partition(s) use the object store. Each stays leaderless until its next \
              leader has read the store, and has restored the records that it lacks. To do without \
              those records, run 'ottla topic restore TOPIC --accept-loss' after the recovery.\n"
@@ -166,7 +166,7 @@ fn warn_of_conflicts(conflicts: &[String]) {
         return;
     }
     let lines: Vec<_> = conflicts.iter().take(ROWS_MAX).map(|line| printable(line)).collect();
-    warn(&format!(
+    warn_text(&format!(
         "a recovery can lose records that the object store has, because the store and this node's \
          metadata differ in {} way(s). To keep those records, recover a node with newer metadata, \
          or use 'ottla cluster restore' instead; its --dry-run shows what it keeps. --output json \

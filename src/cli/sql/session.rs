@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::{SqlError, client::SqlClient, table};
 use crate::common::{
     failure::Failure,
-    output::{Out, printable, warn},
+    output::{Out, warn},
 };
 
 const SCRIPT_BYTES: u64 = 256 << 20;
@@ -149,7 +149,7 @@ impl Session {
     async fn query(&self, text: &str, is_live: bool, out: &mut Out) -> Result<(), Failure> {
         let mut results = self.client.query(&self.body(text)).await?;
         for warning in results.warnings() {
-            warn(&printable(&warning));
+            warn(&warning);
         }
         if self.is_interactive && is_live {
             out.note("Press Ctrl-C to stop.")?;
@@ -178,7 +178,7 @@ impl Session {
         };
         rows.flush(out)?;
         if let Some(skipped) = results.skipped() {
-            warn(&printable(skipped));
+            warn(skipped);
         }
         ending?;
         rows.finish(self.is_interactive, out)

@@ -119,7 +119,7 @@ async fn execute(session: &mut Session, script: &Script, out: &mut Out) -> Resul
         result = session.run(script, out) => Some(result),
     };
     match result {
-        None => out.note("\nStopped. A change that was already sent still takes effect."),
+        None => out.paragraph("Stopped. A change that was already sent still takes effect."),
         Some(Err(failure)) if !matches!(failure, Failure::Output(_)) => {
             report(&failure);
             Ok(())

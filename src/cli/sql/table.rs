@@ -26,10 +26,8 @@ pub(super) fn print_entity(entity: &Value, out: &mut Out) -> Result<(), Failure>
             out.note("")?;
         }
         match block {
-            Block::Text(text) => out.note(&Vec::from_iter(text.lines().map(printable)).join("\n")),
-            Block::Table { columns, rows } => {
-                out.rows(&rows, &columns, |row| row.iter().map(|cell| printable(cell)).collect())
-            }
+            Block::Text(text) => out.text(&Vec::from_iter(text.lines().map(printable)).join("\n")),
+            Block::Table { columns, rows } => out.rows(&rows, &columns, Clone::clone),
         }?;
     }
     Ok(())

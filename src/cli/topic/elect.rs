@@ -20,7 +20,7 @@ use crate::{
     common::{
         failure::Failure,
         kafka_json,
-        output::{Out, join, or_dash, printable, warn},
+        output::{Out, join, or_dash, warn},
         partitions,
     },
     placement::leader_zones::LeaderZones,
@@ -93,7 +93,7 @@ pub(crate) async fn run(args: &Elect, client: &Client, out: &mut Out) -> Result<
         match compare_replicas(&mut rows, client).await {
             Ok(report) => {
                 for omission in problem::omissions(&report) {
-                    warn(&printable(&omission));
+                    warn(&omission);
                 }
                 evidence::print(&report.partitions, out)?;
                 out.note(evidence::ELECTION_RULE)?;

@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::BoxFuture;
+use ottla_core::base::shell_word;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
@@ -47,12 +48,6 @@ pub(crate) fn loss_id(key: &str) -> String {
 /// The ID of the loss whose copy is this field of an offset.
 pub(crate) fn copied_loss_id(field: &str) -> String {
     loss_id(field.strip_prefix("ottla_").unwrap_or(field))
-}
-
-/// A name as an argument of a command that a problem suggests.
-pub(crate) fn shell_word(name: &str) -> String {
-    let is_plain = name.chars().all(|c| c.is_alphanumeric() || "._-".contains(c));
-    if is_plain { name.to_owned() } else { format!("'{}'", name.replace('\'', r"'\''")) }
 }
 
 impl Loss {

@@ -18,7 +18,7 @@ pub(crate) use history::{Cluster, EpochEnd, History, Mark, Position, Positions};
 pub(crate) use ignored::ignored_keys;
 pub(crate) use losses::{
     KnownTopic, KnownTopics, Loss, LossChanges, LossStore, Losses, TopicChanges, copied_loss_id,
-    loss_id, shell_word,
+    loss_id,
 };
 pub(crate) use ottla_data::api::{
     Converter, Data, Environment, Field, MAX_DEPTH, Part, Plugin, Schema, SchemaCache, SchemaRef,

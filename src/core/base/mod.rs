@@ -21,6 +21,7 @@ mod race;
 pub mod reload;
 mod runtimes;
 mod sharded;
+mod shell;
 pub mod text;
 
 pub use address::host_port;
@@ -40,6 +41,7 @@ pub use planted::{CoordinationBug, DamageBug, RegistryBug};
 pub use race::race;
 pub use runtimes::{Runtimes, Workload};
 pub use sharded::Sharded;
+pub use shell::shell_word;
 
 /// A hash map whose order is the same in every run: its hasher has no random seed.
 ///

@@ -1,4 +1,6 @@
-//! Commands whose standard output fails or is closed, and files saved on Windows.
+//! Commands whose standard output fails or is closed, odd names, and files saved on Windows.
+
+use ottla_client::{Committed, Partition};
 
 use super::{Shell, node_with_topic};
 
@@ -62,4 +64,21 @@ async fn config_and_certificate_files_may_have_a_byte_order_mark() {
     }
     std::fs::write(path("saved.toml"), b"\n# caf\xe9\n").unwrap();
     shell.run("ottla server --config saved.toml").await.reports(2, "line 2 is not valid UTF-8");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_stays_on_its_line_and_is_quoted_in_a_suggested_command() {
+    let node = node_with_topic().await;
+    let offsets = [(Partition::new("t", 0), Committed::at(0))].into();
+    node.shared_client.commit("billing\u{1b}[2K\npayments", &offsets).await.unwrap();
+    let (shell, shown) = (Shell::new(&node), r"billing\u{1b}[2K\npayments");
+
+    let listed = shell.run("ottla group list").await.ok();
+    assert!(listed.lines().count() == 2 && listed.contains(shown), "{listed}");
+    let described = shell.run(r"ottla group describe $'billing\e[2K\npayments'").await.ok();
+    assert!(described.starts_with(&format!("Group {shown}  state")), "{described}");
+    shell.run(r"ottla txn describe $'billing\e[2K\npayments'").await.reports(1, shown);
+
+    let rejected = shell.run("ottla consume t --share-group 'billing #2' --from-beginning").await;
+    rejected.reports(2, r#"ottla group reset-offsets "billing #2" --share"#);
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use super::diagnosis::{Check, Diagnosis, Fault, Finding, Severity, Skip, Status, name};
+use crate::common::output::printable;
 
 /// The text shows this many items of a list, and this many entries for one id.
 const SHOWN_MAX: usize = 10;
@@ -94,17 +95,4 @@ pub(super) fn text(diagnosis: &Diagnosis, checks: usize, nodes: usize) -> String
         lines.push(format!("Ignored {} finding(s).", diagnosis.ignored.len()));
     }
     lines.iter().map(|line| printable(line) + "\n").collect()
-}
-
-/// Escapes control characters, because paths, addresses and errors come from the cluster.
-fn printable(line: &str) -> String {
-    let mut text = String::with_capacity(line.len());
-    for character in line.chars() {
-        if character.is_control() {
-            text.extend(character.escape_default());
-        } else {
-            text.push(character);
-        }
-    }
-    text
 }

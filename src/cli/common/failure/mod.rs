@@ -238,6 +238,31 @@ impl Failure {
         Self::Usage(text.into())
     }
 
+    /// Whether line breaks belong to the message, as in a list of problems or an excerpt of a file.
+    /// In any other message, they come from a name.
+    pub(crate) fn has_lines(&self) -> bool {
+        match self {
+            Self::AtLine { cause, .. } | Self::NotCommitted { cause } => cause.has_lines(),
+            Self::Usage(_)
+            | Self::SettingsFile(_)
+            | Self::Profile(_)
+            | Self::Produce { .. }
+            | Self::Tenant(_)
+            | Self::Apply(_)
+            | Self::Link(_)
+            | Self::Schema(_)
+            | Self::Connect(_)
+            | Self::Sql(_)
+            | Self::DevWorker(_)
+            | Self::Node(_)
+            | Self::Recover(_)
+            | Self::Recovery(_)
+            | Self::Restore(_)
+            | Self::Dev(_) => true,
+            _ => false,
+        }
+    }
+
     pub(crate) fn exit_code(&self) -> u8 {
         match self {
             Self::Produce { cause, .. }

@@ -7,6 +7,7 @@ use ottla_broker::{
     node::{ProcessError, RecoverError, RestoreError, StartError},
 };
 use ottla_client::{AuthenticationError, ClientError, WireError, http::TokenEndpointUnavailable};
+use ottla_core::base::shell_word;
 
 use super::{Failure, with_causes};
 use crate::{
@@ -211,8 +212,9 @@ pub(crate) fn next_step(failure: &Failure) -> Option<String> {
         }
         Failure::CommitUnknown { id, .. } => {
             return Some(format!(
-                "before you produce the input again, check with 'ottla txn describe {id}' or \
-                 'ottla consume --isolation-level read_committed' whether it committed"
+                "before you produce the input again, check with 'ottla txn describe {}' or \
+                 'ottla consume --isolation-level read_committed' whether it committed",
+                shell_word(id)
             ));
         }
         Failure::MissingAddress { next_step, .. } => next_step,
@@ -228,6 +230,7 @@ pub(crate) fn next_step(failure: &Failure) -> Option<String> {
             client_step(cause).unwrap_or("the group may receive those records again")
         }
         Failure::ShareStart { group, topic } => {
+            let (group, topic) = (shell_word(group), shell_word(topic));
             return Some(format!(
                 "set the group's start first, as in 'ottla group reset-offsets {group} --share \
                  --topic {topic} --to-earliest --execute'"

@@ -20,7 +20,7 @@ use ottla_client::Partition;
 use ottla_core::base::text::decode_file;
 use serde::{Deserialize, de::DeserializeOwned};
 
-use super::{admin_error::AdminError, failure::Failure};
+use super::{admin_error::AdminError, failure::Failure, output::printable};
 
 /// Enough for several hundred thousand partitions.
 const MAX_FILE_BYTES: u64 = 64 << 20;
@@ -135,7 +135,7 @@ pub(crate) fn read<E: DeserializeOwned, V>(
         .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes))
         .map_err(|source| Failure::File { path: path.to_owned(), source })?;
     parse(&bytes, format).map_err(|reason| {
-        let (path, reason) = (path.to_owned(), printable(&reason));
+        let (path, reason) = (path.to_owned(), excerpt(&reason));
         AdminError::File { path, reason, example: format.example }.into()
     })
 }
@@ -219,16 +219,10 @@ fn explain(error: &serde_json::Error, text: &str) -> String {
 }
 
 /// Shortens a message that quotes the file, and escapes its control characters.
-fn printable(reason: &str) -> String {
-    let mut text = String::new();
-    for (index, character) in reason.chars().enumerate() {
-        if index == MAX_REASON_CHARS {
-            return text + "...";
-        } else if character.is_control() {
-            text.extend(character.escape_default());
-        } else {
-            text.push(character);
-        }
+fn excerpt(reason: &str) -> String {
+    let mut text = printable(&String::from_iter(reason.chars().take(MAX_REASON_CHARS)));
+    if reason.chars().nth(MAX_REASON_CHARS).is_some() {
+        text += "...";
     }
     text
 }

@@ -12,6 +12,7 @@ mod status;
 use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
+use ottla_core::base::shell_word;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -99,7 +100,7 @@ pub(super) async fn run(
         plan.print(out)?;
     }
     for table in &plan.missing {
-        let [table, copy] = [&table.table, &table.iceberg_table].map(|it| printable(it));
+        let (table, copy) = (&table.table, &table.iceberg_table);
         warn(&format!(
             "the capture does not find {table}, so {copy} gets no changes. If that table was renamed \
              or dropped, or the user lost its grant, undo that. Or pass it to --remove-table, and \
@@ -118,10 +119,10 @@ pub(super) async fn run(
         _ => "unchanged",
     };
     let separator = if is_changed { "\n" } else { "" };
-    out.note(&format!("{separator}mirror {}: {result}\n", plan.name))?;
+    out.text(&format!("{separator}mirror {}: {result}\n", plan.name))?;
     for table in &plan.removed {
         let [copy, topic] = [&table.iceberg_table, &table.topic].map(|it| printable(it));
-        out.note(&format!(
+        out.text(&format!(
             "The Iceberg table {copy} and the topic {topic} remain, and get no more changes.\n"
         ))?;
     }
@@ -134,7 +135,7 @@ pub(super) async fn run(
     let advice = format!(
         "\nTo prove the copy, run 'ottla connect compare {}'. To query it:\n\n  DuckDB:    {}\n  \
          PyIceberg: {}",
-        plan.name,
+        shell_word(&plan.name),
         printable(&duckdb),
         printable(&pyiceberg)
     );
@@ -146,7 +147,7 @@ fn finish(document: &Value, text: &str, out: &mut Out) -> Result<(), Failure> {
     match text {
         _ if out.is_json() => out.json(document),
         "" => Ok(()),
-        text => out.note(text),
+        text => out.text(text),
     }
 }
 
@@ -178,8 +179,9 @@ async fn execute(plan: &Plan, workers: &ConnectClient) -> Result<(), ConnectErro
     start(&capture.name, &sink.name, workers).await.map_err(|cause| {
         let remains = format!(
             "Both connectors exist, but {0} may be stopped and may have the offsets of a deleted \
-             connector; first run 'ottla connect delete {0}'.",
-            capture.name
+             connector; first run 'ottla connect delete {1}'.",
+            capture.name,
+            shell_word(capture.name.as_str())
         );
         half(cause, remains)
     })

@@ -19,7 +19,7 @@ use super::{
 use crate::{
     common::{
         failure::Failure,
-        output::{Out, printable, warn},
+        output::{Out, cells, printable, warn},
     },
     connect::{
         ConnectError,
@@ -338,7 +338,7 @@ impl Plan {
                 faults.extend(plan.capture.check_reviewed(&table.name));
             }
             if let Some(warning) = &table.warning {
-                warn(&printable(&format!("{} {warning}", table.name)));
+                warn(&format!("{} {warning}", table.name));
             }
             faults.extend(plan.add(table, copy, &namespace).err());
         }
@@ -454,24 +454,24 @@ impl Plan {
             uri => format!("catalog at {}", uri.rsplit('@').next().unwrap_or_default()),
         };
         let (database, destination) = (printable(database), printable(&destination));
-        out.note(&format!("Mirror:  {name}\nFrom:    {database}\nTo:      Iceberg {destination}"))?;
+        out.text(&format!("Mirror:  {name}\nFrom:    {database}\nTo:      Iceberg {destination}"))?;
         let step = |it: &Connector| {
             format!("{} connector {}", format!("{:?}", it.action()).to_lowercase(), it.name)
         };
         out.note(&format!("Capture: {}", step(capture)))?;
         if let (Action::Create, Some(slot)) = (capture.action(), capture.config.get("slot.name")) {
-            let [slot, publication] = [slot, capture.text("publication.name")].map(printable);
+            let publication = capture.text("publication.name");
             out.note(&format!(
                 "         with replication slot {slot} and publication {publication}"
             ))?;
         }
-        out.note(&format!("Sink:    {}\n", step(sink)))?;
+        out.text(&format!("Sink:    {}\n", step(sink)))?;
         let rows = tables.iter().map(|it| (it, if it.is_new { "add" } else { "keep" }));
         let rows = rows.chain(self.missing.iter().map(|it| (it, "keep (not found)")));
         let rows = Vec::from_iter(rows.chain(self.removed.iter().map(|it| (it, "remove"))));
         out.rows(&rows, &["table", "key", "topic", "iceberg-table", "action"], |(it, action)| {
             let key = if it.key.is_empty() { "-".to_owned() } else { it.key.join(",") };
-            [&*it.table, &key, &it.topic, &it.iceberg_table, action].map(printable).into()
+            cells([&*it.table, &key, &it.topic, &it.iceberg_table, action])
         })
     }
 }
@@ -566,7 +566,7 @@ fn check_settings(args: &MirrorArgs, capture: &Connector, sink: &Connector) -> R
             }
             _ => continue,
         };
-        warn(&printable(&format!("with {key}={value}, the Iceberg tables lack {omitted}")));
+        warn(&format!("with {key}={value}, the Iceberg tables lack {omitted}"));
     }
     Ok(())
 }

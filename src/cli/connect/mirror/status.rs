@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use indicatif::HumanBytes;
 use ottla_client::{Client, OffsetSpec, Partition, WireError};
+use ottla_core::base::shell_word;
 use serde::Serialize;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
@@ -12,7 +13,7 @@ use super::plan::{Action, Plan};
 use crate::{
     common::{
         failure::Failure,
-        output::{self, EVERY, Out, printable, printable_lines, warn},
+        output::{self, EVERY, Out, cells, printable, printable_lines, warn, warn_text},
     },
     connect::{ConnectError, client::ConnectClient, iceberg::GROUP, report},
 };
@@ -43,7 +44,7 @@ impl Progress {
         mirror: &str,
     ) -> impl Iterator<Item = String> {
         let (Self { table, lost, .. }, compare) =
-            (self, format!("run 'ottla connect compare {mirror}'"));
+            (self, format!("run 'ottla connect compare {}'", shell_word(mirror)));
         let retention = (*lost > 0).then(|| {
             format!("retention has deleted {lost} offset(s) of {table} that the sink had not committed; {compare}")
         });
@@ -188,7 +189,7 @@ impl Status {
             || "unknown, because the sink does not commit".to_owned(),
             |millis| format!("{:.1} s", millis as f64 / 1000.0),
         );
-        out.note(&format!(
+        out.text(&format!(
             "Capture:    {capture}\nSink:       {sink}\nSnapshot:   {snapshot}\nUnread:     {unread}\n\
              Commit lag: {commit_lag}\n"
         ))?;
@@ -197,7 +198,7 @@ impl Status {
             &rows,
             &["table", "iceberg-table", "captured", "committed", "lag"],
             |(it, table)| {
-                let names = [&*it.table, &table.iceberg_table].map(printable).into_iter();
+                let names = cells([&*it.table, &table.iceberg_table]).into_iter();
                 names.chain([it.captured, it.committed, it.lag].map(|it| it.to_string())).collect()
             },
         )?;
@@ -222,7 +223,7 @@ pub(super) async fn follow(
     loop {
         let mut status = Status::read(plan, workers, client).await?;
         for warning in status.warnings().filter(|it| shown.insert(it.clone())) {
-            bar.suspend(|| warn(&warning));
+            bar.suspend(|| warn_text(&warning));
         }
         let Status { is_snapshot_complete, tables, connectors, .. } = &status;
         is_due |= !is_snapshot_complete || tables.iter().any(|it| it.committed == 0 && it.lag > 0);
@@ -256,12 +257,12 @@ pub(super) async fn follow(
                 warn(&format!(
                     "the capture is not running, so changes wait in the database; run 'ottla \
                      connect resume {}'",
-                    plan.capture.name
+                    shell_word(plan.capture.name.as_str())
                 ));
             }
             for (it, table) in status.tables.iter().zip(&plan.tables) {
                 it.warnings(&table.iceberg_table, status.is_snapshot_complete, &plan.name)
-                    .for_each(|it| warn(&printable(&it)));
+                    .for_each(|it| warn(&it));
             }
             return Ok(status);
         }

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::common::{
     failure::Failure,
-    output::{Out, or_dash, printable, warn},
+    output::{Out, or_dash, warn},
 };
 
 #[derive(Serialize)]
@@ -83,11 +83,11 @@ async fn warn_not_ready(group: &str, streams: &StreamsGroup, client: &Client) {
             Err(error) => error.to_string(),
         });
     }
-    warn(&printable(&format!(
+    warn(&format!(
         "group {group} has no tasks, because a topic is missing or partition counts do not match \
          (source topics: {}); the application's log has the cause",
         shown.join(", ")
-    )));
+    ));
 }
 
 /// The group epoch and the assignment epoch.
@@ -102,7 +102,7 @@ const fn epochs(details: &GroupDetails) -> Option<(i32, i32)> {
 
 fn print(group: &Described, out: &mut Out) -> Result<(), Failure> {
     let assignor = if group.assignor.is_empty() { "-" } else { &group.assignor };
-    out.note(&printable(&format!(
+    out.note(&format!(
         "Group {}  state {}  members {}  assignor {assignor}  coordinator {}  type {}  total lag {}",
         group.group,
         group.state,
@@ -110,7 +110,7 @@ fn print(group: &Described, out: &mut Out) -> Result<(), Failure> {
         group.coordinator,
         group.kind,
         or_dash(group.total_lag)
-    )))?;
+    ))?;
     group.partitions.print(out)?;
     group.details.as_ref().map_or(Ok(()), |details| details.print(out))
 }

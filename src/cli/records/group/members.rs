@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use crate::common::{
     failure::Failure,
-    output::{Out, or_dash, printable},
+    output::{Out, or_dash},
 };
 
 /// The JSON fields that only one type of group has.
@@ -155,7 +155,7 @@ fn table<T: Serialize, const N: usize>(
         return Ok(());
     }
     out.note("")?;
-    let shown = |cell: String| if cell.is_empty() { "-".to_owned() } else { printable(&cell) };
+    let shown = |cell: String| if cell.is_empty() { "-".to_owned() } else { cell };
     out.rows(rows, &columns, |row| cells(row).map(shown).into())
 }
 

@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use crate::common::{
     failure::Failure,
-    output::{Out, or_dash, printable},
+    output::{Out, or_dash},
     partitions,
 };
 
@@ -139,7 +139,7 @@ fn print_committed(rows: &[CommittedRow], out: &mut Out) -> Result<(), Failure> 
             or_dash(row.committed),
             or_dash(row.end_offset),
             or_dash(row.lag),
-            or_dash(row.member.as_deref().map(printable)),
+            or_dash(row.member.as_ref()),
             or_dash(row.host.as_ref()),
         ]
     })?;

@@ -22,7 +22,7 @@ use super::{
     client_settings::{ClientOptions, ClientSettings, Endpoint},
     credentials, group_configs,
     isolation::{Finding, Policies, Severity, quota_entities, tenant_acls},
-    printable, require_tenant, token_count,
+    require_tenant, token_count,
 };
 use crate::{
     common::{
@@ -196,7 +196,7 @@ pub(super) async fn create(
     };
     let limits = initial_limits(&given, &policies.quotas, name);
     for Finding { text, .. } in &findings {
-        frontend.warn(&printable(text));
+        frontend.warn(text);
     }
     warn_about_topics(client, name, &limits, frontend).await?;
 
@@ -488,5 +488,5 @@ fn report(
         (Some(_), true) => "The password cannot be shown again; keep these settings secret.",
         (Some(_), false) => "The password is the one in --password-file.",
     };
-    out.note(&format!("\n{advice}\n\n{}", login.settings.to_text(login.printed_password())))
+    out.text(&format!("\n{advice}\n\n{}", login.settings.to_text(login.printed_password())))
 }

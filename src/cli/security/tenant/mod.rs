@@ -25,7 +25,10 @@ use self::{change::Terminal, client_settings::ClientOptions};
 use super::quota;
 use crate::{
     Shared,
-    common::{failure::Failure, output::Out},
+    common::{
+        failure::Failure,
+        output::{Out, printable},
+    },
 };
 
 #[derive(Debug, Subcommand)]
@@ -224,11 +227,6 @@ fn bullets(items: &[String]) -> String {
         lines.push(format!("and {} more", items.len() - SHOWN_MAX));
     }
     format!("\n  - {}", lines.join("\n  - "))
-}
-
-/// Escapes control characters. Tenants choose their group ids, which an administrator then reads.
-fn printable(text: &str) -> String {
-    super::acl::cells([text]).concat()
 }
 
 pub(crate) async fn run(

@@ -15,14 +15,14 @@ use tokio::time::timeout;
 use super::{
     credentials,
     isolation::{Policies, Severity},
-    printable, require_tenant,
+    require_tenant,
 };
 use crate::{
     common::{
         failure::Failure,
-        output::{Out, or_dash},
+        output::{Out, cells, or_dash},
     },
-    security::{acl::cells, quota},
+    security::quota,
     topic::remote,
 };
 
@@ -434,8 +434,8 @@ impl Description<'_> {
             })?;
         }
         if !row.warnings.is_empty() {
-            out.note("\nWarnings:")?;
+            out.paragraph("Warnings:")?;
         }
-        row.warnings.iter().try_for_each(|text| out.note(&format!("  - {}", printable(text))))
+        row.warnings.iter().try_for_each(|text| out.note(&format!("  - {text}")))
     }
 }

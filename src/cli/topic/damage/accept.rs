@@ -20,7 +20,7 @@ use crate::{
     common::{
         admin_error::AdminError,
         failure::Failure,
-        output::{Out, join, printable, warn},
+        output::{Out, join, warn},
         partitions,
     },
     topic::elect,
@@ -189,7 +189,7 @@ pub(crate) async fn run(args: &AcceptLoss, client: &Client, out: &mut Out) -> Re
     if plan.before.restoring {
         return Err(AdminError::Restoring(partition).into());
     }
-    let omissions = printable(&problem::omissions(&report).join("; "));
+    let omissions = problem::omissions(&report).join("; ");
     evidence::print(&report.partitions, out)?;
     let result = if plan.is_empty() && !omissions.is_empty() {
         Err(incomplete(omissions))
@@ -206,7 +206,7 @@ pub(crate) async fn run(args: &AcceptLoss, client: &Client, out: &mut Out) -> Re
         if !omissions.is_empty() {
             warn(&omissions);
         }
-        out.note(&plan.consequences().join("\n"))?;
+        out.text(&plan.consequences().join("\n"))?;
         if args.execute {
             plan.execute(&partition, client, out).await
         } else {

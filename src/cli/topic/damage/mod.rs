@@ -16,7 +16,7 @@ use ottla_client::Client;
 use crate::common::{
     admin_error::AdminError,
     failure::Failure,
-    output::{Out, or_dash, printable},
+    output::{Out, or_dash},
 };
 
 #[derive(Debug, Args)]
@@ -43,14 +43,14 @@ pub(crate) async fn run(args: &Damage, client: &Client, out: &mut Out) -> Result
     if omissions.is_empty() {
         return Ok(());
     }
-    Err(Failure::Incomplete { missing: printable(&omissions.join("; ")), cause: None })
+    Err(Failure::Incomplete { missing: omissions.join("; "), cause: None })
 }
 
 fn print(report: &Report, out: &mut Out) -> Result<(), Failure> {
     let (mut rows, mut steps) = (Vec::new(), BTreeMap::new());
     for problem::Problem { topic, partition, node, kind, detail } in problem::all(report) {
         steps.entry(kind).or_insert_with(|| kind.next_step(topic, partition));
-        let (status, detail) = (kind.label().to_owned(), printable(&detail));
+        let status = kind.label().to_owned();
         rows.push(vec![topic.to_owned(), partition.to_string(), or_dash(node), status, detail]);
     }
     out.rows(&rows, &["topic", "partition", "node", "status", "detail"], Clone::clone)?;

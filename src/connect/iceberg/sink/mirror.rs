@@ -6,6 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use indexmap::IndexSet;
+use ottla_core::base::shell_word;
 use tokio::time::Instant;
 
 use super::{
@@ -16,7 +17,7 @@ use super::{
     layout::{Layout, Row},
 };
 use crate::{
-    api::{Error, History, Report, Result, shell_word},
+    api::{Error, History, Report, Result},
     iceberg::{
         commit::{Offsets, Source, TableWriter, Topics, never_data},
         mirror::{Batch, Overwrite},
