@@ -5,7 +5,7 @@
 //! a connection with anything that is in a hurry: that is what lanes are for.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicU32, AtomicUsize, Ordering},
@@ -13,12 +13,11 @@ use std::{
     time::Duration,
 };
 
-use arc_swap::ArcSwap;
 use kafka_protocol::{
     messages::{ApiKey, MetadataRequest, TopicName, metadata_request::MetadataRequestTopic},
     protocol::{Message, Request, StrBytes, VersionRange},
 };
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 use tokio::time::{Instant, sleep};
 
@@ -182,7 +181,8 @@ struct Inner {
     bootstrap: Vec<(Arc<str>, u16)>,
     connect: Arc<dyn Connect>,
     slots: Mutex<BTreeMap<Place, Slot>>,
-    view: ArcSwap<ClusterView>,
+    /// Changed in place unless a caller holds it, so that an update costs no more than its size.
+    view: RwLock<Arc<ClusterView>>,
     /// When the view was last fetched; none where it is known to be out of date.
     refreshed: Mutex<Option<Instant>>,
     /// How often it was out of date. Another broker is asked each time: the last one may be cut off.
@@ -218,7 +218,7 @@ impl Client {
             security,
             connect,
             slots: Mutex::default(),
-            view: ArcSwap::default(),
+            view: RwLock::default(),
             refreshed: Mutex::default(),
             invalidated: AtomicUsize::new(0),
             next_lane: AtomicU32::new(1),
@@ -245,7 +245,11 @@ impl Client {
     /// The newest metadata, without asking anybody.
     #[must_use]
     pub fn view(&self) -> Arc<ClusterView> {
-        self.0.view.load_full()
+        Arc::clone(&self.0.view.read())
+    }
+
+    fn update_view(&self, update: impl FnOnce(&mut ClusterView)) {
+        update(Arc::make_mut(&mut *self.0.view.write()));
     }
 
     /// A lane that nobody else uses.
@@ -354,10 +358,10 @@ impl Client {
                 self.connection_to(place).await
             }
             Target::Controller => {
-                if self.0.view.load().brokers.is_empty() || self.is_stale() {
+                if self.view().brokers.is_empty() || self.is_stale() {
                     self.refresh(&[], false).await?;
                 }
-                let controller = self.0.view.load().controller;
+                let controller = self.view().controller;
                 match self.place(controller, lane) {
                     Some(place) => self.connection_to(place).await,
                     None => self.any_connection(lane).await,
@@ -367,14 +371,14 @@ impl Client {
     }
 
     fn place(&self, node: i32, lane: Lane) -> Option<Place> {
-        let view = self.0.view.load();
+        let view = self.view();
         let broker = view.brokers.get(&node)?;
         Some(Place { host: Arc::clone(&broker.host), port: broker.port, lane })
     }
 
     async fn any_connection(&self, lane: Lane) -> Result<Arc<Connection>, ClientError> {
         let known = {
-            let view = self.0.view.load();
+            let view = self.view();
             let known = view.brokers.values().map(|broker| (Arc::clone(&broker.host), broker.port));
             let mut known = known.collect::<Vec<_>>();
             let first = self.0.invalidated.load(Ordering::Relaxed) % known.len().max(1);
@@ -453,16 +457,12 @@ impl Client {
 
     /// Drops the metadata of all topics, so that the next refresh may lower their leader epochs.
     pub fn forget_topics(&self) {
-        self.0.view.rcu(|view| ClusterView { topics: BTreeMap::new(), ..ClusterView::clone(view) });
+        self.update_view(|view| view.topics.clear());
     }
 
     /// A broker has named the leader of a partition.
     pub(crate) fn set_leader(&self, topic: &str, partition: i32, leader: i32, epoch: i32) {
-        self.0.view.rcu(|view| {
-            let mut view = ClusterView::clone(view);
-            view.set_leader(topic, partition, leader, epoch);
-            view
-        });
+        self.update_view(|view| view.set_leader(topic, partition, leader, epoch));
     }
 
     /// Says that the metadata is out of date.
@@ -483,7 +483,9 @@ impl Client {
     /// # Errors
     /// As [`Client::call`]. A topic's own error is found in [`ClusterView::errors`].
     pub async fn refresh(&self, topics: &[&str], auto_create: bool) -> Result<(), ClientError> {
-        self.fetch_metadata(Some(topics), auto_create).await
+        self.fetch_metadata(Some(topics), auto_create).await?;
+        *self.0.refreshed.lock() = Some(Instant::now());
+        Ok(())
     }
 
     /// Asks for metadata of all topics and keeps it. Asks once.
@@ -491,7 +493,9 @@ impl Client {
     /// # Errors
     /// As [`Client::call`].
     pub async fn refresh_all(&self) -> Result<(), ClientError> {
-        self.fetch_metadata(None, false).await
+        self.fetch_metadata(None, false).await?;
+        *self.0.refreshed.lock() = Some(Instant::now());
+        Ok(())
     }
 
     async fn fetch_metadata(
@@ -519,13 +523,31 @@ impl Client {
             .call_on::<MetadataRequest, MetadataRequest>(&connection, versions, within, build)
             .await?;
         ClientError::check(ApiKey::Metadata, response.error_code, None, || "topics".to_owned())?;
-        self.0.view.rcu(|view| {
-            let mut view = ClusterView::clone(view);
-            view.merge(response.clone(), topics.is_none());
-            view
-        });
-        *self.0.refreshed.lock() = Some(Instant::now());
+        self.update_view(|view| view.merge(response, topics.is_none()));
         Ok(())
+    }
+
+    /// Requests the unknown ones of `topics` together, so that [`Client::topic`] finds them without a
+    /// request each. If the metadata is out of date, also requests all known topics. Makes one attempt.
+    ///
+    /// # Errors
+    /// As [`Client::refresh`].
+    pub async fn load_topics(&self, topics: &[&str]) -> Result<(), ClientError> {
+        if self.is_stale() && !topics.is_empty() {
+            let view = self.view();
+            let mut names: BTreeSet<&str> = view.topics.keys().map(|name| &**name).collect();
+            names.extend(topics.iter().copied());
+            return self.refresh(&Vec::from_iter(names), false).await;
+        }
+        let unknown: BTreeSet<&str> = {
+            let view = self.view();
+            topics.iter().copied().filter(|name| view.topic(name).is_none()).collect()
+        };
+        if unknown.is_empty() {
+            return Ok(());
+        }
+        // The other topics become no fresher, so this is no refresh.
+        self.fetch_metadata(Some(&Vec::from_iter(unknown)), false).await
     }
 
     /// What is known of `topic`, asked anew where it is unknown or out of date. Asks once.
@@ -534,16 +556,12 @@ impl Client {
     /// As [`Client::call`], and the topic's own error.
     pub async fn topic(&self, topic: &str) -> Result<Arc<TopicView>, ClientError> {
         if !self.is_stale()
-            && let Some(view) = self.0.view.load().topic(topic)
+            && let Some(view) = self.view().topic(topic)
         {
             return Ok(Arc::clone(view));
         }
-        // Whatever else is known may be out of date as well.
+        self.load_topics(&[topic]).await?;
         let view = self.view();
-        let known = view.topics.keys().map(|name| &**name).filter(|name| *name != topic);
-        let names: Vec<&str> = std::iter::once(topic).chain(known).collect();
-        self.refresh(&names, false).await?;
-        let view = self.0.view.load();
         if let Some(error) = view.errors.get(topic) {
             return Err(ClientError::refused(ApiKey::Metadata, topic, *error, None));
         }

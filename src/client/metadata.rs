@@ -90,6 +90,11 @@ impl ClusterView {
         self.topics.values().find(|topic| topic.id == id)
     }
 
+    /// An index for a loop, in which [`ClusterView::topic_by_id`] would search all topics each time.
+    pub(crate) fn topics_by_id(&self) -> BTreeMap<TopicId, &Arc<TopicView>> {
+        self.topics.values().map(|topic| (topic.id, topic)).collect()
+    }
+
     /// Takes in an answer about some topics, or about all of them.
     pub(crate) fn merge(&mut self, response: MetadataResponse, all_topics: bool) {
         self.cluster_id = response.cluster_id.map(|id| id.as_str().into());

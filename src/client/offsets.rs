@@ -152,7 +152,9 @@ impl Client {
         read_committed: bool,
     ) -> Result<BTreeMap<Partition, Option<i64>>, ClientError> {
         let mut found = BTreeMap::new();
+        let topics: Vec<&str> = specs.iter().map(|(partition, _)| &*partition.topic).collect();
         retrying!(self, self.deadline(), async {
+            self.load_topics(&topics).await?;
             let mut leaders = BTreeMap::<i32, Vec<(Partition, OffsetSpec)>>::new();
             for (partition, spec) in specs {
                 if !found.contains_key(partition) {

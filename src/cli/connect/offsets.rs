@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use ottla_core::base::HashMap;
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -163,8 +164,9 @@ async fn change(
         (true, None) => "reset",
     };
     let reset = |entry: &Entry| Entry { offset: None, ..entry.clone() };
+    let by_partition: HashMap<_, _> = current.iter().map(|old| (&old.partition, old)).collect();
     let row = |Entry { partition, offset }| {
-        let old = current.iter().find(|old| old.partition == partition);
+        let old = by_partition.get(&partition).copied();
         let previous = old.and_then(|old| old.offset.as_ref());
         json!({ "partition": partition, "previous": previous, "offset": offset, "result": result })
     };

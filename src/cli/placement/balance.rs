@@ -417,9 +417,14 @@ impl Cluster {
         let reserve = self.reserves.get(&node).copied().unwrap_or(0);
         let mut rooms = Rooms::new(disk.directories.iter().map(|one| room(one, reserve)).collect());
         let arriving = self.reassignments.iter().filter(|one| one.adding.contains(&node));
+        let mut places = BTreeMap::new();
+        for (place, directory) in disk.directories.iter().enumerate() {
+            for (held, _) in &directory.replicas {
+                places.entry(held).or_insert(place);
+            }
+        }
         for at in arriving.map(|one| &one.partition) {
-            let holds = |one: &Directory| one.replicas.iter().any(|(held, _)| held == at);
-            match disk.directories.iter().position(holds) {
+            match places.get(at).copied() {
                 Some(place) => rooms.grow(Some(place), self.missing(at, node)),
                 None => rooms.put(self.missing(at, node)),
             }

@@ -4,13 +4,16 @@
 //! Who holds and leads what comes from the metadata; offsets and lags are known to the leaders
 //! alone, which are asked at once. One that does not answer is named, and not waited for.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use clap::Args;
 use ottla_broker::control::cluster::tiering::Remote;
 use ottla_client::{
     Client, ConfigEntry, FollowerLag, LeaderWord, Partition, PartitionDescription, Reassignment,
-    Resource, TopicDescription, retrying,
+    Resource, TopicDescription, bulk, retrying,
 };
 use serde::Serialize;
 
@@ -52,6 +55,43 @@ struct Described {
     configs: Vec<(String, Option<String>)>,
     /// Leaders that did not answer.
     silent: Vec<i32>,
+    #[serde(skip)]
+    storage: Storage,
+}
+
+impl Described {
+    fn partition(&self, row: &PartitionRow) -> Partition {
+        Partition::new(self.topic.as_str(), row.partition)
+    }
+}
+
+/// What a topic's name and configs imply about the object store.
+#[derive(Debug, Clone, Copy)]
+enum Storage {
+    Local,
+    /// Only its leaders know whether the store has a copy.
+    MaybeCopied,
+    Remote {
+        is_copy: bool,
+    },
+}
+
+impl Storage {
+    fn of(topic: &TopicDescription, configs: &[ConfigEntry]) -> Self {
+        let has = |key: &str, word: &str| {
+            let value = configs.iter().find(|it| it.name == key).and_then(|it| it.value.as_deref());
+            value.is_some_and(|value| value.to_ascii_lowercase().contains(word))
+        };
+        let is_compacted = has("cleanup.policy", "compact");
+        if has("remote.storage.enable", "true") {
+            Self::Remote { is_copy: is_compacted }
+        } else if is_compacted || topic.internal || topic.name.starts_with('_') {
+            // The names of the services' own topics start with an underscore.
+            Self::MaybeCopied
+        } else {
+            Self::Local
+        }
+    }
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -147,17 +187,24 @@ pub(crate) async fn run(args: &Describe, client: &Client, out: &mut Out) -> Resu
         warn(&format!("reassignments in progress are not shown: {error}"));
         Vec::new()
     });
+    let reassignments: BTreeMap<_, _> =
+        reassignments.into_iter().map(|one| (one.partition.clone(), one)).collect();
+    let names: Vec<&str> = topics.iter().map(|topic| &*topic.name).collect();
+    let mut all_configs = bulk::topic_configs(client, &names, client.deadline()).await?;
     let mut described = Vec::new();
     for topic in topics {
-        let resource = Resource::Topic(topic.name.to_string());
-        let configs = client.describe_configs(&resource, None, false).await?;
+        let configs = if let Some(Ok(configs)) = all_configs.remove(&*topic.name) {
+            configs
+        } else {
+            // Unlike the batch, this retries a temporary error.
+            client.describe_configs(&Resource::Topic(topic.name.to_string()), None, false).await?
+        };
         let mut rows = rows(&topic, &reassignments, min_isr(&configs));
         rows.retain(|row| args.shows(row.state));
         if rows.is_empty() && args.is_narrowed() {
             continue;
         }
-        let silent = ask_leaders(&topic, &mut rows, client).await;
-        add_remotes(&topic, &configs, &mut rows, client).await;
+        let storage = Storage::of(&topic, &configs);
         let set = configs.into_iter().filter(|entry| entry.source.is_set());
         described.push(Described {
             topic: topic.name.to_string(),
@@ -165,9 +212,12 @@ pub(crate) async fn run(args: &Describe, client: &Client, out: &mut Out) -> Resu
             internal: topic.internal,
             partitions: rows,
             configs: set.map(|entry| (entry.name, entry.value)).collect(),
-            silent,
+            silent: Vec::new(),
+            storage,
         });
     }
+    add_leader_reports(&mut described, client).await;
+    add_remotes(&mut described, client).await;
     if out.is_json() {
         return out.json(&described);
     }
@@ -186,12 +236,12 @@ fn min_isr(configs: &[ConfigEntry]) -> usize {
 
 fn rows(
     topic: &TopicDescription,
-    reassignments: &[Reassignment],
+    reassignments: &BTreeMap<Partition, Reassignment>,
     min_isr: usize,
 ) -> Vec<PartitionRow> {
     let row = |one: &PartitionDescription| {
         let at = Partition::new(topic.name.clone(), one.partition);
-        let moving = reassignments.iter().find(|moving| moving.partition == at);
+        let moving = reassignments.get(&at);
         let adding = moving.map(|moving| moving.adding.clone()).unwrap_or_default();
         PartitionRow {
             partition: one.partition,
@@ -214,60 +264,61 @@ fn rows(
     topic.partitions.iter().map(row).collect()
 }
 
-/// Adds what the leaders say. Returns those that did not answer.
-async fn ask_leaders(
-    topic: &TopicDescription,
-    rows: &mut [PartitionRow],
-    client: &Client,
-) -> Vec<i32> {
-    let at = |row: &PartitionRow| Partition::new(topic.name.clone(), row.partition);
+/// The partitions that `is_wanted` selects, by leader.
+fn by_leader(
+    topics: &[Described],
+    is_wanted: fn(&Described, &PartitionRow) -> bool,
+) -> BTreeMap<i32, Vec<Partition>> {
     let mut led = BTreeMap::<i32, Vec<Partition>>::new();
-    for row in rows.iter().filter(|row| row.leader >= 0) {
-        led.entry(row.leader).or_default().push(at(row));
+    for topic in topics {
+        for row in topic.partitions.iter().filter(|row| is_wanted(topic, row)) {
+            led.entry(row.leader).or_default().push(topic.partition(row));
+        }
     }
-    let within = WITHIN.min(client.config().operation_timeout);
-    let (mut words, silent) = client.ask_leaders(&led, within).await;
-    for row in rows {
-        let Some(word) = words.remove(&at(row)) else { continue };
-        let LeaderWord { start_offset, end_offset, bytes, followers } = word;
-        row.log_start_offset = start_offset;
-        row.end_offset = end_offset;
-        row.bytes = bytes;
-        row.followers = followers.map(|all| all.into_iter().map(follower_row).collect());
-    }
-    silent
+    led
 }
 
-/// Adds what the object store has, if the topic is tiered or has a copy there.
-async fn add_remotes(
-    topic: &TopicDescription,
-    configs: &[ConfigEntry],
-    rows: &mut [PartitionRow],
-    client: &Client,
-) {
-    let has = |key: &str, word: &str| {
-        let value = configs.iter().find(|it| it.name == key).and_then(|it| it.value.as_deref());
-        value.is_some_and(|value| value.to_ascii_lowercase().contains(word))
-    };
-    let (is_enabled, is_compacted) =
-        (has("remote.storage.enable", "true"), has("cleanup.policy", "compact"));
-    // The names of the services' own topics start with an underscore.
-    if !(is_enabled || is_compacted || topic.internal || topic.name.starts_with('_')) {
-        return;
+/// Adds the offsets, sizes and lags, and the leaders that did not report them.
+async fn add_leader_reports(topics: &mut [Described], client: &Client) {
+    let led = by_leader(topics, |_, row| row.leader >= 0);
+    let within = WITHIN.min(client.config().operation_timeout);
+    let (mut words, unresponsive) = client.ask_leaders(&led, within).await;
+    for topic in topics {
+        let mut silent = BTreeSet::new();
+        for row in &mut topic.partitions {
+            let Some(word) = words.remove(&Partition::new(&*topic.topic, row.partition)) else {
+                silent.extend(unresponsive.contains(&row.leader).then_some(row.leader));
+                continue;
+            };
+            let LeaderWord { start_offset, end_offset, bytes, followers } = word;
+            row.log_start_offset = start_offset;
+            row.end_offset = end_offset;
+            row.bytes = bytes;
+            row.followers = followers.map(|all| all.into_iter().map(follower_row).collect());
+        }
+        topic.silent = silent.into_iter().collect();
     }
-    let at = |row: &PartitionRow| Partition::new(topic.name.clone(), row.partition);
-    let mut led = BTreeMap::<i32, Vec<Partition>>::new();
-    // The other leaders did not respond, or denied the same request.
-    for row in rows.iter().filter(|row| row.bytes.is_some()) {
-        led.entry(row.leader).or_default().push(at(row));
-    }
+}
+
+/// Adds what the object store has of the topics that are tiered or have a copy there.
+async fn add_remotes(topics: &mut [Described], client: &Client) {
+    // A leader that reported no size did not respond, or denied the same request.
+    let led = by_leader(topics, |topic, row| {
+        !matches!(topic.storage, Storage::Local) && row.bytes.is_some()
+    });
     let within = WITHIN.min(client.config().operation_timeout);
     let remotes = remote::of_leaders(client, &led, within).await;
-    let is_copy = remotes.values().flatten().next().map(|it| it.is_copy);
-    let is_copy = is_copy.or(is_enabled.then_some(is_compacted));
-    let unknown = is_copy.map(|is_copy| Remote { is_copy, ..Remote::default() });
-    for row in rows {
-        row.remote = remotes.get(&at(row)).copied().flatten().or(unknown);
+    for topic in topics {
+        let report = |row: &PartitionRow| remotes.get(&topic.partition(row)).copied().flatten();
+        let reports: Vec<Option<Remote>> = topic.partitions.iter().map(report).collect();
+        let is_copy = match (reports.iter().flatten().next(), topic.storage) {
+            (Some(reported), _) => reported.is_copy,
+            (None, Storage::Remote { is_copy }) => is_copy,
+            (None, _) => continue,
+        };
+        for (row, reported) in topic.partitions.iter_mut().zip(reports) {
+            row.remote = reported.or(Some(Remote { is_copy, ..Remote::default() }));
+        }
     }
 }
 

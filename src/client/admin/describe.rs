@@ -1,6 +1,9 @@
 //! How partitions stand: by the metadata, and by what their leaders say.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -27,7 +30,7 @@ use crate::{
 };
 
 /// The most partitions that are asked for at a time.
-const PAGE: i32 = 2_000;
+const PAGE: u16 = 2_000;
 
 /// A topic, as the metadata has it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,13 +86,26 @@ impl Client {
         &self,
         topics: &[String],
     ) -> Result<Vec<TopicDescription>, ClientError> {
+        if topics.is_empty() {
+            return self.describe_pages(&[]).await;
+        }
+        // The request for each page repeats the names, so it must not have all of them.
+        let names = Vec::from_iter(topics.iter().map(String::as_str).collect::<BTreeSet<_>>());
+        let mut described = Vec::new();
+        for names in names.chunks(PAGE.into()) {
+            described.extend(self.describe_pages(names).await?);
+        }
+        Ok(described)
+    }
+
+    async fn describe_pages(&self, topics: &[&str]) -> Result<Vec<TopicDescription>, ClientError> {
         let mut described: Vec<TopicDescription> = Vec::new();
         let mut cursor: Option<Cursor> = None;
         loop {
-            let asked = topics.iter().map(|name| topic_request(name)).collect();
+            let asked = topics.iter().copied().map(topic_request).collect();
             let request = DescribeTopicPartitionsRequest::default()
                 .with_topics(asked)
-                .with_response_partition_limit(PAGE)
+                .with_response_partition_limit(PAGE.into())
                 .with_cursor(cursor);
             let page = retrying!(self, self.deadline(), async {
                 self.call(Target::Any, Lane::GENERAL, &request).await
@@ -118,22 +134,27 @@ impl Client {
         }
     }
 
-    /// What the leaders of these partitions say, each asked for no longer than `within`, and the
-    /// nodes that did not answer.
+    /// What the leaders of these partitions report, and the nodes that did not respond. A leader has
+    /// `within` for each page of its partitions, and gets no further request after a failure.
     pub async fn ask_leaders(
         &self,
         led: &BTreeMap<i32, Vec<Partition>>,
         within: Duration,
     ) -> (BTreeMap<Partition, LeaderWord>, Vec<i32>) {
         let asked = led.iter().map(|(node, partitions)| async move {
-            (*node, timeout(within, self.ask_leader(*node, partitions)).await)
+            let mut words = BTreeMap::new();
+            for page in partitions.chunks(PAGE.into()) {
+                match timeout(within, self.ask_leader(*node, page)).await {
+                    Ok(Ok(reported)) => words.extend(reported),
+                    _ => return (words, Some(*node)),
+                }
+            }
+            (words, None)
         });
         let (mut words, mut silent) = (BTreeMap::new(), Vec::new());
-        for (node, answer) in join_all(asked).await {
-            match answer {
-                Ok(Ok(said)) => words.extend(said),
-                _ => silent.push(node),
-            }
+        for (reported, failed) in join_all(asked).await {
+            words.extend(reported);
+            silent.extend(failed);
         }
         (words, silent)
     }

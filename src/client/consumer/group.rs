@@ -449,7 +449,12 @@ async fn name_partitions(
     ids: &BTreeSet<PartitionId>,
 ) -> Result<Vec<(Partition, Option<PartitionId>)>, ClientError> {
     let client = &member.client;
-    if ids.iter().any(|(topic, _)| client.view().topic_by_id(*topic).is_none()) {
+    let has_unknown = {
+        let view = client.view();
+        let topics = view.topics_by_id();
+        ids.iter().any(|(topic, _)| !topics.contains_key(topic))
+    };
+    if has_unknown {
         match &member.subscription {
             Subscription::Pattern(_) => client.refresh_all().await?,
             Subscription::Topics(names) => {
@@ -459,7 +464,8 @@ async fn name_partitions(
         }
     }
     let view = client.view();
-    let name = |&(id, index): &PartitionId| match view.topic_by_id(id) {
+    let topics = view.topics_by_id();
+    let name = |&(id, index): &PartitionId| match topics.get(&id) {
         Some(topic) => Ok((Partition::new(Arc::clone(&topic.name), index), Some((id, index)))),
         None => Err(ClientError::refused(
             ApiKey::Metadata,

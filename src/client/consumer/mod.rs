@@ -403,21 +403,26 @@ impl Consumer {
             }
             Err(error) => return Err(error),
         };
+        let asked: BTreeMap<Partition, (i32, i64)> =
+            arrived.asked.into_iter().map(|(at, epoch, from)| (at, (epoch, from))).collect();
+        let names: BTreeMap<TopicId, Arc<str>> = {
+            let view = self.client.view();
+            let topics = asked.keys().filter_map(|at| view.topic(&at.topic));
+            topics.map(|topic| (topic.id, Arc::clone(&topic.name))).collect()
+        };
         let mut failed = false;
         for topic in response.responses {
             let name: Arc<str> = if topic.topic_id.is_nil() {
                 topic.topic.as_str().into()
             } else {
-                let known = self.client.view();
-                match known.topic_by_id(TopicId(topic.topic_id)) {
-                    Some(topic) => Arc::clone(&topic.name),
+                match names.get(&TopicId(topic.topic_id)) {
+                    Some(name) => Arc::clone(name),
                     None => continue,
                 }
             };
             for data in topic.partitions {
                 let partition = Partition::new(Arc::clone(&name), data.partition_index);
-                let asked = arrived.asked.iter().find(|(asked, ..)| *asked == partition);
-                let Some((_, epoch, from)) = asked else { continue };
+                let Some((epoch, from)) = asked.get(&partition) else { continue };
                 let of = (arrived.node, *epoch);
                 failed |= !self.take_partition(partition, *from, of, data).await?;
             }

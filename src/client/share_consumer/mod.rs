@@ -234,9 +234,10 @@ impl ShareConsumer {
     /// The assigned partitions by leader, and whether every leader is known.
     fn route(&self) -> (BTreeMap<i32, Wanted>, bool) {
         let view = self.member.client.view();
+        let topics = view.topics_by_id();
         let (mut routes, mut is_complete) = (BTreeMap::<_, Wanted>::new(), true);
         for id in self.assignment.borrow().iter().flatten() {
-            let found = view.topic_by_id(id.0).and_then(|it| Some((it, it.partition(id.1)?)));
+            let found = topics.get(&id.0).and_then(|it| Some((it, it.partition(id.1)?)));
             match found.filter(|(_, it)| view.brokers.contains_key(&it.leader)) {
                 Some((topic, it)) => {
                     let partition = Partition::new(Arc::clone(&topic.name), id.1);

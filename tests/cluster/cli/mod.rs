@@ -17,6 +17,7 @@ mod output;
 mod positions;
 mod produce;
 mod remote;
+mod scale;
 mod search;
 mod share_groups;
 mod sql;

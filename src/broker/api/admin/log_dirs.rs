@@ -27,7 +27,7 @@ use ottla_core::{
 use super::{diagnostics, relay};
 use crate::{
     api::{Context, pipeline::request::RequestContext},
-    control::cluster::tiering,
+    control::{cluster::tiering, metadata::MetadataImage},
     log::{Log, LogDirectory, Space},
     replication::{Lag, MoveError, Partition, Partitions},
 };
@@ -150,12 +150,12 @@ async fn describe_own(
     });
     let scope = request.unknown_tagged_fields.get(&tiering::TAG);
     let tiering = scope.and_then(|scope| super::tiering::encoded(context, scope, asked.as_ref()));
-    let partitions = Arc::clone(&context.partitions);
+    let (partitions, image) = (Arc::clone(&context.partitions), context.image());
     let with_lags = request.unknown_tagged_fields.contains_key(&lags::TAG);
     let spaces = partitions.spaces().await;
     // This does no I/O, but takes long with many partitions.
     let describe = move || {
-        let held = held(&partitions, with_lags);
+        let held = held(&partitions, replicas(&partitions, &image, asked.as_ref()), with_lags);
         let described =
             spaces.iter().map(|(one, space)| describe(one, *space, asked.as_ref(), &held, version));
         described.collect::<Vec<_>>()
@@ -176,6 +176,20 @@ async fn describe_own(
     }
 }
 
+/// This node's replicas of the `named` partitions, or all of its replicas.
+pub(super) fn replicas(
+    partitions: &Partitions,
+    image: &MetadataImage,
+    named: Option<&BTreeSet<(TopicName, i32)>>,
+) -> Vec<Arc<Partition>> {
+    let Some(named) = named else { return partitions.all() };
+    let find = |(name, index): &(TopicName, i32)| {
+        let topic = image.topic_by_name(name)?.id;
+        partitions.lookup(TopicPartition { topic, partition: PartitionIndex(*index) })
+    };
+    named.iter().filter_map(find).collect()
+}
+
 /// A log of this node, or a copy of one on its way to another directory.
 struct Held {
     log: Arc<Log>,
@@ -187,9 +201,13 @@ struct Held {
 
 /// What lies in each directory: of each replica one log, though it may go from one directory to
 /// another meanwhile.
-fn held(partitions: &Partitions, with_lags: bool) -> BTreeMap<String, Vec<Held>> {
+fn held(
+    partitions: &Partitions,
+    replicas: Vec<Arc<Partition>>,
+    with_lags: bool,
+) -> BTreeMap<String, Vec<Held>> {
     let mut held = BTreeMap::<String, Vec<Held>>::new();
-    for partition in partitions.all() {
+    for partition in replicas {
         let log = partition.log();
         // A replica misses what is committed.
         let lag = partition.known_high_watermark().since(log.log_end_offset()).max(0);

@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use kafka_protocol::messages::TopicName;
 use ottla_core::{
-    base::{Offset, PartitionIndex, TopicPartition},
+    base::Offset,
     config::RemoteConfig,
     security::{Operation, Resource},
 };
@@ -64,7 +64,8 @@ pub(super) fn encoded(
     };
     let mut report = Report::default();
     if let Some(tiering) = tiering {
-        let replicas = reporter.replicas(asked.filter(|_| !is_health));
+        let replicas =
+            super::log_dirs::replicas(&context.partitions, &image, asked.filter(|_| !is_health));
         report.partitions.extend(replicas.iter().filter_map(|it| reporter.partition(tiering, it)));
     }
     report.node = is_health.then(|| reporter.node(tiering));
@@ -81,16 +82,6 @@ struct Reporter<'a> {
 }
 
 impl Reporter<'_> {
-    fn replicas(&self, asked: Option<&BTreeSet<(TopicName, i32)>>) -> Vec<Arc<Partition>> {
-        let partitions = &self.context.partitions;
-        let Some(asked) = asked else { return partitions.all() };
-        let find = |(name, index): &(TopicName, i32)| {
-            let topic = self.image.topic_by_name(name)?.id;
-            partitions.lookup(TopicPartition { topic, partition: PartitionIndex(*index) })
-        };
-        asked.iter().filter_map(find).collect()
-    }
-
     /// Sizes need no right on the topic, as in the rest of the response. The doctor's facts do.
     fn shows(&mut self, topic: &str) -> bool {
         let shows =

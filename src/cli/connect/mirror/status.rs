@@ -113,7 +113,8 @@ impl Status {
         let mut tables = Vec::new();
         for table in &plan.tables {
             let mut sum = Progress { table: table.table.clone(), ..Progress::default() };
-            for (partition, end) in ends.iter().filter(|(it, _)| *it.topic == *table.topic) {
+            let at = |number| Partition::new(&*table.topic, number);
+            for (partition, end) in ends.range(at(0)..=at(i32::MAX)) {
                 let start = starts.get(partition).copied().flatten().unwrap_or(0);
                 let next = committed.get(partition).map_or(0, |it| it.offset);
                 sum.has_topic = true;

@@ -220,6 +220,8 @@ async fn log_bounds(
     client: &Client,
     gaps: &mut Gaps,
 ) -> Result<(Offsets, Offsets), ClientError> {
+    let topics: Vec<&str> = owners.keys().map(|partition| &*partition.topic).collect();
+    client.load_topics(&topics).await?;
     let mut readable = Vec::new();
     for partition in owners.keys() {
         match client.partition(&partition.topic, partition.partition).await {
