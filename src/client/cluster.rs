@@ -8,7 +8,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
-        atomic::{AtomicU32, AtomicUsize, Ordering},
+        atomic::{AtomicU32, Ordering},
     },
     time::Duration,
 };
@@ -19,21 +19,25 @@ use kafka_protocol::{
 };
 use parking_lot::{Mutex, RwLock};
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, sleep},
+};
 
 use super::{
     auth::ClientSecurity,
     error::ClientError,
     metadata::{ClusterView, PartitionView, TopicView},
     network::{
+        addresses::{Address, AddressOrder},
         codec,
-        connect::Connect,
+        connect::{ATTEMPT_DELAY, Connect},
         connection::{Connection, wait_for},
         handshake::Handshake,
     },
     wire::{self, Error as WireError},
 };
-use crate::protocol::Key;
+use crate::{base::race, protocol::Key};
 
 /// How a client behaves towards a cluster.
 #[derive(Debug, Clone)]
@@ -178,15 +182,14 @@ struct Inner {
     config: ClientConfig,
     security: ClientSecurity,
     client_id: StrBytes,
-    bootstrap: Vec<(Arc<str>, u16)>,
+    bootstrap: Vec<Address>,
     connect: Arc<dyn Connect>,
     slots: Mutex<BTreeMap<Place, Slot>>,
     /// Changed in place unless a caller holds it, so that an update costs no more than its size.
     view: RwLock<Arc<ClusterView>>,
     /// When the view was last fetched; none where it is known to be out of date.
     refreshed: Mutex<Option<Instant>>,
-    /// How often it was out of date. Another broker is asked each time: the last one may be cut off.
-    invalidated: AtomicUsize,
+    address_order: Mutex<AddressOrder>,
     next_lane: AtomicU32,
     rng: Mutex<SmallRng>,
 }
@@ -220,7 +223,7 @@ impl Client {
             slots: Mutex::default(),
             view: RwLock::default(),
             refreshed: Mutex::default(),
-            invalidated: AtomicUsize::new(0),
+            address_order: Mutex::default(),
             next_lane: AtomicU32::new(1),
         };
         Ok(Self(Arc::new(inner)))
@@ -355,7 +358,7 @@ impl Client {
                         self.place(node, lane).ok_or(ClientError::UnknownBroker { node })?
                     }
                 };
-                self.connection_to(place).await
+                self.connection_to(place, None).await
             }
             Target::Controller => {
                 if self.view().brokers.is_empty() || self.is_stale() {
@@ -363,7 +366,7 @@ impl Client {
                 }
                 let controller = self.view().controller;
                 match self.place(controller, lane) {
-                    Some(place) => self.connection_to(place).await,
+                    Some(place) => self.connection_to(place, None).await,
                     None => self.any_connection(lane).await,
                 }
             }
@@ -376,36 +379,45 @@ impl Client {
         Some(Place { host: Arc::clone(&broker.host), port: broker.port, lane })
     }
 
+    /// Races the addresses, so that a broker that hangs costs only its head start.
     async fn any_connection(&self, lane: Lane) -> Result<Arc<Connection>, ClientError> {
-        let known = {
+        let addresses = {
             let view = self.view();
             let known = view.brokers.values().map(|broker| (Arc::clone(&broker.host), broker.port));
-            let mut known = known.collect::<Vec<_>>();
-            let first = self.0.invalidated.load(Ordering::Relaxed) % known.len().max(1);
-            known.rotate_left(first);
-            known
+            self.0.address_order.lock().arrange(known.collect(), &self.0.bootstrap)
         };
-        let is_of_credentials = |error: &crate::AuthenticationError| {
-            use crate::AuthenticationError::{Rejected, Token};
-            matches!(error, Rejected { .. } | Token { .. })
-        };
-        let mut last = ClientError::Closed;
-        for (host, port) in known.into_iter().chain(self.0.bootstrap.iter().cloned()) {
-            match self.connection_to(Place { host, port, lane }).await {
-                Ok(connection) => return Ok(connection),
-                // Repeating a failed login on every broker could lock the account.
-                Err(error) if error.authentication().is_some_and(is_of_credentials) => {
-                    return Err(error);
+        let login_turn = Arc::new(Semaphore::new(1));
+        let mut attempts = Vec::with_capacity(addresses.len());
+        for (index, (host, port)) in addresses.iter().enumerate() {
+            let place = Place { host: Arc::clone(host), port: *port, lane };
+            let login_turn = Arc::clone(&login_turn);
+            attempts.push(async move {
+                match self.connection_to(place, Some(login_turn)).await {
+                    Ok(connection) => Ok(Ok((index, connection))),
+                    // Ends the race: repeating a failed login on every broker could lock the account.
+                    Err(error) if error.rejects_credentials() => Ok(Err(error)),
+                    Err(error) => Err(error),
                 }
-                // One broker's bad certificate is reported only if no other broker works.
-                Err(_) if last.authentication().is_some() => {}
-                Err(error) => last = error,
-            }
+            });
         }
-        Err(last)
+        let decided =
+            race(attempts, ATTEMPT_DELAY).await.map_err(|mut errors: Vec<ClientError>| {
+                // One broker's bad certificate says more than another's outage.
+                match errors.iter().position(|error| error.authentication().is_some()) {
+                    Some(index) => errors.swap_remove(index),
+                    None => errors.pop().unwrap_or(ClientError::Closed),
+                }
+            })?;
+        let (winner, connection) = decided?;
+        self.0.address_order.lock().record_winner(&addresses, winner);
+        Ok(connection)
     }
 
-    async fn connection_to(&self, place: Place) -> Result<Arc<Connection>, ClientError> {
+    async fn connection_to(
+        &self,
+        place: Place,
+        login_turn: Option<Arc<Semaphore>>,
+    ) -> Result<Arc<Connection>, ClientError> {
         let slot = Arc::clone(self.0.slots.lock().entry(place.clone()).or_default());
         if let Ok(slot) = slot.try_lock()
             && let Some(connection) = slot.as_ref().filter(|connection| !connection.is_closed())
@@ -417,10 +429,11 @@ impl Client {
         let (mut reply, connected) = tokio::sync::oneshot::channel();
         let client = self.clone();
         tokio::spawn(async move {
+            let turn = login_turn.as_deref();
             tokio::select! {
                 biased;
                 () = reply.closed() => {}
-                connection = client.connect_once(&slot, &place) => drop(reply.send(connection)),
+                connection = client.connect_once(&slot, &place, turn) => drop(reply.send(connection)),
             }
         });
         connected.await.unwrap_or(Err(ClientError::Closed))
@@ -431,6 +444,7 @@ impl Client {
         &self,
         slot: &Slot,
         place: &Place,
+        login_turn: Option<&Semaphore>,
     ) -> Result<Arc<Connection>, ClientError> {
         let mut slot = slot.lock().await;
         if let Some(connection) = slot.as_ref().filter(|connection| !connection.is_closed()) {
@@ -440,7 +454,7 @@ impl Client {
         let Inner { config, security, client_id, connect, .. } = &*self.0;
         let (host, port) = (&*place.host, place.port);
         let handshake = Handshake { config, security, connect: &**connect, client_id, host, port };
-        let outcome = handshake.run(suspect_sasl).await;
+        let outcome = handshake.run(suspect_sasl, login_turn).await;
         connect.observe(host, port, outcome.as_ref().err());
         let connection = Arc::new(outcome?);
         *slot = Some(Arc::clone(&connection));
@@ -452,7 +466,9 @@ impl Client {
         let place = self.place(node, Lane::GENERAL).ok_or(ClientError::UnknownBroker { node })?;
         let Inner { config, security, client_id, connect, .. } = &*self.0;
         let (host, port) = (&*place.host, place.port);
-        Handshake { config, security, connect: &**connect, client_id, host, port }.run(false).await
+        Handshake { config, security, connect: &**connect, client_id, host, port }
+            .run(false, None)
+            .await
     }
 
     /// Drops the metadata of all topics, so that the next refresh may lower their leader epochs.
@@ -468,7 +484,7 @@ impl Client {
     /// Says that the metadata is out of date.
     pub fn invalidate(&self) {
         *self.0.refreshed.lock() = None;
-        self.0.invalidated.fetch_add(1, Ordering::Relaxed);
+        self.0.address_order.lock().rotate();
     }
 
     pub(crate) fn is_stale(&self) -> bool {
@@ -621,7 +637,7 @@ pub(crate) fn decode<R: Request>(
     })
 }
 
-fn parse_address(address: &str) -> Result<(Arc<str>, u16), ClientError> {
+fn parse_address(address: &str) -> Result<Address, ClientError> {
     let invalid = || ClientError::Address(address.into());
     let (host, port) = address.trim().rsplit_once(':').ok_or_else(invalid)?;
     let host = host.trim_start_matches('[').trim_end_matches(']');

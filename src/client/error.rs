@@ -232,6 +232,14 @@ impl ClientError {
         Self::Refused { api: api.into(), subject: subject.into(), error, message }
     }
 
+    /// Whether the credentials are at fault, so that a login at another broker would fail too.
+    pub(crate) fn rejects_credentials(&self) -> bool {
+        matches!(
+            self.authentication(),
+            Some(AuthenticationError::Rejected { .. } | AuthenticationError::Token { .. })
+        )
+    }
+
     /// `Err` where `code` is an error code.
     pub(crate) fn check(
         api: impl Into<Key>,

@@ -20,7 +20,7 @@ use crate::base::{
 };
 
 /// The head start of each address over the next one (RFC 8305, 5).
-const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+pub(crate) const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// The client cannot verify which broker it has reached, so it waits longer than a node does before
 /// it falls back to an old address.
 const DNS_POLICY: DnsPolicy =

@@ -14,6 +14,7 @@ use kafka_protocol::{
 use rustls::pki_types::ServerName;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
+    sync::Semaphore,
     time::timeout,
 };
 use tokio_rustls::TlsConnector;
@@ -48,7 +49,14 @@ pub(crate) struct Handshake<'a> {
 impl Handshake<'_> {
     /// `suspect_sasl` is set if the broker closed the previous connection at its first request, as a
     /// SASL listener does if the client has not logged in.
-    pub(crate) async fn run(&self, suspect_sasl: bool) -> Result<Connection, ClientError> {
+    ///
+    /// Handshakes that race share a `login_turn` with one permit. A login that decides the race
+    /// closes it, so a wrong password reaches only one broker.
+    pub(crate) async fn run(
+        &self,
+        suspect_sasl: bool,
+        login_turn: Option<&Semaphore>,
+    ) -> Result<Connection, ClientError> {
         let mut stream = self.open().await?;
         if let Some(tls) = self.security.tls() {
             stream = self.observed(Box::pin(self.start_tls(Arc::clone(tls), stream))).await?;
@@ -67,7 +75,16 @@ impl Handshake<'_> {
         if let Some(credentials) = self.security.credentials() {
             let (credentials, client_id) = (Arc::clone(credentials), self.client_id.clone());
             let new = Login::new(credentials, client_id, &versions, &channel.address)?;
-            login.insert(new).run(&mut channel).await?;
+            let _permit = match login_turn {
+                Some(turn) => Some(turn.acquire().await.map_err(|_| ClientError::Closed)?),
+                None => None,
+            };
+            let result = login.insert(new).run(&mut channel).await;
+            let is_decided = result.as_ref().err().is_none_or(ClientError::rejects_credentials);
+            if let Some(turn) = login_turn.filter(|_| is_decided) {
+                turn.close();
+            }
+            result?;
         } else if suspect_sasl
             && let Some(enabled) =
                 enabled_mechanisms(&mut channel, &versions, self.client_id).await?

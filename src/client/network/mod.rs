@@ -1,5 +1,6 @@
 //! Connections to brokers: opening them, negotiating versions, framing and throttling.
 
+pub(crate) mod addresses;
 pub(crate) mod codec;
 pub(crate) mod connect;
 pub(crate) mod connection;

@@ -2,6 +2,7 @@
 
 mod consumer_protocol;
 mod faults;
+mod hung_broker;
 mod transactions;
 
 use std::time::Duration;

@@ -78,6 +78,25 @@ async fn a_failed_login_or_a_protocol_mismatch_is_reported_without_retries() {
 }
 
 #[tokio::test]
+async fn a_wrong_password_reaches_one_broker_even_if_its_rejection_is_slow() {
+    let slow = [("connection.failed.authentication.delay.ms", "1000")];
+    let nodes = [serve_sasl(&slow).await, serve_sasl(&slow).await];
+    let bootstrap = nodes.iter().map(|node| node.address_of("OUTSIDE").to_string()).collect();
+    let config = ClientConfig { bootstrap, ..ClientConfig::default() };
+    let settings = password("PLAIN", "alice", "wrong");
+    let settings = settings.lines().filter_map(|line| line.split_once('='));
+    let security = ClientSecurity::from_settings(settings).unwrap();
+    let client = Client::with_security(config, security, Arc::new(TcpConnect)).unwrap();
+    let error = ping(&client).await.unwrap_err();
+    assert!(matches!(error.authentication(), Some(Auth::Rejected { .. })), "{error}");
+    let failures = r#"ottla_sasl_logins_total{mechanism="PLAIN",result="failure"}"#;
+    assert_eq!(nodes.iter().filter(|node| node.metric(failures) > Some(0.0)).count(), 1);
+    for node in nodes {
+        node.stop().await;
+    }
+}
+
+#[tokio::test]
 async fn a_producer_renews_its_session_with_requests_in_flight() {
     let node = serve_sasl(&[("connections.max.reauth.ms", "300")]).await;
     node.create_topic("orders").await;
