@@ -214,8 +214,6 @@ pub struct PartitionStatus {
     pub truncate_at: Option<i64>,
     /// The latest offsets that this leader skipped, because the source had deleted them.
     pub skipped_offsets: Option<Range<i64>>,
-    /// The offset from which this leader may have missed tombstones.
-    pub tombstones_missed_at: Option<i64>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

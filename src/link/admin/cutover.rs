@@ -59,40 +59,27 @@ impl Evidence {
                 let earlier = std::mem::replace(known, partition.clone());
                 // A new leader does not know what its predecessor missed.
                 known.skipped_offsets = known.skipped_offsets.take().or(earlier.skipped_offsets);
-                known.tombstones_missed_at =
-                    earlier.tombstones_missed_at.or(known.tombstones_missed_at);
             }
         }
     }
 
-    /// Warns of the offsets and tombstones that the topic's leaders could not copy.
-    fn omissions(&self, topic: &MirrorTopic) -> Vec<Problem> {
-        let (mut skipped, mut tombstones) = (Vec::new(), Vec::new());
+    /// Warns of the offsets that the topic's leaders could not copy.
+    fn omissions(&self, topic: &MirrorTopic) -> Option<Problem> {
+        let mut skipped = Vec::new();
         for ((_, index), status) in self.reported.range((topic.id, 0)..=(topic.id, i32::MAX)) {
             if let Some(offsets) = &status.skipped_offsets {
                 let last = offsets.end.saturating_sub(1);
                 skipped.push(format!("{index} (offsets {} to {last})", offsets.start));
             }
-            if let Some(offset) = status.tombstones_missed_at {
-                tombstones.push(format!("{index} (from offset {offset})"));
-            }
         }
-        let causes = [
-            (
-                skipped,
-                "skipped records that the source deleted before they were copied, so consumers of \
-                 this cluster never received them",
-            ),
-            (
-                tombstones,
-                "may lack tombstones and keep keys that the source deleted. Before a cutover, delete \
-                 the mirror topic to copy it again; afterwards, delete those keys again",
-            ),
-        ];
-        let found = causes.into_iter().filter(|(partitions, _)| !partitions.is_empty());
-        let messages =
-            found.map(|(list, cause)| format!("partition(s) {} {cause}", some_of(&list)));
-        messages.map(|message| topic_problem(&topic.name, message)).collect()
+        (!skipped.is_empty()).then(|| {
+            let message = format!(
+                "partition(s) {} skipped records that the source deleted before they were copied, \
+                 so consumers of this cluster never received them",
+                some_of(&skipped)
+            );
+            topic_problem(&topic.name, message)
+        })
     }
 
     fn add_last_reading(&mut self, last: SourceEnds) {
@@ -238,14 +225,13 @@ mod tests {
     }
 
     #[test]
-    fn skips_and_missed_tombstones_are_warnings_even_if_the_leader_changes_meanwhile() {
+    fn skips_are_warnings_even_if_the_leader_changes_meanwhile() {
         let topics = [Arc::new(mirror(1, "orders", 2))];
         let mut evidence = Evidence::default();
-        for (skipped_offsets, tombstones_missed_at) in [(Some(3..8), Some(20)), (None, None)] {
+        for skipped_offsets in [Some(3..8), None] {
             let affected = PartitionStatus {
                 partition: 1,
                 skipped_offsets,
-                tombstones_missed_at,
                 ..Default::default()
             };
             let status = TopicStatus {
@@ -257,9 +243,8 @@ mod tests {
             evidence.set_reported(&topics, &[status]);
         }
         let warnings = evidence.into_report(&topics).warnings;
-        let [skipped, tombstones] = &*warnings else { panic!("{warnings:?}") };
+        let [skipped] = &*warnings else { panic!("{warnings:?}") };
         assert_eq!(skipped.subject, "topic orders");
         assert!(skipped.message.starts_with("partition(s) 1 (offsets 3 to 7) skipped"));
-        assert!(tombstones.message.starts_with("partition(s) 1 (from offset 20) may lack"));
     }
 }

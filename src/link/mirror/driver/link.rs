@@ -24,6 +24,7 @@ use crate::mirror::machine::{Event, Route};
 
 /// How long the source's last offsets are reported for a partition that became writable.
 const PROMOTED_STATUS_FOR: Duration = Duration::from_secs(15 * 60);
+const CLEANUP_POLICY: &str = "cleanup.policy";
 const DELETE_RETENTION: &str = "delete.retention.ms";
 
 /// What the tasks of one link share.
@@ -184,10 +185,12 @@ impl LinkMirrors {
         previous: &mut BTreeMap<TopicPartition, Led>,
     ) {
         let environment = &self.context.shared.environment;
-        let retention = topic.configs.get(DELETE_RETENTION).cloned();
-        let retention =
-            retention.or_else(|| environment.node.default_topic_config(DELETE_RETENTION));
-        let delete_retention_ms = retention.and_then(|ms| ms.parse().ok()).unwrap_or(0);
+        let config = |key: &str| {
+            topic.configs.get(key).cloned().or_else(|| environment.node.default_topic_config(key))
+        };
+        let is_compacted = config(CLEANUP_POLICY).is_some_and(|policy| policy.contains("compact"));
+        let delete_retention_ms =
+            config(DELETE_RETENTION).and_then(|ms| ms.parse().ok()).unwrap_or(0);
         let partitions = mirror.partitions.iter().zip(&topic.leaders);
         for ((&state, &(leader, leader_epoch)), index) in partitions.zip(0..) {
             if leader != Some(environment.host.node_id()) {
@@ -207,7 +210,7 @@ impl LinkMirrors {
                     writable_since: None,
                 },
             };
-            led.partition.set_delete_retention_ms(delete_retention_ms);
+            led.partition.set_cleanup(is_compacted, delete_retention_ms);
             led.update(leader_epoch, state);
             if led.writable_since.is_none_or(|since| since.elapsed() < PROMOTED_STATUS_FOR) {
                 self.led.insert(id, led);

@@ -46,6 +46,7 @@ struct State {
     inbox: Weak<Inbox>,
     /// What the inbox was last notified of.
     demand: Demand,
+    is_compacted: bool,
     delete_retention_ms: i64,
     is_promoted: bool,
 }
@@ -88,6 +89,7 @@ impl Partition {
             log: None,
             inbox: Weak::new(),
             demand: Demand::Idle,
+            is_compacted: false,
             delete_retention_ms: 0,
             is_promoted: false,
         };
@@ -135,8 +137,9 @@ impl Partition {
         if state.is_assigned_to(inbox) { state.demand } else { Demand::Gone }
     }
 
-    pub(super) fn set_delete_retention_ms(&self, delete_retention_ms: i64) {
-        self.state.lock().delete_retention_ms = delete_retention_ms;
+    pub(super) fn set_cleanup(&self, is_compacted: bool, delete_retention_ms: i64) {
+        let mut state = self.state.lock();
+        (state.is_compacted, state.delete_retention_ms) = (is_compacted, delete_retention_ms);
     }
 
     /// Sets the log whose offsets the status shows, once nothing is copied any more.
@@ -199,7 +202,7 @@ impl Partition {
     ) {
         let mut state = self.state.lock();
         let cleaning =
-            Cleaning { delete_retention_ms: state.delete_retention_ms, has_delete_horizons };
+            Cleaning { is_compacted: state.is_compacted, delete_retention_ms: state.delete_retention_ms, has_delete_horizons };
         self.apply(&mut state, Event::Response(request, response, cleaning), memory);
     }
 

@@ -14,6 +14,7 @@ mod lag;
 mod responses;
 mod search;
 mod stop;
+mod tombstones;
 mod transactions;
 mod types;
 
@@ -32,6 +33,7 @@ use self::{
     identity::Identity,
     lag::Lag,
     search::Search,
+    tombstones::Tombstones,
     transactions::{Probe, Transactions},
 };
 pub(super) use self::{
@@ -101,6 +103,7 @@ pub(super) struct Machine {
     last_batch: Option<Header>,
     appends: VecDeque<Append>,
     transactions: Transactions,
+    tombstones: Tombstones,
     is_deleting: bool,
     next_delete_ms: i64,
 
@@ -120,8 +123,6 @@ pub(super) struct Machine {
     retried: Option<Stop>,
     /// The latest skip.
     skipped: Option<Range<Offset>>,
-    /// The first gap that may have held tombstones.
-    tombstones_missed_at: Option<Offset>,
 }
 
 impl Machine {
@@ -144,6 +145,7 @@ impl Machine {
             last_batch: None,
             appends: VecDeque::new(),
             transactions: Transactions::default(),
+            tombstones: Tombstones::default(),
             is_deleting: false,
             next_delete_ms: now_ms,
             source_start: zero,
@@ -156,7 +158,6 @@ impl Machine {
             problem: None,
             retried: None,
             skipped: None,
-            tombstones_missed_at: None,
         }
     }
 
@@ -214,8 +215,7 @@ impl Machine {
     pub(super) fn status(&self, now_ms: i64) -> PartitionStatus {
         let (state, reason) = self.state(now_ms);
         let skipped = self.skipped.as_ref().map(describe_skip);
-        let tombstones = self.tombstones_missed_at.map(describe_missed_tombstones);
-        let reasons: Vec<_> = [reason, skipped, tombstones].into_iter().flatten().collect();
+        let reasons: Vec<_> = [reason, skipped].into_iter().flatten().collect();
         let local = self.has_position.then_some(self.local);
         let source = self.lag.source();
         PartitionStatus {
@@ -229,7 +229,6 @@ impl Machine {
             reason: (!reasons.is_empty()).then(|| reasons.join(". Also, ")),
             truncate_at: self.stop().and_then(Stop::truncate_at).map(|offset| offset.0),
             skipped_offsets: self.skipped.as_ref().map(|offsets| offsets.start.0..offsets.end.0),
-            tombstones_missed_at: self.tombstones_missed_at.map(|offset| offset.0),
             ..PartitionStatus::default()
         }
     }
@@ -355,7 +354,12 @@ impl Machine {
         (self.local, self.has_position) = (loaded.position, true);
         self.last_batch = loaded.last_batch;
         let end = loaded.position.log_end_offset;
-        self.retried.take_if(|stop| stop.truncate_at().is_some_and(|offset| end <= offset));
+        let resolved =
+            self.retried.take_if(|stop| stop.truncate_at().is_some_and(|offset| end <= offset));
+        if matches!(resolved, Some(Stop::TombstonesLost { .. })) {
+            // The copy starts again, so the offsets below the source's log start are no skip.
+            self.has_followed = false;
+        }
         self.transactions.load(&loaded.open, now_ms);
         self.lag.handle_loaded(loaded.last_batch.map(|header| header.max_timestamp_ms));
         self.step = Step::Locate;
@@ -487,12 +491,5 @@ fn describe_skip(offsets: &Range<Offset>) -> String {
         "skipped offsets {} to {}, which the source deleted before they were copied",
         offsets.start,
         offsets.end.plus(-1)
-    )
-}
-
-fn describe_missed_tombstones(at: Offset) -> String {
-    format!(
-        "the mirror lagged by more than delete.retention.ms, so it may lack tombstones from offset \
-         {at} on and keep keys that the source deleted; delete the mirror topic to copy it again"
     )
 }

@@ -7,9 +7,10 @@ use ottla_core::{base::Offset, protocol::batch::Batch};
 
 use super::{
     APPEND_MIN_BYTES, Append, Cleaning, Effect, Fetched, Machine, Request, Response, Step, Stop,
-    describe_missed_tombstones, describe_skip,
+    describe_skip,
     search::Search,
-    transactions::{Doubt, gaps},
+    tombstones::count_dense,
+    transactions::Doubt,
 };
 use crate::mirror::{
     Bug,
@@ -257,11 +258,12 @@ impl Machine {
         } else {
             i64::MAX
         };
+        let (safe, doubtful) =
+            fetched.batches.split_at(self.count_safe(&fetched.batches, cleaning, now_ms));
         let (count, doubt) =
-            self.transactions.admit(end, &fetched.batches, fetched.requested_ms, trusted_since_ms);
-        let batches = &fetched.batches[..count];
+            self.transactions.admit(end, safe, fetched.requested_ms, trusted_since_ms);
+        let batches = &safe[..count];
         if let Some(last) = batches.last().map(Batch::header) {
-            self.check_tombstones(batches, cleaning, now_ms);
             self.lag.handle_copied(last.max_timestamp_ms);
             self.last_batch = Some(*last);
             let data = batches.iter().filter(|batch| !batch.is_control());
@@ -280,7 +282,8 @@ impl Machine {
                 self.conclude_probe();
             }
             Some(Doubt::Lost(stop)) => self.stop_with(stop),
-            None => {}
+            None if doubtful.is_empty() => {}
+            None => self.stop_with(Stop::TombstonesLost { at: self.local.log_end_offset }),
         }
     }
 
@@ -302,19 +305,21 @@ impl Machine {
         self.effects.push(Effect::Append { expected_end, end, batches, records });
     }
 
-    /// A tombstone that is removed before it is copied leaves its key in the mirror.
-    fn check_tombstones(&mut self, batches: &[Batch], cleaning: Cleaning, now_ms: i64) {
-        let local = self.local;
-        if self.tombstones_missed_at.is_none()
-            && local.log_start_offset < local.log_end_offset
-            && now_ms - self.lag.behind_since_ms() > cleaning.delete_retention_ms
-        {
-            let is_compacted = |batch: &&Batch| batch.count() <= batch.header().last_offset_delta;
-            let thinned = batches.iter().find(is_compacted).map(Batch::base_offset);
-            let gap = gaps(local.log_end_offset, batches).next().map(|gap| gap.start);
-            self.tombstones_missed_at = gap.into_iter().chain(thinned).min();
-            let warning = self.tombstones_missed_at.map(describe_missed_tombstones);
-            self.effects.extend(warning.map(Effect::Warn));
+    /// The number of `batches` that can be appended without passing a removed tombstone. The log then
+    /// ends at the gap, where a later leader finds it again.
+    fn count_safe(&mut self, batches: &[Batch], cleaning: Cleaning, now_ms: i64) -> usize {
+        let end = self.local.log_end_offset;
+        if self.local.log_start_offset >= end {
+            self.tombstones.handle_empty_log(now_ms);
+            return batches.len();
+        }
+        // A longer delete.retention.ms does not bring a tombstone back.
+        let is_retried = matches!(self.retried, Some(Stop::TombstonesLost { .. }));
+        let behind_since_ms = self.lag.behind_since_ms();
+        if is_retried || self.tombstones.may_have_expired(behind_since_ms, cleaning, now_ms) {
+            count_dense(end, batches)
+        } else {
+            batches.len()
         }
     }
 

@@ -25,6 +25,12 @@ pub(crate) enum Stop {
     )]
     MarkerLost { producer: ProducerId, first_offset: Offset },
     #[error(
+        "the mirror lagged by more than delete.retention.ms, so compaction at the source may have \
+         removed tombstones at or after offset {at}, and the mirror would keep their keys; `ottla \
+         link resume --truncate` copies the whole partition again"
+    )]
+    TombstonesLost { at: Offset },
+    #[error(
         "the source's records at offset {at} have message format v{magic}, and only v2 can be \
          mirrored; delete them at the source or wait until they expire, then run `ottla link resume`"
     )]
@@ -63,6 +69,8 @@ impl Stop {
                 Some(*truncate_at)
             }
             Self::MarkerLost { first_offset, .. } => Some(*first_offset),
+            // Any earlier record may have a deleted key.
+            Self::TombstonesLost { .. } => Some(Offset::ZERO),
             _ => None,
         }
     }

@@ -203,12 +203,12 @@ impl Transactions {
 }
 
 /// The offsets from `end` up to or including this batch whose batches compaction has removed.
-fn gap_at(end: Offset, header: &Header) -> Range<Offset> {
+pub(super) fn gap_at(end: Offset, header: &Header) -> Range<Offset> {
     end..if is_filler(header) { header.next_offset() } else { header.base_offset }
 }
 
 /// The gaps in `batches`, which follow `end`.
-pub(super) fn gaps(mut end: Offset, batches: &[Batch]) -> impl Iterator<Item = Range<Offset>> {
+fn gaps(mut end: Offset, batches: &[Batch]) -> impl Iterator<Item = Range<Offset>> {
     batches.iter().map(Batch::header).filter_map(move |header| {
         let gap = gap_at(std::mem::replace(&mut end, header.next_offset()), header);
         (!gap.is_empty()).then_some(gap)

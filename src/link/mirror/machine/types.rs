@@ -103,6 +103,8 @@ pub(crate) struct Loaded {
 /// How soon the source's cleaner may remove tombstones and markers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Cleaning {
+    /// Whether the topic's `cleanup.policy` includes `compact`.
+    pub(crate) is_compacted: bool,
     pub(crate) delete_retention_ms: i64,
     /// Whether the retention of a marker starts when its transaction's last batch is removed
     /// (KIP-534). Before Kafka 3.1 it started when the marker was written.

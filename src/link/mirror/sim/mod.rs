@@ -108,6 +108,8 @@ fn run(seed: u64, planted: Planted<Bug>) -> Coverage {
     let mut world = World::new(seed, !seed.is_multiple_of(4), planted);
     world.cleaning.delete_retention_ms = [0, 300, 3_000, 86_400_000][world.rng.random_range(0..4)];
     world.cleaning.has_delete_horizons = !seed.is_multiple_of(4);
+    // This stop precedes the one for a lost marker, which the other runs must reach.
+    world.cleaning.is_compacted = seed.is_multiple_of(3);
     world.has_faults = true;
     let faults: Vec<_> = FAULTS.into_iter().filter(|_| world.rng.random_bool(0.6)).collect();
     for _ in 0..STEPS {
@@ -151,7 +153,7 @@ fn run_seeds(seeds: Range<u64>) -> Coverage {
 fn a_mirror_equals_its_source_or_stops_at_the_right_offset() {
     let coverage = run_seeds(0..100);
     println!("{coverage:?}");
-    for what in ["truncated", "diverged", "marker lost", "re-created", "abort in a skip"] {
+    for what in ["truncated", "diverged", "marker lost", "tombstones lost", "re-created", "abort in a skip"] {
         assert!(coverage.contains_key(what), "no run had: {what}");
     }
 }

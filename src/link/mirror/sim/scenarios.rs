@@ -165,7 +165,7 @@ fn a_removed_transaction_is_no_reason_to_stop_within_the_retention() {
 fn a_first_copy_of_a_heavily_compacted_topic_does_not_stop() {
     for seed in 0..10 {
         let mut world = World::new(seed, true, Planted::NONE);
-        world.cleaning.delete_retention_ms = 0;
+        (world.cleaning.is_compacted, world.cleaning.delete_retention_ms) = (true, 0);
         for round in 0..60 {
             produce(&mut world, &[Some(round % 3), None, Some((round + 1) % 3), Some(round % 3)]);
             world.source.end_transaction(round % 3, round % 4 > 0, world.now_ms);
@@ -181,24 +181,66 @@ fn a_first_copy_of_a_heavily_compacted_topic_does_not_stop() {
     }
 }
 
-#[test]
-fn tombstones_that_may_have_expired_are_reported() {
-    let reason_after = |outage_ms| {
-        let mut world = world();
-        world.cleaning.delete_retention_ms = 60_000;
+/// A mirror with offsets 0 to 3 that was down for `outage_ms`. Meanwhile, its source has written offsets
+/// 4 to 9 and removed 6.
+fn after_outage(is_compacted: bool, outage_ms: i64) -> World {
+    let mut world = world();
+    (world.cleaning.is_compacted, world.cleaning.delete_retention_ms) = (is_compacted, 60_000);
+    for _ in 0..2 {
         produce(&mut world, &[None]);
         catch_up(&mut world);
-        produce(&mut world, &[None; 2]);
-        let entry = &mut world.source.log_mut().entries[1];
-        *entry = Entry::new(rewritten(&entry.batch, None, |offset| offset == 3), entry.id);
-        world.now_ms += outage_ms;
-        catch_up(&mut world);
-        let status = world.status();
-        assert_eq!(status.tombstones_missed_at, status.reason.as_ref().map(|_| 2));
-        status.reason
-    };
-    assert_eq!(reason_after(30_000), None);
-    assert!(reason_after(61_000).unwrap().contains("tombstones from offset 2"));
+    }
+    produce(&mut world, &[None; 3]);
+    for replica in &mut world.source.replicas {
+        let entry = &mut replica.entries[3];
+        *entry = Entry::new(rewritten(&entry.batch, None, |offset| offset == 7), entry.id);
+    }
+    world.now_ms += outage_ms;
+    // Discards a response from before the outage.
+    world.handle(Event::Disconnected("outage".into()));
+    world
+}
+
+#[test]
+fn a_gap_is_copied_unless_a_tombstone_may_have_expired() {
+    catch_up(&mut after_outage(true, 30_000));
+    catch_up(&mut after_outage(false, 61_000));
+}
+
+#[test]
+fn a_mirror_that_may_lack_a_tombstone_stops_until_it_is_copied_again() {
+    let (mut world, lost) = (after_outage(true, 61_000), Stop::TombstonesLost { at: Offset(6) });
+    assert_eq!(stop(&mut world), lost);
+    while world.status().end_offset != Some(6) {
+        world.step_local();
+    }
+    world.fail_over();
+    assert_eq!(stop(&mut world), lost, "a new leader finds the gap again");
+    world.cleaning.delete_retention_ms = i64::MAX;
+    world.handle(Event::Retry);
+    assert_eq!(stop(&mut world), lost, "a longer retention brings no tombstone back");
+    assert_eq!((world.status().truncate_at, world.local.end()), (Some(0), 6));
+
+    world.cleaning.delete_retention_ms = 60_000;
+    remove(&mut world, |base| base == 2);
+    world.source.delete_before(0, 2, true);
+    world.resume();
+    catch_up(&mut world);
+    assert!(!world.local.retains(2), "the mirror keeps a deleted key");
+    assert_eq!((world.status().reason, world.skipped_offsets), (None, 0));
+}
+
+#[test]
+fn a_first_copy_that_stands_for_too_long_stops() {
+    let mut world = world();
+    world.cleaning.is_compacted = true;
+    produce(&mut world, &[None; 100]);
+    remove(&mut world, |base| base == 190);
+    while world.local.end() == 0 {
+        world.settle(1);
+    }
+    world.now_ms += world.cleaning.delete_retention_ms;
+    assert_eq!(stop(&mut world), Stop::TombstonesLost { at: Offset(190) });
 }
 
 #[test]

@@ -83,7 +83,7 @@ impl World {
         let mut world = Self {
             rng: SmallRng::seed_from_u64(seed),
             now_ms,
-            cleaning: Cleaning { delete_retention_ms: 86_400_000, has_delete_horizons: true },
+            cleaning: Cleaning { is_compacted: false, delete_retention_ms: 86_400_000, has_delete_horizons: true },
             planted,
             has_faults: false,
             machine: Machine::new(source.topic_id, planted, now_ms),
@@ -417,6 +417,10 @@ impl World {
             Stop::Truncated { .. } => ("truncated", true),
             Stop::Diverged { .. } => ("diverged", true),
             Stop::MarkerLost { .. } => ("marker lost", false),
+            Stop::TombstonesLost { .. } => {
+                assert!(self.cleaning.is_compacted, "stopped without a cause: {stop}");
+                return self.cover("tombstones lost");
+            }
             Stop::Recreated(_) => return self.cover("re-created"),
             other => panic!("unexpected stop: {other}"),
         };
