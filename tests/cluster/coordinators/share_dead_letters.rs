@@ -13,6 +13,7 @@ const ENABLE: (&str, &str) = ("errors.deadletterqueue.group.enable", "true");
 const COMPACT: (&str, &str) = ("cleanup.policy", "compact");
 const VALIDATE_KEYS: (&str, &str) = ("confluent.key.schema.validation", "true");
 const VALIDATE_VALUES: (&str, &str) = ("confluent.value.schema.validation", "true");
+const ALLOW_SKIPS: (&str, &str) = ("ottla.share.dead.letter.timeout.ms", "0");
 
 fn job() -> Record {
     record("k", Some(b"v".to_vec()), 1)
@@ -70,7 +71,7 @@ async fn letters_in(
     copies: bool,
 ) -> Vec<String> {
     let node = serve_with(&[&[SMALL_STATE_TOPIC], settings].concat()).await;
-    if settings == REGISTRY {
+    if settings.starts_with(&REGISTRY) {
         TestRegistry::start(&node).await;
     }
     node.create_topic("t").await;
@@ -126,9 +127,31 @@ async fn a_letter_needs_neither_a_registry_nor_a_timestamp_within_bounds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_letter_that_its_topic_takes_in_no_form_is_skipped_and_counted() {
-    assert_eq!(letters_in(&[], &[("max.message.bytes", "100")], true).await, [""; 0]);
-    assert_eq!(letters_in(&REGISTRY, &[COMPACT, VALIDATE_KEYS], true).await, [""; 0]);
+async fn a_letter_that_its_topic_takes_in_no_form_is_skipped_and_counted_if_skips_are_allowed() {
+    assert_eq!(letters_in(&[ALLOW_SKIPS], &[("max.message.bytes", "100")], true).await, [""; 0]);
+    let settings = [&REGISTRY[..], &[ALLOW_SKIPS]].concat();
+    assert_eq!(letters_in(&settings, &[COMPACT, VALIDATE_KEYS], true).await, [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn by_default_a_letter_waits_until_its_topic_takes_it() {
+    let node = serve_with(&[SMALL_STATE_TOPIC]).await;
+    node.create_topic("t").await;
+    node.create_topic_with("dlq.t", &[ENABLE, ("max.message.bytes", "100")]).await;
+    node.set(Resource::Group("g".into()), "errors.deadletterqueue.topic.name", "dlq.t").await;
+    node.set(Resource::Group("g".into()), "share.partition.max.record.locks", "100").await;
+    reset_group(&node, "g", "t", 0).await;
+    let mut member = Member::new(&node, "a").await;
+    // The second batch is beyond the lock window until an attempt to write the letters has ended.
+    for (first, ack) in [(0, REJECT), (100, ACCEPT)] {
+        node.produce("t", vec![job(); 100]).await;
+        assert_eq!(member.fetch(100).await, [(first, first + 99, 1)]);
+        assert_eq!(member.acknowledge(&[(first, first + 99, ack)]).await, None);
+    }
+    node.set(Resource::Topic("dlq.t".into()), "max.message.bytes", "1000000").await;
+    assert_eq!(written_offsets(&node).await, Vec::from_iter(0..100));
+    assert_eq!(skipped(&node, "rejected"), Some(0.0));
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -165,7 +188,7 @@ async fn written_offsets(node: &TestNode) -> Vec<i64> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn delivery_continues_without_the_topic_and_each_letter_is_written_or_counted() {
-    let node = serve_with(&[SMALL_STATE_TOPIC, ("ottla.share.dead.letter.timeout.ms", "0")]).await;
+    let node = serve_with(&[SMALL_STATE_TOPIC, ALLOW_SKIPS]).await;
     node.create_topic("t").await;
     node.set(Resource::Group("g".into()), "errors.deadletterqueue.topic.name", "dlq.t").await;
     node.set(Resource::Group("g".into()), "share.partition.max.record.locks", "100").await;

@@ -81,6 +81,7 @@ def dead_letters(incident: Incident) -> None:
     incident.await_alert("DeadLettersPending", group="workers").run("journalctl", "topic create")
     read("dlq.jobs", 1)
     incident.await_end()
+    must("ottla config set --brokers ottla.share.dead.letter.timeout.ms=900000")
     must("ottla config set --topic dlq.jobs max.message.bytes=100")
     reject_a_record()
     incident.await_alert("DeadLettersSkipped", reason="rejected").run("journalctl", "consume", "config unset")

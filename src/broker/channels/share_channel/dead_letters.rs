@@ -1,8 +1,8 @@
 //! Writes the records that a share group gave up on to its dead-letter topic (KIP-1191).
 //!
 //! As in Kafka, the node writes with its own rights, and the topic must opt in. Letters wait for a
-//! topic that is missing, not permitted or unavailable. Their contents never block the queue: a letter
-//! gets a key or loses its copy if the topic demands that, and otherwise is skipped and reported.
+//! topic that is missing, not permitted or unavailable. A letter gets a key or loses its copy if the
+//! topic demands that. If the topic takes it in no form, it waits too, unless the operator allows skips.
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
@@ -52,6 +52,8 @@ struct Route<'a> {
     copies: bool,
     /// Whether the source is a dead-letter topic too. Only then can it be part of a cycle.
     is_chained: bool,
+    /// Whether the operator has accepted the loss of letters, by setting their timeout.
+    may_skip: bool,
     progress: &'a mut LetterProgress,
 }
 
@@ -102,8 +104,9 @@ impl ShareChannel {
         }
         let target = find_target(&routes.published.image(), name, key.partition)?;
         let (copies, is_chained) = (group.copies_dead_letters, takes_letters(&image, source_topic));
+        let may_skip = config.dead_letter_timeout_ms >= 0;
         let mut route =
-            Route { key, source_topic, target, target_topic: name, copies, is_chained, progress };
+            Route { key, source_topic, target, target_topic: name, copies, is_chained, may_skip, progress };
 
         let (mut ranges, mut step) = (letters.to_vec(), Vec::new());
         ranges.sort_by_key(|range| range.first_offset);
@@ -161,7 +164,7 @@ impl ShareChannel {
     }
 
     /// Appends the letters in order. If the topic rejects a batch for its contents, it tries half as
-    /// many, then one letter without its copy, and finally skips that letter.
+    /// many, then one letter without its copy, and finally fails or skips that letter.
     async fn append(
         &self,
         route: &mut Route<'_>,
@@ -198,6 +201,7 @@ impl ShareChannel {
             match &mut letters[done].content {
                 _ if count > 1 => {}
                 content @ Content::Copied { .. } => *content = Content::Omitted(omission),
+                _ if !route.may_skip => return Err(error),
                 _ => {
                     self.skip(route, Skip::Rejected, offset, &error.message.unwrap_or_default());
                     done += 1;

@@ -308,7 +308,8 @@ definitions! {
         "JSON Pointer to the groups in an OAuth token, such as /groups; empty ignores them";
     "ottla.seeds": List = Some(""), Endpoints, High, ReadOnly,
         "Cluster listener addresses of the nodes to join, as HOST:PORT,…";
-    "ottla.share.dead.letter.timeout.ms": Long = Some("900000"), at_least(-1), Medium, ClusterWide,
+    "ottla.share.dead.letter.timeout.ms": Long = Some("-1"), at_least(-1), Medium, ClusterWide,
         "Time for which dead letters must have failed before a share partition with a full backlog \
-         skips the oldest, so that delivery continues; -1 never skips them";
+         skips the oldest, so that delivery continues. With a timeout, a letter that its topic \
+         rejects is skipped immediately; -1 never skips them";
 }

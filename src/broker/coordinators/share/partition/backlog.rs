@@ -2,8 +2,8 @@
 //!
 //! A pending letter holds the start offset. While letters fail, the lock window starts after the
 //! *backlog* instead: the leading ranges that are pending or finished. The share coordinator stores
-//! those ranges too, so the backlog is bounded. A full one stops delivery until the letters have failed
-//! for their timeout, and then loses its oldest letters.
+//! those ranges too, so the backlog is bounded. A full one stops delivery. Only if the operator has
+//! set a timeout does it lose its oldest letters, once they have failed for that long.
 
 use std::ops::Range;
 
