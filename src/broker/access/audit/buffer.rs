@@ -88,12 +88,12 @@ pub(super) struct Buffer {
 }
 
 impl Buffer {
-    /// Adds an event whose class is limited to `per_second`.
+    /// Adds an event whose class is limited to `per_second`, if it has a rate limit.
     pub(super) fn push(
         &mut self,
         entry: Entry,
         port: Option<u16>,
-        per_second: f64,
+        per_second: Option<f64>,
         now: Now,
     ) -> Admission {
         if let Some(repeats) = self.repeats.get_mut(&entry) {
@@ -103,7 +103,7 @@ impl Buffer {
         let class = self.classes.entry(class_of(&entry)).or_default();
         let (bytes, is_applied) = (entry.size_bytes(), entry.is_applied_change());
         let max_bytes = if is_applied { QUEUED_CHANGES_MAX_BYTES } else { QUEUED_MAX_BYTES };
-        if class.queued_bytes + bytes > max_bytes || !class.take_token(per_second, now.instant) {
+        if class.queued_bytes + bytes > max_bytes || per_second.is_some_and(|rate| !class.take_token(rate, now.instant)) {
             class.suppressed.get_or_insert((0, now.instant + WINDOW)).0 += 1;
             return Admission::Suppressed;
         }

@@ -7,6 +7,7 @@
 //! Invariants:
 //! - Recording never waits for the writer.
 //! - A failed login is logged under every setting, and no other module logs it.
+//! - An applied change is queued or logged, unless the operator has set a rate limit for those.
 //! - No event contains a secret. Callers guarantee this.
 
 mod buffer;
@@ -195,19 +196,19 @@ impl Audit {
         let per_second = if entry.is_applied_change() {
             state.config.max_changes_per_second
         } else {
-            state.config.max_events_per_second
+            Some(state.config.max_events_per_second)
         };
         let (kind, now) =
             (entry.kind, Now { instant: Instant::now(), wall_ms: state.clock.wall_ms() });
-        let privileged = entry.is_privileged_change().then(|| entry.clone());
-        let admission = state.buffer.push(entry, port, per_second.into(), now);
+        // A request that is padded with harmless changes must not hide a privileged one.
+        let required = (per_second.is_none() || entry.is_privileged_change()).then(|| entry.clone());
+        let admission = state.buffer.push(entry, port, per_second.map(f64::from), now);
         let (events, suppressed) = &state.counters[kind as usize];
         events.increment(1);
         suppressed.increment((admission == Admission::Suppressed).into());
         let has_writer = state.has_writer;
         drop(state);
-        // Otherwise a request that is padded with harmless changes could hide it.
-        if let Some(entry) = privileged.filter(|_| admission == Admission::Suppressed) {
+        if let Some(entry) = required.filter(|_| admission == Admission::Suppressed) {
             Record { entry: Arc::new(entry), port, time_ms: now.wall_ms, count: 1 }.log();
         }
         if !has_writer {

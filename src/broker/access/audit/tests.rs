@@ -79,6 +79,23 @@ async fn a_flood_of_changes_cannot_hide_a_change_to_the_acls() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn by_default_every_applied_change_is_queued_or_logged() {
+    let audit = configured(&[("ottla.audit.destination", "log")]);
+    audit.set_has_writer(true);
+    let logs = CapturedLogs::of(AUDIT_TARGET, tracing::Level::INFO);
+    let change = event(Kind::Change, true, "eve", 1);
+    (0..12_000).for_each(|_| audit.record(change.clone()));
+    assert_eq!((audit.take(false).len(), logs.text().lines().count()), (12_000, 0));
+
+    // These exceed the queue of a stalled writer.
+    let (large, count) =
+        (Event { detail: "x".repeat(DETAIL_MAX_BYTES), ..change }, (16 << 20) / DETAIL_MAX_BYTES);
+    (0..count).for_each(|_| audit.record(large.clone()));
+    let (queued, logged) = (audit.take(false).len(), logs.text().lines().count());
+    assert!(logged > 0 && queued + logged == count, "{queued} queued, {logged} logged");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_flood_displaces_no_other_class_and_the_limit_recovers() {
     let audit = configured(&[
         ("ottla.audit.destination", "log"),
@@ -151,7 +168,7 @@ proptest! {
             instant += Duration::from_millis(elapsed_ms);
             let outcome = if succeeded { Outcome::Success } else { Outcome::Failure };
             let entry = Entry::new(Kind::ALL[kind], outcome, action.to_string());
-            buffer.push(entry, None, 0.3, Now { instant, wall_ms: 0 });
+            buffer.push(entry, None, Some(0.3), Now { instant, wall_ms: 0 });
             if is_taken {
                 counted += count(buffer.take(instant, 0));
             }

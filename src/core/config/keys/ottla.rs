@@ -17,8 +17,8 @@ definitions! {
         ListOf { allowed: &["login", "denial", "change", "masked"], may_be_empty: false },
         Low, ReadOnly,
         "Kinds of audit events that are recorded";
-    "ottla.audit.max.changes.per.second": Int = Some("1000"), at_least(1), Low, ReadOnly,
-        "Rate limit per node for the audit events of applied changes";
+    "ottla.audit.max.changes.per.second": Int = None, at_least(1), Low, ReadOnly,
+        "Rate limit per node for the audit events of applied changes; unlimited if unset";
     "ottla.audit.max.events.per.second": Int = Some("100"), at_least(1), Low, ReadOnly,
         "Rate limit per node for the audit events of each of successful logins, failed logins, \
          denials and failed changes";

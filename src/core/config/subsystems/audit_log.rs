@@ -34,8 +34,8 @@ config_struct! {
         kinds: Vec<String> = "ottla.audit.kinds",
         /// Principals whose events are not recorded, separated by semicolons.
         excluded_principals: String = "ottla.audit.excluded.principals",
-        /// The rate limit for applied changes.
-        max_changes_per_second: i32 = "ottla.audit.max.changes.per.second",
+        /// The rate limit for applied changes, if they have one.
+        max_changes_per_second: Option<i32> = "ottla.audit.max.changes.per.second",
         /// The rate limit for each other class of events.
         max_events_per_second: i32 = "ottla.audit.max.events.per.second",
         /// The target replication factor of the audit topic.
