@@ -294,6 +294,7 @@ async fn plan(
     pass: Pass,
 ) -> Result<Plan, crate::tiering::backup::Error> {
     let chosen = load_backup(bucket, keys, backup).await?;
+    crate::tiering::backup::check_tails(bucket).await?;
     let generation = (pass == Pass::Fence).then_some(target.generation);
     let mut survey = Survey::take(bucket, |_| true, generation).await?;
     if pass != Pass::Check {

@@ -69,6 +69,7 @@ async fn survey(context: &RequestContext) -> Result<(Survey, SharedBucket), Wire
     let remote = context.tiering().map(|it| &it.remote);
     let remote = remote.ok_or_else(|| invalid("this broker has no ottla.remote.url"))?;
     let claimed = remote.claimed().map_err(failed)?;
+    backup::check_tails(&*claimed.bucket).await.map_err(failed)?;
     let image = context.image();
     let survey = Survey::take(&*claimed.bucket, |id| image.topic(id).is_none(), None).await;
     Ok((survey.map_err(failed)?, claimed.bucket))

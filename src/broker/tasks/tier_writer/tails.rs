@@ -43,8 +43,8 @@ pub(super) async fn run(writer: &TierWriter, shared: &Shared) {
         started = Instant::now();
         let Ok(claimed) = shared.remote.claimed() else { continue };
         rounds.collect(&mut batcher, claimed.generation).await;
-        rounds.report("upload", rounds.store(&mut batcher, &claimed).await);
-        rounds.report("delete", rounds.delete(&mut batcher, &*claimed.bucket).await);
+        let stored = rounds.report("upload", rounds.store(&mut batcher, &claimed).await).flatten();
+        rounds.report("delete", rounds.delete(&mut batcher, &claimed, stored.as_deref()).await);
         if swept.elapsed() >= SWEEP_INTERVAL {
             swept = started;
             rounds.report("load", rounds.sweep(&mut batcher, &*claimed.bucket).await);
@@ -114,17 +114,28 @@ impl Rounds<'_> {
         Tail::new(manifest, &sealed, end, max_bytes)
     }
 
-    async fn store(&self, batcher: &mut Batcher, claimed: &Claimed) -> Result<(), BucketError> {
-        let (shared, node) = (self.shared, self.writer.node.node_id);
+    /// The part of a batch's name that identifies this node.
+    fn writer_name(&self, claimed: &Claimed) -> String {
+        format!("{}-{}", claimed.generation, self.writer.node.node_id)
+    }
+
+    /// Returns the key of the new batch, if one was needed.
+    async fn store(
+        &self,
+        batcher: &mut Batcher,
+        claimed: &Claimed,
+    ) -> Result<Option<String>, BucketError> {
+        let (shared, mut new_key) = (self.shared, None);
         if let Some(bytes) = batcher.next_write() {
             let random: u64 = shared.random.lock().random();
-            let key = format!("{TAILS}/{}-{node}-{random:016x}", claimed.generation);
+            let key = format!("{TAILS}/{}-{random:016x}", self.writer_name(claimed));
             let stored = self.put(&*claimed.bucket, &key, bytes).await;
-            batcher.handle_write(key, stored.is_ok());
+            batcher.handle_write(key.clone(), stored.is_ok());
             stored?;
+            new_key = Some(key);
         }
         shared.statuses.report_tails(|manifest| batcher.saved(manifest));
-        Ok(())
+        Ok(new_key)
     }
 
     /// Verifies the new batch, because the former one is deleted next.
@@ -145,10 +156,18 @@ impl Rounds<'_> {
         Ok(())
     }
 
-    async fn delete(&self, batcher: &mut Batcher, bucket: &dyn Bucket) -> Result<(), BucketError> {
+    async fn delete(
+        &self,
+        batcher: &mut Batcher,
+        claimed: &Claimed,
+        stored: Option<&str>,
+    ) -> Result<(), BucketError> {
         while let Some(key) = batcher.next_deletion() {
-            bucket.delete(&key).await?;
+            let is_emptied = tier::retire_batch(&*claimed.bucket, &key, stored).await?;
             batcher.handle_deleted(&key);
+            if is_emptied && tier::writer_of(&key) == Some(self.writer_name(claimed).as_str()) {
+                batcher.handle_own_emptied(key);
+            }
         }
         Ok(())
     }
@@ -159,8 +178,11 @@ impl Rounds<'_> {
         if !self.writer.quorum.status().is_leader() {
             return Ok(());
         }
-        for key in batcher.handle_listing(tier::list_batches(bucket).await?) {
+        let listing = tier::list_batches(bucket).await?;
+        for key in batcher.handle_listing(listing.clone()) {
             match tier::load_batch(bucket, &key).await {
+                // It would only be emptied again.
+                Ok(Some(tails)) if tails.places().is_empty() && tier::is_last_batch(&key, &listing) => {}
                 Ok(Some(mut tails)) => {
                     self.settle(&mut tails, bucket).await;
                     batcher.adopt(key, tails);

@@ -1,5 +1,5 @@
-//! Finds out which partitions have a manifest, so that a backup records them and a restore can tell a
-//! lost partition from an unused one.
+//! Finds out which partitions have a manifest and which nodes have a batch of tails, so that a backup
+//! records them and a restore can tell a lost object from one that never existed.
 //!
 //! Invariants:
 //! - A partition stays recorded until its topic or incarnation ends, even if its objects disappear.
@@ -13,7 +13,7 @@ use ottla_core::base::TopicId;
 use super::{Error, catalog, format::Manifests, survey::children};
 use crate::{
     control::metadata::MetadataImage,
-    tiering::{bucket::Bucket, tier::TOPICS},
+    tiering::{bucket::Bucket, tier::{self, TOPICS}},
 };
 
 /// How many topics a round lists for the first time.
@@ -21,11 +21,14 @@ const NEW_TOPICS_MAX: usize = 100;
 /// How many topics a round lists again, because some of their partitions had no manifest.
 const KNOWN_TOPICS_MAX: usize = 4;
 const CONCURRENT_LISTINGS: usize = 8;
+/// The first metadata level at which no node deletes the last batch of a writer.
+const KEEPS_LAST_BATCHES: i32 = 7;
 
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Census {
     topics: BTreeMap<TopicId, Known>,
+    pub(super) tail_writers: BTreeSet<String>,
     round: u64,
     /// Whether it has changed since [`Self::record`].
     pub(super) has_changed: bool,
@@ -42,11 +45,13 @@ struct Known {
 impl Census {
     /// Continues from the newest readable backup.
     pub(super) async fn inherit(bucket: &dyn Bucket) -> Result<Self, Error> {
-        let recorded = catalog::newest_header(bucket).await?.manifests.into_iter().map(|it| {
+        let header = catalog::newest_header(bucket).await?;
+        let tail_writers = header.tail_writers.into_iter().collect();
+        let recorded = header.manifests.into_iter().map(|it| {
             let (incarnation, partitions) = (it.incarnation, it.partitions.into_iter().collect());
             (it.topic.into(), Known { incarnation, partitions, listed_in: 0 })
         });
-        Ok(Self { topics: recorded.collect(), ..Self::default() })
+        Ok(Self { topics: recorded.collect(), tail_writers, ..Self::default() })
     }
 
     /// One round. It keeps what it has learned if it fails or is cancelled.
@@ -87,6 +92,12 @@ impl Census {
             known.listed_in = round;
             let has_grown = known.partitions.len() > before;
             self.has_changed |= has_grown;
+        }
+        if image.metadata_version() >= KEEPS_LAST_BATCHES {
+            let listing = tier::list_batches(bucket).await?;
+            for writer in listing.iter().filter_map(|key| tier::writer_of(key)) {
+                self.has_changed |= self.tail_writers.insert(writer.to_owned());
+            }
         }
         Ok(())
     }

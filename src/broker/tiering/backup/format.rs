@@ -42,6 +42,10 @@ pub(crate) struct Header {
     /// listed yet.
     #[prost(message, repeated, tag = "8")]
     pub(crate) manifests: Vec<Manifests>,
+    /// The writers that must have an object in `tails/`, as `GENERATION-NODE`. Empty in a backup from
+    /// below metadata level 7.
+    #[prost(string, repeated, tag = "9")]
+    pub(crate) tail_writers: Vec<String>,
 }
 
 /// The partitions of a topic that are known to have had a manifest.

@@ -36,6 +36,7 @@ pub(crate) use install::{Installation, Replica};
 pub(crate) use plan::{Plan, Target};
 pub(crate) use retrying::{Notify, Retrying};
 pub(crate) use survey::{StoredTopic, Survey};
+pub(crate) use tails::check_tails;
 pub(crate) use unfence::Unfence;
 pub(crate) use uploader::{Leadership, Progress, Uploader};
 

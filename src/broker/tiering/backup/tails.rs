@@ -5,13 +5,42 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use ottla_core::base::TopicId;
 
 use super::{
-    Error, retry,
+    Error, catalog, retry,
     survey::{CONCURRENT_PARTITIONS, StoredTopic},
 };
 use crate::tiering::{
     bucket::{Bucket, Condition, Written, put_and_confirm},
-    tier::{self, LoadError, Manifest, Place, Tail, Tails},
+    tier::{self, LOST_SUFFIX, LoadError, Manifest, Place, TAILS, Tail, Tails},
 };
+
+/// Fails if a writer that the newest backup records has no batch.
+pub(crate) async fn check_tails(bucket: &dyn Bucket) -> Result<(), Error> {
+    let writers = catalog::newest_header(bucket).await?.tail_writers;
+    // A listing can miss a batch that is being replaced.
+    retry(|| async {
+        let listing = tier::list_batches(bucket).await?;
+        let mut missing = Vec::new();
+        for writer in &writers {
+            if !listing.iter().any(|key| tier::writer_of(key) == Some(writer.as_str())) {
+                missing.push(format!("{TAILS}/{writer}"));
+            }
+        }
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let names = |suffix: &str| {
+            Vec::from_iter(missing.iter().map(|prefix| format!("'{prefix}{suffix}'"))).join(" and ")
+        };
+        Err(Error::Damaged(format!(
+            "the bucket lacks {}, with the newest records of compacted and internal topics; copy \
+             '{TAILS}/' again, or create {} with any content to restore those topics to an earlier \
+             recovery point",
+            names("-*"),
+            names(LOST_SUFFIX)
+        )))
+    })
+    .await
+}
 
 /// Fails if a batch is damaged, because it may have a tail of any topic.
 pub(super) async fn load(

@@ -208,6 +208,7 @@ impl Uploader {
         }
         self.count(claimed, &image).await;
         let manifests = self.census.record();
+        let tail_writers = self.census.tail_writers.iter().cloned().collect();
         let (generation, index) = (claimed.generation, image.applied_index());
         let keys = Arc::clone(&self.keys);
         let former = self.stored.as_ref().map(|stored| stored.digest.clone());
@@ -222,11 +223,13 @@ impl Uploader {
                 taken_ms,
                 omitted,
                 manifests,
+                tail_writers,
             };
             let body = batch.encode();
             let mut digest = digest(&SHA256, &body).as_ref().to_vec();
             let Header { omitted, manifests, .. } = &header;
             digest.extend(format!("{generation} {voters} {omitted:?} {manifests:?}").bytes());
+            digest.extend(header.tail_writers.join(" ").bytes());
             let object = (former.as_ref() != Some(&digest)).then(|| keys.seal(&header, body));
             (Stored { header, digest }, object)
         };

@@ -119,7 +119,7 @@ async fn the_controller_uploads_each_change_within_the_interval_and_keeps_a_few(
     change(vec![NoOpRecord {}.into()]);
     sleep(INTERVAL * 3).await;
     assert_eq!(bucket.keys(), keys);
-    assert!(bucket.requests() - requests <= 4, "only the census lists the topics");
+    assert!(bucket.requests() - requests <= 8, "only the census lists the topics and the tails");
 
     bucket.set_down(true);
     let key = change(topic("late", 20, 1));

@@ -14,7 +14,7 @@ use super::*;
 use crate::{
     control::metadata::OFFSETS_TOPIC,
     tiering::{
-        backup::{Duty, Leadership, Retrying, Unfence, Uploader, Watch, beat, format::Manifests},
+        backup::{Duty, Leadership, Retrying, Unfence, Uploader, Watch, beat, check_tails, format::Manifests},
         bucket::{
             CLAIM_KEY, Claim, ClaimError, Expected, Faults, HEARTBEAT_KEY, Heartbeat, Keeper,
             Remote, SharedBucket, Status, StoredClaim, probe, throttling_s3,
@@ -25,6 +25,7 @@ use crate::{
 const MINUTE: Duration = Duration::from_secs(60);
 const YEAR_MS: i64 = 365 * 86_400_000;
 const FIXTURE: &str = "../../tests/release/fixtures/metadata-version-5-restore.txt";
+const WRITERS_FIXTURE: &str = "../../tests/release/fixtures/metadata-version-7-tail-writers.txt";
 
 fn node(bucket: &SimulatedBucket, id: u32, duty: Duty) -> JoinHandle<()> {
     let writer = copies::Quorum::new().writer(id, "lock");
@@ -283,7 +284,7 @@ async fn a_lost_partition_is_named_and_unused_ones_are_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_record_of_manifests_costs_five_listings_per_interval() {
+async fn the_census_costs_six_listings_per_interval() {
     let bucket = SimulatedBucket::new(1);
     let image = cluster((1..=30).map(|id| topic(&format!("t{id}"), id, 20)));
     for id in 1..=30 {
@@ -293,7 +294,7 @@ async fn the_record_of_manifests_costs_five_listings_per_interval() {
     sleep(MINUTE / 2).await;
     let before = bucket.requests();
     sleep(10 * MINUTE).await;
-    assert_eq!(bucket.requests() - before, 10 * 5);
+    assert_eq!(bucket.requests() - before, 10 * 6);
     store(&bucket, &manifest("t", at(17, 9), 5)).await;
     sleep(10 * MINUTE).await;
     task.abort();
@@ -318,4 +319,35 @@ async fn the_formats_of_level_5_are_kept() {
         Header { generation: 1, index: 2, manifests, ..Header::default() }.encode_to_vec();
     let digits = Vec::from_iter(written.iter().map(|byte| format!("{byte:02x}"))).concat();
     assert_eq!(digits, header.replace(' ', ""));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_batch_of_tails_fails_a_restore_until_its_loss_is_accepted() {
+    let (bucket, image) = (SimulatedBucket::new(1), cluster([topic("t", 1, 1)]));
+    let first = controller(&bucket, &image, 1);
+    sleep(MINUTE).await;
+    for key in ["tails/1-2-a", "tails/1-3-a"] {
+        put(&bucket, key, "a batch".into()).await;
+    }
+    sleep(2 * MINUTE).await;
+    first.abort();
+    check_tails(&bucket).await.unwrap();
+
+    // Another controller, which never sees the batch, still records its writer.
+    bucket.remove("tails/1-3-a");
+    let _second = controller(&bucket, &with(&image, topic("later", 2, 1)), 2);
+    sleep(3 * MINUTE).await;
+    let error = check_tails(&bucket).await.unwrap_err().to_string();
+    assert!(error.contains("'tails/1-3-lost'") && !error.contains("1-2"), "{error}");
+    put(&bucket, "tails/1-3-lost", "accepted".into()).await;
+    check_tails(&bucket).await.unwrap();
+}
+
+#[test]
+fn the_writers_of_tails_have_the_bytes_of_the_fixture() {
+    let tail_writers = vec!["1-2".to_owned(), "1-3".to_owned()];
+    let written =
+        Header { generation: 1, index: 2, tail_writers, ..Header::default() }.encode_to_vec();
+    let digits = Vec::from_iter(written.iter().map(|byte| format!("{byte:02x}"))).concat();
+    assert_eq!(digits, std::fs::read_to_string(WRITERS_FIXTURE).unwrap().trim());
 }

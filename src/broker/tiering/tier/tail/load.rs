@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{TAILS, Tails};
+use super::{LOST_SUFFIX, TAILS, Tails};
 use crate::tiering::{
     bucket::{self, Bucket, BucketError, ErrorKind},
     tier::{LoadError, Place},
@@ -26,6 +26,9 @@ pub(crate) async fn list_batches(bucket: &dyn Bucket) -> Result<BTreeSet<String>
 
 /// `None` if another batch has replaced it.
 pub(crate) async fn load_batch(bucket: &dyn Bucket, key: &str) -> Result<Option<Tails>, LoadError> {
+    if key.ends_with(LOST_SUFFIX) {
+        return Ok(Some(Tails::default()));
+    }
     let decoded = bucket::get_if_exists(bucket, key).await?.map(|it| Tails::decode(&it.bytes));
     decoded.transpose().map_err(|source| LoadError::Damaged { key: key.to_owned(), source })
 }

@@ -11,13 +11,17 @@
 mod load;
 #[cfg(test)]
 mod tests;
+mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use ottla_core::{base::Offset, config::RemoteConfig};
 
-pub(crate) use self::load::{list_batches, load_batch, load_tails};
+pub(crate) use self::{
+    load::{list_batches, load_batch, load_tails},
+    writers::{LOST_SUFFIX, is_last_batch, retire_batch, writer_of},
+};
 use super::{
     chunk::{self, Chunk, Footer, Sealed},
     cipher::Key,
@@ -218,6 +222,8 @@ pub(crate) struct Batcher {
     pub(crate) tails: Tails,
     /// The key of the last batch that was stored.
     current: Option<String>,
+    /// This node's last batch, if that was emptied instead of deleted.
+    emptied: Option<String>,
     /// The batches that the next stored one replaces, or that `current` has replaced.
     replaced: BTreeSet<String>,
     /// The batches of others in the last listing.
@@ -265,6 +271,7 @@ impl Batcher {
     pub(crate) fn handle_write(&mut self, key: String, is_stored: bool) {
         if is_stored {
             self.replaced.extend(self.current.replace(key));
+            self.replaced.extend(self.emptied.take());
             self.tails.is_changed = false;
         } else if self.replaced.len() < FAILED_MAX {
             self.replaced.insert(key);
@@ -282,5 +289,10 @@ impl Batcher {
 
     pub(crate) fn handle_deleted(&mut self, key: &str) {
         self.replaced.remove(key);
+    }
+
+    /// The next stored batch replaces this one, which could otherwise hide its loss.
+    pub(crate) fn handle_own_emptied(&mut self, key: String) {
+        self.emptied = Some(key);
     }
 }

@@ -86,3 +86,24 @@ async fn a_damaged_batch_is_reported_and_the_latest_tail_is_read() {
     assert_eq!(tails.after(&copy(0, &[1], b"", None).0).unwrap().chunk.end_offset, Offset(3));
     assert!(matches!(&damage[..], [LoadError::Damaged { key, .. }] if key == "tails/c"));
 }
+
+#[tokio::test]
+async fn the_last_batch_of_a_writer_is_emptied_until_it_has_a_successor() {
+    let (bucket, mut batcher) = (SimulatedBucket::new(0), Batcher::default());
+    let keys = ["tails/1-2-a", "tails/1-2-b", "tails/1-3-a"];
+    for key in keys {
+        let body = vec![encode([copy(0, &[1], b"", None).1])];
+        bucket.put(key, body, Condition::Always).await.unwrap();
+    }
+    for (key, is_emptied) in keys.into_iter().zip([false, true, true]) {
+        assert_eq!(retire_batch(&bucket, key, Some("tails/2-2-a")).await.unwrap(), is_emptied);
+    }
+    assert_eq!(Vec::from_iter(list_batches(&bucket).await.unwrap()), keys[1..]);
+    let (tails, damage) = load_tails(&bucket, |_| true).await.unwrap();
+    assert!(tails.places().is_empty() && damage.is_empty());
+
+    batcher.handle_own_emptied(keys[1].to_owned());
+    assert_eq!(batcher.next_deletion(), None);
+    batcher.handle_write("tails/1-2-c".to_owned(), true);
+    assert_eq!(batcher.next_deletion().as_deref(), Some(keys[1]));
+}
