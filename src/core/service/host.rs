@@ -150,6 +150,13 @@ pub trait Host: fmt::Debug + Send + Sync + 'static {
         None
     }
 
+    /// Names the last event that may have dropped the end of the state topic: a restore, a quorum
+    /// recovery or a link's cutover. No two events have the same name. `None` if there was none. The
+    /// result is current after [`Self::state_topic_leader`].
+    fn state_topic_origin(&self) -> Option<String> {
+        None
+    }
+
     /// Sends a request of at most 16 MiB to the same service on another node.
     fn call(
         &self,

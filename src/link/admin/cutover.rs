@@ -229,11 +229,7 @@ mod tests {
         let topics = [Arc::new(mirror(1, "orders", 2))];
         let mut evidence = Evidence::default();
         for skipped_offsets in [Some(3..8), None] {
-            let affected = PartitionStatus {
-                partition: 1,
-                skipped_offsets,
-                ..Default::default()
-            };
+            let affected = PartitionStatus { partition: 1, skipped_offsets, ..Default::default() };
             let status = TopicStatus {
                 name: "orders".to_owned(),
                 source_name: "orders".to_owned(),

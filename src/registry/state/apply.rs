@@ -12,6 +12,7 @@ use super::{
     Config, Context, IdUse, ModeBody, Slot, State, Version, context_of,
     guid::guid_pairs,
     names::{bare, is_within},
+    origin::Skip,
     qualify,
     record::{DeletedThrough, Key, RetiredId, SchemaValue},
     size::{CONTEXT_BYTES, RETIRED_ID_BYTES, schema_bytes, setting_bytes, version_bytes},
@@ -40,6 +41,10 @@ impl Machine for State {
 
     fn memory_bytes(&self) -> usize {
         self.memory_bytes
+    }
+
+    fn set_origin(&mut self, origin: Option<String>) {
+        self.origin = origin;
     }
 
     fn decide(&self, command: &[u8], now_ms: i64) -> Decision {
@@ -117,6 +122,8 @@ impl State {
                 if let Ok(RetiredId { context, id, identity }) = from_slice(value) {
                     let identity = Uuid::try_parse(&identity).unwrap_or_default();
                     self.retire(&context, id, identity);
+                } else if let Ok(Skip { context, origin }) = from_slice(value) {
+                    self.context_mut(&context).origin = Some(origin);
                 }
             }
             (Key::DeleteSubject { .. } | Key::ClearSubject { .. } | Key::Noop { .. }, None) => {}

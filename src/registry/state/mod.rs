@@ -4,7 +4,8 @@
 //! This file has the indexes and the queries, none of which parses a schema.
 //!
 //! Invariants:
-//! - Within a context, an ID never names two schemas, even after a permanent deletion.
+//! - Within a context, an ID never names two schemas, even after a permanent deletion, a restore or
+//!   a failover.
 //! - Compacting the records that Ottla wrote does not change the state that they build.
 //! - A version outlives the versions that refer to it.
 //! - Applying a record never parses a schema, so a mirrored schema is served even if Ottla's
@@ -20,6 +21,7 @@ mod delete;
 mod equivalent;
 mod guid;
 mod names;
+mod origin;
 mod record;
 mod references;
 mod register;
@@ -96,6 +98,8 @@ struct Context {
     /// The versions as their records have them, if those gave an ID a second schema.
     overruled: OrdMap<(i32, Slot), Arc<Version>>,
     max_id: i32,
+    /// The last origin after which it has skipped IDs.
+    origin: Option<String>,
     /// Whether it has a CONTEXT record.
     is_declared: bool,
 }
@@ -124,6 +128,8 @@ pub struct State {
     conflicts: usize,
     /// The estimates of [`size`], summed over the state.
     memory_bytes: usize,
+    /// The topic's current origin. Only the writer's copy has one.
+    origin: Option<String>,
 }
 
 impl fmt::Debug for State {

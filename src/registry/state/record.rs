@@ -61,7 +61,7 @@ pub(super) enum Key {
         tenant: Option<String>,
         context: String,
     },
-    /// Other registries ignore it. Ottla stores [`RetiredId`] in it.
+    /// Other registries ignore it. Ottla stores [`RetiredId`] and the skips of IDs in it.
     Noop {
         subject: Option<String>,
     },

@@ -11,6 +11,7 @@ use super::{
     command::{Change, Outcome},
     context_of,
     names::check_subject,
+    origin::Skip,
     record::{SchemaValue, context_entry},
 };
 use crate::error::{ApiError, code};
@@ -26,6 +27,8 @@ struct Placement<'a> {
     id: i32,
     /// A version that already has the ID.
     twin: Option<&'a Version>,
+    /// The skip that led to the ID.
+    skip: Option<Skip>,
 }
 
 impl State {
@@ -44,7 +47,7 @@ impl State {
         check_subject(subject)?;
         self.check_writable(subject)?;
         candidate.schema.contract.check_size()?;
-        let Placement { version, id, twin } = match (self.mode(subject), candidate.id) {
+        let Placement { version, id, twin, skip } = match (self.mode(subject), candidate.id) {
             (Mode::Import, Some(id)) => self.place_import(&candidate, id)?,
             (Mode::Import, None) => {
                 return Err(ApiError::not_permitted(format!(
@@ -61,7 +64,17 @@ impl State {
         let schema = Arc::clone(twin.map_or(&candidate.schema, |twin| &twin.schema));
         let guid = twin.map_or_else(|| self.new_guid(&candidate), |twin| twin.guid);
         let (subject, timestamp_ms) = (subject.into(), Some(now_ms));
-        self.add(&Version { subject, version, id, guid, deleted: false, timestamp_ms, schema })
+        let mut change = self.add(&Version {
+            subject,
+            version,
+            id,
+            guid,
+            deleted: false,
+            timestamp_ms,
+            schema,
+        })?;
+        change.entries.extend(skip.as_ref().map(Skip::entry));
+        Ok(change)
     }
 
     fn add(&self, version: &Version) -> Result<Change, ApiError> {
@@ -114,9 +127,11 @@ impl State {
                 ),
             ));
         }
-        let twin = self.twin(candidate);
-        let id = twin.map_or_else(|| self.next_id(context_of(subject)), |twin| Ok(twin.id))?;
-        Ok(Placement { version, id, twin })
+        let (twin, context) = (self.twin(candidate), context_of(subject));
+        let skip = self.due_skip(context).filter(|_| twin.is_none());
+        let skipped = skip.as_ref().map_or(0, Skip::ids);
+        let id = twin.map_or_else(|| self.next_id(context, skipped), |twin| Ok(twin.id))?;
+        Ok(Placement { version, id, twin, skip })
     }
 
     fn place_import(&self, candidate: &Candidate<'_>, id: i32) -> Result<Placement<'_>, ApiError> {
@@ -142,7 +157,7 @@ impl State {
                 other.id
             )));
         }
-        Ok(Placement { version, id, twin })
+        Ok(Placement { version, id, twin, skip: None })
     }
 
     /// Identifies a schema of `subject` together with what its references mean.
@@ -164,11 +179,11 @@ impl State {
         })
     }
 
-    fn next_id(&self, context: &str) -> Result<i32, ApiError> {
+    fn next_id(&self, context: &str, skipped: i32) -> Result<i32, ApiError> {
         // One import of the highest ID must not block all other subjects of the context.
         let is_unused =
             |id: &i32| self.schema(context, *id).is_none() && self.retired(context, *id).is_none();
-        let next = self.max_id(context).checked_add(1);
+        let next = self.max_id(context).checked_add(skipped + 1);
         next.or_else(|| (1..i32::MAX).rev().find(is_unused)).ok_or_else(|| {
             ApiError::not_permitted(format!("Context '{context}' has no IDs left; use another"))
         })

@@ -56,6 +56,9 @@ pub(crate) trait Machine: Clone + Default + Send + Sync + 'static {
         0
     }
 
+    /// Tells the writer's copy, before it decides, what last may have dropped the end of the topic.
+    fn set_origin(&mut self, _origin: Option<String>) {}
+
     /// Decides a command on the writer. It may take long, and a command may arrive twice.
     fn decide(&self, command: &[u8], now_ms: i64) -> Decision;
 }

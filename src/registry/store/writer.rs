@@ -161,8 +161,9 @@ impl<M: Machine> Writer<M> {
             return Err(Failure::Reconfigured);
         }
         let base = within(STEP_TIMEOUT, "the end of the topic", self.catch_up(session)).await?;
-        let (entries, decided) =
-            self.decide(Batch::new(M::clone(&base.state), session.message_bytes)).await?;
+        let mut state = M::clone(&base.state);
+        state.set_origin(self.host.state_topic_origin());
+        let (entries, decided) = self.decide(Batch::new(state, session.message_bytes)).await?;
         let result = if entries.is_empty() { Ok(()) } else { self.commit(session, entries).await };
         for Decided { queued, response } in decided {
             queued.respond(match &result {

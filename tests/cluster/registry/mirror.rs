@@ -26,6 +26,9 @@ async fn schemas_keep_their_ids_and_are_read_only_until_the_promotion() {
     copy.register("c", &avro_record("C")).await.assert_error(422, "ottla link promote dr");
 
     mirror.promote().await;
-    assert_eq!(copy.register("c", &avro_record("C")).await.ok()["id"], 3);
+    // The source may have assigned further IDs.
+    let id = copy.register("c", &avro_record("C")).await.ok()["id"].as_i64().unwrap();
+    assert!(id > 100_000, "{id}");
+    assert_eq!(copy.register("d", &avro_record("D")).await.ok()["id"], id + 1);
     tokio::join!(mirror.stop(), source.stop());
 }

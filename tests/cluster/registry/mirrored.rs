@@ -27,6 +27,6 @@ async fn it_follows_a_failback_and_accepts_changes_only_after_the_promotion() {
     registry.register("b", &avro_record("B")).await.assert_error(422, "ottla link promote dr");
 
     linked.promote("_schemas", end).await;
-    assert_eq!(registry.register("b", &avro_record("B")).await.ok()["id"], 2);
+    assert!(registry.register("b", &avro_record("B")).await.ok()["id"].as_i64() > Some(100_000));
     node.stop().await;
 }

@@ -105,8 +105,9 @@ final class MigrationChecks extends Checks {
         LinkDriver.stage(
                 check("a classic group resumes without a gap or a repeat", () -> audit.resumeToEnd(ottla)),
                 check("a KIP-848 group resumes without a gap or a repeat", () -> shipping.resumeToEnd(ottla)),
-                check("the registry continues after the mirrored IDs", () -> expect(LinkCommands.json(
-                        "schema register payments-value payment.avsc").get("id").asInt(), SourceData.SCHEMA_ID + 1, "the ID")));
+                check("the registry skips a block after the mirrored IDs", () -> expect(LinkCommands.json(
+                        "schema register payments-value payment.avsc").get("id").asInt()
+                        > SourceData.SCHEMA_ID + 100_000, true, "the ID is beyond the block")));
         LinkDriver.stage(
                 check("idempotent and transactional producers continue the offsets", this::produce),
                 check("the source's transactional ID works, and its aborted records stay hidden", this::sameTransactionalId));

@@ -103,7 +103,9 @@ impl Buffer {
         let class = self.classes.entry(class_of(&entry)).or_default();
         let (bytes, is_applied) = (entry.size_bytes(), entry.is_applied_change());
         let max_bytes = if is_applied { QUEUED_CHANGES_MAX_BYTES } else { QUEUED_MAX_BYTES };
-        if class.queued_bytes + bytes > max_bytes || per_second.is_some_and(|rate| !class.take_token(rate, now.instant)) {
+        if class.queued_bytes + bytes > max_bytes
+            || per_second.is_some_and(|rate| !class.take_token(rate, now.instant))
+        {
             class.suppressed.get_or_insert((0, now.instant + WINDOW)).0 += 1;
             return Admission::Suppressed;
         }

@@ -201,7 +201,8 @@ impl Audit {
         let (kind, now) =
             (entry.kind, Now { instant: Instant::now(), wall_ms: state.clock.wall_ms() });
         // A request that is padded with harmless changes must not hide a privileged one.
-        let required = (per_second.is_none() || entry.is_privileged_change()).then(|| entry.clone());
+        let required =
+            (per_second.is_none() || entry.is_privileged_change()).then(|| entry.clone());
         let admission = state.buffer.push(entry, port, per_second.map(f64::from), now);
         let (events, suppressed) = &state.counters[kind as usize];
         events.increment(1);

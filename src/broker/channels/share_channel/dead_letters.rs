@@ -105,8 +105,16 @@ impl ShareChannel {
         let target = find_target(&routes.published.image(), name, key.partition)?;
         let (copies, is_chained) = (group.copies_dead_letters, takes_letters(&image, source_topic));
         let may_skip = config.dead_letter_timeout_ms >= 0;
-        let mut route =
-            Route { key, source_topic, target, target_topic: name, copies, is_chained, may_skip, progress };
+        let mut route = Route {
+            key,
+            source_topic,
+            target,
+            target_topic: name,
+            copies,
+            is_chained,
+            may_skip,
+            progress,
+        };
 
         let (mut ranges, mut step) = (letters.to_vec(), Vec::new());
         ranges.sort_by_key(|range| range.first_offset);

@@ -245,6 +245,22 @@ impl Host for NodeHost {
         Some(link.spec.name.clone())
     }
 
+    fn state_topic_origin(&self) -> Option<String> {
+        /// The first metadata level at which every node's registry skips IDs.
+        const SKIPS_SCHEMA_IDS: i32 = 7;
+        let image = self.published.image();
+        let topic = image.topic_by_name(self.name.state_topic())?;
+        let mirror = image.links().mirrors.get(&topic.id);
+        let cutover = match mirror.and_then(|mirror| mirror.partitions.first()).map(|it| it.phase) {
+            Some(Phase::Writable { writable_epoch, .. }) => Some(writable_epoch.0),
+            _ => None,
+        };
+        let generation = image.remote_generation();
+        let has_event = cutover.is_some() || generation > 1;
+        (has_event && image.metadata_version() >= SKIPS_SCHEMA_IDS)
+            .then(|| format!("{} {generation} {}", topic.id, cutover.unwrap_or(-1)))
+    }
+
     fn call(
         &self,
         node: NodeId,

@@ -182,7 +182,8 @@ impl Rounds<'_> {
         for key in batcher.handle_listing(listing.clone()) {
             match tier::load_batch(bucket, &key).await {
                 // It would only be emptied again.
-                Ok(Some(tails)) if tails.places().is_empty() && tier::is_last_batch(&key, &listing) => {}
+                Ok(Some(tails))
+                    if tails.places().is_empty() && tier::is_last_batch(&key, &listing) => {}
                 Ok(Some(mut tails)) => {
                     self.settle(&mut tails, bucket).await;
                     batcher.adopt(key, tails);

@@ -13,7 +13,10 @@ use ottla_core::base::TopicId;
 use super::{Error, catalog, format::Manifests, survey::children};
 use crate::{
     control::metadata::MetadataImage,
-    tiering::{bucket::Bucket, tier::{self, TOPICS}},
+    tiering::{
+        bucket::Bucket,
+        tier::{self, TOPICS},
+    },
 };
 
 /// How many topics a round lists for the first time.

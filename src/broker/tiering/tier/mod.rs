@@ -58,4 +58,7 @@ pub(crate) use replica::{Replica, Span};
 pub(crate) use secrets::has_clear_secret;
 pub(crate) use status::{Archived, Failing, Problem, Status, Statuses};
 pub(crate) use surplus::Surplus;
-pub(crate) use tail::{Batcher, LOST_SUFFIX, TAILS, Tail, Tails, is_last_batch, list_batches, load_batch, load_tails, retire_batch, writer_of};
+pub(crate) use tail::{
+    Batcher, LOST_SUFFIX, TAILS, Tail, Tails, is_last_batch, list_batches, load_batch, load_tails,
+    retire_batch, writer_of,
+};

@@ -201,8 +201,11 @@ impl Partition {
         memory: Option<&Reservation>,
     ) {
         let mut state = self.state.lock();
-        let cleaning =
-            Cleaning { is_compacted: state.is_compacted, delete_retention_ms: state.delete_retention_ms, has_delete_horizons };
+        let cleaning = Cleaning {
+            is_compacted: state.is_compacted,
+            delete_retention_ms: state.delete_retention_ms,
+            has_delete_horizons,
+        };
         self.apply(&mut state, Event::Response(request, response, cleaning), memory);
     }
 

@@ -7,10 +7,7 @@ use ottla_core::{base::Offset, protocol::batch::Batch};
 
 use super::{
     APPEND_MIN_BYTES, Append, Cleaning, Effect, Fetched, Machine, Request, Response, Step, Stop,
-    describe_skip,
-    search::Search,
-    tombstones::count_dense,
-    transactions::Doubt,
+    describe_skip, search::Search, tombstones::count_dense, transactions::Doubt,
 };
 use crate::mirror::{
     Bug,

@@ -153,7 +153,9 @@ fn run_seeds(seeds: Range<u64>) -> Coverage {
 fn a_mirror_equals_its_source_or_stops_at_the_right_offset() {
     let coverage = run_seeds(0..100);
     println!("{coverage:?}");
-    for what in ["truncated", "diverged", "marker lost", "tombstones lost", "re-created", "abort in a skip"] {
+    for what in
+        ["truncated", "diverged", "marker lost", "tombstones lost", "re-created", "abort in a skip"]
+    {
         assert!(coverage.contains_key(what), "no run had: {what}");
     }
 }

@@ -83,7 +83,11 @@ impl World {
         let mut world = Self {
             rng: SmallRng::seed_from_u64(seed),
             now_ms,
-            cleaning: Cleaning { is_compacted: false, delete_retention_ms: 86_400_000, has_delete_horizons: true },
+            cleaning: Cleaning {
+                is_compacted: false,
+                delete_retention_ms: 86_400_000,
+                has_delete_horizons: true,
+            },
             planted,
             has_faults: false,
             machine: Machine::new(source.topic_id, planted, now_ms),

@@ -3,6 +3,7 @@
 mod compaction;
 mod conflicts;
 mod mirrored;
+mod origin;
 
 use std::collections::BTreeMap;
 

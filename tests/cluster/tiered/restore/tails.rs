@@ -62,7 +62,7 @@ async fn a_restore_without_a_batch_of_tails_fails_until_the_loss_is_accepted() {
     let records_writer = |path: std::path::PathBuf| {
         fs::read(path).is_ok_and(|bytes| bytes.windows(5).any(|field| field == b"\x4a\x031-1"))
     };
-    crate::common::eventually("a backup records the batch", || {
+    eventually("a backup records the batch", || {
         let backups = fs::read_dir(site.path().join("bucket/backups")).ok()?;
         let mut files = backups.flatten().filter(|entry| is_backup(&entry.file_name()));
         files.any(|entry| records_writer(entry.path())).then_some(())

@@ -14,7 +14,10 @@ use super::*;
 use crate::{
     control::metadata::OFFSETS_TOPIC,
     tiering::{
-        backup::{Duty, Leadership, Retrying, Unfence, Uploader, Watch, beat, check_tails, format::Manifests},
+        backup::{
+            Duty, Leadership, Retrying, Unfence, Uploader, Watch, beat, check_tails,
+            format::Manifests,
+        },
         bucket::{
             CLAIM_KEY, Claim, ClaimError, Expected, Faults, HEARTBEAT_KEY, Heartbeat, Keeper,
             Remote, SharedBucket, Status, StoredClaim, probe, throttling_s3,
