@@ -66,6 +66,8 @@ impl DevNode {
             ("node.id", id.to_string()),
             ("log.dirs", file(&self.directory.join(format!("node-{id}")))),
             ("listeners", format!("PLAINTEXT://{}", listener(self.kafka_port, self.number))),
+            // The same directory may have served `ottla dev --secure`.
+            ("authorizer.class.name", String::new()),
             ("ottla.cluster.listener", listener(self.cluster_port, self.number)),
             ("ottla.cluster.tls.ca", file(&tls.ca)),
             ("ottla.cluster.tls.cert", file(&tls.certificate)),

@@ -4,7 +4,7 @@ use std::io;
 
 use ottla_core::base::{BlockingStopped, ClusterId, NodeId};
 
-use super::NodeFailure;
+use super::{NodeFailure, admission::MissingSetting};
 use crate::{
     control::{
         cluster::{OutdatedCluster, RESTORE_ADVICE},
@@ -101,6 +101,9 @@ pub enum StartError {
     /// The node cannot have its configured roles.
     #[error(transparent)]
     Roles(#[from] RolesError),
+    /// A default would change who can reach the cluster.
+    #[error(transparent)]
+    MissingSetting(#[from] MissingSetting),
     /// The object store cannot be used.
     #[error(transparent)]
     ObjectStore(Box<dyn std::error::Error + Send + Sync>),

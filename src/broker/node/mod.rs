@@ -6,6 +6,7 @@
 //! `start` has the phases of the start. The stop takes them in reverse order. Services start after
 //! all phases, and stop first.
 
+mod admission;
 mod check;
 mod credentials;
 mod dev;

@@ -1,6 +1,7 @@
 //! Authentication, authorization and quotas, against whole nodes.
 
 mod acls;
+mod admission;
 pub(crate) mod audit;
 mod client;
 mod every_api;

@@ -6,6 +6,7 @@
   "log.dirs" "/var/lib/ottla/data"
   "listeners" (.Values.external.enabled | ternary "INTERNAL://:9092,EXTERNAL://:9094" "INTERNAL://:9092")
   "listener.security.protocol.map" (printf "INTERNAL:%s,EXTERNAL:%s" $protocol $protocol)
+  "authorizer.class.name" ""
   "default.replication.factor" ($replicated | ternary 3 1)
   "min.insync.replicas" ($replicated | ternary 2 1)
   "ottla.cluster.listener" ":9192"

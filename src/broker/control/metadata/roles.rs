@@ -67,7 +67,7 @@ impl Authorization {
         match self {
             Self::Never => None,
             Self::Always(authorizer) => Some(authorizer),
-            Self::WithBrokers(authorizer) => image().has_authorizer().then_some(authorizer),
+            Self::WithBrokers(authorizer) => image().broker_with_authorizer().map(|_| authorizer),
         }
     }
 }
@@ -98,12 +98,16 @@ impl Broker {
     pub(crate) fn is_controller_only(&self) -> bool {
         self.roles() == ProcessRoles::ControllerOnly
     }
+
+    fn has_feature(&self, name: &str) -> bool {
+        self.features.iter().any(|feature| feature.name == name)
+    }
 }
 
 impl MetadataImage {
-    /// Whether any broker, fenced or not, enforces the ACLs.
-    fn has_authorizer(&self) -> bool {
-        self.brokers().flat_map(|broker| &broker.features).any(|feature| feature.name == AUTHORIZER)
+    /// A broker, fenced or not, that enforces the ACLs.
+    pub(crate) fn broker_with_authorizer(&self) -> Option<NodeId> {
+        self.brokers().find(|broker| broker.has_feature(AUTHORIZER)).map(|broker| broker.id)
     }
 
     /// Whether `node` is registered as controller-only.

@@ -39,6 +39,7 @@ use crate::{
         auth::AuthError,
     },
     control::metadata::{ConfigResource, MetadataImage, roles::Authorization},
+    node::admission,
     observability::http::Right,
 };
 
@@ -295,6 +296,11 @@ impl Guard for NodeGuard {
         // The store may hold a secured listener, users and ACLs.
         if !self.state.reaches(Stage::Incomplete, START_WAIT).await {
             return Err(HttpError::unavailable(STARTING));
+        }
+        // Without a leader, a node that will not be admitted can wait here indefinitely.
+        let (stage, image) = self.state.metadata();
+        if stage < Stage::CaughtUp {
+            admission::check_authorizer(&self.config, &image).map_err(HttpError::unavailable)?;
         }
         let is_behind =
             right == Right::ChangeVoters && !self.state.reaches(Stage::CaughtUp, START_WAIT).await;

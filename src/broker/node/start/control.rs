@@ -15,7 +15,7 @@ use crate::{
         quorum::{Handle, Quorum},
     },
     node::{
-        StartError,
+        StartError, admission,
         directories::{self, Directories},
         endpoint, membership, metadata_store, readiness, remote,
     },
@@ -77,6 +77,7 @@ impl Startup {
         if config.is_controller_only() {
             handle.image().check_controller_only(config.node_id)?;
         }
+        admission::check(config, &handle.image())?;
         seams.operator.security.caught_up(handle.clone());
         let stored_ms = directories.logs().iter().filter_map(|one| one.log.trusted_time_ms()).max();
         let clock_monitor = metrics::with_local_recorder(&seams.registry, || {

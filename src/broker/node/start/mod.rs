@@ -31,7 +31,8 @@ use rand::{SeedableRng, rngs::StdRng};
 use tokio::{sync::watch, task::JoinSet};
 
 use super::{
-    Node, Seams, StartError, check::check_config, readiness::SERVING, startup_topics, superuser,
+    Node, Seams, StartError, admission, check::check_config, readiness::SERVING, startup_topics,
+    superuser,
 };
 use crate::{
     access::net::{Listener, ListenerControl},
@@ -133,6 +134,8 @@ impl Startup {
         let (lifecycle, failures) = self
             .register(&handles, &control.directories, endpoints.clone(), logs.incarnation)
             .await?;
+        // Other nodes may have registered since the first phase, as when a cluster bootstraps.
+        admission::check_authorizer(&self.config, &handles.quorum.image())?;
         for user in logs.first_users {
             user.create(&handles.published, &handles.cluster.controllers()).await;
         }

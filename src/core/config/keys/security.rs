@@ -9,7 +9,8 @@ definitions! {
     internal "allow.everyone.if.no.acl.found": Boolean = Some("false"), Any, Low, ReadOnly,
         "Let the authorizer allow access to resources that have no ACLs";
     "authorizer.class.name": String = Some(""), Any, Low, ReadOnly,
-        "Authorizer class; empty allows all operations";
+        "Authorizer class; empty allows all operations, and must be stated if any broker has an \
+         authorizer";
     "connection.failed.authentication.delay.ms": Int = Some("100"), at_least(0), Low, ReadOnly,
         "Time a connection stays open after it failed to authenticate";
     "connections.max.reauth.ms": Long = Some("0"), Any, Medium, ReadOnly,

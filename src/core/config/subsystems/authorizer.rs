@@ -22,6 +22,13 @@ pub(in crate::config) fn check_super_users(text: &str) -> Result<(), PrincipalEr
 }
 
 impl NodeConfig {
+    /// Whether this is a broker that enforces no ACL only because `authorizer.class.name` is unset.
+    /// An empty value is a decision.
+    #[must_use]
+    pub fn omits_authorizer(&self) -> bool {
+        !self.settings.contains_key(CLASS) && !self.is_controller_only()
+    }
+
     /// The authorizer, or `None` if every operation is allowed.
     #[must_use]
     pub fn authorizer(&self) -> Option<Authorizer> {
