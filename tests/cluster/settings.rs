@@ -303,13 +303,13 @@ async fn a_node_does_not_start_with_security_that_it_cannot_enforce() {
 async fn the_log_level_option_overrides_the_file() {
     let dir = TempDir::new().unwrap();
     let settings =
-        format!("listeners = '{FIRST}'\nottla.log.level = 'off'\nsuper.users = 'User:a'");
+        format!("listeners = '{FIRST}'\nottla.log.level = 'off'\nlog.dir = 'unused'");
     write_config(dir.path(), &settings);
     let mut server = ottla(dir.path(), "server --config node.toml --log-level debug");
     let mut server = server.stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(server.stderr.take().unwrap()).lines();
     let line = timeout(LONG, lines.next_line()).await.expect("nothing is logged").unwrap().unwrap();
-    assert!(line.contains("this key has no effect") && line.contains("super.users"), "{line}");
+    assert!(line.contains("this key has no effect") && line.contains("log.dir"), "{line}");
     server.kill().await.unwrap();
 }
 

@@ -74,6 +74,15 @@ pub enum Violation {
     /// `authorizer.class.name` names a class other than Kafka's standard authorizer.
     #[error("authorizer.class.name: Ottla cannot load Java classes. Use {STANDARD_AUTHORIZER}")]
     UnknownAuthorizer,
+    /// A key restricts clients, but `authorizer.class.name` is unset.
+    #[error(
+        "{key}: has no effect without an authorizer, so every client could do everything. Set \
+         authorizer.class.name to {STANDARD_AUTHORIZER}, or remove this key"
+    )]
+    WithoutAuthorizer {
+        /// The key that needs an authorizer.
+        key: &'static str,
+    },
     /// An entry of `super.users` is not a principal.
     #[error("super.users: {0}, and separate the entries with semicolons")]
     SuperUser(String),
@@ -224,6 +233,7 @@ pub fn check_startup(config: &NodeConfig) -> Vec<Violation> {
     let rules = RULES.iter().map(|rule| (rule.check)(layers));
     let settings = config.settings.iter().map(|(name, text)| security::check_setting(name, text));
     let others = [
+        crate::config::subsystems::authorizer::check(config),
         crate::config::subsystems::formation::check(config),
         crate::config::subsystems::console::check(config),
     ];

@@ -1,7 +1,7 @@
 //! The keys that enable and tune the authorizer.
 
 use crate::{
-    config::NodeConfig,
+    config::{NodeConfig, Violation},
     security::{Principal, PrincipalError, acl::Authorizer},
 };
 
@@ -19,6 +19,20 @@ pub(in crate::config) const STANDARD_AUTHORIZER: &str =
 /// Checks a value of `super.users`.
 pub(in crate::config) fn check_super_users(text: &str) -> Result<(), PrincipalError> {
     Authorizer::new(text, false).map(drop)
+}
+
+/// Rejects the keys that restrict clients, if no authorizer would enforce them.
+pub(in crate::config) fn check(config: &NodeConfig) -> Result<(), Violation> {
+    let value = |key| config.settings.get(key).map_or("", |text: &String| text.trim());
+    // A malformed list has its own error.
+    let key = if !value(SUPER_USERS).is_empty() && check_super_users(value(SUPER_USERS)).is_ok() {
+        SUPER_USERS
+    } else if value(ALLOW_IF_NO_ACL).eq_ignore_ascii_case("false") {
+        ALLOW_IF_NO_ACL
+    } else {
+        return Ok(());
+    };
+    if config.omits_authorizer() { Err(Violation::WithoutAuthorizer { key }) } else { Ok(()) }
 }
 
 impl NodeConfig {

@@ -77,7 +77,7 @@ fn a_key_that_is_ignored_because_of_its_value_or_its_neighbours_is_reported() {
         ("ottla.registry.listener", "'127.0.0.1:1'"),
         ("broker.id", "2"),
         ("log.dir", "'/a'\nlog.dirs = '/b'"),
-        ("super.users", "'User:admin;User:ops'"),
+        ("super.users", "'User:admin;User:ops'\nauthorizer.class.name = ''"),
         ("ssl.keystore.location", "'/a'"),
         ("listener.name.plaintext.ssl.keystore.location", "'/a'"),
         ("ssl.client.auth", "'required'\nlisteners = 'SASL_SSL://h:1'"),
@@ -118,6 +118,17 @@ fn security_that_cannot_be_enforced_stops_the_start_and_is_rejected_at_run_time(
         (map, "PLAINTEXT:PLAINTEXT,SSL:SSL"),
     ];
     assert_eq!(startup_errors(&harmless), [""; 0]);
+}
+
+#[test]
+fn a_restriction_without_an_authorizer_stops_the_start() {
+    let everyone = "allow.everyone.if.no.acl.found";
+    for setting in [("super.users", "User:admin"), (everyone, "false")] {
+        let errors = startup_errors(&[setting]);
+        assert!(errors.len() == 1 && errors[0].starts_with(setting.0), "{errors:?}");
+        assert_eq!(startup_errors(&[setting, ("authorizer.class.name", "")]), [""; 0]);
+    }
+    assert_eq!(startup_errors(&[("super.users", ""), (everyone, "true")]), [""; 0]);
 }
 
 #[test]
