@@ -108,7 +108,15 @@ select_config() {
   run_command_variables
   # Some versions of Testcontainers for .NET end this list with a comma.
   if [[ ${KAFKA_ADVERTISED_LISTENERS:-} == *, ]]; then KAFKA_ADVERTISED_LISTENERS=${KAFKA_ADVERTISED_LISTENERS%,}; fi
-  is_unchanged "$config" || return 0
+  if is_unchanged "$config"; then select_defaults; fi
+  # The binary's default is the loopback address, which nothing outside the container reaches.
+  if ! has_variable '(_LISTENERS|KAFKA_HOST_NAME|KAFKA_CFG_HOST_NAME)' && ! grep -qsE '^[^#]*(listeners|host\.name)' "$config"; then
+    export OTTLA_LISTENERS=PLAINTEXT://:9092
+  fi
+}
+
+# Replaces `config` with the file of a one-node cluster, unless the node may be a member of another.
+select_defaults() {
   find_evidence
   if [ "${#evidence[@]}" = 0 ]; then
     echo 'no cluster is configured, so this is node 1 of a one-node cluster' >&2

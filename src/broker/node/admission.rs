@@ -6,9 +6,15 @@
 //! The node checks itself, because the rules then hold under a controller of any release, and need
 //! no feature level. A running node is never stopped, so that a rolling restart can secure a cluster.
 
-use ottla_core::{base::NodeId, config::NodeConfig};
+use ottla_core::{
+    base::NodeId,
+    config::{NodeConfig, Source},
+};
 
-use crate::control::metadata::MetadataImage;
+use crate::control::{
+    cluster::is_loopback,
+    metadata::{CLUSTER_LISTENER, ConfigResource, MetadataImage},
+};
 
 /// A setting that the node needs before it may serve.
 #[derive(Debug, thiserror::Error)]
@@ -20,10 +26,18 @@ pub enum MissingSetting {
          To run it without ACLs, set authorizer.class.name to an empty value"
     )]
     Authorizer(NodeId),
+    /// The default listener would lock the node's clients out.
+    #[error(
+        "listeners is not set, so only this machine could connect, but this node last served clients \
+         as {0}. Set listeners: PLAINTEXT://:9092 admits every machine without a login, and \
+         PLAINTEXT://127.0.0.1:9092 only this one"
+    )]
+    Listeners(String),
 }
 
 pub(super) fn check(config: &NodeConfig, image: &MetadataImage) -> Result<(), MissingSetting> {
-    check_authorizer(config, image)
+    check_authorizer(config, image)?;
+    check_listeners(config, image)
 }
 
 /// The node's own earlier registration counts too, because its file may have lost the key.
@@ -34,5 +48,55 @@ pub(super) fn check_authorizer(
     match image.broker_with_authorizer() {
         Some(node) if config.omits_authorizer() => Err(MissingSetting::Authorizer(node)),
         _ => Ok(()),
+    }
+}
+
+fn check_listeners(config: &NodeConfig, image: &MetadataImage) -> Result<(), MissingSetting> {
+    let own = image.config_map(&ConfigResource::broker(config.node_id));
+    let is_default = config.layers(&own, &()).find("listeners").source == Source::Default;
+    let mut previous = image.broker(config.node_id).into_iter().flat_map(|own| &own.endpoints);
+    match previous.find(|one| one.name != CLUSTER_LISTENER && !is_loopback(&one.host)) {
+        Some(one) if is_default => Err(MissingSetting::Listeners(one.host.clone())),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control::metadata::{
+        Batch,
+        records::{BrokerEndpoint, RegisterBrokerRecord},
+    };
+
+    fn config(lines: &str) -> NodeConfig {
+        NodeConfig::from_toml(&format!("node.id = 1\n{lines}")).unwrap()
+    }
+
+    /// An image in which node 1 has advertised `host` to its clients.
+    fn registered_at(host: &str) -> MetadataImage {
+        let endpoint = |name: &str, host: &str| BrokerEndpoint {
+            name: name.to_owned(),
+            host: host.to_owned(),
+            port: 9092,
+            security_protocol: 0,
+        };
+        let end_points = vec![endpoint(CLUSTER_LISTENER, "node1"), endpoint("PLAINTEXT", host)];
+        let record = RegisterBrokerRecord { broker_id: 1, end_points, ..Default::default() };
+        MetadataImage::default().apply(1, &Batch::new(vec![record.into()])).0
+    }
+
+    #[test]
+    fn a_node_that_served_other_machines_needs_its_listeners_stated() {
+        let error = check(&config(""), &registered_at("node1")).unwrap_err();
+        assert!(matches!(error, MissingSetting::Listeners(host) if host == "node1"));
+        for lines in [
+            "listeners = 'PLAINTEXT://127.0.0.1:9092'",
+            "advertised.listeners = 'PLAINTEXT://node1:9092'",
+        ] {
+            check(&config(lines), &registered_at("node1")).unwrap();
+        }
+        check(&config(""), &registered_at("127.0.0.1")).unwrap();
+        check(&config(""), &MetadataImage::default()).unwrap();
     }
 }

@@ -15,8 +15,8 @@ pub(super) struct Fitted {
 
 pub(super) fn fitted(file: &dyn Layer) -> Vec<Fitted> {
     let layers = BrokerLayers { file, ..BrokerLayers::DEFAULTS };
-    let all = [request_memory(layers), operator_port(layers)].into_iter().flatten();
-    all.filter(|one| file.value(one.key).is_none()).collect()
+    let all = [request_memory(layers), listeners(file), operator_port(layers)];
+    all.into_iter().flatten().filter(|one| file.value(one.key).is_none()).collect()
 }
 
 /// The memory for in-flight requests must hold the largest request.
@@ -25,6 +25,12 @@ fn request_memory(layers: BrokerLayers<'_>) -> Option<Fitted> {
     let number = |key| layers.find(key).value?.as_integer();
     let largest = number(cause)?;
     (largest > number(key)?).then(|| Fitted { key, value: largest.to_string(), cause })
+}
+
+/// An advertised address shows that clients are expected from other machines.
+fn listeners(file: &dyn Layer) -> Option<Fitted> {
+    let (key, cause) = ("listeners", "advertised.listeners");
+    file.value(cause).map(|_| Fitted { key, value: "PLAINTEXT://:9092".to_owned(), cause })
 }
 
 /// The operator API leaves its port to a client listener.

@@ -79,7 +79,7 @@ pub(crate) use self::replicas::{
     ReplicaState, WantedRange,
 };
 pub(crate) use self::reports::damage_survey::DamageSurvey;
-pub(crate) use self::reports::loopback::loopback_warnings;
+pub(crate) use self::reports::loopback::{is_loopback, loopback_warnings};
 pub(crate) use self::suspicion::{EXIT_WATCH_FEATURE, SUSPICION_MAX};
 pub(crate) use self::{
     controllers::Controllers, leader::LeaderError, membership::migration::OutdatedCluster,

@@ -18,9 +18,10 @@ definitions! {
     "listener.security.protocol.map": String = Some("SASL_SSL:SASL_SSL,PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT"),
         Any, Low, PerBroker,
         "Map of listener names to security protocols, as NAME:PROTOCOL,…";
-    "listeners": List = Some("PLAINTEXT://:9092"), List { may_be_empty: false }, High, PerBroker,
+    "listeners": List = Some("PLAINTEXT://127.0.0.1:9092"), List { may_be_empty: false }, High, PerBroker,
         "Addresses that the node listens on for clients, as NAME://HOST:PORT,…; an empty host \
-         listens on IPv4 and IPv6";
+         listens on IPv4 and IPv6",
+        differs "the default is the loopback address, unless advertised.listeners is set";
     "max.connection.creation.rate": Int = Some("2147483647"), at_least(0), Medium, ClusterWide,
         "Maximum number of new connections per second";
     "max.connections": Int = Some("2147483647"), at_least(1), Medium, ClusterWide,

@@ -58,7 +58,7 @@ fn has_remote_seed(seeds: &[Address], own_host: Option<&str>) -> bool {
     seeds.iter().any(|seed| !is_loopback(&seed.host) && Some(&*seed.host) != own_host)
 }
 
-fn is_loopback(host: &str) -> bool {
+pub(crate) fn is_loopback(host: &str) -> bool {
     let name = host.trim_end_matches('.').to_ascii_lowercase();
     name == "localhost" || name.ends_with(".localhost") || host.parse().is_ok_and(is_loopback_ip)
 }
