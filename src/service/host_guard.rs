@@ -22,6 +22,10 @@ impl Guard for HostGuard {
         self.host.policy()
     }
 
+    fn serves_host(&self, name: &str) -> bool {
+        self.host.serves_host(name)
+    }
+
     async fn authenticate(&self, credentials: &Credentials) -> Result<CallerIdentity, LoginError> {
         self.host.authenticate(credentials).await
     }

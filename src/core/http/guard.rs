@@ -85,6 +85,12 @@ pub trait Guard: Send + Sync + 'static {
     /// Returns what `right` currently requires, or an error if that is not known yet.
     fn policy(&self, right: Self::Right) -> impl Future<Output = Result<Policy, HttpError>> + Send;
 
+    /// Whether a caller without credentials may address the service by this host name. Only asked
+    /// without TLS, and not for an IP address.
+    fn serves_host(&self, _name: &str) -> bool {
+        true
+    }
+
     /// Verifies an `Authorization` header. Without one, a client certificate identifies the caller.
     fn authenticate(
         &self,

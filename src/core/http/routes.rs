@@ -15,11 +15,12 @@ use parking_lot::Mutex;
 
 use super::{
     Access, Caller, Credentials, Event, Guard, HttpError, LoginError, Outcome, Policy,
-    cross_site::is_cross_site, server::Peer,
+    cross_site::{is_cross_site, unlisted_host},
+    server::Peer,
 };
 use crate::security::{CallerIdentity, Principal};
 
-/// The longest part of an unverified user name that is audited.
+/// The longest part of an unverified user name or host name that is audited.
 const CLAIMED_NAME_MAX_CHARS: usize = 128;
 const NO_CREDENTIALS: &str = "this request needs authentication: send a user name and password \
                               (Basic), a bearer token or a client certificate";
@@ -199,10 +200,13 @@ async fn admit<G: Guard>(
 ) -> Result<CallerIdentity, Rejection> {
     let policy = guard.policy(right).await.map_err(Rejection::Undecided)?;
     if policy == Policy::Open {
-        return Ok(CallerIdentity::anonymous());
+        return check_host(guard, head, peer).map(|()| CallerIdentity::anonymous());
     }
     let identified = identify(guard, head, peer).await?;
     let is_anonymous = identified.is_none();
+    if is_anonymous && policy == Policy::Authorized {
+        check_host(guard, head, peer)?;
+    }
     let identity = identified.unwrap_or_else(CallerIdentity::anonymous);
     let caller = Caller { identity, address: peer.address };
     let error = if !head.method.is_safe() && is_cross_site(&head.headers, peer.is_encrypted) {
@@ -221,6 +225,22 @@ async fn admit<G: Guard>(
         }
     };
     Err(Rejection::Denied { principal: caller.identity.principal, error })
+}
+
+/// Stops DNS rebinding, in which a site points its own name at the service. With TLS the browser
+/// rejects the certificate instead.
+fn check_host(guard: &impl Guard, head: &Parts, peer: &Peer) -> Result<(), Rejection> {
+    // A browser always sends exactly one Host header.
+    let name = unlisted_host(&head.headers, &[]).ok().flatten();
+    let Some(name) = name.filter(|name| !peer.is_encrypted && !guard.serves_host(name)) else {
+        return Ok(());
+    };
+    let name: String = name.chars().take(CLAIMED_NAME_MAX_CHARS).collect();
+    let error = HttpError::forbidden(format!(
+        "this node does not serve anonymous requests under the host name {name}; use its IP \
+         address, or add the name to ottla.console.allowed.hosts"
+    ));
+    Err(Rejection::Denied { principal: CallerIdentity::anonymous().principal, error })
 }
 
 /// Returns `None` if there are no credentials. A wrong header never falls back to the certificate.

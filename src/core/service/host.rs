@@ -168,6 +168,11 @@ pub trait Host: fmt::Debug + Send + Sync + 'static {
     /// What the service's HTTP listener currently requires of callers.
     fn policy(&self) -> Result<Policy, HttpError>;
 
+    /// See [`Guard::serves_host`](crate::http::Guard::serves_host).
+    fn serves_host(&self, _name: &str) -> bool {
+        true
+    }
+
     fn authenticate<'a>(
         &'a self,
         credentials: &'a Credentials,

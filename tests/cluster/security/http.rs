@@ -3,6 +3,7 @@
 mod bundle;
 mod console;
 mod console_records;
+mod defaults;
 mod doctor;
 mod kafka_metrics;
 mod masked_responses;

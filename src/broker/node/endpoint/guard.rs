@@ -14,7 +14,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Once},
+    sync::{Arc, Once, OnceLock},
     time::Duration,
 };
 
@@ -59,6 +59,7 @@ pub(in crate::node) struct NodeGuard {
     session: Mutex<Session>,
     /// Present if other hosts can reach the endpoint and it has no TLS.
     plaintext_warning: Option<Once>,
+    host_names: OnceLock<Vec<String>>,
     failed_logins: Counter,
     denials: Counter,
 }
@@ -95,6 +96,7 @@ impl NodeGuard {
             passwords: PasswordCache::new(),
             session: Mutex::default(),
             plaintext_warning: exposes_credentials.then(Once::new),
+            host_names: OnceLock::new(),
             failed_logins: rejections("login"),
             denials: rejections("denied"),
         };
@@ -314,6 +316,13 @@ impl Guard for NodeGuard {
             self.warn_of_plaintext();
         }
         Ok(policy)
+    }
+
+    /// A listener that other machines can reach has names that the node cannot know.
+    fn serves_host(&self, name: &str) -> bool {
+        let is_on_loopback = self.plaintext_warning.is_none();
+        let known = || self.host_names.get_or_init(|| self.config.http_host_names());
+        !is_on_loopback || known().iter().any(|one| one == "*" || one.eq_ignore_ascii_case(name))
     }
 
     async fn authenticate(&self, credentials: &Credentials) -> Result<CallerIdentity, LoginError> {

@@ -303,6 +303,10 @@ impl Host for NodeHost {
         Ok(policy)
     }
 
+    fn serves_host(&self, name: &str) -> bool {
+        self.guard.serves_host(name)
+    }
+
     fn authenticate<'a>(
         &'a self,
         credentials: &'a Credentials,

@@ -34,9 +34,11 @@ test("foreign hosts and cross-site requests are rejected, except by probes", asy
       const expected = { status: 403, body: expect.stringContaining(cause) };
       expect(await call(origin + path, headers), path).toEqual(expected);
     }
-    for (const path of ["/healthz", "/readyz", "/metrics"]) {
+    for (const path of ["/healthz", "/readyz"]) {
       expect((await call(origin + path, headers)).status, path).toBe(200);
     }
+    // The browser hides the response from another site, unless DNS rebinding makes it the same site.
+    expect((await call(`${origin}/metrics`, headers)).status).toBe("Host" in headers ? 403 : 200);
     expect((await call(`${origin}/unknown`, headers)).status).toBe(404);
   }
   for (const [method, path] of [

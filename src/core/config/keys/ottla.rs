@@ -130,8 +130,8 @@ definitions! {
     "ottla.cluster.tls.key": String = None, Any, High, ReadOnly,
         "PEM file with this node's private key";
     "ottla.console.allowed.hosts": List = Some(""), Any, Medium, ReadOnly,
-        "Host names under which the console may be opened, in addition to the names of this node; \
-         * allows all";
+        "Host names under which the console, and HTTP listeners on loopback, may be used, in \
+         addition to the names of this node; * allows all";
     "ottla.console.connect.ca.file": String = None, Any, Low, ReadOnly,
         "PEM file with the CA certificates of the Connect workers; defaults to those of the system";
     "ottla.console.connect.urls": List = Some(""), Any, Medium, ReadOnly,

@@ -70,7 +70,7 @@ impl NodeConfig {
             Duration::from_millis(millis.unwrap_or(0).unsigned_abs())
         };
         ConsoleSettings {
-            allowed_hosts: self.console_hosts(),
+            allowed_hosts: self.http_host_names(),
             is_encrypted: is_enabled(&self.settings, HttpListener::OPERATOR.tls_key),
             session_idle_timeout: duration(IDLE_TIMEOUT),
             session_lifetime: duration(LIFETIME),
@@ -80,14 +80,16 @@ impl NodeConfig {
         }
     }
 
-    /// The node's own names, and the configured ones.
-    fn console_hosts(&self) -> Vec<String> {
+    /// The node's own names, and those in `ottla.console.allowed.hosts`. May block on DNS.
+    #[must_use]
+    pub fn http_host_names(&self) -> Vec<String> {
         let mut hosts = Vec::from(LOOPBACK_HOSTS.map(str::to_owned));
         hosts.push(rustix::system::uname().nodename().to_string_lossy().into_owned());
         hosts.extend(self.http_listener.iter().map(|address| match address.host.as_str() {
             "" | "0.0.0.0" | "::" => canonical_host_name(),
             host => host.to_owned(),
         }));
+        hosts.extend(self.registry_listener().map(|address| address.host));
         hosts.extend(self.advertised_listeners.iter().map(|listener| listener.host.clone()));
         hosts.push(self.cluster_advertised_listener.host.clone());
         hosts.extend(self.configured_console_hosts());
@@ -164,6 +166,7 @@ pub(in crate::config) fn is_unused(file: &dyn Layer, name: &str) -> bool {
     let has_no_listener = is(HttpListener::OPERATOR.address_key, "");
     match name {
         ENABLED => has_no_listener && !is_disabled,
+        ALLOWED_HOSTS => false,
         _ => is_console_key(name) && (is_disabled || has_no_listener),
     }
 }
