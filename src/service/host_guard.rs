@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use ottla_core::{
     http::{Caller, Credentials, Event, Guard, HttpError, LoginError, Outcome, Policy},
-    security::CallerIdentity,
+    security::{CallerIdentity, LoginFactors},
     service::Host,
 };
 
@@ -24,6 +24,10 @@ impl Guard for HostGuard {
 
     fn serves_host(&self, name: &str) -> bool {
         self.host.serves_host(name)
+    }
+
+    fn login_factors(&self) -> LoginFactors {
+        self.host.login_factors()
     }
 
     async fn authenticate(&self, credentials: &Credentials) -> Result<CallerIdentity, LoginError> {

@@ -18,13 +18,16 @@ BUCKET = {"url": "s3://kafka/events?region=eu-west-1&checksum=sha256"}
 ACCESS_KEY = {"accessKey": {"existingSecret": "s3"}}
 STORE = BUCKET | ACCESS_KEY | {"encryptionKey": {"existingSecret": "backup"}}
 
+TWO_FACTORS = {"tls": TLS | {"clientAuth": "required"}, "sasl": {"enabled": True}}
+
 # Each feature's alternatives. Every combination is rendered.
 FEATURES = {
     "tls": [{}, TLS, TLS | {"clientAuth": "required", "keystoreKey": "tls-combined.pem"}],
     "sasl": [{}, {"enabled": True}],
     "external": [{}, EXTERNAL | BALANCERS, EXTERNAL | {"type": "NodePort"}],
     "rack": [{}, {"enabled": False}, {"enabled": True, "lookupImage": "kubectl"}],
-    "metrics": [{}, {"serviceMonitor": MONITOR}],
+    "metrics": [{}, {"serviceMonitor": MONITOR, "anonymous": True}],
+    "extraConfig": [{"ottla.registry.tls.enable": True}],
     "registry": [{}, {"enabled": True}],
     "connect": [{}, {"enabled": True}],
 }
@@ -86,6 +89,8 @@ INVALID = [
     ({"external": BOOTSTRAP}, "needs external.enabled"),
     ({"external": EXTERNAL | {"type": "NodePort", "bootstrap": {"enabled": True, "nodePort": 31092}}}, "port of broker 2"),
     ({"networkPolicy": {"clients": [{"matchLabels": {}}]}}, "matchLabels"),
+    (TWO_FACTORS | {"registry": {"enabled": True}}, "need a client certificate"),
+    (TWO_FACTORS | {"metrics": {"serviceMonitor": MONITOR}}, "Prometheus has no client certificate"),
     ({"replica": 5}, "replica"),
     ({"replicas": 2}, "at least quorum.bootstrapVoters"),
     ({"quorum": {"bootstrapVoters": 2}}, "bootstrapVoters"),

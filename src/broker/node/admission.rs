@@ -8,13 +8,16 @@
 
 use ottla_core::{
     base::NodeId,
-    config::{NodeConfig, Source},
+    config::{HttpListener, NodeConfig, SecurityProtocol, Source},
 };
 
 use crate::control::{
     cluster::is_loopback,
-    metadata::{CLUSTER_LISTENER, ConfigResource, MetadataImage},
+    metadata::{CLUSTER_LISTENER, ConfigResource, MetadataImage, features::METADATA_VERSION},
 };
+
+/// Releases that lack this level accept an HTTP login without the client listeners' certificate.
+const LOGIN_FACTORS_LEVEL: i32 = 7;
 
 /// A setting that the node needs before it may serve.
 #[derive(Debug, thiserror::Error)]
@@ -33,11 +36,19 @@ pub enum MissingSetting {
          PLAINTEXT://127.0.0.1:9092 only this one"
     )]
     Listeners(String),
+    /// The upgrade would lock out the clients of an HTTP listener.
+    #[error(
+        "listener.name.{0}.ssl.client.auth is not set, so nobody could log in to that HTTP listener \
+         any more: a login now needs a client certificate, as on the Kafka listeners. Set the key to \
+         requested, with TLS, or to none to accept a login alone"
+    )]
+    HttpClientAuth(String),
 }
 
 pub(super) fn check(config: &NodeConfig, image: &MetadataImage) -> Result<(), MissingSetting> {
     check_authorizer(config, image)?;
-    check_listeners(config, image)
+    check_listeners(config, image)?;
+    check_http_logins(config, image)
 }
 
 /// The node's own earlier registration counts too, because its file may have lost the key.
@@ -57,6 +68,28 @@ fn check_listeners(config: &NodeConfig, image: &MetadataImage) -> Result<(), Mis
     let mut previous = image.broker(config.node_id).into_iter().flat_map(|own| &own.endpoints);
     match previous.find(|one| one.name != CLUSTER_LISTENER && !is_loopback(&one.host)) {
         Some(one) if is_default => Err(MissingSetting::Listeners(one.host.clone())),
+        _ => Ok(()),
+    }
+}
+
+fn check_http_logins(config: &NodeConfig, image: &MetadataImage) -> Result<(), MissingSetting> {
+    let mut previous = image.broker(config.node_id).into_iter().flat_map(|own| &own.features);
+    let is_upgrade = previous
+        .any(|one| one.name == METADATA_VERSION && one.max_supported_version < LOGIN_FACTORS_LEVEL);
+    let [own, common] = [ConfigResource::broker(config.node_id), ConfigResource::all_brokers()]
+        .map(|resource| image.config_map(&resource));
+    let factors = config.layers(&own, &common).login_factors();
+    let has_passwords = image.scram_users().next().is_some()
+        || config.listeners.iter().any(|one| one.protocol == SecurityProtocol::SaslSsl);
+    let locks_out =
+        factors.token_needs_certificate || factors.password_needs_certificate && has_passwords;
+    let operator = config.http_listener.as_ref().map(|_| HttpListener::OPERATOR);
+    let registry = config.registry_listener().map(|_| HttpListener::REGISTRY);
+    let mut served = operator.into_iter().chain(registry);
+    match served.find(|listener| config.http_client_auth(*listener).is_none()) {
+        Some(listener) if is_upgrade && locks_out => {
+            Err(MissingSetting::HttpClientAuth(listener.name.to_lowercase()))
+        }
         _ => Ok(()),
     }
 }

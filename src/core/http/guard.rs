@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, ops::Deref, time::Duration};
 
 use super::{Credentials, HttpError};
-use crate::security::{CallerIdentity, Principal};
+use crate::security::{CallerIdentity, LoginFactors, Principal};
 
 /// The access rule of a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,6 +89,11 @@ pub trait Guard: Send + Sync + 'static {
     /// without TLS, and not for an IP address.
     fn serves_host(&self, _name: &str) -> bool {
         true
+    }
+
+    /// Which logins count only together with another.
+    fn login_factors(&self) -> LoginFactors {
+        LoginFactors::default()
     }
 
     /// Verifies an `Authorization` header. Without one, a client certificate identifies the caller.

@@ -24,6 +24,11 @@ use crate::security::{CallerIdentity, Principal};
 const CLAIMED_NAME_MAX_CHARS: usize = 128;
 const NO_CREDENTIALS: &str = "this request needs authentication: send a user name and password \
                               (Basic), a bearer token or a client certificate";
+const NO_LOGIN: &str = "the cluster requires a login beside the client certificate: also send a \
+                        user name and password (Basic) or a bearer token";
+const NO_CERTIFICATE: &str = "the cluster requires a client certificate beside this login: send one. \
+    The node requests it if listener.name.ottla_http.ssl.client.auth is requested, or for the Schema \
+    Registry the same key for ottla_registry";
 const CROSS_SITE: &str =
     "a page of another origin may not change anything; send the request directly";
 
@@ -186,7 +191,7 @@ pub async fn log_in(
     peer: &Peer,
     action: String,
 ) -> Result<CallerIdentity, Response> {
-    match verify(guard, credentials).await {
+    match verify(guard, credentials, peer).await {
         Ok(identity) => Ok(identity),
         Err(rejection) => Err(reject(guard, rejection, peer.address, action).await),
     }
@@ -212,7 +217,8 @@ async fn admit<G: Guard>(
     let error = if !head.method.is_safe() && is_cross_site(&head.headers, peer.is_encrypted) {
         HttpError::forbidden(CROSS_SITE)
     } else if is_anonymous && policy == Policy::Authenticated {
-        HttpError::new(StatusCode::UNAUTHORIZED, NO_CREDENTIALS)
+        let message = if peer.certificate.is_some() { NO_LOGIN } else { NO_CREDENTIALS };
+        HttpError::new(StatusCode::UNAUTHORIZED, message)
     } else {
         match guard.authorize(&caller, right) {
             Ok(()) => return Ok(caller.identity),
@@ -256,16 +262,28 @@ async fn identify(
         if let Some(SessionUser(identity)) = head.extensions.get() {
             return Ok(Some(identity.clone()));
         }
-        let principal = peer.certificate.clone().transpose().map_err(unusable)?;
+        let certificate =
+            peer.certificate.clone().filter(|_| !guard.login_factors().certificate_needs_login);
+        let principal = certificate.transpose().map_err(unusable)?;
         return Ok(principal.map(CallerIdentity::without_groups));
     };
-    verify(guard, &credentials).await.map(Some)
+    verify(guard, &credentials, peer).await.map(Some)
 }
 
 async fn verify(
     guard: &impl Guard,
     credentials: &Credentials,
+    peer: &Peer,
 ) -> Result<CallerIdentity, Rejection> {
+    let needs_certificate = match credentials {
+        Credentials::Basic { .. } => guard.login_factors().password_needs_certificate,
+        Credentials::Bearer(_) => guard.login_factors().token_needs_certificate,
+    };
+    // First, so that a caller without a certificate cannot try passwords.
+    if needs_certificate && peer.certificate.is_none() {
+        let (message, cause) = (NO_CERTIFICATE.to_owned(), "no client certificate".to_owned());
+        return Err(Rejection::Login { claimed: claimed_user(credentials), message, cause });
+    }
     guard.authenticate(credentials).await.map_err(|LoginError { message, cause }| {
         Rejection::Login { claimed: claimed_user(credentials), message, cause }
     })

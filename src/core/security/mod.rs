@@ -4,6 +4,7 @@
 pub mod acl;
 pub mod first_users;
 pub mod jaas;
+mod login_factors;
 pub mod masking;
 mod mechanism;
 pub mod oauth;
@@ -17,6 +18,7 @@ pub mod tenant;
 pub use acl::{
     CLUSTER_NAME, CallerIdentity, Operation, Principal, PrincipalError, Resource, ResourceType,
 };
+pub use login_factors::LoginFactors;
 pub use mechanism::{Mechanism, UnknownMechanism};
 pub use properties::{Properties, PropertyError};
 pub use secret::{Secret, constant_time_eq, random_bytes};

@@ -13,7 +13,7 @@ use super::{RecordValidator, Reservation, ServiceBudget};
 use crate::{
     base::{Blocking, Clock, ClusterId, NodeId},
     http::{Caller, Credentials, Event, HttpError, LoginError, Policy},
-    security::{CallerIdentity, Operation, Principal, Resource, ResourceType},
+    security::{CallerIdentity, LoginFactors, Operation, Principal, Resource, ResourceType},
 };
 
 /// A service that runs inside a node.
@@ -171,6 +171,11 @@ pub trait Host: fmt::Debug + Send + Sync + 'static {
     /// See [`Guard::serves_host`](crate::http::Guard::serves_host).
     fn serves_host(&self, _name: &str) -> bool {
         true
+    }
+
+    /// Which logins count only together with another.
+    fn login_factors(&self) -> LoginFactors {
+        LoginFactors::default()
     }
 
     fn authenticate<'a>(

@@ -40,6 +40,13 @@
   {{- if ne .Values.tls.clientAuth "none" -}}
     {{- $_ = set $config "ssl.truststore.location" "/etc/ottla/tls/ca.crt" -}}
     {{- $_ = set $config "listener.name.internal.ssl.client.auth" .Values.tls.clientAuth -}}
+    {{- if and .Values.sasl.enabled (eq .Values.tls.clientAuth "required") -}}
+      {{- /* HTTP logins then need a certificate too, but the probes have none. */ -}}
+      {{- $_ = set $config "listener.name.ottla_http.ssl.client.auth" "requested" -}}
+      {{- if .Values.registry.enabled -}}
+        {{- $_ = set $config "listener.name.ottla_registry.ssl.client.auth" "requested" -}}
+      {{- end -}}
+    {{- end -}}
     {{- if .Values.external.enabled -}}
       {{- $_ = set $config "listener.name.external.ssl.client.auth" .Values.tls.clientAuth -}}
     {{- end -}}

@@ -39,6 +39,23 @@
   {{- fail "the first of sasl.mechanisms must be SCRAM or PLAIN, because the chart's probes and hooks log in with a password" -}}
 {{- end -}}
 
+{{- $httpKey := "listener.name.ottla_http.ssl.client.auth" -}}
+{{- $registryKey := "listener.name.ottla_registry.ssl.client.auth" -}}
+{{- $properties := lookup "v1" "ConfigMap" .Release.Namespace (include "ottla.fullname" .) | dig "data" "server.properties" "" -}}
+{{- if and $values.sasl.enabled (eq $values.tls.clientAuth "required") -}}
+  {{- $wasRequired := contains "listener.name.internal.ssl.client.auth=required" $properties -}}
+  {{- if and $wasRequired (not (contains $httpKey $properties)) (not (hasKey $values.extraConfig $httpKey)) -}}
+    {{- fail (printf "HTTP logins now need a client certificate too; set %s in extraConfig to requested, or to none to accept a password alone, and with a registry also %s" $httpKey $registryKey) -}}
+  {{- end -}}
+  {{- $registryHasTls := eq (get $values.extraConfig "ottla.registry.tls.enable" | toString) "true" -}}
+  {{- if and $values.registry.enabled (not $registryHasTls) (ne (get $values.extraConfig $registryKey | toString) "none") -}}
+    {{- fail (printf "logins to the Schema Registry need a client certificate; in extraConfig, set ottla.registry.tls.enable to true, or %s to none" $registryKey) -}}
+  {{- end -}}
+  {{- if and $values.metrics.serviceMonitor.enabled (not $values.metrics.anonymous) (ne (get $values.extraConfig $httpKey | toString) "none") -}}
+    {{- fail (printf "Prometheus has no client certificate; set metrics.anonymous=true, or %s to none in extraConfig" $httpKey) -}}
+  {{- end -}}
+{{- end -}}
+
 {{- with $values.external -}}
   {{- if and .enabled (not (or $values.sasl.enabled (eq $values.tls.clientAuth "required") .allowUnauthenticated)) -}}
     {{- fail "external.enabled would expose the cluster without authentication; set sasl.enabled=true, tls.clientAuth=required or external.allowUnauthenticated=true" -}}

@@ -12,7 +12,7 @@ use kafka_protocol::{messages::broker_registration_request::Feature, protocol::S
 use ottla_core::{
     base::NodeId,
     config::{NodeConfig, ProcessRoles},
-    security::{Principal, acl::Authorizer},
+    security::{LoginFactors, Principal, acl::Authorizer},
 };
 
 use super::{Broker, MetadataImage};
@@ -20,6 +20,8 @@ use super::{Broker, MetadataImage};
 const BROKER_ONLY: &str = "ottla.role.broker";
 pub(crate) const CONTROLLER_ONLY: &str = "ottla.role.controller";
 const AUTHORIZER: &str = "ottla.authorizer";
+const PASSWORD_NEEDS_CERTIFICATE: &str = "ottla.password.needs.certificate";
+const CERTIFICATE_NEEDS_LOGIN: &str = "ottla.certificate.needs.login";
 
 /// The feature with which a node registers its roles.
 pub(crate) fn roles_feature(roles: ProcessRoles) -> Option<Feature> {
@@ -31,10 +33,18 @@ pub(crate) fn roles_feature(roles: ProcessRoles) -> Option<Feature> {
     Some(Feature::default().with_name(name).with_max_supported_version(1))
 }
 
-/// The feature with which a node registers that its file enables the authorizer.
-pub(crate) fn authorizer_feature(config: &NodeConfig) -> Option<Feature> {
-    let name = StrBytes::from_static_str(AUTHORIZER);
-    config.authorizer().map(|_| Feature::default().with_name(name).with_max_supported_version(1))
+/// The features with which a node registers what its file requires of clients. Controller-only nodes
+/// have no client listener, and follow these.
+pub(crate) fn security_features(config: &NodeConfig) -> impl Iterator<Item = Feature> + use<> {
+    let factors = config.layers(&(), &()).login_factors();
+    let all = [
+        (AUTHORIZER, config.authorizer().is_some()),
+        (PASSWORD_NEEDS_CERTIFICATE, factors.password_needs_certificate),
+        (CERTIFICATE_NEEDS_LOGIN, factors.certificate_needs_login),
+    ];
+    all.into_iter().filter(|(_, applies)| *applies).map(|(name, _)| {
+        Feature::default().with_name(StrBytes::from_static_str(name)).with_max_supported_version(1)
+    })
 }
 
 /// When a node enforces the ACLs.
@@ -108,6 +118,18 @@ impl MetadataImage {
     /// A broker, fenced or not, that enforces the ACLs.
     pub(crate) fn broker_with_authorizer(&self) -> Option<NodeId> {
         self.brokers().find(|broker| broker.has_feature(AUTHORIZER)).map(|broker| broker.id)
+    }
+
+    /// What every broker requires. Tokens are left out, because a controller-only node accepts none.
+    pub(crate) fn login_factors_of_brokers(&self) -> LoginFactors {
+        let all_have = |name: &str| {
+            self.brokers().next().is_some() && self.brokers().all(|broker| broker.has_feature(name))
+        };
+        LoginFactors {
+            password_needs_certificate: all_have(PASSWORD_NEEDS_CERTIFICATE),
+            token_needs_certificate: false,
+            certificate_needs_login: all_have(CERTIFICATE_NEEDS_LOGIN),
+        }
     }
 
     /// Whether `node` is registered as controller-only.

@@ -6,6 +6,8 @@
 //! | Only plaintext listeners and an authorizer | The right; without credentials it is anonymous |
 //! | A secured listener | Credentials, and the right if there is an authorizer |
 //!
+//! A login needs a client certificate beside it if the client listeners require both.
+//!
 //! A controller-only node has no client listener. It counts as secured if its controller listener
 //! or a listener of any broker is, and has an authorizer if any broker has.
 //!
@@ -24,7 +26,7 @@ use ottla_core::{
     config::{HttpListener, Listener, ListenerSet, NodeConfig, SecurityProtocol},
     http::{Caller, Credentials, Event, Guard, HttpError, LoginError, Outcome, Policy},
     security::{
-        CallerIdentity, Operation, Resource, Secret,
+        CallerIdentity, LoginFactors, Operation, Resource, Secret,
         acl::{Authorizer, Decision, ResourceType, Session, Source},
         scram::ScramHash,
     },
@@ -60,6 +62,8 @@ pub(in crate::node) struct NodeGuard {
     /// Present if other hosts can reach the endpoint and it has no TLS.
     plaintext_warning: Option<Once>,
     host_names: OnceLock<Vec<String>>,
+    /// Those under the image with this applied index.
+    login_factors: Mutex<Option<(u64, LoginFactors)>>,
     failed_logins: Counter,
     denials: Counter,
 }
@@ -97,6 +101,7 @@ impl NodeGuard {
             session: Mutex::default(),
             plaintext_warning: exposes_credentials.then(Once::new),
             host_names: OnceLock::new(),
+            login_factors: Mutex::default(),
             failed_logins: rejections("login"),
             denials: rejections("denied"),
         };
@@ -323,6 +328,25 @@ impl Guard for NodeGuard {
         let is_on_loopback = self.plaintext_warning.is_none();
         let known = || self.host_names.get_or_init(|| self.config.http_host_names());
         !is_on_loopback || known().iter().any(|one| one == "*" || one.eq_ignore_ascii_case(name))
+    }
+
+    fn login_factors(&self) -> LoginFactors {
+        let image = self.state.metadata().1;
+        let known = self.login_factors.lock().filter(|(index, _)| *index == image.applied_index());
+        if let Some((_, factors)) = known {
+            return factors;
+        }
+        let client_auth = self.config.http_client_auth(self.listener);
+        let factors = if client_auth.is_some_and(|value| value.eq_ignore_ascii_case("none")) {
+            LoginFactors::default()
+        } else if self.config.is_controller_only() {
+            image.login_factors_of_brokers()
+        } else {
+            let [broker, cluster_default] = self.overrides(&image);
+            self.config.layers(&broker, &cluster_default).login_factors()
+        };
+        *self.login_factors.lock() = Some((image.applied_index(), factors));
+        factors
     }
 
     async fn authenticate(&self, credentials: &Credentials) -> Result<CallerIdentity, LoginError> {

@@ -18,7 +18,7 @@ use ottla_core::{
     config::{BudgetConfig, NodeConfig},
     http::{Caller, Credentials, Event, Guard as _, HttpError, LoginError, Outcome, Policy},
     link::Phase,
-    security::{CallerIdentity, Operation, Principal, Resource, acl::Decision},
+    security::{CallerIdentity, LoginFactors, Operation, Principal, Resource, acl::Decision},
     service::{
         Actor, Duplex, Host, HostError, RecordValidator, Reservation, ServiceBudget, ServiceName,
     },
@@ -305,6 +305,10 @@ impl Host for NodeHost {
 
     fn serves_host(&self, name: &str) -> bool {
         self.guard.serves_host(name)
+    }
+
+    fn login_factors(&self) -> LoginFactors {
+        self.guard.login_factors()
     }
 
     fn authenticate<'a>(

@@ -117,7 +117,6 @@ faults! {
     ListenerUnencrypted: Settings, Warning;
     AccessUnrestricted: Settings, Warning;
     OperatorApiUnencrypted: Settings, Warning;
-    CertificateBypassed: Settings, Warning;
     GroupsClaimDiffers: Settings, Warning;
     TemporaryDirectory: Settings, Warning;
     ReplicationFactorLow: Settings, Warning;

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, net::IpAddr, path::Path};
 use ottla_client::inspect::Settings;
 use ottla_core::{
     base::error_text::GROUPS_CLAIM,
-    config::{BrokerLayers, HttpListener, ListenerSet, SecurityProtocol},
+    config::{BrokerLayers, ListenerSet, SecurityProtocol},
     security::Mechanism,
 };
 
@@ -53,7 +53,6 @@ pub(super) fn check(facts: &Facts, out: &mut Diagnosis) {
         let settings = out.require(Check::Settings, &object, &node.settings);
         if let Some(settings) = settings {
             exposure(&object, settings, out);
-            bypassed_certificates(&object, settings, out);
             defaults(&object, settings, is_redundant, out);
         }
         let logs = out.require(Check::Settings, &object, &node.directories);
@@ -183,42 +182,6 @@ fn exposure(object: &str, settings: &Settings, out: &mut Diagnosis) {
             format!("{ALLOW_EVERYONE} is true, so every client may use resources without ACLs"),
             "add the ACLs that clients need with 'ottla acl add', then remove the setting",
         );
-    }
-}
-
-/// Reports the HTTP listeners that accept a login alone, if a Kafka listener also requires a
-/// certificate. Loopback is no exception, because a proxy usually forwards to it.
-fn bypassed_certificates(object: &str, settings: &Settings, out: &mut Diagnosis) {
-    let layers = BrokerLayers { file: settings, broker: &(), cluster_default: &() };
-    let requires_certificate = |listener: &str| {
-        let value = layers.find_for_listener(listener, "ssl.client.auth");
-        value.is_some_and(|value| value.as_text() == Some("required"))
-    };
-    let listeners = ListenerSet::resolve(layers).unwrap_or_default().listeners;
-    let mut with_login = listeners.iter().filter(|one| one.protocol == SecurityProtocol::SaslSsl);
-    let Some(strict) = with_login.find(|one| requires_certificate(&one.name)) else { return };
-    let has_operator = settings.get(HTTP_LISTENER).is_some_and(|it| !it.trim().is_empty());
-    let has_registry = is_enabled(settings, "ottla.registry.enabled");
-    for (http, is_open, service) in [
-        (HttpListener::OPERATOR, has_operator, "the console and the operator API accept"),
-        (HttpListener::REGISTRY, has_registry, "the Schema Registry accepts"),
-    ] {
-        if is_open && !requires_certificate(http.name) {
-            out.report(
-                Fault::CertificateBypassed,
-                object,
-                format!(
-                    "listener {} requires a client certificate and a login, but {service} the \
-                     password or token alone",
-                    strict.name
-                ),
-                format!(
-                    "set {}=true and listener.name.{}.ssl.client.auth=required",
-                    http.tls_key,
-                    http.name.to_lowercase()
-                ),
-            );
-        }
     }
 }
 

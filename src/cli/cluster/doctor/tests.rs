@@ -395,7 +395,6 @@ const CASES: &[Case] = &[
     (AccessUnrestricted, "node 2", "no authorizer", |f| f.set("authorizer.class.name", "")),
     (AccessUnrestricted, "node 2", "without ACLs", |f| f.set("allow.everyone.if.no.acl.found", "true")),
     (OperatorApiUnencrypted, "node 2", "0.0.0.0:9644", |f| f.set("ottla.http.listener", "0.0.0.0:9644")),
-    (CertificateBypassed, "node 2", "ottla_http", |f| f.set("listener.name.SASL_SSL.ssl.client.auth", "required")),
     (TemporaryDirectory, "node 2", "/tmp/logs", |f| f.directory().path = "/tmp/logs".into()),
     (TemporaryDirectory, "node 2", "/dev/shm/m", |f| f.set("metadata.log.dir", "/dev/shm/m")),
     (ReplicationFactorLow, "node 2", "offsets.topic", |f| f.set("offsets.topic.replication.factor", "1")),
@@ -494,14 +493,6 @@ fn a_single_node_on_loopback_needs_no_redundancy_or_security() {
         facts.directory().path = "/tmpfiles".to_owned();
         facts.keep_one_replica();
         facts.keep_one_node();
-    }));
-}
-
-#[test]
-fn a_certificate_that_http_also_requires_is_not_bypassed() {
-    assert_healthy(&after(|facts| {
-        facts.set("listener.name.sasl_ssl.ssl.client.auth", "required");
-        facts.set("listener.name.ottla_http.ssl.client.auth", "required");
     }));
 }
 

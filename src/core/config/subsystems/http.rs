@@ -39,8 +39,9 @@ impl HttpListener {
         Listener { name, host: String::new(), port: 0, protocol }
     }
 
-    fn is_prefix_of(self, key: &str) -> bool {
+    fn is_client_auth(self, key: &str) -> bool {
         listener_of(key).is_some_and(|listener| listener.eq_ignore_ascii_case(self.name))
+            && key.ends_with(".ssl.client.auth")
     }
 }
 
@@ -66,11 +67,16 @@ impl NodeConfig {
             return Ok(self.layers(&(), &()).listener_tls_properties(&listener.as_listener()));
         }
         let client_auth = self.settings.iter().find(|(name, text)| {
-            listener.is_prefix_of(name)
-                && name.ends_with(".ssl.client.auth")
-                && !text.trim().eq_ignore_ascii_case("none")
+            listener.is_client_auth(name) && !text.trim().eq_ignore_ascii_case("none")
         });
         client_auth.map_or(Ok(None), |(key, _)| Err(HttpTlsDisabled { key: key.clone(), tls_key }))
+    }
+
+    /// The listener's own `ssl.client.auth`, if the file states it.
+    #[must_use]
+    pub fn http_client_auth(&self, listener: HttpListener) -> Option<&str> {
+        let found = self.settings.iter().find(|(name, _)| listener.is_client_auth(name));
+        found.map(|(_, text)| text.trim())
     }
 
     /// Whether `/metrics` needs no credentials on a secured node.
@@ -80,10 +86,12 @@ impl NodeConfig {
     }
 }
 
-/// Whether the TLS of an HTTP listener uses the key `name` of the file.
+/// Whether an HTTP listener uses the TLS key `name` of the file.
 pub(in crate::config) fn uses_tls_key(file: &dyn Layer, name: &str) -> bool {
     [HttpListener::OPERATOR, HttpListener::REGISTRY].into_iter().any(|listener| {
-        is_enabled(file, listener.tls_key) && listener.as_listener().uses_tls_key(name)
+        // Also without TLS, `none` decides which logins suffice.
+        listener.is_client_auth(name)
+            || is_enabled(file, listener.tls_key) && listener.as_listener().uses_tls_key(name)
     })
 }
 

@@ -11,6 +11,7 @@ pub(super) mod consumer_group;
 pub(super) mod formation;
 pub(super) mod http;
 pub(super) mod link;
+mod login_factors;
 pub(super) mod metrics;
 pub(super) mod peers;
 pub(super) mod remote;

@@ -2,7 +2,8 @@
 
 use tempfile::TempDir;
 
-use super::{ANONYMOUS_SUPERUSER, AUTHORIZER, ROUTES, Server, Settings, assert_error, send};
+use super::{ANONYMOUS_SUPERUSER, AUTHORIZER, ROUTES, Server, Settings, assert_error, client, send};
+use crate::common::secure::{PLAIN_USERS, TestCa};
 
 #[tokio::test]
 async fn anonymous_requests_on_loopback_need_one_of_the_nodes_names() {
@@ -34,5 +35,37 @@ async fn anonymous_requests_on_loopback_need_one_of_the_nodes_names() {
             let (status, body) = send(server.request(route, "").header("host", "proxy.test")).await;
             assert_ne!(status, 403, "{route}: {body}");
         }
+    }
+}
+
+#[tokio::test]
+async fn http_requires_a_certificate_and_a_password_if_the_kafka_listener_does() {
+    // The results of a password alone, a certificate alone, and both.
+    for (client_auth, expected) in [
+        (None, [401, 401, 401]),
+        (Some("requested"), [401, 401, 200]),
+        (Some("none"), [200, 401, 200]),
+    ] {
+        let ca = TestCa::new();
+        let (key_store, trust_store) = (ca.key_store("server"), ca.trust_store());
+        let mut settings = vec![
+            ("listeners", "SASL_SSL://127.0.0.1:0"),
+            ("listener.name.sasl_ssl.plain.sasl.jaas.config", PLAIN_USERS),
+            ("listener.name.sasl_ssl.ssl.client.auth", "required"),
+            ("ssl.keystore.location", &*key_store),
+            ("ssl.truststore.location", &*trust_store),
+            ("ottla.http.tls.enable", "true"),
+        ];
+        settings.extend(client_auth.map(|it| ("listener.name.ottla_http.ssl.client.auth", it)));
+        let mut server = Server::start(ca.directory(), 1, &settings).await;
+        server.url = server.url.replace("http:", "https:");
+
+        server.client = client(&ca, None);
+        let password = server.call(Some("alice"), "GET /loglevel", "").await;
+        assert_eq!(password.1.contains("requires a client certificate"), password.0 == 401);
+        server.client = client(&ca, Some(&ca.key_store("alice")));
+        let certificate = server.call(None, "GET /loglevel", "").await;
+        let both = server.call(Some("alice"), "GET /loglevel", "").await;
+        assert_eq!([password.0, certificate.0, both.0], expected, "{client_auth:?}");
     }
 }
