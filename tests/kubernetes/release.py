@@ -16,7 +16,8 @@ RELAXED_TIMEOUTS = {
 class Release:
     def __init__(self, kubelet, namespace, values):
         self.kubelet, self.api, self.namespace = kubelet, kubelet.api, namespace
-        self.values = values | {"extraConfig": RELAXED_TIMEOUTS | values.get("extraConfig", {})}
+        # Most scenarios connect without a login.
+        self.values = {"sasl": {"enabled": False}} | values | {"extraConfig": RELAXED_TIMEOUTS | values.get("extraConfig", {})}
         self.host = f"ottla.{namespace}.svc.cluster.local"
         self.base = f"/api/v1/namespaces/{namespace}"
         self.api.create_namespace(namespace)

@@ -160,7 +160,7 @@ def secure(kubelet):
     host = "kafka-{id}.example.test"
     values = {
         "tls": {"enabled": True, "existingSecret": "tls"},
-        "sasl": {"enabled": True},
+        "sasl": {},
         "rack": {"enabled": True, "lookupImage": "kubectl"},
         "external": {
             "enabled": True, "host": host, "annotations": {HOSTNAME_ANNOTATION: host}, "externalTrafficPolicy": "Local",
@@ -188,6 +188,12 @@ def secure(kubelet):
         file = ca.with_name("wrong.properties")
         file.write_text("".join(f"{key}={value}\n" for key, value in (settings | {"sasl.password": "wrong"}).items()))
         expect_failure(attempt(kubelet.images["ottla"] / "bin/ottla", "topic", "list", "--command-config", file), "rejected")
+
+        yield "by default, neither listener admits a client without a login"
+        for servers in (f"{release.host}:9092", settings["bootstrap.servers"]):
+            file.write_text(f"bootstrap.servers={servers}\nsecurity.protocol=SSL\nssl.ca.location={ca}\n")
+            result = attempt(kubelet.images["ottla"] / "bin/ottla", "topic", "list", "--command-config", file, "--timeout=10s")
+            expect_failure(result, "SASL")
 
         yield "the hooks scale a secured cluster, and the secrets stay the same"
         release.upgrade(replicas=4)

@@ -81,6 +81,7 @@ def suite(kubelet: Kubelet) -> Iterator[str]:
         racks = release.nodes("rack")
         release.create_topic("orders", 3, 3)
         load = start_load(stack, {"bootstrap.servers": f"{release.host}:9092"})
+        expect_failure(release.try_upgrade(image={}, sasl={}), "this release has no SASL")
         release.upgrade(image={})
         expect_members(release, 3)
         expect(release.nodes("rack"), racks, "racks")

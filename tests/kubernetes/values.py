@@ -23,7 +23,7 @@ TWO_FACTORS = {"tls": TLS | {"clientAuth": "required"}, "sasl": {"enabled": True
 # Each feature's alternatives. Every combination is rendered.
 FEATURES = {
     "tls": [{}, TLS, TLS | {"clientAuth": "required", "keystoreKey": "tls-combined.pem"}],
-    "sasl": [{}, {"enabled": True}],
+    "sasl": [{}, {"enabled": False}],
     "external": [{}, EXTERNAL | BALANCERS, EXTERNAL | {"type": "NodePort"}],
     "rack": [{}, {"enabled": False}, {"enabled": True, "lookupImage": "kubectl"}],
     "metrics": [{}, {"serviceMonitor": MONITOR, "anonymous": True}],
@@ -98,7 +98,7 @@ INVALID = [
     ({"tls": {"enabled": True}}, "needs tls.existingSecret"),
     ({"tls": {"clientAuth": "required"}}, "needs tls.enabled"),
     ({"sasl": {"mechanisms": ["OAUTHBEARER"]}}, "must be SCRAM or PLAIN"),
-    ({"external": {"enabled": True, "type": "NodePort"}}, "without authentication"),
+    ({"external": {"enabled": True, "type": "NodePort"}, "sasl": {"enabled": False}}, "without authentication"),
     ({"external": EXTERNAL | {"host": "kafka.example.test"}}, "must contain {id}"),
     ({"external": {"host": "$(id)"}}, "host"),
     ({"tls": TLS, "metrics": {"serviceMonitor": {"enabled": True}}}, "cannot scrape"),
@@ -111,7 +111,7 @@ INVALID = [
     ({"connect": {"login": {"password": "x"}}}, "password"),
     ({"connect": {"enabled": True}, "sasl": {"enabled": True, "mechanisms": ["PLAIN"]}}, "need SCRAM"),
     ({"sql": {"extraConfig": {"listeners": "http://:1"}}}, "cannot set listeners"),
-    ({"sql": {"enabled": True}, "tls": TLS | {"clientAuth": "required"}}, "need SCRAM"),
+    ({"sql": {"enabled": True}, "tls": TLS | {"clientAuth": "required"}, "sasl": {"enabled": False}}, "need SCRAM"),
     ({"sql": {"enabled": True}, "registry": {"enabled": True}, "tls": TLS}, "without TLS"),
     ({"extraConfig": {"log": {"retention.ms": 1}}}, "extraConfig"),
     ({"objectStore": BUCKET}, "needs objectStore.accessKey.existingSecret"),
@@ -164,6 +164,13 @@ def suite(kubelet):
     for values, cause in INVALID:
         result = render(values)
         expect_true(result.returncode != 0 and cause in result.stderr, f"{values}: {result.stderr or 'accepted'}")
+
+    yield "clients need a login and ACLs, unless the values turn that off"
+    standard = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
+    for values, protocol, authorizer in [({}, "SASL_PLAINTEXT", standard), ({"sasl": {"enabled": False}}, "PLAINTEXT", "")]:
+        lines = {line.strip() for line in output_of(render(values)).splitlines()}
+        wanted = {f"listener.security.protocol.map=INTERNAL:{protocol},EXTERNAL:{protocol}", f"authorizer.class.name={authorizer}"}
+        expect(wanted - lines, set(), f"missing properties with {values}")
 
     yield "source ranges that have no effect install with a warning"
     for kind in ("NodePort", "LoadBalancer"):

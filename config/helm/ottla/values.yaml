@@ -106,7 +106,9 @@ tls:
   clientAuth: none
 
 sasl:
-  enabled: false
+  # Requires clients to log in. auto means true, but stops the upgrade of a release without SASL, whose
+  # clients it would lock out. With false, anyone who can reach the pods may do everything.
+  enabled: auto
   # The chart's own commands log in with the first one, which must be SCRAM or PLAIN.
   mechanisms: [SCRAM-SHA-512, SCRAM-SHA-256]
   # Enforces ACLs.

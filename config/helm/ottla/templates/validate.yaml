@@ -42,6 +42,9 @@
 {{- $httpKey := "listener.name.ottla_http.ssl.client.auth" -}}
 {{- $registryKey := "listener.name.ottla_registry.ssl.client.auth" -}}
 {{- $properties := lookup "v1" "ConfigMap" .Release.Namespace (include "ottla.fullname" .) | dig "data" "server.properties" "" -}}
+{{- if and (eq (toString $values.sasl.enabled) "auto") $properties (not (contains "INTERNAL:SASL_" $properties)) -}}
+  {{- fail "this release has no SASL, which is now the default; set sasl.enabled=true to require logins, which locks out the current clients, or sasl.enabled=false to keep it as it is" -}}
+{{- end -}}
 {{- if and $values.sasl.enabled (eq $values.tls.clientAuth "required") -}}
   {{- $wasRequired := contains "listener.name.internal.ssl.client.auth=required" $properties -}}
   {{- if and $wasRequired (not (contains $httpKey $properties)) (not (hasKey $values.extraConfig $httpKey)) -}}
