@@ -13,7 +13,7 @@ pub(crate) const CORE: &[Rule] = &[
     // encoder.
     ("protocol", "base"),
     // Principals, ACLs and their evaluation, quotas, tenants, JAAS and SASL messages.
-    ("security", "protocol"),
+    ("security", "base protocol"),
     // Key stores, TLS settings for clients and listeners, certificate validation and principals.
     ("tls", "base security"),
     // Rules for principal names; with the `gssapi` feature, credentials and the GSSAPI exchange.

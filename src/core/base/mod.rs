@@ -6,6 +6,7 @@
 mod address;
 mod blocking;
 mod clock;
+pub mod data_dir;
 pub mod descriptors;
 pub mod dns;
 pub mod error_text;

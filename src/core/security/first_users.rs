@@ -49,7 +49,7 @@ pub fn read(directory: &Path) -> io::Result<FirstUsers> {
 /// # Errors
 /// If `directory` cannot be created or written.
 pub fn write(directory: &Path, users: &FirstUsers) -> io::Result<()> {
-    fs::create_dir_all(directory)?;
+    crate::base::data_dir::create_all(directory)?;
     let temporary = directory.join(format!("{FILE}.tmp"));
     let mut file =
         File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;

@@ -52,6 +52,21 @@ async fn kafkas_stock_file_starts_a_node_that_serves_clients() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn other_users_can_read_neither_records_nor_metadata() {
+    let mut shell = shell_with_stock_file();
+    let command = "umask 022; mkdir existing; \
+                   export KAFKA_LISTENERS=PLAINTEXT://127.0.0.1:0,CONTROLLER://:9093 \
+                   KAFKA_ADVERTISED_LISTENERS=PLAINTEXT://127.0.0.1:0 OTTLA_HTTP_LISTENER= \
+                   OTTLA_LOG_DIRS=existing,parent/new OTTLA_CREATE_TOPICS=t:2:1; \
+                   exec ottla server server.properties";
+    let mut node = start(&mut shell, command).await;
+    node.kill().await.unwrap();
+    let modes = "stat -c %a existing parent parent/new existing/quorum $(find . -name t-0) \
+                 existing/meta.properties";
+    assert_eq!(shell.run(modes).await.ok(), "755\n755\n750\n750\n750\n640\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_member_of_a_cluster_needs_no_password_file_for_its_superuser() {
     let mut shell = shell_with_stock_file();
     let variables = "export KAFKA_LISTENERS=PLAINTEXT://127.0.0.1:0,CONTROLLER://:9093 \

@@ -11,7 +11,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use ottla_core::base::descriptors;
+use ottla_core::base::{data_dir, descriptors};
 use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 use rustix::fs::{FallocateFlags, FlockOperation};
 
@@ -45,7 +45,7 @@ impl StdDir {
     pub fn create(root: &Path) -> io::Result<Self> {
         let root = std::path::absolute(root)?;
         let missing = root.ancestors().take_while(|path| !path.exists()).count();
-        fs::create_dir_all(&root).map_err(|error| name_owner(&root, error))?;
+        data_dir::create_all(&root).map_err(|error| name_owner(&root, error))?;
         // Only a sync of its parent makes a new directory durable (fsync(2)). That needs read access.
         let mut parents = root.ancestors().skip(1).take(missing).flat_map(fs::File::open);
         parents.try_for_each(|parent| parent.sync_all())?;
@@ -79,7 +79,7 @@ impl StdDir {
 impl Dir for StdDir {
     fn open(&self, path: &str, open: Open) -> io::Result<Arc<dyn File>> {
         let (mut options, path) = (fs::OpenOptions::new(), self.path(path));
-        options.read(true).write(self.is_writable);
+        options.read(true).write(self.is_writable).mode(data_dir::FILE_MODE);
         options.create(open != Open::Existing).truncate(open == Open::Truncated);
         // Even with `relatime`, each read after an append would update the inode. Only a file's owner
         // may turn that off.
@@ -107,7 +107,7 @@ impl Dir for StdDir {
     }
 
     fn create_dir(&self, path: &str) -> io::Result<()> {
-        match fs::create_dir(self.path(path)) {
+        match data_dir::create(&self.path(path)) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
             result => result,
         }

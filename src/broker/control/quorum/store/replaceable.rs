@@ -13,7 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use ottla_core::config::BudgetConfig;
+use ottla_core::{base::data_dir, config::BudgetConfig};
 use parking_lot::{Mutex, RwLock};
 use raft::eraftpb::Entry;
 
@@ -151,7 +151,7 @@ impl ReplaceableStore {
             fs::remove_dir_all(&kept)?;
         }
         fs::rename(&path, &kept)?;
-        fs::create_dir(&path)?;
+        data_dir::create(&path)?;
         tracing::info!(path = %kept.display(), "kept the replaced metadata store");
         File::open(path.join(".."))?.sync_all()
     }
@@ -227,7 +227,7 @@ impl Store for ReplaceableStore {
         let mut store = self.store.write();
         (*store, *self.unfinished.lock()) = (None, None);
         // An earlier attempt may have lacked the space for it.
-        fs::create_dir_all(&self.path)?;
+        data_dir::create_all(&self.path)?;
         self.set_aside()?;
         drop(store);
         self.initialize(identity, None)

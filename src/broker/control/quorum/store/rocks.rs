@@ -11,7 +11,7 @@
 use std::{fs, path::Path, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
-use ottla_core::base::{descriptors, exit_gate::Gated};
+use ottla_core::base::{data_dir, descriptors, exit_gate::Gated};
 use parking_lot::Mutex;
 use prost::Message as _;
 use protobuf::Message as _;
@@ -131,7 +131,7 @@ impl RocksStore {
         earlier: Option<Arc<Unfinished>>,
     ) -> Result<Self, StoreError> {
         if !path.is_dir() {
-            fs::create_dir_all(path)?;
+            data_dir::create_all(path)?;
             // RocksDB syncs its directory, but not the entry in the parent (fsync(2)).
             fs::File::open(path.join(".."))?.sync_all()?;
         }
