@@ -32,10 +32,10 @@ replace_generated_file() {
   done
 }
 
-# Sets `file` and `overrides`. Fails unless the command reads a node's directories from its configuration.
+# Sets `file`, `overrides` and `stores_data`. Fails unless the command reads a node's directories from its configuration.
 parse_command() {
   local words=() adds_users=false
-  file='' overrides=()
+  file='' overrides=() stores_data=false
   while [ $# != 0 ]; do
     case $1 in
       -h | --help) return 1 ;;
@@ -55,10 +55,11 @@ parse_command() {
     shift || break
   done
   case "${words[*]:0:2} " in
-    'server '* | 'kafka-server-start'*) file=${words[1]:-$file} ;;
+    'server '* | 'kafka-server-start'*) file=${words[1]:-$file} stores_data=true ;;
     'kafka-storage'*' format ') "$adds_users" ;;
     'config check ') file=${words[2]:-} ;;
-    'cluster restore ' | 'debug bundle ' | 'quorum recover ') [ -n "$file" ] ;;
+    'cluster restore ') stores_data=true && [ -n "$file" ] ;;
+    'debug bundle ' | 'quorum recover ') [ -n "$file" ] ;;
     *) return 1 ;;
   esac
 }
@@ -166,16 +167,24 @@ choose() {
   done
 }
 
-# warn_of_unused DIRECTORIES: the argument lists the node's directories, with commas.
-warn_of_unused() {
-  local directories path reason
+# check_unused DIRECTORIES: the argument lists the node's directories, with commas. Reports each unused mount.
+# Exits if that mount would outlast the container but the data would not, unless the configuration asks for that.
+check_unused() {
+  local directories path reason is_temporary=false
   local -A used=()
   IFS=, read -ra directories <<<"$1"
-  for path in "${directories[@]}"; do find_mount "$path" && used[$mount]=1; done
+  for path in "${directories[@]}"; do
+    find_mount "$path" && used[$mount]=1
+    if [ "${mounts[$mount]}" = temporary ]; then is_temporary=true; fi
+  done
   for path in "${candidates[@]}"; do
+    reason=$(obstacle "$path") || reason="set OTTLA_LOG_DIRS=$path to start a new node there"
     find_mount "$path"
     if [ -n "${used[$mount]:-}" ]; then continue; fi
-    reason=$(obstacle "$path") || reason="set OTTLA_LOG_DIRS=$path to start a new node there"
+    if $stores_data && $is_temporary && ! $is_stated && [[ $mount != /tmp && ${mounts[$mount]} != temporary ]]; then
+      die "the data in $1 would be lost with the container, and the mounted $path is unused: $reason." \
+        "To keep the data in the container anyway, set OTTLA_LOG_DIRS=$DEFAULT"
+    fi
     echo "warning: the data is in $1, and the mounted $path is unused: $reason" >&2
   done
 }
@@ -198,7 +207,13 @@ if [ -p "$file" ] || ! settings=$("$BINARY" config check --output json "${overri
   exec "$BINARY" "$@"
 fi
 log_dirs=$(setting log.dirs) log_dir=$(setting log.dir) metadata_dir=$(setting metadata.log.dir)
-if [ -z "$metadata_dir" ] && { [ -z "$log_dirs$log_dir" ] || is_image_default; }; then choose; fi
+is_stated=true
+if [ -z "$log_dirs$log_dir" ] || is_image_default; then
+  is_stated=false
+  if [ -z "$metadata_dir" ]; then choose; fi
+  if [[ -n $chosen && $chosen == "$log_dir" ]]; then is_stated=true; fi
+  if [[ $log_dir == /* ]]; then add_candidate "$log_dir"; fi
+fi
 if [ -n "$chosen" ]; then
   export OTTLA_LOG_DIRS=$chosen
   echo "the data is in $chosen, because that directory is on a mount" >&2
@@ -206,5 +221,5 @@ elif [ "$log_dirs" != "$DEFAULT" ] && is_image_default; then
   log_dirs=$DEFAULT
   export OTTLA_LOG_DIRS=$DEFAULT
 fi
-warn_of_unused "${chosen:-${log_dirs:-${log_dir:-$DEFAULT}}}${metadata_dir:+,$metadata_dir}"
+check_unused "${chosen:-${log_dirs:-${log_dir:-$DEFAULT}}}${metadata_dir:+,$metadata_dir}"
 exec "$BINARY" "$@"

@@ -132,6 +132,14 @@ passes_over_unfit_mounts() {
   fails_with '^0$' grep -c unused "$work/messages"
 }
 
+does_not_start_beside_an_unusable_mount() {
+  mkdir "$work/volumes/roots"
+  does_not_start 'would be lost with the container.*cannot write to /bitnami/kafka;' -v roots:/bitnami/kafka
+  does_not_start 'would be lost with the container.*cannot write to /data;' -v roots:/data -e KAFKA_LOG_DIR=/data
+  write_records -v roots:/bitnami/kafka -v data:/var/lib/ottla
+  write_records --tmpfs /var/lib/kafka/data
+}
+
 does_not_start_empty_beside_its_data() {
   write_records -v data:/var/lib/kafka/data
   fails_with 'Read-only file system' run_container 1 -v data:/var/lib/kafka/data:ro timeout 120 /etc/kafka/docker/run
@@ -144,7 +152,8 @@ leaves_kafkas_data_alone() {
   echo records >"$work/volumes/kafka/orders-0/00000000000000000000.log"
   before=$(fingerprint kafka)
   for mount in /var/lib/kafka/data /bitnami/kafka; do
-    write_records -v "kafka:$mount"
+    does_not_start "would be lost.*$mount is unused: it has Apache Kafka's data.*ottla link create" -v "kafka:$mount"
+    write_records -v "kafka:$mount" -e OTTLA_LOG_DIRS=/var/lib/ottla
     logs 1 "$mount is unused: it has Apache Kafka's data.*ottla link create"
   done
   equals "$before" fingerprint kafka
@@ -196,7 +205,8 @@ test_volumes() {
   check_on_new_hosts 'image: data in /var/lib/ottla wins over a mount' keeps_existing_data_in_place
   check_on_new_hosts 'image: of several mounts, the one with its data wins' chooses_among_several_mounts
   check_on_new_hosts 'image: it reports a mount that cannot keep data' passes_over_unfit_mounts
+  check_on_new_hosts 'image: it stores nothing in the container beside an unusable mount' does_not_start_beside_an_unusable_mount
   check_on_new_hosts 'image: it does not start empty beside its read-only data' does_not_start_empty_beside_its_data
-  check_on_new_hosts "image: Kafka's data stays unchanged, and a warning names the migration" leaves_kafkas_data_alone
+  check_on_new_hosts "image: Kafka's data stays unchanged, and the error names the migration" leaves_kafkas_data_alone
   check_on_new_hosts 'image: other commands see the directory of the server' gives_every_command_the_directory
 }
