@@ -302,8 +302,7 @@ async fn a_node_does_not_start_with_security_that_it_cannot_enforce() {
 #[tokio::test]
 async fn the_log_level_option_overrides_the_file() {
     let dir = TempDir::new().unwrap();
-    let settings =
-        format!("listeners = '{FIRST}'\nottla.log.level = 'off'\nlog.dir = 'unused'");
+    let settings = format!("listeners = '{FIRST}'\nottla.log.level = 'off'\nlog.dir = 'unused'");
     write_config(dir.path(), &settings);
     let mut server = ottla(dir.path(), "server --config node.toml --log-level debug");
     let mut server = server.stderr(Stdio::piped()).spawn().unwrap();

@@ -1,9 +1,101 @@
 //! Who can get in if a setting is missing.
 
-use tempfile::TempDir;
+use std::path::Path;
 
-use super::{ANONYMOUS_SUPERUSER, AUTHORIZER, ROUTES, Server, Settings, assert_error, client, send};
-use crate::common::secure::{PLAIN_USERS, TestCa};
+use kafka_protocol::messages::MetadataRequest;
+use ottla_core::{
+    base::host_port,
+    config::{NodeConfig, SecurityProtocol, Sources},
+};
+use tempfile::TempDir;
+use tokio::net::TcpStream;
+
+use super::{
+    ANONYMOUS_SUPERUSER, AUTHORIZER, ROUTES, Server, Settings, assert_error, client, ottla, run,
+    send,
+};
+use crate::common::{
+    call,
+    secure::{PLAIN_USERS, TestCa},
+};
+
+/// Stands for another machine's view: a listener on 127.0.0.1 does not serve this address.
+const OTHER_ADDRESS: &str = "127.0.0.2";
+
+/// Loads a file of `config/` with variables, as `ottla server` does.
+fn shipped(file: Option<&str>, variables: Settings<'_>, secret: &Path) -> NodeConfig {
+    let mut overrides = vec![("node.id".to_owned(), "1".to_owned())];
+    if file == Some("cluster.toml") || variables.iter().any(|(name, _)| name.contains("SECRET")) {
+        overrides.push(("ottla.cluster.secret.file".to_owned(), secret.display().to_string()));
+    }
+    let sources = Sources {
+        file: file.map(|file| Path::new(env!("CARGO_MANIFEST_DIR")).join("config").join(file)),
+        variables: variables.iter().map(|&(name, value)| (name.into(), value.into())).collect(),
+        overrides,
+        ..Sources::default()
+    };
+    sources.load().unwrap_or_else(|error| panic!("{file:?}: {error}")).config
+}
+
+/// The chart and the image's scripts are covered in `tests/kubernetes` and `tests/package`.
+#[tokio::test]
+async fn a_shipped_configuration_opens_only_the_addresses_that_it_states() {
+    let secrets = TempDir::new().unwrap();
+    run(ottla(secrets.path()).args(["cert", "secret", "--file", "secret"])).await;
+    let compose = include_str!("../../../../config/docker/compose.yaml").lines();
+    let compose: Vec<_> = (compose.filter_map(|line| line.trim().split_once(": ")))
+        .filter(|(name, _)| name.starts_with("OTTLA_"))
+        .collect();
+    let advertised = [("OTTLA_ADVERTISED_LISTENERS", "PLAINTEXT://localhost:9092")];
+    // Whether other machines get in by the client listeners, and by the operator API.
+    let cases: [(Option<&str>, Settings<'_>, [bool; 2]); 8] = [
+        (None, &[], [false, false]),
+        (Some("ottla.toml"), &[], [false, false]),
+        (Some("systemd/ottla.toml"), &[], [false, false]),
+        (None, &advertised, [true, false]),
+        (Some("cluster.toml"), &[], [true, false]),
+        (Some("docker/server.properties"), &compose, [true, false]),
+        (Some("docker/stock.properties"), &[], [true, false]),
+        (Some("docker/single-node.properties"), &advertised, [true, true]),
+    ];
+    for (file, variables, [kafka_is_open, http_is_open]) in cases {
+        let config = shipped(file, variables, &secrets.path().join("secret"));
+        assert!(config.registry_listener().is_none() && config.authorizer().is_none(), "{file:?}");
+        let host = &config.listeners[0].host;
+        let mut listeners = config.listeners.iter();
+        assert!(listeners.all(|it| it.host == *host && it.protocol == SecurityProtocol::Plaintext));
+
+        // The same hosts, on free ports.
+        let kafka = format!("PLAINTEXT://{}", host_port(host, 0));
+        let http = host_port(&config.http_listener.as_ref().unwrap().host, 0);
+        let settings = [
+            ("listeners", &*kafka),
+            ("advertised.listeners", "PLAINTEXT://127.0.0.1:0"),
+            ("ottla.http.listener", &*http),
+        ];
+        let directory = TempDir::new().unwrap();
+        let mut server = Server::start(directory.path(), 1, &settings).await;
+        let port = |address: &str| address.rsplit(':').next().unwrap().parse::<u16>().unwrap();
+        let http_port = port(&server.url);
+        server.url = format!("http://127.0.0.1:{http_port}");
+        server.bootstrap(None).await;
+
+        let stream = TcpStream::connect((OTHER_ADDRESS, port(&server.kafka))).await;
+        assert_eq!(stream.is_ok(), kafka_is_open, "{file:?}");
+        if let Ok(mut stream) = stream {
+            assert_eq!(call(&mut stream, &MetadataRequest::default(), 1).await.brokers.len(), 1);
+        }
+        server.url = format!("http://{OTHER_ADDRESS}:{http_port}");
+        for (route, body, _, status) in ROUTES {
+            let response = server.request(route, body).send().await.ok();
+            let found = response.map(|response| response.status().as_u16());
+            assert_eq!(found, http_is_open.then_some(status), "{file:?} {route}");
+        }
+        // Even there, the console shows no record without a login.
+        let console = server.request("GET /console/", "").send().await.ok();
+        assert!(console.is_none_or(|response| response.status() == 404), "{file:?}");
+    }
+}
 
 #[tokio::test]
 async fn anonymous_requests_on_loopback_need_one_of_the_nodes_names() {
@@ -30,7 +122,8 @@ async fn anonymous_requests_on_loopback_need_one_of_the_nodes_names() {
         let line = server.logged(r#""service":"registry""#).await;
         line.get("fields").unwrap_or(&line)["url"].as_str().unwrap().clone_into(&mut server.url);
         for route in ["GET /subjects", "GET /v3/clusters"] {
-            let (status, body) = send(server.request(route, "").header("host", "rebound.test")).await;
+            let (status, body) =
+                send(server.request(route, "").header("host", "rebound.test")).await;
             assert!(status == 403 && body.contains("rebound.test"), "{route}: {status} {body}");
             let (status, body) = send(server.request(route, "").header("host", "proxy.test")).await;
             assert_ne!(status, 403, "{route}: {body}");
