@@ -70,7 +70,7 @@ pub(crate) async fn connect_as_guest(address: SocketAddr) -> TcpStream {
 }
 
 /// Sends a request. `None` means that the node closed the connection.
-pub(super) async fn send(
+pub(crate) async fn send(
     stream: &mut impl Stream,
     key: ApiKey,
     version: i16,
@@ -82,7 +82,7 @@ pub(super) async fn send(
 }
 
 /// The error codes anywhere in a response, without the zeros.
-pub(super) fn errors(response: &impl std::fmt::Debug) -> Vec<ResponseError> {
+pub(crate) fn errors(response: &impl std::fmt::Debug) -> Vec<ResponseError> {
     let text = format!("{response:?}");
     let codes = text
         .split("error_code: ")
@@ -104,7 +104,7 @@ macro_rules! message {
 
 /// A request about partition 0 of a topic and about the group `billing`, and the error that Kafka
 /// returns to a principal without rights. No error means that the response is filtered or public.
-pub(super) fn sample(
+pub(crate) fn sample(
     key: ApiKey,
     version: i16,
     topic: &str,

@@ -138,12 +138,18 @@ macro_rules! api_table {
 
         /// Authorizes a decoded request and starts its handler.
         pub(in crate::api) async fn dispatch(context: RequestContext, body: RequestBody) -> Started {
+            if let Body::Generated(request) = &body {
+                context.await_unknown_topics(request).await;
+            }
             let request = match body {
                 $(Body::Generated(generated::RequestKind::$new(request)) => {
                     return start!($new_ordering, Generated, context, request, $new_rule, $new_handler);
                 })*
                 body => body.into_codec(),
             };
+            if let Some(request) = &request {
+                context.await_unknown_topics(request).await;
+            }
             match request {
                 $(Some(RequestKind::$key(request)) => start!($ordering, Response, context, request, $rule, $handler),)*
                 _ => Reply::Close(CloseReason::UnsupportedRequest).into(),

@@ -20,4 +20,5 @@ pub(super) mod schema_validation;
 pub(super) mod timestamps;
 pub(super) mod topics;
 pub(crate) mod traffic;
+mod unknown_topics;
 pub(super) mod validate;
