@@ -18,6 +18,17 @@ async fn delete_topic(node: &TestNode) {
     deleted.remove(0).1.unwrap();
 }
 
+/// Starts a node with the registry enabled. Its topic is older, and has the default configs.
+async fn enable_on_topic_with(partitions: i32) -> TestNode {
+    let machine = Machine::default();
+    let node = TestCluster::standalone(&machine, &[]).await;
+    let (name, partitions) = (TOPIC.to_owned(), Some(partitions));
+    let topic = NewTopic { name, partitions, ..NewTopic::default() };
+    node.client().create_topic(&topic, false).await.unwrap();
+    node.stop().await;
+    TestCluster::standalone(&machine, &ENABLED).await
+}
+
 /// Registers once, without retrying a 5xx status.
 async fn try_register(registry: &TestRegistry, subject: &str, schema: &str) -> Reply {
     let request = registry.request(&format!("POST /subjects/{subject}/versions"));
@@ -45,9 +56,7 @@ async fn only_a_change_creates_topics_and_a_deleted_topic_is_forgotten() {
 
 #[tokio::test]
 async fn an_unsuitable_topic_is_rejected_until_it_is_fixed() {
-    let node = serve_with(&ENABLED).await;
-    let two = NewTopic { name: TOPIC.to_owned(), partitions: Some(2), ..NewTopic::default() };
-    node.client().create_topic(&two, false).await.unwrap();
+    let node = enable_on_topic_with(2).await;
     let registry = TestRegistry::start(&node).await;
     let rejected = try_register(&registry, "a", &avro_record("A")).await;
     assert!(rejected.body.to_string().contains("has 2 partitions"), "{rejected:?}");
@@ -63,12 +72,21 @@ async fn an_unsuitable_topic_is_rejected_until_it_is_fixed() {
     assert!(rejected.body.to_string().contains("max.message.bytes=2000"), "{rejected:?}");
     set("max.message.bytes", "20000").await;
     assert_eq!(registry.register("b", &large).await.ok()["id"], 2);
+    node.stop().await;
+}
 
-    set("cleanup.policy", "delete").await;
-    let rejected = try_register(&registry, "c", &avro_record("C")).await;
+#[tokio::test]
+async fn a_topic_with_retention_is_rejected_and_cannot_get_it_back() {
+    let node = enable_on_topic_with(1).await;
+    let registry = TestRegistry::start(&node).await;
+    let rejected = try_register(&registry, "a", &avro_record("A")).await;
     assert!(rejected.body.to_string().contains("cleanup.policy=compact"), "{rejected:?}");
-    set("cleanup.policy", "compact").await;
-    assert_eq!(registry.register("c", &avro_record("C")).await.ok()["id"], 3);
+    node.set(Resource::Topic(TOPIC.to_owned()), "cleanup.policy", "compact").await;
+    assert_eq!(registry.register("a", &avro_record("A")).await.ok()["id"], 1);
+
+    let expire = node.command("config unset --topic _schemas cleanup.policy").await;
+    expire.assert(1, "needs cleanup.policy=compact");
+    node.command("topic alter _schemas -p 2").await.assert(1, "cannot get more partitions");
     node.stop().await;
 }
 

@@ -26,7 +26,7 @@ use crate::control::{
         links,
         principals::tenants::{self, Author},
         remote::{self, is_followed_config},
-        share_topic,
+        state_topics::StateTopic,
     },
     metadata::{
         ConfigResource, ConfigResourceType, MetadataImage, Record,
@@ -172,8 +172,10 @@ pub(super) fn alter_one(
             for change in &changes {
                 check_visible_fields(&change.name, change.value.as_deref())?;
                 links::check_config(view.image, name, &change.name)?;
-                share_topic::check_config(name, &change.name, change.value.as_deref())?;
                 tenants::check_config(&view, author, name, &change.name, change.value.as_deref())?;
+            }
+            if let Some(topic) = StateTopic::named(view.image, name) {
+                topic.check_changes(view.image, &changes)?;
             }
         }
         remote::check_changes(&view, &resource, target, &changes)?;

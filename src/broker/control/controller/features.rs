@@ -21,7 +21,7 @@ use crate::control::{
     controller::{
         Decision, View,
         draft::{Draft, Refusal, wire},
-        share_topic,
+        state_topics,
     },
     metadata::{
         AUDIT_TOPIC, Broker, MetadataImage, Record, SHARE_STATE_TOPIC, TRANSACTION_TOPIC,
@@ -150,7 +150,7 @@ fn blocker(image: &MetadataImage, name: &str, level: i32, is_reviewed: bool) -> 
         ELIGIBLE_LEADER_REPLICAS_VERSION if level == 0 => "Every leader election depends on it.",
         AUDIT_TOPIC_VERSION if level == 0 => "Clients could then change the audit log.",
         AUDIT_TOPIC_VERSION if exists(AUDIT_TOPIC) => return Some(name_is_taken(AUDIT_TOPIC)),
-        SHARE_VERSION if current == 0 && share_topic::is_hand_made(image) => {
+        SHARE_VERSION if current == 0 && state_topics::has_hand_made_share_state(image) => {
             return Some(name_is_taken(SHARE_STATE_TOPIC));
         }
         // No coordinator has created it, so it lacks the coordinator's configs.

@@ -37,7 +37,7 @@ mod producer_ids;
 mod remote;
 mod request;
 mod restore;
-mod share_topic;
+mod state_topics;
 mod topics;
 mod voters;
 pub mod wire;
@@ -189,6 +189,7 @@ impl Controller {
         let mut records = Vec::from_iter(features::enable_eligible_leader_replicas(draft.image()));
         let view = View { image: draft.image(), config: &self.config };
         records.extend(configs::agree_on_min_isr(&view));
+        records.extend(state_topics::restore_compaction(draft.image()));
         draft.add_together(records);
         migration.into_iter().chain(draft.decide(()).batches).collect()
     }

@@ -33,7 +33,7 @@ use crate::{
                 quotas,
                 tenants::{self, Author, PartitionUsage},
             },
-            share_topic,
+            state_topics::StateTopic,
         },
         metadata::{
             ConfigResource, MetadataImage, OFFSETS_TOPIC, Partition, Record, SHARE_STATE_TOPIC,
@@ -148,7 +148,10 @@ pub(super) fn plan_topic(
     // If a key is repeated, its last value applies, as in Kafka.
     let mut values: BTreeMap<&str, Option<&str>> =
         topic.configs.iter().map(|c| (c.name.as_str(), c.value.as_deref())).collect();
-    share_topic::complete_configs(name, &mut values)?;
+    let state_topic = StateTopic::named(image, name);
+    if let Some(topic) = state_topic {
+        topic.complete_configs(&mut values)?;
+    }
     let is_charged = is_charged(name);
     let author = if is_charged { author } else { Author::NODE };
     let own_zones = values.get(LEADER_ZONES).copied().flatten();
@@ -164,6 +167,9 @@ pub(super) fn plan_topic(
         usage.check(image, name, topic.assignments.len())?;
         assign_new(image, topic)?
     };
+    if let Some(topic) = state_topic {
+        topic.check_partition_count(assignments.len())?;
+    }
     let id = draw_topic_id(image, rng);
     let partitions = assignments.len() as i32;
     let replication_factor = assignments.first().map_or(0, Vec::len) as i16;
@@ -481,6 +487,10 @@ pub(super) fn delete(
                 let message = "The topic is specified more than once.";
                 return Err(Refusal::new(ResponseError::InvalidRequest, message));
             }
+            let name = view.image.topic(id).map_or("", |topic| &*topic.name);
+            if let Some(topic) = StateTopic::named(view.image, name) {
+                topic.check_deletion()?;
+            }
             quotas::admit(quota)?;
             draft.add(vec![RemoveTopicRecord { topic_id: id.into() }.into()])?;
             quota.charge(view.image.topic(id).map_or(0, |topic| topic.partitions.len()));
@@ -558,7 +568,9 @@ pub(super) fn grow(
     let name = wanted.name.as_str();
     let topic = image.topic_by_name(name).ok_or(ResponseError::UnknownTopicOrPartition)?;
     links::check_new_partitions(&image, name)?;
-    share_topic::check_new_partitions(name)?;
+    if let Some(topic) = StateTopic::named(&image, name) {
+        return Err(topic.growth_refusal());
+    }
     let current = topic.partitions.len();
     let invalid = |message: String| Err(Refusal::new(ResponseError::InvalidPartitions, message));
     let count = usize::try_from(wanted.count).unwrap_or(0);

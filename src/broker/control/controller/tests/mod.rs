@@ -58,6 +58,7 @@ mod recovery;
 mod remote;
 mod restore;
 mod shutdown;
+mod state_topics;
 mod tenants;
 mod topics;
 mod upkeep;
