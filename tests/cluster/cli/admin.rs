@@ -110,6 +110,26 @@ async fn voters_change_and_a_stopped_node_is_unregistered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_new_machine_inherits_nothing_from_a_removed_node_with_its_id() {
+    let cluster = TestCluster::new(3);
+    let mut nodes = cluster.three(&MANUAL).await;
+    let third = nodes.pop().unwrap();
+    let node = &nodes[0];
+    node.command("config set --broker 3 message.max.bytes=2000").await.assert(0, "");
+    node.command("node decommission 3").await.assert(0, "is drained");
+    node.command("quorum remove-voter 3").await.assert(0, "no longer a voter");
+    node.command("config set --brokers ottla.quorum.voters.target=3").await.assert(0, "");
+    third.stop().await;
+    wait_until_fenced(&nodes, 3).await;
+    node.command("node unregister 3 --execute").await.assert(0, "unregistered");
+
+    let new = cluster.start_with(3, &Machine::default(), &[1, 2], &MANUAL).serves().await;
+    node.wait_for_voters(&[1, 2, 3]).await;
+    let resource = ottla_broker::control::metadata::ConfigResource::broker(NodeId(3));
+    assert_eq!(new.node.context().image().config(&resource), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_unclean_election_needs_execute() {
     let cluster = TestCluster::new(3);
     let machines = [(); 3].map(|()| Machine::default());

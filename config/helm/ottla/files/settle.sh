@@ -9,8 +9,6 @@ unregister_removed() {
     [ "$hosted" = 0 ] || die "node $node was removed but still has $hosted replicas;" \
       'upgrade again with hooks to drain it, or restore the previous number of replicas'
     [ "$state" = fenced ] || { echo "waiting for node $node to stop"; return 1; }
-    # The drain mark would outlive the registration and apply to the next broker with this id.
-    [ "$node" -ge "$FIRST_VOTER" ] || ottla node decommission "$node" --cancel >/dev/null || return 1
     ottla node unregister "$node" --execute --if-exists || return 1
   done <<TABLE
 $(printf '%s\n' "$1" | own_nodes)
@@ -64,7 +62,7 @@ voters_max() {
   done
 }
 
-# The quorum leader promotes new nodes itself, but not one whose vote an earlier scale-down took.
+# The quorum leader promotes new nodes itself, but not one that stayed after a hook took its vote.
 restore_voters() {
   if [ "$voters" -ge "$target" ]; then return 0; fi
   if [ "$registered" -ge "$size" ] && allowed=$(voters_max) && [ "$voters" -ge "${allowed:-$target}" ]; then

@@ -48,7 +48,7 @@ use ottla_core::{
 use crate::control::{
     controller::{
         Controller, Decision, View,
-        configs::MIN_ISR,
+        configs::{self, MIN_ISR},
         draft::Draft,
         leadership::election::{self, Change, Rules},
         placement::directories::{handle_replaced_disks, tie_to_disk},
@@ -404,6 +404,13 @@ impl Controller {
         self.relieve(&mut draft, broker.id, Some(broker.id), &|_| true, LastHeard::Leaves);
         for at in image.partitions_of(broker.id) {
             tie_to_disk(&mut draft, at, broker);
+        }
+        // The next machine with this id must not inherit them. An unfenced node still runs with
+        // them, perhaps with its only TLS or SASL settings, and registers again.
+        if broker.fenced {
+            for record in configs::removals_of_node(image, broker.id) {
+                draft.add_alone(record);
+            }
         }
         draft.add_alone(UnregisterBrokerRecord {
             broker_id: broker.id.0,

@@ -138,6 +138,12 @@ pub(super) fn of_mirror(
     Ok(records.chain(ended).collect())
 }
 
+/// The records that delete all dynamic configs of one node.
+pub(super) fn removals_of_node(image: &MetadataImage, node: NodeId) -> Vec<Record> {
+    let resource = ConfigResource::broker(node);
+    image.config_map(&resource).into_keys().map(|key| record(&resource, key, None)).collect()
+}
+
 pub(super) const MIN_ISR: &str = "min.insync.replicas";
 
 const SUBSCRIPTIONS_MAX: usize = 256;

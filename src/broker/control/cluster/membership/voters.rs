@@ -170,6 +170,12 @@ impl Cluster {
         if join.who.member() != Some(who) {
             return Answer::refused("a node can only send a join request for itself");
         }
+        if let Err(outcome) = self.lift_former_exclusion(quorum, who, deadline).await {
+            return match outcome {
+                Outcome::NotLeader => self.not_leader(),
+                outcome => outcome.into(),
+            };
+        }
         match timeout_at(deadline, admit(quorum, who, join)).await {
             Ok(Ok(joined)) => {
                 if joined.peer_id != join.who.peer_id {
@@ -181,6 +187,24 @@ impl Cluster {
             Ok(Err(outcome)) => outcome.into(),
             Err(_) => Answer::Unknown(Done {}),
         }
+    }
+
+    /// Lets a new node vote although an unregistered node with its id was removed from the voters.
+    /// Unregistering cannot do this: the stopped node counts as active for a moment longer, and
+    /// would be promoted.
+    async fn lift_former_exclusion(
+        &self,
+        quorum: &Handle,
+        who: Member,
+        deadline: Instant,
+    ) -> Result<(), Outcome> {
+        let (image, node) = (quorum.image(), who.node_id);
+        let is_new =
+            image.broker(node).is_none() && quorum.status().configuration.peer_of(who).is_none();
+        if is_new && image.is_excluded_voter(node) {
+            self.exclude(node, false, deadline).await?;
+        }
+        Ok(())
     }
 
     /// Takes a node whose broker was unregistered out of the quorum: its learner, once it is silent.

@@ -49,3 +49,22 @@ fn the_balancer_follows_its_dynamic_settings() {
     assert_eq!(world.alter_config(4, "1", &[("ottla.broker.drain", 0, Some("TRUE"))]), 0);
     assert!(crate::control::controller::is_drained(&world.image, NodeId(1)));
 }
+
+#[test]
+fn unregistering_deletes_the_configs_of_a_node_unless_it_still_runs() {
+    let mut world = World::with_brokers(3);
+    for name in ["", "1", "2", "3"] {
+        assert_eq!(world.alter_config(4, name, &[("log.retention.ms", 0, Some("5"))]), 0);
+    }
+    assert_eq!(world.alter_config(4, "3", &[("ottla.broker.drain", 0, Some("true"))]), 0);
+    world.live(2 * SESSION_MS, &[1, 2]);
+    for id in [2, 3] {
+        let request = UnregisterBrokerRequest::default().with_broker_id(BrokerId(id));
+        world.submit(Request::UnregisterBroker(request));
+    }
+    let has_configs = |id| world.image.config(&ConfigResource::broker(NodeId(id))).is_some();
+    assert_eq!([1, 2, 3].map(has_configs), [true, true, false]);
+    let all = ConfigResource::all_brokers();
+    assert_eq!(world.image.config_value(&all, "log.retention.ms"), Some("5"));
+    world.check_store();
+}
