@@ -171,6 +171,25 @@ async fn other_brokers_learn_of_a_new_listener_without_a_new_broker_epoch() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_wrong_advertised_address_can_be_unset() {
+    // Bound but not listening, so it refuses connections and no other process can take it.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let wrong = closed.local_addr().unwrap();
+    let node = TestCluster::standalone(&Machine::default(), &[]).await;
+    let advertises = |address| (registered(&node, 1, "PLAINTEXT") == Some(address)).then_some(());
+
+    node.set(Resource::Broker(1), "advertised.listeners", &format!("PLAINTEXT://{wrong}")).await;
+    eventually("the wrong address", || advertises(wrong)).await;
+    let server = format!("--bootstrap-server {}", node.address);
+    let unset = format!("{server} config unset --broker 1 advertised.listeners");
+    let output = ottla(Path::new("."), &unset).env("OTTLA_PROFILE", "").output().await.unwrap();
+    assert!(output.status.success(), "{output:?}");
+    eventually("the right address", || advertises(node.address)).await;
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_ipv6_endpoint_is_printed_with_brackets() {
     let settings = [("advertised.listeners", "PLAINTEXT://[::1]:0")];
     let node = TestCluster::standalone(&Machine::default(), &settings).await;

@@ -461,7 +461,8 @@ impl Client {
         })
     }
 
-    /// Changes some settings of one resource, or only checks whether that could be done.
+    /// Changes some settings of one resource, or only checks whether that could be done. If a broker
+    /// is unreachable, another one deletes its settings.
     ///
     /// # Errors
     /// The broker's refusal, or the failure to reach it.
@@ -471,7 +472,17 @@ impl Client {
         changes: &[ConfigChange],
         validate_only: bool,
     ) -> Result<(), ClientError> {
-        self.alter_configs_at(resource.target(), resource, changes, validate_only).await
+        let mut target = resource.target();
+        let only_deletes = changes.iter().all(|change| matches!(change, ConfigChange::Unset(_)));
+        // The broker itself is preferred, because only it can check that its listeners still work.
+        // But the settings to delete may be what makes it unreachable.
+        if matches!(resource, Resource::Broker(_))
+            && only_deletes
+            && self.connection(target, Lane::GENERAL).await.is_err()
+        {
+            target = Target::Any;
+        }
+        self.alter_configs_at(target, resource, changes, validate_only).await
     }
 
     /// Changes settings of a broker that may be away, which any other broker has done.
