@@ -11,7 +11,7 @@ use kafka_protocol::{
     },
 };
 use ottla_broker::control::metadata::{ConfigResource, Release};
-use ottla_client::{ConfigChange, Resource};
+use ottla_client::{ConfigChange, NewTopic, Resource};
 use ottla_core::{
     base::NodeId,
     config::{
@@ -167,6 +167,48 @@ async fn other_brokers_learn_of_a_new_listener_without_a_new_broker_epoch() {
         let address = eventually("the new endpoint", || registered(node, 2, "EXTRA")).await;
         TcpStream::connect(address).await.unwrap();
         assert_eq!(epoch(node), Some(before));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_listener_that_the_controller_lacks_serves_admin_clients_and_shows_every_node() {
+    let cluster = TestCluster::new(3);
+    let nodes = cluster.three(&[("advertised.listeners", FIRST)]).await;
+    let both = format!("{FIRST},EXTRA://127.0.0.1:0");
+    let change = [MAP, ("listeners", &both), ("advertised.listeners", &both)];
+    let mut addresses = Vec::new();
+    for (id, node) in [(1, &nodes[0]), (2, &nodes[1])] {
+        assert_eq!(alter(node, &[(id.to_string().as_str(), &change)]).await[0].0, 0);
+        addresses.push(eventually("the endpoint", || registered(node, id, "EXTRA")).await);
+    }
+    let topic = NewTopic { name: "t".to_owned(), ..NewTopic::default() };
+    nodes[0].client().create_topic_on(&topic, &[(0, vec![3])], false).await.unwrap();
+    nodes[0].command("quorum transfer-leader 3").await.assert(0, "node 3 is the quorum leader");
+    for node in &nodes {
+        node.hears_of("t").await;
+        let leader = || node.node.context().quorum.status().leader().map(|one| one.node_id);
+        eventually("the new leader", || leader().filter(|id| *id == NodeId(3))).await;
+    }
+
+    let mut stream = TcpStream::connect(addresses[1]).await.unwrap();
+    let metadata = call(&mut stream, &MetadataRequest::default(), 12).await;
+    assert_eq!((metadata.brokers.len(), metadata.controller_id.0), (2, 2));
+    let run = async |command: &str| {
+        let arguments = format!("--bootstrap-server {} {command}", addresses[0]);
+        let mut command = ottla(Path::new("."), &arguments);
+        let output = command.env("OTTLA_PROFILE", "").output().await.unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    let listed = run("node list").await;
+    let mut rows = listed.lines().map(|line| line.split_whitespace().take(6).collect::<Vec<_>>());
+    assert!(rows.any(|row| row == ["3", "-", "-", "online", "1", "1"]), "{listed}");
+    for (command, expected) in [
+        ("node unregister 3", "it is online"),
+        ("topic alter t --replication-factor 2", "3,"),
+        ("doctor", "listener-not-advertised"),
+    ] {
+        let output = run(command).await;
+        assert!(output.contains(expected), "{command}: {output}");
     }
 }
 

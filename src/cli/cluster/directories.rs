@@ -81,7 +81,11 @@ pub(crate) async fn list(
     out: &mut Out,
 ) -> Result<(), Failure> {
     let nodes: Vec<i32> = if args.nodes.is_empty() {
-        let brokers = client.describe_brokers().await?;
+        let mut brokers = client.describe_all_brokers().await?;
+        for hidden in brokers.extract_if(.., |one| one.address.is_empty()) {
+            let node = hidden.node;
+            warn(&format!("node {node} lacks this listener, so its directories are not listed"));
+        }
         for fenced in brokers.iter().filter(|one| one.fenced) {
             warn(&format!("node {} is offline, so its directories are not listed", fenced.node));
         }
@@ -175,7 +179,7 @@ pub(crate) async fn move_replicas(
 
 /// The IDs of `nodes` in the protocol, if all of them are registered.
 async fn registered(nodes: &[u32], client: &Client) -> Result<Vec<i32>, Failure> {
-    let brokers = client.describe_brokers().await?;
+    let brokers = client.describe_all_brokers().await?;
     let nodes: Vec<i32> = nodes.iter().map(|node| i32::try_from(*node).unwrap_or(-1)).collect();
     match nodes.iter().find(|node| brokers.iter().all(|broker| broker.node != **node)) {
         Some(unknown) => Err(BalanceError::Unknown(*unknown).into()),

@@ -180,7 +180,7 @@ async fn list(client: &Client, out: &mut Out) -> Result<(), Failure> {
         |row| {
             vec![
                 row.node.to_string(),
-                row.address.clone(),
+                if row.address.is_empty() { "-".to_owned() } else { row.address.clone() },
                 row.rack.clone().unwrap_or_else(|| "-".to_owned()),
                 match row.state {
                     "drained" if row.replicas > 0 => "draining".to_owned(),

@@ -155,6 +155,24 @@ impl BalanceError {
     }
 }
 
+/// The leaders that Metadata does not name, because they lack the client's listener.
+async fn unlisted_leaders(
+    client: &Client,
+    brokers: &[BrokerDescription],
+) -> Result<BTreeMap<Partition, i32>, Failure> {
+    let unlisted = brokers.iter().filter(|one| one.address.is_empty());
+    let unlisted: BTreeSet<i32> = unlisted.map(|one| one.node).collect();
+    let mut leaders = BTreeMap::new();
+    if !unlisted.is_empty() {
+        for topic in client.describe_topics(&[]).await? {
+            for one in topic.partitions.iter().filter(|one| unlisted.contains(&one.leader)) {
+                leaders.insert(Partition::new(topic.name.clone(), one.partition), one.leader);
+            }
+        }
+    }
+    Ok(leaders)
+}
+
 impl Cluster {
     pub(crate) async fn ask(client: &Client) -> Result<Self, Failure> {
         // In this order, so that a move which ends in between is not taken for a partition that stays
@@ -162,7 +180,7 @@ impl Cluster {
         let reassignments = client.list_reassignments().await?;
         let pins = client.list_pins().await?.unwrap_or_default();
         let pinned = pins.into_iter().map(|pin| pin.partition).collect();
-        let brokers = client.describe_brokers().await?;
+        let brokers = client.describe_all_brokers().await?;
         retrying!(client, client.deadline(), async { client.refresh_all().await })?;
         let there: Vec<i32> =
             brokers.iter().filter(|one| !one.fenced).map(|one| one.node).collect();
@@ -182,15 +200,20 @@ impl Cluster {
                 }
             }
         }
+        let leaders = unlisted_leaders(client, &brokers).await?;
         let mut cluster =
             Self { brokers, reassignments, disks, reserves, drained, pinned, ..Self::default() };
-        let topics = cluster.read_partitions(client);
+        let topics = cluster.read_partitions(client, &leaders);
         cluster.leader_zones = LeaderZones::read(client, &cluster.brokers, topics).await?;
         Ok(cluster)
     }
 
     /// Returns the names of the topics, in the order of the planner's numbers.
-    fn read_partitions(&mut self, client: &Client) -> Vec<String> {
+    fn read_partitions(
+        &mut self,
+        client: &Client,
+        unlisted_leaders: &BTreeMap<Partition, i32>,
+    ) -> Vec<String> {
         let view = client.view();
         let moving: BTreeMap<&Partition, &Reassignment> =
             self.reassignments.iter().map(|one| (&one.partition, one)).collect();
@@ -200,9 +223,10 @@ impl Cluster {
                 let at = Partition::new(topic.name.clone(), one.partition);
                 let reassignment = moving.get(&at);
                 let target = reassignment.map_or_else(|| one.replicas.clone(), |r| r.target());
-                *self.leaders.entry(one.leader).or_default() += 1;
+                let leader = unlisted_leaders.get(&at).copied().unwrap_or(one.leader);
+                *self.leaders.entry(leader).or_default() += 1;
                 assigned.extend(&one.replicas);
-                if one.leader < 0 {
+                if leader < 0 {
                     self.troubles.leaderless.insert(at.clone());
                 } else {
                     serving.extend(&one.isr);
@@ -222,7 +246,7 @@ impl Cluster {
                 });
             }
         }
-        // DescribeCluster also omits a running node that lacks the client's listener.
+        // Kafka's DescribeCluster also omits a running node that lacks the client's listener.
         let absent = assigned.difference(&serving).copied();
         self.unregistered = absent.filter(|node| self.broker(*node).is_none()).collect();
         view.topics.values().map(|topic| topic.name.to_string()).collect()

@@ -187,7 +187,7 @@ pub(crate) async fn needed(
     unclean: bool,
     client: &Client,
 ) -> Result<Vec<Row>, ClientError> {
-    let brokers = client.describe_brokers().await?;
+    let brokers = client.describe_all_brokers().await?;
     let online: Vec<_> = brokers.iter().filter(|it| !it.fenced).map(|it| it.node).collect();
     let topics = client.describe_topics(topics).await?;
     let (mut zones, mut pinned) = (LeaderZones::default(), BTreeSet::<Partition>::new());

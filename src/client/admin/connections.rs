@@ -32,7 +32,7 @@ impl Client {
     /// If no broker is reachable, the query names an unknown one, or the user may not describe the
     /// cluster.
     pub async fn list_connections(&self, query: &Query) -> Result<Listing, ClientError> {
-        let mut brokers = self.describe_brokers().await?;
+        let mut brokers = self.describe_all_brokers().await?;
         if let Some(node) = query.node {
             brokers.retain(|broker| broker.node == node);
             if brokers.is_empty() {

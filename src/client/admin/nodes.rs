@@ -37,7 +37,7 @@ impl NodeDescription {
 }
 
 impl Client {
-    /// The registered brokers, including fenced ones, sorted by id.
+    /// The registered brokers that have this client's listener, including fenced ones, sorted by id.
     ///
     /// # Errors
     /// If no broker is reachable.
@@ -47,7 +47,17 @@ impl Client {
     }
 
     /// Like [`describe_brokers`](Self::describe_brokers). A user who may describe the cluster also
-    /// gets the controller-only nodes.
+    /// gets the brokers that lack this client's listener, with an empty address.
+    ///
+    /// # Errors
+    /// If no broker is reachable.
+    pub async fn describe_all_brokers(&self) -> Result<Vec<BrokerDescription>, ClientError> {
+        let nodes = self.describe_nodes().await?.into_iter();
+        Ok(nodes.filter(|node| !node.is_controller_only()).map(|node| node.broker).collect())
+    }
+
+    /// Like [`describe_all_brokers`](Self::describe_all_brokers). A user who may describe the cluster
+    /// also gets the controller-only nodes.
     ///
     /// # Errors
     /// If no broker is reachable.
@@ -107,7 +117,7 @@ fn description(entry: DescribeClusterBroker) -> NodeDescription {
         .find(|known| known.as_str() == roles);
     let broker = BrokerDescription {
         node: entry.broker_id.0,
-        address: host_port(&entry.host, entry.port),
+        address: if entry.port < 0 { String::new() } else { host_port(&entry.host, entry.port) },
         rack: entry.rack.map(|rack| rack.to_string()),
         fenced: entry.is_fenced,
     };

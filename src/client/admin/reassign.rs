@@ -29,7 +29,7 @@ use crate::{
 pub struct BrokerDescription {
     /// Its id.
     pub node: i32,
-    /// Where clients reach it, as HOST:PORT.
+    /// Where clients reach it, as HOST:PORT. Empty if it lacks this client's listener.
     pub address: String,
     /// Its rack, where it has one.
     pub rack: Option<String>,

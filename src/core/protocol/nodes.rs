@@ -1,7 +1,8 @@
 //! Ottla's extension that shows controller-only nodes to operators: one private tagged field.
 //!
 //! - In DescribeCluster, the empty field adds those nodes to the brokers, with their cluster
-//!   listeners, if the caller may describe the cluster. Each entry's field then holds [`Details`].
+//!   listeners, if the caller may describe the cluster. It also adds the brokers that lack the
+//!   caller's listener, with the port -1. Each entry's field then holds [`Details`].
 //! - In DescribeLogDirs, the field holds the id of such a node as an INT32. The broker relays the
 //!   request to that node.
 

@@ -20,7 +20,8 @@ use ottla_core::{
 };
 
 use super::discovery::{
-    NO_NODE, broker_ids, controller_id, offline_replicas, port, topic_name, unknown_topic, unsure,
+    NO_NODE, active_controller, broker_ids, controller_id, offline_replicas, port, topic_name,
+    unknown_topic, unsure,
 };
 use super::liveness::leaders_of;
 use crate::{
@@ -39,8 +40,8 @@ pub(in crate::api) async fn describe_cluster(
 ) -> DescribeClusterResponse {
     let version = context.version;
     let listener = context.listener();
-    let controller = controller_id(context).0;
     let image = context.image();
+    let controller = controller_id(context, &image).0;
     let mut response = describe_cluster_of(&image, controller, &request, version, listener);
     // Differs from Kafka: a private tagged field for Ottla's commands.
     if request.unknown_tagged_fields.contains_key(&nodes::TAG)
@@ -48,7 +49,7 @@ pub(in crate::api) async fn describe_cluster(
         && context.may(Operation::Describe, Resource::CLUSTER)
     {
         let listed = image.nodes().filter(|node| request.include_fenced_brokers || !node.fenced);
-        response.brokers = listed.filter_map(|node| detailed_entry(node, listener)).collect();
+        response.brokers = listed.map(|node| detailed_entry(node, listener)).collect();
     }
     // Also before roles are enabled, so that no login that a service has cached lacks its groups.
     if request.unknown_tagged_fields.contains_key(&CALLER_GROUPS) {
@@ -82,30 +83,28 @@ fn describe_cluster_of(
     let brokers: Vec<DescribeClusterBroker> = image
         .brokers()
         .filter(|broker| with_fenced || !broker.fenced)
-        .filter_map(|broker| cluster_entry(broker, listener))
+        .filter(|broker| broker.endpoint(listener).is_some())
+        .map(|broker| cluster_entry(broker, listener))
         .collect();
-    let is_listed = brokers.iter().any(|broker| broker.broker_id.0 == controller_id);
     response
         .with_cluster_id(image.cluster_id().map(|id| id.to_string()).unwrap_or_default().into())
-        .with_controller_id(if is_listed { controller_id.into() } else { NO_NODE })
+        .with_controller_id(controller_id.into())
         .with_brokers(brokers)
 }
 
-/// `None` if the node lacks the listener.
-fn cluster_entry(node: &Broker, listener: &str) -> Option<DescribeClusterBroker> {
-    let endpoint = node.endpoint(listener)?;
-    Some(
-        DescribeClusterBroker::default()
-            .with_broker_id(node.id.wire().into())
-            .with_host(endpoint.host.clone().into())
-            .with_port(port(endpoint))
-            .with_rack(node.rack.clone().map(Into::into))
-            .with_is_fenced(node.fenced),
-    )
+/// The host is empty if the node lacks the listener.
+fn cluster_entry(node: &Broker, listener: &str) -> DescribeClusterBroker {
+    let endpoint = node.endpoint(listener);
+    DescribeClusterBroker::default()
+        .with_broker_id(node.id.wire().into())
+        .with_host(endpoint.map(|endpoint| endpoint.host.clone()).unwrap_or_default().into())
+        .with_port(endpoint.map_or(-1, port))
+        .with_rack(node.rack.clone().map(Into::into))
+        .with_is_fenced(node.fenced)
 }
 
 /// The entry for an operator, as [`nodes`] defines it.
-fn detailed_entry(node: &Broker, listener: &str) -> Option<DescribeClusterBroker> {
+fn detailed_entry(node: &Broker, listener: &str) -> DescribeClusterBroker {
     let mut details = nodes::Details::default();
     node.roles().as_str().clone_into(&mut details.roles);
     for feature in &node.features {
@@ -115,7 +114,7 @@ fn detailed_entry(node: &Broker, listener: &str) -> Option<DescribeClusterBroker
         }
     }
     let listener = if node.is_controller_only() { CLUSTER_LISTENER } else { listener };
-    Some(cluster_entry(node, listener)?.with_unknown_tagged_field(nodes::TAG, details.encode()))
+    cluster_entry(node, listener).with_unknown_tagged_field(nodes::TAG, details.encode())
 }
 
 /// DescribeTopicPartitions 0.
@@ -146,7 +145,7 @@ pub(in crate::api) async fn describe_topic_partitions(
         let name = topic.name.as_deref().map_or("", |name| name);
         topic.topic_authorized_operations = context.authorized_operations(Resource::topic(name));
     }
-    if controller_id(context) == NO_NODE {
+    if active_controller(context).is_none() {
         for topic in &mut response.topics {
             topic.error_code = unsure(topic.error_code);
             for partition in &mut topic.partitions {

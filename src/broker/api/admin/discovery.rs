@@ -159,8 +159,8 @@ pub(in crate::api) async fn metadata(
             .collect(),
         Some(topics) => view.topics(topics, &refused),
     };
-    let controller = controller_id(context);
-    if controller == NO_NODE {
+    let controller = controller_id(context, &image);
+    if active_controller(context).is_none() {
         for topic in &mut described {
             topic.error_code = unsure(topic.error_code);
             for partition in &mut topic.partitions {
@@ -197,7 +197,7 @@ pub(in crate::api) async fn metadata(
 
 /// The image from which to describe `topics`, or all topics.
 async fn image_for(
-    context: &Context,
+    context: &RequestContext,
     topics: Option<&[MetadataRequestTopic]>,
 ) -> Arc<MetadataImage> {
     let requested = topics.unwrap_or_default();
@@ -211,7 +211,7 @@ async fn image_for(
         };
         if requested.is_empty() {
             // An admin client sends its next request there.
-            nodes.extend(u32::try_from(controller_id(context).0).ok().map(NodeId));
+            nodes.extend(u32::try_from(controller_id(context, image).0).ok().map(NodeId));
         }
         nodes
     };
@@ -248,26 +248,25 @@ fn remove_denied(
     entries.collect()
 }
 
-/// The broker to which clients send admin requests: the active controller, if they can reach it.
-/// `NO_NODE` while it does not respond to this node, whose metadata may then be stale.
-pub(in crate::api) fn controller_id(context: &Context) -> BrokerId {
+/// `None` while no controller responds to this node, whose metadata may then be stale.
+pub(in crate::api) fn active_controller(context: &Context) -> Option<NodeId> {
     if context.partitions.is_out_of_touch() {
-        return NO_NODE;
+        return None;
     }
-    let Some(leader) = context.quorum.status().leader().map(|leader| leader.node_id) else {
-        return NO_NODE;
-    };
-    let image = context.image();
-    if image.is_controller_only(leader) {
-        // As in Kafka, a broker stands in for it. The client is known to reach this one.
-        let active = image.brokers().filter(|broker| broker.is_active());
-        let stand_in = active.min_by_key(|broker| broker.id != context.node_id());
-        return stand_in.map_or(NO_NODE, |broker| broker.id.wire().into());
-    }
-    // Every broker forwards requests to a leader that Metadata does not list.
-    let is_unlisted = image.broker(leader).is_none_or(|broker| broker.fenced);
-    let other = image.brokers().find(|broker| is_unlisted && broker.is_active());
-    other.map_or(leader, |other| other.id).wire().into()
+    context.quorum.status().leader().map(|leader| leader.node_id)
+}
+
+/// The broker to which the caller sends admin requests: the active controller if a response from
+/// `image` lists it. Every other broker forwards them, and the client is known to reach this one.
+pub(in crate::api) fn controller_id(context: &RequestContext, image: &MetadataImage) -> BrokerId {
+    let Some(controller) = active_controller(context) else { return NO_NODE };
+    let listed = image
+        .brokers()
+        .filter(|broker| !broker.fenced && broker.endpoint(context.listener()).is_some());
+    let best = listed.min_by_key(|broker| {
+        (broker.id != controller, !broker.is_active(), broker.id != context.node_id())
+    });
+    best.map_or(NO_NODE, |broker| broker.id.wire().into())
 }
 
 /// Where `node` is reached through the listener, if it is registered there.

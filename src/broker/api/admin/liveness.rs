@@ -19,7 +19,7 @@ use ottla_core::base::NodeId;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use super::discovery::{NO_NODE, controller_id};
+use super::discovery::active_controller;
 use crate::{
     api::{Context, records::leadership::NEWS_MAX},
     control::{
@@ -62,7 +62,7 @@ impl Context {
     /// the metadata entries that this node has received. Contacts the controller only if `is_known`
     /// then finds that the image lacks something that the client has named.
     pub(in crate::api) async fn catch_up_for(&self, is_known: impl Fn(&MetadataImage) -> bool) {
-        if controller_id(self) == NO_NODE {
+        if active_controller(self).is_none() {
             return;
         }
         // A stalled quorum or disk must not delay every request.
@@ -89,7 +89,7 @@ impl Context {
         // The successor of a fenced leader may be suspect too.
         loop {
             let (image, suspects) = (self.image(), self.cluster.suspects());
-            let has_controller = controller_id(self) != NO_NODE;
+            let has_controller = active_controller(self).is_some();
             if has_controller && suspects.is_empty() {
                 self.out_of_reach.0.lock().clear();
                 return image;
@@ -117,7 +117,7 @@ impl Context {
 
     /// Whether a broker missed its last probe, and no controller confirms what it leads.
     pub(in crate::api) fn may_be_dead(&self, node: NodeId) -> bool {
-        self.out_of_reach.has(node) && controller_id(self) == NO_NODE
+        self.out_of_reach.has(node) && active_controller(self).is_none()
     }
 
     /// Whether a broker missed its last probe.

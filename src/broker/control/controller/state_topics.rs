@@ -94,7 +94,8 @@ impl StateTopic {
         if self.name != SCHEMAS_TOPIC || count == 1 {
             return Ok(());
         }
-        let message = format!("{SCHEMAS_TOPIC} holds {}: create it with one partition.", self.state);
+        let message =
+            format!("{SCHEMAS_TOPIC} holds {}: create it with one partition.", self.state);
         Err(Refusal::new(ResponseError::InvalidPartitions, message))
     }
 
@@ -111,7 +112,8 @@ impl StateTopic {
         });
         let is_harmful = |change: &Change| {
             let value = change.value.as_deref().map(str::trim);
-            let is_usual = |&(key, usual): &(&str, &str)| change.name == key && value == Some(usual);
+            let is_usual =
+                |&(key, usual): &(&str, &str)| change.name == key && value == Some(usual);
             UNLIMITED.iter().any(|&(key, _)| change.name == key)
                 && !self.policies[0].iter().any(is_usual)
         };

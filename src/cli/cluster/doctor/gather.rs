@@ -195,6 +195,7 @@ impl Inspector<'_> {
         let servers = match relayed {
             Some(_) if fenced => return unchecked(Contact::Unreachable("it is fenced".to_owned())),
             Some(_) => self.config.bootstrap.clone(),
+            None if address.is_empty() => return unchecked(Contact::NotAdvertised),
             None => vec![address.clone()],
         };
         let client = match self.connect(servers).await {

@@ -99,7 +99,7 @@ impl<'a> Usage<'a> {
     ) -> Result<Vec<TopicDescription>, Failure> {
         let mut topics = client.describe_topics(&[]).await?;
         topics.retain(|it| tenant::owner(&it.name).is_some_and(|it| self.tenants.contains_key(it)));
-        let brokers = client.describe_brokers().await?;
+        let brokers = client.describe_all_brokers().await?;
         let online: Vec<_> = brokers.iter().filter(|one| !one.fenced).map(|one| one.node).collect();
         let queried: Vec<_> = online.iter().copied().filter(|one| !skipped.contains(one)).collect();
         let disks = client.disk_use(&queried).await;

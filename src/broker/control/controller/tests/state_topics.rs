@@ -14,7 +14,11 @@ const INVALID_PARTITIONS: i16 = ResponseError::InvalidPartitions.code();
 fn enable_registry(world: &mut World) {
     let mut record = world.image.broker(NodeId(1)).unwrap().to_record();
     let name = "ottla.service.registry".to_owned();
-    record.features.push(BrokerFeature { name, min_supported_version: 0, max_supported_version: 1 });
+    record.features.push(BrokerFeature {
+        name,
+        min_supported_version: 0,
+        max_supported_version: 1,
+    });
     world.apply(&[Batch::new(vec![record.into()])]);
 }
 
