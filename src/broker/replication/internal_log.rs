@@ -11,6 +11,11 @@ use crate::{
     log::{self, LogError, Origin},
 };
 
+/// How large one change of a coordinator may be, unless `max.message.bytes` allows more. A classic
+/// group is a single record with the subscriptions of all members.
+// Differs from Kafka, in which a group cannot outgrow `max.message.bytes`.
+const CHANGE_MAX_BYTES: usize = 16 << 20;
+
 /// One leadership of this node over a partition of an internal topic.
 #[derive(Debug)]
 pub(crate) struct InternalLog {
@@ -59,7 +64,13 @@ impl InternalLog {
 
 impl ShardLog for InternalLog {
     fn max_batch_bytes(&self) -> usize {
-        usize::try_from(self.partition.config().max_message_bytes).unwrap_or(0)
+        let config = self.partition.config();
+        usize::try_from(config.max_message_bytes.min(config.segment_bytes)).unwrap_or(0)
+    }
+
+    fn max_change_bytes(&self) -> usize {
+        let segment_bytes = usize::try_from(self.partition.config().segment_bytes).unwrap_or(0);
+        self.max_batch_bytes().max(CHANGE_MAX_BYTES.min(segment_bytes))
     }
 
     fn append(&self, batch: Bytes) -> BoxFuture<'_, Result<(), coordinator::AppendError>> {
@@ -72,7 +83,7 @@ impl ShardLog for InternalLog {
     ) -> BoxFuture<'_, Result<(), coordinator::AppendError>> {
         Box::pin(async move {
             self.check().map_err(|_| coordinator::AppendError::NotLeader)?;
-            let limit = self.max_batch_bytes();
+            let limit = self.max_change_bytes();
             if batches.iter().any(|batch| batch.len() > limit) {
                 return Err(coordinator::AppendError::TooLarge);
             }

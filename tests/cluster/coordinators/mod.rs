@@ -2,6 +2,7 @@
 
 pub(crate) mod consumer_groups;
 pub(crate) mod groups;
+pub(crate) mod large_groups;
 pub(crate) mod recreated_topics;
 pub(crate) mod share_dead_letters;
 pub(crate) mod share_delivery;

@@ -55,9 +55,14 @@ pub trait ShardLog: Send + Sync + 'static {
     /// Where the leadership has passed or the log cannot be read.
     fn read(&self, from: Offset, max_bytes: usize) -> BoxFuture<'_, Result<Bytes, ReadError>>;
 
-    /// How long a batch may be now: the topic's `max.message.bytes`.
+    /// The size up to which changes share a batch.
     fn max_batch_bytes(&self) -> usize {
         1_048_588
+    }
+
+    /// The size of the largest batch that the log accepts, which then has a single change.
+    fn max_change_bytes(&self) -> usize {
+        self.max_batch_bytes()
     }
 
     /// Whether this node does not hear for now if others lead the partition: what it knows may be out of
@@ -76,7 +81,7 @@ pub enum AppendError {
     /// Refused before it was written: fewer replicas are in sync than the topic asks for.
     #[error("not enough replicas are in sync")]
     NotEnoughReplicas,
-    /// Refused before it was written: over `max.message.bytes`.
+    /// Refused before it was written: over [`ShardLog::max_change_bytes`].
     #[error("the batch is larger than the topic allows")]
     TooLarge,
     /// The log directory failed; the batch may be in the log.

@@ -7,6 +7,7 @@ use std::{collections::VecDeque, mem, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use ottla_core::protocol::batch::Marker;
+use tracing::warn;
 
 use super::{
     AppendError, Effects, Failure, Now, Record, Shard, Source, Token, batches, shard::Atom,
@@ -71,25 +72,35 @@ pub(crate) struct Pipeline<S: Shard> {
     in_flight: Vec<Chunk<S>>,
     waiting: VecDeque<Chunk<S>>,
     out: Vec<Reply<S>>,
+    /// Changes share a batch up to this size.
     max_batch_bytes: usize,
+    /// A larger change than the above gets its own batch, up to this size.
+    max_change_bytes: usize,
 }
 
 impl<S: Shard> Pipeline<S> {
-    /// A pipeline for a shard whose log has been replayed, with batches up to `max_batch_bytes`.
-    pub(crate) fn new(mut shard: S, max_batch_bytes: usize, now: Now) -> Self {
+    /// A pipeline for a shard whose log has been replayed, with the limits of
+    /// [`set_limits`](Self::set_limits).
+    pub(crate) fn new(
+        mut shard: S,
+        max_batch_bytes: usize,
+        max_change_bytes: usize,
+        now: Now,
+    ) -> Self {
         let settled = shard.checkpoint();
         shard.committed(&settled);
         let mut effects = Effects::new();
         shard.loaded(now, &mut effects);
         let (waiting, out) = (VecDeque::new(), vec![]);
-        let mut this = Self { shard, settled, in_flight: vec![], waiting, out, max_batch_bytes };
+        let mut this = Self { shard, settled, in_flight: vec![], waiting, out, max_batch_bytes, max_change_bytes };
         this.absorb(effects, now);
         this
     }
 
-    /// Decides on batches up to this from now on.
-    pub(crate) const fn set_max_batch_bytes(&mut self, bytes: usize) {
-        self.max_batch_bytes = bytes;
+    /// Sets the size up to which changes share a batch, and that of the largest single change.
+    pub(crate) const fn set_limits(&mut self, max_batch_bytes: usize, max_change_bytes: usize) {
+        self.max_batch_bytes = max_batch_bytes;
+        self.max_change_bytes = max_change_bytes;
     }
 
     /// The shard, to look at.
@@ -244,9 +255,18 @@ impl<S: Shard> Pipeline<S> {
 
     fn absorb(&mut self, mut effects: Effects<S>, now: Now) {
         self.out.append(&mut effects.immediate);
-        let fits =
-            |atom: &Atom<_>| BATCH_HEADER_BYTES + size_bytes(&atom.records) <= self.max_batch_bytes;
-        if !effects.atoms.iter().all(fits) {
+        let limit = self.max_change_bytes;
+        let batch_bytes = |records: &[Record]| BATCH_HEADER_BYTES + size_bytes(records);
+        if let Some(atom) = effects.atoms.iter().find(|atom| batch_bytes(&atom.records) > limit) {
+            let id = atom.records.first().and_then(subject).unwrap_or_default();
+            let bytes = batch_bytes(&atom.records);
+            warn!(
+                id,
+                bytes,
+                limit,
+                "rejected a change of a group or transaction that is too large to store; split it, \
+                 or raise max.message.bytes and segment.bytes of the coordinator's topic"
+            );
             let failure = AppendError::TooLarge.response_error();
             let failed = effects.replies.into_iter().map(|(token, _)| (token, Err(failure)));
             self.out.extend(failed);
@@ -304,4 +324,10 @@ fn size_bytes(records: &[Record]) -> usize {
         RECORD_OVERHEAD_BYTES + record.key.len() + record.value.as_ref().map_or(0, Bytes::len)
     });
     sizes.sum()
+}
+
+/// The group or transactional ID of a record. Every key starts with a version and that string.
+fn subject(record: &Record) -> Option<&str> {
+    let (length, rest) = record.key.get(2..)?.split_first_chunk::<2>()?;
+    std::str::from_utf8(rest.get(..usize::from(u16::from_be_bytes(*length)))?).ok()
 }

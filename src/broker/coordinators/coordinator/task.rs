@@ -108,14 +108,14 @@ impl<S: Shard> Task<S> {
 
     async fn serve(&mut self, mut shard: S) -> End {
         let (log, now) = (Arc::clone(&self.log), self.checked_now(&mut shard));
-        let mut pipeline = Pipeline::new(shard, log.max_batch_bytes(), now);
+        let mut pipeline = Pipeline::new(shard, log.max_batch_bytes(), log.max_change_bytes(), now);
         let mut waiting = Waiting::default();
         let mut append: Option<BoxFuture<'_, Result<(), AppendError>>> = None;
         let mut effects = FuturesUnordered::new();
         self.apply_metadata(&mut pipeline);
         self.stage.set(Stage::Active);
         let (end, failure) = loop {
-            pipeline.set_max_batch_bytes(log.max_batch_bytes());
+            pipeline.set_limits(log.max_batch_bytes(), log.max_change_bytes());
             if append.is_none()
                 && let Some(batches) = pipeline.take_append(self.clock.wall_ms())
             {

@@ -98,7 +98,7 @@ impl Sim {
         for record in &self.log {
             shard.replay(record, Source { transaction: None }).unwrap();
         }
-        let mut pipeline = Pipeline::new(shard, 1 << 20, self.now());
+        let mut pipeline = Pipeline::new(shard, 1 << 20, 2 << 20, self.now());
         pipeline.metadata_changed(&self.image, self.now());
         self.pipeline = Some(pipeline);
         self.settle();

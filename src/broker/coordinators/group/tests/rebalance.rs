@@ -1,6 +1,7 @@
 //! Members that come, go, vanish and change their minds.
 
 use super::*;
+use crate::captured_logs::CapturedLogs;
 
 #[test]
 fn members_that_join_within_the_delay_share_the_first_generation() {
@@ -280,4 +281,23 @@ fn a_group_comes_back_with_its_members_after_a_restart() {
     }
     sim.advance(10_000);
     assert_eq!(sim.state(), "Empty", "sessions count again from the restart");
+}
+
+#[test]
+fn a_group_may_outgrow_a_batch_and_is_logged_if_it_exceeds_the_limit() {
+    let logs = CapturedLogs::warnings_of("ottla_broker");
+    for (bytes, error) in [(3 << 19, 0), (3 << 20, code(ResponseError::UnknownServerError))] {
+        assert_eq!(logs.text(), "");
+        let mut sim = Sim::new();
+        let (id, join) = sim.enter(Join::dynamic());
+        sim.advance(10_000);
+        let generation = sim.joined(join).generation_id;
+        let assignment = "x".repeat(bytes);
+        let sync = sim.sync(&id, generation, &[(id.as_str(), assignment.as_str())]);
+        assert_eq!(sim.synced(sync).error_code, error);
+        sim.restart();
+        assert_eq!(sim.state() == "Stable", error == 0);
+    }
+    let text = logs.text();
+    assert!(text.contains(r#"id="g" bytes=314"#) && text.contains("max.message.bytes"), "{text}");
 }

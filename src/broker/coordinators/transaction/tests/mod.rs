@@ -51,7 +51,7 @@ fn load(
         shard.replay(record, Source { transaction: None }).unwrap();
     }
     shard.set_clock_trusted(is_clock_trusted);
-    Pipeline::new(shard, 1 << 20, now)
+    Pipeline::new(shard, 1 << 20, 1 << 20, now)
 }
 
 fn partitions(indexes: &[i32]) -> Partitions {

@@ -86,7 +86,7 @@ impl Log {
             shard.replay(record, Source { transaction: None }).unwrap();
         }
         shard.set_next_offset(Offset(self.records.len() as i64));
-        let mut pipeline = Pipeline::new(shard, 1 << 20, now);
+        let mut pipeline = Pipeline::new(shard, 1 << 20, 1 << 20, now);
         pipeline.metadata_changed(&image(), now);
         pipeline
     }
