@@ -215,8 +215,9 @@ impl Partition {
             warn!(
                 log = log.name(), from = %removed.start, end = %removed.end,
                 committed = loss.committed, acknowledged = loss.acknowledged, unknown = loss.unknown,
-                "truncating acknowledged records that the leader lacks; acks=1 loses them in a \
-                 failover, and committed ones go only after an unclean election or compaction"
+                "truncating records that the leader lacks and that may have been acknowledged; \
+                 acks=1 loses them in a failover, and committed ones go only after an unclean \
+                 election or compaction"
             );
         }
     }
