@@ -1,6 +1,6 @@
 //! Validates a member's acknowledgements for one partition, and applies all of them or none.
 
-use std::ops::Range;
+use std::{ops::Range, sync::Arc};
 
 use ottla_core::protocol::ResponseError;
 
@@ -31,7 +31,7 @@ impl AckError {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+pub(super) enum Kind {
     Gap,
     Accept,
     Release,
@@ -86,6 +86,7 @@ impl Acknowledgements {
 
 impl SharePartition {
     /// Applies acknowledgements. Offsets below the start offset are finished, and are ignored.
+    /// The retry of one whose write failed changes nothing, and waits for the next write.
     ///
     /// Returns whether the member must wait for the next write from [`Self::poll_write`].
     pub(crate) fn acknowledge(
@@ -101,6 +102,14 @@ impl SharePartition {
         for (offsets, kind) in &acknowledgements.0 {
             needs_write |= *kind != Kind::Renew && offsets.end > self.stored_start;
             self.spans.update(offsets.clone(), |span| {
+                let holder = match &span.state {
+                    State::Acquired { member: holder, .. } if **holder == *member => holder,
+                    _ => return,
+                };
+                if *kind != Kind::Renew {
+                    let offsets = span.first..span.end;
+                    self.receipts.handle_acknowledged(Arc::clone(holder), offsets, *kind);
+                }
                 let event = match kind {
                     Kind::Gap => return span.change(State::Archived),
                     Kind::Accept => {
@@ -151,8 +160,10 @@ impl SharePartition {
             return Err(if start == end { AckError::NotHeld } else { AckError::Undelivered });
         }
         for span in self.spans.overlapping(offsets.clone()) {
-            if !matches!(&span.state, State::Acquired { member: holder, .. } if **holder == *member)
-            {
+            let is_held =
+                matches!(&span.state, State::Acquired { member: holder, .. } if **holder == *member);
+            let part = span.first.max(offsets.start)..span.end.min(offsets.end);
+            if !is_held && !self.receipts.covers(member, part, kind) {
                 return Err(AckError::NotHeld);
             }
             if kind == Kind::Renew && !self.settings.allows_renewal {

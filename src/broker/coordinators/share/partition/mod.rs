@@ -17,6 +17,7 @@
 mod acknowledge;
 mod acquire;
 mod backlog;
+mod receipts;
 #[cfg(test)]
 mod simulation;
 mod spans;
@@ -25,11 +26,14 @@ mod tests;
 
 use std::ops::Range;
 
-use self::spans::{Durability, Span, Spans, State};
 pub(crate) use self::{
     acknowledge::{AckError, Acknowledgements},
     acquire::{Acquire, AcquiredRange, LogBatch},
     backlog::BACKLOG_RANGES,
+};
+use self::{
+    receipts::Receipts,
+    spans::{Durability, Span, Spans, State},
 };
 use super::{Bug, DeliveryState, StateBatch, StoredState};
 
@@ -103,6 +107,7 @@ pub(crate) struct SharePartition {
     state_epoch: i32,
     leader_epoch: i32,
     spans: Spans,
+    receipts: Receipts,
     log_start: i64,
     /// The start offset of the last committed write, or -1.
     stored_start: i64,
@@ -153,6 +158,7 @@ impl SharePartition {
             state_epoch: stored.state_epoch,
             leader_epoch,
             spans,
+            receipts: Receipts::default(),
             log_start: 0,
             stored_start: stored.start_offset,
             writing: None,
@@ -198,7 +204,7 @@ impl SharePartition {
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.spans.memory_bytes()
+        self.spans.memory_bytes() + self.receipts.memory_bytes()
     }
 
     /// When the next lock expires.
@@ -252,6 +258,7 @@ impl SharePartition {
         if is_committed {
             self.stored_start = start;
         }
+        self.receipts.handle_write(is_committed, self.spans.start());
         self.is_failing = !is_committed;
         self.is_dirty |= self.is_failing;
         self.settle();
@@ -277,6 +284,7 @@ impl SharePartition {
 
     /// Takes back the records of a member whose session has ended. Returns whether it held any.
     pub(crate) fn release(&mut self, member: &str) -> bool {
+        self.receipts.handle_session_ended(member);
         self.take_back(|holder, _| holder == member) > 0
     }
 
@@ -324,6 +332,7 @@ impl SharePartition {
             });
         }
         (self.is_dirty, self.writing) = (false, Some(self.spans.start()));
+        self.receipts.handle_write_started();
         let finished = self.spans.count(State::is_finished);
         Some(StoredState {
             state_epoch: self.state_epoch,

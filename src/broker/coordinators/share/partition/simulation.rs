@@ -246,14 +246,19 @@ impl World {
         let typed: Vec<_> = typed.collect();
         let batches = typed.iter().map(|(offset, kind)| (*offset, *offset, &kind[..]));
         let parsed = Acknowledgements::parse(batches, true).unwrap();
+        let start = self.leader.core.spans.start();
         let Ok(needs_write) = self.leader.core.acknowledge(member, &parsed, self.now_ms) else {
             return assert!(has_stray, "the holder was rejected");
         };
-        if offsets.iter().any(|offset| self.leader.held.contains_key(offset)) {
+        if offsets.iter().any(|offset| *offset >= start) {
             let own = self.leader.held.values_mut().filter(|(holder, _)| *holder == member);
             own.for_each(|(_, lock)| lock.silent_ms = 0);
         }
         for (offset, [kind]) in typed {
+            // Another member may hold a record by the time that its release is retried.
+            if kind == RELEASE && self.leader.held.get(&offset).is_some_and(|it| it.0 != member) {
+                continue;
+            }
             let lock = self.leader.held.remove(&offset);
             assert!(lock.is_none_or(|(holder, _)| holder == member));
             match kind {

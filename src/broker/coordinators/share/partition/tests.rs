@@ -398,3 +398,26 @@ fn a_full_backlog_stops_delivery_until_its_timeout_and_then_loses_its_oldest_let
     assert_eq!(it.core.poll_overflow(1_000), [0..1, 2..3]);
     assert_eq!((it.fetch("a", 4), it.core.pending_dead_letters()), (vec![(8, 11, 1)], 2));
 }
+
+#[test]
+fn only_an_acknowledgement_whose_write_failed_can_be_repeated() {
+    let mut it = Fixture::new(SETTINGS, 1, 7);
+    it.fetch("a", 7);
+    it.ack("a", 6, 6, ACCEPT);
+    let failed = [ACCEPT, ACCEPT, RELEASE, REJECT];
+    assert_eq!(it.try_ack("a", &[(1, 4, &failed)]), Ok(true));
+    assert!(it.core.poll_write().is_some());
+    it.core.handle_write(false);
+    assert_eq!(it.try_ack("a", &[(1, 4, &failed)]), Ok(true));
+    it.commit();
+    assert_eq!(it.fetch("b", 7), [(3, 3, 2)]);
+
+    // A client merges its retry with newer acknowledgements.
+    let merged = [ACCEPT, ACCEPT, RELEASE, REJECT, ACCEPT];
+    assert_eq!(it.try_ack("a", &[(1, 5, &merged)]), Ok(true));
+    assert_eq!(it.commit().batches, stored(0, &[(5, 5, DeliveryState::Acknowledged, 1)]).batches);
+    assert_eq!((it.core.in_flight(), it.core.poll_counts().of(Event::Accepted)), (2, 4));
+    for (member, offset, kind) in [("b", 1, ACCEPT), ("a", 1, REJECT), ("a", 6, ACCEPT)] {
+        assert_eq!(it.try_ack(member, &[(offset, offset, &[kind])]), Err(AckError::NotHeld));
+    }
+}
