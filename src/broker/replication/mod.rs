@@ -23,6 +23,7 @@ pub mod follower;
 mod held_requests;
 mod internal_log;
 pub(crate) mod io;
+mod isr_log;
 pub mod isr_request;
 pub mod leader;
 mod manager;

@@ -91,6 +91,7 @@ pub(super) fn replica_in(
         misfits: LogLimit::default(),
         full_disks: LogLimit::default(),
         questions: IsrQuestions::default(),
+        isr_log: Default::default(),
         upstreams: Upstreams::new(nowhere(), Throttles::new(&Metrics::new())),
         throttles: Throttles::new(&Metrics::new()),
         out_of_touch: false.into(),

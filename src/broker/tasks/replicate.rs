@@ -28,6 +28,8 @@ pub(crate) fn start(cluster: &Cluster, partitions: &Arc<Partitions>, tasks: &mut
     }));
     let manager = Arc::clone(partitions);
     tasks.spawn(async move { manager.keep_deadlines().await });
+    let manager = Arc::clone(partitions);
+    tasks.spawn(async move { manager.log_isr_changes().await });
     let (manager, controllers) = (Arc::clone(partitions), cluster.controllers());
     tasks.spawn(async move {
         let send = |request| alter_partition(controllers.clone(), request).boxed();

@@ -13,7 +13,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ottla_core::base::{BrokerEpoch, NodeId};
 
-use super::{AlterError, AlterPartition, Bug, Follower, Leader, slow_replicas::SlowBug};
+use super::{
+    AlterError, AlterPartition, Bug, Follower, Leader, Registration, slow_replicas::SlowBug,
+};
+
+/// Why a replica left the ISR, or that it joined.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum IsrChange {
+    /// Its node stops or is fenced, or the replica is offline or reassigned.
+    Inactive,
+    Disconnected,
+    Lagging,
+    Slow,
+    Joined,
+}
 
 /// A change of the ISR under way.
 #[derive(Debug)]
@@ -104,6 +117,25 @@ impl Leader {
             pending.state == (State::Answered { is_granted: true })
                 && !pending.isr.contains_key(&self.config.node)
         })
+    }
+
+    /// How `next` changes the ISR. Call it before [`Self::handle_registration`].
+    pub(crate) fn isr_changes(&self, next: &Registration) -> Vec<(NodeId, IsrChange)> {
+        let change = |node: &NodeId| match self.followers.get(node) {
+            _ if next.isr.contains(node) => IsrChange::Joined,
+            _ if !next.active.contains_key(node) => IsrChange::Inactive,
+            Some(follower) if follower.session.is_none() => IsrChange::Disconnected,
+            Some(follower) if self.lags(follower) => IsrChange::Lagging,
+            _ => IsrChange::Slow,
+        };
+        let changed = self.registration.isr.symmetric_difference(&next.isr);
+        changed.map(|node| (*node, change(node))).collect()
+    }
+
+    /// Whether this leader is slow, and has requested an ISR without itself.
+    pub(crate) fn resigns_as_slow(&self) -> bool {
+        self.pace.is_slow(self.now_ms)
+            && self.pending.as_ref().is_some_and(|it| !it.isr.contains_key(&self.config.node))
     }
 
     pub(super) fn next_question_ms(&self) -> Option<u64> {

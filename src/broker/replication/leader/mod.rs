@@ -38,7 +38,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ottla_core::base::{BrokerEpoch, LeaderEpoch, NodeId, Offset, Planted};
 
 pub use self::registration::{AlterError, AlterPartition, Registration};
-pub(crate) use self::slow_replicas::SlowPolicy;
+pub(crate) use self::{isr::IsrChange, slow_replicas::SlowPolicy};
 use self::{
     invariants::Checked,
     isr::Pending,

@@ -20,6 +20,7 @@ struct Run {
     write_interval_ms: u64,
     /// Each requested ISR, with the time of the request.
     requests: Vec<(u64, Vec<u32>)>,
+    changes: Vec<(NodeId, IsrChange)>,
 }
 
 impl Run {
@@ -62,6 +63,7 @@ impl Run {
             unacknowledged: vec![VecDeque::new(); nodes.len()],
             write_interval_ms: 10,
             requests: Vec::new(),
+            changes: Vec::new(),
         }
     }
 
@@ -119,6 +121,7 @@ impl Run {
         if isr.contains(&NodeId(1)) {
             let partition_epoch = PartitionEpoch(asked.partition_epoch.0 + 1);
             let next = Registration { partition_epoch, isr, ..self.leader.registration().clone() };
+            self.changes.extend(self.leader.isr_changes(&next));
             self.leader.handle_registration(next, self.now_ms);
         }
     }
@@ -144,6 +147,7 @@ fn a_slow_or_hung_follower_leaves_holds_no_commit_and_returns_when_it_keeps_up()
         assert_eq!(run.leader.slow_followers().collect::<Vec<_>>(), [NodeId(3)]);
         assert_eq!(run.run(&[2, 2, 2], 2_500).isrs(), [&[1, 2][..], &[1, 2, 3]], "{latency_ms}");
         assert_eq!(run.leader.slow_followers().count(), 0);
+        assert_eq!(run.changes, [(NodeId(3), IsrChange::Slow), (NodeId(3), IsrChange::Joined)]);
     }
 }
 
@@ -160,7 +164,7 @@ fn a_single_write_is_enough_to_find_a_hung_follower() {
 fn a_slow_leader_resigns() {
     let mut run = Run::new(3, 2);
     assert_eq!(run.run(&[400, 2, 2], 2_000).isrs(), [[2, 3]]);
-    assert!(run.leader.has_resigned());
+    assert!(run.leader.has_resigned() && run.leader.resigns_as_slow());
 }
 
 #[test]
@@ -187,6 +191,7 @@ fn a_distant_follower_stays_and_the_rule_can_be_turned_off() {
     run.leader.set_slow_policy(SlowPolicy::OFF);
     assert!(run.run(&[2, 2, HUNG], 29_000).requests.is_empty());
     assert_eq!(run.run(&[2, 2, HUNG], 2_000).isrs(), [[1, 2]]);
+    assert_eq!(run.changes, [(NodeId(3), IsrChange::Lagging)]);
 }
 
 #[test]

@@ -141,6 +141,7 @@ impl Partitions {
             tier_reader: Default::default(),
             missing_store: LogLimit::default(),
             questions: IsrQuestions::default(),
+            isr_log: Default::default(),
             upstreams: Upstreams::new(Arc::clone(&config.opener), Arc::clone(&throttles)),
             throttles,
             out_of_touch: AtomicBool::new(false),

@@ -78,6 +78,7 @@ use super::{
     alter::IsrQuestions,
     deadlines::Deadlines,
     io::{BacklogShare, DirectoryIo},
+    isr_log::IsrLog,
     leader::{FollowerStatus, Leader, Registration, SlowPolicy},
     rejections::Rejections,
     streams::{Downstream, Upstreams},
@@ -228,6 +229,7 @@ pub(super) struct Shared {
     /// Followers that lack disk space.
     pub(super) full_disks: LogLimit,
     pub(super) questions: IsrQuestions,
+    pub(super) isr_log: IsrLog,
     pub(super) upstreams: Upstreams,
     pub(super) throttles: Arc<Throttles>,
     /// The controller has not answered this node for a while.

@@ -1,9 +1,6 @@
 //! What the metadata has a replica do, and how it comes from one role to another.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use ottla_core::{
     base::{BrokerEpoch, LeaderEpoch, NodeId, Planted},
@@ -16,7 +13,7 @@ use tracing::warn;
 use super::{Inner, Partition, Shared, following::Following, leading::Leading};
 use crate::replication::{
     AppendError, Bug,
-    leader::{self, Leader, LeaderConfig, Registration},
+    leader::{self, IsrChange, Leader, LeaderConfig, Registration},
     rejections::IN_FLIGHT_MS,
     subscription::Refusal,
     tail::Tail,
@@ -99,6 +96,9 @@ impl Partition {
             }
         };
         if !inner.leads_on(&assignment) {
+            if inner.role.leader().is_some_and(Leader::resigns_as_slow) {
+                self.report_isr_change(self.shared.node, IsrChange::Slow);
+            }
             self.retire(&mut inner);
         }
         inner.next_role = Some(assignment);
@@ -129,7 +129,9 @@ impl Partition {
             {
                 leading.balanced = balanced;
                 leading.core.set_adding(&inner.standing.adding);
-                self.count_isr(&leading.core.registration().isr, &registration.isr);
+                for (node, change) in leading.core.isr_changes(&registration) {
+                    self.report_isr_change(node, change);
+                }
                 leading.core.handle_registration(registration, now_ms);
                 self.lead_on(inner);
                 None
@@ -145,10 +147,12 @@ impl Partition {
         }
     }
 
-    fn count_isr(&self, before: &BTreeSet<NodeId>, after: &BTreeSet<NodeId>) {
-        let metrics = &self.shared.metrics;
-        metrics.isr_shrinks.increment(before.difference(after).count() as u64);
-        metrics.isr_expands.increment(after.difference(before).count() as u64);
+    fn report_isr_change(&self, node: NodeId, change: IsrChange) {
+        let Shared { metrics, isr_log, .. } = &*self.shared;
+        let joined = change == IsrChange::Joined;
+        let counter = if joined { &metrics.isr_expands } else { &metrics.isr_shrinks };
+        counter.increment(1);
+        isr_log.record(node, change, &self.topic, self.id.partition);
     }
 
     /// Ends the role, and fails the requests that wait for it.

@@ -25,6 +25,28 @@ async fn a_replica_in_an_offline_directory_may_not_be_in_sync() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_leaves_the_isr_is_logged_with_its_cause() {
+    let topic = TopicId(uuid::Uuid::from_u128(7));
+    let at = TopicPartition { topic, partition: PartitionIndex(0) };
+    let other = RegisterBrokerRecord { broker_id: 2, ..RegisterBrokerRecord::default() };
+    let mut grown = PartitionChangeRecord::new(at);
+    grown.replicas = Some([NODE, NodeId(2)].into_iter().collect());
+    grown.isr.clone_from(&grown.replicas);
+    grown.directories = Some([directory::UNASSIGNED; 2].into_iter().collect());
+    let image = image(topic, 1).apply(2, &Batch::new(vec![other.into(), grown.into()])).0;
+    let partitions = opened(&[SimDir::named("-a")], &image).await;
+
+    let logs = CapturedLogs::warnings_of("ottla_broker");
+    let mut shrunk = PartitionChangeRecord::new(at);
+    shrunk.isr = Some([NODE].into_iter().collect());
+    let (later, delta) = image.apply(3, &Batch::new(vec![shrunk.into()]));
+    partitions.apply(&later, &delta).await.unwrap();
+    time::timeout(Duration::from_secs(2), partitions.log_isr_changes()).await.unwrap_err();
+    let text = logs.text();
+    assert!(text.contains("is not connected") && text.contains("node=2 partitions=1"), "{text}");
+}
+
 /// An answer to a question about the ISR of the one partition.
 fn answered(request: &AlterPartitionRequest, code: i16) -> AlterPartitionResponse {
     let topic = &request.topics[0];
