@@ -7,6 +7,7 @@
 #![expect(clippy::disallowed_methods, reason = "waits for a real reader, and is never simulated")]
 
 mod escape;
+mod limit;
 mod queue;
 #[cfg(test)]
 mod tests;
@@ -26,13 +27,18 @@ use std::{
 use tracing::{Level, Metadata, Subscriber};
 use tracing_subscriber::{
     Layer,
-    fmt::{self, MakeWriter},
+    fmt::{
+        self, MakeWriter,
+        format::Writer,
+        time::{FormatTime as _, SystemTime},
+    },
     registry::LookupSpan,
 };
 
 pub use self::escape::EscapedFields;
 use self::{
     escape::{Escaped, EscapedJson},
+    limit::Limited,
     queue::{Class, Queue},
 };
 
@@ -93,9 +99,29 @@ where
     IS_JSON.store(is_json, Relaxed);
     let lines = fmt::layer().with_writer(writer);
     if is_json {
-        lines.json().flatten_event(true).map_event_format(EscapedJson).boxed()
+        let lines = lines.json().flatten_event(true);
+        lines.map_event_format(|format| Limited::new(EscapedJson(format), true)).boxed()
     } else {
-        lines.fmt_fields(EscapedFields).with_ansi(io::stderr().is_terminal()).boxed()
+        let lines = lines.fmt_fields(EscapedFields).with_ansi(io::stderr().is_terminal());
+        lines.map_event_format(|format| Limited::new(format, false)).boxed()
+    }
+}
+
+/// A warning about the log itself. An event could be filtered, limited or dropped.
+fn notice(is_json: bool, message: &str, counts: &[(&str, u64)]) -> String {
+    let (mut time, target) = (String::new(), env!("CARGO_CRATE_NAME"));
+    let _ = SystemTime.format_time(&mut Writer::new(&mut time));
+    let field = |(name, count): &(&str, u64)| {
+        if is_json { format!("\"{name}\":{count},") } else { format!(" {name}={count}") }
+    };
+    let fields: String = counts.iter().map(field).collect();
+    if is_json {
+        format!(
+            "{{\"timestamp\":\"{time}\",\"level\":\"WARN\",\"message\":\"{message}\",\
+             {fields}\"target\":\"{target}\"}}\n"
+        )
+    } else {
+        format!("{time}  WARN {target}: {message}{fields}\n")
     }
 }
 

@@ -16,10 +16,6 @@ use std::{
 };
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
-use tracing_subscriber::fmt::{
-    format::Writer,
-    time::{FormatTime as _, SystemTime},
-};
 
 /// The bound of each [`Class`].
 pub(crate) const MAX_BYTES: [usize; 5] = [4 << 20, 1 << 20, 8 << 20, 16 << 20, 1 << 20];
@@ -235,17 +231,9 @@ impl<W: FnMut(&[u8]) -> io::Result<usize>> Stream<W> {
     }
 }
 
-/// The line that reports dropped lines. An event could be filtered or dropped itself.
+/// The line that reports dropped lines.
 fn report(lines: u64, audit: u64) -> String {
     const MESSAGE: &str = "dropped log lines; check the reader of standard error";
-    let (mut time, target) = (String::new(), env!("CARGO_CRATE_NAME"));
-    let _ = SystemTime.format_time(&mut Writer::new(&mut time));
-    if crate::IS_JSON.load(Relaxed) {
-        format!(
-            "{{\"timestamp\":\"{time}\",\"level\":\"WARN\",\"message\":\"{MESSAGE}\",\
-             \"lines\":{lines},\"audit_lines\":{audit},\"target\":\"{target}\"}}\n"
-        )
-    } else {
-        format!("{time}  WARN {target}: {MESSAGE} lines={lines} audit_lines={audit}\n")
-    }
+    let counts = [("lines", lines), ("audit_lines", audit)];
+    crate::notice(crate::IS_JSON.load(Relaxed), MESSAGE, &counts)
 }

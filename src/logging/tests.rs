@@ -190,6 +190,28 @@ fn other_text_keeps_the_default_format() {
     assert_eq!(log(text, |output| lines(output).fmt_fields(EscapedFields).boxed()), default);
 }
 
+#[test]
+fn a_flood_of_one_warning_is_limited_and_hides_no_other_line() {
+    for is_json in [false, true] {
+        let output = Arc::new(Captured::default());
+        let subscriber = tracing_subscriber::registry().with(layer(is_json, Arc::clone(&output)));
+        tracing::subscriber::with_default(subscriber, || {
+            for number in 0..1_000 {
+                tracing::warn!(number, "flood");
+                tracing::warn!(name: AUDIT_EVENT, "denied");
+                tracing::error!("broken");
+            }
+            tracing::warn!("another");
+        });
+        let text = output.text();
+        let count = |word: &str| text.matches(word).count();
+        assert!((limit::BURST as usize..200).contains(&count("flood")), "{}", count("flood"));
+        assert_eq!(["denied", "broken", "another"].map(count), [1_000, 1_000, 1]);
+        let line = text.lines().find(|line| line.contains("suppressed")).unwrap();
+        assert_eq!(serde_json::from_str::<serde_json::Value>(line).is_ok(), is_json, "{line}");
+    }
+}
+
 const IN_CHILD: &str = "OTTLA_TEST_LOG_CHILD";
 /// More than a pipe holds.
 const CHILD_LINES: usize = 2_000;

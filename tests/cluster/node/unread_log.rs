@@ -282,9 +282,10 @@ fn a_worker_and_a_sql_server_serve_count_and_stop() {
     let (dir, ports) = (TempDir::new().unwrap(), Ports::reserve());
     let dir = dir.path();
     let cluster = Cluster::start(&binary("ottla"), dir, 1);
-    // Each unknown key is logged, and the escape of a control character has four bytes.
-    let keys =
-        (0..FLOOD_LINES).map(|key| format!("key.{key}.{}=1\n", "\x01".repeat(LINE_BYTES / 4)));
+    // Each unknown key is logged, and the escape of a control character has four bytes. With lines
+    // of four times the size, the flood stays within the limit on one kind of warning.
+    let (lines, line_bytes) = (FLOOD_LINES / 4, 4 * LINE_BYTES);
+    let keys = (0..lines).map(|key| format!("key.{key}.{}=1\n", "\x01".repeat(line_bytes / 4)));
     let server = format!("bootstrap.servers=127.0.0.1:{}\n", cluster.ports().kafka);
     fs::write(dir.join("flood.properties"), keys.chain([server]).collect::<String>()).unwrap();
     let start = |(name, port, route)| {
@@ -301,7 +302,7 @@ fn a_worker_and_a_sql_server_serve_count_and_stop() {
             (200, _) => Ok(()),
             (_, body) => Err(body),
         });
-        assert!(dropped(*port) >= FLOOD_LINES - 1 - QUEUE_BYTES / LINE_BYTES);
+        assert!(dropped(*port) >= lines - 1 - QUEUE_BYTES / line_bytes);
         service.terminate();
     }
     assert_eq!(services.each_mut().map(|(service, ..)| service.exit_code()), [Some(0); 2]);
