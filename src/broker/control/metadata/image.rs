@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
-use imbl::{OrdMap, OrdSet};
+use imbl::{OrdMap, OrdSet, ordmap::DiffItem};
 use ottla_core::{
     base::{
         BrokerEpoch, ClusterId, DirectoryId, LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex,
@@ -386,6 +386,19 @@ impl MetadataImage {
     /// them. It can be false for images with equal topics.
     pub(crate) fn has_same_topics(&self, other: &Self) -> bool {
         self.topic_ids.ptr_eq(&other.topic_ids)
+    }
+
+    /// The names of the topics that were created, deleted or replaced since `earlier`. It skips what
+    /// the images share.
+    pub(crate) fn changed_topics<'a>(
+        &'a self,
+        earlier: &'a Self,
+    ) -> impl Iterator<Item = &'a Arc<str>> {
+        earlier.topic_ids.diff(&self.topic_ids).map(|change| match change {
+            DiffItem::Add(name, _)
+            | DiffItem::Remove(name, _)
+            | DiffItem::Update { new: (name, _), .. } => name,
+        })
     }
 
     /// The index of the last entry folded in; 0 before the first.

@@ -8,6 +8,7 @@ use ottla_core::{
 };
 use tracing::warn;
 
+use super::topic_changes::TopicChanges;
 use crate::{
     control::metadata::{ConfigResource, ConfigResourceType, MetadataImage},
     coordinators::group::{Str, assignor::Assignor},
@@ -76,6 +77,7 @@ pub(in crate::coordinators::group) struct Environment {
     pub(super) image: Arc<MetadataImage>,
     /// The index of the last image in which topics were created or deleted. `None` before the first.
     pub(in crate::coordinators::group) topics_version: Option<u64>,
+    pub(super) topic_changes: TopicChanges,
     /// The groups, of any type, whose metadata hash is known to match `image`.
     pub(in crate::coordinators::group) up_to_date: BTreeSet<Str>,
 }
@@ -85,8 +87,13 @@ impl Environment {
         self.settings = settings;
     }
 
-    pub(super) fn set_image(&mut self, image: &Arc<MetadataImage>) {
+    pub(super) fn set_image(&mut self, image: &Arc<MetadataImage>, now_ms: i64) {
         let has_new_topics = self.topics_version.is_none() || !image.has_same_topics(&self.image);
+        if self.topics_version.is_none() {
+            self.topic_changes = TopicChanges::starting_at(image.applied_index());
+        } else if has_new_topics {
+            self.topic_changes.record(&self.image, image, now_ms);
+        }
         if has_new_topics {
             self.topics_version = Some(image.applied_index());
         }

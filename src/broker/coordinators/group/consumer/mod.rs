@@ -27,6 +27,7 @@ mod request;
 mod size;
 mod state;
 mod timeouts;
+mod topic_changes;
 mod update;
 
 pub(super) use embedded::assigned_by_name;

@@ -75,6 +75,7 @@ pub(in crate::coordinators::group) struct Resolved {
     pub(super) topics: BTreeSet<Str>,
     /// The index of the metadata image.
     pub(super) version: i64,
+    /// When it was last matched against all topics.
     pub(super) timestamp_ms: i64,
 }
 

@@ -110,7 +110,7 @@ impl GroupShard {
         now: Now,
     ) {
         let is_first = self.environment.topics_version.is_none();
-        self.environment.set_image(image);
+        self.environment.set_image(image, now.wall_ms);
         if is_first {
             self.restore_consumer_groups(&ConsumerGroups::default(), now);
         }

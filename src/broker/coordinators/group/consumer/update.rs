@@ -66,6 +66,9 @@ impl Update {
     /// Matches `regex` against the topics if it is new or its result may be stale. Returns whether
     /// the result changed.
     ///
+    /// After a change of topics, only their names are matched. All are matched once per refresh
+    /// interval, because the member's rights may have changed.
+    ///
     /// Differs from Kafka, which resolves every expression of the group in the background, with the
     /// rights of any member. Here only a member that uses the expression resolves it.
     pub(super) fn resolve_regex(
@@ -75,25 +78,41 @@ impl Update {
         environment: &Environment,
         now: Now,
     ) -> Result<bool, Rejection> {
-        let as_version = |index: u64| i64::try_from(index).unwrap_or(i64::MAX);
+        let Environment { image, topic_changes, topics_version, settings, .. } = environment;
+        let age_ms = |since_ms: i64| now.wall_ms.abs_diff(since_ms);
+        let interval_ms = u64::from(settings.config.regex_refresh_interval_ms.unsigned_abs());
         let before = self.group.details.resolved.get(regex);
-        if let Some(before) = before {
-            let is_stale = before.version < as_version(environment.topics_version.unwrap_or(0));
-            let interval_ms = environment.settings.config.regex_refresh_interval_ms.unsigned_abs();
-            let wait_ms = if is_stale { REGEX_BACKOFF_MS } else { interval_ms.into() };
-            if now.wall_ms.abs_diff(before.timestamp_ms) < wait_ms {
+        let mut partial = None;
+        if let Some(before) = before.filter(|it| age_ms(it.timestamp_ms) < interval_ms) {
+            let version = u64::try_from(before.version).unwrap_or(0);
+            let is_recent = |since_ms: i64| age_ms(since_ms) < REGEX_BACKOFF_MS;
+            if version >= topics_version.unwrap_or(0)
+                || is_recent(before.timestamp_ms)
+                || topic_changes.last_seen_ms(version).is_some_and(is_recent)
+            {
                 return Ok(false);
             }
+            partial = topic_changes.after(version).map(|names| (before, names));
         }
         let pattern = compile(regex)?;
-        let names = environment.image.topics().map(|topic| &topic.name);
-        let topics: BTreeSet<Str> = names
-            .filter(|name| pattern.matches(name) && may_describe.is_none_or(|may| may(name)))
-            .cloned()
-            .collect();
+        let matches = |name: &Str| pattern.matches(name) && may_describe.is_none_or(|may| may(name));
+        let (topics, timestamp_ms) = if let Some((before, names)) = partial {
+            let mut topics = before.topics.clone();
+            for name in names {
+                if image.topic_by_name(name).is_some() && matches(name) {
+                    topics.insert(name.clone());
+                } else {
+                    topics.remove(name);
+                }
+            }
+            (topics, before.timestamp_ms)
+        } else {
+            let names = image.topics().map(|topic| &topic.name);
+            (names.filter(|name| matches(name)).cloned().collect(), now.wall_ms)
+        };
         let has_changed = before.is_none_or(|before| before.topics != topics);
-        let version = as_version(environment.image.applied_index());
-        let resolved = Resolved { topics, version, timestamp_ms: now.wall_ms };
+        let version = i64::try_from(image.applied_index()).unwrap_or(i64::MAX);
+        let resolved = Resolved { topics, version, timestamp_ms };
         self.push(Change::Detail((regex.clone(), Some(resolved))));
         Ok(has_changed)
     }

@@ -154,6 +154,37 @@ fn assignments_follow_topics_and_regular_expressions() {
 }
 
 #[test]
+fn a_pattern_is_matched_only_against_new_topics_until_its_refresh() {
+    let mut sim = Sim::consumers(|config| config.regex_refresh_interval_ms = 10_000);
+    let checked = Arc::new(parking_lot::Mutex::new(String::new()));
+    let seen = Arc::clone(&checked);
+    let filter: TopicFilter = Arc::new(move |topic| {
+        seen.lock().push_str(topic);
+        true
+    });
+    // The topics that the heartbeat has matched, and those that the group then subscribes to.
+    let step = |sim: &mut Sim| {
+        let join = joining("a", "").with_subscribed_topic_regex(Some(s(".*")));
+        sim.ask(request(join, Some(Arc::clone(&filter))));
+        let group = sim.shard().decided.managed(GROUP).unwrap();
+        let subscribed = "tuvw".chars().filter(|it| group.is_subscribed_to(&it.to_string()));
+        [std::mem::take(&mut *checked.lock()), subscribed.collect()]
+    };
+    assert_eq!(step(&mut sim), ["t", "t"]);
+    sim.advance(4_000);
+    sim.grow('u', 1);
+    sim.grow('v', 1);
+    assert_eq!(step(&mut sim), ["uv", "tuv"]);
+    sim.delete_topic('u');
+    sim.grow('w', 1);
+    assert_eq!(step(&mut sim), ["", "tuv"], "at most once a second");
+    sim.advance(4_000);
+    assert_eq!(step(&mut sim), ["w", "tvw"]);
+    sim.advance(4_000);
+    assert_eq!(step(&mut sim), ["tvw", "tvw"]);
+}
+
+#[test]
 fn group_configs_and_the_members_choose_intervals_and_the_assignor() {
     let mut sim = Sim::consumers(|_| ());
     let settings = [("heartbeat.interval", "7000"), ("assignment.interval", "3000")];
