@@ -97,6 +97,24 @@ async fn a_coordinator_whose_metadata_lags_does_not_confuse_the_two_topics() {
 }
 
 #[tokio::test]
+async fn a_position_in_the_deleted_topic_cannot_be_committed() {
+    let node = serve_with(&[]).await;
+    let client = node.client();
+    create(&client, "t", 1).await;
+    for _ in 0..2 {
+        client.delete_topics(&["t".to_owned()]).await.unwrap();
+        create(&client, "t", 1).await;
+    }
+    let at = |leader_epoch| {
+        BTreeMap::from([(Partition::new("t", 0), Committed { leader_epoch, ..Committed::at(100) })])
+    };
+    let error = client.commit("g", &at(1)).await.unwrap_err();
+    assert_eq!(error.wire(), Some(ottla_client::WireError::IllegalGeneration));
+    assert_eq!(client.committed("g", None).await.unwrap(), BTreeMap::new());
+    client.commit("g", &at(2)).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_running_consumer_does_not_keep_its_position() {
     let node = serve_with(&[]).await;
     let (client, partition) = (node.client(), Partition::new("t", 0));

@@ -178,7 +178,7 @@ pub(super) fn plan_topic(
     records.extend(configs);
     for (index, replicas) in assignments.into_iter().enumerate() {
         let at = TopicPartition { topic: id, partition: PartitionIndex(index as i32) };
-        records.push(new_partition(image, at, replicas)?);
+        records.push(new_partition(image, at, replicas, image.first_epoch_for(name))?);
     }
     if !topic.assignments.is_empty() {
         records.push(pins::pin_new(id, 0..partitions));
@@ -422,6 +422,7 @@ fn new_partition(
     image: &MetadataImage,
     at: TopicPartition,
     replicas: Vec<NodeId>,
+    leader_epoch: LeaderEpoch,
 ) -> Result<Record, Refusal> {
     let isr: Box<[NodeId]> = replicas.iter().copied().filter(|id| is_active(image, *id)).collect();
     let Some(leader) = isr.first().copied() else {
@@ -446,7 +447,7 @@ fn new_partition(
         adding_replicas: Box::default(),
         is_balancing: false,
         leader: Some(leader),
-        leader_epoch: LeaderEpoch(0),
+        leader_epoch,
         partition_epoch: PartitionEpoch(0),
         recovering: false,
     };
@@ -635,7 +636,7 @@ pub(super) fn plan_partitions(
     let mut records = Vec::with_capacity(additional);
     for (index, replicas) in (current as i32..).zip(assignments) {
         let at = TopicPartition { topic: topic.id, partition: PartitionIndex(index) };
-        records.push(new_partition(image, at, replicas)?);
+        records.push(new_partition(image, at, replicas, image.first_epoch(topic.id))?);
     }
     if wanted.assignments.is_some() {
         records.push(pins::pin_new(topic.id, current as i32..wanted.count));

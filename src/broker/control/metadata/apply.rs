@@ -172,6 +172,7 @@ impl MetadataDelta {
         assert!(was.is_none(), "partition {} of topic {name} exists", at.partition);
         self.after.partition_count += 1;
         self.note_restore(at, record.leader_recovery_state);
+        self.note_first_epoch(&name, record);
         self.after.charge_new_partition(&name, record);
         self.topic(at.topic, &name).partitions.insert(at.partition);
     }
@@ -228,6 +229,7 @@ impl MetadataDelta {
             self.after.restores.remove(&at);
         }
         self.after.partition_count -= topic.partitions.len();
+        self.note_deleted_epochs(&topic);
         self.remove_pins_of(id);
         self.remove_mirror(id);
         let resource = ConfigResource::topic(&topic.name);

@@ -39,6 +39,7 @@ pub struct MetadataDelta {
     /// The partitions whose pin was set, changed or removed.
     pub(super) pins: BTreeSet<TopicPartition>,
     pub(super) unclean_epochs: BTreeSet<TopicPartition>,
+    pub(super) first_epochs: BTreeSet<super::first_epochs::FirstEpochKey>,
     /// The topics and groups whose owner was set or removed.
     pub(super) owners: BTreeSet<ConfigResource>,
     pub(super) links: LinkChanges,
@@ -78,6 +79,7 @@ impl MetadataDelta {
             excluded_voters: BTreeSet::new(),
             pins: BTreeSet::new(),
             unclean_epochs: BTreeSet::new(),
+            first_epochs: BTreeSet::new(),
             owners: BTreeSet::new(),
             links: LinkChanges::default(),
             remote: BTreeSet::new(),
@@ -183,6 +185,7 @@ impl MetadataDelta {
         self.pins.extend(later.pins);
         self.owners.extend(later.owners);
         self.unclean_epochs.extend(later.unclean_epochs);
+        self.first_epochs.extend(later.first_epochs);
         self.remote.extend(later.remote);
         self.links.extend(later.links);
         self

@@ -24,6 +24,7 @@ mod acls;
 mod apply;
 mod delta;
 pub mod features;
+mod first_epochs;
 mod group_settings;
 mod image;
 mod invariants;

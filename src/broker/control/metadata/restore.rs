@@ -15,7 +15,7 @@ use super::{
     log_report::PartitionId,
     records::{PartitionChangeRecord, PartitionRecord, Uuid, decode_record},
     remote::{Deletion, Purge},
-    store::{HEADER, UNCLEAN_EPOCH},
+    store::{FIRST_EPOCH, HEADER, UNCLEAN_EPOCH},
 };
 
 /// Leader epochs that a restore skips, because clients may have seen later ones than the bucket has.
@@ -123,7 +123,8 @@ impl MetadataImage {
 
     /// Records that rebuild this image from an empty one, except for its unclean elections.
     pub(crate) fn records(&self) -> Vec<Record> {
-        let is_record = |key: &[u8]| !matches!(key.first(), Some(&(HEADER | UNCLEAN_EPOCH)));
+        let is_record =
+            |key: &[u8]| !matches!(key.first(), Some(&(HEADER | UNCLEAN_EPOCH | FIRST_EPOCH)));
         let mut writes: Vec<_> = self.writes().filter(|(key, _)| is_record(key)).collect();
         writes.sort_unstable();
         let decode = |value: Vec<u8>| decode_record(&value).expect("the image encoded it");

@@ -30,6 +30,9 @@ pub enum LoadError {
     /// The header, which is under the first key, has another length.
     #[error("the header of the stored metadata has {0} bytes")]
     Header(usize),
+    /// The key or the value of a first leader epoch has another length.
+    #[error("the stored first leader epoch of {0:02x?} is unreadable")]
+    FirstEpoch(Vec<u8>),
     /// What was read breaks an invariant: keys are missing or from different times.
     #[error("the stored metadata is inconsistent: {0}")]
     Inconsistent(#[from] Violation),
@@ -64,6 +67,8 @@ pub(super) const LINK_ACL: u8 = 20;
 pub(super) const UNCLEAN_EPOCH: u8 = 21;
 pub(super) const OWNER: u8 = 22;
 pub(super) const REMOTE: u8 = 23;
+/// The value is a big-endian leader epoch instead of a record.
+pub(super) const FIRST_EPOCH: u8 = 24;
 
 fn feature_key(name: &str) -> Vec<u8> {
     [&[FEATURE], name.as_bytes()].concat()
@@ -194,6 +199,7 @@ impl MetadataImage {
             .chain(self.unclean_epochs.keys().map(|at| self.write_unclean_epoch(*at)))
             .chain(self.owners.resources().map(|resource| self.write_owner(resource)))
             .chain(self.remote_writes())
+            .chain(self.first_epochs.keys().map(|key| self.write_first_epoch(*key)))
             .filter(|(_, value)| value.is_some())
     }
 
@@ -246,6 +252,9 @@ impl ImageLoader {
         }
         if let [UNCLEAN_EPOCH, partition @ ..] = key {
             return delta.after.load_unclean_epoch(partition, value);
+        }
+        if let [FIRST_EPOCH, key @ ..] = key {
+            return delta.after.load_first_epoch(key, value);
         }
         let record = decode_record(value)
             .map_err(|source| LoadError::Value { key: key.to_owned(), source })?;
@@ -339,6 +348,7 @@ impl MetadataDelta {
         writes.extend(self.unclean_epochs.iter().map(|at| after.write_unclean_epoch(*at)));
         writes.extend(self.owners.iter().map(|resource| after.write_owner(resource)));
         writes.extend(self.remote.iter().map(|key| after.write_remote(*key)));
+        writes.extend(self.first_epochs.iter().map(|key| after.write_first_epoch(*key)));
         writes
     }
 

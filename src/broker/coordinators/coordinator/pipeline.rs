@@ -92,7 +92,15 @@ impl<S: Shard> Pipeline<S> {
         let mut effects = Effects::new();
         shard.loaded(now, &mut effects);
         let (waiting, out) = (VecDeque::new(), vec![]);
-        let mut this = Self { shard, settled, in_flight: vec![], waiting, out, max_batch_bytes, max_change_bytes };
+        let mut this = Self {
+            shard,
+            settled,
+            in_flight: vec![],
+            waiting,
+            out,
+            max_batch_bytes,
+            max_change_bytes,
+        };
         this.absorb(effects, now);
         this
     }

@@ -286,8 +286,9 @@ impl Shard for GroupShard {
         self.set_image(image, now);
         self.topics_changed(image, now, out);
         self.share_image_changed(before.as_ref(), now, out);
-        if before.is_none() {
-            self.start_streams_groups(now);
+        match before {
+            Some(before) => self.note_recreated_topics(&before),
+            None => self.start_streams_groups(now),
         }
     }
 

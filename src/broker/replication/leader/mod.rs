@@ -38,12 +38,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use ottla_core::base::{BrokerEpoch, LeaderEpoch, NodeId, Offset, Planted};
 
 pub use self::registration::{AlterError, AlterPartition, Registration};
-pub(crate) use self::{isr::IsrChange, slow_replicas::SlowPolicy};
 use self::{
     invariants::Checked,
     isr::Pending,
     pace::{Pace, Probe},
 };
+pub(crate) use self::{isr::IsrChange, slow_replicas::SlowPolicy};
 use super::{
     Bug,
     subscription::{Answer, LogView, Progress, Refusal, Session, Subscribe},

@@ -205,8 +205,10 @@ impl Partition {
             Assignment::Rest => {}
             Assignment::Lead(registration, balanced) => {
                 self.shared.metrics.leaderships.increment(1);
-                // A partition is created in epoch 0, which has no previous leader.
-                if registration.leader_epoch > LeaderEpoch(0) {
+                // A new partition has no previous leader, although it starts above leader epoch 0
+                // if its topic was re-created.
+                if registration.leader_epoch > LeaderEpoch(0) && registration.partition_epoch.0 > 0
+                {
                     inner.new_leader_until_ms = now_ms + IN_FLIGHT_MS;
                 }
                 // A replica that was always the only one is complete unless it lost its tail or disk.

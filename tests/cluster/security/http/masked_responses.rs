@@ -212,7 +212,8 @@ async fn start(directory: &Path) -> Server<'_> {
     server
 }
 
-/// Requests, and their responses without the topic's ID.
+/// Requests, and their responses without the topic's ID and leader epoch, which differ after each
+/// re-creation.
 #[derive(Default)]
 struct Transcript(Vec<(String, String)>);
 
@@ -240,6 +241,8 @@ impl Transcript {
             for id in summaries.filter_map(|topic| topic["id"].as_str()) {
                 text = text.replace(id, "ID");
             }
+            let parts = text.split(r#""leader_epoch":"#);
+            let text: String = parts.map(|it| it.trim_start_matches(char::is_numeric)).collect();
             self.0.push((format!("{route} {body}"), format!("{status} {text}")));
             let Some(cursor) = cursor.filter(|_| route.ends_with("/search")) else { return };
             body["cursor"] = cursor.into();

@@ -189,3 +189,25 @@ fn a_fenced_broker_gets_replicas_only_where_others_do_not_suffice() {
     let partition = world.partition("four", 0);
     assert!(!partition.isr.contains(&NodeId(4)) && partition.replicas[3] == NodeId(4));
 }
+
+#[test]
+fn only_a_recreated_topic_starts_above_leader_epoch_0() {
+    let mut world = World::with_brokers(1);
+    for first in 0..3 {
+        assert_eq!(world.create_one(topic("t", 1, 1)).error_code, 0);
+        let grown = CreatePartitionsTopic::default()
+            .with_name(TopicName(text("t")))
+            .with_count(2)
+            .with_assignments(None);
+        let request = CreatePartitionsRequest::default().with_topics(vec![grown]);
+        world.submit(Request::CreatePartitions(request));
+        assert_eq!([0, 1].map(|index| world.partition("t", index).leader_epoch.0), [first; 2]);
+        world.check_store();
+        let state = DeleteTopicState::default().with_name(Some(TopicName(text("t"))));
+        let request = DeleteTopicsRequest::default().with_topics(vec![state]);
+        world.submit(Request::DeleteTopics(request));
+        world.check_store();
+    }
+    assert_eq!(world.create_one(topic("other", 1, 1)).error_code, 0);
+    assert_eq!(world.partition("other", 0).leader_epoch.0, 0);
+}

@@ -91,6 +91,8 @@ pub(super) struct Group {
     pub(super) initial_rebalance: Option<InitialRebalance>,
     /// What its consumers subscribe to, where that is known.
     pub(super) subscribed_topics: Option<BTreeSet<Str>>,
+    /// Those of them that were created again during this generation.
+    pub(super) recreated_topics: BTreeSet<Str>,
     /// The sum of [`Member::bytes`].
     pub(super) member_bytes: u64,
     /// How many members support each protocol.
@@ -116,6 +118,7 @@ impl Group {
             pending_syncs: BTreeSet::new(),
             initial_rebalance: None,
             subscribed_topics: None,
+            recreated_topics: BTreeSet::new(),
             member_bytes: 0,
             support: BTreeMap::new(),
             awaiting_join: 0,
@@ -449,6 +452,7 @@ impl Group {
         self.initial_rebalance = None;
         self.pending_syncs.clear();
         self.generation = self.generation.wrapping_add(1).max(0);
+        self.recreated_topics.clear();
         self.protocol = self.select_protocol();
         self.subscribed_topics = self.compute_subscribed_topics();
         if self.members.is_empty() {

@@ -4,6 +4,7 @@ use kafka_protocol::{
     error::ResponseError,
     messages::{OffsetCommitRequest, offset_fetch_request::OffsetFetchRequestGroup},
 };
+use ottla_core::base::TopicId;
 
 use super::state::Member;
 use crate::coordinators::group::{GroupShard, offsets::Committer};
@@ -51,6 +52,28 @@ impl GroupShard {
         let is_valid =
             epoch == current.epoch || (epoch < current.epoch && partitions.all(was_held));
         Some(if is_valid { Ok(()) } else { Err(member.stale_epoch_error()) })
+    }
+
+    /// Whether a commit is for a consumer group, and its sender does not hold the partition.
+    pub(in crate::coordinators::group) fn consumer_lacks_partition(
+        &self,
+        request: &OffsetCommitRequest,
+        key: (TopicId, i32),
+    ) -> bool {
+        self.decided.consumers.get(&request.group_id).is_some_and(|group| {
+            let current = group.current(request.member_id.as_str());
+            !current.assigned.contains_key(&key) && !current.revoking.contains_key(&key)
+        })
+    }
+
+    /// Whether a commit is from a member of a consumer group that uses the classic protocol.
+    pub(in crate::coordinators::group) fn is_classic_member(
+        &self,
+        request: &OffsetCommitRequest,
+    ) -> bool {
+        let group = self.decided.consumers.get(&request.group_id);
+        let member = group.and_then(|group| group.members.get(request.member_id.as_str()));
+        member.is_some_and(|member| member.classic.is_some())
     }
 
     /// Validates an OffsetFetch that names a member of a consumer group. Any other is valid.

@@ -95,7 +95,8 @@ impl Update {
             partial = topic_changes.after(version).map(|names| (before, names));
         }
         let pattern = compile(regex)?;
-        let matches = |name: &Str| pattern.matches(name) && may_describe.is_none_or(|may| may(name));
+        let matches =
+            |name: &Str| pattern.matches(name) && may_describe.is_none_or(|may| may(name));
         let (topics, timestamp_ms) = if let Some((before, names)) = partial {
             let mut topics = before.topics.clone();
             for name in names {

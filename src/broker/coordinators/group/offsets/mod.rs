@@ -2,6 +2,7 @@
 
 pub(super) mod committed;
 pub(super) mod expiry;
+mod former_topics;
 pub(super) mod mirrors;
 pub(super) mod pending;
 pub(super) mod restore;
@@ -100,6 +101,7 @@ impl GroupShard {
             Some(GroupType::Classic) | None => None,
         };
         let (topics, is_link) = (self.topics.clone(), is_from_link(&request.unknown_tagged_fields));
+        let former = self.former_positions(request, committer);
         let (groups, mut cx) = self.split(now, out);
         let valid = match groups.get_mut(&id) {
             Some(group) => group.validate_commit(request, committer, &mut cx),
@@ -109,8 +111,8 @@ impl GroupShard {
         let valid = valid.and_then(|()| Ok(cx.admit_pending(request, committer)?));
         let growth = |topic: &str, partition: &OffsetCommitRequestPartition| {
             let metadata = partition.committed_metadata.as_deref().unwrap_or_default();
-            let former = cx.state.offset(&id, topic, partition.partition_index);
-            let held = former.map_or(0, |former| size::offset(topic, &former.metadata));
+            let stored = cx.state.offset(&id, topic, partition.partition_index);
+            let held = stored.map_or(0, |stored| size::offset(topic, &stored.metadata));
             size::offset(topic, metadata).saturating_sub(held)
         };
         let admitted = valid.and_then(|()| {
@@ -130,6 +132,7 @@ impl GroupShard {
             let partitions = topic.partitions.iter().map(|partition| {
                 let index = partition.partition_index;
                 let result = valid
+                    .and_then(|topic| former.get(&(&*name, index)).copied().map_or(Ok(topic), Err))
                     .and_then(|topic| validate_metadata(partition, max_metadata).map(|()| topic))
                     // An offset that needs no more memory is committed even if the others are not.
                     .and_then(|topic| match admitted {

@@ -10,7 +10,8 @@ use super::{
 use crate::{
     control::metadata::{
         Record as Metadata,
-        records::{RemoveTopicRecord, TopicRecord},
+        features::METADATA_VERSION,
+        records::{FeatureLevelRecord, PartitionRecord, RemoveTopicRecord, TopicRecord},
     },
     coordinators::group::CommittedOffsets,
 };
@@ -44,6 +45,37 @@ impl Sim {
             TopicId(Uuid::from_u128(100 + u128::from(self.image.applied_index()))).into();
         let creation = Metadata::Topic(TopicRecord { name: "t".to_owned(), topic_id });
         self.change_metadata(removal.into_iter().chain([creation]).collect());
+    }
+
+    /// Like [`Self::recreate`], at level 7 and with a partition in the topic's first leader epoch.
+    fn recreate_with_partition(&mut self) {
+        let level = FeatureLevelRecord { name: METADATA_VERSION.to_owned(), feature_level: 7 };
+        self.change_metadata(vec![level.into()]);
+        let old = self.image.topic_by_name("t").map(|topic| topic.id.into());
+        let removal = old.map(|topic_id| Metadata::RemoveTopic(RemoveTopicRecord { topic_id }));
+        self.change_metadata(removal.into_iter().collect());
+        let topic_id =
+            TopicId(Uuid::from_u128(100 + u128::from(self.image.applied_index()))).into();
+        let leader_epoch = self.image.first_epoch_for("t").0;
+        let partition =
+            PartitionRecord { topic_id, leader_epoch, leader: Some(1), ..Default::default() };
+        let topic = TopicRecord { name: "t".to_owned(), topic_id };
+        self.change_metadata(vec![topic.into(), partition.into()]);
+    }
+
+    /// The error of a commit by a member in a generation, with this leader epoch.
+    fn commit_in_epoch(
+        &mut self,
+        (member, generation): (&str, i32),
+        offset: i64,
+        epoch: i32,
+    ) -> i16 {
+        let request = Self::commit_request(GROUP, member, generation, "t", offset);
+        let Request::CommitOffsets { mut request, version } = request else { panic!() };
+        request.topics[0].partitions[0].committed_leader_epoch = epoch;
+        let response = self.ask(Request::CommitOffsets { request, version });
+        let Response::CommitOffsets(response) = response else { panic!() };
+        response.topics[0].partitions[0].error_code
     }
 
     fn delete_stale(&mut self) {
@@ -197,4 +229,45 @@ fn adding_the_id_does_not_overtake_an_open_transaction() {
     sim.ask(Request::EndTransaction(marker(1, 1, true)));
     sim.advance(5_000);
     assert_eq!((sim.value_versions(), sim.visible(GROUP)), (vec![3, 3, 4], Some(101)));
+}
+
+#[test]
+fn a_commit_with_a_leader_epoch_of_the_deleted_topic_is_rejected() {
+    let mut sim = Sim::new();
+    (0..3).for_each(|_| sim.recreate_with_partition());
+    assert_eq!(sim.commit_in_epoch(("", -1), 100, 1), code(ResponseError::IllegalGeneration));
+    assert_eq!(sim.visible(GROUP), None);
+    for (offset, epoch) in [(0, 1), (1, 2), (2, -1), (3, 0)] {
+        assert_eq!(sim.commit_in_epoch(("", -1), offset, epoch), 0);
+        assert_eq!(sim.visible(GROUP), Some(offset));
+    }
+}
+
+#[test]
+fn leader_epoch_0_is_rejected_until_the_next_generation() {
+    let mut sim = Sim::new();
+    sim.recreate_with_partition();
+    let (ids, generation) = sim.stable(1);
+    let member = (ids[0].as_str(), generation);
+    assert_eq!(sim.commit_in_epoch(member, 100, 0), 0);
+    sim.recreate_with_partition();
+    assert_eq!(sim.commit_in_epoch(member, 101, 0), code(ResponseError::IllegalGeneration));
+    assert_eq!((sim.visible(GROUP), sim.commit_in_epoch(member, 1, 1)), (None, 0));
+
+    sim.leave(&[(member.0, None)]);
+    let (ids, generation) = sim.stable(1);
+    assert_eq!(sim.commit_in_epoch((ids[0].as_str(), generation), 2, 0), 0);
+}
+
+#[test]
+fn leader_epoch_0_is_rejected_until_a_consumer_is_assigned_the_new_topic() {
+    let mut sim = Sim::new();
+    sim.recreate_with_partition();
+    let epoch = sim.beat(consumer::joining("a", "t")).member_epoch;
+    assert_eq!(sim.commit_in_epoch(("a", epoch), 100, 0), 0);
+    sim.recreate_with_partition();
+    assert_eq!(sim.commit_in_epoch(("a", epoch), 101, 0), code(ResponseError::StaleMemberEpoch));
+    sim.advance(20_000);
+    let epoch = sim.beat(consumer::joining("a", "t")).member_epoch;
+    assert_eq!(sim.commit_in_epoch(("a", epoch), 1, 0), 0);
 }

@@ -89,7 +89,11 @@ struct Node {
 
 impl Node {
     fn new(log: Vec<Entry>) -> Self {
-        Self { pipeline: Pipeline::new(load(&log), 1 << 20, 1 << 20, NOW), log, markers: VecDeque::new() }
+        Self {
+            pipeline: Pipeline::new(load(&log), 1 << 20, 1 << 20, NOW),
+            log,
+            markers: VecDeque::new(),
+        }
     }
 
     /// Returns the response if it does not wait for the log.

@@ -160,8 +160,7 @@ impl SharePartition {
             return Err(if start == end { AckError::NotHeld } else { AckError::Undelivered });
         }
         for span in self.spans.overlapping(offsets.clone()) {
-            let is_held =
-                matches!(&span.state, State::Acquired { member: holder, .. } if **holder == *member);
+            let is_held = matches!(&span.state, State::Acquired { member: holder, .. } if **holder == *member);
             let part = span.first.max(offsets.start)..span.end.min(offsets.end);
             if !is_held && !self.receipts.covers(member, part, kind) {
                 return Err(AckError::NotHeld);
