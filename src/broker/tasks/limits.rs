@@ -28,6 +28,10 @@ const CREATION_RATE: &str = "max.connection.creation.rate";
 /// A time that no connection lives to see; the end of time itself cannot be reckoned with.
 const FOREVER: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
 
+/// A small `queued.max.request.bytes` only delays requests, but a small response budget would close
+/// connections.
+const RESPONSE_MEMORY_MIN_BYTES: usize = 32 << 20;
+
 /// The current limits. Host names are resolved on `blocking`.
 pub(crate) async fn limits(
     config: &DynamicConfig,
@@ -37,6 +41,10 @@ pub(crate) async fn limits(
     let by_listener = of_listeners(config.node(), image);
     let config = config.current();
     let defaults = Limits::default();
+    let request_memory_bytes = usize::try_from(config.queued_max_request_bytes)
+        .ok()
+        .filter(|bytes| *bytes > 0)
+        .unwrap_or(usize::MAX >> 4);
     Limits {
         request_max_bytes: count(config.socket_request_max_bytes),
         acceptance: Acceptance {
@@ -48,10 +56,8 @@ pub(crate) async fn limits(
         max_connections_per_ip_overrides: per_address(&config, blocking).await,
         max_idle: u64::try_from(config.connections_max_idle_ms)
             .map_or(FOREVER, |ms| Duration::from_millis(ms).min(FOREVER)),
-        request_memory_bytes: usize::try_from(config.queued_max_request_bytes)
-            .ok()
-            .filter(|bytes| *bytes > 0)
-            .unwrap_or(usize::MAX >> 4),
+        request_memory_bytes,
+        response_memory_bytes: (request_memory_bytes / 2).max(RESPONSE_MEMORY_MIN_BYTES),
         ..defaults
     }
 }

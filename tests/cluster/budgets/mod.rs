@@ -5,6 +5,7 @@
 mod combined;
 mod failover;
 mod requests;
+mod responses;
 mod server;
 mod shares;
 

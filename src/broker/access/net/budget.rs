@@ -68,7 +68,7 @@ impl Drop for Reservation {
 
 /// The memory that one request has taken so far, for its handler to take more.
 ///
-/// It is given back once the response has been sent, or what was made of [`RequestMemory::share`] is
+/// It is given back once the response has been built, or what was made of [`RequestMemory::share`] is
 /// dropped.
 #[derive(Debug)]
 pub struct RequestMemory {

@@ -31,8 +31,12 @@ use super::{
     activity::{Activity, Arrivals},
     budget::RequestMemory,
     frame::{FrameReader, ReadError},
-    handler::{CloseReason, Connection, ConnectionSecurity, Frame, Gate, Handler, Reply, Started},
+    handler::{
+        CloseReason, Connection, ConnectionSecurity, Frame, Gate, Handler, Reply, RequestClass,
+        Started,
+    },
     pipelining::{InFlight, Pipeline},
+    responses::{Backlog, Charge, Listing},
     server::Shared,
     stream::{Outgoing, SendFile, split},
     timeline::Timeline,
@@ -65,43 +69,83 @@ pub(super) enum End {
     Shutdown,
     #[error("this node is isolated, and the client must find the leader through another one")]
     Dismissed,
+    #[error(
+        "the client is not reading its responses, and the node needs the memory; if the client is \
+         healthy, raise queued.max.request.bytes"
+    )]
+    Evicted,
+}
+
+/// A request that has been read.
+struct Request {
+    frame: Frame,
+    class: RequestClass,
+    memory: RequestMemory,
+    timeline: Timeline,
 }
 
 /// What a request holds until its response has been sent.
-struct Receipt {
+struct Receipt<'a> {
     timeline: Timeline,
-    _memory: RequestMemory,
+    /// Set once the response has been built.
+    charge: Option<Charge<'a>>,
     _in_flight: Option<InFlight>,
 }
 
+/// What a request holds only until its response has been built. A client that reads nothing thus
+/// keeps no other request from being read.
+type Lease<'a> = (RequestMemory, Option<Listing<'a>>);
+
 /// A request whose [`Handler::start`] has not returned.
 struct Starting<'a> {
-    future: BoxFuture<'a, (Started, RequestMemory)>,
-    timeline: Timeline,
-    in_flight: Option<InFlight>,
+    future: BoxFuture<'a, (Started, Lease<'a>)>,
+    receipt: Receipt<'a>,
 }
 
-/// A request that has been started. It is empty once it has yielded its reply.
-struct Waiting(Option<(Started, Receipt)>);
+/// A request that has been started.
+struct Waiting<'a> {
+    backlog: &'a Backlog<'a>,
+    /// `None` once it has yielded its reply.
+    state: Option<(Started, Lease<'a>, Receipt<'a>)>,
+}
 
-impl Future for Waiting {
-    type Output = (Reply, Option<Receipt>);
+impl<'a> Future for Waiting<'a> {
+    type Output = (Reply, Option<Receipt<'a>>);
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let (started, mut receipt) = self.0.take().expect("not polled after it was ready");
+        let backlog = self.backlog;
+        let (started, lease, mut receipt) =
+            self.state.take().expect("not polled after it was ready");
         let reply = match started {
             Started::Now(reply) => reply,
             Started::Later(mut future) => {
                 let Poll::Ready(reply) = future.poll_unpin(cx) else {
                     receipt.timeline.wait();
-                    self.0 = Some((Started::Later(future), receipt));
+                    self.state = Some((Started::Later(future), lease, receipt));
                     return Poll::Pending;
                 };
                 reply
             }
         };
         receipt.timeline.complete();
+        receipt.charge = Some(backlog.charge(reply.memory_bytes()));
         Poll::Ready((reply, Some(receipt)))
+    }
+}
+
+/// A connection's part of what all connections compete for.
+struct Share<'a> {
+    backlog: Backlog<'a>,
+}
+
+impl Share<'_> {
+    /// Waits until `request` may start.
+    async fn admit(&self, request: Request) -> (Request, Option<Listing<'_>>) {
+        let listing = match (request.class, request.frame.api_key()) {
+            (RequestClass::Listing, Some(key)) => Some(self.backlog.start_listing(key).await),
+            _ => None,
+        };
+        (request, listing)
     }
 }
 
@@ -109,11 +153,30 @@ impl Future for Waiting {
 pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
     shared: &Shared<H>,
     connection: Connection,
+    security: ConnectionSecurity,
+    stream: S,
+    send_file: Option<SendFile<S>>,
+    shutdown: watch::Receiver<Option<Instant>>,
+) -> End {
+    let share = Share { backlog: shared.responses.connection(connection.id) };
+    let mut running = pin!(run(shared, &share, connection, security, stream, send_file, shutdown));
+    std::future::poll_fn(|cx| match running.as_mut().poll(cx) {
+        Poll::Ready(end) => Poll::Ready(end),
+        Poll::Pending => share.backlog.poll_evicted(cx).map(|()| End::Evicted),
+    })
+    .await
+}
+
+async fn run<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
+    shared: &Shared<H>,
+    share: &Share<'_>,
+    connection: Connection,
     mut security: ConnectionSecurity,
     stream: S,
     send_file: Option<SendFile<S>>,
     mut shutdown: watch::Receiver<Option<Instant>>,
 ) -> End {
+    let backlog = &share.backlog;
     let activity = Arc::new(Activity::default());
     let mut arrivals = Arrivals::new(Arc::clone(&activity));
     security.activity = Some(Arc::clone(&activity));
@@ -123,11 +186,13 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
     let mut outgoing = Some(outgoing);
     let mut reader = FrameReader::default();
     let pipeline = shared.pipelining.connection();
-    let mut waiting = FuturesOrdered::<Waiting>::new();
+    let mut waiting = FuturesOrdered::<Waiting<'_>>::new();
     let mut outbox = VecDeque::new();
     let mut starting: Option<Starting<'_>> = None;
-    // A barrier request that waits for the responses before it.
-    let mut held: Option<(Frame, RequestMemory, Timeline)> = None;
+    // The next request, while it waits for earlier ones of this connection,
+    let mut held: Option<Request> = None;
+    // and then while it waits for other connections.
+    let mut admitting: Fuse<BoxFuture<'_, _>> = Fuse::terminated();
     let mut unmute = pin!(Fuse::terminated());
     let mut muted_until = None;
     let mut writing = pin!(Fuse::terminated());
@@ -146,7 +211,8 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
             match outbox.pop_front() {
                 Some((Reply::Send(response), receipt)) => {
                     let half = outgoing.take().expect("checked above");
-                    writing.set(send(half, response, dequeued(receipt), &shared.means).fuse());
+                    let receipt = dequeued(receipt);
+                    writing.set(send(half, response, receipt, backlog, &shared.means).fuse());
                 }
                 Some((Reply::SendThenClose(response, reason), receipt)) => {
                     outbox.push_front((Reply::Close(reason), None));
@@ -159,18 +225,27 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
                     outbox.clear();
                     waiting.clear();
                     starting = None;
+                    held = None;
+                    admitting = Fuse::terminated();
                     closing = Some(End::Handler(reason));
                 }
                 None => break,
             }
         }
-        let quiet = outgoing.is_some() && starting.is_none() && waiting.is_empty();
+        let is_admitting = !admitting.is_terminated();
+        let is_starting = is_admitting || starting.is_some();
+        let quiet = outgoing.is_some() && !is_starting && waiting.is_empty();
         if quiet && let Some(end) = closing.take() {
             return end;
         }
-        if quiet && let Some((frame, memory, mut timeline)) = held.take() {
-            timeline.start_late();
-            starting = Some(start(shared, &session, &pipeline, frame, memory, timeline));
+        let is_next = |request: &mut Request| match request.class {
+            RequestClass::Ordinary => true,
+            RequestClass::Listing => !backlog.has_listing(),
+            RequestClass::Barrier => quiet,
+        };
+        if let Some(request) = held.take_if(is_next) {
+            // Boxed, so that an idle connection does not pay for its size.
+            admitting = share.admit(request).boxed().fuse();
             continue;
         }
         let Gate { login_deadline, muted_until: requested, is_dismissed } =
@@ -196,10 +271,10 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
         };
         let in_flight = waiting.len() + outbox.len() + usize::from(outgoing.is_none());
         let reads = closing.is_none()
-            && starting.is_none()
+            && !is_starting
             && held.is_none()
             // Other connections may be waiting for that memory.
-            && (!(is_muted || pipeline.is_full()) || reader.holds_memory())
+            && (!(is_muted || pipeline.is_full() || backlog.is_full()) || reader.holds_memory())
             && in_flight < in_flight_max;
         if !reads {
             arrivals.pause();
@@ -227,8 +302,15 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
                 Err(error) => return error.into(),
             },
             Some(done) = waiting.next(), if !waiting.is_empty() => outbox.push_back(done),
-            started = next_started(&mut starting), if starting.is_some() => {
+            started = next_started(&mut starting, backlog), if starting.is_some() => {
                 waiting.push_back(started);
+            }
+            admitted = &mut admitting, if is_admitting => {
+                let (mut request, listing): (Request, _) = admitted;
+                // The wait does not count against the client.
+                active_at = Instant::now();
+                request.timeline.start_late();
+                starting = Some(start(shared, &session, &pipeline, request, listing));
             }
             read = arrivals.watch(reader.next(&mut incoming, request_max_bytes, budget)),
                 if reads =>
@@ -246,10 +328,12 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
                 active_at = frame.received_at;
                 let memory = RequestMemory::new(budget.clone(), memory, frame.payload.len());
                 let timeline = Timeline::new(Arc::clone(&activity), &frame, arrivals.pause());
-                if shared.handler.is_barrier(&frame) {
-                    held = Some((frame, memory, timeline));
+                let class = shared.handler.classify(&frame);
+                let request = Request { frame, class, memory, timeline };
+                if class == RequestClass::Ordinary {
+                    starting = Some(start(shared, &session, &pipeline, request, None));
                 } else {
-                    starting = Some(start(shared, &session, &pipeline, frame, memory, timeline));
+                    held = Some(request);
                 }
             }
             () = &mut unmute, if is_muted => unmuted_at = Instant::now(),
@@ -272,17 +356,18 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
 }
 
 /// Takes the request out of `starting` once it has started. Never completes if there is none.
-async fn next_started(starting: &mut Option<Starting<'_>>) -> Waiting {
+async fn next_started<'a>(
+    starting: &mut Option<Starting<'a>>,
+    backlog: &'a Backlog<'a>,
+) -> Waiting<'a> {
     std::future::poll_fn(|cx| {
         let Some(mut request) = starting.take() else { return Poll::Pending };
-        let Poll::Ready((started, memory)) = request.future.poll_unpin(cx) else {
-            request.timeline.wait();
+        let Poll::Ready((started, lease)) = request.future.poll_unpin(cx) else {
+            request.receipt.timeline.wait();
             *starting = Some(request);
             return Poll::Pending;
         };
-        let Starting { timeline, in_flight, .. } = request;
-        let receipt = Receipt { timeline, _memory: memory, _in_flight: in_flight };
-        Poll::Ready(Waiting(Some((started, receipt))))
+        Poll::Ready(Waiting { backlog, state: Some((started, lease, request.receipt)) })
     })
     .await
 }
@@ -291,23 +376,23 @@ fn start<'a, H: Handler>(
     shared: &'a Shared<H>,
     session: &'a H::Session,
     pipeline: &Pipeline<'_>,
-    frame: Frame,
-    mut memory: RequestMemory,
-    timeline: Timeline,
+    request: Request,
+    listing: Option<Listing<'a>>,
 ) -> Starting<'a> {
+    let Request { frame, mut memory, timeline, .. } = request;
     let api = shared.metrics.api(frame.api_key());
     api.requests.increment(1);
     api.request_bytes.record(frame.payload.len() as f64);
     let in_flight = pipeline.enter(frame.payload.len());
     let future = Box::pin(async move {
         let started = shared.handler.start(session, frame, &mut memory).await;
-        (started, memory)
+        (started, (memory, listing))
     });
-    Starting { future, timeline, in_flight }
+    Starting { future, receipt: Receipt { timeline, charge: None, _in_flight: in_flight } }
 }
 
 /// Records that a response has left the queue.
-fn dequeued(receipt: Option<Receipt>) -> Option<Receipt> {
+fn dequeued(receipt: Option<Receipt<'_>>) -> Option<Receipt<'_>> {
     let mut receipt = receipt?;
     receipt.timeline.dequeue();
     Some(receipt)
@@ -336,21 +421,22 @@ fn deadline(
     }
 }
 
-async fn send<S: AsyncRead + AsyncWrite + Unpin>(
+async fn send<'a, S: AsyncRead + AsyncWrite + Unpin>(
     mut half: Outgoing<S>,
     response: super::Response,
-    receipt: Option<Receipt>,
+    receipt: Option<Receipt<'a>>,
+    backlog: &Backlog<'_>,
     means: &Means,
-) -> (Outgoing<S>, Option<Receipt>, Result<u64, WriteError>) {
-    let sent = write_response(&mut half, response, means).await;
+) -> (Outgoing<S>, Option<Receipt<'a>>, Result<u64, WriteError>) {
+    let sent = write_response(&mut half, response, means, || backlog.record_progress()).await;
     (half, receipt, sent)
 }
 
 impl<H> Shared<H> {
-    fn finished(&self, receipt: Option<Receipt>, sent_bytes: u64, now: Instant) {
+    fn finished(&self, receipt: Option<Receipt<'_>>, sent_bytes: u64, now: Instant) {
         let Some(receipt) = receipt else { return };
         receipt.timeline.finish(&self.metrics, sent_bytes, now);
-        drop(receipt);
+        drop(receipt.charge);
         self.metrics.request_memory.set(self.budget.used_bytes() as f64);
     }
 }

@@ -43,9 +43,9 @@ pub trait Handler: Send + Sync + 'static {
         Gate::default()
     }
 
-    /// Whether `request` may start only after the responses to all earlier requests have been sent.
-    fn is_barrier(&self, _request: &Frame) -> bool {
-        false
+    /// What `request` must wait for before it starts.
+    fn classify(&self, _request: &Frame) -> RequestClass {
+        RequestClass::Ordinary
     }
 
     /// Starts to handle `request`.
@@ -111,6 +111,18 @@ pub struct Gate {
     pub(crate) is_dismissed: bool,
 }
 
+/// What a request waits for before it starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RequestClass {
+    /// Only for the start of the previous request.
+    Ordinary,
+    /// Its response grows with the cluster's state. It waits for the connection's previous listing,
+    /// and for capacity in the response budget.
+    Listing,
+    /// It waits until the responses to all earlier requests have been sent.
+    Barrier,
+}
+
 /// How a request was started.
 pub enum Started {
     /// It is done.
@@ -149,6 +161,20 @@ pub enum Reply {
     Close(CloseReason),
     /// The client gets a response, and then the connection is closed.
     SendThenClose(Response, CloseReason),
+}
+
+impl Reply {
+    /// The memory that it holds. Records stay in their files, or in caches with their own bounds.
+    pub(super) fn memory_bytes(&self) -> usize {
+        /// A part's entry in the list and, for records, their description.
+        const PART_BYTES: usize = 128;
+        let (Self::Send(response) | Self::SendThenClose(response, _)) = self else { return 0 };
+        let bytes = |part: &Part| match part {
+            Part::Bytes(bytes) => PART_BYTES + bytes.len(),
+            Part::Records(_) => PART_BYTES,
+        };
+        response.parts.iter().map(bytes).sum()
+    }
 }
 
 impl From<Response> for Reply {

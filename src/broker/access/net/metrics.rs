@@ -19,6 +19,7 @@ pub(super) struct Metrics {
     pub(super) refused: Counter,
     pub(super) closed_by_limit: Counter,
     pub(super) request_memory: Gauge,
+    pub(super) response_memory: Gauge,
     pub(super) listeners: ListenerTable,
     apis: HashMap<i16, Api>,
     unknown: Api,
@@ -42,6 +43,7 @@ impl Metrics {
             refused: counter!("ottla_connections_refused_total"),
             closed_by_limit: counter!("ottla_connections_closed_by_limit_total"),
             request_memory: gauge!("ottla_request_memory_bytes"),
+            response_memory: gauge!("ottla_response_memory_bytes"),
             listeners: ListenerTable::default(),
             apis: apis.map(|(key, name)| (key, Api::new(format!("{name:?}")))).collect(),
             unknown: Api::new("unknown".to_owned()),
@@ -76,9 +78,10 @@ fn describe() {
     );
     describe_counter!(
         "ottla_connections_closed_by_limit_total",
-        "Connections closed for being idle or for a request that was too large or too slow."
+        "Connections closed for being idle, for unread responses, or for a request that was too large or too slow."
     );
     describe_gauge!("ottla_request_memory_bytes", "Bytes of requests in memory.");
+    describe_gauge!("ottla_response_memory_bytes", "Bytes of large unsent responses in memory.");
     describe_counter!("ottla_requests_total", "Requests started.");
     describe_histogram!("ottla_request_stage_seconds", "Time that a request spent in a stage.");
     describe_histogram!("ottla_request_size_bytes", "Request size in bytes.");

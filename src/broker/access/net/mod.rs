@@ -7,7 +7,7 @@
 //! - Requests of a connection are started, and answered, in the order in which they arrived.
 //! - Memory is bounded: requests by `request_memory_bytes` plus the largest request, records under
 //!   way by the pool of buffers plus 4 KiB per slow client, pipelines by `max_in_flight_requests`.
-//!   TLS adds a fixed amount per connection.
+//!   Unsent responses are bounded by `response_memory_bytes`. TLS adds a fixed amount per connection.
 //! - No client holds anything for ever: every wait for one has a deadline.
 //!
 //! It must not decode requests beyond their API key, nor read files except through
@@ -25,6 +25,7 @@ mod listener_counts;
 mod metrics;
 mod pipelining;
 mod read_ahead;
+mod responses;
 mod server;
 mod stream;
 #[cfg(test)]
@@ -46,7 +47,7 @@ pub(crate) use control::{
 pub(crate) use handler::Origin;
 pub(crate) use handler::{CloseReason, ConnectionSecurity};
 pub use handler::{Connection, Frame, Gate, Handler, Part, Reply, Response};
-pub(crate) use handler::{RecordSource, Started};
+pub(crate) use handler::{RecordSource, RequestClass, Started};
 pub use listener::{Listener, SocketBuffers, TcpListener};
 pub(crate) use listener_counts::ListenerTable;
 pub(crate) use server::Closing;
@@ -73,6 +74,8 @@ pub struct Limits {
     /// The bytes of requests in memory, as they came and decoded, of all connections:
     /// `queued.max.request.bytes`, which Kafka leaves unbounded by default.
     pub request_memory_bytes: usize,
+    /// The bytes of unsent responses, of all connections.
+    pub response_memory_bytes: usize,
     /// Buffers of 128 KiB that are kept for records under way.
     pub record_buffers: usize,
     /// A request or response under way may take this long,
@@ -115,6 +118,7 @@ impl Default for Limits {
             max_idle: Duration::from_secs(600),
             max_in_flight_requests: 64,
             request_memory_bytes: 256 << 20,
+            response_memory_bytes: 128 << 20,
             record_buffers: 64,
             progress_timeout: Duration::from_secs(30),
             min_bytes_per_second: 4 << 10,

@@ -37,6 +37,7 @@ use super::{
     listener_counts::{ListenerCounts, ListenerTable},
     metrics::Metrics,
     pipelining::Pipelining,
+    responses::ResponseBudget,
     tls::{Secured, TlsAcceptor},
     write::Means,
 };
@@ -86,6 +87,7 @@ pub(super) struct Shared<H> {
     /// Unbounded, so that clients that have not logged in cannot take memory from those that have.
     /// Each of them has a small limit instead.
     pub(super) login_budget: Budget,
+    pub(super) responses: ResponseBudget,
     pub(super) pipelining: Pipelining,
     pub(super) means: Means,
     pub(super) metrics: Metrics,
@@ -110,14 +112,19 @@ impl<H: Handler> Server<H> {
     pub fn new(handler: Arc<H>, limits: Limits, blocking: Blocking) -> Self {
         let pace =
             Pace { grace: limits.progress_timeout, bytes_per_second: limits.min_bytes_per_second };
+        let metrics = Metrics::new();
         let shared = Shared {
             handler,
             budget: Budget::new(limits.request_memory_bytes),
             login_budget: Budget::new(usize::MAX),
+            responses: ResponseBudget::new(
+                limits.response_memory_bytes,
+                metrics.response_memory.clone(),
+            ),
             pipelining: Pipelining::new(blocking.parallelism()),
             means: Means { pool: Pool::new(limits.record_buffers), blocking, pace },
             limits: ArcSwap::from_pointee(limits),
-            metrics: Metrics::new(),
+            metrics,
             admission: Arc::default(),
             ids: AtomicU64::new(0),
             refused: LogLimit::default(),
@@ -356,7 +363,7 @@ async fn accept<L: Listener, H>(
 impl<H> Shared<H> {
     fn ended(&self, peer: SocketAddr, end: &End) {
         match end {
-            End::Read(ReadError::Length { .. }) | End::LargeLogin => {
+            End::Read(ReadError::Length { .. }) | End::LargeLogin | End::Evicted => {
                 self.metrics.closed_by_limit.increment(1);
                 if let Some(more) = self.misfits.permits() {
                     warn!(%peer, cause = %end, more, "closed a connection");

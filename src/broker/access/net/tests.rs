@@ -32,6 +32,12 @@ const RECORDS: u8 = 4;
 const STALL_START: u8 = 5;
 const FILE: u8 = 6;
 const GROW: u8 = 7;
+/// Responds with a MiB.
+const LARGE: u8 = 8;
+/// The same as a listing.
+const LIST: u8 = 9;
+/// A listing that waits.
+const SLOW_LIST: u8 = 10;
 /// What a `GROW` takes beyond its own bytes.
 const GROWN_BYTES: usize = 10_000;
 
@@ -103,12 +109,20 @@ impl Handler for Echo {
 
     fn open(&self, _: Connection, _: ConnectionSecurity) {}
 
+    fn classify(&self, request: &Frame) -> RequestClass {
+        match request.payload.get(8).copied() {
+            Some(LIST | SLOW_LIST) => RequestClass::Listing,
+            _ => RequestClass::Ordinary,
+        }
+    }
+
     async fn start(&self, (): &(), request: Frame, memory: &mut RequestMemory) -> Started {
         self.started.lock().push(request.payload.clone());
         self.progress.notify_one();
         let response = Response::from(request.payload.clone());
         match request.payload.get(8).copied().unwrap_or(ECHO) {
-            WAIT => {
+            LARGE | LIST => Response::from(Bytes::from(vec![0; 1 << 20])).into(),
+            WAIT | SLOW_LIST => {
                 let release = Arc::clone(&self.release);
                 Started::later(async move {
                     release.notified().await;
@@ -283,6 +297,82 @@ async fn a_busy_node_takes_one_large_request_per_connection() {
     for (_, responses) in [first, second, small] {
         responses.await.unwrap();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_reads_nothing_gets_one_large_response_and_holds_no_request_memory() {
+    for action in [LARGE, LIST] {
+        let fixture = Fixture::start(Limits::default());
+        let mut client = fixture.connect().await;
+        client.write_all(&request(1, action, 0).repeat(10)).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(fixture.handler.started.lock().len(), 1);
+        assert_eq!(fixture.server.request_memory_bytes(), 0);
+        for _ in 0..10 {
+            assert_eq!(response(&mut client).await.len(), 1 << 20);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_listing_waits_for_the_previous_one_and_other_requests_do_not() {
+    let fixture = Fixture::start(Limits::default());
+    let mut client = fixture.connect().await;
+    for (number, action) in [(1, SLOW_LIST), (2, ECHO), (3, SLOW_LIST)] {
+        client.write_all(&request(number, action, 0)).await.unwrap();
+    }
+    for started in [2, 3] {
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert_eq!(fixture.handler.started.lock().len(), started);
+        fixture.handler.release.notify_waiters();
+    }
+    for number in 1..=3 {
+        assert_eq!(response(&mut client).await[4..8], i32::to_be_bytes(number));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_that_read_nothing_are_closed_when_others_need_the_memory() {
+    // In the last case the large response waits behind a long poll.
+    for actions in [&[LARGE][..], &[LIST], &[WAIT, LARGE]] {
+        let limits = Limits { response_memory_bytes: 4 << 20, ..Limits::default() };
+        let fixture = Fixture::start(limits);
+        let mut paused = Vec::new();
+        for _ in 0..20 {
+            let mut client = fixture.connect().await;
+            for action in actions {
+                client.write_all(&request(1, *action, 0)).await.unwrap();
+            }
+            paused.push(client);
+        }
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        let mut reader = fixture.connect().await;
+        reader.write_all(&request(1, LIST, 0)).await.unwrap();
+        assert_eq!(response(&mut reader).await.len(), 1 << 20);
+        let mut open = 0;
+        for client in &mut paused {
+            open += usize::from(client.write_all(&[0]).await.is_ok());
+        }
+        assert_eq!(open, 3, "{actions:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_that_read_slowly_wait_for_memory_and_are_not_closed() {
+    let fixture = Fixture::start(Limits { response_memory_bytes: 4 << 20, ..Limits::default() });
+    let read = async |mut client: DuplexStream| {
+        client.write_all(&request(1, LIST, 0)).await.unwrap();
+        assert_eq!(client.read_i32().await.unwrap(), 1 << 20);
+        for _ in 0..32 {
+            client.read_exact(&mut vec![0; 32 << 10]).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    };
+    let mut readers = Vec::new();
+    for _ in 0..20 {
+        readers.push(read(fixture.connect().await));
+    }
+    futures::future::join_all(readers).await;
 }
 
 #[tokio::test(start_paused = true)]

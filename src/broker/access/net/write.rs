@@ -68,11 +68,13 @@ pub(super) struct Means {
     pub(super) pace: Pace,
 }
 
-/// Sends `response` with its length prefix, and returns how many bytes that were.
+/// Sends `response` with its length prefix, and returns how many bytes that were. Calls
+/// `progressed` whenever the stream has taken some.
 pub(super) async fn write_response<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut Outgoing<S>,
     response: Response,
     means: &Means,
+    progressed: impl Fn(),
 ) -> Result<u64, WriteError> {
     let length = response.len();
     let prefix = i32::try_from(length).map_err(|_| WriteError::TooLarge(length))?.to_be_bytes();
@@ -87,6 +89,7 @@ pub(super) async fn write_response<S: AsyncRead + AsyncWrite + Unpin>(
             let sent = sent.map_err(|_| WriteError::TooSlow)??;
             written += sent;
             cursor.position += sent;
+            progressed();
             continue;
         }
         let mut step = cursor.fill(means).await?;
@@ -94,7 +97,10 @@ pub(super) async fn write_response<S: AsyncRead + AsyncWrite + Unpin>(
             let deadline = means.pace.deadline(started, written);
             let moved = timeout_at(deadline, step.write(stream, &means.pool)).await;
             match moved.map_err(|_| WriteError::TooSlow)?.map_err(WriteError::Io)? {
-                Moved::Bytes(moved) => written += moved as u64,
+                Moved::Bytes(moved) => {
+                    written += moved as u64;
+                    progressed();
+                }
                 Moved::Nothing => {
                     let probe = step.shrink();
                     let left = total - written;
@@ -388,7 +394,8 @@ mod tests {
         let pace = Pace { grace: Duration::from_secs(30), bytes_per_second: 4096 };
         let means = Means { pool: Pool::new(1), blocking: Blocking::inline(), pace };
         let sent =
-            write_response(&mut stream, Bytes::from_static(b"response").into(), &means).await;
+            write_response(&mut stream, Bytes::from_static(b"response").into(), &means, || ())
+                .await;
         assert!(matches!(sent, Err(WriteError::TooSlow)), "{sent:?}");
     }
 
@@ -422,7 +429,7 @@ mod tests {
         let (_client, socket) = duplex(1_000);
         let pace = Pace { grace: Duration::from_secs(30), bytes_per_second: 4096 };
         let means = Means { pool: Pool::new(1), blocking: Blocking::inline(), pace };
-        let sent = write_response(&mut split(socket, None).1, response, &means).await;
+        let sent = write_response(&mut split(socket, None).1, response, &means, || ()).await;
         assert!(matches!(sent, Err(WriteError::DiskHangs)), "{sent:?}");
         assert!(reader.is_stalled());
     }

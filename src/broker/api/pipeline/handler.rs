@@ -10,6 +10,7 @@ use ottla_core::protocol::{
 use tracing::debug;
 
 use super::{
+    class,
     meter::{self, Usage},
     reply::without_length,
     request::RequestContext,
@@ -20,7 +21,7 @@ use crate::{
         audit::{Event, Kind},
         net::{
             Admit, CloseReason, Connection, ConnectionSecurity, Frame, Gate, Handler, Origin,
-            Reply, RequestMemory, Started,
+            Reply, RequestClass, RequestMemory, Started,
         },
     },
     api::Context,
@@ -70,9 +71,8 @@ impl Handler for Api {
         Gate { muted_until, ..session.gate() }
     }
 
-    /// A re-authentication has a deadline, which must not run while a long poll delays it.
-    fn is_barrier(&self, request: &Frame) -> bool {
-        request.api_key() == Some(ApiKey::SaslHandshake as i16)
+    fn classify(&self, request: &Frame) -> RequestClass {
+        class::of(request)
     }
 
     async fn start(&self, session: &Session, frame: Frame, memory: &mut RequestMemory) -> Started {

@@ -2,6 +2,7 @@
 
 pub(super) mod audit;
 pub(super) mod changes;
+mod class;
 pub(super) mod connections;
 pub(super) mod context;
 pub(super) mod error;
