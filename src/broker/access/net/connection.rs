@@ -40,6 +40,7 @@ use super::{
     server::Shared,
     stream::{Outgoing, SendFile, split},
     timeline::Timeline,
+    turns::Turn,
     write::{Means, WriteError, write_response},
 };
 
@@ -136,11 +137,13 @@ impl<'a> Future for Waiting<'a> {
 /// A connection's part of what all connections compete for.
 struct Share<'a> {
     backlog: Backlog<'a>,
+    turn: Turn<'a>,
 }
 
 impl Share<'_> {
     /// Waits until `request` may start.
     async fn admit(&self, request: Request) -> (Request, Option<Listing<'_>>) {
+        self.turn.wait(request.class == RequestClass::Listing).await;
         let listing = match (request.class, request.frame.api_key()) {
             (RequestClass::Listing, Some(key)) => Some(self.backlog.start_listing(key).await),
             _ => None,
@@ -158,9 +161,12 @@ pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
     send_file: Option<SendFile<S>>,
     shutdown: watch::Receiver<Option<Instant>>,
 ) -> End {
-    let share = Share { backlog: shared.responses.connection(connection.id) };
+    let share = Share {
+        backlog: shared.responses.connection(connection.id),
+        turn: shared.turns.connection(),
+    };
     let mut running = pin!(run(shared, &share, connection, security, stream, send_file, shutdown));
-    std::future::poll_fn(|cx| match running.as_mut().poll(cx) {
+    std::future::poll_fn(|cx| match share.turn.timed(|| running.as_mut().poll(cx)) {
         Poll::Ready(end) => Poll::Ready(end),
         Poll::Pending => share.backlog.poll_evicted(cx).map(|()| End::Evicted),
     })
@@ -330,7 +336,7 @@ async fn run<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
                 let timeline = Timeline::new(Arc::clone(&activity), &frame, arrivals.pause());
                 let class = shared.handler.classify(&frame);
                 let request = Request { frame, class, memory, timeline };
-                if class == RequestClass::Ordinary {
+                if class == RequestClass::Ordinary && !share.turn.is_over(active_at) {
                     starting = Some(start(shared, &session, &pipeline, request, None));
                 } else {
                     held = Some(request);

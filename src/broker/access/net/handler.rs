@@ -111,7 +111,7 @@ pub struct Gate {
     pub(crate) is_dismissed: bool,
 }
 
-/// What a request waits for before it starts.
+/// What a request waits for before it starts, apart from its connection's turn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestClass {
     /// Only for the start of the previous request.

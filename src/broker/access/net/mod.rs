@@ -8,6 +8,7 @@
 //! - Memory is bounded: requests by `request_memory_bytes` plus the largest request, records under
 //!   way by the pool of buffers plus 4 KiB per slow client, pipelines by `max_in_flight_requests`.
 //!   Unsent responses are bounded by `response_memory_bytes`. TLS adds a fixed amount per connection.
+//! - A connection that has used a turn starts no request until others have had theirs.
 //! - No client holds anything for ever: every wait for one has a deadline.
 //!
 //! It must not decode requests beyond their API key, nor read files except through
@@ -32,6 +33,7 @@ mod stream;
 mod tests;
 mod timeline;
 mod tls;
+mod turns;
 mod write;
 
 use std::{net::IpAddr, time::Duration};

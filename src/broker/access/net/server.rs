@@ -39,6 +39,7 @@ use super::{
     pipelining::Pipelining,
     responses::ResponseBudget,
     tls::{Secured, TlsAcceptor},
+    turns::Turns,
     write::Means,
 };
 
@@ -89,6 +90,7 @@ pub(super) struct Shared<H> {
     pub(super) login_budget: Budget,
     pub(super) responses: ResponseBudget,
     pub(super) pipelining: Pipelining,
+    pub(super) turns: Turns,
     pub(super) means: Means,
     pub(super) metrics: Metrics,
     admission: Arc<Admission>,
@@ -122,6 +124,7 @@ impl<H: Handler> Server<H> {
                 metrics.response_memory.clone(),
             ),
             pipelining: Pipelining::new(blocking.parallelism()),
+            turns: Turns::new(blocking.parallelism()),
             means: Means { pool: Pool::new(limits.record_buffers), blocking, pace },
             limits: ArcSwap::from_pointee(limits),
             metrics,

@@ -12,6 +12,7 @@ use std::{
 };
 
 use bytes::{BufMut, Bytes, BytesMut};
+use futures::FutureExt as _;
 use ottla_core::{base::Blocking, config::SecurityProtocol};
 use parking_lot::Mutex;
 use tokio::{
@@ -38,6 +39,8 @@ const LARGE: u8 = 8;
 const LIST: u8 = 9;
 /// A listing that waits.
 const SLOW_LIST: u8 = 10;
+/// Keeps its thread for ten turns of the paused clock.
+const WORK: u8 = 11;
 /// What a `GROW` takes beyond its own bytes.
 const GROWN_BYTES: usize = 10_000;
 
@@ -128,6 +131,11 @@ impl Handler for Echo {
                     release.notified().await;
                     response.into()
                 })
+            }
+            WORK => {
+                // The first poll moves the clock.
+                let _ = tokio::time::advance(turns::TURN * 10).now_or_never();
+                response.into()
             }
             SILENT => Reply::Silent.into(),
             CLOSE => Reply::Close(CloseReason::MalformedRequest).into(),
@@ -373,6 +381,41 @@ async fn clients_that_read_slowly_wait_for_memory_and_are_not_closed() {
         readers.push(read(fixture.connect().await));
     }
     futures::future::join_all(readers).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_small_request_waits_for_at_most_one_turn_of_each_costly_client() {
+    const COSTLY: usize = 20;
+    let fixture = Fixture::start(Limits::default());
+    let mut small = fixture.connect().await;
+    let mut costly = Vec::new();
+    for number in 0..COSTLY {
+        let mut client = fixture.connect().await;
+        client.write_all(&request(number as i32, WORK, 0).repeat(50)).await.unwrap();
+        costly.push(client);
+    }
+    let started = || fixture.handler.started.lock().len();
+    fixture.started(2 * COSTLY).await;
+    for _ in 0..10 {
+        let before = started();
+        small.write_all(&request(-1, ECHO, 0)).await.unwrap();
+        response(&mut small).await;
+        let waited = started() - before;
+        assert!(waited <= COSTLY, "it waited for {waited} requests");
+    }
+    assert!(started() < 25 * COSTLY, "the costly clients did not yield");
+    for client in &mut costly {
+        for _ in 0..50 {
+            response(client).await;
+        }
+    }
+    // None of them ran far ahead of another.
+    let order = fixture.handler.started.lock();
+    for number in 0..COSTLY as i32 {
+        let own = order[..25 * COSTLY].iter().filter(|it| it[4..8] == number.to_be_bytes());
+        let count = own.count();
+        assert!((20..30).contains(&count), "client {number} had {count} turns");
+    }
 }
 
 #[tokio::test(start_paused = true)]
