@@ -1,7 +1,9 @@
 //! Clients that request far more than the node's memory, and read none of it.
 
 use kafka_protocol::messages::{
-    DescribeConfigsRequest, describe_configs_request::DescribeConfigsResource,
+    DescribeConfigsRequest, FetchRequest, TopicName,
+    describe_configs_request::DescribeConfigsResource,
+    fetch_request::{FetchPartition, FetchTopic},
 };
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::io::AsyncWriteExt as _;
@@ -10,7 +12,7 @@ use super::{
     requests::{TOPIC, create_topic, produce},
     server::Server,
 };
-use crate::common::{call, frame};
+use crate::common::{call, frame, receive};
 
 #[tokio::test]
 async fn a_thousand_connections_that_read_nothing_end_no_node_and_starve_no_reader() {
@@ -54,4 +56,32 @@ async fn a_thousand_connections_that_read_nothing_end_no_node_and_starve_no_read
     let held_mib = held.unwrap().parse::<f64>().unwrap() / f64::from(1 << 20);
     assert!(held_mib < 52.0, "{held_mib} MiB; {}", server.memory());
     assert!(server.log().contains("the node needs the memory"), "the budget was not reached");
+}
+
+#[tokio::test]
+async fn long_polls_respond_early_when_other_requests_need_their_memory() {
+    let server = Server::start(&[
+        ("queued.max.request.bytes", "2097152"),
+        ("socket.request.max.bytes", "2097152"),
+    ])
+    .await;
+    let mut producer = server.connect("admin").await;
+    create_topic(&mut producer, TOPIC, 2).await.unwrap();
+    let partition = FetchPartition::default().with_partition(1).with_partition_max_bytes(1 << 20);
+    let topic =
+        FetchTopic::default().with_topic(TopicName(TOPIC.into())).with_partitions(vec![partition]);
+    // Ten of these fill the budget. Without an early response, the last would take four minutes.
+    let fetch = FetchRequest::default()
+        .with_topics(vec![topic])
+        .with_min_bytes(1)
+        .with_max_wait_ms(60_000)
+        .with_rack_id("r".repeat(200_000).into());
+    let mut consumers = Vec::new();
+    for _ in 0..40 {
+        let mut consumer = server.connect("alice").await;
+        consumer.write_all(&frame(&fetch, 12)).await.unwrap();
+        consumers.push(consumer);
+    }
+    produce(&mut producer, 0, 0..1).await.unwrap();
+    assert!(receive(&mut consumers[0]).await.is_some());
 }

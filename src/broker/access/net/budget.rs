@@ -13,10 +13,18 @@ use std::{
             Ordering::{Relaxed, SeqCst},
         },
     },
+    time::Duration,
 };
 
 use parking_lot::Mutex;
-use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::{
+    sync::{Mutex as AsyncMutex, Notify, OwnedSemaphorePermit, Semaphore},
+    time::sleep,
+};
+
+/// How often a long poll checks for a [`Shortage`]. It is above the clients' default wait, so that
+/// a node that is short of memory does not get more fetches.
+const SHORTAGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The bytes of requests that may be in memory at one time, of all connections together.
 ///
@@ -90,6 +98,11 @@ impl RequestMemory {
         Arc::new(std::mem::take(&mut self.reservation))
     }
 
+    /// For a request that may hold its memory for as long as its client asks.
+    pub(crate) fn shortage(&self) -> Shortage {
+        Shortage(self.budget.clone())
+    }
+
     /// Waits until there is room for `bytes` more, as for a request's decoded form.
     ///
     /// It ends without room where no other request is beyond the bound, so that requests that each
@@ -97,6 +110,19 @@ impl RequestMemory {
     pub async fn grow(&mut self, bytes: usize) {
         self.bytes = self.bytes.saturating_add(bytes);
         self.budget.grow(&mut self.reservation, self.bytes).await;
+    }
+}
+
+/// Tells a long poll to respond early, because other requests need its memory.
+#[derive(Debug, Clone)]
+pub(crate) struct Shortage(Budget);
+
+impl Shortage {
+    pub(crate) async fn wait(&self) {
+        sleep(SHORTAGE_INTERVAL).await;
+        while self.0.0.waiters.load(SeqCst) == 0 {
+            sleep(SHORTAGE_INTERVAL).await;
+        }
     }
 }
 

@@ -191,7 +191,7 @@ async fn run<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
     let (mut incoming, outgoing) = split(stream, send_file);
     let mut outgoing = Some(outgoing);
     let mut reader = FrameReader::default();
-    let pipeline = shared.pipelining.connection();
+    let mut pipeline = shared.pipelining.connection();
     let mut waiting = FuturesOrdered::<Waiting<'_>>::new();
     let mut outbox = VecDeque::new();
     let mut starting: Option<Starting<'_>> = None;
@@ -276,6 +276,7 @@ async fn run<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
             }
         };
         let in_flight = waiting.len() + outbox.len() + usize::from(outgoing.is_none());
+        pipeline.set_waiting(waiting.len());
         let reads = closing.is_none()
             && !is_starting
             && held.is_none()

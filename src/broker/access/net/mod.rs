@@ -42,7 +42,7 @@ use ottla_core::base::HashMap;
 
 pub(crate) use activity::{Activity, WAITING_APIS};
 pub(crate) use admission::Admit;
-pub(crate) use budget::RequestMemory;
+pub(crate) use budget::{RequestMemory, Shortage};
 pub(crate) use control::{
     ListenError, ListenerCommand, ListenerCommands, ListenerControl, Proposal,
 };

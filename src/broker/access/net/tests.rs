@@ -419,6 +419,28 @@ async fn a_small_request_waits_for_at_most_one_turn_of_each_costly_client() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn deep_pipelines_share_a_limit_and_leave_every_connection_a_few_requests() {
+    use pipelining::{OWN_WAITING, SHARED_WAITING_MAX};
+    let fixture = Fixture::start(Limits::default());
+    // The second round shows that closed connections no longer count.
+    for _ in 0..2 {
+        let mut clients = Vec::new();
+        for _ in 0..100 {
+            let mut client = fixture.connect().await;
+            client.write_all(&request(1, WAIT, 0).repeat(64)).await.unwrap();
+            clients.push(client);
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        let started = std::mem::take(&mut *fixture.handler.started.lock()).len();
+        assert_eq!(started, 100 * OWN_WAITING + SHARED_WAITING_MAX);
+        drop(clients);
+        fixture.handler.release.notify_waiters();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        fixture.handler.started.lock().clear();
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn records_arrive_whole_and_between_the_bytes_around_them() {
     // Without spare buffers every stall makes the writer give its buffer back and read again.
     for record_buffers in [0, 64] {

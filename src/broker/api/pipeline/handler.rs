@@ -128,6 +128,7 @@ impl Handler for Api {
             version: header.request_api_version,
             correlation_id: header.correlation_id,
             carrier: carrier.unwrap_or_default(),
+            shortage: memory.shortage(),
             meter: None,
             reasons: None,
         };

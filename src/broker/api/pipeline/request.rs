@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 
 use super::{audit::Reasons, error::WireError, meter::Meter, reject::Reject, table};
 use crate::{
-    access::net::Origin,
+    access::net::{Origin, Shortage},
     api::{
         Context,
         records::fetch_session::ConnectionFetches,
@@ -82,6 +82,8 @@ pub(in crate::api) struct RequestContext {
     pub(in crate::api) correlation_id: i32,
     /// The buffer that the records of a Produce request are slices of.
     pub(in crate::api) carrier: Carrier,
+    /// Ends a long poll early.
+    pub(in crate::api) shortage: Shortage,
     /// `None` if no quota applies to the request.
     pub(in crate::api) meter: Option<Arc<Meter>>,
     /// `None` unless the request is an audited change.

@@ -201,8 +201,11 @@ pub(in crate::api) async fn long_poll(context: &RequestContext, started: Instant
         context.published.wait_for_leaving().await;
         time::sleep(WAIT_WHILE_LEADERS_MOVE).await;
     };
-    // Either outcome ends the wait.
-    let _ = time::timeout_at(started + wait.min(WAIT_MAX), leaders_move).await;
+    tokio::select! {
+        biased;
+        _ = time::timeout_at(started + wait.min(WAIT_MAX), leaders_move) => {}
+        () = context.shortage.wait() => {}
+    }
 }
 
 /// Whether the request names a partition that does not exist or that the caller may not read. Such
