@@ -17,11 +17,11 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
     },
-    task::Poll,
+    task::{Context, Poll},
     time::Duration,
 };
 
-use ottla_core::base::Workload;
+use ottla_core::base::{LogLimit, Workload};
 use parking_lot::MutexGuard;
 use quinn::udp::RecvMeta;
 use tokio::{
@@ -52,6 +52,8 @@ const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(1);
 /// With more reads for the data runtime than this in a [`LOAD_INTERVAL`], it reads the socket itself.
 const QUIET_READS_MAX: u32 = 100;
 const LOAD_INTERVAL: Duration = Duration::from_secs(1);
+/// The wait after a failed read. The socket keeps the datagrams that arrive meanwhile.
+const ERROR_PAUSE: Duration = Duration::from_millis(50);
 
 type Readiness = AsyncFd<Arc<SystemSocket>>;
 
@@ -101,6 +103,7 @@ struct Load {
     data_reads: AtomicU32,
     /// Whether the data runtime has emptied the socket since the last check.
     was_drained: AtomicBool,
+    errors: LogLimit,
 }
 
 struct Reader {
@@ -150,51 +153,87 @@ impl Reader {
         self.backlog_reads.is_multiple_of(TURN_READS)
     }
 
+    /// Waits before the next read. An error may consume no datagram and last, as a denial by a
+    /// security module does, so an immediate retry would never release the thread.
+    async fn pause_after(&self, error: io::Error) {
+        // QUIC has no use for ICMP errors, which anyone can forge.
+        if error.kind() == io::ErrorKind::ConnectionReset {
+            return yield_now().await;
+        }
+        if let Some(more) = self.load.errors.permits() {
+            error!(
+                %error, more,
+                "cannot read the cluster socket, so this node receives nothing from the others; \
+                 retrying; check the host's free memory and its security policy (seccomp, SELinux, \
+                 AppArmor)"
+            );
+        }
+        sleep(ERROR_PAUSE).await;
+    }
+
     async fn read_simulated(&mut self, socket: &dyn Datagrams) {
+        loop {
+            let error = poll_fn(|cx| self.poll_simulated(cx, socket)).await;
+            self.pause_after(error).await;
+        }
+    }
+
+    /// Reads until an error occurs.
+    fn poll_simulated(&mut self, cx: &mut Context<'_>, socket: &dyn Datagrams) -> Poll<io::Error> {
         let router = Arc::clone(&self.router);
-        let error = poll_fn(|cx| {
-            loop {
-                let mut failure = None;
-                self.receive(&router, router.buffers.lock(), |slices, metas| {
-                    let mut messages = 0;
-                    while messages < slices.len() && failure.is_none() {
-                        match socket.poll_receive(cx, &mut slices[messages]) {
-                            Poll::Pending => break,
-                            Poll::Ready(Ok((len, addr))) => {
-                                let meta = &mut metas[messages];
-                                (meta.addr, meta.len, meta.stride) = (addr, len, len);
-                                messages += 1;
-                            }
-                            // QUIC has no use for ICMP errors, which anyone can forge.
-                            Poll::Ready(Err(error))
-                                if error.kind() == io::ErrorKind::ConnectionReset => {}
-                            Poll::Ready(Err(error)) => failure = Some(error),
+        loop {
+            let mut failure = None;
+            self.receive(&router, router.buffers.lock(), |slices, metas| {
+                let mut messages = 0;
+                while messages < slices.len() && failure.is_none() {
+                    match socket.poll_receive(cx, &mut slices[messages]) {
+                        Poll::Pending => break,
+                        Poll::Ready(Ok((len, addr))) => {
+                            let meta = &mut metas[messages];
+                            (meta.addr, meta.len, meta.stride) = (addr, len, len);
+                            messages += 1;
                         }
+                        Poll::Ready(Err(error)) => failure = Some(error),
                     }
-                    messages
-                });
-                if let Some(error) = failure {
-                    return Poll::Ready(error);
                 }
-                if self.is_drained() {
-                    return Poll::Pending;
-                }
-                if self.has_used_turn() {
-                    cx.waker().wake_by_ref();
-                    return Poll::Pending;
-                }
+                messages
+            });
+            if let Some(error) = failure {
+                return Poll::Ready(error);
             }
-        })
-        .await;
-        error!(%error, "cannot read the cluster socket; restart the node");
+            if self.is_drained() {
+                return Poll::Pending;
+            }
+            if self.has_used_turn() {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+        }
+    }
+
+    /// Reads a system socket once, and releases the buffers also if that fails.
+    fn receive_from(
+        &mut self,
+        socket: &SystemSocket,
+        router: &Router,
+        buffers: MutexGuard<'_, Buffers>,
+    ) -> io::Result<usize> {
+        let mut received = Ok(0);
+        self.receive(router, buffers, |to, metas| {
+            received = socket.receive(to, metas);
+            received.as_ref().map_or(0, |messages| *messages)
+        });
+        received
     }
 
     /// Returns only when the runtime shuts down.
     async fn read_when_ready(&mut self, readiness: &Readiness) {
         let (router, socket) = (Arc::clone(&self.router), readiness.get_ref());
         while let Ok(mut ready) = readiness.readable().await {
-            self.receive(&router, router.buffers.lock(), |to, metas| socket.receive(to, metas));
-            if self.is_drained() {
+            let received = self.receive_from(socket, &router, router.buffers.lock());
+            if let Err(error) = received {
+                self.pause_after(error).await;
+            } else if self.is_drained() {
                 ready.clear_ready();
                 self.load.was_drained.store(true, Relaxed);
             } else if self.has_used_turn() {
@@ -236,10 +275,10 @@ impl Reader {
     }
 
     /// Returns the number of messages, or `None` if the data runtime is reading.
-    fn try_receive(&mut self, socket: &SystemSocket) -> Option<usize> {
+    fn try_receive(&mut self, socket: &SystemSocket) -> Option<io::Result<usize>> {
         let router = Arc::clone(&self.router);
         let buffers = router.buffers.try_lock()?;
-        Some(self.receive(&router, buffers, |to, metas| socket.receive(to, metas)))
+        Some(self.receive_from(socket, &router, buffers))
     }
 
     /// Fails only when the runtime shuts down.
@@ -250,6 +289,7 @@ impl Reader {
             self.end_interval(&mut since);
             match self.try_receive(readiness.get_ref()) {
                 None => sleep(CHECK_INTERVAL_MIN).await,
+                Some(Err(error)) => self.pause_after(error).await,
                 Some(_) if self.is_drained() => ready.clear_ready(),
                 Some(_) if self.has_used_turn() => yield_now().await,
                 Some(_) => {}
@@ -263,12 +303,17 @@ impl Reader {
         self.load.data_reads.store(0, Relaxed);
         while self.end_interval(&mut since).is_none_or(|reads| reads > QUIET_READS_MAX) {
             let was_drained = self.load.was_drained.swap(false, Relaxed);
-            if !was_drained && self.try_receive(socket).is_some_and(|messages| messages > 0) {
-                interval = CHECK_INTERVAL_MIN;
-                yield_now().await;
-            } else {
-                sleep(interval).await;
-                interval = (interval * 2).min(CHECK_INTERVAL);
+            let received = if was_drained { None } else { self.try_receive(socket) };
+            match received {
+                Some(Err(error)) => self.pause_after(error).await,
+                Some(Ok(1..)) => {
+                    interval = CHECK_INTERVAL_MIN;
+                    yield_now().await;
+                }
+                Some(Ok(0)) | None => {
+                    sleep(interval).await;
+                    interval = (interval * 2).min(CHECK_INTERVAL);
+                }
             }
         }
     }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::sync::watch;
 
 use super::*;
+use crate::captured_logs::CapturedLogs;
 
 /// Sends a numbered message to node 2 every 10 ms, for ever.
 fn chatter(transport: &Transport) {
@@ -371,4 +372,55 @@ fn many_silent_peers_are_redialed_at_a_bounded_rate_and_delay_no_live_one() {
         Ok(())
     });
     sim.run().unwrap();
+}
+
+/// A socket whose reads fail until a time, and which counts those failures.
+#[derive(Debug)]
+struct Denied(SimUdp, Instant, Arc<AtomicU64>);
+
+impl Datagrams for Denied {
+    fn send(&self, to: SocketAddr, datagram: &[u8]) {
+        self.0.send(to, datagram);
+    }
+
+    fn poll_receive(
+        &self,
+        cx: &mut Context<'_>,
+        buffer: &mut [u8],
+    ) -> Poll<io::Result<(usize, SocketAddr)>> {
+        if Instant::now() >= self.1 {
+            return self.0.poll_receive(cx, buffer);
+        }
+        self.2.fetch_add(1, Relaxed);
+        Poll::Ready(Err(io::ErrorKind::PermissionDenied.into()))
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.0.local_addr()
+    }
+}
+
+#[test]
+fn a_lasting_receive_error_is_logged_and_retried_slowly_until_it_ends() {
+    let logs = CapturedLogs::of("ottla_broker::transport", tracing::Level::ERROR);
+    let (pki, theirs) = (Pki::new(), Arc::<Seen>::default());
+    let mut sim = sim(12);
+    node(&mut sim, &pki, 2, &[1], &theirs);
+    let credentials = pki.credentials(1);
+    sim.client(host(1), async move {
+        let (until, failures) =
+            (Instant::now() + Duration::from_secs(5), Arc::<AtomicU64>::default());
+        let socket =
+            Socket::simulated(Denied(SimUdp::new(PORT).await, until, Arc::clone(&failures)));
+        let transport = start_on(&credentials, &Arc::default(), 1, config(1), socket);
+        transport.set_peers(book(&[2]));
+        chatter(&transport);
+        next_message(&theirs).await;
+        assert!((2..=101).contains(&failures.load(Relaxed)), "{failures:?}");
+        Ok(())
+    });
+    sim.run().unwrap();
+    let logs = logs.text();
+    assert_eq!(logs.matches("cannot read the cluster socket").count(), 1, "{logs}");
+    assert!(logs.contains("permission denied"), "{logs}");
 }

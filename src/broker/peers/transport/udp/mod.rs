@@ -90,15 +90,14 @@ impl SystemSocket {
     }
 
     /// Reads without waiting, and returns the number of messages.
-    pub(super) fn receive(&self, buffers: &mut [IoSliceMut<'_>], metas: &mut [RecvMeta]) -> usize {
-        loop {
-            let received = self.state.read().recv((&self.socket).into(), buffers, metas);
-            match received {
-                Ok(messages) => return messages,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return 0,
-                // It concerns one datagram, and others may follow.
-                Err(_) => {}
-            }
+    pub(super) fn receive(
+        &self,
+        buffers: &mut [IoSliceMut<'_>],
+        metas: &mut [RecvMeta],
+    ) -> io::Result<usize> {
+        match self.state.read().recv((&self.socket).into(), buffers, metas) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(0),
+            received => received,
         }
     }
 }
@@ -181,6 +180,18 @@ mod tests {
             }
             assert_eq!(socket.segments_max(), supported);
         }
+    }
+
+    #[test]
+    fn a_lasting_receive_error_is_returned() {
+        let mut socket = SystemSocket::new(UdpSocket::bind("127.0.0.1:0").unwrap()).unwrap();
+        let receive = |socket: &SystemSocket| {
+            socket.receive(&mut [IoSliceMut::new(&mut [0; 8])], &mut [RecvMeta::default()])
+        };
+        assert_eq!(receive(&socket).unwrap(), 0);
+        // Every read of this one fails with ENOTSOCK.
+        socket.socket = std::os::fd::OwnedFd::from(tempfile::tempfile().unwrap()).into();
+        receive(&socket).unwrap_err();
     }
 
     #[tokio::test]
