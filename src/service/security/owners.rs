@@ -144,7 +144,7 @@ impl Owners {
     async fn refresh(&self, owner: &Owner, lease: &Lease, replace_at: &mut Instant) -> Result<()> {
         self.check_user(owner).await?;
         if Instant::now() < *replace_at {
-            // A new login, because an open connection outlives a token that was expired early.
+            // A new login, because on Kafka a connection outlives a token that was expired early.
             let client = self.cluster.login(lease.login.clone()).map_err(Error::fatal)?;
             match right_of(&client, Target::Any).await {
                 Ok(right) => return check_right(self.cluster.service, owner, right),

@@ -10,6 +10,7 @@ mod newest_versions;
 mod oauth;
 pub(crate) mod quotas;
 pub(crate) mod requests;
+mod revocation;
 mod roles;
 mod sasl;
 mod streams_groups;

@@ -7,6 +7,7 @@
 //! Invariants: an unknown user and a wrong password get the same error, no error contains a
 //! secret, and no password is hashed on a thread that serves requests.
 
+mod credential;
 mod exchange;
 #[cfg(feature = "gssapi")]
 mod gssapi;
@@ -29,6 +30,7 @@ use ottla_core::{
 use parking_lot::Mutex;
 
 use crate::control::metadata::MetadataImage;
+pub(crate) use credential::{Credential, SessionCredential};
 pub(crate) use exchange::{Environment, Exchange, Step};
 use listener::Settings;
 pub(crate) use listener::{ListenerSasl, SaslConfigError};
@@ -43,11 +45,14 @@ pub(crate) struct Login {
     pub(crate) expires_at_ms: Option<i64>,
     /// If the credential is a delegation token, the principal that requested it.
     pub(crate) token_requester: Option<Principal>,
+    /// `None` if the cluster does not store the credential.
+    pub(crate) credential: Option<Credential>,
 }
 
 impl Login {
     pub(crate) fn user(name: &str) -> Self {
-        Self { identity: CallerIdentity::user(name), expires_at_ms: None, token_requester: None }
+        let identity = CallerIdentity::user(name);
+        Self { identity, expires_at_ms: None, token_requester: None, credential: None }
     }
 }
 

@@ -11,7 +11,7 @@ use ottla_core::{
     },
 };
 
-use super::{AuthError, Login};
+use super::{AuthError, Credential, Login};
 use crate::control::metadata::MetadataImage;
 
 pub(super) const UNKNOWN_USER: &str = "the user does not exist";
@@ -71,7 +71,15 @@ impl Passwords {
             }
         };
         match (is_known, matches) {
-            (true, true) => Ok(Login::user(user)),
+            (true, true) => {
+                let credential = match self {
+                    Self::Listed(_) => {
+                        Some(Credential::Listed { user: user.into(), password: password.clone() })
+                    }
+                    Self::ScramStore => Credential::all_stored(image, user),
+                };
+                Ok(Login { credential, ..Login::user(user) })
+            }
             (true, false) => Err(AuthError::bad_credentials(user, WRONG_PASSWORD)),
             (false, _) => Err(AuthError::bad_credentials(user, UNKNOWN_USER)),
         }

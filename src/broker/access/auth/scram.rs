@@ -4,7 +4,7 @@ use ottla_core::security::scram::{
     ClientFirst, ScramCredential, ScramError, ScramHash, ServerExchange,
 };
 
-use super::{AuthError, Environment, Login, Step, passwords::UNKNOWN_USER, tokens};
+use super::{AuthError, Credential, Environment, Login, Step, passwords::UNKNOWN_USER, tokens};
 
 /// The server's side of one exchange.
 #[derive(Debug)]
@@ -36,7 +36,11 @@ impl Scram {
             tokens::login(&first.user, environment).map_err(str::to_owned)
         } else {
             match environment.image.scram_credential(&first.user, self.hash) {
-                Some(current) if current == exchange.credential() => Ok(Login::user(&first.user)),
+                Some(current) if current == exchange.credential() => {
+                    let verified = vec![(self.hash, current.clone())];
+                    let stored = Credential::Stored { user: first.user.as_str().into(), verified };
+                    Ok(Login { credential: Some(stored), ..Login::user(&first.user) })
+                }
                 Some(_) => Err(ScramError::Proof.to_string()),
                 None => Err(format!("{UNKNOWN_USER} or has no {} credential", self.hash.name())),
             }

@@ -19,7 +19,7 @@ use ottla_core::{
 use parking_lot::Mutex;
 use ring::{digest, hmac};
 
-use super::{AuthError, Environment, Login, passwords::run_hashing};
+use super::{AuthError, Credential, Environment, Login, passwords::run_hashing};
 use crate::control::metadata::{DelegationTokens, MetadataImage};
 
 const SECRET_KEY: &str = "delegation.token.secret.key";
@@ -132,6 +132,10 @@ pub(super) fn login(token_id: &str, environment: Environment<'_>) -> Result<Logi
         // it holds the token.
         expires_at_ms: Some(token.expiry_timestamp_ms),
         token_requester: Some(principal(&token.requester)?),
+        credential: Some(Credential::Token {
+            id: token_id.into(),
+            expiry_ms: token.expiry_timestamp_ms,
+        }),
     })
 }
 

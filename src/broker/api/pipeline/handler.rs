@@ -76,7 +76,7 @@ impl Handler for Api {
     }
 
     async fn start(&self, session: &Session, frame: Frame, memory: &mut RequestMemory) -> Started {
-        let route = session.route(frame.api_key());
+        let route = session.route(&self.context, frame.api_key());
         match route {
             Route::Reject(cause) => return session.reject(&self.context, cause).into(),
             Route::RawToken => {

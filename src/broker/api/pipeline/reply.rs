@@ -37,6 +37,12 @@ pub(in crate::api) enum Outcome {
 
 impl RequestContext {
     pub(in crate::api) fn reply(&self, mut outcome: Outcome) -> Reply {
+        // A fetch that waited may hold records that were written after its session ended.
+        if matches!(outcome, Outcome::Fetch(_) | Outcome::ShareFetch(..))
+            && self.caller.is_revoked(&self.shared)
+        {
+            return Reply::Close(CloseReason::NotAuthenticated);
+        }
         if let Some(meter) = &self.meter {
             throttle(meter, &mut outcome);
         }

@@ -21,7 +21,10 @@ use parking_lot::Mutex;
 
 use super::{audit::Reasons, error::WireError, meter::Meter, reject::Reject, table};
 use crate::{
-    access::net::{Origin, Shortage},
+    access::{
+        auth::SessionCredential,
+        net::{Origin, Shortage},
+    },
     api::{
         Context,
         records::fetch_session::ConnectionFetches,
@@ -47,6 +50,8 @@ pub(in crate::api) struct Caller {
     pub(in crate::api) protocol: SecurityProtocol,
     /// Whether the client logged in with a delegation token.
     pub(in crate::api) is_token: bool,
+    /// `None` if the cluster stores no credential of the client's login.
+    pub(in crate::api) credential: Option<SessionCredential>,
     pub(in crate::api) origin: Origin,
     pub(in crate::api) grants: Grants,
     pub(in crate::api) session: Mutex<Session>,
@@ -65,6 +70,14 @@ impl Deref for Caller {
 }
 
 impl Caller {
+    /// Whether the credential of the client's login was changed or deleted.
+    pub(in crate::api) fn is_revoked(&self, context: &Context) -> bool {
+        self.credential.as_ref().is_some_and(|credential| {
+            let image = context.image();
+            !credential.is_valid(&context.authenticator, &context.node, &self.listener, &image)
+        })
+    }
+
     /// Closes the connection after the responses that are due, so that the client asks another broker.
     pub(in crate::api) fn dismiss(&self) {
         self.is_dismissed.store(true, Ordering::Relaxed);

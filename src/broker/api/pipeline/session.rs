@@ -2,7 +2,8 @@
 //!
 //! On a SASL listener a connection passes from `Handshake` through `Exchange` to `Authenticated`. A
 //! further SaslHandshake returns it to `Exchange` (KIP-368). Only an authenticated connection
-//! reaches the API table, except with ApiVersions. Every failure closes the connection.
+//! reaches the API table, except with ApiVersions. Every failure closes the connection, and so does a
+//! request after the credential of the login was changed or deleted.
 
 use std::{
     mem,
@@ -31,7 +32,7 @@ use super::{
 use crate::{
     access::{
         audit::{Event, Kind, quoted},
-        auth::{AuthError, Environment, Exchange, ListenerSasl, Login, Step},
+        auth::{AuthError, Environment, Exchange, ListenerSasl, Login, SessionCredential, Step},
         net::{CloseReason, Connection, ConnectionSecurity, Gate, Origin, Reply, Response},
     },
     api::{Context, records::fetch_session::ConnectionFetches, security::grants::Grants},
@@ -110,6 +111,7 @@ impl Session {
             listener: Arc::clone(&connection.listener),
             protocol,
             is_token: false,
+            credential: None,
             origin,
             grants: Grants::default(),
             session: Mutex::default(),
@@ -160,9 +162,10 @@ impl Session {
         Gate { login_deadline: *login_deadline, is_dismissed, ..Gate::default() }
     }
 
-    pub(in crate::api) fn route(&self, api_key: Option<i16>) -> Route {
+    pub(in crate::api) fn route(&self, context: &Context, api_key: Option<i16>) -> Route {
         let key = api_key.and_then(|key| ApiKey::try_from(key).ok());
-        match (&self.0.lock().phase, key) {
+        let state = self.0.lock();
+        match (&state.phase, key) {
             (Phase::Open, _) | (Phase::Handshake, Some(ApiKey::ApiVersions)) => Route::Table,
             (Phase::Handshake | Phase::Authenticated { .. }, Some(ApiKey::SaslHandshake)) => {
                 Route::Handshake
@@ -178,11 +181,14 @@ impl Session {
             (Phase::Authenticated { expires_at: Some(at), .. }, _) if Instant::now() >= *at => {
                 Route::Reject("the session expired and the client did not re-authenticate")
             }
+            (Phase::Authenticated { .. }, _) if state.caller.is_revoked(context) => {
+                Route::Reject("the credential of the session was changed or deleted")
+            }
             (Phase::Authenticated { .. }, _) => Route::Table,
         }
     }
 
-    /// Closes a connection that broke the order of the login.
+    /// Closes a connection that broke the order of the login, or whose session has ended.
     pub(in crate::api) fn reject(&self, context: &Context, cause: &str) -> Reply {
         let mechanism = match self.take_phase() {
             Phase::Closed => return Reply::Close(CloseReason::NotAuthenticated),
@@ -309,6 +315,7 @@ impl Session {
         state.caller = Arc::new(Caller {
             identity: login.identity.clone(),
             is_token: login.token_requester.is_some(),
+            credential: login.credential.clone().map(SessionCredential::new),
             listener: Arc::clone(&state.caller.listener),
             grants: Grants::default(),
             session: Mutex::default(),

@@ -66,9 +66,14 @@ pub(in crate::api) async fn alter_credentials(
     let before = context.image();
     let users = BTreeSet::from_iter(request.deletions.iter().map(|one| one.name.to_string()));
     let response = context.forward(request, context.broker_config().request_timeout_ms).await;
+    let image = context.image();
+    if let Some(credential) = &context.caller.credential {
+        for result in response.results.iter().filter(|result| result.error_code == 0) {
+            credential.follow_own_change(&result.user, &image);
+        }
+    }
     // Memberships remain like ACLs, because the user may also log in without a password. But Kafka's
     // tools, which delete a user's ACLs with it, cannot see them.
-    let image = context.image();
     for user in
         users.iter().filter(|user| before.has_scram_user(user) && !image.has_scram_user(user))
     {

@@ -137,6 +137,7 @@ impl OAuthBearer {
                 identity: CallerIdentity::new(principal, groups.unwrap_or_default()),
                 expires_at_ms: Some(expires_at_ms),
                 token_requester: None,
+                credential: None,
             }),
             Err(error) => Err(AuthError { claimed: Some(principal), ..AuthError::new(error) }),
         })
