@@ -1,13 +1,16 @@
 //! Access ends with its credential or right, also on open connections.
 
 use kafka_protocol::messages::{alter_user_scram_credentials_request::ScramCredentialDeletion, *};
-use ottla_core::security::scram::ScramHash::{self, Sha256};
+use ottla_core::{
+    protocol::{ResponseError, api},
+    security::scram::ScramHash::{self, Sha256},
+};
 use tokio::{io::AsyncWriteExt as _, net::TcpStream};
 use uuid::Uuid;
 
 use super::{
     requests::*,
-    users::{password_file, set_password},
+    users::{contains, password_file, set_password},
 };
 use crate::{
     common::{
@@ -156,4 +159,75 @@ async fn a_connection_survives_the_renewal_of_its_token_but_not_an_early_expiry(
         session = next.unwrap_or(session);
     }
     node.stop().await;
+}
+
+async fn revoke_guest(node: &TestNode, resource_type: i8) {
+    let filter = any_acl().with_host_filter(Some(text(GUEST)));
+    let filters = vec![filter.with_resource_type_filter(resource_type)];
+    let request = DeleteAclsRequest::default().with_filters(filters);
+    let deleted = call(&mut node.connect().await, &request, 3).await;
+    assert_eq!(deleted.filter_results[0].matching_acls.len(), 1);
+}
+
+/// The next response, which must have no record.
+async fn receive_errors(stream: &mut TcpStream, key: ApiKey, version: i16) -> Vec<ResponseError> {
+    let bytes = receive(stream).await.unwrap();
+    assert!(!contains(&bytes, b"secret"));
+    errors(&api::decode_response(key, version, bytes).unwrap().body)
+}
+
+#[tokio::test]
+async fn a_waiting_fetch_gets_no_record_after_its_acl_is_removed() {
+    let node = serve_with(AUTHORIZER).await;
+    node.create_topic("t").await;
+    lock_down(&node).await;
+    create_acls(&node, vec![allow(GUEST, READ, TOPIC, "t")]).await;
+    let guest = &mut connect_as_guest(node.address).await;
+    start_fetch(&node, guest).await;
+    revoke_guest(&node, TOPIC).await;
+    produce_secret(&node).await;
+    let denied = [ResponseError::TopicAuthorizationFailed];
+    assert_eq!(receive_errors(guest, ApiKey::Fetch, 12).await, denied);
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn a_waiting_share_fetch_gets_no_record_after_its_acl_is_removed() {
+    use ottla_client::{Partition, share_groups};
+    use share_fetch_request::{FetchPartition, FetchTopic};
+    for (resource_type, denied) in [
+        (TOPIC, ResponseError::TopicAuthorizationFailed),
+        (GROUP, ResponseError::GroupAuthorizationFailed),
+    ] {
+        let small = [
+            ("share.coordinator.state.topic.num.partitions", "1"),
+            ("offsets.topic.num.partitions", "1"),
+        ];
+        let node = serve_with(&[AUTHORIZER, &small].concat()).await;
+        node.create_topic("t").await;
+        let offsets = [(Partition::new("t", 0), 0)].into();
+        share_groups::alter_offsets(&node.client(), "g", &offsets).await.unwrap();
+        lock_down(&node).await;
+        let acls = vec![allow(GUEST, READ, TOPIC, "t"), allow(GUEST, READ, GROUP, "g")];
+        create_acls(&node, acls).await;
+
+        let id = node.node.context().image().topic_by_name("t").unwrap().id.0;
+        let topic = FetchTopic::default().with_topic_id(id);
+        let request = ShareFetchRequest::default()
+            .with_group_id(Some(GroupId(text("g"))))
+            .with_member_id(Some(text("a")))
+            .with_max_wait_ms(60_000)
+            .with_min_bytes(1)
+            .with_max_records(1)
+            .with_batch_size(1)
+            .with_topics(vec![topic.with_partitions(vec![FetchPartition::default()])]);
+        let guest = &mut connect_as_guest(node.address).await;
+        guest.write_all(&frame(&request, 1)).await.unwrap();
+        let waiting = || node.metric(r#"ottla_waiting_requests{api="ShareFetch"}"#);
+        eventually("a waiting fetch", || waiting().filter(|count| *count > 0.0)).await;
+        revoke_guest(&node, resource_type).await;
+        produce_secret(&node).await;
+        assert_eq!(receive_errors(guest, ApiKey::ShareFetch, 1).await, [denied]);
+        node.stop().await;
+    }
 }

@@ -125,8 +125,9 @@ async fn handle(context: &RequestContext, mut request: FetchRequest) -> FetchRes
         context.record_denial(Operation::ClusterAction, Resource::CLUSTER);
     }
     let directories = context.partitions.directories().iter();
+    let applied_index = context.image().applied_index();
     lease.enter(Scope {
-        applied_index: context.image().applied_index(),
+        applied_index,
         config: Arc::downgrade(&config),
         offline_directories: directories.filter(|one| one.failure().is_some()).count(),
         caller: Arc::downgrade(&context.caller),
@@ -154,6 +155,10 @@ async fn handle(context: &RequestContext, mut request: FetchRequest) -> FetchRes
     let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
     let started = Instant::now();
     poll.run((!wait.is_zero()).then(|| long_poll(context, started, wait))).await;
+    // Differs from Kafka: it authorizes a fetch only before the wait.
+    if context.image().applied_index() != applied_index {
+        poll.recheck(|entry| checker.authorize_again(entry));
+    }
     if poll.len_bytes() > 0 {
         context.traffic.fetched_bytes.increment(poll.len_bytes() as u64);
         context.partitions.zone_traffic().fetched.count(&image, rack, poll.len_bytes() as u64);
@@ -263,6 +268,18 @@ impl Checker<'_> {
             };
             (topic, access)
         })
+    }
+
+    /// Checks that the caller has not lost its right since the topic was authorized.
+    fn authorize_again(&mut self, entry: &Entry) -> Result<(), ResponseError> {
+        let context = self.context;
+        let (topic, access) = self.topic(&entry.topic);
+        (*access)?;
+        // A second authorization would audit a masked read twice.
+        if context.may(Operation::Read, Resource::topic(&topic.name)) {
+            return Ok(());
+        }
+        context.authorize_topic(Operation::Read, topic).map_err(|error| error.code)
     }
 
     fn id_of(&mut self, entry: &Entry) -> TopicPartition {

@@ -250,6 +250,19 @@ impl<'a> Poll<'a> {
         }
     }
 
+    /// Fails the partitions that `check` now rejects, and drops their records.
+    pub(in crate::api) fn recheck(
+        &mut self,
+        mut check: impl FnMut(&Entry) -> Result<(), ResponseError>,
+    ) {
+        for visit in self.visits.iter_mut().filter(|visit| visit.target.is_ok()) {
+            if let Err(error) = check(self.table.entry(visit.slot)) {
+                self.bytes -= visit.len_bytes();
+                visit.fail(error);
+            }
+        }
+    }
+
     /// Records the results in the table, and returns them in the order of the response.
     pub(in crate::api) fn finish(mut self) -> Vec<Visit> {
         let mut visits = std::mem::take(&mut self.visits);

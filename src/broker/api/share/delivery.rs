@@ -121,6 +121,7 @@ pub(in crate::api) async fn fetch(
     request: ShareFetchRequest,
 ) -> impl Future<Output = Outcome> + Send + use<> {
     let (context, started) = (context.clone(), Instant::now());
+    let applied_index = context.image().applied_index();
     let begun = begin_fetch(&context, &request);
     // The session has the partitions.
     let request = request.with_topics(Vec::new()).with_forgotten_topics_data(Vec::new());
@@ -147,6 +148,10 @@ pub(in crate::api) async fn fetch(
             let throttled_until = || context.meter.as_ref()?.acquisition_delayed_until();
             fetch.run(long_poll(&context, started, wait), throttled_until).await;
             deliveries = fetch.finish();
+            if context.image().applied_index() != applied_index {
+                let group = request.group_id.as_ref().map_or("", |group| group.as_str());
+                withhold_denied(&context, group, &mut deliveries);
+            }
         }
         let errors = deliveries.iter().map(|(id, delivery)| (*id, delivery.error.as_ref()));
         let failed = acknowledged.iter().map(|(id, outcome)| (*id, outcome.as_ref().err()));
@@ -343,6 +348,25 @@ async fn targets(context: &RequestContext, turn: &Turn) -> Vec<Target> {
     }
     context.catch_up_with_client(&early).await;
     resolve()
+}
+
+/// Drops the records that the caller lost the right to read while its fetch waited. Other members
+/// get them once their locks expire.
+fn withhold_denied(
+    context: &RequestContext,
+    group: &str,
+    deliveries: &mut [(TopicPartition, Delivery)],
+) {
+    let of_group = context.authorize(Operation::Read, Resource::group(group));
+    for (id, delivery) in deliveries.iter_mut().filter(|(_, delivery)| delivery.error.is_none()) {
+        let topic = context.topic_ref(true, id.topic.0, &StrBytes::default());
+        let access =
+            of_group.clone().and_then(|()| context.authorize_topic(Operation::Read, &topic));
+        if let Err(WireError { code, message }) = access {
+            *delivery = Delivery::default();
+            delivery.error = Some(StateError { code, message });
+        }
+    }
 }
 
 fn limits(context: &RequestContext, request: &ShareFetchRequest) -> Limits {
