@@ -231,3 +231,16 @@ async fn a_waiting_share_fetch_gets_no_record_after_its_acl_is_removed() {
         node.stop().await;
     }
 }
+
+#[tokio::test]
+async fn a_deleted_user_cannot_return_with_its_token() {
+    let node = serve_with(SASL).await;
+    assert_eq!(set_password(&mut node.connect().await, "alice", "first").await, []);
+    let alice = &mut log_in(&node, Sha256, "alice", "first").await.unwrap();
+    let token = call(alice, &CreateDelegationTokenRequest::default(), 3).await;
+    let session = &mut use_token(&node, &token).await.unwrap();
+    delete_credential(&node, "alice").await;
+    assert!(!is_served(session).await);
+    assert!(use_token(&node, &token).await.is_none());
+    node.stop().await;
+}

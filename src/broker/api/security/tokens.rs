@@ -73,7 +73,13 @@ fn enabled(context: &RequestContext) -> Result<&Tokens, ResponseError> {
 
 /// Has the controller make a change, and returns the token's expiry time.
 async fn submit(context: &RequestContext, change: TokenChange) -> Result<i64, ResponseError> {
-    let request = DelegationTokenRequest { now_ms: context.clock.wall_ms(), change: Some(change) };
+    let name = context.caller.principal.name();
+    let is_stored = context.caller.credential.as_ref().is_some_and(|it| it.is_stored_for(name));
+    let request = DelegationTokenRequest {
+        now_ms: context.clock.wall_ms(),
+        change: Some(change),
+        user: is_stored.then(|| name.to_owned()),
+    };
     let response = context.try_forward(request, context.broker_config().request_timeout_ms).await;
     let response = response.map_err(|error| error.code)?;
     let error = ResponseError::try_from_code(i16::try_from(response.error_code).unwrap_or(-1));

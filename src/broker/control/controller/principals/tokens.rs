@@ -6,6 +6,8 @@
 //!
 //! References: KIP-48, KIP-373.
 
+use std::collections::BTreeSet;
+
 use kafka_protocol::ResponseError;
 use prost::Message as _;
 
@@ -29,6 +31,10 @@ pub struct DelegationTokenRequest {
     pub(crate) now_ms: i64,
     #[prost(oneof = "TokenChange", tags = "2, 3, 4")]
     pub(crate) change: Option<TokenChange>,
+    /// The client's name, if it logged in with SCRAM credentials. The user may have been deleted
+    /// since the broker accepted the request.
+    #[prost(string, optional, tag = "5")]
+    pub(crate) user: Option<String>,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
@@ -74,10 +80,13 @@ pub(in crate::control::controller) fn change(
     view: &View<'_>,
     request: DelegationTokenRequest,
 ) -> Decision<DelegationTokenResponse> {
-    let DelegationTokenRequest { now_ms, change } = request;
+    let DelegationTokenRequest { now_ms, change, user } = request;
     let mut draft = Draft::within_budgets(view);
     let mut is_over_budget = false;
     let expiry = match change {
+        _ if user.as_deref().is_some_and(|user| !view.image.has_scram_user(user)) => {
+            Err(ResponseError::DelegationTokenRequestNotAllowed)
+        }
         Some(TokenChange::Create(token)) => check_new(view.image, &token).and_then(|()| {
             let expiry_ms = token.expiry_timestamp_ms;
             let added = draft.add(vec![token.into()]);
@@ -99,6 +108,24 @@ pub(in crate::control::controller) fn change(
         expiry_timestamp_ms: expiry.unwrap_or(0),
         is_over_budget,
     })
+}
+
+/// Removes the tokens that deleted principals own or requested, because both know the HMAC. They
+/// also stop being renewers, or a new user with such a name could read it.
+// Differs from Kafka: there a token outlives its user.
+pub(super) fn revoke(image: &MetadataImage, draft: &mut Draft, deleted: &BTreeSet<String>) {
+    if deleted.is_empty() {
+        return;
+    }
+    for token in image.delegation_tokens().values() {
+        if deleted.contains(&token.owner) || deleted.contains(&token.requester) {
+            draft.add_alone(DelegationTokenRecord::removal(&token.token_id));
+        } else if token.renewers.iter().any(|renewer| deleted.contains(renewer)) {
+            let mut token = DelegationTokenRecord::clone(token);
+            token.renewers.retain(|renewer| !deleted.contains(renewer));
+            draft.add_alone(token);
+        }
+    }
 }
 
 fn check_new(image: &MetadataImage, token: &DelegationTokenRecord) -> Result<(), ResponseError> {

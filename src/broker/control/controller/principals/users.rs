@@ -4,7 +4,7 @@
 //!
 //! References: KIP-554, KIP-900.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::{
     ResponseError,
@@ -14,8 +14,12 @@ use kafka_protocol::{
         alter_user_scram_credentials_response::AlterUserScramCredentialsResult,
     },
 };
-use ottla_core::security::scram::{ITERATIONS_MAX, ITERATIONS_MIN, ScramCredential, ScramHash};
+use ottla_core::security::{
+    Principal,
+    scram::{ITERATIONS_MAX, ITERATIONS_MIN, ScramCredential, ScramHash},
+};
 
+use super::tokens;
 use crate::control::{
     controller::{
         Decision, Refusal, View,
@@ -50,6 +54,12 @@ pub(in crate::control::controller) fn alter(
         changes.entry(user).and_modify(repeated).or_insert(change);
     }
     let mut draft = Draft::within_budgets(view);
+    let deleted = changes.values().flatten().filter(|record| deletes_user(view.image, record));
+    let deleted: BTreeSet<_> =
+        deleted.map(|record| Principal::user(&record.name).to_string()).collect();
+    // First, because the records may span entries. After a failover between them, the user still
+    // exists, so the deletion can be repeated.
+    tokens::revoke(view.image, &mut draft, &deleted);
     let results = changes.into_iter().map(|(user, change)| {
         let (code, message) = wire(&change.and_then(|record| draft.add(vec![record.into()])));
         AlterUserScramCredentialsResult::default()
@@ -60,6 +70,12 @@ pub(in crate::control::controller) fn alter(
     });
     let response = AlterUserScramCredentialsResponse::default().with_results(results.collect());
     draft.decide(response)
+}
+
+/// Whether `record` removes the last credential of its user.
+fn deletes_user(image: &MetadataImage, record: &UserScramCredentialRecord) -> bool {
+    let stored = ScramHash::ALL.map(|hash| image.scram_credential(&record.name, hash));
+    record.removed && stored.into_iter().flatten().count() == 1
 }
 
 fn unacceptable(message: impl Into<String>) -> Refusal {

@@ -76,7 +76,7 @@ impl World {
     }
 
     fn change_token(&mut self, now_ms: i64, change: TokenChange) -> Result<i64, ResponseError> {
-        let request = DelegationTokenRequest { now_ms, change: Some(change) };
+        let request = DelegationTokenRequest { now_ms, change: Some(change), user: None };
         let response = self.submit(Request::DelegationToken(request));
         let Response::DelegationToken(response) = response else { panic!() };
         let error = ResponseError::try_from_code(response.error_code.try_into().unwrap());
@@ -192,4 +192,37 @@ fn tokens_are_limited_per_requester_and_expired_ones_are_removed() {
     world.change_token(101, TokenChange::RemoveExpired(())).unwrap();
     world.fail_over();
     assert_eq!(world.image.delegation_tokens().keys().map(|id| &**id).collect::<Vec<_>>(), ["a"]);
+}
+
+#[test]
+fn the_last_credential_of_a_user_takes_its_tokens_along() {
+    let mut world = World::new();
+    let sha_512 = upsertion("alice").with_mechanism(2).with_salted_password(vec![7; 64].into());
+    world.alter_users(Vec::new(), ["alice", "bob", "service"].map(upsertion).into());
+    world.alter_users(Vec::new(), vec![sha_512]);
+    let (carol, dave) = ("User:carol".to_owned(), "User:dave".to_owned());
+    let requested = DelegationTokenRecord { owner: carol.clone(), ..token("requested") };
+    let renewed = DelegationTokenRecord { owner: carol, requester: dave, ..token("renewed") };
+    for token in [token("owned"), requested, renewed] {
+        world.change_token(0, TokenChange::Create(token)).unwrap();
+    }
+    for (deletion, remaining) in [
+        (deletion("alice"), "owned renewed requested"),
+        (deletion("alice").with_mechanism(2), "renewed requested"),
+        (deletion("service"), "renewed"),
+        (deletion("bob"), "renewed"),
+    ] {
+        assert_eq!(world.alter_users(vec![deletion], Vec::new()), [None]);
+        world.fail_over();
+        let ids: Vec<_> = world.image.delegation_tokens().keys().map(|id| &**id).collect();
+        assert_eq!(ids.join(" "), remaining);
+    }
+    let renewal = world.change_token(0, set_expiry("renewed", "bob", 5, true));
+    assert_eq!(renewal, Err(ResponseError::DelegationTokenOwnerMismatch));
+
+    // A creation that was in flight during the deletion.
+    let change = Some(TokenChange::Create(token("late")));
+    let request = DelegationTokenRequest { now_ms: 0, change, user: Some("alice".to_owned()) };
+    world.submit(Request::DelegationToken(request));
+    assert!(!world.image.delegation_tokens().contains_key("late"));
 }
