@@ -9,9 +9,9 @@ use clap::{
     Args, Subcommand,
     builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser},
 };
-use ottla_client::{Client, ScramUser};
+use ottla_client::{Client, ScramUser, retrying};
 use ottla_core::security::{
-    acl::{AclFilter, ResourceType},
+    Principal,
     scram::{ITERATIONS_MAX, ITERATIONS_MIN, ScramHash},
 };
 use serde::Serialize;
@@ -19,7 +19,8 @@ use serde::Serialize;
 use super::password;
 use crate::common::{
     failure::Failure,
-    output::{Out, cells, warn},
+    output::{Out, cells},
+    requests,
 };
 
 #[derive(Debug, Subcommand)]
@@ -41,7 +42,7 @@ pub(crate) enum UserCommand {
     },
     /// Replace all credentials of a user; the password comes from a prompt, standard input or a file
     SetPassword(Credentials),
-    /// Delete a user's credentials; its ACLs, roles, quotas and delegation tokens remain
+    /// Delete a user with its ACLs, role memberships and delegation tokens; its quotas remain
     Delete {
         /// User name
         user: String,
@@ -125,10 +126,14 @@ pub(crate) async fn run(
         }
         UserCommand::Delete { user, if_exists } => match find(&user).await? {
             Some(_) => {
-                for hash in ScramHash::ALL {
-                    client.delete_scram_credential(&user, hash).await?;
+                let acls = client.describe_user_acls(&user).await?;
+                if !acls.is_empty() && is_caller(&user, client).await? {
+                    return Err(Failure::usage(format!(
+                        "you are logged in as {user}, and would lose your rights before the \
+                         deletion is complete; run the command as another administrator"
+                    )));
                 }
-                warn_of_roles(&user, client).await;
+                client.delete_user(&user, acls).await?;
                 report(&user, "deleted", out)
             }
             None if if_exists => report(&user, "absent", out),
@@ -137,18 +142,11 @@ pub(crate) async fn run(
     }
 }
 
-/// A new user with the same name would be a member too.
-async fn warn_of_roles(user: &str, client: &Client) {
-    let principal = format!("User:{user}");
-    let filter =
-        AclFilter { principal: Some(&principal), ..AclFilter::of_type(ResourceType::Role) };
-    // This fails in a cluster without roles. The node logs the same warning in any case.
-    for membership in client.describe_acls(filter).await.unwrap_or_default() {
-        let role = membership.resource_name;
-        warn(&format!(
-            "{principal} is still a member of the role {role}; remove it with 'ottla role remove'"
-        ));
-    }
+/// Whether the command is logged in as `user`. Kafka does not report that.
+async fn is_caller(user: &str, client: &Client) -> Result<bool, Failure> {
+    let reply = retrying!(client, client.deadline(), requests::diagnostic(client, "caller", None))?;
+    let caller = reply.ok().and_then(|json| serde_json::from_str::<serde_json::Value>(&json).ok());
+    Ok(caller.is_some_and(|caller| caller["principal"] == Principal::user(user).as_str()))
 }
 
 impl Credentials {

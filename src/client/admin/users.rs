@@ -15,7 +15,8 @@ use crate::{
     network::codec::text,
     retrying,
     security::{
-        Secret,
+        Principal, Secret,
+        acl::{Acl, AclFilter, Permission, ResourceType},
         scram::{ScramHash, random_salt},
     },
 };
@@ -100,6 +101,45 @@ impl Client {
             Err(error) if error.wire() == Some(WireError::ResourceNotFound) => Ok(()),
             outcome => outcome,
         }
+    }
+
+    /// The ACLs and role memberships that name a user. A cluster without an authorizer has none.
+    ///
+    /// # Errors
+    /// The broker's rejection, or the failure to reach it.
+    pub async fn describe_user_acls(&self, user: &str) -> Result<Vec<Acl>, ClientError> {
+        let principal = Principal::user(user);
+        let filter = AclFilter { principal: Some(principal.as_str()), ..AclFilter::default() };
+        match self.describe_acls(filter).await {
+            Err(error) if error.wire() == Some(WireError::SecurityDisabled) => Ok(Vec::new()),
+            acls => acls,
+        }
+    }
+
+    /// Deletes a user's credentials and `acls`, which come from [`Self::describe_user_acls`].
+    ///
+    /// The user exists until it has no right left, so an interrupted call can be repeated. Its
+    /// denials go last, so it gains nothing meanwhile.
+    ///
+    /// # Errors
+    /// The controller's rejection, or the failure to reach a broker.
+    pub async fn delete_user(&self, user: &str, mut acls: Vec<Acl>) -> Result<(), ClientError> {
+        /// Even the largest ACLs then stay within a request's size limit.
+        const BATCH: usize = 1_000;
+        // A role can deny what the user's own ACLs allow.
+        acls.sort_by_key(|acl| acl.resource_type == ResourceType::Role);
+        let (denials, rights): (Vec<_>, Vec<_>) =
+            acls.into_iter().partition(|acl| acl.permission == Permission::Deny);
+        for batch in rights.chunks(BATCH) {
+            self.delete_acls(batch).await?;
+        }
+        for hash in ScramHash::ALL {
+            self.delete_scram_credential(user, hash).await?;
+        }
+        for batch in denials.chunks(BATCH) {
+            self.delete_acls(batch).await?;
+        }
+        Ok(())
     }
 
     async fn alter_user(

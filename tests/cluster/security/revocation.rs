@@ -3,7 +3,10 @@
 use kafka_protocol::messages::{alter_user_scram_credentials_request::ScramCredentialDeletion, *};
 use ottla_core::{
     protocol::{ResponseError, api},
-    security::scram::ScramHash::{self, Sha256},
+    security::{
+        acl::AclFilter,
+        scram::ScramHash::{self, Sha256},
+    },
 };
 use tokio::{io::AsyncWriteExt as _, net::TcpStream};
 use uuid::Uuid;
@@ -49,6 +52,18 @@ async fn use_token(node: &TestNode, token: &CreateDelegationTokenResponse) -> Op
     let password = BASE64_STANDARD.encode(&token.hmac);
     let last = scram_login(&mut stream, Sha256, &token.token_id, &password, true).await;
     (last.error_code == 0).then_some(stream)
+}
+
+/// Runs `ottla` with the password `first`.
+async fn run_as_alice(node: &TestNode, arguments: &[&str]) -> std::process::Output {
+    let settings = password_file(
+        "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=SCRAM-SHA-256\nsasl.username=alice\n\
+         sasl.password=first",
+    );
+    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_ottla"));
+    command.env("OTTLA_PROFILE", "").args(arguments).kill_on_drop(true);
+    command.arg("-b").arg(node.address_of("OUTSIDE").to_string());
+    command.arg("--command-config").arg(settings.path()).output().await.unwrap()
 }
 
 async fn is_served(stream: &mut TcpStream) -> bool {
@@ -121,15 +136,9 @@ async fn a_user_can_change_its_own_password_for_both_mechanisms() {
     node.command(&create).await.assert(0, "created");
     let earlier = &mut log_in(&node, Sha256, "alice", "first").await.unwrap();
 
-    let settings = password_file(
-        "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=SCRAM-SHA-256\nsasl.username=alice\n\
-         sasl.password=first",
-    );
-    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_ottla"));
-    command.env("OTTLA_PROFILE", "").args(["user", "set-password", "alice", "-b"]);
-    command.arg(node.address_of("OUTSIDE").to_string()).arg("--password-file").arg(second.path());
-    command.arg("--command-config").arg(settings.path()).kill_on_drop(true);
-    let output = command.output().await.unwrap();
+    let file = second.path().to_str().unwrap();
+    let output =
+        run_as_alice(&node, &["user", "set-password", "alice", "--password-file", file]).await;
     assert!(output.status.success(), "{output:?}");
     for hash in ScramHash::ALL {
         assert!(log_in(&node, hash, "alice", "second").await.is_some());
@@ -242,5 +251,32 @@ async fn a_deleted_user_cannot_return_with_its_token() {
     delete_credential(&node, "alice").await;
     assert!(!is_served(session).await);
     assert!(use_token(&node, &token).await.is_none());
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn a_new_user_inherits_no_right_of_a_deleted_one() {
+    let authorizer = [AUTHORIZER[0], ("super.users", "User:ANONYMOUS")];
+    let node = serve_with(&[SASL, &authorizer].concat()).await;
+    let password = password_file("first");
+    let create = format!("user create alice --password-file {}", password.path().display());
+    for line in [
+        &*create,
+        "acl add alice bob --operation alter --cluster",
+        "acl add alice --deny --operation write --topic t",
+        "acl add alice --operation read --subject t-value",
+        "role add readers alice",
+    ] {
+        node.command(line).await.assert(0, "");
+    }
+    let own = run_as_alice(&node, &["user", "delete", "alice"]).await;
+    assert!(String::from_utf8_lossy(&own.stderr).contains("as another administrator"), "{own:?}");
+    assert_eq!(node.client().describe_user_acls("alice").await.unwrap().len(), 4);
+
+    for line in ["user delete alice", &*create] {
+        node.command(line).await.assert(0, "");
+    }
+    let left = node.client().describe_acls(AclFilter::default()).await.unwrap();
+    assert_eq!(Vec::from_iter(left.iter().map(|acl| acl.principal.as_str())), ["User:bob"]);
     node.stop().await;
 }

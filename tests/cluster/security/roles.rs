@@ -325,10 +325,10 @@ async fn kafkas_tools_see_the_acls_of_roles_but_no_membership() {
     let listed = fixture.json("role list --member alice").await;
     assert_eq!(listed, json!([{"role": "r", "members": ["Group:g", "User:alice"], "acls": 1}]));
 
-    fixture.expect("user delete alice", 0, "User:alice is still a member of the role r").await;
+    super::revocation::delete_credential(&fixture.node, "alice").await;
     let details =
         Vec::from_iter(events(&fixture.node).await.iter().map(|it| fields(it, &["detail"])));
-    assert!(details.contains(&"delete SCRAM-SHA-512, keeps_role=r".to_owned()), "{details:?}");
+    assert!(details.contains(&"delete SCRAM-SHA-256, keeps_role=r".to_owned()), "{details:?}");
     fixture.expect("acl remove alice --all", 0, "ROLE").await;
     assert_eq!(fixture.json("role list --member alice").await, json!([]));
 }

@@ -11,7 +11,7 @@ use ottla_client::{Client, ClientError, Lane, Target, WireError, retrying};
 use ottla_core::{
     base::Blocking,
     security::{
-        Secret,
+        Principal, Secret,
         acl::ResourceType,
         quota::NAME_MAX_BYTES,
         scram::{ITERATIONS_MIN, ScramHash, random_salt},
@@ -170,9 +170,14 @@ pub(super) async fn delete(
     if credentials(&client, &name).await?.is_empty() {
         return Err(ApiError::not_found(format!("user {name} does not exist")));
     }
-    for hash in ScramHash::ALL {
-        client.delete_scram_credential(&name, hash).await?;
+    let acls = client.describe_user_acls(&name).await?;
+    if !acls.is_empty() && call.caller.principal == Principal::user(&name) {
+        return Err(ApiError::conflict(format!(
+            "you are logged in as {name}, and would lose your rights before the deletion is \
+             complete; have another administrator delete this user"
+        )));
     }
+    client.delete_user(&name, acls).await?;
     Ok(Json(Changed { name, result: "deleted" }))
 }
 

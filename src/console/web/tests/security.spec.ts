@@ -125,7 +125,7 @@ test("a member joins a role, gets its rights and is removed", async ({
 
   await page.goto(cluster.url(`/security/users?search=${name}`));
   await button(page, `Delete ${name}`).click();
-  await expect(page.getByRole("dialog")).toContainText(`It stays a member of ${role}`);
+  await expect(page.getByRole("dialog")).toContainText(`It is removed from ${role}`);
 
   await page.goto(cluster.url(`/security/roles?search=${id}`));
   await button(page, `Remove User:${name} from ${role}`).click();

@@ -124,7 +124,7 @@ export function Users(): VNode {
   const { principal } = useSession();
   const [edited, setEdited] = useState<{ user?: User }>();
   const [deleted, setDeleted] = useState<string>();
-  const keptRoles = list.data?.users.find((user) => user.name === deleted)?.roles.join(", ");
+  const roles = list.data?.users.find((user) => user.name === deleted)?.roles.join(", ");
   const actions: Column<User> = {
     header: "Actions",
     actions: true,
@@ -201,14 +201,12 @@ export function Users(): VNode {
           onClose={() => setDeleted(undefined)}
         >
           <p>
-            <strong>{deleted}</strong> can no longer log in with a password. Its ACLs, quotas and
-            delegation tokens remain, and its open Kafka connections continue. To lock it out
-            immediately, also delete its ACLs.
+            <strong>{deleted}</strong> loses its password, ACLs and delegation tokens, and the
+            connections that use them are closed. Its quotas remain.
           </p>
-          {keptRoles && (
+          {roles && (
             <p>
-              It stays a member of <strong>{keptRoles}</strong>, as would a new user with this name.
-              Remove it under Roles.
+              It is removed from <strong>{roles}</strong>.
             </p>
           )}
           {principal === `User:${deleted}` && (
