@@ -260,14 +260,20 @@ async fn a_delegation_token_has_the_roles_of_its_owner_and_escapes_no_deny() {
     owner.renew_token(&token, None).await.unwrap();
 
     fixture.admin(&["role add barred Group:g", "role remove barred alice"]).await;
+    assert!(!writes(&delegate).await);
+    owner.renew_token(&token, None).await.unwrap();
+
+    // The token lacks a group that its owner joined later.
+    fixture.admin(&["role add barred Group:later", "role remove barred Group:g"]).await;
+    let owner = fixture.client(&["g", "later"]);
     let errors = [
-        owner.create_token(None, &[], None).await.err(),
         owner.describe_tokens(&[]).await.err(),
         owner.renew_token(&token, None).await.err(),
         owner.expire_token(&token, Some(LONG)).await.err(),
     ];
     let denied = Some(WireError::DelegationTokenAuthorizationFailed);
-    assert_eq!(errors.map(|error| error?.wire()), [denied; 4]);
+    assert_eq!(errors.map(|error| error?.wire()), [denied; 3]);
+    owner.create_token(None, &[], None).await.unwrap();
     owner.expire_token(&token, None).await.unwrap();
 }
 
@@ -465,9 +471,7 @@ async fn the_commands_explain_a_groups_deny() {
     let unaffected = fixture.node.command("acl check alice --operation read --topic other").await;
     assert!(!unaffected.text.contains("--in-group"), "{}", unaffected.text);
     fixture.as_alice(&[], "token create", 0, "").await;
-    for line in ["token create", "token list"] {
-        fixture.as_alice(&["/ban"], line, 1, "a DENY applies through one of your groups").await;
-    }
+    fixture.as_alice(&["/ban"], "token list", 1, "a DENY applies through one of your groups").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -13,6 +13,7 @@ use ottla_core::{
     config::NodeConfig,
     security::{
         CallerIdentity,
+        acl::Groups,
         scram::{ITERATIONS_MIN, ScramCredential, ScramHash},
     },
 };
@@ -125,9 +126,11 @@ pub(super) fn login(token_id: &str, environment: Environment<'_>) -> Result<Logi
     SecretKey::of(environment.node).ok_or(DISABLED)?;
     let token = environment.image.delegation_tokens().get(token_id);
     let token = token.ok_or("the delegation token does not exist")?;
-    let principal = |text: &str| text.parse().map_err(|_| "the delegation token is malformed");
+    let malformed = "the delegation token is malformed";
+    let principal = |text: &str| text.parse().map_err(|_| malformed);
+    let groups = Groups::only_denying(&token.groups).map_err(|_| malformed)?;
     Ok(Login {
-        identity: CallerIdentity::without_groups(principal(&token.owner)?),
+        identity: CallerIdentity::new(principal(&token.owner)?, groups),
         // The session rejects an expired token, with a clear error, once the client has proved that
         // it holds the token.
         expires_at_ms: Some(token.expiry_timestamp_ms),

@@ -243,7 +243,7 @@ impl RequestContext {
         Err(WireError::new(resource.kind.denied(), message))
     }
 
-    /// The group or role with a DENY that a delegation token of the caller would escape.
+    /// The group or role with a DENY that a job or a token without the caller's groups would escape.
     pub(in crate::api) fn group_denial(&self) -> Option<String> {
         let image = self.image();
         self.with_access(&image, |access| access.group_denial())??.via_text()

@@ -56,8 +56,17 @@ fn check_connection(context: &RequestContext) -> Result<(), ResponseError> {
     }
 }
 
-/// A token has no groups, so its owner must not obtain or prolong one that would escape a DENY.
-fn check_own_token(context: &RequestContext) -> Result<(), ResponseError> {
+/// An owner must not obtain or prolong a token that would escape a DENY of its groups. A token lacks
+/// the groups that its owner joined later, and has none if a service requested it.
+fn check_own_token(
+    context: &RequestContext,
+    token: &DelegationTokenRecord,
+) -> Result<(), ResponseError> {
+    let caller = &context.caller;
+    let is_stored = |group: &Principal| token.groups.iter().any(|name| name == group.name());
+    if token.owner != caller.principal.as_str() || caller.groups.iter().all(is_stored) {
+        return Ok(());
+    }
     let Some(via) = context.group_denial() else { return Ok(()) };
     context.record(Entry {
         resource: resource_name(ResourceType::User.name(), context.caller.principal.as_str()),
@@ -138,9 +147,7 @@ async fn create_for(
         return Err(ResponseError::InvalidPrincipalType);
     }
     let tokens = enabled(context)?;
-    if owner == requester {
-        check_own_token(context)?;
-    }
+    let has_groups = owner == requester && context.image().tokens_have_groups();
 
     let id = random_uuid(context.controllers.new_id().0.into_bytes());
     let token_id = BASE64_URL_SAFE_NO_PAD.encode(id.as_bytes());
@@ -158,7 +165,9 @@ async fn create_for(
         expiry_timestamp_ms: max_timestamp_ms
             .min(issue_timestamp_ms.saturating_add(tokens.renew_period_ms)),
         removed: false,
+        groups: if has_groups { context.caller.groups.names() } else { Vec::new() },
     };
+    check_own_token(context, &token)?;
     let expiry_timestamp_ms = submit(context, TokenChange::Create(token)).await?;
     Ok(CreateDelegationTokenResponse::default()
         .with_issue_timestamp_ms(issue_timestamp_ms)
@@ -200,11 +209,10 @@ async fn set_expiry(
     let tokens = enabled(context)?;
     let token_id = find(context, tokens, hmac).await?;
     // An expiry with a period can prolong a token too.
-    let is_own = |token: &DelegationTokenRecord| token.owner == context.caller.principal.as_str();
     if (is_renewal || period_ms >= 0)
-        && context.quorum.image().delegation_tokens().get(&token_id).is_some_and(|it| is_own(it))
+        && let Some(token) = context.quorum.image().delegation_tokens().get(&token_id)
     {
-        check_own_token(context)?;
+        check_own_token(context, token)?;
     }
     let change = TokenExpiry {
         token_id: token_id.to_string(),
@@ -259,16 +267,13 @@ pub(in crate::api) async fn describe(
         wanted.as_ref().is_none_or(|wanted| principals.any(|one| wanted.contains(one)))
     };
     let all = context.image().delegation_tokens().clone();
-    // A description has the HMAC, also of the tokens that a service requested for the caller.
-    let principal = context.caller.principal.as_str();
-    if all.values().any(|token| token.owner == principal && is_wanted(token))
-        && let Err(error) = check_own_token(context)
-    {
-        return request.reject(context.version, &error.into());
-    }
     let mut described = Vec::new();
     for token in all.values() {
         if is_wanted(token) && may_describe(context, token) {
+            // A description has the HMAC.
+            if let Err(error) = check_own_token(context, token) {
+                return request.reject(context.version, &error.into());
+            }
             described.push(description(token, tokens, context.version));
         }
         // A long listing must not delay other connections.

@@ -33,6 +33,10 @@ pub struct DelegationTokenRecord {
     /// If set, only `token_id` has a meaning.
     #[prost(bool, tag = "8")]
     pub removed: bool,
+    /// The groups of an owner that requested the token itself. Their DENY rules apply to it. Needs
+    /// level 7.
+    #[prost(string, repeated, tag = "9")]
+    pub groups: Vec<String>,
 }
 
 impl DelegationTokenRecord {
@@ -59,6 +63,11 @@ impl DelegationTokenRecord {
 pub(crate) type DelegationTokens = OrdMap<Arc<str>, Arc<DelegationTokenRecord>>;
 
 impl MetadataImage {
+    /// Whether a token's record may have groups.
+    pub(crate) fn tokens_have_groups(&self) -> bool {
+        self.metadata_version() >= 7
+    }
+
     pub(crate) const fn delegation_tokens(&self) -> &DelegationTokens {
         &self.delegation_tokens
     }
@@ -79,5 +88,26 @@ impl MetadataDelta {
             self.after.delegation_tokens.insert(Arc::clone(&id), Arc::new(record.clone()));
         }
         self.delegation_tokens.insert(id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+
+    use super::*;
+
+    #[test]
+    fn the_record_of_level_7_keeps_its_bytes() {
+        let fixture =
+            include_str!("../../../../tests/release/fixtures/metadata-version-7-token.txt");
+        let bytes = fixture.split_whitespace().map(|byte| u8::from_str_radix(byte, 16).unwrap());
+        let expected = DelegationTokenRecord {
+            token_id: "id".to_owned(),
+            owner: "User:a".to_owned(),
+            groups: vec!["/eng".to_owned()],
+            ..DelegationTokenRecord::default()
+        };
+        assert_eq!(DelegationTokenRecord::decode(&*Vec::from_iter(bytes)).unwrap(), expected);
     }
 }

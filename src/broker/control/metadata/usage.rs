@@ -22,7 +22,8 @@ const QUOTAS: Owner = Owner(3);
 /// An ACL, a credential, a quota or a token, without its text.
 pub(crate) const ENTRY_BYTES: usize = 512;
 const CONFIG_BYTES: usize = 192;
-const RENEWER_BYTES: usize = 64;
+/// A renewer or a group of a token, without its text.
+const NAME_BYTES: usize = 64;
 
 /// What a topic, a partition and a replica cost every node.
 pub(crate) const TOPIC_BYTES: u64 = 1024;
@@ -132,6 +133,7 @@ fn pattern_bytes(pattern: &str) -> usize {
 }
 
 fn token_bytes(token: &DelegationTokenRecord) -> usize {
-    let renewers: usize = token.renewers.iter().map(|name| RENEWER_BYTES + name.len()).sum();
-    ENTRY_BYTES + token.owner.len() + token.requester.len() + renewers
+    let names = token.renewers.iter().chain(&token.groups);
+    let names: usize = names.map(|name| NAME_BYTES + name.len()).sum();
+    ENTRY_BYTES + token.owner.len() + token.requester.len() + names
 }

@@ -102,8 +102,8 @@ fn client_step(error: &ClientError) -> Option<&'static str> {
         }
         (Some(E::DelegationTokenAuthorizationFailed), _) => {
             "for another owner, add an ACL with 'ottla acl add NAME --operation create-tokens \
-             --user-principal OWNER'; your own tokens have no groups, so you get none while a DENY \
-             applies through one of your groups, which the audit log names"
+             --user-principal OWNER'; you cannot list or renew a token that lacks your groups while \
+             a DENY applies through one of your groups, which the audit log names"
         }
         (Some(E::DelegationTokenOwnerMismatch), _) => "log in as the token's owner or a renewer",
         (Some(E::DelegationTokenExpired), _) => "create a new token with 'ottla token create'",

@@ -167,7 +167,7 @@ impl Session {
 impl Resolved {
     fn new(acls: &AclSet, caller: &CallerIdentity, source: Source) -> Self {
         let everyone = Principal::new(USER, WILDCARD);
-        let groups = caller.groups.iter().filter(|_| acls.has_roles());
+        let groups = caller.groups.denying().filter(|_| acls.has_roles());
         // The user comes first, so that a role that it joined itself is attributed to no group.
         let members = [(&caller.principal, None), (&everyone, None)].into_iter();
         let mut principals = FxHashMap::default();
@@ -200,9 +200,17 @@ impl Resolved {
         holders: &'r Holders,
         operation: Operation,
     ) -> Option<&'r Acl> {
-        let source = self.source;
+        let (source, principals) = (self.source, &self.principals);
+        // The groups of a delegation token only deny, and so do the roles that it has through them.
+        let do_groups_allow = !self.groups.is_empty();
+        let counts = |acl: &Acl| {
+            acl.permission == Permission::Deny
+                || do_groups_allow
+                || !acl.is_shared()
+                || principals.get(acl.principal.as_str()).is_some_and(Option::is_none)
+        };
         let best_of = |acls: &'r [Acl]| {
-            let applies = |acl: &&Acl| acl.covers(operation) && source.matches(acl);
+            let applies = |acl: &&Acl| acl.covers(operation) && source.matches(acl) && counts(acl);
             acls.iter().filter(applies).min_by_key(|acl| acl.permission)
         };
         let is_cheap = holders.len().min(self.principals.len()) <= CHEAP_LOOKUPS;
@@ -305,7 +313,7 @@ impl<'r> Access<'_, 'r> {
     }
 
     /// A DENY, on any resource and for any host, that applies only because of the caller's groups.
-    /// A delegation token has no groups, so it would escape that ACL.
+    /// A job or a delegation token without those groups would escape that ACL.
     #[must_use]
     pub fn group_denial(&self) -> Option<Decision<'r>> {
         let of_groups = self.resolved.principals.iter().filter(|(_, group)| group.is_some());

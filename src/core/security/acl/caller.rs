@@ -54,6 +54,8 @@ pub struct Groups(Option<Arc<GroupList>>);
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct GroupList {
     groups: Vec<Principal>,
+    /// See [`Groups::only_denying`].
+    only_denies: bool,
     denial: Option<String>,
 }
 
@@ -85,15 +87,34 @@ impl Groups {
         }
         list.sort_unstable();
         list.dedup();
-        Ok(Self((!list.is_empty()).then(|| Arc::new(GroupList { groups: list, denial: None }))))
+        let list = GroupList { groups: list, only_denies: false, denial: None };
+        Ok(Self((!list.groups.is_empty()).then(|| Arc::new(list))))
+    }
+
+    /// The groups of a delegation token. Their DENY rules apply, but they allow nothing, because the
+    /// token's owner may have left them. Only the authorizer sees them.
+    ///
+    /// # Errors
+    /// If they exceed a limit.
+    pub fn only_denying(names: &[String]) -> Result<Self, GroupsError> {
+        let mut groups = Self::new(names)?;
+        if let Some(list) = groups.0.as_mut().and_then(Arc::get_mut) {
+            list.only_denies = true;
+        }
+        Ok(groups)
     }
 
     #[must_use]
-    pub const fn is_empty(&self) -> bool {
-        self.0.is_none()
+    pub fn is_empty(&self) -> bool {
+        self.iter().next().is_none()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Principal> {
+        self.0.iter().filter(|list| !list.only_denies).flat_map(|list| &list.groups)
+    }
+
+    /// The groups whose DENY rules apply.
+    pub(super) fn denying(&self) -> impl Iterator<Item = &Principal> {
         self.0.iter().flat_map(|list| &list.groups)
     }
 
@@ -104,7 +125,7 @@ impl Groups {
     }
 
     /// The form in which a broker reports the groups to a service. `denial` names the group or role
-    /// with a DENY that a delegation token would escape.
+    /// with a DENY that a job would escape.
     #[must_use]
     pub fn encode(&self, denial: Option<&str>) -> String {
         let names = self.names().join("\n");

@@ -225,6 +225,28 @@ fn groups_and_their_denial_survive_the_report_to_a_service() {
     assert!(groups.check_job("job").is_ok() && denied.check_job("job").is_err());
 }
 
+#[test]
+fn the_groups_of_a_delegation_token_deny_but_allow_nothing() {
+    let acls = with_roles(&[
+        "Group:g of joined",
+        "Group:g of own",
+        "User:a of own",
+        "ALLOW Group:g READ of-group",
+        "ALLOW Role:joined READ of-role",
+        "ALLOW Role:own READ allowed",
+        "ALLOW User:a READ denied",
+        "DENY Role:joined READ denied",
+    ]);
+    let groups = Groups::only_denying(&["g".to_owned()]).unwrap();
+    assert_eq!(groups.encode(None), "");
+    let (caller, mut session) =
+        (CallerIdentity::new(Principal::user("a"), groups), Session::default());
+    let mut access = session.access(&Authorizer::default(), &acls, &caller, Source::Unknown);
+    let mut topics = vec!["of-group", "of-role", "allowed", "denied"];
+    topics.retain(|name| access.allows(Operation::Read, Resource::topic(name)));
+    assert_eq!(topics, ["allowed"]);
+}
+
 /// The specification, by scanning.
 struct Model<'a> {
     acls: &'a std::collections::BTreeSet<Acl>,
