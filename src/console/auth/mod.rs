@@ -38,7 +38,7 @@ use self::{
     cookies::Cookie,
     guard::is_administrative,
     oidc::Oidc,
-    sessions::{Activity, SessionKey, Sessions},
+    sessions::{Activity, Login, SessionKey, Sessions},
 };
 use crate::{
     ApiError,
@@ -149,11 +149,13 @@ impl Visit {
         &self,
         credentials: Credentials,
     ) -> Result<(CallerIdentity, HeaderValue), Response> {
+        let password_version = self.password_version(&credentials);
         let identity = log_in(&self.guard(), &credentials, &self.peer, self.action.clone()).await?;
         if let Some(replaced) = self.session_key() {
             self.auth.sessions.end(replaced);
         }
-        let id = self.auth.sessions.start(identity.clone(), credentials);
+        let login = Login { identity: identity.clone(), password_version };
+        let id = self.auth.sessions.start(login, credentials);
         self.audit(identity.principal.clone(), "logged in to the console");
         Ok((identity, self.session_cookie().set(id.expose())))
     }
@@ -177,9 +179,17 @@ impl Visit {
 
     async fn session_user(&self, key: SessionKey, activity: Activity) -> Option<CallerIdentity> {
         let verify = |credentials: Credentials| async move {
-            self.host().authenticate(&credentials).await.ok()
+            let identity = self.host().authenticate(&credentials).await.ok()?;
+            Some(Login { identity, password_version: self.password_version(&credentials) })
         };
         self.auth.sessions.resume(key, activity, verify).await
+    }
+
+    fn password_version(&self, credentials: &Credentials) -> Vec<u8> {
+        match credentials {
+            Credentials::Basic { user, .. } => self.host().password_version(user),
+            Credentials::Bearer(_) => Vec::new(),
+        }
     }
 
     fn session_key(&self) -> Option<SessionKey> {

@@ -1,7 +1,8 @@
 //! The sessions of this node, in memory.
 //!
 //! A session keeps the credentials of its login and has them verified again while it is in use. It
-//! therefore ends when the password changes, the user is deleted or the token expires.
+//! therefore ends when the password changes, the user is deleted or the token expires. It also keeps
+//! the version of the password, so an idle session does not return with a password that is set again.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -39,9 +40,17 @@ pub(super) enum Activity {
     Background,
 }
 
+/// The result of a verification. A session lasts while that stays the same.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Login {
+    pub(super) identity: CallerIdentity,
+    /// Empty for a token.
+    pub(super) password_version: Vec<u8>,
+}
+
 #[derive(Debug)]
 struct Session {
-    identity: CallerIdentity,
+    login: Login,
     credentials: Credentials,
     started: Instant,
     used: Instant,
@@ -63,46 +72,46 @@ impl Sessions {
     }
 
     /// Starts a session with credentials that have just been verified, and returns its ID.
-    pub(super) fn start(&self, identity: CallerIdentity, credentials: Credentials) -> Secret {
+    pub(super) fn start(&self, login: Login, credentials: Credentials) -> Secret {
         self.remove_expired();
         let (id, now) = (URL_SAFE_NO_PAD.encode(random_bytes::<32>()), Instant::now());
         let mut table = self.table.lock();
         evict(&mut table, SESSIONS_PER_USER, |session| {
-            session.identity.principal == identity.principal
+            session.login.identity.principal == login.identity.principal
         });
         evict(&mut table, SESSIONS, |_| true);
-        let session = Session { identity, credentials, started: now, used: now, verified: now };
+        let session = Session { login, credentials, started: now, used: now, verified: now };
         table.insert(SessionKey::of(&id), session);
         Secret::new(id)
     }
 
-    /// Returns the session's user, or `None` if the session has ended. `verify` returns the user
-    /// that credentials currently identify.
-    pub(super) async fn resume<F: Future<Output = Option<CallerIdentity>>>(
+    /// Returns the session's user, or `None` if the session has ended. `verify` returns the login
+    /// that credentials currently give.
+    pub(super) async fn resume<F: Future<Output = Option<Login>>>(
         &self,
         key: SessionKey,
         activity: Activity,
         verify: impl FnOnce(Credentials) -> F,
     ) -> Option<CallerIdentity> {
         let now = Instant::now();
-        let (identity, credentials) = {
+        let (login, credentials) = {
             let mut table = self.table.lock();
             let session = table.get_mut(&key).filter(|session| self.is_live(session))?;
             if activity == Activity::User {
                 session.used = now;
             }
             if session.verified.elapsed() < VERIFICATION_INTERVAL {
-                return Some(session.identity.clone());
+                return Some(session.login.identity.clone());
             }
-            (session.identity.clone(), session.credentials.clone())
+            (session.login.clone(), session.credentials.clone())
         };
-        if verify(credentials).await.as_ref() != Some(&identity) {
+        if verify(credentials).await.as_ref() != Some(&login) {
             self.end(key);
             return None;
         }
         // The user may have logged out in the meantime.
         self.table.lock().get_mut(&key)?.verified = now;
-        Some(identity)
+        Some(login.identity)
     }
 
     /// The credentials of a session's login, if the session has not ended.
@@ -113,7 +122,7 @@ impl Sessions {
 
     /// Returns the session's user, if the session existed.
     pub(super) fn end(&self, key: SessionKey) -> Option<Principal> {
-        self.table.lock().remove(&key).map(|session| session.identity.principal)
+        self.table.lock().remove(&key).map(|session| session.login.identity.principal)
     }
 
     /// Drops the credentials of expired sessions.
@@ -151,15 +160,19 @@ mod tests {
         Sessions::new(3 * MINUTE, 7 * MINUTE)
     }
 
+    fn login(user: &str) -> Login {
+        Login { identity: CallerIdentity::user(user), password_version: vec![1] }
+    }
+
     fn start(sessions: &Sessions, user: &str) -> SessionKey {
-        let id = sessions.start(CallerIdentity::user(user), Credentials::Bearer(Secret::new(user)));
+        let id = sessions.start(login(user), Credentials::Bearer(Secret::new(user)));
         SessionKey::of(id.expose())
     }
 
     /// A token is its user's name.
     async fn is_valid(sessions: &Sessions, key: SessionKey, activity: Activity) -> bool {
         let verify = |credentials| match credentials {
-            Credentials::Bearer(token) => ready(Some(CallerIdentity::user(token.expose()))),
+            Credentials::Bearer(token) => ready(Some(login(token.expose()))),
             Credentials::Basic { .. } => ready(None),
         };
         sessions.resume(key, activity, verify).await.is_some()
@@ -181,7 +194,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_session_ends_permanently_when_its_credentials_stop_identifying_its_user() {
         let member = CallerIdentity::new(Principal::user("alice"), Groups::new(["g"]).unwrap());
-        for verified in [None, Some(CallerIdentity::user("bob")), Some(member)] {
+        let member = Login { identity: member, ..login("alice") };
+        let set_again = Login { password_version: vec![2], ..login("alice") };
+        for verified in [None, Some(login("bob")), Some(member), Some(set_again)] {
             let sessions = sessions();
             let key = start(&sessions, "alice");
             let resume = || sessions.resume(key, Activity::User, |_| ready(verified.clone()));

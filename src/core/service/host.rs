@@ -183,6 +183,11 @@ pub trait Host: fmt::Debug + Send + Sync + 'static {
         credentials: &'a Credentials,
     ) -> BoxFuture<'a, Result<CallerIdentity, LoginError>>;
 
+    /// A value that changes whenever the user's stored password is set, even to an earlier one.
+    fn password_version(&self, _user: &str) -> Vec<u8> {
+        Vec::new()
+    }
+
     /// Checks a right and audits a denial. The error names the right. Its status is 403, or 401 for
     /// an anonymous caller.
     fn authorize(

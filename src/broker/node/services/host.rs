@@ -18,7 +18,7 @@ use ottla_core::{
     config::{BudgetConfig, NodeConfig},
     http::{Caller, Credentials, Event, Guard as _, HttpError, LoginError, Outcome, Policy},
     link::Phase,
-    security::{CallerIdentity, LoginFactors, Operation, Principal, Resource, acl::Decision},
+    security::{CallerIdentity, LoginFactors, Operation, Principal, Resource, acl::Decision, scram::ScramHash},
     service::{
         Actor, Duplex, Host, HostError, RecordValidator, Reservation, ServiceBudget, ServiceName,
     },
@@ -316,6 +316,13 @@ impl Host for NodeHost {
         credentials: &'a Credentials,
     ) -> BoxFuture<'a, Result<CallerIdentity, LoginError>> {
         Box::pin(self.guard.authenticate(credentials))
+    }
+
+    /// Clients choose a new salt for each change.
+    fn password_version(&self, user: &str) -> Vec<u8> {
+        let image = self.quorum.image();
+        let stored = ScramHash::ALL.map(|hash| image.scram_credential(user, hash));
+        stored.into_iter().flatten().flat_map(|one| one.salt.iter().copied()).collect()
     }
 
     fn authorize(
