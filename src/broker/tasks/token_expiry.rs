@@ -31,7 +31,8 @@ pub(crate) async fn run(
             continue;
         }
         let change = Some(TokenChange::RemoveExpired(()));
-        let request = Request::DelegationToken(DelegationTokenRequest { now_ms, change, user: None });
+        let request =
+            Request::DelegationToken(DelegationTokenRequest { now_ms, change, user: None });
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         if let Err(error) = controllers.request(request, None, deadline).await {
             debug!(%error, "cannot remove expired delegation tokens; the next check retries");

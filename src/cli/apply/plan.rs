@@ -12,8 +12,8 @@ use ottla_client::{ConfigChange, NewTopic};
 use ottla_core::{
     config::{Definition, Scope, Value, definition},
     security::{
-        acl::{Acl, PatternType, ResourceType},
-        quota::{Entity, Name},
+        acl::{Acl, ResourceType},
+        quota::Entity,
     },
 };
 use serde::Serialize;
@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     placement::replication_factor::{MIN_ISR, Wanted},
-    security::acl::{DELETE_BATCH, ROLES_DISABLED, check_applies, mismatch, strictness},
+    security::acl::{DELETE_BATCH, ROLES_DISABLED, check_applies, strictness},
 };
 
 pub(super) const PARTITIONS: &str = "partitions";
@@ -390,11 +390,8 @@ impl Planner<'_> {
         let entities: BTreeSet<&Entity> = file.quotas.keys().chain(state.quotas.keys()).collect();
         for entity in entities {
             let (wanted, current) = (file.quotas.get(entity), state.quotas.get(entity));
-            if let (Some(wanted), None, Entity::Client { user: Some(Name::Exact(user)), .. }) =
-                (wanted, current, entity)
-                && let Some(bare) = user.strip_prefix("User:")
-            {
-                self.reject(Some(wanted.line), format!("give the user without its type: {bare}"));
+            if let (Some(wanted), None, Err(error)) = (wanted, current, entity.check_names()) {
+                self.reject(Some(wanted.line), error);
             }
             let (name, mut values, mut changes) = (entity.to_string(), Vec::new(), Vec::new());
             for (key, to) in wanted.into_iter().flat_map(|limits| &limits.value) {
@@ -492,12 +489,8 @@ impl Planner<'_> {
         if (acl.is_shared() || acl.resource_type == ResourceType::Role) && !self.state.has_roles {
             self.warn(line, ROLES_DISABLED);
         }
-        if let Some(warning) = mismatch(&acl.principal) {
-            self.warn(line, &warning);
-        }
-        let is_wildcard = acl.pattern_type == PatternType::Literal && &*acl.resource_name == "*";
-        if acl.resource_name.contains(['*', ',']) && !is_wildcard {
-            self.warn(line, "* and commas are part of this name; use 'prefixed: true', or a list such as [a, b]");
+        if let Err(error) = acl.check_names() {
+            self.reject(Some(line), error);
         }
     }
 

@@ -11,8 +11,9 @@ use ottla_core::{
     security::{
         CallerIdentity, Operation, Principal, Resource,
         acl::{
-            Access, Acl, AclFilter, AclSet, Authorizer, Decision, GROUP, Groups, PatternFilter,
-            PatternType, Permission, ROLE, ResourceType, Session, Source, USER, WireAcl,
+            Access, Acl, AclFilter, AclSet, Authorizer, Decision, GROUP, Groups, NameError,
+            PatternFilter, PatternType, Permission, ROLE, ResourceType, Session, Source, USER,
+            WireAcl,
         },
     },
     service::ServiceName,
@@ -143,18 +144,8 @@ pub(crate) fn principal(text: &str) -> Result<Principal, &'static str> {
     Ok(text.parse().unwrap_or_else(|_| Principal::user(text)))
 }
 
-/// Why a principal probably matches nobody. Kafka's API accepts it.
-pub(crate) fn mismatch(principal: &Principal) -> Option<String> {
-    let reason = match (principal.kind(), principal.name()) {
-        (GROUP | ROLE, "*") => "is no wildcard; only User:* is one",
-        (USER | GROUP | ROLE, name) if name.is_empty() || name != name.trim() => {
-            "has an empty name, or a space around it; names are compared exactly"
-        }
-        (USER, name) if name.starts_with('/') => "is a user; write Group:NAME for a group",
-        (USER | GROUP | ROLE, _) => return None,
-        _ => "does not start with 'User:', 'Group:' or 'Role:'",
-    };
-    Some(format!("{principal} {reason}"))
+pub(super) fn doubtful(error: &NameError) -> Failure {
+    Failure::usage(error.to_string())
 }
 
 const OPERATION_NAMES: [&str; Operation::VARIANTS.len()] = [
@@ -304,8 +295,8 @@ pub(crate) async fn run(
                     "--host {host} would match no client; give an IP address or a CIDR block"
                 )));
             }
+            acls.iter().try_for_each(Acl::check_names).map_err(|error| doubtful(&error))?;
             client.create_acls(&acls).await?;
-            rules.principals.iter().filter_map(mismatch).for_each(|warning| warn(&warning));
             if acls.iter().any(Acl::is_shared) && !client.has_roles().await? {
                 warn(ROLES_DISABLED);
             }
@@ -430,7 +421,9 @@ fn check_groups(
     acls: &AclSet,
     resources: &[Resource<'_>],
 ) -> Result<(), Failure> {
-    given.iter().chain([principal]).filter_map(mismatch).for_each(|warning| warn(&warning));
+    for error in given.iter().chain([principal]).filter_map(|one| one.check_name().err()) {
+        warn(&error.to_string());
+    }
     let has_cluster = resources.iter().any(|one| one.kind == ResourceType::Cluster);
     let decides = |acl: &Acl| has_cluster || acl.resource_type != ResourceType::Cluster;
     let matters = |acl: &&Acl| match acl.resource_type {

@@ -14,6 +14,7 @@ use ottla_core::security::{
 };
 use serde::Serialize;
 
+use super::acl::doubtful;
 use crate::common::{failure::Failure, output::Out};
 
 #[derive(Debug, Subcommand)]
@@ -196,6 +197,7 @@ pub(crate) async fn run(
 async fn set(args: &Set, client: &Client, out: &mut Out) -> Result<(), Failure> {
     args.selector.user.as_deref().map_or(Ok(()), check_user)?;
     let (entity, values) = (args.selector.entity().map_err(usage)?, &args.values);
+    entity.check_names().map_err(|error| doubtful(&error))?;
     let mut changes = vec![
         (QuotaKind::ProducerByteRate, values.producer_byte_rate),
         (QuotaKind::ConsumerByteRate, values.consumer_byte_rate),

@@ -19,7 +19,7 @@ use ottla_core::{
 };
 use serde::Serialize;
 
-use super::acl::{self, DELETE_BATCH, ROLES_DISABLED, mismatch, principal};
+use super::acl::{self, DELETE_BATCH, ROLES_DISABLED, doubtful, principal};
 use crate::common::{
     failure::Failure,
     output::{Out, cells, printable, warn},
@@ -80,6 +80,7 @@ pub(crate) async fn run(
     match command {
         RoleCommand::Add(members) => {
             let rules = members.rules()?;
+            rules.iter().try_for_each(Acl::check_names).map_err(|error| doubtful(&error))?;
             if !client.has_roles().await? {
                 warn(ROLES_DISABLED);
             }
@@ -108,16 +109,14 @@ pub(crate) async fn run(
     }
 }
 
-/// Warns of members that match nobody. A group's ID without its prefix is a valid user name.
+/// Warns of users that have the name of a group. A group's ID without its prefix is a valid user name.
 async fn warn_of_members(members: &[Principal], client: &Client) {
     // The members are stored, so a failure costs only this hint.
     let rules = client.describe_acls(AclFilter::default()).await.unwrap_or_default();
     let groups = rules.iter().map(|rule| &rule.principal).filter(|it| it.kind() == GROUP);
     let groups = BTreeSet::from_iter(groups.map(Principal::name));
     for member in members {
-        if let Some(warning) = mismatch(member) {
-            warn(&warning);
-        } else if member.kind() == USER && member.name() != "*" && groups.contains(member.name()) {
+        if member.kind() == USER && member.name() != "*" && groups.contains(member.name()) {
             warn(&format!("{member} is a user; write Group:NAME for that group"));
         }
     }

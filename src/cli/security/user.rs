@@ -12,11 +12,12 @@ use clap::{
 use ottla_client::{Client, ScramUser, retrying};
 use ottla_core::security::{
     Principal,
+    acl::check_user_name,
     scram::{ITERATIONS_MAX, ITERATIONS_MIN, ScramHash},
 };
 use serde::Serialize;
 
-use super::password;
+use super::{acl::doubtful, password};
 use crate::common::{
     failure::Failure,
     output::{Out, cells},
@@ -89,14 +90,13 @@ pub(crate) async fn run(
     match command {
         UserCommand::Create { credentials, if_not_exists } => {
             let user = &credentials.user;
-            if let Some(bare) = user.strip_prefix("User:") {
-                let message = format!("give the name without its principal type: {bare}");
-                return Err(Failure::usage(message));
-            }
             let result = match find(user).await? {
                 Some(_) if if_not_exists => "exists",
                 Some(_) => return Err(Failure::UserExists(user.clone())),
-                None => credentials.replace(&[], client).await.map(|()| "created")?,
+                None => {
+                    check_user_name(user).map_err(|error| doubtful(&error))?;
+                    credentials.replace(&[], client).await.map(|()| "created")?
+                }
             };
             report(user, result, out)
         }

@@ -138,14 +138,20 @@ async fn a_bad_file_changes_nothing_and_its_error_names_the_line() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failure_stops_the_plan_and_the_next_run_finishes_it() {
-    let (_node, shell) = as_superuser().await;
-    // The warnings about these principals overfill the pipe. That blocks the command after its
+    use kafka_protocol::messages::{
+        UpdateFeaturesRequest, update_features_request::FeatureUpdateKey,
+    };
+    let (node, shell) = as_superuser().await;
+    let roles = FeatureUpdateKey::default().with_feature("ottla.roles.version".into());
+    let disable =
+        UpdateFeaturesRequest::default().with_feature_updates(vec![roles.with_upgrade_type(3)]);
+    assert_eq!(crate::common::call(&mut node.connect().await, &disable, 1).await.error_code, 0);
+    // The warnings that roles are disabled overfill the pipe. That blocks the command after its
     // validation, until another client has created the topic.
-    let name = "x".repeat(200);
-    let acls: Vec<String> = (0..500)
-        .map(|n| format!("{{principal: 'Team:{name}{n}', operations: read, topic: a}}"))
+    let acls: Vec<String> = (0..1000)
+        .map(|n| format!("- {{principal: 'Role:r{n}', operations: read, topic: a}}"))
         .collect();
-    let file = format!("topics:\n  a:\n  b:\nacls: [{}]", acls.join(", "));
+    let file = format!("topics:\n  a:\n  b:\nacls:\n{}", acls.join("\n"));
     let script = "set -o pipefail; { ottla apply -f - --execute -o json 2>&1 >&3 | \
                   { read -r line; ottla topic create b >&2; tail -n 3 >&2; }; } 3>&1";
     let results = |text: &str| -> Value {
@@ -160,7 +166,7 @@ async fn a_failure_stops_the_plan_and_the_next_run_finishes_it() {
     };
     let failed = shell.run_with_input(script, file.as_bytes()).await;
     let report =
-        failed.reports(1, "applied 1 of 502 change(s), and then failed at topic b (line 3)");
+        failed.reports(1, "applied 1 of 1002 change(s), and then failed at topic b (line 3)");
     assert_eq!(results(report), json!(["applied", "failed", "skipped"]));
     let finished = apply(&shell, &file, "--execute -o json").await;
     assert_eq!(results(finished.reports(0, "")), json!(["applied", "applied", "applied"]));

@@ -3,7 +3,7 @@
 use std::{fs, sync::Arc};
 
 use kafka_protocol::messages::{
-    DeleteAclsRequest, MetadataRequest, UpdateFeaturesRequest,
+    CreateAclsRequest, DeleteAclsRequest, MetadataRequest, UpdateFeaturesRequest,
     update_features_request::FeatureUpdateKey,
 };
 use ottla_client::{
@@ -18,7 +18,7 @@ use tokio::{net::TcpStream, process::Command, time::timeout};
 use super::{
     audit::{TO_TOPIC, events, fields},
     oauth::{Key, jwks},
-    requests::{AUTHORIZER, all_acls, any_acl, text},
+    requests::{AUTHORIZER, READ, TOPIC, all_acls, allow, any_acl, text},
 };
 use crate::common::{
     LONG, Machine, TestCluster, TestNode, call, record,
@@ -430,22 +430,40 @@ async fn a_tenants_isolation_counts_groups_and_roles() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_commands_warn_of_principals_that_match_nobody_and_of_acls_that_start_to_apply() {
+async fn the_commands_reject_doubtful_names_and_warn_of_acls_that_start_to_apply() {
     let fixture = Fixture::start().await;
-    for (principal, warning) in [
-        ("Group:*", "is no wildcard"),
-        ("Role:*", "is no wildcard"),
-        ("group:/x", "does not start with"),
-        ("Group: /x", "a space around it"),
-        ("User:/x", "write Group:NAME"),
-        ("Role:old", "1 new ACL(s) of groups and roles apply immediately"),
+    for (principal, code, expected) in [
+        ("Group:*", 2, "is no wildcard"),
+        ("Role:*", 2, "is no wildcard"),
+        ("group:/x", 2, "matches nobody"),
+        ("Group: /x", 2, "a space around it"),
+        ("User:/x", 2, "write Group:NAME"),
+        ("Role:old", 0, "1 new ACL(s) of groups and roles apply immediately"),
     ] {
         let acl = format!("acls:\n- {{principal: '{principal}', operations: [read], topic: t}}\n");
-        fixture.expect(&format!("apply -f {}", fixture.file("acl.yaml", &acl)), 0, warning).await;
+        let apply = format!("apply -f {}", fixture.file("acl.yaml", &acl));
+        fixture.expect(&apply, code, expected).await;
     }
-    let add = "acl add Group:* Group:6f1c --deny --operation read --topic t";
-    fixture.expect(add, 0, "Group:* is no wildcard").await;
-    fixture.expect("role add ban /eng/pay", 0, "User:/eng/pay is a user").await;
+    for (line, expected) in [
+        ("acl add user:alice --deny --operation read --topic t", "matches nobody"),
+        ("acl add alice --deny --operation read --topic orders*", "is not a pattern"),
+        ("role add ban alice,bob", "is one name"),
+        ("quota set --user * --producer-byte-rate 1MB", "is not a pattern"),
+        ("user create *", "is not a pattern"),
+    ] {
+        fixture.expect(line, 2, expected).await;
+    }
+
+    // Kafka's tools can create a doubtful name, but no impossible one.
+    let creations = ["user:alice", "User:alice,bob"]
+        .map(|principal| allow("*", READ, TOPIC, "t").with_principal(text(principal)));
+    let request = CreateAclsRequest::default().with_creations(creations.into());
+    let results = call(&mut fixture.node.connect().await, &request, 3).await.results;
+    let codes = Vec::from_iter(results.iter().map(|result| result.error_code));
+    assert_eq!(codes, [WireError::InvalidRequest.code(), 0]);
+    fixture.expect("acl remove alice,bob --operation read --topic t", 0, "Removed").await;
+
+    fixture.admin(&["acl add Group:6f1c --deny --operation read --topic t"]).await;
     fixture.expect("role add ban 6f1c", 0, "User:6f1c is a user").await;
 }
 

@@ -18,7 +18,10 @@ use ottla_core::{
     config::{BudgetConfig, NodeConfig},
     http::{Caller, Credentials, Event, Guard as _, HttpError, LoginError, Outcome, Policy},
     link::Phase,
-    security::{CallerIdentity, LoginFactors, Operation, Principal, Resource, acl::Decision, scram::ScramHash},
+    security::{
+        CallerIdentity, LoginFactors, Operation, Principal, Resource, acl::Decision,
+        scram::ScramHash,
+    },
     service::{
         Actor, Duplex, Host, HostError, RecordValidator, Reservation, ServiceBudget, ServiceName,
     },

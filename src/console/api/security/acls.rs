@@ -71,6 +71,7 @@ impl Binding {
     fn parse_new(&self) -> Result<Acl, ApiError> {
         let acl = self.parse()?;
         acl.check().map_err(ApiError::bad_request)?;
+        acl.check_names().map_err(ApiError::bad_request)?;
         let (operation, kind) = (acl.operation, acl.resource_type);
         if operation != Operation::All && !kind.operations().contains(&operation) {
             let valid = names(kind.operations()).join(", ");
@@ -256,7 +257,9 @@ mod tests {
     fn an_acl_that_never_matches_can_be_deleted_but_not_created() {
         let wrong_operation = Binding { operation: "WRITE".to_owned(), ..binding() };
         let host_name = Binding { host: "node1".to_owned(), ..binding() };
-        for binding in [wrong_operation, host_name] {
+        let lower_case = Binding { principal: "user:alice".to_owned(), ..binding() };
+        let pattern = Binding { resource_name: "billing*".to_owned(), ..binding() };
+        for binding in [wrong_operation, host_name, lower_case, pattern] {
             assert!(binding.parse().is_ok() && binding.parse_new().is_err(), "{binding:?}");
         }
     }

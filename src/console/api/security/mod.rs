@@ -76,14 +76,6 @@ impl Search {
     }
 }
 
-/// Rejects the ACL syntax where a user name is expected, since it would name another user.
-fn check_user_name(name: &str) -> Result<(), ApiError> {
-    if name.starts_with("User:") {
-        return Err(ApiError::bad_request("give the user name without the prefix User:"));
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,7 +6,7 @@ use axum::Json;
 use ottla_core::security::quota::{CLIENT_ID, Entity, IP, QuotaKind, USER};
 use serde::{Deserialize, Serialize};
 
-use super::{Listing, check_user_name};
+use super::Listing;
 use crate::{
     ApiError,
     call::{self, Call, Input, Params},
@@ -126,8 +126,8 @@ impl Change {
 }
 
 pub(super) async fn set(call: Call, Input(change): Input<Change>) -> Result<Json<Row>, ApiError> {
-    change.entity.user.as_deref().map_or(Ok(()), check_user_name)?;
     let entity = change.entity.entity()?;
+    entity.check_names().map_err(ApiError::bad_request)?;
     let values = change.values(&entity)?;
     call.client()?.alter_quotas(&entity, &values).await?;
     Ok(Json(Row::new(&entity, values)))

@@ -12,14 +12,14 @@ use ottla_core::{
     base::Blocking,
     security::{
         Principal, Secret,
-        acl::ResourceType,
+        acl::{ResourceType, check_user_name},
         quota::NAME_MAX_BYTES,
         scram::{ITERATIONS_MIN, ScramHash, random_salt},
     },
 };
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 
-use super::{Listing, acls, check_user_name};
+use super::{Listing, acls};
 use crate::{
     ApiError,
     call::{self, Call, Input, Params},
@@ -119,7 +119,7 @@ pub(super) async fn set(
     let (client, name) = (call.client()?, input.name);
     let current = credentials(&client, &name).await?;
     if current.is_empty() {
-        check_user_name(&name)?;
+        check_user_name(&name).map_err(ApiError::bad_request)?;
     } else if input.create_only {
         let message = format!("user {name} already exists; change its password instead");
         return Err(ApiError::conflict(message));

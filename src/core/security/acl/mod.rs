@@ -15,6 +15,7 @@ mod filter;
 mod hosts;
 mod index;
 mod masked;
+mod names;
 mod principal;
 mod resource;
 #[cfg(test)]
@@ -27,6 +28,7 @@ pub use caller::{CallerIdentity, Groups, GroupsError};
 pub use filter::{AclFilter, PatternFilter};
 pub use hosts::Hosts;
 pub use index::AclSet;
+pub use names::{NameError, check_user_name};
 pub use principal::{GROUP, Principal, PrincipalError, ROLE, USER};
 pub use resource::{CLUSTER_NAME, Operation, Resource, ResourceType};
 

@@ -61,6 +61,10 @@ fn create_one(draft: &mut Draft, creation: &AclCreation) -> Result<(), Refusal> 
     if draft.image().acls().contains(&acl) {
         return Ok(());
     }
+    // Differs from Kafka: it stores such an ACL, and a DENY then silently denies nothing.
+    acl.principal.check_matches().map_err(|error| {
+        Refusal::new(ResponseError::InvalidRequest, format!("the principal {error}"))
+    })?;
     draft.add(vec![AccessControlEntryRecord::new(&acl, false).into()])
 }
 
