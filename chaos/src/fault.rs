@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::disk::Operation;
+
 /// What is done to a node.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
@@ -22,6 +24,13 @@ pub enum Fault {
     CutOut,
     /// No packet gets from it to another node or back; clients reach it.
     CutFromNodes,
+    /// It is partitioned from both followers of one of its partitions, neither of which is the
+    /// controller. Only a gray case chooses such a partition.
+    CutFromFollowers,
+    /// It is partitioned from one of those followers.
+    CutFromFollower,
+    /// Other traffic keeps the queues between it and the other nodes full.
+    SaturatedLink,
     /// Its packets take longer, in each direction.
     Slow {
         /// By how much.
@@ -71,6 +80,23 @@ pub enum Fault {
         /// By how much.
         delay_ms: u64,
     },
+    /// One kind of operation on its disk is delayed, or hangs.
+    Stall {
+        /// Which of its disks. In a gray case, the first has only the metadata.
+        disk: Which,
+        /// The operation that stalls.
+        operation: Operation,
+        /// Without a delay, the operation hangs until the fault ends.
+        delay_ms: Option<u64>,
+    },
+    /// It is paused for most of each short period, as under a CPU quota.
+    StarvedCpu,
+    /// Its standard error is a full pipe.
+    UnreadLog,
+    /// SIGKILL, and its host sends no reset, ICMP error or ARP reply; started again afterwards.
+    HostOff,
+    /// From the start of the run, the seeds include hosts of the subnet that are switched off.
+    DeadSeeds,
     /// SIGKILL, and a bit of its files flips; started again afterwards.
     Corrupt {
         /// Of which files.
@@ -146,7 +172,7 @@ pub enum Layer {
     Network,
     /// A disk while its node runs.
     Disk,
-    /// What a node goes by: the time, its certificate, who votes.
+    /// A node's environment: the time, its certificate, the voters, its seeds and its log's reader.
     Cluster,
 }
 
@@ -158,6 +184,8 @@ impl Fault {
             Self::Kill
             | Self::Stop
             | Self::Pause
+            | Self::StarvedCpu
+            | Self::HostOff
             | Self::PowerCut { .. }
             | Self::Corrupt { .. }
             | Self::Wipe
@@ -165,8 +193,15 @@ impl Fault {
             | Self::LoseQuorum
             | Self::Decommission
             | Self::ChangeVersion => Layer::Process,
-            Self::Skew { .. } | Self::ExpireCertificate | Self::RemoveVoter => Layer::Cluster,
-            Self::DiskFull { .. } | Self::DiskFails { .. } | Self::SlowDisk { .. } => Layer::Disk,
+            Self::Skew { .. }
+            | Self::ExpireCertificate
+            | Self::RemoveVoter
+            | Self::UnreadLog
+            | Self::DeadSeeds => Layer::Cluster,
+            Self::DiskFull { .. }
+            | Self::DiskFails { .. }
+            | Self::SlowDisk { .. }
+            | Self::Stall { .. } => Layer::Disk,
             _ => Layer::Network,
         }
     }
@@ -183,7 +218,7 @@ impl Fault {
         matches!(self.layer(), Layer::Disk)
     }
 
-    /// Whether it changes what a node goes by: the time, its certificate, who votes.
+    /// Whether it changes a node's environment.
     #[must_use]
     pub const fn is_of_cluster(self) -> bool {
         matches!(self.layer(), Layer::Cluster)
@@ -211,7 +246,10 @@ impl Fault {
                 self,
                 Self::Skew { .. }
                     | Self::ExpireCertificate
+                    | Self::UnreadLog
+                    | Self::DeadSeeds
                     | Self::SlowDisk { .. }
+                    | Self::Stall { .. }
                     | Self::DiskFull { .. }
             )
     }
@@ -225,7 +263,10 @@ impl Fault {
     /// Whether the process is killed for it.
     #[must_use]
     pub const fn kills(self) -> bool {
-        matches!(self, Self::Kill | Self::PowerCut { .. } | Self::Corrupt { .. } | Self::Wipe)
+        matches!(
+            self,
+            Self::Kill | Self::HostOff | Self::PowerCut { .. } | Self::Corrupt { .. } | Self::Wipe
+        )
     }
 
     /// Whether the nodes need disks of the suite's own for it.
@@ -233,6 +274,16 @@ impl Fault {
     pub const fn needs_disks(self) -> bool {
         matches!(self.layer(), Layer::Disk)
             || matches!(self, Self::PowerCut { .. } | Self::Corrupt { .. })
+    }
+
+    /// Whether it shows only if hosts must resolve each other's addresses.
+    pub(crate) const fn needs_arp(self) -> bool {
+        matches!(self, Self::HostOff | Self::DeadSeeds)
+    }
+
+    /// Whether it pauses the process.
+    pub(crate) const fn pauses(self) -> bool {
+        matches!(self, Self::Pause | Self::StarvedCpu)
     }
 
     /// What it is called, whatever its figures.
@@ -246,6 +297,9 @@ impl Fault {
             Self::CutIn => "cut-in",
             Self::CutOut => "cut-out",
             Self::CutFromNodes => "cut-from-nodes",
+            Self::CutFromFollowers => "cut-from-followers",
+            Self::CutFromFollower => "cut-from-follower",
+            Self::SaturatedLink => "saturated-link",
             Self::Slow { .. } => "slow",
             Self::Lose { .. } => "lose",
             Self::Duplicate { .. } => "duplicate",
@@ -254,6 +308,11 @@ impl Fault {
             Self::DiskFull { .. } => "disk-full",
             Self::DiskFails { .. } => "disk-fails",
             Self::SlowDisk { .. } => "slow-disk",
+            Self::Stall { .. } => "stall",
+            Self::StarvedCpu => "starved-cpu",
+            Self::UnreadLog => "unread-log",
+            Self::HostOff => "host-off",
+            Self::DeadSeeds => "dead-seeds",
             Self::Corrupt { .. } => "corrupt",
             Self::Wipe => "wipe",
             Self::Unmount { .. } => "unmount",
@@ -330,6 +389,13 @@ impl fmt::Display for Fault {
             Self::DiskFails { disk, on: Failing::Reads } => write!(f, " to read, {disk}"),
             Self::DiskFails { disk, on: Failing::Writes } => write!(f, " to write, {disk}"),
             Self::SlowDisk { disk, delay_ms } => write!(f, " by {delay_ms} ms, {disk}"),
+            Self::Stall { disk, operation, delay_ms } => {
+                write!(f, " each {}", format!("{operation:?}").to_lowercase())?;
+                match delay_ms {
+                    Some(delay_ms) => write!(f, " by {delay_ms} ms, {disk}"),
+                    None => write!(f, " until the end, {disk}"),
+                }
+            }
             Self::Corrupt { files: Files::Logs } => f.write_str(" a log"),
             Self::Corrupt { files: Files::Metadata } => f.write_str(" metadata"),
             _ => Ok(()),

@@ -101,7 +101,7 @@ pub struct Mix {
 }
 
 /// The scenarios that come along, as their files say.
-const NAMED: [&str; 27] = [
+const NAMED: [&str; 28] = [
     include_str!("../scenarios/bad-network.toml"),
     include_str!("../scenarios/blackout.toml"),
     include_str!("../scenarios/certificates.toml"),
@@ -114,6 +114,7 @@ const NAMED: [&str; 27] = [
     include_str!("../scenarios/disk-hangs.toml"),
     include_str!("../scenarios/disks-all-full.toml"),
     include_str!("../scenarios/everything.toml"),
+    include_str!("../scenarios/half-working.toml"),
     include_str!("../scenarios/late-replica.toml"),
     include_str!("../scenarios/leader-cut-off.toml"),
     include_str!("../scenarios/leader-out-of-touch.toml"),

@@ -3,13 +3,17 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+/// What a disk does for a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Operation {
+pub enum Operation {
+    /// Making written data durable.
     Sync,
+    /// Writing.
     Write,
+    /// Reading what is not cached.
     Read,
 }
 

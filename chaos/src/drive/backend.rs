@@ -8,7 +8,6 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 use ottla_client::Client;
 use rand::rngs::StdRng;
 
-use super::GrayFault;
 use crate::{
     disk, network,
     scenario::{Fault, Files, Which},
@@ -66,9 +65,6 @@ pub(crate) trait Backend {
     /// Why a fault cannot be done here; none where it can.
     fn cannot(&self, fault: Fault) -> Option<String>;
 
-    /// Why a gray fault cannot be injected here, or `None` if it can.
-    fn cannot_inject(&self, fault: GrayFault) -> Option<String>;
-
     /// Who leads now.
     fn leads(&self) -> Leads;
 
@@ -115,7 +111,7 @@ pub(crate) trait Backend {
     fn stall_disk(&mut self, node: u32, number: u32, stall: disk::Stall);
 
     /// Stops or resumes reading a node's log. A backend without it must reject
-    /// [`GrayFault::UnreadLog`] in [`Self::cannot_inject`].
+    /// [`Fault::UnreadLog`] in [`Self::cannot`].
     fn block_log(&mut self, _node: u32, _is_blocked: bool) {}
 
     /// Takes the power from the disks of a node that is about to be killed, where else they would

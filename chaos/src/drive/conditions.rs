@@ -8,6 +8,11 @@ use crate::{
     scenario::{Failing, Fault, Which},
 };
 
+/// The wait in the queue of a saturated link.
+const QUEUEING_DELAY: Duration = Duration::from_millis(150);
+/// The share of packets that a saturated link drops.
+const QUEUEING_LOSS: f64 = 0.05;
+
 /// Faults of the network that have begun and not ended, and whom each hits.
 #[derive(Debug, Default)]
 pub(crate) struct NetworkFaults(BTreeMap<usize, (Fault, Vec<u32>)>);
@@ -35,10 +40,12 @@ impl NetworkFaults {
         for (fault, hits) in self.0.values() {
             for hit in hits {
                 for other in [CLIENTS].iter().chain(nodes).filter(|other| *other != hit) {
-                    if *other == CLIENTS && *fault == Fault::CutFromNodes {
+                    let spares_clients =
+                        matches!(fault, Fault::CutFromNodes | Fault::SaturatedLink);
+                    if *other == CLIENTS && spares_clients {
                         continue;
                     }
-                    let conditions = of(*fault);
+                    let conditions = of_link(*fault);
                     if *fault != Fault::CutIn {
                         add(*hit, *other, conditions);
                     }
@@ -54,12 +61,18 @@ impl NetworkFaults {
     }
 }
 
-fn of(fault: Fault) -> Conditions {
+/// What a fault does to each link that it affects.
+pub(super) fn of_link(fault: Fault) -> Conditions {
     let none = Conditions::default();
     match fault {
-        Fault::Cut | Fault::CutIn | Fault::CutOut | Fault::CutFromNodes => {
-            Conditions { cut: true, ..none }
-        }
+        Fault::Cut
+        | Fault::CutIn
+        | Fault::CutOut
+        | Fault::CutFromNodes
+        | Fault::CutFromFollowers
+        | Fault::CutFromFollower
+        | Fault::HostOff => Conditions { cut: true, ..none },
+        Fault::SaturatedLink => Conditions { delay: QUEUEING_DELAY, lose: QUEUEING_LOSS, ..none },
         Fault::Slow { delay_ms, jitter_ms } => Conditions {
             delay: Duration::from_millis(delay_ms),
             jitter: Duration::from_millis(jitter_ms),
@@ -111,9 +124,11 @@ impl DiskFaults {
 }
 
 /// Whether a fault is one of the disk with that number.
-const fn is_on(fault: Fault, number: u32) -> bool {
-    let (Fault::DiskFull { disk } | Fault::DiskFails { disk, .. } | Fault::SlowDisk { disk, .. }) =
-        fault
+pub(super) const fn is_on(fault: Fault, number: u32) -> bool {
+    let (Fault::DiskFull { disk }
+    | Fault::DiskFails { disk, .. }
+    | Fault::SlowDisk { disk, .. }
+    | Fault::Stall { disk, .. }) = fault
     else {
         return false;
     };

@@ -1,108 +1,21 @@
-//! Faults that leave a node half working, and how the driver injects them.
+//! Injects the faults of a gray case: all together, on chosen links, and flapping if it says so.
 
-use std::{fmt, time::Duration};
+use std::time::Duration;
 
-use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
-use super::{Backend, Driver, Links};
-use crate::{
-    check::liveness::Window,
-    disk::{Operation, Stall},
-    network::Conditions,
-    report::Event,
-    scenario::Which,
-};
+use super::{Backend, Driver, Links, THROTTLING, conditions::of_link};
+use crate::{check::liveness::Window, report::Event, scenario::Fault};
 
 /// Well below the time for which a starved node runs.
 const TICK: Duration = Duration::from_millis(5);
 /// How long a flapping fault is active in each period, and that period.
 const FLAPPING: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(5));
-/// The same for the pauses of a starved node, as under a CPU quota of 15 %.
-const THROTTLING: (Duration, Duration) = (Duration::from_millis(170), Duration::from_millis(200));
-/// The wait in the queue of a saturated link, and the share of packets that it drops.
-const QUEUEING: (Duration, f64) = (Duration::from_millis(150), 0.05);
-
-/// A fault of a gray case. Unlike a [`crate::fault::Fault`], it can flap and affect single links.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields)]
-pub(crate) enum GrayFault {
-    /// The first disk has only the metadata, and the second all logs. Without a delay, it hangs.
-    Stall {
-        disk: Which,
-        operation: Operation,
-        delay_ms: Option<u64>,
-    },
-    /// Clients still reach the node.
-    Cut(Peers),
-    /// Other traffic keeps the queues between the node and its peers full.
-    SaturatedLink,
-    StarvedCpu,
-    /// The node's standard error is a full pipe.
-    UnreadLog,
-    /// The node is killed, and its host sends no reset, ICMP error or ARP reply.
-    HostOff,
-    /// From the start of the run, the seeds include hosts of the subnet that are switched off.
-    DeadSeeds,
-}
-
-/// The other end of a cut.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum Peers {
-    /// Both followers of one of the node's partitions, neither of which is the controller.
-    Followers,
-    /// One of those followers.
-    Follower,
-    Nodes,
-}
-
-impl GrayFault {
-    pub(crate) const fn needs_disks(self) -> bool {
-        matches!(self, Self::Stall { .. })
-    }
-
-    /// Whether it shows only if hosts must resolve each other's addresses.
-    pub(crate) const fn needs_arp(self) -> bool {
-        matches!(self, Self::HostOff | Self::DeadSeeds)
-    }
-
-    fn link_conditions(self) -> Option<Conditions> {
-        let (delay, lose) = QUEUEING;
-        match self {
-            Self::Cut(_) | Self::HostOff => Some(Conditions { cut: true, ..Conditions::default() }),
-            Self::SaturatedLink => Some(Conditions { delay, lose, ..Conditions::default() }),
-            Self::Stall { .. } | Self::StarvedCpu | Self::UnreadLog | Self::DeadSeeds => None,
-        }
-    }
-}
-
-impl fmt::Display for GrayFault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Stall { disk, operation, delay_ms } => {
-                let operation = format!("{operation:?}").to_lowercase();
-                match delay_ms {
-                    Some(delay_ms) => write!(f, "{operation} delayed by {delay_ms} ms, {disk}"),
-                    None => write!(f, "hung {operation}, {disk}"),
-                }
-            }
-            Self::Cut(Peers::Followers) => f.write_str("cut from its followers"),
-            Self::Cut(Peers::Follower) => f.write_str("cut from one follower"),
-            Self::Cut(Peers::Nodes) => f.write_str("cut from all nodes"),
-            Self::SaturatedLink => f.write_str("saturated link"),
-            Self::StarvedCpu => f.write_str("starved CPU"),
-            Self::UnreadLog => f.write_str("unread log"),
-            Self::HostOff => f.write_str("host switched off"),
-            Self::DeadSeeds => f.write_str("dead seeds"),
-        }
-    }
-}
 
 /// A fault whose targets have been chosen.
 #[derive(Debug)]
 pub(crate) struct Injection {
-    pub(crate) fault: GrayFault,
+    pub(crate) fault: Fault,
     pub(crate) nodes: Vec<u32>,
     /// The other ends of the links that a network fault affects.
     pub(crate) peers: Vec<u32>,
@@ -110,10 +23,14 @@ pub(crate) struct Injection {
 }
 
 impl Injection {
+    fn affects_links(&self) -> bool {
+        self.fault.is_of_network() || self.fault == Fault::HostOff
+    }
+
     /// How much longer the fault stays active, or `None` if it is not active.
     fn remaining(&self, elapsed: Duration, lasts: Duration) -> Option<Duration> {
         let (active, period) = match self.fault {
-            GrayFault::StarvedCpu => THROTTLING,
+            Fault::StarvedCpu => THROTTLING,
             _ if self.flaps => FLAPPING,
             _ => (lasts, lasts),
         };
@@ -125,8 +42,8 @@ impl Injection {
 
 fn links(active: &[&Injection]) -> Links {
     let mut links = Links::new();
-    for injection in active {
-        let Some(conditions) = injection.fault.link_conditions() else { continue };
+    for injection in active.iter().filter(|injection| injection.affects_links()) {
+        let conditions = of_link(injection.fault);
         for &node in &injection.nodes {
             for &peer in injection.peers.iter().filter(|peer| **peer != node) {
                 for ends in [(node, peer), (peer, node)] {
@@ -141,9 +58,9 @@ fn links(active: &[&Injection]) -> Links {
 
 impl<B: Backend, P: FnMut(String)> Driver<'_, B, P> {
     /// Whether the backend can inject the fault. If not, the report lists it as skipped.
-    pub(crate) fn supports(&mut self, fault: GrayFault) -> bool {
-        let Some(reason) = self.backend.cannot_inject(fault) else { return true };
-        self.leave_out(format!("{fault}: {reason}"));
+    pub(crate) fn supports(&mut self, fault: Fault) -> bool {
+        let Some(reason) = self.backend.cannot(fault) else { return true };
+        self.leave_out(reason);
         false
     }
 
@@ -159,7 +76,7 @@ impl<B: Backend, P: FnMut(String)> Driver<'_, B, P> {
         lasts: Duration,
     ) -> Result<(Window, usize), B::Error> {
         // A killed process exits only once its disk responds.
-        injections.sort_by_key(|injection| injection.fault != GrayFault::HostOff);
+        injections.sort_by_key(|injection| injection.fault != Fault::HostOff);
         let (started, from_ms) = (Instant::now(), self.now_ms());
         for (step, injection) in injections.iter().enumerate() {
             let (what, nodes) = (injection.fault.to_string(), injection.nodes.clone());
@@ -177,7 +94,7 @@ impl<B: Backend, P: FnMut(String)> Driver<'_, B, P> {
                     continue;
                 }
                 is_active[index] = remaining.is_some();
-                if injection.fault.link_conditions().is_some() {
+                if injection.affects_links() {
                     let active = injections.iter().zip(&is_active).filter(|(_, is_on)| **is_on);
                     let active: Vec<_> = active.map(|(injection, _)| injection).collect();
                     self.backend.set_links(links(&active));
@@ -202,24 +119,17 @@ impl<B: Backend, P: FnMut(String)> Driver<'_, B, P> {
     /// Starts a fault for the `remaining` time, or ends it.
     async fn switch(
         &mut self,
-        fault: GrayFault,
+        fault: Fault,
         node: u32,
         remaining: Option<Duration>,
     ) -> Result<(), B::Error> {
         match (fault, remaining) {
-            (GrayFault::Stall { disk, operation, delay_ms }, Some(lasts)) => {
-                let stall = Stall { operation, delay: delay_ms.map(Duration::from_millis), lasts };
-                for (number, which) in [(1, Which::First), (2, Which::Second)] {
-                    if disk == which || disk == Which::All {
-                        self.backend.stall_disk(node, number, stall);
-                    }
-                }
-            }
-            (GrayFault::StarvedCpu, _) => self.backend.pause(node, remaining.is_some())?,
-            (GrayFault::UnreadLog, _) => self.backend.block_log(node, remaining.is_some()),
-            (GrayFault::HostOff, Some(_)) => self.backend.kill(&[node]).await?,
+            (Fault::Stall { .. }, Some(lasts)) => self.stall(fault, node, lasts),
+            (Fault::StarvedCpu, _) => self.backend.pause(node, remaining.is_some())?,
+            (Fault::UnreadLog, _) => self.backend.block_log(node, remaining.is_some()),
+            (Fault::HostOff, Some(_)) => self.backend.kill(&[node]).await?,
             // Two cases may have switched the same host off.
-            (GrayFault::HostOff, None) if !self.backend.is_running(node) => {
+            (Fault::HostOff, None) if !self.backend.is_running(node) => {
                 self.backend.start(node).await?;
             }
             _ => {}
@@ -233,7 +143,7 @@ mod tests {
     use super::*;
 
     fn cut(flaps: bool) -> Injection {
-        let fault = GrayFault::Cut(Peers::Followers);
+        let fault = Fault::CutFromFollowers;
         Injection { fault, nodes: vec![1], peers: vec![1, 2, 3], flaps }
     }
 

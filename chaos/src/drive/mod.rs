@@ -23,10 +23,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 use self::conditions::{DiskFaults, NetworkFaults};
 pub(crate) use self::{
     backend::{Backend, Disks, Leads, Links, Traffic, Usage, VoterChange},
-    gray::{GrayFault, Injection, Peers},
+    gray::Injection,
     topology::{Overrides, Topology},
 };
 use crate::{
+    disk::{PER_NODE, Stall},
     history::Partition,
     load::Shared,
     report::Event,
@@ -50,6 +51,36 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 pub(crate) const NO_ROOM: &str = "decommission: no spare node can take the replicas";
 /// How often something is looked at again.
 const LOOK: Duration = Duration::from_millis(20);
+
+/// How long a starved node is paused in each period, and that period, as under a CPU quota of 15 %.
+const THROTTLING: (Duration, Duration) = (Duration::from_millis(170), Duration::from_millis(200));
+
+/// What happens to a step at one moment.
+#[derive(Debug, Clone, Copy)]
+enum Phase {
+    Begin,
+    /// The starved nodes pause or resume.
+    Throttle {
+        is_paused: bool,
+    },
+    End,
+}
+
+/// The moments of a step, in seconds and in order.
+fn phases(step: &Step) -> Vec<(f64, Phase)> {
+    let end = step.at + step.lasts;
+    let mut phases = vec![(step.at, Phase::Begin)];
+    if step.fault == Fault::StarvedCpu {
+        let (pause, period) = (THROTTLING.0.as_secs_f64(), THROTTLING.1.as_secs_f64());
+        let starts = (0..u32::MAX).map(|count| step.at + f64::from(count) * period);
+        for start in starts.take_while(|start| start + period < end) {
+            phases.push((start + pause, Phase::Throttle { is_paused: false }));
+            phases.push((start + period, Phase::Throttle { is_paused: true }));
+        }
+    }
+    phases.push((end, Phase::End));
+    phases
+}
 
 /// What was done, and what was not.
 #[derive(Debug, Default)]
@@ -132,13 +163,16 @@ impl<'a, B: Backend, P: FnMut(String)> Driver<'a, B, P> {
                 self.leave_out(why);
                 continue;
             }
-            moments.push((step.at, true, index));
-            moments.push((step.at + step.lasts, false, index));
+            if matches!(step.fault, Fault::CutFromFollowers | Fault::CutFromFollower) {
+                self.leave_out(format!("{}: only `chaos gray` chooses a partition", step.fault));
+                continue;
+            }
+            moments.extend(phases(step).into_iter().map(|(at, phase)| (at, phase, index)));
         }
         moments.sort_by(|a, b| a.0.total_cmp(&b.0));
         let latest = scenario.seconds.clamp(0.0, unclean::INTERVAL_SECONDS);
         let mut unclean_at = self.tiering.is_some().then(|| self.rng.random_range(0.0..=latest));
-        for (at, begins, index) in moments {
+        for (at, phase, index) in moments {
             sleep_until(begun + Duration::from_secs_f64(at)).await;
             self.backend.are_alive()?;
             if unclean_at.is_some_and(|due| due <= at) && self.is_whole() {
@@ -148,10 +182,14 @@ impl<'a, B: Backend, P: FnMut(String)> Driver<'a, B, P> {
                 unclean_at = Some(at + unclean::INTERVAL_SECONDS);
             }
             let step = &scenario.steps[index];
-            if begins {
-                self.begin(index, step).await?;
-            } else {
-                self.end(index, step).await?;
+            match phase {
+                Phase::Begin => self.begin(index, step).await?,
+                Phase::Throttle { is_paused } => {
+                    for (node, _) in self.paused.iter().filter(|(_, cause)| **cause == index) {
+                        self.backend.pause(*node, is_paused)?;
+                    }
+                }
+                Phase::End => self.end(index, step).await?,
             }
         }
         for node in std::mem::take(&mut self.no_voters) {
@@ -262,6 +300,9 @@ impl<'a, B: Backend, P: FnMut(String)> Driver<'a, B, P> {
                     self.down.insert(*node, index);
                 }
             }
+            for node in &hits {
+                self.stall(fault, *node, Duration::from_secs_f64(step.lasts));
+            }
             self.disks.begin(index, fault, hits);
             self.set_disks();
         } else if fault.is_of_cluster() {
@@ -278,6 +319,15 @@ impl<'a, B: Backend, P: FnMut(String)> Driver<'a, B, P> {
             self.hit(index, fault, &hits).await?;
         }
         Ok(())
+    }
+
+    /// Starts the stall of a [`Fault::Stall`], which expires after `lasts`.
+    fn stall(&mut self, fault: Fault, node: u32, lasts: Duration) {
+        let Fault::Stall { operation, delay_ms, .. } = fault else { return };
+        let stall = Stall { operation, delay: delay_ms.map(Duration::from_millis), lasts };
+        for number in (1..=PER_NODE).filter(|number| conditions::is_on(fault, *number)) {
+            self.backend.stall_disk(node, number, stall);
+        }
     }
 
     /// Whether whoever lost what it had has it again.
@@ -316,6 +366,9 @@ impl<'a, B: Backend, P: FnMut(String)> Driver<'a, B, P> {
         for node in hits {
             match fault {
                 Fault::Skew { by_ms } => self.backend.skew(node, by_ms)?,
+                Fault::UnreadLog => self.backend.block_log(node, true),
+                // The nodes started with those seeds.
+                Fault::DeadSeeds => {}
                 Fault::ExpireCertificate => {
                     self.backend.renew_certificate(node, Some(ENDS_AFTER)).await?;
                     self.expired.insert(node);
@@ -345,6 +398,10 @@ impl<'a, B: Backend, P: FnMut(String)> Driver<'a, B, P> {
                 self.backend.switch_off(*node);
             }
         }
+        if fault == Fault::HostOff {
+            self.network.begin(index, fault, hits.to_vec());
+            self.set_links();
+        }
         if fault.kills() {
             self.backend.kill(hits).await?;
         }
@@ -355,14 +412,14 @@ impl<'a, B: Backend, P: FnMut(String)> Driver<'a, B, P> {
             self.backend.stop(hits).await?;
         }
         for node in hits {
-            match fault {
-                Fault::Decommission => self.decommission(*node).await?,
-                Fault::Pause => self.backend.pause(*node, true)?,
-                _ => {}
+            if fault == Fault::Decommission {
+                self.decommission(*node).await?;
             }
-            match fault {
-                Fault::Pause => drop(self.paused.insert(*node, index)),
-                _ => drop(self.down.insert(*node, index)),
+            if fault.pauses() {
+                self.backend.pause(*node, true)?;
+                self.paused.insert(*node, index);
+            } else {
+                self.down.insert(*node, index);
             }
         }
         // Power fails everywhere before any disk is looked at.
@@ -395,7 +452,7 @@ impl<'a, B: Backend, P: FnMut(String)> Driver<'a, B, P> {
         };
         let hits = self.done.events[at].nodes.clone();
         let fault = step.fault;
-        if fault.is_of_network() {
+        if fault.is_of_network() || fault == Fault::HostOff {
             self.network.end(index);
             self.set_links();
         } else if fault.is_of_disk() {
@@ -412,7 +469,8 @@ impl<'a, B: Backend, P: FnMut(String)> Driver<'a, B, P> {
                     self.expired.remove(&node);
                 }
                 Fault::RemoveVoter => self.votes_again(node).await,
-                Fault::Pause => {
+                Fault::UnreadLog => self.backend.block_log(node, false),
+                Fault::Pause | Fault::StarvedCpu => {
                     self.paused.remove(&node);
                     self.backend.pause(node, false)?;
                 }

@@ -15,9 +15,10 @@ use crate::{
         Anomaly, Kind,
         liveness::{self, Placement},
     },
-    drive::{Backend, Driver, GrayFault, Injection, PATIENCE, Peers},
+    drive::{Backend, Driver, Injection, PATIENCE},
     load::{Load, Shared},
     network::CLIENTS,
+    scenario::Fault,
 };
 
 /// Lets all clients connect, and gives the usual latency.
@@ -163,7 +164,7 @@ fn choose(
     let (mut injections, mut faulty, mut led) = (Vec::new(), BTreeSet::new(), Vec::new());
     for case in &plan.0 {
         let spares_controller =
-            case.faults.iter().any(|(_, fault)| *fault == GrayFault::Cut(Peers::Followers));
+            case.faults.iter().any(|(_, fault)| *fault == Fault::CutFromFollowers);
         let is_suitable = |placement: &&Placement| {
             placement.leader.is_some_and(|leader| leader != controller)
                 && !(spares_controller && placement.replicas.contains(&controller))
@@ -188,16 +189,16 @@ fn choose(
                 led.extend(own.map(|placement| (node, placement.partition)));
             }
             let peers = match fault {
-                GrayFault::Cut(Peers::Followers) => followers.clone(),
-                GrayFault::Cut(Peers::Follower) => vec![*followers.first()?],
-                GrayFault::HostOff => [&[CLIENTS][..], nodes].concat(),
+                Fault::CutFromFollowers => followers.clone(),
+                Fault::CutFromFollower => vec![*followers.first()?],
+                Fault::HostOff => [&[CLIENTS][..], nodes].concat(),
                 _ => nodes.to_vec(),
             };
             injections.push(Injection { fault, nodes: targets, peers, flaps: case.flaps });
         }
     }
     let is_off = |node: &u32| {
-        let mut off = injections.iter().filter(|injection| injection.fault == GrayFault::HostOff);
+        let mut off = injections.iter().filter(|injection| injection.fault == Fault::HostOff);
         off.any(|injection| injection.nodes.contains(node))
     };
     let pinned = led.into_iter().find(|(node, _)| !is_off(node));

@@ -16,7 +16,7 @@ pub(crate) use self::{
     course::{Stage, await_brokers, run},
     log_pipe::LogPipe,
 };
-use crate::{drive::GrayFault, scenario::Scenario};
+use crate::scenario::{Fault, Scenario};
 
 const CASES: &str = include_str!("../../gray-cases.toml");
 
@@ -34,7 +34,7 @@ enum Target {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Case {
-    faults: Vec<(Target, GrayFault)>,
+    faults: Vec<(Target, Fault)>,
     /// The least size of the cluster, if three nodes are too few.
     nodes: Option<u32>,
     seconds: u64,
@@ -93,12 +93,8 @@ impl Plan {
         Ok(Some(Self(cases)))
     }
 
-    pub(crate) fn faults(&self) -> impl Iterator<Item = GrayFault> {
+    pub(crate) fn faults(&self) -> impl Iterator<Item = Fault> {
         self.0.iter().flat_map(|case| &case.faults).map(|(_, fault)| *fault)
-    }
-
-    pub(crate) fn has(&self, wanted: GrayFault) -> bool {
-        self.faults().any(|fault| fault == wanted)
     }
 }
 
@@ -122,7 +118,7 @@ mod tests {
     fn a_name_selects_cases_and_an_unknown_one_is_rejected() {
         assert!(plan("random", 3).unwrap().is_none());
         let pair = plan("gray/starved-cpu+host-off", 3).unwrap().unwrap();
-        assert_eq!(pair.faults().collect::<Vec<_>>(), [GrayFault::StarvedCpu, GrayFault::HostOff]);
+        assert_eq!(pair.faults().collect::<Vec<_>>(), [Fault::StarvedCpu, Fault::HostOff]);
         assert!(plan("gray/starved", 3).is_err());
         assert!(plan("gray/cut-from-followers", 3).is_err());
     }

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use super::{RunError, TOPIC, monitor::Monitor};
 use crate::{
     disk::Stall,
-    drive::{Backend, Disks, GrayFault, Leads, Links, NO_ROOM, Usage, VoterChange},
+    drive::{Backend, Disks, Leads, Links, NO_ROOM, Usage, VoterChange},
     live,
     load::{
         OTHER_TOPICS,
@@ -98,12 +98,10 @@ impl Backend for Processes {
         if matches!(fault, Fault::Unmount { .. } | Fault::LoseQuorum) {
             return Some(format!("{}: only `chaos sim` supports it", fault.name()));
         }
-        self.no_disks.clone().filter(|_| fault.needs_disks())
-    }
-
-    fn cannot_inject(&self, fault: GrayFault) -> Option<String> {
         if fault.needs_arp() && !self.nodes.network().is_some_and(Network::has_arp) {
-            return Some("it needs network namespaces; run as root, with /dev/net/tun".to_owned());
+            return Some(format!(
+                "{fault}: it needs network namespaces; run as root, with /dev/net/tun"
+            ));
         }
         self.no_disks.clone().filter(|_| fault.needs_disks())
     }

@@ -6,23 +6,23 @@ use ottla_client::TcpConnect;
 
 use super::{Run, RunError};
 use crate::{
-    drive::{Driver, GrayFault},
+    drive::Driver,
     gray::{self, Plan, Stage},
     network::buffers,
     nodes::{Nodes, NodesError},
+    scenario::Fault,
 };
 
 /// As after the loss of a rack.
 const DEAD_SEEDS: u32 = 10;
 
-/// Sets up what the plan's faults need, before any of the `count` nodes starts.
-pub(super) fn prepare(plan: &Plan, nodes: &mut Nodes, count: u32) -> Result<(), NodesError> {
-    nodes.separate_metadata();
-    if plan.has(GrayFault::UnreadLog) {
+/// Sets up what the faults need, before any of the `count` nodes starts.
+pub(super) fn prepare(faults: &[Fault], nodes: &mut Nodes, count: u32) -> Result<(), NodesError> {
+    if faults.contains(&Fault::UnreadLog) {
         nodes.pipe_logs()?;
     }
     let network = nodes.network().filter(|network| network.has_arp());
-    if let Some(network) = network.filter(|_| plan.has(GrayFault::DeadSeeds)) {
+    if let Some(network) = network.filter(|_| faults.contains(&Fault::DeadSeeds)) {
         // The further addresses are in the suite's own subnet, where no host has them.
         let places = (1..=count + DEAD_SEEDS).map(|node| network.place(node));
         let seeds: Vec<_> = places.map(|seed| format!("{}:{}", seed.told, seed.cluster)).collect();

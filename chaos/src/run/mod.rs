@@ -35,7 +35,7 @@ use crate::{
     check::{Anomaly, Kind, WRITTEN_AGAIN, check, undecided, unwritten},
     clock::Clocks,
     disk::Disks,
-    drive::{Done, Driver, GrayFault, REPLACED_AFTER_MS},
+    drive::{Done, Driver, REPLACED_AFTER_MS},
     gray::{Plan, await_brokers},
     history::{Op, Summary, What},
     live::{self, LiveScenario, TOPIC},
@@ -533,15 +533,16 @@ async fn prepare(
     progress: &mut impl FnMut(String),
 ) -> Result<(Nodes, Option<String>), RunError> {
     let plan = gray_plan(config)?;
-    let gray_faults = || plan.iter().flat_map(Plan::faults);
-    let has_arp = gray_faults().any(GrayFault::needs_arp);
+    let steps = config.scenario.steps.iter().map(|step| step.fault);
+    let faults: Vec<_> = steps.chain(plan.iter().flat_map(Plan::faults)).collect();
+    let has_arp = faults.iter().any(|fault| fault.needs_arp());
     let mut nodes =
         joining::join(config, network, has_arp, rng.random(), left_out, progress).await?;
-    if let Some(plan) = &plan {
-        gray::prepare(plan, &mut nodes, config.nodes)?;
+    if plan.is_some() {
+        nodes.separate_metadata();
     }
-    let needs_disks = config.scenario.steps.iter().any(|step| step.fault.needs_disks());
-    if !needs_disks && !gray_faults().any(GrayFault::needs_disks) {
+    gray::prepare(&faults, &mut nodes, config.nodes)?;
+    if !faults.iter().any(|fault| fault.needs_disks()) {
         return Ok((nodes, None));
     }
     let no_disks = match Disks::new(config.nodes, &config.directory) {

@@ -49,6 +49,14 @@ fn a_simulation_that_ends_by_itself_is_reported() {
     assert!(report.contains("the simulation exited unexpectedly"), "{report}");
 }
 
+#[test]
+fn a_scenario_can_have_gray_faults() {
+    let trace = trace(&["half-working"]);
+    for fault in ["starved-cpu", "stall each sync", "saturated-link", "host-off"] {
+        assert!(trace.contains(fault), "{fault} was not injected");
+    }
+}
+
 /// These run in the `sweep` step of `scripts/test long`.
 mod long {
     use super::*;

@@ -30,7 +30,7 @@ use crate::{
     check::{Anomaly, Kind},
     damage::reported_damage,
     disk,
-    drive::{Backend, Disks, GrayFault, Leads, Links, NO_ROOM, PATIENCE, Usage, VoterChange},
+    drive::{Backend, Disks, Leads, Links, NO_ROOM, PATIENCE, Usage, VoterChange},
     load::OTHER_TOPICS,
     network::CLIENTS,
     scenario::{Fault, Files, Which},
@@ -169,19 +169,16 @@ impl Backend for Machines {
             return Some("lose-quorum: pass --nodes 4".to_owned());
         }
         let has_room = (self.factor as usize) < self.world.seats.len();
-        (fault == Fault::Decommission && !has_room).then(|| NO_ROOM.to_owned())
-    }
-
-    fn cannot_inject(&self, fault: GrayFault) -> Option<String> {
         let missing = match fault {
-            GrayFault::UnreadLog => "standard error",
-            GrayFault::DeadSeeds => "ARP or socket buffers",
-            GrayFault::Stall { disk: Which::First, operation: disk::Operation::Read, .. } => {
+            Fault::Decommission if !has_room => return Some(NO_ROOM.to_owned()),
+            Fault::UnreadLog => "standard error",
+            Fault::DeadSeeds => "ARP or socket buffers",
+            Fault::Stall { disk: Which::First, operation: disk::Operation::Read, .. } => {
                 "separate reads of the metadata store"
             }
             _ => return None,
         };
-        Some(format!("the simulation has no {missing}; run without --sim"))
+        Some(format!("{fault}: the simulation has no {missing}; use real processes"))
     }
 
     fn leads(&self) -> Leads {
