@@ -20,7 +20,7 @@ pub(crate) async fn warn_if_unusable(client: &Client, settings: &[(String, Strin
     {
         warn(&format!(
             "the dead-letter topic {topic} {problem}; until then, rejected records stay pending, and \
-             the oldest lose their dead letters if too many accumulate"
+             delivery pauses if too many accumulate"
         ));
     }
 }

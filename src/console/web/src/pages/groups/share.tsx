@@ -61,8 +61,8 @@ export function DeadLetterNotice({ group, share }: { group: Group; share: Share 
     if (!problem) return null;
     return (
       <Notice tone="warning" title="Dead letters cannot be written.">
-        {sentence(problem)} Until then, rejected records stay pending, and the oldest lose their
-        dead letters if too many accumulate.
+        {sentence(problem)} Until then, rejected records stay pending, and delivery pauses if too
+        many accumulate.
       </Notice>
     );
   }
@@ -70,7 +70,7 @@ export function DeadLetterNotice({ group, share }: { group: Group; share: Share 
   return (
     <Notice tone="error" title="Dead letters are stuck.">
       The records of {partitionName(first)}
-      {others} stay pending, and the oldest lose their dead letters if too many accumulate.{" "}
+      {others} stay pending, and delivery pauses if too many accumulate.{" "}
       {sentence(problem ?? "check the group's dead-letter topic; the leader's log has the cause")}
     </Notice>
   );
