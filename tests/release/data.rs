@@ -35,6 +35,16 @@ fn three_nodes_of_e26cc3e_open() {
 }
 
 #[test]
+fn one_killed_node_of_e26cc3e_opens() {
+    check_fixture("e26cc3e-killed-1-node", 1, 2);
+}
+
+#[test]
+fn three_killed_nodes_of_e26cc3e_open() {
+    check_fixture("e26cc3e-killed-3-nodes", 3, 2);
+}
+
+#[test]
 fn one_node_at_metadata_version_3_opens() {
     check_fixture("metadata-version-3-1-node", 1, 3);
 }

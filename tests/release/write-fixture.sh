@@ -1,13 +1,15 @@
 #!/usr/bin/env bash
 # Writes a data directory with a released binary, and the contents that later builds must return.
 #
-# Usage: write-fixture.sh BINARY NODES OUTPUT
-# Creates OUTPUT.tar.gz and OUTPUT.jsonl. Needs cc, jq, kcat, ss, GNU tar and Python.
+# Usage: write-fixture.sh BINARY NODES OUTPUT [--kill]
+# Creates OUTPUT.tar.gz and OUTPUT.jsonl. With --kill, the nodes end by SIGKILL.
+# Needs cc, jq, kcat, pgrep, ss, GNU tar and Python.
 set -euo pipefail
 
 binary=$(realpath "${1:?path of the released binary}")
 nodes=${2:?number of nodes}
 output=$(realpath -m "${3:?output path without an extension}")
+ending=${4:-}
 
 # shellcheck source=scripts/lib.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../../scripts/lib.sh"
@@ -312,6 +314,12 @@ fi
 eventually is_in_sync
 expected_contents >expected.jsonl
 cluster_id=$(ottla cluster status --http "127.0.0.1:$((port + 6))" -o json | jq -r .cluster_id)
+if [[ $ending == --kill ]]; then
+    mapfile -t children < <(pgrep -P "$pid")
+    kill -KILL "$pid" "${children[@]}"
+    wait "$pid" || true
+    pid=
+fi
 stop
 
 for codec in "${codecs[@]}"; do
