@@ -153,40 +153,45 @@ impl Share<'_> {
 }
 
 /// Serves a connection until it ends.
-pub(super) async fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
+///
+/// Not an `async fn`, whose future would keep space for the arguments while the connection is idle.
+pub(super) fn serve<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
     shared: &Shared<H>,
     connection: Connection,
-    security: ConnectionSecurity,
+    mut security: ConnectionSecurity,
     stream: S,
     send_file: Option<SendFile<S>>,
     shutdown: watch::Receiver<Option<Instant>>,
-) -> End {
+) -> impl Future<Output = End> {
     let share = Share {
         backlog: shared.responses.connection(connection.id),
         turn: shared.turns.connection(),
     };
-    let mut running = pin!(run(shared, &share, connection, security, stream, send_file, shutdown));
-    std::future::poll_fn(|cx| match share.turn.timed(|| running.as_mut().poll(cx)) {
-        Poll::Ready(end) => Poll::Ready(end),
-        Poll::Pending => share.backlog.poll_evicted(cx).map(|()| End::Evicted),
-    })
-    .await
+    let activity = Arc::new(Activity::default());
+    security.activity = Some(Arc::clone(&activity));
+    let session = shared.handler.open(connection, security);
+    async move {
+        let mut running =
+            pin!(run(shared, &share, &session, activity, stream, send_file, shutdown));
+        std::future::poll_fn(|cx| match share.turn.timed(|| running.as_mut().poll(cx)) {
+            Poll::Ready(end) => Poll::Ready(end),
+            Poll::Pending => share.backlog.poll_evicted(cx).map(|()| End::Evicted),
+        })
+        .await
+    }
 }
 
 async fn run<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
     shared: &Shared<H>,
     share: &Share<'_>,
-    connection: Connection,
-    mut security: ConnectionSecurity,
+    session: &H::Session,
+    activity: Arc<Activity>,
     stream: S,
     send_file: Option<SendFile<S>>,
     mut shutdown: watch::Receiver<Option<Instant>>,
 ) -> End {
     let backlog = &share.backlog;
-    let activity = Arc::new(Activity::default());
     let mut arrivals = Arrivals::new(Arc::clone(&activity));
-    security.activity = Some(Arc::clone(&activity));
-    let session = shared.handler.open(connection, security);
     let limits = shared.limits.load_full();
     let (mut incoming, outgoing) = split(stream, send_file);
     let mut outgoing = Some(outgoing);
@@ -196,7 +201,7 @@ async fn run<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
     let mut outbox = VecDeque::new();
     let mut starting: Option<Starting<'_>> = None;
     // The next request, while it waits for earlier ones of this connection,
-    let mut held: Option<Request> = None;
+    let mut held: Option<Box<Request>> = None;
     // and then while it waits for other connections.
     let mut admitting: Fuse<BoxFuture<'_, _>> = Fuse::terminated();
     let mut unmute = pin!(Fuse::terminated());
@@ -244,18 +249,18 @@ async fn run<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
         if quiet && let Some(end) = closing.take() {
             return end;
         }
-        let is_next = |request: &mut Request| match request.class {
+        let is_next = |request: &mut Box<Request>| match request.class {
             RequestClass::Ordinary => true,
             RequestClass::Listing => !backlog.has_listing(),
             RequestClass::Barrier => quiet,
         };
         if let Some(request) = held.take_if(is_next) {
-            // Boxed, so that an idle connection does not pay for its size.
-            admitting = share.admit(request).boxed().fuse();
+            // Both are boxed, so that an idle connection does not pay for their size.
+            admitting = share.admit(*request).boxed().fuse();
             continue;
         }
         let Gate { login_deadline, muted_until: requested, is_dismissed } =
-            shared.handler.gate(&session);
+            shared.handler.gate(session);
         if is_dismissed && closing.is_none() {
             closing = Some(End::Dismissed);
             continue;
@@ -317,7 +322,7 @@ async fn run<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
                 // The wait does not count against the client.
                 active_at = Instant::now();
                 request.timeline.start_late();
-                starting = Some(start(shared, &session, &pipeline, request, listing));
+                starting = Some(start(shared, session, &pipeline, request, listing));
             }
             read = arrivals.watch(reader.next(&mut incoming, request_max_bytes, budget)),
                 if reads =>
@@ -338,9 +343,9 @@ async fn run<H: Handler, S: AsyncRead + AsyncWrite + Send + Unpin>(
                 let class = shared.handler.classify(&frame);
                 let request = Request { frame, class, memory, timeline };
                 if class == RequestClass::Ordinary && !share.turn.is_over(active_at) {
-                    starting = Some(start(shared, &session, &pipeline, request, None));
+                    starting = Some(start(shared, session, &pipeline, request, None));
                 } else {
-                    held = Some(request);
+                    held = Some(Box::new(request));
                 }
             }
             () = &mut unmute, if is_muted => unmuted_at = Instant::now(),
