@@ -462,14 +462,6 @@ groups:
           summary: "the object store has lacked a metadata change for {{ $value | humanizeDuration }}, so a restore would undo it"
           action: "The log of {{ $labels.instance }} has the cause. Raise this threshold if ottla.remote.backup.interval.ms exceeds it."
           runbook: docs/runbooks/object-store.md#ottlametadatabackupislate
-      - alert: OttlaBackupLacksSecrets
-        expr: ottla_remote_backup_omits_secrets > 0
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "the metadata backup lacks users, tokens or passwords, so a restore cannot bring them back"
-          action: "Set ottla.remote.encryption.key on {{ $labels.instance }} and on every other node."
-          runbook: docs/runbooks/object-store.md#ottlabackuplackssecrets
       - alert: OttlaRestoreFails
         expr: increase(ottla_restore_failures_total[5m]) > 0 and ottla_restore_pending_partitions > 0
         for: 5m

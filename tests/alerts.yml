@@ -159,7 +159,6 @@ tests:
     input_series:
       - {series: 'ottla_remote_backup_lag_seconds{instance="late"}', values: 0+60x20}
       - {series: 'ottla_remote_backup_lag_seconds{instance="busy"}', values: 25+0x20}
-      - {series: 'ottla_remote_backup_omits_secrets{instance="keyless"}', values: 1+0x20}
       - {series: 'ottla_restore_failures_total{instance="stuck"}', values: 0+12x20}
       - {series: 'ottla_restore_pending_partitions{instance="stuck"}', values: 1+0x20}
       - {series: 'ottla_restore_failures_total{instance="slow"}', values: 0 1+0x19}
@@ -169,7 +168,6 @@ tests:
         eval_time: 20m
         exp_samples:
           - {labels: '{alertname="OttlaMetadataBackupIsLate",instance="late"}', value: 1}
-          - {labels: '{alertname="OttlaBackupLacksSecrets",instance="keyless"}', value: 1}
           - {labels: '{alertname="OttlaRestoreFails",instance="stuck"}', value: 1}
   - name: a disk alerts when it is nearly full, or will be soon
     interval: 1m

@@ -80,6 +80,7 @@ class TieredCluster(Cluster):
             f"ottla.remote.url=s3://test/{prefix}?endpoint={os.environ['OTTLA_TEST_S3']}",
             f"ottla.remote.access.key.id={os.environ['OTTLA_TEST_S3_KEY']}",
             f"ottla.remote.access.key={os.environ['OTTLA_TEST_S3_SECRET']}",
+            "ottla.remote.encryption.key=a-key-that-protects-nothing-outside-this-run",
         ]
         build = Build(os.environ["OTTLA_BIN"], store + SETTINGS + settings)
         super().__init__("ottla", 3, Path(tempfile.gettempdir()), build)

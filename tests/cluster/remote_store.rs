@@ -18,6 +18,8 @@ use tokio::{
 use crate::common::{LONG, Machine, TestCluster, TestNode, eventually};
 
 const URL: &str = "ottla.remote.url";
+pub(crate) const STORE_KEY: (&str, &str) =
+    ("ottla.remote.encryption.key", "a key that protects nothing outside this test");
 const TIERED: (&str, &str) = ("remote.storage.enable", "true");
 
 fn url(directory: &Path) -> String {
@@ -37,13 +39,28 @@ async fn start_error(machine: &Machine, settings: &[(&str, &str)]) -> String {
 }
 
 #[tokio::test]
+async fn a_node_with_a_store_does_not_start_without_a_key() {
+    let (directory, machine) = (TempDir::new().unwrap(), Machine::default());
+    let bucket = url(directory.path());
+    let (store, blank) = ((URL, bucket.as_str()), (STORE_KEY.0, ","));
+    for settings in [&[store][..], &[store, blank]] {
+        let started = TestCluster::try_standalone(Release::THIS, &machine, settings).await;
+        let error = format!("{:?}", started.err().expect("the node started"));
+        assert!(error.contains("requires ottla.remote.encryption.key"), "{error}");
+    }
+    assert_eq!(fs::read_dir(&directory).unwrap().count(), 0);
+}
+
+#[tokio::test]
 async fn a_first_start_rejects_a_wrong_store_and_later_ones_serve_without_it() {
     let (directory, machine) = (TempDir::new().unwrap(), Machine::with_seed(1));
     let (bucket, missing) = (url(directory.path()), directory.path().join("missing"));
-    assert!(start_error(&machine, &[(URL, &url(&missing))]).await.contains("does not exist"));
+    assert!(
+        start_error(&machine, &[(URL, &url(&missing)), STORE_KEY]).await.contains("does not exist")
+    );
     assert_eq!(fs::read_dir(&directory).unwrap().count(), 0);
 
-    let node = TestCluster::standalone(&machine, &[(URL, &bucket)]).await;
+    let node = TestCluster::standalone(&machine, &[(URL, &bucket), STORE_KEY]).await;
     wait_for(&node, "ready").await;
     assert!(node.metric("ottla_remote_store_requests_total{operation=\"put\"}") > Some(0.0));
     node.create_topic_with("t", &[TIERED]).await;
@@ -51,7 +68,7 @@ async fn a_first_start_rejects_a_wrong_store_and_later_ones_serve_without_it() {
 
     let claim = || fs::read(directory.path().join("cluster.json")).unwrap();
     let before = claim();
-    let foreign = start_error(&Machine::with_seed(1_000), &[(URL, &bucket)]).await;
+    let foreign = start_error(&Machine::with_seed(1_000), &[(URL, &bucket), STORE_KEY]).await;
     assert!(foreign.contains("belongs to cluster"), "{foreign}");
     assert_eq!(claim(), before);
     assert!(start_error(&machine, &[]).await.contains("topic t has remote.storage.enable=true"));
@@ -62,7 +79,7 @@ async fn a_first_start_rejects_a_wrong_store_and_later_ones_serve_without_it() {
     let down = format!("s3://b?endpoint=http://{}", closed.local_addr().unwrap());
     let empty = TempDir::new().unwrap();
     for (url, state) in [(down, "unavailable"), (url(empty.path()), "rejected")] {
-        let settings = [(URL, &*url), ("ottla.remote.credentials", "none")];
+        let settings = [(URL, &*url), STORE_KEY, ("ottla.remote.credentials", "none")];
         let node = TestCluster::standalone(&machine, &settings).await;
         wait_for(&node, state).await;
         assert!(node.node.remote().unwrap().readable().is_err());
@@ -76,7 +93,7 @@ async fn a_first_start_rejects_a_wrong_store_and_later_ones_serve_without_it() {
 async fn a_cluster_without_tiered_topics_moves_to_another_store() {
     let (machine, stores) = (Machine::default(), [(); 2].map(|()| TempDir::new().unwrap()));
     for store in &stores {
-        let node = TestCluster::standalone(&machine, &[(URL, &url(store.path()))]).await;
+        let node = TestCluster::standalone(&machine, &[(URL, &url(store.path())), STORE_KEY]).await;
         wait_for(&node, "ready").await;
         assert!(store.path().join("cluster.json").exists());
         node.stop().await;
@@ -87,7 +104,7 @@ async fn a_cluster_without_tiered_topics_moves_to_another_store() {
 async fn three_nodes_share_one_claim_until_a_restore_fences_them() {
     let (directory, cluster) = (TempDir::new().unwrap(), TestCluster::new(3));
     let (bucket, machines) = (url(directory.path()), [(); 3].map(|()| Machine::default()));
-    let mut nodes = cluster.all(&machines, &[(URL, &bucket)]).await;
+    let mut nodes = cluster.all(&machines, &[(URL, &bucket), STORE_KEY]).await;
     for node in &nodes {
         wait_for(node, "ready").await;
         assert_eq!(node.node.remote().unwrap().claimed().unwrap().generation, 1);
@@ -102,7 +119,8 @@ async fn three_nodes_share_one_claim_until_a_restore_fences_them() {
 
     // A restart checks the claim immediately.
     nodes.pop().unwrap().stop().await;
-    let node = cluster.start_with(3, &machines[2], &[1, 2], &[(URL, &bucket)]).serves().await;
+    let node =
+        cluster.start_with(3, &machines[2], &[1, 2], &[(URL, &bucket), STORE_KEY]).serves().await;
     assert!(wait_for(&node, "fenced").await.to_string().contains("replaced by a restore"));
     let remote = node.node.remote().unwrap();
     let deleted = remote.readable().unwrap().delete("cluster.json").await;

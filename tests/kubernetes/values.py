@@ -16,7 +16,8 @@ BALANCERS = {"host": "kafka-{id}.example.test", "annotations": {"id": "{id}"}, "
 BOOTSTRAP = {"bootstrap": {"enabled": True}, "externalTrafficPolicy": "Local"}
 BUCKET = {"url": "s3://kafka/events?region=eu-west-1&checksum=sha256"}
 ACCESS_KEY = {"accessKey": {"existingSecret": "s3"}}
-STORE = BUCKET | ACCESS_KEY | {"encryptionKey": {"existingSecret": "backup"}}
+ENCRYPTION_KEY = {"encryptionKey": {"existingSecret": "backup"}}
+STORE = BUCKET | ACCESS_KEY | ENCRYPTION_KEY
 
 TWO_FACTORS = {"tls": TLS | {"clientAuth": "required"}, "sasl": {"enabled": True}}
 
@@ -44,8 +45,13 @@ OTHERS = [
     },
     {"objectStore": STORE | {"awaitRestore": True}},
     {"objectStore": STORE | {"awaitRestore": True}, "rack": {"enabled": True, "lookupImage": "kubectl"}, "tls": TLS},
-    {"objectStore": ACCESS_KEY | {"url": "az://account/kafka"}},
-    {"objectStore": BUCKET | {"credentials": "environment"}, "serviceAccount": {"annotations": {"example.test/role": "kafka"}}},
+    {"objectStore": STORE | {"url": "az://account/kafka"}},
+    {"objectStore": BUCKET | ACCESS_KEY, "extraConfig": {"ottla.remote.encryption.key": "${env:STORE_KEY}"}},
+    {"objectStore": BUCKET | ACCESS_KEY, "extraEnv": [{"name": "OTTLA_REMOTE_ENCRYPTION_KEY_FILE", "value": "/keys/store"}]},
+    {
+        "objectStore": BUCKET | ENCRYPTION_KEY | {"credentials": "environment"},
+        "serviceAccount": {"annotations": {"example.test/role": "kafka"}},
+    },
     {"sql": {"enabled": True}},
     {
         "sql": {"enabled": True}, "registry": {"enabled": True}, "sasl": {"enabled": True},
@@ -115,6 +121,8 @@ INVALID = [
     ({"sql": {"enabled": True}, "registry": {"enabled": True}, "tls": TLS}, "without TLS"),
     ({"extraConfig": {"log": {"retention.ms": 1}}}, "extraConfig"),
     ({"objectStore": BUCKET}, "needs objectStore.accessKey.existingSecret"),
+    ({"objectStore": BUCKET | ACCESS_KEY}, "needs an encryption key"),
+    ({"extraConfig": {"ottla.remote.url": "gs://kafka"}}, "needs an encryption key"),
     ({"objectStore": STORE | {"credentials": "none"}}, "is unused"),
     ({"objectStore": {"awaitRestore": True}}, "need objectStore.url"),
     ({"objectStore": STORE | {"url": "s3://id:secret@kafka"}}, "url"),

@@ -66,8 +66,8 @@ objectStore:
     # With `config`: a Secret with the key `access.key`, and for S3 also `access.key.id`.
     existingSecret: ""
   encryptionKey:
-    # A Secret with the key `encryption.key`. If empty, metadata backups lack users and passwords. The
-    # chart generates none, because a restore needs a copy from outside Kubernetes.
+    # A Secret with the key `encryption.key`. A store requires it. The chart generates
+    # none, because a restore needs a copy from outside Kubernetes.
     existingSecret: ""
   # Keeps pod 0 from bootstrapping on an empty volume, until you have restored the cluster in it.
   awaitRestore: false

@@ -23,6 +23,11 @@ use crate::{
     tasks::tls::Source,
 };
 
+const NO_ENCRYPTION_KEY: &str = "ottla.remote.url: an object store requires \
+    ottla.remote.encryption.key, because it receives the cluster's passwords and compacted topics. \
+    Set the same key on every node. If the cluster has none yet, generate it with \
+    `openssl rand -base64 32`, and keep a copy outside the cluster: a restore needs it";
+
 /// The checks that precede a start. `log_level` overrides `ottla.log.level`.
 pub(super) fn before_start(loaded: &Loaded, log_level: Option<&str>) -> Result<(), ProcessError> {
     let mut problems = client_problems(loaded);
@@ -128,11 +133,21 @@ pub(super) fn check_config(config: &NodeConfig, has_credentials: bool) -> io::Re
     let opened =
         super::remote::store(config).and_then(|store| store.map(|it| it.open()).transpose());
     reasons.extend(opened.err().map(|error| error.to_string()));
-    reasons.extend(super::restorer::keys(config).err().map(|error| error.to_string()));
+    reasons.extend(encryption_key_problem(config));
     if reasons.is_empty() {
         return Ok(());
     }
     Err(io::Error::new(io::ErrorKind::InvalidInput, reasons.join("\n")))
+}
+
+/// A node uploads passwords that nobody chose to send: those in the metadata and in compacted topics.
+/// A restore uploads none, and must read the stores that earlier releases wrote without a key.
+fn encryption_key_problem(config: &NodeConfig) -> Option<String> {
+    let has_store = !matches!(super::remote::store(config), Ok(None));
+    match super::restorer::keys(config) {
+        Ok(keys) => (has_store && keys.is_empty()).then(|| NO_ENCRYPTION_KEY.to_owned()),
+        Err(error) => Some(error.to_string()),
+    }
 }
 
 fn log_level_problem(loaded: &Loaded) -> Option<String> {

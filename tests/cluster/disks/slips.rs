@@ -145,6 +145,7 @@ impl Site {
             "listeners=PLAINTEXT://127.0.0.1:0\nottla.cluster.listener=127.0.0.1:0\n\
              ottla.http.listener=\nottla.log.format=json\nottla.cluster.secret.file=secret\n\
              ottla.remote.url=file://{}\nottla.remote.backup.interval.ms=100\n\
+             ottla.remote.encryption.key=a key that protects nothing outside this test\n\
              offsets.topic.num.partitions=1\ngroup.initial.rebalance.delay.ms=0\n\
              ottla.balancer.enable=false\n{settings}\n",
             self.path("bucket").display()

@@ -11,7 +11,10 @@ use tempfile::TempDir;
 use tokio::{process::Command, time::timeout};
 
 use super::{requests::AUTHORIZER, sasl::serve_sasl};
-use crate::common::{LONG, TestNode, eventually, record, serve_with};
+use crate::{
+    common::{LONG, TestNode, eventually, record, serve_with},
+    remote_store::STORE_KEY,
+};
 
 const ADMIN: (&str, &str) = ("super.users", "User:ANONYMOUS;User:root");
 
@@ -316,7 +319,8 @@ async fn a_creation_that_fails_halfway_grants_nothing_and_can_be_repeated() {
 async fn a_tenants_size_in_the_object_store_is_shown() {
     let bucket = TempDir::new().unwrap();
     let url = format!("file://{}", bucket.path().display());
-    let settings = [("ottla.remote.url", &*url), ("ottla.remote.upload.interval.ms", "100")];
+    let settings =
+        [("ottla.remote.url", &*url), STORE_KEY, ("ottla.remote.upload.interval.ms", "100")];
     let fixture = Fixture::start_with(&settings).await;
     let node = &fixture.node;
     fixture.provision("create shop", 0, "").await;

@@ -27,6 +27,7 @@ use super::{
 use crate::{
     common::{Machine, TestCluster, TestNode, call, eventually, frame, record},
     coordinators::transactional_records::retry,
+    remote_store::STORE_KEY,
     security::quotas,
 };
 
@@ -137,6 +138,7 @@ async fn a_nearly_full_disk_evicts_before_it_rejects_a_write() {
     machine.first().set_capacity(Some(32 * MIB));
     let settings = [
         ("ottla.remote.url", &*url),
+        STORE_KEY,
         ("ottla.remote.evict.disk.percent", "100"),
         ("remote.log.manager.task.interval.ms", "3600000"),
     ];
@@ -168,7 +170,8 @@ async fn a_nearly_full_disk_evicts_before_it_rejects_a_write() {
 async fn by_default_a_quarter_of_the_volume_stays_free_for_an_outage() {
     let (machine, (store, url)) = (Machine::default(), new_store());
     machine.first().set_capacity(Some(64 * MIB));
-    let settings = [("ottla.remote.url", &*url), ("remote.log.manager.task.interval.ms", "100")];
+    let settings =
+        [("ottla.remote.url", &*url), STORE_KEY, ("remote.log.manager.task.interval.ms", "100")];
     let node = TestCluster::standalone(&machine, &settings).await;
     node.create_topic_with("t", &[("remote.storage.enable", "true"), ("retention.ms", "-1")]).await;
     let free_bytes = || machine.first().space().unwrap().usable_bytes;

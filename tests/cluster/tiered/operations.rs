@@ -10,6 +10,7 @@ use super::{log, produce_and_evict};
 use crate::{
     common::{LONG, Machine, TestCluster, TestNode, record},
     doctor::{assert_mentions, finds},
+    remote_store::STORE_KEY,
 };
 
 const ONLY: &str = "--only tiering";
@@ -20,6 +21,7 @@ async fn start(machine: &Machine, bucket: &Path) -> TestNode {
     let url = format!("file://{}", bucket.display());
     let settings = [
         ("ottla.remote.url", url.as_str()),
+        STORE_KEY,
         ("ottla.remote.upload.interval.ms", "100"),
         ("ottla.remote.backup.interval.ms", "100"),
         ("ottla.remote.delete.delay.ms", "0"),
@@ -92,7 +94,7 @@ async fn remote_sizes_are_shown_and_are_unknown_without_the_store() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_doctor_finds_missing_records_and_a_withheld_copy() {
+async fn the_doctor_finds_missing_records() {
     let (machine, bucket) = (Machine::default(), TempDir::new().unwrap());
     let node = start(&machine, bucket.path()).await;
     node.create_topic_with("t", TIERED).await;
@@ -102,12 +104,7 @@ async fn the_doctor_finds_missing_records_and_a_withheld_copy() {
     fs::remove_dir_all(directory).unwrap();
 
     let node = start(&machine, bucket.path()).await;
-    node.create_topic_with("configs", &[("cleanup.policy", "compact")]).await;
-    let secret = br#"{"sealed":{"password":"plain:AAAA"}}"#.to_vec();
-    let secret = record(r#"ottla:{"connector":"x"}"#, Some(secret), 1_000);
-    node.produce("configs", [secret]).await.remove(0).unwrap();
-    let expected = ["remote-records-missing topic t", "copy-withheld topic configs"];
-    let report = finds(node.address, ONLY, 1, &expected).await;
+    let report = finds(node.address, ONLY, 1, &["remote-records-missing topic t"]).await;
     assert_mentions(&report["findings"][0]["cause"], "10");
     node.stop().await;
 }
@@ -157,7 +154,7 @@ async fn the_doctor_finds_a_node_with_another_setting() {
     let mut nodes = cluster.all(&machines, &[]).await;
     nodes.pop().unwrap().stop().await;
     let url = format!("file://{}", bucket.path().display());
-    let settings = [("ottla.remote.url", url.as_str())];
+    let settings = [("ottla.remote.url", url.as_str()), STORE_KEY];
     let _third = cluster.start_with(3, &machines[2], &[1, 2], &settings).serves().await;
     let options = format!("{ONLY} --ignore store-unused");
     let report = finds(nodes[0].address, &options, 1, &["store-mismatch cluster"]).await;

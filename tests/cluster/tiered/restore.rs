@@ -42,6 +42,7 @@ impl Site {
             "node.id={id}\nlog.dirs=data-{id}\nlisteners=PLAINTEXT://127.0.0.1:0\n\
              ottla.cluster.listener=127.0.0.1:0\nottla.http.listener=\nottla.log.format=json\n\
              ottla.cluster.secret.file=secret\nottla.remote.url=file://{}\n\
+             ottla.remote.encryption.key={KEY}\n\
              ottla.remote.backup.interval.ms=100\nottla.remote.upload.interval.ms=100\n\
              remote.log.manager.task.interval.ms=100\noffsets.topic.num.partitions=2\n\
              transaction.state.log.num.partitions=1\ngroup.initial.rebalance.delay.ms=0\n\
@@ -283,10 +284,9 @@ mod long {
     #[tokio::test]
     async fn nodes_with_other_ids_restore_a_cluster_and_fence_the_former_one() {
         let mut site = Site::new().await;
-        let key = format!("ottla.remote.encryption.key={KEY}");
-        site.configure(1, &format!("{key}\nottla.bootstrap.voters=1"));
+        site.configure(1, "ottla.bootstrap.voters=1");
         let (_former, seed) = site.start(1).await;
-        site.configure(2, &format!("{key}\nottla.seeds={seed}"));
+        site.configure(2, &format!("ottla.seeds={seed}"));
         let (mut second, _) = site.start(2).await;
         site.run("user create alice", "a long password\n").await.unwrap();
         site.ok("quota set --user alice --producer-byte-rate 10MiB").await;
@@ -323,13 +323,13 @@ mod long {
             "ottla.remote.encryption.key=another key that also has enough characters",
         );
         site.fails("cluster restore -c 7.properties", "encrypted with a key").await;
-        site.configure(7, &format!("{key}\nottla.seeds={seed}"));
+        site.configure(7, &format!("ottla.seeds={seed}"));
         site.fails("cluster restore -c 7.properties", "the cluster is running").await;
         assert_eq!(claim(), before);
         assert!(!site.path().join("data-7").exists());
 
         second.kill().await.unwrap();
-        site.configure(7, &key);
+        site.configure(7, "");
         // A restore that is repeated from scratch, as after an interruption, gives the same cluster.
         site.force(7).await;
         site.fails("cluster restore -c 7.properties", "is not empty").await;
@@ -337,7 +337,7 @@ mod long {
             .unwrap();
         assert!(site.force(7).await.contains("come back empty"));
         let (_seventh, seed) = site.start(7).await;
-        site.configure(8, &format!("{key}\nottla.seeds={seed}"));
+        site.configure(8, &format!("ottla.seeds={seed}"));
         let _eighth = site.start(8).await;
 
         assert_eq!(site.read("orders").await, orders);
@@ -375,9 +375,7 @@ mod long {
     #[tokio::test]
     async fn copies_are_encrypted_and_share_groups_resume_with_or_without_their_state() {
         let mut site = Site::new().await;
-        let more = format!(
-            "ottla.remote.encryption.key={KEY}\nshare.coordinator.state.topic.num.partitions=1"
-        );
+        let more = "share.coordinator.state.topic.num.partitions=1";
         site.configure(1, &format!("{more}\nottla.bootstrap.voters=1"));
         let (mut former, _) = site.start(1).await;
         site.ok("topic create jobs -p 1 -c remote.storage.enable=true").await;
@@ -402,7 +400,7 @@ mod long {
         former.kill().await.unwrap();
         assert!(!contains(&site.path().join("bucket"), "hunter2"));
 
-        site.configure(7, &more);
+        site.configure(7, more);
         site.ok("cluster restore -c 7.properties").await;
         let _node = site.start(7).await;
         assert!(site.read("configs").await[0].contains("hunter2"));

@@ -55,7 +55,11 @@ TIERED = Profile(
         "rlmm.config.remote.log.metadata.topic.replication.factor": "1",
         "rlmm.config.remote.log.metadata.topic.min.isr": "1",
     },
-    ottla_only={"ottla.remote.url": "file://{files}/bucket", "ottla.remote.upload.interval.ms": "100"},
+    ottla_only={
+        "ottla.remote.url": "file://{files}/bucket",
+        "ottla.remote.encryption.key": "a-key-that-protects-nothing-outside-this-test",
+        "ottla.remote.upload.interval.ms": "100",
+    },
     write_files=write_files,
 )
 

@@ -33,6 +33,7 @@ class Node:
             "ottla.bootstrap.voters": 1,
             "ottla.cluster.secret.file": self.home / "secret",
             "ottla.remote.url": f"file://{self.bucket}",
+            "ottla.remote.encryption.key": "a key that protects nothing outside this test",
             "ottla.remote.upload.interval.ms": 100,
             "ottla.remote.backup.interval.ms": 100,
             "remote.log.manager.task.interval.ms": 100,

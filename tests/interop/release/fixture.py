@@ -182,6 +182,8 @@ def start_nodes() -> Nodes:
     if "tiered" in FACTS["areas"]:
         settings |= {
             "ottla.remote.url": f"file://{DATA}/bucket",
+            # The fixtures up to 0.5.0 were written without a key, so their copies are unencrypted.
+            "ottla.remote.encryption.key": SECRET_KEY,
             "ottla.remote.upload.interval.ms": "2000",
             # After a move, uploads wait this long while the nodes check for a copy of their cluster.
             "ottla.remote.backup.interval.ms": "10000",

@@ -3,9 +3,8 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-import deployment
 from checks import expect
-from deployment import PASSWORD, disk, local_start, ottla, report
+from deployment import disk, local_start, report
 from incident import (
     BUCKET,
     Incident,
@@ -136,19 +135,6 @@ def lost_object(incident: Incident) -> None:
         runbook = incident.await_alert("ArchiveProblem", problem="missing")
         runbook.run("doctor", "journalctl", "delete-records")
     expect(len(list(scan("orders"))), 10, "the later records")
-
-
-@rehearsal("BackupLacksSecrets")
-def no_encryption_key(incident: Incident) -> None:
-    """a cluster has a user but no encryption key, until the key is set"""
-    key = deployment.COMMON.pop("ottla.remote.encryption.key")
-    start_with_store(incident)
-    ottla("user create alice", PASSWORD)
-    runbook = incident.await_alert("BackupLacksSecrets")
-    runbook.run("doctor")
-    with (WORK / "node-1.properties").open("a") as config:
-        print(f"ottla.remote.encryption.key={key}", file=config)
-    runbook.run("systemctl restart", "--dry-run")
 
 
 @rehearsal("RestoreFails")

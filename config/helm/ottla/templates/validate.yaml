@@ -120,6 +120,16 @@
     {{- fail "the other objectStore values need objectStore.url; set it, or remove them" -}}
   {{- end -}}
 {{- end -}}
+{{- /* Failing here keeps an upgrade from restarting a pod that could not start again. */ -}}
+{{- $hasStore := or ($values.objectStore).url (get $values.extraConfig "ottla.remote.url") -}}
+{{- $hasStoreKey := or (($values.objectStore).encryptionKey).existingSecret (get $values.extraConfig "ottla.remote.encryption.key") (get $values.extraConfig "ottla.remote.encryption.key.file") -}}
+{{- range $values.extraEnv -}}
+  {{- $hasStore = or $hasStore (eq (toString .name) "OTTLA_REMOTE_URL") -}}
+  {{- $hasStoreKey = or $hasStoreKey (hasPrefix "OTTLA_REMOTE_ENCRYPTION_KEY" (toString .name)) -}}
+{{- end -}}
+{{- if and $hasStore (not $hasStoreKey) -}}
+  {{- fail "an object store needs an encryption key. Generate it with `openssl rand -base64 32`, store it in a Secret as encryption.key, and set objectStore.encryptionKey.existingSecret beside objectStore.url. Keep a copy outside Kubernetes: a restore needs it" -}}
+{{- end -}}
 
 {{- with $values.connect -}}
   {{- range $key := list "listeners" "rest.advertised.host.name" "rest.advertised.port" -}}

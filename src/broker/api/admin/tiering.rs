@@ -136,11 +136,10 @@ impl Reporter<'_> {
     }
 
     fn uploads(&self, archived: Archived, status: Status) -> Uploads {
-        let failure = |Failing { operation, attempts, error, is_withheld }| Failure {
+        let failure = |Failing { operation, attempts, error }| Failure {
             operation: operation.to_owned(),
             attempts,
             error: self.error(Some(error)),
-            is_withheld,
         };
         Uploads {
             is_disabled: !archived.uploads,
@@ -212,13 +211,12 @@ impl Reporter<'_> {
                 });
             }
         }
-        let Progress { pending_since, omits_secrets, error } = tiering.backups.borrow().clone();
+        let Progress { pending_since, error } = tiering.backups.borrow().clone();
         let purge_error = tiering.statuses.purge_error.read().clone();
         ControllerState {
             backup_lag_ms: pending_since.map_or(0, |it| it.elapsed().as_millis() as u64),
             backup_interval_ms: config.backup_interval_ms.unsigned_abs(),
             backup_error: self.error(error),
-            backup_omits_secrets: omits_secrets,
             purges,
             is_purge_failing: purge_error.is_some(),
             purge_error: self.error(purge_error),

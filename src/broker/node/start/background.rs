@@ -58,7 +58,7 @@ impl Startup {
                 statuses: Arc::clone(statuses),
                 registry: seams.registry.clone(),
                 seed: rng.random(),
-                key: keys.first().cloned(),
+                key: keys.first().expect("a store requires a key").clone(),
             };
             tasks.spawn(writer.run(stop.clone()));
         }

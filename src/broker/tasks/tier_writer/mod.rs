@@ -74,7 +74,7 @@ pub(crate) struct TierWriter {
     pub(crate) registry: Registry,
     pub(crate) seed: u64,
     /// Encrypts the copies.
-    pub(crate) key: Option<Key>,
+    pub(crate) key: Key,
 }
 
 /// What the writer's tasks share.
@@ -96,7 +96,7 @@ struct Shared {
     warnings: LogLimit,
     /// Separate, because the warning about a failed read precedes each loss.
     losses: LogLimit,
-    key: Option<Key>,
+    key: Key,
     reporter: LogReporter,
 }
 
@@ -116,7 +116,7 @@ struct Running {
 impl TierWriter {
     /// Runs until the node stops. An interrupted upload is repeated by the next leader.
     pub(crate) async fn run(self, mut stop: watch::Receiver<bool>) {
-        let key_id = self.key.as_ref().map_or(0, Key::id);
+        let key_id = self.key.id();
         let mut resolver = Resolver::new(Arc::clone(&self.node), key_id, &self.published.image());
         let shared = Arc::new(Shared {
             remote: self.remote.clone(),

@@ -54,11 +54,6 @@ pub(super) enum Failure {
     Log(#[from] LogError),
     #[error("cannot build a chunk: {0}")]
     Format(#[from] FormatError),
-    #[error(
-        "the topic has a connector's unencrypted secret, so it is not uploaded; set \
-         ottla.remote.encryption.key on every node"
-    )]
-    ClearSecret,
     /// The next decision sees the change.
     #[error("the partition has changed meanwhile")]
     Outdated,
@@ -191,7 +186,6 @@ impl Requests {
             operation,
             attempts: former.map_or(1, |it| it.attempts.saturating_add(1)),
             error: error.to_string(),
-            is_withheld: matches!(error, Failure::ClearSecret),
         });
     }
 
@@ -433,7 +427,7 @@ impl Requests {
         let (partition, cursor) =
             (Arc::clone(&local.partition), self.cursor.clone().unwrap_or_default());
         let (epoch, now_ms) = (self.fence.leader_epoch, shared.now().wall_ms);
-        let cipher = shared.key.clone().filter(|_| upload.is_copy);
+        let cipher = shared.key.clone();
         let request = ExportRequest {
             offsets: upload.offsets,
             max_bytes: u32::try_from(upload.max_bytes).unwrap_or(u32::MAX),
@@ -441,9 +435,7 @@ impl Requests {
             now_ms,
             buffers: Arc::clone(&shared.buffers),
         };
-        let read = move || {
-            read_chunk(&partition, epoch, upload.object, &request, &cursor, cipher.as_ref())
-        };
+        let read = move || read_chunk(&partition, epoch, upload.object, &request, &cursor, &cipher);
         let (sealed, cursor) = local.partition.io().background.run(read).await??;
         if must_be_dense && !sealed.is_dense {
             return Ok(Outcome::Sparse);
@@ -478,24 +470,19 @@ impl Requests {
     }
 }
 
-/// Reads, verifies and indexes the batches of an upload. Blocks.
+/// Reads, verifies and indexes the batches of an upload, and encrypts those of a copy. Blocks.
 pub(super) fn read_chunk(
     partition: &Partition,
     epoch: LeaderEpoch,
     object: ObjectId,
     request: &ExportRequest,
     cursor: &ExportCursor,
-    key: Option<&Key>,
+    key: &Key,
 ) -> Result<(Sealed, ExportCursor), Failure> {
     let exported = partition.export(epoch, request, cursor)?.ok_or(Failure::Outdated)?;
-    // Connect's config topic has one partition.
-    let may_be_configs = request.is_copy && key.is_none() && partition.id().partition.0 == 0;
-    if may_be_configs && tier::has_clear_secret(exported.batches.clone()) {
-        return Err(Failure::ClearSecret);
-    }
     let mut builder = ChunkBuilder::new(partition.id(), exported.offsets.start);
     builder.push(exported.batches)?;
-    if let Some(key) = key {
+    if request.is_copy {
         builder.encrypt(key);
     }
     let producers = if request.is_copy { Bytes::new() } else { exported.producers };

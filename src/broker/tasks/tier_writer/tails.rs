@@ -106,8 +106,7 @@ impl Rounds<'_> {
         let object = ObjectId { writer, random: shared.random.lock().random() };
         let (log, key, cursor) =
             (Arc::clone(&partition), shared.key.clone(), ExportCursor::default());
-        let read =
-            move || read_chunk(&log, writer.leader_epoch, object, &request, &cursor, key.as_ref());
+        let read = move || read_chunk(&log, writer.leader_epoch, object, &request, &cursor, &key);
         let read = partition.io().background.run(read).await.ok()?;
         // The archiver's own upload reports an error that lasts.
         let (sealed, _) = read.inspect_err(|error| debug!(%place, %error, "no tail")).ok()?;

@@ -1,8 +1,10 @@
 //! The format of a metadata backup, and its encryption.
 //!
 //! An object is `OTBK`, a protobuf message and the CRC-32C of both. The message has a [`Header`] and
-//! a batch of metadata records. With a key, the batch is encrypted with AES-256-GCM, and the header is
-//! its associated data. The checksum tells a damaged object from a wrong key.
+//! a batch of metadata records. The batch is encrypted with AES-256-GCM, and the header is its
+//! associated data. The checksum tells a damaged object from a wrong key.
+//!
+//! Up to release 0.5.0, a controller could have no key. Its backups are unencrypted, and still open.
 
 use bytes::Bytes;
 use ottla_core::config::RemoteSecret;
@@ -35,7 +37,7 @@ pub(crate) struct Header {
     pub(crate) voters: u32,
     #[prost(int64, tag = "6")]
     pub(crate) taken_ms: i64,
-    /// Describes the secrets that it lacks because the controller had no key.
+    /// Describes the secrets that an unencrypted backup lacks.
     #[prost(string, repeated, tag = "7")]
     pub(crate) omitted: Vec<String>,
     /// Empty in a backup from below metadata level 5. It lacks the topics that the controller has not
@@ -101,7 +103,7 @@ impl Keys {
         Ok(Self { backups: derive("metadata backup"), copies: derive("copy") })
     }
 
-    pub(super) const fn is_empty(&self) -> bool {
+    pub(crate) const fn is_empty(&self) -> bool {
         self.backups.is_empty()
     }
 
@@ -110,16 +112,13 @@ impl Keys {
         &self.copies
     }
 
-    /// The object for an encoded batch.
-    pub(super) fn seal(&self, header: &Header, body: Vec<u8>) -> Bytes {
+    /// The object for an encoded batch. Panics without a key, because no node starts so.
+    pub(super) fn seal(&self, header: &Header, mut body: Vec<u8>) -> Bytes {
+        let key = self.backups.first().expect("a store requires a key");
         let header = header.encode_to_vec();
-        let mut envelope = Envelope { version: VERSION, header, nonce: Vec::new(), body };
-        if let Some(key) = self.backups.first() {
-            let (nonce, tag) = key.encrypt(&envelope.header, &mut envelope.body);
-            envelope.nonce = nonce;
-            envelope.body.extend(tag);
-        }
-        frame(MAGIC, &envelope)
+        let (nonce, tag) = key.encrypt(&header, &mut body);
+        body.extend(tag);
+        frame(MAGIC, &Envelope { version: VERSION, header, nonce, body })
     }
 
     /// Verifies and decrypts the object at `key`.
@@ -140,6 +139,13 @@ impl Keys {
         })?;
         Ok(Backup { header, is_encrypted, batch })
     }
+}
+
+/// The object that release 0.5.0 wrote without a key.
+#[cfg(test)]
+pub(super) fn unencrypted(header: &Header, body: Vec<u8>) -> Bytes {
+    let header = header.encode_to_vec();
+    frame(MAGIC, &Envelope { version: VERSION, header, nonce: Vec::new(), body })
 }
 
 fn open_envelope(key: &str, bytes: &[u8]) -> Result<(Header, Envelope), Error> {

@@ -33,7 +33,6 @@ const CENSUS_TIMEOUT: Duration = Duration::from_secs(5);
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
 const LAG: &str = "ottla_remote_backup_lag_seconds";
-const OMITTED: &str = "ottla_remote_backup_omits_secrets";
 const BACKUPS: &str = "ottla_remote_backups_total";
 
 /// The state of the quorum on its leader.
@@ -51,7 +50,6 @@ pub(crate) struct Leadership {
 pub(crate) struct Progress {
     /// When this controller first saw a change that the bucket may lack.
     pub(crate) pending_since: Option<Instant>,
-    pub(crate) omits_secrets: bool,
     /// Of the last attempt.
     pub(crate) error: Option<String>,
 }
@@ -82,7 +80,6 @@ pub(crate) struct Uploader {
     error: Option<String>,
     progress: watch::Sender<Progress>,
     lag: Gauge,
-    omitted: Gauge,
     backups: Counter,
 }
 
@@ -98,11 +95,6 @@ impl Uploader {
             LAG,
             "Age of the oldest metadata change that the object store lacks; 0 except on the active \
              controller"
-        );
-        describe_gauge!(
-            OMITTED,
-            "1 if this controller's last metadata backup lacks secrets, because \
-             ottla.remote.encryption.key is not set"
         );
         describe_counter!(BACKUPS, "Metadata backups that this node has uploaded");
         Self {
@@ -120,7 +112,6 @@ impl Uploader {
             error: None,
             progress: watch::Sender::default(),
             lag: gauge!(LAG),
-            omitted: gauge!(OMITTED),
             backups: counter!(BACKUPS),
         }
     }
@@ -138,13 +129,11 @@ impl Uploader {
                 self.poll(leadership).await;
             } else {
                 (self.stored, self.pending_since) = (None, None);
-                self.omitted.set(0);
             }
             self.lag.set(self.pending_since.map_or(0.0, |since| since.elapsed().as_secs_f64()));
             self.error.take_if(|_| self.pending_since.is_none());
             self.progress.send_replace(Progress {
                 pending_since: self.pending_since,
-                omits_secrets: self.stored.as_ref().is_some_and(|it| !it.header.omitted.is_empty()),
                 error: self.error.clone(),
             });
             sleep(pause).await;
@@ -213,7 +202,7 @@ impl Uploader {
         let keys = Arc::clone(&self.keys);
         let former = self.stored.as_ref().map(|stored| stored.digest.clone());
         let encode = move || {
-            let (batch, omitted) = content::select(&image, !keys.is_empty());
+            let batch = content::select(&image);
             let header = Header {
                 generation,
                 index,
@@ -221,14 +210,14 @@ impl Uploader {
                 last_peer_id,
                 voters,
                 taken_ms,
-                omitted,
+                omitted: Vec::new(),
                 manifests,
                 tail_writers,
             };
             let body = batch.encode();
             let mut digest = digest(&SHA256, &body).as_ref().to_vec();
-            let Header { omitted, manifests, .. } = &header;
-            digest.extend(format!("{generation} {voters} {omitted:?} {manifests:?}").bytes());
+            let manifests = &header.manifests;
+            digest.extend(format!("{generation} {voters} {manifests:?}").bytes());
             digest.extend(header.tail_writers.join(" ").bytes());
             let object = (former.as_ref() != Some(&digest)).then(|| keys.seal(&header, body));
             (Stored { header, digest }, object)
@@ -239,18 +228,10 @@ impl Uploader {
                 return Err(Error::TooLarge(object.len()));
             }
             // After an error the object may exist, and outrank the one that was stored before.
-            let former = self.stored.take();
+            self.stored = None;
             let (bucket, header) = (&*claimed.bucket, &stored.header);
             bucket.put(&catalog::backup_key(header), vec![object], Condition::Always).await?;
             self.backups.increment(1);
-            self.omitted.set(u8::from(!header.omitted.is_empty()));
-            if !header.omitted.is_empty() && former.is_none_or(|it| it.header.omitted.is_empty()) {
-                warn!(
-                    omitted = header.omitted.join(", "),
-                    "the metadata backup lacks secrets, so a restore cannot bring them back: set \
-                     ottla.remote.encryption.key on every node"
-                );
-            }
             if let Err(error) = catalog::prune(bucket, header).await {
                 warn!(%error, "cannot delete old metadata backups; the next backup retries");
             }

@@ -27,7 +27,6 @@ mod read_back;
 mod rebuild;
 mod replica;
 mod retention;
-mod secrets;
 #[cfg(test)]
 mod simulation;
 mod splice;
@@ -55,7 +54,6 @@ pub(crate) use page::PageRef;
 pub(crate) use policy::{Now, Policy, Retention, ScrubPolicy};
 pub(crate) use rebuild::{Scan, rebuild_without_log};
 pub(crate) use replica::{Replica, Span};
-pub(crate) use secrets::has_clear_secret;
 pub(crate) use status::{Archived, Failing, Problem, Status, Statuses};
 pub(crate) use surplus::Surplus;
 pub(crate) use tail::{

@@ -121,8 +121,6 @@ pub(crate) struct Failing {
     pub(crate) attempts: u32,
     /// The last error.
     pub(crate) error: String,
-    /// Whether the node itself holds the records back, because they have a secret.
-    pub(crate) is_withheld: bool,
 }
 
 /// How the bucket gets a topic's records. It is known before the store responds.

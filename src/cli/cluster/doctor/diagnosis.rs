@@ -83,12 +83,10 @@ faults! {
     RemoteReadsFailing: Tiering, Error;
     StoreRequestsFailing: Tiering, Warning;
     UploadsFenced: Tiering, Warning;
-    CopyWithheld: Tiering, Warning;
     UploadsFailing: Tiering, Warning;
     UploadLag: Tiering, Warning;
     RecoveryPointOld: Tiering, Warning;
     MetadataBackupLate: Tiering, Warning;
-    BackupLacksSecrets: Tiering, Warning;
     PurgeStuck: Tiering, Warning;
     OutageMarginLow: Tiering, Warning;
     DiskOffline: Disks, Error;

@@ -312,16 +312,8 @@ fn stall(one: &PartitionReport, uploads: &Uploads) -> Option<(Fault, String, Str
     if !uploads.has_backlog && one.remote.size_bytes.is_some() {
         return None;
     }
-    if uploads.failures.iter().any(|it| it.is_withheld) {
-        return Some((
-            Fault::CopyWithheld,
-            "it has a connector's unencrypted secret, so it is not uploaded and a restore lacks it"
-                .to_owned(),
-            "set the same ottla.remote.encryption.key on every node, and restart them".to_owned(),
-        ));
-    }
     if let Some(failure) = repeated.next() {
-        let Failure { operation, attempts, error, .. } = failure;
+        let Failure { operation, attempts, error } = failure;
         let cause = format!("uploads have stopped after {attempts} failed '{operation}' steps");
         return Some((
             Fault::UploadsFailing,
@@ -376,17 +368,6 @@ fn backup(node: i32, controller: &ControllerState, out: &mut Diagnosis) {
             "cluster",
             with_error(&cause, backup_error.as_ref()),
             format!("check the log of node {node}, and that it may put objects below backups/"),
-        );
-    }
-    if controller.backup_omits_secrets {
-        out.report(
-            Fault::BackupLacksSecrets,
-            "cluster",
-            format!(
-                "node {node} has no encryption key, so its metadata backup lacks the users' \
-                 credentials, the tokens and the passwords"
-            ),
-            "set the same ottla.remote.encryption.key on every node, and restart them",
         );
     }
 }

@@ -277,8 +277,8 @@ definitions! {
         "Time between dropping an object from its manifest and deleting it";
     "ottla.remote.encryption.key": Password = None, Any, High, ReadOnly,
         "Random text, equal on all nodes, that encrypts the cluster's metadata and compacted \
-         topics in the object store; a restore needs it. List the new and the old one during a \
-         rotation";
+         topics in the object store; ottla.remote.url requires it, and a restore needs it. List \
+         the new and the old one during a rotation";
     "ottla.remote.evict.disk.percent": Int = Some("75"), Between(1, 100), Medium, ClusterWide,
         "Usage of a log directory's volume above which tiered topics evict their oldest verified \
          segments, whatever their local retention; the rest is free for an outage of the store";

@@ -85,8 +85,6 @@ pub struct Failure {
     pub operation: String,
     pub attempts: u32,
     pub error: Option<String>,
-    /// Whether the node holds the records back, because they have a connector's secret.
-    pub is_withheld: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -131,7 +129,6 @@ pub struct ControllerState {
     pub backup_lag_ms: u64,
     pub backup_interval_ms: u64,
     pub backup_error: Option<String>,
-    pub backup_omits_secrets: bool,
     /// The deletions whose delay has passed.
     pub purges: Vec<DuePurge>,
     /// Whether the last round of purges failed.

@@ -32,8 +32,6 @@ fn secured() -> MetadataImage {
     cluster([
         vec![user.into(), BootstrapSuperuserRecord { name: "alice".to_owned() }.into()],
         config(&node, PASSWORD, "hunter2"),
-        config(&node, "listener.name.a.ssl.keystore.location", "/a.p12"),
-        config(&node, "listener.name.b.ssl.client.auth", "required"),
         config(&ConfigResource::all_brokers(), "log.retention.ms", "5"),
     ])
 }
@@ -61,16 +59,17 @@ async fn secrets_return_only_with_the_key_and_a_wrong_key_changes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_key_secrets_stay_out_of_the_bucket_and_the_report_names_them() {
-    let bucket = SimulatedBucket::new(1);
-    let key = back_up(&bucket, &secured(), &keys("")).await;
-    assert!(!has(&bucket, &key, "hunter2"));
-    let Plan { image, report, .. } = restore(&bucket, &keys("")).await.unwrap();
-    let warning = &report.warnings[0];
-    assert!(warning.contains("1 SCRAM credential") && warning.contains(PASSWORD), "{warning}");
-    let kept = image.config_map(&ConfigResource::broker(NodeId(1)));
-    assert_eq!(Vec::from_iter(kept.keys()), ["listener.name.b.ssl.client.auth"]);
-    assert!(!image.has_bootstrapped_superuser("alice"));
+async fn an_unencrypted_backup_restores_with_any_key_and_the_report_names_what_it_lacks() {
+    let former = cluster([topic("a", 1, 1)]);
+    for list in ["", KEY] {
+        let bucket = SimulatedBucket::new(1);
+        back_up_unencrypted(&bucket, &former, &["1 SCRAM credential(s)", PASSWORD]).await;
+        let Plan { image, report, .. } = restore(&bucket, &keys(list)).await.unwrap();
+        let warning = &report.warnings[0];
+        assert!(warning.contains("1 SCRAM credential") && warning.contains(PASSWORD), "{warning}");
+        assert_eq!(image.topic_count(), 1);
+        assert!(!report.metadata.unwrap().encrypted);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -347,7 +347,7 @@ async fn a_survey_reports_the_chunks_beyond_a_rolled_back_manifest() {
 async fn a_lost_manifest_blocks_its_partition_whose_offsets_are_never_reused() {
     for (is_copy, is_missing) in [(false, false), (false, true), (true, true)] {
         let (bucket, source) = (SimulatedBucket::new(1), source());
-        back_up(&bucket, &cluster([topic("t", 1, 1)]), &keys("")).await;
+        back_up_unencrypted(&bucket, &cluster([topic("t", 1, 1)]), &[]).await;
         let mut manifest = Manifest { is_copy, ..manifest("t", at(1, 0), 0) };
         source.upload(&bucket, &mut manifest, &[2]).await;
         let (earlier, key) = (manifest.clone(), manifest.place.manifest_key());

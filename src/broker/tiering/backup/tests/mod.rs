@@ -87,12 +87,28 @@ async fn put(bucket: &SimulatedBucket, key: &str, bytes: bytes::Bytes) {
     bucket.put(key, vec![bytes], Condition::Always).await.unwrap();
 }
 
+fn backup_header(image: &MetadataImage) -> Header {
+    let index = image.applied_index();
+    Header { generation: 1, index, voters: 3, taken_ms: TAKEN_MS, ..Header::default() }
+}
+
 async fn back_up(bucket: &SimulatedBucket, image: &MetadataImage, keys: &Keys) -> String {
-    let (batch, omitted) = content::select(image, !keys.is_empty());
-    let (index, taken_ms) = (image.applied_index(), TAKEN_MS);
-    let header = Header { generation: 1, index, voters: 3, taken_ms, omitted, ..Header::default() };
+    let header = backup_header(image);
     let key = catalog::backup_key(&header);
-    put(bucket, &key, keys.seal(&header, batch.encode())).await;
+    put(bucket, &key, keys.seal(&header, content::select(image).encode())).await;
+    key
+}
+
+/// Stores the backup of an earlier release that had no key, and so has left out `omitted`.
+async fn back_up_unencrypted(
+    bucket: &SimulatedBucket,
+    image: &MetadataImage,
+    omitted: &[&str],
+) -> String {
+    let omitted = omitted.iter().map(|&secret| secret.to_owned()).collect();
+    let header = Header { omitted, ..backup_header(image) };
+    let key = catalog::backup_key(&header);
+    put(bucket, &key, super::format::unencrypted(&header, content::select(image).encode())).await;
     key
 }
 

@@ -112,7 +112,7 @@ async fn running(bucket: &SimulatedBucket) -> (Keeper, Expected) {
     };
     let mut keeper = Keeper::new(Arc::new(bucket.clone()), 1);
     expected.store_id = keeper.check(&expected).await;
-    back_up(bucket, &cluster([topic("t", 1, 1)]), &keys("")).await;
+    back_up_unencrypted(bucket, &cluster([topic("t", 1, 1)]), &[]).await;
     store(bucket, &manifest("t", at(1, 0), 5)).await;
     (keeper, expected)
 }

@@ -115,7 +115,6 @@ pub(super) const CASES: &[Case] = &[
     (RemoteRecordsMissing, "topic t", "partition 2 on node 2: lacks 3..7", |f| f.set_problem("missing", "lacks 3..7; act")),
     (RemoteObjectDamaged, "topic t", "restore it; the node's log", |f| f.set_problem("damaged", "a page; restore it")),
     (UploadsFenced, "topic t", "epoch 9", |f| f.set_problem("fenced", "epoch 9")),
-    (CopyWithheld, "topic t", "ottla.remote.encryption.key", |f| f.uploads().failures[0].is_withheld = true),
     (UploadsFailing, "topic t", "3 failed 'commit' steps: 403", |f| f.uploads().failures[0].attempts = 3),
     (UploadsFailing, "topic t", "'load'", |f| {
         f.hold_back(0);
@@ -137,7 +136,6 @@ pub(super) const CASES: &[Case] = &[
         f.uploads().is_disabled = true;
     }),
     (MetadataBackupLate, "cluster", "log of node 2", |f| f.controller().backup_lag_ms += 1),
-    (BackupLacksSecrets, "cluster", "encryption.key", |f| f.controller().backup_omits_secrets = true),
     (PurgeStuck, "cluster", "old in topics/x", |f| f.controller().purges[0].overdue_ms += 1),
     (PurgeStuck, "cluster", "object lock", |f| f.controller().is_purge_failing = true),
     (PurgeStuck, "topic t", "expired objects failed: 403", |f| f.uploads().failures[1].attempts = 3),
