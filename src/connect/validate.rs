@@ -46,6 +46,7 @@ pub(crate) async fn validate(
         problem.message = submission.redactor.apply(&problem.message);
     }
     validation.errors.extend(submission.errors.iter().cloned());
+    validation.errors.extend(submission.unstorable.iter().cloned());
     validation.warnings.extend(submission.warnings.iter().cloned());
     checked
 }

@@ -186,6 +186,7 @@ mod servers {
         let worker = Running::start(&[
             &format!("bootstrap.servers={bootstrap}"),
             &format!("group.id={group}"),
+            "ottla.connect.secret.key=0123456789abcdef0123456789abcdef",
             "heartbeat.interval.ms=50",
             "offset.storage.partitions=1",
             "status.storage.partitions=1",

@@ -34,6 +34,8 @@ pub(crate) struct Submission {
     pub(crate) resolved: RawConfig,
     /// The masks that cannot be restored, and the references that cannot be resolved.
     pub(crate) errors: Vec<Problem>,
+    /// The secrets that the worker has no key to encrypt. They only keep it from storing the config.
+    pub(crate) unstorable: Vec<Problem>,
     pub(crate) warnings: Vec<Problem>,
     pub(crate) redactor: Redactor,
     /// The unresolved values of the masked keys.
@@ -68,11 +70,8 @@ impl Security {
                 secrets.insert(key.clone(), std::mem::replace(value, mask));
             }
         }
-        let unencrypted = secrets.keys().filter(|_| !self.keyring.has_key()).map(|key| {
-            let advice = "set ottla.connect.secret.key on the workers, or use a config provider";
-            Problem::new(key, format!("{key} is stored without encryption; {advice}"))
-        });
-        let mut warnings: Vec<_> = unencrypted.collect();
+        let unstorable = secrets.keys().filter(|_| !self.keyring.has_key());
+        let unstorable = unstorable.map(|key| Problem::new(key, cannot_encrypt(key))).collect();
         let Resolved { config: resolved, values, errors: failed } = self.providers.resolve(&config);
         let redactor = redactor(&masker, &config, values);
         errors.extend(failed);
@@ -80,8 +79,9 @@ impl Security {
         self.add_defaults(&mut effective);
         let is_inherited = effective.get("value.converter") != resolved.get("value.converter");
         let warning = task::null_warning(&self.catalog, &effective, is_inherited);
-        warnings.extend(warning.map(|it| Problem::new(&it.key, redactor.apply(&it.message))));
-        Submission { masked, resolved, errors, warnings, redactor, secrets }
+        let warning = warning.map(|it| Problem::new(&it.key, redactor.apply(&it.message)));
+        let warnings = Vec::from_iter(warning);
+        Submission { masked, resolved, errors, unstorable, warnings, redactor, secrets }
     }
 
     /// Replaces each mask by the stored secret, unless the secret would go to another destination.
@@ -139,7 +139,7 @@ impl Security {
         if owner.is_some() {
             self.clients(owner.as_ref()).await?;
         }
-        Ok(self.seal(name, submission, owner.as_ref(), previous))
+        self.seal(name, submission, owner.as_ref(), previous)
     }
 
     /// Clients with the rights that a connector of `caller` would have.
@@ -167,21 +167,24 @@ impl Security {
         submission: &Submission,
         owner: Option<&Owner>,
         previous: Option<&StoredConfig>,
-    ) -> StoredConfig {
+    ) -> Result<StoredConfig> {
         let sealed = submission.secrets.iter().map(|(key, value)| {
             let stored = previous.and_then(|previous| previous.sealed.get(key));
-            (key.clone(), self.keyring.seal([name, key], value, stored))
+            let sealed = self.keyring.seal([name, key], value, stored);
+            sealed
+                .map(|sealed| (key.clone(), sealed))
+                .ok_or_else(|| Error::fatal(cannot_encrypt(key)))
         });
         let mut stored = StoredConfig {
             properties: submission.masked.clone(),
-            sealed: sealed.collect(),
+            sealed: sealed.collect::<Result<_>>()?,
             owner: owner.map(|owner| owner.principal.to_string()),
         };
         let kind = if owner.is_some_and(|owner| owner.is_user) { "user" } else { "other" };
         if let Some(signature) = self.keyring.sign(&signed_parts(name, kind, &stored)) {
             stored.sealed.insert(SIGNATURE.to_owned(), format!("{kind}:{signature}"));
         }
-        stored
+        Ok(stored)
     }
 
     /// The owner of a config, if any. `None` unless the config has a valid signature.
@@ -347,6 +350,14 @@ fn redactor(masker: &Masker<'_>, config: &RawConfig, resolved: Vec<String>) -> R
         masker.secrets(key, value).into_iter().map(|range| value[range].to_owned())
     });
     Redactor::new(literal.chain(resolved))
+}
+
+fn cannot_encrypt(key: &str) -> String {
+    format!(
+        "{key} has a secret, but the worker has no key to encrypt it with; set the same \
+         ottla.connect.secret.key on every worker, from `openssl rand -base64 32`, or refer to the \
+         secret through a config provider"
+    )
 }
 
 fn no_owner() -> Error {

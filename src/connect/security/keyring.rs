@@ -1,8 +1,8 @@
 //! Encrypts and signs with keys that are derived from `ottla.connect.secret.key`.
 //!
 //! An encrypted value is `v1:` and the Base64 of a random nonce and the AES-256-GCM ciphertext. The
-//! connector's name and the config key are its associated data. Without a key, a value is `plain:`
-//! and its Base64. These formats are stored in the config topic.
+//! connector's name and the config key are its associated data. Up to release 0.5.0, a worker without
+//! a key wrote `plain:` and the value's Base64, which still opens. Both are stored in the config topic.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use ottla_core::security::{Secret, random_bytes};
@@ -44,20 +44,25 @@ impl Keyring {
     }
 
     /// Encrypts a value. Returns `stored` if that is the same value under the current key, so that
-    /// submitting a config again does not change it.
-    pub(super) fn seal(&self, place: [&str; 2], value: &str, stored: Option<&String>) -> String {
-        let Some(keys) = self.0.first() else { return format!("{PLAIN}{}", BASE64.encode(value)) };
+    /// submitting a config again does not change it. `None` without a key.
+    pub(super) fn seal(
+        &self,
+        place: [&str; 2],
+        value: &str,
+        stored: Option<&String>,
+    ) -> Option<String> {
+        let keys = self.0.first()?;
         if let Some(stored) = stored
             && decrypt(keys, place, stored)
                 .is_some_and(|old| Secret::new(old) == Secret::new(value))
         {
-            return stored.clone();
+            return Some(stored.clone());
         }
         let (nonce, mut bytes) = (random_bytes::<NONCE_LEN>(), value.as_bytes().to_vec());
         let (unique, bound) = (Nonce::assume_unique_for_key(nonce), Aad::from(join(&place)));
         (keys.encryption.seal_in_place_append_tag(unique, bound, &mut bytes))
             .expect("a config value is shorter than AES-GCM's limit");
-        format!("{ENCRYPTED}{}", BASE64.encode([&nonce[..], &bytes].concat()))
+        Some(format!("{ENCRYPTED}{}", BASE64.encode([&nonce[..], &bytes].concat())))
     }
 
     /// `place` is the connector and the config key.
@@ -98,11 +103,11 @@ mod tests {
     #[test]
     fn a_value_opens_only_with_its_key_connector_and_config_key() {
         let (one, place) = (keyring("one", None), ["orders", "password"]);
-        let sealed = one.seal(place, "hunter2", None);
+        let sealed = one.seal(place, "hunter2", None).unwrap();
         assert_eq!(one.open(place, &sealed).as_deref(), Some("hunter2"));
-        assert_ne!(one.seal(place, "hunter2", None), sealed);
-        assert_eq!(one.seal(place, "hunter2", Some(&sealed)), sealed);
-        assert_ne!(one.seal(place, "hunter3", Some(&sealed)), sealed);
+        assert_ne!(one.seal(place, "hunter2", None).unwrap(), sealed);
+        assert_eq!(one.seal(place, "hunter2", Some(&sealed)).unwrap(), sealed);
+        assert_ne!(one.seal(place, "hunter3", Some(&sealed)).unwrap(), sealed);
         for other in [["other", "password"], ["orders", "url"], ["ordersp", "assword"]] {
             assert_eq!(one.open(other, &sealed), None);
         }
@@ -116,9 +121,9 @@ mod tests {
     #[test]
     fn the_previous_key_decrypts_and_verifies_but_is_never_used_again() {
         let (old, new, place) = (keyring("one", None), keyring("two", Some("one")), ["c", "k"]);
-        let sealed = old.seal(place, "hunter2", None);
+        let sealed = old.seal(place, "hunter2", None).unwrap();
         assert_eq!(new.open(place, &sealed).as_deref(), Some("hunter2"));
-        assert_eq!(old.open(place, &new.seal(place, "hunter2", Some(&sealed))), None);
+        assert_eq!(old.open(place, &new.seal(place, "hunter2", Some(&sealed)).unwrap()), None);
         assert!(new.verify(&["a", "b"], &old.sign(&["a", "b"]).unwrap()));
         assert!(!old.verify(&["a", "b"], &new.sign(&["a", "b"]).unwrap()));
         assert!(!old.verify(&["ab", ""], &old.sign(&["a", "b"]).unwrap()));

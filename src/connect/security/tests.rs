@@ -35,7 +35,14 @@ fn original() -> RawConfig {
 
 fn stored(security: &Security, owner: Option<&str>) -> StoredConfig {
     let owner = owner.map(|name| Owner { principal: Principal::user(name), is_user: true });
-    security.seal("c", &security.submit(original(), None), owner.as_ref(), None)
+    security.seal("c", &security.submit(original(), None), owner.as_ref(), None).unwrap()
+}
+
+/// What a worker of release 0.5.0 stored without a key.
+fn unencrypted() -> StoredConfig {
+    let sealed =
+        config(&[("db.password", "plain:aHVudGVyMg=="), ("url", "plain:eDovL3U6c3dvcmRmaXNoQGg=")]);
+    StoredConfig { sealed, ..stored(&security(&[KEY]), None) }
 }
 
 async fn failure(security: &Security, name: &str, stored: &StoredConfig) -> String {
@@ -44,16 +51,38 @@ async fn failure(security: &Security, name: &str, stored: &StoredConfig) -> Stri
 
 #[tokio::test]
 async fn secrets_are_stored_masked_and_reach_the_task() {
-    for (entries, warnings) in [(&[KEY][..], 0), (&[], 2)] {
-        let security = security(entries);
-        assert_eq!(security.submit(original(), None).warnings.len(), warnings);
-        let stored = stored(&security, None);
+    let (keyed, keyless) = (security(&[KEY]), security(&[]));
+    let (encrypted, former) = (stored(&keyed, None), unencrypted());
+    for (security, stored) in [(&keyed, &encrypted), (&keyed, &former), (&keyless, &former)] {
         assert_eq!(stored.properties["db.password"], MASK);
         assert_eq!(stored.properties["url"], "x://u:[hidden]@h");
-        let prepared = security.prepare("c", &stored).await.unwrap();
+        let prepared = security.prepare("c", stored).await.unwrap();
         assert!(original().iter().all(|(key, value)| prepared.config[key] == *value));
         assert_eq!((prepared.redact)("hunter2 or swordfish"), "[hidden] or [hidden]");
     }
+}
+
+#[test]
+fn a_worker_without_a_key_stores_only_configs_without_secrets() {
+    let security = security(&[]);
+    let submission = security.submit(original(), None);
+    let keys: Vec<_> = submission.unstorable.iter().map(|it| it.key.as_str()).collect();
+    assert_eq!(keys, ["db.password", "url"]);
+    let error = security.seal("c", &submission, None, None).unwrap_err().to_string();
+    assert!(error.contains("ottla.connect.secret.key"), "{error}");
+
+    let public = security.submit(config(&[("name", "c"), ("db.password", "")]), None);
+    assert_eq!(public.unstorable, []);
+    assert!(security.seal("c", &public, None, None).unwrap().sealed.is_empty());
+}
+
+#[test]
+fn an_unencrypted_secret_is_encrypted_when_its_mask_is_sent_back() {
+    let (security, former) = (security(&[KEY]), unencrypted());
+    let submission = security.submit(former.properties.clone(), Some(&former));
+    assert_eq!((&submission.resolved, submission.unstorable.len()), (&original(), 0));
+    let stored = security.seal("c", &submission, None, Some(&former)).unwrap();
+    assert!(["db.password", "url"].iter().all(|key| stored.sealed[*key].starts_with("v1:")));
 }
 
 #[test]
@@ -64,7 +93,7 @@ fn a_mask_keeps_the_secret_only_for_the_same_destination() {
         let changed = stored.properties.clone().into_iter().chain(config(changes)).collect();
         security.submit(changed, Some(&stored))
     };
-    assert_eq!(security.seal("c", &submit(&[]), None, Some(&stored)), stored);
+    assert_eq!(security.seal("c", &submit(&[]), None, Some(&stored)).unwrap(), stored);
     for harmless in [("tasks.max", "2"), ("url", "x://u:swordfish@h"), ("note", MASK)] {
         let submission = submit(&[harmless]);
         assert_eq!((&*submission.resolved["db.password"], submission.errors), ("hunter2", vec![]));
@@ -179,7 +208,7 @@ fn a_database_connector_warns_if_its_converter_replaces_nulls() {
 
 #[tokio::test]
 async fn only_an_authentic_config_is_the_base_of_a_new_one() {
-    let keyless = stored(&security(&[]), None);
+    let keyless = unencrypted();
     let security = security(&[KEY, AS_WORKER]);
     let genuine = stored(&security, Some("alice"));
     let (mut moved, mut stripped) = (genuine.clone(), genuine.clone());
@@ -200,7 +229,7 @@ async fn only_an_authentic_config_is_the_base_of_a_new_one() {
 
 #[test]
 fn a_mask_over_an_unsigned_config_is_rejected_with_the_next_step() {
-    let masked = stored(&security(&[]), None).properties;
+    let masked = unencrypted().properties;
     let security = security(&[KEY]);
     let errors = security.submit_over_unsigned(masked).errors;
     assert_eq!(errors.len(), 2);

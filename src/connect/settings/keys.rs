@@ -105,7 +105,8 @@ fn connectors() -> Vec<Key> {
 }
 
 fn security() -> Vec<Key> {
-    let key = "Encrypts stored secrets. The same on all workers; required on a secured cluster.";
+    let key = "Encrypts stored secrets. The same on all workers; required for a config with a \
+               secret, and on a secured cluster.";
     let sasl = "A SASL listener for callers and connectors. Default: bootstrap.servers";
     let interval = "How often the rights of callers and of connectors' owners are checked.";
     vec![

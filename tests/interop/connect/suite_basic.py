@@ -237,9 +237,8 @@ def validation_reports_mistakes() -> None:
     expect_rejected(database.cdc_config({"converters": "custom"}), "converters")
     keeps_nulls = {"value.converter": "JsonConverter", "value.converter.replace.null.with.default": "false"}
     result = WORKER.validate(database.cdc_config(keeps_nulls | {"databse.port": "1"}))
-    # This worker has no secret key, so it also warns that the password is stored without encryption.
     warned = {warning["name"] for warning in result["warnings"]}
-    expect((result["error_count"], warned), (0, {"databse.port", "database.password"}), "errors and warnings")
+    expect((result["error_count"], warned), (0, {"databse.port"}), "errors and warnings")
 
 
 def a_paused_connector_keeps_its_slot() -> None:
@@ -305,6 +304,18 @@ def sandbox_limits_files_and_hosts() -> None:
         ):
             expect_rejected(config, "allowed.hosts")
         expect(select.select([listener], [], [], 0)[0], [], "connections to the port")
+
+
+def a_secret_needs_the_workers_key() -> None:
+    """a worker without a secret key rejects a config with a password, and stores nothing"""
+    database, _ = polled_table()
+    settings = group_settings()
+    del settings["ottla.connect.secret.key"]
+    with Worker(settings) as worker:
+        response = worker.call("PUT", "/connectors/keyless/config", database.cdc_config())
+        expect(response.status, 400, "the status")
+        expect_true("ottla.connect.secret.key" in response.body["message"], str(response.body))
+        expect(worker.ok("GET", "/connectors"), [], "the connectors")
 
 
 def secrets_are_never_returned() -> None:
@@ -486,6 +497,7 @@ CHECKS = [
     a_paused_connector_keeps_its_slot,
     masks_cover_exact_values_and_replaced_nulls_are_counted,
     sandbox_limits_files_and_hosts,
+    a_secret_needs_the_workers_key,
     secrets_are_never_returned,
     files_and_generated_data_flow,
     losses_are_reported,

@@ -53,6 +53,7 @@ def group_settings(overrides: Config | None = None) -> Config:
         "offset.storage.partitions": "2",
         "status.storage.partitions": "2",
         "ottla.connect.allowed.directories": str(FILES),
+        "ottla.connect.secret.key": "a-key-that-protects-nothing-outside-this-test",
     }
     for store in ("config", "offset", "status"):
         settings[f"{store}.storage.topic"] = f"{group}-{store}"

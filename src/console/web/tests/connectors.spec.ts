@@ -158,7 +158,7 @@ test("repairs, pauses, stops and resets a connector with a hostile name @long", 
 }) => {
   const worker = await createWorker();
   const cluster = await startCluster({ nodes: 1, overrides: { [URLS]: worker.url } });
-  await worker.start(cluster);
+  await worker.start(cluster, { "ottla.connect.secret.key": "0123456789".repeat(4) });
   const [name, file] = [`a/../b?c=%2F#${SCRIPT}`, join(worker.files, "out.txt")];
   await cluster.ottla(["topic", "create", "lines", "--partitions", "1"]);
   await cluster.ottla(["produce", "lines"], "not JSON\n");
@@ -223,8 +223,10 @@ test("repairs, pauses, stops and resets a connector with a hostile name @long", 
     "--from-beginning",
     "--until-end",
   ]);
-  const latest = stored.split("\n").findLast((it) => it.includes("vendor.api.key"));
-  expect(latest, "the edit keeps the secret").toContain(btoa("hunter2"));
+  // An unchanged secret keeps its ciphertext, and any other value gets a new one.
+  const sealed = stored.match(/"vendor\.api\.key":"v1:[^"]+"/g) ?? [];
+  expect(sealed.length, "the creation and the edit").toBeGreaterThan(1);
+  expect(new Set(sealed).size, "the edit keeps the secret").toBe(1);
 
   await press(page, "Restart task 0");
   await expectToast(page, "Restarting task 0.");
