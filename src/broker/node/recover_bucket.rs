@@ -8,7 +8,7 @@ use std::{fs, os::unix::fs::FileExt as _, path::Path, time::Duration};
 
 use ottla_core::{
     base::{TopicId, TopicPartition},
-    config::{NodeConfig, TopicConfig, TopicLayers},
+    config::{BrokerLayers, NodeConfig, TopicConfig, TopicLayers},
     protocol::batch::{HEADER_BYTES, Header},
 };
 
@@ -61,7 +61,9 @@ fn is_stored(config: &NodeConfig, image: &MetadataImage, name: &str) -> bool {
     let own = image.config_map(&ConfigResource::broker(config.node_id));
     let all = image.config_map(&ConfigResource::all_brokers());
     let topic = image.config_map(&ConfigResource::topic(name));
-    let layers = TopicLayers { topic: &topic, broker: config.layers(&own, &all) };
+    let file = image.effective_file(config.node_id, &config.settings);
+    let broker = BrokerLayers { broker: &own, cluster_default: &all, file: &file };
+    let layers = TopicLayers { topic: &topic, broker };
     let is_copied =
         image.is_always_copied(name) || TopicConfig::resolve(layers).cleanup_policy.compact;
     image.is_tiered(name) || is_copied && name != TRANSACTION_TOPIC

@@ -22,6 +22,7 @@ mod broker;
 mod checks;
 mod defaults;
 mod definition;
+mod deletion;
 mod describe;
 mod fields;
 mod host_name;
@@ -48,6 +49,7 @@ pub use checks::audit::{Finding, Ignored, RACK_AWARE_SELECTOR, audit_broker, aud
 pub use checks::ranges::check_ranges;
 pub use checks::rules::{Violation, check_change, check_startup};
 pub use definition::{Definition, Importance, Scope, UpdateMode, ValueType};
+pub use deletion::{DeletionSettings, EffectiveFile};
 pub use describe::{
     Entry, Synonym, describe_broker, describe_client_metrics, describe_cluster_default,
     describe_group, describe_topic,

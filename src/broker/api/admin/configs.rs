@@ -18,7 +18,7 @@ use kafka_protocol::messages::{
 };
 use ottla_core::{
     base::NodeId,
-    config::{self, Entry, NodeConfig, TopicLayers},
+    config::{self, BrokerLayers, Entry, NodeConfig, TopicLayers},
     protocol::ResponseError,
     security::{Operation, masking::VISIBLE_FIELDS},
 };
@@ -161,7 +161,10 @@ fn entries(
                 return Err(unknown_topic(name).into());
             }
             let topic = own(ConfigResourceType::Topic);
-            config::describe_topic(TopicLayers { topic: &topic, broker: layers })
+            // A broker's own entry shows its file as it is, so that the doctor finds a difference.
+            let file = image.effective_file(node.node_id, &node.settings);
+            let broker = BrokerLayers { file: &file, ..layers };
+            config::describe_topic(TopicLayers { topic: &topic, broker })
         }
         Some(ConfigResourceType::Broker) if name.is_empty() => {
             config::describe_cluster_default(&cluster_default)

@@ -52,7 +52,7 @@ use std::{
 
 use ottla_core::{
     base::{ClusterId, NodeId},
-    config::{BrokerConfig, BrokerLayers, TopicLayers, Value},
+    config::{BrokerConfig, BrokerLayers, EffectiveFile, TopicLayers, Value},
 };
 use rand::Rng;
 
@@ -316,8 +316,12 @@ impl<'a> View<'a> {
         read(BrokerLayers {
             broker: &broker,
             cluster_default: &cluster_default,
-            file: &self.config.file,
+            file: &self.file(),
         })
+    }
+
+    fn file(&self) -> EffectiveFile<'a> {
+        self.image.effective_file(self.config.node, &self.config.file)
     }
 
     /// A key of the broker that has a number.

@@ -135,7 +135,7 @@ pub(super) fn end_copies(
     target: Target,
     changes: &[Change],
 ) -> Vec<Record> {
-    let (image, file) = (view.image, &view.config.file);
+    let (image, file) = (view.image, &view.file());
     let is_policy = |change: &Change| change.name.ends_with(CLEANUP_POLICY);
     if image.remote_store_id().is_none() || !changes.iter().any(is_policy) {
         return Vec::new();
@@ -262,7 +262,7 @@ fn check_default_policy(
     before: &Configs,
     after: &Configs,
 ) -> Result<(), Refusal> {
-    let (image, file) = (view.image, &view.config.file);
+    let (image, file) = (view.image, &view.file());
     let (none, all) = (Configs::new(), image.config_map(&ConfigResource::all_brokers()));
     let compacts = |own: &Configs| {
         let (broker, cluster_default) =

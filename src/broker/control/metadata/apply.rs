@@ -73,6 +73,7 @@ impl MetadataDelta {
                 let id = NodeId(record.broker_id);
                 let was = self.after.brokers.remove(&id);
                 assert!(was.is_some(), "broker {id} unregisters without being registered");
+                self.after.merge_deletion_settings();
                 self.brokers.insert(id);
             }
             Record::BrokerRegistrationChange(record) => self.change_broker(record),
@@ -138,6 +139,7 @@ impl MetadataDelta {
         let id = broker.id;
         self.after.last_broker_epoch = self.after.last_broker_epoch.max(broker.epoch);
         self.after.brokers.insert(id, Arc::new(broker));
+        self.after.merge_deletion_settings();
         self.brokers.insert(id);
     }
 

@@ -22,6 +22,7 @@
 
 mod acls;
 mod apply;
+pub(crate) mod deletion;
 mod delta;
 pub mod features;
 mod first_epochs;

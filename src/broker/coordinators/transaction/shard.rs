@@ -25,6 +25,7 @@ use super::{
     transitions::{self, Blocked, Step, Transition},
 };
 use crate::{
+    control::metadata::MetadataImage,
     coordinators::coordinator::{
         Effects, Failure, Now, Outbox, Record, ReplayError, Shard, Source, Token,
     },
@@ -46,6 +47,8 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct TransactionShard {
     config: Config,
+    /// That of `config`, or a longer one from another node's file.
+    id_expiration_ms: i64,
     coordinator_epoch: LeaderEpoch,
     metrics: Metrics,
     /// Includes the records that are not committed yet.
@@ -99,6 +102,7 @@ impl TransactionShard {
         budgets: &Budgets,
     ) -> Self {
         Self {
+            id_expiration_ms: config.id_expiration_ms,
             config,
             coordinator_epoch,
             metrics,
@@ -260,7 +264,7 @@ impl TransactionShard {
             let is_idle = entry.state != State::Ongoing && !entry.state.is_prepared();
             if is_idle
                 && self.is_clock_trusted
-                && now.wall_ms.saturating_sub(entry.updated_ms) >= self.config.id_expiration_ms
+                && now.wall_ms.saturating_sub(entry.updated_ms) >= self.id_expiration_ms
             {
                 self.entries.remove(id);
                 self.accounts.replace(id, Some(entry), None);
@@ -310,6 +314,12 @@ impl Shard for TransactionShard {
         self.check_clock(now);
         self.timers
             .set(Timer::IdExpiration, now.monotonic + self.config.id_expiration_check_interval);
+    }
+
+    fn metadata_changed(&mut self, image: &Arc<MetadataImage>, _: Now, _: &mut Effects<Self>) {
+        let own_ms = self.config.id_expiration_ms;
+        self.id_expiration_ms =
+            image.longest_retention("transactional.id.expiration.ms", 1, own_ms);
     }
 
     fn set_sender(&mut self, principal: Principal) {

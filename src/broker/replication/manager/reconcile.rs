@@ -488,7 +488,8 @@ impl Partitions {
         configs: &TopicConfigs<'_>,
     ) {
         let has = |kind| delta.configs().keys().any(|resource| resource.kind == kind);
-        let brokers = has(ConfigResourceType::Broker);
+        let brokers = has(ConfigResourceType::Broker)
+            || delta.before().deletion_settings() != delta.after().deletion_settings();
         if !brokers && !has(ConfigResourceType::Topic) {
             return;
         }

@@ -7,7 +7,7 @@ use std::{
 
 use ottla_core::{
     base::HashMap,
-    config::{BrokerConfig, NodeConfig, RemoteTopicConfig, TopicConfig, TopicLayers},
+    config::{BrokerConfig, BrokerLayers, NodeConfig, RemoteTopicConfig, TopicConfig, TopicLayers},
 };
 use parking_lot::Mutex;
 
@@ -58,7 +58,11 @@ impl<'a> TopicConfigs<'a> {
             return known.clone();
         }
         let own = self.image.config_map(&ConfigResource::topic(topic));
-        let resolve = || resolve(self.node, &self.broker, &self.cluster_default, &own);
+        let resolve = || {
+            let file = self.image.effective_file(self.node.node_id, &self.node.settings);
+            let (broker, cluster_default) = (&self.broker, &self.cluster_default);
+            resolve(BrokerLayers { broker, cluster_default, file: &file }, &own)
+        };
         let both =
             if own.is_empty() { self.shared.get_or_init(resolve).clone() } else { resolve() };
         self.by_topic.lock().insert(topic.to_owned(), both.clone());
@@ -74,13 +78,7 @@ impl<'a> TopicConfigs<'a> {
     }
 }
 
-fn resolve(
-    node: &NodeConfig,
-    broker: &BTreeMap<String, String>,
-    cluster_default: &BTreeMap<String, String>,
-    own: &BTreeMap<String, String>,
-) -> Resolved {
-    let broker = node.layers(broker, cluster_default);
+fn resolve(broker: BrokerLayers<'_>, own: &BTreeMap<String, String>) -> Resolved {
     let producer_id_expiration_ms = BrokerConfig::resolve(broker).producer_id_expiration_ms;
     let topic = TopicConfig::resolve(TopicLayers { topic: own, broker });
     let remote = RemoteTopicConfig::resolve(TopicLayers { topic: own, broker });

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use ottla_core::{
     base::TopicId,
     config::{
-        BrokerLayers, BudgetConfig, NodeConfig, RemoteConfig, RemoteTopicConfig, RepairConfig,
-        TopicConfig, TopicLayers,
+        BrokerLayers, BudgetConfig, DeletionSettings, NodeConfig, RemoteConfig, RemoteTopicConfig,
+        RepairConfig, TopicConfig, TopicLayers,
     },
     service::ServiceName,
 };
@@ -75,6 +75,8 @@ pub(super) struct Resolver {
     key_id: u64,
     /// This broker's dynamic overrides, and the cluster's defaults.
     layers: [BTreeMap<String, String>; 2],
+    /// What the other nodes' files contribute.
+    deletion: Option<DeletionSettings>,
     node: Arc<NodeSettings>,
     topics: BTreeMap<TopicId, (Source, Option<Arc<TopicSettings>>)>,
 }
@@ -87,12 +89,17 @@ fn layers(config: &NodeConfig, image: &MetadataImage) -> [BTreeMap<String, Strin
 impl Resolver {
     pub(super) fn new(config: Arc<NodeConfig>, key_id: u64, image: &MetadataImage) -> Self {
         let layers = layers(&config, image);
-        let node = Arc::new(NodeSettings::resolve(config.layers(&layers[0], &layers[1])));
-        Self { config, key_id, layers, node, topics: BTreeMap::new() }
+        let file = image.effective_file(config.node_id, &config.settings);
+        let broker = BrokerLayers { file: &file, ..config.layers(&layers[0], &layers[1]) };
+        let node = Arc::new(NodeSettings::resolve(broker));
+        let deletion = image.deletion_settings().cloned();
+        Self { config, key_id, layers, deletion, node, topics: BTreeMap::new() }
     }
 
     pub(super) fn update(&mut self, image: &MetadataImage) {
-        if layers(&self.config, image) != self.layers {
+        if layers(&self.config, image) != self.layers
+            || image.deletion_settings() != self.deletion.as_ref()
+        {
             *self = Self::new(Arc::clone(&self.config), self.key_id, image);
         }
         self.topics.retain(|id, _| image.topic(*id).is_some());
@@ -131,7 +138,9 @@ impl Resolver {
         source: &Source,
     ) -> Option<TopicSettings> {
         let own = image.config_map(&ConfigResource::topic(&topic.name));
-        let broker = self.config.layers(&self.layers[0], &self.layers[1]);
+        let file = image.effective_file(self.config.node_id, &self.config.settings);
+        let broker =
+            BrokerLayers { file: &file, ..self.config.layers(&self.layers[0], &self.layers[1]) };
         let config = TopicConfig::resolve(TopicLayers { topic: &own, broker });
         let remote = RemoteTopicConfig::resolve(TopicLayers { topic: &own, broker });
         let NodeSettings { remote: node, task_interval_ms, .. } = &*self.node;

@@ -41,8 +41,9 @@ impl GroupShard {
         let (classic, managed) = (self.groups.get(id), self.decided.managed(id));
         let expiry = classic.map_or(Some(Expiry::SinceCommit), Group::expiry);
         let Some(expiry) = expiry else { return (vec![], false) };
+        let own_ms = i64::try_from(self.config.offsets_retention.as_millis()).unwrap_or(i64::MAX);
         let retention_ms =
-            i64::try_from(self.config.offsets_retention.as_millis()).unwrap_or(i64::MAX);
+            self.topics.image.longest_retention("offsets.retention.minutes", 60_000, own_ms);
         let (mut expired, mut all) = (vec![], true);
         for (topic, partitions) in topics {
             let is_subscribed = classic.is_some_and(|group| group.is_subscribed_to(topic))

@@ -15,7 +15,7 @@ use std::{
 use futures::future::BoxFuture;
 use ottla_core::{
     base::{NodeId, TopicPartition},
-    config::{NodeConfig, Scope, TopicLayers, definition},
+    config::{BrokerLayers, NodeConfig, Scope, TopicLayers, definition},
     link::{
         AdminHandler, Change, ChangeError, LinkHost, Links, LocalTopic, MirrorLog, SealedSecrets,
         SecretError, Secrets,
@@ -213,8 +213,10 @@ impl LinkHost for NodeLinks {
         let image = self.published.image();
         let broker = image.config_map(&ConfigResource::broker(self.config.node_id));
         let cluster_default = image.config_map(&ConfigResource::all_brokers());
-        let layers =
-            TopicLayers { topic: &(), broker: self.config.layers(&broker, &cluster_default) };
+        let file = image.effective_file(self.config.node_id, &self.config.settings);
+        let broker =
+            BrokerLayers { broker: &broker, cluster_default: &cluster_default, file: &file };
+        let layers = TopicLayers { topic: &(), broker };
         Some(layers.find(key.name).value?.to_property())
     }
 
