@@ -102,7 +102,8 @@ async fn operators_see_and_check_a_controller_through_a_broker() {
         let is_wrong = |check: &String| ["addresses", "nodes", "upgrade"].contains(&check.as_str());
         assert!(!checks.iter().any(is_wrong), "{report:#}");
     }
-    assert!(report.to_string().contains("num.partitions is 7 on the brokers"), "{report:#}");
+    let difference = "num.partitions is 1 on node 1; 7 on node 2, node 3";
+    assert!(report.to_string().contains(difference), "{report:#}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

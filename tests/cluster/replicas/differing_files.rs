@@ -52,6 +52,8 @@ async fn the_longest_retention_applies_until_its_node_has_another_file() {
     second.shared_client.create_topic(&topic, false).await.unwrap();
     applies(&first, 168 * HOUR_MS).await;
     applies(&second, 168 * HOUR_MS).await;
+    let finding = "log.retention.ms is 3600000 on node 1; 604800000 on node 2";
+    first.command("doctor --only settings").await.assert(4, finding);
 
     second.stop().await;
     let is_fenced = || first.node.context().image().broker(NodeId(2))?.fenced.then_some(());

@@ -115,7 +115,7 @@ faults! {
     ListenerUnencrypted: Settings, Warning;
     AccessUnrestricted: Settings, Warning;
     OperatorApiUnencrypted: Settings, Warning;
-    GroupsClaimDiffers: Settings, Warning;
+    SettingDiffers: Settings, Warning;
     TemporaryDirectory: Settings, Warning;
     ReplicationFactorLow: Settings, Warning;
     MinIsrLow: Settings, Warning;
@@ -123,9 +123,7 @@ faults! {
     UncleanElectionEnabled: Settings, Warning;
     UnflushedSingleReplica: Settings, Warning;
     StateTopicUnsafe: Settings, Warning;
-    ControllerSettingDiffers: Settings, Warning;
     LeaderZoneUnknown: Settings, Warning;
-    LeaderZonesDiffer: Settings, Warning;
     LeadersOutsideZones: Settings, Warning;
     MixedReleases: Upgrade, Warning;
     UpgradeNotFinalized: Upgrade, Warning;

@@ -22,16 +22,6 @@ pub(super) fn check(facts: &Facts, out: &mut Diagnosis) {
     let racks: Racks<'_> = facts.brokers().map(|node| (node.id, node.rack.as_deref())).collect();
     let settings = facts.nodes.iter().filter_map(|node| node.settings.as_ref().ok());
     let defaults: BTreeSet<_> = settings.map(zones_in).collect();
-    if defaults.len() > 1 {
-        out.report(
-            Fault::LeaderZonesDiffer,
-            "cluster",
-            format!(
-                "the nodes differ in {LEADER_ZONES}, so leaders move when the controller changes"
-            ),
-            format!("run 'ottla config set --brokers {LEADER_ZONES}=ZONE'"),
-        );
-    }
     for zones in &defaults {
         unknown("cluster", "--brokers", zones, &racks, out);
     }

@@ -9,6 +9,7 @@ mod cluster;
 mod controllers;
 mod damage;
 mod diagnosis;
+mod differences;
 mod facts;
 mod gather;
 mod hosts;

@@ -3,14 +3,10 @@
 //! A setting is judged in its context: plaintext is fine on loopback, and so is one replica on a
 //! single node.
 
-use std::{collections::BTreeMap, net::IpAddr, path::Path};
+use std::{net::IpAddr, path::Path};
 
 use ottla_client::inspect::Settings;
-use ottla_core::{
-    base::error_text::GROUPS_CLAIM,
-    config::{BrokerLayers, ListenerSet, SecurityProtocol},
-    security::Mechanism,
-};
+use ottla_core::config::{BrokerLayers, ListenerSet, SecurityProtocol};
 
 use super::{
     cluster::{adding, topics},
@@ -72,42 +68,9 @@ pub(super) fn check(facts: &Facts, out: &mut Diagnosis) {
     for topic in topics(Check::Settings, facts, out) {
         durability(facts, topic, is_redundant, out);
     }
-    groups_claims(facts, out);
+    super::differences::check(facts, out);
     super::leader_zones::check(facts, out);
     super::state_topics::check(facts, out);
-    super::controllers::check(facts, out);
-}
-
-/// Compares the listeners with OAUTHBEARER. A client can choose the one that misses its group's DENY.
-fn groups_claims(facts: &Facts, out: &mut Diagnosis) {
-    let (oauth, mut claims) = (Mechanism::OAuthBearer, BTreeMap::<String, Vec<String>>::new());
-    for node in &facts.nodes {
-        let Ok(settings) = &node.settings else { continue };
-        let layers = BrokerLayers { file: settings, broker: &(), cluster_default: &() };
-        for listener in ListenerSet::resolve(layers).unwrap_or_default().listeners {
-            let common = layers.listener_properties(&listener.name, None);
-            let mut mechanisms = common.list("sasl.enabled.mechanisms").into_iter();
-            if listener.protocol.has_sasl() && mechanisms.any(|it| it.parse().ok() == Some(oauth)) {
-                let own = layers.listener_properties(&listener.name, Some(oauth));
-                let claim = own.get(GROUPS_CLAIM).unwrap_or("unset").to_owned();
-                let place = format!("{} of {}", listener.name, node.object());
-                claims.entry(claim).or_default().push(place);
-            }
-        }
-    }
-    if claims.len() > 1 {
-        let parts = claims.iter().map(|(claim, places)| format!("{claim} on {}", some_of(places)));
-        out.report(
-            Fault::GroupsClaimDiffers,
-            "cluster",
-            format!(
-                "the OAUTHBEARER listeners differ in {GROUPS_CLAIM}, so a group's DENY does not \
-                 apply on all of them: {}",
-                Vec::from_iter(parts).join("; ")
-            ),
-            format!("give {GROUPS_CLAIM} the same value on every node and listener"),
-        );
-    }
 }
 
 fn is_temporary(path: &str) -> bool {

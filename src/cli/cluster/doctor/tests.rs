@@ -132,6 +132,12 @@ impl Facts {
         self.nodes[1].settings.as_mut().unwrap().extend(settings(&[(key, value)]));
     }
 
+    fn set_everywhere(&mut self, key: &str, value: &str) {
+        for node in &mut self.nodes {
+            node.settings.as_mut().unwrap().extend(settings(&[(key, value)]));
+        }
+    }
+
     fn set_clock(&mut self, index: usize, offset_ms: i64, error_ms: u64) {
         self.nodes[index].clock = Ok(ClockSample { offset_ms, error_ms });
     }
@@ -288,7 +294,7 @@ const CASES: &[Case] = &[
             node.settings.as_mut().unwrap().extend(settings(&[("ottla.leader.zones", "x")]));
         }
     }),
-    (LeaderZonesDiffer, "cluster", "controller changes", |f| {
+    (SettingDiffers, "cluster", "zones is empty on node 1, node 3; z1 on node 2", |f| {
         f.give_each_node_a_zone();
         f.set("ottla.leader.zones", "z1");
         f.nodes[0].settings.as_mut().unwrap().extend(settings(&[("ottla.leader.zones", "")]));
@@ -412,14 +418,17 @@ const CASES: &[Case] = &[
         f.keep_one_replica();
         f.set_for_topic("flush.messages", "9223372036854775807");
     }),
-    (GroupsClaimDiffers, "cluster", "/groups on A of node 2; unset on B of node 2", |f| {
+    (SettingDiffers, "cluster", "/groups on A of node 2; unset on B of node 2", |f| {
         f.set("listeners", "A://127.0.0.1:1,B://127.0.0.1:2");
         f.set("advertised.listeners", "A://127.0.0.1:1,B://127.0.0.1:2");
         f.set("listener.security.protocol.map", "A:SASL_SSL,B:SASL_SSL");
-        f.set("sasl.enabled.mechanisms", "OAUTHBEARER");
+        f.set("listener.name.a.sasl.enabled.mechanisms", "OAUTHBEARER");
+        f.set("listener.name.b.sasl.enabled.mechanisms", "OAUTHBEARER");
         f.set("listener.name.a.oauthbearer.ottla.sasl.oauthbearer.groups.claim", "/groups");
     }),
-    (ControllerSettingDiffers, "node 2", "default.replication.factor", |f| {
+    (SettingDiffers, "cluster", "log.retention.ms is 3600000 on node 2", |f| f.set("log.retention.hours", "1")),
+    (SettingDiffers, "cluster", "required on node 2", |f| f.set("listener.name.sasl_ssl.ssl.client.auth", "required")),
+    (SettingDiffers, "cluster", "default.replication.factor is 2 on node 2", |f| {
         f.nodes[1].roles = ProcessRoles::ControllerOnly;
         f.set("default.replication.factor", "2");
     }),
@@ -446,7 +455,9 @@ const CASES: &[Case] = &[
 fn each_planted_fault_causes_exactly_its_finding() {
     assert_healthy(&after(|_| {}));
     for (id, object, part, plant) in CASES.iter().chain(tiering::CASES) {
-        let Diagnosis { findings, .. } = after(*plant);
+        let Diagnosis { mut findings, .. } = after(*plant);
+        // A setting that is planted on one node also differs from the others.
+        findings.retain(|finding| finding.id != SettingDiffers || *id == SettingDiffers);
         let [finding] = &findings[..] else { panic!("{id:?} {part}: {findings:#?}") };
         assert_eq!((finding.id, finding.object.as_str()), (*id, *object));
         assert!(finding.cause.contains(part) || finding.next.contains(part), "{finding:#?}");
@@ -497,8 +508,22 @@ fn a_single_node_on_loopback_needs_no_redundancy_or_security() {
 }
 
 #[test]
+fn nodes_may_differ_in_keys_of_their_host_in_units_and_in_keys_that_they_do_not_read() {
+    assert_healthy(&after(|facts| {
+        facts.set("log.dirs", "/data");
+        facts.set("ssl.keystore.location", "/etc/ottla/2.pem");
+        facts.set("log.retention.minutes", "10080");
+        facts.set("ottla.registry.tls.enable", "true");
+    }));
+    assert_healthy(&after(|facts| {
+        facts.nodes[1].roles = ProcessRoles::ControllerOnly;
+        facts.set("log.retention.hours", "1");
+    }));
+}
+
+#[test]
 fn a_voter_target_above_the_number_of_nodes_is_an_upper_limit() {
-    assert_healthy(&after(|facts| facts.set("ottla.quorum.voters.target", "5")));
+    assert_healthy(&after(|facts| facts.set_everywhere("ottla.quorum.voters.target", "5")));
 }
 
 #[test]
@@ -506,7 +531,7 @@ fn a_voter_target_that_the_racks_do_not_allow_is_an_upper_limit() {
     assert_healthy(&after(|facts| {
         facts.nodes.extend([node(4), node(5)]);
         facts.set_racks("abcaa");
-        facts.set("ottla.quorum.voters.target", "5");
+        facts.set_everywhere("ottla.quorum.voters.target", "5");
     }));
 }
 
