@@ -35,6 +35,8 @@ pub struct LogConfig {
     pub min_cleanable_dirty_ratio: f64,
     /// `producer.id.expiration.ms`
     pub producer_id_expiration_ms: i64,
+    /// Whether the metadata level lets the log store when its records arrived.
+    pub tracks_arrivals: bool,
 }
 
 impl Default for LogConfig {
@@ -56,6 +58,7 @@ impl Default for LogConfig {
             delete_retention_ms: DAY_MS,
             min_cleanable_dirty_ratio: 0.5,
             producer_id_expiration_ms: DAY_MS,
+            tracks_arrivals: false,
         }
     }
 }

@@ -12,6 +12,7 @@
 //! Invariants: a visible batch never changes. Records below [`Log::flushed_offset`] survive a power
 //! cut, in their segment or in the directory's `journal`. A directory that failed stays offline.
 
+mod arrivals;
 mod cleanup;
 mod config;
 pub(crate) mod directory;
@@ -38,6 +39,7 @@ use parking_lot::RwLock;
 #[cfg(test)]
 use tests::rw_lock::RwLock;
 
+pub(crate) use arrivals::Arrivals;
 pub use checkpoint::MetaProperties;
 pub(crate) use cleanup::compact::CompactionPause;
 pub(crate) use cleanup::compact::{Compact, Dirtiness};

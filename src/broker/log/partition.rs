@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 
 use super::{
     RwLock,
+    arrivals::ArrivalTracker,
     config::LogConfig,
     epochs::{EpochStart, Epochs},
     error::LogError,
@@ -90,6 +91,7 @@ pub(super) struct State {
     pub(super) recovery_point: Offset,
     pub(super) durable: Durable,
     pub(super) epochs: Epochs,
+    pub(super) arrivals: ArrivalTracker,
     pub(super) producers: Producers,
     pub(super) undo: Undo,
     pub(super) mirror: MirrorEpochs,

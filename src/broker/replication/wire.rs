@@ -20,6 +20,8 @@
 //!           Ask         11  budget u8
 //!           History     12  session u64, the log's state at its local start up to the end of the
 //!                           frame
+//!           Arrivals    13  session u64, count u32, (start i64, end i64, time i64) for each span;
+//!                           only from metadata level 7
 //! ```
 //!
 //! Batches are slices: of the buffer that a produce request came in when a frame is sent, of the
@@ -34,7 +36,7 @@ use super::{
     Budget,
     subscription::{Answer, Progress, Refusal, Session, Subscribe},
 };
-use crate::log::History;
+use crate::log::{Arrivals, History};
 
 /// The version that this release speaks.
 pub const VERSION: u8 = 1;
@@ -60,6 +62,7 @@ const PUSH: u8 = 9;
 const CLOSE: u8 = 10;
 const ASK: u8 = 11;
 const HISTORY: u8 = 12;
+const ARRIVALS: u8 = 13;
 
 const ACKNOWLEDGED_BYTES: usize = 16;
 
@@ -160,6 +163,33 @@ impl HistoryReply {
         let session = frame.session()?;
         let history = History::decode(&frame.rest()).or(Err(WireError::Length(HISTORY)))?;
         Ok(Some(Self(session, history)))
+    }
+}
+
+/// When the leader's records arrived. It follows [`Answer::Agreed`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ArrivalsReply(pub(crate) Session, pub(crate) Arrivals);
+
+impl ArrivalsReply {
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut frame = vec![ARRIVALS];
+        frame.put_u64(self.0.0);
+        self.1.encode(&mut frame);
+        frame.into()
+    }
+
+    /// Reads a leader's frame. Returns `None` if it is of another kind, for [`Reply::decode`].
+    pub(crate) fn decode(frame: &Bytes) -> Result<Option<Self>, WireError> {
+        if frame.first() != Some(&ARRIVALS) {
+            return Ok(None);
+        }
+        let mut frame = Frame::new(frame.clone())?;
+        let (session, body) = (frame.session()?, frame.rest());
+        let mut rest = &body[..];
+        match Arrivals::decode(&mut rest) {
+            Some(arrivals) if rest.is_empty() => Ok(Some(Self(session, arrivals))),
+            _ => Err(WireError::Length(ARRIVALS)),
+        }
     }
 }
 
@@ -631,6 +661,17 @@ mod tests {
         assert_eq!(LogStarts::decode(&frame), Ok(Some(LogStarts(pairs.clone()))));
         assert_eq!(LogStarts::decode(&frame.slice(..9)), Err(WireError::Length(LOG_STARTS)));
         assert_eq!(LogStarts::decode(&Request::Acknowledge(pairs).encode()), Ok(None));
+    }
+
+    #[test]
+    fn arrivals_are_a_frame_of_their_own() {
+        let reply = ArrivalsReply(Session(1), Arrivals::at(Offset(2)..Offset(5), 7));
+        let frame = reply.encode();
+        assert_eq!(ArrivalsReply::decode(&frame), Ok(Some(reply)));
+        let longer = joined(&[frame.clone(), Bytes::from_static(b"x")]);
+        for wrong in [frame.slice(..frame.len() - 1), longer] {
+            assert_eq!(ArrivalsReply::decode(&wrong), Err(WireError::Length(ARRIVALS)));
+        }
     }
 
     #[test]

@@ -152,7 +152,7 @@ async fn each_way_to_delete_frees_space_before_the_next_retention_check() {
     for command in [
         "topic delete-records t --all-records --execute",
         "config set --topic t retention.bytes=5000000",
-        "config set --topic t retention.bytes=-1 retention.ms=1000",
+        "config set --topic t retention.bytes=-1 retention.ms=1",
     ] {
         fill(&node, "t").await;
         node.command(command).await.assert(0, "");

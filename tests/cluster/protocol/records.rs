@@ -108,16 +108,19 @@ async fn retention_and_lookups_use_the_records_timestamps_not_the_headers() {
     let node = serve().await;
     node.create_topic_with("t", &[("retention.ms", "3600000")]).await;
     let now_ms = SystemClock.wall_ms();
-    let times = [now_ms - 2 * HOUR_MS, now_ms, now_ms - 2 * HOUR_MS + 1_000];
+    // Later than the batch's arrival, which would otherwise keep it too.
+    let newest_ms = now_ms + HOUR_MS / 2;
+    let times = [now_ms - 2 * HOUR_MS, newest_ms, now_ms - 2 * HOUR_MS + 1_000];
     let batch = forged(&timed(&times), |header| header.max_timestamp_ms = times[2]);
     assert_eq!(produce(&node, "t", batch).await.error_code, 0);
 
     let context = node.node.context();
     let topic = context.image().topic_by_name("t").unwrap().id;
     let id = TopicPartition { topic, partition: PartitionIndex(0) };
-    assert_eq!(context.partitions.lookup(id).unwrap().apply_retention(now_ms).unwrap(), 0);
+    let replica = context.partitions.lookup(id).unwrap();
+    assert_eq!(replica.apply_retention(newest_ms + HOUR_MS).unwrap(), 0);
     assert_eq!(node.consume("t").await.len(), 3);
-    assert_eq!(lookup(&node, "t", now_ms - 60_000).await, (1, now_ms));
+    assert_eq!(lookup(&node, "t", now_ms - 60_000).await, (1, newest_ms));
     node.stop().await;
 }
 

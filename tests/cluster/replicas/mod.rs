@@ -12,6 +12,7 @@ pub(crate) mod reassign;
 pub(crate) mod repair;
 pub(crate) mod replication;
 mod replication_factor;
+mod retention;
 pub(crate) mod throttle;
 pub(crate) mod unclean_election;
 pub(crate) mod zone_traffic;

@@ -71,6 +71,27 @@ async fn evicted_records_survive_a_restart_and_are_purged_with_their_topic() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn backfilled_records_expire_from_the_store_by_their_arrival() {
+    let (machine, (_store, url)) = (Machine::default(), reads::new_store());
+    let settings = reads::eager(&url, &[]);
+    let node = TestCluster::standalone(&machine, &settings).await;
+    node.create_topic_with("t", &[("remote.storage.enable", "true"), ("local.retention.ms", "1")])
+        .await;
+    produce_and_evict(&node, 0..5).await;
+    node.stop().await;
+
+    // The new leader has only the manifest's times for the evicted records.
+    let node = TestCluster::standalone(&machine, &settings).await;
+    produce_and_evict(&node, 5..10).await;
+    assert_eq!(log(&node).log_start_offset(), Offset(0));
+    assert_eq!(node.consume("t").await.len(), 10);
+    node.set(ottla_client::Resource::Topic("t".into()), "retention.ms", "1").await;
+    eventually("the records expire", || (log(&node).log_start_offset().0 == 10).then_some(()))
+        .await;
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_offsets_topic_cannot_be_tiered() {
     let (node, _store) = reads::tiered().await;
     node.shared_client.committed("group", None).await.unwrap();

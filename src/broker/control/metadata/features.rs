@@ -148,6 +148,11 @@ impl MetadataImage {
         self.feature(GROUP_VERSION).unwrap_or(0) >= 1
     }
 
+    /// Whether logs store and replicate when their records arrived.
+    pub(crate) fn tracks_arrivals(&self) -> bool {
+        self.metadata_version() >= 7
+    }
+
     pub(crate) fn supports_share_groups(&self) -> bool {
         self.feature(SHARE_VERSION).unwrap_or(0) >= 1
     }

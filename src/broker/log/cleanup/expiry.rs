@@ -1,7 +1,7 @@
 //! Confirms from the records themselves that a segment has expired.
 //!
-//! Retention goes by the maximum timestamps in batch headers. Earlier releases stored a header that
-//! understated it, so a segment that predates this process is read once before it expires. That
+//! Retention takes a segment's newest timestamp from its batch headers. Earlier releases stored headers
+//! that understated it, so a segment that predates this process is read once before it expires. That
 //! read is skipped in the usual case, in which the file was last written before the retention
 //! period: its records cannot be newer than that.
 
@@ -57,14 +57,16 @@ impl Log {
         if retention_ms < 0 {
             return Ok(());
         }
-        let inherited: Vec<Arc<Segment>> = {
+        let inherited: Vec<(Arc<Segment>, Offset)> = {
             let state = self.state.read();
             let end = self.end_at_open.min(until);
-            state.segments.iter().take_while(|segment| segment.base < end).cloned().collect()
+            let spans = state.spans().take_while(|(segment, _)| segment.base < end);
+            spans.map(|(segment, next)| (Arc::clone(segment), next)).collect()
         };
         let cutoff_ms = now_ms.saturating_sub(retention_ms);
-        for segment in inherited {
-            let is_expired = || segment.age_ms(now_ms).is_some_and(|ms| ms > retention_ms);
+        for (segment, end) in inherited {
+            let retained_ms = || self.state.read().retained_ms(&segment, end, now_ms);
+            let is_expired = || retained_ms().is_some_and(|ms| ms > retention_ms);
             if is_expired() && !segment.is_age_confirmed() {
                 match self.newest_record_ms(&segment, cutoff_ms) {
                     // A timestamp in the future must not keep the segment indefinitely.

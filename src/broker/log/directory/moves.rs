@@ -145,6 +145,7 @@ impl Log {
         state.producers = source.producers.clone();
         state.undo = Undo::new(source.log_end_offset);
         state.epochs = source.epochs.clone();
+        state.arrivals = source.arrivals.for_copy(source.log_end_offset);
         state.lost_tail = source.lost_tail;
         self.epochs_dirty.store(true, Ordering::Release);
     }

@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use self::files::Files;
 use super::{
     RwLock,
+    arrivals::ArrivalTracker,
     checkpoint::LEADER_EPOCHS,
     config::LogConfig,
     epochs::Epochs,
@@ -388,6 +389,7 @@ impl<'a> Opening<'a> {
             recovery_point: end,
             epochs: std::mem::take(&mut self.epochs),
             producers: Producers::default(),
+            arrivals: ArrivalTracker::recover(&self.files.manifest, self.config, end, self.now_ms),
             undo: Undo::new(end),
             mirror: self.files.manifest.mirror,
             lost_tail: self.lost_tail.or(self.files.manifest.lost_tail),

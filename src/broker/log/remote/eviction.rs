@@ -45,6 +45,8 @@ pub(crate) struct LocalSegment {
     pub(crate) newest_ms: Option<i64>,
     /// The same, but no later than its last append, as far as this process knows that.
     pub(crate) written_ms: Option<i64>,
+    /// The time from which `retention.ms` counts: `newest_ms`, or its arrival if that is later.
+    pub(crate) retention_start_ms: Option<i64>,
     pub(crate) is_damaged: bool,
 }
 
@@ -125,11 +127,13 @@ impl Log {
         let state = self.state.read();
         let segments = state.spans().map(|(segment, end)| {
             let newest_ms = segment.age_ms(now_ms).map(|age_ms| now_ms.saturating_sub(age_ms));
+            let retained_ms = state.retained_ms(segment, end, now_ms);
             LocalSegment {
                 offsets: segment.base..end,
                 size_bytes: segment.size_bytes().into(),
                 newest_ms,
                 written_ms: newest_ms.map(|newest_ms| segment.written_ms(newest_ms, now_ms)),
+                retention_start_ms: retained_ms.map(|ms| now_ms.saturating_sub(ms)),
                 is_damaged: segment.damage().is_some(),
             }
         });

@@ -80,6 +80,8 @@ pub(crate) struct Exported {
     /// The largest timestamp for retention, or -1. It exceeds those in the headers if an earlier
     /// release stored a header that understates its records.
     pub(crate) newest_ms: i64,
+    /// The time by which its records had arrived, if the log knows it.
+    pub(crate) arrived_ms: Option<i64>,
     /// The aborted transactions that overlap the range, including those with later markers.
     pub(crate) aborted: Vec<AbortedTxn>,
     /// The producer state at the range's end, in the format of a snapshot file.
@@ -160,7 +162,9 @@ impl Log {
         let has_transactions = run.headers.iter().any(Header::is_transactional);
         let aborted = self.find_aborted(offsets.clone(), has_transactions)?;
         let last_epoch = self.state.read().epochs.of(run.end.plus(-1)).unwrap_or(LeaderEpoch::NONE);
+        let arrived_ms = self.state.read().arrivals.known.latest_ms(offsets.clone());
         Ok(Exported {
+            arrived_ms,
             newest_ms: self.newest_ms(&run, now_ms),
             batches: run.batches,
             aborted,

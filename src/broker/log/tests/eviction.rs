@@ -132,6 +132,7 @@ fn evicted_offsets_are_neither_deleted_nor_readable() {
         size_bytes: 4 * size,
         newest_ms: Some(NOW_MS),
         written_ms: Some(NOW_MS),
+        retention_start_ms: Some(NOW_MS),
         is_damaged: false,
     };
     assert_eq!(log.local_segments(NOW_MS + 9)[0], first);

@@ -1,5 +1,6 @@
 //! What a user of the log relies on, over the simulated directory.
 
+mod arrivals;
 mod buffering;
 mod compaction;
 pub(super) mod conversion;

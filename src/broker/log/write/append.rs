@@ -188,7 +188,7 @@ impl Appender<'_> {
             self.count_replicated(size);
         }
         self.write_active(&segment, &mut parts.map(IoSlice::new).collect::<Vec<_>>(), size)?;
-        Ok(self.publish(config, &segment, headers, staged)?)
+        Ok(self.publish(config, &segment, headers, staged, how)?)
     }
 
     fn parse(&self, batches: &[Bytes]) -> Result<Vec<Header>, AppendError> {
@@ -278,6 +278,7 @@ impl Appender<'_> {
         segment: &Segment,
         headers: &[Header],
         staged: Staged,
+        how: Append,
     ) -> Result<(), LogError> {
         if headers.iter().any(Header::is_control) && !self.state.read().producers.is_known() {
             segment.forget_aborts();
@@ -305,6 +306,7 @@ impl Appender<'_> {
             }
             state.active_bytes = segment.size_bytes();
             let end = state.log_end_offset;
+            state.arrivals.handle_append(config, start..end, start == segment.base, how);
             let count = state.producers.len();
             state.producers.commit(staged, |former| state.undo.push(start..end, former));
             if state.producers.len() != count {

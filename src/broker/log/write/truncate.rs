@@ -353,6 +353,7 @@ impl Log {
         by_time: bool,
         high_watermark: Offset,
     ) -> Result<usize, LogError> {
+        self.maintain_arrivals(now_ms, by_time)?;
         if by_time {
             self.confirm_expiry(now_ms, high_watermark)?;
         }
@@ -435,7 +436,7 @@ impl Log {
             let size = i64::from(segment.size_bytes());
             let too_old = config.retention_ms >= 0
                 && now_ms
-                    .and_then(|now_ms| segment.age_ms(now_ms))
+                    .and_then(|now_ms| state.retained_ms(segment, end, now_ms))
                     .is_some_and(|age_ms| age_ms > config.retention_ms);
             let too_much = excess >= size;
             if end > high_watermark || end == segment.base || !(too_old || too_much) {

@@ -488,9 +488,11 @@ impl Partitions {
         configs: &TopicConfigs<'_>,
     ) {
         let has = |kind| delta.configs().keys().any(|resource| resource.kind == kind);
-        let brokers = has(ConfigResourceType::Broker)
-            || delta.before().deletion_settings() != delta.after().deletion_settings();
-        if !brokers && !has(ConfigResourceType::Topic) {
+        let brokers = has(ConfigResourceType::Broker);
+        let all = brokers
+            || delta.before().deletion_settings() != image.deletion_settings()
+            || delta.before().tracks_arrivals() != image.tracks_arrivals();
+        if !all && !has(ConfigResourceType::Topic) {
             return;
         }
         let topics = delta.configs().keys().filter(|one| one.kind == ConfigResourceType::Topic);
@@ -499,7 +501,7 @@ impl Partitions {
         if brokers {
             self.shared.throttles.set(configs.rates());
         }
-        let is_changed = |id: &TopicPartition| brokers || topics.contains(&id.topic);
+        let is_changed = |id: &TopicPartition| all || topics.contains(&id.topic);
         for one in self.moves().iter().filter(|one| is_changed(&one.partition().id())) {
             one.future().set_config(configs.log(one.partition().topic()));
         }

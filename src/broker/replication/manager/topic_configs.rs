@@ -61,7 +61,7 @@ impl<'a> TopicConfigs<'a> {
         let resolve = || {
             let file = self.image.effective_file(self.node.node_id, &self.node.settings);
             let (broker, cluster_default) = (&self.broker, &self.cluster_default);
-            resolve(BrokerLayers { broker, cluster_default, file: &file }, &own)
+            resolve(self.image, BrokerLayers { broker, cluster_default, file: &file }, &own)
         };
         let both =
             if own.is_empty() { self.shared.get_or_init(resolve).clone() } else { resolve() };
@@ -78,7 +78,11 @@ impl<'a> TopicConfigs<'a> {
     }
 }
 
-fn resolve(broker: BrokerLayers<'_>, own: &BTreeMap<String, String>) -> Resolved {
+fn resolve(
+    image: &MetadataImage,
+    broker: BrokerLayers<'_>,
+    own: &BTreeMap<String, String>,
+) -> Resolved {
     let producer_id_expiration_ms = BrokerConfig::resolve(broker).producer_id_expiration_ms;
     let topic = TopicConfig::resolve(TopicLayers { topic: own, broker });
     let remote = RemoteTopicConfig::resolve(TopicLayers { topic: own, broker });
@@ -100,6 +104,7 @@ fn resolve(broker: BrokerLayers<'_>, own: &BTreeMap<String, String>) -> Resolved
         delete_retention_ms: topic.delete_retention_ms,
         min_cleanable_dirty_ratio: topic.min_cleanable_dirty_ratio,
         producer_id_expiration_ms: i64::from(producer_id_expiration_ms),
+        tracks_arrivals: image.tracks_arrivals(),
     };
     (Arc::new(topic), Arc::new(log))
 }

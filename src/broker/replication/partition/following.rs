@@ -9,7 +9,7 @@ use tracing::{error, info, warn};
 
 use super::{Assignment, Inner, Partition, rebuild, role::Role, standing::Conflict};
 use crate::{
-    log::{Append, AppendError, History, Log, LogError, Origin},
+    log::{Append, AppendError, Arrivals, History, Log, LogError, Origin},
     peers::transport::StreamClass,
     replication::{
         Bug,
@@ -82,6 +82,10 @@ impl Partition {
                 && following.core.session() == Some(session)
             {
                 following.redirect(Some(refusal));
+            }
+            if answer == Answer::Agreed && following.core.session() == Some(session) {
+                // This leader may have other records at those offsets. Its own times follow.
+                self.log().expect_arrivals(Arrivals::default());
             }
             following.core.handle_answer(session, answer, &*self.log(), now_ms);
         }

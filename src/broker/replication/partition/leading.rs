@@ -311,6 +311,7 @@ impl Partition {
             answer => stream.answer(session, answer),
         }
         if answer == Answer::Agreed {
+            self.send_arrivals(stream, session);
             let subscriber = Subscriber {
                 session,
                 stream: Arc::clone(stream),

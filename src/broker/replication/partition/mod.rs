@@ -11,6 +11,7 @@
 //!   because a fetch session reads only the partitions that have notified it.
 
 mod append;
+mod arrivals;
 mod deletion;
 #[cfg(test)]
 mod deletion_tests;

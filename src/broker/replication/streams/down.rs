@@ -60,7 +60,7 @@ pub(in crate::replication) struct Downstream {
 struct Outbox {
     sessions: HashMap<Session, Arc<Partition>>,
     replies: VecDeque<Reply>,
-    /// Encoded history frames.
+    /// Encoded frames with a history or with arrival times.
     histories: VecDeque<Bytes>,
     ready: SendQueue,
     later: VecDeque<Session>,
@@ -157,7 +157,8 @@ impl Downstream {
         self.wake.notify_one();
     }
 
-    /// Responds to a subscription with an encoded history frame.
+    /// Sends an encoded frame with a history or with arrival times, after the queued responses and
+    /// before any push.
     pub(in crate::replication) fn send_history(&self, frame: Bytes) {
         self.outbox.lock().histories.push_back(frame);
         self.wake.notify_one();
@@ -292,7 +293,7 @@ impl Downstream {
                 }
             }
             let outbox = self.outbox.lock();
-            if outbox.replies.len() + outbox.histories.len() > REPLIES_MAX {
+            if outbox.replies.len().max(outbox.histories.len()) > REPLIES_MAX {
                 return Err(StreamEnd::Unread);
             }
         }

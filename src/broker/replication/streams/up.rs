@@ -27,7 +27,7 @@ use crate::{
         Budget, Partition, Partitions,
         subscription::{Answer, Session, Subscribe},
         throttle::{Side, Throttles, until},
-        wire::{Acknowledged, HistoryReply, LogStarts, Reply, Request},
+        wire::{Acknowledged, ArrivalsReply, HistoryReply, LogStarts, Reply, Request},
     },
 };
 
@@ -273,6 +273,12 @@ impl Upstream {
                 let over = self.state.lock().sessions.remove(&session);
                 if let Some(partition) = over {
                     partition.handle_history(session, history);
+                }
+                continue;
+            }
+            if let Some(reply) = ArrivalsReply::decode(&frame)? {
+                if let Some(partition) = self.partition(reply.0) {
+                    partition.handle_arrivals(reply);
                 }
                 continue;
             }

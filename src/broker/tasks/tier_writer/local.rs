@@ -216,6 +216,7 @@ pub(super) fn spans(log: &Log, now: Now) -> Vec<Span> {
             bytes: segment.size_bytes,
             newest_ms: segment.newest_ms.unwrap_or(now.wall_ms),
             written_ms: segment.written_ms.unwrap_or(now.wall_ms),
+            retention_start_ms: segment.retention_start_ms.unwrap_or(now.wall_ms),
             is_active: index + 1 == segments.len(),
             is_damaged: segment.is_damaged,
         })

@@ -482,6 +482,7 @@ pub(super) fn read_chunk(
     let exported = partition.export(epoch, request, cursor)?.ok_or(Failure::Outdated)?;
     let mut builder = ChunkBuilder::new(partition.id(), exported.offsets.start);
     builder.push(exported.batches)?;
+    builder.set_arrival(exported.arrived_ms);
     if request.is_copy {
         builder.encrypt(key);
     }

@@ -36,8 +36,8 @@ use crate::{
     control::metadata::{ConfigResource, MetadataImage, Topic, restore::OnDamage},
     coordinators::coordinator::Record,
     log::{
-        AbortedTxn, Append, AppendError, EpochStart, History, Log, MirrorEpochs, Origin, Writer,
-        checkpoint_log_starts,
+        AbortedTxn, Append, AppendError, Arrivals, EpochStart, History, Log, MirrorEpochs, Origin,
+        Writer, checkpoint_log_starts,
     },
     tiering::{
         bucket::{Bucket, Condition, put_and_confirm},
@@ -177,7 +177,14 @@ impl<R: Replica> Installation<'_, R> {
             corrections: records,
             timestamp_ms,
         };
-        self.change(move |log| closing.apply(log, how)).await
+        let close = move |log: &Arc<Log>| {
+            // The markers must not restart the retention of the last segment.
+            log.expect_arrivals(Arrivals::at(Offset::ZERO..Offset(i64::MAX), timestamp_ms));
+            let closed = closing.apply(log, how);
+            log.expect_arrivals(Arrivals::default());
+            closed
+        };
+        self.change(close).await
     }
 
     /// If the log lacks records, also adds a copy's tail to its manifest, for [`Self::run`].
@@ -359,8 +366,11 @@ impl<R: Replica> Installation<'_, R> {
             let offsets = first.start_offset..run[count - 1].end_offset;
             let Some(bytes) = self.tolerate(offsets, bytes)? else { continue };
             let (wanted, mut moved) = (wanted.clone(), corrections.take());
-            let job =
-                move |log: &Arc<Log>| append(log, bytes, &wanted, how, &mut moved).map(|()| moved);
+            let arrivals = Arrivals::at(Offset::ZERO..chunk.end_offset, chunk.newest_ms);
+            let job = move |log: &Arc<Log>| {
+                log.expect_arrivals(arrivals);
+                append(log, bytes, &wanted, how, &mut moved).map(|()| moved)
+            };
             *corrections = self.replica.change(job).await.ok_or(Error::Interrupted)??;
         }
         Ok(())

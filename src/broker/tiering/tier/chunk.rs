@@ -14,7 +14,7 @@ use ottla_core::{
 
 use super::{
     cipher::{Key, NONCE_BYTES},
-    codec::{self, Field, FormatError, fields, require},
+    codec::{self, Field, FormatError, Trailing, fields, require},
     keys::ObjectId,
 };
 use crate::log::{AbortedTxn, EpochStart};
@@ -92,6 +92,7 @@ impl Chunk {
     fn of(object: ObjectId, footer: &Footer, encoded: &[u8], now_ms: i64) -> Self {
         let blocks = footer.blocks.iter();
         let max_timestamp_ms = blocks.clone().map(|it| it.max_timestamp_ms).max().unwrap_or(-1);
+        let stamped_ms = if max_timestamp_ms < 0 { now_ms } else { max_timestamp_ms };
         Self {
             object,
             revision: 0,
@@ -101,7 +102,7 @@ impl Chunk {
             footer_bytes: encoded.len() as u32,
             footer_crc: codec::stored_checksum(encoded),
             max_timestamp_ms,
-            newest_ms: if max_timestamp_ms < 0 { now_ms } else { max_timestamp_ms },
+            newest_ms: footer.arrived_ms.0.map_or(stamped_ms, |ms| ms.max(max_timestamp_ms)),
             uploaded_ms: now_ms,
             is_shortened: false,
         }
@@ -176,9 +177,21 @@ pub(crate) struct Footer {
     pub(crate) producers: Bytes,
     /// The nonce and the tag of each block of an encrypted copy. Empty in any other chunk.
     pub(crate) seals: Vec<Bytes>,
+    /// The time by which the records had arrived, from metadata level 7. A rebuilt manifest needs it.
+    pub(crate) arrived_ms: Trailing<i64>,
 }
 
-fields!(Footer { id, start_offset, end_offset, blocks, epochs, aborted, producers, seals });
+fields!(Footer {
+    id,
+    start_offset,
+    end_offset,
+    blocks,
+    epochs,
+    aborted,
+    producers,
+    seals,
+    arrived_ms,
+});
 
 impl Footer {
     /// Verifies the checksum of a footer that no manifest describes, and returns its end offset.
@@ -230,6 +243,7 @@ pub(crate) struct ChunkBuilder {
     blocks: Vec<Block>,
     epochs: Vec<EpochStart>,
     seals: Vec<Bytes>,
+    arrived_ms: Option<i64>,
     is_dense: bool,
 }
 
@@ -263,6 +277,7 @@ impl ChunkBuilder {
             blocks,
             epochs,
             seals,
+            arrived_ms: None,
             is_dense: true,
         }
     }
@@ -336,6 +351,11 @@ impl ChunkBuilder {
         Ok(())
     }
 
+    /// Makes `retention.ms` count from the records' arrival, if that is after their timestamps.
+    pub(crate) const fn set_arrival(&mut self, arrived_ms: Option<i64>) {
+        self.arrived_ms = arrived_ms;
+    }
+
     /// Encrypts each block, after the last batch. The checksums then cover the ciphertext, so that an
     /// object can be verified without the key.
     pub(crate) fn encrypt(&mut self, key: &Key) {
@@ -363,9 +383,20 @@ impl ChunkBuilder {
         let Trailer { end_offset, aborted, producers } = trailer;
         require(end_offset >= self.end_offset && end_offset > self.start_offset, "offset range")?;
         let is_dense = self.is_dense && end_offset == self.end_offset;
-        let Self { id, start_offset, parts: mut body, blocks, epochs, seals, .. } = self;
-        let footer =
-            Footer { id, start_offset, end_offset, blocks, epochs, aborted, producers, seals };
+        let Self { id, start_offset, parts: mut body, blocks, epochs, seals, arrived_ms, .. } =
+            self;
+        let arrived_ms = Trailing(arrived_ms);
+        let footer = Footer {
+            id,
+            start_offset,
+            end_offset,
+            blocks,
+            epochs,
+            aborted,
+            producers,
+            seals,
+            arrived_ms,
+        };
         let encoded = codec::seal(MAGIC, |out| footer.put(out));
         require(encoded.len() <= FOOTER_BYTES_MAX as usize, "footer size")?;
         let chunk = Chunk::of(object, &footer, &encoded, now_ms);

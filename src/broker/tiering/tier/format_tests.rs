@@ -59,7 +59,12 @@ fn object(random: u64) -> ObjectId {
 
 /// The chunk of `start..start + 2`.
 fn sealed(start: i64) -> Sealed {
+    sealed_with_arrival(start, None)
+}
+
+fn sealed_with_arrival(start: i64, arrived_ms: Option<i64>) -> Sealed {
     let mut builder = ChunkBuilder::new(PLACE.id, Offset(start));
+    builder.set_arrival(arrived_ms);
     builder.push(batch(start, 4, 1_000 + start, b"one")).unwrap();
     builder.push(batch(start + 1, 5, 900, b"two")).unwrap();
     let producers = Bytes::from_static(b"producers");
@@ -278,4 +283,16 @@ fn a_lost_offset_is_written_and_read_in_the_format_of_level_5() {
     let digits: String = manifest.encode().iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(digits, std::fs::read_to_string(FIXTURE).unwrap().trim());
     assert_eq!(Manifest::decode(PLACE, &manifest.encode()).unwrap(), manifest);
+}
+
+#[test]
+fn a_chunks_arrival_is_written_and_read_in_the_format_of_level_7() {
+    const FIXTURE: &str = "../../tests/release/fixtures/metadata-version-7-chunk-footer.txt";
+    let Sealed { chunk, body, .. } = sealed_with_arrival(4, Some(3_000));
+    let footer = &body[body.len() - 2];
+    let digits: String = footer.iter().map(|byte| format!("{byte:02x}")).collect();
+    assert_eq!(digits, std::fs::read_to_string(FIXTURE).unwrap().trim());
+    let (rebuilt, _) = Chunk::describe(chunk.object, chunk.object_bytes(), footer, 9_000).unwrap();
+    assert_eq!((chunk.newest_ms, rebuilt.newest_ms), (3_000, 3_000));
+    assert_eq!(sealed_with_arrival(4, Some(1_000)).chunk.newest_ms, 1_004, "a later timestamp");
 }

@@ -15,10 +15,12 @@ pub(crate) struct Span {
     pub(crate) start: Offset,
     pub(crate) end: Offset,
     pub(crate) bytes: u64,
-    /// The time from which retention counts.
+    /// Its newest timestamp, from which the copy lag counts.
     pub(crate) newest_ms: i64,
     /// The same for the local retention, which a timestamp in the future does not extend.
     pub(crate) written_ms: i64,
+    /// The time from which `retention.ms` counts: `newest_ms`, or its arrival if that is later.
+    pub(crate) retention_start_ms: i64,
     pub(crate) is_active: bool,
     pub(crate) is_damaged: bool,
 }

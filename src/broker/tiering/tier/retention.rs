@@ -68,7 +68,7 @@ pub(super) fn expired_below(
     }
     for segment in log.segments.iter().filter(|segment| segment.end > manifest.end_offset) {
         remaining -= local_bytes(segment);
-        if !expires(segment.end, segment.newest_ms, remaining) {
+        if !expires(segment.end, segment.retention_start_ms, remaining) {
             break;
         }
         start = start.max(segment.end);
@@ -82,7 +82,7 @@ pub(super) fn locally_expired_below(log: &Replica, limit: Retention, now: Now) -
     let evicted_expiry_ms = log.evicted_newest_ms.and_then(|newest_ms| limit.expires_ms(newest_ms));
     let has_expired = evicted_expiry_ms.is_some_and(|at_ms| now.has_reached(at_ms));
     let ms = limit.ms.filter(|_| log.local_start <= log.start || has_expired);
-    let old = log.exceeding(Retention { ms, ..limit }, |it| it.newest_ms, now);
+    let old = log.exceeding(Retention { ms, ..limit }, |it| it.retention_start_ms, now);
     let ends = old.iter().map(|segment| segment.end);
     ends.take_while(|end| *end <= log.high_watermark).last().unwrap_or(log.start)
 }
@@ -92,7 +92,7 @@ pub(super) fn next_expiry_ms(manifest: &Manifest, log: &Replica, limit: Retentio
     let newest_ms = match manifest.parts_from(log.start).next() {
         Some(Part::Page(page)) => page.first.newest_ms,
         Some(Part::Chunk(chunk)) => chunk.newest_ms,
-        None => log.segments.iter().find(|segment| segment.end > log.start)?.newest_ms,
+        None => log.segments.iter().find(|segment| segment.end > log.start)?.retention_start_ms,
     };
     limit.expires_ms(newest_ms)
 }

@@ -91,6 +91,7 @@ mod tests {
             bytes: 100,
             newest_ms: *ms,
             written_ms: *ms,
+            retention_start_ms: *ms,
             is_active: at + 1 == written_ms.len(),
             is_damaged: false,
         };

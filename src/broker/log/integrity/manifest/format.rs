@@ -7,12 +7,15 @@ use ottla_core::base::{LeaderEpoch, Offset, TopicId};
 
 use super::MANIFEST;
 use crate::log::{
+    arrivals::Arrivals,
     epochs::Epochs,
     integrity::{damage::LostTail, summary::SegmentSummary},
     mirror::MirrorEpochs,
 };
 
 const VERSION: u16 = 0;
+/// Has arrival times, which a log tracks only from metadata level 7.
+const VERSION_WITH_ARRIVALS: u16 = 1;
 const LOST_TAIL: &str = ".lost-tail";
 const EVICTED: &str = ".evicted-";
 
@@ -36,6 +39,8 @@ pub(in crate::log) struct Manifest {
     pub(in crate::log) epochs: Epochs,
     /// The segments that start below `end`.
     pub(in crate::log) segments: Vec<Listed>,
+    /// When the records below `end` arrived.
+    pub(in crate::log) arrivals: Arrivals,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,12 +65,13 @@ impl Manifest {
             lost_tail: None,
             epochs: Epochs::default(),
             segments: Vec::new(),
+            arrivals: Arrivals::default(),
         }
     }
 
     pub(super) fn encode(&self, generation: u64) -> Vec<u8> {
         let mut out = Vec::new();
-        out.put_u16(VERSION);
+        out.put_u16(if self.arrivals.is_empty() { VERSION } else { VERSION_WITH_ARRIVALS });
         out.put_u64(generation);
         out.put_u128(self.topic_id.0.as_u128());
         out.put_i32(self.mirror.mirrored_below.0);
@@ -89,6 +95,9 @@ impl Manifest {
             out.put_u8(listed.summary.is_some().into());
             out.extend(listed.summary.iter().flat_map(SegmentSummary::encode));
         }
+        if !self.arrivals.is_empty() {
+            self.arrivals.encode(&mut out);
+        }
         if self.start < self.evicted_below {
             out.put_i64(self.evicted_below.0);
             out.put_u64(self.evicted_to);
@@ -102,9 +111,10 @@ impl Manifest {
     pub(super) fn decode(bytes: &[u8]) -> Option<(Self, u64)> {
         let (mut body, crc) = bytes.split_last_chunk()?;
         let rest = &mut body;
-        if crc32c::crc32c(rest) != u32::from_be_bytes(*crc) || rest.try_get_u16().ok()? != VERSION {
+        if crc32c::crc32c(rest) != u32::from_be_bytes(*crc) {
             return None;
         }
+        let version = rest.try_get_u16().ok().filter(|it| *it <= VERSION_WITH_ARRIVALS)?;
         let offset = |rest: &mut &[u8]| rest.try_get_i64().ok().map(Offset);
         let epoch = |rest: &mut &[u8]| rest.try_get_i32().ok().map(LeaderEpoch);
         let flag = |rest: &mut &[u8]| rest.try_get_u8().ok().map(|byte| byte != 0);
@@ -126,6 +136,9 @@ impl Manifest {
                 rest.advance(SegmentSummary::BYTES);
             }
             manifest.segments.push(listed);
+        }
+        if version == VERSION_WITH_ARRIVALS {
+            manifest.arrivals = Arrivals::decode(rest)?;
         }
         if rest.has_remaining() {
             (manifest.evicted_below, manifest.evicted_to) =
@@ -212,6 +225,24 @@ mod tests {
         let bytes = manifest.encode(9);
         let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(digits, std::fs::read_to_string(FIXTURE).unwrap().trim());
+        assert_eq!(Manifest::decode(&bytes), Some((manifest, 9)));
+    }
+
+    #[test]
+    fn arrival_times_are_written_and_read_in_the_format_of_level_7() {
+        const ARRIVALS: &str = "../../tests/release/fixtures/metadata-version-7-arrivals.txt";
+        let mirror =
+            MirrorEpochs { mirrored_below: LeaderEpoch(-1), truncated_in: LeaderEpoch(-1) };
+        let manifest = Manifest {
+            end: Offset(20),
+            evicted_below: Offset(12),
+            evicted_to: 3,
+            arrivals: Arrivals::at(Offset(4)..Offset(20), 2_000_000),
+            ..Manifest::empty(TopicId(uuid::Uuid::from_u128(7)), mirror)
+        };
+        let bytes = manifest.encode(9);
+        let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        assert_eq!(digits, std::fs::read_to_string(ARRIVALS).unwrap().trim());
         assert_eq!(Manifest::decode(&bytes), Some((manifest, 9)));
     }
 }

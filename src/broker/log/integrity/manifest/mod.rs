@@ -196,6 +196,7 @@ impl Log {
             end,
             epochs,
             segments: segments.collect(),
+            arrivals: state.arrivals.known.slice(Offset::ZERO..end),
             ..empty
         }
     }

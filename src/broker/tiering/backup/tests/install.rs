@@ -14,7 +14,7 @@ use ottla_core::{
 use super::*;
 use crate::{
     control::metadata::{OFFSETS_TOPIC, records::PartitionChangeRecord, restore::OnDamage},
-    log::{Append, ExportCursor, ExportRequest, Log, LogDirectory, Origin, SimDir},
+    log::{Append, ExportCursor, ExportRequest, Log, LogConfig, LogDirectory, Origin, SimDir},
     tiering::{
         backup::{Installation, LatestEnds, Replica},
         bucket::Faults,
@@ -280,6 +280,21 @@ async fn a_copy_is_the_same_after_any_interruptions_and_faults() {
         assert_eq!(bytes(&disk)[..5], bytes(&source)[..5], "seed {seed}");
         assert_eq!(disk.markers(1), [(1, true), (2, false)]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_does_not_restart_the_retention() {
+    let bucket = SimulatedBucket::new(1);
+    let mut manifest = Manifest { is_copy: true, ..manifest("t", at(1, 0), 0) };
+    source().upload(&bucket, &mut manifest, &[2, 7]).await;
+    // The records have the timestamp 1, and the restore runs at 5.
+    manifest.chunks[1].newest_ms = 4;
+    store(&bucket, &manifest).await;
+    let (disk, image) = (Disk::new(1), restored(&bucket).await);
+    disk.log.set_config(Arc::new(LogConfig { tracks_arrivals: true, ..LogConfig::default() }));
+    disk.install(&bucket, &image, at(1, 0)).await.unwrap();
+    let segments = disk.log.local_segments(9);
+    assert_eq!(segments.iter().filter_map(|it| it.retention_start_ms).max(), Some(4));
 }
 
 #[tokio::test(start_paused = true)]

@@ -181,6 +181,7 @@ impl ModelLog {
                 bytes: self.present(base..end).count() as u64 * RECORD_BYTES,
                 newest_ms,
                 written_ms: newest_ms,
+                retention_start_ms: newest_ms,
                 is_active: index + 1 == bases.len(),
                 is_damaged: false,
             })

@@ -63,6 +63,7 @@ impl Partition {
             bytes,
             newest_ms,
             written_ms: newest_ms,
+            retention_start_ms: newest_ms,
             is_active: true,
             is_damaged: false,
         }];
