@@ -114,7 +114,7 @@ async fn a_copied_topic_is_equal_byte_for_byte() {
 async fn a_target_that_would_change_the_records_needs_an_option() {
     let (node, shell) = start(&[("t", 3), ("fewer", 2), ("more", 4)]).await;
     node.create_topic_with("stamped", &[("message.timestamp.type", "LogAppendTime")]).await;
-    node.create_topic_with("small", &[("max.message.bytes", "200"), ("retention.ms", "9")]).await;
+    node.create_topic_with("small", &[("max.message.bytes", "200")]).await;
     let keyless = NewRecord { value: Some(&[b'x'; 300]), ..NewRecord::default() };
     append(&node, 2, &keyless).await;
     append(&node, 2, &NewRecord { key: Some(b"k"), ..keyless }).await;
@@ -127,7 +127,7 @@ async fn a_target_that_would_change_the_records_needs_an_option() {
         ("stamped -p 0 <file", 2, "line 2: the topic uses LogAppendTime"),
         ("stamped -p 0 --new-timestamps <file", 0, ""),
         ("small -p 0 <file", 2, "line 2: the record exceeds the topic's max.message.bytes"),
-        ("small -p 0 -c zstd <file", 0, "line 2: the record is older than"),
+        ("small -p 0 -c zstd <file", 0, ""),
         ("more --max-record-bytes 99 <file", 1, "line 2: the record exceeds the limit of 99"),
     ] {
         shell.run(&format!("ottla produce --records {arguments}")).await.reports(code, message);

@@ -33,8 +33,6 @@ use crate::{
     schema::Encoders,
 };
 
-const NO_TIMESTAMP: i64 = -1;
-
 #[derive(Debug, Args)]
 #[group(skip)]
 pub(super) struct WholeArgs {
@@ -257,18 +255,11 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn choose_timestamp(&mut self, own_ms: Option<i64>) -> Result<i64, RecordError> {
+    fn choose_timestamp(&self, own_ms: Option<i64>) -> Result<i64, RecordError> {
         let now_ms = SystemClock.wall_ms();
         let Some(own_ms) = own_ms.filter(|_| !self.args.new_timestamps) else { return Ok(now_ms) };
         if self.target.uses_append_time {
             return Err(RecordError::LogAppendTime);
-        }
-        let age_ms = now_ms.saturating_sub(own_ms);
-        if own_ms != NO_TIMESTAMP && self.target.retention_ms.is_some_and(|limit| age_ms > limit) {
-            self.warn_once(
-                "the record is older than the topic's retention.ms, so it may be deleted soon; \
-                 raise retention.ms, or pass --new-timestamps",
-            );
         }
         Ok(own_ms)
     }

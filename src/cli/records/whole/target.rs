@@ -1,4 +1,4 @@
-//! The properties of the target topic that can change, reject or delete a copied record.
+//! The properties of the target topic that can change or reject a copied record.
 
 use ottla_client::{Client, ClientError, Resource, TopicView};
 
@@ -7,8 +7,6 @@ pub(super) struct Target {
     pub(super) partitions: usize,
     pub(super) uses_append_time: bool,
     pub(super) max_message_bytes: Option<usize>,
-    /// `None` if records do not expire.
-    pub(super) retention_ms: Option<i64>,
     /// Why the configs are unknown. A producer need not have the right to describe them.
     pub(super) config_error: Option<ClientError>,
 }
@@ -24,15 +22,10 @@ impl Target {
             let entry = configs.iter().find(|entry| entry.name == name);
             entry.and_then(|entry| entry.value.clone()).unwrap_or_default()
         };
-        let deletes = value("cleanup.policy").contains("delete");
         Self {
             partitions: topic.partitions.len(),
             uses_append_time: value("message.timestamp.type") == "LogAppendTime",
             max_message_bytes: value("max.message.bytes").parse().ok(),
-            retention_ms: value("retention.ms")
-                .parse::<i64>()
-                .ok()
-                .filter(|ms| deletes && *ms >= 0),
             config_error,
         }
     }
