@@ -6,9 +6,9 @@ use ottla_client::{Consumer, ConsumerConfig, GroupConfig, OffsetSpec, Resource};
 use ottla_core::base::{Clock, SystemClock};
 use tokio::time::timeout;
 
-use super::{KEEP_RECORDS, detail::Scrape, lag::commit};
+use super::{detail::Scrape, lag::commit};
 use crate::{
-    common::{LONG, eventually, record, serve_with},
+    common::{LONG, eventually, record, serve, serve_with},
     coordinators::transactional_records as transactions,
 };
 
@@ -47,7 +47,7 @@ async fn groups_are_counted_by_state_also_beyond_the_limit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_lag_in_seconds_is_the_age_of_the_next_record() {
-    let nodes = [serve_with(&[KEEP_RECORDS]).await];
+    let nodes = [serve().await];
     let (node, client, start_ms) = (&nodes[0], nodes[0].client(), SystemClock.wall_ms());
     node.create_topic("orders").await;
     // No other timestamp in the batch is close to that of offset 41.
@@ -84,7 +84,7 @@ async fn the_lag_in_seconds_is_the_age_of_the_next_record() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_that_has_only_a_transaction_marker_left_is_not_late() {
-    let nodes = [serve_with(&[KEEP_RECORDS]).await];
+    let nodes = [serve().await];
     nodes[0].create_topic("t").await;
     let producer = transactions::init(&nodes).await;
     assert_eq!(transactions::produce(&nodes[0], producer, 0, 12).await, Ok(0));

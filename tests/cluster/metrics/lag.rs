@@ -7,7 +7,7 @@ use ottla_client::{
 };
 use serde_json::Value;
 
-use super::{KEEP_RECORDS, series, sum};
+use super::{series, sum};
 use crate::{
     common::{Gate, Machine, TestCluster, TestNode, WORKERS, eventually},
     topics::{begin_to_move, create, moving, write},
@@ -59,8 +59,7 @@ fn is_coordinator(node: &TestNode) -> bool {
 async fn on_five_nodes_the_sum_equals_the_lag_that_the_command_shows() {
     let cluster = TestCluster::new(5);
     let machines = [(); 5].map(|()| Machine::default());
-    let nodes =
-        cluster.all(&machines, &[KEEP_RECORDS, ("offsets.topic.num.partitions", "5")]).await;
+    let nodes = cluster.all(&machines, &[("offsets.topic.num.partitions", "5")]).await;
     let client = nodes[0].client();
     fill(&client, "t", 12, 2).await;
     let deleted = client.delete_records(&BTreeMap::from([(Partition::new("t", 0), 10)])).await;
@@ -89,7 +88,7 @@ async fn on_five_nodes_the_sum_equals_the_lag_that_the_command_shows() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_limit_keeps_the_sum_and_deleted_groups_and_topics_disappear() {
     let limit = "ottla.metrics.max.group.lag.series";
-    let node = TestCluster::standalone(&Machine::default(), &[KEEP_RECORDS, (limit, "2")]).await;
+    let node = TestCluster::standalone(&Machine::default(), &[(limit, "2")]).await;
     let client = node.client();
     fill(&client, "t", 3, 1).await;
     for (group, offset) in [("a", 10), ("b", 15), ("c", 19)] {
@@ -116,7 +115,7 @@ mod long {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_leader_that_hangs_is_replaced_by_its_follower_or_counted_as_left_out() {
         let cluster = TestCluster::new(3).with_separate_runtimes();
-        let nodes = cluster.three(&[KEEP_RECORDS]).await;
+        let nodes = cluster.three(&[]).await;
         let client = nodes[0].client();
         create(&client, "pair", 2, 1).await;
         create(&client, "solo", 1, 1).await;

@@ -11,9 +11,6 @@ mod volumes;
 
 use crate::common::TestNode;
 
-/// The records of these tests have the timestamp 0, so any retention check would delete them.
-pub(crate) const KEEP_RECORDS: (&str, &str) = ("log.retention.ms", "-1");
-
 /// The values of the series on `node` that start with `prefix`.
 fn series(node: &TestNode, prefix: &str) -> Vec<f64> {
     let text = node.registry.render();

@@ -2,16 +2,16 @@
 
 use ottla_client::Resource;
 
-use super::{KEEP_RECORDS, detail::Scrape, lag::fill, series, sum};
+use super::{detail::Scrape, lag::fill, series, sum};
 use crate::{
-    common::{TestCluster, serve_with},
+    common::{TestCluster, serve},
     protocol::delete_records::delete_before,
     topics::{create, write},
 };
 
 #[tokio::test(flavor = "multi_thread")]
 async fn offsets_follow_the_log_within_the_limit_and_end_with_their_topic() {
-    let nodes = [serve_with(&[KEEP_RECORDS]).await];
+    let nodes = [serve().await];
     let (node, client) = (&nodes[0], nodes[0].client());
     node.create_topic("orders").await;
     write(&client, "orders", 137, 10).await;
@@ -46,7 +46,7 @@ async fn offsets_follow_the_log_within_the_limit_and_end_with_their_topic() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_node_reports_each_state_before_and_after_a_broker_stops() {
-    let mut nodes = TestCluster::new(3).three(&[KEEP_RECORDS]).await;
+    let mut nodes = TestCluster::new(3).three(&[]).await;
     let client = nodes[0].client();
     create(&client, "two", 3, 2).await;
     create(&client, "all", 3, 3).await;

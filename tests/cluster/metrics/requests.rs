@@ -6,7 +6,7 @@ use kafka_protocol::messages::{
 };
 use tokio::{io::AsyncWriteExt as _, net::TcpStream, time::Instant};
 
-use super::{KEEP_RECORDS, detail::Scrape, series};
+use super::{detail::Scrape, series};
 use crate::common::{
     TestCluster, TestNode, WORKERS, call, eventually, frame, receive, record,
     secure::{PLAIN_USERS, plain_login},
@@ -41,7 +41,7 @@ fn software(node: &TestNode, listener: &str, name: &str) -> Vec<f64> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_poll_waits_and_queues_the_responses_behind_it() {
-    let node = serve_with(&[KEEP_RECORDS]).await;
+    let node = serve().await;
     node.create_topic("t").await;
     let partition = FetchPartition::default().with_partition_max_bytes(1 << 20);
     let topic = FetchTopic::default().with_topic(TopicName("t".into()));

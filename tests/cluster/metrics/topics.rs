@@ -2,7 +2,7 @@
 
 use ottla_client::Resource;
 
-use super::{KEEP_RECORDS, series, sum};
+use super::{series, sum};
 use crate::{
     common::{Machine, TestCluster, eventually},
     topics::{create, write},
@@ -14,7 +14,7 @@ fn of_topic(name: &str, topic: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn traffic_is_counted_once_and_size_on_every_replica() {
-    let nodes = TestCluster::new(3).three(&[KEEP_RECORDS]).await;
+    let nodes = TestCluster::new(3).three(&[]).await;
     let client = nodes[0].client();
     for (topic, records) in [("read", 30), ("unread", 5)] {
         create(&client, topic, 3, 3).await;
@@ -39,7 +39,7 @@ async fn traffic_is_counted_once_and_size_on_every_replica() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_limit_keeps_the_sums_and_deleted_topics_disappear() {
     let limit = "ottla.metrics.max.topics";
-    let node = TestCluster::standalone(&Machine::default(), &[KEEP_RECORDS, (limit, "1")]).await;
+    let node = TestCluster::standalone(&Machine::default(), &[(limit, "1")]).await;
     let client = node.client();
     for (topic, records) in [("a", 2), ("b", 9), ("c", 3)] {
         node.create_topic(topic).await;

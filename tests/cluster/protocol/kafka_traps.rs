@@ -30,14 +30,9 @@ use ottla_core::{
 };
 use tokio::{io::AsyncWriteExt, net::TcpStream, time::timeout};
 
-use crate::common::{LONG, TestNode, call, frame, receive, serve_with};
+use crate::common::{LONG, TestNode, call, frame, receive, serve, serve_with};
 
 const UNKNOWN_TOPIC_OR_PARTITION: i16 = ResponseError::UnknownTopicOrPartition.code();
-
-/// The records have timestamps in 1970, which the node's first retention check could delete.
-async fn serve() -> TestNode {
-    serve_with(&[("log.retention.ms", "-1")]).await
-}
 
 fn name(name: &str) -> TopicName {
     TopicName(StrBytes::from_string(name.to_owned()))

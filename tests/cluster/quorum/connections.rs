@@ -8,7 +8,6 @@ use tokio::time::{sleep, timeout};
 use crate::{
     common::{LONG, Machine, TestCluster, TestNode, eventually},
     metrics::{
-        KEEP_RECORDS,
         lag::{LAG, TIMES_LEFT_OUT, commit, fill},
         sum,
     },
@@ -41,7 +40,7 @@ async fn sampled_commits(node: &TestNode) -> usize {
 async fn an_idle_learner_is_connected_only_to_the_controller_and_follows_the_next() {
     // An overloaded machine must not cause an election.
     let election = ("ottla.quorum.election.timeout.ms", "2000");
-    let settings = [election, KEEP_RECORDS, ("offsets.topic.num.partitions", "4")];
+    let settings = [election, ("offsets.topic.num.partitions", "4")];
     let cluster = TestCluster::new(5);
     let machines = [(); 4].map(|()| Machine::default());
     let mut voters = cluster.all(&machines[..3], &settings).await;

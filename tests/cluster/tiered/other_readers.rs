@@ -34,8 +34,6 @@ async fn a_consumer_reads_evicted_records_from_the_follower_in_its_rack() {
             ("broker.rack", rack),
             ("replica.selector.class", "org.apache.kafka.common.replica.RackAwareReplicaSelector"),
             ("ottla.balancer.enable", "false"),
-            // The records are from 1970, and must not expire between two changes of the configs.
-            ("log.retention.ms", "-1"),
         ];
         cluster.start_with(id, &Machine::default(), &[1], &eager(&url, &settings))
     };
