@@ -35,8 +35,6 @@ x-settings: &settings
   OTTLA_CLUSTER_SECRET_FILE: /etc/ottla/cluster.secret
   OTTLA_LISTENERS: PLAINTEXT://:9092,HOST://:19092
   OTTLA_LISTENER_SECURITY_PROTOCOL_MAP: PLAINTEXT:PLAINTEXT,HOST:PLAINTEXT
-  OTTLA_DEFAULT_REPLICATION_FACTOR: 3
-  OTTLA_MIN_INSYNC_REPLICAS: 2
 
 services:
   # Generates the cluster secret on the first start.

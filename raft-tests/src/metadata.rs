@@ -143,7 +143,10 @@ fn cluster_id() -> ClusterId {
 
 fn config() -> Config {
     // The default memory budget does not hold a million partitions on ten brokers.
-    let file = [("ottla.memory.limit.bytes".to_owned(), (64u64 << 30).to_string())];
+    let file = [
+        ("ottla.memory.limit.bytes".to_owned(), (64u64 << 30).to_string()),
+        ("min.insync.replicas".to_owned(), "1".to_owned()),
+    ];
     Config { file: file.into(), ..Config::defaults(NodeId(1), cluster_id()) }
 }
 

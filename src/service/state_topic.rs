@@ -1,8 +1,9 @@
 //! The policy for the topics in which services keep their state. Each service has its own writer.
 //!
 //! A new topic has one replica per broker up to [`REPLICAS`], acknowledges a write only with
-//! [`MIN_ISR`] copies, and allows no unclean election. An existing topic is never changed. It is
-//! unsuitable only if retention can delete its records, and `ottla doctor` reports the rest.
+//! [`MIN_ISR`] of three copies, and allows no unclean election. On a smaller Ottla cluster it states
+//! no replication factor, so that it grows. A service never changes an existing topic, which is
+//! unsuitable only if retention can delete its records; `ottla doctor` reports the rest.
 
 use ottla_client::{Client, ClientError, NewTopic, Resource, WireError};
 use tracing::warn;
@@ -65,9 +66,12 @@ fn layouts(explicit: Option<i16>, broker_default: i16) -> Vec<Layout> {
         let actual = if replicas == BROKER_DEFAULT { broker_default } else { replicas };
         return vec![Layout { replicas, sets_min_isr: actual > MIN_ISR }];
     }
-    // The default is a lower bound, so that a cluster whose brokers are still registering does not
-    // get a single replica. Kafka before 3.7 rejects all writes if the minimum exceeds the replicas.
-    let layout = |replicas| Layout { replicas, sets_min_isr: replicas >= MIN_ISR };
+    // Kafka's default is one replica, so more are tried first. The default is a lower bound, and is
+    // left unstated, because Ottla then adds replicas as brokers join.
+    let layout = |count: i16| Layout {
+        replicas: if count == broker_default { BROKER_DEFAULT } else { count },
+        sets_min_isr: count > MIN_ISR,
+    };
     (broker_default..=broker_default.max(REPLICAS)).rev().map(layout).collect()
 }
 
@@ -191,9 +195,9 @@ mod tests {
         let tried = |explicit, default| -> Vec<_> {
             layouts(explicit, default).iter().map(|it| (it.replicas, it.sets_min_isr)).collect()
         };
-        assert_eq!(tried(None, 1), [(3, true), (2, true), (1, false)]);
-        assert_eq!(tried(None, 3), [(3, true)]);
-        assert_eq!(tried(None, 5), [(5, true)]);
+        assert_eq!(tried(None, 1), [(3, true), (2, false), (-1, false)]);
+        assert_eq!(tried(None, 3), [(-1, true)]);
+        assert_eq!(tried(None, 5), [(-1, true)]);
         assert_eq!(tried(Some(2), 3), [(2, false)]);
         assert_eq!(tried(Some(4), 1), [(4, true)]);
         assert_eq!(tried(Some(BROKER_DEFAULT), 1), [(-1, false)]);

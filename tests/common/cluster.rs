@@ -39,6 +39,17 @@ pub(crate) const FAILURE_DETECTOR: (&str, &str) =
 pub(crate) const CONTROLLER_ONLY: &[(&str, &str)] =
     &[("process.roles", "controller"), ("listeners", "CONTROLLER://127.0.0.1:0")];
 
+/// The value that removes a setting of the harness.
+const UNSET: &str = "(unset)";
+
+/// Restores the product's defaults for replication. Other tests run with Kafka's, so that a topic
+/// stays writable while they stop nodes, and stays where they put it.
+pub(crate) const DEFAULT_REPLICATION: &[(&str, &str)] = &[
+    ("default.replication.factor", UNSET),
+    ("min.insync.replicas", UNSET),
+    ("offsets.topic.replication.factor", UNSET),
+];
+
 /// A small offsets topic, which is faster to create than the default of 50 partitions.
 const ONE_OFFSETS_PARTITION: (&str, &str) = ("offsets.topic.num.partitions", "1");
 
@@ -274,10 +285,14 @@ impl<'a> Launch<'a> {
             ("log.dirs", &*locations),
             ("listeners", "PLAINTEXT://127.0.0.1:0"),
             ("offsets.topic.replication.factor", "1"),
+            ("default.replication.factor", if transport.is_some() { "1" } else { UNSET }),
+            ("min.insync.replicas", "1"),
         ];
         let settings = defaults.iter().chain(settings);
         let settings = settings.map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        let config = Arc::new(NodeConfig::from_settings(settings.collect()).unwrap());
+        let mut settings: BTreeMap<String, String> = settings.collect();
+        settings.retain(|_, value| value != UNSET);
+        let config = Arc::new(NodeConfig::from_settings(settings).unwrap());
 
         let port = transport.as_ref().map(|(port, _)| port.clone());
         let (readiness, operator) = (Readiness::new(READINESS), Operator::default());

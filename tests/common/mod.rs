@@ -13,7 +13,9 @@ pub(crate) mod secure;
 mod wait;
 mod wire;
 
-pub(crate) use cluster::{CONTROLLER_ONLY, FAILURE_DETECTOR, TestCluster, serve, serve_with};
+pub(crate) use cluster::{
+    CONTROLLER_ONLY, DEFAULT_REPLICATION, FAILURE_DETECTOR, TestCluster, serve, serve_with,
+};
 pub(crate) use gate::Gate;
 pub(crate) use machine::Machine;
 pub(crate) use node::{StartingNode, TestNode, record, voters};

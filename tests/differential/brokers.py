@@ -33,6 +33,8 @@ COMMON = {
     "transaction.abort.timed.out.transaction.cleanup.interval.ms": "100",
     "group.initial.rebalance.delay.ms": "0",
     "group.min.session.timeout.ms": "100",
+    # Kafka stores its default as a cluster-wide config, and Ottla only a stated value.
+    "min.insync.replicas": "1",
     # Ottla's default. Kafka's is unlimited.
     "log.flush.interval.messages": "1",
     "log.cleaner.dedupe.buffer.size": str(4 << 20),

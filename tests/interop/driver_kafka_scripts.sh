@@ -12,6 +12,6 @@ trap 'stop_node; rm -rf "$work"' EXIT
 
 start_node "${OTTLA_BIN:?}" "$work/node" 1 --override=group.initial.rebalance.delay.ms=0 \
   --override=authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer \
-  --override=super.users=User:ANONYMOUS
+  --override=super.users=User:ANONYMOUS --override=min.insync.replicas=1
 node=$BOOTSTRAP
 BOOTSTRAP=$cluster "${QUICK_JAVA[@]}" ScriptsDriver "$here/../cluster/cli/kafka_scripts.txt" "$node"

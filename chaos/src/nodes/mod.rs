@@ -419,6 +419,8 @@ impl Nodes {
             ("ottla.http.listener", format!("{host}:{}", place.http)),
             ("ottla.seeds", seeds.collect::<Vec<_>>().join(",")),
             ("offsets.topic.replication.factor", "1".to_owned()),
+            ("default.replication.factor", "1".to_owned()),
+            ("min.insync.replicas", "1".to_owned()),
         ];
         let registry = format!("{host}:{}", place.registry);
         let mut all = BTreeMap::from(settings.map(|(name, value)| (name.to_owned(), value)));

@@ -149,7 +149,10 @@ impl Cluster {
 }
 
 fn config() -> Config {
-    let file = [("broker.session.timeout.ms", SESSION_MS.to_string())];
+    let file = [
+        ("broker.session.timeout.ms", SESSION_MS.to_string()),
+        ("min.insync.replicas", "1".to_owned()),
+    ];
     let file = file.map(|(key, value)| (key.to_owned(), value));
     Config { file: BTreeMap::from(file), ..Config::defaults(NodeId(1), cluster_id()) }
 }

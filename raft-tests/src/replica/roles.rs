@@ -4,7 +4,7 @@
 use ottla_broker::{
     control::{
         controller::Request,
-        metadata::{MetadataImage, Partition},
+        metadata::{MetadataImage, MinIsr, Partition},
     },
     log::{Append, Origin},
     replication::{
@@ -382,7 +382,7 @@ fn registration(image: &MetadataImage, partition: &Partition) -> Registration {
         replicas: partition.replicas.iter().copied().collect(),
         isr: partition.isr.iter().copied().collect(),
         recovering: partition.recovering,
-        min_insync_replicas: partition.min_isr(cluster::min_isr(image)),
+        min_insync_replicas: MinIsr::Stated(cluster::min_isr(image)).of(partition),
         active: partition.replicas.iter().filter_map(active).collect(),
     }
 }

@@ -103,7 +103,7 @@ fn client_problems(loaded: &Loaded) -> Vec<String> {
 }
 
 /// The minimum is the cluster's, so that all agree about it: a node's file does no more than propose
-/// one to a new cluster.
+/// one to a cluster that has none.
 pub(super) fn compare_min_isr(config: &NodeConfig, image: &MetadataImage) {
     let name = "min.insync.replicas";
     let cluster_default = image.config_map(&ConfigResource::all_brokers());
@@ -116,6 +116,12 @@ pub(super) fn compare_min_isr(config: &NodeConfig, image: &MetadataImage) {
             file,
             "{name} in the config file is overridden by the cluster-wide value: change that with \
              `ottla config set`"
+        );
+    } else if file.is_some() && image.is_min_isr_unset() {
+        warn!(
+            file,
+            "{name} in the config file applies only once this node is the controller: set it with \
+             `ottla config set --brokers`"
         );
     }
 }

@@ -91,7 +91,9 @@ async fn current_min_isr(client: &Client) -> Option<i32> {
     let resource = Resource::Broker(brokers.iter().find(|broker| !broker.fenced)?.node);
     let keys = [MIN_ISR.to_owned()];
     let entries = client.describe_configs(&resource, Some(&keys), false).await.ok()?;
-    entries.first()?.value.as_deref()?.parse().ok()
+    // The default never exceeds a topic's replicas.
+    let stated = entries.first().filter(|entry| entry.source != ConfigSource::Default)?;
+    stated.value.as_deref()?.parse().ok()
 }
 
 /// The cluster compares only the new names within one request.

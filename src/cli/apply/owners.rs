@@ -80,7 +80,7 @@ impl Owners {
         value: Option<&str>,
     ) -> Option<&'static str> {
         omits_config(key, value).or_else(|| match holder {
-            Holder::Cluster if key == MIN_ISR => Some("the cluster always has a value for it"),
+            Holder::Cluster if key == MIN_ISR => Some("the cluster cannot remove its value"),
             Holder::Topic(name) if self.mirrors.contains(name) => {
                 is_followed_config(key).then_some(OF_LINK)
             }

@@ -21,12 +21,14 @@ use super::{
     plan::{FACTOR, PARTITIONS, Plan, Request, Step},
 };
 use crate::{
-    cluster::config::inherited_value,
     common::{
         failure::{Failure, next_step, with_causes},
         requests::{check, text},
     },
-    placement::replication_factor::{self, MIN_ISR, Wanted},
+    placement::{
+        min_isr,
+        replication_factor::{self, MIN_ISR, Wanted},
+    },
 };
 
 /// The metadata records that one request may stand for. A controller accepts at least twice as many.
@@ -92,8 +94,7 @@ async fn resolve_min_isr(client: &Client, plan: &mut Plan) -> Result<(), ClientE
         let Request::ChangeFactors(factors) = &mut step.request else { continue };
         for topic in &topics {
             if let Some(wanted) = factors.get_mut(topic).filter(|one| one.min_isr.is_none()) {
-                let value = inherited_value(client, topic, MIN_ISR).await?;
-                wanted.min_isr = value.and_then(|value| value.parse().ok());
+                wanted.min_isr = min_isr::inherited(client, topic, wanted.factor).await?;
             }
         }
     }

@@ -5,8 +5,7 @@ use std::io::{self, Write as _};
 use clap::{Args, Subcommand, ValueEnum};
 use futures::future::join_all;
 use ottla_client::{
-    Client, ClientError, ConfigChange, ConfigEntry, ConfigSource, Directory, Lane, Resource,
-    Target, retrying,
+    Client, ClientError, ConfigChange, ConfigEntry, Directory, Lane, Resource, Target, retrying,
 };
 use ottla_core::{
     config::{Definition, Ignored, Scope, audit_setting, definition, definitions, nearest},
@@ -180,18 +179,6 @@ pub(crate) async fn configured_names(
             .map(|()| response)
     })?;
     Ok(response.config_resources.iter().map(|one| one.resource_name.to_string()).collect())
-}
-
-/// The value that a topic would have for `key` without one of its own.
-pub(crate) async fn inherited_value(
-    client: &Client,
-    topic: &str,
-    key: &str,
-) -> Result<Option<String>, ClientError> {
-    let configs = client.describe_configs_with_synonyms(&Resource::Topic(topic.to_owned())).await?;
-    let mut layers =
-        configs.into_iter().filter(|(one, _)| one.name == key).flat_map(|(_, all)| all);
-    Ok(layers.find(|one| one.source != ConfigSource::Topic).and_then(|one| one.value))
 }
 
 /// Warns of settings that the cluster accepts, but that are harmful or have no effect.

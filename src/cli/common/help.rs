@@ -77,6 +77,8 @@ const EXAMPLES: &[&str] = &[
     "ottla topic describe --under-replicated-partitions",
     "ottla topic alter orders --partitions 12 --config retention.ms=7d",
     "ottla topic alter orders --replication-factor 3",
+    "ottla topic raise",
+    "ottla topic raise --execute --throttle 50MiB",
     "ottla topic reassign --plan",
     "ottla topic reassign orders users --replication-factor 3 --plan",
     "ottla topic reassign orders --execute --throttle 50MiB",

@@ -4,6 +4,7 @@ pub(super) mod assign;
 pub(super) mod balance;
 pub(super) mod hold_ups;
 pub(super) mod leader_zones;
+pub(super) mod min_isr;
 pub(super) mod pins;
 pub(super) mod reassign;
 pub(super) mod replication_factor;

@@ -9,13 +9,13 @@ use ottla_broker::control::{
     cluster::damage::Report,
     controller::balance::{self, Node, Plan, Replicas, Shortage, Stance},
 };
-use ottla_client::{Client, Partition, PerElement, Reassignment, Resource, inspect, retrying};
+use ottla_client::{Client, ConfigSource, Partition, PerElement, Reassignment, retrying};
 use ottla_core::{base::NodeId, service::ServiceName};
 
 use super::{
     assign::{self, Assignments},
     balance::{BalanceError, Cluster, MoveRow, rows},
-    reassign,
+    min_isr, reassign,
     throttle::Throttled,
 };
 use crate::{
@@ -169,16 +169,19 @@ impl Survey {
     }
 
     async fn read_min_isr(&mut self, client: &Client) -> Result<(), Failure> {
-        let topics: Vec<_> = self.wanted.keys().cloned().map(Resource::Topic).collect();
-        let results =
-            retrying!(client, client.deadline(), inspect::settings(client, &topics, &[MIN_ISR]))?;
-        for ((name, wanted), settings) in self.wanted.iter_mut().zip(results) {
-            match wanted.min_isr {
-                Some(min_isr) => self.cluster.zones.expect_min_isr(name, min_isr),
-                None => {
-                    wanted.min_isr = settings?.get(MIN_ISR).and_then(|it| it.trim().parse().ok());
-                }
+        let names: Vec<&str> = self.wanted.keys().map(String::as_str).collect();
+        let current = min_isr::of_topics(client, &names).await?;
+        for (name, wanted) in &mut self.wanted {
+            let current = current.get(name).copied();
+            let planned = match current {
+                Some((_, ConfigSource::Default)) => Some(min_isr::default_for(wanted.factor)),
+                _ => None,
+            };
+            let planned = wanted.min_isr.or(planned);
+            if let Some(planned) = planned {
+                self.cluster.zones.expect_min_isr(name, planned);
             }
+            wanted.min_isr = planned.or(current.map(|(value, _)| value));
         }
         Ok(())
     }

@@ -28,7 +28,6 @@ use tokio::{
 };
 
 use super::{
-    dev_growth::Growth,
     dev_secure::Secure,
     dev_worker::Worker,
     services::{Addresses, READY_PREFIX, REGISTRY_PREFIX, RegistryPort},
@@ -72,7 +71,6 @@ pub(crate) struct Options<'a> {
     pub(crate) has_registry: bool,
     /// False if an override disables the console.
     pub(crate) has_console: bool,
-    pub(crate) growth: Option<Growth>,
     /// For each `ottla server`.
     pub(crate) arguments: Vec<String>,
 }
@@ -236,9 +234,6 @@ async fn serve(running: &mut [Running], options: &Options<'_>) -> Result<Address
             let scheme = if options.secure.is_some() { "https" } else { "http" };
             addresses.console_urls.push(format!("{scheme}://{}/console/", one.node.http_address()));
         }
-    }
-    if let Some(growth) = &options.growth {
-        growth.complete(&addresses.servers, options.secure).await;
     }
     Ok(addresses)
 }

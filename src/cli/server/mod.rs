@@ -2,7 +2,6 @@
 
 pub(super) mod cert;
 pub(super) mod dev;
-mod dev_growth;
 pub(super) mod dev_secure;
 pub(super) mod dev_worker;
 pub(super) mod log;

@@ -10,7 +10,6 @@ use rustix::process::{Signal, getpid, kill_process};
 
 use super::{
     dev,
-    dev_growth::Growth,
     dev_secure::Secure,
     dev_worker::{Worker, WorkerArgs},
     services::{Addresses, REGISTRY_LISTENER, RegistryPort, launchers},
@@ -180,7 +179,6 @@ pub(crate) fn dev(args: &DevArgs, log_level: Option<&str>) -> Result<(), Failure
         workers: &workers,
         has_registry: registry.is_some(),
         has_console: loaded.config.console_mode() != ConsoleMode::Disabled,
-        growth: Growth::detect(&args.dir, args.nodes, &loaded.config)?,
         arguments: overrides.chain(log_level).chain(any_port).collect(),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

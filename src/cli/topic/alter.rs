@@ -11,14 +11,14 @@ use ottla_core::config::Scope;
 
 use super::per_element;
 use crate::{
-    cluster::config::{inherited_value, warn_of_unused},
+    cluster::config::warn_of_unused,
     common::{
         failure::Failure,
         output::{Out, warn},
         units,
     },
     placement::{
-        reassign,
+        min_isr, reassign,
         replication_factor::{self, FactorPlan, MIN_ISR, Wanted},
     },
 };
@@ -89,16 +89,21 @@ async fn plan(args: &Alter, client: &Client) -> Result<Option<FactorPlan>, Failu
             "--partitions must be greater than the topic's {current} partition(s)"
         )));
     }
-    let wanted = Wanted { factor: factor.into(), min_isr: new_min_isr(args, client).await? };
+    let factor = usize::from(factor);
+    let wanted = Wanted { factor, min_isr: new_min_isr(args, factor, client).await? };
     let wanted = BTreeMap::from([(args.topic.clone(), wanted)]);
     replication_factor::plan(client, &wanted).await.map(Some)
 }
 
 /// The minimum ISR that results from `--config` or `--unset`. The broker rejects an invalid one.
-async fn new_min_isr(args: &Alter, client: &Client) -> Result<Option<usize>, Failure> {
-    let mut value = args.config.iter().find(|(key, _)| key == MIN_ISR).map(|it| it.1.clone());
+async fn new_min_isr(
+    args: &Alter,
+    factor: usize,
+    client: &Client,
+) -> Result<Option<usize>, Failure> {
     if args.unset.iter().any(|key| key == MIN_ISR) {
-        value = inherited_value(client, &args.topic, MIN_ISR).await?;
+        return Ok(min_isr::inherited(client, &args.topic, factor).await?);
     }
-    Ok(value.and_then(|value| value.trim().parse().ok()))
+    let stated = args.config.iter().find(|(key, _)| key == MIN_ISR);
+    Ok(stated.and_then(|(_, value)| value.trim().parse().ok()))
 }

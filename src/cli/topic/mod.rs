@@ -5,6 +5,7 @@ pub(super) mod damage;
 pub(super) mod delete_records;
 pub(super) mod describe;
 pub(super) mod elect;
+mod raise;
 pub(super) mod remote;
 
 use clap::{Args, Subcommand};
@@ -51,6 +52,8 @@ pub(super) enum Topic {
     Describe(Describe),
     /// Add partitions to a topic, or change its replication factor or its configs
     Alter(Alter),
+    /// Raise topics to the default of three replicas, two of them in sync for a write
+    Raise(raise::Raise),
     /// Reassign partitions, to balance the nodes or to replicas that you choose
     Reassign(Reassign),
     /// List the pinned partitions, which the balancer leaves in place
@@ -89,7 +92,7 @@ pub(super) struct Create {
     /// Number of partitions (default: the broker's num.partitions)
     #[arg(short, long)]
     partitions: Option<i32>,
-    /// Replicas per partition (default: the broker's default.replication.factor)
+    /// Replicas per partition (default: one per broker up to 3, or default.replication.factor)
     #[arg(short, long)]
     replication_factor: Option<i16>,
     /// Topic config to set, such as retention.ms=7d or segment.bytes=1GiB (repeatable)
@@ -119,6 +122,7 @@ pub(super) async fn run(command: Topic, shared: &Shared, out: &mut Out) -> Resul
         Topic::List { internal } => list(internal, client, out).await,
         Topic::Describe(args) => describe::run(&args, client, out).await,
         Topic::Alter(args) => alter::run(args, client, out).await,
+        Topic::Raise(args) => raise::run(&args, client, out).await,
         Topic::Reassign(args) => reassign::run(args, client, out).await,
         Topic::Pins(args) => pins::list(&args, client, out).await,
         Topic::Pin(args) => pins::pin(&args, client, out).await,

@@ -36,7 +36,7 @@ pub trait LinkHost: fmt::Debug + Send + Sync + 'static {
     /// The value of a topic config in this cluster, for a topic that does not set it.
     fn default_topic_config(&self, key: &str) -> Option<String>;
 
-    /// This node's `default.replication.factor`, if the host knows it.
+    /// The replication factor of a new topic that states none, if the host knows it.
     fn default_replication_factor(&self) -> Option<usize> {
         None
     }

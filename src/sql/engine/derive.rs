@@ -307,8 +307,13 @@ impl Session {
             }
             (None, _, SourceKind::Table) => None,
         };
-        let replicas = with.replicas()?.or_else(|| inputs.layout.replication_factor());
-        Ok(topics::new_topic(sink, replicas, retention_ms))
+        let mut topic = topics::new_topic(sink, with.replicas()?, retention_ms);
+        if topic.replication_factor.is_none() {
+            let of_input = inputs.layout.replication_factor();
+            topic.replication_factor =
+                topics::inherited_factor(&self.access, &topic, of_input).await;
+        }
+        Ok(topic)
     }
 
     fn check_capacity(&self, state: &State) -> Result<()> {

@@ -154,6 +154,20 @@ pub(super) fn new_topic(
     NewTopic { name: source.topic.clone(), partitions, replication_factor, configs }
 }
 
+/// The replication factor that `topic` takes from its input. `None` if the broker's default is the
+/// same, so that the topic grows with the cluster as its input does.
+pub(super) async fn inherited_factor(
+    access: &Access,
+    topic: &NewTopic,
+    of_input: Option<i16>,
+) -> Option<i16> {
+    let factor = of_input?;
+    let is_default = factor < ottla_service::state_topic::REPLICAS
+        && (access.client.create_topic(topic, true).await)
+            .is_ok_and(|planned| planned.replication_factor == factor);
+    (!is_default).then_some(factor)
+}
+
 async fn request_creation(access: &Access, topic: &NewTopic, validates_only: bool) -> Result<()> {
     match access.client.create_topic(topic, validates_only).await {
         Err(error) if error.wire() != Some(WireError::TopicAlreadyExists) => {

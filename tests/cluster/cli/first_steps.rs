@@ -96,7 +96,7 @@ async fn the_peer_column_is_explained_except_to_scripts() {
     assert_eq!(shell.run("ottla quorum describe").await.ok().lines().count(), 3);
 }
 
-/// Starts `ottla dev`, and waits until it reports this cluster-wide `min.insync.replicas`.
+/// Starts `ottla dev`, and waits until it reports this default `min.insync.replicas`.
 fn dev(directory: &Path, nodes: u16, min_isr: &str) -> Cluster {
     let ports = Ports::reserve();
     let arguments = format!(
@@ -107,7 +107,7 @@ fn dev(directory: &Path, nodes: u16, min_isr: &str) -> Cluster {
     let mut cluster = Cluster::spawn(&current_binary(), directory, &arguments, ports);
     cluster.wait_until_ready();
     eventually(|| {
-        let output = cluster.command("config get --brokers")?;
+        let output = cluster.command("config get --broker 1 --all")?;
         let mut rows = output[0].as_array().unwrap().iter();
         let is_set = rows.any(|it| it["key"] == "min.insync.replicas" && it["value"] == min_isr);
         is_set.then_some(()).ok_or_else(|| format!("expected {min_isr}: {output:?}"))

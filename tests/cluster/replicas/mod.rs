@@ -2,6 +2,7 @@
 
 pub(crate) mod balancer;
 pub(crate) mod decommission;
+pub(crate) mod defaults;
 mod differing_files;
 pub(crate) mod figures;
 pub(crate) mod leader_epochs;

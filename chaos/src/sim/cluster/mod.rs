@@ -154,6 +154,8 @@ impl World {
         let factor = config.replication_factor.to_string();
         let settings = [
             ("offsets.topic.replication.factor", factor),
+            ("default.replication.factor", "1".to_owned()),
+            ("min.insync.replicas", "1".to_owned()),
             ("offsets.topic.num.partitions", "2".to_owned()),
             ("log.flush.interval.messages", flush.to_string()),
             ("ottla.log.dir.replacement.grace.ms", REPLACED_AFTER_MS.to_owned()),

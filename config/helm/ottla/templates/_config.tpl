@@ -1,14 +1,11 @@
 {{/* server.properties. files/common.sh adds the settings that differ between pods. */}}
 {{- define "ottla.properties" -}}
 {{- $protocol := include "ottla.protocol" . -}}
-{{- $replicated := ge (int .Values.quorum.bootstrapVoters) 3 -}}
 {{- $config := dict
   "log.dirs" "/var/lib/ottla/data"
   "listeners" (.Values.external.enabled | ternary "INTERNAL://:9092,EXTERNAL://:9094" "INTERNAL://:9092")
   "listener.security.protocol.map" (printf "INTERNAL:%s,EXTERNAL:%s" $protocol $protocol)
   "authorizer.class.name" ""
-  "default.replication.factor" ($replicated | ternary 3 1)
-  "min.insync.replicas" ($replicated | ternary 2 1)
   "ottla.cluster.listener" ":9192"
   "ottla.cluster.secret.file" "/etc/ottla/cluster/cluster.secret"
   "ottla.http.listener" ":9644"

@@ -30,7 +30,10 @@ use crate::{
         pipeline::{error::WireError, request::RequestContext},
         security::access::configured,
     },
-    control::metadata::{ConfigResource, ConfigResourceType, MetadataImage},
+    control::{
+        controller::replica_defaults,
+        metadata::{ConfigResource, ConfigResourceType, MetadataImage},
+    },
 };
 
 /// Groups and subscriptions to metrics that one request may ask for. Each name there could be has a
@@ -164,7 +167,9 @@ fn entries(
             // A broker's own entry shows its file as it is, so that the doctor finds a difference.
             let file = image.effective_file(node.node_id, &node.settings);
             let broker = BrokerLayers { file: &file, ..layers };
-            config::describe_topic(TopicLayers { topic: &topic, broker })
+            let mut entries = config::describe_topic(TopicLayers { topic: &topic, broker });
+            replica_defaults::describe_topic(image, name, &mut entries);
+            entries
         }
         Some(ConfigResourceType::Broker) if name.is_empty() => {
             config::describe_cluster_default(&cluster_default)
@@ -177,7 +182,9 @@ fn entries(
                      empty name), not '{name}': send the request to that broker"
                 ));
             }
-            config::describe_broker(layers)
+            let mut entries = config::describe_broker(layers);
+            replica_defaults::describe_broker(image, &mut entries);
+            entries
         }
         Some(kind @ (ConfigResourceType::Group | ConfigResourceType::ClientMetrics)) => {
             if name.is_empty() {

@@ -129,7 +129,7 @@ impl View<'_> {
         let unclean = self.topic_config(topic, "unclean.leader.election.enable");
         Rules {
             unclean: unclean.is_some_and(|value| value.to_property() == "true"),
-            min_isr: usize::try_from(min_isr).unwrap_or(1),
+            min_isr: self.image.min_isr(topic, usize::try_from(min_isr).unwrap_or(1)),
             zones: self.leader_zones(topic),
         }
     }
@@ -443,7 +443,7 @@ impl Controller {
                 };
                 partition.isr.contains(&broker.id)
                     && partition.replicas.iter().any(comes)
-                    && partition.isr.len() <= partition.min_isr(rules.of(&view, at.topic).min_isr)
+                    && partition.isr.len() <= rules.of(&view, at.topic).min_isr.of(partition)
             })
         })
     }

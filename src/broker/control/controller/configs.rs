@@ -255,12 +255,16 @@ fn check_rules(
 
 /// The records that make `min.insync.replicas` a cluster-wide setting. Eligible leader replicas
 /// (KIP-966) need leaders and the controller to agree on it, whatever their config files say. The
-/// first controller takes the value from its own file.
-pub(super) fn agree_on_min_isr(view: &View<'_>) -> Vec<Record> {
+/// first controller whose file states a value stores it. Metadata of an older release gets that
+/// release's default otherwise.
+pub(super) fn agree_on_min_isr(view: &View<'_>, is_of_older_release: bool) -> Vec<Record> {
     let image = view.image;
     let all = ConfigResource::all_brokers();
     let own = view.with_broker_layers(|layers| layers.find(MIN_ISR).value);
-    let unset = own.filter(|_| image.config_value(&all, MIN_ISR).is_none());
+    let is_stored = view.config.file.contains_key(MIN_ISR)
+        || is_of_older_release
+        || !image.has_replica_defaults();
+    let unset = own.filter(|_| is_stored && image.config_value(&all, MIN_ISR).is_none());
     let set = unset.map(|own| record(&all, MIN_ISR.to_owned(), Some(own.to_property())));
     let is_of_one = |resource: &&ConfigResource| {
         resource.kind == ConfigResourceType::Broker
@@ -277,7 +281,13 @@ pub(super) fn agree_on_min_isr(view: &View<'_>) -> Vec<Record> {
         );
         record(one, MIN_ISR.to_owned(), None)
     });
-    set.into_iter().chain(removals).collect()
+    let mut records: Vec<Record> = set.into_iter().chain(removals).collect();
+    if !records.is_empty() && image.is_min_isr_unset() {
+        // The stated value may be lower than the default that applied until now.
+        let changes = ineligible(view, &Draft::new(image), &records, None);
+        records.extend(changes.unwrap_or_default());
+    }
+    records
 }
 
 /// See [`agree_on_min_isr`].
@@ -312,7 +322,7 @@ fn ineligible(
         for (index, partition) in &topic.partitions {
             if (partition.eligible_leader_replicas.is_empty()
                 && partition.last_known_elr.is_empty())
-                || partition.isr.len() < partition.min_isr(view.rules(&topic.name).min_isr)
+                || partition.isr.len() < view.rules(&topic.name).min_isr.of(partition)
             {
                 continue;
             }

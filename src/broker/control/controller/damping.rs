@@ -146,7 +146,7 @@ fn is_needed(view: &View<'_>, node: NodeId) -> bool {
     !image.brokers().any(|broker| broker.is_active())
         || image.partitions_of(node).any(|at| {
             image.partition(at).is_some_and(|partition| {
-                let min_isr = partition.min_isr(rules.of(view, at.topic).min_isr);
+                let min_isr = rules.of(view, at.topic).min_isr.of(partition);
                 partition.leader.is_none()
                     || partition.isr.iter().filter(is_active).count() < min_isr
             })

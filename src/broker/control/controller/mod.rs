@@ -35,6 +35,7 @@ mod placement;
 mod principals;
 mod producer_ids;
 mod remote;
+pub(crate) mod replica_defaults;
 mod request;
 mod restore;
 mod state_topics;
@@ -188,7 +189,9 @@ impl Controller {
         }
         let mut records = Vec::from_iter(features::enable_eligible_leader_replicas(draft.image()));
         let view = View { image: draft.image(), config: &self.config };
-        records.extend(configs::agree_on_min_isr(&view));
+        // Topics from an older release keep the minimum that they had.
+        let is_of_older_release = migration.is_some() || !records.is_empty();
+        records.extend(configs::agree_on_min_isr(&view, is_of_older_release));
         records.extend(state_topics::restore_compaction(draft.image()));
         draft.add_together(records);
         migration.into_iter().chain(draft.decide(()).batches).collect()

@@ -33,12 +33,13 @@ use crate::{
                 quotas,
                 tenants::{self, Author, PartitionUsage},
             },
+            replica_defaults::{self, DEFAULT_FACTOR},
             state_topics::StateTopic,
         },
         metadata::{
-            ConfigResource, MetadataImage, OFFSETS_TOPIC, Partition, Record, SHARE_STATE_TOPIC,
-            TRANSACTION_TOPIC, Topic, directory,
-            records::{RemoveTopicRecord, TopicRecord},
+            ConfigResource, DEFAULT_REPLICAS, MetadataImage, OFFSETS_TOPIC, Partition, Record,
+            SHARE_STATE_TOPIC, TRANSACTION_TOPIC, Topic, directory,
+            records::{RemoveTopicRecord, TopicGrowthRecord, TopicRecord},
         },
     },
     limits::quota::MutationQuota,
@@ -182,15 +183,25 @@ pub(super) fn plan_topic(
     }
     if !topic.assignments.is_empty() {
         records.push(pins::pin_new(id, 0..partitions));
+    } else if is_factor_unstated(view, topic)
+        && image.has_replica_defaults()
+        && replica_defaults::replication_factor(image) < DEFAULT_REPLICAS
+    {
+        records.push(TopicGrowthRecord { topic_id: id.into(), grows: true }.into());
     }
     Ok(PlannedTopic { id, records, partitions, replication_factor })
 }
 
+fn is_factor_unstated(view: &View<'_>, topic: &CreatableTopic) -> bool {
+    topic.replication_factor == -1 && !view.config.file.contains_key(DEFAULT_FACTOR)
+}
+
 fn describe(view: &View<'_>, topic: &str) -> Vec<CreatableTopicConfigs> {
     let overrides = view.image.config(&ConfigResource::topic(topic));
-    let entries = view.with_broker_layers(|broker| {
+    let mut entries = view.with_broker_layers(|broker| {
         config::describe_topic(config::TopicLayers { topic: &overrides, broker })
     });
+    replica_defaults::describe_topic(view.image, topic, &mut entries);
     let entry = |e: config::Entry| {
         CreatableTopicConfigs::default()
             .with_name(e.name.into())
@@ -281,7 +292,11 @@ fn place_new(
     rng: &mut dyn Rng,
 ) -> Result<Vec<Vec<NodeId>>, Refusal> {
     let replication_factor = match topic.replication_factor {
-        -1 => view.broker_number("default.replication.factor") as i16,
+        // Differs from Kafka, whose default is one replica.
+        -1 if is_factor_unstated(view, topic) => {
+            replica_defaults::replication_factor(view.image) as i16
+        }
+        -1 => view.broker_number(DEFAULT_FACTOR) as i16,
         1.. => topic.replication_factor,
         _ => {
             return Err(Refusal::new(

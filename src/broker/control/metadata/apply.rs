@@ -81,10 +81,23 @@ impl MetadataDelta {
                 let (id, name) = (record.topic_id.into(), Arc::<str>::from(record.name.as_str()));
                 let same_name = self.after.topic_ids.insert(Arc::clone(&name), id);
                 assert!(same_name.is_none(), "topic {name} exists");
-                let topic = Topic { id, name: Arc::clone(&name), partitions: imbl::OrdMap::new() };
+                let topic = Topic {
+                    id,
+                    name: Arc::clone(&name),
+                    partitions: imbl::OrdMap::new(),
+                    grows: false,
+                };
                 let same_id = self.after.topics.insert(id, topic);
                 assert!(same_id.is_none(), "topic id {id} exists");
                 self.topic(id, &name).created = true;
+            }
+            Record::TopicGrowth(record) => {
+                let id: TopicId = record.topic_id.into();
+                if let Some(topic) = self.after.topics.get_mut(&id) {
+                    topic.grows = record.grows;
+                    let name = Arc::clone(&topic.name);
+                    self.topic(id, &name);
+                }
             }
             Record::Partition(record) => self.add_partition(record),
             Record::PartitionChange(record) => self.change_partition(record),

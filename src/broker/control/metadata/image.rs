@@ -172,13 +172,6 @@ impl Partition {
         self.replicas.iter().copied().filter(|node| !self.removing_replicas.contains(node))
     }
 
-    /// How many must be in sync where the topic asks for `min`: no more than held it before the
-    /// reassignment under way, which would keep all from writing until its end.
-    #[must_use]
-    pub fn min_isr(&self, min: usize) -> usize {
-        min.min(self.replicas.len().saturating_sub(self.adding_replicas.len()))
-    }
-
     /// Whether a reassignment is under way.
     #[must_use]
     pub fn is_reassigning(&self) -> bool {
@@ -240,6 +233,8 @@ pub struct Topic {
     pub name: Arc<str>,
     /// Its partitions, numbered from 0 without gaps.
     pub partitions: OrdMap<PartitionIndex, Arc<Partition>>,
+    /// It states no replication factor, and was created with fewer replicas than the default.
+    pub grows: bool,
 }
 
 impl Topic {

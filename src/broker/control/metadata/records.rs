@@ -202,6 +202,9 @@ records! {
         /// A link created an ACL.
         #[prost(message, tag = "25")]
         LinkAcl(LinkAclRecord),
+        /// A topic gets more replicas as brokers join, or no longer does.
+        #[prost(message, tag = "26")]
+        TopicGrowth(TopicGrowthRecord),
     }
 }
 
@@ -327,6 +330,17 @@ pub struct TopicRecord {
     /// Its identity.
     #[prost(message, required, tag = "2")]
     pub topic_id: Uuid,
+}
+
+/// Whether a topic gets more replicas as brokers join. Needs metadata level 7.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct TopicGrowthRecord {
+    /// The topic.
+    #[prost(message, required, tag = "1")]
+    pub topic_id: Uuid,
+    /// False once a user has chosen its replication factor.
+    #[prost(bool, tag = "2")]
+    pub grows: bool,
 }
 
 /// The whole state of a partition.

@@ -69,6 +69,7 @@ pub(super) const OWNER: u8 = 22;
 pub(super) const REMOTE: u8 = 23;
 /// The value is a big-endian leader epoch instead of a record.
 pub(super) const FIRST_EPOCH: u8 = 24;
+pub(super) const TOPIC_GROWTH: u8 = 25;
 
 fn feature_key(name: &str) -> Vec<u8> {
     [&[FEATURE], name.as_bytes()].concat()
@@ -190,6 +191,7 @@ impl MetadataImage {
             .chain(self.delegation_tokens.keys().map(|id| self.write_delegation_token(id)))
             .chain(self.bootstrap_superusers.iter().map(|name| super::superusers::write(name)))
             .chain(self.topics.keys().map(|id| self.write_topic(*id)))
+            .chain(self.topics.keys().map(|id| self.write_growth(*id)))
             .chain(partitions.map(|at| self.write_partition(at)))
             .chain(configs.map(|(resource, key)| self.write_config(resource, key)))
             .chain(self.requests.numbers().map(|number| self.write_request(number)))
@@ -204,7 +206,8 @@ impl MetadataImage {
     }
 
     /// Reads an image from the pairs of a store. As in key order, a topic must precede its
-    /// partitions, owner and mirror state, a partition its pin, and mirror partitions must ascend.
+    /// partitions, growth, owner and mirror state, a partition its pin, and mirror partitions must
+    /// ascend.
     ///
     /// # Errors
     /// Where the pairs are no image that was written by this release or an older one.
@@ -328,6 +331,9 @@ impl MetadataDelta {
         for (id, topic) in &self.topics {
             if topic.created || topic.deleted {
                 writes.push(after.write_topic(*id));
+            }
+            if before.grows(*id) != after.grows(*id) {
+                writes.push(after.write_growth(*id));
             }
             let partition =
                 |index: &PartitionIndex| TopicPartition { topic: *id, partition: *index };

@@ -182,7 +182,7 @@ impl Partitions {
         };
         let config = TopicConfigs::new(&self.config.node, image).topic(&topic.name);
         let quorum =
-            registration(image, registered, &config).quorum(registered.adding_replicas.len());
+            registration(image, id, registered, &config).quorum(registered.adding_replicas.len());
         self.shared.slow_policy.lock().threshold_ms.is_some() && registered.isr.len() > quorum
     }
 
@@ -406,7 +406,7 @@ impl Partitions {
                     true => registered.adding_replicas.to_vec(),
                     false => Vec::new(),
                 };
-                Assignment::Lead(registration(image, registered, &config), balanced)
+                Assignment::Lead(registration(image, id, registered, &config), balanced)
             }
             (Some(leader), Some(broker_epoch)) => {
                 let leader_epoch = registered.leader_epoch;
@@ -553,9 +553,12 @@ impl NewReplica {
 /// A partition's registration as its leader acts on it.
 fn registration(
     image: &MetadataImage,
+    id: TopicPartition,
     registered: &metadata::Partition,
     config: &TopicConfig,
 ) -> Registration {
+    let name = image.topic(id.topic).map_or("", |topic| &*topic.name);
+    let min_isr = image.min_isr(name, usize::try_from(config.min_insync_replicas).unwrap_or(1));
     let active = |node: &NodeId| {
         let broker = image.broker(*node).filter(|broker| registered.is_active_on(broker))?;
         Some((*node, broker.epoch))
@@ -566,8 +569,7 @@ fn registration(
         replicas: registered.replicas.iter().copied().collect(),
         isr: registered.isr.iter().copied().collect(),
         recovering: registered.recovering,
-        min_insync_replicas: registered
-            .min_isr(usize::try_from(config.min_insync_replicas).unwrap_or(1)),
+        min_insync_replicas: min_isr.of(registered),
         active: registered.replicas.iter().filter_map(active).collect(),
     }
 }

@@ -41,6 +41,7 @@ const UNCLEAN_CAUSE: &str = "unclean.leader.election.enable is true, so a replic
                              acknowledged records can become leader";
 const MIN_ISR_CAUSE: &str =
     "min.insync.replicas is 1, so an acks=all write can be acknowledged with a single copy";
+const RAISE_ALL: &str = "'ottla topic raise' for all topics";
 
 pub(super) fn check(facts: &Facts, out: &mut Diagnosis) {
     let is_redundant = facts.brokers().count() >= REDUNDANT_NODES;
@@ -165,12 +166,12 @@ fn defaults(object: &str, settings: &Settings, is_redundant: bool, out: &mut Dia
                 Fault::ReplicationFactorLow,
                 object,
                 format!("{key} is 1, so a topic that is created with it has no redundancy"),
-                format!("set {key}=3 in the node's configuration, and restart the node"),
+                format!("remove {key} from the node's configuration, and restart the node"),
             );
         }
     }
     if number(settings, MIN_ISR) == Some(1) {
-        let next = format!("run 'ottla config set --brokers {MIN_ISR}=2'");
+        let next = format!("run 'ottla config set --brokers {MIN_ISR}=2', or {RAISE_ALL}");
         out.report(Fault::MinIsrLow, object, MIN_ISR_CAUSE, next);
     }
 }
@@ -192,7 +193,7 @@ fn durability(facts: &Facts, topic: &Topic, is_redundant: bool, out: &mut Diagno
             &object,
             "a partition has one replica, so it is offline whenever its node is, and lost with its \
              disk",
-            raise(REDUNDANT_NODES),
+            format!("{}, or {RAISE_ALL}", raise(REDUNDANT_NODES)),
         );
     }
     let Some(settings) = out.require(Check::Settings, &object, &topic.settings) else { return };
@@ -200,7 +201,8 @@ fn durability(facts: &Facts, topic: &Topic, is_redundant: bool, out: &mut Diagno
     let set = |setting: &str| format!("run 'ottla config set --topic NAME {setting}'");
     match number(settings, MIN_ISR) {
         Some(1) if factor >= 3 => {
-            out.report(Fault::MinIsrLow, &object, MIN_ISR_CAUSE, set("min.insync.replicas=2"));
+            let next = format!("{}, or {RAISE_ALL}", set("min.insync.replicas=2"));
+            out.report(Fault::MinIsrLow, &object, MIN_ISR_CAUSE, next);
         }
         Some(min_isr) if factor > 1 && min_isr >= factor => out.report(
             Fault::MinIsrHigh,

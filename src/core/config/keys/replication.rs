@@ -12,7 +12,7 @@ definitions! {
         at_least(1), Low, ReadOnly,
         "Duration of each sample for the log directory move quota";
     "default.replication.factor": Int = Some("1"), Any, Medium, ReadOnly,
-        "Default replication factor for a new topic";
+        "Replication factor of a new topic that states none. If unset, one per broker up to 3";
     internal "follower.replication.throttled.rate": Long = Some("9223372036854775807"),
         at_least(0), Medium, ClusterWide,
         "Replication rate limit for throttled followers, in bytes per second";
@@ -20,7 +20,7 @@ definitions! {
         at_least(0), Medium, ClusterWide,
         "Replication rate limit for throttled leaders, in bytes per second";
     "min.insync.replicas": Int = Some("1"), at_least(1), High, ClusterWide,
-        "Minimum number of in-sync replicas for an acks=all write to succeed";
+        "In-sync replicas that an acks=all write needs. If unset, half of the replicas, rounded up";
     "num.replica.alter.log.dirs.threads": Int = None, Any, High, ReadOnly,
         "Threads that move replicas between directories";
     "num.replica.fetchers": Int = Some("1"), at_least(1), High, ClusterWide,

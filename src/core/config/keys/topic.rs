@@ -82,7 +82,7 @@ definitions! {
     "min.compaction.lag.ms": Long = Some("0"), at_least(0), Medium, ClusterWide,
         "Minimum time a record remains uncompacted";
     "min.insync.replicas": Int = Some("1"), at_least(1), Medium, ClusterWide,
-        "Minimum number of in-sync replicas for an acks=all write to succeed";
+        "In-sync replicas that an acks=all write needs. If unset, half of the replicas, rounded up";
     "ottla.key.payload.validation": Boolean = Some("false"), Any, Medium, ClusterWide,
         "Like confluent.key.schema.validation, and the whole key must also match its schema";
     "ottla.leader.zones": List = Some(""), List { may_be_empty: true }, Medium, ClusterWide,

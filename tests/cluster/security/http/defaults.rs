@@ -1,4 +1,4 @@
-//! Who can get in if a setting is missing.
+//! Who can get in, and what one lost disk costs, if a setting is missing.
 
 use std::path::Path;
 
@@ -14,9 +14,13 @@ use super::{
     ANONYMOUS_SUPERUSER, AUTHORIZER, ROUTES, Server, Settings, assert_error, client, ottla, run,
     send,
 };
-use crate::common::{
-    call,
-    secure::{PLAIN_USERS, TestCa},
+use crate::{
+    common::{
+        DEFAULT_REPLICATION, TestCluster, call, eventually,
+        secure::{PLAIN_USERS, TestCa},
+    },
+    replicas::defaults::{create_unstated, described_min_isr, three_in_sync},
+    topics::write,
 };
 
 /// Stands for another machine's view: a listener on 127.0.0.1 does not serve this address.
@@ -37,15 +41,56 @@ fn shipped(file: Option<&str>, variables: Settings<'_>, secret: &Path) -> NodeCo
     sources.load().unwrap_or_else(|error| panic!("{file:?}: {error}")).config
 }
 
+fn compose_variables() -> Vec<(&'static str, &'static str)> {
+    let lines = include_str!("../../../../config/docker/compose.yaml").lines();
+    let pairs = lines.filter_map(|line| line.trim().split_once(": "));
+    pairs.filter(|(name, _)| name.starts_with("OTTLA_")).collect()
+}
+
+/// No configuration that can form a cluster weakens the defaults, so one cluster stands for all.
+#[tokio::test(flavor = "multi_thread")]
+async fn one_lost_disk_of_three_costs_no_record_with_a_shipped_configuration() {
+    let secrets = TempDir::new().unwrap();
+    run(ottla(secrets.path()).args(["cert", "secret", "--file", "secret"])).await;
+    let compose = compose_variables();
+    let cases: [(Option<&str>, Settings<'_>); 5] = [
+        (None, &[]),
+        (Some("ottla.toml"), &[]),
+        (Some("systemd/ottla.toml"), &[]),
+        (Some("cluster.toml"), &[]),
+        (Some("docker/server.properties"), &compose),
+    ];
+    let chart = include_str!("../../../../config/helm/ottla/templates/_config.tpl");
+    for (file, variables) in cases {
+        let config = shipped(file, variables, &secrets.path().join("secret"));
+        for &(key, _) in DEFAULT_REPLICATION {
+            let is_default = |value: &String| key.starts_with("offsets.") && value == "3";
+            assert!(config.settings.get(key).is_none_or(is_default), "{file:?} {key}");
+            assert!(!chart.contains(key), "{key}");
+        }
+    }
+
+    let mut nodes = TestCluster::new(3).three(DEFAULT_REPLICATION).await;
+    for node in &nodes {
+        let has_all = || (node.node.context().image().brokers().count() == 3).then_some(());
+        eventually("three brokers are registered", has_all).await;
+    }
+    create_unstated(&nodes[0]).await;
+    let leader = three_in_sync(&nodes).await;
+    assert_eq!(described_min_isr(&nodes[0]).await, "2");
+
+    // The leader's disk never returns.
+    nodes.remove(leader as usize - 1).stop().await;
+    write(&nodes[0].shared_client, "t", 10, 100).await;
+    assert_eq!(nodes[0].consume("t").await.len(), 20);
+}
+
 /// The chart and the image's scripts are covered in `tests/kubernetes` and `tests/package`.
 #[tokio::test]
 async fn a_shipped_configuration_opens_only_the_addresses_that_it_states() {
     let secrets = TempDir::new().unwrap();
     run(ottla(secrets.path()).args(["cert", "secret", "--file", "secret"])).await;
-    let compose = include_str!("../../../../config/docker/compose.yaml").lines();
-    let compose: Vec<_> = (compose.filter_map(|line| line.trim().split_once(": ")))
-        .filter(|(name, _)| name.starts_with("OTTLA_"))
-        .collect();
+    let compose = compose_variables();
     let advertised = [("OTTLA_ADVERTISED_LISTENERS", "PLAINTEXT://localhost:9092")];
     // Whether other machines get in by the client listeners, and by the operator API.
     let cases: [(Option<&str>, Settings<'_>, [bool; 2]); 8] = [

@@ -34,8 +34,8 @@ impl Cluster {
             .unwrap_or(1);
         zones.assess(image.topics().flat_map(|topic| {
             let min = min_isr(&image, &ConfigResource::topic(&topic.name)).unwrap_or(default);
-            let partitions = topic.partitions.values();
-            partitions.map(move |it| (settled_replicas(it), min))
+            let (min, partitions) = (image.min_isr(&topic.name, min), topic.partitions.values());
+            partitions.map(move |it| (settled_replicas(it), min.of(it)))
         }));
         Some(zones)
     }

@@ -36,7 +36,7 @@ use crate::control::{
         placement::{directories::without_awaited_disk, reassign::Assignment},
     },
     metadata::{
-        Broker, MetadataImage, Partition, Topic, directory,
+        Broker, MetadataImage, MinIsr, Partition, Topic, directory,
         records::{LeaderChange, NodeList, PartitionChangeRecord},
     },
 };
@@ -71,15 +71,16 @@ pub(in crate::control::controller) struct Rules {
     /// Whether any replica may lead while none is in sync.
     pub(in crate::control::controller) unclean: bool,
     /// `min.insync.replicas`.
-    pub(in crate::control::controller) min_isr: usize,
+    pub(in crate::control::controller) min_isr: MinIsr,
     /// The zones that are preferred for leaders.
     pub(in crate::control::controller) zones: LeaderZones,
 }
 
 impl Rules {
-    /// Whether a leader may commit with these in sync, as [`Partition::min_isr`] has it.
+    /// Whether a leader may commit with these in sync, as [`MinIsr::of`] has it.
     fn suffices(&self, isr: &[NodeId], target: &Assignment) -> bool {
-        isr.len() >= self.min_isr.min(target.replicas.len().saturating_sub(target.adding.len()))
+        isr.len()
+            >= self.min_isr.of_replicas(target.replicas.len().saturating_sub(target.adding.len()))
     }
 }
 

@@ -21,7 +21,7 @@ use crate::control::{
         draft::Draft,
         leadership::election::Change,
     },
-    metadata::{MetadataImage, Partition, records::PartitionChangeRecord},
+    metadata::{MetadataImage, MinIsr, Partition, records::PartitionChangeRecord},
 };
 
 pub(in crate::control::controller) fn alter(
@@ -106,9 +106,9 @@ fn resign(change: &mut Change<'_>, leader: NodeId) {
 }
 
 /// The fewest ISR members that a leader with a slow or faulty disk or link may leave behind.
-pub(super) fn quorum(partition: &Partition, min_isr: usize) -> usize {
+pub(super) fn quorum(partition: &Partition, min_isr: MinIsr) -> usize {
     let settled = partition.replicas.len().saturating_sub(partition.adding_replicas.len());
-    partition.min_isr(min_isr).max(settled / 2 + 1).max(2)
+    min_isr.of(partition).max(settled / 2 + 1).max(2)
 }
 
 /// The ISR that a leader may have.

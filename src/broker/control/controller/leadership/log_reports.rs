@@ -231,11 +231,8 @@ fn resign(
     if available == 0 {
         return None;
     }
-    let needed = if keeps_majority {
-        quorum(partition, rules.min_isr)
-    } else {
-        partition.min_isr(rules.min_isr)
-    };
+    let needed =
+        if keeps_majority { quorum(partition, rules.min_isr) } else { rules.min_isr.of(partition) };
     let isr = if available >= needed { others } else { partition.isr.to_vec() };
     let change = Change { isr, barred: Some(node), ..Change::of(at, partition, image, rules) };
     let mut record = change.build()?;

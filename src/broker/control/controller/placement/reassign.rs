@@ -36,7 +36,7 @@ use crate::control::{
         placement::pins::{self, Cause},
         topics::named_replicas,
     },
-    metadata::{Partition, Pin, Record},
+    metadata::{Partition, Pin, Record, records::TopicGrowthRecord},
 };
 
 /// Who holds a partition, and how that is being changed.
@@ -230,7 +230,12 @@ fn alter_one(
             Assignment::toward(partition, target)
         }
     };
-    assign(draft, at, assignment, isr, rules, cause)
+    assign(draft, at, assignment, isr, rules, cause)?;
+    // The balancer must not add the replicas again that a user has removed.
+    if found.grows && replicas.is_some_and(|it| it.len() < partition.target_replicas().count()) {
+        draft.add(vec![TopicGrowthRecord { topic_id: found.id.into(), grows: false }.into()])?;
+    }
+    Ok(())
 }
 
 /// Has the balancer begin to move a partition to `target`, whose brokers are known.

@@ -56,6 +56,7 @@ mod reassign;
 mod rebalance;
 mod recovery;
 mod remote;
+mod replica_defaults;
 mod restore;
 mod shutdown;
 mod state_topics;
@@ -84,10 +85,18 @@ struct World {
 }
 
 impl World {
+    /// A cluster that was bootstrapped with `min.insync.replicas=1`.
     fn new() -> Self {
-        let release = Release::THIS;
+        let mut world = Self::bootstrapped(Release::THIS, &[("min.insync.replicas", "1")]);
+        world.controller.config.file.clear();
+        world
+    }
+
+    fn bootstrapped(release: Release, file: &[(&str, &str)]) -> Self {
         let image = MetadataImage::default();
-        let config = Config::defaults(NodeId(1), ClusterId(Uuid::from_u128(1)));
+        let file = file.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect();
+        let defaults = Config::defaults(NodeId(1), ClusterId(Uuid::from_u128(1)));
+        let config = Config { file, release, ..defaults };
         let controller = Controller::activate(config, &image, 0);
         let (store, rng) = (BTreeMap::new(), SmallRng::seed_from_u64(7));
         let (rooms, logs) = (BTreeMap::new(), BTreeMap::new());

@@ -230,8 +230,15 @@ proptest! {
     /// Every image on the way keeps the invariants (`apply` checks), epochs never go back, and
     /// what is stored is what was folded.
     #[test]
-    fn any_sequence_of_requests_keeps_the_invariants(steps in prop::collection::vec(step(), 1..60)) {
-        let mut world = World::with_brokers(3);
+    fn any_sequence_of_requests_keeps_the_invariants(
+        steps in prop::collection::vec(step(), 1..60),
+        has_stored_min_isr in any::<bool>(),
+    ) {
+        let mut world = if has_stored_min_isr {
+            World::with_brokers(3)
+        } else {
+            replica_defaults::cluster(Release::THIS, 3)
+        };
         world.set_for_all("ottla.balancer.check.interval.seconds", "1");
         world.fail_over();
         for step in steps {

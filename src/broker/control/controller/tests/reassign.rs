@@ -6,6 +6,7 @@ use kafka_protocol::messages::alter_partition_reassignments_request::{
 use ottla_core::protocol::pins::TAG;
 
 use super::*;
+use crate::control::metadata::MinIsr;
 
 impl World {
     /// Asks for replicas of a partition, or for the end of its reassignment.
@@ -89,7 +90,7 @@ fn writes_do_not_wait_for_a_replica_that_is_being_added() {
     world.create_one(with_config(topic, "min.insync.replicas", Some("2")));
     assert_eq!(world.reassign("a", 0, Some(&[2])), 0);
     let moving = world.partition("a", 0);
-    assert!(moving.is_reassigning() && moving.isr.len() >= moving.min_isr(2));
+    assert!(moving.is_reassigning() && moving.isr.len() >= MinIsr::Stated(2).of(&moving));
 }
 
 #[test]

@@ -35,7 +35,7 @@ use crate::{
     access::audit::Audit,
     control::{
         cluster::{LeaderError, view::Published},
-        controller::{ControllerRequest as _, LinkChangeRequest},
+        controller::{ControllerRequest as _, LinkChangeRequest, replica_defaults},
         metadata::ConfigResource,
         quorum,
     },
@@ -221,8 +221,11 @@ impl LinkHost for NodeLinks {
     }
 
     fn default_replication_factor(&self) -> Option<usize> {
-        let config = self.services.upgrade()?.context.broker_config();
-        usize::try_from(config.default_replication_factor).ok()
+        let services = self.services.upgrade()?;
+        if !self.config.settings.contains_key(replica_defaults::DEFAULT_FACTOR) {
+            return Some(replica_defaults::replication_factor(&services.context.image()));
+        }
+        usize::try_from(services.context.broker_config().default_replication_factor).ok()
     }
 
     fn has_authorizer(&self) -> Option<bool> {

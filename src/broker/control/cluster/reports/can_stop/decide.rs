@@ -16,7 +16,7 @@ use super::{
 };
 use crate::control::{
     cluster::{Description, Replica},
-    metadata::{ConfigResource, MetadataImage, Partition},
+    metadata::{ConfigResource, MetadataImage, MinIsr, Partition},
 };
 
 const MIN_ISR: &str = "min.insync.replicas";
@@ -228,17 +228,20 @@ impl Check<'_> {
             let found = facts.image.topic(id.topic).zip(facts.image.partition(id));
             let Some((topic, partition)) = found else { continue };
             let min_isr = facts.min_isr_of(&ConfigResource::topic(&topic.name));
-            self.partition(id, partition, min_isr.unwrap_or(default_min_isr).max(1));
+            let configured = min_isr.unwrap_or(default_min_isr).max(1);
+            self.partition(id, partition, facts.image.min_isr(&topic.name, configured));
         }
     }
 
-    fn partition(&mut self, id: TopicPartition, partition: &Partition, min_isr: usize) {
+    fn partition(&mut self, id: TopicPartition, partition: &Partition, min_isr: MinIsr) {
         let node = self.node;
         let others = || partition.replicas.iter().copied().filter(move |other| *other != node);
-        let mut needed = partition.min_isr(min_isr);
+        let mut needed = min_isr.of(partition);
         // A reassignment that adds a spare replica, or that removes this one, is worth waiting for.
         let targets = partition.target_replicas().count();
-        if targets <= min_isr && partition.target_replicas().any(|target| target == node) {
+        if targets <= min_isr.of_replicas(targets)
+            && partition.target_replicas().any(|target| target == node)
+        {
             let kind = if targets == 1 { Kind::OnlyReplica } else { Kind::NoSpareReplica };
             self.block_partition(kind, Some(node), id);
             let settled = others().filter(|other| !partition.adding_replicas.contains(other));

@@ -24,8 +24,8 @@ use crate::control::{
         placement::sizes::Sizes,
     },
     metadata::{
-        AUDIT_TOPIC, Broker, MetadataImage, OFFSETS_TOPIC, Partition, SHARE_STATE_TOPIC,
-        TRANSACTION_TOPIC,
+        AUDIT_TOPIC, Broker, DEFAULT_REPLICAS, MetadataImage, OFFSETS_TOPIC, Partition,
+        SHARE_STATE_TOPIC, TRANSACTION_TOPIC,
     },
 };
 
@@ -132,7 +132,8 @@ impl Balancer {
         let mut degraded = Vec::new();
         let mut healthy = Vec::with_capacity(image.partition_count());
         for (number, topic) in image.topics().enumerate() {
-            let wanted = wanted_replicas(&topic.name);
+            let grown = if topic.grows { DEFAULT_REPLICAS } else { 0 };
+            let wanted = wanted_replicas(&topic.name).max(grown);
             for (index, partition) in &topic.partitions {
                 let missing = missing_replicas(image, partition);
                 let lost = self.premises.grace_ms.and_then(|grace_ms| {
@@ -170,7 +171,7 @@ fn zones_by_topic(view: &View<'_>) -> BTreeMap<usize, Vec<String>> {
     zones.enumerate().filter(|(_, names)| !names.is_empty()).collect()
 }
 
-/// The replication factor to which a topic grows, by its name; 0 for a user's topic.
+/// The replication factor to which an internal topic grows, by its name; 0 for any other.
 ///
 /// Differs from Kafka: internal topics start with at most one replica per broker, and get the others
 /// when the cluster grows.

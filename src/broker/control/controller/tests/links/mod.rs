@@ -266,7 +266,7 @@ fn merged_deltas_report_link_changes_and_update_the_store() {
 
 #[test]
 fn a_store_that_lacks_a_link_key_is_rejected() {
-    let mut world = World::with_brokers(1);
+    let mut world = World::with_brokers(3);
     let before = world.store.clone();
     let link = world.create_link("dr");
     world.create_mirror(link, "a", 3);
