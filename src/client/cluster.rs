@@ -342,6 +342,14 @@ impl Client {
         decode::<R>(connection, response, version)
     }
 
+    /// Connects to any broker, unless a connection exists. Tries once.
+    ///
+    /// # Errors
+    /// If no broker accepts the connection.
+    pub async fn connect_to_any(&self) -> Result<(), ClientError> {
+        self.any_connection(Lane::GENERAL).await.map(drop)
+    }
+
     /// A live connection to `target`.
     pub(crate) async fn connection(
         &self,

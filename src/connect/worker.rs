@@ -49,6 +49,8 @@ pub enum WorkerError {
     #[error("the worker's {key} is invalid: {cause}")]
     Converter { key: &'static str, cause: api::Error },
     #[error(transparent)]
+    ClientAuth(api::Error),
+    #[error(transparent)]
     Herder(HerderError),
 }
 
@@ -174,6 +176,7 @@ async fn start(app: &App, settings: &distributed::Settings) -> Result<Herder, Wo
             Err(error) if !error.is_unreachable() => return Err(WorkerError::Cluster(error)),
             Err(error) => format!("cannot reach the cluster: {error}; check bootstrap.servers"),
             Ok(cluster_id) => {
+                app.security.access.check_client_auth().await.map_err(WorkerError::ClientAuth)?;
                 let client = app.security.worker_client().map_err(WorkerError::Cluster)?;
                 let (catalog, environment) = (Arc::clone(&app.catalog), app.environment.clone());
                 let preparer = Arc::clone(&app.security);

@@ -19,7 +19,7 @@ use ottla_core::{
     http::{
         Caller, Credentials, Event, Guard, HttpError, LoginError, Outcome, Policy, unlisted_host,
     },
-    security::{CallerIdentity, Principal},
+    security::{CallerIdentity, LoginFactors, Principal},
 };
 use ottla_service::security::{Clients, ClusterAccess, Owner, Right, Service};
 use tracing::debug;
@@ -90,6 +90,10 @@ impl Guard for Security {
             Policy::Authenticated if !self.has_key => Err(HttpError::unavailable(NEEDS_KEY)),
             policy => Ok(policy),
         }
+    }
+
+    fn login_factors(&self) -> LoginFactors {
+        self.access.login_factors()
     }
 
     async fn authenticate(&self, credentials: &Credentials) -> Result<CallerIdentity, LoginError> {

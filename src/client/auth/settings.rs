@@ -142,6 +142,15 @@ impl ClientSecurity {
         self.with_credentials(Credentials::Token(hash, token.clone()))
     }
 
+    /// Neither logs in nor presents a certificate. Returns `None` if these settings have no
+    /// certificate either.
+    #[must_use]
+    pub fn without_identity(&self) -> Option<Self> {
+        let tls = self.tls.as_ref().filter(|tls| tls.client_auth_cert_resolver.has_certs())?;
+        let tls = Some(Arc::new(crate::tls::without_certificate(tls)));
+        Some(Self { tls, ..Self::default() })
+    }
+
     fn with_credentials(&self, credentials: Credentials) -> Self {
         Self { credentials: Some(Arc::new(credentials)), ..self.clone() }
     }

@@ -6,7 +6,7 @@
 use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use ottla_core::{
     http::{Caller, Credentials, Event, Guard, HttpError, LoginError, Policy},
-    security::{CallerIdentity, acl::Groups},
+    security::{CallerIdentity, LoginFactors, acl::Groups},
 };
 
 use super::{Right, Security};
@@ -88,6 +88,10 @@ impl Guard for Security {
             }
             policy => Ok(policy),
         }
+    }
+
+    fn login_factors(&self) -> LoginFactors {
+        self.access.login_factors()
     }
 
     async fn authenticate(&self, credentials: &Credentials) -> Result<CallerIdentity, LoginError> {

@@ -75,10 +75,13 @@ impl Security {
             client_id: settings.client_id().to_owned(),
             security: settings.client_security.clone(),
             authenticates: settings.authenticates(),
+            client_auth: settings.https().0.get("ssl.client.auth").map(str::to_owned),
             interval: settings.authorization_interval(),
             token_lifetime: settings.token_lifetime(),
         };
-        let uncached = AccessSettings { interval: Duration::ZERO, ..access.clone() };
+        // It sees only admitted requests, whose certificate `access` has checked.
+        let client_auth = Some("none".to_owned());
+        let uncached = AccessSettings { interval: Duration::ZERO, client_auth, ..access.clone() };
         Ok(Self {
             catalog,
             environment,

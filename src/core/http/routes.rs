@@ -28,7 +28,7 @@ const NO_LOGIN: &str = "the cluster requires a login beside the client certifica
                         user name and password (Basic) or a bearer token";
 const NO_CERTIFICATE: &str = "the cluster requires a client certificate beside this login: send one. \
     The node requests it if listener.name.ottla_http.ssl.client.auth is requested, or for the Schema \
-    Registry the same key for ottla_registry";
+    Registry the same key for ottla_registry. Connect and SQL use listeners.https.ssl.client.auth";
 const CROSS_SITE: &str =
     "a page of another origin may not change anything; send the request directly";
 

@@ -23,6 +23,7 @@ use std::{path::PathBuf, sync::Arc};
 
 use rustls::{
     ClientConfig, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion,
+    client::Resumption,
     crypto::CryptoProvider,
     pki_types::CertificateDer,
     server::{NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier},
@@ -124,6 +125,16 @@ fn client_verifier(
 /// If a setting or a file is invalid.
 pub fn client_config(properties: &Properties) -> Result<Arc<ClientConfig>, TlsError> {
     ClientStores::load(properties)?.config(properties).map(Arc::new)
+}
+
+/// The same configuration, but it presents no certificate.
+#[must_use]
+pub fn without_certificate(config: &ClientConfig) -> ClientConfig {
+    let mut config = config.clone();
+    config.client_auth_cert_resolver = Arc::new(ClientIdentities(Vec::new()));
+    // A resumed session keeps the certificate of its first handshake.
+    config.resumption = Resumption::disabled();
+    config
 }
 
 /// A client's trust store and key store.

@@ -15,6 +15,7 @@ use super::{
     Clients,
     callers::Callers,
     cluster::{Cluster, Right},
+    factors::Factors,
     owners::{Owner, Owners},
 };
 use crate::{Error, Result};
@@ -52,6 +53,8 @@ pub struct AccessSettings {
     pub security: ClientSecurity,
     /// Whether `security` has SASL credentials or a client certificate.
     pub authenticates: bool,
+    /// The `ssl.client.auth` of the service's HTTPS listeners, if it is set.
+    pub client_auth: Option<String>,
     /// How long a login and a right are cached.
     pub interval: Duration,
     pub token_lifetime: Duration,
@@ -69,6 +72,7 @@ pub struct ClusterAccess {
     pub(super) cluster: Arc<Cluster>,
     mode: watch::Sender<Mode>,
     pub(super) callers: Callers,
+    pub(super) factors: Factors,
     pub(super) owners: Arc<Owners>,
     pub(super) interval: Duration,
 }
@@ -77,12 +81,14 @@ impl ClusterAccess {
     /// Connects to nothing yet. Fails if a bootstrap address is malformed.
     pub fn new(settings: AccessSettings) -> Result<Self, ClientError> {
         let AccessSettings { authenticates, interval, token_lifetime, .. } = settings;
+        let factors = Factors::new(&settings);
         let cluster = Arc::new(Cluster::new(settings)?);
         Ok(Self {
             owners: Owners::new(Arc::clone(&cluster), interval, token_lifetime),
             cluster,
             mode: watch::Sender::new(if authenticates { Mode::Secured } else { Mode::Unknown }),
             callers: Callers::new(),
+            factors,
             interval,
         })
     }
@@ -155,9 +161,23 @@ impl ClusterAccess {
         }
     }
 
+    /// Fails if callers need a client certificate that the service does not request. It waits until
+    /// [`Self::watch_cluster`] has reached the SASL listener.
+    pub async fn check_client_auth(&self) -> Result<()> {
+        self.factors.check_setting().await
+    }
+
+    /// Tracks what the cluster requires of the service's callers.
+    pub async fn watch_cluster(&self) -> Infallible {
+        tokio::select! {
+            never = self.watch_authorizer() => never,
+            never = self.factors.watch(&self.cluster, self.interval) => never,
+        }
+    }
+
     /// Tracks whether the cluster has an authorizer, which a rolling restart can add. Once one broker
     /// has reported one, the cluster counts as secured until the process restarts.
-    pub async fn watch_cluster(&self) -> Infallible {
+    async fn watch_authorizer(&self) -> Infallible {
         while *self.mode.borrow() != Mode::Secured {
             let has_authorizer = match self.cluster.has_authorizer().await {
                 Ok(has_authorizer) => has_authorizer,

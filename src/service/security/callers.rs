@@ -9,7 +9,9 @@ use ottla_client::{AuthenticationError, ClientError, Target};
 use ottla_core::{
     base::LogLimit,
     http::{Caller, Credentials, Event, Guard, HttpError, LoginError, Outcome, Policy},
-    security::{CallerIdentity, Mechanism, Principal, random_bytes, scram::ScramHash},
+    security::{
+        CallerIdentity, LoginFactors, Mechanism, Principal, random_bytes, scram::ScramHash,
+    },
 };
 use ottla_logging::{AUDIT_CHANGE, AUDIT_EVENT};
 use parking_lot::Mutex;
@@ -209,7 +211,12 @@ impl Guard for ClusterAccess {
 
     async fn policy(&self, _: Right) -> Result<Policy, HttpError> {
         let is_secured = self.is_secured().await.map_err(HttpError::unavailable)?;
+        self.factors.check_known(self.cluster.service)?;
         Ok(if is_secured { Policy::Authenticated } else { Policy::Open })
+    }
+
+    fn login_factors(&self) -> LoginFactors {
+        self.factors.current()
     }
 
     async fn authenticate(&self, credentials: &Credentials) -> Result<CallerIdentity, LoginError> {
@@ -294,6 +301,7 @@ mod tests {
             client_id: "test".to_owned(),
             security: ClientSecurity::from_settings(login).unwrap(),
             authenticates: true,
+            client_auth: None,
             interval: GRACE,
             token_lifetime: GRACE,
         };

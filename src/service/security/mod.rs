@@ -5,6 +5,7 @@
 mod access;
 mod callers;
 mod cluster;
+mod factors;
 mod owners;
 
 use futures::future::BoxFuture;

@@ -52,6 +52,8 @@ pub enum ServerError {
     #[error("{0}; check bootstrap.servers, security.protocol and the sasl.* and ssl.* keys")]
     Cluster(ClientError),
     #[error(transparent)]
+    ClientAuth(ottla_service::Error),
+    #[error(transparent)]
     Start(#[from] Error),
 }
 
@@ -153,10 +155,14 @@ impl Server {
             let cause = match self.security.access.cluster_id().await {
                 Err(error) if !error.is_unreachable() => return Err(ServerError::Cluster(error)),
                 Err(error) => format!("cannot reach the cluster: {error}; check bootstrap.servers"),
-                Ok(_) => match Engine::start(self.engine_options()).await {
-                    Err(error) if error.kind == ErrorKind::Retriable => error.message,
-                    started => return Ok(started?),
-                },
+                Ok(_) => {
+                    let checked = self.security.access.check_client_auth().await;
+                    checked.map_err(ServerError::ClientAuth)?;
+                    match Engine::start(self.engine_options()).await {
+                        Err(error) if error.kind == ErrorKind::Retriable => error.message,
+                        started => return Ok(started?),
+                    }
+                }
             };
             if log_limit.permits().is_some() {
                 warn!("the server cannot start yet, and will try again: {cause}");

@@ -101,6 +101,7 @@ impl Settings {
             client_id: "ottla-sql".to_owned(),
             security: security.clone(),
             authenticates: self.authenticates(),
+            client_auth: shared::https(config).get("ssl.client.auth").map(str::to_owned),
             interval: self.authorization_interval(),
             token_lifetime: config.millis("ottla.sql.token.lifetime.ms"),
         }

@@ -13,6 +13,7 @@ pub(crate) mod requests;
 mod revocation;
 mod roles;
 mod sasl;
+mod services;
 mod streams_groups;
 mod tenants;
 mod tls;

@@ -88,9 +88,10 @@ app.kubernetes.io/component: {{ last . }}
   {{- if eq .Values.tls.clientAuth "required" -}}
     {{- $_ = set $config "ssl.keystore.location" "/etc/ottla/tls/tls.crt" -}}
     {{- $_ = set $config "ssl.key.location" "/etc/ottla/tls/tls.key" -}}
+    {{- /* Callers need a certificate, but the probes have none. */ -}}
+    {{- $_ = set $config "listeners.https.ssl.client.auth" "requested" -}}
     {{- if not .Values.sasl.enabled -}}
-      {{- /* The probes have no certificate, and delegation tokens need SASL. */ -}}
-      {{- $_ = set $config "listeners.https.ssl.client.auth" "requested" -}}
+      {{- /* Delegation tokens need SASL. */ -}}
       {{- $_ = set $config "ottla.connect.run.as" "worker" -}}
     {{- end -}}
   {{- end -}}

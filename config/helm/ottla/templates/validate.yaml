@@ -50,6 +50,14 @@
   {{- if and $wasRequired (not (contains $httpKey $properties)) (not (hasKey $values.extraConfig $httpKey)) -}}
     {{- fail (printf "HTTP logins now need a client certificate too; set %s in extraConfig to requested, or to none to accept a password alone, and with a registry also %s" $httpKey $registryKey) -}}
   {{- end -}}
+  {{- range $kind := list "connect" "sql" -}}
+    {{- $key := "listeners.https.ssl.client.auth" -}}
+    {{- $service := get $values $kind -}}
+    {{- $installed := lookup "v1" "ConfigMap" $.Release.Namespace (include "ottla.workerName" (list $ $kind)) | dig "data" (printf "%s.properties" $kind) "" -}}
+    {{- if and $service.enabled $wasRequired $installed (not (contains $key $installed)) (not (hasKey $service.extraConfig $key)) -}}
+      {{- fail (printf "logins to %s now need a client certificate too; set %s in %s.extraConfig to requested, or to none to accept a password alone" $kind $key $kind) -}}
+    {{- end -}}
+  {{- end -}}
   {{- $registryHasTls := eq (get $values.extraConfig "ottla.registry.tls.enable" | toString) "true" -}}
   {{- if and $values.registry.enabled (not $registryHasTls) (ne (get $values.extraConfig $registryKey | toString) "none") -}}
     {{- fail (printf "logins to the Schema Registry need a client certificate; in extraConfig, set ottla.registry.tls.enable to true, or %s to none" $registryKey) -}}
