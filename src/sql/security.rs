@@ -125,12 +125,13 @@ impl Authority for Security {
         self.access.is_secured().await.map_err(converted)
     }
 
-    async fn user(&self, principal: &Principal) -> Result<User> {
-        if *principal == Principal::anonymous() {
+    async fn user(&self, caller: &CallerIdentity) -> Result<User> {
+        if caller.principal == Principal::anonymous() {
             return Ok(User::anonymous());
         }
-        let owner = self.access.owner(principal).await.map_err(converted)?;
-        Ok(User { principal: principal.to_string(), has_credentials: owner.is_user })
+        let Owner { principal, is_user, groups } =
+            self.access.owner(caller).await.map_err(converted)?;
+        Ok(User { principal: principal.to_string(), has_credentials: is_user, groups })
     }
 
     async fn clients(&self, user: &User) -> Result<Arc<dyn Clients>> {
@@ -142,7 +143,7 @@ impl Authority for Security {
         }
         let principal = user.principal.parse().ok().filter(|it| *it != Principal::anonymous());
         let principal = principal.ok_or_else(|| Error::forbidden(NO_OWNER))?;
-        let owner = Owner { principal, is_user: user.has_credentials };
+        let owner = Owner { principal, is_user: user.has_credentials, groups: user.groups.clone() };
         self.access.owner_clients(&owner).await.map_err(converted)
     }
 
@@ -189,7 +190,7 @@ mod tests {
         assert!(secured.authorize(&caller(Principal::service("unverified")), ()).is_err());
 
         secured.has_key = false;
-        let user = User { principal: "User:a".into(), has_credentials: true };
+        let user = User { principal: "User:a".into(), has_credentials: true, groups: Vec::new() };
         assert_eq!(secured.policy(()).await, Err(HttpError::unavailable(NEEDS_KEY)));
         assert_eq!(secured.clients(&user).await.err(), Some(Error::fatal(NEEDS_KEY)));
     }

@@ -15,6 +15,7 @@ use crate::{
     cluster::{Client, Lane, Target},
     error::ClientError,
     network::codec::text,
+    protocol::tags::OWNER_GROUPS,
     retrying,
     security::{Principal, Secret},
 };
@@ -78,16 +79,34 @@ impl Client {
         renewers: &[Principal],
         max_lifetime: Option<Duration>,
     ) -> Result<DelegationToken, ClientError> {
+        self.create_token_with_groups(owner, &[], renewers, max_lifetime).await
+    }
+
+    /// Like [`Self::create_token`], and the DENY rules of `groups` apply to a token for another
+    /// principal. Kafka ignores them, and so does Ottla before metadata level 7.
+    ///
+    /// # Errors
+    /// The broker's rejection, or the failure to reach it.
+    pub async fn create_token_with_groups(
+        &self,
+        owner: Option<&Principal>,
+        groups: &[String],
+        renewers: &[Principal],
+        max_lifetime: Option<Duration>,
+    ) -> Result<DelegationToken, ClientError> {
         let creatable = renewers.iter().map(|renewer| {
             CreatableRenewers::default()
                 .with_principal_type(text(renewer.kind()))
                 .with_principal_name(text(renewer.name()))
         });
-        let request = CreateDelegationTokenRequest::default()
+        let mut request = CreateDelegationTokenRequest::default()
             .with_owner_principal_type(Some(text(owner.map_or("", Principal::kind))))
             .with_owner_principal_name(Some(text(owner.map_or("", Principal::name))))
             .with_renewers(creatable.collect())
             .with_max_lifetime_ms(period_ms(max_lifetime));
+        if !groups.is_empty() {
+            request.unknown_tagged_fields.insert(OWNER_GROUPS, groups.join("\n").into());
+        }
         let token = retrying!(self, self.deadline(), async {
             let response = self.call(Target::Any, Lane::GENERAL, &request).await?;
             let subject = || "a new token".to_owned();

@@ -68,8 +68,8 @@ impl FromRequest<Arc<App>> for Call {
     }
 }
 
-/// The admitted caller. For a change, its OAuth token logs in again: nothing checks a group's DENY
-/// after a connector has started. A forwarded request has no token, but the groups of that login.
+/// The admitted caller. For a change, its OAuth token logs in again, because a connector's tokens can
+/// lack the groups. A forwarded request has no token, but the groups of that login.
 async fn current_caller(app: &App, head: &Parts) -> Result<CallerIdentity, Response> {
     let Some(mut caller) = head.extensions.get::<Caller>().cloned() else {
         return Ok(CallerIdentity::anonymous());
@@ -92,7 +92,7 @@ impl Call {
     pub(super) fn check_groups(&self) -> Result<(), ApiError> {
         let Some(holder) = self.app.security.escaped_denial(&self.caller) else { return Ok(()) };
         let message = format!(
-            "a connector runs without your groups, so it would escape a DENY that applies through \
+            "a connector that lacks your groups would escape a DENY that applies through \
              {holder}; have another user send this request"
         );
         Err(ApiError::new(StatusCode::FORBIDDEN, message))

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use futures::future::BoxFuture;
 use ottla_core::security::{CallerIdentity, Principal};
 
@@ -158,7 +159,7 @@ impl Security {
         let principal = caller.principal.clone();
         let is_user =
             self.needs_token(&principal).await? && self.access.is_user(&principal).await?;
-        Ok(Some(Owner { principal, is_user }))
+        Ok(Some(Owner { principal, is_user, groups: caller.groups.names() }))
     }
 
     pub(super) fn seal(
@@ -180,18 +181,21 @@ impl Security {
             sealed: sealed.collect::<Result<_>>()?,
             owner: owner.map(|owner| owner.principal.to_string()),
         };
-        let kind = if owner.is_some_and(|owner| owner.is_user) { "user" } else { "other" };
-        if let Some(signature) = self.keyring.sign(&signed_parts(name, kind, &stored)) {
+        let kind = kind_of(owner);
+        if let Some(signature) = self.keyring.sign(&signed_parts(name, &kind, &stored)) {
             stored.sealed.insert(SIGNATURE.to_owned(), format!("{kind}:{signature}"));
         }
         Ok(stored)
     }
 
     /// The owner of a config, if any. `None` unless the config has a valid signature.
-    fn signed_owner(&self, name: &str, stored: &StoredConfig) -> Option<Option<Owner>> {
+    pub(super) fn signed_owner(&self, name: &str, stored: &StoredConfig) -> Option<Option<Owner>> {
         let (kind, signature) = stored.sealed.get(SIGNATURE)?.split_once(':')?;
         let principal = stored.owner.as_deref().map(str::parse).transpose().ok()?;
-        let owner = principal.map(|principal| Owner { principal, is_user: kind == "user" });
+        let (word, groups) = kind.split_once(' ').unwrap_or((kind, ""));
+        let groups = String::from_utf8(BASE64.decode(groups).ok()?).ok()?;
+        let groups = groups.lines().map(str::to_owned).collect();
+        let owner = principal.map(|principal| Owner { principal, is_user: word == "user", groups });
         self.keyring.verify(&signed_parts(name, kind, stored), signature).then_some(owner)
     }
 
@@ -315,6 +319,16 @@ impl Preparer for Security {
         let is_valid = |it| self.keyring.verify(&task_parts(connector, stored, keys), it);
         // Without a key, nothing protects the config either.
         !self.keyring.has_key() || signature.is_some_and(is_valid)
+    }
+}
+
+/// What a signature states about the owner besides its name. The groups are part of this text,
+/// because release 0.5.0 verifies it whatever it contains, but would not sign a new field.
+fn kind_of(owner: Option<&Owner>) -> String {
+    let word = if owner.is_some_and(|owner| owner.is_user) { "user" } else { "other" };
+    match owner.filter(|owner| !owner.groups.is_empty()) {
+        Some(owner) => format!("{word} {}", BASE64.encode(owner.groups.join("\n"))),
+        None => word.to_owned(),
     }
 }
 

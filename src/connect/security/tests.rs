@@ -34,7 +34,11 @@ fn original() -> RawConfig {
 }
 
 fn stored(security: &Security, owner: Option<&str>) -> StoredConfig {
-    let owner = owner.map(|name| Owner { principal: Principal::user(name), is_user: true });
+    let owner = owner.map(|name| Owner {
+        principal: Principal::user(name),
+        is_user: true,
+        groups: Vec::new(),
+    });
     security.seal("c", &security.submit(original(), None), owner.as_ref(), None).unwrap()
 }
 
@@ -127,6 +131,20 @@ async fn a_config_that_was_changed_in_the_topic_does_not_run() {
     }
     assert_eq!(security.submit(moved.properties.clone(), Some(&moved)).errors.len(), 2);
     assert!(failure(&security, "other", &genuine).await.contains("cannot decrypt db.password"));
+}
+
+#[test]
+fn an_owner_keeps_its_groups_and_they_are_signed() {
+    let (security, groups) = (security(&[KEY]), vec!["a b".to_owned(), "c:d".to_owned()]);
+    let owner = Owner { principal: Principal::user("alice"), is_user: true, groups };
+    let mut stored = security.seal("c", &security.submit(original(), None), Some(&owner), None).unwrap();
+    assert_eq!(security.signed_owner("c", &stored), Some(Some(owner)));
+
+    let (kind, signature) = stored.sealed[""].split_once(':').unwrap();
+    assert_eq!(kind, "user YSBiCmM6ZA==");
+    let without_groups = format!("user:{signature}");
+    stored.sealed.insert(String::new(), without_groups);
+    assert_eq!(security.signed_owner("c", &stored), None);
 }
 
 #[tokio::test]

@@ -68,6 +68,8 @@ tags! {
     CALLER_GROUPS = 10_512 in [DescribeCluster];
     /// Present and empty if the operator has seen the ACLs that `ottla.roles.version` activates.
     ROLES_REVIEWED = 10_513 in [UpdateFeatures];
+    /// The groups of another owner, as `acl::Groups::encode`. From level 7, the token keeps them.
+    OWNER_GROUPS = 10_520 in [CreateDelegationToken];
     /// Marks a request of the link service between the handler and the shard. It is never encoded.
     FROM_LINK = -1 in [OffsetCommit, OffsetFetch];
 

@@ -105,7 +105,8 @@ impl ClusterAccess {
         Arc::new(OwnClients { cluster: Arc::clone(&self.cluster), revocation })
     }
 
-    /// Checks that a job of `caller` would escape no DENY of its groups, which an [`Owner`] lacks.
+    /// Checks that a job of `caller` would escape no DENY of its groups. Its tokens lack them before
+    /// metadata level 7, and so do those that a service of release 0.5.0 requests.
     pub fn check_groups(&self, caller: &CallerIdentity) -> Result<()> {
         caller.groups.check_job(self.cluster.service.job).map_err(Error::fatal)
     }
@@ -120,7 +121,8 @@ impl ClusterAccess {
     }
 
     /// The owner of what `caller` creates. The result is cached like a login.
-    pub async fn owner(&self, caller: &Principal) -> Result<Owner> {
+    pub async fn owner(&self, caller: &CallerIdentity) -> Result<Owner> {
+        let (groups, caller) = (caller.groups.names(), &caller.principal);
         let cached = self.callers.users.lock().get(caller, self.interval);
         let is_user = match cached {
             Some(is_user) => is_user,
@@ -130,7 +132,7 @@ impl ClusterAccess {
                 is_user
             }
         };
-        Ok(Owner { principal: caller.clone(), is_user })
+        Ok(Owner { principal: caller.clone(), is_user, groups })
     }
 
     /// Whether the principal has SCRAM credentials. The result is not cached.

@@ -40,6 +40,8 @@ pub struct Owner {
     /// Whether it had SCRAM credentials when it submitted the config. Only then can its deletion
     /// be observed.
     pub is_user: bool,
+    /// The groups of the login that created the job. Their DENY rules apply to the owner's tokens.
+    pub groups: Vec<String>,
 }
 
 /// The leases of a worker.
@@ -81,7 +83,7 @@ impl Owners {
 
     /// The right of a principal for which the worker has no credentials.
     pub(super) async fn right_of(&self, principal: &Principal) -> Result<Right> {
-        let issued = self.issue(principal).await?;
+        let issued = self.issue(principal, &[]).await?;
         self.expire(&[issued.token]).await;
         Ok(issued.right)
     }
@@ -96,7 +98,8 @@ impl Owners {
 
     async fn start(self: &Arc<Self>, owner: &Owner) -> Result<Arc<Lease>> {
         self.check_user(owner).await?;
-        let Issued { token, hash, right, replace_at } = self.issue(&owner.principal).await?;
+        let Issued { token, hash, right, replace_at } =
+            self.issue(&owner.principal, &owner.groups).await?;
         if let Err(error) = check_right(self.cluster.service, owner, right) {
             self.expire(&[token]).await;
             return Err(error);
@@ -152,7 +155,7 @@ impl Owners {
                 Err(error) => return Err(Error::retriable(error)),
             }
         }
-        let issued = self.issue(&owner.principal).await?;
+        let issued = self.issue(&owner.principal, &owner.groups).await?;
         lease.shared.replace(&issued.token);
         *replace_at = issued.replace_at;
         let mut tokens = lease.tokens.lock();
@@ -180,7 +183,7 @@ impl Owners {
         })
     }
 
-    async fn issue(&self, owner: &Principal) -> Result<Issued> {
+    async fn issue(&self, owner: &Principal, groups: &[String]) -> Result<Issued> {
         let Service { process, sasl_key, without_tokens, .. } = self.cluster.service;
         let cannot = |advice: &str| {
             Error::fatal(format!(
@@ -208,7 +211,8 @@ impl Owners {
         // A requester that is no renewer cannot expire the token.
         let renewers = Vec::from_iter(self.cluster.principal().await.map_err(failed)?.cloned());
         let requested_at = Instant::now();
-        let token = self.cluster.worker.create_token(Some(owner), &renewers, Some(self.lifetime));
+        let (worker, lifetime) = (&self.cluster.worker, Some(self.lifetime));
+        let token = worker.create_token_with_groups(Some(owner), groups, &renewers, lifetime);
         let token = token.await.map_err(failed)?;
         let valid_ms = token.expiry_timestamp_ms.saturating_sub(token.issue_timestamp_ms);
         let valid = Duration::from_millis(valid_ms.try_into().unwrap_or(0)).min(self.lifetime);
@@ -281,8 +285,8 @@ fn check_right(service: &Service, owner: &Owner, right: Right) -> Result<()> {
         let (Service { job, change_owner, .. }, operation) = (service, service.owner_right.name());
         return Err(Error::fatal(format!(
             "the {job}'s owner {} does not have {operation} on the cluster; grant it and restart \
-             the {job} with its tasks, or {change_owner}. A {job} has its owner's roles, but not the \
-             groups of a token",
+             the {job} with its tasks, or {change_owner}. A {job} has its owner's roles, and the groups \
+             of a token only deny",
             owner.principal
         )));
     }

@@ -108,7 +108,7 @@ impl Users {
         Self { server, authority, interval, bearers, recent, subjects }
     }
 
-    /// The access of `user` without groups.
+    /// The access of `user`, whose groups only deny.
     pub(super) async fn access(&self, user: &User) -> Result<Arc<Access>> {
         self.open((user.clone(), Groups::default()), None).await
     }
@@ -145,7 +145,7 @@ impl Users {
         let access = Arc::new(Access {
             user: user.clone(),
             groups: groups.clone(),
-            login: format!("{user}\0{}", groups.encode(None)),
+            login: format!("{user}\0{}\0{}", groups.encode(None), user.groups.join("\n")),
             client: clients.client("ottla-sql").await.map_err(connect_error)?,
             is_secured,
             authority: Arc::clone(&self.authority),
@@ -251,7 +251,7 @@ impl Access {
     }
 
     /// The groups with the DENY that a broker reports now. That of the login can be outdated, and
-    /// nothing checks it after a persistent query has started.
+    /// the tokens of a persistent query can lack the groups.
     pub(super) async fn current_groups(&self) -> Result<Groups> {
         if self.groups.is_empty() {
             return Ok(Groups::default());
@@ -332,7 +332,12 @@ impl Access {
 
     async fn meets(&self, acls: &SubjectAcls, need: &SubjectNeed) -> Result<bool> {
         let user = self.user.principal.parse().unwrap_or_else(|_| Principal::anonymous());
-        let caller = CallerIdentity::new(user, self.groups.clone());
+        let groups = if self.groups.is_empty() {
+            Groups::only_denying(&self.user.groups).map_err(Error::fatal)?
+        } else {
+            self.groups.clone()
+        };
+        let caller = CallerIdentity::new(user, groups);
         match acls.allow_any(&caller, need.operation, &need.subjects) {
             Some(is_allowed) => Ok(is_allowed),
             None => self.is_administrator().await,

@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc};
 
 use async_trait::async_trait;
 use ottla_client::Client;
-use ottla_core::security::Principal;
+use ottla_core::security::{CallerIdentity, Principal};
 use ottla_service::security::Clients;
 use serde::{Deserialize, Serialize};
 
@@ -17,12 +17,21 @@ pub(crate) struct User {
     pub principal: String,
     /// Whether it had SCRAM credentials. Only then can its deletion be observed.
     pub has_credentials: bool,
+    /// The groups of its login. Their DENY rules apply to its queries. Release 0.5.0 skips the field.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<String>,
 }
 
 impl User {
     #[must_use]
     pub(crate) fn anonymous() -> Self {
-        Self { principal: Principal::anonymous().to_string(), has_credentials: false }
+        Self::named(&Principal::anonymous())
+    }
+
+    /// A user without credentials and groups.
+    #[must_use]
+    pub(crate) fn named(principal: &Principal) -> Self {
+        Self { principal: principal.to_string(), has_credentials: false, groups: Vec::new() }
     }
 }
 
@@ -42,7 +51,7 @@ pub(crate) trait Authority: Send + Sync + 'static {
     async fn is_secured(&self) -> Result<bool>;
 
     /// The user of an authenticated caller.
-    async fn user(&self, principal: &Principal) -> Result<User>;
+    async fn user(&self, caller: &CallerIdentity) -> Result<User>;
 
     /// Creates clients with the rights of `user`, or with the server's on an unsecured cluster.
     /// They stay usable while the result is held, until [`Clients::revoked`] completes.

@@ -1,6 +1,6 @@
 //! The clients of callers whose OAuth token has groups.
 //!
-//! A delegation token has no groups, so the statements of such a caller log in with the caller's own
+//! Groups give a delegation token no rights, so the statements of such a caller log in with its own
 //! token. It is kept only in memory, and its clients are revoked when it expires.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};

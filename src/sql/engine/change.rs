@@ -66,7 +66,11 @@ impl Shared {
             return Ok(Ok(unwritten(state, id, message)));
         };
         state.check(&action)?;
-        let (sequence, user) = (state.next_sequence, user.clone());
+        let (sequence, mut user) = (state.next_sequence, user.clone());
+        // Only a query needs them, and every server keeps the users of commands in memory.
+        if !matches!(action, Action::Derive(_) | Action::Insert(_)) {
+            user.groups = Vec::new();
+        }
         let command = Command { version: VERSION, sequence, user, id, message, action };
         let now_ms = self.options.clock.wall_ms();
         match self.commands.append(&command, offsets.as_ref(), now_ms).await? {
@@ -225,7 +229,7 @@ impl Session {
                 Self { overrides, variables, ..Self::new(Arc::clone(&self.shared), access) };
             owner.decide(state, statement, origin, attempt).await.map_err(|mut error| {
                 if error.kind == ErrorKind::Forbidden {
-                    error.message += "; a persistent query runs without its owner's groups, so grant \
+                    error.message += "; a persistent query gets no rights from groups, so grant \
                                       that to the user, or to a role that lists the user";
                 }
                 error
@@ -350,7 +354,7 @@ impl Session {
             && let Some(holder) = self.access.current_groups().await?.denial()
         {
             return Err(Error::forbidden(format!(
-                "a persistent query runs without your groups, so it would escape a DENY that \
+                "a persistent query that lacks your groups would escape a DENY that \
                  applies through {holder}; have another user resume it"
             )));
         }

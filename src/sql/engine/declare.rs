@@ -344,8 +344,7 @@ pub(super) async fn processing_log(shared: &Shared) -> Result<()> {
         (With::of_declaration(&statement.create.properties)?, Properties::default());
     let mut source = stated_source(statement, &with, &defaults, &parsed.text)?;
     wrap(&mut source.key_format, Part::Key, 0, &with, &defaults)?;
-    let user =
-        User { principal: Principal::service("ottla-sql").to_string(), has_credentials: false };
+    let user = User::named(&Principal::service("ottla-sql"));
     let mut conflict = Ok(());
     // A conflict usually means that another server that is starting has declared it.
     for _ in 0..5 {

@@ -215,7 +215,7 @@ impl Engine {
 
     /// A session without overrides and variables, for an authenticated caller.
     pub(crate) async fn session(&self, caller: &CallerIdentity) -> Result<Session> {
-        let user = self.shared.options.authority.user(&caller.principal).await?;
+        let user = self.shared.options.authority.user(caller).await?;
         Ok(Session::new(
             Arc::clone(&self.shared),
             self.shared.users.of_caller(&user, caller).await?,

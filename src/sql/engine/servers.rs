@@ -13,10 +13,7 @@ use std::{collections::BTreeMap, env, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use futures::{StreamExt as _, future::BoxFuture};
 use ottla_client::{Client, ClientConfig, Resource, TcpConnect};
-use ottla_core::{
-    base::SystemClock,
-    security::{CallerIdentity, Principal},
-};
+use ottla_core::{base::SystemClock, security::CallerIdentity};
 use ottla_service::security::Clients;
 use tempfile::TempDir;
 use tokio::{
@@ -54,8 +51,8 @@ impl Authority for Everyone {
         Ok(true)
     }
 
-    async fn user(&self, principal: &Principal) -> Result<User> {
-        Ok(User { principal: principal.to_string(), has_credentials: false })
+    async fn user(&self, caller: &CallerIdentity) -> Result<User> {
+        Ok(User::named(&caller.principal))
     }
 
     async fn clients(&self, _: &User) -> Result<Arc<dyn Clients>> {

@@ -107,6 +107,14 @@ fn the_bytes_of_every_action_are_pinned() {
 }
 
 #[test]
+fn the_groups_of_an_owner_keep_their_stored_form() {
+    let stored = r#"{"principal":"User:ANONYMOUS","has_credentials":false,"groups":["/eng"]}"#;
+    let user = User { groups: vec!["/eng".to_owned()], ..User::anonymous() };
+    assert_eq!(serde_json::to_string(&user).unwrap(), stored);
+    assert_eq!(serde_json::from_str::<User>(stored).unwrap(), user);
+}
+
+#[test]
 fn a_command_is_trusted_only_with_its_key_service_and_bytes() {
     let codec = |service, keys: &[&str]| {
         Codec::new(service, &Vec::from_iter(keys.iter().map(|key| key.as_bytes().to_vec())))

@@ -278,6 +278,33 @@ async fn a_delegation_token_has_the_roles_of_its_owner_and_escapes_no_deny() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_running_job_is_subject_to_a_later_deny_of_its_owners_groups() {
+    use ottla_core::security::Principal;
+    use ottla_service::security::Owner;
+    let fixture = Fixture::start().await;
+    fixture
+        .admin(&[
+            "acl add alice --operation create-tokens --user-principal User:bob",
+            "acl add Group:g --operation write --topic t",
+        ])
+        .await;
+    let login = ClientSecurity::default().with_bearer(&Secret::new(fixture.token(&[]))).unwrap();
+    let service = super::services::access(&fixture.node, login, None);
+    let mut jobs = Vec::new();
+    for groups in [vec!["g".to_owned()], Vec::new()] {
+        let owner = Owner { principal: Principal::user("bob"), is_user: false, groups };
+        let clients = service.owner_clients(&owner).await.unwrap();
+        jobs.push(clients.client("job").await.unwrap());
+    }
+    let (member, other) = (&jobs[0], &jobs[1]);
+    assert!(!writes(member).await);
+    fixture.admin(&["acl add bob --operation write --topic t"]).await;
+    assert!(writes(member).await);
+    fixture.admin(&["acl add Group:g --deny --operation write --topic t"]).await;
+    assert!(!writes(member).await && writes(other).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn stored_acls_of_groups_and_roles_grant_nothing_until_an_operator_has_seen_them() {
     let fixture = Fixture::without_roles().await;
     fixture

@@ -88,7 +88,7 @@ def push_queries() -> None:
 
 
 def persistent_queries() -> None:
-    """a persistent query needs a role of its user, escapes no DENY, and stops when the user leaves the role"""
+    """a persistent query needs a role of its user, escapes no DENY, and stops when its user loses a right"""
     message = SERVER.error(DERIVE, "/ksql", TEAM)["message"]
     expect_true("a role that lists the user" in message, f"with only a group, the error is {message}")
     ottla("role add team dana")
@@ -96,8 +96,13 @@ def persistent_queries() -> None:
     expect_true("DENY" in message and "Group:guests" in message, f"with a DENY, the error is {message}")
     SERVER.execute(DERIVE, login=TEAM)
     wait_for("the copy", lambda: SERVER.rows("SELECT n FROM copy;") == [[1]])
+    late = token("team", "moved")
+    SERVER.execute(DERIVE.replace("copy", "moved"), login=late)
+    wait_for("the second copy", lambda: SERVER.rows("SELECT n FROM moved;") == [[1]])
+    ottla("acl add Group:moved --deny --operation read --topic pay.in")
+    wait_for("only that query fails", lambda: sorted(it["state"] for it in SERVER.queries()) == ["ERROR", "RUNNING"])
     ottla("role remove team dana")
-    wait_for("the query fails", lambda: SERVER.queries()[0]["state"] == "ERROR")
+    wait_for("both queries fail", lambda: {it["state"] for it in SERVER.queries()} == {"ERROR"})
 
 
 def registry() -> None:
@@ -140,12 +145,17 @@ def connectors() -> None:
                 expect((response.status, part in str(response.body)), (status, True), f"the response {response.body}")
 
         wait_for("the second worker", lambda: second.call("GET", "/health").status == 200)
-        expect_everywhere(TEAM, 400, "not the groups of a token")
+        expect_everywhere(TEAM, 400, "the groups of a token only deny")
         expect_everywhere(NOBODY, 403, "needs ALTER")
         ottla("role add operators dana")
         expect_everywhere(GUEST, 400, "Group:guests")
         expect_everywhere(TEAM, 201, "lines")
         first.await_state("lines0")
+        headers = SERVER.headers(token("team", "gone"))
+        expect(second.call("PUT", "/connectors/moved/config", config, headers).status, 201, "the status")
+        first.await_state("moved")
+        ottla("acl add Group:gone --deny --operation alter --cluster")
+        first.await_state("moved", "FAILED")
         ottla("role remove operators dana")
         first.await_state("lines0", "FAILED")
         for log in (first.log, second.log, SERVER.log):

@@ -19,8 +19,8 @@ use kafka_protocol::messages::{
 use ottla_core::{
     base::random_uuid,
     config::SecurityProtocol,
-    protocol::{ResponseError, StrBytes},
-    security::{Operation, Principal, Resource, ResourceType},
+    protocol::{ResponseError, StrBytes, tags::OWNER_GROUPS},
+    security::{Operation, Principal, Resource, ResourceType, acl::Groups},
 };
 
 use crate::{
@@ -57,7 +57,7 @@ fn check_connection(context: &RequestContext) -> Result<(), ResponseError> {
 }
 
 /// An owner must not obtain or prolong a token that would escape a DENY of its groups. A token lacks
-/// the groups that its owner joined later, and has none if a service requested it.
+/// the groups that its owner joined later. It has none before level 7, or if its requester named none.
 fn check_own_token(
     context: &RequestContext,
     token: &DelegationTokenRecord,
@@ -147,7 +147,13 @@ async fn create_for(
         return Err(ResponseError::InvalidPrincipalType);
     }
     let tokens = enabled(context)?;
-    let has_groups = owner == requester && context.image().tokens_have_groups();
+    let groups = if !context.image().tokens_have_groups() {
+        Vec::new()
+    } else if owner == requester {
+        context.caller.groups.names()
+    } else {
+        named_groups(request).ok_or(ResponseError::InvalidRequest)?.names()
+    };
 
     let id = random_uuid(context.controllers.new_id().0.into_bytes());
     let token_id = BASE64_URL_SAFE_NO_PAD.encode(id.as_bytes());
@@ -165,7 +171,7 @@ async fn create_for(
         expiry_timestamp_ms: max_timestamp_ms
             .min(issue_timestamp_ms.saturating_add(tokens.renew_period_ms)),
         removed: false,
-        groups: if has_groups { context.caller.groups.names() } else { Vec::new() },
+        groups,
     };
     check_own_token(context, &token)?;
     let expiry_timestamp_ms = submit(context, TokenChange::Create(token)).await?;
@@ -175,6 +181,13 @@ async fn create_for(
         .with_max_timestamp_ms(max_timestamp_ms)
         .with_hmac(tokens.hmac(&token_id))
         .with_token_id(token_id.into()))
+}
+
+/// The groups that a requester names for another owner, or `None` if they are malformed. They need no
+/// proof, because they only deny.
+fn named_groups(request: &CreateDelegationTokenRequest) -> Option<Groups> {
+    let field = request.unknown_tagged_fields.get(&OWNER_GROUPS).map_or(&[][..], |field| field);
+    Groups::decode(str::from_utf8(field).ok()?).ok()
 }
 
 /// RenewDelegationToken 1–2.

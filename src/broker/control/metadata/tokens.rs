@@ -33,8 +33,8 @@ pub struct DelegationTokenRecord {
     /// If set, only `token_id` has a meaning.
     #[prost(bool, tag = "8")]
     pub removed: bool,
-    /// The groups of an owner that requested the token itself. Their DENY rules apply to it. Needs
-    /// level 7.
+    /// The groups of the owner's login, or those that another requester named. Their DENY rules
+    /// apply to the token. Needs level 7.
     #[prost(string, repeated, tag = "9")]
     pub groups: Vec<String>,
 }

@@ -145,15 +145,15 @@ impl Groups {
         Ok(groups)
     }
 
-    /// Checks that a job, which has no groups, would escape no DENY that the broker reported.
+    /// Checks that a job whose tokens lack the groups would escape no DENY that the broker reported.
     ///
     /// # Errors
     /// The reason, in which `job` is a noun such as `connector`.
     pub fn check_job(&self, job: &str) -> Result<(), String> {
         self.denial().map_or(Ok(()), |holder| {
             Err(format!(
-                "a {job} runs without its owner's groups, so it would escape a DENY that applies \
-                 through {holder}; create it as another user, or move that DENY to a role that \
+                "a {job} would escape a DENY that applies through {holder} if it ran without its \
+                 owner's groups; create it as another user, or move that DENY to a role that \
                  lists the user"
             ))
         })

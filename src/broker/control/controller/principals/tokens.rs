@@ -136,7 +136,7 @@ fn check_new(image: &MetadataImage, token: &DelegationTokenRecord) -> Result<(),
     let of_requester = || tokens.values().filter(|one| one.requester == token.requester).count();
     let is_full = tokens.len() >= TOKENS_MAX
         || (tokens.len() >= TOKENS_PER_REQUESTER_MAX && of_requester() >= TOKENS_PER_REQUESTER_MAX);
-    // The groups have the limits of a login, and the client cannot choose them.
+    // The groups have the limits of a login.
     let bytes = DelegationTokenRecord { groups: Vec::new(), ..token.clone() }.encoded_len();
     if is_full || token.renewers.len() > RENEWERS_MAX || bytes > TOKEN_MAX_BYTES {
         return Err(ResponseError::PolicyViolation);
