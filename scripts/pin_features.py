@@ -31,8 +31,8 @@ path = "lib.rs"
 test = false
 doctest = false
 
-[lints]
-workspace = true
+[lints.cargo]
+unused_dependencies = "allow"
 """
 # The node's tests must not build these, so only the crates that use them can pin them.
 NOT_IN_NODE = re.compile(r"arrow|parquet|datafusion")

@@ -3,8 +3,6 @@
 //!
 //! This is a separate binary because `allocation_counter` replaces the global allocator.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on ends")]
-
 mod common;
 #[expect(dead_code, reason = "the guard uses all of it")]
 #[path = "../src/core/protocol/shape/table.rs"]

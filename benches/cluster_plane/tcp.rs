@@ -10,7 +10,6 @@ use std::{
 use anyhow::Result;
 use rustls::{
     ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection, StreamOwned,
-    crypto::ring,
     pki_types::{PrivateKeyDer, ServerName},
     version::TLS13,
 };
@@ -30,7 +29,7 @@ pub(crate) fn tls(load: Load) -> Result<Copied> {
     let made = rcgen::generate_simple_self_signed([NAME.to_owned()])?;
     let certificate = made.cert.der().clone();
     let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(ottla_core::tls::crypto_provider());
     let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[&TLS13])?
         .with_no_client_auth()

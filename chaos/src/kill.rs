@@ -92,8 +92,11 @@ pub fn binary() -> io::Result<PathBuf> {
     }
     let mut path = env::current_exe()?;
     path.pop();
-    if path.ends_with("deps") {
-        path.pop();
+    // Cargo puts a test in `build/PACKAGE/HASH/out`, below the directory with the programs.
+    if let Some(build) =
+        path.ancestors().nth(3).filter(|it| it.ends_with("build") && path.ends_with("out"))
+    {
+        path = build.with_file_name("");
     }
     path.push("ottla");
     if path.exists() {

@@ -125,7 +125,7 @@ need_last_release() {
   export OTTLA_RELEASED_BIN=$dir/bin/ottla
 }
 
-# build_release_in DIRECTORY: shares the compiled dependencies with the tests. Selecting a test gives
+# build_release_in DIRECTORY: shares the unchanged dependencies with the tests. Selecting a test gives
 # them the same features. The release's own crates stay separate because their version differs, and are
 # not optimized, which would take longer than the one test that runs them.
 build_release_in() {

@@ -242,7 +242,6 @@ impl Shared {
 }
 
 /// Runs the command that the process was started with.
-#[must_use]
 pub fn main() -> ExitCode {
     if let Some(call) = kafka_scripts::Call::of_process() {
         return call.run();

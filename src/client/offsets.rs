@@ -332,7 +332,7 @@ impl Client {
             for topic in &response.topics {
                 for partition in &topic.partitions {
                     ClientError::check(api, partition.error_code, None, || {
-                        format!("{group} at {}-{}", &*topic.name, partition.partition_index)
+                        format!("{group} at {}-{}", *topic.name, partition.partition_index)
                     })?;
                 }
             }

@@ -25,7 +25,7 @@ pub(crate) fn trust(ca_file: Option<String>) -> Result<ClientConfig, TlsError> {
 
 /// TLS settings for a client that uses only plain HTTP, and so needs no CAs on the machine.
 pub(crate) fn trust_nothing() -> Result<ClientConfig, TlsError> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(tls::crypto_provider());
     let builder =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     Ok(builder.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth())

@@ -66,7 +66,6 @@ pub fn run_to_end<T>(runtime: Runtime, service: impl Future<Output = T>) -> T {
 }
 
 /// Runs the body of `main`, reports its panics and its error, and flushes the log.
-#[must_use]
 pub fn run_main(main: impl FnOnce() -> anyhow::Result<()>) -> ExitCode {
     ottla_logging::report_panics(false);
     let result = main().inspect_err(|error| print_error(&format!("error: {error:#}\n")));

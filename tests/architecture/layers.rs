@@ -52,9 +52,9 @@ pub(crate) const BROKER: &[(&str, &[Rule])] = &[
     ]),
     ("peers", &[
         // Creates, validates and reloads node certificates; issues them from the cluster secret.
-        ("cert", "base config"),
+        ("cert", "base tls config"),
         // QUIC endpoint, peer identities, Raft messages, requests, streams.
-        ("transport", "base config handoff cert"),
+        ("transport", "base tls config handoff cert"),
     ]),
     ("control", &[
         // Records, image, delta, key-value encoding, invariants.

@@ -3,8 +3,6 @@
 //! Run these with `cargo nextest`: the `idle` test measures the memory of its process. Tests in
 //! modules named `timed` depend on wall-clock time, and only `scripts/test long` runs them.
 
-#![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
 mod budgets;
 mod cli;
 mod client;

@@ -1,7 +1,5 @@
 //! Checks that the documentation's links, config files and commands work.
 
-#![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
 mod backup;
 mod basics;
 mod cluster;

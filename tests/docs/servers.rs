@@ -217,7 +217,6 @@ impl Servers {
 }
 
 impl Drop for Servers {
-    #[expect(clippy::print_stderr, reason = "the test runner shows it for failed tests")]
     fn drop(&mut self) {
         for node in NODES {
             self.kill(node);

@@ -180,7 +180,6 @@ impl Cluster {
         http(self.ports.http + node - 1, route, "application/json", body)
     }
 
-    #[expect(clippy::print_stderr, reason = "the test runner shows it for failed tests")]
     fn print_logs(&self) {
         for name in ["stderr.log", "node-1.log", "node-2.log", "node-3.log"] {
             let Ok(log) = fs::read_to_string(self.dir.join(name)) else { continue };

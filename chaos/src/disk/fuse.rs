@@ -12,9 +12,10 @@ use std::{
 };
 
 use fuser::{
-    BsdFileFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
-    INodeNo, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    Errno, FallocateFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
+    INodeNo, LockOwner, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
+    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request,
+    SecurityContext, SetAttr, WriteFlags,
 };
 use ottla_core::base::{Clock as _, SystemClock};
 
@@ -116,18 +117,9 @@ impl Filesystem for Served {
         &self,
         _: &Request,
         inode: INodeNo,
-        _mode: Option<u32>,
-        _uid: Option<u32>,
-        _gid: Option<u32>,
-        size: Option<u64>,
-        _atime: Option<TimeOrNow>,
-        _mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
-        _handle: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
+        SetAttr { size, .. }: SetAttr,
+        _: Option<FileHandle>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let set = |tree: &mut Tree| {
@@ -147,8 +139,10 @@ impl Filesystem for Served {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        _mode: u32,
-        _umask: u32,
+        _mode: Mode,
+        _umask: Mode,
+        _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         self.entry(reply, self.access(Access::Grow, |tree| tree.make(parent.0, name, true)));
@@ -159,9 +153,12 @@ impl Filesystem for Served {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        _mode: u32,
-        _umask: u32,
-        _flags: i32,
+        _mode: Mode,
+        _umask: Mode,
+        _: OpenFlags,
+        _kill_suid_gid: bool,
+        _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let made = self.access(Access::Grow, |tree| {
@@ -197,6 +194,7 @@ impl Filesystem for Served {
         new_parent: INodeNo,
         new_name: &OsStr,
         flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         if flags.contains(RenameFlags::RENAME_EXCHANGE) {
@@ -207,7 +205,14 @@ impl Filesystem for Served {
         done(reply, self.access(Access::Change, |tree| tree.rename(ends, replace)));
     }
 
-    fn open(&self, _: &Request, inode: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    fn open(
+        &self,
+        _: &Request,
+        inode: INodeNo,
+        _: OpenFlags,
+        _kill_suid_gid: bool,
+        reply: ReplyOpen,
+    ) {
         match self.access(Access::Look, |tree| tree.open(inode.0)) {
             Ok(()) => reply.opened(FileHandle(inode.0), FopenFlags::empty()),
             Err(error) => reply.error(error),
@@ -311,11 +316,11 @@ impl Filesystem for Served {
         _: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
         let result = self.access(Access::Grow, |tree| {
-            if mode == 0 && tree.attributes(inode.0)?.len_bytes < offset + length {
+            if mode.is_empty() && tree.attributes(inode.0)?.len_bytes < offset + length {
                 tree.set_len(inode.0, offset + length, now())?;
             }
             Ok(())

@@ -177,7 +177,7 @@ impl Recorder for Registry {
             let Family::Counter(series) = family else { return None };
             Some(Arc::clone(series.entry(labels).or_default()))
         });
-        series.map_or_else(Counter::noop, Counter::from_arc)
+        series.map_or_else(Counter::noop, |series| Counter::from_arc(series))
     }
 
     fn register_gauge(&self, key: &Key, _: &Metadata<'_>) -> Gauge {
@@ -188,7 +188,7 @@ impl Recorder for Registry {
             let Family::Gauge(series) = family else { return None };
             Some(Arc::clone(series.entry(labels).or_default()))
         });
-        series.map_or_else(Gauge::noop, Gauge::from_arc)
+        series.map_or_else(Gauge::noop, |series| Gauge::from_arc(series))
     }
 
     fn register_histogram(&self, key: &Key, _: &Metadata<'_>) -> Histogram {
@@ -197,7 +197,7 @@ impl Recorder for Registry {
             let new = || Arc::new(Buckets::new(bounds(key.name())));
             Some(Arc::clone(series.entry(labels).or_insert_with(new)))
         });
-        series.map_or_else(Histogram::noop, Histogram::from_arc)
+        series.map_or_else(Histogram::noop, |series| Histogram::from_arc(series))
     }
 }
 

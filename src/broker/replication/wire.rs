@@ -235,7 +235,8 @@ impl Acknowledged {
 
     /// The subscriptions and their ends.
     pub fn iter(&self) -> impl Iterator<Item = (Session, Offset)> + '_ {
-        self.0.chunks_exact(ACKNOWLEDGED_BYTES).map(|mut entry| {
+        self.0.as_chunks::<ACKNOWLEDGED_BYTES>().0.iter().map(|entry| {
+            let mut entry = &entry[..];
             let session = Session(entry.get_u64());
             (session, Offset(entry.get_i64()))
         })

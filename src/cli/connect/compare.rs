@@ -146,8 +146,7 @@ fn print(tables: &[Table], out: &mut Out) -> Result<(), Failure> {
         let name = table.iceberg_table.clone().unwrap_or_else(|| table.sources.join(","));
         out.paragraph(&format!("{name}:"))?;
         for Difference { kind, key, columns } in &table.keys {
-            let columns =
-                Some(format!(" in {}", columns.join(", "))).filter(|_| !columns.is_empty());
+            let columns = (!columns.is_empty()).then(|| format!(" in {}", columns.join(", ")));
             out.note(&format!("  {kind:<9}  {key}{}", columns.unwrap_or_default()))?;
         }
         for note in &table.notes {

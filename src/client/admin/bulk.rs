@@ -382,7 +382,7 @@ async fn commit_at(
     for topic in called.await?.topics {
         for partition in &topic.partitions {
             ClientError::check(ApiKey::OffsetCommit, partition.error_code, None, || {
-                format!("{group} at {}-{}", &*topic.name, partition.partition_index)
+                format!("{group} at {}-{}", *topic.name, partition.partition_index)
             })?;
         }
     }

@@ -204,13 +204,11 @@ fn builder(
 ) -> Result<reqwest::ClientBuilder, SettingsError> {
     let tls = match tls {
         Some(tls) => Arc::unwrap_or_clone(tls),
-        None => {
-            ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
-                .with_safe_default_protocol_versions()
-                .map_err(|error| SettingsError::Tls(error.into()))?
-                .with_root_certificates(RootCertStore::empty())
-                .with_no_client_auth()
-        }
+        None => ClientConfig::builder_with_provider(crate::tls::crypto_provider().into())
+            .with_safe_default_protocol_versions()
+            .map_err(|error| SettingsError::Tls(error.into()))?
+            .with_root_certificates(RootCertStore::empty())
+            .with_no_client_auth(),
     };
     Ok(reqwest::Client::builder()
         .tls_backend_preconfigured(tls)

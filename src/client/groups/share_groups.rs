@@ -266,7 +266,7 @@ async fn alter_at(
     for topic in &response.responses {
         for it in &topic.partitions {
             ClientError::check(api, it.error_code, words(&it.error_message), || {
-                format!("{group} at {}-{}", &*topic.topic_name, it.partition_index)
+                format!("{group} at {}-{}", *topic.topic_name, it.partition_index)
             })?;
         }
     }

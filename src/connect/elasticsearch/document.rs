@@ -80,7 +80,6 @@ impl Writer<'_> {
         Ok(())
     }
 
-    #[expect(single_use_lifetimes, reason = "an `impl Trait` cannot elide it")]
     fn object<'v>(
         &mut self,
         members: impl IntoIterator<Item = Member<'v>>,

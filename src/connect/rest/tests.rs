@@ -89,7 +89,11 @@ impl Running {
         let (method, path) = request.split_once(' ').unwrap();
         let roots = rustls::RootCertStore::empty();
         let tls =
-            rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+            rustls::ClientConfig::builder_with_provider(ottla_core::tls::crypto_provider().into())
+                .with_safe_default_protocol_versions()
+                .unwrap()
+                .with_root_certificates(roots)
+                .with_no_client_auth();
         let client = reqwest::Client::builder().tls_backend_preconfigured(tls).no_proxy();
         let (client, method) = (client.build().unwrap(), method.parse::<Method>().unwrap());
         let mut request = client.request(method, format!("{}{path}", self.url)).body(body);

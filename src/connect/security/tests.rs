@@ -137,7 +137,8 @@ async fn a_config_that_was_changed_in_the_topic_does_not_run() {
 fn an_owner_keeps_its_groups_and_they_are_signed() {
     let (security, groups) = (security(&[KEY]), vec!["a b".to_owned(), "c:d".to_owned()]);
     let owner = Owner { principal: Principal::user("alice"), is_user: true, groups };
-    let mut stored = security.seal("c", &security.submit(original(), None), Some(&owner), None).unwrap();
+    let mut stored =
+        security.seal("c", &security.submit(original(), None), Some(&owner), None).unwrap();
     assert_eq!(security.signed_owner("c", &stored), Some(Some(owner)));
 
     let (kind, signature) = stored.sealed[""].split_once(':').unwrap();

@@ -81,10 +81,20 @@ pub fn server_config(properties: &Properties) -> Result<ServerTls, TlsError> {
     Ok(ServerTls { config: Arc::new(config), chain, trusted })
 }
 
+/// The one crypto provider of all TLS and QUIC connections.
+#[must_use]
+#[expect(
+    deprecated,
+    reason = "ring lacks post-quantum key exchange, but all other cryptography uses it"
+)]
+pub fn crypto_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
 /// Every reason why [`server_config`] or [`PrincipalMapper::new`] rejects these settings.
 #[must_use]
 pub fn server_problems(properties: &Properties) -> Vec<TlsError> {
-    let identity = stores::identity(properties, &rustls::crypto::ring::default_provider());
+    let identity = stores::identity(properties, &crypto_provider());
     let rules = properties.get(principal::RULES).unwrap_or_default();
     let problems = [
         check_engine(properties).err(),
@@ -196,7 +206,7 @@ fn algorithms(
         let listed = properties.list(key);
         listed.is_empty() || listed.iter().any(|one| one.eq_ignore_ascii_case(name))
     };
-    let mut provider = rustls::crypto::ring::default_provider();
+    let mut provider = crypto_provider();
     provider.cipher_suites.retain(|suite| allows("ssl.cipher.suites", &suite_name(suite)));
     let versions = [("TLSv1.3", &TLS13), ("TLSv1.2", &TLS12)].into_iter().filter(|(name, one)| {
         allows("ssl.enabled.protocols", name)

@@ -391,7 +391,7 @@ fn a_pipe_is_not_opened_as_a_key_store() {
 
 #[test]
 fn inlined_stores_hold_the_same_identity_and_name_no_file() {
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = crypto_provider();
     let chain = |settings| stores::identity(&settings, &provider).unwrap().unwrap().cert;
     let expected = chain(merged(&[key_store("openssl.p12", PASSWORD)]));
     for name in ["keytool.jks", "keytool.p12", "openssl-legacy.p12"] {

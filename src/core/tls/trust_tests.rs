@@ -11,7 +11,7 @@ use proptest::{prelude::*, sample::Index};
 use rustls::{
     CertificateError, Error, RootCertStore,
     client::danger::ServerCertVerifier as _,
-    crypto::ring::{default_provider, sign::any_supported_type},
+    crypto::ring::sign::any_supported_type,
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime},
     sign::{CertifiedKey, SingleCertAndKey},
 };
@@ -65,7 +65,8 @@ impl Case {
     fn identity(&self) -> Arc<SingleCertAndKey> {
         let key = any_supported_type(&PrivateKeyDer::Pkcs8(der(&self.key).into()));
         let key = key.unwrap_or_else(|_| {
-            let load = |case: &Self| identity(&case.settings_as(case, ""), &default_provider());
+            let load =
+                |case: &Self| identity(&case.settings_as(case, ""), &crate::tls::crypto_provider());
             load(self).or_else(|_| load(Self::valid())).unwrap().unwrap().key
         });
         Arc::new(CertifiedKey::new(certificates(&self.sent), key).into())

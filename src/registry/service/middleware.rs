@@ -151,7 +151,7 @@ impl Share {
     }
 
     fn take(&self, bytes: usize) -> Result<(), axum::Error> {
-        if self.free_bytes.fetch_update(Relaxed, Relaxed, |free| free.checked_sub(bytes)).is_err() {
+        if self.free_bytes.try_update(Relaxed, Relaxed, |free| free.checked_sub(bytes)).is_err() {
             self.was_rejected.store(true, Relaxed);
             return Err(axum::Error::new(io::Error::other(BUSY)));
         }

@@ -15,7 +15,7 @@ pub(super) struct Bounds(Vec<RangeInclusive<i64>>);
 
 impl Bounds {
     pub(super) fn all() -> Self {
-        Self(vec![i64::MIN..=i64::MAX])
+        Self(vec![RangeInclusive::new(i64::MIN, i64::MAX)])
     }
 
     pub(super) fn of(column: &str, filters: &[Expr]) -> Self {

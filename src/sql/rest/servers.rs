@@ -47,7 +47,7 @@ struct Api {
 impl Api {
     async fn serve(server: &servers::Server) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        drop(rustls::crypto::ring::default_provider().install_default());
+        drop(ottla_core::tls::crypto_provider().install_default());
         let client = reqwest::Client::builder().no_proxy().build().unwrap();
         let api = Self { address: listener.local_addr().unwrap().to_string(), client };
         let options = Options { engine: server.engine.clone(), metrics: Arc::new(String::new) };

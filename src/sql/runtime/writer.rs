@@ -57,7 +57,6 @@ pub(super) struct Outbox {
 
 impl Outbox {
     /// `max_batch_bytes` is the topic's limit.
-    #[expect(single_use_lifetimes, reason = "an `impl Trait` cannot elide it")]
     pub(super) async fn append<'a>(
         &self,
         topic: &Topic,

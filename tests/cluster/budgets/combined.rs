@@ -16,7 +16,6 @@ const STATES: [(State, usize); 8] = [
 ];
 
 /// Sends a budget's worth of requests as each principal, or fewer if one is rejected.
-#[expect(clippy::print_stderr, reason = "the test runner shows it for failed tests")]
 async fn fill(server: &Server, state: State, size: usize) -> u64 {
     let budget = state.budget();
     let limit = server.metric("limit_bytes", budget).await;
@@ -39,7 +38,6 @@ async fn fill(server: &Server, state: State, size: usize) -> u64 {
     used
 }
 
-#[expect(clippy::print_stderr, reason = "the test runner shows it for failed tests")]
 async fn assert_another_principal_works(server: &Server, first_id: usize) {
     for (index, (state, _)) in STATES.into_iter().enumerate() {
         state.assert_another_principal_works(server, first_id + index).await;

@@ -150,7 +150,6 @@ impl Server {
 }
 
 impl Drop for Server {
-    #[expect(clippy::print_stderr, reason = "the test runner shows it for failed tests")]
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("{}", self.log());

@@ -126,7 +126,6 @@ fn cpu_time() -> Duration {
 
 /// Stops and unregisters one of four nodes that holds `lost_replicas`, with the balancer's default
 /// settings. Returns the time from the unregistration until every partition has three replicas in sync.
-#[expect(clippy::print_stderr, reason = "the test reports a measurement")]
 async fn replace_a_node(lost_replicas: usize, timeout: Duration) -> Duration {
     let cluster = TestCluster::new(4);
     // A loaded machine must not fence a node.

@@ -136,7 +136,7 @@ impl Account {
     /// Takes `bytes` if no more than `limit` are used then.
     fn take(&self, bytes: usize, limit: usize) -> bool {
         let add = |used: usize| used.checked_add(bytes).filter(|used| *used <= limit);
-        self.used_bytes.fetch_update(SeqCst, SeqCst, add).is_ok()
+        self.used_bytes.try_update(SeqCst, SeqCst, add).is_ok()
     }
 
     /// Takes `bytes` after the requests that already wait. Cancel safe.

@@ -691,7 +691,7 @@ async fn real_sockets_are_served() {
         client.write_all(&request(3, FILE, 0)).await.unwrap();
         let ranges = [3..(2 << 20) + 3, 0..1 << 20, 7..107].map(|range| range.map(pattern));
         let more = [11..(16 << 10) + 11, 1..11].map(|range| range.map(pattern));
-        let records = ranges.into_iter().flatten().chain([b'!']).chain(more.into_iter().flatten());
+        let records = ranges.into_iter().flatten().chain(*b"!").chain(more.into_iter().flatten());
         assert!(response(&mut client).await[9..].iter().copied().eq(records));
         server.stop(Duration::from_secs(5));
         assert_eq!(client.read(&mut [0; 1]).await.unwrap(), 0);

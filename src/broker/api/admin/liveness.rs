@@ -146,7 +146,6 @@ impl Context {
 }
 
 /// The leaders of the partitions of `topics`.
-#[expect(single_use_lifetimes, reason = "an `impl Trait` cannot elide it")]
 pub(super) fn leaders_of<'a>(topics: impl Iterator<Item = &'a Topic>) -> BTreeSet<NodeId> {
     topics.flat_map(|topic| topic.partitions.values()).filter_map(|one| one.leader).collect()
 }

@@ -99,7 +99,7 @@ impl Reservation {
     fn grow(&self, count: usize, limit: usize) -> bool {
         let more = count.saturating_sub(self.count.load(Relaxed));
         let take = |total: usize| Some(total + more).filter(|total| *total <= limit);
-        let fits = more == 0 || self.total.fetch_update(Relaxed, Relaxed, take).is_ok();
+        let fits = more == 0 || self.total.try_update(Relaxed, Relaxed, take).is_ok();
         if fits {
             self.count.fetch_add(more, Relaxed);
         }

@@ -220,7 +220,7 @@ impl<'a> Fetch<'a> {
                     Ok(None) => return false,
                     Ok(wait) => visit.wait = wait,
                     Err(error) => {
-                        delivery.error = Some(error).filter(|_| delivery.records == 0);
+                        delivery.error = (delivery.records == 0).then_some(error);
                         self.is_urgent = true;
                     }
                 }

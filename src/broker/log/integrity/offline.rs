@@ -315,8 +315,9 @@ impl Inspector {
             }
             None => offsets.is_err() && walked.indexes.needs_offset_index(),
         };
-        let newest =
-            times.and_then(|it| it.chunks_exact(TimeEntry::BYTES).last().map(TimeEntry::decode));
+        let newest = times.and_then(|it| {
+            it.as_chunks::<{ TimeEntry::BYTES }>().0.last().map(|last| TimeEntry::decode(last))
+        });
         let lacks_times =
             newest.map(|it| it.timestamp_ms) != segment.max_timestamp().map(|it| it.0);
         // A crash can follow a rebuild before the manifest has the new digest.

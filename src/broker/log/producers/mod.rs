@@ -509,7 +509,7 @@ impl Producers {
             return Err(Damage::Crc { stored, computed });
         }
         let (mut producers, mut first_skipped) = (Self::default(), None);
-        for bytes in entries.chunks_exact(SNAPSHOT_ENTRY_BYTES) {
+        for bytes in entries.as_chunks::<SNAPSHOT_ENTRY_BYTES>().0 {
             let producer_id = ProducerId(i64::from_be_bytes(array(bytes, 0)));
             let mut entry = decode_entry(bytes);
             if producer_id == ProducerId::NONE {

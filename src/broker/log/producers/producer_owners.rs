@@ -137,7 +137,8 @@ impl Log {
     pub(in crate::log) fn load_producer_owners(&self) -> Result<(), LogError> {
         let file = format!("{}/{PRODUCER_OWNERS}", self.name);
         let bytes = self.disk.read_if_readable(&file)?.unwrap_or_default();
-        let owners: Owners = bytes.chunks_exact(ENTRY_BYTES).filter_map(decode).collect();
+        let (entries, _) = bytes.as_chunks::<ENTRY_BYTES>();
+        let owners: Owners = entries.iter().filter_map(|entry| decode(entry)).collect();
         let is_intact = !owners.is_empty() && owners.len() * ENTRY_BYTES == bytes.len();
         let len_bytes = bytes.len() as u64;
         self.set_producer_owners(owners, OwnerFile::Appendable { len_bytes, unsaved: Vec::new() });

@@ -143,7 +143,7 @@ impl Positions {
             return;
         }
         let take = |used: usize| Some(used + more).filter(|used| *used <= DIRECTORY_EXTRA_MAX);
-        if budget.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
+        if budget.0.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
             let extra =
                 self.extra.get_or_insert_with(|| Extra { budget: budget.clone(), entries: 0 });
             extra.entries += more;

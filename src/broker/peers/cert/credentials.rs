@@ -6,7 +6,7 @@ use ottla_core::base::{ClusterId, NodeId};
 use rustls::{
     RootCertStore,
     client::verify_server_cert_signed_by_trust_anchor,
-    crypto::{CryptoProvider, ring},
+    crypto::CryptoProvider,
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject as _},
     server::{ParsedCertificate, WebPkiClientVerifier},
     sign::CertifiedKey,
@@ -91,13 +91,13 @@ impl Credentials {
     /// A secret for `purpose` that outlives a restart: it depends on the private key alone.
     #[must_use]
     pub fn derive(&self, purpose: &str) -> [u8; 32] {
-        let key = ::ring::hmac::Key::new(::ring::hmac::HMAC_SHA256, &self.secret);
-        let tag = ::ring::hmac::sign(&key, purpose.as_bytes());
+        let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &self.secret);
+        let tag = ring::hmac::sign(&key, purpose.as_bytes());
         tag.as_ref().try_into().expect("SHA-256 has 32 bytes")
     }
 
     pub(super) fn load(files: &Files, now_ms: i64) -> Result<Self, CertError> {
-        let provider = ring::default_provider();
+        let provider = ottla_core::tls::crypto_provider();
         let (roots, ca_not_after_ms) = load_roots(&files.ca, now_ms)?;
         let pem = read(Role::Certificate, &files.certificate)?;
         let chain = certificates(Role::Certificate, &files.certificate, &pem)?;

@@ -26,7 +26,7 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor,
     },
-    crypto::{CryptoProvider, ring, verify_tls13_signature},
+    crypto::{CryptoProvider, verify_tls13_signature},
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier},
     sign::SingleCertAndKey,
@@ -203,7 +203,7 @@ impl Tls {
 /// Prefers AES-128-GCM, which has 10 rounds to AES-256's 14 and matches the strength of the X25519 key
 /// exchange. The dialing node's order decides, and every release accepts both.
 fn provider() -> CryptoProvider {
-    let mut provider = ring::default_provider();
+    let mut provider = ottla_core::tls::crypto_provider();
     provider.cipher_suites.sort_by_key(|it| it.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     provider
 }
@@ -218,7 +218,7 @@ pub(super) fn endpoint(credentials: &Credentials, index: usize, seed: [u8; 32]) 
         0 => credentials.derive(purpose),
         _ => credentials.derive(&format!("{purpose} {index}")),
     };
-    let reset = ::ring::hmac::Key::new(::ring::hmac::HMAC_SHA256, &derive("ottla stateless reset"));
+    let reset = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &derive("ottla stateless reset"));
     let ids = derive("ottla connection ids");
     let ids = ids.iter().take(8).fold(0u64, |all, byte| all << 8 | u64::from(*byte));
     let mut config = EndpointConfig::new(Arc::new(reset));

@@ -87,7 +87,6 @@ impl Tombstones {
             }
             true
         });
-        // An async closure here crashes incremental builds of Rust 1.95.
         let mut requests = Vec::new();
         for (id, partition) in targets {
             requests.push(async move { (id, compacted_to(&partition).await) });

@@ -40,7 +40,7 @@ pub(crate) async fn beat(
     duty: impl Fn() -> Duty,
 ) {
     let (mut rng, mut seen) = (SmallRng::seed_from_u64(seed), None);
-    for count in 1_u64.. {
+    for count in 1..=u64::MAX {
         let (bucket, duty) = (remote.wait().await.bucket, duty());
         let next = Instant::now() + interval_for(writer.metadata.backup_interval());
         let known: Option<Heartbeat> = seen.take();

@@ -12,7 +12,6 @@ use super::{
     cluster::{adding, topics},
     diagnosis::{Check, Diagnosis, Fault},
     facts::{Facts, Gap, Topic, number},
-    print::some_of,
 };
 use crate::placement::leader_zones::LEADER_ZONES;
 

@@ -312,7 +312,7 @@ fn simulate(seed: u64, has_ddl: bool, bug: Bug) -> Result<usize, Vec<Step>> {
         steps.push(step);
         match step {
             Step::Restart => {
-                let offset = Some(stored(&mut guard)).filter(|_| bug != Bug::ForgetsAtRestart);
+                let offset = (bug != Bug::ForgetsAtRestart).then_some(stored(&mut guard));
                 guard = start(&model, &lists, offset.as_ref());
             }
             _ if !has_ddl => {}

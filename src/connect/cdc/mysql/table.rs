@@ -159,7 +159,7 @@ impl Table {
             key_masks,
             mask_obstacle,
             key_form,
-            key_schema: Some(record(key_fields, "Key")?.into()).filter(|_| !key.is_empty()),
+            key_schema: (!key.is_empty()).then_some(record(key_fields, "Key")?.into()),
             key,
             value,
             signal,

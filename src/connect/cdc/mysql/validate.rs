@@ -174,7 +174,7 @@ async fn check_tables(
         }
         let grant = catalog::missing_grant(client, &table).await?;
         errors.extend(grant.map(|advice| Problem::new(USER, advice)));
-        unordered.extend(Some(id).filter(|_| captured.engine != "InnoDB"));
+        unordered.extend((captured.engine != "InnoDB").then_some(id));
     }
     found.errors.extend(errors.into_iter().take(MAX_LISTED));
     if !unordered.is_empty() && settings.locking != Locking::Extended {

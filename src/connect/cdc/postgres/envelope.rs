@@ -235,7 +235,7 @@ impl Emitter {
             return;
         }
         let is_skipped = self.skips(event.op);
-        table.count_alterations(Some(&self.report).filter(|_| !is_skipped && !self.is_replay));
+        table.count_alterations((!is_skipped && !self.is_replay).then_some(&self.report));
         if is_skipped {
             return self.count_skipped("skipped_operation");
         }

@@ -212,7 +212,7 @@ impl Table {
             is_emitted: settings.emits(schema, name),
             checks_labels: true,
             is_key_nullable,
-            key_schema: Some(record(key_fields, "Key")?.into()).filter(|_| !key.is_empty()),
+            key_schema: (!key.is_empty()).then_some(record(key_fields, "Key")?.into()),
             key,
             value,
             fails_on_conversion: settings.fails_on_conversion,

@@ -101,8 +101,7 @@ impl Common {
             schemas: filter(config, container)?,
             tables: filter(config, "table")?,
             columns: filter(config, "column")?,
-            reviewed_columns: Some(patterns(config, REVIEWED_KEY)?)
-                .filter(|_| follows_hidden(config)),
+            reviewed_columns: follows_hidden(config).then_some(patterns(config, REVIEWED_KEY)?),
             key_columns: Patterns::parse_key_columns(config.text("message.key.columns"))
                 .inspect(|it| it.log_warnings("message.key.columns"))
                 .map_err(Error::Fatal)?,

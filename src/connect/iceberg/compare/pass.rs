@@ -278,7 +278,7 @@ impl Scan {
 
         let report = reading.report();
         self.notes.extend(report.problems().into_values());
-        let by_sink = Some(("by the sink", altered)).filter(|_| altered > 0);
+        let by_sink = (altered > 0).then_some(("by the sink", altered));
         for (reason, count) in report.altered().into_iter().chain(by_sink) {
             self.notes.push(format!("{count} row(s) were compared with altered values ({reason})"));
         }

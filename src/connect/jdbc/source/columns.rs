@@ -178,9 +178,10 @@ impl Decoder {
             }
             (Self::Bytes, _) => {
                 let digit = |byte: u8| char::from(byte).to_digit(16);
-                let byte = |pair: &[u8]| u8::try_from(digit(pair[0])? << 4 | digit(pair[1])?).ok();
-                let pairs = text.strip_prefix("\\x")?.as_bytes().chunks_exact(2);
-                Value::Bytes(pairs.map(byte).collect::<Option<Vec<_>>>()?.into())
+                let byte =
+                    |&[high, low]: &[u8; 2]| u8::try_from(digit(high)? << 4 | digit(low)?).ok();
+                let (pairs, _) = text.strip_prefix("\\x")?.as_bytes().as_chunks::<2>();
+                Value::Bytes(pairs.iter().map(byte).collect::<Option<Vec<_>>>()?.into())
             }
             (Self::Text, _) => text.into(),
         })

@@ -26,7 +26,7 @@ pub(super) const SUPPORTED: &str = "RSA of 2048 to 8192 bits, P-256, P-384, P-52
 
 /// The algorithms of the crypto provider, and the forms of ECDSA that it lacks.
 pub(crate) static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
-    let ring = crypto::ring::default_provider().signature_verification_algorithms;
+    let ring = crate::tls::crypto_provider().signature_verification_algorithms;
     // TLS 1.3 uses the first algorithm of a scheme. In TLS 1.2, a scheme does not fix the curve.
     let sha512: [Algorithm; 3] = [&P521_SHA512, &P384_SHA512, &P256_SHA512];
     let extended = ring.mapping.iter().map(|&(scheme, algorithms)| {

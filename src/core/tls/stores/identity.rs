@@ -52,7 +52,7 @@ impl Identity {
         let (mut found, has_more) = Self::load(properties, 1, warn)?;
         let Some(first) = found.pop() else { return Ok(None) };
         if has_more {
-            let served = first.certified(&rustls::crypto::ring::default_provider()).ok();
+            let served = first.certified(&crate::tls::crypto_provider()).ok();
             let subject = served.and_then(|served| distinguished_name(&served.cert[0]));
             warn(format!(
                 "{} has several keys. Ottla uses the first, with the certificate {:?}, but Kafka \

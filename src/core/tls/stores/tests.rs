@@ -210,7 +210,7 @@ proptest! {
         let (_file, damaged) = edited("no-mac.p12", |bytes| {
             flips.iter().for_each(|(at, flip)| *at.get_mut(bytes) ^= flip);
         });
-        let provider = rustls::crypto::ring::default_provider();
+        let provider = crate::tls::crypto_provider();
         match identity(&key_store(&damaged, PASSWORD, None), &provider) {
             Ok(found) => prop_assert!(!found.unwrap().cert.is_empty()),
             Err(error) => prop_assert!(error.to_string().contains(&damaged), "{error}"),

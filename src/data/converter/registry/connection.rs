@@ -148,7 +148,7 @@ fn tls_config(config: &Config, sandbox: &Sandbox) -> Result<rustls::ClientConfig
     let mut urls = config.list(URL).into_iter().chain(config.get(ISSUER));
     if urls.all(|url| url.starts_with("http://")) {
         // Loading the system's CAs would cost each task time and memory.
-        let provider = rustls::crypto::ring::default_provider().into();
+        let provider = tls::crypto_provider().into();
         let builder = rustls::ClientConfig::builder_with_provider(provider);
         let builder = builder.with_safe_default_protocol_versions().map_err(Error::fatal)?;
         return Ok(builder

@@ -187,7 +187,7 @@ async fn the_latest_schema_does_not_truncate_an_older_record() {
     encoder.encode(&[event(1.9), event(5.0)], &mut encoded).await.unwrap();
     fixture.produce(&topic, encoded.into_iter().map(|record| (0, record.unwrap()))).await;
 
-    drop(rustls::crypto::ring::default_provider().install_default());
+    drop(ottla_core::tls::crypto_provider().install_default());
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
     let url = env::var("OTTLA_TEST_REGISTRY").unwrap();
     let integers = r#"{"type":"record","name":"R","fields":[{"name":"N","type":"int"}]}"#;

@@ -125,7 +125,7 @@ async fn the_property_infers_a_protobuf_wrapper_as_its_primitive() {
                     message M { int32 n = 1; google.protobuf.StringValue name = 2; }"#;
     let url = std::env::var("OTTLA_TEST_REGISTRY").unwrap();
     let url = format!("{url}/subjects/{}p-value/versions", server.prefix);
-    drop(rustls::crypto::ring::default_provider().install_default());
+    drop(ottla_core::tls::crypto_provider().install_default());
     let request = reqwest::Client::builder().no_proxy().build().unwrap().post(url);
     let body = serde_json::json!({ "schemaType": "PROTOBUF", "schema": schema }).to_string();
     let request = request.header("content-type", "application/json").body(body);

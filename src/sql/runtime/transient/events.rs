@@ -101,7 +101,7 @@ impl Destination for ClientOutput {
         events.retain(|event| self.keeps_tombstones || event.row.is_some());
         let take = |remaining: u64| Some(remaining.saturating_sub(events.len() as u64));
         let (Ok(remaining) | Err(remaining)) =
-            self.remaining.fetch_update(Ordering::AcqRel, Ordering::Acquire, take);
+            self.remaining.try_update(Ordering::AcqRel, Ordering::Acquire, take);
         events.truncate(usize::try_from(remaining).unwrap_or(usize::MAX));
         if events.is_empty() {
             return Ok(());

@@ -170,7 +170,6 @@ impl Blockers {
 }
 
 /// The nodes that have responded among `seeds`.
-#[expect(single_use_lifetimes, reason = "an `impl Trait` cannot elide it")]
 fn classify<'a>(seeds: impl Iterator<Item = &'a Seed>) -> impl Iterator<Item = (NodeId, Peer)> {
     seeds.filter_map(|seed| {
         let Seed::Node(peer, standing) = seed else { return None };

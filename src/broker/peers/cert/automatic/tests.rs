@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use ottla_core::base::{ClusterId, TokioClock};
 use parking_lot::Mutex;
-use rustls::crypto::ring::default_provider;
 use tempfile::TempDir;
 use tokio::time::sleep;
 use uuid::Uuid;
@@ -25,7 +24,8 @@ fn node(id: u32, keys: &[u8]) -> Credentials {
 
 /// Whether `verifier` accepts `peer` both as a client and as a server.
 fn accepts(verifier: &Credentials, peer: &Credentials, now_ms: i64) -> bool {
-    check_chain(&peer.key.cert, &verifier.roots, &default_provider(), now_ms).is_ok()
+    check_chain(&peer.key.cert, &verifier.roots, &ottla_core::tls::crypto_provider(), now_ms)
+        .is_ok()
 }
 
 #[test]

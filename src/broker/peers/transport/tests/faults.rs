@@ -11,7 +11,7 @@ use crate::captured_logs::CapturedLogs;
 fn chatter(transport: &Transport) {
     let transport = transport.clone();
     tokio::spawn(async move {
-        for n in 0u64.. {
+        for n in 0..=u64::MAX {
             let message = Bytes::copy_from_slice(&n.to_be_bytes());
             transport.send(NodeId(2), MessageClass::Urgent, message);
             sleep(Duration::from_millis(10)).await;

@@ -80,7 +80,6 @@ struct Snapshot {
 
 impl Snapshot {
     /// Computes the lag of `commits`, which were read at `now_ms`.
-    #[expect(single_use_lifetimes, reason = "an `impl Trait` cannot elide it")]
     fn with_lag<'a>(
         mut self,
         commits: impl Iterator<Item = Commit<'a>>,

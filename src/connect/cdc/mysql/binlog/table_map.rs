@@ -175,7 +175,10 @@ pub(crate) struct TableMap {
 impl TableMap {
     pub(super) fn read(mut cursor: Cursor<'_>, is_mariadb: bool) -> Option<Self> {
         let (id, _flags) = (cursor.uint(6)?, cursor.u16()?);
-        let mut terminated = || Some(name(cursor.prefixed(1)?)).filter(|_| cursor.u8() == Some(0));
+        let mut terminated = || {
+            let text = name(cursor.prefixed(1)?);
+            (cursor.u8() == Some(0)).then_some(text)
+        };
         let mut map = Self { id, database: terminated()?, table: terminated()?, ..Self::default() };
         let codes = cursor.counted().filter(|codes| (1..=MAX_COLUMNS).contains(&codes.len()))?;
         let mut metadata = Cursor(cursor.counted()?);

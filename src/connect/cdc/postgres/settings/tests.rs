@@ -56,7 +56,7 @@ fn retired_keys_have_their_former_meaning_unless_their_successors_are_set() {
         ("sanitize.field.names=false", "1 a"),
         ("sanitize.field.names=true field.name.adjustment.mode=none", "1 a"),
     ] {
-        let name = settings(pairs).field_names.field("1 a").to_string();
+        let name = settings(pairs).field_names.field("1 a");
         assert_eq!((&*name, problems(pairs)), (field, (0, 1)), "{pairs}");
     }
     for (pairs, topic) in [

@@ -179,8 +179,7 @@ impl State {
         let count = rows.len();
         for (key, it) in self.model.iter().flat_map(|it| &it.rows).filter(|it| !it.1.is_erased) {
             let found = rows.remove(key);
-            let without_note =
-                Some([it.row[0], it.row[1], it.row[2], None]).filter(|_| it.may_lack_note);
+            let without_note = it.may_lack_note.then_some([it.row[0], it.row[1], it.row[2], None]);
             if found != Some(it.row) && (found.is_none() || found != without_note) {
                 return Err(format!("the table has {found:?} instead of {:?}", it.row));
             }

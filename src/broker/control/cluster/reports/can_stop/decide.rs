@@ -258,7 +258,7 @@ impl Check<'_> {
                 _ => is_short,
             };
             if blocks {
-                self.block_partition(kind, Some(other).filter(|_| kind != Kind::Leaderless), id);
+                self.block_partition(kind, (kind != Kind::Leaderless).then_some(other), id);
             }
             // It has no node, so the other replicas would count the partition again.
             if kind == Kind::Leaderless {
