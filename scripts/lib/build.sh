@@ -184,7 +184,7 @@ link_compiled_rocksdb() {
     env -u ROCKSDB_LIB_DIR CARGO_{TARGET,BUILD_BUILD}_DIR="$lib/build" CARGO_PROFILE_RELEASE_DEBUG=false \
       OTTLA_CXX="${CXX:-c++}" CXX="$ROCKSDB_CXX" \
       cargo build --profile "$profile" --locked --manifest-path "$ROOT/Cargo.toml" -p librocksdb-sys || return 1
-    mv "$lib/build/$profile"/build/librocksdb-sys-*/out/librocksdb.a "$lib" || return 1
+    mv "$lib/build/$profile"/build/librocksdb-sys/*/out/librocksdb.a "$lib" || return 1
     rm -rf "$lib/build"
     crate_version librocksdb-sys >"$lib/version"
   fi
