@@ -193,7 +193,7 @@ need_console_packages() {
 # Puts mdBook on PATH, and exports the directory of Mermaid's package as MERMAID.
 need_site_tools() {
   local prefix=$CACHE/mermaid-$MERMAID_VERSION
-  have python3 || apt_install python3 || return 1
+  need_python || return 1
   # Without micromamba, mdBook is compiled.
   have micromamba || { need_cargo && apt_install build-essential; } || return 1
   need_cargo_tool mdbook "$MDBOOK_VERSION" || return 1
@@ -227,15 +227,35 @@ need_kcat() {
   apt_install kcat
 }
 
-# need_venv DIRECTORY: creates a Python environment unless it exists.
+# Makes python3 the version in .python-version, in every directory. Debian 12 has 3.11. PyIceberg has no
+# wheel for 3.15.
+need_python() {
+  local version program
+  version=$(<"$ROOT/.python-version")
+  # A version manager selects by directory, so the interpreter reports its own path.
+  if ! program=$(cd "$ROOT" && "python$version" -c 'import ensurepip, sys; print(sys._base_executable)' 2>/dev/null); then
+    conda_install "$CACHE/python-$version" "python=$version" || return 1
+    program=$CACHE/python-$version/bin/python$version
+  fi
+  # Only the interpreter, because its directory may also have programs such as openssl.
+  local bin=$CACHE/python-$version-bin
+  program=$(realpath "$program")
+  if [ "$(readlink "$bin/python3")" != "$program" ]; then
+    mkdir -p "$bin" && exclusively python ln -sf "$program" "$bin/python3" || return 1
+  fi
+  if [[ $PATH != "$bin":* ]]; then export PATH=$bin:$PATH; fi
+}
+
+# need_venv DIRECTORY: creates a Python environment unless it exists with the same version of Python.
+# If ALLOW_SYSTEM_PYTHON is set and need_python fails, it uses the system's Python.
 need_venv() {
   local venv=$1
-  have python3 || apt_install python3 || return 1
+  need_python || { [ -n "${ALLOW_SYSTEM_PYTHON:-}" ] && { have python3 || apt_install python3; }; } || return 1
   # Without python3-venv, an attempt leaves an environment that has no pip.
-  if [ ! -x "$venv/bin/python" ] || [ ! -x "$venv/bin/pip" ]; then
-    python3 -m venv "$venv" >/dev/null 2>&1 || {
-      apt_install python3-venv && python3 -m venv --clear "$venv"
-    } || return 1
+  if [ ! -x "$venv/bin/pip" ] || [ "$("$venv/bin/python" -V 2>/dev/null)" != "$(python3 -V)" ]; then
+    # By its real path, so that the environment does not depend on the link of need_python.
+    local create=("$(realpath "$(command -v python3)")" -m venv --clear "$venv")
+    "${create[@]}" >/dev/null 2>&1 || { apt_install python3-venv && "${create[@]}"; } || return 1
   fi
 }
 
