@@ -8,6 +8,10 @@ ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd -P)
 CACHE=$(realpath -ms -- "${OTTLA_CACHE:-$HOME/.cache/ottla}")
 # The scripts change directory and start each other.
 if [ -n "${OTTLA_CACHE:-}" ]; then export OTTLA_CACHE=$CACHE; fi
+# The oldest toolchains that the scripts accept. That of Python is in .python-version.
+JAVA_VERSION=25
+NODE_VERSION=26
+GO_VERSION=1.27
 KAFKA_VERSION=4.4.0
 SPRING_KAFKA_VERSION=4.2.0
 FLINK_VERSION=2.2.1
@@ -131,43 +135,37 @@ need_rdkafka_performance() {
   rm -rf "$build"
 }
 
-# Kafka 4 needs Java 17, and the drivers need its compiler.
+# The drivers also need the compiler.
 have_java() {
   have java && have javac &&
-    [ "$(javac -version 2>&1 | sed -nE 's/^javac ([0-9]+).*/\1/p')" -ge 17 ] 2>/dev/null
+    [ "$(javac -version 2>&1 | sed -nE 's/^javac ([0-9]+).*/\1/p')" -ge "$JAVA_VERSION" ] 2>/dev/null
 }
 
+# Puts a JDK on PATH. Debian 12 has only Java 17.
 need_java() {
-  have_java || { apt_install default-jdk-headless && hash -r && have_java; }
+  local prefix=$CACHE/openjdk-$JAVA_VERSION
+  if have_java; then return 0; fi
+  conda_install "$prefix" "openjdk=$JAVA_VERSION" || return 1
+  export JAVA_HOME=$prefix/lib/jvm PATH=$prefix/lib/jvm/bin:$PATH
 }
 
+# Maven only fetches jars and builds one example, so Debian's version is enough.
 need_maven() {
   have mvn || apt_install maven
 }
 
 have_node() {
-  have node && have npm && [ "$(node -p 'parseInt(process.versions.node)')" -ge 18 ]
+  have node && have npm && [ "$(node -p 'parseInt(process.versions.node)')" -ge "$NODE_VERSION" ]
 }
 
+# Puts Node.js on PATH. Debian 12 has only version 18.
 need_node() {
-  have_node || { apt_install nodejs npm && hash -r && have_node; }
-}
-
-# The console's tools need Node.js 20.19 or 22.12, and Debian 12 has 18.
-need_recent_node() {
-  local version
-  version=$(node -p 'process.versions.node.split(".", 2).reduce((a, b) => a * 100 + +b)' 2>/dev/null) || version=0
-  if have npm && ((version >= 2212 || (version >= 2019 && version < 2100))); then return; fi
-  need_node_22
-}
-
-# Installs Node.js 22 in the cache, and puts it on PATH.
-need_node_22() {
-  local prefix=$CACHE/nodejs-22
-  if ! conda_install "$prefix" 'nodejs=22'; then
+  local prefix=$CACHE/nodejs-$NODE_VERSION
+  if have_node; then return 0; fi
+  if ! conda_install "$prefix" "nodejs=$NODE_VERSION"; then
     # The Node.js project also publishes its binary as an npm package.
     have npm || apt_install npm || return 1
-    npm install --silent --no-audit --no-fund --prefix "$prefix" node@22 || return 1
+    exclusively nodejs npm install --silent --no-audit --no-fund --prefix "$prefix" "node@$NODE_VERSION" || return 1
     prefix=$prefix/node_modules/node
   fi
   export PATH=$prefix/bin:$PATH
@@ -178,7 +176,7 @@ need_node_22() {
 need_console_packages() {
   local web=$ROOT/src/console/web packages
   packages=$CACHE/console-npm-$(sha256sum <"$web/package-lock.json" | cut -c 1-12)
-  need_recent_node || return 1
+  need_node || return 1
   if [ ! -f "$packages/installed" ]; then
     say "installing the console's packages"
     mkdir -p "$packages" && cp "$web"/package{,-lock}.json "$packages" || return 1
@@ -308,14 +306,14 @@ need_node_clients() {
   export NODE_PATH=$npm/node_modules KAFKAJS_NO_PARTITIONER_WARNING=1
 }
 
-# Puts Go 1.26 or newer on PATH, which franz-go needs. Debian 12 has 1.19.
+# Puts Go on PATH. Debian 12 has only 1.19.
 need_go() {
-  local version=1.26.3 minor
+  local prefix=$CACHE/go-$GO_VERSION minor
   minor=$(go env GOVERSION 2>/dev/null | sed -nE 's/^go1\.([0-9]+).*/\1/p') || true
   export CGO_ENABLED=0
-  if [ "${minor:-0}" -ge 26 ]; then return 0; fi
-  conda_install "$CACHE/go-$version" "go-nocgo=$version" || return 1
-  export PATH=$CACHE/go-$version/bin:$PATH
+  if [ "${minor:-0}" -ge "${GO_VERSION#1.}" ]; then return 0; fi
+  conda_install "$prefix" "go-nocgo=$GO_VERSION" || return 1
+  export PATH=$prefix/bin:$PATH
 }
 
 # Installs an OpenID Connect issuer and sets OIDC_PROVIDER to its package. Version 9 needs Node.js 22.

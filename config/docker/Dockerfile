@@ -1,5 +1,5 @@
 # Build from the top of the repository:  docker build -f config/docker/Dockerfile -t ottla .
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 # Debian's archive keeps only the current version of a package, so pinned versions would break.
 # hadolint ignore=DL3008
 RUN apt-get update \

@@ -38,7 +38,7 @@ need_testcontainers_go() {
 need_testcontainers_node() {
   local version=12.2.0
   local prefix=$CACHE/testcontainers-npm-$version
-  need_node_22 || return
+  need_node || return
   [ -f "$prefix/package-lock.json" ] ||
     npm install --silent --no-audit --no-fund --ignore-scripts --prefix "$prefix" "@testcontainers/kafka@$version" || return
   # This version does not wait for the broker's port, whatever the image. With -E, kcat retries like other clients.

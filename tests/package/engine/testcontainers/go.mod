@@ -1,6 +1,6 @@
 module testcontainers
 
-go 1.26.0
+go 1.27.0
 
 require github.com/testcontainers/testcontainers-go/modules/kafka v0.40.0
 
