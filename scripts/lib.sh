@@ -22,8 +22,8 @@ HELM_VERSION=4.2.0
 MDBOOK_VERSION=0.5.2
 MERMAID_VERSION=12.4.0
 PYTHON_CLIENTS=(
-  'confluent-kafka[avro,json,protobuf]==2.16.1' aiokafka==0.14.0 cramjam==2.14.0
-  fastavro==1.14.0 jsonschema==4.26.0 protobuf==7.37.1 httpx2==2.18.2 cryptography==51.0.1
+  'confluent-kafka[avro,json,protobuf]==2.16.2' aiokafka==0.15.0 cramjam==2.16.0
+  fastavro==1.16.0 jsonschema==4.26.0 protobuf==7.37.1 httpx2==2.19.0 cryptography==51.0.1
 )
 # A JVM that is tuned for a short run.
 # shellcheck disable=SC2034 # used by the scripts that source this file

@@ -262,5 +262,5 @@ need_kafka_connect() {
 # Installs the Python packages of the connector tests, and sets PYTHON to their interpreter.
 need_connect_clients() {
   pip_install "$CACHE/connect-venv" "${PYTHON_CLIENTS[@]}" pyarrow==27.0.0 'psycopg[binary]==3.3.11' \
-    pyiceberg==0.12.0 duckdb==1.5.5 duckdb-extension-{iceberg,avro,httpfs}==1.5.5 PyMySQL==1.1.2
+    pyiceberg==0.12.0 duckdb==1.5.5 duckdb-extension-{iceberg,avro,httpfs}==1.5.5 PyMySQL==1.2.4
 }
