@@ -86,6 +86,13 @@ stop_postgres() {
   POSTGRES_PID=
 }
 
+# Installs Java 21 and sets JAVA_21_HOME, for programs that do not run on Java 25. Fails without micromamba.
+need_java_21() {
+  local prefix
+  prefix=$(cache_for nobody)/openjdk-21
+  (umask 022 && conda_install "$prefix" openjdk=21) && export JAVA_21_HOME=$prefix/lib/jvm
+}
+
 # Installs OpenSearch and sets OPENSEARCH_PREFIX. Fails without micromamba.
 need_opensearch() {
   OPENSEARCH_PREFIX=$(cache_for nobody)/opensearch-$OPENSEARCH_VERSION
@@ -139,7 +146,8 @@ stop_opensearch() {
 need_elasticsearch() {
   local artifact=org.elasticsearch.distribution.integ-test-zip:elasticsearch:$ELASTICSEARCH_VERSION:zip part status=0
   ELASTICSEARCH_ZIP=$CACHE/elasticsearch-$ELASTICSEARCH_VERSION.zip
-  need_java && apt_install curl unzip || return 1
+  # It needs Java's security manager, which Java 24 removed.
+  need_java_21 && apt_install curl unzip || return 1
   if [ -f "$ELASTICSEARCH_ZIP" ]; then return 0; fi
   need_maven && part=$(mktemp -d "$ELASTICSEARCH_ZIP.XXXXXX") || return 1
   (cd "$part" && mvn -q dependency:copy "-Dartifact=$artifact" "-DoutputDirectory=$part" && mv ./*.zip "$ELASTICSEARCH_ZIP") ||
@@ -152,8 +160,7 @@ need_elasticsearch() {
 # `writer`, and `viewer`, who can write and also read settings.
 # Sets OTTLA_TEST_ELASTICSEARCH (the URL) and ELASTICSEARCH_PID. The log is DIRECTORY/log.
 start_elasticsearch() {
-  local dir=$1 home=$1/elasticsearch-$ELASTICSEARCH_VERSION java port user as_owner=()
-  java=$(realpath "$(command -v java)")
+  local dir=$1 home=$1/elasticsearch-$ELASTICSEARCH_VERSION port user as_owner=()
   port=$(free_port 2)
   mkdir -p "$dir/tmp" && unzip -q "$ELASTICSEARCH_ZIP" -d "$dir" || return 1
   printf '%s\n' 'network.host: 127.0.0.1' "http.port: $port" "transport.port: $((port + 1))" \
@@ -163,7 +170,7 @@ start_elasticsearch() {
     "inspector: {indices: [{names: ['*'], privileges: [write, create_index, view_index_metadata]}]}" >"$home/config/roles.yml"
   # The role `viewer` is built in, and cannot write.
   for user in superuser writer viewer; do
-    ES_JAVA_HOME=${java%/bin/java} "$home/bin/elasticsearch-users" useradd "$user" -p hunter2 -r "${user/viewer/inspector}" || return 1
+    ES_JAVA_HOME=$JAVA_21_HOME "$home/bin/elasticsearch-users" useradd "$user" -p hunter2 -r "${user/viewer/inspector}" || return 1
   done
   # Elasticsearch does not run as root.
   if [ "$(id -u)" = 0 ]; then
@@ -171,7 +178,7 @@ start_elasticsearch() {
     chmod o+x "$(dirname "$dir")"
     chown -R nobody: "$dir"
   fi
-  env -C "$dir" ES_JAVA_HOME="${java%/bin/java}" ES_TMPDIR="$dir/tmp" ES_JAVA_OPTS="${QUICK_JAVA[1]} -Xms512m -Xmx512m" \
+  env -C "$dir" ES_JAVA_HOME="$JAVA_21_HOME" ES_TMPDIR="$dir/tmp" ES_JAVA_OPTS="${QUICK_JAVA[1]} -Xms512m -Xmx512m" \
     "${as_owner[@]}" "$home/bin/elasticsearch" >"$dir/log" 2>&1 </dev/null &
   ELASTICSEARCH_PID=$!
   export OTTLA_TEST_ELASTICSEARCH=http://127.0.0.1:$port

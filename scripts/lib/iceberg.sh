@@ -2,18 +2,20 @@
 # Installs and starts Apache Iceberg's Java REST catalog, on loopback. Sourced after connect.sh.
 
 ICEBERG_VERSION=1.12.0
+HADOOP_VERSION=3.5.0
+ICEBERG_LIB=$CACHE/iceberg-$ICEBERG_VERSION-hadoop-$HADOOP_VERSION
 
 # Fetches Iceberg's catalog and reader, and sets ICEBERG_CLASSPATH.
 need_iceberg_jars() {
-  local dir=$CACHE/iceberg-$ICEBERG_VERSION module jars=()
+  local dir=$ICEBERG_LIB module jars=()
   for module in core api data parquet aws aws-bundle; do
     jars+=("org.apache.iceberg:iceberg-$module:$ICEBERG_VERSION")
   done
   # The REST servlet is published only with Iceberg's tests. Parquet's reader needs Hadoop's classes.
   need_java && maven_fetch "$dir" "${jars[@]}" "org.apache.iceberg:iceberg-core:$ICEBERG_VERSION:tests" \
-    org.eclipse.jetty.ee10:jetty-ee10-servlet:12.1.15 org.xerial:sqlite-jdbc:3.50.3.0 \
-    org.apache.hadoop:hadoop-client-runtime:3.4.1 org.apache.hadoop:hadoop-client-api:3.4.1 \
-    org.slf4j:slf4j-simple:2.0.17 || return 1
+    org.eclipse.jetty.ee10:jetty-ee10-servlet:12.1.16 org.xerial:sqlite-jdbc:3.55.0.0 \
+    org.apache.hadoop:hadoop-client-{runtime,api}:"$HADOOP_VERSION" \
+    org.slf4j:slf4j-simple:2.0.20 || return 1
   export ICEBERG_CLASSPATH="$dir/*"
 }
 
@@ -30,10 +32,11 @@ need_iceberg_sink() {
 # Installs PySpark in an environment of its own, and Iceberg's runtime for it. Sets SPARK_PYTHON and SPARK_CLASSPATH.
 need_spark() {
   local PYTHON dir=$CACHE/iceberg-spark-$ICEBERG_VERSION
-  need_iceberg_jars && pip_install "$CACHE/spark-venv" pyspark==4.0.1 &&
+  # Java 25 needs Spark 4.2, for which Iceberg has no runtime.
+  need_java_21 && need_iceberg_jars && pip_install "$CACHE/spark-venv" pyspark==4.0.1 &&
     maven_fetch "$dir" "org.apache.iceberg:iceberg-spark-runtime-4.0_2.13:$ICEBERG_VERSION" || return 1
   export SPARK_PYTHON=$PYTHON
-  export SPARK_CLASSPATH="$dir/*:$CACHE/iceberg-$ICEBERG_VERSION/iceberg-aws-bundle-$ICEBERG_VERSION.jar"
+  export SPARK_CLASSPATH="$dir/*:$ICEBERG_LIB/iceberg-aws-bundle-$ICEBERG_VERSION.jar"
 }
 
 # Installs ClickHouse's engine as a Python library, in an environment of its own. Sets CLICKHOUSE_PYTHON.

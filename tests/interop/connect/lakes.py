@@ -271,7 +271,7 @@ class Engine:
         return result
 
 
-SPARK = Engine("spark", {"SPARK_LOCAL_IP": "127.0.0.1", "TZ": "UTC"})
+SPARK = Engine("spark", {"SPARK_LOCAL_IP": "127.0.0.1", "TZ": "UTC", "JAVA_HOME": os.getenv("JAVA_21_HOME", "")})
 CLICKHOUSE = Engine("clickhouse", {"TZ": "UTC"})
 
 
