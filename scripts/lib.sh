@@ -316,9 +316,9 @@ need_go() {
   export PATH=$prefix/bin:$PATH
 }
 
-# Installs an OpenID Connect issuer and sets OIDC_PROVIDER to its package. Version 9 needs Node.js 22.
+# Installs an OpenID Connect issuer and sets OIDC_PROVIDER to its package.
 need_oidc_provider() {
-  local version=8.8.1
+  local version=9.17.0
   local prefix=$CACHE/oidc-provider-$version
   export OIDC_PROVIDER=$prefix/node_modules/oidc-provider
   need_node || return 1
