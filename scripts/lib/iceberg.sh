@@ -31,10 +31,10 @@ need_iceberg_sink() {
 
 # Installs PySpark in an environment of its own, and Iceberg's runtime for it. Sets SPARK_PYTHON and SPARK_CLASSPATH.
 need_spark() {
-  local PYTHON dir=$CACHE/iceberg-spark-$ICEBERG_VERSION
+  local PYTHON dir=$CACHE/iceberg-spark-4.1-$ICEBERG_VERSION
   # Java 25 needs Spark 4.2, for which Iceberg has no runtime.
-  need_java_21 && need_iceberg_jars && pip_install "$CACHE/spark-venv" pyspark==4.0.1 &&
-    maven_fetch "$dir" "org.apache.iceberg:iceberg-spark-runtime-4.0_2.13:$ICEBERG_VERSION" || return 1
+  need_java_21 && need_iceberg_jars && pip_install "$CACHE/spark-venv" pyspark==4.1.4 &&
+    maven_fetch "$dir" "org.apache.iceberg:iceberg-spark-runtime-4.1_2.13:$ICEBERG_VERSION" || return 1
   export SPARK_PYTHON=$PYTHON
   export SPARK_CLASSPATH="$dir/*:$ICEBERG_LIB/iceberg-aws-bundle-$ICEBERG_VERSION.jar"
 }
