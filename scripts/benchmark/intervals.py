@@ -41,7 +41,7 @@ class Interval:
     high: float
 
     @staticmethod
-    def of(ratios: Sequence[float], confidence: float = CONFIDENCE) -> "Interval":
+    def of(ratios: Sequence[float], confidence: float = CONFIDENCE) -> Interval:
         """Takes one positive ratio for each of at least two rounds."""
         logarithms = [math.log(ratio) for ratio in ratios]
         mean = statistics.fmean(logarithms)

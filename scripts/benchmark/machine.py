@@ -64,7 +64,7 @@ def disk_limit(work: Path, mib: int, of_reads: bool) -> float:
         return next(metrics["mib_per_s"] for path, metrics in paths if path == wanted)
 
 
-def limits(work: Path, blocks: int) -> Generator[tuple[str, Metrics], None, None]:
+def limits(work: Path, blocks: int) -> Generator[tuple[str, Metrics]]:
     """Moves `blocks` MiB over each path with one thread per side."""
     path, block, size = work / "limit", os.urandom(MIB), blocks * MIB
 

@@ -97,7 +97,7 @@ class Rounds:
     def errors(self) -> list[Measurement]:
         return [one for one in self.measurements if one.error]
 
-    def part(self, name: str) -> "Rounds":
+    def part(self, name: str) -> Rounds:
         return Rounds([one for one in self.measurements if one.part == name])
 
 

@@ -27,7 +27,7 @@ class Throttle:
     limits: dict[str, str]
 
     @staticmethod
-    def plan(directory: Path, operations: int, root: Path = Path("/")) -> "Throttle":
+    def plan(directory: Path, operations: int, root: Path = Path("/")) -> Throttle:
         """Limits reads and writes to `operations` per second each. It changes no existing cgroup."""
         disk, name, mounts = whole_disk(directory, root), f"ottla-compare-{os.getpid()}", root / "sys/fs/cgroup"
         lines = (line.split(":", 2) for line in (root / "proc/self/cgroup").read_text().splitlines())

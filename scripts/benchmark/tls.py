@@ -14,7 +14,7 @@ class Certificates:
     directory: Path
 
     @staticmethod
-    def create(directory: Path) -> "Certificates":
+    def create(directory: Path) -> Certificates:
         script = 'set -e; . "$0"; create_ca "$1" ca; issue_certificate "$1" ca node'
         if subprocess.run(["bash", "-c", script, str(SECURE_LIB), str(directory)], check=False).returncode:
             raise BenchmarkError("cannot create the certificates of the column `equal`; install openssl")

@@ -100,9 +100,9 @@ class Certificate:
     der: bytes
     subject: bytes
     key: Key
-    issuer: "Certificate | None"
+    issuer: Certificate | None
 
-    def path(self) -> list["Certificate"]:
+    def path(self) -> list[Certificate]:
         """This certificate and its issuers, up to the root."""
         return [self, *(self.issuer.path() if self.issuer else [])]
 

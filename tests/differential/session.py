@@ -41,7 +41,7 @@ _barriers = itertools.count(1)
 @dataclass
 class Case:
     api: str
-    function: Callable[["Session"], None]
+    function: Callable[[Session], None]
     profile: Profile
     since: int
     once: bool
@@ -57,7 +57,7 @@ CASES: list[Case] = []
 def case(api: str, *, profile: Profile = DEFAULT, since: int = 0, once: bool = False) -> Callable[..., Any]:
     """Registers a case. It runs at each version of `api` from `since`, or with `once` at the newest."""
 
-    def register(function: Callable[["Session"], None]) -> Callable[["Session"], None]:
+    def register(function: Callable[[Session], None]) -> Callable[[Session], None]:
         CASES.append(Case(api, function, profile, since, once))
         return function
 

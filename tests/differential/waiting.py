@@ -2,15 +2,12 @@
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 # A guard against a hang. No passing run waits this long.
 TIMEOUT_S = 120
 
 
-def wait_until(condition: str, probe: Callable[[], T | None]) -> T:
+def wait_until[T](condition: str, probe: Callable[[], T | None]) -> T:
     """Calls `probe` until it returns a true value, and returns that value."""
     deadline, pause = time.monotonic() + TIMEOUT_S, 0.002
     while not (result := probe()):

@@ -10,11 +10,10 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from checks import Failed, chosen, outcome, unique
 
-T = TypeVar("T")
 Json = Any
 WORK = Path(os.environ["SUITE_DIR"])
 
@@ -23,7 +22,7 @@ class Skipped(Exception):
     """A check needs a server or a tool that this machine cannot run."""
 
 
-def wait_for(what: str, probe: Callable[[], T | None], seconds: float = 90, period_s: float = 0.1) -> T:
+def wait_for[T](what: str, probe: Callable[[], T | None], seconds: float = 90, period_s: float = 0.1) -> T:
     """Polls until `probe` returns a true value. `Failed` from the probe counts as "not yet"."""
     end, last = time.monotonic() + seconds, ""
     while True:

@@ -59,7 +59,7 @@ class Member:
             self.epoch = response["member_epoch"]
         return response
 
-    def join(self, step: str | None, *topics: Topic, **fields: Any) -> "Member":
+    def join(self, step: str | None, *topics: Topic, **fields: Any) -> Member:
         self.send(step, **joining(self.group, self.name, *topics, **fields))
         return self
 

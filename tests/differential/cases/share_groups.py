@@ -53,11 +53,11 @@ class Member:
             self.epoch = response["member_epoch"]
         return response
 
-    def join(self, step: str | None, *topics: Topic, **fields: Any) -> "Member":
+    def join(self, step: str | None, *topics: Topic, **fields: Any) -> Member:
         self.send(step, **subscribing(self.group, self.name, *topics, member_epoch=0, **fields))
         return self
 
-    def await_assignment(self, count: int) -> "Member":
+    def await_assignment(self, count: int) -> Member:
         """Sends heartbeats until the member has `count` partitions. The broker first initializes their state."""
 
         def holds(response: Message) -> bool:

@@ -31,7 +31,7 @@ class State:
     def send(self, step: str | None, api: str, **fields: Any) -> None:
         self.s.begin(step, api, **state_request(self.group, self.topic, **fields))()
 
-    def initialize(self) -> "State":
+    def initialize(self) -> State:
         self.s.require(INITIALIZE, **state_request(self.group, self.topic, state_epoch=3, start_offset=10))
         return self
 

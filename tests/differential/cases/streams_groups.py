@@ -49,7 +49,7 @@ class Member:
                 self.tasks = {role: response[role] for role in ROLES}
         return response
 
-    def join(self, step: str | None, *subtopologies: Message, **fields: Any) -> "Member":
+    def join(self, step: str | None, *subtopologies: Message, **fields: Any) -> Member:
         self.send(step, **joining(self.group, self.name, *subtopologies, **fields))
         return self
 

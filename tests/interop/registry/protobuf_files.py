@@ -35,7 +35,7 @@ class Field:
     packed: bool | None = None
     scale: int = 0
 
-    def entry(self, label: str) -> "Message":
+    def entry(self, label: str) -> Message:
         members = [Field("key", 1, self.key, label=label), Field("value", 2, self.kind, self.is_enum, label)]
         return Message(f"{self.name.title().replace('_', '')}Entry", "", list(members))
 
@@ -78,9 +78,9 @@ class Enum:
 class Message:
     name: str
     full_name: str
-    items: list["Field | Oneof | Enum | Message"] = field(default_factory=list)
+    items: list[Field | Oneof | Enum | Message] = field(default_factory=list)
 
-    def types(self) -> list["Enum | Message"]:
+    def types(self) -> list[Enum | Message]:
         """The types that are declared inside it, at any depth."""
         own = [item for item in self.items if isinstance(item, Enum | Message)]
         return own + [inner for item in own if isinstance(item, Message) for inner in item.types()]

@@ -33,7 +33,7 @@ NODES = range(1, REPLICAS + 1)
 
 @dataclass(frozen=True)
 class Rehearsal:
-    play: Callable[["Incident"], None]
+    play: Callable[[Incident], None]
     alerts: set[str]
     nodes: int
 
@@ -41,10 +41,10 @@ class Rehearsal:
 REHEARSALS: dict[str, Rehearsal] = {}
 
 
-def rehearsal(*alerts: str, nodes: int = 1) -> Callable[[Callable[["Incident"], None]], None]:
+def rehearsal(*alerts: str, nodes: int = 1) -> Callable[[Callable[[Incident], None]], None]:
     """Registers a function that must see these alerts fire, and leave no alert behind."""
 
-    def register(play: Callable[["Incident"], None]) -> None:
+    def register(play: Callable[[Incident], None]) -> None:
         REHEARSALS[play.__name__] = Rehearsal(play, {f"Ottla{alert}" for alert in alerts}, nodes)
 
     return register
@@ -188,7 +188,7 @@ class Incident:
         expect_true(self.nodes.processes[node - 1].poll() is not None, f"node {node} is already running")
         self.nodes.processes[node - 1] = self.nodes.spawn(node - 1)
 
-    def await_alert(self, name: str, **labels: str) -> "Runbook":
+    def await_alert(self, name: str, **labels: str) -> Runbook:
         """Waits until an alert fires with these labels, and opens its link."""
         wanted = labels | {"alertname": f"Ottla{name}"}
 

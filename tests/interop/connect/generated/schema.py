@@ -37,7 +37,7 @@ class Table:
     name: str
     key_type: str
     has_second_key: bool
-    parent: "Table | None" = None
+    parent: Table | None = None
     is_referable: bool = True
     columns: list[Column] = field(default_factory=list)
     # The integer columns that the database computes.

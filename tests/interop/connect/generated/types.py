@@ -33,7 +33,7 @@ class Type:
         text = random.choice(self.values + self.rare * rare)
         return "'" + text.replace("'", "''") + f"'::{self.sql}"
 
-    def array(self) -> "Type":
+    def array(self) -> Type:
         quoted = ['"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"' for text in self.values]
         element, filler = self.comparable("e"), self.literal(Random(0))
         return Type(
