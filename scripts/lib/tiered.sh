@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Azurite and MinIO, for tiered storage. Sourced after lib.sh, secure.sh and connect.sh.
 
-AZURITE_VERSION=3.35.0
+AZURITE_VERSION=3.38.0
 MINIO_VERSION=2025.01.20.14.49.07
 
 # Installs MinIO and sets MINIO to its binary. Fails without micromamba.
