@@ -48,7 +48,7 @@ export function parseConfig(text: string, previous: Config): Config {
   try {
     parsed = JSON.parse(text);
   } catch (error) {
-    throw new Error(`This is not valid JSON: ${(error as Error).message}`);
+    throw new Error(`This is not valid JSON: ${(error as Error).message}`, { cause: error });
   }
   if (!isObject(parsed)) throw new Error("The config must be a JSON object.");
   const { name, config } = parsed;
