@@ -73,7 +73,7 @@ stop_iceberg_catalog() {
 # Installs moto, which imitates AWS Glue, and the boto3 that PyIceberg's GlueCatalog needs. Sets GLUE_PACKAGES.
 need_moto() {
   local PYTHON
-  pip_install "$CACHE/moto-venv" 'moto[glue]==5.2.7' flask==3.1.2 flask-cors==6.0.1 || return 1
+  pip_install "$CACHE/moto-venv" 'moto[glue]==5.2.7' flask==3.1.3 flask-cors==6.1.0 || return 1
   GLUE_PACKAGES=$("$PYTHON" -c 'import site; print(site.getsitepackages()[0])')
   export GLUE_PACKAGES
 }

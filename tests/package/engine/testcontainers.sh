@@ -28,7 +28,7 @@ need_testcontainers_java() {
 
 need_testcontainers_python() {
   # The Kafka module imports packaging, but does not depend on it.
-  pip_install "$CACHE/testcontainers-venv" testcontainers==4.15.0 packaging==25.0 && program=("$PYTHON" -B "$PROGRAMS/main.py")
+  pip_install "$CACHE/testcontainers-venv" testcontainers==4.16.0 packaging==26.4 && program=("$PYTHON" -B "$PROGRAMS/main.py")
 }
 
 need_testcontainers_go() {
