@@ -224,7 +224,12 @@ IDENTITIES
   "${command[@]}" >"$dir/log" 2>&1 &
   S3_PID=$!
   export S3_PID S3_COMMAND="${command[*]}"
-  await_server "$S3_PID" "$dir/log" s3_put test && await_server "$S3_PID" "$dir/log" s3_put test/ready --data ready
+  if await_server "$S3_PID" "$dir/log" s3_put test; then
+    await_server "$S3_PID" "$dir/log" s3_put test/ready --data ready
+  else
+    # SeaweedFS 4.18 loads its identities while it sets up their manager, and rarely panics there.
+    grep -q syncRuntimePoliciesToIAMManager "$dir/log" && stop_s3 && rm -rf "$dir/data" && start_s3 "$dir"
+  fi
 }
 
 # Kills SeaweedFS, whose orderly stop is slow.
