@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import struct
 import subprocess
 from collections.abc import Callable, Iterator
@@ -245,7 +246,15 @@ def is_kept(found: Json, released: Json) -> bool:
     return found == released
 
 
+def escape_controls(text: str) -> str:
+    short = {"\t": r"\t", "\r": r"\r", "\n": r"\n"}
+    return re.sub(r"[\x00-\x1f\x7f-\x9f]", lambda match: short.get(match[0], f"\\u{{{ord(match[0]):x}}}"), text)
+
+
 def is_same_output(name: str, found: str, released: str) -> bool:
+    # Up to 0.5.0, this table had a record's control characters unescaped.
+    if name.endswith("log dump -o table"):
+        return found.replace("\n", r"\n") == escape_controls(released)
     # A row of SQL is all payload, and a download is a record's own bytes.
     if found == released or any(part in name for part in ("sql ", "query-stream", "0/0/")):
         return found == released
