@@ -190,6 +190,9 @@ def ottla(profile: Profile, directory: Path, binary: Path) -> Iterator[Broker]:
     bootstrap = [binary, "cluster", "bootstrap", "--http", http, "--voters", str(NODE_ID)]
     if "SASL" in settings["listeners"] or settings.keys() & {"authorizer.class.name", "ssl.client.auth"}:
         bootstrap += ["--command-config", _add_superuser(settings, directory)]
+    if "ssl.client.auth" in settings:
+        # The superuser has no certificate.
+        settings["listener.name.ottla_http.ssl.client.auth"] = "none"
     config = directory / "ottla.toml"
     config.write_text("".join(f'"{key}" = {json.dumps(value)}\n' for key, value in settings.items()))
     with _running(broker, binary, "server", "--config", config):
