@@ -33,6 +33,8 @@ class Building(unittest.TestCase):
         self.directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
         self.checkout, self.build = self.directory / "checkout", self.directory / "build"
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith(("GIT_", "CARGO_"))}
+        # Cargo turns incremental builds off if this is set.
+        self.environment.pop("CI", None)
         self.environment["PYTHONPATH"] = str(BUILDER.parents[1])
         self.build.mkdir()
         for crate, name in (("../outside", "outside"), ("src/log", "log")):
