@@ -51,9 +51,11 @@ impl Proxy {
     pub(super) fn new(count: u32, links: &Arc<Links>, seed: u64) -> Result<Self, NetworkError> {
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut failed = io::Error::from(io::ErrorKind::NotFound);
+        // Not from `seed`, or concurrent runs with the same one would compete for the same addresses.
+        let mut addresses: SmallRng = rand::make_rng();
         for _ in 0..ATTEMPTS {
-            let prefix = [127, rng.random_range(1..=254), rng.random_range(1..=254)];
-            let port = rng.random_range(PORTS);
+            let prefix = [127, addresses.random_range(1..=254), addresses.random_range(1..=254)];
+            let port = addresses.random_range(PORTS);
             let places: BTreeMap<_, _> =
                 (1..=count).map(|node| (node, place(prefix, port, node))).collect();
             match Self::at(places, links, &mut rng) {
@@ -71,13 +73,14 @@ impl Proxy {
     ) -> io::Result<Self> {
         let mut fronts = BTreeMap::new();
         for (node, place) in &places {
-            // The node takes these when it starts; nobody else may have them.
+            // Claimed first, so that no probe below occupies a port of another proxy's node.
+            let clients = TcpListener::bind((place.told, place.kafka))?;
+            let nodes = UdpSocket::bind((place.told, place.cluster))?;
+            // The node binds these when it starts, so they must be free.
             for port in [place.kafka, place.http, place.registry] {
                 drop(TcpListener::bind((place.host, port))?);
             }
             drop(UdpSocket::bind((place.host, place.cluster))?);
-            let clients = TcpListener::bind((place.told, place.kafka))?;
-            let nodes = UdpSocket::bind((place.told, place.cluster))?;
             fronts.insert(*node, Front { clients, nodes });
         }
         let mut tasks = JoinSet::new();
