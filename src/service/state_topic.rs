@@ -6,6 +6,7 @@
 //! unsuitable only if retention can delete its records; `ottla doctor` reports the rest.
 
 use ottla_client::{Client, ClientError, NewTopic, Resource, WireError};
+use ottla_core::config::{DEFAULT_REPLICAS, default_min_isr};
 use tracing::warn;
 
 use crate::{
@@ -14,9 +15,9 @@ use crate::{
 };
 
 /// The replication factor, if the cluster has that many brokers.
-pub const REPLICAS: i16 = 3;
+pub const REPLICAS: i16 = DEFAULT_REPLICAS as i16;
 /// `min.insync.replicas`.
-pub const MIN_ISR: i16 = 2;
+pub const MIN_ISR: i16 = default_min_isr(DEFAULT_REPLICAS) as i16;
 /// The replication factor that stands for the broker's default.
 pub const BROKER_DEFAULT: i16 = -1;
 /// The configs that [`can_delete`] reads.

@@ -3,13 +3,9 @@
 use std::collections::BTreeMap;
 
 use ottla_client::{Client, ClientError, ConfigEntry, ConfigSource, Resource, bulk};
+use ottla_core::config::default_min_isr;
 
 use super::replication_factor::MIN_ISR;
-
-/// The minimum of a topic with this many replicas, if neither it nor the cluster sets one.
-pub(crate) const fn default_for(replicas: usize) -> usize {
-    replicas.div_ceil(2)
-}
 
 /// The minimum of each topic, and where it is set.
 pub(crate) async fn of_topics(
@@ -41,7 +37,7 @@ pub(crate) async fn inherited(
     let mut layers: Vec<_> = configs.into_iter().flat_map(|(_, synonyms)| synonyms).collect();
     layers.retain(|layer| layer.source != ConfigSource::Topic);
     Ok(match find(&layers) {
-        Some((_, ConfigSource::Default)) => Some(default_for(replicas)),
+        Some((_, ConfigSource::Default)) => Some(default_min_isr(replicas)),
         stated => stated.map(|(value, _)| value),
     })
 }

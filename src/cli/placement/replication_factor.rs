@@ -10,7 +10,7 @@ use ottla_broker::control::{
     controller::balance::{self, Node, Plan, Replicas, Shortage, Stance},
 };
 use ottla_client::{Client, ConfigSource, Partition, PerElement, Reassignment, retrying};
-use ottla_core::{base::NodeId, service::ServiceName};
+use ottla_core::{base::NodeId, config::default_min_isr, service::ServiceName};
 
 use super::{
     assign::{self, Assignments},
@@ -174,7 +174,7 @@ impl Survey {
         for (name, wanted) in &mut self.wanted {
             let current = current.get(name).copied();
             let planned = match current {
-                Some((_, ConfigSource::Default)) => Some(min_isr::default_for(wanted.factor)),
+                Some((_, ConfigSource::Default)) => Some(default_min_isr(wanted.factor)),
                 _ => None,
             };
             let planned = wanted.min_isr.or(planned);

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use clap::Args;
 use ottla_client::{Client, ConfigChange, ConfigSource, Partition, PerElement, Resource};
-use ottla_service::state_topic::REPLICAS;
+use ottla_core::config::{DEFAULT_REPLICAS, default_min_isr};
 
 use super::per_element;
 use crate::{
@@ -77,15 +77,15 @@ pub(super) async fn run(args: &Raise, client: &Client, out: &mut Out) -> Result<
 
 async fn survey(names: &[String], client: &Client) -> Result<Shortfalls, Failure> {
     let brokers = client.describe_brokers().await?.len();
-    let factor = brokers.clamp(1, usize::from(REPLICAS.unsigned_abs()));
+    let factor = brokers.clamp(1, DEFAULT_REPLICAS);
     let mut found = Shortfalls::default();
     // The cluster-wide minimum, if this command raises it.
     let mut inherited = 0;
     if names.is_empty()
         && let Some(stored) = min_isr::of_cluster(client).await?
-        && stored < min_isr::default_for(factor)
+        && stored < default_min_isr(factor)
     {
-        inherited = min_isr::default_for(factor);
+        inherited = default_min_isr(factor);
         found.minimums.push((Resource::BrokerDefaults, inherited));
         found.descriptions.push(format!("all brokers: {MIN_ISR}={inherited}"));
     }
@@ -105,7 +105,7 @@ async fn survey(names: &[String], client: &Client) -> Result<Shortfalls, Failure
         let (Some(fewest), Some(most)) = (counts.clone().min(), counts.max()) else { continue };
         // A plan gives all partitions the same factor, so it must not be below that of any.
         let replicas = if fewest < factor { factor.max(most) } else { fewest };
-        let half = min_isr::default_for(replicas);
+        let half = default_min_isr(replicas);
         let minimum = match current.get(&name).copied() {
             None | Some((_, ConfigSource::Default)) => half,
             Some((own, ConfigSource::Topic)) => own,

@@ -1,9 +1,18 @@
-//! Adjusts those of Ottla's own defaults that would conflict with a valid Kafka setting.
+//! The defaults that depend on the cluster's size, or on another setting.
 
 use std::net::IpAddr;
 
 use super::{BrokerLayers, HttpListener, Layer, ListenerSet, listener::split_address};
 use crate::base::host_port;
+
+/// The replication factor of a topic that states none, once the cluster has that many brokers.
+pub const DEFAULT_REPLICAS: usize = 3;
+
+/// The `min.insync.replicas` of a topic with this many replicas, if neither it nor the cluster sets one.
+#[must_use]
+pub const fn default_min_isr(replicas: usize) -> usize {
+    replicas.div_ceil(2)
+}
 
 /// The value of a key that is not set.
 pub(super) struct Fitted {

@@ -48,6 +48,7 @@ pub use broker::BrokerConfig;
 pub use checks::audit::{Finding, Ignored, RACK_AWARE_SELECTOR, audit_broker, audit_setting};
 pub use checks::ranges::check_ranges;
 pub use checks::rules::{Violation, check_change, check_startup};
+pub use defaults::{DEFAULT_REPLICAS, default_min_isr};
 pub use definition::{Definition, Importance, Scope, UpdateMode, ValueType};
 pub use deletion::{DeletionSettings, EffectiveFile};
 pub use describe::{

@@ -1,9 +1,9 @@
 //! The replication factor and the minimum ISR that a cluster of the current size has by default.
 
-use ottla_core::config::{Entry, Source};
+use ottla_core::config::{DEFAULT_REPLICAS, Entry, Source};
 
 use super::{configs::MIN_ISR, is_drained};
-use crate::control::metadata::{DEFAULT_REPLICAS, MetadataImage, MinIsr};
+use crate::control::metadata::{MetadataImage, MinIsr};
 
 pub(crate) const DEFAULT_FACTOR: &str = "default.replication.factor";
 

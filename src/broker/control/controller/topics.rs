@@ -17,7 +17,7 @@ use kafka_protocol::{
 };
 use ottla_core::{
     base::{LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex, TopicId, TopicPartition},
-    config,
+    config::{self, DEFAULT_REPLICAS},
 };
 use rand::{Rng, RngExt};
 
@@ -37,8 +37,8 @@ use crate::{
             state_topics::StateTopic,
         },
         metadata::{
-            ConfigResource, DEFAULT_REPLICAS, MetadataImage, OFFSETS_TOPIC, Partition, Record,
-            SHARE_STATE_TOPIC, TRANSACTION_TOPIC, Topic, directory,
+            ConfigResource, MetadataImage, OFFSETS_TOPIC, Partition, Record, SHARE_STATE_TOPIC,
+            TRANSACTION_TOPIC, Topic, directory,
             records::{RemoveTopicRecord, TopicGrowthRecord, TopicRecord},
         },
     },

@@ -73,7 +73,6 @@ pub(crate) use records::DecodeError;
 pub use records::{Batch, Record};
 pub(crate) use remote::RemoteRequest;
 pub(crate) use remote::{Deletion, Purge};
-pub(crate) use replicas::DEFAULT_REPLICAS;
 pub use replicas::MinIsr;
 pub(crate) use requests::{ANSWER_MAX_BYTES, DecidedRequest, RequestId};
 pub(crate) use restore::RestoredTopic;

@@ -5,7 +5,7 @@
 //! assignment also updates the eligible leader replicas.
 // Differs from Kafka, where both default to 1.
 
-use ottla_core::base::TopicId;
+use ottla_core::{base::TopicId, config::default_min_isr};
 
 use crate::control::metadata::{
     ConfigResource, MetadataImage, Partition, Write,
@@ -13,8 +13,6 @@ use crate::control::metadata::{
     store::TOPIC_GROWTH,
 };
 
-/// The replication factor of a topic that states none, once the cluster has that many brokers.
-pub(crate) const DEFAULT_REPLICAS: usize = 3;
 /// The first metadata level with [`MinIsr::Half`] and with topics that grow.
 const REPLICA_DEFAULTS: i32 = 7;
 const MIN_ISR: &str = "min.insync.replicas";
@@ -34,7 +32,7 @@ impl MinIsr {
     pub fn of_replicas(self, replicas: usize) -> usize {
         match self {
             Self::Stated(min) => min.min(replicas),
-            Self::Half => replicas.div_ceil(2),
+            Self::Half => default_min_isr(replicas),
         }
     }
 

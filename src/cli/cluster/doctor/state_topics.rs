@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use ottla_core::service::ServiceName;
+use ottla_core::{config::DEFAULT_REPLICAS, service::ServiceName};
 use ottla_service::state_topic::{self, Retention, can_delete};
 
 use super::{
@@ -54,7 +54,7 @@ fn shortfalls(facts: &Facts, topic: &Topic, retention: Retention) -> Vec<(String
     let factors = (topic.description.partitions.iter())
         .map(|one| one.replicas.len().saturating_sub(adding(facts, topic, one.partition).len()));
     let Some(factor) = factors.min() else { return found };
-    let wanted = facts.brokers().count().min(state_topic::REPLICAS.unsigned_abs().into());
+    let wanted = facts.brokers().count().min(DEFAULT_REPLICAS);
     if factor < wanted {
         found.push((
             format!("a partition has {factor} replica(s) instead of {wanted}"),

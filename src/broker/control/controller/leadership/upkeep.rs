@@ -15,8 +15,6 @@ use crate::control::{
     metadata::{Batch, ConfigResource, MetadataImage, Partition},
 };
 
-/// The replication factor that the state topic of a service grows to.
-pub(in crate::control::controller) const STATE_TOPIC_REPLICAS: usize = 3;
 /// The most partitions that get a new leader in one round, as in Kafka.
 pub(super) const ELECTED_MAX: usize = 1_000;
 /// The pause before the next round, if there were more.

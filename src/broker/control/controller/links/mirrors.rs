@@ -15,6 +15,7 @@ use kafka_protocol::{
 };
 use ottla_core::{
     base::{LeaderEpoch, Offset, PartitionIndex, TopicId},
+    config::DEFAULT_REPLICAS,
     link::{Link, MirrorPartition, MirrorState, MirrorTopic, NewMirror, Phase, Truncation},
     service::ServiceName,
 };
@@ -26,7 +27,6 @@ use crate::{
         controller::{
             Refusal, View, configs,
             draft::Draft,
-            leadership::upkeep::STATE_TOPIC_REPLICAS,
             principals::tenants::{Author, PartitionUsage},
             remote::is_followed_config,
             topics,
@@ -77,7 +77,7 @@ pub(super) fn create(
 
 fn creatable(image: &MetadataImage, new: &NewMirror) -> CreatableTopic {
     let (replication_factor, local_configs) = if new.name == SCHEMAS_TOPIC {
-        (image.brokers().count().clamp(1, STATE_TOPIC_REPLICAS) as i16, &SCHEMAS_CONFIGS[..])
+        (image.brokers().count().clamp(1, DEFAULT_REPLICAS) as i16, &SCHEMAS_CONFIGS[..])
     } else {
         (-1, &[][..])
     };

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ottla_core::{
     base::{NodeId, TopicPartition},
-    config::{AuditConfig, ShareCoordinatorConfig, TransactionConfig},
+    config::{AuditConfig, DEFAULT_REPLICAS, ShareCoordinatorConfig, TransactionConfig},
     security::Resource,
 };
 
@@ -17,15 +17,12 @@ use crate::control::{
         View,
         balance::{self, Move, Node, Replicas, Rooms, Shortage, Stance},
         brokers::addresses::sharing_brokers,
-        leadership::{
-            upkeep::{STATE_TOPIC_REPLICAS, partitions},
-            zones::LeaderZones,
-        },
+        leadership::{upkeep::partitions, zones::LeaderZones},
         placement::sizes::Sizes,
     },
     metadata::{
-        AUDIT_TOPIC, Broker, DEFAULT_REPLICAS, MetadataImage, OFFSETS_TOPIC, Partition,
-        SHARE_STATE_TOPIC, TRANSACTION_TOPIC,
+        AUDIT_TOPIC, Broker, MetadataImage, OFFSETS_TOPIC, Partition, SHARE_STATE_TOPIC,
+        TRANSACTION_TOPIC,
     },
 };
 
@@ -186,7 +183,7 @@ fn wanted_replicas(view: &View<'_>) -> impl Fn(&str) -> usize {
         TRANSACTION_TOPIC => usize::try_from(transactions).unwrap_or(0),
         SHARE_STATE_TOPIC if image.supports_share_groups() => usize::try_from(shares).unwrap_or(0),
         AUDIT_TOPIC if image.is_reserved(AUDIT_TOPIC) => usize::try_from(audit).unwrap_or(0),
-        name if image.belongs_to_service(Resource::topic(name)) => STATE_TOPIC_REPLICAS,
+        name if image.belongs_to_service(Resource::topic(name)) => DEFAULT_REPLICAS,
         _ => 0,
     }
 }
