@@ -57,7 +57,8 @@ impl ArrivalTracker {
             let start = manifest.end.max(stored.end());
             tracker.known.push(Span { start, end, ms: now_ms });
             tracker.known.thin();
-            tracker.unsaved_since_ms = (start < end).then_some(now_ms);
+            // Due with the first retention check, or each further crash would restart them again.
+            tracker.unsaved_since_ms = (start < end).then_some(now_ms - PRECISION_MS);
         }
         tracker
     }

@@ -125,3 +125,16 @@ fn a_time_from_a_wrong_clock_does_not_keep_records_indefinitely() {
     assert_eq!(start_at(&log, NOW_MS), 0);
     assert_eq!(start_at(&log, NOW_MS + HOUR_MS + DAY_MS + 1), 1);
 }
+
+#[test]
+fn a_second_crash_does_not_delay_the_same_records_again() {
+    let dir = SimDir::new();
+    let first = directory(&dir);
+    let log = create(&first, tracking());
+    backfill(&log, NOW_MS);
+    log.flush().unwrap();
+    let (_second, log) = after_crash(&dir, NOW_MS + 1_000);
+    assert_eq!(start_at(&log, NOW_MS + 2_000), 0);
+    let (_third, log) = after_crash(&dir, NOW_MS + 9 * HOUR_MS);
+    assert_eq!(start_at(&log, NOW_MS + DAY_MS + 1_001), 1);
+}
