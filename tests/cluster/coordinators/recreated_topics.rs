@@ -114,6 +114,29 @@ async fn a_position_in_the_deleted_topic_cannot_be_committed() {
     client.commit("g", &at(2)).await.unwrap();
 }
 
+/// Some clients send 0 if they have no epoch, so the connection decides what it means.
+#[tokio::test]
+async fn leader_epoch_0_is_rejected_on_a_connection_that_last_used_the_deleted_topic() {
+    let node = serve_with(&[]).await;
+    let (running, partition) = (node.client(), Partition::new("t", 0));
+    let at = |offset| {
+        BTreeMap::from([(
+            partition.clone(),
+            Committed { leader_epoch: 0, ..Committed::at(offset) },
+        )])
+    };
+    create(&running, "t", 1).await;
+    running.commit("g", &at(100)).await.unwrap();
+    running.delete_topics(&["t".to_owned()]).await.unwrap();
+    create(&running, "t", 1).await;
+    let error = running.commit("g", &at(101)).await.unwrap_err();
+    assert_eq!(error.wire(), Some(ottla_client::WireError::IllegalGeneration));
+
+    node.client().commit("g", &at(1)).await.unwrap();
+    assert_eq!(running.committed("g", None).await.unwrap(), offset_in("t", 1));
+    running.commit("g", &at(2)).await.unwrap();
+}
+
 #[tokio::test]
 async fn a_running_consumer_does_not_keep_its_position() {
     let node = serve_with(&[]).await;

@@ -86,6 +86,7 @@ pub(in crate::api) async fn offset_commit(
     for topic in request.topics.iter_mut().filter(|topic| topic.topic_id.is_nil()) {
         topic.topic_id = image.topic_by_name(&topic.name).map(|it| it.id.0).unwrap_or_default();
     }
+    context.caller.known_topics.handle_commit(&image, &mut request);
     set_from_link(&mut request.unknown_tagged_fields, is_link);
     let rejected = is_link.then(|| mirrors::keep_read_only(&image, &mut request, version));
     let mut response =
@@ -175,6 +176,7 @@ pub(in crate::api) async fn offset_fetch(
         if let Err(error) = context.await_fetched_topics(&request, version).await {
             return group_failed(request, version, error.code);
         }
+        context.caller.known_topics.handle_fetch(&context.image());
         let named = request.topics.is_some();
         let mut response = groups::offset_fetch(&context.groups, request, version).await;
         hide_topics!(context, response.topics, named, OffsetFetchResponsePartition);
@@ -195,6 +197,7 @@ pub(in crate::api) async fn offset_fetch(
     if let Err(error) = context.await_fetched_topics(&request, version).await {
         failed.extend(request.groups.drain(..).map(|group| (group, error.code)));
     }
+    context.caller.known_topics.handle_fetch(&context.image());
     for group in &mut request.groups {
         set_from_link(&mut group.unknown_tagged_fields, is_link(context));
     }

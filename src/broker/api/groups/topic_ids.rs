@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use kafka_protocol::messages::{
-    GroupId, OffsetFetchRequest, TopicName,
+    GroupId, OffsetCommitRequest, OffsetFetchRequest, TopicName,
     offset_fetch_request::OffsetFetchRequestTopics,
     offset_fetch_response::{
         OffsetFetchResponseGroup, OffsetFetchResponsePartitions, OffsetFetchResponseTopics,
@@ -14,12 +14,13 @@ use ottla_core::{
     base::TopicId,
     protocol::{ResponseError, StrBytes},
 };
+use parking_lot::Mutex;
 use tokio::time::timeout;
 use uuid::Uuid;
 
 use crate::{
     api::{Context, pipeline::error::WireError, records::leadership::NEWS_MAX},
-    control::metadata::MetadataImage,
+    control::metadata::{MetadataImage, RecreatedTopics},
 };
 
 impl Context {
@@ -66,6 +67,34 @@ impl Context {
             })
         };
         self.await_recreated(names).await
+    }
+}
+
+/// The re-created topics that existed when a connection last fetched offsets, or else at its first
+/// commit. Its consumer has no position in their predecessors.
+#[derive(Debug, Default)]
+pub(in crate::api) struct KnownTopics(Mutex<Option<RecreatedTopics>>);
+
+impl KnownTopics {
+    pub(in crate::api) fn handle_fetch(&self, image: &MetadataImage) {
+        *self.0.lock() = Some(image.recreated_topics());
+    }
+
+    /// Replaces leader epoch 0 with -1 for the known topics. They never had that epoch, and some
+    /// clients send it if they have none. The topics of `request` must have their ids.
+    pub(in crate::api) fn handle_commit(
+        &self,
+        image: &MetadataImage,
+        request: &mut OffsetCommitRequest,
+    ) {
+        let mut guard = self.0.lock();
+        let known = guard.get_or_insert_with(|| image.recreated_topics());
+        let topics = request.topics.iter_mut().filter(|it| known.contains(TopicId(it.topic_id)));
+        for partition in topics.flat_map(|topic| &mut topic.partitions) {
+            if partition.committed_leader_epoch == 0 {
+                partition.committed_leader_epoch = -1;
+            }
+        }
     }
 }
 

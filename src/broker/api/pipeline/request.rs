@@ -27,6 +27,7 @@ use crate::{
     },
     api::{
         Context,
+        groups::topic_ids::KnownTopics,
         records::fetch_session::ConnectionFetches,
         security::{grants::Grants, service_rights::service_may},
     },
@@ -56,6 +57,7 @@ pub(in crate::api) struct Caller {
     pub(in crate::api) grants: Grants,
     pub(in crate::api) session: Mutex<Session>,
     pub(in crate::api) fetches: ConnectionFetches,
+    pub(in crate::api) known_topics: Arc<KnownTopics>,
     pub(in crate::api) shares: Arc<ShareConnection>,
     pub(in crate::api) software: Arc<ClientSoftware>,
     pub(in crate::api) is_dismissed: Arc<AtomicBool>,

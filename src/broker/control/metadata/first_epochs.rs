@@ -7,6 +7,7 @@
 //! The epochs follow from the records that delete and create topics, and need none of their own. A
 //! backup omits them, because a restore skips leader epochs anyway.
 
+use imbl::OrdMap;
 use ottla_core::base::{Epoch as _, LeaderEpoch, TopicId};
 use uuid::Uuid;
 
@@ -32,7 +33,21 @@ impl FirstEpochKey {
     }
 }
 
+/// The topics of one image that start above epoch 0. It shares the image's memory.
+#[derive(Debug, Clone)]
+pub(crate) struct RecreatedTopics(OrdMap<FirstEpochKey, LeaderEpoch>);
+
+impl RecreatedTopics {
+    pub(crate) fn contains(&self, topic: TopicId) -> bool {
+        self.0.contains_key(&FirstEpochKey::Topic(topic))
+    }
+}
+
 impl MetadataImage {
+    pub(crate) fn recreated_topics(&self) -> RecreatedTopics {
+        RecreatedTopics(self.first_epochs.clone())
+    }
+
     /// The first leader epoch of a topic that is created next with this name.
     pub(crate) fn first_epoch_for(&self, name: &str) -> LeaderEpoch {
         self.first_epochs.get(&FirstEpochKey::of_name(name)).copied().unwrap_or(LeaderEpoch(0))

@@ -55,6 +55,7 @@ mod users;
 pub use delta::MetadataDelta;
 pub(crate) use delta::TopicDelta;
 pub use features::Release;
+pub(crate) use first_epochs::RecreatedTopics;
 pub(crate) use group_settings::GroupSettings;
 pub use image::AUDIT_TOPIC;
 pub(crate) use image::TRANSACTION_TOPIC;

@@ -1,8 +1,11 @@
 //! Rejects the commit of a position in a deleted topic, after a topic with its name was created.
 //!
 //! The new topic's leader epochs are above those of the deleted one, and a commit has the epoch of the
-//! last consumed record. Epoch 0 proves nothing, because some clients send it instead of -1, such as
-//! sarama in transactions. It counts only for a member that was not assigned the new topic.
+//! last consumed record. A commit without an epoch is rejected if it comes from a member that was not
+//! assigned the new topic.
+//!
+//! Some clients send 0 if they have no epoch. The handler of OffsetCommit tells the two apart by the
+//! connection. A producer's connection shows nothing, so in a transaction 0 stands for no epoch.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +15,12 @@ use ottla_core::base::TopicId;
 use super::Committer;
 use crate::{
     control::metadata::MetadataImage,
-    coordinators::group::{GroupShard, types::GroupType},
+    coordinators::group::{
+        GroupShard,
+        classic::{Group, GroupState},
+        shard::Cx,
+        types::GroupType,
+    },
 };
 
 impl GroupShard {
@@ -42,13 +50,17 @@ impl GroupShard {
         for topic in &request.topics {
             let name = topic.name.as_str();
             let Some(id) = image.topic_by_name(name).map(|topic| topic.id) else { continue };
-            let former_epochs = 0..image.first_epoch(id).0;
+            let first_epoch = image.first_epoch(id).0;
+            if first_epoch == 0 {
+                continue;
+            }
             for partition in &topic.partitions {
                 let (index, epoch) = (partition.partition_index, partition.committed_leader_epoch);
+                let has_epoch = epoch > 0 || epoch == 0 && !committer.is_transactional();
                 // Offset 0 skips nothing. A consumer that was rewound to it keeps its old epoch.
-                if former_epochs.contains(&epoch)
+                if epoch < first_epoch
                     && partition.committed_offset > 0
-                    && (epoch > 0 || self.predates(request, name, (id, index)))
+                    && (has_epoch || self.predates(request, name, (id, index)))
                 {
                     rejected.insert((name, index), self.fencing_error(request, committer));
                 }
@@ -75,6 +87,16 @@ impl GroupShard {
             ResponseError::StaleMemberEpoch
         } else {
             ResponseError::IllegalGeneration
+        }
+    }
+}
+
+impl Group {
+    /// Starts a rebalance after a rejected commit for `topic`, if the generation is older than that
+    /// topic. A client that does not rejoin after the error could otherwise never commit again.
+    pub(super) fn rebalance_if_recreated(&mut self, topic: &str, cx: &mut Cx<'_>) {
+        if self.state == GroupState::Stable && self.recreated_topics.contains(topic) {
+            self.prepare_rebalance(cx);
         }
     }
 }

@@ -108,6 +108,11 @@ impl GroupShard {
             None => validate_commit_without_group(request, committer),
         };
         let valid = of_managed_group.unwrap_or(valid).and_then(|()| validate_names(request));
+        if let Some(group) = groups.get_mut(&id).filter(|_| valid.is_ok()) {
+            for (topic, _) in former.keys() {
+                group.rebalance_if_recreated(topic, &mut cx);
+            }
+        }
         let valid = valid.and_then(|()| Ok(cx.admit_pending(request, committer)?));
         let growth = |topic: &str, partition: &OffsetCommitRequestPartition| {
             let metadata = partition.committed_metadata.as_deref().unwrap_or_default();

@@ -235,39 +235,43 @@ fn adding_the_id_does_not_overtake_an_open_transaction() {
 fn a_commit_with_a_leader_epoch_of_the_deleted_topic_is_rejected() {
     let mut sim = Sim::new();
     (0..3).for_each(|_| sim.recreate_with_partition());
-    assert_eq!(sim.commit_in_epoch(("", -1), 100, 1), code(ResponseError::IllegalGeneration));
+    for epoch in [0, 1] {
+        let error = sim.commit_in_epoch(("", -1), 100, epoch);
+        assert_eq!(error, code(ResponseError::IllegalGeneration));
+    }
     assert_eq!(sim.visible(GROUP), None);
-    for (offset, epoch) in [(0, 1), (1, 2), (2, -1), (3, 0)] {
+    for (offset, epoch) in [(0, 1), (1, 2), (2, -1)] {
         assert_eq!(sim.commit_in_epoch(("", -1), offset, epoch), 0);
         assert_eq!(sim.visible(GROUP), Some(offset));
     }
 }
 
 #[test]
-fn leader_epoch_0_is_rejected_until_the_next_generation() {
+fn a_commit_without_an_epoch_is_rejected_until_the_next_generation() {
     let mut sim = Sim::new();
     sim.recreate_with_partition();
     let (ids, generation) = sim.stable(1);
     let member = (ids[0].as_str(), generation);
     assert_eq!(sim.commit_in_epoch(member, 100, 0), 0);
     sim.recreate_with_partition();
-    assert_eq!(sim.commit_in_epoch(member, 101, 0), code(ResponseError::IllegalGeneration));
+    assert_eq!(sim.commit_in_epoch(member, 101, -1), code(ResponseError::IllegalGeneration));
+    assert_eq!(sim.heartbeat(member.0, generation), code(ResponseError::RebalanceInProgress));
     assert_eq!((sim.visible(GROUP), sim.commit_in_epoch(member, 1, 1)), (None, 0));
 
     sim.leave(&[(member.0, None)]);
     let (ids, generation) = sim.stable(1);
-    assert_eq!(sim.commit_in_epoch((ids[0].as_str(), generation), 2, 0), 0);
+    assert_eq!(sim.commit_in_epoch((ids[0].as_str(), generation), 2, -1), 0);
 }
 
 #[test]
-fn leader_epoch_0_is_rejected_until_a_consumer_is_assigned_the_new_topic() {
+fn a_commit_without_an_epoch_is_rejected_until_a_consumer_is_assigned_the_new_topic() {
     let mut sim = Sim::new();
     sim.recreate_with_partition();
     let epoch = sim.beat(consumer::joining("a", "t")).member_epoch;
     assert_eq!(sim.commit_in_epoch(("a", epoch), 100, 0), 0);
     sim.recreate_with_partition();
-    assert_eq!(sim.commit_in_epoch(("a", epoch), 101, 0), code(ResponseError::StaleMemberEpoch));
+    assert_eq!(sim.commit_in_epoch(("a", epoch), 101, -1), code(ResponseError::StaleMemberEpoch));
     sim.advance(20_000);
     let epoch = sim.beat(consumer::joining("a", "t")).member_epoch;
-    assert_eq!(sim.commit_in_epoch(("a", epoch), 1, 0), 0);
+    assert_eq!(sim.commit_in_epoch(("a", epoch), 1, -1), 0);
 }
