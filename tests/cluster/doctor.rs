@@ -191,8 +191,10 @@ async fn stopped_nodes_and_their_effects_are_found() {
     create(&nodes[0], "safe", 1, 3, "2").await;
     create(&nodes[0], "single", 3, 1, "1").await;
     create(&nodes[0], "strict", 1, 3, "3").await;
+    create(&nodes[0], "pair", 1, 2, "1").await;
     let risks = ["replication-factor-low topic single", "min-isr-high topic strict"];
-    finds(first, "", 4, &risks).await;
+    finds(first, "", 4, &[&["replication-factor-low topic pair"], &risks[..]].concat()).await;
+    nodes[0].shared_client.delete_topics(&["pair".to_owned()]).await.unwrap();
 
     nodes.pop().unwrap().stop().await;
     let faults = [

@@ -203,6 +203,13 @@ fn durability(facts: &Facts, topic: &Topic, is_redundant: bool, out: &mut Diagno
             let next = format!("{}, or {RAISE_ALL}", set("min.insync.replicas=2"));
             out.report(Fault::MinIsrLow, &object, MIN_ISR_CAUSE, next);
         }
+        Some(1) if factor == 2 && is_redundant => out.report(
+            Fault::ReplicationFactorLow,
+            &object,
+            "a partition has two replicas, so an acks=all write can be acknowledged with a single \
+             copy",
+            format!("{}, or {RAISE_ALL}", raise(REDUNDANT_NODES)),
+        ),
         Some(min_isr) if factor > 1 && min_isr >= factor => out.report(
             Fault::MinIsrHigh,
             &object,
