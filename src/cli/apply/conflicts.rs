@@ -18,7 +18,7 @@ use super::{
     error::Problem,
     model::Holder,
     plan::{Plan, Request, Step},
-    state::State,
+    state::{State, broker_config},
     validate,
 };
 use crate::placement::replication_factor::MIN_ISR;
@@ -87,13 +87,9 @@ fn min_isr_set_by(step: &Step) -> Option<i32> {
 
 /// A caller may have the right to create topics without the right to read this key.
 async fn current_min_isr(client: &Client) -> Option<i32> {
-    let brokers = client.describe_brokers().await.ok()?;
-    let resource = Resource::Broker(brokers.iter().find(|broker| !broker.fenced)?.node);
-    let keys = [MIN_ISR.to_owned()];
-    let entries = client.describe_configs(&resource, Some(&keys), false).await.ok()?;
+    let entry = broker_config(client, MIN_ISR).await?;
     // The default never exceeds a topic's replicas.
-    let stated = entries.first().filter(|entry| entry.source != ConfigSource::Default)?;
-    stated.value.as_deref()?.parse().ok()
+    entry.value.filter(|_| entry.source != ConfigSource::Default)?.parse().ok()
 }
 
 /// The cluster compares only the new names within one request.

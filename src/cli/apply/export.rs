@@ -127,6 +127,8 @@ impl Export {
             }
             let mut fields = vec![entry("partitions", layout.partitions)];
             match layout.factor {
+                // Otherwise the file would remove the replicas that the topic gets later.
+                Some(factor) if state.interim_factor == Some(factor) => {}
                 Some(factor) => fields.push(entry("replication_factor", factor)),
                 None => self
                     .omitted

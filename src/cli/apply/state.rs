@@ -2,8 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ottla_client::{Client, ClientError, ConfigEntry, Partition, WireError, bulk, retrying};
+use ottla_client::{
+    Client, ClientError, ConfigEntry, ConfigSource, Partition, Resource, WireError, bulk, retrying,
+};
 use ottla_core::{
+    config::DEFAULT_REPLICAS,
     link::{
         MirrorState,
         admin::{Command, ErrorKind, Reply},
@@ -37,6 +40,8 @@ pub(super) struct Layout {
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub(super) topics: BTreeMap<String, Layout>,
+    /// The replication factor that new topics get only because the cluster is too small for more.
+    pub(super) interim_factor: Option<usize>,
     /// Has every topic and broker, with the reason if its configs cannot be read.
     pub(super) configs: BTreeMap<Holder, Result<Values, String>>,
     /// `None` if the cluster has no authorizer.
@@ -118,6 +123,7 @@ impl State {
                 Layout { partitions: topic.partitions.len(), factor },
             );
         }
+        self.interim_factor = interim_factor(client).await;
         let names: Vec<&str> = topics.iter().map(|topic| &*topic.name).collect();
         for (name, entries) in bulk::topic_configs(client, &names, client.deadline()).await? {
             if entries
@@ -215,4 +221,17 @@ async fn target_factors(client: &Client) -> Result<BTreeMap<Partition, usize>, C
 
 fn is_denied(error: &ClientError) -> bool {
     error.wire() == Some(WireError::ClusterAuthorizationFailed)
+}
+
+/// One config of any online broker. `None` if the caller cannot read it.
+pub(super) async fn broker_config(client: &Client, key: &str) -> Option<ConfigEntry> {
+    let brokers = client.describe_brokers().await.ok()?;
+    let resource = Resource::Broker(brokers.iter().find(|broker| !broker.fenced)?.node);
+    client.describe_configs(&resource, Some(&[key.to_owned()]), false).await.ok()?.pop()
+}
+
+async fn interim_factor(client: &Client) -> Option<usize> {
+    let entry = broker_config(client, "default.replication.factor").await?;
+    let factor = entry.value?.parse().ok()?;
+    (entry.source == ConfigSource::Default && factor < DEFAULT_REPLICAS).then_some(factor)
 }

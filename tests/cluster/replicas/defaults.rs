@@ -43,6 +43,9 @@ async fn a_topic_grows_with_the_cluster() {
     let mut nodes = cluster.all(&[Machine::default()], &settings).await;
     create_unstated(&nodes[0]).await;
     assert_eq!(described_min_isr(&nodes[0]).await, "1");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("topics.yaml").display().to_string();
+    nodes[0].command(&format!("export --only topics -f {file}")).await.assert(0, "");
 
     for id in [2, 3] {
         nodes.push(cluster.start_with(id, &Machine::default(), &[1], &settings).serves().await);
@@ -51,6 +54,8 @@ async fn a_topic_grows_with_the_cluster() {
     three_in_sync(&nodes).await;
     assert_eq!(described_min_isr(&nodes[0]).await, "2");
     assert_eq!(nodes[0].consume("t").await.len(), 30);
+    // The file of the single node must not remove the new replicas.
+    nodes[0].command(&format!("apply -f {file}")).await.assert(0, "No changes");
 }
 
 #[tokio::test(flavor = "multi_thread")]
