@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use ottla_client::Connect;
-use ottla_core::{link::LinkHost, service::Host};
+use ottla_core::{
+    link::{LinkHost, LocalTopic},
+    service::Host,
+};
 
 #[derive(Debug, Clone)]
 pub(crate) struct Environment {
@@ -11,4 +14,15 @@ pub(crate) struct Environment {
     pub(crate) node: Arc<dyn LinkHost>,
     /// Opens connections to source clusters.
     pub(crate) connect: Arc<dyn Connect>,
+}
+
+impl Environment {
+    /// The topic's own value, or this cluster's default.
+    pub(crate) fn topic_config(&self, topic: &LocalTopic, key: &str) -> Option<String> {
+        topic.configs.get(key).cloned().or_else(|| self.node.default_topic_config(key))
+    }
+
+    pub(crate) fn is_compacted(&self, topic: &LocalTopic) -> bool {
+        self.topic_config(topic, "cleanup.policy").is_some_and(|policy| policy.contains("compact"))
+    }
 }

@@ -49,6 +49,14 @@ impl Creation {
     }
 }
 
+/// Compaction may have removed a key's value in favour of a record in the divergent tail, so a
+/// partition with such a tail is copied again. One that gets a tail later stops when it is compared.
+fn truncate_whole_partitions(common_ends: &mut [Offset], local_ends: &[i64]) {
+    for (common_end, local_end) in common_ends.iter_mut().zip(local_ends) {
+        *common_end = if *local_end > common_end.0 { Offset::ZERO } else { KEEP_EVERYTHING };
+    }
+}
+
 impl Admin {
     pub(super) async fn create(
         &self,
@@ -82,8 +90,8 @@ impl Admin {
             link: existing.as_ref().map(|link| link.id),
             topic: |name: &str| node.topic(name),
         };
-        let placements = local.place(&mut mirrors, origins.as_deref());
-        let losses = self.complete_plan(&mut plan, &mirrors, &placements, deadline).await?;
+        let mut placements = local.place(&mut mirrors, origins.as_deref());
+        let losses = self.complete_plan(&mut plan, &mirrors, &mut placements, deadline).await?;
         let is_reused =
             |one: &Placement| matches!(one, Placement::Adopt { .. } | Placement::Mirrored);
         if creation.failback && !placements.iter().any(is_reused) {
@@ -142,12 +150,13 @@ impl Admin {
         if is_same { Ok(Some(link)) } else { Err(name_taken(&link.spec.name)) }
     }
 
-    /// Adds the placements to the plan. Returns what each adopted topic would lose.
+    /// Adds the placements to the plan, and decides where each adopted partition is truncated. Returns
+    /// what each adopted topic would lose.
     async fn complete_plan(
         &self,
         plan: &mut Plan,
         mirrors: &[NewMirror],
-        placements: &[Placement],
+        placements: &mut [Placement],
         deadline: Instant,
     ) -> Result<Vec<Problem>, AdminError> {
         let partitions_of = |mirror: &NewMirror, count: usize| {
@@ -155,7 +164,7 @@ impl Admin {
             (0..).take(count).map(move |index| Partition::new(Arc::clone(&name), index))
         };
         let mut wanted = Vec::new();
-        for (mirror, placement) in mirrors.iter().zip(placements) {
+        for (mirror, placement) in mirrors.iter().zip(&*placements) {
             if let Placement::Adopt { common_ends, .. } = placement {
                 wanted.extend(partitions_of(mirror, common_ends.len()));
             }
@@ -172,7 +181,13 @@ impl Admin {
                     let ends: Vec<_> = ends.by_ref().take(common_ends.len()).collect();
                     let (offsets, ranges) = divergent_tail(common_ends, &ends);
                     planned.truncated_offsets = Some(offsets);
-                    let message = format!("the source never copied {offsets} offset(s): {ranges}");
+                    let mut message =
+                        format!("the source never copied {offsets} offset(s): {ranges}");
+                    let local = self.environment.node.topic(&mirror.name);
+                    if local.is_some_and(|topic| self.environment.is_compacted(&topic)) {
+                        truncate_whole_partitions(common_ends, &ends);
+                        message += " (compacted, so each such partition is copied again)";
+                    }
                     losses.extend((offsets > 0).then(|| topic_problem(&mirror.name, message)));
                 }
                 Placement::Create | Placement::Mirrored => {}

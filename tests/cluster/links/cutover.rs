@@ -118,6 +118,37 @@ async fn a_failback_truncates_only_after_confirmation_and_can_be_repeated() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_failback_returns_the_values_that_discarded_records_had_replaced() {
+    let (east, west) = two_sites(&[("log.cleaner.backoff.ms", "50")]).await;
+    let configs =
+        [("cleanup.policy", "compact"), ("segment.ms", "1"), ("min.cleanable.dirty.ratio", "0")];
+    east.create_topic_with("t", &configs).await;
+    // Each record starts a segment, and the cleaner skips only the last.
+    let start_ms = SystemClock.wall_ms();
+    let write = async |records: &[(i64, &str)]| {
+        let at = |&(n, key): &(i64, &str)| Record { timestamp_ms: start_ms + n * 10, ..value(key) };
+        east.write_with(plain(), &first("t"), Vec::from_iter(records.iter().map(at))).await;
+    };
+    write(&[(0, "a"), (1, "b")]).await;
+    west.create_link(east.as_source()).await;
+    west.assert_copy(&east, "t").await;
+    west.pause("t").await;
+    write(&[(2, "a"), (3, "z")]).await;
+    let is_compacted = async || (east.read("t").await == "1:b 2:a 3:z").then_some(());
+    east.until("the topic is compacted", is_compacted).await;
+    west.fail_over().await;
+    west.write("t", &["c"]).await;
+
+    let unconfirmed = east.run(fail_back(&west, false)).await;
+    assert_fails(unconfirmed, ErrorKind::NeedsConfirmation, "is copied again");
+    east.plan(fail_back(&west, true)).await;
+    let is_whole = async || (east.read("t").await == "0:a 1:b 2:c").then_some(());
+    east.wait_for_offset(&first("t"), OffsetSpec::Latest, 3).await;
+    east.until("every key is back", is_whole).await;
+    tokio::join!(west.stop(), east.stop());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn create_and_promote_name_the_topics_that_the_link_skips() {
     let (source, mirror) = two_sites(&[]).await;
     for topic in ["t", "_jobs", "__state", "_excluded"] {

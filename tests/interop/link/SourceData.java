@@ -201,6 +201,8 @@ final class SourceData extends Checks {
                 return kafka.values(topic, READ_UNCOMMITTED).stream().filter(value -> !"roll".equals(value)).count();
             }, expires ? 46L : 50L, "the records that compaction leaves in " + topic);
             kafka.configure(topic, "min.compaction.lag.ms", noCompaction);
+            // The first copy must fit into it.
+            kafka.configure(topic, "delete.retention.ms", noCompaction);
             kafka.configure(topic, "segment.ms", null);
             transactional.beginTransaction();
             LinkedCluster.send(transactional, partition, "aborted", 5);

@@ -24,7 +24,6 @@ use crate::mirror::machine::{Event, Route};
 
 /// How long the source's last offsets are reported for a partition that became writable.
 const PROMOTED_STATUS_FOR: Duration = Duration::from_secs(15 * 60);
-const CLEANUP_POLICY: &str = "cleanup.policy";
 const DELETE_RETENTION: &str = "delete.retention.ms";
 
 /// What the tasks of one link share.
@@ -185,12 +184,9 @@ impl LinkMirrors {
         previous: &mut BTreeMap<TopicPartition, Led>,
     ) {
         let environment = &self.context.shared.environment;
-        let config = |key: &str| {
-            topic.configs.get(key).cloned().or_else(|| environment.node.default_topic_config(key))
-        };
-        let is_compacted = config(CLEANUP_POLICY).is_some_and(|policy| policy.contains("compact"));
-        let delete_retention_ms =
-            config(DELETE_RETENTION).and_then(|ms| ms.parse().ok()).unwrap_or(0);
+        let is_compacted = environment.is_compacted(topic);
+        let delete_retention = environment.topic_config(topic, DELETE_RETENTION);
+        let delete_retention_ms = delete_retention.and_then(|ms| ms.parse().ok()).unwrap_or(0);
         let partitions = mirror.partitions.iter().zip(&topic.leaders);
         for ((&state, &(leader, leader_epoch)), index) in partitions.zip(0..) {
             if leader != Some(environment.host.node_id()) {

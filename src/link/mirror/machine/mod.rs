@@ -104,6 +104,8 @@ pub(super) struct Machine {
     appends: VecDeque<Append>,
     transactions: Transactions,
     tombstones: Tombstones,
+    /// As of the last response.
+    is_compacted: bool,
     is_deleting: bool,
     next_delete_ms: i64,
 
@@ -146,6 +148,7 @@ impl Machine {
             appends: VecDeque::new(),
             transactions: Transactions::default(),
             tombstones: Tombstones::default(),
+            is_compacted: false,
             is_deleting: false,
             next_delete_ms: now_ms,
             source_start: zero,
@@ -356,7 +359,7 @@ impl Machine {
         let end = loaded.position.log_end_offset;
         let resolved =
             self.retried.take_if(|stop| stop.truncate_at().is_some_and(|offset| end <= offset));
-        if matches!(resolved, Some(Stop::TombstonesLost { .. })) {
+        if resolved.is_some_and(|stop| stop.copies_again()) {
             // The copy starts again, so the offsets below the source's log start are no skip.
             self.has_followed = false;
         }

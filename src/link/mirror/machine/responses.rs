@@ -23,6 +23,7 @@ impl Machine {
         cleaning: Cleaning,
         now_ms: i64,
     ) {
+        self.is_compacted = cleaning.is_compacted;
         let offset = request.kind.fetch().map_or(self.local.log_end_offset, |(offset, _)| offset);
         match response {
             Response::Fetched(fetched) => {
@@ -164,17 +165,19 @@ impl Machine {
         // Without a common batch everything goes, and the log must restart at a source's boundary.
         let boundaries = [verdict.different_at, verdict.lowest_base, Some(source_end)];
         let lowest = boundaries.into_iter().flatten().fold(self.local.log_start_offset, Ord::min);
-        let truncate_at = verdict.equal_end.unwrap_or(lowest);
+        let common_end = verdict.equal_end.unwrap_or(lowest);
+        // Any replica's cleaner may have removed a key's value in favour of a diverged record.
+        let truncate_at = if self.is_compacted { Offset::ZERO } else { common_end };
         match verdict.different_at {
-            Some(at) => self.stop_with(Stop::Diverged { at, truncate_at }),
+            Some(at) => self.stop_with(Stop::Diverged { at, common_end, truncate_at }),
             None if source_end < local_end => {
-                self.stop_with(Stop::Truncated { source_end, local_end, truncate_at });
+                self.stop_with(Stop::Truncated { source_end, local_end, common_end, truncate_at });
             }
             None => {
                 let has_overlap = self.local.log_start_offset.max(self.source_start) < local_end;
-                match self.retried.take_if(|stop| stop.is_divergence()) {
+                match self.retried.take_if(|stop| stop.common_end().is_some()) {
                     // The source may have compacted the records that differed.
-                    Some(stop) if has_overlap && verdict.equal_end <= stop.truncate_at() => {
+                    Some(stop) if has_overlap && verdict.equal_end <= stop.common_end() => {
                         self.stop_with(stop);
                     }
                     _ => self.step = Step::Copy,

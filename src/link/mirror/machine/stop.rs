@@ -11,13 +11,13 @@ pub(crate) enum Stop {
          {local_end}; `ottla link resume --truncate` discards the mirror's records from offset \
          {truncate_at} and continues"
     )]
-    Truncated { source_end: Offset, local_end: Offset, truncate_at: Offset },
+    Truncated { source_end: Offset, local_end: Offset, common_end: Offset, truncate_at: Offset },
     #[error(
         "the source has other records than the mirror at offset {at}, as after an unclean leader \
          election; `ottla link resume --truncate` discards the mirror's records from offset \
          {truncate_at} and continues"
     )]
-    Diverged { at: Offset, truncate_at: Offset },
+    Diverged { at: Offset, common_end: Offset, truncate_at: Offset },
     #[error(
         "compaction at the source may have removed the marker of producer {producer}'s transaction \
          before it was copied; `ottla link resume --truncate` copies again from offset \
@@ -27,7 +27,8 @@ pub(crate) enum Stop {
     #[error(
         "the mirror lagged by more than delete.retention.ms, so compaction at the source may have \
          removed tombstones at or after offset {at}, and the mirror would keep their keys; `ottla \
-         link resume --truncate` copies the whole partition again"
+         link resume --truncate` copies the whole partition again; if that takes longer than \
+         delete.retention.ms, first raise it at the source"
     )]
     TombstonesLost { at: Offset },
     #[error(
@@ -58,8 +59,20 @@ pub(crate) enum Stop {
 }
 
 impl Stop {
-    pub(super) const fn is_divergence(&self) -> bool {
-        matches!(self, Self::Truncated { .. } | Self::Diverged { .. })
+    /// The end of the last batch that both logs have. `None` unless they have diverged.
+    pub(crate) const fn common_end(&self) -> Option<Offset> {
+        match self {
+            Self::Truncated { common_end, .. } | Self::Diverged { common_end, .. } => {
+                Some(*common_end)
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether its truncation discards records that are not in doubt, to copy them again.
+    pub(super) fn copies_again(&self) -> bool {
+        matches!(self, Self::TombstonesLost { .. })
+            || self.common_end().is_some_and(|end| self.truncate_at() < Some(end))
     }
 
     /// The batch boundary from which copying can continue after a truncation.

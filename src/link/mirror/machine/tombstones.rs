@@ -8,10 +8,6 @@ use ottla_core::{base::Offset, protocol::batch::Batch};
 
 use super::{Cleaning, transactions::gap_at};
 
-/// The least time that a copy into an empty log gets to catch up. Otherwise a topic with a very short
-/// `delete.retention.ms` could never be mirrored.
-const FIRST_COPY_MS: i64 = 3_600_000;
-
 #[derive(Debug, Default)]
 pub(super) struct Tombstones {
     /// When this leader last copied into an empty log.
@@ -30,12 +26,8 @@ impl Tombstones {
         cleaning: Cleaning,
         now_ms: i64,
     ) -> bool {
-        let retention_ms = cleaning.delete_retention_ms;
-        let (since_ms, limit_ms) = match self.empty_ms.filter(|ms| *ms >= behind_since_ms) {
-            Some(empty_ms) => (empty_ms, retention_ms.max(FIRST_COPY_MS)),
-            None => (behind_since_ms, retention_ms),
-        };
-        cleaning.is_compacted && now_ms - since_ms > limit_ms
+        let since_ms = self.empty_ms.map_or(behind_since_ms, |ms| ms.max(behind_since_ms));
+        cleaning.is_compacted && now_ms - since_ms > cleaning.delete_retention_ms
     }
 }
 

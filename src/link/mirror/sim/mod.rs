@@ -132,6 +132,10 @@ fn run(seed: u64, planted: Planted<Bug>) -> Coverage {
             world.check_complete();
             return world.coverage;
         }
+        if world.cleaning.is_compacted {
+            // A whole copy must fit into it.
+            world.cleaning.delete_retention_ms = 86_400_000;
+        }
         world.resume();
     }
     panic!("the mirror keeps stopping: {:?}", world.status());

@@ -71,6 +71,25 @@ fn an_idle_source_that_was_truncated_is_reported() {
 }
 
 #[test]
+fn a_compacted_mirror_that_diverged_is_copied_again() {
+    let mut world = world();
+    world.cleaning.is_compacted = true;
+    produce(&mut world, &[None; 5]);
+    world.source.delete_before(0, 2, true);
+    catch_up(&mut world);
+    // Its cleaner removes a value in favour of a record that the source then loses.
+    world.local.entries.retain(|entry| entry.base() != 2);
+    world.may_diverge = true;
+    world.source.truncate(6);
+    world.source.elect(1, i64::MAX);
+    assert_eq!(stop(&mut world).common_end(), Some(Offset(6)));
+    world.resume();
+    catch_up(&mut world);
+    assert!(world.local.retains(2), "the mirror lacks a key");
+    assert_eq!((world.status().reason, world.skipped_offsets), (None, 0));
+}
+
+#[test]
 fn a_divergence_behind_a_compacted_tail_is_found() {
     let mut world = world();
     produce(&mut world, &[None; 100]);
@@ -80,7 +99,8 @@ fn a_divergence_behind_a_compacted_tail_is_found() {
     produce(&mut world, &[None; 100]);
     remove(&mut world, |base| (24..210).contains(&base));
     world.source.elect(1, i64::MAX);
-    let diverged = Stop::Diverged { at: Offset(20), truncate_at: Offset(20) };
+    let diverged =
+        Stop::Diverged { at: Offset(20), common_end: Offset(20), truncate_at: Offset(20) };
     assert_eq!(stop(&mut world), diverged);
 
     remove(&mut world, |base| (20..24).contains(&base));
@@ -165,7 +185,9 @@ fn a_removed_transaction_is_no_reason_to_stop_within_the_retention() {
 fn a_first_copy_of_a_heavily_compacted_topic_does_not_stop() {
     for seed in 0..10 {
         let mut world = World::new(seed, true, Planted::NONE);
-        (world.cleaning.is_compacted, world.cleaning.delete_retention_ms) = (true, 0);
+        // Markers are safe under any retention, and tombstones if the copy fits into it.
+        (world.cleaning.is_compacted, world.cleaning.delete_retention_ms) =
+            if seed < 5 { (false, 0) } else { (true, 60_000) };
         for round in 0..60 {
             produce(&mut world, &[Some(round % 3), None, Some((round + 1) % 3), Some(round % 3)]);
             world.source.end_transaction(round % 3, round % 4 > 0, world.now_ms);
@@ -233,7 +255,7 @@ fn a_mirror_that_may_lack_a_tombstone_stops_until_it_is_copied_again() {
 #[test]
 fn a_first_copy_that_stands_for_too_long_stops() {
     let mut world = world();
-    world.cleaning.is_compacted = true;
+    (world.cleaning.is_compacted, world.cleaning.delete_retention_ms) = (true, 60_000);
     produce(&mut world, &[None; 100]);
     remove(&mut world, |base| base == 190);
     while world.local.end() == 0 {

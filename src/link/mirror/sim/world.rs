@@ -415,7 +415,7 @@ impl World {
         self.excused.extend(undetectable);
     }
 
-    /// A stop has a cause, and its `truncate_at` is the end of the last common batch or above it.
+    /// A stop has a cause, and its `common_end` is the end of the last common batch or above it.
     fn check_stop(&mut self, stop: &Stop) {
         let (kind, is_divergence) = match stop {
             Stop::Truncated { .. } => ("truncated", true),
@@ -433,7 +433,7 @@ impl World {
         if self.served_version != self.source.version || self.loaded_epoch != self.local_epoch {
             return;
         }
-        let truncate_at = stop.truncate_at().unwrap().0;
+        let truncate_at = stop.common_end().or(stop.truncate_at()).unwrap().0;
         if let Stop::MarkerLost { producer, .. } = stop {
             let copied =
                 self.local.from(truncate_at).iter().filter(|e| e.transaction() == Some(producer.0));
