@@ -11,7 +11,7 @@ use tokio::{
 
 use super::{RecordValidator, Reservation, ServiceBudget};
 use crate::{
-    base::{Blocking, Clock, ClusterId, NodeId},
+    base::{Blocking, Clock, ClusterId, NodeId, Offset},
     http::{Caller, Credentials, Event, HttpError, LoginError, Policy},
     security::{CallerIdentity, LoginFactors, Operation, Principal, Resource, ResourceType},
 };
@@ -72,6 +72,16 @@ impl ServiceName {
             Self::Console | Self::Links => "",
         }
     }
+}
+
+/// The last event that may have dropped records of a state topic: a restore, a quorum recovery, a
+/// link's cutover, or a deletion of the topic or of its first records.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Origin {
+    /// No two events have the same name.
+    pub name: String,
+    /// How often a topic with the state topic's name was deleted.
+    pub deletions: u32,
 }
 
 /// The identity of a connection that a service opens.
@@ -150,10 +160,9 @@ pub trait Host: fmt::Debug + Send + Sync + 'static {
         None
     }
 
-    /// Names the last event that may have dropped the end of the state topic: a restore, a quorum
-    /// recovery or a link's cutover. No two events have the same name. `None` if there was none. The
-    /// result is current after [`Self::state_topic_leader`].
-    fn state_topic_origin(&self) -> Option<String> {
+    /// The origin of the state topic, whose log starts at `log_start_offset`. `None` if it has lost
+    /// nothing. The result is current after [`Self::state_topic_leader`].
+    fn state_topic_origin(&self, _log_start_offset: Offset) -> Option<Origin> {
         None
     }
 

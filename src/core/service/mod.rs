@@ -14,7 +14,7 @@ mod sample;
 mod validation;
 
 pub use console::{ConsoleSettings, OidcSettings, UpstreamSettings};
-pub use host::{Actor, Duplex, Host, HostError, Service, ServiceName};
+pub use host::{Actor, Duplex, Host, HostError, Origin, Service, ServiceName};
 pub use memory::{Reservation, ServiceBudget};
 pub use sample::{ClusterCounts, CommittedOffset, LatencyCounts, NodeSample, VolumeSpace};
 pub use sample::{ShareSample, TopicSample};

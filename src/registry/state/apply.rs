@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ottla_core::service::Origin;
 use serde::Deserialize;
 use serde_json::from_slice;
 use tracing::warn;
@@ -43,7 +44,7 @@ impl Machine for State {
         self.memory_bytes
     }
 
-    fn set_origin(&mut self, origin: Option<String>) {
+    fn set_origin(&mut self, origin: Option<Origin>) {
         self.origin = origin;
     }
 

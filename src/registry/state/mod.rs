@@ -36,6 +36,7 @@ use std::{borrow::Cow, fmt, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
+use ottla_core::service::Origin;
 use uuid::Uuid;
 
 pub(crate) use candidate::Candidate;
@@ -129,7 +130,7 @@ pub struct State {
     /// The estimates of [`size`], summed over the state.
     memory_bytes: usize,
     /// The topic's current origin. Only the writer's copy has one.
-    origin: Option<String>,
+    origin: Option<Origin>,
 }
 
 impl fmt::Debug for State {

@@ -128,9 +128,11 @@ impl State {
             ));
         }
         let (twin, context) = (self.twin(candidate), context_of(subject));
-        let skip = self.due_skip(context).filter(|_| twin.is_none());
-        let skipped = skip.as_ref().map_or(0, Skip::ids);
-        let id = twin.map_or_else(|| self.next_id(context, skipped), |twin| Ok(twin.id))?;
+        let (skip, skipped) = self.due_skip(context).filter(|_| twin.is_none()).unzip();
+        let id = match twin {
+            Some(twin) => twin.id,
+            None => self.next_id(context, skipped.unwrap_or(0))?,
+        };
         Ok(Placement { version, id, twin, skip })
     }
 

@@ -26,6 +26,7 @@ use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use ottla_core::service::Origin;
 pub(crate) use topic_store::TopicStore;
 
 /// One record of the state topic.
@@ -56,8 +57,8 @@ pub(crate) trait Machine: Clone + Default + Send + Sync + 'static {
         0
     }
 
-    /// Tells the writer's copy, before it decides, what last may have dropped the end of the topic.
-    fn set_origin(&mut self, _origin: Option<String>) {}
+    /// Tells the writer's copy, before it decides, what last may have dropped records of the topic.
+    fn set_origin(&mut self, _origin: Option<Origin>) {}
 
     /// Decides a command on the writer. It may take long, and a command may arrive twice.
     fn decide(&self, command: &[u8], now_ms: i64) -> Decision;

@@ -65,6 +65,8 @@ struct Decided {
 struct Session {
     producer: TransactionalProducer,
     topic: TopicId,
+    /// Clients cannot raise it while a broker has the registry enabled.
+    log_start_offset: Offset,
     /// The topic's `max.message.bytes`.
     message_bytes: usize,
 }
@@ -138,7 +140,7 @@ impl<M: Machine> Writer<M> {
     }
 
     async fn start_session(&mut self) -> Result<Session, Failure> {
-        let topic = self.topic.locate().await?.ok_or(Failure::Replaced)?.id;
+        let location = self.topic.locate().await?.ok_or(Failure::Replaced)?;
         let message_bytes = self.topic.check_config().await?;
         let mut config = TransactionConfig::new(ServiceName::Registry.coordination_id());
         config.timeout = TRANSACTION_TIMEOUT;
@@ -152,7 +154,9 @@ impl<M: Machine> Writer<M> {
         // A deposed writer finds out here, instead of fencing its successor again and again.
         self.election.confirm().await;
         let producer = TransactionalProducer::init(client, config).await?;
-        Ok(Session { producer, topic, message_bytes })
+        let start = self.topic.position(Bound::LogStart).await?;
+        let start = start.filter(|start| start.topic == location.id).ok_or(Failure::Replaced)?;
+        Ok(Session { producer, topic: start.topic, log_start_offset: start.offset, message_bytes })
     }
 
     /// Decides the first commands of the backlog, commits them, and responds.
@@ -162,7 +166,7 @@ impl<M: Machine> Writer<M> {
         }
         let base = within(STEP_TIMEOUT, "the end of the topic", self.catch_up(session)).await?;
         let mut state = M::clone(&base.state);
-        state.set_origin(self.host.state_topic_origin());
+        state.set_origin(self.host.state_topic_origin(session.log_start_offset));
         let (entries, decided) = self.decide(Batch::new(state, session.message_bytes)).await?;
         let result = if entries.is_empty() { Ok(()) } else { self.commit(session, entries).await };
         for Decided { queued, response } in decided {

@@ -1,6 +1,8 @@
 //! The registry's topic: its creation, its replacement, and its writer.
 
-use ottla_client::{NewTopic, Resource};
+use std::collections::BTreeMap;
+
+use ottla_client::{NewTopic, Partition, Resource, WireError};
 use serde_json::json;
 
 use super::{ENABLED, Reply, TestRegistry, avro_record};
@@ -16,6 +18,18 @@ fn replicas(node: &TestNode) -> Option<usize> {
 async fn delete_topic(node: &TestNode) {
     let mut deleted = node.client().delete_topics(&[TOPIC.to_owned()]).await.unwrap();
     deleted.remove(0).1.unwrap();
+}
+
+/// Deletes all records of the topic, and returns the error.
+async fn delete_records(node: &TestNode) -> Option<WireError> {
+    let partition = Partition::new(TOPIC, 0);
+    let results = node.client().delete_records(&BTreeMap::from([(partition.clone(), -1)])).await;
+    results[&partition].as_ref().err().map(|error| error.wire().unwrap())
+}
+
+/// Registers a new schema, and returns its ID.
+async fn new_id(registry: &TestRegistry, name: &str) -> i64 {
+    registry.register(name, &avro_record(name)).await.ok()["id"].as_i64().unwrap()
 }
 
 /// Starts a node with the registry enabled. Its topic is older, and has the default configs.
@@ -37,7 +51,7 @@ async fn try_register(registry: &TestRegistry, subject: &str, schema: &str) -> R
 }
 
 #[tokio::test]
-async fn only_a_change_creates_topics_and_a_deleted_topic_is_forgotten() {
+async fn only_a_change_creates_topics_and_a_deleted_topic_keeps_only_its_ids() {
     let node = serve_with(&ENABLED).await;
     let registry = TestRegistry::start(&node).await;
     registry.call("DELETE /subjects/a", json!(null)).await.assert_error(404, "");
@@ -49,9 +63,45 @@ async fn only_a_change_creates_topics_and_a_deleted_topic_is_forgotten() {
     }
     delete_topic(&node).await;
     assert_eq!(registry.get("/subjects").await.ok(), json!([]));
-    assert_eq!(registry.register("C", &avro_record("C")).await.ok()["id"], 1);
-    assert_eq!(registry.get("/subjects").await.ok(), json!(["C"]));
+    let id = new_id(&registry, "C").await;
+    assert!(id > 10_000_000, "{id}");
+    assert_eq!(new_id(&registry, "D").await, id + 1);
+    assert_eq!(registry.get("/subjects").await.ok(), json!(["C", "D"]));
+    registry.get("/schemas/ids/1").await.assert_error(404, "");
+
+    delete_topic(&node).await;
+    assert!(new_id(&registry, "E").await > 20_000_000);
     node.stop().await;
+}
+
+#[tokio::test]
+async fn ids_are_not_reused_after_deletions_while_the_registry_is_off() {
+    let machine = Machine::default();
+    let register = async |name| {
+        let node = TestCluster::standalone(&machine, &ENABLED).await;
+        let id = new_id(&TestRegistry::start(&node).await, name).await;
+        assert_eq!(delete_records(&node).await, Some(WireError::PolicyViolation));
+        node.stop().await;
+        id
+    };
+    let unlimited = [("retention.ms", "-1")];
+    let node = TestCluster::standalone(&machine, &ENABLED[1..]).await;
+    node.create_topic_with(TOPIC, &unlimited).await;
+    node.stop().await;
+    assert_eq!(register("A").await, 1);
+
+    let node = TestCluster::standalone(&machine, &ENABLED[1..]).await;
+    assert_eq!(delete_records(&node).await, None);
+    node.stop().await;
+    let id = register("B").await;
+    assert!(id > 100_000, "{id}");
+    assert_eq!(register("C").await, id + 1, "a restart skips nothing");
+
+    let node = TestCluster::standalone(&machine, &ENABLED[1..]).await;
+    delete_topic(&node).await;
+    node.create_topic_with(TOPIC, &unlimited).await;
+    node.stop().await;
+    assert!(register("D").await > 10_000_000);
 }
 
 #[tokio::test]
@@ -64,14 +114,14 @@ async fn an_unsuitable_topic_is_rejected_until_it_is_fixed() {
     delete_topic(&node).await;
     node.create_topic_with(TOPIC, &[("cleanup.policy", "compact"), ("max.message.bytes", "2000")])
         .await;
-    assert_eq!(registry.register("a", &avro_record("A")).await.ok()["id"], 1);
+    let id = new_id(&registry, "A").await;
     let set = |key, value| node.set(Resource::Topic(TOPIC.to_owned()), key, value);
     let large = json!({ "type": "record", "name": "B", "doc": "x".repeat(3000), "fields": [] });
     let large = large.to_string();
     let rejected = try_register(&registry, "b", &large).await;
     assert!(rejected.body.to_string().contains("max.message.bytes=2000"), "{rejected:?}");
     set("max.message.bytes", "20000").await;
-    assert_eq!(registry.register("b", &large).await.ok()["id"], 2);
+    assert_eq!(registry.register("b", &large).await.ok()["id"], id + 1);
     node.stop().await;
 }
 

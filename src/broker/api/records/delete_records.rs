@@ -14,6 +14,7 @@ use kafka_protocol::messages::{
 use ottla_core::{
     base::{Offset, PartitionIndex},
     protocol::ResponseError,
+    security::Resource,
 };
 use tokio::time::{Instant, timeout_at};
 use uuid::Uuid;
@@ -81,7 +82,9 @@ fn check(
         return Err(ResponseError::InvalidTopicException.into());
     }
     let policy = partition.config().cleanup_policy;
-    if policy.compact && !policy.delete {
+    // Differs from Kafka: a service's state topic keeps its records under any cleanup policy.
+    let holds_state = context.image().belongs_to_service(Resource::topic(&topic.name));
+    if holds_state || policy.compact && !policy.delete {
         return Err(ResponseError::PolicyViolation.into());
     }
     match asked.offset {

@@ -99,6 +99,7 @@ impl MetadataDelta {
                     self.topic(id, &name);
                 }
             }
+            Record::SchemasDeletions(record) => self.after.schemas_deletions = record.count,
             Record::Partition(record) => self.add_partition(record),
             Record::PartitionChange(record) => self.change_partition(record),
             Record::RemoveTopic(record) => self.remove_topic(record.topic_id.into()),
@@ -245,6 +246,7 @@ impl MetadataDelta {
         }
         self.after.partition_count -= topic.partitions.len();
         self.note_deleted_epochs(&topic);
+        self.note_deleted_schemas(&topic);
         self.remove_pins_of(id);
         self.remove_mirror(id);
         let resource = ConfigResource::topic(&topic.name);

@@ -144,6 +144,7 @@ impl MetadataDelta {
             && self.remote.is_empty()
             && !self.has_link_changes()
             && self.before.last_link_id == self.after.last_link_id
+            && self.before.schemas_deletions == self.after.schemas_deletions
             && self.before.next_producer_id == self.after.next_producer_id
     }
 

@@ -370,6 +370,7 @@ pub struct MetadataImage {
     pub(super) pins: OrdMap<TopicPartition, Pin>,
     pub(super) unclean_epochs: OrdMap<TopicPartition, LeaderEpoch>,
     pub(super) first_epochs: OrdMap<super::first_epochs::FirstEpochKey, LeaderEpoch>,
+    pub(super) schemas_deletions: u32,
     pub(super) restores: OrdMap<TopicPartition, super::restore::Restore>,
     pub(super) links: ottla_core::link::Links,
     pub(super) last_link_id: u64,

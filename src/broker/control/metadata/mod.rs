@@ -43,6 +43,7 @@ mod replicas;
 mod requests;
 pub(crate) mod restore;
 pub(crate) mod roles;
+mod schema_ids;
 pub(crate) mod services;
 mod store;
 mod stored;

@@ -205,6 +205,9 @@ records! {
         /// A topic gets more replicas as brokers join, or no longer does.
         #[prost(message, tag = "26")]
         TopicGrowth(TopicGrowthRecord),
+        /// How often the Schema Registry's topic was deleted. Only in a store and in a backup.
+        #[prost(message, tag = "28")]
+        SchemasDeletions(SchemasDeletionsRecord),
     }
 }
 
@@ -341,6 +344,14 @@ pub struct TopicGrowthRecord {
     /// False once a user has chosen its replication factor.
     #[prost(bool, tag = "2")]
     pub grows: bool,
+}
+
+/// How often the Schema Registry's topic was deleted. Needs metadata level 7.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct SchemasDeletionsRecord {
+    /// The deletions since the cluster reached that level.
+    #[prost(uint32, tag = "1")]
+    pub count: u32,
 }
 
 /// The whole state of a partition.

@@ -70,6 +70,7 @@ pub(super) const REMOTE: u8 = 23;
 /// The value is a big-endian leader epoch instead of a record.
 pub(super) const FIRST_EPOCH: u8 = 24;
 pub(super) const TOPIC_GROWTH: u8 = 25;
+pub(super) const SCHEMAS_DELETIONS: u8 = 27;
 
 fn feature_key(name: &str) -> Vec<u8> {
     [&[FEATURE], name.as_bytes()].concat()
@@ -180,7 +181,7 @@ impl MetadataImage {
             .configs
             .iter()
             .flat_map(|(resource, overrides)| overrides.keys().map(move |key| (resource, key)));
-        [self.header(), self.producer_ids(), self.write_cluster()]
+        [self.header(), self.producer_ids(), self.write_cluster(), self.write_schemas_deletions()]
             .into_iter()
             .chain(self.features.keys().map(|name| self.write_feature(name)))
             .chain(self.brokers.keys().map(|id| self.write_broker(*id)))
@@ -319,6 +320,9 @@ impl MetadataDelta {
         }
         if before.next_producer_id != after.next_producer_id {
             writes.push(after.producer_ids());
+        }
+        if before.schemas_deletions != after.schemas_deletions {
+            writes.push(after.write_schemas_deletions());
         }
         writes.extend(self.features.iter().map(|name| after.write_feature(name)));
         writes.extend(self.brokers.iter().map(|id| after.write_broker(*id)));

@@ -15,7 +15,7 @@ pub(super) struct RecordMessage {
     #[prost(
         oneof = "Record",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, \
-                23, 24, 25, 26"
+                23, 24, 25, 26, 27, 28"
     )]
     pub(super) record: Option<Record>,
 }

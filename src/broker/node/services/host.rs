@@ -14,7 +14,7 @@ use axum::http::StatusCode;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use ottla_core::{
-    base::{Blocking, Clock, ClusterId, NodeId, PartitionIndex, host_port},
+    base::{Blocking, Clock, ClusterId, NodeId, Offset, PartitionIndex, host_port},
     config::{BudgetConfig, NodeConfig},
     http::{Caller, Credentials, Event, Guard as _, HttpError, LoginError, Outcome, Policy},
     link::Phase,
@@ -23,7 +23,8 @@ use ottla_core::{
         scram::ScramHash,
     },
     service::{
-        Actor, Duplex, Host, HostError, RecordValidator, Reservation, ServiceBudget, ServiceName,
+        Actor, Duplex, Host, HostError, Origin, RecordValidator, Reservation, ServiceBudget,
+        ServiceName,
     },
 };
 use parking_lot::Mutex;
@@ -248,9 +249,7 @@ impl Host for NodeHost {
         Some(link.spec.name.clone())
     }
 
-    fn state_topic_origin(&self) -> Option<String> {
-        /// The first metadata level at which every node's registry skips IDs.
-        const SKIPS_SCHEMA_IDS: i32 = 7;
+    fn state_topic_origin(&self, log_start_offset: Offset) -> Option<Origin> {
         let image = self.published.image();
         let topic = image.topic_by_name(self.name.state_topic())?;
         let mirror = image.links().mirrors.get(&topic.id);
@@ -258,10 +257,13 @@ impl Host for NodeHost {
             Some(Phase::Writable { writable_epoch, .. }) => Some(writable_epoch.0),
             _ => None,
         };
-        let generation = image.remote_generation();
-        let has_event = cutover.is_some() || generation > 1;
-        (has_event && image.metadata_version() >= SKIPS_SCHEMA_IDS)
-            .then(|| format!("{} {generation} {}", topic.id, cutover.unwrap_or(-1)))
+        let (generation, deletions) = (image.remote_generation(), image.schemas_deletions());
+        // Compaction leaves the log start offset at 0.
+        let has_event =
+            cutover.is_some() || generation > 1 || deletions > 0 || log_start_offset > Offset::ZERO;
+        let cutover = cutover.unwrap_or(-1);
+        let name = format!("{} {generation} {cutover} {deletions} {log_start_offset}", topic.id);
+        (has_event && image.skips_schema_ids()).then_some(Origin { name, deletions })
     }
 
     fn call(

@@ -1,10 +1,12 @@
-//! IDs after a restore or a failover.
+//! IDs after a restore, a failover or a deletion.
+
+use ottla_core::service::Origin;
 
 use super::*;
 
 fn restored(log: &[Entry], origin: &str) -> Registry {
     let mut registry = Registry::load(log.to_vec());
-    registry.state.set_origin(Some(origin.to_owned()));
+    registry.state.set_origin(Some(Origin { name: origin.to_owned(), deletions: 0 }));
     registry
 }
 
@@ -27,5 +29,20 @@ fn a_lost_id_is_not_assigned_again() {
         let mut reloaded = restored(&registry.compacted().log, origin);
         assert_same(&registry.state, &reloaded.state);
         assert_eq!(reloaded.register("c", record(&["c"])), (1, id + 1), "one skip is enough");
+    }
+}
+
+#[test]
+fn each_successor_of_a_deleted_topic_continues_above_its_predecessor() {
+    let mut highest = 0;
+    for deletions in 1..200 {
+        let mut registry = Registry::default();
+        for event in 0..9 {
+            let name = format!("event_{deletions}_{event}");
+            registry.state.set_origin(Some(Origin { name: name.clone(), deletions }));
+            let id = registry.register(&name, record(&[&name])).1;
+            assert!(id > highest, "{name} has ID {id} after {highest}");
+            highest = id;
+        }
     }
 }
