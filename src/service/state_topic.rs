@@ -3,7 +3,7 @@
 //! A new topic has one replica per broker up to [`REPLICAS`], acknowledges a write only with
 //! [`MIN_ISR`] of three copies, and allows no unclean election. On a smaller Ottla cluster it states
 //! no replication factor, so that it grows. A service never changes an existing topic, which is
-//! unsuitable only if retention can delete its records; `ottla doctor` reports the rest.
+//! unsuitable only if retention or a restore can lose its records; `ottla doctor` reports the rest.
 
 use ottla_client::{Client, ClientError, NewTopic, Resource, WireError};
 use ottla_core::config::{DEFAULT_REPLICAS, default_min_isr};
@@ -156,7 +156,8 @@ pub async fn create_if_missing(
     Ok(partitions(client, name).await?.len())
 }
 
-/// Fails with a fatal error if retention can delete the topic's records.
+/// Fails with a fatal error if retention can delete the topic's records, or if the topic should be
+/// compacted and is not. A node copies a topic of any name to the object store only if it is compacted.
 pub async fn check_retention(client: &Client, topic: &str, retention: Retention) -> Result<()> {
     let (resource, keys) = (Resource::Topic(topic.to_owned()), RETENTION_KEYS.map(str::to_owned));
     let entries = match client.describe_configs(&resource, Some(&keys), false).await {
@@ -174,15 +175,19 @@ pub async fn check_retention(client: &Client, topic: &str, retention: Retention)
     // If the limits are not reported, only the cleanup policy can rule out a deletion.
     let or_limited =
         |key: &str| config(key).or_else(|| key.starts_with("retention.").then_some("0"));
-    if can_delete(or_limited) != Some(true) {
+    let Some(policy) = config("cleanup.policy") else { return Ok(()) };
+    let risk = if can_delete(or_limited) == Some(true) {
+        "retention could delete"
+    } else if retention == Retention::Compacted && !policy.contains("compact") {
+        "a restore from the object store would lack"
+    } else {
         return Ok(());
-    }
-    let policy = config("cleanup.policy").unwrap_or_default();
+    };
     let wanted: Vec<_> =
         retention.configs().iter().map(|(key, value)| format!("{key}={value}")).collect();
     Err(Error::fatal(format!(
-        "topic '{topic}' has cleanup.policy={policy}, so retention could delete the state in it; \
-         set {} on it, or configure another topic",
+        "topic '{topic}' has cleanup.policy={policy}, so {risk} the state in it; set {} on it, \
+         or configure another topic",
         wanted.join(", ")
     )))
 }

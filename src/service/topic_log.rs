@@ -91,7 +91,7 @@ pub async fn exists(client: &Client, topic: &str) -> Result<bool> {
 }
 
 /// Creates a compacted state topic unless it exists, and returns its partition count. An existing
-/// topic is rejected if retention could delete its records.
+/// topic is rejected if it is not compacted, or if retention could delete its records.
 pub async fn ensure_compacted(client: &Client, topic: &NewTopic) -> Result<usize> {
     let mut topic = topic.clone();
     if !topic.configs.iter().any(|(key, _)| key == "segment.bytes") {

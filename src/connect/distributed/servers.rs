@@ -491,6 +491,12 @@ async fn unsuitable_config_topics_are_rejected_and_left_unchanged() {
     create_if_missing(&client, &topic(&configs(&cluster), 1)).await.unwrap();
     assert!(error(&cluster).await.contains("cleanup.policy=delete"));
 
+    let cluster = Cluster::new("unlimited").await;
+    let mut unlimited = topic(&configs(&cluster), 1);
+    unlimited.configs.push(("retention.ms".to_owned(), "-1".to_owned()));
+    create_if_missing(&client, &unlimited).await.unwrap();
+    assert!(error(&cluster).await.contains("a restore from the object store would lack"));
+
     let cluster = Cluster::new("partitions").await;
     ensure_compacted(&client, &topic(&configs(&cluster), 2)).await.unwrap();
     assert!(error(&cluster).await.contains("has 2 partitions"));

@@ -11,6 +11,7 @@ mod console;
 mod host;
 mod memory;
 mod sample;
+pub mod sql;
 mod validation;
 
 pub use console::{ConsoleSettings, OidcSettings, UpstreamSettings};

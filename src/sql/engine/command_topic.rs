@@ -11,6 +11,7 @@ use ottla_client::{
     Client, ConsumedRecord, GroupMetadata, NewTopic, Record, TransactionConfig, TransactionError,
     TransactionalProducer,
 };
+use ottla_core::service::sql;
 use ottla_service::{
     state_topic::{Retention, check_retention, create_if_missing},
     topic_log::{TopicLog, transaction_error},
@@ -43,10 +44,6 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const WAITERS: usize = 256;
 
 type Waiter = oneshot::Sender<Result<()>>;
-
-pub(super) fn name(service_id: &str) -> String {
-    format!("_ottla-sql-{service_id}-commands")
-}
 
 pub(super) struct CommandTopic {
     client: Client,
@@ -91,7 +88,7 @@ impl CommandTopic {
         replication_factor: Option<i16>,
         codec: Codec,
     ) -> Result<(Self, Follower)> {
-        let name = name(service_id);
+        let name = sql::command_topic(service_id);
         let configs = vec![("max.message.bytes".to_owned(), (2 * MAX_BYTES).to_string())];
         let topic =
             NewTopic { name: name.clone(), partitions: Some(1), replication_factor, configs };

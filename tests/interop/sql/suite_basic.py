@@ -16,6 +16,7 @@ from checks import expect, expect_true
 from connectors import create_file_source
 from framing import FORMATS, Orders
 from ksqldb import KSQLdbClient
+from restore import restore_from_object_store
 from server import EARLIEST, Server, service_settings
 from support import WORK, run_suite, wait_for
 from topics import create_topic, parse, produce, read
@@ -270,4 +271,5 @@ if __name__ == "__main__":
     with SERVER:
         checks = [npm_client, python_client, flights, assertions, bad_records, schema_ids_in_headers]
         checks += [identity_queries, connectors, skipped_records, random_queries, bad_statements, slow_client, restart]
+        checks += [restore_from_object_store]
         sys.exit(run_suite(checks, label="sql"))

@@ -12,7 +12,11 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use imbl::OrdMap;
 use kafka_protocol::{messages::broker_registration_request::Feature, protocol::StrBytes};
-use ottla_core::{base::TopicId, config::REMOTE_STORAGE_ENABLE, service::ServiceName};
+use ottla_core::{
+    base::TopicId,
+    config::REMOTE_STORAGE_ENABLE,
+    service::{ServiceName, sql},
+};
 
 use super::{
     Batch, Broker, ConfigResource, ConfigResourceType, MetadataDelta, MetadataImage, Record, Write,
@@ -33,6 +37,8 @@ const SKIPPED_LEADER_EPOCHS: i32 = 10_000;
 const FEATURE: &str = "ottla.remote.store.";
 /// Separates the incarnations of generations, because a quorum recovery can forget some.
 const INCARNATIONS_PER_GENERATION: u64 = 1_000_000;
+/// The first metadata level at which every leader keeps the copy of a SQL command topic current.
+const COPIES_SQL_COMMANDS: i32 = 7;
 
 /// A change to the state of tiered storage. It is stored as a config of a topic with an illegal name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -227,9 +233,12 @@ impl MetadataImage {
         is_true(self.config_value(&ConfigResource::topic(topic), REMOTE_STORAGE_ENABLE))
     }
 
-    /// Whether the topic holds the cluster's own state, which is copied whatever its cleanup policy.
+    /// Whether the topic holds the state of the cluster or of a service, and is copied whatever its
+    /// cleanup policy. The services' other state topics are compacted.
     pub(crate) fn is_always_copied(&self, topic: &str) -> bool {
-        self.is_reserved(topic) || topic == ServiceName::Registry.state_topic()
+        self.is_reserved(topic)
+            || topic == ServiceName::Registry.state_topic()
+            || sql::is_command_topic(topic) && self.metadata_version() >= COPIES_SQL_COMMANDS
     }
 
     /// The incarnation that follows the topic's current one.

@@ -56,7 +56,7 @@ impl NodeSettings {
 pub(super) struct TopicSettings {
     pub(super) incarnation: u64,
     pub(super) policy: Policy,
-    /// Whether it holds the cluster's own state, whose uploads do not queue behind others.
+    /// Whether it holds the state of the cluster or of a service, whose uploads do not queue behind others.
     pub(super) is_urgent: bool,
 }
 
@@ -67,6 +67,8 @@ struct Source {
     incarnation: u64,
     partitions: usize,
     replication_factor: usize,
+    /// It can change with a feature level.
+    is_always_copied: bool,
 }
 
 /// Resolves a topic's settings again only if its source has changed.
@@ -122,6 +124,7 @@ impl Resolver {
             incarnation: image.remote_incarnation(id),
             partitions: topic.partitions.len(),
             replication_factor: first.map_or(1, |first| first.target_replicas().count()),
+            is_always_copied: image.is_always_copied(&topic.name),
         };
         if let Some((_, settings)) = self.topics.get(&id).filter(|(known, _)| *known == source) {
             return settings.clone();
@@ -145,7 +148,7 @@ impl Resolver {
         let remote = RemoteTopicConfig::resolve(TopicLayers { topic: &own, broker });
         let NodeSettings { remote: node, task_interval_ms, .. } = &*self.node;
         let is_registry = *topic.name == *ServiceName::Registry.state_topic();
-        let is_urgent = image.is_always_copied(&topic.name);
+        let is_urgent = source.is_always_copied;
         // The share coordinator reads only the local log.
         let stays_local = config.cleanup_policy.compact || &*topic.name == SHARE_STATE_TOPIC;
 
@@ -161,7 +164,7 @@ impl Resolver {
             // A restore aborts all transactions, and discards their state.
             return None;
         } else if is_urgent || stays_local {
-            // The state topics of Connect and SQL can have any name, so all compacted ones count.
+            // Connect's state topics can have any name, so all compacted ones count.
             Policy::copy(node, *task_interval_ms)
         } else {
             return None;

@@ -11,6 +11,7 @@ use ottla_core::{
     base::{ClusterId, LeaderEpoch, NodeId, PartitionIndex, TopicId, TopicPartition},
     config::REMOTE_STORAGE_ENABLE,
     link::{MirrorPartition, MirrorState, Phase},
+    service::sql,
 };
 
 use super::{
@@ -245,7 +246,9 @@ impl<'a> Planner<'a> {
             .unwrap_or(target.compacts_by_default)
             || replicas.any(|node| default(&ConfigResource::broker(*node)) == Some(true));
         let is_compacted = configs.get("cleanup.policy").map_or(inherited, |it| compacts(it));
-        (is_compacted || former.is_always_copied(name)) && name != TRANSACTION_TOPIC
+        // The copy of a command topic can be newer than the last backup of a lower metadata level.
+        let is_state = former.is_always_copied(name) || sql::is_command_topic(name);
+        (is_compacted || is_state) && name != TRANSACTION_TOPIC
     }
 
     /// Fails if a copy needs a key that is not `listed`, and notes those that lack the first one.

@@ -51,7 +51,7 @@ impl<'a> Stored<'a> {
     pub(super) fn of(repair: &'a Repair, partition: &'a Partition) -> Option<Self> {
         let ((remote, keys), image) = (repair.remote.as_ref()?, repair.published.image());
         let (id, topic) = (partition.id(), &**partition.topic());
-        let is_copy = image.is_reserved(topic) || partition.log().config().compact;
+        let is_copy = image.is_always_copied(topic) || partition.log().config().compact;
         let (is_uploaded, may_have_tail) = (is_copy || image.is_tiered(topic), is_copy);
         let place = Place { id, incarnation: image.remote_incarnation(id.topic) };
         let (manifest, tail, chunk) = (None, None, None);
