@@ -198,6 +198,75 @@ async fn a_restore_rejects_a_running_cluster_and_waits_for_a_dead_one() {
     assert!(site.ok(restore).await.contains("Restored the metadata"));
 }
 
+fn contains(path: &Path, text: &str) -> bool {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().any(|entry| contains(&entry.path(), text)),
+        Err(_) => fs::read(path).is_ok_and(|it| String::from_utf8_lossy(&it).contains(text)),
+    }
+}
+
+#[tokio::test]
+async fn a_command_topic_of_sql_has_an_encrypted_copy() {
+    let mut site = Site::new().await;
+    site.configure(1, "ottla.bootstrap.voters=1");
+    let (mut former, _) = site.start(1).await;
+    let topic = "_ottla-sql-default_-commands";
+    site.ok(&format!("topic create {topic} -p 1 -c retention.ms=-1")).await;
+    site.run(&format!("produce {topic} -k : --compression none"), "0:hunter2").await.unwrap();
+    assert_eq!(site.uploaded(1, &[(topic, 1)]).await[topic]["records"], "downloaded");
+    former.kill().await.unwrap();
+    assert!(!contains(&site.path().join("bucket"), "hunter2"));
+
+    site.configure(7, "");
+    site.force(7).await;
+    let _node = site.start(7).await;
+    assert_eq!(site.read(topic).await, ["0/0/0/hunter2"]);
+}
+
+#[tokio::test]
+async fn a_restored_topic_waits_for_the_partitions_whose_objects_are_all_missing() {
+    let mut site = Site::new().await;
+    site.configure(1, "ottla.bootstrap.voters=1");
+    let _node = site.start(1).await;
+    site.ok("topic create t -p 3 -c remote.storage.enable=true").await;
+    site.produce("t", 0..30).await;
+    let id = site.uploaded(1, &[("t", 30)]).await["t"]["id"].as_str().unwrap().to_owned();
+    let records = site.read("t").await;
+    // The backup that has this topic also records the manifests.
+    site.ok("topic create before -p 1").await;
+    site.uploaded(1, &[("before", 0)]).await;
+    site.ok("topic delete t").await;
+    site.ok("topic create after -p 1").await;
+    site.uploaded(1, &[("after", 0)]).await;
+    let objects = |partition: u32| site.path().join(format!("bucket/topics/{id}/0/{partition}"));
+    fs::rename(objects(1), site.path().join("moved")).unwrap();
+    fs::remove_dir_all(objects(2)).unwrap();
+
+    let plan = site.ok("topic restore t --dry-run").await;
+    assert!(plan.contains("partition 1 stays offline"), "{plan}");
+    assert!(!objects(1).exists());
+    let leaders_are = async |wanted: [bool; 3]| {
+        site.until("topic describe t", |topics| {
+            [0, 1, 2].map(|index| topics[0]["partitions"][index]["leader"] == 1) == wanted
+        })
+        .await;
+    };
+    let mut restore = site.command("topic restore t");
+    restore.env("OTTLA_BOOTSTRAP", &site.bootstrap).stdout(Stdio::null()).stderr(Stdio::null());
+    let _restore = restore.spawn().unwrap();
+    leaders_are([true, false, false]).await;
+    for name in ["chunks", "manifest"] {
+        fs::rename(site.path().join("moved").join(name), objects(1).join(name)).unwrap();
+    }
+    leaders_are([true, true, false]).await;
+    site.ok("topic restore t --accept-loss").await;
+    leaders_are([true; 3]).await;
+    let kept = Vec::from_iter(records.into_iter().filter(|record| !record.starts_with("2/")));
+    assert_eq!(site.read("t").await, kept);
+    site.produce("t", 30..60).await;
+    site.uploaded(1, &[("t", kept.len() as i64 + 30)]).await;
+}
+
 mod long {
     use super::*;
 
@@ -363,13 +432,6 @@ mod long {
         site.uploaded(7, &[("orders", 213)]).await;
         assert_eq!(site.read("orders").await.len(), 210);
         site.logged(1, "was replaced by a restore").await;
-    }
-
-    fn contains(path: &Path, text: &str) -> bool {
-        match fs::read_dir(path) {
-            Ok(entries) => entries.flatten().any(|entry| contains(&entry.path(), text)),
-            Err(_) => fs::read(path).is_ok_and(|it| String::from_utf8_lossy(&it).contains(text)),
-        }
     }
 
     #[tokio::test]

@@ -72,7 +72,9 @@ async fn survey(context: &RequestContext) -> Result<(Survey, SharedBucket), Wire
     backup::check_tails(&*claimed.bucket).await.map_err(failed)?;
     let image = context.image();
     let survey = Survey::take(&*claimed.bucket, |id| image.topic(id).is_none(), None).await;
-    Ok((survey.map_err(failed)?, claimed.bucket))
+    let mut survey = survey.map_err(failed)?;
+    survey.find_lost(&*claimed.bucket).await.map_err(failed)?;
+    Ok((survey, claimed.bucket))
 }
 
 fn key_ids(context: &RequestContext) -> &[u64] {
@@ -169,6 +171,7 @@ async fn run(
     if !validate_only {
         let generation = context.image().remote_generation();
         stored.commit_tails(&*bucket, id, generation).await.map_err(failed)?;
+        stored.mark_lost(&*bucket, id).await.map_err(failed)?;
     }
     send(context, RestoreStep::Create { topic: restored, validate_only }).await?;
     Ok(report)

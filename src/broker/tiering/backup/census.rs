@@ -2,7 +2,8 @@
 //! records them and a restore can tell a lost object from one that never existed.
 //!
 //! Invariants:
-//! - A partition stays recorded until its topic or incarnation ends, even if its objects disappear.
+//! - A partition stays recorded until its incarnation ends or its topic is purged, even if its objects
+//!   disappear.
 //! - Apart from one listing for each new topic, a round sends a fixed number of requests.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,9 +66,11 @@ impl Census {
     ) -> Result<(), Error> {
         self.round += 1;
         self.topics.retain(|id, known| {
-            image.topic(*id).is_some() && known.incarnation == image.remote_incarnation(*id)
+            image.topic(*id).is_none() || known.incarnation == image.remote_incarnation(*id)
         });
         let stored: Vec<TopicId> = children(bucket, TOPICS).await?;
+        // `ottla topic restore` needs the record of a former topic.
+        self.topics.retain(|id, _| image.topic(*id).is_some() || stored.binary_search(id).is_ok());
         let mut incomplete = Vec::new();
         for topic in image.topics() {
             let known = self.topics.get(&topic.id);

@@ -8,7 +8,7 @@ use ottla_core::{
     config::REMOTE_STORAGE_ENABLE,
 };
 
-use super::{Error, format::Manifests, report::PartitionReport, retry, tails};
+use super::{Error, catalog, format::Manifests, report::PartitionReport, retry, tails};
 use crate::{
     control::metadata::MetadataImage,
     tiering::{
@@ -23,6 +23,7 @@ pub(super) const CONCURRENT_PARTITIONS: usize = 8;
 const PARTITIONS_MAX: i32 = 1_000_000;
 /// How many chunks of a partition are listed.
 pub(super) const CHUNKS_MAX: usize = 1_000_000;
+const LOST_MANIFEST: &str = "ottla topic restore found no object of this partition\n";
 
 /// What the manifests of one incarnation of a topic hold.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -98,6 +99,21 @@ impl StoredTopic {
             return Ok(());
         }
         Err(Error::UnlistedKey { topic: name.to_owned(), directory: format!("{TOPICS}/{id}") })
+    }
+
+    /// Leaves an unreadable manifest in each lost partition. The installer then waits for the real one,
+    /// instead of taking the partition for one that never had records.
+    pub(crate) async fn mark_lost(&self, bucket: &dyn Bucket, topic: TopicId) -> Result<(), Error> {
+        for report in self.partitions.values().filter(|report| report.error.is_some()) {
+            let id = TopicPartition { topic, partition: PartitionIndex(report.partition) };
+            let place = Place { id, incarnation: self.incarnation };
+            let (directory, key) = (place.to_string(), place.manifest_key());
+            if retry(|| bucket.list(&directory, 1)).await?.is_empty() {
+                retry(|| put_and_confirm(bucket, &key, LOST_MANIFEST.into(), Condition::Absent))
+                    .await?;
+            }
+        }
+        Ok(())
     }
 
     /// The configs of the manifests, with which the topic serves the records that they list.
@@ -179,6 +195,17 @@ impl Survey {
                 stored.add_unreadable(partition, error, 1);
             }
         }
+    }
+
+    /// [`Self::add_lost`] for the surveyed topics, by the newest backup.
+    pub(crate) async fn find_lost(&mut self, bucket: &dyn Bucket) -> Result<(), Error> {
+        for recorded in catalog::newest_header(bucket).await?.manifests {
+            let mut incarnations = self.topics.get(&recorded.topic.into()).into_iter().flatten();
+            if incarnations.any(|stored| stored.incarnation == recorded.incarnation) {
+                self.add_lost(&recorded);
+            }
+        }
+        Ok(())
     }
 
     /// [`StoredTopic::find_missing`] for every topic.
