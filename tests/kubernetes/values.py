@@ -130,6 +130,7 @@ INVALID = [
     ({"objectStore": STORE, "extraConfig": {"ottla.remote.url": "gs://other"}}, "cannot set ottla.remote.url"),
     ({"extraConfig": {"ottla.remote.access.key": "secret"}}, "into a ConfigMap"),
     ({"extraConfig": {"ottla.remote.encryption.key": "secret"}}, "into a ConfigMap"),
+    ({"extraConfig": {"authorizer.class.name": ""}}, "set it to none"),
 ]
 
 # The Prometheus Operator's own definition is not installed, so the fields of a ServiceMonitor are not checked.
@@ -175,10 +176,12 @@ def suite(kubelet):
 
     yield "clients need a login and ACLs, unless the values turn that off"
     standard = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
-    for values, protocol, authorizer in [({}, "SASL_PLAINTEXT", standard), ({"sasl": {"enabled": False}}, "PLAINTEXT", "")]:
+    for values, protocol, authorizers in [({}, "SASL_PLAINTEXT", [standard]), ({"sasl": {"enabled": False}}, "PLAINTEXT", [])]:
         lines = {line.strip() for line in output_of(render(values)).splitlines()}
-        wanted = {f"listener.security.protocol.map=INTERNAL:{protocol},EXTERNAL:{protocol}", f"authorizer.class.name={authorizer}"}
-        expect(wanted - lines, set(), f"missing properties with {values}")
+        wanted = f"listener.security.protocol.map=INTERNAL:{protocol},EXTERNAL:{protocol}"
+        expect_true(wanted in lines, f"missing {wanted} with {values}")
+        found = [line.partition("=")[2] for line in lines if line.startswith("authorizer.class.name=")]
+        expect(found, authorizers, f"the authorizer with {values}")
 
     yield "source ranges that have no effect install with a warning"
     for kind in ("NodePort", "LoadBalancer"):

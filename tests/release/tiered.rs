@@ -80,6 +80,12 @@ fn check_store_restores(name: &str) {
     fs::remove_dir_all(dir.path().join("data")).expect("remove the data directory");
     let ports = configure(dir.path());
     let mut restore = "cluster restore --config node.properties".to_owned();
+    // The backup has a user, and does not show whether the nodes required logins.
+    let error = run_json(&current_binary(), dir.path(), &restore).expect_err("it was restored");
+    assert!(error.contains("the cluster has had clients that logged in"), "{error}");
+    let file = dir.path().join("node.properties");
+    let config = fs::read_to_string(&file).expect("read the config");
+    fs::write(file, config + "authorizer.class.name=none\n").expect("write the config");
     if [RELEASE_0_4, RELEASE_0_5].contains(&name) {
         // Without the token, the command would watch the fixture's heartbeat for seconds.
         let plan = plan_restore(dir.path()).expect("plan the restore");
@@ -123,6 +129,26 @@ fn a_store_of_9d890c8_restores() {
 #[test]
 fn a_tiered_node_of_e21c2e3_opens() {
     check_node_opens(RELEASE_0_5);
+}
+
+/// A backup at that release's level has no record of the brokers' security settings.
+#[test]
+fn a_store_of_e21c2e3_with_acls_is_not_restored_without_an_authorizer() {
+    const NEEDS_KEY: &str = "authorizer.class.name is not set, but the cluster has ACLs";
+    let dir = unpack(RELEASE_0_5);
+    let server = "server node.properties --override super.users=User:ANONYMOUS --override \
+                  authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+    let cluster = Cluster::spawn(&current_binary(), dir.path(), server, configure(dir.path()));
+    eventually(|| cluster.command("acl add alice --operation read --topic table"));
+    eventually(|| {
+        let warnings = plan_restore(dir.path())?["warnings"].to_string();
+        warnings.contains(NEEDS_KEY).then_some(()).ok_or(warnings)
+    });
+    drop(cluster);
+    fs::remove_dir_all(dir.path().join("data")).expect("remove the data directory");
+    let restore = "cluster restore --config node.properties";
+    let error = run_json(&current_binary(), dir.path(), restore).expect_err("it was restored");
+    assert!(error.contains(NEEDS_KEY), "{error}");
 }
 
 #[test]

@@ -1,19 +1,24 @@
 //! Stops a starting node if a missing setting would change who can reach the cluster.
 //!
-//! The registrations in the metadata show what the cluster and this node required so far. Any stated
+//! The metadata shows what the cluster and this node required so far, also after a restore. Any stated
 //! value passes, so an operator can always decide otherwise.
 //!
 //! The node checks itself, because the rules then hold under a controller of any release, and need
 //! no feature level. A running node is never stopped, so that a rolling restart can secure a cluster.
 
+use std::collections::BTreeMap;
+
 use ottla_core::{
     base::NodeId,
-    config::{HttpListener, NodeConfig, SecurityProtocol, Source},
+    config::{HttpListener, ListenerSet, NO_AUTHORIZER, NodeConfig, SecurityProtocol, Source},
 };
 
 use crate::control::{
     cluster::is_loopback,
-    metadata::{CLUSTER_LISTENER, ConfigResource, MetadataImage, features::METADATA_VERSION},
+    metadata::{
+        CLUSTER_LISTENER, ConfigResource, MetadataImage, features::METADATA_VERSION,
+        security::Evidence,
+    },
 };
 
 /// Releases that lack this level accept an HTTP login without the client listeners' certificate.
@@ -22,13 +27,20 @@ const LOGIN_FACTORS_LEVEL: i32 = 7;
 /// A setting that the node needs before it may serve.
 #[derive(Debug, thiserror::Error)]
 pub enum MissingSetting {
-    /// The node would be a way around the ACLs.
+    /// The node would be a way around the cluster's ACLs or logins.
     #[error(
-        "authorizer.class.name is not set, but node {0} is registered with an authorizer, so any \
-         client could bypass the ACLs through this node. Give it the cluster's security settings. \
-         To run it without ACLs, set authorizer.class.name to an empty value"
+        "authorizer.class.name is not set, but {0}, so this node could open a secured cluster to \
+         any client. Give it the cluster's security settings. To run it without ACLs, set \
+         authorizer.class.name to {NO_AUTHORIZER}"
     )]
-    Authorizer(NodeId),
+    Authorizer(Evidence),
+    /// The default would apply to every broker, and lock out the clients without ACLs.
+    #[error(
+        "allow.everyone.if.no.acl.found is not set, but node {0} has true, and the default would \
+         deny access to resources without ACLs on every node. Set the key to true, or to false if \
+         that is intended"
+    )]
+    AllowIfNoAcl(NodeId),
     /// The default listener would lock the node's clients out.
     #[error(
         "listeners is not set, so only this machine could connect, but this node last served clients \
@@ -38,8 +50,8 @@ pub enum MissingSetting {
     Listeners(String),
     /// The upgrade would lock out the clients of an HTTP listener.
     #[error(
-        "listener.name.{0}.ssl.client.auth is not set, so nobody could log in to that HTTP listener \
-         any more: a login now needs a client certificate, as on the Kafka listeners. Set the key to \
+        "listener.name.{0}.ssl.client.auth is not set, so that HTTP listener would reject every \
+         login: a login now needs a client certificate, as on the Kafka listeners. Set the key to \
          requested, with TLS, or to none to accept a login alone"
     )]
     HttpClientAuth(String),
@@ -47,6 +59,7 @@ pub enum MissingSetting {
 
 pub(super) fn check(config: &NodeConfig, image: &MetadataImage) -> Result<(), MissingSetting> {
     check_authorizer(config, image)?;
+    check_allow_if_no_acl(config, image)?;
     check_listeners(config, image)?;
     check_http_logins(config, image)
 }
@@ -56,8 +69,21 @@ pub(super) fn check_authorizer(
     config: &NodeConfig,
     image: &MetadataImage,
 ) -> Result<(), MissingSetting> {
-    match image.broker_with_authorizer() {
-        Some(node) if config.omits_authorizer() => Err(MissingSetting::Authorizer(node)),
+    if !config.omits_authorizer() {
+        return Ok(());
+    }
+    let [own, common] = overrides(config, image);
+    let set = ListenerSet::resolve(config.layers(&own, &common)).unwrap_or_default();
+    let is_secured = set.listeners.iter().any(|one| one.protocol != SecurityProtocol::Plaintext);
+    image.security_evidence(is_secured).map_or(Ok(()), |it| Err(MissingSetting::Authorizer(it)))
+}
+
+fn check_allow_if_no_acl(config: &NodeConfig, image: &MetadataImage) -> Result<(), MissingSetting> {
+    let denies_by_default = config.allows_if_no_acl().is_none()
+        && config.authorizer().is_some()
+        && !config.is_controller_only();
+    match image.lenient_broker(config.node_id) {
+        Some(node) if denies_by_default => Err(MissingSetting::AllowIfNoAcl(node)),
         _ => Ok(()),
     }
 }
@@ -75,9 +101,9 @@ fn check_listeners(config: &NodeConfig, image: &MetadataImage) -> Result<(), Mis
 fn check_http_logins(config: &NodeConfig, image: &MetadataImage) -> Result<(), MissingSetting> {
     let mut previous = image.broker(config.node_id).into_iter().flat_map(|own| &own.features);
     let is_upgrade = previous
-        .any(|one| one.name == METADATA_VERSION && one.max_supported_version < LOGIN_FACTORS_LEVEL);
-    let [own, common] = [ConfigResource::broker(config.node_id), ConfigResource::all_brokers()]
-        .map(|resource| image.config_map(&resource));
+        .any(|one| one.name == METADATA_VERSION && one.max_supported_version < LOGIN_FACTORS_LEVEL)
+        || image.has_lost_brokers() && image.metadata_version() < LOGIN_FACTORS_LEVEL;
+    let [own, common] = overrides(config, image);
     let factors = config.layers(&own, &common).login_factors();
     let has_passwords = image.scram_users().next().is_some()
         || config.listeners.iter().any(|one| one.protocol == SecurityProtocol::SaslSsl);
@@ -94,12 +120,18 @@ fn check_http_logins(config: &NodeConfig, image: &MetadataImage) -> Result<(), M
     }
 }
 
+/// The dynamic configs of this node, and those of all brokers.
+fn overrides(config: &NodeConfig, image: &MetadataImage) -> [BTreeMap<String, String>; 2] {
+    [ConfigResource::broker(config.node_id), ConfigResource::all_brokers()]
+        .map(|resource| image.config_map(&resource))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::control::metadata::{
         Batch,
-        records::{BrokerEndpoint, RegisterBrokerRecord},
+        records::{BootstrapSuperuserRecord, BrokerEndpoint, RegisterBrokerRecord},
     };
 
     fn config(lines: &str) -> NodeConfig {
@@ -117,6 +149,16 @@ mod tests {
         let end_points = vec![endpoint(CLUSTER_LISTENER, "node1"), endpoint("PLAINTEXT", host)];
         let record = RegisterBrokerRecord { broker_id: 1, end_points, ..Default::default() };
         MetadataImage::default().apply(1, &Batch::new(vec![record.into()])).0
+    }
+
+    #[test]
+    fn a_restore_of_the_last_releases_backup_is_an_upgrade() {
+        let user = BootstrapSuperuserRecord { name: "admin".to_owned() };
+        let restored = MetadataImage::default().apply(1, &Batch::new(vec![user.into()])).0;
+        let lines = "listeners = 'SASL_SSL://h:1'\nauthorizer.class.name = 'none'\n\
+                     listener.name.sasl_ssl.ssl.client.auth = 'required'";
+        let error = check(&config(lines), &restored).unwrap_err();
+        assert!(matches!(error, MissingSetting::HttpClientAuth(_)), "{error}");
     }
 
     #[test]

@@ -146,7 +146,7 @@ pub(super) fn check_config(config: &NodeConfig, has_credentials: bool) -> io::Re
     Err(io::Error::new(io::ErrorKind::InvalidInput, reasons.join("\n")))
 }
 
-/// A node uploads passwords that nobody chose to send: those in the metadata and in compacted topics.
+/// A node uploads the passwords in the metadata and in compacted topics without an operator's request.
 /// A restore uploads none, and must read the stores that earlier releases wrote without a key.
 fn encryption_key_problem(config: &NodeConfig) -> Option<String> {
     let has_store = !matches!(super::remote::store(config), Ok(None));

@@ -5,7 +5,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ottla_core::base::{Clock as _, NodeId, SystemClock};
+use ottla_core::{
+    base::{Clock as _, NodeId, SystemClock},
+    config::NO_AUTHORIZER,
+};
 
 use crate::peers::cert::{self, CertError};
 
@@ -60,7 +63,7 @@ impl DevNode {
             ("log.dirs", file(&self.directory.join(format!("node-{id}")))),
             ("listeners", format!("PLAINTEXT://{}", listener(self.kafka_port, self.number))),
             // The same directory may have served `ottla dev --secure`.
-            ("authorizer.class.name", String::new()),
+            ("authorizer.class.name", NO_AUTHORIZER.to_owned()),
             ("ottla.cluster.listener", listener(self.cluster_port, self.number)),
             ("ottla.cluster.tls.ca", file(&tls.ca)),
             ("ottla.cluster.tls.cert", file(&tls.certificate)),

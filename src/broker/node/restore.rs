@@ -21,7 +21,9 @@ use rand::{
 };
 
 use super::{
-    ProcessError, credentials,
+    ProcessError,
+    admission::{self, MissingSetting},
+    credentials,
     directories::{
         foreign,
         locked::{Identified, Locked, QUORUM_DIRECTORY, STAGING_DIRECTORY},
@@ -79,6 +81,9 @@ pub enum RestoreError {
         directory.display()
     )]
     NotEmpty { directory: PathBuf, found: String },
+    /// The restored node would not start with its config file.
+    #[error("{0}. Nothing was changed")]
+    MissingSetting(#[from] MissingSetting),
     /// The seeds know a quorum leader.
     #[error(
         "the cluster is running, with node {0} as its quorum leader. Start this node to join it, or \
@@ -184,7 +189,11 @@ pub async fn restore_cluster(
     }
     let target = |claim: &Claim| target(&config, cluster_id, claim);
     let pass = if dry_run { Pass::DryRun } else { Pass::Check };
-    let trial = plan(bucket, &keys, backup, &target(&claim), pass).await.map_err(unusable)?;
+    let mut trial = plan(bucket, &keys, backup, &target(&claim), pass).await.map_err(unusable)?;
+    match admission::check(&config, &trial.image) {
+        Err(missing) if dry_run => trial.report.warnings.push(missing.to_string()),
+        checked => checked?,
+    }
     let intervals = super::remote::intervals(&config, &trial.image);
     let watch = Watch::new(bucket, trial.written_ms, intervals, SystemClock.wall_ms());
     let watch = watch.await.map_err(unusable)?;

@@ -303,7 +303,7 @@ impl Lifecycle {
         let mut features = registration.release.registered();
         features.extend(crate::control::metadata::services::service_features(self.config.node()));
         features.extend(crate::control::metadata::roles::roles_feature(self.config.node().roles()));
-        features.extend(crate::control::metadata::roles::security_features(self.config.node()));
+        features.extend(crate::control::metadata::security::security_features(self.config.node()));
         features.push(crate::control::metadata::deletion::deletion_feature(self.config.node()));
         if registration.has_exit_watch {
             let name = StrBytes::from_static_str(EXIT_WATCH_FEATURE);

@@ -20,7 +20,7 @@ use ottla_core::{
 pub(crate) use ottla_service::settings::{
     Listener, SettingsError, addresses, authenticates, host_name, https, listeners, read, secret,
 };
-use ottla_service::settings::{https_files, invalid, is_host};
+use ottla_service::settings::{check_not_emptied, https_files, invalid, is_host};
 
 pub use self::keys::help;
 use crate::{
@@ -58,7 +58,9 @@ impl Settings {
         let mut raw = read(file, &variables, key_of, overrides)?;
         let providers = Providers::new(&raw, variables)?;
         let tls_files = providers.tls_files(&raw);
+        let unresolved = raw.clone();
         providers.resolve_own(&mut raw)?;
+        check_not_emptied(&unresolved, &raw)?;
 
         let validation = keys::definition().validate(&raw);
         let messages = validation.errors.into_iter().map(|problem| problem.message).collect();

@@ -68,6 +68,7 @@ pub use node::{
 pub use sources::{Loaded, Origin, Rejected, SettingError, Sources, is_node_variable};
 pub use subsystems::audit_log::{AuditConfig, AuditDestination};
 pub use subsystems::authentication::{Superuser, SuperuserError, read_password};
+pub use subsystems::authorizer::{NO_AUTHORIZER, names_authorizer};
 pub use subsystems::balancer::BalancerConfig;
 pub use subsystems::budget::BudgetConfig;
 pub use subsystems::cluster_secret::{ClusterSecret, ClusterSecretError, ClusterSecrets};

@@ -8,6 +8,6 @@ pub struct LoginFactors {
     pub password_needs_certificate: bool,
     /// An OAuth token counts only with a client certificate.
     pub token_needs_certificate: bool,
-    /// A client certificate alone identifies nobody.
+    /// A client certificate alone is no login.
     pub certificate_needs_login: bool,
 }

@@ -67,9 +67,9 @@ impl Factors {
         let is_needed = known.wait_for(Option::is_some).await.is_ok_and(|it| *it == Some(true));
         if is_needed && !self.has_client_auth {
             return Err(Error::fatal(
-                "listeners.https.ssl.client.auth is not set, so nobody could log in: a login needs \
-                 a client certificate, as on the cluster's SASL listener. Set the key to requested, \
-                 with an HTTPS listener, or to none to accept a login alone",
+                "listeners.https.ssl.client.auth is not set, so every login would fail: a login \
+                 needs a client certificate, as on the cluster's SASL listener. Set the key to \
+                 requested, with an HTTPS listener, or to none to accept a login alone",
             ));
         }
         Ok(())

@@ -32,6 +32,9 @@ const SECRET_KEY_MIN_BYTES: usize = 32;
 const CERTIFICATE_KEYS: [&str; 4] =
     ["ssl.keystore.location", "ssl.keystore.key", "ssl.key.location", "ssl.key.pem"];
 
+/// As in Kafka, an empty value of this key turns off the check of a server's host name.
+const HOST_NAME_CHECK: &str = "ssl.endpoint.identification.algorithm";
+
 /// Why the worker's providers, or a reference in its own settings, cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ProviderError {
@@ -62,6 +65,11 @@ pub enum SettingsError {
     Keys { messages: Vec<String> },
     #[error("{key} {reason}")]
     Invalid { key: &'static str, reason: String },
+    #[error(
+        "{key} is made empty by a variable, a reference or --set, which would lift a protection; \
+         give it a value, such as none to turn a check off, or remove it"
+    )]
+    Emptied { key: String },
     #[error("cannot read {key}.file {path}: {cause}")]
     KeyFile { key: &'static str, path: String, cause: io::Error },
     #[error(transparent)]
@@ -92,12 +100,22 @@ pub fn read(
         }
         raw.extend(read.iter().map(|(key, value)| (key.to_owned(), value.to_owned())));
     }
-    raw.extend(variables.iter().filter_map(|(name, it)| Some((key_of(name)?, it.clone()))));
+    let mut replaced = raw.clone();
+    for (key, value) in variables.iter().filter_map(|(name, it)| Some((key_of(name)?, it))) {
+        if key.ends_with(HOST_NAME_CHECK) {
+            replaced.entry(key.clone()).or_insert_with(|| "https".to_owned());
+        }
+        if !value.trim().is_empty() {
+            replaced.insert(key.clone(), value.clone());
+        }
+        raw.insert(key, value.clone());
+    }
     for (entry, position) in overrides.iter().zip(1..) {
         let pair = entry.split_once('=').filter(|(key, _)| !key.trim().is_empty());
         let (key, value) = pair.ok_or(SettingsError::Override { position })?;
         raw.insert(key.trim().to_owned(), value.to_owned());
     }
+    check_not_emptied(&replaced, &raw)?;
     let settings: Properties = raw.iter().collect();
     let lookup = |name: &str| variables.get(name).cloned();
     let login = jaas_file::client_entry(&settings, lookup)
@@ -110,6 +128,21 @@ pub fn read(
     let store = jvm_stores::client_settings(&settings, lookup);
     raw.extend(store.iter().map(|(key, value)| (key.to_owned(), value.to_owned())));
     Ok(raw)
+}
+
+/// Fails if a security key has a value `before` and an empty one `after`. Compose and a shell give
+/// that for an unset variable, so it is no decision.
+pub fn check_not_emptied(before: &RawConfig, after: &RawConfig) -> Result<(), SettingsError> {
+    let is_security_key = |key: &str| {
+        key.split('.').any(|word| ["sasl", "secret", "security", "ssl"].contains(&word))
+            && !key.ends_with(".password")
+    };
+    let had_value = |key: &str| before.get(key).is_some_and(|value| !value.trim().is_empty());
+    let mut empty = after.iter().filter(|(_, value)| value.trim().is_empty());
+    match empty.find(|(key, _)| is_security_key(key) && had_value(key)) {
+        Some((key, _)) => Err(SettingsError::Emptied { key: key.clone() }),
+        None => Ok(()),
+    }
 }
 
 /// Whether a client authenticates to the cluster, with SASL or a client certificate.
@@ -132,6 +165,20 @@ pub fn https(config: &Config) -> Properties {
     let own = with_prefix(config.raw(), HTTPS_PREFIX);
     let all = if own.is_empty() { config.raw() } else { &own };
     all.iter().filter(|(key, _)| key.starts_with("ssl.")).collect()
+}
+
+/// The key store with which a service calls another: its keys with `prefix`, otherwise the one that
+/// it presents to the brokers, otherwise that of its HTTPS listeners.
+#[must_use]
+pub fn key_store(config: &Config, prefix: &str) -> RawConfig {
+    let mut stores = [prefix, "", HTTPS_PREFIX].map(|it| with_prefix(config.raw(), it)).into_iter();
+    let has_key = |store: &RawConfig| {
+        CERTIFICATE_KEYS.iter().any(|key| store.get(*key).is_some_and(|it| !it.is_empty()))
+    };
+    let mut store = stores.find(has_key).unwrap_or_default();
+    let families = ["ssl.keystore.", "ssl.key.", "ssl.certificate."];
+    store.retain(|key, _| families.iter().any(|family| key.starts_with(family)));
+    store
 }
 
 /// Those of a service's `files` that are behind the keys of [`https`].

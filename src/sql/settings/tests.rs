@@ -38,6 +38,23 @@ fn everything_has_a_default_and_later_sources_win() {
 }
 
 #[test]
+fn an_empty_variable_lifts_no_protection() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "listeners.https.ssl.client.auth=required\nksql.service.id=a").unwrap();
+    for (name, value, is_accepted) in [
+        ("LISTENERS_HTTPS_SSL_CLIENT_AUTH", "", false),
+        ("SSL_ENDPOINT_IDENTIFICATION_ALGORITHM", "", false),
+        ("SSL_ENDPOINT_IDENTIFICATION_ALGORITHM", "none", true),
+        ("SSL_CIPHER_SUITES", "", true),
+    ] {
+        let variables = [(format!("OTTLA_SQL_{name}"), value.to_owned())];
+        let error = Settings::load(Some(file.path()), &variables.into(), &[]).err();
+        let is_emptied = matches!(error, Some(SettingsError::Emptied { .. }));
+        assert_eq!((error.is_none(), !is_emptied), (is_accepted, is_accepted), "{name}: {error:?}");
+    }
+}
+
+#[test]
 fn invalid_settings_are_named_and_secrets_are_never_shown() {
     for (entries, expected) in [
         (&LOGIN[..], "ottla.sql.secret.key must be set on a secured cluster"),

@@ -1,6 +1,7 @@
 //! `ottla cluster restore` and `ottla topic restore`, with real processes and a directory store.
 
 mod copies;
+mod security;
 mod tails;
 
 use std::{collections::BTreeMap, fs, path::Path, process::Stdio, time::Duration};

@@ -5,7 +5,6 @@
   "log.dirs" "/var/lib/ottla/data"
   "listeners" (.Values.external.enabled | ternary "INTERNAL://:9092,EXTERNAL://:9094" "INTERNAL://:9092")
   "listener.security.protocol.map" (printf "INTERNAL:%s,EXTERNAL:%s" $protocol $protocol)
-  "authorizer.class.name" ""
   "ottla.cluster.listener" ":9192"
   "ottla.cluster.secret.file" "/etc/ottla/cluster/cluster.secret"
   "ottla.http.listener" ":9644"

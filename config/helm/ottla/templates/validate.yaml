@@ -45,6 +45,14 @@
 {{- if and (eq (toString $values.sasl.enabled) "auto") $properties (not (contains "INTERNAL:SASL_" $properties)) -}}
   {{- fail "this release has no SASL, which is now the default; set sasl.enabled=true to require logins, which locks out the current clients, or sasl.enabled=false to keep it as it is" -}}
 {{- end -}}
+{{- $classKey := "authorizer.class.name" -}}
+{{- if hasKey $values.extraConfig $classKey -}}
+  {{- if not (get $values.extraConfig $classKey | default "" | toString | trim) -}}
+    {{- fail (printf "%s is empty in extraConfig; remove it, or set it to none to run without ACLs" $classKey) -}}
+  {{- end -}}
+{{- else if and (contains "StandardAuthorizer" $properties) (not (and $values.sasl.enabled $values.sasl.authorizer)) -}}
+  {{- fail (printf "this release has an authorizer, which these values lack; to turn it off, set %s to none in extraConfig" $classKey) -}}
+{{- end -}}
 {{- if and $values.sasl.enabled (eq $values.tls.clientAuth "required") -}}
   {{- $wasRequired := contains "listener.name.internal.ssl.client.auth=required" $properties -}}
   {{- if and $wasRequired (not (contains $httpKey $properties)) (not (hasKey $values.extraConfig $httpKey)) -}}

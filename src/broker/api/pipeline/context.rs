@@ -45,7 +45,7 @@ use crate::{
             view::{DynamicConfig, Published, RecentlyFenced},
         },
         controller::{ControllerRequest, Request, Requester},
-        metadata::{MetadataImage, roles::Authorization},
+        metadata::{MetadataImage, security::Authorization},
         quorum,
     },
     coordinators::{coordinator::WriteThrottle, group::Groups},

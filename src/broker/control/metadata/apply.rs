@@ -71,9 +71,11 @@ impl MetadataDelta {
             Record::RegisterBroker(record) => self.register_broker(record),
             Record::UnregisterBroker(record) => {
                 let id = NodeId(record.broker_id);
+                let required = self.after.required_security();
                 let was = self.after.brokers.remove(&id);
                 assert!(was.is_some(), "broker {id} unregisters without being registered");
                 self.after.merge_deletion_settings();
+                self.after.keep_security(required);
                 self.brokers.insert(id);
             }
             Record::BrokerRegistrationChange(record) => self.change_broker(record),
@@ -120,6 +122,7 @@ impl MetadataDelta {
             Record::LinkAcl(record) => self.own_acl(record),
             Record::Owner(record) => self.set_owner(record.resource.clone(), Some(record.owner)),
             Record::Remote(record) => self.set_remote(record),
+            Record::Security(record) => self.after.set_former_security(*record),
             Record::NoOp(_) => {}
             Record::VoterExclusion(record) => {
                 let id = NodeId(record.node_id);
@@ -152,7 +155,8 @@ impl MetadataDelta {
         let broker = Broker::from_record(record);
         let id = broker.id;
         self.after.last_broker_epoch = self.after.last_broker_epoch.max(broker.epoch);
-        self.after.brokers.insert(id, Arc::new(broker));
+        let previous = self.after.brokers.insert(id, Arc::new(broker));
+        self.after.note_registered_security(id, previous.as_deref());
         self.after.merge_deletion_settings();
         self.brokers.insert(id);
     }

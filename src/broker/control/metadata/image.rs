@@ -352,6 +352,7 @@ pub struct MetadataImage {
     pub(super) last_broker_epoch: BrokerEpoch,
     /// Derived: the values that keep most among the registrations.
     pub(super) deletion: Arc<ottla_core::config::DeletionSettings>,
+    pub(super) security: super::security::Security,
     pub(super) topics: OrdMap<TopicId, Topic>,
     pub(super) topic_ids: OrdMap<Arc<str>, TopicId>,
     /// Derived: the partitions that each node holds a replica of.

@@ -44,6 +44,7 @@ mod requests;
 pub(crate) mod restore;
 pub(crate) mod roles;
 mod schema_ids;
+pub(crate) mod security;
 pub(crate) mod services;
 mod store;
 mod stored;

@@ -4,7 +4,7 @@
 //! has an owner for as long as it has configs.
 
 use imbl::OrdMap;
-use ottla_core::base::NodeId;
+use ottla_core::{base::NodeId, security::Principal};
 
 use super::{
     ConfigResource, ConfigResourceType, MetadataDelta, MetadataImage, Record, Write,
@@ -75,6 +75,12 @@ impl Owners {
 impl MetadataImage {
     pub(crate) fn owner(&self, resource: &ConfigResource) -> Option<Owner> {
         self.owners.by_resource.get(resource).copied()
+    }
+
+    /// Whether a client that had logged in owns a topic or the configs of a group.
+    pub(super) fn has_named_owner(&self) -> bool {
+        let unnamed = [Owner::UNKNOWN, Owner::named(Principal::anonymous().as_str())];
+        self.owners.by_resource.values().any(|owner| !unnamed.contains(owner))
     }
 
     /// [`Self::partition_bytes`] by owner.

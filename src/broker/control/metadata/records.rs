@@ -1,11 +1,8 @@
-//! The records of the metadata log, under Kafka's names, and the batch of them that is one Raft
-//! entry.
+//! The records of the metadata log, under Kafka's names, and the batch that is one Raft entry.
 //!
-//! Encoded as protobuf: fields may be added, never renumbered or reused. A reader skips fields it
-//! does not know, so whoever writes a field or record that changes the meaning of older ones must
-//! wait until [`crate::control::metadata::features`] says that every node knows it: a batch names
-//! the metadata version it was written under, and a node that does not support that version refuses
-//! the batch instead of folding half of it.
+//! Encoded as protobuf: fields may be added, never renumbered or reused. A reader skips unknown
+//! fields, so a field or record that changes the meaning of older ones needs a level in [`features`].
+//! A batch names its level, and a node that lacks that level rejects the whole batch.
 //!
 //! References: KIP-631 (the record set), KIP-966 (eligible leader replicas), KIP-858 (directories).
 
@@ -22,6 +19,7 @@ pub(crate) use super::links::records::{
 pub(crate) use super::owners::OwnerRecord;
 pub(crate) use super::quotas::ClientQuotaRecord;
 pub(crate) use super::remote::RemoteRecord;
+pub(crate) use super::security::SecurityRecord;
 use super::stored::{BatchMessage, RecordMessage};
 pub(crate) use super::superusers::BootstrapSuperuserRecord;
 pub(crate) use super::tokens::DelegationTokenRecord;
@@ -205,6 +203,9 @@ records! {
         /// A topic gets more replicas as brokers join, or no longer does.
         #[prost(message, tag = "26")]
         TopicGrowth(TopicGrowthRecord),
+        /// What the brokers that are no longer registered required of clients.
+        #[prost(message, tag = "27")]
+        Security(SecurityRecord),
         /// How often the Schema Registry's topic was deleted. Only in a store and in a backup.
         #[prost(message, tag = "28")]
         SchemasDeletions(SchemasDeletionsRecord),

@@ -14,7 +14,7 @@ use ottla_core::{
     service::ServiceName,
 };
 
-use super::{CLUSTER_LISTENER, MetadataImage};
+use super::MetadataImage;
 
 /// `None` for a service that reserves nothing.
 const fn feature_name(service: ServiceName) -> Option<&'static str> {
@@ -41,13 +41,6 @@ impl MetadataImage {
             let mut features = self.brokers().flat_map(|broker| &broker.features);
             resource.kind != ResourceType::Topic || features.any(|feature| feature.name == name)
         })
-    }
-
-    /// Whether any broker requires its clients to use TLS or SASL on some listener.
-    pub(crate) fn has_secured_listener(&self) -> bool {
-        let mut endpoints = self.brokers().flat_map(|broker| &broker.endpoints);
-        // Kafka's code for PLAINTEXT is 0.
-        endpoints.any(|one| one.name != CLUSTER_LISTENER && one.security_protocol != 0)
     }
 
     /// Decides whether the caller of `access` may perform `operation` on `resource`.

@@ -70,6 +70,8 @@ pub(super) const REMOTE: u8 = 23;
 /// The value is a big-endian leader epoch instead of a record.
 pub(super) const FIRST_EPOCH: u8 = 24;
 pub(super) const TOPIC_GROWTH: u8 = 25;
+/// It must follow [`BROKER`], because a registration clears it.
+pub(super) const SECURITY: u8 = 26;
 pub(super) const SCHEMAS_DELETIONS: u8 = 27;
 
 fn feature_key(name: &str) -> Vec<u8> {
@@ -203,6 +205,7 @@ impl MetadataImage {
             .chain(self.owners.resources().map(|resource| self.write_owner(resource)))
             .chain(self.remote_writes())
             .chain(self.first_epochs.keys().map(|key| self.write_first_epoch(*key)))
+            .chain([self.write_security()])
             .filter(|(_, value)| value.is_some())
     }
 
@@ -323,6 +326,9 @@ impl MetadataDelta {
         }
         if before.schemas_deletions != after.schemas_deletions {
             writes.push(after.write_schemas_deletions());
+        }
+        if before.former_security() != after.former_security() {
+            writes.push(after.write_security());
         }
         writes.extend(self.features.iter().map(|name| after.write_feature(name)));
         writes.extend(self.brokers.iter().map(|id| after.write_broker(*id)));

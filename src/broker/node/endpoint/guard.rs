@@ -40,7 +40,7 @@ use crate::{
         audit::{self, Kind},
         auth::AuthError,
     },
-    control::metadata::{ConfigResource, MetadataImage, roles::Authorization},
+    control::metadata::{ConfigResource, MetadataImage, security::Authorization},
     node::admission,
     observability::http::Right,
 };

@@ -1,7 +1,7 @@
 //! Chooses the metadata that a backup holds.
 //!
 //! It leaves out what a restore has no use for: brokers, leaders, ISRs, reassignments and the
-//! heartbeat's token.
+//! heartbeat's token. One record keeps what the brokers require of clients.
 
 use ottla_core::base::LeaderEpoch;
 
@@ -15,7 +15,10 @@ use crate::control::metadata::{
 pub(super) fn select(image: &MetadataImage) -> Batch {
     let (mut records, token) = (image.records(), heartbeat_record(image.heartbeat_token()));
     records.retain_mut(|record| match record {
-        Record::RegisterBroker(_) | Record::Request(_) | Record::VoterExclusion(_) => false,
+        Record::RegisterBroker(_)
+        | Record::Security(_)
+        | Record::Request(_)
+        | Record::VoterExclusion(_) => false,
         Record::Partition(partition) => {
             partition.replicas.retain(|node| !partition.removing_replicas.contains(node));
             let (at, leader_epoch) = (partition.partition(), partition.leader_epoch);
@@ -29,6 +32,7 @@ pub(super) fn select(image: &MetadataImage) -> Batch {
         }
         other => *other != token,
     });
+    records.extend(image.security_record().map(Record::from));
     Batch { metadata_version: image.metadata_version(), records }
 }
 

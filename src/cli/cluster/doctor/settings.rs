@@ -128,7 +128,7 @@ fn exposure(object: &str, settings: &Settings, out: &mut Diagnosis) {
     if exposed.is_empty() && http.is_none() {
         return;
     }
-    if settings.get(AUTHORIZER).is_none_or(|class| class.trim().is_empty()) {
+    if settings.get(AUTHORIZER).is_none_or(|class| !ottla_core::config::names_authorizer(class)) {
         out.report(
             Fault::AccessUnrestricted,
             object,

@@ -296,7 +296,11 @@ impl Failure {
             | Self::Admin(AdminError::File { .. })
             | Self::Client(ClientError::Address(_))
             | Self::Node(ProcessError::Config(_))
-            | Self::Restore(RestoreError::NoUrl | RestoreError::Process(ProcessError::Config(_)))
+            | Self::Restore(
+                RestoreError::NoUrl
+                | RestoreError::MissingSetting(_)
+                | RestoreError::Process(ProcessError::Config(_)),
+            )
             | Self::Recover(RecoverError::Process(ProcessError::Config(_))) => 2,
             // The configuration is well-formed, but the node must not start with it.
             Self::Node(ProcessError::System { source, .. })

@@ -217,7 +217,7 @@ fn review_node(name: &str, node: i32, configs: Option<&[ConfigEntry]>) -> Option
         entry.and_then(|entry| entry.value.as_deref()).unwrap_or_default().trim()
     };
     let principal = Principal::user(name);
-    let text = if value("authorizer.class.name").is_empty() {
+    let text = if !ottla_core::config::names_authorizer(value("authorizer.class.name")) {
         format!(
             "node {node} has no authorizer, so it enforces no ACL; set super.users and \
              authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer, and \

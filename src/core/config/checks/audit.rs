@@ -103,7 +103,7 @@ pub(in crate::config) fn is_unused_in_file(layers: BrokerLayers<'_>, name: &str)
         _ if crate::config::sources::KEYS.contains(&name) => true,
         "broker.id" => layers.find("node.id").value != layers.find(name).value,
         authorizer::SUPER_USERS | authorizer::ALLOW_IF_NO_ACL => {
-            layers.file.value(authorizer::CLASS).is_none_or(|class| class.trim().is_empty())
+            !layers.file.value(authorizer::CLASS).is_some_and(authorizer::names_authorizer)
         }
         "ottla.registry.listener"
         | "ottla.registry.tls.enable"

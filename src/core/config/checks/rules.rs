@@ -74,7 +74,7 @@ pub enum Violation {
     /// `authorizer.class.name` names a class other than Kafka's standard authorizer.
     #[error("authorizer.class.name: Ottla cannot load Java classes. Use {STANDARD_AUTHORIZER}")]
     UnknownAuthorizer,
-    /// A key restricts clients, but `authorizer.class.name` is unset.
+    /// A key restricts clients, but `authorizer.class.name` is unset or empty.
     #[error(
         "{key}: has no effect without an authorizer, so every client could do everything. Set \
          authorizer.class.name to {STANDARD_AUTHORIZER}, or remove this key"

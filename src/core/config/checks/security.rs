@@ -9,7 +9,7 @@ use crate::config::{
     keys::{definition, unprefixed},
     subsystems::{
         audit_log, authentication,
-        authorizer::{self, STANDARD_AUTHORIZER},
+        authorizer::{self, STANDARD_AUTHORIZER, names_authorizer},
     },
 };
 
@@ -85,7 +85,7 @@ pub(in crate::config) fn check_setting(name: &str, text: &str) -> Result<(), Vio
         authentication::SCRAM_USERS if authentication::parse_users(text).is_none() => {
             return Err(Violation::ScramUsers);
         }
-        authorizer::CLASS if !["", STANDARD_AUTHORIZER].contains(&text.trim()) => {
+        authorizer::CLASS if names_authorizer(text) && text.trim() != STANDARD_AUTHORIZER => {
             return Err(Violation::UnknownAuthorizer);
         }
         authorizer::SUPER_USERS => authorizer::check_super_users(text)

@@ -7,10 +7,11 @@ use crate::config::validator::at_least;
 definitions! {
     SECURITY:
     internal "allow.everyone.if.no.acl.found": Boolean = Some("false"), Any, Low, ReadOnly,
-        "Let the authorizer allow access to resources that have no ACLs";
+        "Let the authorizer allow access to resources that have no ACLs, if every broker with an \
+         authorizer does";
     "authorizer.class.name": String = Some(""), Any, Low, ReadOnly,
-        "Authorizer class; empty allows all operations, and must be stated if any broker has an \
-         authorizer";
+        "Authorizer class, or none to allow all operations; empty allows them too, but stops the \
+         start in a secured cluster";
     "connection.failed.authentication.delay.ms": Int = Some("100"), at_least(0), Low, ReadOnly,
         "Time a connection stays open after it failed to authenticate";
     "connections.max.reauth.ms": Long = Some("0"), Any, Medium, ReadOnly,

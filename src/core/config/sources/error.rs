@@ -97,6 +97,11 @@ pub(super) enum Reason {
          KAFKA_CFG_* variables and Bitnami's own instead"
     )]
     Stray,
+    #[error(
+        "is empty, which would lift the restriction of {0}; give it a value, or remove one of the \
+         two"
+    )]
+    EmptyReplaces(Origin),
     #[error("is empty, so Kafka would reject every certificate; set it to DEFAULT or list rules")]
     NoRules,
     #[error(r"has an invalid \uXXXX escape; write a literal backslash as \\")]

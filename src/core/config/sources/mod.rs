@@ -10,6 +10,7 @@
 
 mod bitnami;
 mod differences;
+mod empty;
 mod error;
 mod file;
 mod jaas;
@@ -225,6 +226,7 @@ impl Sources {
             draft.add(name, Some(text.clone()), Origin::Override);
         }
         secrets::resolve(&mut draft, &self.variables);
+        empty::check(&mut draft);
         draft.validate();
         variables::default_listeners(&mut draft);
         leftovers::report(&mut draft);
@@ -258,6 +260,14 @@ struct Entry {
     /// Whether `text` is the path of a file that holds the value.
     is_path: bool,
     origin: Origin,
+    /// The source of the last non-empty value that this one replaces.
+    replaces: Option<Origin>,
+}
+
+impl Entry {
+    fn is_empty(&self) -> bool {
+        self.text.as_ref().is_some_and(|text| text.trim().is_empty())
+    }
 }
 
 /// A configuration that is being loaded.
@@ -309,6 +319,10 @@ impl Draft {
         };
         let slot = key.to_lowercase();
         let rival = self.entries.get(&slot);
+        let replaces = rival.and_then(|rival| match rival.is_empty() {
+            true => rival.replaces.clone(),
+            false => Some(rival.origin.clone()),
+        });
         let rival = rival.filter(|rival| rival.origin.precedence() == origin.precedence());
         match rival.map(|rival| (rival.is_path, rival.origin.clone())) {
             Some((was_path, _)) if was_path != is_path => {
@@ -318,7 +332,7 @@ impl Draft {
             Some((_, Origin::Override)) | None => {}
             Some((_, first)) => self.warn(&origin, format!("{key} replaces the value of {first}")),
         }
-        self.entries.insert(slot, Entry { key: key.to_owned(), text, is_path, origin });
+        self.entries.insert(slot, Entry { key: key.to_owned(), text, is_path, origin, replaces });
     }
 
     fn add_unknown(&mut self, name: &str, origin: &Origin) {

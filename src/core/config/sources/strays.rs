@@ -9,7 +9,7 @@ use super::{
     protection::{self, CLIENT_AUTH},
     variables::{BITNAMI, KAFKA, Variables},
 };
-use crate::config::keys::unprefixed;
+use crate::config::{keys::unprefixed, names_authorizer};
 
 /// The security keys that the image also reads from `KAFKA_X`.
 const ALIASED: [&str; 4] = [
@@ -74,7 +74,7 @@ fn is_harmless(draft: &Draft, variables: &Variables, key: &str) -> bool {
         }
         CLIENT_AUTH => value == "required" || own_client_auth(variables, key) == Some(value),
         "allow.everyone.if.no.acl.found" => protection::is_off(value),
-        "authorizer.class.name" => !value.is_empty(),
+        "authorizer.class.name" => names_authorizer(value),
         // With SCRAM, the inter-broker user gets a credential.
         "sasl.mechanism.inter.broker.protocol" => !value.to_uppercase().contains("SCRAM"),
         _ => false,

@@ -9,8 +9,10 @@ use super::{
 };
 use crate::{
     config::{
-        HttpListener, Listener, Scope, jaas_file::KEY as JAAS, nearest,
-        subsystems::authorizer::CLASS as AUTHORIZER,
+        HttpListener, Listener, Scope,
+        jaas_file::KEY as JAAS,
+        nearest,
+        subsystems::authorizer::{CLASS as AUTHORIZER, names_authorizer},
     },
     security::Mechanism,
 };
@@ -116,7 +118,8 @@ impl Request<'_> {
             return false;
         }
         if self.names("acl acls authorization authorizer") {
-            return self.is_on() && self.draft.get(AUTHORIZER).is_some_and(|it| !it.0.is_empty());
+            return self.is_on()
+                && self.draft.get(AUTHORIZER).is_some_and(|it| names_authorizer(it.0));
         }
         if self.is_on() && !self.has_only_known_words() {
             return false;

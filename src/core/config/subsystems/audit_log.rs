@@ -54,7 +54,7 @@ impl AuditConfig {
     #[must_use]
     pub fn is_on_by_default(layers: BrokerLayers<'_>) -> bool {
         let class = layers.file.value(super::authorizer::CLASS);
-        class.is_some_and(|class| !class.trim().is_empty())
+        class.is_some_and(super::authorizer::names_authorizer)
             || ListenerSet::resolve(layers).is_ok_and(|set| {
                 set.listeners.iter().any(|one| one.protocol != SecurityProtocol::Plaintext)
             })

@@ -77,7 +77,7 @@ fn a_key_that_is_ignored_because_of_its_value_or_its_neighbours_is_reported() {
         ("ottla.registry.listener", "'127.0.0.1:1'"),
         ("broker.id", "2"),
         ("log.dir", "'/a'\nlog.dirs = '/b'"),
-        ("super.users", "'User:admin;User:ops'\nauthorizer.class.name = ''"),
+        ("super.users", "'User:admin;User:ops'\nauthorizer.class.name = 'none'"),
         ("ssl.keystore.location", "'/a'"),
         ("listener.name.plaintext.ssl.keystore.location", "'/a'"),
         ("ssl.client.auth", "'required'\nlisteners = 'SASL_SSL://h:1'"),
@@ -126,7 +126,8 @@ fn a_restriction_without_an_authorizer_stops_the_start() {
     for setting in [("super.users", "User:admin"), (everyone, "false")] {
         let errors = startup_errors(&[setting]);
         assert!(errors.len() == 1 && errors[0].starts_with(setting.0), "{errors:?}");
-        assert_eq!(startup_errors(&[setting, ("authorizer.class.name", "")]), [""; 0]);
+        assert_eq!(startup_errors(&[setting, ("authorizer.class.name", " ")]), errors);
+        assert_eq!(startup_errors(&[setting, ("authorizer.class.name", "none")]), [""; 0]);
     }
     assert_eq!(startup_errors(&[("super.users", ""), (everyone, "true")]), [""; 0]);
 }

@@ -40,6 +40,12 @@ impl Authorizer {
         })
     }
 
+    /// The same, as with `allow.everyone.if.no.acl.found=false`.
+    #[must_use]
+    pub fn denying_if_no_acl(self) -> Self {
+        Self { allow_if_no_acl: false, ..self }
+    }
+
     /// Adds principals that may do everything.
     #[must_use]
     pub fn with_super_users(mut self, principals: impl IntoIterator<Item = Principal>) -> Self {

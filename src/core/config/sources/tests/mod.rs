@@ -1,6 +1,7 @@
 //! Precedence, variables, secrets and memory bounds.
 
 mod differences;
+mod empty;
 mod images;
 mod jaas;
 mod kraft;
