@@ -12,15 +12,20 @@ pub(crate) type TlsError = Box<dyn Error + Send + Sync>;
 
 /// TLS settings that trust the CAs in a PEM file, or the system's. It reads files, so it blocks.
 pub(crate) fn trust(ca_file: Option<String>) -> Result<ClientConfig, TlsError> {
-    let mut properties = Properties::default();
+    trust_with_key_store(ca_file, Properties::default(), &tls::FileValues::default())
+}
+
+/// The same, with the certificate of a key store for the servers that would accept it.
+pub(crate) fn trust_with_key_store(
+    ca_file: Option<String>,
+    mut properties: Properties,
+    files: &tls::FileValues,
+) -> Result<ClientConfig, TlsError> {
     if let Some(path) = ca_file {
         properties.insert("ssl.truststore.type", "PEM");
         properties.insert("ssl.truststore.location", path);
     }
-    Ok(Arc::unwrap_or_clone(tls::reloading_client_config(
-        &properties,
-        &tls::FileValues::default(),
-    )?))
+    Ok(tls::with_optional_certificate(&*tls::reloading_client_config(&properties, files)?))
 }
 
 /// TLS settings for a client that uses only plain HTTP, and so needs no CAs on the machine.

@@ -1,7 +1,8 @@
 //! The client of the REST APIs of Connect workers and SQL servers.
 //!
 //! Invariants:
-//! - Requests go only to the configured URLs, and carry only the caller's own credentials.
+//! - Requests go only to the configured URLs, and carry only the caller's own login, as
+//!   [`ForwardedLogin`] describes.
 //! - On a secured cluster, nothing is sent over plain HTTP except to a loopback address.
 //! - A change goes to the next server only if it cannot have reached the previous one.
 
@@ -9,10 +10,11 @@ use std::time::Duration;
 
 use axum::{
     extract::FromRequestParts,
-    http::{HeaderValue, Method, StatusCode, header, request::Parts},
+    http::{Method, StatusCode, header, request::Parts},
 };
-use ottla_client::http::read_body;
+use ottla_client::{AuthenticationError, http::read_body};
 use ottla_core::{base::Blocking, http::Policy, service::UpstreamSettings};
+use ottla_service::ForwardedLogin;
 use reqwest::{Client, RequestBuilder, Response, Url};
 use serde::Deserialize;
 use serde_json::Value;
@@ -34,6 +36,7 @@ pub(crate) const RESPONSE_BYTES: usize = 8 << 20;
 const REQUESTS: usize = 16;
 /// The longest error message of a server that is returned.
 const MESSAGE_CHARS: usize = 4_000;
+const KEY_STORE: &str = "ottla.console.client.keystore.file";
 
 /// The names of a service in errors.
 #[derive(Debug, Clone, Copy)]
@@ -49,11 +52,20 @@ pub(crate) const SQL: Kind = Kind { name: "SQL server", prefix: "ottla.console.s
 
 /// On whose behalf a request is sent.
 #[derive(Debug)]
-pub(crate) enum Sender {
-    /// The cluster needs no login.
-    Anonymous,
-    /// With the user's `Authorization` header, unless a client certificate identified the user.
-    User(Option<HeaderValue>),
+pub(crate) struct Sender {
+    /// False if the cluster needs no login, and the caller has not logged in.
+    is_user: bool,
+    login: ForwardedLogin,
+}
+
+impl Sender {
+    /// What to do if a server lacks the client certificate that it requires.
+    fn certificate_step(&self) -> String {
+        match self.login.has_certificate {
+            true => format!("set {KEY_STORE} to a client certificate that it trusts"),
+            false => "use the console with your own client certificate".to_owned(),
+        }
+    }
 }
 
 impl FromRequestParts<Slot> for Sender {
@@ -61,10 +73,12 @@ impl FromRequestParts<Slot> for Sender {
 
     async fn from_request_parts(head: &mut Parts, slot: &Slot) -> Result<Self, ApiError> {
         let visit = Visit::from_request_parts(head, slot).await?;
-        Ok(match (visit.shared.host.policy()?, visit.authorization()) {
-            (Policy::Open, _) | (Policy::Authorized, None) => Self::Anonymous,
-            (_, authorization) => Self::User(authorization),
-        })
+        let (is_user, authorization) = match (visit.shared.host.policy()?, visit.authorization()) {
+            (Policy::Open, _) | (Policy::Authorized, None) => (false, None),
+            (_, authorization) => (true, authorization),
+        };
+        let login = ForwardedLogin { authorization, has_certificate: visit.has_certificate() };
+        Ok(Self { is_user, login })
     }
 }
 
@@ -91,6 +105,8 @@ pub(crate) struct Upstream {
     kind: Kind,
     settings: UpstreamSettings,
     client: OnceCell<Client>,
+    /// Only for senders with a certificate.
+    client_with_certificate: OnceCell<Client>,
     requests: Semaphore,
 }
 
@@ -103,7 +119,8 @@ enum Failure {
 
 impl Upstream {
     pub(crate) fn new(kind: Kind, settings: UpstreamSettings) -> Self {
-        Self { kind, settings, client: OnceCell::new(), requests: Semaphore::new(REQUESTS) }
+        let (client, client_with_certificate) = Default::default();
+        Self { kind, settings, client, client_with_certificate, requests: Semaphore::new(REQUESTS) }
     }
 
     pub(crate) const fn is_configured(&self) -> bool {
@@ -117,7 +134,7 @@ impl Upstream {
         sender: &Sender,
         request: Request<'_>,
     ) -> Result<Vec<u8>, ApiError> {
-        let client = self.client(blocking).await?;
+        let client = self.client(blocking, sender).await?;
         // The semaphore is never closed.
         let _permit = self.requests.acquire().await;
         self.first(|url| self.kind.attempt(client, url, sender, &request)).await
@@ -131,7 +148,7 @@ impl Upstream {
         sender: &Sender,
         request: Request<'_>,
     ) -> Result<Response, ApiError> {
-        let client = self.client(blocking).await?;
+        let client = self.client(blocking, sender).await?;
         self.first(|url| self.kind.open(client, url, sender, &request)).await
     }
 
@@ -153,23 +170,35 @@ impl Upstream {
         )))
     }
 
-    async fn client(&self, blocking: &Blocking) -> Result<&Client, ApiError> {
+    async fn client(&self, blocking: &Blocking, sender: &Sender) -> Result<&Client, ApiError> {
         let Kind { name, prefix } = self.kind;
         if !self.is_configured() {
             return Err(ApiError::conflict(format!("this node knows no {name}: set {prefix}urls")));
         }
-        self.client.get_or_try_init(|| self.create_client(blocking)).await.map_err(|error| {
+        let has_certificate = sender.login.has_certificate;
+        let cell = if has_certificate { &self.client_with_certificate } else { &self.client };
+        let client = cell.get_or_try_init(|| self.create_client(blocking, has_certificate)).await;
+        client.map_err(|error| {
             bad_gateway(format!(
-                "cannot set up TLS for the {name}s: {error}; check {prefix}ca.file"
+                "cannot set up TLS for the {name}s: {error}; check {prefix}ca.file and {KEY_STORE}"
             ))
         })
     }
 
-    async fn create_client(&self, blocking: &Blocking) -> Result<Client, TlsError> {
+    async fn create_client(
+        &self,
+        blocking: &Blocking,
+        has_certificate: bool,
+    ) -> Result<Client, TlsError> {
         let is_https = |url: &String| Url::parse(url).is_ok_and(|url| url.scheme() == "https");
         let tls = if self.settings.urls.iter().any(is_https) {
-            let ca_file = self.settings.ca_file.clone();
-            blocking.run(move || outbound::trust(ca_file)).await??
+            let UpstreamSettings { ca_file, key_store, key_store_files, .. } =
+                self.settings.clone();
+            let load = move || match has_certificate {
+                true => outbound::trust_with_key_store(ca_file, key_store, &key_store_files),
+                false => outbound::trust(ca_file),
+            };
+            blocking.run(load).await??
         } else {
             outbound::trust_nothing()?
         };
@@ -191,7 +220,7 @@ impl Kind {
     ) -> Result<Vec<u8>, Failure> {
         let timeout = if request.is_read { READ_TIMEOUT } else { CHANGE_TIMEOUT };
         let sent = build(client, server, sender, request)?.timeout(timeout).send().await;
-        let response = sent.map_err(|error| self.failed(server, request, &error))?;
+        let response = sent.map_err(|error| self.failed(server, sender, request, &error))?;
         self.read(response, server, sender, request).await
     }
 
@@ -203,7 +232,7 @@ impl Kind {
         request: &Request<'_>,
     ) -> Result<Response, Failure> {
         let sent = build(client, server, sender, request)?.send().await;
-        let response = sent.map_err(|error| self.failed(server, request, &error))?;
+        let response = sent.map_err(|error| self.failed(server, sender, request, &error))?;
         let status = response.status();
         if status.is_success() || matches!(status.as_u16(), 400 | 403) {
             return Ok(response);
@@ -220,14 +249,15 @@ impl Kind {
         request: &Request<'_>,
     ) -> Result<Vec<u8>, Failure> {
         let body = read_body(&mut response, RESPONSE_BYTES).await;
-        let body =
-            body.map_err(|error| self.failed(server, request, &error))?.ok_or_else(|| {
+        let body = body.map_err(|error| self.failed(server, sender, request, &error))?.ok_or_else(
+            || {
                 Failure::Final(bad_gateway(format!(
                     "the response of the {} {server} exceeds {} MiB: use its REST API directly",
                     self.name,
                     RESPONSE_BYTES >> 20
                 )))
-            })?;
+            },
+        )?;
         match response.status() {
             status if status.is_success() => Ok(body),
             status @ StatusCode::SERVICE_UNAVAILABLE if request.is_read => {
@@ -237,7 +267,20 @@ impl Kind {
         }
     }
 
-    fn failed(self, server: &str, request: &Request<'_>, error: &reqwest::Error) -> Failure {
+    fn failed(
+        self,
+        server: &str,
+        sender: &Sender,
+        request: &Request<'_>,
+        error: &reqwest::Error,
+    ) -> Failure {
+        // With TLS 1.3 this follows the handshake, but the server has read no request.
+        if let Some(AuthenticationError::ClientCertificate(_)) =
+            AuthenticationError::from_tls(error)
+        {
+            let step = sender.certificate_step();
+            return Failure::Skipped(format!("it requires a client certificate, so {step}"));
+        }
         if request.is_read || error.is_connect() {
             return Failure::Skipped(root_cause(error));
         }
@@ -253,10 +296,14 @@ impl Kind {
         let name = self.name;
         // The console's own 401 means that the session has ended.
         if status == StatusCode::UNAUTHORIZED {
-            let step = match sender {
-                Sender::User(Some(_)) => "check that it authenticates users against this cluster",
-                Sender::User(None) => "log in with a password or a token instead of a certificate",
-                Sender::Anonymous => {
+            let step = match (&sender.login.authorization, sender.is_user) {
+                (Some(_), _) => &format!(
+                    "check that it authenticates users against this cluster, and if it requires a \
+                     client certificate, {}",
+                    sender.certificate_step()
+                ),
+                (None, true) => "log in with a password or a token instead of a certificate",
+                (None, false) => {
                     "this console has no login to forward, so use the REST API directly"
                 }
             };
@@ -281,14 +328,14 @@ fn build(
 ) -> Result<RequestBuilder, Failure> {
     let url = Url::parse(&format!("{server}{}", request.path));
     let url = url.map_err(|error| Failure::Skipped(error.to_string()))?;
-    if matches!(sender, Sender::User(_)) && !is_private(&url) {
+    if sender.is_user && !is_private(&url) {
         let cause = "a secured cluster needs an https URL, because requests carry passwords";
         return Err(Failure::Skipped(cause.to_owned()));
     }
     let mut builder = (client.request(request.method.clone(), url))
         .header(header::ACCEPT, request.accept)
         .header(header::CONTENT_TYPE, "application/json");
-    if let Sender::User(Some(authorization)) = sender {
+    if let Some(authorization) = sender.login.header() {
         builder = builder.header(header::AUTHORIZATION, authorization);
     }
     if let Some(body) = request.body {
@@ -368,14 +415,19 @@ mod tests {
     }
 
     fn user() -> Sender {
-        Sender::User(Some(HeaderValue::from_static("Bearer token")))
+        let authorization = Some(header::HeaderValue::from_static("Bearer token"));
+        Sender { is_user: true, login: ForwardedLogin { authorization, has_certificate: false } }
+    }
+
+    fn anonymous() -> Sender {
+        Sender { is_user: false, login: ForwardedLogin::default() }
     }
 
     #[tokio::test]
     async fn a_name_stays_one_segment_and_the_callers_credentials_are_forwarded() {
         let worker = mock("200 OK", "{}").await;
         assert_eq!(send(&[&worker.url], user(), Method::GET).await.unwrap(), b"{}");
-        send(&[&worker.url], Sender::Anonymous, Method::GET).await.unwrap();
+        send(&[&worker.url], anonymous(), Method::GET).await.unwrap();
         let heads = worker.heads.lock();
         assert!(heads[0].starts_with("GET /connectors/..%2Fa%20b%3F%09%25%C3%A9 "), "{heads:?}");
         assert!(heads[0].contains("authorization: Bearer token"));
@@ -392,12 +444,12 @@ mod tests {
         let client = client.resolve("worker.test", address).build().unwrap();
         let url = worker.url.replace("127.0.0.1", "worker.test");
         let request = Request::new(Method::GET, "/", None);
-        for sender in [user(), Sender::User(None)] {
+        for sender in [user(), Sender { is_user: true, ..anonymous() }] {
             let result = CONNECT.attempt(&client, &url, &sender, &request).await;
             assert!(matches!(result, Err(Failure::Skipped(cause)) if cause.contains("https")));
         }
         assert!(worker.heads.lock().is_empty());
-        assert!(CONNECT.attempt(&client, &url, &Sender::Anonymous, &request).await.is_ok());
+        assert!(CONNECT.attempt(&client, &url, &anonymous(), &request).await.is_ok());
     }
 
     #[tokio::test]

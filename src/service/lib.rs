@@ -4,6 +4,7 @@
 mod caller_cache;
 mod config;
 mod error;
+mod forwarded_login;
 mod host_guard;
 pub mod logging;
 pub mod process;
@@ -19,5 +20,6 @@ pub use config::{
     Config, ConfigDef, Importance, Key, KeyType, Problem, RawConfig, Validation, with_prefix,
 };
 pub use error::{Error, Result};
+pub use forwarded_login::ForwardedLogin;
 pub use host_guard::HostGuard;
 pub use sandbox::Sandbox;

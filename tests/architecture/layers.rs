@@ -21,7 +21,7 @@ pub(crate) const CORE: &[Rule] = &[
     // The HTTP server of every service: TLS, limits, credentials, access rules, errors.
     ("http", "base security tls"),
     // The interface between a node and the services in its process.
-    ("service", "base protocol security http"),
+    ("service", "base protocol security tls http"),
     // The state of cluster links, their commands, and the interface between a node and the link
     // service.
     ("link", "base protocol security"),

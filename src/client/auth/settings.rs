@@ -151,6 +151,15 @@ impl ClientSecurity {
         Some(Self { tls, ..Self::default() })
     }
 
+    /// Does not log in, and presents the certificate only to a server that would accept it.
+    ///
+    /// # Errors
+    /// If the `ssl.*` settings are unusable.
+    pub fn with_optional_certificate(&self) -> Result<Self, SettingsError> {
+        let tls = crate::tls::with_optional_certificate(&*self.https()?);
+        Ok(Self { tls: Some(Arc::new(tls)), ..Self::default() })
+    }
+
     fn with_credentials(&self, credentials: Credentials) -> Self {
         Self { credentials: Some(Arc::new(credentials)), ..self.clone() }
     }

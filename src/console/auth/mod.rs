@@ -127,7 +127,7 @@ impl Visit {
     }
 
     /// The sender's own credentials as an `Authorization` header: the request's header, otherwise
-    /// its session's login. A client certificate cannot be forwarded.
+    /// its session's login.
     pub(crate) fn authorization(&self) -> Option<HeaderValue> {
         let of_session = || {
             let text = match self.auth.sessions.credentials(self.session_key()?)? {
@@ -141,6 +141,10 @@ impl Visit {
         let mut value = self.headers.get(header::AUTHORIZATION).cloned().or_else(of_session)?;
         value.set_sensitive(true);
         Some(value)
+    }
+
+    pub(crate) fn has_certificate(&self) -> bool {
+        self.peer.has_certificate()
     }
 
     /// Verifies `credentials` and replaces the request's session with a new one. Returns its user

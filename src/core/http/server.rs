@@ -105,6 +105,12 @@ impl Peer {
         self.address
     }
 
+    /// Whether it has presented a client certificate, which the server has verified.
+    #[must_use]
+    pub const fn has_certificate(&self) -> bool {
+        self.certificate.is_some()
+    }
+
     /// Returns when the server stops. A response without an end must end then, or it delays the
     /// shutdown by [`Limits::drain_timeout`].
     pub async fn server_stopped(&self) {

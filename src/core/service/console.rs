@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use crate::security::Secret;
+use crate::{
+    security::{Properties, Secret},
+    tls::FileValues,
+};
 
 /// The `ottla.console.*` keys, resolved.
 #[derive(Debug, Clone)]
@@ -27,6 +30,10 @@ pub struct UpstreamSettings {
     pub urls: Vec<String>,
     /// A PEM file with their CAs, if not the system's.
     pub ca_file: Option<String>,
+    /// The `ssl.*` keys of the certificate that the node presents for a user who has presented one.
+    pub key_store: Properties,
+    /// The files behind the values of `key_store`.
+    pub key_store_files: FileValues,
 }
 
 /// The OpenID Connect provider at which users of the console can log in.

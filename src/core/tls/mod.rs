@@ -33,7 +33,7 @@ use rustls::{
 
 use crate::security::Properties;
 pub use certificate::{CertificateInfo, ReplacementError};
-use client_identity::ClientIdentities;
+use client_identity::{ClientIdentities, IfAcceptable};
 pub use client_reload::reloading_client_config;
 pub use error::TlsError;
 pub use file_values::{FileValues, Stamp};
@@ -144,6 +144,15 @@ pub fn without_certificate(config: &ClientConfig) -> ClientConfig {
     config.client_auth_cert_resolver = Arc::new(ClientIdentities(Vec::new()));
     // A resumed session keeps the certificate of its first handshake.
     config.resumption = Resumption::disabled();
+    config
+}
+
+/// The same configuration, but it presents its certificate only if that is valid for a client, and
+/// has an issuer that the server requests.
+#[must_use]
+pub fn with_optional_certificate(config: &ClientConfig) -> ClientConfig {
+    let mut config = config.clone();
+    config.client_auth_cert_resolver = Arc::new(IfAcceptable(config.client_auth_cert_resolver));
     config
 }
 

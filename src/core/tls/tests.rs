@@ -263,6 +263,34 @@ fn a_certificate_in_the_trust_store_is_accepted_but_only_a_ca_vouches_for_others
 }
 
 #[test]
+fn an_optional_certificate_is_withheld_from_a_server_that_would_reject_it() {
+    let mut server_only = params("bob", &[]);
+    server_only.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    for (params, is_trusted, is_presented) in [
+        (params("bob", &[]), true, true),
+        (params("bob", &[]), false, false),
+        (server_only, true, false),
+    ] {
+        let bob = self_signed(params);
+        let trusted = if is_trusted { bob.pem() } else { text("ca.crt") };
+        let trust = Properties::from_iter([("ssl.truststore.certificates", trusted)]);
+        let verifier =
+            ClientVerifier::new(&stores::trusted(&trust).unwrap().unwrap(), false).unwrap();
+        let issuers = Vec::from_iter(verifier.root_hint_subjects().iter().map(AsRef::as_ref));
+        let own = [
+            ("ssl.keystore.key", bob.key().serialize_pem()),
+            ("ssl.keystore.certificate.chain", bob.pem()),
+        ];
+        let config =
+            with_optional_certificate(&client_config(&Properties::from_iter(own)).unwrap());
+        let resolved = config
+            .client_auth_cert_resolver
+            .resolve(&issuers, &verifier.supported_verify_schemes());
+        assert_eq!(resolved.is_some(), is_presented);
+    }
+}
+
+#[test]
 fn a_client_certificate_is_verified_on_every_connection() {
     let server = requiring(&text("ca.crt"));
     for version in VERSIONS {

@@ -192,7 +192,8 @@ impl Session {
             workers.require_encryption()?;
         }
         // An unsecured server has not verified them, and they may be meant for a proxy.
-        let credentials = self.credentials.as_ref().filter(|_| self.access.is_secured);
-        workers.call(credentials, method, path, body).await
+        let mut login = self.login.clone();
+        login.authorization.take_if(|_| !self.access.is_secured);
+        workers.call(&login, method, path, body).await
     }
 }

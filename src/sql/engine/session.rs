@@ -7,7 +7,7 @@ use std::{
 };
 
 use ottla_core::security::Operation;
-use reqwest::header::HeaderValue;
+use ottla_service::ForwardedLogin;
 
 use super::{
     Activity, CommandStatus, Outcome, Shared, access::Access, connectors::ConnectorOutcome,
@@ -45,7 +45,7 @@ pub(crate) struct Session {
     /// About the latest query.
     pub(super) warnings: adhoc::Warnings,
     pub(super) errors: parking_lot::Mutex<ErrorReport>,
-    pub(super) credentials: Option<HeaderValue>,
+    pub(super) login: ForwardedLogin,
     /// Closes when the client disconnects.
     pub(super) client: Option<tokio::sync::watch::Receiver<()>>,
 }
@@ -106,7 +106,7 @@ impl Session {
             variables: Variables::new(),
             warnings: Arc::default(),
             errors: parking_lot::Mutex::default(),
-            credentials: None,
+            login: ForwardedLogin::default(),
             client: None,
         }
     }
@@ -157,10 +157,12 @@ impl Session {
         shared.threads.run(Box::pin(self.answer_in_place(text, answers))).await
     }
 
-    /// Sets the `Authorization` header that connector statements forward.
-    pub(crate) fn set_credentials(&mut self, mut header: HeaderValue) {
-        header.set_sensitive(true);
-        self.credentials = Some(header);
+    /// Sets the login that connector statements forward.
+    pub(crate) fn set_login(&mut self, mut login: ForwardedLogin) {
+        if let Some(header) = &mut login.authorization {
+            header.set_sensitive(true);
+        }
+        self.login = login;
     }
 
     async fn answer_in_place(

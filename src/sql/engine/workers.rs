@@ -1,16 +1,19 @@
 //! The Connect workers that the connector statements call.
 //!
 //! Invariants:
-//! - A request has its caller's credentials or none. The server has no identity for a worker.
+//! - A request has its caller's login or none, as [`ForwardedLogin`] describes.
 //! - Credentials go only to the configured URLs, and never unencrypted to another machine.
 
 use std::time::Duration;
 
 use ottla_client::{
-    ClientSecurity, SettingsError,
+    AuthenticationError, ClientSecurity, SettingsError,
     http::{RequestError, ServiceClient, read_body},
 };
-use ottla_service::rest::{self, Failure, Resend, Servers};
+use ottla_service::{
+    ForwardedLogin,
+    rest::{self, Failure, Resend, Servers},
+};
 use reqwest::{
     Method, StatusCode, Url,
     header::{AUTHORIZATION, HeaderValue, WARNING},
@@ -26,9 +29,13 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const RESPONSE_BYTES: usize = 8 << 20;
 /// The most characters of a worker's error that are repeated.
 const MESSAGE_LENGTH: usize = 4096;
+const NEEDS_CERTIFICATE: &str = "if it requires a client certificate, send yours to this server, \
+    which needs one of its own in ksql.connect.ssl.keystore.*";
 
 pub(crate) struct Workers {
     servers: Servers<ServiceClient>,
+    /// The same workers, for callers with a certificate.
+    with_certificate: Servers<ServiceClient>,
     /// A URL to which credentials would travel in plain text.
     unencrypted: Option<String>,
 }
@@ -40,7 +47,12 @@ pub(super) struct Response {
 
 impl Workers {
     /// `urls` must not be empty, and `trust` must have no login and no client certificate.
-    pub(crate) fn new(urls: &[Url], trust: &ClientSecurity) -> Result<Self, SettingsError> {
+    /// `with_certificate` is the same with the server's certificate.
+    pub(crate) fn new(
+        urls: &[Url],
+        trust: &ClientSecurity,
+        with_certificate: &ClientSecurity,
+    ) -> Result<Self, SettingsError> {
         let is_protected = |url: &&Url| match url.host() {
             _ if url.scheme() == "https" => true,
             Some(Host::Domain(name)) => name == "localhost",
@@ -50,6 +62,10 @@ impl Workers {
         };
         Ok(Self {
             servers: Servers::new(rest::clients(urls, trust, TIMEOUT)?, TIMEOUT),
+            with_certificate: Servers::new(
+                rest::clients(urls, with_certificate, TIMEOUT)?,
+                TIMEOUT,
+            ),
             unencrypted: urls.iter().find(|url| !is_protected(url)).map(Url::to_string),
         })
     }
@@ -67,14 +83,14 @@ impl Workers {
     /// Returns `None` if the worker responds that the path does not exist.
     pub(super) async fn call(
         &self,
-        credentials: Option<&HeaderValue>,
+        login: &ForwardedLogin,
         method: Method,
         path: &str,
         body: Option<&Value>,
     ) -> Result<Option<Response>> {
         let body = body.map(Value::to_string).unwrap_or_default();
         let attempt = |client: ServiceClient, path: String| {
-            let (method, body, credentials) = (method.clone(), body.clone(), credentials.cloned());
+            let (method, body, credentials) = (method.clone(), body.clone(), login.header());
             async move {
                 let mut request = client.prepare(method, &path, body.into_bytes()).await?;
                 if let Some(credentials) = credentials {
@@ -83,7 +99,8 @@ impl Workers {
                 receive(request.send().await?).await
             }
         };
-        let received = self.servers.send(path, method == Method::GET, attempt, explain).await?;
+        let servers = if login.has_certificate { &self.with_certificate } else { &self.servers };
+        let received = servers.send(path, method == Method::GET, attempt, explain).await?;
         let Some((bytes, warnings)) = received else { return Ok(None) };
         let body = if bytes.is_empty() { Ok(Value::Null) } else { serde_json::from_slice(&bytes) };
         let body = body.map_err(|_| not_a_worker())?;
@@ -122,6 +139,10 @@ fn explain(url: String, failure: Failure) -> (Error, Resend) {
             let message = format!("{error}; the change may have been made, so run SHOW CONNECTORS");
             (Error::fatal(message), Resend::Never)
         }
+        Failure::Tls(AuthenticationError::ClientCertificate(_)) => (
+            Error::forbidden(format!("it rejected the connection; {NEEDS_CERTIFICATE}")),
+            Resend::Never,
+        ),
         Failure::Tls(error) => {
             (Error::fatal(format!("{error}; check ksql.connect.ssl.truststore.*")), Resend::Never)
         }
@@ -138,7 +159,10 @@ fn explain(url: String, failure: Failure) -> (Error, Resend) {
             match status.as_u16() {
                 401 => {
                     let advice = "a worker accepts the password or token of a login to this server";
-                    (Error::forbidden(format!("{message}; {advice}")), Resend::Never)
+                    (
+                        Error::forbidden(format!("{message}; {advice}, and {NEEDS_CERTIFICATE}")),
+                        Resend::Never,
+                    )
                 }
                 403 => (Error::forbidden(message), Resend::Never),
                 // A name that is taken and a rebalance have the same status.
@@ -161,7 +185,8 @@ mod tests {
     fn credentials_need_https_or_a_loopback_address() {
         let is_allowed = |urls: &[&str]| {
             let urls = Vec::from_iter(urls.iter().map(|url| url.parse().unwrap()));
-            Workers::new(&urls, &ClientSecurity::default()).unwrap().require_encryption().is_ok()
+            let security = ClientSecurity::default();
+            Workers::new(&urls, &security, &security).unwrap().require_encryption().is_ok()
         };
         assert!(is_allowed(&["http://localhost:1", "http://127.0.0.1:1", "http://[::1]:1"]));
         assert!(!is_allowed(&["http://127.0.0.1:1", "http://worker.invalid"]));

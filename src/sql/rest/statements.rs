@@ -1,12 +1,15 @@
 //! `/ksql`, and the routes that report on commands and queries.
 
+use std::sync::Arc;
+
 use axum::{
     Extension,
     body::Body,
     extract::{Path, State},
     http::{HeaderMap, StatusCode, header},
 };
-use ottla_core::http::{AuditNote, Caller};
+use ottla_core::http::{AuditNote, Caller, Peer};
+use ottla_service::ForwardedLogin;
 use serde_json::{Map, Value, json};
 
 use super::{
@@ -20,13 +23,13 @@ pub(super) async fn execute(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
     Extension(note): Extension<AuditNote>,
+    Extension(peer): Extension<Arc<Peer>>,
     headers: HeaderMap,
     body: Body,
 ) -> Reply {
     let (text, mut session) = request::read::<Statements>(body).await?.open(&app, &caller).await?;
-    if let Some(credentials) = headers.get(header::AUTHORIZATION) {
-        session.set_credentials(credentials.clone());
-    }
+    let authorization = headers.get(header::AUTHORIZATION).cloned();
+    session.set_login(ForwardedLogin { authorization, has_certificate: peer.has_certificate() });
     // A disconnect must not stop a statement between its effects. It stops only an ad-hoc EXPLAIN.
     let _connected = session.watch_client();
     let execution = tokio::spawn(async move {

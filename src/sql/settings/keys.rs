@@ -39,7 +39,12 @@ pub(super) const QUERY_ALIASES: [&str; 3] =
     ["statestore.cache.max.bytes", "consumer.auto.offset.reset", "consumer.session.timeout.ms"];
 
 /// The families of keys that other code reads, with their description in the help.
-const FAMILIES: [(&str, &str); 4] = [
+const FAMILIES: [(&str, &str); 5] = [
+    (
+        "ksql.connect.ssl.keystore.*, ksql.connect.ssl.key.*",
+        "The certificate that Connect workers receive for callers who have sent one. Default: that \
+         of ssl.*, or of the HTTPS listeners",
+    ),
     ("ksql.connect.ssl.truststore.*", "The certificates that Connect workers are verified with."),
     ("sasl.*, ssl.*", "The server's login and TLS settings, as for a Kafka client."),
     ("listeners.https.ssl.*", "The TLS settings of HTTPS listeners. Default: ssl.*"),
@@ -178,7 +183,11 @@ pub(super) fn definition() -> ConfigDef {
             "*consumer.session.timeout.ms",
         ])
         .open(&["sasl.*", "ssl.*", "listeners.https.*", "ksql.schema.registry.*"])
-        .open(&["ksql.connect.ssl.truststore.*"])
+        .open(&[
+            "ksql.connect.ssl.truststore.*",
+            "ksql.connect.ssl.keystore.*",
+            "ksql.connect.ssl.key.*",
+        ])
         .tuning(&["*num.stream.threads", "*processing.guarantee", "*num.standby.replicas"])
         .tuning(&["ksql.logging.processing.*", "ksql.heartbeat.*", "ksql.lag.reporting.*"])
         .tuning(&["ksql.advertised.listener", "ksql.internal.listener", "confluent.support.*"])

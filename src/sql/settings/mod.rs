@@ -207,8 +207,13 @@ fn workers(config: &Config) -> Result<Option<Arc<Workers>>, SettingsError> {
     if urls.is_empty() {
         return Ok(None);
     }
-    // With a key store, a worker would take every caller for the server.
-    let mut trust = with_prefix(config.raw(), "ksql.connect.");
-    trust.retain(|key, _| key.starts_with("ssl.truststore."));
-    Ok(Some(Arc::new(Workers::new(&urls, &ClientSecurity::from_settings(trust)?)?)))
+    let mut keys = with_prefix(config.raw(), "ksql.connect.");
+    keys.retain(|key, _| key.starts_with("ssl.truststore."));
+    let trust = ClientSecurity::from_settings(&keys)?;
+    keys.extend(shared::key_store(config, "ksql.connect."));
+    let with_certificate = match urls.iter().any(|url| url.scheme() == "https") {
+        true => ClientSecurity::from_settings(keys)?.with_optional_certificate()?,
+        false => trust.clone(),
+    };
+    Ok(Some(Arc::new(Workers::new(&urls, &trust, &with_certificate)?)))
 }

@@ -5,6 +5,7 @@ mod console;
 mod console_records;
 mod defaults;
 mod doctor;
+mod forwarding;
 mod kafka_metrics;
 mod masked_responses;
 mod masked_right;

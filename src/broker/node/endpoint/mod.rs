@@ -78,8 +78,9 @@ impl Endpoint {
             log_level: Some(log_level),
         };
         let console = create_console.map(|create| {
-            let parts =
-                metrics::with_local_recorder(registry, || create(config.console_settings()));
+            let parts = metrics::with_local_recorder(registry, || {
+                create(config.console_settings(tls_files))
+            });
             PendingConsole::new(parts, config, Arc::clone(&guard), bound, tls.is_some())
         });
         let (console, console_routes) = console.unzip();

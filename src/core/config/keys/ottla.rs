@@ -132,6 +132,9 @@ definitions! {
     "ottla.console.allowed.hosts": List = Some(""), Any, Medium, ReadOnly,
         "Host names under which the console, and HTTP listeners on loopback, may be used, in \
          addition to the names of this node; * allows all";
+    "ottla.console.client.keystore.file": String = None, Any, Low, ReadOnly,
+        "PEM file with the key and client certificate that the console presents to Connect workers \
+         and SQL servers, for users with a certificate; defaults to those of ottla.http.listener";
     "ottla.console.connect.ca.file": String = None, Any, Low, ReadOnly,
         "PEM file with the CA certificates of the Connect workers; defaults to those of the system";
     "ottla.console.connect.urls": List = Some(""), Any, Medium, ReadOnly,

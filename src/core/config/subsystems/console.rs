@@ -15,8 +15,9 @@ use crate::{
         HttpListener, Layer, NodeConfig, Value, Violation, host_name::canonical_host_name,
         listener::split_address,
     },
-    security::Secret,
+    security::{Properties, Secret},
     service::{ConsoleSettings, OidcSettings, UpstreamSettings},
+    tls::FileValues,
 };
 
 const PREFIX: &str = "ottla.console.";
@@ -29,6 +30,7 @@ const CLIENT_ID: &str = "ottla.console.oidc.client.id";
 const CLIENT_SECRET: &str = "ottla.console.oidc.client.secret";
 const SCOPE: &str = "ottla.console.oidc.scope";
 const CA_FILE: &str = "ottla.console.oidc.ca.file";
+const KEY_STORE: &str = "ottla.console.client.keystore.file";
 const CONNECT_URLS: &str = "ottla.console.connect.urls";
 const CONNECT_CA_FILE: &str = "ottla.console.connect.ca.file";
 const SQL_URLS: &str = "ottla.console.sql.urls";
@@ -63,11 +65,17 @@ impl NodeConfig {
     }
 
     /// The other `ottla.console.*` keys. With a wildcard listener, this may block on DNS.
+    /// `tls_files` are the node's.
     #[must_use]
-    pub fn console_settings(&self) -> ConsoleSettings {
+    pub fn console_settings(&self, tls_files: &FileValues) -> ConsoleSettings {
         let duration = |key| {
             let millis = self.console_value(key).as_ref().and_then(Value::as_integer);
             Duration::from_millis(millis.unwrap_or(0).unsigned_abs())
+        };
+        let upstream = |urls_key, ca_key| {
+            let (key_store, key_store_files) = self.console_key_store(tls_files);
+            let (urls, ca_file) = (self.console_urls(urls_key), self.console_text(ca_key));
+            UpstreamSettings { urls, ca_file, key_store, key_store_files }
         };
         ConsoleSettings {
             allowed_hosts: self.http_host_names(),
@@ -75,8 +83,8 @@ impl NodeConfig {
             session_idle_timeout: duration(IDLE_TIMEOUT),
             session_lifetime: duration(LIFETIME),
             oidc: self.console_oidc(),
-            connect: self.console_upstream(CONNECT_URLS, CONNECT_CA_FILE),
-            sql: self.console_upstream(SQL_URLS, SQL_CA_FILE),
+            connect: upstream(CONNECT_URLS, CONNECT_CA_FILE),
+            sql: upstream(SQL_URLS, SQL_CA_FILE),
         }
     }
 
@@ -111,13 +119,28 @@ impl NodeConfig {
         })
     }
 
-    fn console_upstream(&self, urls_key: &str, ca_key: &str) -> UpstreamSettings {
-        let urls = self.console_value(urls_key);
-        let urls = urls.iter().flat_map(Value::as_list);
-        UpstreamSettings {
-            urls: urls.map(|url| url.trim_end_matches('/').to_owned()).collect(),
-            ca_file: self.console_text(ca_key),
+    fn console_urls(&self, key: &str) -> Vec<String> {
+        let urls = self.console_value(key);
+        urls.iter().flat_map(Value::as_list).map(|url| url.trim_end_matches('/').into()).collect()
+    }
+
+    /// The console's own key store, otherwise that of the operator listener.
+    fn console_key_store(&self, tls_files: &FileValues) -> (Properties, FileValues) {
+        if let Some(path) = self.console_text(KEY_STORE) {
+            return (
+                Properties::from_iter([("ssl.keystore.location", path)]),
+                FileValues::default(),
+            );
         }
+        let is_key_store =
+            |key: &str| key.starts_with("ssl.keystore.") || key.starts_with("ssl.key.");
+        let listener = HttpListener::OPERATOR;
+        let properties = self.http_tls_properties(listener).ok().flatten().unwrap_or_default();
+        let files = self.layers(&(), &()).listener_tls_files(listener.name, tls_files);
+        (
+            properties.iter().filter(|(key, _)| is_key_store(key)).collect(),
+            files.select(|key| is_key_store(key).then_some(key)),
+        )
     }
 
     fn console_value(&self, key: &str) -> Option<Value> {
@@ -180,12 +203,10 @@ pub(in crate::config) fn check(config: &NodeConfig) -> Result<(), Violation> {
         return violation(ALLOWED_HOSTS, problem);
     }
     // The URL is not quoted, because it may contain a password.
-    for (key, ca_key, example) in [
-        (CONNECT_URLS, CONNECT_CA_FILE, "worker1:8083"),
-        (SQL_URLS, SQL_CA_FILE, "sql1:8088"),
-        (REGISTRY_URLS, REGISTRY_CA_FILE, "registry1:8081"),
-    ] {
-        let urls = config.console_upstream(key, ca_key).urls;
+    for (key, example) in
+        [(CONNECT_URLS, "worker1:8083"), (SQL_URLS, "sql1:8088"), (REGISTRY_URLS, "registry1:8081")]
+    {
+        let urls = config.console_urls(key);
         if let Some(index) = urls.iter().position(|url| !is_upstream_url(url)) {
             let problem = format!(
                 "entry {} must be a URL such as https://{example}, without credentials or a query",
@@ -213,7 +234,7 @@ pub(in crate::config) fn check(config: &NodeConfig) -> Result<(), Violation> {
 fn check_registry(config: &NodeConfig) -> Result<(), Violation> {
     let violation = |key, problem| Err(Violation::Console { key, problem });
     let is_set = |key: &str| config.console_text(key).is_some();
-    let urls = config.console_upstream(REGISTRY_URLS, REGISTRY_CA_FILE).urls;
+    let urls = config.console_urls(REGISTRY_URLS);
     for (present, required, is_missing) in [
         (REGISTRY_CA_FILE, REGISTRY_URLS, urls.is_empty()),
         (REGISTRY_USERNAME, REGISTRY_URLS, urls.is_empty()),
@@ -274,7 +295,7 @@ mod tests {
              ottla.http.listener = '10.0.0.7:9644'\n\
              ottla.console.allowed.hosts = ['Proxy.example.com:443', 'fd00::1', '[fd00::2]:80']",
         )
-        .console_settings();
+        .console_settings(&FileValues::default());
         let own = ["kafka.example.com", "10.0.0.7"];
         let configured = ["proxy.example.com", "[fd00::1]", "[fd00::2]"];
         for host in LOOPBACK_HOSTS.into_iter().chain(own).chain(configured) {
@@ -327,10 +348,10 @@ mod tests {
 
     #[test]
     fn worker_urls_keep_their_order_and_path() {
-        assert!(config("").console_settings().connect.urls.is_empty());
+        assert!(config("").console_settings(&FileValues::default()).connect.urls.is_empty());
         let config = config("ottla.console.connect.urls = 'https://b:8083/, http://[::1]/connect'");
         assert_eq!(check_startup(&config), []);
-        let urls = config.console_settings().connect.urls;
+        let urls = config.console_settings(&FileValues::default()).connect.urls;
         assert_eq!(urls, ["https://b:8083", "http://[::1]/connect"]);
     }
 
@@ -341,7 +362,7 @@ mod tests {
              client.secret = 'hunter2'",
         );
         assert_eq!(check_startup(&config), []);
-        let settings = config.console_settings();
+        let settings = config.console_settings(&FileValues::default());
         assert!(!format!("{config:?} {settings:?}").contains("hunter2"));
         assert_eq!(settings.oidc.unwrap().client_secret.unwrap().expose(), "hunter2");
     }

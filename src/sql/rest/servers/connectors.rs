@@ -17,7 +17,8 @@ use crate::engine::{Workers, servers::Server};
 const CREDENTIALS: &str = "Basic YWxpY2U6c2VjcmV0";
 
 fn workers(url: &str) -> Arc<Workers> {
-    Arc::new(Workers::new(&[url.parse().unwrap()], &ClientSecurity::default()).unwrap())
+    let security = ClientSecurity::default();
+    Arc::new(Workers::new(&[url.parse().unwrap()], &security, &security).unwrap())
 }
 
 /// The worker has one connector, `a/b`, which writes to `topic`.
