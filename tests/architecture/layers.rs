@@ -101,8 +101,8 @@ pub(crate) const BROKER: &[(&str, &[Rule])] = &[
         // Reads evicted records from the object store: cache, downloads, read-ahead.
         ("tier_reader", "base protocol config log bucket tier"),
         // Metadata backups, and the restore of a cluster or a topic from the object store.
-        ("backup", "base protocol link security config log metadata coordinator share group bucket \
-            tier"),
+        ("backup", "base protocol service link security config log metadata coordinator share \
+            group bucket tier"),
     ]),
     ("replication", &[
         // Leader and follower cores, replica streams, appends, flushes, delayed requests, replica
