@@ -122,7 +122,6 @@ impl Log {
         if offset >= end || self.has_batches_since(epoch) {
             return Ok(());
         }
-        let is_compacted = self.config().compact && self.clean_to() > offset;
         let is_evicted = |offset| self.before_evicted(offset) < offset;
         match open.filter(|open| open.offset <= offset && is_evicted(open.offset)) {
             Some(open) => {
@@ -134,13 +133,6 @@ impl Log {
         }
         let (log, from) = (self.name(), self.log_end_offset());
         warn!(log, %from, to = %end, "discarded a mirror's records, as an administrator confirmed");
-        if is_compacted && self.log_start_offset() < from {
-            warn!(
-                log,
-                "compaction may have removed older values of the discarded records' keys; to \
-                 restore them, delete the mirror topic so that it is copied again"
-            );
-        }
         Ok(())
     }
 
