@@ -5,7 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use ottla_core::{config::DEFAULT_REPLICAS, service::ServiceName};
+use ottla_core::{
+    config::DEFAULT_REPLICAS,
+    service::{ServiceName, sql},
+};
 use ottla_service::state_topic::{self, Retention, can_delete};
 
 use super::{
@@ -39,7 +42,7 @@ pub(crate) fn user_of(name: &str, names: &BTreeSet<&str>) -> Option<(&'static st
     if name == ServiceName::Registry.state_topic() {
         return Some(("the Schema Registry", Retention::Compacted));
     }
-    if name.starts_with("_ottla-sql-") && name.ends_with("-commands") {
+    if sql::is_command_topic(name) {
         return Some(("a SQL service", Retention::Unlimited));
     }
     let prefix = CONNECT_ENDINGS.as_flattened().iter().find_map(|end| name.strip_suffix(end))?;
