@@ -14,6 +14,7 @@ mod offset_rules;
 mod offsets;
 mod problems;
 mod reflections;
+mod retention;
 mod roles;
 mod round;
 mod selection;

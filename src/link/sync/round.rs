@@ -18,6 +18,7 @@ use super::{
     offsets::{self, CopiedOffsets},
     problems::{printable, problem},
     reflections::Reflections,
+    retention::Raises,
     roles,
     stores::Shares,
     topics,
@@ -37,6 +38,7 @@ pub(super) struct Memory {
     source: Option<(u64, Client)>,
     local: Option<Client>,
     reflections: Reflections,
+    raises: Raises,
     copied: CopiedOffsets,
     /// The share groups in `copied`.
     shares: Shares,
@@ -149,18 +151,19 @@ pub(super) async fn run(
         findings.check("groups", copied, Impact::Blocks);
     }
     truncations.report_uncertain(&round, &memory.copied, findings);
-    sync_topics_and_acls(&round, groups.as_ref(), &mut memory.reflections, findings).await;
+    sync_topics_and_acls(&round, groups.as_ref(), memory, findings).await;
     Ok(())
 }
 
 async fn sync_topics_and_acls(
     round: &Round<'_>,
     groups: Option<&SourceGroups>,
-    reflections: &mut Reflections,
+    memory: &mut Memory,
     findings: &mut Findings,
 ) {
     let deadline = round.task.deadline;
-    let followed = step(deadline, topics::follow(round, findings)).await;
+    let Memory { reflections, raises, .. } = memory;
+    let followed = step(deadline, topics::follow(round, raises, findings)).await;
     findings.check("topics", followed, Impact::Blocks);
     // Decided before new mirrors exist, because the promotion does not include them.
     let impact = Impact::Blocks.only_if(round.promotes_all());

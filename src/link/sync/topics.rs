@@ -10,6 +10,7 @@ use super::{
     configs::{self, Defaults, Translation},
     problems::{of_topic, problem, some_of},
     reflections::Reflections,
+    retention::Raises,
     round::{Findings, Impact, Round, retry_deadline},
     selection::{Origin, SCHEMAS_TOPIC, Selected, origin, select_topics},
     skipped,
@@ -62,7 +63,11 @@ fn count(partitions: usize) -> i32 {
 }
 
 /// Follows all mirroring topics, also those that the link's filter no longer selects.
-pub(super) async fn follow(round: &Round<'_>, findings: &mut Findings) -> Result<(), String> {
+pub(super) async fn follow(
+    round: &Round<'_>,
+    raises: &mut Raises,
+    findings: &mut Findings,
+) -> Result<(), String> {
     let node = &*round.environment.node;
     let mut intact = Vec::new();
     for mirror in round.mirroring() {
@@ -77,7 +82,8 @@ pub(super) async fn follow(round: &Round<'_>, findings: &mut Findings) -> Result
         }
     }
     let names: Vec<&str> = intact.iter().map(|(mirror, _)| &*mirror.source_name).collect();
-    let translations = read_configs(&round.source, node, &names).await?;
+    let mut translations = read_configs(&round.source, node, &names).await?;
+    raises.postpone(round, &intact, &mut translations, findings).await;
     let mut changes = Vec::new();
     for (mirror, partitions) in &intact {
         let Some(local) = node.topic(&mirror.name).filter(|it| it.id == mirror.id) else {

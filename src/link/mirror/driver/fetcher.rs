@@ -34,6 +34,7 @@ use tokio::{
 };
 
 use super::{
+    cleaning,
     limits::{Reservation, backoff},
     link::LinkContext,
     partition::{Demand, Partition},
@@ -129,6 +130,13 @@ struct Received {
     bytes: usize,
     memory: Reservation,
     has_delete_horizons: bool,
+}
+
+/// One partition's part of a fetch response.
+struct Decoded {
+    owner: Arc<Partition>,
+    request: Request,
+    response: Response,
 }
 
 /// Runs until it is aborted.
@@ -256,10 +264,10 @@ impl Fetcher {
         match connected.session.handle_response(response) {
             Ok(Some(outcomes)) => {
                 let has_delete_horizons = connected.has_delete_horizons;
-                self.dispatch(
-                    outcomes,
-                    &Received { requested_ms, bytes, memory, has_delete_horizons },
-                );
+                let received = Received { requested_ms, bytes, memory, has_delete_horizons };
+                let mut responses = self.decode(outcomes, &received);
+                connected.add_source_cleaning(&mut responses).await?;
+                self.dispatch(responses, &received);
                 self.inbox.responded_ms.store(responded_ms, Ordering::Release);
                 connected.session_errors = 0;
                 if std::mem::take(&mut self.failures) > 0 {
@@ -279,8 +287,12 @@ impl Fetcher {
         Ok(())
     }
 
-    fn dispatch(&mut self, outcomes: Vec<Outcome<Arc<Partition>>>, received: &Received) {
-        let mut has_failed = false;
+    fn decode(
+        &mut self,
+        outcomes: Vec<Outcome<Arc<Partition>>>,
+        received: &Received,
+    ) -> Vec<Decoded> {
+        let mut responses = Vec::with_capacity(outcomes.len());
         for Outcome { owner, request, result } in outcomes {
             let from = request.kind.fetch().map_or(Offset::ZERO, |(offset, _)| offset);
             let is_denied = matches!(result, Err(ResponseError::TopicAuthorizationFailed));
@@ -293,6 +305,7 @@ impl Fetcher {
                             batches,
                             requested_ms: received.requested_ms,
                             buffer_bytes: received.bytes,
+                            source_cleaning: None,
                         })
                     })
                 }
@@ -304,7 +317,6 @@ impl Fetcher {
                     Response::Failed(describe(error))
                 }
             };
-            has_failed |= matches!(response, Response::Failed(_) | Response::Invalid(_));
             let lasting = match &response {
                 Response::Failed(reason) if is_denied => Some(reason.to_string()),
                 Response::Invalid(invalid) => Some(format!("a batch is invalid: {invalid}")),
@@ -314,6 +326,15 @@ impl Fetcher {
                 let (link, topic, broker) = (&self.context.name, &*owner.name, self.node);
                 tracing::warn!(link, topic, broker, "cannot copy from a source broker: {reason}");
             }
+            responses.push(Decoded { owner, request, response });
+        }
+        responses
+    }
+
+    fn dispatch(&self, responses: Vec<Decoded>, received: &Received) {
+        let mut has_failed = false;
+        for Decoded { owner, request, response } in responses {
+            has_failed |= matches!(response, Response::Failed(_) | Response::Invalid(_));
             let memory = Some(&received.memory);
             owner.handle_response(request, response, received.has_delete_horizons, memory);
         }
@@ -337,6 +358,29 @@ impl Connected {
         if self.session.owner(&key).is_some_and(|owner| owner.id == partition.id) {
             self.session.remove(&key);
         }
+    }
+
+    /// Adds the source's configs to the responses that need them, or makes those responses fail.
+    async fn add_source_cleaning(&self, responses: &mut [Decoded]) -> Result<(), ClientError> {
+        let needs_cleaning = |one: &Decoded| match (&one.response, one.request.kind.fetch()) {
+            (Response::Fetched(fetched), Some((offset, _))) => {
+                one.owner.needs_source_cleaning(offset, &fetched.batches)
+            }
+            _ => false,
+        };
+        let pending: Vec<_> = responses.iter_mut().filter(|one| needs_cleaning(one)).collect();
+        let topics = pending.iter().map(|one| Arc::clone(&one.owner.source_name)).collect();
+        let cleanings = cleaning::read(&self.connection, topics, self.has_delete_horizons).await?;
+        for Decoded { owner, response, .. } in pending {
+            match (&cleanings[&owner.source_name], response) {
+                (Ok(cleaning), Response::Fetched(fetched)) => {
+                    fetched.source_cleaning = Some(*cleaning);
+                }
+                (Ok(_), _) => {}
+                (Err(reason), response) => *response = Response::Failed(Arc::clone(reason)),
+            }
+        }
+        Ok(())
     }
 
     async fn list_bounds(&mut self) -> Result<(), ClientError> {

@@ -10,6 +10,7 @@
 //! Each effect on a local log runs as a short task of its own. A partition's lock may be held while
 //! an inbox is locked, never the reverse.
 
+mod cleaning;
 mod fetcher;
 mod limits;
 mod link;

@@ -137,6 +137,10 @@ impl Partition {
         if state.is_assigned_to(inbox) { state.demand } else { Demand::Gone }
     }
 
+    pub(super) fn needs_source_cleaning(&self, offset: Offset, batches: &[Batch]) -> bool {
+        self.state.lock().machine.needs_source_cleaning(offset, batches)
+    }
+
     pub(super) fn set_cleanup(&self, is_compacted: bool, delete_retention_ms: i64) {
         let mut state = self.state.lock();
         (state.is_compacted, state.delete_retention_ms) = (is_compacted, delete_retention_ms);

@@ -16,6 +16,15 @@ use crate::mirror::{
 };
 
 impl Machine {
+    /// Whether the driver must read the source's configs before it passes on these batches, which
+    /// were fetched from `offset`.
+    pub(crate) fn needs_source_cleaning(&self, offset: Offset, batches: &[Batch]) -> bool {
+        let is_empty = self.local.log_start_offset >= self.local.log_end_offset;
+        matches!(self.step, Step::Copy | Step::Clear)
+            && !batches.is_empty()
+            && ((is_empty && self.is_compacted) || count_dense(offset, batches) < batches.len())
+    }
+
     pub(super) fn handle_response(
         &mut self,
         request: Request,
@@ -253,13 +262,14 @@ impl Machine {
         let trusted_since_ms = if self.planted.is(Bug::SkipMarkerProbe) {
             i64::MIN
         } else if cleaning.has_delete_horizons {
+            let source = fetched.source_cleaning.unwrap_or(cleaning);
+            let retention_ms = cleaning.delete_retention_ms.min(source.delete_retention_ms);
             // The other half is a margin for clock skew.
-            now_ms.saturating_sub(cleaning.delete_retention_ms / 2).saturating_add(1)
+            now_ms.saturating_sub(retention_ms / 2).saturating_add(1)
         } else {
             i64::MAX
         };
-        let (safe, doubtful) =
-            fetched.batches.split_at(self.count_safe(&fetched.batches, cleaning, now_ms));
+        let (safe, doubtful) = fetched.batches.split_at(self.count_safe(fetched, cleaning, now_ms));
         let (count, doubt) =
             self.transactions.admit(end, safe, fetched.requested_ms, trusted_since_ms);
         let batches = &safe[..count];
@@ -275,6 +285,9 @@ impl Machine {
                 batch.bytes().clone()
             });
             self.append(bytes.collect(), last.next_offset(), records, fetched.buffer_bytes, now_ms);
+        }
+        if self.local.log_end_offset >= fetched.high_watermark {
+            self.tombstones.handle_caught_up();
         }
         match doubt {
             Some(Doubt::Gap(probe)) => {
@@ -305,18 +318,20 @@ impl Machine {
         self.effects.push(Effect::Append { expected_end, end, batches, records });
     }
 
-    /// The number of `batches` that can be appended without passing a removed tombstone. The log then
+    /// The number of batches that can be appended without passing a removed tombstone. The log then
     /// ends at the gap, where a later leader finds it again.
-    fn count_safe(&mut self, batches: &[Batch], cleaning: Cleaning, now_ms: i64) -> usize {
+    fn count_safe(&mut self, fetched: &Fetched, cleaning: Cleaning, now_ms: i64) -> usize {
+        let (batches, source) = (&fetched.batches, fetched.source_cleaning);
         let end = self.local.log_end_offset;
         if self.local.log_start_offset >= end {
-            self.tombstones.handle_empty_log(now_ms);
+            self.tombstones.handle_empty_log(cleaning, source, now_ms);
             return batches.len();
         }
         // A longer delete.retention.ms does not bring a tombstone back.
         let is_retried = matches!(self.retried, Some(Stop::TombstonesLost { .. }));
         let behind_since_ms = self.lag.behind_since_ms();
-        if is_retried || self.tombstones.may_have_expired(behind_since_ms, cleaning, now_ms) {
+        if is_retried || self.tombstones.may_have_expired(behind_since_ms, cleaning, source, now_ms)
+        {
             count_dense(end, batches)
         } else {
             batches.len()

@@ -90,6 +90,8 @@ pub(crate) struct Fetched {
     pub(crate) requested_ms: i64,
     /// The size of the whole response, which any of the batches keeps in memory.
     pub(crate) buffer_bytes: usize,
+    /// The source's configs, read after the batches if `Machine::needs_source_cleaning`.
+    pub(crate) source_cleaning: Option<Cleaning>,
 }
 
 /// The state of the local log.
@@ -114,6 +116,7 @@ pub(crate) struct Cleaning {
 #[derive(Debug, Clone)]
 pub(crate) enum Event {
     Route(Route),
+    /// With the mirror topic's configs.
     Response(Request, Response, Cleaning),
     /// The connection to the source's leader failed.
     Disconnected(Arc<str>),

@@ -8,7 +8,7 @@ use ottla_core::{
 use super::{log::rewritten, world::World};
 use crate::mirror::{
     batches::Invalid,
-    machine::{Event, Response, Route, Stop},
+    machine::{Cleaning, Event, Response, Route, Stop},
     sim::Entry,
 };
 
@@ -250,6 +250,49 @@ fn a_mirror_that_may_lack_a_tombstone_stops_until_it_is_copied_again() {
     catch_up(&mut world);
     assert!(!world.local.retains(2), "the mirror keeps a deleted key");
     assert_eq!((world.status().reason, world.skipped_offsets), (None, 0));
+}
+
+fn compacted(delete_retention_ms: i64) -> Cleaning {
+    Cleaning { is_compacted: true, delete_retention_ms, has_delete_horizons: true }
+}
+
+#[test]
+fn a_gap_is_judged_by_source_configs_that_the_mirror_has_not_followed_yet() {
+    for was_compacted in [false, true] {
+        let mut world = after_outage(was_compacted, 30_000);
+        world.source_cleaning = Some(compacted(20_000));
+        assert_eq!(stop(&mut world), Stop::TombstonesLost { at: Offset(6) });
+
+        let mut world = after_outage(was_compacted, 30_000);
+        world.source_cleaning = Some(compacted(50_000));
+        world.fail_over();
+        catch_up(&mut world);
+    }
+}
+
+#[test]
+fn a_raised_retention_applies_only_to_a_copy_that_starts_after_it() {
+    let (mut world, lost) = (after_outage(true, 61_000), Stop::TombstonesLost { at: Offset(6) });
+    world.source_cleaning = Some(compacted(600_000));
+    assert_eq!(stop(&mut world), lost);
+    world.fail_over();
+    assert_eq!(stop(&mut world), lost, "a new leader passes the gap");
+
+    produce(&mut world, &[None; 100]);
+    remove(&mut world, |base| base == 190);
+    world.resume();
+    while world.local.end() == 0 {
+        world.settle(1);
+    }
+    world.now_ms += 61_000;
+    catch_up(&mut world);
+
+    // The source may have lowered and raised its retention again.
+    produce(&mut world, &[None; 2]);
+    remove(&mut world, |base| base == 210);
+    world.now_ms += 61_000;
+    world.handle(Event::Disconnected("outage".into()));
+    assert_eq!(stop(&mut world), Stop::TombstonesLost { at: Offset(210) });
 }
 
 #[test]

@@ -165,6 +165,7 @@ impl Source {
                     batches: entries.map(|entry| entry.batch.clone()).collect(),
                     requested_ms,
                     buffer_bytes: 8 << 20,
+                    source_cleaning: None,
                 })
             }
         };

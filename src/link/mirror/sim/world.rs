@@ -46,6 +46,8 @@ pub(super) struct World {
     pub(super) rng: SmallRng,
     pub(super) now_ms: i64,
     pub(super) cleaning: Cleaning,
+    /// The source's configs, if they differ from the mirror topic's `cleaning`.
+    pub(super) source_cleaning: Option<Cleaning>,
     planted: Planted<Bug>,
     /// While set, operations fail and responses are lost at random.
     pub(super) has_faults: bool,
@@ -88,6 +90,7 @@ impl World {
                 delete_retention_ms: 86_400_000,
                 has_delete_horizons: true,
             },
+            source_cleaning: None,
             planted,
             has_faults: false,
             machine: Machine::new(source.topic_id, planted, now_ms),
@@ -192,7 +195,13 @@ impl World {
                 }
                 self.wire = Some(Wire::Served(request, response, ids));
             }
-            Some(Wire::Served(request, response, ids)) => {
+            Some(Wire::Served(request, mut response, ids)) => {
+                if let Response::Fetched(fetched) = &mut response
+                    && let Some((offset, _)) = request.kind.fetch()
+                    && self.machine.needs_source_cleaning(offset, &fetched.batches)
+                {
+                    fetched.source_cleaning = Some(self.source_cleaning.unwrap_or(self.cleaning));
+                }
                 self.handle_with(Event::Response(request, response, self.cleaning), &ids);
             }
         }
@@ -422,7 +431,11 @@ impl World {
             Stop::Diverged { .. } => ("diverged", true),
             Stop::MarkerLost { .. } => ("marker lost", false),
             Stop::TombstonesLost { .. } => {
-                assert!(self.cleaning.is_compacted, "stopped without a cause: {stop}");
+                let source = self.source_cleaning.unwrap_or(self.cleaning);
+                assert!(
+                    self.cleaning.is_compacted || source.is_compacted,
+                    "stopped without a cause: {stop}"
+                );
                 return self.cover("tombstones lost");
             }
             Stop::Recreated(_) => return self.cover("re-created"),

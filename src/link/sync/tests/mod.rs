@@ -155,6 +155,31 @@ async fn topics_follow_the_source_despite_each_others_problems() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_longer_delete_retention_waits_until_the_mirror_has_caught_up_or_was_emptied() {
+    let rig = Rig::start(&[]);
+    let follow = async |retention_ms: &str, end| {
+        let configs = [("cleanup.policy", "compact"), ("delete.retention.ms", retention_ms)];
+        let configs = configs.map(|(key, value)| (key.to_owned(), value.to_owned()));
+        rig.source_topic("t", |topic| (topic.configs, topic.end) = (configs.into(), end));
+        assert_eq!(rig.round().await, [""; 0]);
+        rig.node.local.lock().topics["dr.t"].configs["delete.retention.ms"].clone()
+    };
+    assert_eq!(follow("5000", 100).await, "5000");
+    assert_eq!(follow("4000", 100).await, "4000");
+    assert_eq!(follow("9000", 100).await, "4000");
+    rig.set_local_end(99);
+    assert_eq!(follow("9000", 150).await, "4000");
+    rig.set_local_end(100);
+    assert_eq!(follow("9000", 200).await, "9000");
+
+    assert_eq!(follow("20000", 200).await, "9000");
+    rig.truncate("dr.t", 0);
+    rig.set_local_end(0);
+    assert_eq!(follow("20000", 200).await, "20000");
+    assert_eq!(follow("30000", 200).await, "20000", "an earlier truncation counts");
+}
+
+#[tokio::test(start_paused = true)]
 async fn offsets_are_copied_only_as_far_as_the_verified_records() {
     for is_old in [false, true] {
         let rig = Rig::start(&["t"]);

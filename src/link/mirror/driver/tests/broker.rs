@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 use kafka_protocol::{
     messages::{
         api_versions_response::ApiVersion,
+        describe_configs_response::{DescribeConfigsResourceResult, DescribeConfigsResult},
         fetch_request::FetchPartition,
         fetch_response::{FetchableTopicResponse, PartitionData},
         list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse},
@@ -36,6 +37,8 @@ pub(super) struct State {
     pub(super) logs: Vec<Log>,
     pub(super) leader_epoch: i32,
     pub(super) is_down: bool,
+    /// `DescribeConfigs` is denied while this is empty.
+    pub(super) configs: Vec<(&'static str, &'static str)>,
     /// Suppresses the next fetch response, as a quota does.
     pub(super) throttle_time_ms: i32,
     pub(super) connections: usize,
@@ -189,7 +192,8 @@ impl State {
             RequestKind::ApiVersions(_) => {
                 let is_old = self.topic_id == TopicId::NONE;
                 let [fetch, list, metadata] = if is_old { [10, 4, 7] } else { [17, 9, 12] };
-                let apis = [(1, fetch), (2, list), (3, metadata), (17, 1), (18, 2), (36, 1)];
+                let apis =
+                    [(1, fetch), (2, list), (3, metadata), (17, 1), (18, 2), (32, 2), (36, 1)];
                 let api =
                     |(key, max)| ApiVersion::default().with_api_key(key).with_max_version(max);
                 ApiVersionsResponse::default().with_api_keys(apis.map(api).to_vec()).into()
@@ -215,6 +219,19 @@ impl State {
                 let response =
                     MetadataResponse::default().with_cluster_id(Some(text(self.cluster_id)));
                 response.with_brokers(vec![broker]).with_topics(vec![topic]).into()
+            }
+            RequestKind::DescribeConfigs(_) => {
+                let configs = self.configs.iter().map(|&(key, value)| {
+                    DescribeConfigsResourceResult::default()
+                        .with_name(text(key))
+                        .with_value(Some(text(value)))
+                });
+                let denied = ResponseError::TopicAuthorizationFailed.code();
+                let result = DescribeConfigsResult::default()
+                    .with_resource_name(text("orders"))
+                    .with_error_code(if self.configs.is_empty() { denied } else { 0 })
+                    .with_configs(configs.collect());
+                DescribeConfigsResponse::default().with_results(vec![result]).into()
             }
             RequestKind::ListOffsets(request) => {
                 let partitions = request.topics[0].partitions.iter().map(|partition| {

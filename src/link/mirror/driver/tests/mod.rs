@@ -193,6 +193,25 @@ async fn a_source_that_returns_with_other_records_stops_the_partition_until_it_i
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_gap_waits_for_the_configs_of_the_source_and_is_judged_by_them() {
+    let setup = Setup::start(1, topic_id(1));
+    setup.produce(0, 2, |base| data(base, 1, 1));
+    setup.until(Setup::is_equal).await;
+    setup.produce(0, 1, |base| data(base + 1, 1, 1));
+    setup.until(|setup| setup.reason().contains("DescribeConfigs")).await;
+    setup.broker.state().configs =
+        vec![("cleanup.policy", "compact"), ("delete.retention.ms", "20000")];
+    setup.until(Setup::is_equal).await;
+
+    setup.node.alter(|link| link.is_paused = true);
+    sleep(30 * SECOND).await;
+    setup.produce(0, 1, |base| data(base + 1, 1, 1));
+    setup.node.alter(|link| link.is_paused = false);
+    setup.until_state(PartitionState::Stopped).await;
+    assert_eq!((setup.status().truncate_at, setup.status().end_offset), (Some(0), Some(4)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_truncation_for_a_skip_names_the_leader_epoch() {
     let setup = Setup::start(1, topic_id(1));
     setup.node.start_epoch(|_, _| {});
