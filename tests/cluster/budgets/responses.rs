@@ -1,15 +1,17 @@
 //! Clients that request far more than the node's memory, and read none of it.
 
 use kafka_protocol::messages::{
-    DescribeConfigsRequest, FetchRequest, TopicName,
+    DescribeConfigsRequest, FetchRequest, GroupId, JoinGroupRequest, SyncGroupRequest, TopicName,
     describe_configs_request::DescribeConfigsResource,
     fetch_request::{FetchPartition, FetchTopic},
+    join_group_request::JoinGroupRequestProtocol,
+    sync_group_request::SyncGroupRequestAssignment,
 };
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::io::AsyncWriteExt as _;
 
 use super::{
-    requests::{TOPIC, create_topic, produce},
+    requests::{TOPIC, create_topic, find_coordinator, produce},
     server::Server,
 };
 use crate::common::{call, frame, receive};
@@ -56,6 +58,49 @@ async fn a_thousand_connections_that_read_nothing_end_no_node_and_starve_no_read
     let held_mib = held.unwrap().parse::<f64>().unwrap() / f64::from(1 << 20);
     assert!(held_mib < 52.0, "{held_mib} MiB; {}", server.memory());
     assert!(server.log().contains("the node needs the memory"), "the budget was not reached");
+}
+
+#[tokio::test]
+async fn pipelined_requests_for_a_large_assignment_end_no_node() {
+    let server = Server::start(&[]).await;
+    let mut member = server.connect("admin").await;
+    create_topic(&mut member, TOPIC, 1).await.unwrap();
+    let join = JoinGroupRequest::default()
+        .with_group_id(GroupId("g".into()))
+        .with_session_timeout_ms(600_000)
+        .with_rebalance_timeout_ms(600_000)
+        .with_protocol_type("custom".into())
+        .with_protocols(vec![JoinGroupRequestProtocol::default().with_name("p".into())]);
+    // It fails until the coordinator has loaded.
+    let joined = loop {
+        let _ = find_coordinator(&mut member, 0).await;
+        let joined = call(&mut member, &join, 3).await;
+        if joined.error_code == 0 {
+            break joined;
+        }
+    };
+    let assignment = SyncGroupRequestAssignment::default()
+        .with_member_id(joined.member_id.clone())
+        .with_assignment(vec![0; 2 << 20].into());
+    let sync = SyncGroupRequest::default()
+        .with_group_id(join.group_id)
+        .with_member_id(joined.member_id)
+        .with_generation_id(joined.generation_id);
+    let first = sync.clone().with_assignments(vec![assignment]);
+    assert_eq!(call(&mut member, &first, 3).await.error_code, 0);
+
+    let mut paused = Vec::new();
+    for _ in 0..200 {
+        paused.push(server.connect("alice").await);
+    }
+    let pipeline = frame(&sync, 3).repeat(64);
+    for stream in &mut paused {
+        stream.write_all(&pipeline).await.unwrap();
+    }
+    for stream in &paused {
+        let _ = stream.peek(&mut [0]).await;
+    }
+    produce(&mut member, 0, 0..1).await.unwrap();
 }
 
 #[tokio::test]

@@ -14,6 +14,8 @@ pub(super) fn of(request: &Frame) -> RequestClass {
     match request.api_key().and_then(Key::from_code) {
         // A re-authentication has a deadline, which must not run while a long poll delays it.
         Some(Key::Codec(ApiKey::SaslHandshake)) => RequestClass::Barrier,
+        // Their responses can be large, and all that a connection waits for would arrive together.
+        Some(Key::Codec(ApiKey::JoinGroup | ApiKey::SyncGroup)) => RequestClass::Barrier,
         Some(Key::Codec(ApiKey::Metadata)) => match named_topics(&request.payload) {
             Some(0..=FEW_TOPICS) => RequestClass::Ordinary,
             _ => RequestClass::Listing,
