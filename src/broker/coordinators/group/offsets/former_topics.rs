@@ -79,14 +79,16 @@ impl GroupShard {
 
     /// Clients give up a commit with these errors, instead of repeating it until their timeout.
     fn fencing_error(&self, request: &OffsetCommitRequest, committer: Committer) -> ResponseError {
-        let group_type = self.decided.group_type(request.group_id.as_str());
-        if matches!(group_type, Some(GroupType::Consumer | GroupType::Streams))
-            && !committer.lacks_member_epoch()
-            && !self.is_classic_member(request)
-        {
-            ResponseError::StaleMemberEpoch
-        } else {
-            ResponseError::IllegalGeneration
+        if committer.lacks_member_epoch() || self.is_classic_member(request) {
+            return ResponseError::IllegalGeneration;
+        }
+        match self.decided.group_type(request.group_id.as_str()) {
+            // After a stale epoch, librdkafka repeats an automatic commit and never ends its revocation.
+            Some(GroupType::Consumer) if !committer.is_transactional() => {
+                ResponseError::UnknownTopicId
+            }
+            Some(GroupType::Consumer | GroupType::Streams) => ResponseError::StaleMemberEpoch,
+            _ => ResponseError::IllegalGeneration,
         }
     }
 }

@@ -270,7 +270,7 @@ fn a_commit_without_an_epoch_is_rejected_until_a_consumer_is_assigned_the_new_to
     let epoch = sim.beat(consumer::joining("a", "t")).member_epoch;
     assert_eq!(sim.commit_in_epoch(("a", epoch), 100, 0), 0);
     sim.recreate_with_partition();
-    assert_eq!(sim.commit_in_epoch(("a", epoch), 101, -1), code(ResponseError::StaleMemberEpoch));
+    assert_eq!(sim.commit_in_epoch(("a", epoch), 101, -1), code(ResponseError::UnknownTopicId));
     sim.advance(20_000);
     let epoch = sim.beat(consumer::joining("a", "t")).member_epoch;
     assert_eq!(sim.commit_in_epoch(("a", epoch), 1, -1), 0);
