@@ -12,6 +12,7 @@
 mod admin;
 mod assignment;
 mod auth;
+mod broadcast;
 pub mod classic_member;
 pub mod classic_requests;
 mod cluster;

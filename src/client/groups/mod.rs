@@ -18,6 +18,7 @@ use self::consumer_groups::ConsumerGroupDescription;
 use super::{
     admin::{PerElement, words},
     assignment::decode_assignment,
+    broadcast::broadcast,
     cluster::{Client, Lane, Target},
     error::ClientError,
     network::codec::text,
@@ -121,16 +122,11 @@ impl Client {
             .filter(|partition| !view.brokers.contains_key(&partition.leader))
             .map(|partition| Partition::new(OFFSETS_TOPIC, partition.partition))
             .collect();
-        let request = ListGroupsRequest::default();
-        let asked = nodes.into_iter().map(|node| {
-            let request = &request;
-            async move { (node, self.call(Target::Node(node), Lane::GENERAL, request).await) }
-        });
+        let responses = broadcast(self, &nodes, &ListGroupsRequest::default()).await?;
         let mut groups = BTreeMap::new();
-        for (node, answer) in join_all(asked).await {
-            let answer = answer?;
-            ClientError::check(api, answer.error_code, None, || format!("broker {node}"))?;
-            for group in answer.groups {
+        for (node, response) in nodes.into_iter().zip(responses) {
+            ClientError::check(api, response.error_code, None, || format!("broker {node}"))?;
+            for group in response.groups {
                 let listing = GroupListing {
                     group: group.group_id.to_string(),
                     protocol_type: group.protocol_type.to_string(),

@@ -19,6 +19,7 @@ use kafka_protocol::{
 use super::requests::{Requests, first_error, writer};
 use crate::{
     admin::words,
+    broadcast::broadcast,
     cluster::{Client, Lane, Target},
     coordinator::{Coordinator, KeyType},
     error::ClientError,
@@ -138,8 +139,7 @@ impl Client {
             return Err(ClientError::NoLeader { topic, partition });
         }
         let nodes: Vec<i32> = view.brokers.keys().copied().collect();
-        let calls = nodes.iter().map(|node| self.call(Target::Node(*node), Lane::GENERAL, request));
-        let responses = try_join_all(calls.collect::<Vec<_>>()).await?;
+        let responses = broadcast(self, &nodes, request).await?;
         let mut listed = BTreeMap::new();
         for (coordinator, response) in nodes.into_iter().zip(responses) {
             ClientError::check(api, response.error_code, None, || format!("broker {coordinator}"))?;
