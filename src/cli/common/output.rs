@@ -234,7 +234,10 @@ pub(crate) fn cells<const N: usize>(texts: [&str; N]) -> Vec<String> {
 fn escape(text: &str, kept: &[char]) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
-        if character.is_control() && !kept.contains(&character) {
+        // These reverse the text that follows them, also in other columns.
+        let is_bidirectional =
+            matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        if is_bidirectional || character.is_control() && !kept.contains(&character) {
             escaped.extend(character.escape_default());
         } else {
             escaped.push(character);

@@ -70,14 +70,15 @@ async fn config_and_certificate_files_may_have_a_byte_order_mark() {
 async fn a_name_stays_on_its_line_and_is_quoted_in_a_suggested_command() {
     let node = node_with_topic().await;
     let offsets = [(Partition::new("t", 0), Committed::at(0))].into();
-    node.shared_client.commit("billing\u{1b}[2K\npayments", &offsets).await.unwrap();
-    let (shell, shown) = (Shell::new(&node), r"billing\u{1b}[2K\npayments");
+    node.shared_client.commit("billing\u{1b}[2K\npay\u{202e}ments", &offsets).await.unwrap();
+    let (shell, shown) = (Shell::new(&node), r"billing\u{1b}[2K\npay\u{202e}ments");
 
     let listed = shell.run("ottla group list").await.ok();
     assert!(listed.lines().count() == 2 && listed.contains(shown), "{listed}");
-    let described = shell.run(r"ottla group describe $'billing\e[2K\npayments'").await.ok();
+    let described =
+        shell.run(r"ottla group describe $'billing\e[2K\npay\xe2\x80\xaements'").await.ok();
     assert!(described.starts_with(&format!("Group {shown}  state")), "{described}");
-    shell.run(r"ottla txn describe $'billing\e[2K\npayments'").await.reports(1, shown);
+    shell.run(r"ottla txn describe $'billing\e[2K\npay\xe2\x80\xaements'").await.reports(1, shown);
 
     let rejected = shell.run("ottla consume t --share-group 'billing #2' --from-beginning").await;
     rejected.reports(2, r#"ottla group reset-offsets "billing #2" --share"#);
