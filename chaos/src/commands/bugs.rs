@@ -94,11 +94,11 @@ const QUEUE: [(&str, &[Kind]); 2] = [
 ];
 
 /// The same for the tiered workload. Nodes verify what they read, so a wrong bucket shows as records
-/// that the final read cannot reach.
-const TIERED: [(&str, &[Kind]); 4] = [
+/// that the final read cannot reach. Only the archiver's simulation finds `tier-unknown-is-failed`,
+/// because a node uploads the deleted chunk again before it evicts the records.
+const TIERED: [(&str, &[Kind]); 3] = [
     ("tier-evict-unverified", &[Kind::LostWrite, Kind::LostTransaction]),
     ("tier-skip-reconciliation", &[Kind::LostWrite, Kind::Disagreement]),
-    ("tier-unknown-is-failed", &[Kind::LostWrite, Kind::LostTransaction]),
     ("tier-count-twice", &[Kind::LostWrite]),
 ];
 
