@@ -65,7 +65,11 @@ async fn a_new_task_ignores_and_replaces_an_offset_of_the_old_topic() {
     task.stop(TIMEOUT).await;
     // The last commit of a worker that crashed arrives after the re-creation.
     let group = format!("connect-{}", it.name);
-    let late = it.client.committed(&group, None).await.unwrap();
+    let mut late = it.client.committed(&group, None).await.unwrap();
+    // With its leader epoch, this cluster would reject it. Kafka accepts it either way.
+    for committed in late.values_mut() {
+        committed.leader_epoch = -1;
+    }
     it.recreate("x y").await;
     it.client.commit(&group, &late).await.unwrap();
     assert_eq!(it.offsets().await, [2]);
