@@ -35,6 +35,17 @@ pub(crate) struct Loss {
     /// The revision of the connector's config under which the copy was last reported.
     revision: i64,
     pub(crate) is_dismissed: bool,
+    /// The digests of the gaps at which a task has stopped. A dismissal accepts only these.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    gaps: BTreeSet<String>,
+}
+
+/// The gaps of one topic or table, at which a task stops until a user accepts their loss.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Gaps {
+    pub(crate) message: String,
+    /// The [`loss_id`] of what identifies each gap.
+    pub(crate) digests: BTreeSet<String>,
 }
 
 /// The losses of one connector, by [`loss_id`].
@@ -61,13 +72,28 @@ impl Loss {
     /// The [`text`](Self::text), and the command that dismisses it.
     pub(crate) fn advice(&self, connector: &str, id: &str) -> Option<String> {
         let (text, name) = (self.text()?, shell_word(connector));
-        Some(format!("{text} To dismiss this, run: ottla connect problems {name} --dismiss {id}"))
+        let purpose =
+            if self.stops_task() { "accept the loss and continue" } else { "dismiss this" };
+        Some(format!("{text} To {purpose}, run: ottla connect problems {name} --dismiss {id}"))
     }
 
-    /// Returns whether the store must keep the loss, for the plugin that has a copy.
-    pub(crate) const fn dismiss(&mut self) -> bool {
-        self.is_dismissed = true;
+    pub(crate) fn stops_task(&self) -> bool {
+        !self.gaps.is_empty()
+    }
+
+    pub(crate) const fn has_copy(&self) -> bool {
         self.has_copy
+    }
+
+    /// Whether a user has accepted all of `gaps`.
+    pub(crate) fn accepts(&self, gaps: &Gaps) -> bool {
+        self.is_dismissed && gaps.digests.is_subset(&self.gaps)
+    }
+
+    /// Returns whether the store must keep the loss, for a task that can meet it again.
+    pub(crate) fn dismiss(&mut self) -> bool {
+        self.is_dismissed = true;
+        self.has_copy || self.stops_task()
     }
 }
 
@@ -114,6 +140,8 @@ pub(crate) struct LossChanges {
     pub(crate) resolved: BTreeSet<String>,
     /// The first and the last message, by key.
     pub(crate) raised: BTreeMap<String, [String; 2]>,
+    /// By key.
+    pub(crate) gaps: BTreeMap<String, Gaps>,
     /// The message of every loss that has a copy, by key.
     pub(crate) copies: Option<BTreeMap<String, String>>,
 }
@@ -131,6 +159,7 @@ impl LossChanges {
 
     pub(crate) fn resolve(&mut self, id: String) {
         self.raised.retain(|key, _| loss_id(key) != id);
+        self.gaps.retain(|key, _| loss_id(key) != id);
         self.resolved.insert(id);
     }
 
@@ -139,6 +168,9 @@ impl LossChanges {
         later.resolved.into_iter().for_each(|id| self.resolve(id));
         for (key, messages) in later.raised {
             messages.iter().for_each(|message| self.raise(&key, redact(message)));
+        }
+        for (key, gaps) in later.gaps {
+            self.gaps.insert(key, Gaps { message: redact(&gaps.message), ..gaps });
         }
         if let Some(copies) = later.copies {
             self.copies = Some(copies.into_iter().map(|(key, it)| (key, redact(&it))).collect());
@@ -163,16 +195,38 @@ impl LossChanges {
         for (key, messages) in &self.raised {
             messages.iter().for_each(|message| add(losses, key, message, task, false));
         }
+        for (key, gaps) in &self.gaps {
+            add_gaps(losses.entry(loss_id(key)).or_default(), gaps, task);
+        }
     }
+}
+
+/// Gaps never share the overflow's problem, because each needs an acceptance of its own.
+fn add_gaps(loss: &mut Loss, gaps: &Gaps, task: u32) {
+    if loss.accepts(gaps) {
+        return;
+    }
+    let message = limited(&gaps.message).to_owned();
+    if loss.is_dismissed || !loss.stops_task() || loss.gaps.is_subset(&gaps.digests) {
+        *loss = Loss { task, message, ..Loss::default() };
+    } else if loss.message != message {
+        loss.latest = Some(message);
+    }
+    loss.gaps.extend(gaps.digests.iter().cloned());
+}
+
+fn limited(message: &str) -> &str {
+    &message[..message.floor_char_boundary(MAX_MESSAGE_BYTES)]
 }
 
 fn add(losses: &mut Losses, key: &str, message: &str, task: u32, has_copy: bool) {
     let id = loss_id(key);
-    if losses.len() >= MAX_LOSSES && !losses.contains_key(&id) && key != OVERFLOW_KEY {
+    let is_full = || losses.values().filter(|loss| !loss.stops_task()).count() >= MAX_LOSSES;
+    if !losses.contains_key(&id) && key != OVERFLOW_KEY && is_full() {
         let message = format!("beyond {MAX_LOSSES} problems, the rest share this one: {message}");
         return add(losses, OVERFLOW_KEY, &message, task, false);
     }
-    let message = &message[..message.floor_char_boundary(MAX_MESSAGE_BYTES)];
+    let message = limited(message);
     let new = || Loss { task, message: message.to_owned(), has_copy, ..Loss::default() };
     let loss = losses.entry(id).or_insert_with(new);
     if loss.is_dismissed && !has_copy {
@@ -248,6 +302,23 @@ mod tests {
         assert_eq!(report(&mut losses, 2, &["b"]), "a.b.");
         // A user removes one copy, and the dismissal does not hide a loss in the new place.
         assert_eq!(report(&mut losses, 2, &["c"]), "a.c.");
+    }
+
+    #[test]
+    fn a_dismissal_accepts_only_the_gaps_that_it_showed() {
+        let (report, mut losses) = (Report::default(), Losses::new());
+        let pass = |gaps: &[&str]| report.stop_at_gaps("t", gaps, gaps.join(" ")).is_ok();
+        assert!(pass(&[]) && !pass(&["a", "b"]));
+        assert_eq!(sync(&report, &mut losses), ["a b."]);
+        assert!(!pass(&["a"]));
+        losses.retain(|_, loss| loss.dismiss());
+        // The task may report the gap once more before it has read the dismissal.
+        assert_eq!(sync(&report, &mut losses), [""; 0]);
+        assert!(pass(&["a", "b"]) && pass(&["b"]) && !pass(&["b", "c"]));
+        assert_eq!(sync(&report, &mut losses), ["b c."]);
+        assert!(!pass(&["b"]));
+        report.resolve_past_problem("t");
+        assert_eq!(sync(&report, &mut losses), [""; 0]);
     }
 
     #[test]

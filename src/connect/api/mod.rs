@@ -6,6 +6,7 @@ mod adjustment;
 mod history;
 mod ignored;
 mod losses;
+mod lossy;
 mod plugin;
 mod record;
 mod report;
@@ -17,9 +18,10 @@ pub(crate) use history::model::Log as ModelLog;
 pub(crate) use history::{Cluster, EpochEnd, History, Mark, Position, Positions};
 pub(crate) use ignored::ignored_keys;
 pub(crate) use losses::{
-    KnownTopic, KnownTopics, Loss, LossChanges, LossStore, Losses, TopicChanges, copied_loss_id,
-    loss_id,
+    Gaps, KnownTopic, KnownTopics, Loss, LossChanges, LossStore, Losses, TopicChanges,
+    copied_loss_id, loss_id,
 };
+pub(crate) use lossy::{Lossy, LossyModes};
 pub(crate) use ottla_data::api::{
     Converter, Data, Environment, Field, MAX_DEPTH, Part, Plugin, Schema, SchemaCache, SchemaRef,
     Type, Value, logical,
@@ -29,12 +31,12 @@ pub(crate) use ottla_service::{
     Validation, security::Clients, with_prefix,
 };
 pub(crate) use plugin::{
-    Catalog, Connector, ConnectorKind, OwnershipChecks, Predicate, Rejected, SinkConnector,
-    SinkTask, SourceConnector, SourceTask, TaskContext, Transform,
+    Catalog, ChangedDefault, Connector, ConnectorKind, OwnershipChecks, Predicate, Rejected,
+    SinkConnector, SinkTask, SourceConnector, SourceTask, TaskContext, Transform,
 };
 pub(crate) use record::{
-    Header, Origin, Record, SinkOffsets, SinkRecord, SourceBatch, SourceOffset, SourceOffsets,
-    SourcePartition,
+    BadRecord, Header, Origin, Record, SinkOffsets, SinkRecord, SourceBatch, SourceOffset,
+    SourceOffsets, SourcePartition,
 };
 pub(crate) use report::{Commits, PROBLEM_PREFIX, Report};
 pub(crate) use state::{Prepared, Preparer, RunState, Status, StoredConfig, TargetState, TaskId};

@@ -23,6 +23,21 @@ pub(crate) struct TaskContext {
     /// The connector's config, overlaid with this task's keys.
     pub config: Config,
     pub environment: Environment,
+    /// The runtime reads it until the run ends, also if the task fails to start.
+    pub report: Report,
+}
+
+/// A key whose default differs from that of the product whose keys the connector takes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ChangedDefault {
+    pub key: &'static str,
+    /// The other product's default, which release 0.5.0 also had.
+    pub former: &'static str,
+    /// What the present default does instead, such as "BIGINT UNSIGNED is a decimal".
+    pub effect: &'static str,
+    /// Whether a field's type or a record key depends on it. A connector that release 0.5.0 created
+    /// then retains `former`, until its config sets the key.
+    pub changes_schema: bool,
 }
 
 /// What sources and sinks have in common. Implementations hold no state.
@@ -36,6 +51,12 @@ pub(crate) trait Connector: Send + Sync {
     /// Whether records have nullable fields with defaults, whose nulls a converter must keep.
     fn has_nullable_defaults(&self) -> bool {
         false
+    }
+
+    /// The changed defaults that matter for `config`, which is as stored. The runtime leaves out
+    /// those whose key it sets.
+    fn changed_defaults(&self, _config: &RawConfig) -> Vec<ChangedDefault> {
+        Vec::new()
     }
 
     /// Checks a config that passed [`definition`](Self::definition): combinations of keys, and the

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use ottla_client::Partition;
 use serde_json::{Map, Value as Json};
 
-use super::Data;
+use super::{Data, Error};
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Header {
@@ -65,10 +65,22 @@ pub(crate) type SourceOffset = Map<String, Json>;
 
 pub(crate) type SourceOffsets = BTreeMap<SourcePartition, SourceOffset>;
 
+/// A row or line for which a source cannot create an exact record.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct BadRecord {
+    /// Identifies it without its values, such as "the row of table shop.orders at LSN 0/16B3748".
+    pub description: String,
+    /// An [`Error::Data`].
+    pub error: Error,
+}
+
 /// The result of one poll.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct SourceBatch {
     pub records: Vec<Record>,
+    /// What `offsets` pass without a record. Unless `errors.tolerance` skips them, the task fails
+    /// without writing any of this batch.
+    pub bad_records: Vec<BadRecord>,
     /// Where to resume after these records, for the partitions that advanced. It may advance
     /// without records. It is stored only once these and all earlier records are durable.
     pub offsets: SourceOffsets,

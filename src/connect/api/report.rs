@@ -5,15 +5,12 @@
 //! it about every second, and shows it in the task's status, in the metrics and in the log.
 //! It also stores the problems about lost data, before it commits an offset.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{LossChanges, Losses, loss_id};
+use super::{Error, Gaps, LossChanges, Losses, Result, loss_id};
 
 /// Starts each problem in a trace. The console and the CLI tell problems from errors by it.
 pub(crate) const PROBLEM_PREFIX: &str = "Problem: ";
@@ -36,8 +33,8 @@ struct Entries {
     /// The losses that the plugin has a copy of, and the keys of those that a user has dismissed.
     copies: BTreeMap<String, String>,
     dismissed: Vec<String>,
-    /// The IDs of the connector's stored losses that no user has dismissed.
-    standing: BTreeSet<String>,
+    /// The connector's losses, as the runtime last read them.
+    losses: Losses,
     skipped: BTreeMap<&'static str, u64>,
     altered: BTreeMap<&'static str, u64>,
     commits: Option<Commits>,
@@ -62,7 +59,31 @@ impl Report {
         self.0.lock().loss_changes.raise(key, message);
     }
 
-    /// Withdraws a past problem, because the data is complete after all.
+    /// Returns an error that stops the task, unless a user has accepted each of `gaps` by dismissing
+    /// their problem. The runtime starts the task again after that.
+    ///
+    /// `key` names the topic or table. Each gap is identified by a text that is the same whenever a
+    /// task meets that gap, and differs for a later one, such as a partition with its first missing
+    /// offset. An acceptance lasts until other gaps replace it, or the problem is resolved.
+    /// `message` states what is missing, and how to repair it.
+    pub(crate) fn stop_at_gaps(
+        &self,
+        key: &str,
+        gaps: &[impl AsRef<str>],
+        message: String,
+    ) -> Result<()> {
+        let digests = gaps.iter().map(|gap| loss_id(gap.as_ref())).collect();
+        let gaps = Gaps { message, digests };
+        let entries = &mut *self.0.lock();
+        let stored = entries.losses.get(&loss_id(key));
+        if gaps.digests.is_empty() || stored.is_some_and(|loss| loss.accepts(&gaps)) {
+            return Ok(());
+        }
+        entries.loss_changes.gaps.insert(key.to_owned(), gaps);
+        Err(Error::fatal("the task stopped at a gap in its data"))
+    }
+
+    /// Withdraws a past problem, or an acceptance of gaps, because it no longer applies.
     pub(crate) fn resolve_past_problem(&self, key: &str) {
         self.0.lock().loss_changes.resolve(loss_id(key));
     }
@@ -89,15 +110,23 @@ impl Report {
 
     /// Whether any run or task of the connector has stored this past problem, and it is not dismissed.
     pub(crate) fn has_past_problem(&self, key: &str) -> bool {
-        let standing = &self.0.lock().standing;
-        !standing.is_empty() && standing.contains(&loss_id(key))
+        let losses = &self.0.lock().losses;
+        !losses.is_empty() && losses.get(&loss_id(key)).is_some_and(|loss| !loss.is_dismissed)
+    }
+
+    /// Raises a past problem that an earlier release kept in an offset or a table, unless the store
+    /// already has it, dismissed or not.
+    pub(crate) fn import_past_problem(&self, key: &str, message: String) {
+        let entries = &mut *self.0.lock();
+        if !entries.losses.contains_key(&loss_id(key)) {
+            entries.loss_changes.raise(key, message);
+        }
     }
 
     /// Passes on the stored losses, and the dismissals that the plugin has not followed yet.
     pub(crate) fn offer_losses(&self, losses: &Losses) {
-        let Entries { loss_changes, copies, dismissed, standing, .. } = &mut *self.0.lock();
-        let undismissed = losses.iter().filter(|(_, loss)| !loss.is_dismissed);
-        *standing = undismissed.map(|(id, _)| id.clone()).collect();
+        let Entries { loss_changes, copies, dismissed, losses: known, .. } = &mut *self.0.lock();
+        known.clone_from(losses);
         let is_due = |id: String| {
             losses.get(&id).is_some_and(|it| it.is_dismissed)
                 && !loss_changes.resolved.contains(&id)
@@ -137,8 +166,13 @@ impl Report {
     pub(crate) fn problems(&self) -> BTreeMap<String, String> {
         let Entries { problems, loss_changes, copies, .. } = &*self.0.lock();
         let raised = loss_changes.raised.iter().map(|(key, [_, last])| (key, last));
-        let all = problems.iter().chain(copies).chain(raised);
+        let gaps = loss_changes.gaps.iter().map(|(key, gaps)| (key, &gaps.message));
+        let all = problems.iter().chain(copies).chain(raised).chain(gaps);
         all.map(|(key, message)| (key.clone(), message.clone())).collect()
+    }
+
+    pub(crate) fn is_clone_of(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
     }
 
     /// The problems that are not about lost data.

@@ -106,7 +106,7 @@ impl SourceConnector for Datagen {
         offsets: SourceOffsets,
     ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {
         Box::pin(async move {
-            let TaskContext { id, config, environment } = context;
+            let TaskContext { id, config, environment, .. } = context;
             let partition = SourcePartition::new(&json!({"task.id": id.task}));
             let seed = match config.get(SEED) {
                 Some(_) => Random::new(config.number(SEED).cast_unsigned()),

@@ -14,7 +14,11 @@ async fn start(config: &Config, task: u32, offsets: SourceOffsets) -> Box<dyn So
     let environment = Environment { sandbox: Arc::default(), clock: TokioClock::starting_at(0) };
     let id = TaskId { connector: "c".into(), task };
     Datagen
-        .start(String::new(), TaskContext { id, config: config.clone(), environment }, offsets)
+        .start(
+            String::new(),
+            TaskContext { report: Report::default(), id, config: config.clone(), environment },
+            offsets,
+        )
         .await
         .unwrap()
 }

@@ -96,7 +96,12 @@ impl Fixture {
 
     pub(super) fn context(&self, config: Config) -> TaskContext {
         let id = TaskId { connector: self.schema.clone(), task: 0 };
-        TaskContext { id, config, environment: self.environment.clone() }
+        TaskContext {
+            report: crate::api::Report::default(),
+            id,
+            config,
+            environment: self.environment.clone(),
+        }
     }
 
     /// Validates a config, and returns each problem as `key: message`.

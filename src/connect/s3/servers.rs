@@ -36,6 +36,7 @@ impl Directory {
             (COMMIT_PREFIX, &format!("{}/commits", self.0)),
         ];
         TaskContext {
+            report: Report::default(),
             id: TaskId { connector: "a/b c".into(), task: 0 },
             config: config(&[&own, keys].concat()),
             environment: Environment { sandbox: Arc::default(), clock: Arc::new(SystemClock) },
@@ -85,7 +86,7 @@ async fn a_zombie_is_fenced_and_a_reset_starts_again() {
     assert_eq!(Vec::from_iter(objects.keys()), ["t+0+0000000000.json", "t+0+0000000003.json"]);
     assert_eq!(objects["t+0+0000000003.json"], "{\"id\":3,\"group\":0}\n");
 
-    let TaskContext { id, config, environment } = directory.context(&[]);
+    let TaskContext { id, config, environment, .. } = directory.context(&[]);
     S3Sink.alter_offsets([].into(), &id.connector, &config, &environment, None).await.unwrap();
     assert_eq!(directory.open(&[]).await.1, None);
     let commits = directory.objects(&[], "commits").await;

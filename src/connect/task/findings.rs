@@ -27,6 +27,9 @@ pub(super) struct Findings {
 
 impl Findings {
     pub(super) fn watch(&mut self, report: Report) {
+        if self.watched.iter().any(|watched| watched.report.is_clone_of(&report)) {
+            return;
+        }
         let (counted, commits, problems) = Default::default();
         self.watched.push(Watched { report, counted, commits, problems });
     }

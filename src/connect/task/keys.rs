@@ -8,6 +8,7 @@ use crate::api::{
     Importance::{High, Medium},
     Key,
     KeyType::{Boolean, Class, Int, List, Long, Short, String as Text},
+    LossyModes,
 };
 
 pub(super) const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
@@ -145,6 +146,7 @@ fn common(inputs: Vec<Key>, dead_letters: Vec<Key>) -> ConfigDef {
         .group("Transforms", [Key::new("transforms", List, transforms)])
         .group("Predicates", [Key::new("predicates", List, predicates)])
         .group("Error Handling", errors.map(|key| key.importance(Medium)))
+        .group("Error Handling", [LossyModes::key()])
         .group("Error Handling", dead_letters)
         .open(&["key.converter.*", "value.converter.*", "header.converter.*"])
         .open(&["transforms.*", "predicates.*"])

@@ -37,6 +37,7 @@ const FIRST_RETRY_DELAY: Duration = Duration::from_millis(300);
 /// Where a record failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
+    Poll,
     Converter(Part),
     Transformation,
     Produce,
@@ -47,6 +48,7 @@ impl Stage {
     /// Kafka's name, as in the header `__connect.errors.stage`.
     pub(super) const fn name(self) -> &'static str {
         match self {
+            Self::Poll => "TASK_POLL",
             Self::Converter(Part::Key) => "KEY_CONVERTER",
             Self::Converter(Part::Value) => "VALUE_CONVERTER",
             Self::Converter(Part::Header) => "HEADER_CONVERTER",

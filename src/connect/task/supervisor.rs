@@ -270,7 +270,7 @@ impl Reporter {
         let before = store.losses();
         let mut after = before.clone();
         changes.apply(&mut after, self.id.task, store.revision());
-        if after != before || !changes.raised.is_empty() {
+        if after != before || !changes.raised.is_empty() || !changes.gaps.is_empty() {
             let stored = store.store(&changes).await;
             stored.map_err(|error| error.context("cannot store a problem about lost data"))?;
         }
@@ -287,7 +287,8 @@ impl Reporter {
     /// [`end_dismissals`](Self::end_dismissals) once those offsets are committed.
     pub(super) fn remove_dismissed(&self, offsets: &mut SourceOffsets) -> (SourceOffsets, Losses) {
         let mut dismissed = self.store.as_ref().map(|store| store.losses()).unwrap_or_default();
-        dismissed.retain(|_, loss| loss.is_dismissed && loss.task == self.id.task);
+        dismissed
+            .retain(|_, loss| loss.is_dismissed && loss.has_copy() && loss.task == self.id.task);
         let mut changed = SourceOffsets::new();
         for (partition, offset) in offsets.iter_mut().filter(|_| !dismissed.is_empty()) {
             let count = offset.len();
@@ -359,7 +360,14 @@ pub(super) struct Run {
 impl Run {
     pub(super) fn context(&self) -> TaskContext {
         let environment = self.runtime.0.environment.clone();
-        TaskContext { id: self.reporter.id.clone(), config: self.config.clone(), environment }
+        let report = Report::default();
+        self.reporter.watch(Some(report.clone()));
+        TaskContext {
+            id: self.reporter.id.clone(),
+            config: self.config.clone(),
+            environment,
+            report,
+        }
     }
 
     /// The interval between offset commits. It is short after an error, so that a task that fails

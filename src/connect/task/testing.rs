@@ -385,7 +385,12 @@ impl SourceTask for ListReader {
             }
             self.next += 1;
             let (records, offsets) = (vec![record(&self.topic, &value)], position(self.next));
-            Ok(SourceBatch { records, offsets, is_inside_transaction: false })
+            Ok(SourceBatch {
+                records,
+                bad_records: Vec::new(),
+                offsets,
+                is_inside_transaction: false,
+            })
         })
     }
 

@@ -322,7 +322,7 @@ impl Runner {
             offsets.insert(self.partition.clone(), self.offset(&position)?);
             self.reported = Some(position);
         }
-        Ok(SourceBatch { records, offsets, is_inside_transaction })
+        Ok(SourceBatch { records, bad_records: Vec::new(), offsets, is_inside_transaction })
     }
 
     fn offset(&mut self, position: &Position) -> Result<SourceOffset> {

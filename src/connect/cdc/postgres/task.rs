@@ -63,7 +63,7 @@ impl Task {
         context: TaskContext,
         offsets: SourceOffsets,
     ) -> Result<Self> {
-        let TaskContext { config, environment, id } = context;
+        let TaskContext { config, environment, id, .. } = context;
         let settings = Arc::new(Settings::new(&config)?);
         let partition = SourcePartition::new(&json!({ "server": settings.prefix }));
         let mut stored = offsets.get(&partition).map(Position::from_offset).transpose()?;
@@ -198,7 +198,12 @@ impl Task {
             offsets.insert(self.partition.clone(), offset);
             self.reported = Some(self.position);
         }
-        Ok(SourceBatch { records, offsets, is_inside_transaction: self.is_inside_transaction() })
+        Ok(SourceBatch {
+            records,
+            bad_records: Vec::new(),
+            offsets,
+            is_inside_transaction: self.is_inside_transaction(),
+        })
     }
 
     /// Returns whether the position should be stored even without records.

@@ -54,6 +54,7 @@ impl Files {
         let raw = keys.iter().chain(more).map(|&(key, value)| (key.into(), value.into())).collect();
         let sandbox = Sandbox { directories: vec![self.path("allowed")], ..Sandbox::default() };
         TaskContext {
+            report: Report::default(),
             id: TaskId { connector: "c".into(), task: 0 },
             config: connector.definition().parse(raw).unwrap(),
             environment: Environment { sandbox: sandbox.into(), clock: TokioClock::starting_at(7) },

@@ -35,7 +35,9 @@ use super::{
     pipeline::{Failure, Outgoing, Pipeline, Stage},
     supervisor::{Exit, Run, Spawned},
 };
-use crate::api::{Error, Result, SourceBatch, SourceConnector, SourceOffsets, SourceTask, TaskId};
+use crate::api::{
+    BadRecord, Error, Result, SourceBatch, SourceConnector, SourceOffsets, SourceTask, TaskId,
+};
 
 /// The serialized records that may wait for the writer. One larger batch may wait alone.
 const QUEUE_BYTES: usize = 4 << 20;
@@ -197,7 +199,12 @@ async fn convert(
     let queue = Arc::new(Semaphore::new(QUEUE_BYTES));
     let work = async {
         while let Some(batch) = batches.recv().await {
-            let SourceBatch { records: polled, offsets, is_inside_transaction } = batch;
+            let SourceBatch { records: polled, bad_records, offsets, is_inside_transaction } =
+                batch;
+            for BadRecord { description, error } in bad_records {
+                let failure = Failure { stage: Stage::Poll, class: "", error };
+                pipeline.tolerate(failure, &description, false)?;
+            }
             let now_ms = run.runtime.0.environment.clock.wall_ms();
             let (mut records, mut bytes) = (Vec::with_capacity(polled.len()), 0);
             for record in polled {

@@ -86,7 +86,12 @@ impl SourceTask for Numbers {
             }
             self.1 = end;
             let is_inside_transaction = end % TRANSACTION != 0;
-            Ok(SourceBatch { records, offsets: position(end), is_inside_transaction })
+            Ok(SourceBatch {
+                records,
+                bad_records: Vec::new(),
+                offsets: position(end),
+                is_inside_transaction,
+            })
         })
     }
 

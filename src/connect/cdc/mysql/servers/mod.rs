@@ -71,6 +71,7 @@ impl Fixture {
 
     fn context(&self) -> TaskContext {
         TaskContext {
+            report: Report::default(),
             id: TaskId { connector: self.name.clone(), task: 0 },
             config: self.connector().definition().parse(self.config.clone()).unwrap(),
             environment: Environment { sandbox: Arc::default(), clock: Arc::new(SystemClock) },

@@ -201,8 +201,12 @@ impl Fixture {
 
     async fn try_start(&self) -> Result<Task> {
         let id = TaskId { connector: self.config["name"].clone(), task: 0 };
-        let context =
-            TaskContext { id, config: self.parsed(), environment: self.environment.clone() };
+        let context = TaskContext {
+            report: Report::default(),
+            id,
+            config: self.parsed(),
+            environment: self.environment.clone(),
+        };
         PostgresConnector.start(self.cluster.to_owned(), context, self.offsets.clone()).await
     }
 

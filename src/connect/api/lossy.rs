@@ -1,0 +1,94 @@
+//! The rule for a value that its target cannot hold: the record is a bad record, unless the config
+//! names the loss.
+
+use std::fmt::Display;
+
+use super::{Error, Importance, Key, KeyType, RawConfig, Result};
+
+/// A way to change a value so that its target can hold it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Lossy {
+    /// A number loses digits. This never covers an overflow.
+    RoundNumbers,
+    /// A time loses a fraction of a second, or its time of day.
+    TruncateTimes,
+    /// A time loses its zone or offset.
+    DropZones,
+    /// Text loses invalid or unsupported characters, or binary data becomes text.
+    ReplaceText,
+    /// A field, property or element is left out or overwritten.
+    DropFields,
+    /// A value that the target's type does not have, such as a zero date or NaN, becomes null.
+    ReplaceWithNull,
+}
+
+const MODES: [(Lossy, &str); 6] = [
+    (Lossy::RoundNumbers, "round_numbers"),
+    (Lossy::TruncateTimes, "truncate_times"),
+    (Lossy::DropZones, "drop_zones"),
+    (Lossy::ReplaceText, "replace_text"),
+    (Lossy::DropFields, "drop_fields"),
+    (Lossy::ReplaceWithNull, "replace_with_null"),
+];
+
+/// The losses that a connector's config allows. The default allows none.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct LossyModes([bool; MODES.len()]);
+
+impl LossyModes {
+    pub(crate) const KEY: &str = "ottla.lossy.modes";
+
+    /// The key's definition, which every connector has.
+    pub(crate) fn key() -> Key {
+        let doc = "The changes that may be made to a value that its target cannot hold. Without \
+                   the matching one, its record is a bad record.";
+        Key::new(Self::KEY, KeyType::List, doc).importance(Importance::Medium).check(|list| {
+            let known = MODES.map(|(_, name)| name);
+            match names(list).find(|name| !known.contains(name)) {
+                Some(name) => Err(format!("'{name}' is not one of {}", known.join(", "))),
+                None => Ok(()),
+            }
+        })
+    }
+
+    pub(crate) fn new(config: &RawConfig) -> Self {
+        let list = config.get(Self::KEY).map_or("", String::as_str);
+        Self(MODES.map(|(_, name)| names(list).any(|listed| listed == name)))
+    }
+
+    pub(crate) const fn allows(self, loss: Lossy) -> bool {
+        self.0[loss as usize]
+    }
+
+    /// Returns the error of a bad record, unless the config allows `loss`. `cause` names the field
+    /// and what it would lose. It must not quote the value, which may be hidden from its readers.
+    pub(crate) fn require(self, loss: Lossy, cause: impl Display) -> Result<()> {
+        if self.allows(loss) {
+            return Ok(());
+        }
+        let (_, name) = MODES[loss as usize];
+        Err(Error::Data(format!("{cause}; to accept that loss, add {name} to {}", Self::KEY)))
+    }
+}
+
+fn names(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|name| !name.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_named_losses_are_allowed() {
+        for (named, name) in MODES {
+            let modes = LossyModes::new(&[(LossyModes::KEY.into(), format!(" {name} ,"))].into());
+            for (loss, name) in MODES {
+                let error =
+                    format!("x is lost; to accept that loss, add {name} to ottla.lossy.modes");
+                let expected = if loss == named { Ok(()) } else { Err(Error::Data(error)) };
+                assert_eq!(modes.require(loss, "x is lost"), expected);
+            }
+        }
+    }
+}
