@@ -2,6 +2,8 @@
 
 use std::{io, sync::Arc};
 
+use kafka_protocol::messages::ApiKey;
+
 use super::{
     auth::AuthenticationError,
     rights::missing_right,
@@ -284,6 +286,12 @@ impl ClientError {
             | Self::UnknownBroker { .. } => true,
             // The codec's table predates Kafka 4.0, which made this error retriable.
             Self::Refused { error: WireError::ConcurrentTransactions, .. } => true,
+            // The position is in a deleted topic, and no new metadata makes it one of the new topic.
+            Self::Refused {
+                api: Key::Codec(ApiKey::OffsetCommit),
+                error: WireError::UnknownTopicId,
+                ..
+            } => false,
             Self::Refused { error, .. } => error.is_retriable(),
             _ => false,
         }

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use kafka_protocol::messages::ApiKey;
 use ottla_client::{
-    Client, Consumer, ConsumerEvent, GroupConfig, Partition, Subscription, WireError,
+    Client, ClientError, Committed, Consumer, ConsumerEvent, GroupConfig, Partition, Subscription,
+    WireError,
 };
 use tokio::time::timeout;
 
-use super::{POLL, consumer, faults::Network, next_event, node};
+use super::{POLL, consumer, create_topics, faults::Network, next_event, node};
 use crate::common::LONG;
 
 fn member(client: &Client, group: GroupConfig) -> Consumer {
@@ -57,6 +58,24 @@ async fn a_partition_moves_only_after_the_poll_that_follows_its_revocation() {
 
     second.close().await.unwrap();
     assert_eq!(assigned(&mut first).await, revoked);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_commit_of_a_position_in_a_deleted_topic_is_not_retried() {
+    let node = node().await;
+    let client = node.client();
+    let mut member = member(&client, GroupConfig { auto_commit: None, ..GroupConfig::new("g") });
+    let partition = assigned(&mut member).await.remove(0);
+    let deleted = client.delete_topics(&["in".to_owned(), "out".to_owned()]).await.unwrap();
+    assert!(deleted.into_iter().all(|(_, outcome)| outcome.is_ok()));
+    create_topics(&client, 1).await;
+
+    let offsets = [(partition, Committed::at(5))].into();
+    let error = client.commit_as(&member.group_metadata().unwrap(), &offsets).await.unwrap_err();
+    assert!(
+        matches!(error, ClientError::Refused { error: WireError::UnknownTopicId, .. }),
+        "{error}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
