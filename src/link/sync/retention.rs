@@ -1,4 +1,4 @@
-//! Postpones a longer `delete.retention.ms` until a compacted mirror has the records to which the
+//! Postpones a longer `delete.retention.ms` until a mirror has the records to which the
 //! shorter one applied.
 //!
 //! A longer retention brings no tombstone back. The mirror topic's config is the durable record of
@@ -50,7 +50,6 @@ impl Raises {
         for (mirror, _) in mirrors {
             if let Some(Ok(wanted)) = translations.get(&*mirror.source_name)
                 && let Some(local) = environment.node.topic(&mirror.name)
-                && environment.is_compacted(&local)
                 && let Some(from_ms) = effective_ms(local.configs.get(DELETE_RETENTION))
                 && let Some(to_ms) = effective_ms(wanted.configs.get(DELETE_RETENTION))
                 && to_ms > from_ms

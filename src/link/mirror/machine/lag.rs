@@ -47,7 +47,7 @@ impl Lag {
 
     /// For how long the mirror may have lacked a record that the source had committed.
     pub(super) fn millis(&self, committed: Offset, now_ms: i64) -> u64 {
-        let estimate = |timestamp_ms: Option<i64>| self.before_start(timestamp_ms);
+        let estimate = |timestamp_ms| self.before_start(timestamp_ms).unwrap_or(self.started_ms);
         let since_ms = match self.source {
             Some((end, seen_ms)) if end <= committed && now_ms - seen_ms <= FRESH_MS => now_ms,
             None if now_ms - self.started_ms >= FIRST_RESPONSE_TIMEOUT_MS => {
@@ -59,12 +59,13 @@ impl Lag {
     }
 
     /// The earliest time from which the source may have been ahead of records that were copied.
-    pub(super) fn behind_since_ms(&self) -> i64 {
-        self.complete_ms.unwrap_or_else(|| self.before_start(self.inherited_ms))
+    /// A new leader does not know it if its last record has no timestamp, or is dated ahead.
+    pub(super) fn behind_since_ms(&self) -> Option<i64> {
+        self.complete_ms.or_else(|| self.before_start(self.inherited_ms))
     }
 
-    fn before_start(&self, timestamp_ms: Option<i64>) -> i64 {
-        timestamp_ms.filter(|ms| (0..self.started_ms).contains(ms)).unwrap_or(self.started_ms)
+    fn before_start(&self, timestamp_ms: Option<i64>) -> Option<i64> {
+        timestamp_ms.filter(|ms| (0..=self.started_ms).contains(ms))
     }
 
     pub(super) fn handle_loaded(&mut self, last_timestamp_ms: Option<i64>) {

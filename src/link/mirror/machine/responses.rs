@@ -318,6 +318,11 @@ impl Machine {
         self.effects.push(Effect::Append { expected_end, end, batches, records });
     }
 
+    #[cfg(test)]
+    pub(crate) const fn ignore_tombstones(&mut self, is_ignored: bool) {
+        self.tombstones.is_ignored = is_ignored;
+    }
+
     /// The number of batches that can be appended without passing a removed tombstone. The log then
     /// ends at the gap, where a later leader finds it again.
     fn count_safe(&mut self, fetched: &Fetched, cleaning: Cleaning, now_ms: i64) -> usize {

@@ -25,8 +25,8 @@ pub(crate) enum Stop {
     )]
     MarkerLost { producer: ProducerId, first_offset: Offset },
     #[error(
-        "the mirror lagged by more than delete.retention.ms, so compaction at the source may have \
-         removed tombstones at or after offset {at}, and the mirror would keep their keys; `ottla \
+        "the mirror may have lagged by more than delete.retention.ms, so compaction at the source \
+         may have removed tombstones at or after offset {at}, and the mirror would keep their keys; `ottla \
          link resume --truncate` copies the whole partition again; if that takes longer than \
          delete.retention.ms, first raise it at the source"
     )]

@@ -2,7 +2,8 @@
 //!
 //! The source's cleaner removes a tombstone `delete.retention.ms` after it has removed the key's earlier
 //! records. A gap is therefore harmless if, less than that long ago, the mirror was empty or had
-//! everything that the source had.
+//! everything that the source had. The present `cleanup.policy` does not matter: a gap shows that the
+//! topic was compacted at some time.
 //!
 //! A gap must be harmless under two sets of configs. The source's, read after the gap, show a change
 //! that the mirror topic has not followed yet. The mirror topic's show a shorter retention that the
@@ -18,6 +19,9 @@ pub(super) struct Tombstones {
     empty_ms: Option<i64>,
     /// Kept until that copy has caught up.
     raise: Option<Raise>,
+    /// This stop precedes most of those for a lost marker, which the simulation must also reach.
+    #[cfg(test)]
+    pub(super) is_ignored: bool,
 }
 
 /// A longer retention that the source already had when the log was empty. The mirror topic's shorter
@@ -45,22 +49,26 @@ impl Tombstones {
         self.raise = None;
     }
 
-    /// Whether the source may have removed a tombstone that the mirror needs.
+    /// Whether the source may have removed a tombstone that the mirror needs. An unknown lag may be
+    /// of any length.
     pub(super) fn may_have_expired(
         &self,
-        behind_since_ms: i64,
+        behind_since_ms: Option<i64>,
         mut mirror: Cleaning,
         source: Option<Cleaning>,
         now_ms: i64,
     ) -> bool {
+        #[cfg(test)]
+        if self.is_ignored {
+            return false;
+        }
         if let Some(raise) = self.raise.filter(|raise| raise.from_ms == mirror.delete_retention_ms)
         {
             mirror.delete_retention_ms = raise.to_ms;
         }
-        let since_ms = self.empty_ms.map_or(behind_since_ms, |ms| ms.max(behind_since_ms));
-        let has_expired = |cleaning: Cleaning| {
-            cleaning.is_compacted && now_ms - since_ms > cleaning.delete_retention_ms
-        };
+        let since_ms = self.empty_ms.max(behind_since_ms);
+        let lag_ms = since_ms.map_or(i64::MAX, |since_ms| now_ms - since_ms);
+        let has_expired = |cleaning: Cleaning| lag_ms > cleaning.delete_retention_ms;
         has_expired(mirror) || source.is_some_and(has_expired)
     }
 }

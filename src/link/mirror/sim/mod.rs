@@ -108,8 +108,8 @@ fn run(seed: u64, planted: Planted<Bug>) -> Coverage {
     let mut world = World::new(seed, !seed.is_multiple_of(4), planted);
     world.cleaning.delete_retention_ms = [0, 300, 3_000, 86_400_000][world.rng.random_range(0..4)];
     world.cleaning.has_delete_horizons = !seed.is_multiple_of(4);
-    // This stop precedes the one for a lost marker, which the other runs must reach.
     world.cleaning.is_compacted = seed.is_multiple_of(3);
+    world.ignores_tombstones = !world.cleaning.is_compacted;
     world.has_faults = true;
     let faults: Vec<_> = FAULTS.into_iter().filter(|_| world.rng.random_bool(0.6)).collect();
     for _ in 0..STEPS {

@@ -151,7 +151,7 @@ fn a_skip_over_fewer_offsets_than_open_transactions_truncates_first() {
 #[test]
 fn a_lost_marker_stops_the_partition_and_recopying_continues() {
     let mut world = world();
-    world.cleaning.delete_retention_ms = 1_000;
+    (world.cleaning.delete_retention_ms, world.ignores_tombstones) = (1_000, true);
     produce(&mut world, &[None, Some(1)]);
     catch_up(&mut world);
     world.source.end_transaction(1, false, world.now_ms);
@@ -188,6 +188,7 @@ fn a_first_copy_of_a_heavily_compacted_topic_does_not_stop() {
         // Markers are safe under any retention, and tombstones if the copy fits into it.
         (world.cleaning.is_compacted, world.cleaning.delete_retention_ms) =
             if seed < 5 { (false, 0) } else { (true, 60_000) };
+        world.ignores_tombstones = !world.cleaning.is_compacted;
         for round in 0..60 {
             produce(&mut world, &[Some(round % 3), None, Some((round + 1) % 3), Some(round % 3)]);
             world.source.end_transaction(round % 3, round % 4 > 0, world.now_ms);
@@ -226,7 +227,28 @@ fn after_outage(is_compacted: bool, outage_ms: i64) -> World {
 #[test]
 fn a_gap_is_copied_unless_a_tombstone_may_have_expired() {
     catch_up(&mut after_outage(true, 30_000));
-    catch_up(&mut after_outage(false, 61_000));
+    catch_up(&mut after_outage(false, 30_000));
+}
+
+#[test]
+fn a_gap_stops_a_lagging_mirror_after_the_source_has_turned_compaction_off() {
+    assert_eq!(stop(&mut after_outage(false, 61_000)), Stop::TombstonesLost { at: Offset(6) });
+}
+
+#[test]
+fn a_new_leader_stops_at_a_gap_if_its_last_record_does_not_show_the_lag() {
+    for timestamp_ms in [-1, i64::MAX / 2] {
+        let mut world = world();
+        world.cleaning = compacted(60_000);
+        world.source.produce(2, None, timestamp_ms);
+        produce(&mut world, &[]);
+        catch_up(&mut world);
+        produce(&mut world, &[None; 2]);
+        remove(&mut world, |base| base == 2);
+        world.now_ms += 61_000;
+        world.fail_over();
+        assert_eq!(stop(&mut world), Stop::TombstonesLost { at: Offset(2) });
+    }
 }
 
 #[test]

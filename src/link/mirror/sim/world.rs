@@ -48,6 +48,8 @@ pub(super) struct World {
     pub(super) cleaning: Cleaning,
     /// The source's configs, if they differ from the mirror topic's `cleaning`.
     pub(super) source_cleaning: Option<Cleaning>,
+    /// Whether the machine checks only for lost markers.
+    pub(super) ignores_tombstones: bool,
     planted: Planted<Bug>,
     /// While set, operations fail and responses are lost at random.
     pub(super) has_faults: bool,
@@ -91,6 +93,7 @@ impl World {
                 has_delete_horizons: true,
             },
             source_cleaning: None,
+            ignores_tombstones: false,
             planted,
             has_faults: false,
             machine: Machine::new(source.topic_id, planted, now_ms),
@@ -142,6 +145,7 @@ impl World {
     }
 
     fn handle_with(&mut self, event: Event, ids: &BTreeMap<i64, u64>) {
+        self.machine.ignore_tombstones(self.ignores_tombstones);
         if self.loaded_epoch == self.local_epoch {
             self.machine.observe(self.position());
         }
@@ -431,11 +435,10 @@ impl World {
             Stop::Diverged { .. } => ("diverged", true),
             Stop::MarkerLost { .. } => ("marker lost", false),
             Stop::TombstonesLost { .. } => {
-                let source = self.source_cleaning.unwrap_or(self.cleaning);
-                assert!(
-                    self.cleaning.is_compacted || source.is_compacted,
-                    "stopped without a cause: {stop}"
-                );
+                let entries = self.source.replicas.iter().flat_map(|replica| &replica.entries);
+                let mut headers = entries.map(|entry| entry.batch.header());
+                let is_sparse = headers.any(|header| header.count <= header.last_offset_delta);
+                assert!(self.cleaning.is_compacted || is_sparse, "stopped without a cause: {stop}");
                 return self.cover("tombstones lost");
             }
             Stop::Recreated(_) => return self.cover("re-created"),
