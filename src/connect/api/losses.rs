@@ -97,7 +97,7 @@ impl Loss {
     }
 }
 
-/// What a sink connector last saw of a topic. A stored format, in the status topic.
+/// What a connector last saw of a topic. A stored format, in the status topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct KnownTopic {
@@ -108,6 +108,9 @@ pub(crate) struct KnownTopic {
     pub(crate) is_deleted: bool,
     /// That of partition 0, rounded down so that few elections change it.
     pub(crate) leader_epoch: Option<i32>,
+    /// Whether a source writes to it. Like that source's offsets, it then outlasts the connector.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_output: bool,
 }
 
 /// By name.

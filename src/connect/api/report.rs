@@ -83,6 +83,12 @@ impl Report {
         Err(Error::fatal("the task stopped at a gap in its data"))
     }
 
+    /// Whether [`stop_at_gaps`](Self::stop_at_gaps) would pass this gap.
+    pub(crate) fn is_accepted(&self, key: &str, gap: &str) -> bool {
+        let gaps = Gaps { message: String::new(), digests: [loss_id(gap)].into() };
+        self.0.lock().losses.get(&loss_id(key)).is_some_and(|loss| loss.accepts(&gaps))
+    }
+
     /// Withdraws a past problem, or an acceptance of gaps, because it no longer applies.
     pub(crate) fn resolve_past_problem(&self, key: &str) {
         self.0.lock().loss_changes.resolve(loss_id(key));

@@ -1,6 +1,10 @@
 //! What the cluster of workers stores about connectors, and how a stored config becomes usable.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+};
 
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -60,6 +64,10 @@ pub(crate) struct StoredConfig {
     /// The principal that the connector runs as, on a secured cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
+    /// The keys that retain their [former default](super::ChangedDefault). A config that release 0.5.0
+    /// stored has `None`, which stands for all on which a schema depends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retained: Option<BTreeSet<String>>,
 }
 
 /// A connector's config with its secrets, and its access to the cluster.

@@ -372,8 +372,9 @@ impl Herder {
         };
         let problem = leader::call("modifying offsets", change).await?;
         if entries.is_none() {
-            self.remove_statuses(|all| all.input_keys(name).collect()).await?;
-            self.dismiss(name, None).await?;
+            self.remove_statuses(|all| all.known_topic_keys(name, |_| true).collect()).await?;
+            // Also the acceptances of gaps, which the new offsets may meet again.
+            losses::update(shared, name, Losses::clear).await?;
         }
         if let Some(problem) = problem {
             let mut changes = LossChanges::default();

@@ -1,4 +1,4 @@
-//! The state of the status topic: statuses, active topics, losses and the IDs of sinks' topics.
+//! The state of the status topic: statuses, active topics, losses and the IDs of connectors' topics.
 //! It has no I/O.
 //!
 //! Every worker writes this topic, so a stale write can follow a current one. Each report names the
@@ -89,9 +89,19 @@ impl Statuses {
         self.inputs.get(connector).map(|it| KnownTopics::clone(it)).unwrap_or_default()
     }
 
+    /// The keys of the connector's known topics that `selects`.
+    pub(super) fn known_topic_keys(
+        &self,
+        connector: &str,
+        selects: fn(&KnownTopic) -> bool,
+    ) -> impl Iterator<Item = Key> {
+        let topics = self.inputs(connector).into_iter().filter(move |(_, known)| selects(known));
+        topics.map(move |(topic, _)| Key::Input { connector: connector.to_owned(), topic })
+    }
+
+    /// The keys of the topics that a sink reads.
     pub(super) fn input_keys(&self, connector: &str) -> impl Iterator<Item = Key> {
-        let topics = self.inputs(connector).into_keys();
-        topics.map(move |topic| Key::Input { connector: connector.to_owned(), topic })
+        self.known_topic_keys(connector, |known| !known.is_output)
     }
 
     /// The report that compaction keeps.

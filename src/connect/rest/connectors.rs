@@ -51,8 +51,12 @@ fn task_json(task: &TaskInfo) -> Value {
 }
 
 fn status_json(app: &App, info: &ConnectorInfo) -> Value {
-    let (state, tasks) =
-        (state_json(&info.status), Value::from_iter(info.tasks.iter().map(task_json)));
+    let mut state = state_json(&info.status);
+    let retained = app.security.retained_defaults(&info.config);
+    if !retained.is_empty() {
+        state["retained_defaults"] = json!(retained);
+    }
+    let tasks = Value::from_iter(info.tasks.iter().map(task_json));
     json!({ "name": info.name, "connector": state, "tasks": tasks, "type": kind(app, info) })
 }
 
@@ -138,7 +142,7 @@ pub(super) async fn reset_topics(call: Call) -> Reply {
 /// The problems about lost data. Kafka Connect has no such path.
 pub(super) async fn problems(call: Call) -> Reply {
     let losses = call.app.herder().await?.losses(call.name()).await?;
-    let describe = |(id, loss): (&String, &Loss)| json!({ "id": id, "task": loss.task, "message": loss.text() });
+    let describe = |(id, loss): (&String, &Loss)| json!({ "id": id, "task": loss.task, "stops_task": loss.stops_task(), "message": loss.text() });
     ok(json!({ "problems": Value::from_iter(losses.iter().map(describe)) }))
 }
 

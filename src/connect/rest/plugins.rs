@@ -12,7 +12,7 @@ use super::{
 use crate::{
     api::{ConfigDef, ConnectorKind, Key, KeyType, Plugin, Problem, RawConfig},
     security::MASK,
-    task::{NamedKey, sink_definition, source_definition},
+    task::{NamedKey, changed_defaults, sink_definition, source_definition},
 };
 
 pub(super) const fn kind_name(kind: &ConnectorKind) -> &'static str {
@@ -140,12 +140,18 @@ pub(super) async fn validate(call: Call) -> Reply {
         keys.iter().map(|key| &key.group).filter(|it| !it.is_empty()).collect();
     let warnings = (checked.validation.warnings.iter())
         .map(|warning| json!({ "name": warning.key, "message": warning.message }));
+    let differences =
+        changed_defaults(catalog, &submission.resolved).into_iter().map(|(key, it)| {
+            let message = format!("{}; for the other result, set {key}={}", it.effect, it.former);
+            json!({ "name": key, "message": message })
+        });
     let body = json!({
         "name": class,
         "error_count": errors.len(),
         "groups": Vec::from_iter(groups),
         "configs": Value::from_iter(defined.chain(undefined)),
         "warnings": Value::from_iter(warnings),
+        "differences": Value::from_iter(differences),
     });
     Ok(Json(body).into_response())
 }

@@ -176,16 +176,27 @@ impl Security {
                 .map(|sealed| (key.clone(), sealed))
                 .ok_or_else(|| Error::fatal(cannot_encrypt(key)))
         });
+        // A deployment tool submits the same config again, which must not change a schema either.
+        let retained = previous.into_iter().flat_map(|it| self.retained_defaults(it).into_keys());
+        let retained = retained.filter(|key| !submission.masked.contains_key(key));
         let mut stored = StoredConfig {
             properties: submission.masked.clone(),
             sealed: sealed.collect::<Result<_>>()?,
             owner: owner.map(|owner| owner.principal.to_string()),
+            retained: Some(retained.collect()),
         };
         let kind = kind_of(owner);
         if let Some(signature) = self.keyring.sign(&signed_parts(name, &kind, &stored)) {
             stored.sealed.insert(SIGNATURE.to_owned(), format!("{kind}:{signature}"));
         }
         Ok(stored)
+    }
+
+    /// The former defaults with which a connector runs, by key.
+    pub(crate) fn retained_defaults(&self, stored: &StoredConfig) -> RawConfig {
+        let mut config = stored.properties.clone();
+        self.add_defaults(&mut config);
+        task::retained_defaults(&self.catalog, &config, stored)
     }
 
     /// The owner of a config, if any. `None` unless the config has a valid signature.

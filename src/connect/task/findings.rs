@@ -1,11 +1,13 @@
 //! Reads the [`Report`]s of a run's plugins, and passes what is new to the counters and the log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use indexmap::IndexSet;
 
 use super::metrics::{Counters, Outcome};
-use crate::api::{Commits, LossChanges, LossStore, Losses, PROBLEM_PREFIX, Report, TaskId};
+use crate::api::{
+    Commits, LossChanges, LossStore, Losses, PROBLEM_PREFIX, Report, TaskId, loss_id,
+};
 
 struct Watched {
     report: Report,
@@ -23,6 +25,10 @@ pub(super) struct Findings {
     pub(super) unstored: LossChanges,
     /// The losses that this task shows, by ID.
     losses: BTreeMap<String, String>,
+    /// The keys of the gaps at which the latest run has stopped.
+    pub(super) gaps: BTreeSet<String>,
+    /// Whether one of those still needs an acceptance.
+    pub(super) is_blocked: bool,
 }
 
 impl Findings {
@@ -64,7 +70,9 @@ impl Findings {
     /// Moves what the reports have about losses to `unstored`.
     pub(super) fn collect_losses(&mut self, redact: impl Fn(&str) -> String) {
         for Watched { report, .. } in &self.watched {
-            self.unstored.append(report.take_loss_changes(), &redact);
+            let changes = report.take_loss_changes();
+            self.gaps.extend(changes.gaps.keys().cloned());
+            self.unstored.append(changes, &redact);
         }
     }
 
@@ -73,7 +81,11 @@ impl Findings {
         let mut losses: Losses = store.map(LossStore::losses).unwrap_or_default();
         self.unstored.apply(&mut losses, task.task, store.map_or(0, LossStore::revision));
         self.watched.iter().for_each(|watched| watched.report.offer_losses(&losses));
-        let own = losses.into_iter().filter(|(_, loss)| loss.task == task.task);
+        let gaps = BTreeSet::from_iter(self.gaps.iter().map(|key| loss_id(key)));
+        self.is_blocked = gaps.iter().any(|id| losses.get(id).is_some_and(|it| !it.is_dismissed));
+        // Several tasks can stop at the gaps of one topic.
+        let own =
+            losses.into_iter().filter(|(id, loss)| loss.task == task.task || gaps.contains(id));
         let shown = own.filter_map(|(id, loss)| {
             let text =
                 if store.is_some() { loss.advice(&task.connector, &id) } else { loss.text() };

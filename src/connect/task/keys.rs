@@ -236,7 +236,7 @@ pub(super) fn consumer_definition() -> ConfigDef {
         |name, doc, default, min| Key::new(name, Int, doc).default(default).range(min..=MAX_INT);
     let keys = [
         Key::new("group.id", Text, "The consumer group. Defaults to connect-NAME."),
-        Key::new("auto.offset.reset", Text, "Where to start without a valid committed offset.")
+        Key::new("auto.offset.reset", Text, "Where to start without a committed offset. If it is set, also after offsets that expired unread.")
             .default("earliest")
             .choices(&["earliest", "latest", "none"]),
         Key::new("isolation.level", Text, "Whether records of aborted transactions are skipped.")
@@ -244,7 +244,7 @@ pub(super) fn consumer_definition() -> ConfigDef {
             .choices(&["read_committed", "read_uncommitted"]),
         number("max.poll.records", "The most records in one call to the sink.", "2000", 1),
         number("max.poll.interval.ms", "How long a rebalance waits for a task.", "300000", 1000),
-        number("session.timeout.ms", "When the group removes a silent task.", "45000", 1),
+        number("session.timeout.ms", "When the group removes a silent task.", "10000", 1),
         number("heartbeat.interval.ms", "The interval between heartbeats.", "1000", 1),
         number("fetch.min.bytes", "The bytes that a fetch waits for.", "1", 0),
         number("fetch.max.wait.ms", "How long a fetch waits.", "500", 0),

@@ -5,6 +5,7 @@
 //! `docs/connect/delivery.md` states the guarantees.
 
 mod check;
+mod defaults;
 mod detached;
 #[cfg(test)]
 mod examples;
@@ -20,6 +21,7 @@ mod pipeline;
 mod servers;
 mod sink;
 mod source;
+mod stamp;
 mod supervisor;
 #[cfg(test)]
 mod testing;
@@ -44,6 +46,7 @@ use self::{
 };
 pub(crate) use self::{
     check::{Checked, NamedKey, check},
+    defaults::{changed_defaults, retained_defaults},
     detached::{ConnectorPair, DetachedConnector},
     keys::{sink_definition, source_definition},
     metrics::TaskMetrics,
@@ -140,7 +143,7 @@ impl Runtime {
         connector: &str,
         stored: &StoredConfig,
     ) -> Result<Vec<RawConfig>> {
-        let prepared = self.0.preparer.prepare(connector, stored).await?;
+        let prepared = self.prepare(connector, stored).await?;
         guarded(&prepared, async {
             let (kind, config) = self.parse(connector, prepared.config.clone())?;
             let max_tasks = config.count("tasks.max");
@@ -191,7 +194,7 @@ impl Runtime {
         if is_sink || count == 0 || !self.0.settings.exactly_once {
             return Ok(());
         }
-        let prepared = self.0.preparer.prepare(connector, stored).await?;
+        let prepared = self.prepare(connector, stored).await?;
         guarded(&prepared, async {
             let client = admin_client(&prepared, connector).await?;
             let fence = |task| {
@@ -212,6 +215,13 @@ impl Runtime {
         let counters = self.0.counters.lock();
         let own = counters.iter().filter(|(id, _)| id.connector == connector);
         own.filter_map(|(_, counters)| Some(counters.upgrade()?.snapshot())).collect()
+    }
+
+    /// The config that a connector runs with.
+    async fn prepare(&self, connector: &str, stored: &StoredConfig) -> Result<Prepared> {
+        let mut prepared = self.0.preparer.prepare(connector, stored).await?;
+        defaults::retain(&self.0.catalog, &mut prepared.config, stored);
+        Ok(prepared)
     }
 
     /// The Kafka cluster's ID and `group.id`.

@@ -35,7 +35,7 @@ impl Runtime {
         connector: &str,
         stored: &StoredConfig,
     ) -> Result<Vec<OffsetEntry>> {
-        let prepared = self.0.preparer.prepare(connector, stored).await?;
+        let prepared = self.prepare(connector, stored).await?;
         guarded(&prepared, async {
             let client = admin_client(&prepared, connector).await?;
             if let ConnectorKind::Source(_) = self.kind(&prepared.config)? {
@@ -67,7 +67,7 @@ impl Runtime {
         stored: &StoredConfig,
         entries: &[OffsetEntry],
     ) -> Result<()> {
-        let prepared = self.0.preparer.prepare(connector, stored).await?;
+        let prepared = self.prepare(connector, stored).await?;
         guarded(&prepared, async {
             match self.kind(&prepared.config)? {
                 ConnectorKind::Source(source) => {
@@ -89,7 +89,7 @@ impl Runtime {
 
     /// Removes all offsets of a stopped connector, whose tasks the caller has fenced.
     pub(crate) async fn reset_offsets(&self, connector: &str, stored: &StoredConfig) -> Result<()> {
-        let prepared = self.0.preparer.prepare(connector, stored).await?;
+        let prepared = self.prepare(connector, stored).await?;
         guarded(&prepared, async {
             if let ConnectorKind::Source(_) = self.kind(&prepared.config)? {
                 return self.alter_source(connector, &prepared, None).await;
@@ -108,7 +108,7 @@ impl Runtime {
         connector: &str,
         stored: &StoredConfig,
     ) -> Result<Option<&'static str>> {
-        let prepared = self.0.preparer.prepare(connector, stored).await?;
+        let prepared = self.prepare(connector, stored).await?;
         guarded(&prepared, async {
             // The rest of the config may be invalid, which does not prevent the change.
             let flag = prepared.config.get("ottla.exact.copy");

@@ -38,6 +38,8 @@ impl ProducerSettings {
 pub(super) struct ConsumerSettings {
     pub(super) consumer: ConsumerConfig,
     pub(super) group: GroupConfig,
+    /// Whether the config sets `auto.offset.reset`, and so asks to continue after expired offsets.
+    pub(super) skips_gaps: bool,
     pub(super) max_poll_records: usize,
     pub(super) metadata_max_age: Duration,
 }
@@ -72,6 +74,7 @@ impl ConsumerSettings {
         Ok(Self {
             consumer,
             group,
+            skips_gaps: config.raw().contains_key("auto.offset.reset"),
             max_poll_records: config.count("max.poll.records"),
             metadata_max_age: config.millis("metadata.max.age.ms"),
         })

@@ -8,7 +8,7 @@ use std::{any::Any, collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc, t
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::{
-    sync::watch,
+    sync::{Notify, watch},
     task::JoinHandle,
     time::{Instant, sleep, timeout},
 };
@@ -90,6 +90,7 @@ impl TaskHandle {
     /// Call it when the store's losses have changed.
     pub(crate) fn show_losses(&self) {
         self.reporter.show_problems(&mut self.reporter.reported.lock());
+        self.reporter.losses_changed.notify_one();
     }
 
     /// Commits and stops the task, or aborts it after `limit`. No status follows the return.
@@ -186,6 +187,7 @@ pub(super) struct Reporter {
     pub(super) store: Option<Arc<dyn LossStore>>,
     /// Held while losses are stored, so that a commit also waits for those of another caller.
     storing: tokio::sync::Mutex<()>,
+    losses_changed: Notify,
     reported: Mutex<Reported>,
 }
 
@@ -195,9 +197,10 @@ impl Reporter {
         host: Arc<dyn TaskHost>,
         store: Option<Arc<dyn LossStore>>,
     ) -> Self {
-        let (incarnations, storing, reported) = Default::default();
+        let (incarnations, storing, losses_changed, reported) = Default::default();
         let counters = Arc::new(Counters::new(&id));
-        let reporter = Self { id, counters, host, incarnations, store, storing, reported };
+        let reporter =
+            Self { id, counters, host, incarnations, store, storing, losses_changed, reported };
         reporter.show_problems(&mut reporter.reported.lock());
         reporter
     }
@@ -303,6 +306,13 @@ impl Reporter {
     /// A loss with the same key is a new one from now on.
     pub(super) fn end_dismissals(&self, dismissed: Losses) {
         self.reported.lock().findings.unstored.resolved.extend(dismissed.into_keys());
+    }
+
+    /// Returns once a user has accepted the gaps at which the latest run has stopped.
+    async fn gaps_accepted(&self) {
+        while self.reported.lock().findings.is_blocked {
+            self.losses_changed.notified().await;
+        }
     }
 
     /// Takes the last counts of a run. Its current problems leave the trace with the next status.
@@ -454,6 +464,7 @@ async fn supervise(
                 }
             }
         }
+        reporter.reported.lock().findings.gaps.clear();
         let started = Instant::now();
         let history = (std::mem::take(&mut is_first), std::mem::take(&mut is_retry));
         let mut watcher = commands.clone();
@@ -496,7 +507,15 @@ async fn supervise(
             Err(Error::Data(error) | Error::Fatal(error)) => {
                 tracing::error!(%task, %error, "the task failed");
                 reporter.counters.add_error();
-                return reporter.status(RunState::Failed, Some(error));
+                reporter.status(RunState::Failed, Some(error));
+                if reporter.reported.lock().findings.gaps.is_empty() {
+                    return;
+                }
+                sleep(MIN_BACKOFF).await;
+                tokio::select! {
+                    () = reporter.gaps_accepted() => {}
+                    _ = commands.wait_for(|command| *command == Command::Stop) => return,
+                }
             }
         }
     }
@@ -535,7 +554,7 @@ async fn run_once(
     commands: watch::Receiver<Command>,
     (is_first, is_retry): (bool, bool),
 ) -> Result<Exit> {
-    let prepared = runtime.0.preparer.prepare(&spec.id.connector, &spec.stored).await?;
+    let prepared = runtime.prepare(&spec.id.connector, &spec.stored).await?;
     let work = contain_panic(async {
         let raw = with_task_keys(&prepared.config, &spec.keys)?;
         let (kind, config) = runtime.parse(&spec.id.connector, raw)?;
@@ -579,7 +598,11 @@ async fn run_once(
     // A problem that arose just before the end still reaches the log. If a loss cannot be stored
     // now, no commit has passed it, and the next run tries again.
     reporter.read_reports(&prepared);
-    drop(timeout(LAST_STORE_TIMEOUT, reporter.store_losses(&prepared)).await);
+    let stored = timeout(LAST_STORE_TIMEOUT, reporter.store_losses(&prepared)).await;
+    // A user can accept only a stored gap, so the next run must report it again.
+    if !matches!(stored, Ok(Ok(()))) && !reporter.reported.lock().findings.gaps.is_empty() {
+        return Err(Error::retriable("cannot store a problem about a gap in the task's data"));
+    }
     result.map_err(|error| redact(&prepared, error))
 }
 

@@ -13,6 +13,7 @@ use super::{
     *,
 };
 
+mod gaps;
 mod recreated;
 mod reports;
 
@@ -100,6 +101,15 @@ impl Fixture {
     async fn status(&self, state: RunState) -> String {
         self.until(|it| it.statuses.last().is_some_and(|(last, _)| *last == state)).await;
         self.probe.state.lock().statuses.last().unwrap().1.clone().unwrap_or_default()
+    }
+
+    /// Waits until the task has stopped at a gap, accepts the loss, and returns the task's trace.
+    async fn accept_gap(&self, task: &TaskHandle) -> String {
+        let trace = self.status(RunState::Failed).await;
+        assert!(trace.contains("To accept the loss and continue, run: ottla connect"), "{trace}");
+        self.probe.state.lock().losses.retain(|_, loss| loss.dismiss());
+        task.show_losses();
+        trace
     }
 
     /// Writes the values to the partitions in turn.

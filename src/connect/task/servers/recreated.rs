@@ -1,4 +1,4 @@
-//! A sink reads a topic that was deleted and created again from its start.
+//! A sink stops at a topic that was deleted and created again, and then reads it from its start.
 
 use super::*;
 
@@ -9,14 +9,14 @@ impl Fixture {
         self.produce("", 1, values).await;
     }
 
-    /// Waits for the last value and the problem, and returns all values.
-    async fn stored_after_recreation(&self, last: &str) -> String {
-        self.until(|state| state.stored.last().is_some_and(|it| it == last)).await;
-        let stored = self.stored();
-        let is_shown = |trace: &str| trace.contains("Problem: topic '") && trace.contains("again");
-        self.until(|state| state.statuses.iter().any(|it| it.1.as_deref().is_some_and(is_shown)))
-            .await;
-        stored
+    /// Accepts the loss, waits for the last value, and returns all values.
+    async fn stored_after_recreation(&self, task: &TaskHandle, last: &str) -> String {
+        let has_last = |state: &State| state.stored.last().is_some_and(|it| it == last);
+        self.status(RunState::Failed).await;
+        assert!(!has_last(&self.probe.state.lock()));
+        assert!(self.accept_gap(task).await.contains("was deleted and created again"));
+        self.until(has_last).await;
+        self.stored()
     }
 }
 
@@ -25,23 +25,23 @@ impl Fixture {
 async fn a_slow_sink_does_not_commit_its_position_to_the_new_topic() {
     let it = Fixture::sink("", "a b").await;
     it.probe.state.lock().is_put_stalled = true;
-    let _task = it.start(0);
+    let task = it.start_stored();
     it.until(|state| state.stored.len() == 2).await;
     it.recreate("x y z").await;
     // The commit is then due before the next fetch.
     sleep(it.runtime.0.settings.offset_flush_interval).await;
     it.probe.state.lock().is_put_stalled = false;
-    assert_eq!(it.stored_after_recreation("z").await, "a b x y z");
+    assert_eq!(it.stored_after_recreation(&task, "z").await, "a b x y z");
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
 async fn the_policy_latest_does_not_apply_to_the_new_topic() {
     let it = Fixture::sink("consumer.override.auto.offset.reset=latest", "a b").await;
-    let _task = it.start(0);
+    let task = it.start_stored();
     it.until(|state| state.owned.contains_key(&0)).await;
     it.recreate("x y z").await;
-    assert_eq!(it.stored_after_recreation("z").await, "x y z");
+    assert_eq!(it.stored_after_recreation(&task, "z").await, "x y z");
 }
 
 #[tokio::test]
@@ -49,18 +49,18 @@ async fn the_policy_latest_does_not_apply_to_the_new_topic() {
 async fn a_commit_in_flight_does_not_skip_records_of_the_new_topic() {
     let it = Fixture::sink("", "a b").await;
     it.probe.state.lock().is_commit_stalled = true;
-    let _task = it.start(0);
+    let task = it.start_stored();
     it.until(|state| state.has_stalled_commit).await;
     it.recreate("x y z").await;
     it.probe.state.lock().is_commit_stalled = false;
-    assert_eq!(it.stored_after_recreation("z").await, "a b x y z");
+    assert_eq!(it.stored_after_recreation(&task, "z").await, "a b x y z");
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
 async fn a_new_task_ignores_and_replaces_an_offset_of_the_old_topic() {
     let it = Fixture::sink("", "a b").await;
-    let task = it.start(0);
+    let task = it.start_stored();
     it.until(|state| state.stored.len() == 2).await;
     task.stop(TIMEOUT).await;
     // The last commit of a worker that crashed arrives after the re-creation.
@@ -74,11 +74,11 @@ async fn a_new_task_ignores_and_replaces_an_offset_of_the_old_topic() {
     it.client.commit(&group, &late).await.unwrap();
     assert_eq!(it.offsets().await, [2]);
 
-    let task = it.start(0);
-    assert_eq!(it.stored_after_recreation("y").await, "a b x y");
+    let task = it.start_stored();
+    assert_eq!(it.stored_after_recreation(&task, "y").await, "a b x y");
     task.stop(TIMEOUT).await;
     it.produce("", 1, "z").await;
-    let _task = it.start(0);
+    let _task = it.start_stored();
     it.until(|state| state.stored.last().is_some_and(|it| it == "z")).await;
     assert_eq!(it.stored(), "a b x y z");
 }
@@ -88,7 +88,7 @@ async fn a_new_task_ignores_and_replaces_an_offset_of_the_old_topic() {
 async fn a_sink_reports_that_it_waits_for_a_deleted_topic() {
     let it = Fixture::sink("", "a").await;
     it.probe.state.lock().is_commit_stalled = true;
-    let _task = it.start(0);
+    let task = it.start_stored();
     // The commit reaches the broker after the deletion.
     it.until(|state| state.has_stalled_commit).await;
     it.client.delete_topics(std::slice::from_ref(&it.name)).await.unwrap();
@@ -100,7 +100,7 @@ async fn a_sink_reports_that_it_waits_for_a_deleted_topic() {
     it.until(waits).await;
     assert!(!format!("{:?}", it.probe.state.lock().statuses).contains("cannot commit"));
     it.produce("", 1, "x").await;
-    assert_eq!(it.stored_after_recreation("x").await, "a x");
+    assert_eq!(it.stored_after_recreation(&task, "x").await, "a x");
     it.until(|state| !waits(state)).await;
 }
 
@@ -123,7 +123,7 @@ async fn a_new_task_notices_what_happened_to_its_topic_while_none_ran() {
             .await;
         task.stop(TIMEOUT).await;
         it.produce("", 1, "x y").await;
-        let _task = it.start_stored();
-        assert_eq!(it.stored_after_recreation("y").await, "x y");
+        let task = it.start_stored();
+        assert_eq!(it.stored_after_recreation(&task, "y").await, "x y");
     }
 }

@@ -67,41 +67,6 @@ async fn a_skipped_record_without_a_dead_letter_is_a_stored_problem() {
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn a_sink_reports_records_that_were_deleted_before_it_read_them() {
-    // In the second case, no record follows the gap.
-    for start in [3, 4] {
-        let it = Fixture::sink("", "a b c d").await;
-        let partition = Partition::new(it.name.as_str(), 0);
-        let group = format!("connect-{}", it.name);
-        let committed = [(partition.clone(), Committed::at(1))].into();
-        it.client.commit(&group, &committed).await.unwrap();
-        let deleted = it.client.delete_records(&[(partition, start)].into()).await;
-        assert!(deleted.values().all(Result::is_ok), "{deleted:?}");
-        let _task = it.start(0);
-        let list = format!("Partitions: 0 (offsets 1 to {}).", start - 1);
-        let is_shown = |trace: &str| trace.contains("skipped offsets") && trace.ends_with(&list);
-        it.until(|state| state.statuses.iter().any(|it| it.1.as_deref().is_some_and(is_shown)))
-            .await;
-        assert_eq!(it.findings(), json!([1, {"offset_out_of_range": start - 1}, {}]));
-    }
-}
-
-#[tokio::test]
-#[ignore = "needs a cluster"]
-async fn a_source_reports_a_deleted_topic_and_creates_it_again() {
-    let it = Fixture::source("", "a");
-    let _task = it.start(0);
-    it.until(|state| state.acknowledged == 1).await;
-    it.client.delete_topics(std::slice::from_ref(&it.name)).await.unwrap();
-    it.append("b");
-    it.until(|state| state.acknowledged == 2).await;
-    assert_eq!(it.values("").await, "b");
-    let is_shown = |trace: &str| trace.contains("was deleted");
-    it.until(|state| state.statuses.iter().any(|it| it.1.as_deref().is_some_and(is_shown))).await;
-}
-
-#[tokio::test]
-#[ignore = "needs a cluster"]
 async fn a_past_problem_outlasts_its_run() {
     let it = Fixture::sink("", "a").await;
     let task = it.start(0);

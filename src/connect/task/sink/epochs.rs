@@ -17,10 +17,10 @@ use ottla_core::protocol::{
 };
 use ottla_service::topic_log::client_error;
 
-use super::{inputs::unless_deleted, stamp::Stamp};
+use super::inputs::unless_deleted;
 use crate::{
     api::{Cluster, EpochEnd, Error, Mark, Position, Positions, Result},
-    task::supervisor::Run,
+    task::{stamp::Stamp, supervisor::Run},
 };
 
 /// A response may be empty while a broker throttles the client, or loads a segment from its store.

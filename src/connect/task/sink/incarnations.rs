@@ -3,8 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use super::stamp::Stamp;
-use crate::api::{KnownTopic, KnownTopics, TopicChanges};
+use crate::{
+    api::{KnownTopic, KnownTopics, TopicChanges},
+    task::stamp::Stamp,
+};
 
 /// The deleted topics that are remembered.
 const MAX_DELETED: usize = 10_000;
@@ -51,6 +53,7 @@ impl Incarnations {
                 is_recreated: is_other || self.is_recreated(name),
                 is_deleted: false,
                 leader_epoch: now.or(before),
+                is_output: false,
             };
             if known != Some(&current) {
                 observed.changes.insert((*name).to_owned(), Some(current));

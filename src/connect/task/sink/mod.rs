@@ -9,16 +9,15 @@
 
 mod dead_letters;
 mod epochs;
+mod gaps;
 mod incarnations;
 mod inputs;
 mod member;
 mod progress;
-mod stamp;
 
 use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet},
-    ops::Range,
     sync::Arc,
     time::Duration,
 };
@@ -36,21 +35,22 @@ pub(super) use self::epochs::confirms;
 use self::{
     dead_letters::DeadLetters,
     epochs::RunCluster,
+    gaps::Gap,
     incarnations::Observed,
     inputs::{TopicIds, refresh_topics, unless_deleted},
     member::Member,
     progress::Progress,
-    stamp::Stamp,
 };
 pub(super) use self::{epochs::add_epochs, incarnations::Incarnations, inputs::Inputs};
 use super::{
     overrides::ConsumerSettings,
     pipeline::{Failure, Pipeline, Stage},
+    stamp::Stamp,
     supervisor::{Exit, Run, contain_panic},
 };
 use crate::api::{
-    Error, History, Mark, Origin, Position, Rejected, Result, SinkConnector, SinkOffsets,
-    SinkRecord, SinkTask,
+    Error, History, Lossy, LossyModes, Mark, Origin, Part, Position, Rejected, Result,
+    SinkConnector, SinkOffsets, SinkRecord, SinkTask,
 };
 
 /// The longest time between two calls to `put`.
@@ -62,7 +62,7 @@ const RESTORED: &str = "the leader epochs of topics have leapt, as after a resto
     The sink's destination may have records that the topics have lost. A new record replaces one that \
     has the same key, as with keys that are made from offsets";
 const GAP: &str = "the sink skipped offsets, because the log no longer had its position. Raise the \
-    topic's retention, or set consumer.override.auto.offset.reset=none to fail instead";
+    topic's retention";
 
 pub(super) async fn run(run: &Arc<Run>, connector: &dyn SinkConnector) -> Result<Exit> {
     let Some(runner) = run.unless_interrupted(Runner::start(run, connector)).await else {
@@ -88,7 +88,7 @@ struct Staged {
     count: usize,
     bytes: usize,
     /// The offsets that `auto.offset.reset` has passed over.
-    gaps: Vec<(Partition, Range<i64>)>,
+    gaps: Vec<Gap>,
 }
 
 struct Runner {
@@ -165,7 +165,7 @@ impl Runner {
             }
             let is_complete = self.staged.count > 0 && !self.consumer.has_ready();
             if is_complete || Instant::now() >= self.put_at {
-                self.stage_quiet_gaps();
+                self.stage_quiet_gaps().await?;
                 self.put().await?;
             }
             self.commit_if_due().await?;
@@ -220,7 +220,8 @@ impl Runner {
             incarnations.lock().0 = known;
         }
         let observed = self.compare(topics);
-        observed.recreated.iter().for_each(|topic| self.show_recreation(topic));
+        let recreated = observed.recreated.iter().map(String::as_str);
+        gaps::stop_at_recreated(&self.pipeline.report, recreated, topics)?;
         if !observed.deleted.is_empty() {
             let topics = observed.deleted.join(", ");
             tracing::warn!(task = %run.reporter.id, topics, "topics of the sink are gone");
@@ -252,7 +253,7 @@ impl Runner {
         // Another task may already read a new topic, whose offsets and epochs have restarted.
         refresh_topics(&self.client, partitions.iter()).await?;
         partitions.iter().try_for_each(|partition| self.check_identity(&partition.topic))?;
-        let stale = self.remove_stale(&mut committed);
+        let stale = self.remove_stale(&mut committed)?;
         let dated = add_epochs(&self.client, &mut committed).await?;
         let position = |(partition, it): (&Partition, &Committed)| {
             let epoch = (it.leader_epoch >= 0).then_some(it.leader_epoch);
@@ -307,15 +308,14 @@ impl Runner {
     fn remove_stale(
         &mut self,
         committed: &mut BTreeMap<Partition, Committed>,
-    ) -> BTreeSet<Partition> {
+    ) -> Result<BTreeSet<Partition>> {
         let is_stale = |partition: &Partition, offset: &mut Committed| {
             self.stamp(&partition.topic).is_some_and(|it| it.contradicts(&offset.metadata))
         };
         let stale: BTreeSet<_> = committed.extract_if(.., is_stale).map(|(it, _)| it).collect();
-        if let Some(partition) = stale.first() {
-            self.show_recreation(&partition.topic);
-        }
-        stale
+        let recreated = BTreeSet::from_iter(stale.iter().map(|partition| &*partition.topic));
+        gaps::stop_at_recreated(&self.pipeline.report, recreated, &self.subscription)?;
+        Ok(stale)
     }
 
     /// Commits, and gives up `partitions`.
@@ -349,17 +349,17 @@ impl Runner {
         let ends = ends.collect::<Result<_, _>>().map_err(unreadable)?;
         self.history.read(partition, fetched.leader_epoch, fetched.from, ends).await?;
         self.progress.check_order(partition, fetched.from, &self.history)?;
-        self.stage_gap(partition, fetched.from);
+        self.stage_gap(partition, fetched.from).await?;
         // One batch at a time, which bounds the memory for decompression.
         for batch in fetched.visible_batches().map_err(unreadable)? {
             for record in batch.raw_records().map_err(unreadable)? {
                 if record.offset.0 < fetched.from {
                     continue;
                 }
-                let mut is_altered = false;
+                let mut has_invalid_name = false;
                 let headers = record.headers.iter().map(|(name, value)| {
                     let name = String::from_utf8_lossy(&name);
-                    is_altered |= matches!(name, Cow::Owned(_));
+                    has_invalid_name |= matches!(name, Cow::Owned(_));
                     Header { name: name.into(), value }
                 });
                 let record = ConsumedRecord {
@@ -369,10 +369,7 @@ impl Runner {
                     key: record.key,
                     value: record.value,
                 };
-                if is_altered {
-                    self.pipeline.report.add_altered("invalid_header_name", 1);
-                }
-                self.stage_record(partition, record).await?;
+                self.stage_record(partition, record, has_invalid_name).await?;
                 if self.staged.count >= self.settings.max_poll_records
                     || self.staged.bytes >= MAX_PUT_BYTES
                 {
@@ -391,25 +388,41 @@ impl Runner {
         Ok(())
     }
 
-    fn stage_gap(&mut self, partition: &Partition, to: i64) {
-        if let Some(gap) = self.progress.skip(partition, to) {
-            self.pipeline.report.add_skipped("offset_out_of_range", gap.end.abs_diff(gap.start));
-            self.staged.gaps.push((partition.clone(), gap));
+    /// Passes the offsets up to `to` that the log no longer has, or stops the task before them.
+    async fn stage_gap(&mut self, partition: &Partition, to: i64) -> Result<()> {
+        let Some(offsets) = self.progress.gap(partition, to) else { return Ok(()) };
+        let (count, gap) = (offsets.end.abs_diff(offsets.start), (partition.clone(), offsets));
+        let report = self.pipeline.report.clone();
+        if !gaps::is_accepted(&report, &gap, &self.subscription) {
+            // The group has passed markers and dropped records that a sink's own offset has not.
+            if self.settings.skips_gaps || self.progress.is_committed(partition, to) {
+                self.staged.gaps.push(gap);
+            } else {
+                // The next run must start at the gap, because its first offset identifies it.
+                self.put().await?;
+                self.commit_last().await?;
+                let all = gaps::find_all(&self.client, &self.progress, gap).await?;
+                gaps::stop_at_expired(&report, &all, &self.subscription)?;
+            }
         }
+        report.add_skipped("offset_out_of_range", count);
+        self.progress.stage(partition, to);
+        Ok(())
     }
 
     /// Finds the resets that no record has followed. Otherwise, the consumer is ahead only by the
     /// fetches that it holds, or by the rest of one that an interruption has left out.
-    fn stage_quiet_gaps(&mut self) {
+    async fn stage_quiet_gaps(&mut self) -> Result<()> {
         if self.consumer.has_ready() || self.run.is_interrupted() {
-            return;
+            return Ok(());
         }
         for (partition, position) in self.consumer.positions().clone() {
             // A sink may store its own offset only with a record, and so meet a gap at each start.
             if !self.progress.is_committed(&partition, position) {
-                self.stage_gap(&partition, position);
+                self.stage_gap(&partition, position).await?;
             }
         }
+        Ok(())
     }
 
     /// Reports a listed topic that the connector has seen, and that is not among `topics` any more.
@@ -428,26 +441,28 @@ impl Runner {
         }
     }
 
-    fn show_recreation(&mut self, topic: &str) {
-        let problem = format!(
-            "topic '{topic}' was deleted and created again, and the sink reads the new one from \
-             its start. Any records of the old one that the sink had not stored are missing. \
-             Let the sink's lag reach zero before you delete a topic"
-        );
-        self.pipeline.report.set_past_problem(&format!("gap {topic}"), problem);
-    }
-
     async fn stage_record(
         &mut self,
         partition: &Partition,
         consumed: ConsumedRecord,
+        has_invalid_header_name: bool,
     ) -> Result<()> {
         let origin = Origin { partition: partition.clone(), offset: consumed.offset };
         let parts = [consumed.key.as_deref(), consumed.value.as_deref()];
         let bytes = parts.into_iter().flatten().map(<[u8]>::len).sum::<usize>();
         let next = consumed.offset + 1;
         self.history.note(partition, Mark::new(consumed.offset, consumed.timestamp_ms, parts));
-        match self.pipeline.incoming(partition, &consumed).await {
+        let checked = if has_invalid_header_name {
+            let modes = LossyModes::new(self.run.config.raw());
+            modes.require(Lossy::ReplaceText, "the name of a header is not UTF-8")
+        } else {
+            Ok(())
+        };
+        let converted = match checked {
+            Ok(()) => self.pipeline.incoming(partition, &consumed).await,
+            Err(error) => Err(Failure { stage: Stage::Converter(Part::Header), class: "", error }),
+        };
+        match converted {
             Ok(Some(record)) => {
                 if self.dead_letters.is_some() {
                     self.staged.originals.insert(origin.clone(), consumed);

@@ -73,10 +73,9 @@ impl Progress {
         }
     }
 
-    /// Moves on to `to`, and returns the offsets that this leaves out, because the consumer was reset.
-    pub(super) fn skip(&mut self, partition: &Partition, to: i64) -> Option<Range<i64>> {
-        let position = self.0.get_mut(partition).filter(|position| position.staged < to)?;
-        Some(std::mem::replace(&mut position.staged, to)..to)
+    /// The offsets that a consumer leaves out if it continues at `to`.
+    pub(super) fn gap(&self, partition: &Partition, to: i64) -> Option<Range<i64>> {
+        Some(self.0.get(partition)?.staged..to).filter(|offsets| !offsets.is_empty())
     }
 
     pub(super) fn is_committed(&self, partition: &Partition, offset: i64) -> bool {

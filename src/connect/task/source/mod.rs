@@ -9,6 +9,7 @@
 mod boundary;
 pub(super) mod offsets;
 pub(super) mod output;
+mod outputs;
 #[cfg(test)]
 mod simulation;
 mod topics;
@@ -27,6 +28,7 @@ use self::{
     boundary::{Boundary, Uncommitted},
     offsets::OffsetStore,
     output::{ClusterOutput, Output, Writer},
+    outputs::Outputs,
     topics::Topics,
 };
 use super::{
@@ -36,7 +38,8 @@ use super::{
     supervisor::{Exit, Run, Spawned},
 };
 use crate::api::{
-    BadRecord, Error, Result, SourceBatch, SourceConnector, SourceOffsets, SourceTask, TaskId,
+    BadRecord, Error, Report, Result, SourceBatch, SourceConnector, SourceOffsets, SourceTask,
+    TaskId,
 };
 
 /// The serialized records that may wait for the writer. One larger batch may wait alone.
@@ -68,7 +71,7 @@ pub(super) async fn run(run: &Arc<Run>, connector: &dyn SourceConnector) -> Resu
     let max_record_bytes = settings.producer.request_bytes;
     let start = async {
         let Some((output, mut offsets)) =
-            connect(run, settings, boundary, is_transactional).await?
+            connect(run, settings, boundary, is_transactional, pipeline.report.clone()).await?
         else {
             return Ok::<_, Error>(None);
         };
@@ -105,6 +108,7 @@ async fn connect(
     settings: ProducerSettings,
     boundary: Boundary,
     is_transactional: bool,
+    report: Report,
 ) -> Result<Option<(ClusterOutput, SourceOffsets)>> {
     let (id, host) = (&run.reporter.id, &run.reporter.host);
     let client = run.prepared.clients.client(&format!("connector-producer-{id}")).await?;
@@ -132,7 +136,9 @@ async fn connect(
         Writer::plain(Producer::new(client.clone(), settings.producer))
     };
     let offsets = store.load().await?;
-    let topics = Topics::new(client, &run.config)?;
+    let losses = run.reporter.store.clone();
+    let outputs = Outputs::load(client.clone(), losses, report, !offsets.is_empty()).await?;
+    let topics = Topics::new(client, &run.config, outputs)?;
     Ok(Some((ClusterOutput::new(writer, topics, store), offsets)))
 }
 

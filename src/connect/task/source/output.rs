@@ -202,11 +202,13 @@ impl Output for ClusterOutput {
 
     async fn commit(&mut self, offsets: &SourceOffsets) -> Result<()> {
         if self.writer.is_transactional() {
-            self.topics.unless_deleted(self.store.commit(offsets, Some(&mut self.writer))).await
+            self.topics.unless_deleted(self.store.commit(offsets, Some(&mut self.writer))).await?;
         } else {
             self.topics.unless_deleted(self.writer.commit()).await?;
-            self.store.commit(offsets, None).await
+            self.store.commit(offsets, None).await?;
         }
+        self.topics.forget_deleted().await;
+        Ok(())
     }
 
     async fn close(&mut self) {

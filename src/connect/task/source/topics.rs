@@ -7,6 +7,7 @@ use ottla_service::topic_log::{self, client_error};
 use regex::Regex;
 use tokio::time::{Instant, sleep};
 
+use super::outputs::Outputs;
 use crate::{
     api::{Config, Error, RawConfig, Result, with_prefix},
     task::keys,
@@ -14,7 +15,7 @@ use crate::{
 
 /// How long the broker may take to create a topic automatically.
 const AUTO_CREATION_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a write waits before each check that its topics still exist.
+/// The time between two checks that the topics still exist.
 const DELETION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -77,12 +78,15 @@ impl Groups {
 pub(super) struct Topics {
     client: Client,
     groups: Groups,
+    outputs: Outputs,
     partition_counts: BTreeMap<Arc<str>, usize>,
+    checked_at: Instant,
 }
 
 impl Topics {
-    pub(super) fn new(client: Client, config: &Config) -> Result<Self> {
-        Ok(Self { client, groups: Groups::new(config)?, partition_counts: BTreeMap::new() })
+    pub(super) fn new(client: Client, config: &Config, outputs: Outputs) -> Result<Self> {
+        let (groups, partition_counts) = (Groups::new(config)?, BTreeMap::new());
+        Ok(Self { client, groups, outputs, partition_counts, checked_at: Instant::now() })
     }
 
     /// Whether the topic and the partition are known to exist.
@@ -91,12 +95,18 @@ impl Topics {
         self.partition_counts.get(topic).is_some_and(|count| index < *count)
     }
 
-    /// Creates the topic if it is missing, and checks that it has the partition.
+    /// Creates the topic if it is new, and checks that it has the partition.
     pub(super) async fn prepare(&mut self, topic: &Arc<str>, partition: Option<i32>) -> Result<()> {
+        if self.outputs.is_known(topic) {
+            // Refreshes the metadata that the check reads.
+            topic_log::exists(&self.client, topic).await?;
+            self.outputs.check(topic)?;
+        }
         let count = match self.groups.new_topic(topic) {
             Some(new) => topic_log::create_if_missing(&self.client, &new).await?,
             None => self.create_automatically(topic).await?,
         };
+        self.outputs.remember(topic).await?;
         self.partition_counts.insert(Arc::clone(topic), count);
         if self.has(topic, partition) {
             return Ok(());
@@ -108,8 +118,18 @@ impl Topics {
         )))
     }
 
+    /// Makes the next record of a deleted topic pass [`prepare`](Self::prepare) again. A write does not
+    /// fail if another client has created the topic in the meantime.
+    pub(super) async fn forget_deleted(&mut self) {
+        if self.checked_at.elapsed() >= DELETION_CHECK_INTERVAL {
+            self.refresh().await;
+            self.partition_counts.retain(|topic, _| !self.outputs.is_deleted(topic));
+            self.checked_at = Instant::now();
+        }
+    }
+
     /// Awaits `write`, unless a topic is deleted. The producer would retry that topic until its
-    /// delivery timeout, while the next run creates it.
+    /// delivery timeout.
     pub(super) async fn unless_deleted(
         &self,
         write: impl Future<Output = Result<()>>,
@@ -117,22 +137,29 @@ impl Topics {
         tokio::select! {
             biased;
             result = write => result,
-            topic = async { Box::pin(self.find_deleted()).await } => Err(Error::retriable(format!(
-                "topic '{topic}' was deleted, and the task creates it again without its earlier records"
-            ))),
+            topic = async { Box::pin(self.find_deleted()).await } => {
+                Err(Error::retriable(format!("topic '{topic}' was deleted")))
+            }
         }
     }
 
     async fn find_deleted(&self) -> &str {
         loop {
             sleep(DELETION_CHECK_INTERVAL).await;
-            let names = Vec::from_iter(self.partition_counts.keys().map(|name| &**name));
-            // The write reports a cluster that cannot be reached.
-            drop(self.client.refresh(&names, false).await);
+            self.refresh().await;
             let (view, unknown) = (self.client.view(), Some(&WireError::UnknownTopicOrPartition));
-            if let Some(name) = names.into_iter().find(|name| view.errors.get(*name) == unknown) {
+            let mut names = self.partition_counts.keys().map(|name| &**name);
+            if let Some(name) = names.find(|name| view.errors.get(*name) == unknown) {
                 return name;
             }
+        }
+    }
+
+    async fn refresh(&self) {
+        let names = Vec::from_iter(self.partition_counts.keys().map(|name| &**name));
+        if !names.is_empty() {
+            // A write reports a cluster that cannot be reached.
+            drop(self.client.refresh(&names, false).await);
         }
     }
 

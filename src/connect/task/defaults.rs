@@ -1,0 +1,45 @@
+//! The defaults that differ from those of Debezium, Kafka Connect and release 0.5.0. No I/O.
+//!
+//! A new default must not change a field's type or a record key in a running pipeline. A connector that
+//! release 0.5.0 created therefore *retains* such a former default, also if its config is submitted
+//! again. The stored config has only the keys, because that part of it is not signed.
+
+use std::collections::BTreeMap;
+
+use crate::api::{Catalog, ChangedDefault, RawConfig, StoredConfig};
+
+/// Lists the retained keys in a task's config, so that a plugin can tell them from a user's choice.
+const RETAINED_KEYS: &str = "ottla.retained.defaults";
+
+/// The changed defaults that apply to `config`, by key. It includes the worker's default converters.
+pub(crate) fn changed_defaults(
+    catalog: &Catalog,
+    config: &RawConfig,
+) -> BTreeMap<String, ChangedDefault> {
+    let kind = config.get("connector.class").and_then(|class| catalog.connector(class.trim()));
+    let own = kind.into_iter().flat_map(|kind| kind.connector().changed_defaults(config));
+    let all = own.map(|changed| (changed.key.to_owned(), changed));
+    all.filter(|(key, _)| !config.contains_key(key)).collect()
+}
+
+/// The former defaults that a connector retains. `config` is as for [`changed_defaults`].
+pub(crate) fn retained_defaults(
+    catalog: &Catalog,
+    config: &RawConfig,
+    stored: &StoredConfig,
+) -> RawConfig {
+    let is_listed = |key: &String| stored.retained.as_ref().is_none_or(|keys| keys.contains(key));
+    let changed = changed_defaults(catalog, config).into_iter();
+    let retained = changed.filter(|(key, changed)| changed.changes_schema && is_listed(key));
+    retained.map(|(key, changed)| (key, changed.former.to_owned())).collect()
+}
+
+/// Adds the retained defaults to the config that a connector runs with.
+pub(super) fn retain(catalog: &Catalog, config: &mut RawConfig, stored: &StoredConfig) {
+    let retained = retained_defaults(catalog, config, stored);
+    if !retained.is_empty() {
+        let keys = Vec::from_iter(retained.keys().map(String::as_str)).join(",");
+        config.insert(RETAINED_KEYS.to_owned(), keys);
+        config.extend(retained);
+    }
+}
