@@ -167,21 +167,23 @@ choose() {
   done
 }
 
-# check_unused DIRECTORIES: the argument lists the node's directories, with commas. Reports each unused mount.
-# Exits if that mount would outlast the container but the data would not, unless the configuration asks for that.
+# check_unused LOG_DIRS [METADATA_DIR]: the first argument has commas between its directories. Reports each unused mount.
+# Exits if that mount would outlast the container but the data would not, unless the configuration names the default directory.
 check_unused() {
   local directories path reason is_temporary=false
   local -A used=()
   IFS=, read -ra directories <<<"$1"
-  for path in "${directories[@]}"; do
-    find_mount "$path" && used[$mount]=1
+  for path in "${directories[@]}" "${@:2}"; do
+    find_mount "$path"
+    # A mount that has only the metadata does not keep the records.
+    if [ "$path" != "${2:-}" ] || ! $is_temporary; then used[$mount]=1; fi
     if [ "${mounts[$mount]}" = temporary ]; then is_temporary=true; fi
   done
   for path in "${candidates[@]}"; do
     reason=$(obstacle "$path") || reason="set OTTLA_LOG_DIRS=$path to start a new node there"
     find_mount "$path"
     if [ -n "${used[$mount]:-}" ]; then continue; fi
-    if $stores_data && $is_temporary && ! $is_stated && [[ $mount != /tmp && ${mounts[$mount]} != temporary ]]; then
+    if $stores_data && $is_temporary && ! $accepts_loss && [[ $mount != /tmp && ${mounts[$mount]} != temporary ]]; then
       die "the data in $1 would be lost with the container, and the mounted $path is unused: $reason." \
         "To keep the data in the container anyway, set OTTLA_LOG_DIRS=$DEFAULT"
     fi
@@ -207,12 +209,13 @@ if [ -p "$file" ] || ! settings=$("$BINARY" config check --output json "${overri
   exec "$BINARY" "$@"
 fi
 log_dirs=$(setting log.dirs) log_dir=$(setting log.dir) metadata_dir=$(setting metadata.log.dir)
-is_stated=true
+accepts_loss=false
 if [ -z "$log_dirs$log_dir" ] || is_image_default; then
-  is_stated=false
   if [ -z "$metadata_dir" ]; then choose; fi
-  if [[ -n $chosen && $chosen == "$log_dir" ]]; then is_stated=true; fi
   if [[ $log_dir == /* ]]; then add_candidate "$log_dir"; fi
+elif [ "${log_dirs:-$log_dir}" = "$DEFAULT" ]; then
+  # Any other path in the container may be a typo, or come from an example for another image.
+  accepts_loss=true
 fi
 if [ -n "$chosen" ]; then
   export OTTLA_LOG_DIRS=$chosen
@@ -221,5 +224,5 @@ elif [ "$log_dirs" != "$DEFAULT" ] && is_image_default; then
   log_dirs=$DEFAULT
   export OTTLA_LOG_DIRS=$DEFAULT
 fi
-check_unused "${chosen:-${log_dirs:-${log_dir:-$DEFAULT}}}${metadata_dir:+,$metadata_dir}"
+check_unused "${chosen:-${log_dirs:-${log_dir:-$DEFAULT}}}" ${metadata_dir:+"$metadata_dir"}
 exec "$BINARY" "$@"

@@ -133,9 +133,13 @@ passes_over_unfit_mounts() {
 }
 
 does_not_start_beside_an_unusable_mount() {
+  local variable
   mkdir "$work/volumes/roots"
   does_not_start 'would be lost with the container.*cannot write to /bitnami/kafka;' -v roots:/bitnami/kafka
   does_not_start 'would be lost with the container.*cannot write to /data;' -v roots:/data -e KAFKA_LOG_DIR=/data
+  for variable in KAFKA_LOG_DIRS=/tmp/kraft-combined-logs KAFKA_LOG_DIRS=/var/lib/kafka/dta KAFKA_METADATA_LOG_DIR=/var/lib/kafka/data; do
+    does_not_start 'would be lost with the container.*/var/lib/kafka/data is unused' -v data:/var/lib/kafka/data -e "$variable"
+  done
   write_records -v roots:/bitnami/kafka -v data:/var/lib/ottla
   write_records --tmpfs /var/lib/kafka/data
 }
