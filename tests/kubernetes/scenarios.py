@@ -195,6 +195,10 @@ def secure(kubelet):
             result = attempt(kubelet.images["ottla"] / "bin/ottla", "topic", "list", "--command-config", file, "--timeout=10s")
             expect_failure(result, "SASL")
 
+        yield "an upgrade does not turn the authorizer off unasked"
+        for sasl in ({"enabled": False}, {"authorizer": False}):
+            expect_failure(release.try_upgrade(sasl=sasl), "this release has an authorizer")
+
         yield "the hooks scale a secured cluster, and the secrets stay the same"
         release.upgrade(replicas=4)
         # A fourth voter would give one zone half of the votes.
