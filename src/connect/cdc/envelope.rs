@@ -1,6 +1,6 @@
 //! Builds Debezium's change, transaction and heartbeat records. No I/O.
 
-use std::sync::Arc;
+use std::{fmt::Display, sync::Arc};
 
 use indexmap::IndexMap;
 use ottla_core::security::random_bytes;
@@ -9,7 +9,9 @@ use super::{
     settings::Common,
     values::{named, optional, required},
 };
-use crate::api::{Data, Field, Header, Record, Report, Schema, SchemaRef, Type, Value};
+use crate::api::{
+    BadRecord, Data, Error, Field, Header, Record, Report, Result, Schema, SchemaRef, Type, Value,
+};
 
 /// The release of Debezium whose format the records have.
 pub(super) const FORMAT_VERSION: &str = "3.7.1.Final";
@@ -71,10 +73,11 @@ impl Marks {
         records.extend(self.held.take());
     }
 
-    /// Follows the record of each row.
+    /// Follows each row, with its record. A bad row has none.
     pub(super) fn row(&mut self, records: &mut [Record]) {
+        let Some(record) = records.last_mut() else { return };
         self.rows += 1;
-        if let Some((mark, record)) = self.next.take().zip(records.last_mut()) {
+        if let Some(mark) = self.next.take() {
             mark.apply(record);
         }
     }
@@ -236,21 +239,19 @@ impl Event {
         Self { op, key, before, after, header: None, own: Vec::new() }
     }
 
-    /// The delete and the create that stand for an update of the key.
-    pub(super) fn moved(old_key: Data, key: Data, before: Value, after: Value) -> [Self; 2] {
+    /// Marks the delete and the create that stand for an update of the key.
+    pub(super) fn link(delete: &mut Self, create: &mut Self) {
         let header =
             |name: &str, data: &Data| Some(Header { name: name.into(), data: data.clone() });
-        let (new, old) = (header("__debezium.newkey", &key), header("__debezium.oldkey", &old_key));
-        [
-            Self { header: new, ..Self::new(Op::Delete, old_key, before, Value::Null) },
-            Self { header: old, ..Self::new(Op::Create, key, Value::Null, after) },
-        ]
+        delete.header = header("__debezium.newkey", &create.key);
+        create.header = header("__debezium.oldkey", &delete.key);
     }
 }
 
 /// Collects the records of a batch.
 pub(super) struct Output {
     pub records: Vec<Record>,
+    pub bad_records: Vec<BadRecord>,
     /// The time at which the connector processes the records.
     pub now_ms: i64,
     pub report: Report,
@@ -265,7 +266,7 @@ pub(super) struct Output {
 }
 
 impl Output {
-    pub(super) fn new(settings: Common, connector: &str) -> Self {
+    pub(super) fn new(settings: Common, connector: &str, report: Report) -> Self {
         let run_id = uuid::Builder::from_random_bytes(random_bytes()).into_uuid().to_string();
         let string = Arc::new(Schema::new(Type::String));
         let header = |(name, value): (&str, &str)| Header {
@@ -281,8 +282,9 @@ impl Output {
         let context = context.into_iter().filter(|_| settings.emits_context_headers);
         Self {
             records: Vec::new(),
+            bad_records: Vec::new(),
             now_ms: 0,
-            report: Report::default(),
+            report,
             is_replay: false,
             headers: context.map(header).collect(),
             operations: Op::CODES.map(Value::from),
@@ -301,13 +303,51 @@ impl Output {
         std::mem::replace(&mut self.records, next)
     }
 
+    /// For a reader without `errors.tolerance`, to which a bad record is an error.
+    pub(super) fn take_exact_records(&mut self) -> Result<Vec<Record>> {
+        match self.bad_records.pop() {
+            Some(BadRecord { description, error }) => Err(error.context(description)),
+            None => Ok(self.take_records()),
+        }
+    }
+
+    /// The number of records in the batch, including the bad ones.
+    pub(super) const fn batch_size(&self) -> usize {
+        self.records.len() + self.bad_records.len()
+    }
+
+    /// Reports a row of `table` whose record would not be exact. `place` is in the database's log.
+    pub(super) fn reject(&mut self, op: Op, table: &str, place: impl Display, error: Error) {
+        if self.skip(op, table, &place) || self.is_replay {
+            return;
+        }
+        let description = match op {
+            Op::Read => format!("a row of {table} in the snapshot at {place}"),
+            _ => format!("the change of {table} at {place}"),
+        };
+        self.bad_records.push(BadRecord { description, error });
+    }
+
     /// Whether the config requests transaction metadata.
     pub(super) const fn has_transactions(&self) -> bool {
         self.transactions.is_some()
     }
 
-    pub(super) fn skips(&self, op: Op) -> bool {
-        self.settings.skips(Op::CODES[op as usize])
+    /// Returns whether the config omits an operation, and accounts for it if so.
+    pub(super) fn skip(&self, op: Op, table: &str, place: impl Display) -> bool {
+        if !self.settings.skips(Op::CODES[op as usize]) {
+            return false;
+        }
+        self.count_skipped("skipped_operation");
+        if op == Op::Truncate && !self.settings.accepts_lost_truncates && !self.is_replay {
+            let message = format!(
+                "the topic of {table} lacks the TRUNCATE at {place}, so its copies keep the deleted \
+                 rows; compare or rebuild them, and set skipped.operations to none to deliver \
+                 truncates, or to t to accept their loss"
+            );
+            self.report.set_past_problem(&format!("gap.{table}"), message);
+        }
+        true
     }
 
     pub(super) fn count_skipped(&self, reason: &'static str) {

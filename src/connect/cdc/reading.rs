@@ -36,7 +36,7 @@ pub(crate) struct CapturedTable {
     pub(crate) rows: u64,
     /// Why the records cannot keep a copy current. It continues a sentence after the name.
     pub(crate) obstacle: Option<String>,
-    /// How a copy can become stale without a problem. It also continues a sentence.
+    /// How a copy can differ without a problem. It also continues a sentence.
     pub(crate) warning: Option<String>,
     /// The field of each column, and whether the config masks or excludes it.
     #[serde(skip)]
@@ -51,7 +51,7 @@ pub(crate) trait Reading: Send {
     /// The next records, which may be none, and whether they are the last.
     fn next(&mut self) -> BoxFuture<'_, Result<(Vec<Record>, bool)>>;
 
-    /// How the records differ from the rows.
+    /// The problems that the reading has found.
     fn report(&self) -> &Report;
 }
 

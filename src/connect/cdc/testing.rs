@@ -1,5 +1,11 @@
 //! What the connectors' tests against real servers share.
 
+use std::{
+    collections::BTreeMap,
+    ops::{Deref, DerefMut},
+};
+
+use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 
 use crate::api::*;
@@ -7,13 +13,83 @@ use crate::api::*;
 /// Bounds the polls of a test that waits for something, so that a bug fails instead of hanging.
 pub(super) const MAX_POLLS: usize = 240;
 
-pub(super) type Task = Box<dyn SourceTask>;
+/// A task with the report of its context.
+pub(super) struct Task(pub Box<dyn SourceTask>, pub Report);
+
+impl Task {
+    pub(super) const fn report(&self) -> &Report {
+        &self.1
+    }
+}
+
+impl Deref for Task {
+    type Target = dyn SourceTask;
+
+    fn deref(&self) -> &Self::Target {
+        &*self.0
+    }
+}
+
+impl DerefMut for Task {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut *self.0
+    }
+}
+
+/// Keeps the problems about lost data from one run to the next, as the runtime's store does.
+#[derive(Default)]
+pub(super) struct Reports(Mutex<Report>);
+
+impl Reports {
+    pub(super) fn next(&self) -> Report {
+        let report = Report::default();
+        let last = std::mem::replace(&mut *self.0.lock(), report.clone());
+        let current = last.current_problems();
+        for (key, message) in last.problems() {
+            if !current.contains_key(&key) {
+                report.set_past_problem(&key, message);
+            }
+        }
+        report
+    }
+}
+
+/// Takes a batch's bad records, or fails as the runtime does without `errors.tolerance=all`.
+pub(super) fn tolerate(batch: &mut SourceBatch, config: &RawConfig) -> Result<Vec<BadRecord>> {
+    let is_tolerant = config.get("errors.tolerance").is_some_and(|mode| mode == "all");
+    match batch.bad_records.first() {
+        Some(bad) if !is_tolerant => Err(bad.error.clone()),
+        _ => Ok(std::mem::take(&mut batch.bad_records)),
+    }
+}
+
+/// The first column of a record's new row, which is its ID, and the others with their schemas.
+pub(super) fn after(record: &Record) -> (i32, Vec<(&Value, &Schema)>) {
+    let (index, schema) = record.value.schema.as_ref().unwrap().field("after").unwrap();
+    if let (Value::Struct(envelope), Type::Struct(fields)) = (&record.value.value, &schema.kind)
+        && let Value::Struct(values) = &envelope[index]
+        && let [Value::Int32(id), others @ ..] = &values[..]
+    {
+        return (*id, others.iter().zip(fields[1..].iter().map(|field| &*field.schema)).collect());
+    }
+    panic!("{record:?} has no new row");
+}
+
+/// The columns that are not null, as text, in which a NaN equals itself.
+pub(super) fn rows_by_id(records: &[Record]) -> BTreeMap<i32, String> {
+    let row = |(id, columns): (i32, Vec<(&Value, &Schema)>)| {
+        let values = columns.into_iter().map(|(value, _)| value).enumerate();
+        (id, format!("{:?}", Vec::from_iter(values.filter(|(_, value)| !value.is_null()))))
+    };
+    records.iter().map(after).map(row).collect()
+}
 
 /// Checks a value against its schema, and returns it as JSON. Bytes become an array.
 fn to_json(value: &Value, schema: &Schema) -> Json {
     match (value, &schema.kind) {
         (Value::Null, _) if schema.optional => Json::Null,
         (Value::Boolean(value), Type::Boolean) => json!(value),
+        (Value::Int8(value), Type::Int8) => json!(value),
         (Value::Int16(value), Type::Int16) => json!(value),
         (Value::Int32(value), Type::Int32) => json!(value),
         (Value::Int64(value), Type::Int64) => json!(value),

@@ -10,9 +10,16 @@ from topics import parse, read, scan, shared_admin
 from workers import Config, Worker
 
 HERE = Path(__file__).parent
+# Debezium's defaults, and the losses for which it has no key.
+DEBEZIUM: Config = {
+    "event.converting.failure.handling.mode": "warn",
+    "include.unknown.datatypes": "false",
+    "interval.handling.mode": "numeric",
+    "skipped.operations": "t",
+    "ottla.lossy.modes": "drop_zones,drop_fields,round_numbers",
+}
 MODES: dict[str, Config] = {
-    # Debezium's default. By ottla-connect's, the NaN decimals would fail the task.
-    "default": {"event.converting.failure.handling.mode": "warn"},
+    "default": {},
     "connect": {
         "decimal.handling.mode": "string",
         "time.precision.mode": "connect",
@@ -67,7 +74,7 @@ def capture(workers: list[Worker], mode: str) -> list[Capture]:
     names = {f"{worker.kind}_{database.name}": worker for worker in workers}
     captures = {}
     for name, worker in names.items():
-        config = database.cdc_config(MODES[mode] | {"slot.name": name, "topic.prefix": name})
+        config = database.cdc_config(DEBEZIUM | MODES[mode] | {"slot.name": name, "topic.prefix": name})
         worker.create(name, config)
         worker.await_state(name)
         database.await_streaming(name)

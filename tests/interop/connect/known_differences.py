@@ -72,6 +72,10 @@ def comparable_mysql_events(kafka: dict[str, list[Json]], ottla: dict[str, list[
             rows = [event["value"]["payload"]["after"] for event in events]
             for first, second in zip(rows[: len(rows) // 2], rows[len(rows) // 2 :], strict=True):
                 first[column] = second[column] = (second if table in MYSQL_STREAM_VALUES else first)[column]
+        # Debezium's snapshot has 2000 for the YEAR 0000, even with enable.time.adjuster=false.
+        for event in right.get(topic, []) if table == "integers" else []:
+            row = event["value"]["payload"]["after"]
+            row["y"] = 2000 if row["y"] == 0 else row["y"]
         for (name, column), part in MYSQL_ESCAPED.items():
             for event in events + right.get(topic, []) if name == table else []:
                 for row in event["value"]["schema"]["fields"][:2]:

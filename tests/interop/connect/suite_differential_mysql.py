@@ -28,7 +28,10 @@ INSERT INTO z_end VALUES (1)"""
 CONVERTERS = "io.debezium.connector.binlog.converters"
 COMMON = {
     "include.schema.changes": "false",
-    # Debezium's default. By ottla-connect's, a time outside a day would fail the task in some modes.
+    # Debezium's defaults.
+    "bigint.unsigned.handling.mode": "long",
+    "enable.time.adjuster": "true",
+    "skipped.operations": "t",
     "event.converting.failure.handling.mode": "warn",
     "value.converter": JSON_CONVERTER,
     "value.converter.replace.null.with.default": "false",

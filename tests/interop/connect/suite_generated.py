@@ -53,14 +53,12 @@ class PostgresCase(PostgresSourceCase):
             "table.include.list": ",".join(f"public.{table.name}" for table in self.schema.tables),
             "publication.autocreate.mode": random.choice(["filtered", "all_tables"]),
             "publish.via.partition.root": "true",
-            "skipped.operations": "none",
             "ottla.exact.copy": "false" if is_careless else "true",
             "status.update.interval.ms": "2000",
             "max.batch.size": random.choice(["7", "2048"]),
             "decimal.handling.mode": random.choice(["precise", "precise", "string"]),
             "time.precision.mode": "isostring" if is_careless else random.choice(time_modes),
             "hstore.handling.mode": random.choice(["json", "map"]),
-            "interval.handling.mode": "numeric" if is_careless else "string",
             "topic.creation.default.partitions": "3" if is_careless and self.layout == "created" else "1",
         }
         topics = [self.source.topic(table.name) for table in self.schema.tables]
@@ -84,20 +82,18 @@ class PostgresCase(PostgresSourceCase):
         configs = [self.source.cdc_config(source), self.copy.replica_config(self.source, []) | sink]
         self.log(f"-- {source | sink | converters}")
         configs = [config | converters for config in configs]
-        self.follow_advice(configs[0])
+        self.omit_generated_columns(configs[0])
         return configs
 
-    def follow_advice(self, source: Config) -> None:
-        """Changes what validation warns of: the mode of intervals, and generated columns, which the copy computes."""
-        warnings = str(self.worker.validate(source).get("warnings"))
-        if "set interval.handling.mode=string" in warnings:
-            source["interval.handling.mode"] = "string"
-            self.log("-- as validation advises: interval.handling.mode=string")
+    def omit_generated_columns(self, source: Config) -> None:
+        """Leaves the columns that are not streamed to the copy. An exact copy omits them without a list or a warning."""
+        warnings = str(self.worker.validate(source | {"ottla.exact.copy": "false"}).get("warnings"))
         if advice := re.search(r"generated columns (.*?) with changes", warnings):
             columns = re.findall(r"public\.(\w+)\.(\w+)", advice[1])
-            source["column.exclude.list"] = ",".join(f"public.{table}.{column}" for table, column in columns)
             self.generated = columns if self.layout == "created" else []
-            self.log(f"-- as validation advises: column.exclude.list={source['column.exclude.list']}")
+            if source["ottla.exact.copy"] == "false":
+                source["column.exclude.list"] = ",".join(f"public.{table}.{column}" for table, column in columns)
+                self.log(f"-- column.exclude.list={source['column.exclude.list']}")
 
     def attend(self, alteration: Alteration) -> None:
         self.try_in_copy(self.copy.sql, alteration.sql)

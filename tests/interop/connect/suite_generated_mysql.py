@@ -57,11 +57,9 @@ class MySqlCase(MySqlSourceCase):
         source = {
             "exactly.once.support": "required",
             "table.include.list": ",".join(f"{self.source.name}.{table}" for table in [*tables, "marker"]),
-            "skipped.operations": "none",
             "ottla.exact.copy": "false" if random.random() < 0.1 else "true",
             "max.batch.size": random.choice(["7", "2048"]),
             "decimal.handling.mode": decimals,
-            "bigint.unsigned.handling.mode": "precise",
         }
         common = {
             "tasks.max": random.choice(["1", "1", "2"]),

@@ -8,7 +8,7 @@ use super::{
     table::{Image, Table},
 };
 use crate::{
-    api::{Data, SchemaRef, Type, Value},
+    api::{Data, Error, Report, SchemaRef, Type, Value},
     cdc::{
         envelope::{Counts, Event, FORMAT_VERSION, Mark, Op, Output, source_fields},
         values::{named, optional, required},
@@ -35,6 +35,20 @@ impl Place {
     }
 }
 
+/// An event, and its error if it is a bad record.
+type Outcome = (Event, Option<Error>);
+
+/// An event without `before`.
+fn of_new_row(op: Op, row: Image) -> Outcome {
+    (Event::new(op, row.key, Value::Null, row.value), row.error)
+}
+
+/// A bad row can be deleted if its key identifies it.
+fn of_deleted_row(row: Image) -> Outcome {
+    let error = row.error.filter(|_| !row.has_exact_key);
+    (Event::new(Op::Delete, row.key, row.value, Value::Null), error)
+}
+
 pub(super) struct Emitter {
     pub output: Output,
     pub settings: Arc<Settings>,
@@ -49,7 +63,7 @@ pub(super) struct Emitter {
 }
 
 impl Emitter {
-    pub(super) fn new(settings: Arc<Settings>) -> Self {
+    pub(super) fn new(settings: Arc<Settings>, report: Report) -> Self {
         let own = vec![
             optional("table", Type::String),
             required("server_id", Type::Int64),
@@ -62,7 +76,7 @@ impl Emitter {
         ];
         let name = format!("connector.{}.Source", settings.connector);
         Self {
-            output: Output::new(settings.common.clone(), settings.connector),
+            output: Output::new(settings.common.clone(), settings.connector, report),
             source_schema: named(Type::Struct([source_fields(), own].concat()), &name).into(),
             place: Place::default(),
             transaction: None,
@@ -74,49 +88,51 @@ impl Emitter {
 
     /// Emits a snapshot's row.
     pub(super) fn read(&mut self, table: &Table, row: Image) {
-        let event = Event::new(Op::Read, row.key, Value::Null, row.value);
-        self.emit(table, event, &row.alterations);
+        self.deliver(table, of_new_row(Op::Read, row));
     }
 
     /// Emits the records of a change. A `TRUNCATE` has neither image.
     pub(super) fn change(&mut self, table: &Table, old: Option<Image>, new: Option<Image>) {
-        let (event, alterations) = match (old, new) {
+        let outcome = match (old, new) {
             (None, None) => {
-                (Event::new(Op::Truncate, Data::default(), Value::Null, Value::Null), Vec::new())
+                (Event::new(Op::Truncate, Data::default(), Value::Null, Value::Null), None)
             }
-            (None, Some(new)) => {
-                (Event::new(Op::Create, new.key, Value::Null, new.value), new.alterations)
+            (None, Some(new)) => of_new_row(Op::Create, new),
+            (Some(old), None) => of_deleted_row(old),
+            (Some(old), Some(new)) if old.key.value != new.key.value => {
+                let (mut delete, mut create) = (of_deleted_row(old), of_new_row(Op::Create, new));
+                if let ((delete, None), (create, None)) = (&mut delete, &mut create) {
+                    Event::link(delete, create);
+                }
+                self.deliver(table, delete);
+                create
             }
-            (Some(old), None) => {
-                (Event::new(Op::Delete, old.key, old.value, Value::Null), old.alterations)
+            (Some(old), Some(new)) if old.error.is_some() => {
+                // An update that corrects a bad row must arrive, and its key identifies the row.
+                let (event, error) = of_new_row(Op::Update, new);
+                (event, error.or(old.error.filter(|_| !old.has_exact_key)))
             }
             (Some(old), Some(new))
                 if self.settings.skips_unchanged
-                    && old.value == new.value
-                    && old.key.value == new.key.value =>
+                    && new.error.is_none()
+                    && old.value == new.value =>
             {
                 return self.output.count_skipped("unchanged");
             }
-            (Some(old), Some(new)) if old.key.value != new.key.value => {
-                let [delete, create] = Event::moved(old.key, new.key, old.value, new.value);
-                self.emit(table, delete, &old.alterations);
-                (create, new.alterations)
-            }
             (Some(old), Some(new)) => {
-                (Event::new(Op::Update, new.key, old.value, new.value), new.alterations)
+                (Event::new(Op::Update, new.key, old.value, new.value), new.error)
             }
         };
-        self.emit(table, event, &alterations);
+        self.deliver(table, outcome);
     }
 
-    fn emit(&mut self, table: &Table, mut event: Event, alterations: &[&'static str]) {
+    fn deliver(&mut self, table: &Table, (mut event, error): Outcome) {
         if !table.is_emitted {
             return;
-        } else if self.output.skips(event.op) {
-            return self.output.count_skipped("skipped_operation");
-        }
-        for reason in alterations {
-            self.output.report.add_altered(reason, (!self.output.is_replay).into());
+        } else if let Some(error) = error {
+            return self.output.reject(event.op, &table.id, &self.place.at, error);
+        } else if self.output.skip(event.op, &table.id, &self.place.at) {
+            return;
         }
         if self.is_snapshot_pending
             && event.op != Op::Read

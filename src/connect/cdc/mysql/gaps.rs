@@ -1,7 +1,6 @@
-//! Finds the statements that change captured rows without events, and keeps them in the offset.
-//! No I/O.
+//! Finds the statements that change captured rows without events, and reports them. No I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::{
     roster::{MAX_TABLES, Roster},
@@ -11,18 +10,24 @@ use super::{
 };
 use crate::api::{Report, Result, SourceOffset};
 
-/// Precedes a problem's key in the name of its field.
-const PREFIX: &str = "ottla_";
-/// Further gaps become one for all tables.
-const MAX_GAPS: usize = 100;
+/// The most dropped tables and columns whose names are remembered.
+const MAX_DROPPED: usize = 100;
 pub(super) const ANY_TABLE: &str = "*";
 
 pub(super) struct Gaps {
     report: Report,
-    /// The reasons, by the keys of their problems.
-    reasons: BTreeMap<String, String>,
     pub roster: Roster,
-    pub is_changed: bool,
+}
+
+/// `subject` is a table, or `<table>.*` if a snapshot closes the gap.
+fn problem(subject: &str, reason: &str) -> (String, String) {
+    let advice = if subject.ends_with(".*") {
+        "Request a blocking snapshot of the table, or set ottla.exact.copy=true for later changes."
+    } else {
+        "Compare or rebuild the copies, because a snapshot delivers no deletes."
+    };
+    let message = format!("The records may differ from the database: {reason}. {advice}");
+    (format!("gap.{subject}"), message)
 }
 
 impl Gaps {
@@ -31,60 +36,26 @@ impl Gaps {
         offset: Option<&SourceOffset>,
         tables: BTreeSet<String>,
     ) -> Result<Self> {
-        let roster = Roster::new(offset, &tables)?;
-        let gap = |(field, reason): (&String, &serde_json::Value)| {
-            let key = field.strip_prefix(PREFIX).filter(|key| key.starts_with("gap."))?;
-            Some((key.to_owned(), reason.as_str().unwrap_or_default().to_owned()))
-        };
-        let reasons = offset.into_iter().flatten().filter_map(gap).collect();
-        let mut gaps = Self { report, reasons, roster, is_changed: false };
-        gaps.publish();
-        Ok(gaps)
-    }
-
-    pub(super) fn add_to_offset(&mut self, offset: &mut SourceOffset) {
-        offset
-            .extend(self.reasons.iter().map(|(key, it)| (format!("{PREFIX}{key}"), (**it).into())));
-        self.roster.add_to_offset(offset);
-        self.is_changed = false;
-    }
-
-    /// `subject` is a table, or `<table>.*` if a snapshot closes the gap.
-    pub(super) fn add(&mut self, subject: &str, reason: &str) {
-        self.remove_dismissed();
-        let subject = if self.reasons.len() < MAX_GAPS { subject } else { ANY_TABLE };
-        self.reasons.insert(format!("gap.{subject}"), reason.to_owned());
-        self.publish();
-    }
-
-    pub(super) fn remove_dismissed(&mut self) {
-        for key in self.report.take_dismissed() {
-            self.is_changed |= self.reasons.remove(&key).is_some();
+        // Release 0.5.0 kept its gaps in the offset. The next offset lacks them.
+        for (field, reason) in offset.into_iter().flatten() {
+            if let Some(subject) = field.strip_prefix("ottla_gap.") {
+                let (key, message) = problem(subject, reason.as_str().unwrap_or_default());
+                report.import_past_problem(&key, message);
+            }
         }
+        Ok(Self { report, roster: Roster::new(offset, &tables)? })
     }
 
-    /// Shows a change of `reasons` in the status and in the next offset.
-    fn publish(&mut self) {
-        let problem = |(key, reason): (&String, &String)| {
-            let advice = if key.ends_with(".*") && key != "gap.*" {
-                "Request a blocking snapshot of the table, or set ottla.exact.copy=true for later \
-                 changes."
-            } else {
-                "Compare or rebuild the copies, because a snapshot delivers no deletes."
-            };
-            (key.clone(), format!("The records may differ from the database: {reason}. {advice}"))
-        };
-        self.report.set_copied_problems(self.reasons.iter().map(problem).collect());
-        self.is_changed = true;
+    /// `subject` is as for [`problem`].
+    pub(super) fn add(&self, subject: &str, reason: &str) {
+        let (key, message) = problem(subject, reason);
+        self.report.set_past_problem(&key, message);
     }
 
     /// Precedes the first streamed rows of a table, and those after each change of its columns.
     pub(super) fn handle_rows(&mut self, table: &Table, settings: &Settings) {
         let id = &*table.id;
-        if self.roster.contains(id) == Some(false)
-            && settings.snapshots(id)
-            && !self.reasons.contains_key(&format!("gap.{id}.*"))
-        {
+        if self.roster.contains(id) == Some(false) && settings.snapshots(id) {
             let reason = format!("no snapshot has {id}, which the user could not see at first");
             self.add(&format!("{id}.*"), &reason);
         }
@@ -103,10 +74,8 @@ impl Gaps {
     }
 
     /// Follows a complete snapshot of a table.
-    pub(super) fn handle_snapshot(&mut self, id: &str) {
-        if self.reasons.remove(&format!("gap.{id}.*")).is_some() {
-            self.publish();
-        }
+    pub(super) fn handle_snapshot(&self, id: &str) {
+        self.report.resolve_past_problem(&format!("gap.{id}.*"));
     }
 
     /// Follows a change of the config that starts or stops capturing a table.
@@ -215,12 +184,12 @@ impl Gaps {
 
     fn remember(&mut self, dropped: &str) {
         let earlier = self.roster.dropped();
-        if earlier.len() >= MAX_GAPS {
+        if earlier.len() >= MAX_DROPPED {
             for name in earlier {
                 self.roster.set_dropped(&name, false);
             }
             let reason = format!(
-                "{MAX_GAPS} tables and columns were dropped, and the task no longer detects it if \
+                "{MAX_DROPPED} tables and columns were dropped, and the task no longer detects it if \
                  one of their names is used again"
             );
             self.add(ANY_TABLE, &reason);
@@ -250,31 +219,29 @@ mod tests {
 
     #[test]
     fn forgetting_dropped_tables_is_a_gap() {
-        let tables: BTreeSet<_> = (0..=MAX_GAPS).map(|number| format!("d.t{number}")).collect();
+        let tables: BTreeSet<_> = (0..=MAX_DROPPED).map(|number| format!("d.t{number}")).collect();
         let mut gaps = Gaps::new(Report::default(), None, tables.clone()).unwrap();
         for table in tables {
             assert!(gaps.report.problems().is_empty());
             gaps.drop_table(&table);
         }
         assert!(gaps.report.problems()["gap.*"].contains("dropped"));
-        assert!(gaps.roster.dropped().len() <= MAX_GAPS);
+        assert!(gaps.roster.dropped().len() <= MAX_DROPPED);
     }
 
-    /// The fields are those of release 0.4.0.
     #[test]
-    fn a_dismissed_gap_leaves_the_offset_and_can_open_again() {
-        let stored = json!({"ottla_gap.d.a": "a", "ottla_gap.d.b.*": "b"});
+    fn the_gaps_in_an_offset_are_imported_and_a_snapshot_closes_those_of_values() {
+        let stored = json!({"ottla_gap.d.a": "first", "ottla_gap.d.b.*": "second"});
         let report = Report::default();
-        let mut gaps = Gaps::new(report.clone(), stored.as_object(), [].into()).unwrap();
-        let fields = |gaps: &mut Gaps| {
-            let mut offset = SourceOffset::new();
-            gaps.add_to_offset(&mut offset);
-            Vec::from_iter(offset.into_iter().map(|it| it.0).filter(|it| it.contains("gap")))
-        };
-        assert_eq!(fields(&mut gaps), ["ottla_gap.d.a", "ottla_gap.d.b.*"]);
-        report.dismiss_all();
-        gaps.add("d.a", "again");
-        assert_eq!(fields(&mut gaps), ["ottla_gap.d.a"]);
-        assert!(report.problems()["gap.d.a"].contains("again"));
+        let gaps = Gaps::new(report.clone(), stored.as_object(), [].into()).unwrap();
+        assert!(report.problems()["gap.d.b.*"].contains("second. Request a blocking snapshot"));
+        gaps.handle_snapshot("d.a");
+        gaps.handle_snapshot("d.b");
+        assert!(report.problems().keys().eq(["gap.d.a"]));
+
+        let restarted = Report::default();
+        restarted.follow(&report);
+        Gaps::new(restarted.clone(), json!({"ottla_gap.d.a": ""}).as_object(), [].into()).unwrap();
+        assert!(restarted.problems().is_empty());
     }
 }

@@ -51,6 +51,10 @@ impl Chunk {
     /// Drops the row that a change supersedes. Returns `false` if the chunk must be read again,
     /// because the change's records do not stand for the row.
     pub(super) fn supersede(&mut self, old: &Image, may_be_skipped: bool) -> bool {
+        // Bad rows can share an identity, because their inexact values are null.
+        if old.error.is_some() && !(old.has_exact_key && self.table.has_unique_key) {
+            return false;
+        }
         let is_keyed = self.table.has_unique_key;
         let identity =
             |row: &Image| format!("{:?}", if is_keyed { &row.key.value } else { &row.value });

@@ -32,8 +32,8 @@ use futures::future::BoxFuture;
 
 use super::{hidden, names, signal};
 use crate::api::{
-    Config, ConfigDef, Connector, Environment, RawConfig, Result, SourceConnector, SourceOffset,
-    SourceOffsets, SourcePartition, SourceTask, TaskContext, Validation,
+    ChangedDefault, Config, ConfigDef, Connector, Environment, RawConfig, Result, SourceConnector,
+    SourceOffset, SourceOffsets, SourcePartition, SourceTask, TaskContext, Validation,
 };
 
 /// Either class works with either server. The class decides the names in the records.
@@ -56,6 +56,10 @@ impl Connector for MySqlConnector {
 
     fn has_nullable_defaults(&self) -> bool {
         true
+    }
+
+    fn changed_defaults(&self, config: &RawConfig) -> Vec<ChangedDefault> {
+        super::settings::keys::changed_defaults(config, types::CHANGED_DEFAULTS)
     }
 
     fn validate<'a>(
@@ -108,7 +112,7 @@ impl SourceConnector for MySqlConnector {
     ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {
         let settings = settings::Settings::new(&context.config, self.is_mariadb);
         Box::pin(async move {
-            let task = task::Task::start(settings?, context.environment, &offsets).await?;
+            let task = task::Task::start(settings?, context, &offsets).await?;
             Ok(Box::new(task) as Box<dyn SourceTask>)
         })
     }

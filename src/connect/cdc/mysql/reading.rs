@@ -32,7 +32,7 @@ pub(in crate::cdc) async fn tables(
     is_mariadb: bool,
     environment: &Environment,
 ) -> Result<Vec<CapturedTable>> {
-    let emitter = Emitter::new(Settings::new(config, is_mariadb)?.into());
+    let emitter = Emitter::new(Settings::new(config, is_mariadb)?.into(), Report::default());
     let settings = &emitter.settings;
     let client = &mut server::connect(settings, &environment.sandbox).await?;
     let sql = "SELECT TABLE_SCHEMA, TABLE_NAME, TABLE_ROWS FROM information_schema.TABLES";
@@ -119,8 +119,9 @@ pub(in crate::cdc) async fn open(
     // No stream continues from the snapshot, so its exact place in the binlog does not matter.
     (settings.locking, settings.emits_ddl) = (Locking::None, false);
     let offset = offsets.get(&partition(&settings.prefix));
-    let mut state = State::open(Arc::new(settings), environment.clone(), offset).await?;
-    // The task shows the problems in its offset.
+    let mut state =
+        State::open(Arc::new(settings), environment.clone(), offset, Report::default()).await?;
+    // The task shows the problems that `open` has found.
     state.emitter.output.report = Report::default();
     let tables = catalog::captured(state.lookup.client().await?, &state.settings).await?;
     let job = |it: &Captured| {
@@ -153,7 +154,7 @@ impl Reading for Rows {
         Box::pin(async {
             let deadline = Instant::now() + BATCH_TIMEOUT;
             let is_last = self.snapshot.read(&mut self.state, deadline).await?;
-            Ok((self.state.emitter.output.take_records(), is_last))
+            Ok((self.state.emitter.output.take_exact_records()?, is_last))
         })
     }
 

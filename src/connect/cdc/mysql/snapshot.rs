@@ -119,7 +119,7 @@ impl Snapshot {
 
     async fn read_rows(&mut self, state: &mut State, deadline: Instant) -> Result<bool> {
         let mut bytes = 0;
-        while state.emitter.output.records.len() <= state.settings.max_batch_records
+        while state.emitter.output.batch_size() <= state.settings.max_batch_records
             && bytes < MAX_BATCH_BYTES
         {
             if let Some(change) = self.schema_changes.pop_front() {
@@ -138,8 +138,9 @@ impl Snapshot {
                 cells.extend(row.values());
                 let image = table.image(&cells, Format::Text)?;
                 state.gaps.handle_key(table);
+                let start = state.emitter.output.records.len();
                 state.emitter.read(table, image);
-                self.marks.row(&mut state.emitter.output.records);
+                self.marks.row(&mut state.emitter.output.records[start..]);
             } else {
                 self.current = None;
                 self.marks.end_table(&mut state.emitter.output.records);

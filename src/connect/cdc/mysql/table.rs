@@ -7,10 +7,10 @@ use super::{
     roster::KeyForm,
     settings::{Mask, Settings},
     stream::Name,
-    types::{Codec, Definition, Lossy},
+    types::{Codec, Definition, Inexact},
 };
 use crate::{
-    api::{Data, Error, Field, Result, Schema, SchemaRef, Value},
+    api::{Data, Error, Field, Lossy, Result, Schema, SchemaRef, Value},
     cdc::{
         envelope,
         hidden::{Layout, WHOLE},
@@ -31,8 +31,10 @@ pub(super) enum Format {
 pub(super) struct Image {
     pub key: Data,
     pub value: Value,
-    /// Why the values differ from the table's.
-    pub alterations: Vec<&'static str>,
+    /// Why the row is a bad record. Each value that its field cannot hold is null.
+    pub error: Option<Error>,
+    /// Whether the row has a key, with exact values.
+    pub has_exact_key: bool,
 }
 
 struct Conversion {
@@ -199,14 +201,26 @@ impl Table {
             match self.try_image(cells, format) {
                 Ok(image) => return Ok(image),
                 Err(Mismatch::Failed(error)) => return Err(error),
-                Err(Mismatch::Null(index)) => {
-                    let mut definition = self.definition.clone();
-                    definition.columns[index].is_optional = true;
-                    let (settings, source) = (self.settings.clone(), self.source.clone());
-                    *self = Self::build(self.name.clone(), definition, settings, source)?;
-                }
+                Err(Mismatch::Null(index)) => self.make_optional(&[index])?,
             }
         }
+    }
+
+    /// Lets the schema accept a bad row as the `before` of a delete.
+    pub(super) fn allow_nulls(&mut self, row: &Image) -> Result<()> {
+        let Value::Struct(values) = &row.value else { return Ok(()) };
+        let nulls = self.value.iter().zip(values).filter(|(_, value)| value.is_null());
+        let mut indexes = Vec::from_iter(nulls.map(|(conversion, _)| conversion.index));
+        indexes.retain(|index| !self.definition.columns[*index].is_optional);
+        if indexes.is_empty() { Ok(()) } else { self.make_optional(&indexes) }
+    }
+
+    fn make_optional(&mut self, indexes: &[usize]) -> Result<()> {
+        let mut definition = self.definition.clone();
+        indexes.iter().for_each(|index| definition.columns[*index].is_optional = true);
+        let (settings, source) = (self.settings.clone(), self.source.clone());
+        *self = Self::build(self.name.clone(), definition, settings, source)?;
+        Ok(())
     }
 
     /// The `id`, `type` and `data` of a row of the signal table.
@@ -228,15 +242,24 @@ impl Table {
             let message = format!("a row of {} does not have the table's columns", self.id);
             return Err(Mismatch::Failed(Error::fatal(message)));
         }
-        let mut alterations = Vec::new();
-        let value = self.convert(&self.value, cells, format, &mut alterations)?;
-        let key = match &self.key_schema {
-            Some(schema) => {
-                Data::new(schema.clone(), self.convert(&self.key, cells, format, &mut alterations)?)
-            }
-            None => Data::default(),
-        };
-        Ok(Image { key, value, alterations })
+        let (mut key, mut error) = (Data::default(), None);
+        if let Some(schema) = &self.key_schema {
+            key = Data::new(schema.clone(), self.convert(&self.key, cells, format, &mut error)?);
+        }
+        let has_exact_key = self.key_schema.is_some() && error.is_none();
+        let value = self.convert(&self.value, cells, format, &mut error)?;
+        Ok(Image { key, value, error, has_exact_key })
+    }
+
+    /// The value that the config allows in place of an exact one, or the error of a bad record.
+    fn substitute(&self, index: usize, Inexact { replacement, advice }: Inexact) -> Result<Value> {
+        let (table, column) = (&self.id, &self.definition.columns[index].name);
+        let cause = format_args!("cannot convert a value of the column {table}.{column}: {advice}");
+        let allowed = self.settings.allowed_losses;
+        match replacement {
+            Some(text) => allowed.modes.require(Lossy::ReplaceText, cause).map(|()| text),
+            None => allowed.require_null(cause).map(|()| Value::Null),
+        }
     }
 
     fn convert(
@@ -244,7 +267,7 @@ impl Table {
         conversions: &[Conversion],
         cells: &[Cell<'_>],
         format: Format,
-        alterations: &mut Vec<&'static str>,
+        first_error: &mut Option<Error>,
     ) -> Result<Value, Mismatch> {
         let mut values = Vec::with_capacity(conversions.len());
         for Conversion { index, codec, mask } in conversions {
@@ -252,20 +275,14 @@ impl Table {
                 Format::Text => codec.from_text(cells[*index]),
                 Format::Binlog => codec.from_binlog(cells[*index]),
             };
-            let mut value = match decoded {
+            let mut value = match decoded.or_else(|inexact| self.substitute(*index, inexact)) {
                 Ok(value) => value,
-                Err(Lossy { value: None, advice, .. }) if self.settings.fails_on_conversion => {
-                    return Err(Mismatch::Failed(Error::fatal(format!(
-                        "cannot convert a value of the column {}.{}: {advice}; to emit null \
-                         instead, set event.converting.failure.handling.mode=warn",
-                        self.id, self.definition.columns[*index].name
-                    ))));
-                }
-                Err(Lossy { value, reason, .. }) => {
-                    if !alterations.contains(&reason) {
-                        alterations.push(reason);
-                    }
-                    value.unwrap_or_default()
+                // This mask does not read the value.
+                Err(_) if matches!(mask, Some(Mask::Replace(_))) => Value::Null,
+                Err(error) => {
+                    first_error.get_or_insert(error);
+                    values.push(Value::Null);
+                    continue;
                 }
             };
             if let Some(mask) = mask {

@@ -27,7 +27,7 @@ use super::{
 use crate::{
     api::{
         Environment, Error, Report, Result, SourceBatch, SourceOffset, SourceOffsets,
-        SourcePartition, SourceTask,
+        SourcePartition, SourceTask, TaskContext,
     },
     cdc::{hidden::Guard, names, signal::Queue},
     mysql::quote_table,
@@ -72,10 +72,11 @@ impl State {
         settings: Arc<Settings>,
         environment: Environment,
         offset: Option<&SourceOffset>,
+        report: Report,
     ) -> Result<Self> {
         let mut lookup = Lookup::new(settings.clone(), environment.sandbox.clone());
         let tables = catalog::captured(lookup.client().await?, &settings).await?;
-        let emitter = Emitter::new(settings.clone());
+        let emitter = Emitter::new(settings.clone(), report);
         let report = &emitter.output.report;
         if settings.withholds_query {
             let problem = "the records lack source.query, because a statement can quote a masked or \
@@ -105,7 +106,7 @@ impl State {
     }
 
     pub(super) fn is_batch_full(&self) -> bool {
-        self.emitter.output.records.len() >= self.settings.max_batch_records
+        self.emitter.output.batch_size() >= self.settings.max_batch_records
             || !self.signals.received.is_empty()
     }
 
@@ -119,7 +120,6 @@ impl State {
 
 /// Bounds the time of a poll. A batch that takes longer continues in the next one.
 pub(super) struct Task {
-    report: Report,
     batch: Option<BoxFuture<'static, (Box<Runner>, Result<SourceBatch>)>>,
     is_inside_transaction: bool,
 }
@@ -127,12 +127,11 @@ pub(super) struct Task {
 impl Task {
     pub(super) async fn start(
         settings: Settings,
-        environment: Environment,
+        context: TaskContext,
         offsets: &SourceOffsets,
     ) -> Result<Self> {
-        let runner = Box::new(Runner::start(Arc::new(settings), environment, offsets).await?);
-        let report = runner.state.emitter.output.report.clone();
-        Ok(Self { report, batch: Some(runner.into_batch()), is_inside_transaction: false })
+        let runner = Box::new(Runner::start(Arc::new(settings), context, offsets).await?);
+        Ok(Self { batch: Some(runner.into_batch()), is_inside_transaction: false })
     }
 }
 
@@ -154,10 +153,6 @@ impl SourceTask for Task {
     fn stop(&mut self) -> BoxFuture<'_, ()> {
         self.batch = None;
         Box::pin(async {})
-    }
-
-    fn report(&self) -> Option<Report> {
-        Some(self.report.clone())
     }
 }
 
@@ -183,12 +178,12 @@ struct Runner {
 impl Runner {
     async fn start(
         settings: Arc<Settings>,
-        environment: Environment,
+        context: TaskContext,
         offsets: &SourceOffsets,
     ) -> Result<Self> {
         let partition = SourcePartition::new(&json!({ "server": settings.prefix }));
         let offset = offsets.get(&partition);
-        let state = State::open(settings, environment, offset).await?;
+        let state = State::open(settings, context.environment, offset, context.report).await?;
         let mut runner = Self {
             state,
             partition,
@@ -312,24 +307,24 @@ impl Runner {
         }
         Box::pin(self.stamp.follow(&mut self.state)).await?;
 
-        let State { emitter, tracker, signals, gaps, guard, .. } = &mut self.state;
+        let State { emitter, tracker, signals, guard, .. } = &mut self.state;
+        let bad_records = std::mem::take(&mut emitter.output.bad_records);
         let (records, position) = (emitter.output.take_records(), tracker.position());
         let (mut offsets, is_inside_transaction) =
             (SourceOffsets::new(), tracker.is_inside_transaction());
-        gaps.remove_dismissed();
-        let is_changed = signals.queue.is_changed() || gaps.is_changed || guard.is_changed();
+        let is_changed = signals.queue.is_changed() || guard.is_changed();
         if !records.is_empty() || is_changed || self.reported.as_ref() != Some(&position) {
             offsets.insert(self.partition.clone(), self.offset(&position)?);
             self.reported = Some(position);
         }
-        Ok(SourceBatch { records, bad_records: Vec::new(), offsets, is_inside_transaction })
+        Ok(SourceBatch { records, bad_records, offsets, is_inside_transaction })
     }
 
     fn offset(&mut self, position: &Position) -> Result<SourceOffset> {
         let State { signals, gaps, guard, settings, .. } = &mut self.state;
         let mut offset = position.to_offset();
         signals.queue.add_to_offset(&mut offset);
-        gaps.add_to_offset(&mut offset);
+        gaps.roster.add_to_offset(&mut offset);
         guard.add_to_offset(&mut offset)?;
         self.stamp.add_to_offset(&mut offset);
         offset.insert(SELECTION_FIELD.to_owned(), settings.selection.clone().into());

@@ -14,7 +14,7 @@ use super::{
     types::{self, Catalog},
 };
 use crate::{
-    api::{Config, Error, Problem, Result, Sandbox, Validation},
+    api::{Config, Error, Problem, Report, Result, Sandbox, Validation},
     cdc::{
         names,
         settings::{
@@ -95,7 +95,7 @@ async fn check(
     let mut settings = Settings::new(config, is_mariadb)?;
     settings.server.read_timeout = Some(TIMEOUT);
     settings.server.connect_timeout = settings.server.connect_timeout.min(TIMEOUT);
-    let emitter = Emitter::new(settings.into());
+    let emitter = Emitter::new(settings.into(), Report::default());
     let settings = &emitter.settings;
     let client = &mut server::connect(settings, sandbox).await?;
     let facts = Facts::read(client).await?;

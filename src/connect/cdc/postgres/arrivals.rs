@@ -87,8 +87,6 @@ pub(super) struct Arrivals {
     logs: BTreeMap<u32, Log>,
     seen: Vec<Seen>,
     gaps: Vec<(Arc<str>, &'static str)>,
-    /// What records lack of their values, by column.
-    pub losses: Vec<(Arc<str>, &'static str)>,
     /// The tables that have had a `TRUNCATE`, even if the config skips it.
     pub truncated: BTreeSet<u32>,
     /// Every transaction that commits before this LSN is streamed.

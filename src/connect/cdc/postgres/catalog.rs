@@ -145,8 +145,21 @@ pub(super) async fn describe(
     settings: &Settings,
     table: &Captured,
 ) -> Result<Description> {
-    let (columns, layout) = columns(connection, settings, table.oid, None).await?;
+    let (mut columns, layout) = columns(connection, settings, table.oid, None).await?;
     let (key, is_key_nullable) = unique_key(connection, table.oid).await?;
+    if settings.omits_unstreamed_columns() {
+        let sql = format!(
+            "SELECT attname FROM pg_attribute WHERE attrelid = {} AND (attgenerated = 'v'
+                 OR attgenerated = 's' AND current_setting('server_version_num')::int < 180000)",
+            table.oid
+        );
+        for [name] in connection.query(&sql).await? {
+            let is_custom_key = settings.key_columns.position(&format!("{}.{name}", table.id()));
+            if !key.contains(&name) && is_custom_key.is_none() {
+                columns.retain(|column| column.attribute.name != name);
+            }
+        }
+    }
     Ok(Description {
         schema: table.schema.clone(),
         name: table.name.clone(),

@@ -13,7 +13,7 @@ use super::{
     table::{Mismatch, Row, Table},
 };
 use crate::{
-    api::{Data, Field, Schema, SchemaRef, Type, Value},
+    api::{Data, Error, Field, Report, Schema, SchemaRef, Type, Value},
     cdc::envelope::{
         self, Channel, Counts, Event, FORMAT_VERSION, Mark, Op, Output, source_fields,
         transaction_field,
@@ -81,11 +81,32 @@ impl Transaction {
     }
 }
 
-impl Event {
-    /// `row` is the source of `after`.
-    fn with_exact_values(self, table: &Table, row: Row<'_>) -> Self {
-        Self { own: table.exact_values(row, &self.after), ..self }
+/// An event, or the operation and the error of a bad record.
+type Outcome = Result<Event, (Op, Error)>;
+
+/// Separates a bad record from the mismatches that another schema resolves.
+fn outcome(op: Op, event: Result<Event, Mismatch>) -> Result<Outcome, Mismatch> {
+    match event {
+        Err(Mismatch::Inexact(error)) => Ok(Err((op, error))),
+        event => event.map(Ok),
     }
+}
+
+/// An event without `before`.
+fn of_new_row(op: Op, table: &Table, row: Row<'_>) -> Result<Outcome, Mismatch> {
+    let event = table.key(row).and_then(|key| {
+        let after = table.value(row)?;
+        Ok(Event {
+            own: table.exact_values(row, &after),
+            ..Event::new(op, key, Value::Null, after)
+        })
+    });
+    outcome(op, event)
+}
+
+fn of_deleted_row(table: &Table, row: Row<'_>) -> Result<Outcome, Mismatch> {
+    let event = |key| Ok(Event::new(Op::Delete, key, table.deleted_value(row)?, Value::Null));
+    outcome(Op::Delete, table.key(row).and_then(event))
 }
 
 /// Collects the records of a batch.
@@ -122,9 +143,9 @@ impl DerefMut for Emitter {
 }
 
 impl Emitter {
-    pub(super) fn new(settings: Arc<Settings>) -> Self {
+    pub(super) fn new(settings: Arc<Settings>, report: Report) -> Self {
         Self {
-            output: Output::new(settings.common.clone(), "postgresql"),
+            output: Output::new(settings.common.clone(), "postgresql", report),
             transaction: Transaction::default(),
             last_commit: None,
             arrivals: Arrivals::default(),
@@ -141,8 +162,7 @@ impl Emitter {
 
     /// Emits a snapshot's row.
     pub(super) fn read(&mut self, table: &Table, lsn: Lsn, row: Row<'_>) -> Result<(), Mismatch> {
-        let event = Event::new(Op::Read, table.key(row)?, Value::Null, table.value(row)?);
-        self.emit(table, lsn, event.with_exact_values(table, row));
+        self.deliver(table, lsn, of_new_row(Op::Read, table, row)?);
         Ok(())
     }
 
@@ -156,41 +176,65 @@ impl Emitter {
         fn old_row<'a>(old: &'a OldRow<'a>) -> Row<'a> {
             Row { is_key_only: !old.is_full, ..Row::full(&old.cells) }
         }
-        let of_new_row = |op, cells| {
-            let row = Row::full(cells);
-            let event = Event::new(op, table.key(row)?, Value::Null, table.value(row)?);
-            Ok(event.with_exact_values(table, row))
-        };
-        let event = match change {
-            RowChange::Insert(cells) => of_new_row(Op::Create, cells)?,
-            RowChange::Update(None, cells) => of_new_row(Op::Update, cells)?,
-            RowChange::Delete(old) => {
-                let old = old_row(old);
-                Event::new(Op::Delete, table.key(old)?, table.value(old)?, Value::Null)
-            }
+        let outcome = match change {
+            RowChange::Insert(cells) => of_new_row(Op::Create, table, Row::full(cells))?,
+            RowChange::Update(None, cells) => of_new_row(Op::Update, table, Row::full(cells))?,
+            RowChange::Delete(old) => of_deleted_row(table, old_row(old))?,
             RowChange::Update(Some(old), cells) => {
                 let (old, new) = (old_row(old), Row { previous: &old.cells, ..Row::full(cells) });
-                let (old_key, key) = (table.key(old)?, table.key(new)?);
-                let (before, after) = (table.value(old)?, table.value(new)?);
-                if !old_key.value.is_null() && table.has_key_changed(old, new) {
-                    let [delete, create] = Event::moved(old_key, key, before, after);
-                    self.emit(table, lsn, delete);
-                    create.with_exact_values(table, new)
-                } else if self.settings.skips_unchanged
-                    && !old.is_key_only
-                    && before == after
-                    && table.exact_values(old, &before) == table.exact_values(new, &after)
-                {
-                    table.count_alterations(None);
-                    self.count_skipped("unchanged");
-                    return Ok(());
-                } else {
-                    Event::new(Op::Update, key, before, after).with_exact_values(table, new)
-                }
+                return self.update(table, lsn, old, new);
             }
         };
-        self.emit(table, lsn, event);
+        self.deliver(table, lsn, outcome);
         Ok(())
+    }
+
+    fn update(
+        &mut self,
+        table: &Table,
+        lsn: Lsn,
+        old: Row<'_>,
+        new: Row<'_>,
+    ) -> Result<(), Mismatch> {
+        if table.is_moved(old, new) {
+            let mut delete = of_deleted_row(table, old)?;
+            let mut create = of_new_row(Op::Create, table, new)?;
+            if let (Ok(delete), Ok(create)) = (&mut delete, &mut create) {
+                Event::link(delete, create);
+            }
+            self.deliver(table, lsn, delete);
+            self.deliver(table, lsn, create);
+            return Ok(());
+        }
+        let mut update = of_new_row(Op::Update, table, new)?;
+        if let Ok(event) = &mut update {
+            match table.value(old) {
+                Ok(before) => event.before = before,
+                // An update that corrects a bad row must arrive, and its key identifies the row.
+                Err(Mismatch::Inexact(_)) if !event.key.value.is_null() => {}
+                Err(mismatch) => update = outcome(Op::Update, Err(mismatch))?,
+            }
+        }
+        let is_unchanged = |event: &Event| {
+            event.before == event.after && table.exact_values(old, &event.before) == event.own
+        };
+        if self.settings.skips_unchanged
+            && !old.is_key_only
+            && update.as_ref().is_ok_and(is_unchanged)
+        {
+            self.count_skipped("unchanged");
+        } else {
+            self.deliver(table, lsn, update);
+        }
+        Ok(())
+    }
+
+    fn deliver(&mut self, table: &Table, lsn: Lsn, outcome: Outcome) {
+        match outcome {
+            Ok(event) => self.emit(table, lsn, event),
+            Err((op, error)) if table.is_emitted => self.reject(op, &table.id, lsn, error),
+            Err(_) => {}
+        }
     }
 
     pub(super) fn truncate(&mut self, table: &Table, lsn: Lsn) {
@@ -231,15 +275,9 @@ impl Emitter {
     }
 
     fn emit(&mut self, table: &Table, lsn: Lsn, mut event: Event) {
-        if !table.is_emitted {
+        if !table.is_emitted || self.skip(event.op, &table.id, lsn) {
             return;
         }
-        let is_skipped = self.skips(event.op);
-        table.count_alterations((!is_skipped && !self.is_replay).then_some(&self.report));
-        if is_skipped {
-            return self.count_skipped("skipped_operation");
-        }
-        self.arrivals.losses.extend(table.take_losses());
         let (source, block) =
             (self.source(&table.source_names, lsn), self.transaction_block(&table.id, lsn));
         let is_pending = self.is_snapshot_pending

@@ -34,8 +34,8 @@ use futures::future::BoxFuture;
 
 use super::{MAX_BATCH_BYTES, names};
 use crate::api::{
-    Config, ConfigDef, Connector, Environment, RawConfig, Result, SourceConnector, SourceOffset,
-    SourceOffsets, SourcePartition, SourceTask, TaskContext, Validation,
+    ChangedDefault, Config, ConfigDef, Connector, Environment, RawConfig, Result, SourceConnector,
+    SourceOffset, SourceOffsets, SourcePartition, SourceTask, TaskContext, Validation,
 };
 
 pub(super) struct PostgresConnector;
@@ -51,6 +51,10 @@ impl Connector for PostgresConnector {
 
     fn has_nullable_defaults(&self) -> bool {
         true
+    }
+
+    fn changed_defaults(&self, config: &RawConfig) -> Vec<ChangedDefault> {
+        super::settings::keys::changed_defaults(config, settings::CHANGED_DEFAULTS)
     }
 
     fn validate<'a>(

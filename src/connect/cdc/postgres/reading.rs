@@ -82,7 +82,7 @@ pub(in crate::cdc) async fn tables(
         let mut references = reference_columns(&mut connection, captured.oid).await?;
         references
             .retain(|name| description.includes(name, settings) || description.key.contains(name));
-        let warning = (!references.is_empty()).then(|| {
+        let stale = (!references.is_empty()).then(|| {
             let advice = match references.iter().any(|name| description.key.contains(name)) {
                 true => "remove the table, and add it again with a new Iceberg table",
                 false => "request a snapshot of the table, as docs/connect/signals.md describes",
@@ -94,6 +94,16 @@ pub(in crate::cdc) async fn tables(
                 references.join(", ")
             )
         });
+        let all = description.layout.columns.iter().map(|(name, _)| &**name);
+        let is_omitted =
+            |name: &&str| names().all(|it| it != *name) && description.includes(name, settings);
+        let omitted = Vec::from_iter(all.filter(is_omitted)).join(", ");
+        let omitted = (!omitted.is_empty()).then(|| {
+            format!(
+                "is copied without {omitted}, because PostgreSQL streams no such generated column"
+            )
+        });
+        let warning = omitted.into_iter().chain(stale).reduce(|a, b| format!("{a}. It also {b}"));
         let has_own_key = names::custom_key(settings, &captured.id(), names()).is_none();
         let is_nullable = description.is_key_nullable && has_own_key;
         let table = Table::new(description, settings);
@@ -157,7 +167,7 @@ pub(in crate::cdc) async fn open(
     names: &[String],
 ) -> Result<Box<dyn Reading>> {
     let settings = Arc::new(Settings::new(config)?);
-    let mut emitter = Emitter::new(settings.clone());
+    let mut emitter = Emitter::new(settings.clone(), Report::default());
     let offset = offsets.get(&partition(&settings.prefix));
     emitter.guard = open_guard(&settings, environment, offset, &emitter.report).await?;
     let mut lookup = Connection::open(&settings, &environment.sandbox, Mode::Sql).await?;
@@ -192,7 +202,7 @@ impl Reading for Rows {
         Box::pin(async {
             let deadline = Instant::now() + BATCH_TIMEOUT;
             let is_last = self.snapshot.read(&mut self.emitter, deadline).await?;
-            Ok((self.emitter.take_records(), is_last))
+            Ok((self.emitter.take_exact_records()?, is_last))
         })
     }
 

@@ -160,7 +160,7 @@ impl Snapshot {
 
     async fn read_rows(&mut self, emitter: &mut Emitter, deadline: Instant) -> Result<bool> {
         let mut bytes = 0;
-        while emitter.records.len() <= self.settings.max_batch_records && bytes < MAX_BATCH_BYTES {
+        while emitter.batch_size() <= self.settings.max_batch_records && bytes < MAX_BATCH_BYTES {
             let Some(table) = &mut self.current else {
                 let Some(next) = self.remaining.pop_front() else { return Ok(true) };
                 self.select(&next, emitter).await?;
@@ -192,10 +192,11 @@ impl Snapshot {
                     if self.delivered.as_mut().is_some_and(|delivered| delivered.take(&cells)) {
                         continue;
                     }
+                    let start = emitter.records.len();
                     while let Err(mismatch) = emitter.read(table, self.lsn, Row::full(&cells)) {
                         table.relax(mismatch, &self.settings)?;
                     }
-                    self.marks.row(&mut emitter.records);
+                    self.marks.row(&mut emitter.records[start..]);
                 }
                 b'Z' => {
                     if let Some(delivered) = self.delivered.take() {

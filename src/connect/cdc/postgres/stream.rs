@@ -148,7 +148,7 @@ impl Stream {
     ) -> Result<()> {
         let was_inside_transaction = self.tracker.is_inside_transaction();
         let mut bytes = 0;
-        while emitter.records.len() < self.settings.max_batch_records
+        while emitter.batch_size() < self.settings.max_batch_records
             && bytes < MAX_BATCH_BYTES
             && !self.has_reached(until)
             && !signals.is_due(&self.tracker)
@@ -158,7 +158,7 @@ impl Stream {
                     return Err(Error::retriable("the server ended the stream"));
                 }
                 self.handle(pgoutput::decode(&frame.body)?, emitter, until, signals).await?;
-                bytes += if emitter.records.is_empty() { 0 } else { frame.body.len() };
+                bytes += if emitter.batch_size() == 0 { 0 } else { frame.body.len() };
                 // A full batch always ends inside a transaction. Without this, a backlog would
                 // never reach a point at which transaction.boundary=connector can commit.
                 if was_inside_transaction && !self.tracker.is_inside_transaction() {
@@ -166,7 +166,7 @@ impl Stream {
                 }
                 continue;
             }
-            if !self.fill(deadline, emitter.records.is_empty()).await? {
+            if !self.fill(deadline, emitter.batch_size() == 0).await? {
                 break;
             }
             emitter.now_ms = self.environment.clock.wall_ms();

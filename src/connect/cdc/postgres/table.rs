@@ -1,11 +1,6 @@
 //! A table's topic, schemas and column conversions, computed once for all of its rows. No I/O.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, AtomicU8, Ordering},
-};
-
-use parking_lot::Mutex;
+use std::sync::Arc;
 
 use super::{
     envelope, names,
@@ -15,7 +10,7 @@ use super::{
 };
 use crate::{
     api::{Data, Error, Field, Header, Report, Result, SchemaRef, Value},
-    cdc::hidden::Layout,
+    cdc::{hidden::Layout, settings::AllowedLosses},
     postgres::{headers, quote_table},
 };
 
@@ -68,6 +63,8 @@ pub(super) enum Mismatch {
     Label,
     /// An array has a null element, which its schema does not allow.
     NullElement,
+    /// A field cannot hold its value, so the row is a bad record.
+    Inexact(Error),
     Failed(Error),
 }
 
@@ -95,28 +92,6 @@ impl<'a> Row<'a> {
     }
 }
 
-/// How a record differs from its row, in the order of [`Alteration::REASONS`].
-#[derive(Clone, Copy)]
-enum Alteration {
-    Unavailable,
-    Unconvertible,
-    Approximate,
-    UnknownType,
-    MissingKey,
-    NullKey,
-}
-
-impl Alteration {
-    const REASONS: [&str; 6] = [
-        "unavailable_value",
-        "unconvertible_value",
-        "approximate_value",
-        "unknown_type",
-        "missing_key",
-        "null_key",
-    ];
-}
-
 struct Conversion {
     index: usize,
     codec: Codec,
@@ -126,9 +101,6 @@ struct Conversion {
     /// The value for an unchanged TOAST value: the placeholder, or else the same as `absent`.
     unavailable: Value,
     has_placeholder: bool,
-    may_approximate: bool,
-    has_warned: AtomicBool,
-    has_lost: AtomicBool,
     /// The field's name, if a header carries what the field cannot represent.
     exact: Option<Arc<str>>,
 }
@@ -147,18 +119,12 @@ pub(super) struct Table {
     pub is_key_in_identity: bool,
     /// Whether a label that the enum's schema lacks is a [`Mismatch`].
     checks_labels: bool,
-    /// Whether rows with a null in the key share it, although the config has not chosen it.
-    is_key_nullable: bool,
     key_schema: Option<SchemaRef>,
     key: Vec<Conversion>,
     value: Vec<Conversion>,
-    fails_on_conversion: bool,
+    allowed_losses: AllowedLosses,
     /// The captured columns whose types are unknown.
     omitted: Vec<String>,
-    /// A bit for each [`Alteration`] since the last record.
-    alterations: AtomicU8,
-    /// The columns that have first lost a part of a value since the last record, and that part.
-    losses: Mutex<Vec<(usize, &'static str)>>,
 }
 
 impl Table {
@@ -191,7 +157,6 @@ impl Table {
         };
         let custom_key =
             names::custom_key(settings, &id, columns.iter().map(|it| &*it.attribute.name));
-        let is_key_nullable = description.is_key_nullable && custom_key.is_none();
         let (key_fields, key): (Vec<_>, Vec<_>) = (custom_key
             .unwrap_or_else(|| own_key(&description)))
         .into_iter()
@@ -211,14 +176,11 @@ impl Table {
             is_key_in_identity: key.iter().all(|key| columns[key.index].attribute.is_identity),
             is_emitted: settings.emits(schema, name),
             checks_labels: true,
-            is_key_nullable,
             key_schema: (!key.is_empty()).then_some(record(key_fields, "Key")?.into()),
             key,
             value,
-            fails_on_conversion: settings.fails_on_conversion,
+            allowed_losses: settings.allowed_losses,
             omitted,
-            alterations: AtomicU8::new(0),
-            losses: Mutex::default(),
             id: id.into(),
             topic: topic.into(),
             description,
@@ -232,7 +194,7 @@ impl Table {
             Mismatch::Null(index) => description.columns[index].is_optional = true,
             Mismatch::NullElement => description.types.has_null_labels = true,
             Mismatch::Label => checks_labels = false,
-            Mismatch::Failed(error) => return Err(error),
+            Mismatch::Inexact(error) | Mismatch::Failed(error) => return Err(error),
         }
         *self = Self { checks_labels, ..Self::new(description, settings)? };
         Ok(())
@@ -285,43 +247,12 @@ impl Table {
         }
     }
 
-    fn note(&self, alteration: Alteration) {
-        self.alterations.fetch_or(1 << alteration as u8, Ordering::Relaxed);
-    }
-
-    /// Returns each new loss with its `schema.table.column`.
-    pub(super) fn take_losses(&self) -> Vec<(Arc<str>, &'static str)> {
-        let name = |index: usize| &self.description.columns[index].attribute.name;
-        let named = |(index, loss)| (format!("{}.{}", self.id, name(index)).into(), loss);
-        self.losses.lock().drain(..).map(named).collect()
-    }
-
-    /// Counts how the rows that were converted since the last call differ from the table's.
-    pub(super) fn count_alterations(&self, report: Option<&Report>) {
-        if !self.omitted.is_empty() {
-            self.note(Alteration::UnknownType);
-        }
-        if self.alterations.load(Ordering::Relaxed) != 0 {
-            let bits = self.alterations.swap(0, Ordering::Relaxed);
-            for (bit, reason) in Alteration::REASONS.into_iter().enumerate() {
-                report.inspect(|report| report.add_altered(reason, (bits >> bit & 1).into()));
-            }
-        }
-    }
-
     pub(super) fn key(&self, row: Row<'_>) -> Result<Data, Mismatch> {
         Ok(match &self.key_schema {
             Some(schema) if self.is_key_in_identity || !row.is_key_only => {
-                if self.is_key_nullable && self.key_indexes().any(|it| row.cell(it) == Cell::Null) {
-                    self.note(Alteration::NullKey);
-                }
-                Data::new(schema.clone(), self.convert(&self.key, row)?)
+                Data::new(schema.clone(), self.convert(&self.key, row, false)?)
             }
-            Some(_) => {
-                self.note(Alteration::MissingKey);
-                Data::default()
-            }
-            None => Data::default(),
+            _ => Data::default(),
         })
     }
 
@@ -334,7 +265,13 @@ impl Table {
     }
 
     pub(super) fn value(&self, row: Row<'_>) -> Result<Value, Mismatch> {
-        self.convert(&self.value, row)
+        self.convert(&self.value, row, false)
+    }
+
+    /// Converts a deleted row. If its key identifies it, a value that its field cannot hold is null,
+    /// so that a bad row can be deleted.
+    pub(super) fn deleted_value(&self, row: Row<'_>) -> Result<Value, Mismatch> {
+        self.convert(&self.value, row, self.key_schema.is_some())
     }
 
     /// The headers for the values that `value`, which is the converted `row`, lacks in any part.
@@ -349,7 +286,12 @@ impl Table {
         self.value.iter().zip(values).filter_map(header).collect()
     }
 
-    fn convert(&self, conversions: &[Conversion], row: Row<'_>) -> Result<Value, Mismatch> {
+    fn convert(
+        &self,
+        conversions: &[Conversion],
+        row: Row<'_>,
+        omits_inexact: bool,
+    ) -> Result<Value, Mismatch> {
         if row.cells.len() != self.description.columns.len() {
             return Err(Mismatch::Failed(malformed()));
         }
@@ -357,12 +299,12 @@ impl Table {
         for conversion in conversions {
             let value = match (row.cells[conversion.index], row.previous.get(conversion.index)) {
                 (Cell::Text(text), _) | (Cell::Unchanged, Some(&Cell::Text(text))) => {
-                    self.decode(conversion, text)?
+                    match self.decode(conversion, text) {
+                        Err(Mismatch::Inexact(_)) if omits_inexact => Value::Null,
+                        result => result?,
+                    }
                 }
-                (Cell::Unchanged, _) => {
-                    self.note(Alteration::Unavailable);
-                    conversion.unavailable.clone()
-                }
+                (Cell::Unchanged, _) => conversion.unavailable.clone(),
                 (Cell::Null, _) if row.is_key_only => conversion.absent.clone(),
                 (Cell::Null, _) => Value::Null,
             };
@@ -381,46 +323,34 @@ impl Table {
         {
             return Err(Mismatch::Label);
         }
-        if let Some(value) = conversion.codec.decode(text) {
-            if let (Value::Array(elements), Codec::Array(element)) = (&value, &conversion.codec)
-                && matches!(**element, Codec::Enum(_))
-                && !self.description.types.has_null_labels
-                && elements.contains(&Value::Null)
-            {
-                return Err(Mismatch::NullElement);
-            }
-            if conversion.may_approximate && conversion.codec.approximates(text) {
-                self.note(Alteration::Approximate);
-                if let Some(loss) = conversion.codec.loss(text)
-                    && conversion.exact.is_none()
-                    && !conversion.has_lost.swap(true, Ordering::Relaxed)
-                {
-                    self.losses.lock().push((conversion.index, loss));
-                }
-            }
-            return Ok(value);
+        let value = conversion.codec.decode(text);
+        if let (Some(Value::Array(elements)), Codec::Array(element)) = (&value, &conversion.codec)
+            && matches!(**element, Codec::Enum(_))
+            && !self.description.types.has_null_labels
+            && elements.contains(&Value::Null)
+        {
+            return Err(Mismatch::NullElement);
         }
-        if conversion.exact.is_some() {
-            self.note(Alteration::Unconvertible);
-            return Ok(Value::Null);
+        if conversion.exact.is_none() {
+            self.check_loss(conversion, text, value.is_some()).map_err(Mismatch::Inexact)?;
         }
-        let problem = || {
-            let column = &self.description.columns[conversion.index].attribute.name;
-            let advice = conversion.codec.advice();
-            format!("cannot convert a value of the column {}.{column}: {advice}", self.id)
-        };
-        if self.fails_on_conversion {
-            return Err(Mismatch::Failed(Error::fatal(format!(
-                "{}; to emit null instead, set event.converting.failure.handling.mode=warn, or for \
-                 a copy ottla.exact.copy=true",
-                problem()
-            ))));
+        Ok(value.unwrap_or_default())
+    }
+
+    /// Fails if the field lacks any part of a value, unless the config allows that.
+    fn check_loss(&self, conversion: &Conversion, text: &str, is_converted: bool) -> Result<()> {
+        const HEADER: &str = "outside the key, ottla.exact.copy=true keeps the value in a header";
+        let (table, codec) = (&self.id, &conversion.codec);
+        let column = &self.description.columns[conversion.index].attribute.name;
+        if !is_converted {
+            return self.allowed_losses.require_null(format_args!(
+                "cannot convert a value of the column {table}.{column}: {}; {HEADER}",
+                codec.advice()
+            ));
         }
-        self.note(Alteration::Unconvertible);
-        if !conversion.has_warned.swap(true, Ordering::Relaxed) {
-            tracing::warn!("{}; emitting null for such values", problem());
-        }
-        Ok(Value::Null)
+        let Some((loss, part)) = codec.loss(text) else { return Ok(()) };
+        let cause = format_args!("the field of {table}.{column} cannot hold {part}; {HEADER}");
+        self.allowed_losses.modes.require(loss, cause)
     }
 }
 
@@ -456,10 +386,7 @@ fn field(
         has_placeholder: !placeholder.is_null(),
         unavailable: if placeholder.is_null() { absent.clone() } else { placeholder },
         absent,
-        may_approximate: codec.may_approximate(),
         codec,
-        has_warned: AtomicBool::new(false),
-        has_lost: AtomicBool::new(false),
         exact: None,
     };
     Some((Field::new(settings.field_names.field(&attribute.name), schema), conversion))

@@ -63,11 +63,12 @@ impl Task {
         context: TaskContext,
         offsets: SourceOffsets,
     ) -> Result<Self> {
-        let TaskContext { config, environment, id, .. } = context;
+        let TaskContext { config, environment, id, report } = context;
         let settings = Arc::new(Settings::new(&config)?);
         let partition = SourcePartition::new(&json!({ "server": settings.prefix }));
         let mut stored = offsets.get(&partition).map(Position::from_offset).transpose()?;
-        let mut emitter = Emitter::new(settings.clone());
+        offsets.get(&partition).inspect(|offset| watch::import_gaps(offset, &report));
+        let mut emitter = Emitter::new(settings.clone(), report);
         let (sandbox, report) = (environment.sandbox.clone(), emitter.report.clone());
         let signals = Signals::new(settings.clone(), sandbox, report, offsets.get(&partition))?;
         emitter.guard =
@@ -182,6 +183,7 @@ impl Task {
         }
 
         let records = self.emitter.take_records();
+        let bad_records = std::mem::take(&mut self.emitter.bad_records);
         let mut ledger = None;
         if let Some(watch) = &mut self.watch {
             watch.poll(&mut self.emitter.arrivals).await?;
@@ -190,7 +192,7 @@ impl Task {
         let is_due = ledger.is_some() || (is_offset_due && self.reported != Some(self.position));
         let mut offsets = ledger.unwrap_or_default();
         let is_changed = self.signals.queue.is_changed() || self.emitter.guard.is_changed();
-        if !records.is_empty() || is_due || is_changed {
+        if !records.is_empty() || !bad_records.is_empty() || is_due || is_changed {
             let mut offset = self.position.to_offset();
             self.watch.iter().for_each(|watch| watch.add_to(&mut offset));
             self.signals.queue.add_to_offset(&mut offset);
@@ -200,7 +202,7 @@ impl Task {
         }
         Ok(SourceBatch {
             records,
-            bad_records: Vec::new(),
+            bad_records,
             offsets,
             is_inside_transaction: self.is_inside_transaction(),
         })
@@ -267,10 +269,6 @@ impl SourceTask for Task {
                 watch.close().await;
             }
         })
-    }
-
-    fn report(&self) -> Option<Report> {
-        Some(self.emitter.report.clone())
     }
 }
 

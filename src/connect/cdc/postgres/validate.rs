@@ -1,6 +1,6 @@
 //! Checks a config against the database, without changing anything there.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use super::{
     catalog, claim,
@@ -29,32 +29,6 @@ pub(super) async fn validate(config: &Config, sandbox: &Sandbox) -> Validation {
         found.errors.push(problem);
     }
     found
-}
-
-/// Microseconds cannot hold the months of an interval.
-async fn lossy_intervals(
-    connection: &mut Connection,
-    settings: &Settings,
-    tables: &[catalog::Captured],
-) -> Result<Option<Problem>, Error> {
-    if settings.modes.is_interval_string || settings.is_exact_copy {
-        return Ok(None);
-    }
-    let sql = "SELECT attrelid, attname FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
-               WHERE 'interval'::regtype IN (t.oid, typelem, typbasetype) AND NOT attisdropped
-               ORDER BY attrelid, attnum";
-    let by_oid: BTreeMap<_, _> = tables.iter().map(|it| (it.oid.to_string(), it)).collect();
-    let columns: Vec<_> = (connection.query(sql).await?.into_iter())
-        .filter_map(|[oid, name]| Some(format!("{}.{name}", by_oid.get(&oid)?.id())))
-        .filter(|column| settings.columns.accepts(column))
-        .take(MAX_LISTED_TABLES)
-        .collect();
-    let message = format!(
-        "months and years in {} become an average number of microseconds; set \
-         interval.handling.mode=string",
-        columns.join(", ")
-    );
-    Ok((!columns.is_empty()).then(|| Problem::new("interval.handling.mode", message)))
 }
 
 /// Returns the problem that prevents further checks, and collects the others.
@@ -89,8 +63,6 @@ async fn check(config: &Config, sandbox: &Sandbox, found: &mut Validation) -> Re
         let names = tables.iter().map(|table| (&*table.schema, &*table.name));
         names::check_topics(settings, names).map_err(at("table.include.list"))?;
     }
-    let intervals = lossy_intervals(&mut connection, settings, &tables).await.map_err(at_host)?;
-    found.warnings.extend(intervals);
     let unused = unused::in_database(&mut connection, config, settings, &tables).await;
     found.warnings.extend(unused.map_err(at_host)?);
     if settings.publishes_via_root {

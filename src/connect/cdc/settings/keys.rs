@@ -2,7 +2,7 @@
 
 use super::{MAX_INTERVAL_MS, PREFIX_VARIABLE};
 use crate::{
-    api::{ConfigDef, Importance, Key, KeyType},
+    api::{ChangedDefault, ConfigDef, Importance, Key, KeyType, RawConfig},
     cdc::{
         hidden::REVIEWED_KEY,
         names::{self, Adjustment, Patterns},
@@ -78,6 +78,30 @@ pub(in crate::cdc) fn complete(
     })
 }
 
+/// A connector's `own` changed defaults, and the shared ones that matter for `config`.
+pub(in crate::cdc) fn changed_defaults(
+    config: &RawConfig,
+    own: &[ChangedDefault],
+) -> Vec<ChangedDefault> {
+    let failures = ChangedDefault {
+        key: "event.converting.failure.handling.mode",
+        former: "warn",
+        effect: "a value that does not convert makes a bad record",
+        changes_schema: false,
+    };
+    // A truncate's record has no key, which a compacted topic rejects.
+    let truncates = ChangedDefault {
+        key: "skipped.operations",
+        former: "t",
+        effect: "TRUNCATE is delivered",
+        changes_schema: true,
+    };
+    let value = |key| config.get(key).map_or("", |value| value.trim());
+    let has_truncates = value("truncate.handling.mode").is_empty()
+        && !value("snapshot.mode").eq_ignore_ascii_case("initial_only");
+    own.iter().copied().chain([failures]).chain(has_truncates.then_some(truncates)).collect()
+}
+
 /// `port` is the default, and `user` describes that key.
 pub(in crate::cdc) fn login(port: &'static str, user: &'static str) -> Vec<Key> {
     vec![
@@ -129,11 +153,10 @@ pub(in crate::cdc) const fn binaries(doc: &'static str) -> Key {
 }
 
 pub(in crate::cdc) const fn conversion_failures() -> Key {
-    // Differs from Debezium, whose default is `warn`.
     choice(
         "event.converting.failure.handling.mode",
         &["fail", "warn", "skip"],
-        "Whether a value that does not convert fails the task, or becomes null.",
+        "Whether a value that does not convert makes a bad record, or becomes null.",
     )
 }
 
@@ -145,7 +168,7 @@ pub(in crate::cdc) fn events(exact_copy: &'static str) -> Vec<Key> {
             .check(|list| Patterns::parse_key_columns(list).map(drop)),
         flag("tombstones.on.delete", "true", "Whether a tombstone follows each delete."),
         Key::new("skipped.operations", KeyType::List, "Operations to omit: c, u, d, t or none.")
-            .default("t")
+            .default("none")
             .check(|list| {
                 let is_known = |item: &str| ["c", "u", "d", "t", "none"].contains(&item.trim());
                 require(list.split(',').all(is_known), "a list of c, u, d and t, or none")
@@ -175,7 +198,7 @@ pub(in crate::cdc) fn events(exact_copy: &'static str) -> Vec<Key> {
 /// Keys whose successors have other values. Debezium now ignores them.
 fn retired_keys() -> Vec<Key> {
     vec![
-        string("truncate.handling.mode", "'include' stands for skipped.operations=none.")
+        string("truncate.handling.mode", "'skip' stands for skipped.operations=t.")
             .choices(&["skip", "include"]),
         Key::new("sanitize.field.names", KeyType::Boolean, "Whether to adapt field names to Avro."),
         string("transaction.topic", "The transaction topic's whole name.").check(|name| {

@@ -3,17 +3,46 @@
 pub(super) mod keys;
 pub(super) mod unused;
 
-use std::time::Duration;
+use std::{fmt::Display, time::Duration};
 
 use super::{
     hidden::{REVIEWED_KEY, WHOLE},
     names::{Adjustment, Filter, Patterns},
 };
-use crate::api::{Config, Error, Problem, Result};
+use crate::api::{Config, Error, Lossy, LossyModes, Problem, Result};
 
 pub(super) const MAX_INTERVAL_MS: i64 = i32::MAX as i64;
 /// Stands for `topic.prefix` in `transaction.topic`.
 const PREFIX_VARIABLE: &str = "${database.server.name}";
+/// Lists the keys to which an upgrade has given their former defaults.
+const RETAINED_KEY: &str = "ottla.retained.defaults";
+
+/// The changes that the config allows to a value that its field cannot hold.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct AllowedLosses {
+    pub modes: LossyModes,
+    /// Whether `event.converting.failure.handling.mode` accepts values that do not convert.
+    pub ignores_failures: bool,
+}
+
+impl AllowedLosses {
+    pub(super) fn new(config: &Config) -> Self {
+        let on_failure = config.choice("event.converting.failure.handling.mode");
+        Self {
+            modes: LossyModes::new(config.raw()),
+            ignores_failures: matches!(on_failure, "warn" | "skip"),
+        }
+    }
+
+    /// Returns the error of a bad record, unless null may replace a value that does not convert.
+    pub(super) fn require_null(self, cause: impl Display) -> Result<()> {
+        if self.ignores_failures {
+            Ok(())
+        } else {
+            self.modes.require(Lossy::ReplaceWithNull, cause)
+        }
+    }
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SnapshotMode {
@@ -45,10 +74,12 @@ pub(super) struct Common {
     pub field_names: Adjustment,
     /// The values of `op` that are not emitted.
     pub skipped_operations: Vec<String>,
+    /// Whether the user has accepted the loss of truncates, by setting `skipped.operations`.
+    pub accepts_lost_truncates: bool,
     pub skips_unchanged: bool,
     pub emits_tombstones: bool,
     pub emits_context_headers: bool,
-    pub fails_on_conversion: bool,
+    pub allowed_losses: AllowedLosses,
     pub is_exact_copy: bool,
     pub transaction_topic: Option<String>,
     pub heartbeat_topic: String,
@@ -71,9 +102,11 @@ impl Common {
             retired(name, successor).is_some_and(|it| it.eq_ignore_ascii_case(value))
         };
         let mut skipped_operations = config.list("skipped.operations");
-        if has_retired("truncate.handling.mode", "include", "skipped.operations") {
-            skipped_operations.clear();
+        if has_retired("truncate.handling.mode", "skip", "skipped.operations") {
+            skipped_operations = vec!["t"];
         }
+        let accepts_lost_truncates =
+            skipped_operations.contains(&"t") && is_chosen(config, "skipped.operations");
         let is_sanitized =
             has_retired("sanitize.field.names", "true", "field.name.adjustment.mode");
         let transaction_topic = retired("transaction.topic", "topic.transaction").map_or_else(
@@ -112,10 +145,11 @@ impl Common {
                 adjustment("field.name.adjustment.mode")
             },
             skipped_operations: skipped_operations.into_iter().map(str::to_owned).collect(),
+            accepts_lost_truncates,
             skips_unchanged: config.flag("skip.messages.without.change"),
             emits_tombstones: config.flag("tombstones.on.delete"),
             emits_context_headers: config.flag("extended.headers.enabled"),
-            fails_on_conversion: config.choice("event.converting.failure.handling.mode") == "fail",
+            allowed_losses: AllowedLosses::new(config),
             is_exact_copy: config.flag("ottla.exact.copy"),
             transaction_topic: (config.flag("provide.transaction.metadata"))
                 .then_some(transaction_topic),
@@ -168,6 +202,12 @@ pub(super) fn follows_hidden(config: &Config) -> bool {
 /// Whether a key has a value other than through its default.
 pub(super) fn is_set(config: &Config, key: &str) -> bool {
     config.raw().get(key).is_some_and(|value| !value.trim().is_empty())
+}
+
+/// Whether the user has set a key, as opposed to an upgrade that has retained its former default.
+pub(super) fn is_chosen(config: &Config, key: &str) -> bool {
+    let retained = config.raw().get(RETAINED_KEY).map_or("", String::as_str);
+    is_set(config, key) && retained.split(',').all(|name| name.trim() != key)
 }
 
 pub(super) fn patterns(config: &Config, key: &str) -> Result<Patterns> {

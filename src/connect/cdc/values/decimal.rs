@@ -29,13 +29,6 @@ pub(in crate::cdc) fn unscaled(text: &str, scale: i32) -> Option<Bytes> {
     Some(signed_bytes(if is_negative { -number } else { number }))
 }
 
-/// Whether the nearest double prints as another number.
-pub(in crate::cdc) fn exceeds_double(text: &str) -> bool {
-    let digits = |text: &str| text.trim_matches(|it| !matches!(it, '1'..='9')).replace('.', "");
-    text.len() > f64::DIGITS as usize
-        && text.parse().is_ok_and(|number: f64| digits(text) != digits(&number.to_string()))
-}
-
 /// The shortest big-endian two's complement.
 pub(in crate::cdc) fn signed_bytes(number: i128) -> Bytes {
     let sign_bits = if number < 0 { number.leading_ones() } else { number.leading_zeros() };

@@ -6,7 +6,7 @@ pub(super) mod iso;
 use std::fmt::Write;
 
 use base64::{Engine, prelude::*};
-pub(super) use decimal::{exceeds_double, signed_bytes, unscaled};
+pub(super) use decimal::{signed_bytes, unscaled};
 
 use crate::api::{Config, Field, Schema, Type, Value, logical};
 

@@ -1,6 +1,7 @@
 //! Tests of the connector against real MySQL and MariaDB servers, and their harness.
 
 mod long;
+mod values;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,7 +11,7 @@ use serde_json::{Value as Json, json};
 use super::{MySqlConnector, position::Position, server::Facts};
 use crate::{
     api::*,
-    cdc::testing::{MAX_POLLS, Task, payload},
+    cdc::testing::{MAX_POLLS, Reports, Task, payload, tolerate},
     mysql::{self, Client, testing},
 };
 
@@ -23,6 +24,8 @@ struct Fixture {
     offsets: SourceOffsets,
     /// All committed records.
     records: Vec<Record>,
+    bad_records: Vec<BadRecord>,
+    reports: Reports,
 }
 
 impl Fixture {
@@ -30,8 +33,17 @@ impl Fixture {
     async fn new(server: &mysql::Settings, sql: &str, keys: &str) -> Self {
         let (name, mut client) = testing::new_database(server).await;
         testing::run(&mut client, sql).await;
-        let (config, offsets, records) = Default::default();
-        let mut fixture = Self { name, server: server.clone(), client, config, offsets, records };
+        let (config, offsets, records, bad_records, reports) = Default::default();
+        let mut fixture = Self {
+            name,
+            server: server.clone(),
+            client,
+            config,
+            offsets,
+            records,
+            bad_records,
+            reports,
+        };
         fixture.set("topic.prefix=p database.include.list=$db include.schema.changes=false");
         fixture.use_server(server).await;
         fixture.set(keys);
@@ -79,7 +91,12 @@ impl Fixture {
     }
 
     async fn try_start(&self) -> Result<Task> {
-        self.connector().start(String::new(), self.context(), self.offsets.clone()).await
+        let report = self.reports.next();
+        let context = TaskContext { report: report.clone(), ..self.context() };
+        Ok(Task(
+            self.connector().start(String::new(), context, self.offsets.clone()).await?,
+            report,
+        ))
     }
 
     /// The statements of other tests can delay a snapshot's lock.
@@ -99,7 +116,8 @@ impl Fixture {
 
     /// Polls once, and commits the batch. Returns whether it had records.
     async fn poll(&mut self, task: &mut Task) -> Result<bool> {
-        let batch = task.poll().await?;
+        let mut batch = task.poll().await?;
+        self.bad_records.extend(tolerate(&mut batch, &self.config)?);
         let has_records = !batch.records.is_empty();
         self.offsets.extend(batch.offsets);
         self.records.extend(batch.records);
@@ -165,7 +183,7 @@ const TABLE: &str = "CREATE TABLE a (id int PRIMARY KEY, n int NOT NULL DEFAULT 
 async fn a_snapshot_is_followed_by_each_change_across_a_restart_and_schema_changes() {
     for server in testing::servers() {
         let sql = format!("{TABLE}; INSERT INTO a VALUES (1, 1), (2, 2)");
-        let mut db = Fixture::new(&server, &sql, "skipped.operations=none").await;
+        let mut db = Fixture::new(&server, &sql, "").await;
         assert_eq!(db.run().await, ["a r {id:1} {id:1,n:1}", "a r {id:2} {id:2,n:2}"]);
         db.sql(
             "INSERT INTO a (id) VALUES (3); UPDATE a SET n = 0 WHERE id = 1; \

@@ -13,8 +13,7 @@ use crate::{
     mysql::SSL_MODES,
 };
 
-const EXACT_COPY: &str = "Whether the year 0000 is kept, and a table gets a snapshot after an \
-                          ALTER TABLE changes its rows.";
+const EXACT_COPY: &str = "Whether a table gets a snapshot after an ALTER TABLE changes its rows.";
 
 pub(in crate::cdc::mysql) fn definition(is_mariadb: bool) -> ConfigDef {
     let definition = ConfigDef::default()

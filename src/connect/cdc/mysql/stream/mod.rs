@@ -160,7 +160,7 @@ impl Stream {
         }
         let event = if Instant::now() >= deadline {
             None
-        } else if state.emitter.output.records.is_empty() {
+        } else if state.emitter.output.batch_size() == 0 {
             timeout_at(deadline, self.dump.next()).await.ok()
         } else {
             self.dump.next().now_or_never()

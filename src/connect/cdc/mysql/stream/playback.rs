@@ -230,6 +230,11 @@ impl Playback {
                 }
                 RowsKind::Delete => (Op::Delete, image, None),
             };
+            if let Some(old) = old.as_ref().filter(|old| old.error.is_some() && old.has_exact_key)
+                && new.as_ref().is_none_or(|new| new.key.value != old.key.value)
+            {
+                table.allow_nulls(old)?;
+            }
             let State { tracker, emitter, signals, .. } = &mut *state;
             let (start, is_new) =
                 (emitter.output.records.len(), tracker.change(id, item.index, emitter.place.row));
@@ -342,6 +347,7 @@ async fn check_visible(table: &Table, state: &mut State) -> Result<()> {
         && let Some(grant) = missing_grant(client, table).await?
     {
         state.gaps.add(&format!("{id}.*"), &format!("no snapshot has all of {id} ({grant})"));
+        state.gaps.roster.add(id);
     }
     Ok(())
 }

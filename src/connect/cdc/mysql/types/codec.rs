@@ -23,26 +23,18 @@ use crate::{
 
 /// A cell whose field cannot have its exact value.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Lossy {
-    /// What Debezium emits, or `None` if the cell does not convert.
-    pub value: Option<Value>,
-    /// The label of the counter.
-    pub reason: &'static str,
+pub(crate) struct Inexact {
+    /// The text with its invalid characters replaced. `None` if the cell does not convert.
+    pub replacement: Option<Value>,
+    /// The cause and the next step.
     pub advice: &'static str,
 }
 
-impl Lossy {
-    pub(super) const fn altered(value: Value, reason: &'static str, advice: &'static str) -> Self {
-        Self { value: Some(value), reason, advice }
-    }
-}
-
-pub(super) const fn unconvertible(advice: &'static str) -> Lossy {
-    Lossy { value: None, reason: "unconvertible_value", advice }
+pub(super) const fn unconvertible(advice: &'static str) -> Inexact {
+    Inexact { replacement: None, advice }
 }
 
 const MALFORMED: &str = "the stored value is not valid for its type; correct the row";
-const EXACT: &str = "set ottla.exact.copy=true";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Integer {
@@ -50,6 +42,8 @@ pub(super) enum Integer {
     Int16,
     Int32,
     Int64,
+    /// Negative from 2^63.
+    WrappingInt64,
     Decimal,
     Boolean,
     /// 1 for a positive number, and otherwise 0.
@@ -64,7 +58,7 @@ pub(super) enum Form {
         output: Integer,
     },
     Year {
-        is_exact: bool,
+        adjusts: bool,
     },
     Float32,
     Float64,
@@ -76,10 +70,10 @@ pub(super) enum Form {
     Bit,
     Bits,
     Time(Unit),
-    /// `zero` stands for a zero date.
+    /// `zero` stands for a zero date, which otherwise does not convert.
     Moment {
         moment: Moment,
-        zero: Value,
+        zero: Option<Value>,
         adjusts: bool,
     },
     Text(Charset),
@@ -126,16 +120,16 @@ impl Codec {
     /// Converts a cell of a snapshot, which selects [`Column::select`](super::Column::select) in a
     /// [`SESSION`](super::SESSION).
     #[inline]
-    pub(crate) fn from_text(&self, cell: Option<&[u8]>) -> Result<Value, Lossy> {
-        let Some(text) = cell else { return self.null() };
+    pub(crate) fn from_text(&self, cell: Option<&[u8]>) -> Result<Value, Inexact> {
+        let Some(text) = cell else { return Ok(self.null.clone()) };
         self.text(text).unwrap_or(Err(unconvertible(MALFORMED)))
     }
 
     /// Converts a cell of a row image.
     #[inline]
-    pub(crate) fn from_binlog(&self, cell: Option<&[u8]>) -> Result<Value, Lossy> {
+    pub(crate) fn from_binlog(&self, cell: Option<&[u8]>) -> Result<Value, Inexact> {
         let value = match cell {
-            None => return self.null(),
+            None => return Ok(self.null.clone()),
             // The first byte is the method, or zero if the rest is not compressed.
             Some([0, plain @ ..]) if self.is_compressed => self.image(plain),
             Some(bytes @ [_, ..]) if self.is_compressed => {
@@ -146,30 +140,21 @@ impl Codec {
         value.unwrap_or(Err(unconvertible(MALFORMED)))
     }
 
-    fn null(&self) -> Result<Value, Lossy> {
-        if self.null.is_null() {
-            return Ok(Value::Null);
-        }
-        let advice =
-            "ZeroDateFallbackConverter also replaces NULL; leave the column out of its selector";
-        Err(Lossy::altered(self.null.clone(), "zero_date", advice))
-    }
-
-    fn text(&self, text: &[u8]) -> Option<Result<Value, Lossy>> {
+    fn text(&self, text: &[u8]) -> Option<Result<Value, Inexact>> {
         Some(match &self.form {
             Form::Integer { is_signed: true, output } => {
                 integer(parse::<i64>(text)?.into(), *output)
             }
             Form::Integer { output, .. } => integer(parse::<u64>(text)?.into(), *output),
-            Form::Year { is_exact } => year(parse(text)?, *is_exact),
+            Form::Year { adjusts } => Ok(year(parse(text)?, *adjusts)),
             Form::Float32 => Ok(Value::Float32(parse::<f64>(text)? as f32)),
             Form::Float64 => Ok(Value::Float64(parse(text)?)),
             Form::Decimal { scale, mode, .. } => {
-                decimal_value(str::from_utf8(text).ok()?, *scale, *mode)?
+                Ok(decimal_value(str::from_utf8(text).ok()?, *scale, *mode)?)
             }
             Form::Time(unit) => temporal::time_value(*unit, temporal::time_from_text(text)?),
             Form::Moment { moment, zero, adjusts } => {
-                moment.convert(Civil::from_text(text)?, zero, *adjusts)
+                moment.convert(Civil::from_text(text)?, zero.as_ref(), *adjusts)
             }
             Form::Enum(charset, _) | Form::Set(charset, _) => string(charset, text),
             Form::Json | Form::Uuid | Form::Inet4 => Ok(str::from_utf8(text).ok()?.into()),
@@ -186,7 +171,7 @@ impl Codec {
         })
     }
 
-    fn image(&self, bytes: &[u8]) -> Option<Result<Value, Lossy>> {
+    fn image(&self, bytes: &[u8]) -> Option<Result<Value, Inexact>> {
         Some(Ok(match &self.form {
             Form::Integer { is_signed: true, output } => {
                 let unused = 64_usize.checked_sub(8 * bytes.len()).filter(|bits| *bits < 64)?;
@@ -196,9 +181,9 @@ impl Codec {
             Form::Integer { output, .. } => {
                 return Some(integer(little_endian(bytes).into(), *output));
             }
-            Form::Year { is_exact } => {
+            Form::Year { adjusts } => {
                 let offset = i32::from(*bytes.first()?);
-                return Some(year(if offset == 0 { 0 } else { 1900 + offset }, *is_exact));
+                year(if offset == 0 { 0 } else { 1900 + offset }, *adjusts)
             }
             Form::Float32 => Value::Float32(self.real(bytes)? as f32),
             Form::Float64 => Value::Float64(self.real(bytes)?),
@@ -208,7 +193,7 @@ impl Codec {
                 mode: DecimalMode::Precise,
             } => Value::Bytes(values::signed_bytes(decimal::unscaled(bytes, *precision, *scale)?)),
             Form::Decimal { precision, scale, mode } => {
-                return decimal_value(&decimal::text(bytes, *precision, *scale)?, *scale, *mode);
+                decimal_value(&decimal::text(bytes, *precision, *scale)?, *scale, *mode)?
             }
             Form::Bit => Value::Boolean(big_endian(bytes) != 0),
             Form::Bits => Value::Bytes(bytes.iter().rev().copied().collect()),
@@ -221,7 +206,7 @@ impl Codec {
             Form::Moment { moment, zero, adjusts } => {
                 return Some(moment.convert(
                     Civil::from_binlog(self.storage, bytes)?,
-                    zero,
+                    zero.as_ref(),
                     *adjusts,
                 ));
             }
@@ -231,10 +216,13 @@ impl Codec {
                 bytes.resize(bytes.len().max(*length), 0);
                 values::binary(bytes, *mode)
             }
-            Form::Enum(_, labels) => {
-                labels.get(usize::try_from(little_endian(bytes)).ok()?)?.clone()
+            Form::Enum(charset, labels) => {
+                let index = usize::try_from(little_endian(bytes)).ok()?;
+                return Some(label(charset, labels.get(index)?.clone()));
             }
-            Form::Set(_, labels) => set(labels, little_endian(bytes)),
+            Form::Set(charset, labels) => {
+                return Some(label(charset, set(labels, little_endian(bytes))));
+            }
             Form::Json => Value::from(&*json::text(bytes)?),
             Form::Geometry { is_point } => geometry(Cursor(bytes), *is_point)?,
             Form::Vector => {
@@ -260,58 +248,50 @@ impl Codec {
 }
 
 #[inline]
-fn integer(number: i128, output: Integer) -> Result<Value, Lossy> {
-    let unless_flag = |value, advice| match number {
-        0 | 1 => Ok(value),
-        _ => Err(Lossy::altered(value, "approximate_value", advice)),
-    };
+fn integer(number: i128, output: Integer) -> Result<Value, Inexact> {
     Ok(match output {
         Integer::Int8 => Value::Int8(number as i8),
         Integer::Int16 => Value::Int16(number as i16),
         Integer::Int32 => Value::Int32(number as i32),
-        Integer::Int64 if number > i64::MAX.into() => {
-            let advice = "set bigint.unsigned.handling.mode=precise";
-            return Err(Lossy::altered(Value::Int64(number as i64), "wrapped_value", advice));
-        }
-        Integer::Int64 => Value::Int64(number as i64),
+        Integer::Int64 => Value::Int64(number.try_into().map_err(|_| {
+            unconvertible("it exceeds int64; set bigint.unsigned.handling.mode=precise")
+        })?),
+        Integer::WrappingInt64 => Value::Int64(number as i64),
         Integer::Decimal => Value::Bytes(values::signed_bytes(number)),
-        Integer::Boolean => return unless_flag(Value::Boolean(number != 0), NOT_BOOLEAN),
-        Integer::Flag => return unless_flag(Value::Int16((number > 0).into()), NOT_BOOLEAN),
+        Integer::Boolean => Value::Boolean(number != 0),
+        Integer::Flag => Value::Int16((number > 0).into()),
     })
 }
 
-const NOT_BOOLEAN: &str =
-    "the column has numbers besides 0 and 1; leave it out of the converter's selector";
-
-const fn year(year: i32, is_exact: bool) -> Result<Value, Lossy> {
-    if year == 0 && !is_exact {
-        return Err(Lossy::altered(Value::Int32(2000), "adjusted_year", EXACT));
-    }
-    Ok(Value::Int32(year))
+const fn year(year: i32, adjusts: bool) -> Value {
+    Value::Int32(if year == 0 && adjusts { 2000 } else { year })
 }
 
-fn decimal_value(text: &str, scale: u8, mode: DecimalMode) -> Option<Result<Value, Lossy>> {
-    Some(Ok(match mode {
+fn decimal_value(text: &str, scale: u8, mode: DecimalMode) -> Option<Value> {
+    Some(match mode {
         DecimalMode::Precise => Value::Bytes(values::unscaled(text, scale.into())?),
-        DecimalMode::Double if values::exceeds_double(text) => {
-            let (value, advice) =
-                (Value::Float64(text.parse().ok()?), "change decimal.handling.mode");
-            return Some(Err(Lossy::altered(value, "approximate_value", advice)));
-        }
         DecimalMode::Double => Value::Float64(text.parse().ok()?),
         DecimalMode::String => decimal::without_padding(text).into(),
-    }))
+    })
 }
 
 #[inline]
-fn string(charset: &Charset, bytes: &[u8]) -> Result<Value, Lossy> {
+fn string(charset: &Charset, bytes: &[u8]) -> Result<Value, Inexact> {
     let (text, is_exact) = charset.decode(bytes);
     let value = Value::from(&*text);
-    if is_exact {
-        return Ok(value);
-    }
+    if is_exact { Ok(value) } else { Err(replaced(value)) }
+}
+
+/// The labels of a binary `ENUM` or `SET` were decoded with replacements for invalid UTF-8.
+fn label(charset: &Charset, value: Value) -> Result<Value, Inexact> {
+    let has_replacement = |text: &str| text.contains(char::REPLACEMENT_CHARACTER);
+    let is_replaced = charset.is_binary() && value.as_str().is_some_and(has_replacement);
+    if is_replaced { Err(replaced(value)) } else { Ok(value) }
+}
+
+const fn replaced(value: Value) -> Inexact {
     let advice = "Unicode lacks a character of the text; correct the row, or use a binary type";
-    Err(Lossy::altered(value, "replaced_character", advice))
+    Inexact { replacement: Some(value), advice }
 }
 
 fn set(labels: &[String], members: u64) -> Value {
@@ -338,22 +318,4 @@ fn geometry(mut cursor: Cursor<'_>, is_point: bool) -> Option<Value> {
     cursor.take(5).filter(|head| *head == [1, 1, 0, 0, 0])?;
     let mut coordinate = || cursor.u64().map(|bits| Value::Float64(f64::from_bits(bits)));
     Some(Value::Struct(vec![coordinate()?, coordinate()?, wkb, srid]))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_decimal_that_a_double_rounds_is_altered() {
-        let form = Form::Decimal { precision: 18, scale: 0, mode: DecimalMode::Double };
-        let codec =
-            Codec { form, storage: Storage::Float, is_compressed: false, null: Value::Null };
-        for (low, reason) in [(254_740_992_u32, None), (254_740_993, Some("approximate_value"))] {
-            let text = codec.from_text(Some(format!("9007199{low}").as_bytes()));
-            let image = [(1_u32 << 31) + 9_007_199, low].map(u32::to_be_bytes).concat();
-            assert_eq!(text, codec.from_binlog(Some(&image)));
-            assert_eq!(text.err().map(|it| it.reason), reason);
-        }
-    }
 }

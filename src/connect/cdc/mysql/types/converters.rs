@@ -218,10 +218,10 @@ fn with_fallback(column: &Column, fallback_us: Option<i64>) -> Conversion {
             (Moment::Instant(unit), schema)
         }
     };
-    let zero = fallback_us.and_then(|us| moment.value(us).map_or_else(|lossy| lossy.value, Some));
+    let zero = fallback_us.and_then(|us| moment.value(us).ok());
     let (schema, zero) = (schema.with_optional(zero.is_none()), zero.unwrap_or_default());
     Conversion {
-        form: Form::Moment { moment, zero: zero.clone(), adjusts: false },
+        form: Form::Moment { moment, zero: Some(zero.clone()), adjusts: false },
         schema,
         fallback: Some(zero),
     }

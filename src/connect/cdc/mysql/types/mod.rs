@@ -18,10 +18,10 @@ mod servers;
 mod temporal;
 
 pub(crate) use catalog::{Catalog, Definition};
-pub(crate) use codec::{Codec, Lossy};
+pub(crate) use codec::{Codec, Inexact};
 pub(crate) use column::Column;
 pub(crate) use converters::unused_keys;
-pub(crate) use modes::{Modes, define};
+pub(crate) use modes::{CHANGED_DEFAULTS, Modes, define};
 
 /// Prepares a connection for a snapshot. Text then arrives in its column's character set, as it
 /// does in the binlog.

@@ -1,26 +1,48 @@
 //! The config keys that choose a column's representation.
 
-use super::converters::{self, Converter};
+use super::{
+    codec::Integer,
+    converters::{self, Converter},
+};
 use crate::{
-    api::{Config, ConfigDef, Error, Key, KeyType, Result},
+    api::{ChangedDefault, Config, ConfigDef, Error, Key, KeyType, Result},
     cdc::{
         names::Patterns,
+        settings::{AllowedLosses, is_chosen},
         values::{BinaryMode, DecimalMode, TimeMode},
     },
 };
 
 const COLUMNS: &str = "column.propagate.source.type";
 const TYPES: &str = "datatype.propagate.source.type";
+const UNSIGNED: &str = "bigint.unsigned.handling.mode";
+const ADJUSTER: &str = "enable.time.adjuster";
+
+pub(crate) const CHANGED_DEFAULTS: &[ChangedDefault] = &[
+    ChangedDefault {
+        key: UNSIGNED,
+        former: "long",
+        effect: "BIGINT UNSIGNED is a decimal",
+        changes_schema: true,
+    },
+    ChangedDefault {
+        key: ADJUSTER,
+        former: "true",
+        effect: "years before 100 keep their value",
+        changes_schema: false,
+    },
+];
 
 #[derive(Debug, Clone)]
 pub(crate) struct Modes {
     pub(super) decimal: DecimalMode,
     pub(super) binary: BinaryMode,
     pub(super) time: TimeMode,
-    pub(super) is_unsigned_precise: bool,
+    /// The output for `BIGINT UNSIGNED`.
+    pub(super) unsigned: Integer,
     pub(super) adjusts_years: bool,
-    /// Whether the year 0000 keeps its value, which Debezium's snapshot changes.
-    pub(super) is_exact: bool,
+    /// Whether a zero date becomes null, or else its column's default or the epoch, as in Debezium.
+    pub(super) replaces_zero_dates: bool,
     pub(super) includes_unknown: bool,
     pub(super) converters: Vec<Converter>,
     /// The columns, and the types, whose schemas have the source type's parameters.
@@ -34,19 +56,11 @@ pub(crate) fn define(definition: ConfigDef) -> ConfigDef {
         Key::new(name, KeyType::String, doc).check(|list| Patterns::parse(list).map(drop))
     };
     let keys = [
-        Key::new(
-            "bigint.unsigned.handling.mode",
-            KeyType::String,
-            "The representation of BIGINT UNSIGNED.",
-        )
-        .choices(&["long", "precise"])
-        .default("long"),
-        Key::new(
-            "enable.time.adjuster",
-            KeyType::Boolean,
-            "Whether years before 100 move to 1970 to 2069.",
-        )
-        .default("true"),
+        Key::new(UNSIGNED, KeyType::String, "The representation of BIGINT UNSIGNED.")
+            .choices(&["precise", "long"])
+            .default("precise"),
+        Key::new(ADJUSTER, KeyType::Boolean, "Whether years before 100 move to 1970 to 2069.")
+            .default("false"),
         Key::new(
             "converters",
             KeyType::List,
@@ -71,9 +85,13 @@ impl Modes {
                 TimeMode::Adaptive => TimeMode::AdaptiveTimeMicroseconds,
                 mode => mode,
             },
-            is_unsigned_precise: config.choice("bigint.unsigned.handling.mode") == "precise",
-            adjusts_years: config.flag("enable.time.adjuster"),
-            is_exact: config.flag("ottla.exact.copy"),
+            unsigned: match config.choice(UNSIGNED) {
+                "precise" => Integer::Decimal,
+                _ if is_chosen(config, UNSIGNED) => Integer::WrappingInt64,
+                _ => Integer::Int64,
+            },
+            adjusts_years: config.flag(ADJUSTER),
+            replaces_zero_dates: AllowedLosses::new(config).ignores_failures,
             includes_unknown: config.flag("include.unknown.datatypes"),
             converters: config
                 .list("converters")

@@ -45,10 +45,11 @@ impl Column {
         schema.default = self.default_value(&codec);
         if let Some(fallback) = fallback {
             schema.default = schema.default.and(Some(fallback)).filter(|value| !value.is_null());
-        } else if let (Form::Moment { moment, zero, .. }, false) =
-            (&mut codec.form, self.is_optional)
+        } else if let Form::Moment { moment, zero, .. } = &mut codec.form
+            && modes.replaces_zero_dates
         {
-            *zero = schema.default.clone().or(moment.value(0).ok()).unwrap_or_default();
+            let substitute = schema.default.clone().or(moment.value(0).ok());
+            *zero = Some(substitute.filter(|_| !self.is_optional).unwrap_or_default());
         }
         Ok((codec, schema))
     }
@@ -59,7 +60,7 @@ impl Column {
         let binary = |length| {
             (Form::Binary { mode: modes.binary, length }, values::binary_schema(modes.binary))
         };
-        let moment = |moment, adjusts| Form::Moment { moment, zero: Value::Null, adjusts };
+        let moment = |moment, adjusts| Form::Moment { moment, zero: None, adjusts };
         let (length, adjusts) = (self.length().unwrap_or(0) as usize, modes.adjusts_years);
         Some(match (self.declared.name.as_str(), self.storage) {
             (_, Some(Storage::Integer(bytes))) => self.integer(bytes, modes),
@@ -78,9 +79,7 @@ impl Column {
                 Form::Bits,
                 named(Type::Bytes, "data.Bits").with_parameter("length", length.to_string()),
             ),
-            ("year", _) => {
-                (Form::Year { is_exact: modes.is_exact }, named(Type::Int32, "time.Year"))
-            }
+            ("year", _) => (Form::Year { adjusts }, named(Type::Int32, "time.Year")),
             ("date", _) => {
                 let is_iso = modes.time == TimeMode::IsoString;
                 (
@@ -127,7 +126,8 @@ impl Column {
             1 => (Integer::Int8, Schema::new(Type::Int8)),
             2 => (Integer::Int16, Schema::new(Type::Int16)),
             3 | 4 => (Integer::Int32, Schema::new(Type::Int32)),
-            9 if modes.is_unsigned_precise => (Integer::Decimal, decimal(20, 0)),
+            9 if modes.unsigned == Integer::Decimal => (Integer::Decimal, decimal(20, 0)),
+            9 => (modes.unsigned, Schema::new(Type::Int64)),
             _ => (Integer::Int64, Schema::new(Type::Int64)),
         };
         (Form::Integer { is_signed, output }, schema)
@@ -166,7 +166,7 @@ impl Column {
                 (Form::Moment { .. }, Some(civil)) if is_timestamp => Some(Value::from(
                     &*iso::timestamp(civil.epoch_us()?, self.length().unwrap_or(0) as usize),
                 )),
-                _ => codec.from_text(Some(text)).map_or_else(|lossy| lossy.value, Some),
+                _ => codec.from_text(Some(text)).ok(),
             },
         }
     }

@@ -1,6 +1,6 @@
 //! Reads dates and times from text and from row images, and converts them.
 
-use super::codec::{Lossy, unconvertible};
+use super::codec::{Inexact, unconvertible};
 use crate::{
     api::Value,
     cdc::{
@@ -140,7 +140,7 @@ pub(super) enum Moment {
 const COARSE: &str = "set time.precision.mode=adaptive_time_microseconds";
 
 impl Moment {
-    pub(super) fn value(self, epoch_us: i64) -> Result<Value, Lossy> {
+    pub(super) fn value(self, epoch_us: i64) -> Result<Value, Inexact> {
         let days = epoch_us.div_euclid(MICROS_PER_DAY);
         Ok(match self {
             Self::Days => Value::Int32(days as i32),
@@ -150,9 +150,7 @@ impl Moment {
             Self::Instant(Unit::Nanos) => {
                 Value::Int64(epoch_us.checked_mul(1000).ok_or(unconvertible(COARSE))?)
             }
-            Self::Instant(Unit::Millis) => {
-                return millis(Value::Int64(epoch_us.div_euclid(1000)), epoch_us);
-            }
+            Self::Instant(Unit::Millis) => Value::Int64(epoch_us.div_euclid(1000)),
         })
     }
 
@@ -160,45 +158,29 @@ impl Moment {
     pub(super) fn convert(
         self,
         mut civil: Civil,
-        zero: &Value,
+        zero: Option<&Value>,
         adjusts: bool,
-    ) -> Result<Value, Lossy> {
+    ) -> Result<Value, Inexact> {
         if civil.is_zero() {
-            let advice =
-                "choose what stands for it with ZeroDateFallbackConverter, or correct the row";
-            return Err(Lossy::altered(zero.clone(), "zero_date", advice));
+            return zero.cloned().ok_or(unconvertible(
+                "it is a zero date; correct the row, or choose a marker with \
+                 ZeroDateFallbackConverter",
+            ));
         }
-        let is_adjusted = adjusts && civil.year < 100;
-        if is_adjusted {
+        if adjusts && civil.year < 100 {
             civil.year += if civil.year < 70 { 2000 } else { 1900 };
         }
-        let value = self.value(
-            civil
-                .epoch_us()
-                .ok_or(unconvertible("the calendar has no such day; correct the row"))?,
-        );
-        if is_adjusted {
-            let value = value.or_else(|lossy| lossy.value.clone().ok_or(lossy))?;
-            return Err(Lossy::altered(value, "adjusted_year", "set enable.time.adjuster=false"));
-        }
-        value
-    }
-}
-
-fn millis(value: Value, micros: i64) -> Result<Value, Lossy> {
-    if micros % 1000 == 0 {
-        Ok(value)
-    } else {
-        Err(Lossy::altered(value, "approximate_value", COARSE))
+        let no_such_day = unconvertible("the calendar has no such day; correct the row");
+        self.value(civil.epoch_us().ok_or(no_such_day)?)
     }
 }
 
 /// Converts a `TIME`, which is a duration of up to 839 hours in either direction.
-pub(super) fn time_value(unit: Unit, micros: i64) -> Result<Value, Lossy> {
+pub(super) fn time_value(unit: Unit, micros: i64) -> Result<Value, Inexact> {
     match (unit, micros) {
         (Unit::Micros, _) => Ok(Value::Int64(micros)),
         (Unit::Nanos, _) => Ok(Value::Int64(micros * 1000)),
-        (Unit::Millis, 0..=MICROS_PER_DAY) => millis(Value::Int32((micros / 1000) as i32), micros),
+        (Unit::Millis, 0..=MICROS_PER_DAY) => Ok(Value::Int32((micros / 1000) as i32)),
         (Unit::Iso, 0..MICROS_PER_DAY) => Ok(Value::from(&*iso::time(micros))),
         _ => Err(unconvertible(
             "for times outside a day, set time.precision.mode=adaptive_time_microseconds",

@@ -110,7 +110,7 @@ async fn an_exact_copy_reads_a_table_again_if_a_type_changes_the_text_of_its_val
         ("ALTER TYPE mood ADD VALUE 'calm' BEFORE 'sad'|ALTER TYPE size ADD VALUE 'a'", 0),
         ("ALTER TYPE pair RENAME ATTRIBUTE x TO w; ALTER TYPE mood RENAME TO feeling", 0),
     ] {
-        let mut db = Fixture::new(sql, &[EXACT, ("include.unknown.datatypes", "true")]).await;
+        let mut db = Fixture::new(sql, &[EXACT]).await;
         let (task, records) = db.migrate(script, &[]).await;
         assert_eq!(count_reads(&records), reads, "{script}");
         db.stop(task).await;

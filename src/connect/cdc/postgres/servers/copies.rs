@@ -1,4 +1,4 @@
-//! Changes whose plain records would leave a copy wrong, and the counts of incomplete records.
+//! Changes whose plain records would leave a copy wrong.
 
 use super::*;
 
@@ -52,8 +52,6 @@ async fn large_values_survive_without_a_usable_placeholder() {
     let mut records = db.settle(&mut task, &[]).await;
     db.assert_copy(&records, "t").await;
     db.assert_copy(&records, "u").await;
-    let altered = [("read_from_table", 2), ("unavailable_value", 1)];
-    assert_eq!(task.report().unwrap().altered(), altered.into());
 
     // The first update's row is gone when it is read. A null would violate the copy's constraint.
     db.sql("UPDATE t SET n = 3; UPDATE t SET id = 2").await;
@@ -69,17 +67,17 @@ async fn large_values_survive_without_a_usable_placeholder() {
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
 async fn headers_have_the_values_that_fields_cannot_represent() {
-    let sql = "CREATE TABLE t (id int PRIMARY KEY, a int[], d numeric(5, 2), i interval,
+    let sql = "CREATE TABLE t (id int PRIMARY KEY, a int[], d numeric(5, 2),
                                  secret numeric DEFAULT 'NaN');
-        INSERT INTO t VALUES (1, '{{1},{2}}', 1, '1 day')";
+        INSERT INTO t VALUES (1, '{{1},{2}}', 1)";
     let keys = [("ottla.exact.copy", "true"), ("column.exclude.list", "public.t.secret")];
     let (mut db, mut task) = Fixture::started(sql, &keys).await;
     let mut records = db.drain(&mut task).await;
-    db.sql("UPDATE t SET a = '[0:0]={1}', d = 'NaN', i = '1 month'").await;
+    db.sql("UPDATE t SET a = '[0:0]={1}', d = 'NaN'").await;
     records.extend(db.settle(&mut task, &[]).await);
     let headers = records.iter().flat_map(|record| &record.headers);
     let exact: Vec<_> = headers.filter_map(postgres::headers::exact_value).collect();
-    assert_eq!(exact, [("a", "{{1},{2}}"), ("a", "[0:0]={1}"), ("d", "NaN"), ("i", "P1M")]);
+    assert_eq!(exact, [("a", "{{1},{2}}"), ("a", "[0:0]={1}"), ("d", "NaN")]);
     db.stop(task).await;
 }
 
@@ -106,7 +104,7 @@ async fn the_values_that_a_new_column_gives_to_old_rows_are_read_or_reported() {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
-async fn a_generated_column_is_streamed_or_reported() {
+async fn a_generated_column_is_streamed_or_reported_or_left_out_of_an_exact_copy() {
     let sql =
         "CREATE TABLE t (id int PRIMARY KEY, n int, twice int GENERATED ALWAYS AS (2 * n) STORED);
         ALTER TABLE t REPLICA IDENTITY FULL; INSERT INTO t VALUES (1, 1)";
@@ -122,16 +120,16 @@ async fn a_generated_column_is_streamed_or_reported() {
     assert_eq!(summary(&records)[1], format!("t u {{id:1}} {after}"));
     task.stop().await;
 
-    db.set(&[("column.exclude.list", "public.t.twice")]);
+    db.set(&[("ottla.exact.copy", "true"), ("snapshot.mode", "always")]);
     assert_eq!(db.review().await, ["", ""]);
     let mut task = db.start().await;
-    assert!(db.settle(&mut task, &[]).await.is_empty());
+    assert_eq!(summary(&db.settle(&mut task, &[]).await), [format!("t r {{id:1}} {after}")]);
     db.stop(task).await;
 }
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
-async fn skipped_and_altered_records_are_counted() {
+async fn omitted_changes_are_counted_and_omitted_columns_reported() {
     let sql =
         "CREATE TABLE t (id int PRIMARY KEY, d numeric, i interval); CREATE TABLE odd (l pg_lsn);
         CREATE TABLE k (id int PRIMARY KEY, other int NOT NULL UNIQUE);
@@ -140,10 +138,10 @@ async fn skipped_and_altered_records_are_counted() {
     let keys = [
         ("event.converting.failure.handling.mode", "warn"),
         ("skip.messages.without.change", "true"),
+        ("skipped.operations", "t"),
+        ("include.unknown.datatypes", "false"),
     ];
     let mut db = Fixture::new(sql, &keys).await;
-    let [_, warnings] = db.review().await;
-    assert!(warnings.contains("months and years in public.t.i become"), "{warnings}");
     let mut task = db.start().await;
     db.drain(&mut task).await;
     db.sql(
@@ -151,37 +149,29 @@ async fn skipped_and_altered_records_are_counted() {
          UPDATE t SET d = d WHERE id = 2; TRUNCATE t; INSERT INTO k VALUES (1, 1); DELETE FROM k",
     )
     .await;
-    let problems = ["gap.public.t.i", "key_outside_identity.public.k", "unknown_type.public.odd"];
+    let problems = ["key_outside_identity.public.k", "unknown_type.public.odd"];
     db.settle(&mut task, &problems).await;
-    let report = task.report().unwrap();
+    let report = task.report();
     assert_eq!(report.skipped(), [("skipped_operation", 1), ("unchanged", 1)].into());
-    let altered = [
-        ("approximate_value", 2),
-        ("missing_key", 1),
-        ("unconvertible_value", 1),
-        ("unknown_type", 1),
-    ];
-    assert_eq!(report.altered(), altered.into());
 
-    db.follow_advice(&*task, "key_outside_identity.public.k").await;
+    db.follow_advice(&task, "key_outside_identity.public.k").await;
     db.sql("INSERT INTO k VALUES (1, 1)").await;
-    db.settle(&mut task, &["gap.public.t.i", "unknown_type.public.odd"]).await;
+    db.settle(&mut task, &["unknown_type.public.odd"]).await;
     db.stop(task).await;
 }
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
-async fn the_length_of_a_short_bit_string_is_kept_or_reported() {
-    let sql = "CREATE TABLE t (id int PRIMARY KEY, short varbit(8), whole varbit(3), fixed bit(3));
-        INSERT INTO t VALUES (1, '101', '101', '001')";
-    for (is_exact, problems) in [("false", &["gap.public.t.short"][..]), ("true", &[])] {
-        let (mut db, mut task) = Fixture::started(sql, &[("ottla.exact.copy", is_exact)]).await;
-        let records = db.settle(&mut task, problems).await;
-        let mut exact = records[0].headers.iter().filter_map(postgres::headers::exact_value);
-        assert_eq!(exact.next(), problems.is_empty().then_some(("short", "101")));
-        assert_eq!(task.report().unwrap().altered(), [("approximate_value", 1)].into());
-        db.stop(task).await;
-    }
+async fn only_an_exact_copy_has_the_length_of_a_short_bit_string() {
+    let sql =
+        "CREATE TABLE t (id int PRIMARY KEY, short varbit(8)); INSERT INTO t VALUES (1, '101')";
+    let mut db = Fixture::new(sql, &[]).await;
+    db.assert_bad_record("the length of a varbit").await;
+    db.set(&[("ottla.exact.copy", "true")]);
+    let records = db.run().await;
+    let mut exact = records[0].headers.iter().filter_map(postgres::headers::exact_value);
+    assert_eq!(exact.next(), Some(("short", "101")));
+    db.finish().await;
 }
 
 #[tokio::test]
@@ -198,9 +188,8 @@ async fn rows_that_share_a_null_key_are_reported() {
     assert!(warnings.contains("NULL in public.t.u can share"), "{warnings}");
     db.sql("INSERT INTO t VALUES (2), (NULL)").await;
     db.settle(&mut task, &["nullable_key"]).await;
-    assert_eq!(task.report().unwrap().altered(), [("null_key", 2)].into());
     db.sql("DELETE FROM t WHERE u IS NULL").await;
-    db.follow_advice(&*task, "nullable_key").await;
+    db.follow_advice(&task, "nullable_key").await;
     db.settle(&mut task, &[]).await;
     db.stop(task).await;
 }

@@ -54,7 +54,7 @@ async fn each_problem_names_the_sql_that_fixes_it() {
         // Setting a column list adds the table again.
         let during = if key == "column_list" { vec![key, "gap.public.t"] } else { vec![key] };
         records.extend(db.settle(&mut task, &during).await);
-        db.follow_advice(&*task, key).await;
+        db.follow_advice(&task, key).await;
         records.extend(db.settle(&mut task, &["gap.public.t"]).await);
         db.assert_copy(&records, "t").await;
         db.stop(task).await;
@@ -63,14 +63,14 @@ async fn each_problem_names_the_sql_that_fixes_it() {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
-async fn a_gap_that_closes_unseen_is_remembered_until_the_user_removes_it() {
+async fn a_gap_that_closes_unseen_is_remembered_until_the_user_dismisses_it() {
     let sql = format!("{TABLE} CREATE PUBLICATION dbz_publication FOR TABLE t");
     let mut db = Fixture::new(&sql, &[DISABLED, ("snapshot.mode", "no_data")]).await;
     db.run().await;
     let alter = "ALTER PUBLICATION dbz_publication";
     for (open, close, gap) in [
         ("DROP TABLE t", "ADD TABLE t", "gap.public.t"),
-        ("SET (publish = 'insert')", "SET (publish = 'insert, update, delete')", "gap.*"),
+        ("SET (publish = 'insert')", "SET (publish = 'insert, update, delete, truncate')", "gap.*"),
     ] {
         for sql in
             [&format!("{alter} {open}"), "UPDATE t SET n = n + 1", &format!("{alter} {close}")]
@@ -82,19 +82,21 @@ async fn a_gap_that_closes_unseen_is_remembered_until_the_user_removes_it() {
             assert!(db.settle(&mut task, &[gap]).await.is_empty());
             task.stop().await;
         }
-        if gap == "gap.*" {
-            let mut task = db.start().await;
-            task.report().unwrap().dismiss_all();
-            db.settle(&mut task, &[]).await;
-            task.stop().await;
-        } else {
-            db.offsets.values_mut().for_each(|offset| drop(offset.remove(gap).unwrap()));
-        }
+        assert!(db.offsets.values().all(|offset| !offset.contains_key(gap)));
+        db.reports.next().dismiss_all();
         let mut task = db.start().await;
         db.settle(&mut task, &[]).await;
         task.stop().await;
     }
-    db.finish().await;
+
+    // Release 0.5.0 kept a gap in its offset.
+    let (field, reason) = ("gap.public.t".to_owned(), json!("an earlier cause"));
+    db.offsets.values_mut().for_each(|offset| drop(offset.insert(field.clone(), reason.clone())));
+    let mut task = db.start().await;
+    db.settle(&mut task, &[&field]).await;
+    assert!(task.report().problems()[&field].contains("because an earlier cause"));
+    assert!(db.offsets.values().all(|offset| !offset.contains_key(&field)));
+    db.stop(task).await;
 }
 
 #[tokio::test]
@@ -118,7 +120,7 @@ async fn a_new_table_is_complete_although_it_is_published_late() {
         let mut records = db.settle(&mut task, &[]).await;
         let first = summary(&records).into_iter().filter(|line| line.contains("{id:1} "));
         assert_eq!(first.count(), 2, "an unchanged row has one record in each topic");
-        let is_bounded = task.report().unwrap().skipped().contains_key("left_to_snapshot");
+        let is_bounded = task.report().skipped().contains_key("left_to_snapshot");
         assert_eq!(is_bounded, mode == "all_tables");
         db.sql("DELETE FROM small WHERE id = 1; UPDATE large SET n = 2 WHERE id = 1").await;
         records.extend(db.settle(&mut task, &[]).await);
@@ -191,18 +193,18 @@ async fn a_table_that_the_user_cannot_read_waits_for_its_snapshot() {
     db.settle(&mut task, &[]).await;
     db.sql("ALTER TABLE t ENABLE ROW LEVEL SECURITY").await;
     db.settle(&mut task, &["row_security"]).await;
-    db.follow_advice(&*task, "row_security").await;
+    db.follow_advice(&task, "row_security").await;
     db.sql(
         "CREATE TABLE u (id int PRIMARY KEY); INSERT INTO u VALUES (1);
          ALTER PUBLICATION dbz_publication ADD TABLE u",
     )
     .await;
     for _ in 0..MAX_POLLS * 4 {
-        if !task.report().unwrap().problems().contains_key("unreadable") {
+        if !task.report().problems().contains_key("unreadable") {
             assert!(db.poll(&mut task).await.unwrap().is_empty());
         }
     }
-    db.follow_advice(&*task, "unreadable").await;
+    db.follow_advice(&task, "unreadable").await;
     assert_eq!(summary(&db.settle(&mut task, &[]).await), ["u r {id:1} {id:1}"]);
     db.stop(task).await;
 }

@@ -11,7 +11,7 @@ async fn envelopes_keys_and_toast_values() {
         ALTER TABLE b ALTER big SET STORAGE EXTERNAL, REPLICA IDENTITY FULL;
         INSERT INTO a SELECT id, 7, repeat('x', 3000) FROM generate_series(1, 3) id;
         INSERT INTO b SELECT * FROM a WHERE id < 3";
-    let keys = [("skipped.operations", "none"), ("max.batch.size", "1")];
+    let keys = [("max.batch.size", "1")];
     let mut db = Fixture::new(sql, &keys).await;
     let snapshot = db.run().await;
     let mark = |record: &Record| payload(&record.value)["source"]["snapshot"].clone();
@@ -134,7 +134,7 @@ fn type_cases() -> Vec<(&'static str, &'static str, Json, Json)> {
         same("bit(10)", "1010000011", json!([131, 2])),
         same("jsonb", r#"{"a":1}"#, json!(r#"{"a": 1}"#)),
         same("int4range", "[1,3]", json!("[1,4)")),
-        same("timetz", "00:30+02", json!("22:30:00Z")),
+        ("timetz", "00:30+02", json!("00:30:00+02:00"), json!("22:30:00Z")),
         same("timestamptz", "0001-02-03 04:05:06+01 BC", json!("0000-02-03T03:05:06.000000Z")),
         same("timestamptz", "-infinity", json!("-infinity")),
         same("text[]", r#"{"a,b",NULL}"#, json!(["a,b", null])),
@@ -148,9 +148,9 @@ fn type_cases() -> Vec<(&'static str, &'static str, Json, Json)> {
         ("date", "1969-12-31", json!(-1), json!("1969-12-31Z")),
         ("time(3)", "00:00:01.5", json!(1500), json!("00:00:01.5Z")),
         ("timestamp", "1970-01-01 00:00:01", json!(1_000_000), json!("1970-01-01T00:00:01Z")),
-        ("interval", "-1 day 1 s", json!(-86_399_000_000_i64), json!("P0Y0M-1DT0H0M1S")),
+        ("interval", "-1 day 1 s", json!("P0Y0M-1DT0H0M1S"), json!(-86_399_000_000_i64)),
         ("hstore", "a=>NULL", json!(r#"{"a":null}"#), json!({"a": null})),
-        ("pg_lsn", "0/1", Json::Null, json!("302f31")),
+        ("pg_lsn", "0/1", json!(b"0/1"), Json::Null),
     ]
 }
 
@@ -188,9 +188,10 @@ async fn the_snapshot_and_the_stream_convert_types_alike() {
             ("decimal.handling.mode", "string"),
             ("binary.handling.mode", "hex"),
             ("time.precision.mode", "isostring"),
-            ("interval.handling.mode", "string"),
+            ("interval.handling.mode", "numeric"),
+            ("ottla.lossy.modes", "drop_zones"),
             ("hstore.handling.mode", "map"),
-            ("include.unknown.datatypes", "true"),
+            ("include.unknown.datatypes", "false"),
         ]);
     }
     db.finish().await;
@@ -199,11 +200,10 @@ async fn the_snapshot_and_the_stream_convert_types_alike() {
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
 async fn a_value_that_does_not_convert_is_not_lost() {
-    let (mut db, mut task) =
-        Fixture::started("CREATE TABLE t (v numeric(5, 2) NOT NULL)", &[]).await;
+    let mut db = Fixture::new("CREATE TABLE t (v numeric(5, 2) NOT NULL)", &[]).await;
+    db.run().await;
     db.sql("INSERT INTO t VALUES ('NaN')").await;
-    assert_fatal(db.try_drain(&mut task).await, "public.t.v: for NaN");
-    task.stop().await;
+    db.assert_bad_record("public.t.v: for NaN").await;
     db.set(&[("decimal.handling.mode", "string")]);
     assert_eq!(summary(&db.run().await), ["t c null {v:NAN}"]);
     db.sql("INSERT INTO t VALUES ('NaN')").await;

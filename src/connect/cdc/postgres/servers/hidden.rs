@@ -183,7 +183,7 @@ async fn a_first_start_notices_a_pattern_that_hides_nothing() {
     assert_fatal(db.try_run().await, "lacks the column public.a.card");
     db.set(&[(EXCLUDED, "public.a.card,public.a.w,.*[.]pin"), (REVIEWED, "public.a.card")]);
     let task = db.start().await;
-    assert!(task.report().unwrap().problems()["hidden_columns"].starts_with("'.*[.]pin' hid"));
+    assert!(task.report().problems()["hidden_columns"].starts_with("'.*[.]pin' hid"));
     db.stop(task).await;
 }
 
@@ -197,7 +197,7 @@ async fn a_first_start_finds_the_hidden_column_of_a_foreign_partition() {
     let keys = [(EXCLUDED, "public.f.card"), ("publish.via.partition.root", "true")];
     let db = Fixture::new(sql, &keys).await;
     let task = db.start().await;
-    assert!(!task.report().unwrap().problems().contains_key("hidden_columns"));
+    assert!(!task.report().problems().contains_key("hidden_columns"));
     db.stop(task).await;
 }
 

@@ -11,6 +11,7 @@ mod neighbours;
 mod rewrites;
 mod setup;
 mod signals;
+mod values;
 mod version_18;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -22,7 +23,7 @@ use tokio_postgres::SimpleQueryMessage;
 use super::PostgresConnector;
 use crate::{
     api::*,
-    cdc::testing::{MAX_POLLS, Task, assert_fatal, payload},
+    cdc::testing::{MAX_POLLS, Reports, Task, assert_fatal, payload, tolerate},
     postgres::{self, Client, testing},
 };
 
@@ -37,6 +38,8 @@ struct Fixture {
     config: RawConfig,
     environment: Environment,
     offsets: SourceOffsets,
+    bad_records: Vec<BadRecord>,
+    reports: Reports,
 }
 
 impl Fixture {
@@ -51,7 +54,7 @@ impl Fixture {
         client.batch_execute("SET lock_timeout = '30s'").await.unwrap();
         client.batch_execute(sql).await.unwrap();
         let environment = Environment { sandbox: Arc::default(), clock: Arc::new(SystemClock) };
-        let (config, offsets) = Default::default();
+        let (config, offsets, bad_records, reports) = Default::default();
         let mut fixture = Self {
             name: name.clone(),
             cluster: "first",
@@ -60,6 +63,8 @@ impl Fixture {
             config,
             environment,
             offsets,
+            bad_records,
+            reports,
         };
         fixture.set(&[
             ("name", &name),
@@ -102,6 +107,8 @@ impl Fixture {
             config: self.config.clone(),
             environment: self.environment.clone(),
             offsets: SourceOffsets::new(),
+            bad_records: Vec::new(),
+            reports: Reports::default(),
         };
         other.set(&[("name", &name), ("slot.name", &name)]);
         other.set(keys);
@@ -131,7 +138,7 @@ impl Fixture {
             records.extend(self.drain(task).await);
             let stored = json!(self.offsets.values().collect::<Vec<_>>()).to_string();
             let is_behind = stored.contains("behind") || stored.contains("reading");
-            if !is_behind && task.report().unwrap().problems().keys().eq(keys) {
+            if !is_behind && task.report().problems().keys().eq(keys) {
                 return records;
             }
             records.extend(self.poll(task).await.unwrap());
@@ -140,8 +147,8 @@ impl Fixture {
     }
 
     /// Runs the SQL at the end of a problem's message.
-    async fn follow_advice(&self, task: &dyn SourceTask, key: &str) {
-        let message = &task.report().unwrap().problems()[key];
+    async fn follow_advice(&self, task: &Task, key: &str) {
+        let message = &task.report().problems()[key];
         self.sql(message.rsplit_once("run: ").unwrap().1).await;
     }
 
@@ -201,13 +208,15 @@ impl Fixture {
 
     async fn try_start(&self) -> Result<Task> {
         let id = TaskId { connector: self.config["name"].clone(), task: 0 };
+        let report = self.reports.next();
         let context = TaskContext {
-            report: Report::default(),
+            report: report.clone(),
             id,
             config: self.parsed(),
             environment: self.environment.clone(),
         };
-        PostgresConnector.start(self.cluster.to_owned(), context, self.offsets.clone()).await
+        let task = PostgresConnector.start(self.cluster.to_owned(), context, self.offsets.clone());
+        Ok(Task(task.await?, report))
     }
 
     async fn start(&self) -> Task {
@@ -216,7 +225,8 @@ impl Fixture {
 
     /// Polls once, and commits the batch.
     async fn poll(&mut self, task: &mut Task) -> Result<Vec<Record>> {
-        let batch = task.poll().await?;
+        let mut batch = task.poll().await?;
+        self.bad_records.extend(tolerate(&mut batch, &self.config)?);
         if self.config.contains_key("column.exclude.list") {
             // A later error would discard the batch before a test has seen it.
             assert!(!format!("{:?}", batch.records).contains(crate::cdc::hidden::tests::SECRET));
@@ -266,6 +276,14 @@ impl Fixture {
         let records = self.drain(&mut task).await;
         task.stop().await;
         records
+    }
+
+    /// Runs a task until it fails at a bad record.
+    async fn assert_bad_record(&mut self, expected: &str) {
+        let mut task = self.start().await;
+        let error = self.try_drain(&mut task).await.unwrap_err();
+        assert!(matches!(&error, Error::Data(text) if text.contains(expected)), "{error:?}");
+        task.stop().await;
     }
 
     async fn stop(self, mut task: Task) {

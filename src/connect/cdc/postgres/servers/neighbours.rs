@@ -116,7 +116,7 @@ async fn the_application_can_write_tables_without_a_replica_identity() {
         .await;
         assert_eq!(summary(&db.settle(&mut task, &["no_identity"]).await), ["log c null {n:1}"]);
 
-        db.follow_advice(&*task, "no_identity").await;
+        db.follow_advice(&task, "no_identity").await;
         assert!(db.settle(&mut task, &["gap.public.late", "gap.public.log"]).await.is_empty());
         db.sql("UPDATE log SET n = 3").await;
         assert_eq!(summary(&db.drain(&mut task).await), ["log u null {n:3}"]);
@@ -140,7 +140,7 @@ async fn a_later_partition_without_an_identity_stays_writable() {
     db.drain(&mut task).await;
     db.sql("CREATE TABLE t2 PARTITION OF t FOR VALUES IN (2); DELETE FROM t").await;
     db.settle(&mut task, &["no_identity"]).await;
-    db.follow_advice(&*task, "no_identity").await;
+    db.follow_advice(&task, "no_identity").await;
     db.settle(&mut task, &[]).await;
     db.sql("INSERT INTO t VALUES (1), (2); DELETE FROM t").await;
     let mut records = summary(&db.drain(&mut task).await);
@@ -222,7 +222,7 @@ async fn released_connectors_resume_from_a_publication_of_all_tables() {
 
     first.sql("CREATE TABLE other (n int)").await;
     second.settle(&mut task, &["writes_rejected"]).await;
-    second.follow_advice(&*task, "writes_rejected").await;
+    second.follow_advice(&task, "writes_rejected").await;
     first.sql("DELETE FROM other").await;
     second.stop(task).await;
     first.finish().await;
@@ -285,11 +285,11 @@ async fn a_slot_at_risk_is_reported_and_an_invalidated_one_replaced() {
     }
     // Nothing is committed, so the slot stays behind.
     for _ in 0..MAX_POLLS {
-        if task.report().unwrap().problems().is_empty() {
+        if task.report().problems().is_empty() {
             task.poll().await.unwrap();
         }
     }
-    let problems = task.report().unwrap().problems();
+    let problems = task.report().problems();
     task.stop().await;
     db.sql("CHECKPOINT").await;
     db.sql("ALTER SYSTEM RESET max_slot_wal_keep_size").await;

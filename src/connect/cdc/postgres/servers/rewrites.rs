@@ -37,7 +37,7 @@ impl Fixture {
 }
 
 fn problems(task: &Task) -> Vec<String> {
-    task.report().unwrap().problems().into_keys().collect()
+    task.report().problems().into_keys().collect()
 }
 
 #[tokio::test]
@@ -62,7 +62,7 @@ async fn the_values_of_a_rewrite_are_reported_with_the_update_that_sends_them() 
         }
         let (mut task, key) = (db.start().await, format!("gap.public.{table}.*"));
         db.settle(&mut task, &[&key]).await;
-        let message = task.report().unwrap().problems().remove(&key).unwrap();
+        let message = task.report().problems().remove(&key).unwrap();
         assert!(message.contains(&format!("\"{column}\" = ")), "{message}");
         db.sql(message.split_once("run: ").unwrap().1.split_once(';').unwrap().0).await;
         let records = db.drain(&mut task).await;
@@ -81,8 +81,13 @@ async fn an_exact_copy_reads_a_rewritten_table_again() {
     records.extend(db.settle(&mut task, &[]).await);
     db.assert_copy(&records, "t").await;
 
+    db.sql("ALTER TABLE t ALTER id TYPE bigint").await;
+    records.extend(db.next_records(&mut task).await);
+    records.extend(db.settle(&mut task, &[]).await);
+    db.assert_copy(&records, "t").await;
+
     // A snapshot does not delete the former keys.
-    db.sql("ALTER TABLE t ALTER id TYPE int USING id + 10").await;
+    db.sql("ALTER TABLE t ALTER id TYPE bigint USING id + 10").await;
     let records = db.settle(&mut task, &["gap.public.t"]).await;
     db.assert_copy(&records, "t").await;
     db.stop(task).await;
@@ -120,8 +125,7 @@ async fn a_truncated_partition_is_a_gap_unless_the_stream_has_it() {
         ("BEGIN; SAVEPOINT s; TRUNCATE r; COMMIT|ALTER TABLE r1 SET (fillfactor = 50)", false),
         ("DELETE FROM r2|VACUUM FULL r1, r2|CLUSTER r1 USING r1_pkey", false),
     ] {
-        let keys = [VIA_ROOT, ("skipped.operations", "none")];
-        let (mut db, mut task) = Fixture::started(PARTITIONED, &keys).await;
+        let (mut db, mut task) = Fixture::started(PARTITIONED, &[VIA_ROOT]).await;
         db.drain(&mut task).await;
         db.rewrite(&mut task, script).await;
         assert_eq!(problems(&task), Vec::from_iter(is_gap.then_some("gap.public.r")), "{script}");
@@ -132,7 +136,7 @@ async fn a_truncated_partition_is_a_gap_unless_the_stream_has_it() {
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
 async fn a_truncate_of_the_root_is_remembered_across_restarts() {
-    let mut db = Fixture::new(PARTITIONED, &[VIA_ROOT, ("skipped.operations", "none")]).await;
+    let mut db = Fixture::new(PARTITIONED, &[VIA_ROOT]).await;
     db.run().await;
     db.sql("TRUNCATE r").await;
     db.set(&[("status.update.interval.ms", "10000")]);
@@ -151,10 +155,11 @@ async fn a_truncate_of_the_root_is_remembered_across_restarts() {
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
 async fn a_truncated_partition_counts_as_skipped_if_the_config_skips_truncates() {
-    let (mut db, mut task) = Fixture::started(PARTITIONED, &[VIA_ROOT]).await;
+    let (mut db, mut task) =
+        Fixture::started(PARTITIONED, &[VIA_ROOT, ("skipped.operations", "t")]).await;
     db.drain(&mut task).await;
     db.rewrite(&mut task, "TRUNCATE r2").await;
     assert_eq!(problems(&task), [""; 0]);
-    assert_eq!(task.report().unwrap().skipped(), [("skipped_operation", 1)].into());
+    assert_eq!(task.report().skipped(), [("skipped_operation", 1)].into());
     db.stop(task).await;
 }

@@ -80,7 +80,7 @@ async fn a_key_outside_the_identity_is_reported_before_the_first_change() {
     let keys = ["key_outside_identity.public.a", "key_outside_identity.public.b"];
     db.settle(&mut task, &keys).await;
     for key in keys {
-        db.follow_advice(&*task, key).await;
+        db.follow_advice(&task, key).await;
     }
     db.settle(&mut task, &[]).await;
     db.stop(task).await;

@@ -61,7 +61,7 @@ fn ids(records: &[Record]) -> Vec<i64> {
 }
 
 fn failures(task: &Task) -> String {
-    task.report().unwrap().problems().remove("signal_failed").unwrap_or_default()
+    task.report().problems().remove("signal_failed").unwrap_or_default()
 }
 
 #[tokio::test]
@@ -183,7 +183,7 @@ async fn a_signal_that_cannot_be_followed_is_reported_until_its_row_is_deleted()
     }
     fixture.request("good", "public.t").await;
     assert_eq!(ids(&fixture.complete(&mut task).await), [1, 2, 3, 4, 5, 6]);
-    assert_eq!(task.report().unwrap().skipped()["signal"], 8);
+    assert_eq!(task.report().skipped()["signal"], 8);
     task.stop().await;
 
     let mut task = fixture.start().await;

@@ -14,7 +14,6 @@ async fn an_unchanged_vector_is_a_placeholder_instead_of_null() {
     let records = db.drain(&mut task).await;
     assert_eq!(payload(&records[0].value)["after"]["v"], json!(vec![0.5; 1536]));
     assert_eq!(summary(&records[1..]), ["t u {id:1} {h:[97.0,98.0],id:1,title:b,v:[97.0,98.0]}"]);
-    assert_eq!(task.report().unwrap().altered(), [("unavailable_value", 1)].into());
     db.stop(task).await;
 }
 
@@ -33,9 +32,14 @@ async fn generated_columns_never_break_updates() {
         db.sql("UPDATE s SET n = 5; UPDATE v SET n = 5").await;
         let records = db.settle(&mut task, &["no_identity"]).await;
         db.assert_copy(&records, "s").await;
-        db.follow_advice(&*task, "no_identity").await;
+        db.follow_advice(&task, "no_identity").await;
         let records = db.settle(&mut task, &["gap.public.v", "generated_column"]).await;
         db.assert_copy(&records, "v").await;
+        task.stop().await;
+        db.set(&[("ottla.exact.copy", "true")]);
+        let mut task = db.start().await;
+        let records = db.settle(&mut task, &["gap.public.v"]).await;
+        assert_eq!(summary(&records), ["v r {id:1} {id:1,n:5}"]);
         db.stop(task).await;
     }
 }
@@ -59,7 +63,9 @@ async fn a_snapshot_outlasts_the_timeouts_of_its_role() {
 #[ignore = "needs PostgreSQL 18"]
 async fn infinite_intervals_are_the_extreme_values_or_words() {
     let sql = "CREATE TABLE t AS SELECT 'infinity'::interval a, '-infinity'::interval b";
-    let mut db = Fixture::new(sql, &[("snapshot.mode", "always")]).await;
+    let mut db =
+        Fixture::new(sql, &[("snapshot.mode", "always"), ("interval.handling.mode", "numeric")])
+            .await;
     assert_eq!(payload(&db.run().await[0].value)["after"], json!({"a": i64::MAX, "b": i64::MIN}));
     db.set(&[("interval.handling.mode", "string")]);
     assert_eq!(summary(&db.run().await), ["t r null {a:infinity,b:-infinity}"]);

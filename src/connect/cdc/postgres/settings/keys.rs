@@ -2,7 +2,7 @@
 
 use super::placeholder;
 use crate::{
-    api::{ConfigDef, Importance, Key, KeyType},
+    api::{ChangedDefault, ConfigDef, Importance, Key, KeyType},
     cdc::settings::{
         MAX_INTERVAL_MS,
         keys::{self, REMOVE, Unsupported, choice, flag, millis, patterns, require, string},
@@ -13,6 +13,21 @@ use crate::{
 const EXACT_COPY: &str = "Whether a header carries each value that its field cannot represent, and \
                           a table gets a snapshot when ALTER TABLE changes its rows or their \
                           columns' names.";
+
+pub(in crate::cdc) const CHANGED_DEFAULTS: &[ChangedDefault] = &[
+    ChangedDefault {
+        key: "interval.handling.mode",
+        former: "numeric",
+        effect: "an interval is a string, which keeps its months",
+        changes_schema: true,
+    },
+    ChangedDefault {
+        key: "include.unknown.datatypes",
+        former: "false",
+        effect: "a column of an unknown type has the bytes of its text",
+        changes_schema: false,
+    },
+];
 
 pub(in crate::cdc) fn definition() -> ConfigDef {
     let definition = ConfigDef::default()
@@ -129,11 +144,11 @@ fn type_keys() -> Vec<Key> {
         ),
         keys::binaries("The representation of bytea."),
         choice("hstore.handling.mode", &["json", "map"], "The representation of hstore."),
-        choice("interval.handling.mode", &["numeric", "string"], "The representation of interval."),
+        choice("interval.handling.mode", &["string", "numeric"], "The representation of interval."),
         Key::new("money.fraction.digits", KeyType::Short, "The scale of money as a decimal.")
             .default("2")
             .range(0..=18),
-        flag("include.unknown.datatypes", "false", "Whether to emit other types as binary text."),
+        flag("include.unknown.datatypes", "true", "Whether to emit other types as binary text."),
         string("unavailable.value.placeholder", "What stands for an unchanged TOAST value.")
             .default("__debezium_unavailable_value")
             .check(|text| placeholder(text).map(drop)),

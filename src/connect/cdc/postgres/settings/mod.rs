@@ -11,15 +11,15 @@ use std::{
 };
 
 pub(super) use crate::cdc::settings::SnapshotMode;
-pub(super) use keys::definition;
+pub(super) use keys::{CHANGED_DEFAULTS, definition};
 
 use super::{
     names::{self, Filter},
     types::{Modes, from_hex},
 };
 use crate::{
-    api::{Config, Error, Problem, Result},
-    cdc::settings::{self, Common, filter, is_set, query_timeout},
+    api::{Config, Error, Lossy, LossyModes, Problem, Result},
+    cdc::settings::{self, Common, filter, is_chosen, is_set, query_timeout},
     cdc::values::{BinaryMode, DecimalMode, TimeMode},
     postgres,
 };
@@ -119,6 +119,11 @@ impl Settings {
             && self.tables.accepts(&format!("{schema}.{table}"))
     }
 
+    /// Whether snapshots leave out the generated columns that no change can have.
+    pub(super) fn omits_unstreamed_columns(&self) -> bool {
+        self.is_exact_copy && self.streams()
+    }
+
     /// Whether an exclude list names the table.
     pub(super) fn excludes(&self, schema: &str, table: &str) -> bool {
         self.schemas.exclude.position(schema).is_some()
@@ -149,6 +154,8 @@ fn modes(config: &Config) -> Result<Modes> {
         time: TimeMode::new(config),
         is_hstore_map: config.choice("hstore.handling.mode") == "map",
         is_interval_string: config.choice("interval.handling.mode") == "string",
+        averages_months: is_chosen(config, "interval.handling.mode"),
+        drops_zones: LossyModes::new(config.raw()).allows(Lossy::DropZones),
         money_digits: config.number("money.fraction.digits").try_into().map_err(Error::fatal)?,
         includes_unknown: config.flag("include.unknown.datatypes"),
         placeholder: placeholder(config.text("unavailable.value.placeholder"))

@@ -127,8 +127,6 @@ impl Stream {
                     emitter.guard.check(&table.id, &present)?;
                 }
                 self.side = Some(side);
-                let is_counted = found.is_some() && !emitter.is_replay;
-                emitter.report.add_altered("read_from_table", is_counted.into());
                 Ok(found)
             }
             Err(error @ Error::Retriable(_)) => Err(error),

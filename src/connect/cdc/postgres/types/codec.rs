@@ -4,8 +4,8 @@ use serde_json::Value as Json;
 
 use super::{temporal, text};
 use crate::{
-    api::Value,
-    cdc::values::{BinaryMode, Unit, binary, exceeds_double, from_hex, iso, unscaled},
+    api::{Lossy, Value},
+    cdc::values::{BinaryMode, Unit, binary, from_hex, iso, unscaled},
     postgres::calendar::MICROS_PER_DAY,
 };
 
@@ -38,9 +38,13 @@ pub(in crate::cdc) enum Codec {
     IsoDate,
     Time(Unit),
     Timestamp(Unit),
-    ZonedTime,
+    ZonedTime {
+        is_utc: bool,
+    },
     ZonedTimestamp(usize),
-    IntervalMicros,
+    IntervalMicros {
+        averages_months: bool,
+    },
     IntervalString,
     HstoreJson,
     HstoreMap,
@@ -61,7 +65,11 @@ impl Codec {
             Self::Int32 => Value::Int32(text.parse().ok()?),
             Self::Int64 => Value::Int64(text.parse().ok()?),
             Self::Float32 => Value::Float32(text.parse().ok()?),
-            Self::Float64 | Self::DecimalDouble => Value::Float64(text.parse().ok()?),
+            Self::Float64 => Value::Float64(text.parse().ok()?),
+            Self::DecimalDouble => {
+                let fits = |number: &f64| !number.is_infinite() || text.ends_with("Infinity");
+                Value::Float64(text.parse().ok().filter(fits)?)
+            }
             Self::String | Self::Json | Self::Uuid | Self::Enum(_) => text.into(),
             Self::Decimal(scale) => Value::Bytes(unscaled(text, *scale)?),
             Self::VariableDecimal => {
@@ -100,12 +108,12 @@ impl Codec {
                 (Unit::Micros, time) => Value::Int64(time),
                 (Unit::Nanos, time) => Value::Int64(time.checked_mul(1000)?),
             },
-            Self::ZonedTime => string(iso::time(temporal::zoned_time(text)?)),
+            Self::ZonedTime { is_utc } => string(temporal::zoned_time(text, *is_utc)?),
             Self::ZonedTimestamp(_) if text.ends_with("infinity") => text.into(),
             Self::ZonedTimestamp(digits) => {
                 string(iso::timestamp(temporal::timestamp(text)?, *digits))
             }
-            Self::IntervalMicros => Value::Int64(match text {
+            Self::IntervalMicros { .. } => Value::Int64(match text {
                 "infinity" => i64::MAX,
                 "-infinity" => i64::MIN,
                 _ => temporal::Interval::parse(text)?.micros()?,
@@ -143,79 +151,56 @@ impl Codec {
         })
     }
 
-    /// Whether [`Self::approximates`] can be true.
-    pub(in crate::cdc) const fn may_approximate(&self) -> bool {
-        matches!(
-            self,
-            Self::Array(_)
-                | Self::VaryingBits(_)
-                | Self::DecimalDouble
-                | Self::Money(..)
-                | Self::IntervalMicros
-                | Self::ZonedTime
-                | Self::Time(Unit::Millis | Unit::Iso)
-                | Self::Timestamp(Unit::Millis)
-        )
-    }
-
-    /// Whether the field loses a part of a value that converts.
-    pub(in crate::cdc) fn approximates(&self, text: &str) -> bool {
-        match self {
-            // Bounds that do not start at 1.
-            Self::Array(_) if text.starts_with('[') => true,
-            Self::Array(element) if element.may_approximate() => (text::array(text).iter())
-                .any(|all| all.iter().flatten().any(|text| element.approximates(text))),
-            Self::VaryingBits(Some(limit)) if text.len() < *limit => true,
-            Self::VaryingBits(limit) => *limit != Some(1) && !text.starts_with('1'),
-            Self::IntervalMicros => {
-                text.split_once('T').map_or(text, |(date, _)| date).contains(['Y', 'M'])
-            }
-            Self::DecimalDouble => exceeds_double(text),
-            Self::Money(scale, number) if number.may_approximate() => {
-                number.approximates(&text::money(text, (*scale).into()))
-            }
-            Self::ZonedTime => !text.ends_with("+00"),
-            Self::Time(Unit::Iso) => text.starts_with("24"),
-            Self::Time(Unit::Millis) | Self::Timestamp(Unit::Millis) => (text.split_once('.'))
-                .is_some_and(|(_, digits)| digits.trim_end_matches(" BC").len() > 3),
-            _ => false,
-        }
-    }
-
     /// Whether a copy needs the text of a value that converts.
     pub(in crate::cdc) fn needs_text(&self, text: &str) -> bool {
         match self {
             // The field has neither the value's length nor whether it varies.
             Self::VaryingBits(limit) if *limit != Some(1) => true,
             Self::Array(element) if matches!(**element, Self::VaryingBits(_)) => true,
-            // The config has chosen doubles.
-            Self::DecimalDouble | Self::Money(..) => false,
-            Self::Array(element) if matches!(**element, Self::DecimalDouble | Self::Money(..)) => {
-                text.starts_with('[')
-            }
+            Self::Array(_) if text.starts_with('[') => true,
+            Self::Array(element) if element.is_temporal() => (text::array(text).iter())
+                .any(|all| all.iter().flatten().any(|text| element.needs_text(text))),
             Self::DecimalString => text.ends_with(['N', 'y']),
-            _ => self.may_approximate() && self.approximates(text),
+            Self::IntervalMicros { .. } => has_months(text),
+            Self::ZonedTime { is_utc } => *is_utc && !text.ends_with("+00"),
+            Self::Time(Unit::Millis) | Self::Timestamp(Unit::Millis) => (text.split_once('.'))
+                .is_some_and(|(_, digits)| digits.trim_end_matches(" BC").len() > 3),
+            _ => self.loss(text).is_some(),
         }
     }
 
-    /// For a value that [`Self::approximates`]: what it loses, unless only its notation changes or
-    /// the config has chosen a coarser unit.
-    pub(in crate::cdc) fn loss(&self, text: &str) -> Option<&'static str> {
+    const fn is_temporal(&self) -> bool {
+        matches!(
+            self,
+            Self::IntervalMicros { .. }
+                | Self::ZonedTime { .. }
+                | Self::Time(_)
+                | Self::Timestamp(_)
+        )
+    }
+
+    /// What the field loses of a value that converts, unless the config has chosen that with a key.
+    pub(in crate::cdc) fn loss(&self, text: &str) -> Option<(Lossy, &'static str)> {
         match self {
-            Self::Array(_) if text.starts_with('[') => Some("an array's bounds (start it at 1)"),
-            Self::Array(element) => (text::array(text)?.iter().flatten())
-                .filter(|text| element.approximates(text))
-                .find_map(|text| element.loss(text)),
-            Self::VaryingBits(Some(limit)) if text.len() < *limit => Some(
-                "the length of a short varbit(n), which a sink may pad (set ottla.exact.copy=true, \
-                 or for a key use text)",
-            ),
-            Self::VaryingBits(_) if text.is_empty() => None,
-            Self::VaryingBits(_) => Some("the leading zeros of a bit string (use bit(n) or text)"),
-            Self::IntervalMicros => {
-                Some("an interval's months (set interval.handling.mode=string)")
+            Self::Array(_) if text.starts_with('[') => {
+                Some((Lossy::DropFields, "the bounds of an array; start it at 1"))
             }
-            Self::Time(Unit::Iso) => Some("the time 24:00 (change time.precision.mode)"),
+            Self::Array(element)
+                if element.is_temporal() || matches!(**element, Self::VaryingBits(_)) =>
+            {
+                text::array(text)?.iter().flatten().find_map(|text| element.loss(text))
+            }
+            Self::VaryingBits(limit) => {
+                let is_lost = limit.map_or(text.starts_with('0'), |limit| text.len() < limit);
+                is_lost.then_some((Lossy::RoundNumbers, "the length of a varbit; use bit(n)"))
+            }
+            Self::IntervalMicros { averages_months: false } if has_months(text) => Some((
+                Lossy::TruncateTimes,
+                "the months of an interval; set interval.handling.mode=string",
+            )),
+            Self::Time(Unit::Iso) if text.starts_with("24") => {
+                Some((Lossy::TruncateTimes, "the time 24:00; change time.precision.mode"))
+            }
             _ => None,
         }
     }
@@ -226,7 +211,9 @@ impl Codec {
             Self::Decimal(_) | Self::VariableDecimal => {
                 "for NaN and infinity, set decimal.handling.mode to string or double"
             }
-            Self::IntervalMicros => "for over 292,000 years, set interval.handling.mode=string",
+            Self::IntervalMicros { .. } => {
+                "for over 292,000 years, set interval.handling.mode=string"
+            }
             Self::Money(..) => "raise money.fraction.digits",
             Self::Array(_) => "only one-dimensional arrays of convertible values are supported",
             _ => "the value is outside the range of the field's type",
@@ -242,7 +229,7 @@ impl Codec {
             Self::Date | Self::IsoDate => "1970-01-01",
             Self::Timestamp(_) => "1970-01-01 00:00:00",
             Self::ZonedTimestamp(_) => return "1970-01-01T00:00:00Z".into(),
-            Self::IntervalMicros | Self::IntervalString => "PT0S",
+            Self::IntervalMicros { .. } | Self::IntervalString => "PT0S",
             Self::Point => "(0,0)",
             Self::Vector(_) | Self::Array(_) => return Value::Array(Vec::new()),
             _ => "0",
@@ -298,7 +285,7 @@ impl Codec {
             .any(|keyword| expression.starts_with(keyword));
         match self {
             Self::VariableDecimal | Self::Money(..) | Self::Bytea(_) | Self::Unknown(_) => None,
-            Self::ZonedTime | Self::HstoreJson | Self::HstoreMap | Self::Point => None,
+            Self::ZonedTime { .. } | Self::HstoreJson | Self::HstoreMap | Self::Point => None,
             Self::Vector(_) | Self::Array(_) => None,
             _ if expression.starts_with("NULL::") => None,
             Self::Enum(_) if is_call => None,
@@ -310,6 +297,10 @@ impl Codec {
             _ => self.decode(&first_literal(expression).unwrap_or_else(|| expression.to_owned())),
         }
     }
+}
+
+fn has_months(interval: &str) -> bool {
+    interval.split_once('T').map_or(interval, |(date, _)| date).contains(['Y', 'M'])
 }
 
 fn first_literal(expression: &str) -> Option<String> {
@@ -362,25 +353,28 @@ mod tests {
     }
 
     #[test]
-    fn approximations_are_recognized() {
-        for (codec, exact, approximate) in [
+    fn losses_are_recognized() {
+        let interval = Codec::IntervalMicros { averages_months: false };
+        for (codec, exact, lossy) in [
             (Codec::Array(Codec::Int32.into()), "{1}", "[0:0]={1}"),
-            (Codec::Array(Codec::IntervalMicros.into()), "{P1DT1M}", "{NULL,P1M}"),
-            (Codec::DecimalDouble, "-0.100000000000000000000", "0.10000000000000001"),
-            (Codec::Money(2, Codec::DecimalDouble.into()), "$0.10", "$92,233,720,368,547,758.07"),
+            (Codec::Array(interval.into()), "{P1DT1M}", "{NULL,P1M}"),
             (Codec::VaryingBits(None), "10", "01"),
-            (Codec::VaryingBits(Some(3)), "101", "10"),
+            (Codec::VaryingBits(Some(3)), "001", "10"),
             (Codec::VaryingBits(Some(1)), "0", ""),
-            (Codec::ZonedTime, "01:00:00+00", "01:00:00+02"),
             (Codec::Time(Unit::Iso), "23:00:00", "24:00:00"),
-            (
-                Codec::Timestamp(Unit::Millis),
-                "0001-01-01 00:00:00.123 BC",
-                "2000-01-01 00:00:00.1234",
-            ),
         ] {
-            let found = [exact, approximate].map(|text| codec.approximates(text));
-            assert!(codec.may_approximate() && found == [false, true], "{codec:?}");
+            let found = [exact, lossy].map(|text| codec.loss(text).is_some());
+            assert!(found == [false, true] && codec.needs_text(lossy), "{codec:?}");
         }
+    }
+
+    #[test]
+    fn a_chosen_mode_may_round_but_not_overflow() {
+        let interval = Codec::IntervalMicros { averages_months: true };
+        for (codec, text) in [(interval, "P1M"), (Codec::Time(Unit::Millis), "00:00:00.1234")] {
+            assert!(codec.loss(text).is_none() && codec.needs_text(text), "{codec:?}");
+        }
+        assert_eq!(Codec::DecimalDouble.decode(&"9".repeat(400)), None);
+        assert_eq!(Codec::DecimalDouble.decode("Infinity"), Some(Value::Float64(f64::INFINITY)));
     }
 }

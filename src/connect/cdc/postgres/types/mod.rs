@@ -29,6 +29,10 @@ pub(super) struct Modes {
     pub time: TimeMode,
     pub is_hstore_map: bool,
     pub is_interval_string: bool,
+    /// Whether a numeric interval may have its months as an average number of microseconds.
+    pub averages_months: bool,
+    /// Whether a `timetz` is converted to UTC, as in Debezium.
+    pub drops_zones: bool,
     pub money_digits: i32,
     pub includes_unknown: bool,
     pub placeholder: Vec<u8>,
@@ -160,10 +164,13 @@ fn scalar(name: &str, modifier: i32, types: &PgTypes, modes: &Modes) -> Option<(
             let (unit, schema) = values::timestamp(modes.time, digits);
             (Codec::Timestamp(unit), schema)
         }
-        "timetz" => string(Codec::ZonedTime, "time.ZonedTime"),
+        "timetz" => string(Codec::ZonedTime { is_utc: modes.drops_zones }, "time.ZonedTime"),
         "timestamptz" => string(Codec::ZonedTimestamp(digits), "time.ZonedTimestamp"),
         "interval" if modes.is_interval_string => string(Codec::IntervalString, "time.Interval"),
-        "interval" => (Codec::IntervalMicros, named(Type::Int64, "time.MicroDuration")),
+        "interval" => (
+            Codec::IntervalMicros { averages_months: modes.averages_months },
+            named(Type::Int64, "time.MicroDuration"),
+        ),
         "hstore" if modes.is_hstore_map => {
             let key = Schema::new(Type::String);
             let value = key.clone().with_optional(true).into();

@@ -1,5 +1,6 @@
 //! Parses PostgreSQL's ISO output of dates and times.
 
+use crate::cdc::values::iso;
 pub(super) use crate::postgres::calendar::{
     INFINITY, NEGATIVE_INFINITY as MINUS_INFINITY, parse_time as time,
 };
@@ -21,10 +22,17 @@ pub(super) fn date(text: &str) -> Option<i64> {
     }
 }
 
-/// Microseconds since midnight in UTC.
-pub(super) fn zoned_time(text: &str) -> Option<i64> {
+/// A `timetz` in ISO 8601, with its own offset or in UTC.
+pub(super) fn zoned_time(text: &str, is_utc: bool) -> Option<String> {
     let (local, offset) = parse_zoned_time(text)?;
-    Some(if offset == 0 { local } else { (local - offset).rem_euclid(DAY_US) })
+    if offset == 0 {
+        return Some(iso::time(local));
+    } else if is_utc {
+        return Some(iso::time((local - offset).rem_euclid(DAY_US)));
+    }
+    let (clock, zone) = text.split_at(text.find(['+', '-'])?);
+    // PostgreSQL omits the minutes of a whole hour.
+    Some(format!("{clock}{zone}{}", if zone.contains(':') { "" } else { ":00" }))
 }
 
 /// Microseconds since the Unix epoch, which the last years of PostgreSQL's range exceed.
@@ -32,7 +40,8 @@ pub(super) fn timestamp(text: &str) -> Option<i64> {
     match text {
         "infinity" => Some(INFINITY),
         "-infinity" => Some(MINUS_INFINITY),
-        _ => parse_timestamp(text),
+        // Two finite times would be read as the markers of infinity.
+        _ => parse_timestamp(text).filter(|time| ![INFINITY, i64::MAX].contains(time)),
     }
 }
 
@@ -74,7 +83,6 @@ impl Interval {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cdc::values::iso;
 
     #[test]
     fn the_calendar_agrees_with_jiff() {
@@ -93,8 +101,14 @@ mod tests {
         assert_eq!(iso("1969-12-31 23:59:59.5-01:30", 3).unwrap(), "1970-01-01T01:29:59.500Z");
         assert_eq!(iso("20000-01-01 00:00:10", 6).unwrap(), "+20000-01-01T00:00:10.000000Z");
         assert_eq!(timestamp("294276-12-31 23:59:59"), None);
-        assert_eq!(iso::time(zoned_time("01:00:00.25+02").unwrap()), "23:00:00.25Z");
-        assert_eq!(iso::time(zoned_time("24:00:00+00").unwrap()), "24:00:00Z");
+        assert_eq!(timestamp("294247-01-10 04:00:54.775807"), None);
+        for (text, own, utc) in [
+            ("01:00:00.25+02", "01:00:00.25+02:00", "23:00:00.25Z"),
+            ("00:00:00-01:30:05", "00:00:00-01:30:05", "01:30:05Z"),
+            ("24:00:00+00", "24:00:00Z", "24:00:00Z"),
+        ] {
+            assert_eq!([false, true].map(|is_utc| zoned_time(text, is_utc).unwrap()), [own, utc]);
+        }
     }
 
     #[test]

@@ -275,9 +275,9 @@ impl Advice<'_> {
                     format!(", or run: {alter} SET (publish_generated_columns = stored);")
                 });
                 format!(
-                    "PostgreSQL does not send the generated columns {columns} with changes, so a \
-                     copy keeps their values from the snapshot; add them to column.exclude.list, \
-                     and let the copy generate them{}",
+                    "PostgreSQL does not send the generated columns {columns} with changes, so only \
+                     snapshots have their values; unless they are in the key, \
+                     ottla.exact.copy=true leaves out those that it can never send{}",
                     option.unwrap_or_default()
                 )
             }

@@ -43,6 +43,8 @@ pub(super) struct Source<'a> {
     pub fault: Option<Fault>,
     /// The captured columns that changes lack.
     pub missing_columns: Vec<&'a str>,
+    /// The generated columns that neither changes nor snapshots have.
+    omitted_columns: Vec<&'a str>,
     /// The captured columns whose values in older rows no change has, if they are new.
     pub filled: Vec<&'a Filled>,
     /// Whether such a column causes a snapshot.
@@ -52,6 +54,10 @@ pub(super) struct Source<'a> {
 }
 
 impl Source<'_> {
+    pub(super) fn lacks(&self, column: &str) -> bool {
+        self.missing_columns.contains(&column) || self.omitted_columns.contains(&column)
+    }
+
     pub(super) fn is_covered(&self) -> bool {
         !self.fault.is_some_and(Fault::loses_changes)
     }
@@ -125,7 +131,15 @@ fn source<'a>(
         && (listed.is_some() || covers().any(|cover| cover.publication.has_generated_columns));
     let is_captured = |name: &&str| settings.columns.accepts(&format!("{}.{name}", target.id()));
     let generated = target.generated.iter().filter(|column| !(column.is_stored && has_stored));
-    let mut missing_columns: Vec<_> = generated.map(|it| &*it.name).filter(is_captured).collect();
+    let (omitted, missing): (Vec<_>, Vec<_>) = generated.partition(|column| {
+        settings.omits_unstreamed_columns()
+            && (!column.is_stored || inventory.version < GENERATED_COLUMNS_VERSION)
+            && !target.key.contains(&column.name)
+    });
+    let omitted_columns = Vec::from_iter(omitted.into_iter().map(|column| &*column.name));
+    let is_captured = |name: &&str| is_captured(name) && !omitted_columns.contains(name);
+    let mut missing_columns =
+        Vec::from_iter(missing.into_iter().map(|column| &*column.name).filter(is_captured));
     let has_missing_generated = !missing_columns.is_empty();
     if !has_missing_generated {
         missing_columns.extend(listed.into_iter().flatten().map(|it| &**it).filter(is_captured));
@@ -165,6 +179,7 @@ fn source<'a>(
         entries,
         fault,
         missing_columns,
+        omitted_columns,
         filled,
         is_refilled,
         is_read_if_added,

@@ -4,7 +4,7 @@
 //! happened while the task was stopped.
 //!
 //! Invariant: a table returns to [`State::Streaming`] after missed changes only through a snapshot
-//! or with a gap, and a gap remains until the user dismisses it.
+//! or with a gap, which is reported before an offset has the new state.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,14 +18,13 @@ use super::{
     advice::Problems, columns::Columns, coverage::Source, inventory::Inventory, storage::Footprint,
 };
 use crate::{
-    api::{Error, Result, SourceOffset, SourceOffsets, SourcePartition},
+    api::{Error, Report, Result, SourceOffset, SourceOffsets, SourcePartition},
     cdc::postgres::settings::Settings,
 };
 
 /// A longer ledger gets offsets of its own, which are written only when it changes.
 const MAX_INLINE_BYTES: usize = 4 << 10;
 const PART_BYTES: usize = 256 << 10;
-const MAX_GAPS: usize = 100;
 const MAX_FORMER_NAMES: usize = 50;
 const FIELD: &str = "tables";
 const GAP_PREFIX: &str = "gap.";
@@ -83,7 +82,7 @@ pub(super) struct Ledger {
     pub slot: Option<u32>,
     /// The names of tables that were dropped or renamed, whose topics keep their rows.
     former_names: Vec<Arc<str>>,
-    /// The latest reason why changes are missing, by table. The stored problem also has the first.
+    /// Why changes are missing, by table, until the gaps are reported.
     gaps: BTreeMap<String, String>,
 }
 
@@ -173,14 +172,7 @@ impl Ledger {
     }
 
     pub(super) fn add_gap(&mut self, table: &str, reason: &str) {
-        let is_full = self.gaps.len() >= MAX_GAPS && !self.gaps.contains_key(table);
-        let table = if is_full { ANY_TABLE } else { table };
         self.gaps.insert(table.to_owned(), reason.to_owned());
-    }
-
-    /// `key` is that of the gap's problem.
-    pub(super) fn remove_gap(&mut self, key: &str) {
-        self.gaps.remove(key.strip_prefix(GAP_PREFIX).unwrap_or(key));
     }
 
     pub(super) fn has_gap(&self, name: &str) -> bool {
@@ -202,20 +194,10 @@ impl Ledger {
         self.add_gap(column, &format!("{LOSS_PREFIX}{loss}"));
     }
 
-    pub(super) fn gaps(&self) -> Problems {
-        let problem = |(table, reason): (&String, &String)| {
-            let name = if table == ANY_TABLE { "the captured tables" } else { table };
-            let cause = if reason.starts_with(LOSS_PREFIX) {
-                format!("values of {name} differ in the topic, because {reason}; correct")
-            } else {
-                format!(
-                    "changes of {name} may be missing from the topic, because {reason}; a snapshot \
-                     restores rows, but not deletes, so compare or rebuild"
-                )
-            };
-            (format!("{GAP_PREFIX}{table}"), format!("{cause} the copies"))
-        };
-        self.gaps.iter().map(problem).collect()
+    /// The problems of the gaps that were found since the last call.
+    pub(super) fn take_gaps(&mut self) -> Problems {
+        let gaps = std::mem::take(&mut self.gaps);
+        gaps.iter().map(|(table, reason)| gap_problem(table, reason)).collect()
     }
 
     /// Compares the known tables with the catalog. `is_own_change` is whether only the connector
@@ -375,8 +357,6 @@ impl Ledger {
             layouts: self.layouts.clone(),
         };
         let text = json!(stored).to_string();
-        let gap = |(table, reason)| (format!("{GAP_PREFIX}{table}"), json!(reason));
-        let mut fields: SourceOffset = self.gaps.iter().map(gap).collect();
         let (mut parts, mut rest) = (SourceOffsets::new(), &*text);
         while text.len() > MAX_INLINE_BYTES && !rest.is_empty() {
             let end = (0..=PART_BYTES.min(rest.len())).rfind(|at| rest.is_char_boundary(*at));
@@ -386,8 +366,7 @@ impl Ledger {
             rest = tail;
         }
         let value = if parts.is_empty() { json!(text) } else { json!(parts.len()) };
-        fields.insert(FIELD.to_owned(), value);
-        (fields, parts)
+        (SourceOffset::from_iter([(FIELD.to_owned(), value)]), parts)
     }
 
     /// `None` for an offset of Debezium or of a former release, or one that a user has written.
@@ -431,13 +410,28 @@ impl Ledger {
             gaps: BTreeMap::new(),
         }))
     }
+}
 
-    /// Adds the gaps in a stored offset.
-    pub(super) fn load_gaps(&mut self, offset: &SourceOffset) {
-        for (key, reason) in offset {
-            if let Some((table, reason)) = key.strip_prefix(GAP_PREFIX).zip(reason.as_str()) {
-                self.add_gap(table, reason);
-            }
+/// The key and the message.
+fn gap_problem(table: &str, reason: &str) -> (String, String) {
+    let name = if table == ANY_TABLE { "the captured tables" } else { table };
+    let cause = if reason.starts_with(LOSS_PREFIX) {
+        format!("values of {name} differ in the topic, because {reason}; correct")
+    } else {
+        format!(
+            "changes of {name} may be missing from the topic, because {reason}; a snapshot \
+             restores rows, but not deletes, so compare or rebuild"
+        )
+    };
+    (format!("{GAP_PREFIX}{table}"), format!("{cause} the copies"))
+}
+
+/// Imports the gaps that release 0.5.0 kept in its offset. The next offset lacks them.
+pub(in crate::cdc) fn import_gaps(offset: &SourceOffset, report: &Report) {
+    for (field, reason) in offset {
+        if let Some((table, reason)) = field.strip_prefix(GAP_PREFIX).zip(reason.as_str()) {
+            let (key, message) = gap_problem(table, reason);
+            report.import_past_problem(&key, message);
         }
     }
 }

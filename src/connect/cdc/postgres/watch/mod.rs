@@ -24,7 +24,7 @@ use std::{
     time::Duration,
 };
 
-pub(super) use ledger::{ANY_TABLE, has_ledger, is_behind, is_ledger_part};
+pub(super) use ledger::{ANY_TABLE, has_ledger, import_gaps, is_behind, is_ledger_part};
 pub(super) use start::{Start, review};
 use tokio::time::{Instant, timeout};
 
@@ -93,10 +93,6 @@ pub(super) struct Watch {
 impl Watch {
     /// Runs a check if it is due, or if the stream has met a table that the ledger does not have.
     pub(super) async fn poll(&mut self, arrivals: &mut Arrivals) -> Result<()> {
-        for key in self.report.take_dismissed() {
-            self.ledger.remove_gap(&key);
-            self.is_dirty = true;
-        }
         self.rewrites.streamed = arrivals.streamed;
         for oid in std::mem::take(&mut arrivals.truncated) {
             self.is_dirty |= self.ledger.note_truncate(oid);
@@ -131,18 +127,10 @@ impl Watch {
         for table in seen {
             self.note_name(table.oid, &table.name, table.commit);
         }
-        let has_losses = !arrivals.losses.is_empty();
         for (table, reason) in arrivals.take_gaps() {
             self.ledger.add_gap(&table, reason);
-            self.is_dirty = true;
         }
-        for (column, loss) in arrivals.losses.drain(..) {
-            self.ledger.add_loss(&column, loss);
-            self.is_dirty = true;
-        }
-        if has_losses {
-            self.next_check = Instant::now();
-        }
+        self.report_gaps();
         self.note_logs(arrivals);
         Ok(())
     }
@@ -217,8 +205,14 @@ impl Watch {
         self.settings.status_interval.min(MAX_INTERVAL)
     }
 
+    fn report_gaps(&mut self) {
+        for (key, message) in self.ledger.take_gaps() {
+            self.report.set_past_problem(&key, message);
+        }
+    }
+
     fn show(&mut self, problems: Problems) {
-        self.report.set_copied_problems(self.ledger.gaps());
+        self.report_gaps();
         for key in self.reported.iter().filter(|key| !problems.contains_key(*key)) {
             self.report.clear_problem(key);
         }
@@ -308,8 +302,15 @@ impl Watch {
         self.ledger.compare(&seen, is_own_change);
         self.ledger.adopt(&seen);
         let described = std::mem::take(&mut self.described);
-        columns::compare(&mut self.ledger, &sources, &described, &self.settings);
-        self.rewrites.compare(&mut self.ledger, &sources, now, &self.settings, &self.report);
+        let widened = columns::compare(&mut self.ledger, &sources, &described, &self.settings);
+        self.rewrites.compare(
+            &mut self.ledger,
+            &sources,
+            &widened,
+            now,
+            &self.settings,
+            &self.report,
+        );
         self.is_dirty = true;
         self.names = self.ledger.tables.values().map(|it| (it.target, it.name.clone())).collect();
         self.last_columns = (sources.iter())

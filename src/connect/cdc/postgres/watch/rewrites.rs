@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use super::{
     advice,
+    columns::Widened,
     coverage::Source,
     ledger::{Ledger, State},
     storage::Change,
@@ -39,6 +40,7 @@ impl Rewrites {
         &mut self,
         ledger: &mut Ledger,
         sources: &[Source<'_>],
+        widened: &Widened<'_>,
         now: Lsn,
         settings: &Settings,
         report: &Report,
@@ -65,10 +67,10 @@ impl Rewrites {
             }
             entry.footprint = footprint;
             if let Change::Rewritten(columns) = change {
-                note_rewrite(ledger, source, columns, settings);
+                note_rewrite(ledger, source, columns, widened, settings);
             } else if family.is_none() || together.is_some_and(|it| it.is_root_truncated) {
                 // The stream has the statement, if there was one.
-            } else if settings.skips("t") {
+            } else if settings.accepts_lost_truncates {
                 report.add_skipped("skipped_operation", 1);
             } else {
                 ledger.add_gap(&target.id(), &advice::truncated(leaf));
@@ -96,19 +98,20 @@ fn note_rewrite(
     ledger: &mut Ledger,
     source: &Source<'_>,
     mut columns: Vec<&str>,
+    widened: &Widened<'_>,
     settings: &Settings,
 ) {
     let (target, id) = (source.target, source.target.id());
     let is_key = |name: &&str| target.key.iter().any(|key| key == name);
-    if columns.iter().any(is_key) {
+    // A wider integer has the same keys, so the snapshot that follows replaces every row.
+    let keeps_keys = |name: &str| source.is_refilled && widened.contains(&(target.oid, name));
+    if columns.iter().any(|name| is_key(name) && !keeps_keys(name)) {
         ledger
             .add_gap(&id, "ALTER TABLE has rewritten a column of the key, and may have changed it");
     }
     columns.retain(|name| {
         let column = format!("{id}.{name}");
-        settings.columns.accepts(&column)
-            && !source.missing_columns.contains(name)
-            && !ledger.has_gap(&column)
+        settings.columns.accepts(&column) && !source.lacks(name) && !ledger.has_gap(&column)
     });
     let Some(entry) = ledger.tables.get_mut(&source.leaf.oid) else { return };
     if columns.is_empty() || entry.state == State::Behind {

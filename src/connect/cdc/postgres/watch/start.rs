@@ -128,7 +128,6 @@ impl Watch {
             self.ledger = first_ledger(&inventory, settings);
         }
         self.ledger.slot = Some(names::digest([&settings.slot]));
-        start.offset.inspect(|offset| self.ledger.load_gaps(offset));
         let problems = self.observe(&mut connection, &inventory, true, arrivals).await?;
         for entry in self.ledger.tables.values_mut() {
             if start.has_snapshot && settings.snapshot_tables.accepts(&entry.name) {
@@ -147,7 +146,7 @@ impl Watch {
 
     pub(in crate::cdc) fn add_gap(&mut self, table: &str, reason: &str) {
         self.ledger.add_gap(table, reason);
-        self.is_dirty = true;
+        self.report_gaps();
     }
 }
 

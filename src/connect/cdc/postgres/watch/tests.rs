@@ -35,9 +35,7 @@ fn observe<T>(inventory: &Inventory, then: impl FnOnce(&Observation<'_>) -> T) -
 
 fn restart(ledger: &Ledger) -> Ledger {
     let (offset, parts) = ledger.store("p");
-    let mut loaded = Ledger::load("p", &offset, &parts).unwrap().unwrap();
-    loaded.load_gaps(&offset);
-    loaded
+    Ledger::load("p", &offset, &parts).unwrap().unwrap()
 }
 
 #[test]
@@ -71,6 +69,7 @@ fn simulate(seed: u64, bug: Bug) -> bool {
     let mut inventory = inventory();
     let mut ledger = observe(&inventory, Ledger::new);
     let [mut rows, mut topics] = [(); 2].map(|()| BTreeMap::<String, BTreeSet<u32>>::new());
+    let mut gaps = Problems::new();
     for oid in 2..=60 {
         let name = ["a", "b"][rng.random_range(0..2)];
         let id = format!("public.{name}");
@@ -103,6 +102,7 @@ fn simulate(seed: u64, bug: Bug) -> bool {
                     ledger.compare(seen, bug == Bug::TrustsEveryChange);
                     ledger.adopt(seen);
                 });
+                gaps.extend(ledger.take_gaps());
                 let behind = ledger.tables.values_mut().filter(|it| it.state == State::Behind);
                 for entry in behind.filter(|_| oid == 60 || rng.random_bool(0.7)) {
                     let found = rows.get(&*entry.name).into_iter().flatten();
@@ -118,7 +118,7 @@ fn simulate(seed: u64, bug: Bug) -> bool {
     coverage::sources(&inventory, &settings::for_tests()).iter().all(|source| {
         let id = source.target.id();
         let [rows, topic] = [&rows, &topics].map(|all| all.get(&id).cloned().unwrap_or_default());
-        rows == topic || source.fault.is_some() || ledger.gaps().contains_key(&format!("gap.{id}"))
+        rows == topic || source.fault.is_some() || gaps.contains_key(&format!("gap.{id}"))
     })
 }
 
@@ -153,14 +153,15 @@ fn a_long_ledger_has_offsets_of_its_own() {
 #[test]
 fn reads_the_stored_form() {
     let offset: SourceOffset = serde_json::from_str(include_str!("offset.json")).unwrap();
-    let mut ledger = Ledger::load("p", &offset, &SourceOffsets::new()).unwrap().unwrap();
-    ledger.load_gaps(&offset);
+    let ledger = Ledger::load("p", &offset, &SourceOffsets::new()).unwrap().unwrap();
+    let report = Report::default();
+    import_gaps(&offset, &report);
     let states: Vec<_> = ledger.tables.values().map(|entry| entry.state).collect();
     let [uncovered, behind] = [State::Uncovered, State::Behind];
     let expected =
         [State::Streaming, State::Stale, uncovered, State::Unread, behind, behind, uncovered];
     assert_eq!(states, expected);
-    assert!(ledger.gaps().keys().eq(["gap.public.a"]));
+    assert!(report.problems().keys().eq(["gap.public.a"]));
     assert_eq!(ledger.slot, Some(9));
     let footprints = [16400, 16401].map(|oid| &ledger.tables[&oid].footprint);
     assert_eq!(footprints.map(|it| (it.file, it.is_root_truncated)), [(16500, true), (0, false)]);
@@ -181,16 +182,8 @@ fn the_stored_columns_reveal_a_replaced_one() {
         let offset: SourceOffset = serde_json::from_str(stored).unwrap();
         let mut ledger = Ledger::load("p", &offset, &SourceOffsets::new()).unwrap().unwrap();
         columns::compare(&mut ledger, &coverage::sources(&inventory, settings), &[], settings);
-        assert_eq!(Vec::from_iter(ledger.gaps().into_keys()), expected);
+        assert_eq!(Vec::from_iter(ledger.take_gaps().into_keys()), expected);
         assert_eq!(ledger.tables[&16400].state, State::Streaming);
         assert!(restart(&ledger).layouts.keys().eq([&16400]));
     }
-}
-
-#[test]
-fn a_gap_has_its_latest_reason() {
-    let mut ledger = Ledger::default();
-    ledger.add_gap("public.a", "one cause");
-    ledger.add_gap("public.a", "another cause");
-    assert!(restart(&ledger).gaps()["gap.public.a"].contains("another cause"));
 }

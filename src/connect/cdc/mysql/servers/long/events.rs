@@ -64,6 +64,7 @@ async fn filters_masks_and_custom_keys_apply_to_the_snapshot_and_the_stream() {
                     column.mask.hash.v2.SHA-256.with.salt.a=$db.a.h \
                     column.mask.with.2.chars=$db.a.m \
                     column.truncate.to.3.chars=$db.a.t skip.messages.without.change=true \
+                    skipped.operations=t \
                     snapshot.select.statement.overrides=$db.a ottla.reviewed.columns=.*";
         let mut db = Fixture::new(&server, sql, keys).await;
         let select = format!("SELECT * FROM {}.a WHERE id = 1;", db.name);
@@ -80,13 +81,10 @@ async fn filters_masks_and_custom_keys_apply_to_the_snapshot_and_the_stream() {
             payload(&db.records[1].value)["source"]["query"],
             "UPDATE a SET id = 3 WHERE id = 1"
         );
-        assert_eq!(
-            task.report().unwrap().skipped(),
-            [("skipped_operation", 1), ("unchanged", 2)].into()
-        );
+        assert_eq!(task.report().skipped(), [("skipped_operation", 1), ("unchanged", 2)].into());
         drop(task);
         db.config.remove("ottla.reviewed.columns");
-        assert!(db.start().await.report().unwrap().problems().contains_key("include_query"));
+        assert!(db.start().await.report().problems().contains_key("include_query"));
     }
 }
 
@@ -113,9 +111,8 @@ async fn changes_without_row_events_are_problems_that_outlast_a_restart() {
             ["cascade.$.c", "gap.$.a.*", "gap.$.p", "gap.$.r"].map(|it| it.replace('$', &db.name));
         assert_eq!(problems(&task), expected);
         drop(task);
-        let field = format!("ottla_{}", expected[3]);
-        db.offset().remove(&field).unwrap();
-        assert_eq!(problems(&db.start().await), expected[..3]);
+        assert!(db.offset().keys().all(|field| !field.contains("gap")));
+        assert_eq!(problems(&db.start().await), expected);
     }
 }
 
@@ -143,7 +140,7 @@ async fn ddl_is_read_in_the_character_set_of_its_session() {
             [("cp1251", "я", &b"\xff"[..]), ("sjis", "表", b"\x95\x5c"), ("gbk", "茅", b"\xc3\xa9")]
         {
             let sql = format!("CREATE TABLE `{name}` (id int)");
-            let mut db = Fixture::new(&server, &sql, "skipped.operations=none").await;
+            let mut db = Fixture::new(&server, &sql, "").await;
             let mut task = db.start().await;
             db.drain(&mut task).await;
             let mut session = db.session().await;

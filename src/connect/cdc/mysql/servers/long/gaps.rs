@@ -136,7 +136,7 @@ async fn a_key_that_release_0_4_0_formed_otherwise_is_a_gap() {
             db.run().await;
             let expected = Vec::from_iter(is_gap.then(|| format!("gap.{id}")));
             assert_eq!(problems(&db.start().await), expected, "{column} {keys}");
-            db.offset().retain(|field, _| !field.starts_with("ottla_gap"));
+            db.reports.next().dismiss_all();
             db.set(&format!("ottla.exact.copy={}", keys.is_empty()));
             db.sql("INSERT INTO a VALUES (1)").await;
             db.run().await;

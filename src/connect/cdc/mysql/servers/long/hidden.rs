@@ -126,7 +126,7 @@ async fn the_failed_snapshot_of_an_added_table_is_a_problem_until_a_later_task_t
         for _ in 0..2 {
             let mut task = db.start().await;
             assert_eq!(db.drain(&mut task).await, [""; 0]);
-            assert!(task.report().unwrap().problems()["signal_failed"].contains("c.card"));
+            assert!(task.report().problems()["signal_failed"].contains("c.card"));
             // The stored form, which later releases must read.
             assert!(db.offset()["ottla_signals"].as_str().unwrap().contains(r#""retries":[{"#));
         }
@@ -160,7 +160,7 @@ async fn a_snapshot_does_not_publish_a_renamed_column() {
             let data = format!(r#"{{"data-collections": ["$db.a"], {option}}}"#);
             db.sql(&format!("INSERT INTO s VALUES ({id}, 'execute-snapshot', '{data}')")).await;
             db.drain(&mut task).await;
-            let problem = &task.report().unwrap().problems()["signal_failed"];
+            let problem = &task.report().problems()["signal_failed"];
             assert!(problem.contains(expected), "{option}: {problem}");
         }
         drop(task);

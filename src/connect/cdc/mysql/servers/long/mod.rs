@@ -85,5 +85,5 @@ impl Fixture {
 }
 
 fn problems(task: &Task) -> Vec<String> {
-    task.report().unwrap().problems().into_keys().collect()
+    task.report().problems().into_keys().collect()
 }

@@ -41,7 +41,7 @@ async fn an_exact_copy_has_a_lasting_problem_for_a_cascading_key() {
             "{TABLE}; CREATE TABLE c (a int, CONSTRAINT k FOREIGN KEY (a) REFERENCES a (id) ON DELETE CASCADE)"
         );
         let db = Fixture::new(&server, &sql, "ottla.exact.copy=true").await;
-        let report = db.start().await.report().unwrap();
+        let report = db.start().await.report().clone();
         let lasting = Vec::from_iter(report.take_loss_changes().raised.into_keys());
         assert_eq!(lasting, [format!("cascaded.{}.c", db.name)]);
     }
@@ -84,7 +84,7 @@ async fn a_table_or_column_that_the_snapshot_could_not_see_is_a_gap() {
             db.sql(&format!("INSERT INTO {table} VALUES (1, 1)")).await;
         }
         assert_eq!(db.drain(&mut task).await.len(), 3);
-        let mut gaps = task.report().unwrap().problems();
+        let mut gaps = task.report().problems();
         // The catalog does not show the excluded column.
         assert!(gaps.remove("hidden_columns").is_some());
         assert!(gaps.values().all(|it| it.contains("GRANT SELECT")));

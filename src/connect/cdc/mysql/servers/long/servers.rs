@@ -53,7 +53,9 @@ async fn a_binlog_that_lacks_changes_stops_the_task_with_the_cause() {
         let advised = &error[error.find('{').unwrap()..=error.rfind('}').unwrap()];
         *db.offset() = serde_json::from_str(advised).unwrap();
         assert_eq!(db.run().await, ["a c {id:2} {id:2,n:2}"]);
-        assert!(db.offset().remove("ottla_gap.t").is_some());
+        assert!(!db.offset().contains_key("ottla_gap.t"));
+        assert_eq!(problems(&db.start().await), ["gap.t"]);
+        db.reports.next().dismiss_all();
 
         db.sql(
             "SET GLOBAL binlog_row_metadata = MINIMAL; INSERT INTO a VALUES (3, 3); \
@@ -99,7 +101,7 @@ async fn a_statement_stops_the_task_only_if_it_may_change_a_captured_table() {
             .await;
             let mut task = db.start().await;
             assert_eq!(db.drain(&mut task).await, ["a c {id:1} {id:1,n:0}"]);
-            assert_eq!(task.report().unwrap().skipped(), [("uncaptured_statement", 4)].into());
+            assert_eq!(task.report().skipped(), [("uncaptured_statement", 4)].into());
             assert_eq!(problems(&task), [format!("statement.{}.x", db.name)]);
             db.sql(&format!("SET binlog_format = STATEMENT; {stopping}")).await;
             assert_fatal(db.try_drain(&mut task).await, "in statement format");
@@ -234,7 +236,7 @@ async fn the_rows_of_an_excluded_gtid_source_are_counted_instead_of_emitted() {
         db.sql("INSERT INTO a VALUES (2, 2)").await;
         let mut task = db.start().await;
         assert_eq!(db.drain(&mut task).await, ["a c {id:2} {id:2,n:2}"]);
-        assert_eq!(task.report().unwrap().skipped(), [("gtid_source", 1)].into());
+        assert_eq!(task.report().skipped(), [("gtid_source", 1)].into());
     }
 }
 

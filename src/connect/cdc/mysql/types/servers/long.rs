@@ -7,14 +7,6 @@ use crate::cdc::mysql::binlog::{Gtid, GtidSet, RowsKind};
 
 const CONVERTERS: &str = "io.debezium.connector.binlog.converters";
 
-fn exact() -> Modes {
-    modes(&[
-        ("ottla.exact.copy", "true"),
-        ("enable.time.adjuster", "false"),
-        ("bigint.unsigned.handling.mode", "precise"),
-    ])
-}
-
 #[tokio::test]
 #[ignore = "needs MySQL or MariaDB"]
 async fn the_snapshot_and_the_stream_agree_in_every_mode() {
@@ -23,7 +15,7 @@ async fn the_snapshot_and_the_stream_agree_in_every_mode() {
     for server in testing::servers() {
         let mut bench = Bench::with_samples(server).await;
         assert_eq!(
-            bench.compare(&exact()).await["fractions.f"][4],
+            bench.compare(&modes(&[])).await["fractions.f"][4],
             Ok(Value::Float32(1.234_567_8))
         );
         for (keys, name, row, expected) in [
@@ -65,7 +57,7 @@ async fn the_snapshot_and_the_stream_agree_in_every_mode() {
             ),
         ] {
             let found = bench.compare(&modes(keys)).await[name][row].clone();
-            assert_eq!(found.map_or_else(|lossy| lossy.value, Some), Some(expected), "{name}");
+            assert_eq!(found, Ok(expected), "{name}");
         }
         bench.finish().await;
     }
@@ -91,14 +83,12 @@ async fn types_that_debezium_cannot_read_agree() {
                    (2, '::1.2.3.4', '0.0.0.0', 'a', '', ''), (3, '::', NULL, '', 'b', NULL)",
             ).await;
         }
-        let values = bench
-            .compare(&modes(&[("decimal.handling.mode", "string"), ("ottla.exact.copy", "true")]))
-            .await;
+        let values = bench.compare(&modes(&[("decimal.handling.mode", "string")])).await;
         assert_eq!(
             (&values["odd.y"][0], &values["odd.z"][0]),
             (&Ok(Value::Int32(0)), &Ok("0.50".into()))
         );
-        assert_eq!(values["odd.d"][0].clone().unwrap_err().value, None);
+        assert_eq!(values["odd.d"][0].clone().unwrap_err().replacement, None);
         assert_eq!(values["odd.s"][0], Ok("l0,l63".into()));
         bench.finish().await;
     }
@@ -149,7 +139,7 @@ async fn generated_values_agree() {
             }
             bench.run(&format!("INSERT INTO t VALUES ({})", values.join(", "))).await;
         }
-        assert!(bench.compare(&exact()).await.values().flatten().all(Result::is_ok));
+        assert!(bench.compare(&modes(&[])).await.values().flatten().all(Result::is_ok));
         let defaults = bench.compare(&modes(&[("decimal.handling.mode", "string")])).await;
         let stored = testing::rows(&mut bench.client, "SELECT f * 1e0 FROM t ORDER BY id").await;
         let float = |text: &String| Ok(Value::Float32(text.parse::<f64>().unwrap() as f32));
@@ -178,14 +168,15 @@ async fn every_character_set_decodes_as_in_the_server() {
             ))
             .await;
         bench.run(&format!("SET sql_mode = ''; INSERT INTO t VALUES (1, {texts}); SET sql_mode = 'STRICT_ALL_TABLES'")).await;
-        let values = bench.compare(&exact()).await;
+        let values = bench.compare(&modes(&[])).await;
         for name in &names {
             let expected = bench
                 .client
                 .query_value(&format!("SELECT CONVERT({name} USING utf8mb4) FROM t"))
                 .await;
-            let found =
-                values[&format!("t.{name}")][0].clone().map_or_else(|lossy| lossy.value, Some);
+            let found = values[&format!("t.{name}")][0]
+                .clone()
+                .map_or_else(|inexact| inexact.replacement, Some);
             assert!(found == expected.unwrap().as_deref().map(Value::from), "{name}");
         }
         assert!(names.len() > 35);
@@ -199,7 +190,7 @@ async fn literals_find_their_rows_and_defaults_equal_inserted_values() {
     for server in testing::servers() {
         let mut bench = Bench::with_samples(server).await;
         for table in ["integers", "fractions", "dates", "times", "strings", "charsets", "labels"] {
-            let (definition, _) = bench.snapshot(table, &exact()).await;
+            let (definition, _) = bench.snapshot(table, &modes(&[])).await;
             for column in &definition.columns {
                 let (list, name) = (column.select(), &column.name);
                 // An invalid enum value has the text of an empty label.
@@ -212,8 +203,8 @@ async fn literals_find_their_rows_and_defaults_equal_inserted_values() {
                 }
             }
         }
-        let (definition, rows) = bench.snapshot("defaults", &exact()).await;
-        let schemas = bench.resolve("defaults", &definition, &exact()).1;
+        let (definition, rows) = bench.snapshot("defaults", &modes(&[])).await;
+        let schemas = bench.resolve("defaults", &definition, &modes(&[])).1;
         for ((column, schema), value) in
             definition.columns.iter().zip(schemas).zip(&rows[0]).skip(1).take(21)
         {
@@ -232,10 +223,10 @@ async fn a_map_outlives_its_table() {
         let tables =
             ["integers", "dates", "times", "strings", "charsets", "labels", "shapes", "unique_key"];
         for table in tables {
-            let (definition, rows) = bench.snapshot(table, &exact()).await;
+            let (definition, rows) = bench.snapshot(table, &modes(&[])).await;
             before.push((
                 definition.key.clone(),
-                bench.resolve(table, &definition, &exact()).1,
+                bench.resolve(table, &definition, &modes(&[])).1,
                 rows,
             ));
         }
@@ -246,9 +237,9 @@ async fn a_map_outlives_its_table() {
             ))
             .await;
         for (table, before) in tables.into_iter().zip(before) {
-            let (definition, rows) = bench.stream(&changes[table], &exact()).await;
+            let (definition, rows) = bench.stream(&changes[table], &modes(&[])).await;
             assert_eq!(
-                (definition.key.clone(), bench.resolve(table, &definition, &exact()).1, rows),
+                (definition.key.clone(), bench.resolve(table, &definition, &modes(&[])).1, rows),
                 before
             );
         }
@@ -279,7 +270,7 @@ async fn compressed_and_prepared_transactions_decode() {
         assert!(
             if is_mariadb { [165, 166] } else { [40, 42] }.iter().all(|code| codes.contains(code))
         );
-        assert_eq!(bench.compare(&exact()).await["t.v"].len(), 3);
+        assert_eq!(bench.compare(&modes(&[])).await["t.v"].len(), 3);
 
         let (mut seen, mut statements, mut commit) =
             (GtidSet::default(), Vec::new(), String::new());
@@ -365,8 +356,8 @@ async fn damaged_events_and_cells_never_panic() {
             rejected += usize::from(decoder.next().is_err());
         }
         for (table, changes) in bench.changes().await {
-            let (definition, _) = bench.stream(&changes, &exact()).await;
-            let (codecs, _) = bench.resolve(&table, &definition, &exact());
+            let (definition, _) = bench.stream(&changes, &modes(&[])).await;
+            let (codecs, _) = bench.resolve(&table, &definition, &modes(&[]));
             for (map, rows) in changes.iter().flat_map(|change| [change; 100]) {
                 let (mut reader, mut cells) = (rows.reader(map).unwrap(), Vec::new());
                 while reader.next(&mut cells).unwrap() {

@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-type Cells = Vec<Result<Value, Lossy>>;
+type Cells = Vec<Result<Value, Inexact>>;
 
 fn modes(keys: &[(&str, &str)]) -> Modes {
     let choice = |name, choices| Key::new(name, KeyType::String, "").choices(choices);
@@ -24,7 +24,7 @@ fn modes(keys: &[(&str, &str)]) -> Modes {
         choice("decimal.handling.mode", &["string", "double"]),
         choice("binary.handling.mode", &["hex"]),
         choice("time.precision.mode", &["connect", "isostring", "nanoseconds"]),
-        choice("ottla.exact.copy", &[]),
+        choice("event.converting.failure.handling.mode", &["warn"]),
         choice("include.unknown.datatypes", &[]),
     ];
     let raw = keys.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
@@ -191,31 +191,35 @@ impl Bench {
 
 #[tokio::test]
 #[ignore = "needs MySQL or MariaDB"]
-async fn the_snapshot_and_the_stream_agree_for_every_type() {
+async fn the_snapshot_and_the_stream_agree_for_every_type_with_debeziums_keys() {
     for server in testing::servers() {
         let mut bench = Bench::with_samples(server).await;
-        let values = bench.compare(&modes(&[])).await;
-        for (name, row, expected, reason) in [
-            ("integers.i24", 3, Value::Int32(-1), None),
-            ("integers.u64", 3, Value::Int64(-1), Some("wrapped_value")),
-            ("integers.b17", 3, Value::Bytes(vec![2, 1, 0].into()), None),
-            ("fractions.price", 4, Value::Bytes(vec![0x80].into()), None),
-            ("fractions.f", 4, Value::Float32(1.234_567_8), None),
-            ("times.t2", 5, Value::Int64(-120_000), None),
-            ("dates.dt3", 3, Value::Int64(-877), None),
-            ("dates.d", 4, Value::Int32(36_222), Some("adjusted_year")),
-            ("dates.ts6", 2, "2038-01-19T03:14:07.4Z".into(), None),
-            ("zero_dates.dd", 1, Value::Int32(11_356), Some("zero_date")),
-            ("zero_dates.ots", 0, Value::Null, Some("zero_date")),
-            ("charsets.sj", 1, "日本語ｱ".into(), None),
-            ("labels.e", 5, "x\\y".into(), None),
-            ("strings.b", 2, Value::Bytes(vec![b'a', 0, 0, 0].into()), None),
+        let values = bench
+            .compare(&modes(&[
+                ("bigint.unsigned.handling.mode", "long"),
+                ("enable.time.adjuster", "true"),
+                ("event.converting.failure.handling.mode", "warn"),
+            ]))
+            .await;
+        for (name, row, expected) in [
+            ("integers.i24", 3, Value::Int32(-1)),
+            ("integers.u64", 3, Value::Int64(-1)),
+            ("integers.b17", 3, Value::Bytes(vec![2, 1, 0].into())),
+            ("fractions.price", 4, Value::Bytes(vec![0x80].into())),
+            ("fractions.f", 4, Value::Float32(1.234_567_8)),
+            ("times.t2", 5, Value::Int64(-120_000)),
+            ("dates.dt3", 3, Value::Int64(-877)),
+            ("dates.d", 4, Value::Int32(36_222)),
+            ("dates.ts6", 2, "2038-01-19T03:14:07.4Z".into()),
+            ("zero_dates.dd", 1, Value::Int32(11_356)),
+            ("zero_dates.ots", 0, Value::Null),
+            ("charsets.sj", 1, "日本語ｱ".into()),
+            ("labels.e", 5, "x\\y".into()),
+            ("strings.b", 2, Value::Bytes(vec![b'a', 0, 0, 0].into())),
         ] {
-            let found = values[name][row].clone();
-            let found = found.map_or_else(|it| (it.value, Some(it.reason)), |it| (Some(it), None));
-            assert_eq!(found, (Some(expected), reason), "{name}");
+            assert_eq!(values[name][row], Ok(expected), "{name}");
         }
-        assert!(values.values().flatten().all(|it| !matches!(it, Err(Lossy { value: None, .. }))));
+        assert!(values.values().flatten().all(Result::is_ok));
         bench.finish().await;
     }
 }
