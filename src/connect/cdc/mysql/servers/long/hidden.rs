@@ -125,6 +125,8 @@ async fn the_failed_snapshot_of_an_added_table_is_a_problem_until_a_later_task_t
         db.set("table.include.list=$db.[ac] ottla.reviewed.columns=$db.c");
         for _ in 0..2 {
             let mut task = db.start().await;
+            // The stored offset is at the end, so a slow first poll would end the drain.
+            db.offsets.clear();
             assert_eq!(db.drain(&mut task).await, [""; 0]);
             assert!(task.report().problems()["signal_failed"].contains("c.card"));
             // The stored form, which later releases must read.
@@ -132,6 +134,7 @@ async fn the_failed_snapshot_of_an_added_table_is_a_problem_until_a_later_task_t
         }
         db.set("ottla.reviewed.columns=$db.c,$db.c.card");
         let mut task = db.start().await;
+        db.offsets.clear();
         assert_eq!(db.drain(&mut task).await.len(), 1);
         assert_eq!(problems(&task), [""; 0]);
     }
