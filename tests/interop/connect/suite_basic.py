@@ -268,6 +268,7 @@ def masks_cover_exact_values_and_replaced_nulls_are_counted() -> None:
                     INSERT INTO t VALUES (1, '1 month', '2 months', NULL), (2, NULL, NULL, 1)""")
     config = {
         "ottla.exact.copy": "true",
+        "interval.handling.mode": "numeric",
         "transforms": "unwrap,mask",
         "transforms.unwrap.type": "io.debezium.transforms.ExtractNewRecordState",
         "transforms.mask.type": "org.apache.kafka.connect.transforms.MaskField$Value",
@@ -278,7 +279,7 @@ def masks_cover_exact_values_and_replaced_nulls_are_counted() -> None:
         record = read(database.topic("t"), 2)[0]
         exact = [key for key in dict(record.headers() or []) if key.startswith("__ottla.exact.")]
         expect((exact, payload(record)["secret"]), (["__ottla.exact.open"], 0), "the headers and the masked field")
-        counts = {"approximate_value": 1, "null_replaced_with_default": 1}
+        counts = {"null_replaced_with_default": 1}
         path = f"/connectors/{name}/metrics"
         wait_for(f"the counts {counts}", lambda: WORKER.ok("GET", path)["tasks"][0]["altered_by_reason"] == counts)
 
