@@ -4,7 +4,7 @@
 //! and the type of each name with the ledger. What a column was between two checks is only in the
 //! stream's descriptions of its table.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -20,11 +20,6 @@ use crate::cdc::postgres::{names, settings::Settings};
 const MAX_FORMER_NAMES: usize = 1600;
 const TEXT: u32 = 25;
 const VARCHAR: u32 = 1043;
-/// `smallint`, `integer` and `bigint`.
-const INTEGERS: [u32; 3] = [21, 23, 20];
-
-/// The table's OID and the name of each column that has become a wider integer.
-pub(super) type Widened<'a> = BTreeSet<(u32, &'a str)>;
 
 /// A table's OID, and the name and the type's OID of each column that the stream has described.
 pub(super) type Described = (u32, Vec<(String, u32)>);
@@ -99,12 +94,6 @@ impl Columns {
         }
     }
 
-    fn is_widened(&self, (number, name, kind): (i16, u32, u32)) -> bool {
-        let rank = |kind| INTEGERS.iter().position(|integer| *integer == kind);
-        let known = self.present.iter().find(|known| (known.0, known.1) == (number, name));
-        known.and_then(|known| rank(known.2)).is_some_and(|former| Some(former) < rank(kind))
-    }
-
     /// The described columns that the table does not have with that type and in that order. The
     /// stream may omit columns, and may still have those that a check has found to be gone.
     pub(super) fn unknown<'a>(&self, described: &'a [(String, u32)]) -> Vec<&'a str> {
@@ -122,13 +111,12 @@ impl Columns {
 }
 
 /// Call it before the ledger gets the tables' new footprints. `described` is older than `sources`.
-pub(super) fn compare<'a>(
+pub(super) fn compare(
     ledger: &mut Ledger,
-    sources: &[Source<'a>],
+    sources: &[Source<'_>],
     described: &[Described],
     settings: &Settings,
-) -> Widened<'a> {
-    let mut widened = Widened::new();
+) {
     let (before, mut after) = (std::mem::take(&mut ledger.layouts), BTreeMap::new());
     for source @ Source { leaf, target, .. } in sources {
         let known = before.get(&target.oid);
@@ -147,7 +135,6 @@ pub(super) fn compare<'a>(
                 storage::Change::None | storage::Change::Truncated => Vec::new(),
             };
             for ((_, name, _), column) in target.attributes.iter().zip(&now.present) {
-                widened.extend(known.is_widened(*column).then_some((target.oid, &**name)));
                 // `rewrites` handles the types that change with a rewrite.
                 let is_own = |it: &Change| *it != Change::Retyped || !rewritten.contains(&&**name);
                 let redefined =
@@ -161,7 +148,6 @@ pub(super) fn compare<'a>(
         }
     }
     ledger.layouts = after;
-    widened
 }
 
 fn note(ledger: &mut Ledger, source: &Source<'_>, name: &str, change: Change, settings: &Settings) {

@@ -302,15 +302,8 @@ impl Watch {
         self.ledger.compare(&seen, is_own_change);
         self.ledger.adopt(&seen);
         let described = std::mem::take(&mut self.described);
-        let widened = columns::compare(&mut self.ledger, &sources, &described, &self.settings);
-        self.rewrites.compare(
-            &mut self.ledger,
-            &sources,
-            &widened,
-            now,
-            &self.settings,
-            &self.report,
-        );
+        columns::compare(&mut self.ledger, &sources, &described, &self.settings);
+        self.rewrites.compare(&mut self.ledger, &sources, now, &self.settings, &self.report);
         self.is_dirty = true;
         self.names = self.ledger.tables.values().map(|it| (it.target, it.name.clone())).collect();
         self.last_columns = (sources.iter())

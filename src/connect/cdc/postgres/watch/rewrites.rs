@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 
 use super::{
     advice,
-    columns::Widened,
     coverage::Source,
     ledger::{Ledger, State},
     storage::Change,
@@ -40,7 +39,6 @@ impl Rewrites {
         &mut self,
         ledger: &mut Ledger,
         sources: &[Source<'_>],
-        widened: &Widened<'_>,
         now: Lsn,
         settings: &Settings,
         report: &Report,
@@ -67,7 +65,7 @@ impl Rewrites {
             }
             entry.footprint = footprint;
             if let Change::Rewritten(columns) = change {
-                note_rewrite(ledger, source, columns, widened, settings);
+                note_rewrite(ledger, source, columns, settings);
             } else if family.is_none() || together.is_some_and(|it| it.is_root_truncated) {
                 // The stream has the statement, if there was one.
             } else if settings.accepts_lost_truncates {
@@ -98,14 +96,11 @@ fn note_rewrite(
     ledger: &mut Ledger,
     source: &Source<'_>,
     mut columns: Vec<&str>,
-    widened: &Widened<'_>,
     settings: &Settings,
 ) {
     let (target, id) = (source.target, source.target.id());
     let is_key = |name: &&str| target.key.iter().any(|key| key == name);
-    // A wider integer has the same keys, so the snapshot that follows replaces every row.
-    let keeps_keys = |name: &str| source.is_refilled && widened.contains(&(target.oid, name));
-    if columns.iter().any(|name| is_key(name) && !keeps_keys(name)) {
+    if columns.iter().any(is_key) {
         ledger
             .add_gap(&id, "ALTER TABLE has rewritten a column of the key, and may have changed it");
     }
