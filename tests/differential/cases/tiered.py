@@ -331,7 +331,9 @@ def tiered_retention(s: Session) -> None:
 def tiered_copy_lag(s: Session) -> None:
     """Each topic has three closed segments of one record, and an active one. Its records are ten minutes old."""
     hour, size = 3_600_000, SEGMENT_BYTES * 6 // 10
-    # The two lags, the age of the records, and the last offset that is uploaded.
+    # Counted from now, because T0 is from the start of the suite, which can take longer than that.
+    future_ms = time.time_ns() // 1_000_000 + hour // 2 - T0
+    # The two lags, the records' time after T0, and the last offset that is uploaded.
     rules = {
         "young": (hour, -1, 0, -1),
         "old enough": (1_000, -1, 0, 2),
@@ -340,7 +342,7 @@ def tiered_copy_lag(s: Session) -> None:
         "by size": (hour, 2 * size, 0, 1),
         "only by size": (-1, 3 * size, 0, 0),
         "unlimited": (-1, -1, 0, -1),
-        "future": (hour, -1, hour // 2, 2),
+        "future": (hour, -1, future_ms, 2),
     }
     topics = {}
     for number, (step, (lag_ms, lag_bytes, ahead_ms, _)) in enumerate(rules.items()):
