@@ -33,7 +33,7 @@ pub(super) async fn run(
     server: Handle,
 ) -> Result<Response> {
     request.on_rejected = skipped::once_each(request.on_rejected);
-    let mut inputs = Inputs::new(choices.samples_all);
+    let mut inputs = Inputs::new(choices);
     let (mut survey_bytes, mut has_searched) = (SURVEY_BYTES, choices.samples_all);
     let mut has_checked_scopes = choices.samples_all;
     // The latest misfit explains an error that the wider columns cause.

@@ -8,7 +8,7 @@
 //! | `parse` | accepts only a query of bounded size, and lists its names |
 //! | `tables`, `names` | find each table and its columns, and decide how each name is spelled |
 //! | `topic`, `sampled`, `attempts` | infer a topic's columns, notice a record that differs, and widen them |
-//! | `skipped` | reports each skipped or altered record once |
+//! | `skipped` | reports each skipped record once |
 //! | `rewrite`, `constructors` | translate the statement to what DataFusion's planner expects |
 //! | `clauses`, `using` | reject or plan what that planner would answer wrongly |
 //! | `arithmetic`, `sum` | fail on an overflow, where DataFusion would wrap around |
@@ -109,7 +109,7 @@ pub(crate) struct Request {
     pub client: Client,
     pub registry: Registry,
     pub limits: Limits,
-    /// Receives an entry for each skipped record, and one at `Processing` for each altered record.
+    /// Receives an entry for each skipped record.
     pub on_rejected: Arc<dyn Fn(Rejected) + Send + Sync>,
 }
 

@@ -104,13 +104,8 @@ impl SampledReader {
         self.projects_key || topic.has_schema(Part::Key) || topic.has_schema(Part::Value)
     }
 
-    /// `row` has nulls in the places that this fills.
-    pub(super) fn read(
-        &self,
-        partition: i32,
-        record: &ConsumedRecord,
-        row: &mut [Value],
-    ) -> Result<(), Unread> {
+    /// Fails the attempt if the key needs another column, in which it would not be skipped.
+    pub(super) fn check_key(&self, partition: i32, record: &ConsumedRecord) -> Result<(), Error> {
         let Sampled { topic, is_expanded, .. } = &*self.sampled;
         let misfit = |difference: &str| self.misfit(partition, record.offset, difference);
         if let Some(key) = &record.key {
@@ -122,6 +117,19 @@ impl SampledReader {
                 return Err(misfit("has a key that is not text"));
             }
         }
+        Ok(())
+    }
+
+    /// `row` has nulls in the places that this fills.
+    pub(super) fn read(
+        &self,
+        partition: i32,
+        record: &ConsumedRecord,
+        row: &mut [Value],
+    ) -> Result<(), Unread> {
+        let topic = &self.sampled.topic;
+        let misfit =
+            |difference: &str| Unread::Misfit(self.misfit(partition, record.offset, difference));
         let Some(value) = &record.value else { return Ok(()) };
         if self.parses_json {
             self.read_fields(partition, record.offset, value, row)?;
@@ -152,11 +160,11 @@ impl SampledReader {
             Found::Misfit(field) => {
                 let field: String = field.chars().take(NAME_CHARS).collect();
                 let difference = format!("has a new field, or another type, in `{field}`");
-                return Err(self.misfit(partition, offset, &difference));
+                return Err(Unread::Misfit(self.misfit(partition, offset, &difference)));
             }
             Found::Other if shows_fields && !has_raw_value => Error::data("it is not an object"),
             Found::Other if shows_fields && !topic.json.has_others => {
-                return Err(self.misfit(partition, offset, "is not a JSON object"));
+                return Err(Unread::Misfit(self.misfit(partition, offset, "is not a JSON object")));
             }
             Found::Fields | Found::Other => return Ok(()),
             Found::NotJson if self.keeps_any_value => {
@@ -174,18 +182,18 @@ impl SampledReader {
         }))
     }
 
-    fn misfit(&self, partition: i32, offset: i64, difference: &str) -> Unread {
+    fn misfit(&self, partition: i32, offset: i64, difference: &str) -> Error {
         let topic = &self.sampled.name;
         let description = format!(
             "the record at offset {offset} in partition {partition} of topic '{topic}' differs from \
              the topic's sample: it {difference}"
         );
         let misfit = self.sampled.misfit.get_or_init(|| Misfit { partition, offset, description });
-        Unread::Misfit(Error::statement(format!(
+        Error::statement(format!(
             "{}. The result's columns can no longer change; run the query with {}=true, or declare \
              a stream",
             misfit.description,
             super::SAMPLE_ALL
-        )))
+        ))
     }
 }

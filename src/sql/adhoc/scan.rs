@@ -36,8 +36,8 @@ use super::{
 use crate::{
     encoding,
     expression::arrow,
-    format::{Decoder, RENAMED_HEADER},
-    model::{Error, Event, Rejected, RejectedAt, Result, Row, SourceKind, Value},
+    format::{Decoder, renamed_header},
+    model::{Event, Rejected, RejectedAt, Result, Row, SourceKind, Value},
 };
 
 /// The memory of a table's key and row in the map, beyond their bytes.
@@ -185,8 +185,7 @@ impl Scan {
                 needed[index] = true;
             }
         }
-        let decoder = Decoder::new(Arc::clone(source), &self.table.registry)?.with_mask(&needed);
-        Ok(Some(decoder.ignoring_unused(needed[..source.keys.len()].contains(&true))))
+        Ok(Some(Decoder::new(Arc::clone(source), &self.table.registry)?.with_mask(&needed)))
     }
 
     fn reads_header_names(&self) -> bool {
@@ -306,27 +305,26 @@ impl Cursor {
         let scan = Arc::clone(&self.scan);
         records
             .retain(|it| scan.offsets.contains(it.offset) && scan.times.contains(it.timestamp_ms));
-        let (mut events, mut altered, mut skipped) = (Vec::new(), Vec::new(), Vec::new());
+        let mut events = Vec::new();
         if let Some(decoder) = &mut self.decoder {
-            decoder.decode(partition, &records, &mut events).await.map_err(to_datafusion)?;
-            altered = decoder.take_altered();
+            // `ROWHEADERS` needs no decoder, so the names of headers are checked below.
+            decoder.decode(partition, &records, &[], &mut events).await.map_err(to_datafusion)?;
         }
-        renamed.retain(|offset| {
-            scan.reads_header_names()
-                && records.binary_search_by_key(offset, |it| it.offset).is_ok()
-        });
-        altered.extend(renamed.into_iter().map(|offset| Rejected {
-            at: RejectedAt::Processing,
-            error: Error::data(RENAMED_HEADER),
-            origin: Some((scan.table.source.topic.clone(), partition, offset)),
-        }));
+        renamed.retain(|_| scan.reads_header_names() && !scan.table.source.is_lossy());
         let events = events.into_iter().chain(std::iter::repeat_with(|| Ok(Event::default())));
         let (mut cells, mut rows) = (Vec::with_capacity(records.len() * scan.projection.len()), 0);
         for (record, event) in records.iter().zip(events) {
+            if let Some(sampled) = &scan.sampled {
+                sampled.check_key(partition, record).map_err(to_datafusion)?;
+            }
             match event {
-                Err(rejected) => {
-                    skipped.push(record.offset);
-                    (scan.table.on_rejected)(rejected);
+                Err(rejected) => (scan.table.on_rejected)(rejected),
+                Ok(_) if renamed.binary_search(&record.offset).is_ok() => {
+                    (scan.table.on_rejected)(Rejected {
+                        at: RejectedAt::Deserialization,
+                        error: renamed_header(),
+                        origin: Some((scan.table.source.topic.clone(), partition, record.offset)),
+                    });
                 }
                 Ok(event) if scan.table.source.kind == SourceKind::Table => {
                     self.apply(partition, record, event)?;
@@ -339,19 +337,12 @@ impl Cursor {
                         Ok(()) => rows += 1,
                         Err(Unread::Skipped(rejected)) => {
                             cells.truncate(start);
-                            skipped.push(record.offset);
                             (scan.table.on_rejected)(rejected);
                         }
                         Err(Unread::Misfit(error)) => return Err(to_datafusion(error)),
                     }
                 }
                 Ok(_) => {}
-            }
-        }
-        // A misfit has returned by now, because its wider column keeps the value.
-        for rejected in altered {
-            if rejected.origin.as_ref().is_none_or(|it| skipped.binary_search(&it.2).is_err()) {
-                (scan.table.on_rejected)(Rejected { at: RejectedAt::Processing, ..rejected });
             }
         }
         if is_last {

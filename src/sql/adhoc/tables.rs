@@ -10,7 +10,7 @@ use sqlparser::ast::Ident;
 use tokio::runtime::Handle;
 
 use super::{
-    Task,
+    Choices, Task,
     errors::position,
     isolation::Cluster,
     names::preferred,
@@ -63,7 +63,7 @@ pub(super) struct Table {
 /// What the attempts to run one query have learned. The maps are by topic.
 #[derive(Default)]
 pub(super) struct Inputs {
-    samples_all: bool,
+    choices: Choices,
     pub(super) extents: BTreeMap<String, Vec<Extent>>,
     pub(super) topics: BTreeMap<String, Topic>,
     /// The topics of the latest attempt.
@@ -73,8 +73,8 @@ pub(super) struct Inputs {
 }
 
 impl Inputs {
-    pub(super) fn new(samples_all: bool) -> Self {
-        Self { samples_all, ..Self::default() }
+    pub(super) fn new(choices: Choices) -> Self {
+        Self { choices, ..Self::default() }
     }
 
     async fn extents(&mut self, client: &Cluster, topic: &str) -> Result<Vec<Extent>> {
@@ -90,7 +90,7 @@ impl Inputs {
             let extents = self.extents(client, name).await?;
             let mut topic =
                 Topic::sample(client, registry, name, &extents, &outline.folded).await?;
-            if self.samples_all {
+            if self.choices.samples_all {
                 topic.survey(client, extents, usize::MAX, &outline.folded).await?;
             }
             self.topics.insert(name.to_owned(), topic);
@@ -158,12 +158,15 @@ async fn open_one(
     name: String,
     outline: &Outline,
 ) -> Result<Table> {
-    let (source, topic) = if let Some(source) = request.catalog.sources.get(&name) {
+    let (mut source, topic) = if let Some(source) = request.catalog.sources.get(&name) {
         (Arc::clone(source), None)
     } else {
         let topic = inputs.topic(request, &name, outline).await?;
         (Arc::new(topic.source(&name)), Some(topic))
     };
+    if inputs.choices.matches_ksqldb == Some(true) {
+        Arc::make_mut(&mut source).set_lossy();
+    }
     let mut all = columns(&source, topic.as_ref());
     let has_raw_value = all.iter().any(|(_, origin, _)| *origin == Origin::RawValue);
     all.retain(|(column, _, is_visible)| {

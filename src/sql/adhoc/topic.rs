@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     format::{Part, Registry, json::Inference},
-    model::{Column, EXACT, Format, FormatKind, Result, Source, SourceKind, SqlType},
+    model::{Column, Format, FormatKind, Result, Source, SourceKind, SqlType},
 };
 
 /// A topic's sample has the oldest and the newest records of some partitions.
@@ -113,7 +113,7 @@ impl Topic {
         });
         let no_values = || (format(FormatKind::None, false), Vec::new());
         let (value_format, values) = self.value_schema.clone().unwrap_or_else(no_values);
-        let mut source = Source {
+        Source {
             name: name.to_owned(),
             kind: SourceKind::Stream,
             topic: name.to_owned(),
@@ -127,9 +127,7 @@ impl Topic {
             timestamp: None,
             is_read_only: true,
             statement: String::new(),
-        };
-        source.set_flag(EXACT);
-        source
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::state::{ELEMENTS, Input, State, corrupt, elements, size};
+use super::state::{Input, State, corrupt, elements, size};
 use crate::{
     expression::order::compare,
     model::{Result, Value},
@@ -139,13 +139,18 @@ impl State for Only {
 }
 
 /// The counts of the first distinct strings.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Histogram {
     counts: BTreeMap<Arc<str>, i64>,
+    limit: usize,
     bytes: usize,
 }
 
 impl Histogram {
+    pub(super) const fn new(limit: usize) -> Self {
+        Self { counts: BTreeMap::new(), limit, bytes: 0 }
+    }
+
     fn change(&mut self, key: &Value, difference: i64) {
         let Value::String(text) = key else { return };
         if let Some(count) = self.counts.get_mut(text) {
@@ -154,7 +159,7 @@ impl Histogram {
                 self.counts.remove(text);
                 self.bytes -= size(key);
             }
-        } else if difference > 0 && self.counts.len() < ELEMENTS {
+        } else if difference > 0 && self.counts.len() < self.limit {
             self.counts.insert(Arc::clone(text), difference);
             self.bytes += size(key);
         }

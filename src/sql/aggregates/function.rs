@@ -21,10 +21,10 @@ enum Kind {
     Count,
     Distinct,
     Extreme { is_max: bool },
-    Histogram,
+    Histogram { limit: usize },
     Moments(Statistic),
     Only { retracts: bool, counts_nulls: bool },
-    Sum,
+    Sum { wraps: bool },
     Top { limit: usize, is_distinct: bool },
 }
 
@@ -55,16 +55,18 @@ impl Call {
             result: Double,
         };
         let are_numbers = types.iter().all(is_numeric);
+        let total = Kind::Sum { wraps: semantics.matches_ksqldb };
+        let default_limit = if semantics.matches_ksqldb { ELEMENTS } else { usize::MAX };
         Ok(match (name, types) {
             ("COUNT", [] | [_]) => plain(Kind::Count, types.len(), Bigint),
             ("COUNT_DISTINCT", [_]) => plain(Kind::Distinct, 1, Bigint),
             ("SUM", &[Decimal { scale, .. }]) => {
-                plain(Kind::Sum, 1, Decimal { precision: limits::DECIMAL_PRECISION, scale })
+                plain(total, 1, Decimal { precision: limits::DECIMAL_PRECISION, scale })
             }
-            ("SUM", [number]) if are_numbers => plain(Kind::Sum, 1, number.clone()),
+            ("SUM", [number]) if are_numbers => plain(total, 1, number.clone()),
             ("SUM_LIST", [SqlType::Array(element)]) if is_numeric(element) => {
                 let sum = Self::resolve("SUM", std::slice::from_ref(&**element), &[], semantics)?;
-                plain(Kind::Sum, 1, sum.result)
+                plain(total, 1, sum.result)
             }
             ("ATTR", [value]) => {
                 let kind = Kind::Only { retracts: false, counts_nulls: semantics.matches_ksqldb };
@@ -83,10 +85,12 @@ impl Call {
                 } else {
                     semantics.collect_list_limit
                 };
+                let limit = limit.unwrap_or(default_limit);
                 plain(Kind::Collect { limit, is_distinct }, 1, array(value))
             }
             ("HISTOGRAM", [SqlType::String]) => {
-                plain(Kind::Histogram, 1, SqlType::Map(Box::new(SqlType::String), Box::new(Bigint)))
+                let kind = Kind::Histogram { limit: default_limit };
+                plain(kind, 1, SqlType::Map(Box::new(SqlType::String), Box::new(Bigint)))
             }
             ("TOPK" | "TOPKDISTINCT", [key, others @ .., Integer | Bigint])
                 if !is_nested(key) && (name == "TOPK" || others.is_empty()) =>
@@ -123,10 +127,10 @@ impl Call {
             self.kind,
             Kind::Collect { is_distinct: false, .. }
                 | Kind::Count
-                | Kind::Histogram
+                | Kind::Histogram { .. }
                 | Kind::Moments(_)
                 | Kind::Only { .. }
-                | Kind::Sum
+                | Kind::Sum { .. }
         )
     }
 
@@ -154,10 +158,10 @@ impl Call {
             Kind::Count => Box::<Count>::default(),
             Kind::Distinct => Box::new(Distinct::Exact(Vec::new())),
             Kind::Extreme { is_max } => Box::new(Extreme::new(is_max, &self.result)?),
-            Kind::Histogram => Box::<Histogram>::default(),
+            Kind::Histogram { limit } => Box::new(Histogram::new(limit)),
             Kind::Moments(statistic) => Box::new(Moments::new(statistic)?),
             Kind::Only { retracts, counts_nulls } => Box::new(Only::new(retracts, counts_nulls)),
-            Kind::Sum => Box::new(Sum::new(&self.result)),
+            Kind::Sum { wraps } => Box::new(Sum::new(&self.result, wraps)),
             Kind::Top { limit, is_distinct } => Box::new(Top::new(limit, is_distinct)),
         })
     }
@@ -207,10 +211,8 @@ fn documentation(name: &str) -> (&'static str, &'static [(&'static str, &'static
     match name {
         "ATTR" => ("The only value of the group, or null if it has several.", &[("value T", "T")]),
         "AVG" => ("The mean of the values.", &[("value DOUBLE", "DOUBLE")]),
-        "COLLECT_LIST" => ("The first values, by default 1,000.", &[("value T", "ARRAY<T>")]),
-        "COLLECT_SET" => {
-            ("The first distinct values, by default 1,000.", &[("value T", "ARRAY<T>")])
-        }
+        "COLLECT_LIST" => ("The values in the order of arrival.", &[("value T", "ARRAY<T>")]),
+        "COLLECT_SET" => ("The distinct values.", &[("value T", "ARRAY<T>")]),
         "CORRELATION" => {
             ("Pearson's correlation coefficient.", &[("x DOUBLE, y DOUBLE", "DOUBLE")])
         }
@@ -223,10 +225,9 @@ fn documentation(name: &str) -> (&'static str, &'static [(&'static str, &'static
         }
         "EARLIEST_BY_OFFSET" => ("The value or the n values with the lowest offsets.", BY_OFFSET),
         "LATEST_BY_OFFSET" => ("The value or the n values with the highest offsets.", BY_OFFSET),
-        "HISTOGRAM" => (
-            "The count of each of the first 1,000 distinct strings.",
-            &[("value STRING", "MAP<STRING, BIGINT>")],
-        ),
+        "HISTOGRAM" => {
+            ("The count of each distinct string.", &[("value STRING", "MAP<STRING, BIGINT>")])
+        }
         "MAX" => ("The greatest value of a primitive type.", &[("primitive T", "T")]),
         "MIN" => ("The least value of a primitive type.", &[("primitive T", "T")]),
         "STDDEV_SAMP" | "STDDEV_SAMPLE" => {

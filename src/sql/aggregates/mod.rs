@@ -2,14 +2,14 @@
 //!
 //! `AVG`, `MIN`, `MAX`, `STDDEV_SAMP` and `CORRELATION` are DataFusion's accumulators. The others
 //! keep their state as [`Value`]s, so that adding one row needs no Arrow array, and [`udafs`] offers
-//! some to ad-hoc queries. Every state has a bounded number of elements, and the states of a group
-//! have at most [`GROUP_BYTES`] together.
+//! some to ad-hoc queries. The states of a group have at most [`GROUP_BYTES`] together.
 //!
 //! A snapshot is the version, then one value for each call:
 //!
 //! | function | value |
 //! |---|---|
 //! | `COUNT`, `SUM*`, `MIN`, `MAX`, `COLLECT_*`, `HISTOGRAM`, `TOPK*` | the result |
+//! | an integer `SUM*` outside its range | an array of its carry, the negated carry and the wrapped sum |
 //! | `ATTR` | an array of structs of a value and its count, sorted by value |
 //! | `AVG` | a struct of the count and the sum |
 //! | `STDDEV_SAMP` | a struct of the count, the mean and the sum of squared deviations |

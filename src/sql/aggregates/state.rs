@@ -6,7 +6,7 @@ use datafusion::arrow::array::ArrayRef;
 
 use crate::model::{Error, Result, Value};
 
-/// The most elements of a histogram, and the greatest count that a call may request.
+/// The elements that ksqlDB keeps of a collection, and the greatest count that a call may request.
 pub(super) const ELEMENTS: usize = 1000;
 
 /// One call's arguments for a batch.

@@ -172,7 +172,7 @@ fn merged_sessions_keep_the_order_of_offsets() {
 }
 
 #[test]
-fn states_are_bounded() {
+fn collections_are_complete_and_a_distinct_count_is_bounded() {
     const ROWS: usize = 30_000;
     let rows: Vec<Row> = (0..ROWS).map(|n| vec![n.to_string().as_str().into()]).collect();
     let calls = ["COUNT_DISTINCT(S)", "COLLECT_LIST(S)", "COLLECT_SET(S)", "HISTOGRAM(S)"];
@@ -188,10 +188,10 @@ fn states_are_bounded() {
         panic!("{results:?}");
     };
     assert!(estimate.abs_diff(ROWS as i64) < 600, "{estimate}");
-    assert_eq!([list.len(), set.len(), counts.len()], [1000; 3]);
-    assert!((100_000..200_000).contains(&group.size()), "{}", group.size());
+    assert_eq!([list.len(), set.len(), counts.len()], [ROWS; 3]);
+    assert!((2_000_000..8_000_000).contains(&group.size()), "{}", group.size());
     exact.merge(&group.snapshot().unwrap()).unwrap();
-    assert_eq!(exact.results().unwrap()[..3], results[..3]);
+    assert_eq!(exact.results().unwrap()[0], results[0]);
 }
 
 #[test]
@@ -260,13 +260,13 @@ fn an_overflow_affects_only_its_own_sum() {
 }
 
 #[test]
-fn an_integer_sum_that_wraps_around_is_reported() {
+fn an_integer_sum_is_null_while_it_overflows() {
     let scope = scope(&["I INT", "L BIGINT"]);
     let rows = [row(&scope, "2000000000, 9000000000000000000")];
-    for (sql, wrapped) in [
-        ("SUM(I)", "-294967296"),
-        ("SUM(L)", "-446744073709551616"),
-        ("SUM_LIST(ARRAY[I, 1])", "-294967294"),
+    for (sql, single) in [
+        ("SUM(I)", "2000000000"),
+        ("SUM(L)", "9000000000000000000"),
+        ("SUM_LIST(ARRAY[I, 1])", "2000000001"),
     ] {
         let fixture = Fixture::new(&scope, &[sql], SourceKind::Table, &rows).unwrap();
         let (mut added, mut merged) = (fixture.group(0..1), fixture.group(0..1));
@@ -276,7 +276,10 @@ fn an_integer_sum_that_wraps_around_is_reported() {
             assert_eq!(error.kind, ErrorKind::Data);
             assert!(error.message.contains("a SUM overflows"), "{sql}: {error}");
         }
-        assert_eq!([fixture.show(&mut *added), fixture.show(&mut *merged)], [wrapped; 2]);
+        assert_eq!([fixture.show(&mut *added), fixture.show(&mut *merged)], ["null"; 2]);
+        let mut restored = fixture.aggregates.restore(&added.snapshot().unwrap()).unwrap();
+        restored.retract(&fixture.arguments, 0).unwrap();
+        assert_eq!(fixture.show(&mut *restored), single);
     }
 }
 

@@ -31,6 +31,15 @@ enum Item {
     Optional(Vec<Self>),
 }
 
+/// The invalid text that parsing accepts, as ksqlDB does.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Leniency {
+    /// Whether any text may follow the pattern.
+    pub(crate) ignores_rest: bool,
+    /// Whether 31 April is 30 April.
+    pub(crate) clamps_day: bool,
+}
+
 #[derive(Debug, Clone)]
 pub(crate) struct DatePattern(Vec<Item>);
 
@@ -44,25 +53,15 @@ impl DatePattern {
         items.map(Self).map_err(|cause| Error::statement(format!("invalid date pattern: {cause}")))
     }
 
-    /// Returns milliseconds since the epoch. Text without a zone or an offset is in UTC.
-    pub(crate) fn parse_millis(&self, text: &str) -> Result<i64> {
-        self.parse_in(text, &TimeZone::UTC)
-    }
-
     /// Returns milliseconds since the epoch. Text without a zone or an offset is in `zone`.
-    pub(crate) fn parse_in(&self, text: &str, zone: &TimeZone) -> Result<i64> {
-        let (local, parsed_zone) = parse::parse(&self.0, text, false)?;
+    pub(crate) fn parse_in(&self, text: &str, zone: &TimeZone, leniency: Leniency) -> Result<i64> {
+        let (local, parsed_zone) = parse::parse(&self.0, text, leniency)?;
         instant_millis(local, parsed_zone.as_ref().unwrap_or(zone))
     }
 
     /// Returns the date and time as written, in milliseconds since the epoch. It ignores any zone.
-    pub(crate) fn parse_local(&self, text: &str) -> Result<i64> {
-        Ok(local_millis(parse::parse(&self.0, text, false)?.0))
-    }
-
-    /// Like [`parse_local`](Self::parse_local), but any text may follow.
-    pub(crate) fn parse_local_prefix(&self, text: &str) -> Result<i64> {
-        Ok(local_millis(parse::parse(&self.0, text, true)?.0))
+    pub(crate) fn parse_local(&self, text: &str, leniency: Leniency) -> Result<i64> {
+        Ok(local_millis(parse::parse(&self.0, text, leniency)?.0))
     }
 
     /// Formats an instant. A letter that is not among `fields` fails, unless it is optional.

@@ -8,7 +8,7 @@ use jiff::{
     tz::TimeZone,
 };
 
-use super::{Item, format::field, names, time_zone, zone};
+use super::{Item, Leniency, format::field, names, time_zone, zone};
 use crate::model::{Error, Result};
 
 const NANOS_PER_DAY: i64 = 86_400_000_000_000;
@@ -18,7 +18,7 @@ const MAX_ZONE_BYTES: usize = 64;
 pub(super) fn parse(
     items: &[Item],
     text: &str,
-    ignores_rest: bool,
+    Leniency { ignores_rest, clamps_day }: Leniency,
 ) -> Result<(DateTime, Option<TimeZone>)> {
     let mut parser = Parser { rest: text, fields: Vec::new(), offset: None, zone: None };
     if parser.items(items).is_none() || !(ignores_rest || parser.rest.is_empty()) {
@@ -28,7 +28,7 @@ pub(super) fn parse(
     if parser.get('Y').is_some() && ['w', 'y', 'u'].iter().all(|it| parser.get(*it).is_none()) {
         return Err(Error::data("Y is the week-based year and needs a week; use y for the year"));
     }
-    let local = parser.resolve();
+    let local = parser.resolve(clamps_day);
     let local = local.ok_or_else(|| Error::data("the text is not a valid date or time"))?;
     Ok((local, parser.offset.and_then(zone::fixed).or(parser.zone)))
 }
@@ -150,7 +150,7 @@ impl Parser<'_> {
         self.fields.iter().find(|(it, _)| *it == letter).map(|(_, value)| *value)
     }
 
-    fn resolve(&self) -> Option<DateTime> {
+    fn resolve(&self, clamps_day: bool) -> Option<DateTime> {
         let nanos = self.nanos_of_day()?;
         let midnight = self.date()?.to_datetime(Time::midnight());
         let same_day = SignedDuration::from_nanos(nanos % NANOS_PER_DAY);
@@ -159,7 +159,9 @@ impl Parser<'_> {
         let has_year = ['u', 'y', 'Y'].iter().any(|it| self.get(*it).is_some());
         let agrees = |&(letter, value): &(char, i64)| match letter {
             'E' | 'W' | 'w' | 'F' if !(has_day && has_year) => true,
-            'd' if value > i64::from(same_day.days_in_month()) => self.get('D').is_none(),
+            'd' if value > i64::from(same_day.days_in_month()) => {
+                clamps_day && self.get('D').is_none()
+            }
             'H' if value == 24 => true,
             'h' if value == 0 => true,
             _ => field(same_day, letter) == value,
@@ -188,7 +190,6 @@ impl Parser<'_> {
         }
         let month = self.get('M').or_else(|| Some(self.get('Q')? * 3 - 2)).unwrap_or(1);
         let first = first_of(year, month)?;
-        // Java reads 31 April as 30 April.
         let day = Some(self.get('d').unwrap_or(1)).filter(|day| (1..=31).contains(day))?;
         after(first, day.min(first.days_in_month().into()) - 1)
     }

@@ -49,7 +49,7 @@ fn text_parses_or_is_rejected() {
         ("HH:mm", "01:02", "1970-01-01T01:02:00"),
         ("yyyy-DDD", "2020-366", "2020-12-31T00:00:00"),
         ("YYYY-ww-e", "2022-01-1", "2021-12-26T00:00:00"),
-        ("yyyy-MM-dd", "2021-02-31", "2021-02-28T00:00:00"),
+        ("yyyy-MM-dd", "2021-02-31", "not a valid date"),
         ("yyyy-MM-dd HH:mm", "2021-12-31 24:00", "2022-01-01T00:00:00"),
         ("yyyy-MM-dd ss.SSSSSS", "1969-12-31 01.000999", "1969-12-31T00:00:01"),
         ("yyyy-MM-dd", "2021-1-05", "at index 5"),
@@ -63,7 +63,8 @@ fn text_parses_or_is_rejected() {
         ("EEE yyyy-MM-dd", "Mon 2021-12-26", "not a valid date"),
         ("YYYY-MM-dd", "2021-12-26", "use y for the year"),
     ] {
-        match DatePattern::new(pattern).unwrap().parse_millis(text) {
+        match DatePattern::new(pattern).unwrap().parse_in(text, &TimeZone::UTC, Leniency::default())
+        {
             Ok(millis) => assert_eq!(civil_time(millis).unwrap().to_string(), expected, "{text}"),
             Err(error) => assert!(error.message.contains(expected), "{text}: {error}"),
         }
@@ -77,14 +78,14 @@ proptest! {
         for pattern in ["G yyyy MMMM d EEE h:m:s.SSS a XXXXX", "YYYY w e A xxxx", "u D N ZZZZZ"] {
             let pattern = DatePattern::new(pattern).unwrap();
             let text = pattern.format(millis, &zone, Fields::All).unwrap();
-            prop_assert_eq!(pattern.parse_millis(&text), Ok(millis), "{}", text);
+            prop_assert_eq!(pattern.parse_in(&text, &TimeZone::UTC, Leniency::default()), Ok(millis), "{}", text);
         }
     }
 
     #[test]
     fn no_input_panics(pattern in "[uyYQMdDwEeHhkmSAnNXzé\\[\\] ]{0,5}", text in "[0-9+: é-]{0,22}") {
         if let Ok(pattern) = DatePattern::new(&pattern) {
-            drop(pattern.parse_millis(&text));
+            drop(pattern.parse_in(&text, &TimeZone::UTC, Leniency::default()));
         }
     }
 }

@@ -21,7 +21,8 @@ use super::{
 use crate::{
     format::{Part, can_copy},
     model::{
-        Catalog, Column, Error, Format, FormatKind, MATCH_KSQLDB, Result, Source, SourceKind,
+        Catalog, Column, Error, Format, FormatKind, MATCH_KSQLDB, NullableRepresentation, Result,
+        Source, SourceKind,
         ast::{self, Create, Name, Query},
         plan::ResultShape,
     },
@@ -114,6 +115,13 @@ impl Session {
         let planner = Planner::new(properties.semantics());
         let result = planner.plan(query, &inputs.catalog, Purpose::Persistent)?.result;
         let mut sink = self.sink(state, create, &with, &inputs, result, origin).await?;
+        if sink.value_format.kind() == FormatKind::Protobuf && !with.states_nullable(Part::Value) {
+            let nullable = match state.catalog.sources.get(&sink.name) {
+                Some(replaced) => replaced.value_format.codec.nullable(),
+                None => default_nullable(&sink, query, &inputs, planner)?,
+            };
+            sink.value_format.codec = sink.value_format.codec.with_nullable(nullable);
+        }
         let new_topic = match self.access.topic(&sink.topic).await? {
             Some(layout) => {
                 topics::check_existing(&self.access, &sink.topic, &layout, &with).await?;
@@ -387,6 +395,25 @@ fn sink_format(with: &With<'_>, part: Part, inherited: &Format) -> Result<Format
     let codec = inherited.codec;
     let codec = stated.map_or(codec, |it| it.codec.with_nullable(codec.nullable()));
     with.format_options(part, Format::of(codec))
+}
+
+/// How the Protobuf values of a new sink hold nulls, if its statement does not choose.
+fn default_nullable(
+    sink: &Source,
+    query: &Query,
+    inputs: &Inputs,
+    planner: Planner<'_>,
+) -> Result<Option<NullableRepresentation>> {
+    let format = &sink.value_format;
+    // Columns that are only passed on have no null that their source's message could not hold.
+    let passed = planner.passed(query, &inputs.catalog, &sink.values)?;
+    let keeps_fields = inputs.first.value_format.name() == format.name()
+        && passed.is_some_and(|copying| copying.values.iter().all(Option::is_some));
+    let needs_presence = !(keeps_fields || format.schema_id.is_some() || sink.matches_ksqldb());
+    Ok(format
+        .codec
+        .nullable()
+        .or_else(|| needs_presence.then_some(NullableRepresentation::Optional)))
 }
 
 /// Checks that the result's columns are the first fields of the schema that it is written with.

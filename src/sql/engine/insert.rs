@@ -85,6 +85,8 @@ impl Session {
     ) -> Result<()> {
         let mut inserter = self.inserter(state, target).await?;
         let places = places(&inserter.source, &inserter.columns, names)?;
+        let omitted = (0..inserter.columns.len()).filter(|place| !places.contains(place));
+        inserter.encoder.omit(omitted.collect());
         let (mut records, mut bytes) = (Vec::new(), 0);
         let (mut slice, semantics) = (Instant::now(), self.properties().semantics());
         for expressions in rows {
@@ -138,7 +140,10 @@ impl Session {
     }
 
     async fn inserter(&self, state: &State, name: &Name) -> Result<Inserter> {
-        let source = Arc::clone(self.writable_source(state, name).await?);
+        let mut source = Arc::clone(self.writable_source(state, name).await?);
+        if self.properties().semantics().matches_ksqldb {
+            Arc::make_mut(&mut source).set_lossy();
+        }
         if source.window.is_some() {
             let message =
                 format!("cannot insert values into {}, whose keys have windows", name.text);

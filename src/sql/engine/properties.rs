@@ -177,8 +177,6 @@ impl Properties {
             MATCH_KSQLDB | SAMPLE_ALL | SKIPPED_AS_ERROR | THROW_ON_INVALID_TIMESTAMP => {
                 Some("false".to_owned())
             }
-            COLLECT_LIST_LIMIT => Some(Semantics::default().collect_list_limit.to_string()),
-            COLLECT_SET_LIMIT => Some(Semantics::default().collect_set_limit.to_string()),
             _ => None,
         };
         let entry = |key: &'static str| (key.to_owned(), self.0.get(key).cloned().or(default(key)));
@@ -219,12 +217,11 @@ impl Properties {
     }
 
     pub(super) fn semantics(&self) -> Semantics {
-        let default = Semantics::default();
         let limit = |key| self.number(key).and_then(|limit| limit.try_into().ok());
         Semantics {
             matches_ksqldb: self.matches_ksqldb() == Some(true),
-            collect_list_limit: limit(COLLECT_LIST_LIMIT).unwrap_or(default.collect_list_limit),
-            collect_set_limit: limit(COLLECT_SET_LIMIT).unwrap_or(default.collect_set_limit),
+            collect_list_limit: limit(COLLECT_LIST_LIMIT),
+            collect_set_limit: limit(COLLECT_SET_LIMIT),
             fails_on_invalid_timestamp: self.text(THROW_ON_INVALID_TIMESTAMP) == Some("true"),
         }
     }

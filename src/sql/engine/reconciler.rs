@@ -12,7 +12,8 @@ use super::{
     state::{State, StoredQuery},
 };
 use crate::{
-    model::{FormatKind, Result, SourceKind},
+    model::{Result, SourceKind},
+    planner::Purpose,
     runtime::PersistentQuery,
 };
 
@@ -79,11 +80,12 @@ pub(super) fn plan(
     owner: &User,
     is_trusted: bool,
 ) -> Result<PersistentQuery> {
-    let (topology, selected) =
-        definition.planner().persistent(&definition.query()?, &definition.catalog())?;
+    let planner = definition.planner();
+    let topology =
+        planner.plan(&definition.query()?, &definition.catalog(), Purpose::Persistent)?;
     let mut sink = definition.sink.clone();
-    if [&sink.key_format, &sink.value_format].iter().any(|it| it.kind() == FormatKind::Protobuf) {
-        sink.set_selected(&selected);
+    if planner.semantics.matches_ksqldb {
+        sink.set_lossy();
     }
     let reads = definition.sources.iter().map(|source| source.topic.clone()).collect();
     let needs = Needs { reads, writes: Some(definition.sink.topic.clone()) };

@@ -1,7 +1,7 @@
 //! Whole statements against a cluster. `$` in a statement stands for the test's unique prefix.
 
-mod alterations;
 mod identity;
+mod losses;
 mod records;
 mod resources;
 mod semantics;

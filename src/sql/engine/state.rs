@@ -6,7 +6,8 @@
 //! Invariants:
 //! - Commands apply in the order of their sequence numbers, each once and without a gap.
 //! - Every source that a query reads or writes exists.
-//! - A source's kind, topic, keys and formats never change, and its value columns are only appended.
+//! - A source's kind, topic, keys and formats never change, except that Protobuf fields can become
+//!   optional. Its value columns are only appended.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -18,7 +19,10 @@ use super::{
     command::{Action, Command, Definition},
 };
 use crate::{
-    model::{Catalog, Error, FormatKind, Result, Source, SourceKind, ast::Name},
+    model::{
+        Catalog, Codec, Error, FormatKind, NullableRepresentation, Result, Source, SourceKind,
+        ast::Name,
+    },
     runtime::{Incarnation, Replayed},
 };
 
@@ -268,6 +272,12 @@ impl State {
         if new_value_format.kind() == FormatKind::Delimited {
             // It writes one column as it writes several.
             new_value_format.is_unwrapped = old.value_format.is_unwrapped;
+        }
+        // Each record names its schema, so the earlier ones keep their meaning.
+        if (old.value_format.codec, new_value_format.codec)
+            == (Codec::Protobuf(None), Codec::Protobuf(Some(NullableRepresentation::Optional)))
+        {
+            new_value_format.codec = old.value_format.codec;
         }
         let obstacles = [
             (old.is_read_only || new.is_read_only, "a SOURCE stream or table cannot be changed"),

@@ -199,6 +199,10 @@ impl<'a> With<'a> {
         Ok(format)
     }
 
+    pub(super) fn states_nullable(&self, part: Part) -> bool {
+        self.text(&format!("{}_PROTOBUF_NULLABLE_REPRESENTATION", prefix(part))).is_some()
+    }
+
     pub(super) fn timestamp(&self) -> Result<Option<TimestampColumn>> {
         let pattern = self.text("TIMESTAMP_FORMAT").map(str::to_owned);
         match self.text("TIMESTAMP") {

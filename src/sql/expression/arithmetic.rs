@@ -1,7 +1,7 @@
 //! Arithmetic and string concatenation.
 //!
-//! DataFusion computes doubles. Integers wrap as in Java, and report it. Decimals have a kernel,
-//! because ksqlDB's result scales differ from Arrow's.
+//! DataFusion computes doubles. An integer overflow fails, or wraps around as in Java. Decimals
+//! have a kernel, because ksqlDB's result scales differ from Arrow's.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use datafusion::{
 use super::{
     Term, arrow, cast,
     coercion::{self, common_type, digits, is_numeric, is_temporal},
-    failures, kernels,
+    kernels,
 };
 use crate::model::{Error, Result, SqlType, Value, limits};
 
@@ -29,7 +29,7 @@ use crate::model::{Error, Result, SqlType, Value, limits};
 const QUOTIENT_SCALE: u8 = 6;
 
 /// Unary minus or plus.
-pub(super) fn sign(is_minus: bool, operand: Term) -> Result<Term> {
+pub(super) fn sign(is_minus: bool, operand: Term, wraps: bool) -> Result<Term> {
     let sql_type = operand.known_type()?;
     if !is_numeric(&sql_type) {
         return Err(operand.error(format!("a sign needs a number, but the value is {sql_type}")));
@@ -39,13 +39,15 @@ pub(super) fn sign(is_minus: bool, operand: Term) -> Result<Term> {
             Term::literal(Value::Integer(0), SqlType::Integer)?,
             Operator::Minus,
             operand,
+            wraps,
         );
     }
     let logical = operand.logical;
     Ok(Term::new(if is_minus { Logical::Negative(Box::new(logical)) } else { logical }, sql_type))
 }
 
-pub(super) fn binary(left: Term, operator: Operator, right: Term) -> Result<Term> {
+/// With `wraps`, an integer overflow does not fail.
+pub(super) fn binary(left: Term, operator: Operator, right: Term, wraps: bool) -> Result<Term> {
     let left_type = left.sql_type.clone().map_or_else(|| right.known_type(), Ok)?;
     let right_type = right.sql_type.clone().unwrap_or_else(|| left_type.clone());
     let common = common_type(&left_type, &right_type);
@@ -62,8 +64,8 @@ pub(super) fn binary(left: Term, operator: Operator, right: Term) -> Result<Term
         }
         Some(common) if is_numeric(&common) && !is_concatenation => {
             let (left, right) = (left.convert(&common)?, right.convert(&common)?);
-            Ok(match operations(operator).filter(|_| common != SqlType::Double) {
-                Some(operations) => integer(vec![left.logical, right.logical], operations, common),
+            Ok(match operation(operator, wraps).filter(|_| common != SqlType::Double) {
+                Some(operation) => integer(vec![left.logical, right.logical], operation, common),
                 None => Term::new(binary_expr(left.logical, operator, right.logical), common),
             })
         }
@@ -82,36 +84,25 @@ pub(super) fn binary(left: Term, operator: Operator, right: Term) -> Result<Term
 
 type Operation = fn(&dyn Datum, &dyn Datum) -> Result<ArrayRef, ArrowError>;
 
-/// The exact and the wrapping form of an operator that can wrap around.
-fn operations(operator: Operator) -> Option<[Operation; 2]> {
-    let operations: [Operation; 2] = match operator {
+/// The kernel of an integer operator that can wrap around.
+fn operation(operator: Operator, wraps: bool) -> Option<Operation> {
+    let [exact, wrapping]: [Operation; 2] = match operator {
         Operator::Plus => [numeric::add, numeric::add_wrapping],
         Operator::Minus => [numeric::sub, numeric::sub_wrapping],
         Operator::Multiply => [numeric::mul, numeric::mul_wrapping],
         _ => return None,
     };
-    Some(operations)
+    Some(if wraps { wrapping } else { exact })
 }
 
-/// Reports each row for which the `exact` operation overflows.
-fn integer(operands: Vec<Logical>, [exact, wrapping]: [Operation; 2], result: SqlType) -> Term {
+fn integer(operands: Vec<Logical>, operation: Operation, result: SqlType) -> Term {
     kernels::on_arrays("integer", operands, result.clone(), move |arrays| {
-        let (left, right) = (&arrays[0], &arrays[1]);
-        exact(left, right).or_else(|_| {
-            for row in 0..left.len() {
-                if exact(&left.slice(row, 1), &right.slice(row, 1)).is_err() {
-                    failures::report(wraps_around(&result));
-                }
-            }
-            wrapping(left, right).map_err(Error::data)
-        })
+        operation(&arrays[0], &arrays[1]).map_err(|_| overflows(&result))
     })
 }
 
-pub(crate) fn wraps_around(sql_type: &SqlType) -> Error {
-    Error::data(format!(
-        "the result overflows {sql_type} and wraps around; cast an operand to a wider type"
-    ))
+pub(crate) fn overflows(sql_type: &SqlType) -> Error {
+    Error::data(format!("the result overflows {sql_type}; cast an operand to a wider type"))
 }
 
 /// Checks the lengths before it allocates. In `REDUCE`, a string can double with each element.

@@ -1,25 +1,34 @@
 //! `CAST`, and the conversions behind implicit coercion.
 //!
 //! Arrow widens integers. The other conversions follow Java, whose rounding and text forms differ
-//! from Arrow's, and work value by value.
+//! from Arrow's, and work value by value. `CAST` rounds to the precision of its type, but a value
+//! outside the type's range fails.
 
 use datafusion::{
     arrow::datatypes::i256,
     logical_expr::{Cast, Expr as Logical},
 };
+use ottla_data::converter::json::is_rounded;
 
 use super::{
     Term, arithmetic, arrow,
     coercion::{self, is_numeric, is_temporal},
     kernels, order, text,
 };
-use crate::model::{Error, Result, SqlType, Value};
+use crate::{
+    format::has_nanos,
+    model::{Error, Result, SqlType, Value},
+};
 
 pub(super) const DAY_MS: i64 = 86_400_000;
 
 impl Term {
     /// Converts to a type for which [`is_allowed`] holds.
     pub(super) fn convert(self, target: &SqlType) -> Result<Self> {
+        self.convert_with(cast, target)
+    }
+
+    pub(super) fn convert_with(self, cast: Convert, target: &SqlType) -> Result<Self> {
         let position = self.position;
         let Some(actual) = self.sql_type.clone() else {
             return Ok(Self { position, ..Self::literal(Value::Null, target.clone())? });
@@ -76,7 +85,7 @@ pub(super) fn is_assignable(from: &SqlType, to: &SqlType) -> bool {
     }
 }
 
-type Convert = fn(Value, &SqlType, &SqlType) -> Result<Value>;
+pub(super) type Convert = fn(Value, &SqlType, &SqlType) -> Result<Value>;
 
 /// Like [`cast`], but a number that would change is an error, unless it becomes a `DOUBLE`.
 pub(super) fn exactly(value: Value, from: &SqlType, to: &SqlType) -> Result<Value> {
@@ -91,6 +100,48 @@ pub(super) fn exactly(value: Value, from: &SqlType, to: &SqlType) -> Result<Valu
     Ok(result)
 }
 
+/// Like [`exactly`], and neither a `DOUBLE` nor a time may lose digits.
+pub(super) fn with_all_digits(value: Value, from: &SqlType, to: &SqlType) -> Result<Value> {
+    if coercion::is_nested(to) {
+        return nested(value, from, to, with_all_digits);
+    }
+    let result = exactly(value.clone(), from, to)?;
+    let has_lost_digits = match (&value, &result) {
+        (Value::String(text), Value::Time(_) | Value::Timestamp(_)) => has_nanos(text),
+        (_, Value::Double(number)) => is_rounded(&text::format(&value, from)?, *number),
+        _ => false,
+    };
+    if has_lost_digits {
+        return Err(Error::data(format!("the value has more digits than {to} holds; add a CAST")));
+    }
+    Ok(result)
+}
+
+/// Like [`cast`], but no number is out of range for a Java type. A `DOUBLE` saturates, and other
+/// numbers keep their low bits. Any text other than `true` is false.
+pub(super) fn like_java(value: Value, from: &SqlType, to: &SqlType) -> Result<Value> {
+    let whole = |unscaled: i128, scale: u8| unscaled / 10_i128.pow(scale.into());
+    Ok(match (value, to) {
+        (value, _) if coercion::is_nested(to) => nested(value, from, to, like_java)?,
+        (Value::String(text), SqlType::Boolean) => {
+            Value::Boolean(text.trim().eq_ignore_ascii_case("true"))
+        }
+        (Value::String(text), SqlType::Double) if let Ok(number) = text.trim().parse() => {
+            Value::Double(number)
+        }
+        (Value::Bigint(number), SqlType::Integer) => Value::Integer(number as i32),
+        (Value::Double(number), SqlType::Integer) => Value::Integer(number as i32),
+        (Value::Double(number), SqlType::Bigint) => Value::Bigint(number as i64),
+        (Value::Decimal { unscaled, scale }, SqlType::Integer) => {
+            Value::Integer(whole(unscaled, scale) as i32)
+        }
+        (Value::Decimal { unscaled, scale }, SqlType::Bigint) => {
+            Value::Bigint(whole(unscaled, scale) as i64)
+        }
+        (value, _) => cast(value, from, to)?,
+    })
+}
+
 fn cast(value: Value, from: &SqlType, to: &SqlType) -> Result<Value> {
     Ok(match (value, to) {
         (Value::Null, _) => Value::Null,
@@ -100,9 +151,10 @@ fn cast(value: Value, from: &SqlType, to: &SqlType) -> Result<Value> {
         (Value::Integer(number), _) => exact_number(number.into(), 0, to)?,
         (Value::Bigint(number), _) => exact_number(number.into(), 0, to)?,
         (Value::Decimal { unscaled, scale }, _) => exact_number(unscaled, scale, to)?,
-        (Value::Double(number), SqlType::Integer) => Value::Integer(number as i32),
-        (Value::Double(number), SqlType::Bigint) => Value::Bigint(number as i64),
         (Value::Double(number), _) if !number.is_finite() => return Err(does_not_fit(to)),
+        (Value::Double(number), SqlType::Integer | SqlType::Bigint) => {
+            exact_number(number as i128, 0, to)?
+        }
         (Value::Double(number), _) => text::parse(&format!("{number:e}"), to)?,
         (Value::Date(days), _) => Value::Timestamp(i64::from(days) * DAY_MS),
         (Value::Timestamp(millis), SqlType::Time) => Value::Time(millis.rem_euclid(DAY_MS) as i32),
@@ -145,14 +197,18 @@ fn nested(value: Value, from: &SqlType, to: &SqlType, convert: Convert) -> Resul
     })
 }
 
-/// As in Java, an integer type drops the fraction and keeps the low bits.
+/// An integer type drops the fraction.
 fn exact_number(unscaled: i128, scale: u8, to: &SqlType) -> Result<Value> {
     /// Up to these, the number and the power of ten are exact as doubles.
     const EXACT: (u128, u8) = (1 << 53, 22);
     let unit = 10_i128.checked_pow(scale.into()).ok_or_else(|| does_not_fit(to))?;
     Ok(match to {
-        SqlType::Integer => Value::Integer((unscaled / unit) as i32),
-        SqlType::Bigint => Value::Bigint((unscaled / unit) as i64),
+        SqlType::Integer => {
+            Value::Integer((unscaled / unit).try_into().map_err(|_| does_not_fit(to))?)
+        }
+        SqlType::Bigint => {
+            Value::Bigint((unscaled / unit).try_into().map_err(|_| does_not_fit(to))?)
+        }
         SqlType::Decimal { precision, scale: target } => {
             let unscaled = arithmetic::rescale(i256::from_i128(unscaled), scale, *target)
                 .and_then(|unscaled| arithmetic::narrow(unscaled, *precision));

@@ -80,7 +80,9 @@ impl<'a> Compiler<'a> {
                 Ok(negate(true, operand))
             }
             Expr::UnaryOp { op: op @ (UnaryOperator::Minus | UnaryOperator::Plus), expr } => {
-                let result = arithmetic::sign(*op == UnaryOperator::Minus, self.compile(expr)?)?;
+                let wraps = self.scope.semantics.matches_ksqldb;
+                let result =
+                    arithmetic::sign(*op == UnaryOperator::Minus, self.compile(expr)?, wraps)?;
                 Ok(self.reject_null_operands(result))
             }
             Expr::BinaryOp { left, op, right } => self.binary(left, op, right),
@@ -146,7 +148,9 @@ impl<'a> Compiler<'a> {
             BinaryOperator::StringConcat => Operator::StringConcat,
             other => return Err(Error::statement(format!("operator {other} is not supported"))),
         };
-        let result = arithmetic::binary(self.compile(left)?, operator, self.compile(right)?)?;
+        let wraps = self.scope.semantics.matches_ksqldb;
+        let result =
+            arithmetic::binary(self.compile(left)?, operator, self.compile(right)?, wraps)?;
         Ok(self.reject_null_operands(result))
     }
 

@@ -51,7 +51,7 @@ impl Compiler<'_> {
         conversion: Conversion,
     ) -> Result<Term> {
         match (expr, target) {
-            _ if self.column(expr)?.is_some() => convert(self.compile(expr)?, target, conversion),
+            _ if self.column(expr)?.is_some() => self.convert(expr, target, conversion),
             (Expr::Array(array), SqlType::Array(_)) if array.elem.is_empty() => {
                 Term::literal(Value::Array(Vec::new()), target.clone())
             }
@@ -85,7 +85,7 @@ impl Compiler<'_> {
                 }
                 Ok(kernels::structure(members, target.clone()))
             }
-            _ => convert(self.compile(expr)?, target, conversion),
+            _ => self.convert(expr, target, conversion),
         }
     }
 
@@ -112,31 +112,35 @@ impl Compiler<'_> {
         let terms = exprs.into_iter().map(|expr| self.converted(expr, target, conversion));
         Ok((terms.collect::<Result<_>>()?, target.clone()))
     }
-}
 
-fn convert(term: Term, target: &SqlType, conversion: Conversion) -> Result<Term> {
-    match (term.sql_type.clone(), conversion) {
-        (Some(actual), Conversion::Cast) if !cast::is_allowed(&actual, target) => {
-            let hint = match (&actual, target) {
-                (SqlType::Bytes, _) => "; use FROM_BYTES",
-                (_, SqlType::Bytes) => "; use TO_BYTES",
-                (SqlType::Bigint, SqlType::Timestamp) => "; use FROM_UNIXTIME",
-                (SqlType::Timestamp, SqlType::Bigint) => "; use UNIX_TIMESTAMP",
-                _ => "",
-            };
-            Err(term.error(format!("cannot cast {actual} to {target}{hint}")))
+    fn convert(&mut self, expr: &Expr, target: &SqlType, conversion: Conversion) -> Result<Term> {
+        let (term, matches_ksqldb) = (self.compile(expr)?, self.scope.semantics.matches_ksqldb);
+        match (term.sql_type.clone(), conversion) {
+            (Some(actual), Conversion::Cast) if !cast::is_allowed(&actual, target) => {
+                let hint = match (&actual, target) {
+                    (SqlType::Bytes, _) => "; use FROM_BYTES",
+                    (_, SqlType::Bytes) => "; use TO_BYTES",
+                    (SqlType::Bigint, SqlType::Timestamp) => "; use FROM_UNIXTIME",
+                    (SqlType::Timestamp, SqlType::Bigint) => "; use UNIX_TIMESTAMP",
+                    _ => "",
+                };
+                Err(term.error(format!("cannot cast {actual} to {target}{hint}")))
+            }
+            (_, Conversion::Cast) if matches_ksqldb => term.convert_with(cast::like_java, target),
+            (_, Conversion::Cast) => term.convert(target),
+            (Some(actual), _) if actual != *target && cast::is_assignable(&actual, target) => {
+                let assign = if matches_ksqldb { cast::exactly } else { cast::with_all_digits };
+                let Some(literal) = term.literal.clone() else {
+                    let to = target.clone();
+                    let assign = move |value| assign(value, &actual, &to);
+                    return Ok(kernels::map_values("assign", term, target.clone(), assign));
+                };
+                let coerced = term.coerce(target)?;
+                assign(literal, &actual, target).map_err(|error| coerced.error(error.message))?;
+                Ok(coerced)
+            }
+            _ => term.coerce(target),
         }
-        (_, Conversion::Cast) => term.convert(target),
-        (Some(actual), _)
-            if term.literal.is_none()
-                && actual != *target
-                && cast::is_assignable(&actual, target) =>
-        {
-            let to = target.clone();
-            let exactly = move |value| cast::exactly(value, &actual, &to);
-            Ok(kernels::map_values("assign", term, target.clone(), exactly))
-        }
-        _ => term.coerce(target),
     }
 }
 

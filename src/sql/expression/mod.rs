@@ -33,7 +33,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use datafusion::{common::ScalarValue, logical_expr::Expr as Logical};
 
 pub(crate) use self::{
-    arithmetic::wraps_around,
+    arithmetic::overflows,
     coercion::{common_type, is_nested, is_numeric},
     evaluation::{Evaluator, cause},
     kernels::external,

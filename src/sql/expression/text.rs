@@ -92,10 +92,16 @@ pub(crate) fn parse(text: &str, sql_type: &SqlType) -> Result<Value> {
     let text = text.trim();
     let invalid = || Error::data(format!("the text is not a valid {sql_type}"));
     Ok(match sql_type {
-        SqlType::Boolean => Value::Boolean(text.eq_ignore_ascii_case("true")),
+        SqlType::Boolean => Value::Boolean(parse_boolean(text).ok_or_else(invalid)?),
         SqlType::Integer => Value::Integer(text.parse().map_err(|_| invalid())?),
         SqlType::Bigint => Value::Bigint(text.parse().map_err(|_| invalid())?),
-        SqlType::Double => Value::Double(text.parse().map_err(|_| invalid())?),
+        SqlType::Double => {
+            let number: f64 = text.parse().map_err(|_| invalid())?;
+            if number.is_infinite() && text.contains(|character: char| character.is_ascii_digit()) {
+                return Err(does_not_fit(sql_type));
+            }
+            Value::Double(number)
+        }
         SqlType::Decimal { precision, scale } => {
             let unscaled = Digits::parse(text).ok_or_else(invalid)?.unscaled(*precision, *scale);
             let unscaled = unscaled.ok_or_else(|| does_not_fit(sql_type))?;

@@ -1,17 +1,25 @@
 //! Turns records into events.
+//!
+//! A record is rejected if a column that the query uses cannot hold its value exactly, unless the
+//! query only copies that value to its sink.
 
-use std::{collections::VecDeque, mem, sync::Arc};
+use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
 use ottla_client::{ConsumedRecord, Header};
 
 use super::{
-    Part, Registry, alteration::Alteration, delimited, json, kafka, protobuf, registry,
-    timestamp::TimestampReader, window,
+    Part, Registry,
+    delimited::Dialect,
+    json, kafka,
+    loss::{Loss, Losses},
+    protobuf, registry, renamed_header,
+    timestamp::TimestampReader,
+    window,
 };
 use crate::model::{
-    Codec, Error, ErrorKind, Event, FormatKind, Headers, NullableRepresentation, Original,
-    Rejected, RejectedAt, Result, Source, SourceKind, SqlType, THROW_ON_INVALID_TIMESTAMP, Value,
+    Codec, Copying, Error, ErrorKind, Event, Headers, NullableRepresentation, Original, Rejected,
+    RejectedAt, Result, Source, SourceKind, THROW_ON_INVALID_TIMESTAMP, Value,
 };
 
 /// Reads a source's records.
@@ -22,29 +30,30 @@ pub(crate) struct Decoder {
     timestamp: Option<TimestampReader>,
     /// For each of [`Source::row_columns`].
     needed: Vec<bool>,
+    /// For each of [`Source::columns`], whether the results depend on its value.
+    used: Vec<bool>,
+    /// See [`Source::is_lossy`].
+    is_lossy: bool,
     is_persistent: bool,
-    /// Whether it copies from the key, and from the value.
-    copies: [bool; 2],
-    /// The types of their columns that affect the results even if they are copied.
-    read_types: [Vec<SqlType>; 2],
+    /// What it copies to the sink.
+    copying: Copying,
+    /// In the key and in the value of the current record.
+    losses: [Losses; 2],
     /// What the last call of [`decode`](Self::decode) has kept for copying, by offset.
     originals: VecDeque<(i64, [Option<Original>; 2])>,
-    /// The records that the last call of [`decode`](Self::decode) has changed.
-    altered: Vec<Rejected>,
-    /// Whether a change of the key counts, and one of the value.
-    reports: [bool; 2],
 }
 
 enum Reader {
     /// There is no column to fill.
     Nothing,
-    Kafka {
-        /// Whether it has replaced invalid UTF-8.
-        has_replaced: bool,
-    },
-    Delimited(char, Option<Alteration>),
+    Kafka,
+    Delimited(Dialect),
     Json(json::Reader),
-    Protobuf(Option<NullableRepresentation>, Option<Alteration>),
+    Protobuf {
+        nullable: Option<NullableRepresentation>,
+        /// In the last message.
+        has_explicit_zero: bool,
+    },
     Registry(Box<registry::Reader>),
 }
 
@@ -54,11 +63,9 @@ impl Reader {
         Ok(match format.codec {
             _ if columns.is_empty() => Self::Nothing,
             Codec::None => Self::Nothing,
-            Codec::Kafka => Self::Kafka { has_replaced: false },
-            Codec::ProtobufNosr(nullable) => Self::Protobuf(nullable, None),
-            Codec::Delimited(delimiter) => {
-                Self::Delimited(delimiter.unwrap_or(delimited::COMMA), None)
-            }
+            Codec::Kafka => Self::Kafka,
+            Codec::ProtobufNosr(nullable) => Self::Protobuf { nullable, has_explicit_zero: false },
+            Codec::Delimited(delimiter) => Self::Delimited(Dialect::new(source, part, delimiter)),
             Codec::Json => Self::Json(json::Reader::of(format, columns)),
             Codec::JsonSr | Codec::Avro | Codec::Protobuf(_) => {
                 Self::Registry(registry::Reader::new(registry, source, part)?.into())
@@ -69,39 +76,32 @@ impl Reader {
     /// Fills `out` from the first `length` bytes. Returns false if they stand for null.
     async fn read(
         &mut self,
-        source: &Source,
-        part: Part,
+        (source, part): (&Source, Part),
         (bytes, length): (&Bytes, usize),
         headers: &[Header],
         needed: &[bool],
         out: &mut [Value],
+        losses: &mut Losses,
     ) -> Result<bool> {
         let (columns, payload) = (part.of(source).1, &bytes[..length]);
         let result = match self {
             Self::Nothing => Ok(true),
-            Self::Kafka { has_replaced } => {
-                kafka::read(&columns[0].sql_type, payload).map(|value| {
-                    *has_replaced =
-                        matches!(&value, Value::String(text) if text.as_bytes() != payload);
-                    out[0] = value;
+            Self::Kafka => kafka::read(&columns[0].sql_type, payload, losses).map(|value| {
+                out[0] = value;
+                true
+            }),
+            Self::Protobuf { nullable, has_explicit_zero } => {
+                protobuf::read(payload, *nullable, columns, needed, out, losses).map(|found| {
+                    *has_explicit_zero = found;
                     true
                 })
             }
-            Self::Protobuf(nullable, alteration) => {
-                protobuf::read(payload, *nullable, columns, needed, out).map(|found| {
-                    *alteration = found;
-                    true
-                })
+            Self::Delimited(dialect) => {
+                dialect.read(payload, columns, needed, out, losses).map(|()| true)
             }
-            Self::Delimited(delimiter, alteration) => {
-                delimited::read(payload, *delimiter, columns, needed, out).map(|found| {
-                    *alteration = found;
-                    true
-                })
-            }
-            Self::Json(reader) => reader.read(payload, out),
+            Self::Json(reader) => reader.read(payload, out, losses),
             Self::Registry(reader) => {
-                reader.read((bytes, length), part.schema_header(headers), out).await
+                reader.read((bytes, length), part.schema_header(headers), out, losses).await
             }
         };
         result.map_err(|error| unreadable(source, part, error))
@@ -114,6 +114,7 @@ impl Reader {
         part: Part,
         bytes: &Bytes,
         values: &[Value],
+        losses: &Losses,
     ) -> Option<Original> {
         // A table holds its updates back, and a slice would keep the whole fetch response in memory.
         let owned = || match source.kind {
@@ -122,42 +123,36 @@ impl Reader {
         };
         let (columns, has_only_nulls) = (part.of(source).1, values.iter().all(Value::is_null));
         let is_null_key = part == Part::Key && has_only_nulls;
+        let has_loss = !losses.found.is_empty();
         match self {
-            Self::Kafka { has_replaced } => has_replaced.then(|| Original::Bytes(owned())),
+            Self::Kafka => has_loss.then(|| Original::Bytes(owned())),
             // A single null would also become a tombstone.
-            Self::Delimited(delimiter, alteration) if alteration.is_some() || has_only_nulls => {
-                let kept = delimited::retain(bytes, *delimiter, columns, values)?;
-                Some(Original::Bytes(kept.into()))
+            Self::Delimited(dialect)
+                if has_loss || has_only_nulls || dialect.loses_empty_field(values) =>
+            {
+                Some(Original::Bytes(dialect.retain(bytes, values)?.into()))
             }
-            Self::Protobuf(_, alteration) if alteration.is_some() || is_null_key => {
+            Self::Protobuf { has_explicit_zero, .. }
+                if has_loss || *has_explicit_zero || is_null_key =>
+            {
                 let mut kept = Vec::with_capacity(bytes.len());
                 protobuf::retain(&mut kept, bytes, columns).ok()?;
                 Some(Original::Bytes(kept.into()))
             }
-            Self::Nothing | Self::Delimited(..) | Self::Protobuf(..) => None,
-            Self::Json(reader) => {
-                let changes = reader.changes;
-                if !(changes.has_retyped || changes.alteration.is_some() || is_null_key) {
-                    return None;
-                }
+            Self::Json(reader) if has_loss || reader.has_retyped || is_null_key => {
                 let row = reader.read_text(bytes, values.len());
-                reader.changes = changes;
                 Some(row.map_or_else(|| Original::Bytes(owned()), Original::Json))
             }
             Self::Registry(reader) => reader.original.take(),
+            Self::Nothing | Self::Delimited(_) | Self::Protobuf { .. } | Self::Json(_) => None,
         }
     }
 
-    /// What the last read has changed.
-    fn take_alteration(&mut self) -> Option<Alteration> {
+    /// Whether the last read's `original` restores what a column has lost.
+    fn restores(&self, column: usize, original: &Original) -> bool {
         match self {
-            Self::Kafka { has_replaced } => {
-                mem::take(has_replaced).then_some(Alteration::ReplacedUtf8)
-            }
-            Self::Protobuf(_, alteration) | Self::Delimited(_, alteration) => alteration.take(),
-            Self::Json(reader) => mem::take(&mut reader.changes).alteration,
-            Self::Registry(reader) => reader.alteration.take(),
-            Self::Nothing => None,
+            Self::Registry(reader) => reader.restores(column, original),
+            _ => true,
         }
     }
 }
@@ -175,12 +170,12 @@ impl Decoder {
             value: Reader::new(&source, Part::Value, registry)?,
             timestamp: TimestampReader::new(&source)?,
             needed: vec![true; source.row_columns().len()],
+            used: source.used_columns(),
+            is_lossy: source.is_lossy(),
             is_persistent: false,
-            copies: [false; 2],
-            read_types: Default::default(),
+            copying: Copying::default(),
+            losses: Default::default(),
             originals: VecDeque::new(),
-            altered: Vec::new(),
-            reports: [true, true],
             source,
         })
     }
@@ -189,32 +184,12 @@ impl Decoder {
     pub(crate) fn writing_to(mut self, sink: &Source) -> Self {
         let source = &*self.source;
         let copying = source.copying();
-        (self.is_persistent, self.copies) = (true, copying.parts);
         for (part, reader) in Part::BOTH.into_iter().zip([&mut self.key, &mut self.value]) {
             if let (Reader::Registry(reader), true) = (reader, copying.parts[part as usize]) {
                 reader.copy_to(registry::Copier::new(source, sink, part, &copying));
             }
         }
-        for (position, column) in source.keys.iter().chain(&source.values).enumerate() {
-            let (part, reader, index) = match position.checked_sub(source.keys.len()) {
-                None => (Part::Key, &mut self.key, position),
-                Some(index) => (Part::Value, &mut self.value, index),
-            };
-            if copying.read.contains(&position) {
-                self.read_types[part as usize].push(column.sql_type.clone());
-            }
-            let (format, columns) = part.of(sink);
-            if matches!(format.kind(), FormatKind::Json | FormatKind::JsonSr)
-                && columns.contains(column)
-            {
-                match reader {
-                    Reader::Json(reader) => reader.watch(index),
-                    // A stated schema can take an untyped object back.
-                    Reader::Registry(reader) if format.schema_id.is_none() => reader.watch(index),
-                    _ => {}
-                }
-            }
-        }
+        (self.is_persistent, self.copying) = (true, copying);
         self
     }
 
@@ -230,13 +205,10 @@ impl Decoder {
     }
 
     /// Whether the query's results can contain the name of a header.
-    pub(crate) fn reads_header_names(&self) -> bool {
-        self.is_persistent || self.source.headers.iter().any(|column| column.header.is_none())
-    }
-
-    /// The records that the last call of [`decode`](Self::decode) has changed, each with the cause.
-    pub(crate) fn take_altered(&mut self) -> Vec<Rejected> {
-        mem::take(&mut self.altered)
+    fn reads_header_names(&self) -> bool {
+        let used = &self.used[self.source.keys.len() + self.source.values.len()..];
+        let mut columns = self.source.headers.iter().zip(used);
+        self.is_persistent || columns.any(|(column, is_used)| *is_used && column.header.is_none())
     }
 
     /// Lets the decoder leave a column of [`Source::row_columns`] null if `needed` is false for it.
@@ -248,6 +220,7 @@ impl Decoder {
             let is_timestamp = self.timestamp.as_ref().is_some_and(|it| it.index == index);
             *own = *is_needed || index < keys || is_timestamp;
         }
+        self.used.iter_mut().zip(needed).for_each(|(own, is_needed)| *own = *is_needed);
         let values = &self.needed[keys..][..self.source.values.len()];
         match &mut self.value {
             Reader::Json(reader) => reader.mask(values),
@@ -257,15 +230,9 @@ impl Decoder {
         self
     }
 
-    /// Ignores changes to a key that is not used, and to a value that the mask omits entirely.
-    pub(crate) fn ignoring_unused(mut self, uses_key: bool) -> Self {
-        let values = &self.needed[self.source.keys.len()..][..self.source.values.len()];
-        self.reports = [uses_key, values.contains(&true)];
-        self
-    }
-
     /// Appends one entry for each record, in order. Rows have the layout of [`Source::row_columns`],
-    /// and a record without a value has `row: None`.
+    /// and a record without a value has `row: None`. `renamed` has the ascending offsets from
+    /// [`read_noting_renamed`](super::read_noting_renamed).
     ///
     /// Fails only if the registry does (`Retriable` or `Fatal`), or for an invalid timestamp that the
     /// query must not skip. `out` then has the earlier records.
@@ -273,75 +240,81 @@ impl Decoder {
         &mut self,
         partition: i32,
         records: &[ConsumedRecord],
+        renamed: &[i64],
         out: &mut Vec<Result<Event, Rejected>>,
     ) -> Result<()> {
         out.reserve(records.len());
-        self.altered.clear();
         self.originals.clear();
         for record in records {
-            let event = self.event(partition, record).await;
-            let alteration = self.finish(record, event.as_ref().ok());
-            let topic = &self.source.topic;
-            let rejected = |error| {
-                let origin = Some((topic.clone(), partition, record.offset));
-                Rejected { at: RejectedAt::Deserialization, error, origin }
+            let event = match renamed.binary_search(&record.offset) {
+                Ok(_) if !self.is_lossy && self.reads_header_names() => Err(renamed_header()),
+                _ => self.event(partition, record).await,
             };
-            if let Some((part, alteration)) = alteration {
-                let (change, remedy) = alteration.describe();
-                self.altered.push(rejected(Error::data(format!(
-                    "{change} in the {part} of a record in {topic}; {remedy}"
-                ))));
-            }
-            out.push(match event {
+            out.push(match event.and_then(|event| self.finish(record, &event).map(|()| event)) {
                 Ok(event) => Ok(event),
                 Err(error) if error.kind != ErrorKind::Data => return Err(error),
-                Err(error) => Err(rejected(error)),
+                Err(error) => {
+                    let origin = Some((self.source.topic.clone(), partition, record.offset));
+                    Err(Rejected { at: RejectedAt::Deserialization, error, origin })
+                }
             });
         }
         Ok(())
     }
 
-    /// Keeps what the query copies of the record that was read last. Returns a change that still counts.
-    fn finish(
-        &mut self,
-        record: &ConsumedRecord,
-        event: Option<&Event>,
-    ) -> Option<(Part, Alteration)> {
+    /// Keeps what the query copies of the record that was read last, and checks its losses.
+    fn finish(&mut self, record: &ConsumedRecord, event: &Event) -> Result<()> {
         let source = &*self.source;
         let mut originals = [None, None];
-        let [copies_key, copies_value] = self.copies;
-        if let (Some(event), Some(bytes)) = (event, &record.key)
-            && copies_key
-        {
+        let ([copies_key, copies_value], [key_losses, value_losses]) =
+            (self.copying.parts, &self.losses);
+        if copies_key && let Some(bytes) = &record.key {
             let suffix = source.window.map_or(0, |it| window::suffix_bytes(it.kind));
             let unwindowed = (suffix > 0).then(|| bytes.slice(..bytes.len() - suffix));
             let bytes = unwindowed.as_ref().unwrap_or(bytes);
-            originals[0] = self.key.original(source, Part::Key, bytes, &event.key);
+            originals[0] = self.key.original(source, Part::Key, bytes, &event.key, key_losses);
         }
-        if let (Some(row), Some(bytes)) = (event.and_then(|it| it.row.as_ref()), &record.value)
-            && copies_value
-        {
+        if copies_value && let (Some(row), Some(bytes)) = (&event.row, &record.value) {
             let values = &row[source.keys.len()..][..source.values.len()];
-            originals[1] = self.value.original(source, Part::Value, bytes, values);
+            originals[1] = self.value.original(source, Part::Value, bytes, values, value_losses);
         }
-        let found = [self.key.take_alteration(), self.value.take_alteration()];
-        let counted = Part::BOTH.into_iter().zip(found).find_map(|(part, alteration)| {
-            let (alteration, index) = (alteration?, part as usize);
-            let is_relevant = if alteration == Alteration::LostPresence {
-                // Different keys of the source become one key of the sink.
-                self.is_persistent && (part, source.kind) == (Part::Key, SourceKind::Table)
-            } else if originals[index].is_some() && !part.of(source).0.uses_registry() {
-                // The reader of a format with a registry reports only the changes that count.
-                self.read_types[index].iter().any(|it| alteration.can_affect(it))
-            } else {
-                self.is_persistent || alteration != Alteration::RoundedNumber
-            };
-            (is_relevant && self.reports[index]).then_some((part, alteration))
-        });
+        if !self.is_lossy {
+            self.check_losses(Part::Key, originals[0].as_ref())?;
+            self.check_losses(Part::Value, originals[1].as_ref())?;
+        }
         if originals.iter().any(Option::is_some) {
             self.originals.push_back((record.offset, originals));
         }
-        counted.filter(|_| event.is_some())
+        Ok(())
+    }
+
+    /// Fails if a loss in this part of the last record can change the query's results.
+    fn check_losses(&self, part: Part, original: Option<&Original>) -> Result<()> {
+        let source = &*self.source;
+        let (reader, first) =
+            if part == Part::Key { (&self.key, 0) } else { (&self.value, source.keys.len()) };
+        let columns = part.of(source).1;
+        let identifies_rows = (part, source.kind) == (Part::Key, SourceKind::Table);
+        for &(column, loss) in &self.losses[part as usize].found {
+            let is_affected = |&index: &usize| {
+                let is_copied = original.is_some_and(|original| reader.restores(index, original))
+                    && !self.copying.read.contains(&(first + index));
+                match identifies_rows {
+                    // Any other loss can make the keys of different rows equal.
+                    true => !(is_copied && loss == Loss::Sign),
+                    false => self.used[first + index] && !is_copied,
+                }
+            };
+            let mut candidates = column.map_or(0..columns.len(), |index| index..index + 1);
+            if let Some(index) = candidates.find(is_affected) {
+                let error = match column.is_some() || columns.len() == 1 {
+                    true => loss.error().context(format_args!("field {}", columns[index].name)),
+                    false => loss.error(),
+                };
+                return Err(unreadable(source, part, error));
+            }
+        }
+        Ok(())
     }
 
     async fn event(&mut self, partition: i32, record: &ConsumedRecord) -> Result<Event> {
@@ -349,6 +322,8 @@ impl Decoder {
         let (keys, values) = (source.keys.len(), source.values.len());
         let (needed_keys, needed) = self.needed.split_at(keys);
         let (needed_values, needed_headers) = needed.split_at(values);
+        self.losses.iter_mut().for_each(Losses::clear);
+        let [key_losses, value_losses] = &mut self.losses;
         let mut event =
             Event { key: nulls(keys), timestamp_ms: record.timestamp_ms, ..Event::default() };
         if let Some(bytes) = &record.key {
@@ -358,15 +333,9 @@ impl Decoder {
                 let (key, window) = split.map_err(|error| unreadable(source, Part::Key, error))?;
                 (length, event.window) = (key.len(), Some(window));
             }
+            let (bytes, out) = ((bytes, length), &mut event.key);
             self.key
-                .read(
-                    source,
-                    Part::Key,
-                    (bytes, length),
-                    &record.headers,
-                    needed_keys,
-                    &mut event.key,
-                )
+                .read((source, Part::Key), bytes, &record.headers, needed_keys, out, key_losses)
                 .await?;
         }
         if source.kind == SourceKind::Table && event.key.iter().all(Value::is_null) {
@@ -382,7 +351,14 @@ impl Decoder {
             let (bytes, out) = ((bytes, bytes.len()), &mut row[keys..]);
             if self
                 .value
-                .read(source, Part::Value, bytes, &record.headers, needed_values, out)
+                .read(
+                    (source, Part::Value),
+                    bytes,
+                    &record.headers,
+                    needed_values,
+                    out,
+                    value_losses,
+                )
                 .await?
             {
                 event.row = Some(row);

@@ -4,72 +4,113 @@
 
 use std::borrow::Cow;
 
-use super::{alteration::Alteration, scalar};
-use crate::model::{Column, Error, Result, SqlType, Value};
+use super::{Part, loss::Losses, scalar};
+use crate::model::{Column, Error, Result, Source, SqlType, Value};
 
-pub(super) const COMMA: char = ',';
+const COMMA: char = ',';
 
-/// Fills `out` with the columns that are `needed`, and returns how it has changed a value. An empty
-/// field is null.
-pub(super) fn read(
-    bytes: &[u8],
+/// The variant of CSV in a source's keys or values.
+#[derive(Clone, Copy)]
+pub(super) struct Dialect {
     delimiter: char,
-    columns: &[Column],
-    needed: &[bool],
-    out: &mut [Value],
-) -> Result<Option<Alteration>> {
-    let text = str::from_utf8(bytes).map_err(|_| Error::data("it is not UTF-8"))?;
-    let (mut rest, mut count) = (Some(text.trim_end_matches(['\r', '\n'])), 0);
-    let mut alteration = None;
-    while let Some(text) = rest {
-        let field;
-        (field, rest) = split(text, delimiter)?;
-        if needed.get(count) == Some(&true) {
-            let Column { name, sql_type } = &columns[count];
-            if is_empty_string(sql_type, text, &field) {
-                alteration = alteration.max(Some(Alteration::LostPresence));
+    part: Part,
+    /// In ksqlDB, `""` is null like an empty field.
+    matches_ksqldb: bool,
+}
+
+impl Dialect {
+    pub(super) fn new(source: &Source, part: Part, delimiter: Option<char>) -> Self {
+        let delimiter = delimiter.unwrap_or(COMMA);
+        Self { delimiter, part, matches_ksqldb: source.matches_ksqldb() }
+    }
+
+    /// Fills `out` with the columns that are `needed`. An empty field without quotes is null.
+    pub(super) fn read(
+        self,
+        bytes: &[u8],
+        columns: &[Column],
+        needed: &[bool],
+        out: &mut [Value],
+        losses: &mut Losses,
+    ) -> Result<()> {
+        let text = str::from_utf8(bytes).map_err(|_| Error::data("it is not UTF-8"))?;
+        let (mut rest, mut count) = (Some(text.trim_end_matches(['\r', '\n'])), 0);
+        while let Some(text) = rest {
+            let field;
+            (field, rest) = split(text, self.delimiter)?;
+            if needed.get(count) == Some(&true) {
+                let Column { name, sql_type } = &columns[count];
+                let field = if *sql_type == SqlType::String { &*field } else { field.trim_ascii() };
+                let can_be_empty = || {
+                    matches!(sql_type, SqlType::String | SqlType::Bytes)
+                        && text.starts_with('"')
+                        && !self.matches_ksqldb
+                };
+                if !field.is_empty() || can_be_empty() {
+                    out[count] = scalar::parse(sql_type, field, false).ok_or_else(|| {
+                        scalar::mismatch(sql_type).context(format_args!("field {name}"))
+                    })?;
+                    if let Some(loss) = scalar::loss(field, &out[count]) {
+                        losses.column = Some(count);
+                        losses.add(loss);
+                    }
+                }
             }
-            let field = if *sql_type == SqlType::String { &*field } else { field.trim_ascii() };
-            if !field.is_empty() {
-                out[count] = scalar::parse(sql_type, field, false).ok_or_else(|| {
-                    scalar::mismatch(sql_type).context(format_args!("field {name}"))
-                })?;
-                alteration = alteration.max(scalar::loss(field, &out[count]));
-            }
+            count += 1;
         }
-        count += 1;
+        if count != columns.len() {
+            return Err(Error::data(format!("it has {count} fields instead of {}", columns.len())));
+        }
+        Ok(())
     }
-    if count != columns.len() {
-        return Err(Error::data(format!("it has {count} fields instead of {}", columns.len())));
-    }
-    Ok(alteration)
-}
 
-/// Writes the `values` that [`read`] has returned for `bytes`. A field keeps its text if its value
-/// has lost some of it.
-pub(super) fn retain(
-    bytes: &[u8],
-    delimiter: char,
-    columns: &[Column],
-    values: &[Value],
-) -> Option<Vec<u8>> {
-    let mut text = str::from_utf8(bytes).ok()?.trim_end_matches(['\r', '\n']);
-    let (mut out, mut buffer) = (Vec::with_capacity(bytes.len()), [0; 4]);
-    let encoded = delimiter.encode_utf8(&mut buffer).as_bytes();
-    for (index, (column, value)) in columns.iter().zip(values).enumerate() {
-        let (field, rest) = split(text, delimiter).ok()?;
-        let is_empty = is_empty_string(&column.sql_type, text, &field);
-        let field = field.trim_ascii();
-        let kept = (is_empty || scalar::loss(field, value).is_some()).then(|| Value::from(field));
-        write_field(&mut out, encoded, index, kept.as_ref().unwrap_or(value), |_| is_empty);
-        text = rest.unwrap_or_default();
+    /// Writes the `values` that [`read`](Self::read) has returned for `bytes`. A field keeps its
+    /// text if its value has lost some of it.
+    pub(super) fn retain(self, bytes: &[u8], values: &[Value]) -> Option<Vec<u8>> {
+        let mut text = str::from_utf8(bytes).ok()?.trim_end_matches(['\r', '\n']);
+        let (mut out, mut buffer) = (Vec::with_capacity(bytes.len()), [0; 4]);
+        let delimiter = self.delimiter.encode_utf8(&mut buffer).as_bytes();
+        for (index, value) in values.iter().enumerate() {
+            let (field, rest) = split(text, self.delimiter).ok()?;
+            let field = field.trim_ascii();
+            let kept = scalar::loss(field, value).map(|_| Value::from(field));
+            write_field(
+                &mut out,
+                delimiter,
+                index,
+                kept.as_ref().unwrap_or(value),
+                <[u8]>::is_empty,
+            );
+            text = rest.unwrap_or_default();
+        }
+        Some(out)
     }
-    Some(out)
-}
 
-/// `field` is the first one of `text`.
-fn is_empty_string(sql_type: &SqlType, text: &str, field: &str) -> bool {
-    field.is_empty() && *sql_type == SqlType::String && text.starts_with('"')
+    /// A key has the quotes of Apache Commons CSV, because they select its partition. For ksqlDB's
+    /// older version, that includes a first field that starts with neither a letter nor a digit.
+    pub(super) fn write(self, out: &mut Vec<u8>, values: &[Value]) {
+        let mut buffer = [0; 4];
+        let delimiter = self.delimiter.encode_utf8(&mut buffer).as_bytes();
+        for (index, value) in values.iter().enumerate() {
+            write_field(out, delimiter, index, value, |field| match (self.part, field.first()) {
+                (Part::Key, Some(first)) => {
+                    self.matches_ksqldb && index == 0 && !first.is_ascii_alphanumeric()
+                }
+                (Part::Value, None) => !self.matches_ksqldb,
+                _ => false,
+            });
+        }
+    }
+
+    /// Whether [`write`](Self::write) would write one of the values as null.
+    pub(super) fn loses_empty_field(self, values: &[Value]) -> bool {
+        let is_empty = |value: &Value| match value {
+            Value::String(text) => text.is_empty(),
+            Value::Bytes(bytes) => bytes.is_empty(),
+            _ => false,
+        };
+        self.part == Part::Key && values.iter().skip(1).any(is_empty)
+    }
 }
 
 /// Returns the first field, and the text after its delimiter if it has one.
@@ -94,20 +135,6 @@ fn split(text: &str, delimiter: char) -> Result<(Cow<'_, str>, Option<&str>)> {
     match rest.strip_prefix(delimiter) {
         None if !rest.is_empty() => Err(Error::data("a quoted field is followed by other text")),
         rest => Ok((field, rest)),
-    }
-}
-
-/// With `matches_ksqldb`, the first field is also quoted unless it starts with a letter or a digit,
-/// as in older versions of Apache Commons CSV.
-pub(super) fn write(out: &mut Vec<u8>, delimiter: char, values: &[Value], matches_ksqldb: bool) {
-    let mut buffer = [0; 4];
-    let delimiter = delimiter.encode_utf8(&mut buffer).as_bytes();
-    for (index, value) in values.iter().enumerate() {
-        write_field(out, delimiter, index, value, |field| {
-            matches_ksqldb
-                && index == 0
-                && field.first().is_some_and(|first| !first.is_ascii_alphanumeric())
-        });
     }
 }
 

@@ -6,8 +6,13 @@ use bytes::{Bytes, BytesMut};
 use ottla_client::{Record, partition_for_key};
 
 use super::{
-    Part, Registry, bare_column, delimited, headers, json, kafka, protobuf, registry,
-    timestamp::TimestampReader, window,
+    Part, Registry, bare_column,
+    delimited::Dialect,
+    headers, json, kafka,
+    protobuf::{self, Nulls, Outcome},
+    registry,
+    timestamp::TimestampReader,
+    window,
 };
 use crate::model::{
     Codec, Detail, Error, ErrorKind, Event, FormatKind, Headers, NullableRepresentation, Original,
@@ -25,7 +30,12 @@ pub(crate) struct Encoder {
     timestamp: Option<TimestampReader>,
     /// Whether a key of nulls is a record of nulls, instead of a null key.
     writes_null_columns: bool,
-    changed: Changed,
+    /// See [`Source::is_lossy`].
+    is_lossy: bool,
+    /// For a Protobuf key and value, once one was written.
+    nulls: [Option<Nulls>; 2],
+    /// See [`omit`](Self::omit).
+    omitted: Vec<usize>,
     /// For the copied keys of the last call that differ from the encoding of their columns: the index
     /// of the result, and that encoding.
     encoded_keys: Vec<(usize, Bytes)>,
@@ -33,19 +43,10 @@ pub(crate) struct Encoder {
     buffer: Vec<u8>,
 }
 
-/// The records that were written with a change.
-#[derive(Default)]
-pub(crate) struct Changed {
-    /// Protobuf has turned a null into a zero.
-    pub zeroed: u64,
-    /// The sink's schema cannot hold what the query would copy.
-    pub uncopied: u64,
-}
-
 enum Writer {
     Nothing,
     Kafka,
-    Delimited { delimiter: char, matches_ksqldb: bool },
+    Delimited(Dialect),
     Json(json::Writer),
     Protobuf(Option<NullableRepresentation>),
     Registry(Box<registry::Writer>),
@@ -59,10 +60,7 @@ impl Writer {
             Codec::None => Self::Nothing,
             Codec::Kafka => Self::Kafka,
             Codec::ProtobufNosr(nullable) => Self::Protobuf(nullable),
-            Codec::Delimited(delimiter) => Self::Delimited {
-                delimiter: delimiter.unwrap_or(delimited::COMMA),
-                matches_ksqldb: part == Part::Key && source.matches_ksqldb(),
-            },
+            Codec::Delimited(delimiter) => Self::Delimited(Dialect::new(source, part, delimiter)),
             Codec::Json => Self::Json(json::Writer::of(format, columns)),
             Codec::JsonSr | Codec::Avro | Codec::Protobuf(_) => {
                 Self::Registry(registry::Writer::new(registry, source, part)?.into())
@@ -95,8 +93,8 @@ impl Writer {
             ))),
             Self::Kafka => values.iter().try_for_each(|value| kafka::write(out, value)),
             Self::Protobuf(nullable) => protobuf::write(out, *nullable, columns, values),
-            Self::Delimited { delimiter, matches_ksqldb } => {
-                delimited::write(out, *delimiter, values, *matches_ksqldb);
+            Self::Delimited(dialect) => {
+                dialect.write(out, values);
                 Ok(())
             }
             Self::Json(writer) => {
@@ -105,11 +103,7 @@ impl Writer {
             }
             Self::Registry(writer) => writer.write(out, values, details, registers).await,
         };
-        result.map(|()| true).map_err(|error| {
-            let (topic, format) = (&source.topic, format.name());
-            error
-                .context(format_args!("cannot write the {part} of a record in {topic} as {format}"))
-        })
+        result.map(|()| true).map_err(|error| unwritable(source, part, error))
     }
 
     /// Replaces the contents of `out` with a whole original. Returns false for any other.
@@ -123,25 +117,45 @@ impl Writer {
         true
     }
 
-    /// Whether Protobuf has turned a null of `values` into a zero in `bytes`.
-    async fn has_zeroed(
+    /// Fails if `bytes` cannot tell a null among its `values` from another value. It ignores the
+    /// `omitted` columns.
+    async fn check_nulls(
         &mut self,
-        source: &Source,
-        part: Part,
-        values: &[Value],
+        (source, part): (&Source, Part),
+        nulls: &mut Option<Nulls>,
+        (values, omitted): (&[Value], &[usize]),
         bytes: &[u8],
-    ) -> Result<bool> {
+    ) -> Result<()> {
         let (format, columns) = part.of(source);
-        match self {
-            Self::Registry(writer) if !writer.uses_plain_schema() => {
-                writer.has_zeroed(values, bytes).await
-            }
-            _ => {
-                Ok(format.codec.nullable().is_none()
-                    && protobuf::has_null_primitive(columns, values))
-            }
+        if matches!(self, Self::Delimited(dialect) if dialect.loses_empty_field(values)) {
+            return Err(Error::data(
+                "only its first column can be empty, because a later one would be read as NULL; \
+                 use KEY_FORMAT='JSON'",
+            ));
         }
+        if format.kind() != FormatKind::Protobuf {
+            return Ok(());
+        }
+        let primitives = match (&*self, format.codec.nullable()) {
+            (Self::Registry(writer), _) if !writer.uses_plain_schema() => Outcome::Unknown,
+            (_, Some(_)) => Outcome::Kept,
+            (_, None) => Outcome::Zeroed,
+        };
+        let nulls = nulls.get_or_insert_with(|| Nulls::new(columns, primitives));
+        if let Self::Registry(writer) = self
+            && primitives == Outcome::Unknown
+            && nulls.has_unknown(values)
+        {
+            writer.learn_nulls(nulls, values, bytes).await?;
+        }
+        let first = if part == Part::Key { 0 } else { source.keys.len() };
+        nulls.check(columns, values, |index| !omitted.contains(&(first + index)))
     }
+}
+
+fn unwritable(source: &Source, part: Part, error: Error) -> Error {
+    let (topic, format) = (&source.topic, part.of(source).0.name());
+    error.context(format_args!("cannot write the {part} of a record in {topic} as {format}"))
 }
 
 impl Encoder {
@@ -151,7 +165,9 @@ impl Encoder {
             value: Writer::new(&source, Part::Value, registry)?,
             timestamp: TimestampReader::new(&source)?,
             writes_null_columns: false,
-            changed: Changed::default(),
+            is_lossy: source.is_lossy(),
+            nulls: [None, None],
+            omitted: Vec::new(),
             encoded_keys: Vec::new(),
             buffer: Vec::new(),
             source,
@@ -166,35 +182,10 @@ impl Encoder {
         self
     }
 
-    /// Makes it round a value's `DOUBLE` to a `float` field, instead of rejecting the record. The
-    /// caller reports [`take_rounded`](Self::take_rounded). Keys are never rounded, because
-    /// different ones would become equal.
-    pub(crate) fn with_rounding(mut self) -> Self {
-        if let Writer::Registry(writer) = &mut self.value {
-            writer.rounded = Some(0);
-        }
-        self
-    }
-
-    /// Declares the sources of the query, whose large unsigned integers it does not reject as negative.
-    pub(crate) fn with_sources(mut self, sources: &[&Arc<Source>]) -> Self {
-        for writer in [&mut self.key, &mut self.value] {
-            if let Writer::Registry(writer) = writer {
-                writer.select_from(sources);
-            }
-        }
-        self
-    }
-
-    /// The records with a rounded number since the last call.
-    pub(crate) fn take_rounded(&mut self) -> u64 {
-        let Writer::Registry(writer) = &mut self.value else { return 0 };
-        writer.rounded.as_mut().map_or(0, std::mem::take)
-    }
-
-    /// The changes since the last call.
-    pub(crate) fn take_changed(&mut self) -> Changed {
-        std::mem::take(&mut self.changed)
+    /// Declares the columns that a statement gives no value, by their position among keys and
+    /// values. If their format has no null, they get its default.
+    pub(crate) fn omit(&mut self, positions: Vec<usize>) {
+        self.omitted = positions;
     }
 
     fn is_null_key(&self, key: &[Value]) -> bool {
@@ -246,14 +237,24 @@ impl Encoder {
         chunks: &mut Chunks,
     ) -> Result<Record> {
         let has_key = !self.is_null_key(&event.key);
-        let Self { source, key, value, timestamp, changed, encoded_keys, buffer, .. } = self;
+        let Self {
+            source,
+            key,
+            value,
+            timestamp,
+            is_lossy,
+            nulls,
+            omitted,
+            encoded_keys,
+            buffer,
+            ..
+        } = self;
         let mut record = Record { timestamp_ms: event.timestamp_ms, ..Record::default() };
         if let Some(timestamp) = timestamp {
             record.timestamp_ms =
                 timestamp.read(&event.key, event.row.as_deref(), event.timestamp_ms)?;
         }
         let [original_key, original_value] = headers.map(Headers::originals).unwrap_or_default();
-        let (mut is_zeroed, mut is_uncopied) = (false, false);
         let parts = [
             (Part::Key, key, has_key.then_some(&event.key), original_key),
             // A tombstone that a filter has created still has the headers of its record.
@@ -285,25 +286,22 @@ impl Encoder {
                 let has_only_nulls = values.is_none();
                 let Some(values) = values.or(details.and(Some(&event.key))) else { continue };
                 let details = details.unwrap_or(&Detail::None);
-                match writer.write(source, part, values, details, true, buffer).await {
+                let mut written = writer.write(source, part, values, details, true, buffer).await;
+                if matches!(written, Ok(true)) && (has_only_nulls || !*is_lossy) {
+                    let nulls = &mut nulls[part as usize];
+                    let checked =
+                        writer.check_nulls((source, part), nulls, (values, omitted), buffer);
+                    written = checked
+                        .await
+                        .map(|()| true)
+                        .map_err(|error| unwritable(source, part, error));
+                }
+                match written {
                     Ok(true) => {}
                     Ok(false) => continue,
-                    Err(error) if has_only_nulls && error.kind == ErrorKind::Data => {
-                        is_uncopied = true;
-                        continue;
-                    }
+                    // A null key is read back as the same columns.
+                    Err(error) if has_only_nulls && error.kind == ErrorKind::Data => continue,
                     Err(error) => return Err(error),
-                }
-                is_uncopied |= matches!(writer, Writer::Registry(it) if it.has_changed);
-                if format.kind() == FormatKind::Protobuf
-                    && writer.has_zeroed(source, part, values, buffer).await?
-                {
-                    // As a key of zeros, it would equal another key.
-                    if has_only_nulls {
-                        is_uncopied = true;
-                        continue;
-                    }
-                    is_zeroed = true;
                 }
             }
             if part == Part::Value {
@@ -316,8 +314,6 @@ impl Encoder {
             }
             record.key = Some(chunks.copy(buffer));
         }
-        changed.zeroed += u64::from(is_zeroed);
-        changed.uncopied += u64::from(is_uncopied);
         if let Some(headers) = headers.filter(|headers| !headers.is_empty()) {
             record.headers = headers::write(source, headers, &record);
         }

@@ -1,12 +1,22 @@
 //! The KAFKA format: one value, as Kafka's own serializers write it.
 
-use super::scalar::{from_integer, mismatch};
+use std::borrow::Cow;
+
+use super::{
+    loss::{Loss, Losses},
+    scalar::{from_integer, mismatch},
+};
 use crate::model::{Error, Result, SqlType, Value};
 
-pub(super) fn read(sql_type: &SqlType, bytes: &[u8]) -> Result<Value> {
+pub(super) fn read(sql_type: &SqlType, bytes: &[u8], losses: &mut Losses) -> Result<Value> {
     let number = match sql_type {
-        // Like Java, it replaces invalid UTF-8.
-        SqlType::String => return Ok(Value::String(String::from_utf8_lossy(bytes).into())),
+        SqlType::String => {
+            let text = String::from_utf8_lossy(bytes);
+            if matches!(text, Cow::Owned(_)) {
+                losses.add(Loss::InvalidUtf8);
+            }
+            return Ok(Value::String(text.into()));
+        }
         SqlType::Bytes => return Ok(Value::Bytes(bytes.into())),
         SqlType::Double => return Ok(Value::Double(f64::from_be_bytes(exactly(bytes)?))),
         SqlType::Bigint | SqlType::Timestamp => i64::from_be_bytes(exactly(bytes)?),

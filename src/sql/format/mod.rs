@@ -3,15 +3,17 @@
 //! AVRO, PROTOBUF and JSON_SR use Connect's converters, and the other formats convert directly.
 //! Records are untrusted, and an error names columns and types but never quotes a record.
 
-mod alteration;
 mod check;
 mod copying;
 mod decoder;
 mod delimited;
 mod encoder;
+#[cfg(test)]
+mod exactness;
 mod headers;
 pub(crate) mod json;
 mod kafka;
+mod loss;
 mod printer;
 mod protobuf;
 mod records;
@@ -37,8 +39,9 @@ pub(crate) use self::{
     decoder::Decoder,
     encoder::Encoder,
     printer::Printer,
-    records::{RENAMED_HEADER, read_noting_renamed, read_records},
+    records::{read_noting_renamed, read_records, renamed_header},
     registry::{RecordedNeeds, Registry, SubjectNeed, SubjectRights},
+    scalar::has_nanos,
 };
 use crate::model::{Codec, Column, Error, Format, FormatKind, Result, Source, Value};
 

@@ -4,9 +4,15 @@ use std::borrow::Cow;
 
 use ottla_client::{BatchError, ConsumedRecord, Header, RawBatch};
 
-/// The cause for a record whose header names were changed.
-pub(crate) const RENAMED_HEADER: &str =
-    "replaced invalid UTF-8 in the name of a header; produce it as UTF-8";
+use crate::model::{Error, MATCH_KSQLDB};
+
+/// Rejects a record that [`read_noting_renamed`] has reported.
+pub(crate) fn renamed_header() -> Error {
+    Error::data(format!(
+        "the name of a header is not UTF-8; correct the producer, or accept the loss with \
+         {MATCH_KSQLDB}"
+    ))
+}
 
 /// Replaces invalid UTF-8 in a header's name, as Java's consumer does, so that no query stops there.
 pub(crate) fn read_records(batch: &RawBatch) -> Result<Vec<ConsumedRecord>, BatchError> {

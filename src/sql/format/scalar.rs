@@ -7,9 +7,9 @@ use base64::{
     engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
 };
 use jiff::{Timestamp, civil, tz::Offset};
-use ottla_data::converter::{json::is_rounded, text::float64};
+use ottla_data::converter::{json, text::float64};
 
-use super::alteration::Alteration;
+use super::loss::Loss;
 use crate::model::{Error, SqlType, Value};
 
 const DAY_MS: i64 = 86_400_000;
@@ -45,20 +45,26 @@ pub(super) fn parse(sql_type: &SqlType, text: &str, truncates: bool) -> Option<V
     }
 }
 
+/// Whether `number` lacks digits of the `text` that it was parsed from.
+pub(super) fn is_rounded(text: &str, number: f64) -> bool {
+    // Java writes the smallest double, 5e-324, with two digits.
+    json::is_rounded(text, number) && !text.trim_start_matches('-').eq_ignore_ascii_case("4.9E-324")
+}
+
 /// What [`parse`] has dropped of `text` to return `value`.
-pub(super) fn loss(text: &str, value: &Value) -> Option<Alteration> {
+pub(super) fn loss(text: &str, value: &Value) -> Option<Loss> {
+    let has_time_of_day = || text.contains([':', 'T', 't', ' ']);
     match value {
-        Value::Double(number) => is_rounded(text, *number).then_some(Alteration::RoundedNumber),
-        Value::Date(_) if text.contains(['T', 't', ' ']) => {
+        Value::Double(number) => is_rounded(text, *number).then_some(Loss::Digits),
+        Value::Date(_) if has_time_of_day() => {
             let time = text.parse::<civil::DateTime>().ok()?.time();
-            (time != civil::Time::midnight()).then_some(Alteration::PartialTimestamp)
+            (time != civil::Time::midnight()).then_some(Loss::PartOfTimestamp)
         }
-        Value::Time(_) if text.contains(':') && text.contains(['+', '-']) => {
-            Some(Alteration::PartialTimestamp)
+        Value::Time(_) if has_time_of_day() && text.contains(['+', '-']) => {
+            Some(Loss::PartOfTimestamp)
         }
-        Value::Time(_) | Value::Timestamp(_) if text.contains(':') => {
-            let fraction = text.split_once(['.', ','])?.1.bytes().take_while(u8::is_ascii_digit);
-            fraction.skip(3).any(|digit| digit != b'0').then_some(Alteration::TruncatedTime)
+        Value::Time(_) | Value::Timestamp(_) if has_time_of_day() => {
+            has_nanos(text).then_some(Loss::Nanos)
         }
         Value::Integer(_)
         | Value::Bigint(_)
@@ -67,10 +73,16 @@ pub(super) fn loss(text: &str, value: &Value) -> Option<Alteration> {
         | Value::Timestamp(_)
             if text.bytes().any(|byte| matches!(byte, b'.' | b'e' | b'E')) =>
         {
-            (scaled(text, 0, false) != scaled(text, 0, true)).then_some(Alteration::DroppedFraction)
+            (scaled(text, 0, false) != scaled(text, 0, true)).then_some(Loss::Fraction)
         }
         _ => None,
     }
+}
+
+/// Whether the text of a time has digits below a millisecond.
+pub(crate) fn has_nanos(text: &str) -> bool {
+    let (_, fraction) = text.split_once(['.', ',']).unwrap_or_default();
+    fraction.bytes().take_while(u8::is_ascii_digit).skip(3).any(|digit| digit != b'0')
 }
 
 /// The value of a type that is stored as an integer, if it is in range.
@@ -183,22 +195,4 @@ pub(super) fn write_iso(out: &mut Vec<u8>, value: &Value) {
 
 fn display(out: &mut Vec<u8>, text: impl fmt::Display) {
     let _ = write!(out, "{text}");
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_date_or_a_time_reports_the_rest_of_a_timestamp() {
-        let lost = |sql_type, text| loss(text, &parse(&sql_type, text, true).unwrap());
-        for text in ["2024-05-31T13:00:00", "2024-05-31 13:00:00.5+02:00"] {
-            assert_eq!(lost(SqlType::Date, text), Some(Alteration::PartialTimestamp));
-            assert_eq!(lost(SqlType::Time, text), Some(Alteration::PartialTimestamp));
-            assert_eq!(lost(SqlType::Timestamp, text), None);
-        }
-        assert_eq!(lost(SqlType::Date, "2024-05-31"), None);
-        assert_eq!(lost(SqlType::Date, "2024-05-31T00:00:00"), None);
-        assert_eq!(lost(SqlType::Time, "13:00:00.250"), None);
-    }
 }

@@ -40,7 +40,7 @@ async fn encode(
 /// The key and value columns as the REST API shows them.
 async fn decode(registry: &Registry, source: &Source, record: &Record) -> Result<String> {
     let (mut out, mut decoder) = (Vec::new(), Decoder::new(source.clone().into(), registry)?);
-    decoder.decode(0, &[consumed(record.clone())], &mut out).await?;
+    decoder.decode(0, &[consumed(record.clone())], &[], &mut out).await?;
     let row = out.remove(0).map_err(|rejected| rejected.error)?.row.unwrap();
     Ok(text(&source.columns().cloned().collect::<Vec<_>>(), &row))
 }
@@ -74,8 +74,11 @@ async fn every_type_survives_each_format_and_its_inference() {
         assert!(printer.print(record.value.as_ref(), None).await.contains(r#""M":-0.50"#));
         assert_eq!(printer.formats(), name_of(kind));
 
-        let record =
-            encode(&registry, &source, &[Value::Null], &vec![Value::Null; all.len()]).await;
+        let (mut lossy, nulls) = (source.clone(), vec![Value::Null; all.len()]);
+        let record = encode(&registry, &source, &[Value::Null], &nulls).await;
+        assert_eq!(record.is_err(), kind == FormatKind::Protobuf);
+        lossy.set_lossy();
+        let record = encode(&registry, &lossy, &[Value::Null], &nulls).await;
         let nulls =
             decode(&registry, &Source { keys: Vec::new(), ..source.clone() }, &record.unwrap())
                 .await;
@@ -96,6 +99,17 @@ async fn every_type_survives_each_format_and_its_inference() {
         registry.delete_subjects(&source).await.unwrap();
         assert_eq!(registry.format_of(topic, Part::Value).await, Ok(None));
     }
+}
+
+#[tokio::test]
+#[ignore = "needs a Schema Registry"]
+async fn a_written_value_is_read_back_or_rejected() {
+    let protobuf = exactness::REPRESENTATIONS.map(Codec::Protobuf);
+    let (codecs, registry) =
+        ([Codec::Avro, Codec::JsonSr].into_iter().chain(protobuf), registry().0);
+    let checks = codecs.map(|codec| exactness::round_trips(codec, &registry, on_new_topic));
+    let faults = Vec::from_iter(futures::future::join_all(checks).await.into_iter().flatten());
+    assert!(faults.is_empty(), "{faults:#?}");
 }
 
 #[tokio::test]
@@ -293,7 +307,7 @@ async fn narrower_types_are_written_back() {
     let record = write(r#"{"f":[{"k":0.1}],"u":10.01,"b":-128,"d":"1.5"}"#).await;
     let (record, mut out) = (record.unwrap(), Vec::new());
     let mut decoder = Decoder::new(source.clone().into(), &registry).unwrap();
-    decoder.decode(0, &[consumed(record.clone())], &mut out).await.unwrap();
+    decoder.decode(0, &[consumed(record.clone())], &[], &mut out).await.unwrap();
     let row = out.remove(0).unwrap().row.unwrap();
     assert_eq!(row[1], Value::Double(10.01_f32.into()));
     assert_eq!(encode(&registry, &source, &[], &row[..4]).await, Ok(record));
@@ -327,6 +341,7 @@ async fn protobuf_has_the_same_message_with_and_without_a_registry() {
             (FormatKind::Protobuf, all.clone()),
         ));
         with.value_format.codec = Codec::Protobuf(nullable);
+        with.set_lossy();
         let without = tests::without_registry(with.clone());
         let mut text = String::new();
         for row in &rows {

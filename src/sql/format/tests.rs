@@ -50,7 +50,7 @@ pub(super) fn consumed(record: Record) -> ConsumedRecord {
     ConsumedRecord { offset: 7, timestamp_ms, key, value, headers }
 }
 
-fn with_value(value: impl AsRef<[u8]>) -> Record {
+pub(super) fn with_value(value: impl AsRef<[u8]>) -> Record {
     Record {
         value: Some(Bytes::copy_from_slice(value.as_ref())),
         timestamp_ms: 5,
@@ -64,7 +64,7 @@ fn decoder(source: &Source) -> Decoder {
 
 fn decode(decoder: &mut Decoder, record: Record) -> Result<Event, String> {
     let mut out = Vec::new();
-    block_on(decoder.decode(3, &[consumed(record)], &mut out)).unwrap();
+    block_on(decoder.decode(3, &[consumed(record)], &[], &mut out)).unwrap();
     out.remove(0).map_err(|rejected| {
         assert_eq!(rejected.origin, Some(("t".into(), 3, 7)));
         rejected.error.message
@@ -157,7 +157,13 @@ fn json_values_are_coerced_or_rejected_without_their_contents() {
     let map = Map(String.into(), Integer.into());
     for (sql_type, value, expected) in [
         (Integer, r#""12""#, "[12]"),
-        (Integer, "-1.9", "[-1]"),
+        (Integer, "-1.0", "[-1]"),
+        (
+            Integer,
+            "-1.9",
+            "field V: it has a fraction; declare it as DECIMAL or DOUBLE, or accept the loss with \
+             ottla.sql.match.ksqldb",
+        ),
         (Integer, "2147483648", "it is not a valid INTEGER"),
         (Bigint, "1.5e3", "[1500]"),
         (Bigint, "1e999999999", "it is not a valid BIGINT"),

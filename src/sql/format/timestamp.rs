@@ -1,7 +1,9 @@
 //! The column that replaces a record's timestamp.
 
+use jiff::tz::TimeZone;
+
 use crate::{
-    date_pattern::DatePattern,
+    date_pattern::{DatePattern, Leniency},
     model::{Error, Result, Source, SqlType, TimestampColumn, Value},
 };
 
@@ -10,6 +12,7 @@ pub(super) struct TimestampReader {
     /// Its position among the key columns, followed by the value columns.
     pub(super) index: usize,
     pattern: Option<DatePattern>,
+    leniency: Leniency,
 }
 
 impl TimestampReader {
@@ -31,7 +34,8 @@ impl TimestampReader {
             (_, Some(_)) => return fail("must be a STRING to have a TIMESTAMP_FORMAT"),
             (_, None) => return fail("must be a BIGINT, a TIMESTAMP or a STRING"),
         };
-        Ok(Some(Self { name: name.clone(), index, pattern }))
+        let leniency = Leniency { clamps_day: source.is_lossy(), ..Leniency::default() };
+        Ok(Some(Self { name: name.clone(), index, pattern, leniency }))
     }
 
     /// A tombstone without the column keeps `record_ms`.
@@ -49,9 +53,9 @@ impl TimestampReader {
         let millis = match (value, &self.pattern) {
             (Some(Value::Bigint(millis) | Value::Timestamp(millis)), _) => Ok(*millis),
             // The pattern's own error may quote the text.
-            (Some(Value::String(text)), Some(pattern)) => {
-                pattern.parse_millis(text).map_err(|_| "does not match its TIMESTAMP_FORMAT")
-            }
+            (Some(Value::String(text)), Some(pattern)) => pattern
+                .parse_in(text, &TimeZone::UTC, self.leniency)
+                .map_err(|_| "does not match its TIMESTAMP_FORMAT"),
             _ => Err("is null"),
         };
         let millis = millis.and_then(|it| if it < 0 { Err("is before 1970") } else { Ok(it) });

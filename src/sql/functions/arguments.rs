@@ -144,6 +144,15 @@ impl<'a> Arguments<'a> {
         if let Value::Map(entries) = self.value(index)? { Ok(entries) } else { Err(Stop::Null) }
     }
 
+    /// The text of a result's bytes. In ksqlDB, U+FFFD replaces invalid UTF-8.
+    pub(super) fn utf8(&self, bytes: &[u8]) -> Outcome<String> {
+        match str::from_utf8(bytes) {
+            Ok(text) => Ok(text.to_owned()),
+            Err(_) if self.matches_ksqldb => Ok(String::from_utf8_lossy(bytes).into_owned()),
+            Err(_) => fail("the bytes are not UTF-8"),
+        }
+    }
+
     pub(super) fn regex(&mut self, index: usize) -> Outcome<Arc<Regex>> {
         self.cache.regexes.get(self.text(index)?, patterns::compile)
     }

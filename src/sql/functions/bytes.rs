@@ -35,15 +35,15 @@ pub(super) const FUNCTIONS: &[Function] = &[
         "Converts text between hex, utf8, ascii and base64.", encode),
     pure("FROM_BYTES", "bytes BYTES, encoding STRING -> STRING",
         "Converts bytes to hex, utf8, ascii or base64 text.",
-        |a| Ok(string(encoding(a.text(1)?)?.text(a.bytes(0)?)?))),
+        |a| Ok(string(encoding(a.text(1)?)?.text(a, a.bytes(0)?)?))),
     pure("INT_FROM_BYTES", "bytes BYTES, byte_order STRING? -> INTEGER",
         "Reads 4 bytes, BIG_ENDIAN (the default) or LITTLE_ENDIAN.",
         |a| Ok(Value::Integer(i32::from_be_bytes(big_endian(a)?)))),
     pure("MD5", "text STRING -> STRING", "The MD5 hash of the text, in lower-case hex.",
-        |a| Ok(string(Encoding::Hex.text(&Md5::digest(a.bytes(0)?))?.to_ascii_lowercase()))),
+        |a| Ok(string(Encoding::Hex.text(a, &Md5::digest(a.bytes(0)?))?.to_ascii_lowercase()))),
     pure("TO_BYTES", "text STRING, encoding STRING -> BYTES",
         "Converts hex, utf8, ascii or base64 text to bytes.",
-        |a| Ok(Value::Bytes(encoding(a.text(1)?)?.bytes(a.text(0)?)?.into()))),
+        |a| Ok(Value::Bytes(encoding(a.text(1)?)?.bytes(a, a.text(0)?)?.into()))),
     Function::new("UUID", "bytes BYTES? -> STRING", "A random UUID, or the text of 16 bytes.",
         Body::Volatile(uuid)),
 ];
@@ -67,7 +67,7 @@ pub(super) fn encoding(name: &str) -> Result<Encoding> {
 }
 
 impl Encoding {
-    fn bytes(self, text: &str) -> Outcome<Vec<u8>> {
+    fn bytes(self, a: &Arguments<'_>, text: &str) -> Outcome<Vec<u8>> {
         match self {
             Self::Hex => {
                 let quoted = text.strip_prefix(['x', 'X']).and_then(|it| it.strip_prefix('\''));
@@ -84,6 +84,7 @@ impl Encoding {
                 bytes.map_or_else(|| fail("the text is not pairs of hexadecimal digits"), Ok)
             }
             Self::Utf8 => Ok(text.into()),
+            Self::Ascii if !text.is_ascii() && !a.matches_ksqldb => fail("the text is not ASCII"),
             Self::Ascii => {
                 Ok(text.chars().map(|it| if it.is_ascii() { it as u8 } else { b'?' }).collect())
             }
@@ -93,14 +94,17 @@ impl Encoding {
         }
     }
 
-    fn text(self, bytes: &[u8]) -> Outcome<String> {
+    fn text(self, a: &Arguments<'_>, bytes: &[u8]) -> Outcome<String> {
         let text = match self {
             Self::Hex => bytes.iter().fold(String::new(), |mut text, byte| {
                 // Writing to a string cannot fail.
                 let _ = write!(text, "{byte:02X}");
                 text
             }),
-            Self::Utf8 => String::from_utf8_lossy(bytes).into_owned(),
+            Self::Utf8 => a.utf8(bytes)?,
+            Self::Ascii if !bytes.is_ascii() && !a.matches_ksqldb => {
+                return fail("the bytes are not ASCII");
+            }
             Self::Ascii => (bytes.iter())
                 .map(|it| if it.is_ascii() { char::from(*it) } else { char::REPLACEMENT_CHARACTER })
                 .collect(),
@@ -115,7 +119,7 @@ impl Encoding {
 
 fn encode(a: &mut Arguments<'_>) -> Outcome {
     let (from, to) = (encoding(a.text(1)?)?, encoding(a.text(2)?)?);
-    let text = to.text(&from.bytes(a.text(0)?)?)?;
+    let text = to.text(a, &from.bytes(a, a.text(0)?)?)?;
     Ok(string(if to == Encoding::Hex { text.to_ascii_lowercase() } else { text }))
 }
 

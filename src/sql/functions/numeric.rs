@@ -12,7 +12,7 @@ use super::{
     pure,
 };
 use crate::{
-    expression::{failures, wraps_around},
+    expression::overflows,
     model::{SqlType, Value},
 };
 
@@ -75,9 +75,10 @@ pub(super) const FUNCTIONS: &[Function] = &[
 ];
 
 fn abs(a: &mut Arguments<'_>) -> Outcome {
-    // The least integer has no opposite, and stays negative as in Java.
-    if matches!(a.value(0)?, Value::Integer(i32::MIN) | Value::Bigint(i64::MIN)) {
-        failures::report(wraps_around(a.result));
+    // The least integer has no opposite. In Java, it stays negative.
+    let is_least = matches!(a.value(0)?, Value::Integer(i32::MIN) | Value::Bigint(i64::MIN));
+    if is_least && !a.matches_ksqldb {
+        return Err(overflows(a.result).into());
     }
     Ok(match *a.value(0)? {
         Value::Integer(x) => Value::Integer(x.wrapping_abs()),
@@ -123,8 +124,12 @@ fn round(a: &mut Arguments<'_>, rounding: Rounding) -> Outcome {
                 Rounding::Nearest | Rounding::Floor => x.floor(),
                 Rounding::TowardZero => x.trunc(),
             };
-            let is_double = *a.result == SqlType::Double;
-            return Ok(if is_double { Value::Double(whole) } else { Value::Bigint(whole as i64) });
+            if *a.result == SqlType::Double {
+                return Ok(Value::Double(whole));
+            }
+            // Java saturates.
+            let number = if a.matches_ksqldb { Some(whole as i64) } else { whole.to_i64() };
+            return number.map_or_else(|| does_not_fit(a), |number| Ok(Value::Bigint(number)));
         }
         // The shortest decimal form is what the user sees: 1.005 rounds to 1.01.
         Value::Double(x) => format!("{x:e}").parse().map_err(|_| Stop::Null)?,
@@ -149,7 +154,11 @@ fn round(a: &mut Arguments<'_>, rounding: Rounding) -> Outcome {
         SqlType::Double => rounded.to_scientific_notation().parse().ok().map(Value::Double),
         _ => rounded.to_i64().map(Value::Bigint),
     };
-    value.map_or_else(|| fail(format_args!("the result does not fit into {}", a.result)), Ok)
+    value.map_or_else(|| does_not_fit(a), Ok)
+}
+
+fn does_not_fit(a: &Arguments<'_>) -> Outcome {
+    fail(format_args!("the result does not fit into {}", a.result))
 }
 
 /// The haversine formula.

@@ -9,7 +9,7 @@ use super::{
     pure,
 };
 use crate::{
-    date_pattern::{Fields, MILLIS_PER_DAY, civil_time, instant_millis},
+    date_pattern::{Fields, Leniency, MILLIS_PER_DAY, civil_time, instant_millis},
     model::{Error, Result, SqlType, Value},
 };
 
@@ -112,16 +112,15 @@ fn format(a: &mut Arguments<'_>, unit_ms: i64, fields: Fields) -> Outcome {
 }
 
 fn parse_local(a: &mut Arguments<'_>) -> Outcome {
-    let (pattern, text) = (a.pattern(1)?, a.text(0)?);
-    let millis = match a.result {
-        SqlType::Date if a.matches_ksqldb => pattern.parse_local_prefix(text)?,
-        _ => pattern.parse_local(text)?,
-    };
+    let clamps_day = a.matches_ksqldb;
+    let leniency = Leniency { ignores_rest: clamps_day && *a.result == SqlType::Date, clamps_day };
+    let millis = a.pattern(1)?.parse_local(a.text(0)?, leniency)?;
     result(a, millis)
 }
 
 fn parse_instant(a: &mut Arguments<'_>) -> Outcome {
-    let millis = a.pattern(1)?.parse_in(a.text(0)?, &*a.zone(2)?)?;
+    let leniency = Leniency { clamps_day: a.matches_ksqldb, ..Leniency::default() };
+    let millis = a.pattern(1)?.parse_in(a.text(0)?, &*a.zone(2)?, leniency)?;
     result(a, millis)
 }
 

@@ -14,17 +14,17 @@ const PART: &str = "url STRING -> STRING";
 #[rustfmt::skip]
 pub(super) const FUNCTIONS: &[Function] = &[
     pure("URL_DECODE_PARAM", "text STRING -> STRING", "Decodes a form-encoded parameter.",
-        |a| decode(Some(&a.text(0)?.replace('+', " ")))),
+        |a| decode(a, Some(&a.text(0)?.replace('+', " ")))),
     pure("URL_ENCODE_PARAM", "text STRING -> STRING", "Form-encodes a parameter.", encode),
-    pure("URL_EXTRACT_FRAGMENT", PART, "The fragment of a URL.", |a| decode(Url::of(a)?.fragment)),
+    pure("URL_EXTRACT_FRAGMENT", PART, "The fragment of a URL.", |a| decode(a, Url::of(a)?.fragment)),
     pure("URL_EXTRACT_HOST", PART, "The host of a URL.", |a| Ok(Url::of(a)?.address()?.0.into())),
     pure("URL_EXTRACT_PARAMETER", "url STRING, name STRING -> STRING",
         "The first value of a query parameter.", parameter),
-    pure("URL_EXTRACT_PATH", PART, "The path of a URL.", |a| decode(Url::of(a)?.path)),
+    pure("URL_EXTRACT_PATH", PART, "The path of a URL.", |a| decode(a, Url::of(a)?.path)),
     pure("URL_EXTRACT_PORT", "url STRING -> INTEGER", "The port that a URL states.",
         |a| Url::of(a)?.address()?.1.map(Value::Integer).ok_or(Stop::Null)),
-    pure("URL_EXTRACT_PROTOCOL", PART, "The scheme of a URL.", |a| decode(Url::of(a)?.scheme)),
-    pure("URL_EXTRACT_QUERY", PART, "The query of a URL.", |a| decode(Url::of(a)?.query)),
+    pure("URL_EXTRACT_PROTOCOL", PART, "The scheme of a URL.", |a| decode(a, Url::of(a)?.scheme)),
+    pure("URL_EXTRACT_QUERY", PART, "The query of a URL.", |a| decode(a, Url::of(a)?.query)),
 ];
 
 #[derive(Default)]
@@ -82,9 +82,13 @@ impl<'a> Url<'a> {
     }
 }
 
+fn decode(a: &Arguments<'_>, text: Option<&str>) -> Outcome {
+    Ok(string(a.utf8(&unescape(text.ok_or(Stop::Null)?)?)?))
+}
+
 /// Decodes percent escapes.
-fn decode(text: Option<&str>) -> Outcome {
-    let mut input = text.ok_or(Stop::Null)?.bytes();
+fn unescape(text: &str) -> Outcome<Vec<u8>> {
+    let mut input = text.bytes();
     let mut out = Vec::new();
     while let Some(byte) = input.next() {
         let mut digit = || char::from(input.next()?).to_digit(16);
@@ -94,7 +98,7 @@ fn decode(text: Option<&str>) -> Outcome {
             Some(None) => return fail("a % is not followed by two hexadecimal digits"),
         }
     }
-    Ok(string(String::from_utf8_lossy(&out)))
+    Ok(out)
 }
 
 fn encode(a: &mut Arguments<'_>) -> Outcome {
@@ -104,10 +108,10 @@ fn encode(a: &mut Arguments<'_>) -> Outcome {
 }
 
 fn parameter(a: &mut Arguments<'_>) -> Outcome {
-    let (query, name) = (Url::of(a)?.query.ok_or(Stop::Null)?, a.value(1)?);
+    let (query, name) = (Url::of(a)?.query.ok_or(Stop::Null)?, a.bytes(1)?);
     for (key, value) in query.split('&').map(|pair| split(pair, '=')) {
-        if decode(Some(key))? == *name {
-            return decode(value.or(Some("")));
+        if unescape(key)? == name {
+            return decode(a, value.or(Some("")));
         }
     }
     Ok(Value::Null)

@@ -24,7 +24,7 @@ pub(crate) enum Codec {
     /// The default delimiter is a comma.
     Delimited(Option<char>),
     Avro,
-    /// Without a representation, a null primitive is written as zero.
+    /// Without a representation, a message cannot hold a null primitive.
     Protobuf(Option<NullableRepresentation>),
     ProtobufNosr(Option<NullableRepresentation>),
 }

@@ -23,15 +23,6 @@ pub(crate) struct Copying {
 const PARTS: [&str; 2] = ["copy.key", "copy.value"];
 const VALUES: &str = "copy.columns.";
 const READ: &str = "read.columns.";
-const ORIGIN: &str = "origin.";
-
-/// A column of a query's sink that is a column of a source. Positions count keys, then values.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Selected {
-    pub position: usize,
-    pub source_topic: String,
-    pub source_position: usize,
-}
 
 impl Source {
     pub(crate) fn copying(&self) -> Copying {
@@ -43,25 +34,6 @@ impl Source {
             parts: PARTS.map(|flag| self.has_flag(flag)),
             values: list(VALUES),
             read: list(READ).into_iter().flatten().collect(),
-        }
-    }
-
-    /// For the sink of a running query. These flags are not stored.
-    pub(crate) fn selected(&self) -> Vec<Selected> {
-        let parse = |flag: &str| {
-            let mut parts = flag.splitn(3, '.');
-            Some(Selected {
-                position: parts.next()?.parse().ok()?,
-                source_position: parts.next()?.parse().ok()?,
-                source_topic: parts.next()?.to_owned(),
-            })
-        };
-        self.flags_after(ORIGIN).into_iter().filter_map(parse).collect()
-    }
-
-    pub(crate) fn set_selected(&mut self, columns: &[Selected]) {
-        for Selected { position, source_topic, source_position } in columns {
-            self.set_flag(&format!("{ORIGIN}{position}.{source_position}.{source_topic}"));
         }
     }
 
@@ -108,8 +80,6 @@ pub(crate) enum Detail {
     Nanos(i32),
     /// A negative `BIGINT` has the bits of an unsigned number.
     Unsigned,
-    /// The same in a column that the query does not copy, so reading it was counted.
-    Wrapped,
     /// The JSON text of a `DOUBLE`.
     Digits(Arc<str>),
     /// The JSON text of a `STRING` whose schema has no type.
@@ -131,6 +101,14 @@ impl Detail {
             Self::Members(members) => members.get(index).unwrap_or(&Self::None),
             Self::Lost => self,
             _ => &Self::None,
+        }
+    }
+
+    /// Whether a sink can restore the value at every depth.
+    pub(crate) fn is_restorable(&self) -> bool {
+        match self {
+            Self::Members(members) => members.iter().all(Self::is_restorable),
+            other => *other != Self::Lost,
         }
     }
 

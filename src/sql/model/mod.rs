@@ -19,14 +19,14 @@ mod types;
 mod value;
 
 pub(crate) use codec::{Codec, NullableRepresentation};
-pub(crate) use copying::{Copying, Detail, Original, Selected};
+pub(crate) use copying::{Copying, Detail, Original};
 pub(crate) use error::{Error, ErrorKind, Position, Result};
 pub(crate) use evaluate::{
     AggregateArguments, AggregateState, Aggregates, Projection, TableFunctions,
 };
 pub(crate) use event::{Event, Rejected, RejectedAt, Window};
 pub(crate) use headers::{Headers, headers_size};
-pub(crate) use semantics::{EXACT, MATCH_KSQLDB, Semantics, THROW_ON_INVALID_TIMESTAMP};
+pub(crate) use semantics::{MATCH_KSQLDB, Semantics, THROW_ON_INVALID_TIMESTAMP};
 pub(crate) use size::{event_size, row_size, value_size};
 pub(crate) use source::{
     Catalog, Column, Format, FormatKind, HeaderColumn, Source, SourceKind, TimestampColumn,

@@ -14,13 +14,6 @@ pub(crate) struct Topology {
 }
 
 impl Topology {
-    pub(crate) fn sources(&self) -> impl Iterator<Item = &Arc<Source>> {
-        self.stages.iter().flat_map(|stage| &stage.inputs).filter_map(|input| match input {
-            Input::Source(source) => Some(source),
-            Input::Shuffle { .. } => None,
-        })
-    }
-
     /// Whether the result's key is that of a `PARTITION BY`.
     pub(crate) fn computes_key(&self) -> bool {
         let mut node = self.stages.last().map(|stage| &stage.root);

@@ -5,28 +5,19 @@ use super::Source;
 /// Selects ksqlDB's behavior wherever a released one differs from it.
 pub(crate) const MATCH_KSQLDB: &str = "ottla.sql.match.ksqldb";
 pub(crate) const THROW_ON_INVALID_TIMESTAMP: &str = "ksql.timestamp.throw.on.invalid";
-/// The flag of a source whose types are inferred from a sample, so reading must not drop a fraction.
-pub(crate) const EXACT: &str = "exact";
+/// A flag that is not stored: the query that uses the source has [`MATCH_KSQLDB`].
+const LOSSY: &str = "lossy";
+/// The prefix of a flag that is not stored, with the position of a column that a query ignores.
+const UNUSED: &str = "unused.";
 
 /// What a query is planned with. A persistent query stores the properties behind it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Semantics {
     pub matches_ksqldb: bool,
-    pub collect_list_limit: usize,
-    pub collect_set_limit: usize,
+    /// How many values `COLLECT_LIST` keeps, if the user has chosen a limit.
+    pub collect_list_limit: Option<usize>,
+    pub collect_set_limit: Option<usize>,
     pub fails_on_invalid_timestamp: bool,
-}
-
-/// The behavior of the queries that were stored before these properties existed.
-impl Default for Semantics {
-    fn default() -> Self {
-        Self {
-            matches_ksqldb: false,
-            collect_list_limit: 1000,
-            collect_set_limit: 1000,
-            fails_on_invalid_timestamp: false,
-        }
-    }
 }
 
 /// A source's flags are the `SET` statements at the start of [`Source::statement`], so that text
@@ -49,6 +40,28 @@ impl Source {
     /// Whether its keys and inferred columns are ksqlDB's.
     pub(crate) fn matches_ksqldb(&self) -> bool {
         self.has_flag(MATCH_KSQLDB)
+    }
+
+    /// Whether a value may change in its column or its format, instead of failing its record.
+    pub(crate) fn is_lossy(&self) -> bool {
+        self.matches_ksqldb() || self.has_flag(LOSSY)
+    }
+
+    pub(crate) fn set_lossy(&mut self) {
+        self.set_flag(LOSSY);
+    }
+
+    /// For each of [`columns`](Self::columns), whether the query that reads the source uses it.
+    pub(crate) fn used_columns(&self) -> Vec<bool> {
+        let mut used = vec![true; self.columns().count()];
+        for position in self.flags_after(UNUSED).into_iter().flat_map(str::parse::<usize>) {
+            used[position] = false;
+        }
+        used
+    }
+
+    pub(crate) fn set_unused(&mut self, position: usize) {
+        self.set_flag(&format!("{UNUSED}{position}"));
     }
 
     /// A copy whose statement has only the flags.

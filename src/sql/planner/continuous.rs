@@ -17,7 +17,7 @@ use super::{
 use crate::{
     expression::{self, Scope},
     model::{
-        Catalog, Error, Result, Selected, SourceKind, THROW_ON_INVALID_TIMESTAMP,
+        Catalog, Error, Result, SourceKind, THROW_ON_INVALID_TIMESTAMP,
         ast::{Emit, Expr, Query},
         plan::{Node, ResultShape, Topology},
     },
@@ -29,8 +29,6 @@ pub(super) struct Planned {
     pub text: String,
     /// See [`Builder::stored`].
     pub stored: Vec<String>,
-    /// See [`Selection::selected`].
-    pub selected: Vec<Selected>,
 }
 
 pub(super) fn plan(
@@ -71,6 +69,8 @@ pub(super) fn plan(
 
     let mut builder = Builder::new(planner.semantics);
     let needed = references(selected().chain(&having).chain(&filter).chain(key_expressions()), &[]);
+    let join_keys = steps.iter().flat_map(|step| [&step.left.expr, &step.right.expr]);
+    names.mark_sources(&(&needed | &references(join_keys, &[])), planner.semantics);
     let mut flow = joins::build(&steps, &names, &needed, &mut builder)?;
 
     // A persistent query always has this state, so that a replacement can add a filter.
@@ -145,11 +145,11 @@ fn select_line(selection: &Selection) -> String {
 }
 
 fn finish(flow: Flow, selection: Selection, mut builder: Builder) -> Planned {
-    let Selection { keys, values, selected, .. } = selection;
+    let Selection { keys, values, .. } = selection;
     let result = ResultShape { kind: flow.kind, keys, values, window: flow.window };
     builder.finish(flow);
     let Builder { stages, text, stored, .. } = builder;
-    Planned { topology: Topology { stages, result }, text, stored, selected }
+    Planned { topology: Topology { stages, result }, text, stored }
 }
 
 /// The new key, if there is a `PARTITION BY`. That of `PARTITION BY NULL` has no columns.

@@ -27,7 +27,7 @@ use std::{fmt::Display, ops::RangeInclusive, sync::Arc};
 pub(crate) use self::pull::is_key_range;
 use crate::{
     model::{
-        Catalog, Column, Copying, Error, Result, Row, Selected, Semantics, Source,
+        Catalog, Column, Copying, Error, Result, Row, Semantics, Source,
         ast::{Expr, Query},
         plan::Topology,
     },
@@ -80,18 +80,6 @@ impl Planner<'_> {
         purpose: Purpose,
     ) -> Result<Topology> {
         planning(query, || Ok(continuous::plan(query, catalog, purpose, self)?.topology))
-    }
-
-    /// The plan of a persistent query, and the columns that it selects from its sources.
-    pub(crate) fn persistent(
-        self,
-        query: &Query,
-        catalog: &Catalog,
-    ) -> Result<(Topology, Vec<Selected>)> {
-        planning(query, || {
-            let planned = continuous::plan(query, catalog, Purpose::Persistent, self)?;
-            Ok((planned.topology, planned.selected))
-        })
     }
 
     /// Plans a query without `EMIT`. Returns `None` if it is an ad-hoc query.

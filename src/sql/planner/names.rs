@@ -14,7 +14,7 @@ use super::{Planner, dates, error_at, list};
 use crate::{
     expression,
     model::{
-        Catalog, Error, Position, Result, Source, SqlType,
+        Catalog, Error, Position, Result, Semantics, Source, SqlType,
         ast::{Expr, Name, Query, Relation},
     },
     syntax::{self, quote},
@@ -52,6 +52,23 @@ struct Context<'a> {
 }
 
 impl Names {
+    /// Flags the sources with what their decoders need to know about the query.
+    pub(super) fn mark_sources(&mut self, used: &BTreeSet<Reference>, semantics: Semantics) {
+        for Aliased { alias, source, .. } in &mut self.sources {
+            let is_used = |name: &String| used.contains(&(Some(alias.clone()), name.clone()));
+            let columns = source.columns().enumerate();
+            let unused = Vec::from_iter(
+                columns
+                    .filter_map(|(position, column)| (!is_used(&column.name)).then_some(position)),
+            );
+            let source = Arc::make_mut(source);
+            unused.into_iter().for_each(|position| source.set_unused(position));
+            if semantics.matches_ksqldb {
+                source.set_lossy();
+            }
+        }
+    }
+
     pub(super) fn new(query: &Query, catalog: &Catalog, planner: Planner<'_>) -> Result<Self> {
         let mut sources: Vec<Aliased> = Vec::new();
         let joined = query.joins.iter().map(|join| &join.relation);

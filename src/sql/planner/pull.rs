@@ -68,11 +68,14 @@ pub(super) fn plan(
 }
 
 fn build(query: &Query, catalog: &Catalog, planner: Planner<'_>) -> Result<(PullPlan, String)> {
-    let names = Names::new(query, catalog, planner)?;
-    let aliased = &names.sources[0];
-    let source = aliased.source.clone();
+    let mut names = Names::new(query, catalog, planner)?;
+    // Queries share a table's copy, so it is read without this query's marks.
+    let source = names.sources[0].source.clone();
     let filter = query.filter.as_ref().map(|expr| names.condition(expr, 1, "WHERE")).transpose()?;
     let items = select::items(query, &names, None, Purpose::Push)?;
+    let used = references(items.iter().map(|item| &item.expr).chain(&filter), &[]);
+    names.mark_sources(&used, planner.semantics);
+    let aliased = &names.sources[0];
 
     // The rows of a table arrive as a stream, which drops what does not match.
     let semantics = planner.semantics;

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     expression::{Expression, Scope},
     model::{
-        Column, Error, Position, Result, Selected, SqlType,
+        Column, Error, Position, Result, SqlType,
         ast::{Expr, Query, SelectItem},
         limits::{COLUMNS, STATEMENT_BYTES},
     },
@@ -53,8 +53,6 @@ pub(super) struct Selection {
     pub expressions: Vec<Expression>,
     /// The values as text.
     pub labels: Vec<String>,
-    /// The columns that are those of a source.
-    pub selected: Vec<Selected>,
 }
 
 /// Resolves the items and expands `*`. `new_key` is the resolved `PARTITION BY`, if there is one.
@@ -240,10 +238,6 @@ pub(super) fn compile(
                 name
             }
         };
-        let position = selection.keys.len();
-        selection
-            .selected
-            .extend(key.selectors.iter().find_map(|it| selected(it, position, names)));
         selection.keys.push(Column::new(name, key.sql_type.clone()));
     }
     check_distinct(&named)?;
@@ -266,8 +260,6 @@ pub(super) fn compile(
             Some((_, own)) if own == name => syntax::text(&expr),
             _ => format!("{} AS {}", syntax::text(&expr), quote(&name)),
         });
-        let position = keys.len() + selection.values.len();
-        selection.selected.extend(selected(without_as_value(&expr, scope), position, names));
         selection.values.push(Column::new(name, sql_type));
         selection.expressions.push(expression);
     }
@@ -277,14 +269,6 @@ pub(super) fn compile(
         ));
     }
     Ok(selection)
-}
-
-fn selected(expr: &Expr, position: usize, names: &Names) -> Option<Selected> {
-    let (alias, name) = as_column(expr)?;
-    let source = &names.sources.iter().find(|it| Some(&*it.alias) == alias)?.source;
-    let source_position =
-        source.keys.iter().chain(&source.values).position(|it| it.name == name)?;
-    Some(Selected { position, source_topic: source.topic.clone(), source_position })
 }
 
 fn name_all(items: &[Item], scope: &Scope, namer: &mut Namer<'_>) -> Result<Vec<Named>> {

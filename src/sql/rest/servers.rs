@@ -265,7 +265,6 @@ async fn check_statistics(api: &Api, topic: &str) {
         ("u", "statistics", "clusterStatistics", "total-bytes", 32),
         ("u", "errorStats", "clusterErrorStats", "failed-messages", 1),
         ("u", "errorStats", "clusterErrorStats", "late-messages", 0),
-        ("u", "errorStats", "clusterErrorStats", "altered-messages", 0),
     ] {
         let described = &run(&format!("DESCRIBE {source} EXTENDED;")).await["sourceDescription"];
         let text = format!(" {} ", described[text].as_str().unwrap());

@@ -79,8 +79,6 @@ pub(super) fn of_source(described: &SourceDescription, activity: &Activity) -> [
         ("deleted-messages", count(writers, &|errors| errors.deleted)),
         ("misplaced-messages", count(writers, &|errors| errors.misplaced)),
         ("overtaken-messages", count(writers, &|errors| errors.overtaken)),
-        ("rounded-messages", count(writers, &|errors| errors.rounded)),
-        ("altered-messages", count(writers, &|errors| errors.altered)),
         ("consumer-failed-messages", count(readers, &unreadable)),
         ("failed-messages-per-sec", rate(&failed)),
     ];

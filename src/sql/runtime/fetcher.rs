@@ -180,6 +180,15 @@ impl Reader {
 
     /// Returns up to `limit` records, which may be none although the position advances.
     pub(super) fn read(&mut self, limit: usize) -> Result<&[ConsumedRecord]> {
+        self.read_noting_renamed(limit).map(|(records, _)| records)
+    }
+
+    /// Like [`read`](Self::read). It also returns ascending offsets, which include those of the
+    /// records in which a header's name is not UTF-8.
+    pub(super) fn read_noting_renamed(
+        &mut self,
+        limit: usize,
+    ) -> Result<(&[ConsumedRecord], &[i64])> {
         if self.taken == self.records.len() {
             self.refill(limit).map_err(|error| {
                 Error::fatal(format_args!("cannot read partition {}: {error}", self.partition))
@@ -192,13 +201,7 @@ impl Reader {
             (None, Some(batch)) => batch.base_offset.max(self.position),
             (None, None) => self.chunk_end,
         };
-        Ok(&self.records[start..self.taken])
-    }
-
-    /// The offsets of the records whose header names the last [`read`](Self::read) has changed.
-    pub(super) fn take_renamed(&mut self) -> Vec<i64> {
-        let count = self.renamed.partition_point(|offset| *offset < self.position);
-        self.renamed.drain(..count).collect()
+        Ok((&self.records[start..self.taken], &self.renamed))
     }
 
     fn refill(&mut self, wanted: usize) -> Result<(), BatchError> {

@@ -72,7 +72,7 @@ pub(crate) use self::{
 };
 use crate::{
     format::Registry,
-    model::{Error, Rejected, RejectedAt, Result, SourceKind},
+    model::{Error, Rejected, Result, SourceKind},
 };
 
 /// How long `terminate` waits for the clean-up, which then continues in the background.
@@ -415,15 +415,11 @@ impl Runtime {
     }
 
     /// Writes an ad-hoc query's entries to the processing log, within the rate limit. The statistics
-    /// count them all. An entry at `Processing` is an altered record.
+    /// count them all.
     pub(crate) fn logger(&self, query_id: &str) -> (impl Fn(&Rejected) + use<>, SharedStatistics) {
         let logger = self.0.shared.processing_log.transient(query_id);
         let statistics = logger.statistics.clone();
-        let log = move |rejected: &Rejected| match rejected.at {
-            RejectedAt::Processing => logger.altered(rejected),
-            _ => logger.reject(rejected),
-        };
-        (log, statistics)
+        (move |rejected: &Rejected| logger.reject(rejected), statistics)
     }
 
     /// Commits every persistent query and leaves its group.

@@ -16,11 +16,8 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{Errors, SharedStatistics, compute::Background, fetcher::Reader, statistics::Traffic};
-use crate::{
-    format::Decoder,
-    model::{Error, Rejected, RejectedAt},
-};
+use super::{Errors, SharedStatistics, compute::Background, statistics::Traffic};
+use crate::model::{Error, Rejected, RejectedAt};
 
 /// The columns of the processing log's stream. Its values are JSON, and it has no key.
 pub(crate) const PROCESSING_LOG_COLUMNS: &str = "logger VARCHAR, level VARCHAR, time BIGINT, message \
@@ -33,8 +30,7 @@ pub(crate) const PROCESSING_LOG_COLUMNS: &str = "logger VARCHAR, level VARCHAR, 
 
 /// The limit of each persistent query, and of all transient queries together.
 const ENTRIES_PER_SECOND: u32 = 100;
-/// Late, rounded and altered records are logged only below this limit, so that they displace no
-/// other error.
+/// Late and overtaken records are logged only below this limit, so that they displace no other error.
 const FREQUENT_ENTRIES_PER_SECOND: u32 = 10;
 const QUEUE_ENTRIES: usize = 1024;
 const MESSAGE_BYTES: usize = 2048;
@@ -194,55 +190,14 @@ impl Logger {
         self.report(&processing(&message, None), rows);
     }
 
-    pub(super) fn rounded(&self, topic: &str, records: u64) {
-        let message = format!(
-            "rounded a DOUBLE to a float in {records} records of topic {topic}; round it in the \
-             query, or use a schema with a double"
-        );
-        self.frequent(&processing(&message, None), records, |errors| errors.rounded += records);
-    }
-
-    pub(super) fn zeroed(&self, topic: &str, records: u64) {
-        let message = format!(
-            "wrote NULL as zero, false or an empty value in {records} records of topic {topic}; to \
-             keep it, mark the schema's field optional, or set \
-             KEY_ or VALUE_PROTOBUF_NULLABLE_REPRESENTATION='OPTIONAL' for a derived schema"
-        );
-        self.frequent(&processing(&message, None), records, |errors| errors.altered += records);
-    }
-
-    pub(super) fn uncopied(&self, topic: &str, records: u64) {
-        let message = format!(
-            "changed a number's sign or digits, a JSON type or a key of nulls in {records} records \
-             of topic {topic}, because that topic's schema cannot hold it; declare the column \
-             with a type that holds the value, or write to a topic whose schema does"
-        );
-        self.frequent(&processing(&message, None), records, |errors| errors.altered += records);
-    }
-
-    /// Reports the records that `reader` or `decoder` has changed since the last call.
-    pub(super) fn altered_input(&self, reader: &mut Reader, decoder: &mut Decoder) {
-        let (mut altered, offsets) = (decoder.take_altered(), reader.take_renamed());
-        if decoder.reads_header_names() {
-            let renamed = |offset| {
-                processing(crate::format::RENAMED_HEADER, Some((&reader.partition, offset)))
-            };
-            altered.extend(offsets.into_iter().map(renamed));
-        }
-        for rejected in &altered {
-            self.altered(rejected);
-        }
-    }
-
-    pub(super) fn altered(&self, rejected: &Rejected) {
-        self.frequent(rejected, 1, |errors| errors.altered += 1);
-    }
-
     pub(super) fn joined_later_row(&self) {
         let message = "a join can have used a row that is later than the stream's record, because \
                        repartitioning put it before an earlier row; join a copy of the table whose \
                        key needs no repartitioning";
-        self.frequent(&processing(message, None), 1, |errors| errors.overtaken += 1);
+        let rejected = processing(message, None);
+        self.metric.increment(1);
+        self.count(&rejected, 1, false, |errors| errors.overtaken += 1);
+        self.write(FREQUENT_ENTRIES_PER_SECOND, || rejection(&rejected));
     }
 
     pub(super) fn stalled(&self, stage: usize) {
@@ -272,13 +227,6 @@ impl Logger {
             }
         });
         self.write(ENTRIES_PER_SECOND, || rejection(rejected));
-    }
-
-    /// Reports a change that can affect every record.
-    fn frequent(&self, rejected: &Rejected, records: u64, classify: impl FnOnce(&mut Errors)) {
-        self.metric.increment(records);
-        self.count(rejected, records, false, classify);
-        self.write(FREQUENT_ENTRIES_PER_SECOND, || rejection(rejected));
     }
 
     fn count(

@@ -58,10 +58,6 @@ pub(crate) struct Errors {
     /// The rows of a repartitioned table that a join read after a stream's later records, and the
     /// stream's records that it matched with a later row.
     pub overtaken: u64,
-    /// The results that were written with a `DOUBLE` rounded to a `float`.
-    pub rounded: u64,
-    /// The records that were read or written with another change of their data.
-    pub altered: u64,
     pub causes: Causes,
 }
 

@@ -29,8 +29,8 @@ pub(super) const QUERY_KEYS: [(&str, &str); 18] = [
     ("ottla.sql.match.ksqldb", "Whether results are ksqlDB's where they differ. Default: false"),
     ("ottla.sql.adhoc.sample.all", "Whether all records decide a topic's columns. Default: false"),
     ("ottla.sql.adhoc.skipped.as.error", "Whether unreported skips are an error. Default: false"),
-    ("ksql.functions.collect_list.limit", "The values that COLLECT_LIST keeps. Default: 1000"),
-    ("ksql.functions.collect_set.limit", "The values that COLLECT_SET keeps. Default: 1000"),
+    ("ksql.functions.collect_list.limit", "The values that COLLECT_LIST keeps. Default: all"),
+    ("ksql.functions.collect_set.limit", "The values that COLLECT_SET keeps. Default: all"),
     ("ksql.timestamp.throw.on.invalid", "Whether a bad TIMESTAMP fails a query. Default: false"),
 ];
 

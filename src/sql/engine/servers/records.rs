@@ -215,7 +215,7 @@ async fn a_thousand_prices_are_written_back_to_a_float_field() {
 
 #[tokio::test]
 #[ignore = "needs a cluster with a registry"]
-async fn a_query_reports_the_doubles_that_it_rounds() {
+async fn a_query_skips_a_double_that_a_float_would_round() {
     let server = Server::start().await;
     let schema = r#"{"type":"record","name":"P","fields":[{"name":"D","type":"float"}]}"#;
     server.register("Q", SchemaType::Avro, schema).await;
@@ -227,13 +227,13 @@ async fn a_query_reports_the_doubles_that_it_rounds() {
         ! more digits than a float holds";
     server.check(script).await;
     assert_eq!(server.errors_after(3).await, 1);
-    let values = server.consume("Q", 3).await.into_iter().map(|it| it.value.unwrap().slice(5..));
-    assert_eq!(
-        Vec::from_iter(values),
-        [0.1, 0.123_456_79, 0.5].map(|it: f32| it.to_le_bytes().to_vec())
-    );
+    let values = server.consume("Q", 2).await.into_iter().map(|it| it.value.unwrap().slice(5..));
+    assert_eq!(Vec::from_iter(values), [0.1, 0.5].map(|it: f32| it.to_le_bytes().to_vec()));
     let entry = server.consume("ksql_processing_log", 1).await.remove(0).value.unwrap();
-    assert!(String::from_utf8_lossy(&entry).contains("rounded a DOUBLE"), "{entry:?}");
+    assert!(
+        String::from_utf8_lossy(&entry).contains("more digits than a float holds"),
+        "{entry:?}"
+    );
     server.stop().await;
 }
 

@@ -290,15 +290,11 @@ async fn a_later_version_keeps_its_nanoseconds_and_reveals_no_other_field() {
     server.check(script).await;
     let later = protobuf("optional int32 a = 1; google.protobuf.Timestamp t = 2; int32 c = 3;");
     let id = server.register_in("s-value", schema_type, &later.1).await;
-    // Only the unset field is counted.
-    for (count, value, expected) in [
-        (1, &b"\0\x08\x01\x12\x02\x10\x01\x18\x03"[..], &b"\0\x0a\x02\x10\x01\x10\x01"[..]),
-        (2, &b"\0"[..], &b"\0"[..]),
-    ] {
-        server.send(&[record(b"k", &wire::join(id, value))]).await;
-        assert_eq!(server.payloads("O", count).await[count - 1], expected);
-        assert_eq!(server.errors_of("CTAS", count).await, count as u64 - 1);
-    }
+    // The sink cannot hold the unset field.
+    let values = [&b"\0"[..], b"\0\x08\x01\x12\x02\x10\x01\x18\x03"];
+    server.send(&values.map(|value| record(b"k", &wire::join(id, value)))).await;
+    assert_eq!(server.payloads("O", 1).await, [b"\0\x0a\x02\x10\x01\x10\x01"]);
+    assert_eq!(server.errors_of("CTAS", 2).await, 1);
     server.stop().await;
 }
 
@@ -329,7 +325,7 @@ async fn a_sink_with_the_schema_id_of_a_record_gets_its_payload() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a cluster with a registry"]
-async fn what_a_query_does_not_copy_is_counted() {
+async fn what_a_query_uses_without_copying_it_fails() {
     let schema = protobuf("google.protobuf.Timestamp t = 1; uint64 u = 2;");
     let time = b"\x0a\x02\x10\x01";
     let with = "PARTITIONS=1, VALUE_FORMAT='PROTOBUF')";
@@ -344,25 +340,31 @@ async fn what_a_query_does_not_copy_is_counted() {
         "CREATE STREAM c (u BIGINT, t TIMESTAMP) WITH (KAFKA_TOPIC='$s', {with};
          CREATE STREAM o WITH (VALUE_SCHEMA_ID=#) AS SELECT t AS `t`, u AS `u` FROM c;"
     );
-    // The statements, whether the time is copied, and whether the record is counted.
+    // The statements, and whether the time is copied. `None` if the record fails.
     let cases = [
-        ("CREATE STREAM o AS SELECT k, t, 1 FROM s;", true, 0),
-        ("CREATE STREAM o WITH (VALUE_SCHEMA_FULL_NAME='N') AS SELECT * FROM s;", true, 0),
-        ("CREATE STREAM o AS SELECT * FROM s WHERE t IS NOT NULL;", true, 1),
-        ("CREATE STREAM o AS SELECT k, t, u + 1 FROM s;", true, 1),
-        ("CREATE STREAM o AS SELECT k, COALESCE(t, t) FROM s;", false, 1),
-        ("CREATE STREAM o WITH (VALUE_FORMAT='AVRO') AS SELECT * FROM s;", false, 1),
-        ("SET 'ottla.sql.match.ksqldb'='true'; CREATE STREAM o AS SELECT * FROM s;", false, 1),
-        (&*existing, true, 1),
-        (&*coerced, false, 1),
-        (&*reordered, true, 0),
+        ("CREATE STREAM o AS SELECT k, t, 1 FROM s;", Some(true)),
+        ("CREATE STREAM o WITH (VALUE_SCHEMA_FULL_NAME='N') AS SELECT * FROM s;", Some(true)),
+        ("CREATE STREAM o AS SELECT * FROM s WHERE t IS NOT NULL;", None),
+        ("CREATE STREAM o AS SELECT k, t, u + 1 FROM s;", None),
+        ("CREATE STREAM o AS SELECT k, COALESCE(t, t) FROM s;", None),
+        ("CREATE STREAM o WITH (VALUE_FORMAT='AVRO') AS SELECT * FROM s;", None),
+        ("SET 'ottla.sql.match.ksqldb'='true'; CREATE STREAM o AS SELECT * FROM s;", Some(false)),
+        (&*existing, None),
+        (&*coerced, None),
+        (&*reordered, Some(true)),
     ];
-    let check = async |(script, is_copied, errors): (&str, bool, u64)| {
+    let check = async |(script, is_copied): (&str, Option<bool>)| {
         let server = Server::start().await;
         let id = server.fill(&schema, &[&[&time[..], b"\x10", MAX].concat()]).await;
         server.check(&script.replace('#', &id.to_string())).await;
-        let has_copied = server.payloads("O", 1).await[0][1..].starts_with(time);
-        assert_eq!((has_copied, server.errors_after(1).await), (is_copied, errors), "{script}");
+        assert_eq!(server.errors_after(1).await, u64::from(is_copied.is_none()), "{script}");
+        match is_copied {
+            Some(is_copied) => {
+                let has_copied = server.payloads("O", 1).await[0][1..].starts_with(time);
+                assert_eq!(has_copied, is_copied, "{script}");
+            }
+            None => server.check("SELECT * FROM o;\n=").await,
+        }
         server.stop().await;
     };
     join_all(cases.map(check)).await;

@@ -140,20 +140,18 @@ async fn inserting_a_negative_number_into_an_unsigned_field_fails() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a cluster with a registry"]
-async fn a_query_skips_a_negative_number_and_passes_a_large_one_on() {
+async fn a_query_skips_a_negative_number_and_copies_a_large_one() {
     let released = "SET 'ottla.sql.match.ksqldb'='true'; ";
     // What precedes the statement, its query, whether the first record arrives, and the errors.
     let cases = [
         ("", "SELECT k, u FROM s", true, 0),
         ("", "SELECT k, n AS u FROM s", false, 1),
-        // An expression may have passed a large number on, so the record is written and counted.
-        ("", "SELECT k, n * n * n AS u FROM s", true, 1),
-        // These copy nothing, so they count the large number when they read it.
-        (released, "SELECT k, u FROM s", true, 1),
-        (released, "SELECT k, n AS u FROM s", false, 2),
-        ("", "SELECT UCASE(k) AS k, u FROM s PARTITION BY UCASE(k)", true, 1),
-        ("", "SELECT s.k AS k, u FROM s LEFT JOIN t ON s.k = t.k", true, 1),
-        ("", "SELECT s.k AS k, n AS u FROM s LEFT JOIN t ON s.k = t.k", false, 2),
+        ("", "SELECT k, n * n * n AS u FROM s", false, 1),
+        (released, "SELECT k, u FROM s", true, 0),
+        // These copy nothing, so they cannot read the large number.
+        ("", "SELECT UCASE(k) AS k, u FROM s PARTITION BY UCASE(k)", false, 1),
+        ("", "SELECT s.k AS k, u FROM s LEFT JOIN t ON s.k = t.k", false, 1),
+        ("", "SELECT s.k AS k, n AS u FROM s LEFT JOIN t ON s.k = t.k", false, 1),
     ];
     let check = async |(before, query, arrives, errors): (&str, &str, bool, u64)| {
         let server = Server::start().await;
@@ -179,7 +177,7 @@ async fn a_query_skips_a_negative_number_and_passes_a_large_one_on() {
 
 #[tokio::test]
 #[ignore = "needs a cluster with a registry"]
-async fn a_join_matches_a_large_key() {
+async fn a_join_that_matches_ksqldb_keeps_a_large_key() {
     let server = Server::start().await;
     let (schema_type, schema) = protobuf("uint64 k = 1;");
     for (topic, value) in [("t", br#"{"b":2}"#), ("s", br#"{"a":1}"#)] {
@@ -197,8 +195,8 @@ async fn a_join_matches_a_large_key() {
     }
     let script = "
         CREATE STREAM o (a INT, b INT) WITH (KAFKA_TOPIC='$O', PARTITIONS=1, KEY_FORMAT='PROTOBUF', VALUE_FORMAT='JSON');
-        INSERT INTO o SELECT s.k AS k, a, b FROM s JOIN t ON s.k = t.k;
-        SELECT * FROM o;
+        SET 'ottla.sql.match.ksqldb'='true'; INSERT INTO o SELECT s.k AS k, a, b FROM s JOIN t ON s.k = t.k;
+        SET 'ottla.sql.match.ksqldb'='true'; SELECT * FROM o;
         ~ [-1,1,2]";
     server.check(script).await;
     server.stop().await;

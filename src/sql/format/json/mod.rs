@@ -13,7 +13,10 @@ pub(crate) use self::{
     read::read_row,
     write::write_row,
 };
-pub(super) use self::{read::Reader, write::Writer};
+pub(super) use self::{
+    read::{Reader, loss},
+    write::Writer,
+};
 
 /// Removes the schema ID of a JSON_SR record. No JSON text starts with a zero byte.
 fn payload(bytes: &[u8]) -> &[u8] {

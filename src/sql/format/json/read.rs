@@ -3,7 +3,7 @@
 //! The recursion follows the type, and `serde_json` skips other values in a loop, so a record's
 //! nesting cannot overflow the stack. Scalars are read from their text, which keeps every digit.
 
-use std::{collections::BTreeMap, fmt};
+use std::{collections::BTreeMap, fmt, mem};
 
 use ottla_data::converter::json::write_string;
 use serde::{
@@ -13,7 +13,11 @@ use serde::{
 use serde_json::value::RawValue;
 
 use crate::{
-    format::{Budget, alteration::Alteration, bare_column, map_of, scalar},
+    format::{
+        Budget, bare_column,
+        loss::{Loss, Losses},
+        map_of, scalar,
+    },
     model::{Column, Error, Format, Result, Row, SqlType, Value},
 };
 
@@ -25,40 +29,35 @@ const REMEMBERED_NAME_BYTES: usize = 128;
 /// exactly, in backticks, or else in upper case. An unknown name is an error.
 pub(crate) fn read_row(text: &[u8], columns: &[Column]) -> Result<Row> {
     let mut row = vec![Value::Null; columns.len()];
-    match Reader::object(columns).run(text, true, &mut Budget::for_payload(text.len()), &mut row)? {
-        true => Ok(row),
-        false => Err(Error::data("it is not a JSON object")),
+    let (mut budget, mut losses) = (Budget::for_payload(text.len()), Losses::default());
+    if !Reader::object(columns).run(text, true, &mut budget, &mut row, &mut losses)? {
+        return Err(Error::data("it is not a JSON object"));
+    }
+    match losses.found.first() {
+        Some((Some(index), loss)) => {
+            Err(Error::data(format!("field {}: {}", columns[*index].name, loss.cause())))
+        }
+        _ => Ok(row),
     }
 }
 
 /// Reads the keys or the values of records.
 pub(in crate::format) struct Reader {
     root: Root,
-    /// Whether an integer column drops the fraction of a number.
-    truncates: bool,
     /// See [`read_text`](Self::read_text).
     keeps_text: bool,
-    /// What the last read has changed. The caller resets it.
-    pub(in crate::format) changes: Changes,
-}
-
-/// How the values that were read differ from their JSON.
-#[derive(Clone, Copy, Default)]
-pub(in crate::format) struct Changes {
-    pub(in crate::format) alteration: Option<Alteration>,
-    /// Whether a value of another JSON type has become a `STRING`.
+    /// Whether the last read has turned a value of another JSON type into a `STRING`.
     pub(in crate::format) has_retyped: bool,
 }
 
-impl Changes {
-    fn note(&mut self, node: &Node, text: &str, value: &Value) {
-        if matches!(value, Value::String(_)) && !text.starts_with('"') {
-            self.has_retyped = true;
-            if node.is_watched {
-                self.alteration = self.alteration.max(Some(Alteration::QuotedJson));
-            }
+/// What `value` has lost of the JSON `text` that it was read from.
+pub(in crate::format) fn loss(text: &str, value: &Value) -> Option<Loss> {
+    match value {
+        Value::String(_) => None,
+        _ if text.starts_with('"') && text.contains('\\') => {
+            scalar::loss(&serde_json::from_str::<String>(text).ok()?, value)
         }
-        self.alteration = self.alteration.max(scalar::loss(text, value));
+        _ => scalar::loss(text.trim_matches('"'), value),
     }
 }
 
@@ -71,7 +70,7 @@ fn retained(text: &str, value: Value) -> Value {
             Value::from(&*String::from_utf8_lossy(&quoted))
         }
         Value::Null | Value::String(_) => text.into(),
-        _ if scalar::loss(text, &value).is_some() => text.into(),
+        _ if loss(text, &value).is_some() => text.into(),
         _ => value,
     }
 }
@@ -96,15 +95,7 @@ impl Reader {
     }
 
     fn new(root: Root) -> Self {
-        Self { root, truncates: true, keeps_text: false, changes: Changes::default() }
-    }
-
-    /// Reports [`Alteration::QuotedJson`] for the column at this position.
-    pub(in crate::format) fn watch(&mut self, column: usize) {
-        match &mut self.root {
-            Root::Bare(node) => node.watch(),
-            Root::Object(fields) => fields.slots[column].node.watch(),
-        }
+        Self { root, keeps_text: false, has_retyped: false }
     }
 
     /// The columns of a record that [`read`](Self::read) accepts. Each string is JSON text, and a
@@ -112,15 +103,9 @@ impl Reader {
     pub(in crate::format) fn read_text(&mut self, bytes: &[u8], columns: usize) -> Option<Row> {
         let mut row = vec![Value::Null; columns];
         self.keeps_text = true;
-        let result = self.read(bytes, &mut row);
+        let result = self.read(bytes, &mut row, &mut Losses::default());
         self.keeps_text = false;
         result.ok()?.then_some(row)
-    }
-
-    /// If `is_exact`, a fraction in an integer column is an error.
-    pub(in crate::format) const fn exact(mut self, is_exact: bool) -> Self {
-        self.truncates = !is_exact;
-        self
     }
 
     /// Skips the columns for which `needed` is false.
@@ -131,8 +116,13 @@ impl Reader {
     }
 
     /// Fills `out`, which has a null for each column. Returns false if the record is `null`.
-    pub(in crate::format) fn read(&mut self, bytes: &[u8], out: &mut [Value]) -> Result<bool> {
-        self.read_within(super::payload(bytes), &mut Budget::for_payload(bytes.len()), out)
+    pub(in crate::format) fn read(
+        &mut self,
+        bytes: &[u8],
+        out: &mut [Value],
+        losses: &mut Losses,
+    ) -> Result<bool> {
+        self.read_within(super::payload(bytes), &mut Budget::for_payload(bytes.len()), out, losses)
     }
 
     /// Like [`read`](Self::read), for a part of a record.
@@ -141,8 +131,9 @@ impl Reader {
         bytes: &[u8],
         budget: &mut Budget,
         out: &mut [Value],
+        losses: &mut Losses,
     ) -> Result<bool> {
-        self.run(bytes, false, budget, out)
+        self.run(bytes, false, budget, out, losses)
     }
 
     fn run(
@@ -151,21 +142,21 @@ impl Reader {
         is_strict: bool,
         budget: &mut Budget,
         out: &mut [Value],
+        losses: &mut Losses,
     ) -> Result<bool> {
         let text = str::from_utf8(bytes).map_err(|_| Error::data("it is not UTF-8"))?;
         let mut input = serde_json::Deserializer::from_str(text);
-        let truncates = self.truncates && !is_strict;
         let mut state = State {
             is_strict,
-            truncates,
             keeps_text: self.keeps_text,
             budget: *budget,
-            changes: Changes::default(),
+            losses: mem::take(losses),
+            has_retyped: false,
             failure: None,
         };
         let result = match &mut self.root {
             Root::Object(fields) => {
-                input.deserialize_any(Object { fields, out, state: &mut state })
+                input.deserialize_any(Object { fields, out, state: &mut state, is_root: true })
             }
             Root::Bare(node) => {
                 Seed { node, state: &mut state }.deserialize(&mut input).map(|it| {
@@ -174,7 +165,7 @@ impl Reader {
                 })
             }
         };
-        (*budget, self.changes) = (state.budget, state.changes);
+        (*budget, *losses, self.has_retyped) = (state.budget, state.losses, state.has_retyped);
         // The messages of `serde_json` quote the record.
         result.and_then(|is_present| input.end().map(|()| is_present)).map_err(|error| {
             if error.is_data() {
@@ -189,7 +180,6 @@ impl Reader {
 struct Node {
     sql_type: SqlType,
     children: Children,
-    is_watched: bool,
 }
 
 enum Children {
@@ -206,16 +196,7 @@ impl Node {
             SqlType::Struct(fields) => Children::Fields(Fields::new(fields)),
             _ => Children::None,
         };
-        Self { sql_type: sql_type.clone(), children, is_watched: false }
-    }
-
-    fn watch(&mut self) {
-        self.is_watched = true;
-        match &mut self.children {
-            Children::None => {}
-            Children::Items(node) => node.watch(),
-            Children::Fields(fields) => fields.slots.iter_mut().for_each(|slot| slot.node.watch()),
-        }
+        Self { sql_type: sql_type.clone(), children }
     }
 }
 
@@ -285,10 +266,10 @@ impl Fields {
 struct State {
     /// Whether unknown names and coercions to a string are errors.
     is_strict: bool,
-    truncates: bool,
     keeps_text: bool,
     budget: Budget,
-    changes: Changes,
+    losses: Losses,
+    has_retyped: bool,
     failure: Option<Error>,
 }
 
@@ -312,11 +293,13 @@ impl<'de> DeserializeSeed<'de> for Seed<'_> {
         let Self { node, state } = self;
         if matches!(node.children, Children::None) {
             let text = <&RawValue>::deserialize(input)?.get();
-            let Some(value) = read_scalar(&node.sql_type, text, state.is_strict, state.truncates)
-            else {
+            let Some(value) = read_scalar(&node.sql_type, text, state.is_strict) else {
                 return Err(state.fail(scalar::mismatch(&node.sql_type)));
             };
-            state.changes.note(node, text, &value);
+            state.has_retyped |= matches!(value, Value::String(_)) && !text.starts_with('"');
+            if let Some(loss) = loss(text, &value) {
+                state.losses.add(loss);
+            }
             return Ok(if state.keeps_text { retained(text, value) } else { value });
         }
         let value = input.deserialize_any(Seed { node: &mut *node, state: &mut *state });
@@ -357,7 +340,7 @@ impl<'de> Visitor<'de> for Seed<'_> {
             (_, Children::Fields(fields)) => {
                 state.budget.spend(fields.slots.len()).map_err(|error| state.fail(error))?;
                 let mut values = vec![Value::Null; fields.slots.len()];
-                Object { fields, out: &mut values, state }.visit_map(input)?;
+                Object { fields, out: &mut values, state, is_root: false }.visit_map(input)?;
                 Ok(Value::Struct(values))
             }
             (SqlType::Map(key_type, _), Children::Items(node)) => {
@@ -379,6 +362,8 @@ struct Object<'a> {
     fields: &'a mut Fields,
     out: &'a mut [Value],
     state: &'a mut State,
+    /// Whether the fields are the columns.
+    is_root: bool,
 }
 
 impl<'de> Visitor<'de> for Object<'_> {
@@ -393,7 +378,7 @@ impl<'de> Visitor<'de> for Object<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut input: A) -> Result<bool, A::Error> {
-        let Self { fields, out, state } = self;
+        let Self { fields, out, state, is_root } = self;
         fields.object += 1;
         for position in 0.. {
             let is_strict = state.is_strict;
@@ -415,6 +400,9 @@ impl<'de> Visitor<'de> for Object<'_> {
             let slot = &mut fields.slots[index];
             if is_exact {
                 slot.exact_in = fields.object;
+            }
+            if is_root {
+                state.losses.column = Some(index);
             }
             match input.next_value_seed(Seed { node: &mut slot.node, state }) {
                 Ok(value) => out[index] = value,
@@ -453,12 +441,7 @@ impl<T, F: FnOnce(&str) -> T> Visitor<'_> for Name<F> {
 }
 
 /// `text` is one valid JSON value.
-pub(super) fn read_scalar(
-    sql_type: &SqlType,
-    text: &str,
-    is_strict: bool,
-    truncates: bool,
-) -> Option<Value> {
+pub(super) fn read_scalar(sql_type: &SqlType, text: &str, is_strict: bool) -> Option<Value> {
     match (text.as_bytes().first()?, sql_type) {
         (b'n', _) => Some(Value::Null),
         (b'"', _) if !text.contains('\\') => {
@@ -468,7 +451,7 @@ pub(super) fn read_scalar(
         (_, SqlType::Bytes) => None,
         (_, SqlType::String) if is_strict => None,
         (b'{' | b'[', SqlType::String) => Some(Value::String(compact(text).into())),
-        _ => scalar::parse(sql_type, text, truncates),
+        _ => scalar::parse(sql_type, text, !is_strict),
     }
 }
 

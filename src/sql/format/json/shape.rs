@@ -102,10 +102,8 @@ impl Shape {
     pub(super) fn read(&self, text: &str, budget: &mut Budget) -> Result<Value, Unread> {
         match (self, text.as_bytes()[0]) {
             (_, b'n') => Ok(Value::Null),
-            (Self::Text, _) | (Self::Unknown, b'"') => {
-                read_scalar(&SqlType::String, text, false, false)
-                    .ok_or_else(|| Unread::Invalid(scalar::mismatch(&SqlType::String)))
-            }
+            (Self::Text, _) | (Self::Unknown, b'"') => read_scalar(&SqlType::String, text, false)
+                .ok_or_else(|| Unread::Invalid(scalar::mismatch(&SqlType::String))),
             (Self::Boolean, first @ (b't' | b'f')) => Ok(Value::Boolean(first == b't')),
             (Self::Numbers(numbers), b'-' | b'0'..=b'9') => {
                 numbers.read(text).ok_or(Unread::Misfit)

@@ -18,7 +18,7 @@ pub(super) use self::{
     retain::retain,
     write::write,
 };
-use crate::model::{Column, SqlType, Value};
+use crate::model::SqlType;
 
 const EPOCH: Date = Date::constant(1970, 1, 1);
 
@@ -30,24 +30,6 @@ const fn primitive(sql_type: &SqlType) -> Option<WireType> {
         SqlType::String | SqlType::Bytes => Some(WireType::Delimited),
         _ => None,
     }
-}
-
-/// Whether a message without a nullable representation turns one of these values' nulls into a zero.
-pub(super) fn has_null_primitive(columns: &[Column], values: &[Value]) -> bool {
-    fn has_null(sql_type: &SqlType, value: &Value) -> bool {
-        match (sql_type, value) {
-            (_, Value::Null) => primitive(sql_type).is_some(),
-            (SqlType::Struct(fields), Value::Struct(values)) => has_null_primitive(fields, values),
-            (SqlType::Array(item), Value::Array(items)) => {
-                items.iter().any(|it| has_null(item, it))
-            }
-            (SqlType::Map(_, item), Value::Map(entries)) => {
-                entries.iter().any(|(_, it)| has_null(item, it))
-            }
-            _ => false,
-        }
-    }
-    columns.iter().zip(values).any(|(column, value)| has_null(&column.sql_type, value))
 }
 
 /// The wire type of an array's items, if they are packed.

@@ -8,22 +8,28 @@ use ottla_schema::protobuf::{Reader, WireError, WireType};
 
 use super::{EPOCH, packed, primitive, write::is_zero};
 use crate::{
-    format::{Budget, alteration::Alteration, map_of, scalar},
+    format::{
+        Budget,
+        loss::{Loss, Losses},
+        map_of, scalar,
+    },
     model::{Column, Error, NullableRepresentation, Result, SqlType, Value},
 };
 
-/// Fills `out` with the columns that are `needed`, and returns how it has changed a value.
+/// Fills `out` with the columns that are `needed`, and returns whether the message has an explicit
+/// zero that [`write`](super::write()) would omit.
 pub(in crate::format) fn read(
     bytes: &[u8],
     nullable: Option<NullableRepresentation>,
     columns: &[Column],
     needed: &[bool],
     out: &mut [Value],
-) -> Result<Option<Alteration>> {
+    losses: &mut Losses,
+) -> Result<bool> {
     let budget = Budget::for_payload(bytes.len());
-    let mut decoder = Decoder { nullable, budget, alteration: None };
-    decoder.message(bytes, columns, needed, out)?;
-    Ok(decoder.alteration)
+    let mut decoder = Decoder { nullable, budget, losses, has_explicit_zero: false };
+    decoder.message(bytes, columns, Some(needed), out)?;
+    Ok(decoder.has_explicit_zero)
 }
 
 /// One occurrence of a field.
@@ -84,29 +90,33 @@ fn merged<'a>(found: &[Raw<'a>], sql_type: &SqlType) -> Result<Cow<'a, [u8]>> {
     Ok(merged)
 }
 
-struct Decoder {
+struct Decoder<'a> {
     nullable: Option<NullableRepresentation>,
     budget: Budget,
-    alteration: Option<Alteration>,
+    losses: &'a mut Losses,
+    has_explicit_zero: bool,
 }
 
-impl Decoder {
+impl Decoder<'_> {
+    /// Only the outermost message has a mask of `needed` columns.
     fn message(
         &mut self,
         bytes: &[u8],
         columns: &[Column],
-        needed: &[bool],
+        needed: Option<&[bool]>,
         out: &mut [Value],
     ) -> Result<()> {
         self.budget.spend(columns.len())?;
         for (index, found) in fields(bytes, columns.len())?.iter().enumerate() {
-            if needed.get(index) != Some(&false) {
+            if needed.is_none_or(|needed| needed[index]) {
+                if needed.is_some() {
+                    self.losses.column = Some(index);
+                }
                 let Column { name, sql_type } = &columns[index];
                 let value = self.field(self.nullable, sql_type, found);
                 out[index] = value.map_err(|error| error.context(format_args!("field {name}")))?;
-                if self.nullable.is_none() && !found.is_empty() && is_zero(&out[index]) {
-                    self.alteration = self.alteration.max(Some(Alteration::LostPresence));
-                }
+                self.has_explicit_zero |=
+                    self.nullable.is_none() && !found.is_empty() && is_zero(&out[index]);
             }
         }
         Ok(())
@@ -165,11 +175,11 @@ impl Decoder {
             (SqlType::Bytes, Raw::Delimited(bytes)) => Some(Value::Bytes(bytes.into())),
             (SqlType::Struct(columns), Raw::Delimited(bytes)) => {
                 let mut values = vec![Value::Null; columns.len()];
-                self.message(bytes, columns, &[], &mut values)?;
+                self.message(bytes, columns, None, &mut values)?;
                 Some(Value::Struct(values))
             }
             (_, Raw::Delimited(bytes)) if primitive(sql_type).is_none() => {
-                well_known(sql_type, &fields(bytes, 4)?, &mut self.alteration)
+                well_known(sql_type, &fields(bytes, 4)?, self.losses)
             }
             _ => None,
         };
@@ -178,11 +188,7 @@ impl Decoder {
 }
 
 /// Reads a decimal, a date or a time from the first four fields of its message.
-fn well_known(
-    sql_type: &SqlType,
-    fields: &[Vec<Raw<'_>>],
-    alteration: &mut Option<Alteration>,
-) -> Option<Value> {
+fn well_known(sql_type: &SqlType, fields: &[Vec<Raw<'_>>], losses: &mut Losses) -> Option<Value> {
     let integer = |index: usize| match fields[index].last() {
         None => Some(0),
         Some(Raw::Varint(bits)) => Some(bits.cast_signed()),
@@ -192,7 +198,7 @@ fn well_known(
     let mut nanos = |index: usize| {
         integer(index).inspect(|nanos| {
             if nanos % 1_000_000 != 0 {
-                *alteration = Some(Alteration::TruncatedTime);
+                losses.add(Loss::Nanos);
             }
         })
     };

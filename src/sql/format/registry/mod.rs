@@ -3,12 +3,12 @@
 //! A subject is named after its topic, as `orders-key` or `orders-value`.
 
 mod details;
+mod plan;
 mod read;
 mod refine;
 mod rights;
 mod schema;
 mod subjects;
-mod unsigned;
 mod write;
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
@@ -303,7 +303,7 @@ impl Connection {
     ) -> Result<Box<dyn Converter>> {
         let (class, own) = match kind {
             FormatKind::Avro => ("Avro", None),
-            // As in ksqlDB, a null primitive is written as its type's default.
+            // As in ksqlDB, a derived field has no presence without a nullable representation.
             FormatKind::Protobuf => ("Protobuf", Some(("optional.for.nullables", "false"))),
             FormatKind::JsonSr => ("JsonSchema", Some(("decimal.format", "NUMERIC"))),
             _ => return Err(Error::statement(format!("format {} has no schemas", name_of(kind)))),

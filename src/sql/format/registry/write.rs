@@ -13,13 +13,9 @@ use serde::de::IgnoredAny;
 use super::{
     Connection, Reader, Registry, converted, schema,
     subjects::{Subject, Target},
-    unsigned::{Origin, Unsigned, has_unsigned, may_hide_unsigned},
 };
 use crate::{
-    format::{
-        Part, bare_column,
-        protobuf::{Nulls, Outcome},
-    },
+    format::{Part, bare_column, loss::Losses, protobuf::Nulls},
     model::{Detail, Error, ErrorKind, Result, Source, Value},
 };
 
@@ -28,21 +24,12 @@ const DECIMAL_TEXT_BYTES: usize = 16 << 10;
 
 pub(in crate::format) struct Writer {
     connection: Arc<Connection>,
-    /// For a Protobuf schema that is not plain, once a record was written with it.
-    nulls: Option<Nulls>,
     source: Arc<Source>,
     part: Part,
     /// Known after the first record.
     target: Option<Target>,
-    /// Empty after the first record, which turns them into `unsigned`.
-    origins: Vec<Origin>,
-    unsigned: Unsigned,
-    /// See [`may_hide_unsigned`].
-    may_hide_unsigned: bool,
-    /// The records in which it has rounded a number to a float. With `None`, it rejects them.
-    pub(in crate::format) rounded: Option<u64>,
-    /// Whether the schema has changed a sign or a JSON type in the last record.
-    pub(in crate::format) has_changed: bool,
+    /// See [`Source::is_lossy`].
+    is_lossy: bool,
 }
 
 impl Writer {
@@ -52,24 +39,8 @@ impl Writer {
         part: Part,
     ) -> Result<Self> {
         let connection = Arc::clone(registry.connection(part.of(source).0.kind())?);
-        Ok(Self {
-            connection,
-            nulls: None,
-            source: Arc::clone(source),
-            part,
-            target: None,
-            origins: Vec::new(),
-            unsigned: Unsigned::default(),
-            may_hide_unsigned: false,
-            rounded: None,
-            has_changed: false,
-        })
-    }
-
-    /// Declares the sources of the query that it writes for.
-    pub(in crate::format) fn select_from(&mut self, sources: &[&Arc<Source>]) {
-        self.origins = Origin::find(&self.source, self.part, sources);
-        self.may_hide_unsigned = may_hide_unsigned(&self.source, self.part, sources);
+        let is_lossy = source.is_lossy();
+        Ok(Self { connection, source: Arc::clone(source), part, target: None, is_lossy })
     }
 
     /// Whether it has written a record and uses only the unrefined derived schema.
@@ -77,28 +48,26 @@ impl Writer {
         self.target.as_ref().is_some_and(|target| target.is_plain)
     }
 
-    /// Whether a Protobuf schema that is not plain has turned a null of `values` into a zero in `bytes`.
-    pub(in crate::format) async fn has_zeroed(
+    /// Reads the Protobuf message `bytes` back, to learn which nulls of its `values` it has kept.
+    pub(in crate::format) async fn learn_nulls(
         &mut self,
+        nulls: &mut Nulls,
         values: &[Value],
         bytes: &[u8],
-    ) -> Result<bool> {
-        let nulls = self.nulls.get_or_insert_with(|| Nulls::new(self.part.of(&self.source).1));
-        let outcome = nulls.of_row(values);
-        if outcome != Outcome::Unknown {
-            return Ok(outcome == Outcome::Zeroed);
-        }
+    ) -> Result<()> {
         let registry = Registry(Some(Arc::clone(&self.connection)));
         let mut reader = Box::new(Reader::new(&registry, &self.source, self.part)?);
         let mut read = vec![Value::Null; values.len()];
         let bytes = Bytes::copy_from_slice(bytes);
-        match Box::pin(reader.read((&bytes, bytes.len()), None, &mut read)).await {
+        match Box::pin(reader.read((&bytes, bytes.len()), None, &mut read, &mut Losses::default()))
+            .await
+        {
             Ok(_) => nulls.learn(values, &read),
             // The record is valid, even if its columns cannot read it.
             Err(error) if error.kind == ErrorKind::Data => {}
             Err(error) => return Err(error),
         }
-        Ok(nulls.of_row(values) != Outcome::Kept)
+        Ok(())
     }
 
     /// `details` has a member for each value. Without `registers`, it only locates a key, and a
@@ -122,76 +91,47 @@ impl Writer {
                 })?)
             }
         };
-        if !self.origins.is_empty() {
-            // Another schema takes a negative number as it is.
-            if has_unsigned(schema) {
-                let registry = Registry(Some(Arc::clone(&self.connection)));
-                let unsigned = Unsigned::new(&registry, &self.source, self.part, &self.origins);
-                self.unsigned = Box::pin(unsigned).await?;
-            }
-            self.origins.clear();
-        }
-        let extended = self.unsigned.add_to(details, values);
-        let details = extended.as_ref().unwrap_or(details);
         let (format, columns) = self.part.of(&self.source);
-        let rounding = if self.rounded.is_some() { Rounding::Allowed } else { Rounding::Forbidden };
         let rules = Rules {
             // A key stays a JSON string, because its bytes select its partition.
             restores_json: !*is_derived && self.part == Part::Value,
-            wraps_negative: !registers,
+            wraps_negative: self.is_lossy || !registers,
+            // Different keys would become equal.
+            rounds: self.is_lossy && self.part == Part::Value,
         };
-        let convert = |schema: &SchemaRef, rules: Rules| -> Result<(Data, Conversion)> {
-            let mut conversion =
-                Conversion { rounding, rules, needs_refinement: false, has_changed: false };
+        let convert = |schema: &SchemaRef| -> Result<(Data, Conversion)> {
+            let mut conversion = Conversion { rules, needs_refinement: false };
             let value = match (bare_column(format, columns), values) {
                 (Some(_), [value]) => conversion.value(value, details.member(0), schema)?,
                 _ => conversion.fields(values, details, schema)?,
             };
             Ok((Data::new(schema.clone(), value), conversion))
         };
-        let (data, conversion) = match refined_key.as_ref().map(|it| convert(it, rules)) {
-            Some(Ok((data, conversion))) if conversion.needs_refinement => (data, conversion),
-            _ => match convert(schema, rules) {
-                Err(_) if self.may_hide_unsigned => {
-                    let (data, done) = convert(schema, Rules { wraps_negative: true, ..rules })?;
-                    (data, Conversion { has_changed: true, ..done })
-                }
-                converted => converted?,
-            },
+        let data = match refined_key.as_ref().map(convert) {
+            Some(Ok((data, conversion))) if conversion.needs_refinement => data,
+            _ => convert(schema)?.0,
         };
         let bytes = converter.serialize(&self.source.topic, &data).await.map_err(converted)?;
         out.extend_from_slice(&bytes.unwrap_or_default());
-        self.has_changed = conversion.has_changed;
-        if let Some(rounded) = &mut self.rounded {
-            *rounded += u64::from(conversion.rounding == Rounding::Done);
-        }
         Ok(())
     }
-}
-
-/// Whether a `DOUBLE` of one record may lose digits in a `float` field.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Rounding {
-    Forbidden,
-    Allowed,
-    Done,
 }
 
 #[derive(Clone, Copy)]
 struct Rules {
     /// Whether any `STRING` with an object or an array is that JSON in an untyped field.
     restores_json: bool,
-    /// Whether any negative number stands for the unsigned one with its bits.
+    /// Whether a number may change its sign between a signed and an unsigned type.
     wraps_negative: bool,
+    /// Whether a `DOUBLE` may lose digits in a `float` field.
+    rounds: bool,
 }
 
 /// Turns one key or value into Connect's values.
 struct Conversion {
-    rounding: Rounding,
     rules: Rules,
     /// Whether the derived schema holds it only if it is refined.
     needs_refinement: bool,
-    has_changed: bool,
 }
 
 impl Conversion {
@@ -205,7 +145,7 @@ impl Conversion {
             (Value::Boolean(flag), _) => api::Value::Boolean(*flag),
             (Value::Integer(..0) | Value::Bigint(..0), _)
                 if schema::is_unsigned(schema)
-                    && !matches!(detail, Detail::Unsigned | Detail::Wrapped)
+                    && *detail != Detail::Unsigned
                     && !self.rules.wraps_negative =>
             {
                 return Err(Error::data(
@@ -218,14 +158,19 @@ impl Conversion {
             }
             (Value::Bigint(number), _) if *detail == Detail::Unsigned => {
                 let holds = schema::is_unsigned(schema);
+                if !holds && !self.rules.wraps_negative {
+                    return Err(Error::data(
+                        "it is too large for its signed field; declare the column as \
+                         DECIMAL(20, 0), or use a schema with a uint64",
+                    ));
+                }
                 self.needs_refinement |= holds;
-                self.has_changed |= !holds;
                 api::Value::Int64(*number)
             }
             (Value::Bigint(number) | Value::Timestamp(number), _) => api::Value::Int64(*number),
             (Value::Double(number), Type::Float32) => {
-                let float = nearest_float(*number, &mut self.rounding)?;
-                self.has_changed |= matches!(detail, Detail::Digits(_));
+                let has_more_digits = matches!(detail, Detail::Digits(_));
+                let float = nearest_float(*number, has_more_digits, self.rules.rounds)?;
                 return Ok(api::Value::Float32(float));
             }
             (Value::Double(number), _) => api::Value::Float64(*number),
@@ -277,12 +222,10 @@ impl Conversion {
     /// Reverses the reading of an untyped JSON value, which removes the quotes of a string. Without
     /// a detail, only an object or an array can be told from a string with the same text.
     fn string(&mut self, text: &Arc<str>, detail: &Detail, schema: &Schema) -> api::Value {
-        let is_other_type = matches!(detail, Detail::Json(json) if !json.starts_with('"'));
         if !schema.is_named(json::UNTYPED) {
-            self.has_changed |= is_other_type;
             return api::Value::String(Arc::clone(text));
         }
-        self.needs_refinement |= is_other_type;
+        self.needs_refinement |= matches!(detail, Detail::Json(json) if !json.starts_with('"'));
         let is_json =
             || text.starts_with(['{', '[']) && serde_json::from_str::<IgnoredAny>(text).is_ok();
         api::Value::String(match detail {
@@ -293,23 +236,21 @@ impl Conversion {
     }
 }
 
-fn nearest_float(number: f64, rounding: &mut Rounding) -> Result<f32> {
+fn nearest_float(number: f64, has_more_digits: bool, rounds: bool) -> Result<f32> {
     let float = number as f32;
     if (float.is_infinite() && number.is_finite()) || (float == 0.0 && number != 0.0) {
         return Err(Error::data("it is outside the range of a float; use a schema with a double"));
     }
     // 0.1 is not rounded, because its float is also displayed as 0.1.
     let is_same = |other: f64| other.to_bits() == number.to_bits();
-    if number.is_nan() || is_same(float.into()) || format!("{float:e}").parse().is_ok_and(is_same) {
+    let is_exact =
+        number.is_nan() || is_same(float.into()) || format!("{float:e}").parse().is_ok_and(is_same);
+    if rounds || (is_exact && !has_more_digits) {
         return Ok(float);
     }
-    if *rounding == Rounding::Forbidden {
-        return Err(Error::data(
-            "it has more digits than a float holds; round it, or use a schema with a double",
-        ));
-    }
-    *rounding = Rounding::Done;
-    Ok(float)
+    Err(Error::data(
+        "it has more digits than a float holds; round it, or use a schema with a double",
+    ))
 }
 
 fn decimal(text: &str, schema: &Schema) -> Result<api::Value> {

@@ -100,9 +100,7 @@ impl Environment<'_> {
             None => Route::Sink {
                 encoder: Box::new(
                     Encoder::new(Arc::clone(&self.query.sink), &registry)?
-                        .with_computed_keys(self.query.topology.computes_key())
-                        .with_sources(&Vec::from_iter(self.query.topology.sources()))
-                        .with_rounding(),
+                        .with_computed_keys(self.query.topology.computes_key()),
                 ),
                 limits: self.limits,
                 default_partition: task.partition % topic.partitions.max(1),

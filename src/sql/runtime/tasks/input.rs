@@ -262,9 +262,9 @@ impl Input {
             Origin::Source(reader, decoder) => {
                 let (from, deleted) = (reader.partition.clone(), reader.take_deleted());
                 deleted.into_iter().for_each(|offsets| log.deleted(&from, offsets));
-                let records = reader.read(limit)?;
+                let (records, renamed) = reader.read_noting_renamed(limit)?;
                 let mut events = Vec::with_capacity(records.len());
-                worker.wait(decoder.decode(from.partition, records, &mut events))?;
+                worker.wait(decoder.decode(from.partition, records, renamed, &mut events))?;
                 for (record, event) in records.iter().zip(events) {
                     let bytes = record.key.iter().chain(&record.value).map(|it| it.len() as u64);
                     self.consumed.bytes += bytes.sum::<u64>();
@@ -281,7 +281,6 @@ impl Input {
                     let headers = decoder.headers(record);
                     self.decoded.push_back(Decoded { offset: record.offset, headers, event });
                 }
-                log.altered_input(reader, decoder);
             }
             Origin::Repartition(reader) => {
                 for record in reader.read(limit)? {

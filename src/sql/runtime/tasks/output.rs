@@ -106,17 +106,6 @@ impl Destination for TopicOutput {
                     |(cause, event)| (event, Some(&cause.headers)),
                     &mut encoded,
                 ))?;
-                match encoder.take_rounded() {
-                    0 => {}
-                    records => log.rounded(&topic.name, records),
-                }
-                let changed = encoder.take_changed();
-                if changed.zeroed > 0 {
-                    log.zeroed(&topic.name, changed.zeroed);
-                }
-                if changed.uncopied > 0 {
-                    log.uncopied(&topic.name, changed.uncopied);
-                }
                 let mut records = Vec::with_capacity(encoded.len());
                 for (index, record) in encoded.iter().enumerate() {
                     match record.as_ref().map(|record| (record, limits.violation(record, now_ms))) {

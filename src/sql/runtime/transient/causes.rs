@@ -12,8 +12,8 @@ const CAUSE_CHARS: usize = 300;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Causes {
     first: Vec<Cause>,
-    /// Whether an error may have changed a row instead of dropping it.
-    may_have_altered: bool,
+    /// Whether an error may have left its row in the results, as a failed expression does.
+    may_have_kept_row: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -26,7 +26,7 @@ struct Cause {
 
 impl Causes {
     pub(in crate::runtime) fn add(&mut self, rejected: &Rejected, count: u64, is_skipped: bool) {
-        self.may_have_altered |= !is_skipped;
+        self.may_have_kept_row |= !is_skipped;
         // The place of a syntax error would make each record a cause of its own.
         let message = rejected.error.message.split(" at line ").next().unwrap_or_default();
         let end = message.char_indices().nth(CAUSE_CHARS).map_or(message.len(), |(end, _)| end);
@@ -57,11 +57,11 @@ impl ErrorReport {
 
     /// Starts with `skipped`, by which clients recognize it. It can contain the names of fields.
     pub(crate) fn summary(&self, has_ended: bool) -> Option<String> {
-        let (mut total, mut listed, mut may_have_altered, mut parts) = (0, 0, false, Vec::new());
+        let (mut total, mut listed, mut may_have_kept_row, mut parts) = (0, 0, false, Vec::new());
         for statistics in &self.0 {
             let errors = &statistics.0.lock().errors;
             total += errors.all.records;
-            may_have_altered |= errors.causes.may_have_altered;
+            may_have_kept_row |= errors.causes.may_have_kept_row;
             for Cause { message, count, example } in &errors.causes.first {
                 let mut part = count.to_string();
                 if let Some((topic, partition, offset)) = example {
@@ -74,7 +74,7 @@ impl ErrorReport {
             }
         }
         parts.extend((total > listed).then(|| format!("{} for other reasons", total - listed)));
-        let verb = if may_have_altered { "skipped or altered" } else { "skipped" };
+        let verb = if may_have_kept_row { "skipped or failed to process" } else { "skipped" };
         let bound = if has_ended { "" } else { "at least " };
         let noun = if total == 1 { "record" } else { "records" };
         (total > 0).then(|| format!("{verb} {bound}{total} {noun}: {}", parts.join(", ")))
@@ -107,7 +107,10 @@ mod tests {
         );
         add(10, "e", false);
         assert!(
-            report.summary(false).unwrap().starts_with("skipped or altered at least 6 records")
+            report
+                .summary(false)
+                .unwrap()
+                .starts_with("skipped or failed to process at least 6 records")
         );
     }
 }

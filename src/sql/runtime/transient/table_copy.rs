@@ -189,7 +189,7 @@ pub(in crate::runtime) struct Rows {
     stream_times: RwLock<BTreeMap<i32, i64>>,
     /// The rights on subjects that decoding the rows has needed.
     needs: Arc<RecordedNeeds>,
-    /// Receives the records that the copy skips or alters.
+    /// Receives the records that the copy skips.
     pub(in crate::runtime) log: Arc<Logger>,
 }
 
@@ -298,13 +298,13 @@ impl FollowedPartition {
     fn step(&mut self, rows: &Rows, worker: &mut Worker) -> Result<()> {
         let log = &rows.log;
         let (partition, mut decoded) = (self.reader.partition.partition, Vec::new());
-        worker.wait(self.decoder.decode(partition, self.reader.read(PAGE)?, &mut decoded))?;
+        let (records, renamed) = self.reader.read_noting_renamed(PAGE)?;
+        worker.wait(self.decoder.decode(partition, records, renamed, &mut decoded))?;
         let events =
             decoded.into_iter().filter_map(|event| event.inspect_err(|it| log.reject(it)).ok());
         let events: Vec<_> = events.collect();
         let deleted = self.reader.take_deleted();
         deleted.into_iter().for_each(|offsets| log.deleted(&self.reader.partition, offsets));
-        log.altered_input(&mut self.reader, &mut self.decoder);
         self.written += events.len();
         rows.write(partition, &events)
     }

@@ -1,4 +1,4 @@
-//! What queries report about the records that they change.
+//! The records that fail because a column or a sink cannot hold one of their values.
 
 use bytes::Bytes;
 use kafka_protocol::messages::{
@@ -11,6 +11,8 @@ use ottla_core::protocol::batch::{BatchBuilder, BatchOptions, NewRecord};
 use ottla_schema::{format::Format as SchemaType, wire};
 
 use super::*;
+
+const MATCH: &str = "SET 'ottla.sql.match.ksqldb'='true';";
 
 fn record(key: &[u8], value: &[u8]) -> (i32, Record) {
     let [key, value] = [key, value].map(|it| Some(Bytes::copy_from_slice(it)));
@@ -25,13 +27,6 @@ impl Server {
         let rows = timeout(DEADLINE, read(rows)).await.unwrap().unwrap();
         let warning = session.take_skipped().summary(true).unwrap_or_default();
         [rows, warning.replace(&self.prefix, "$")]
-    }
-
-    /// Waits until the only query has read `records`, and returns its counts of errors.
-    async fn counts_after(&self, records: u64) -> runtime::Errors {
-        self.errors_after(records).await;
-        let id = self.session().await.queries().await.unwrap().remove(0).id;
-        self.runtime.statistics(&id).unwrap().errors
     }
 
     /// A producer cannot write a header whose name is not text.
@@ -85,14 +80,14 @@ async fn push_and_pull_queries_tell_their_client_what_they_skip() {
     }
     let [rows, warning] = server.rows_and_warning("SELECT k FROM t WHERE 1 / n = 1;").await;
     assert_eq!(rows, r#"["a"]"#);
-    assert!(warning.starts_with("skipped or altered 3 records: 2 like"), "{warning}");
+    assert!(warning.starts_with("skipped or failed to process 3 records: 2 like"), "{warning}");
     assert!(warning.ends_with("division by zero)"), "{warning}");
     server.stop().await;
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster with a registry"]
-async fn invalid_utf8_in_a_key_a_value_or_a_header_name_is_counted() {
+async fn invalid_utf8_in_a_key_a_value_or_a_header_name_fails_its_record() {
     let server = Server::start().await;
     let script = "
         CREATE STREAM s (k STRING KEY, v STRING, h ARRAY<STRUCT<key STRING, value BYTES>> HEADERS) \
@@ -102,19 +97,22 @@ async fn invalid_utf8_in_a_key_a_value_or_a_header_name_is_counted() {
     let valid = "\u{fffd}".as_bytes();
     server.produce("s", [record(valid, valid), record(b"\x80", b"v"), record(b"k", b"\xff")]).await;
     server.produce_header_names("s", &[valid, b"a\xff"]).await;
-    let errors = server.counts_after(5).await;
-    assert_eq!((errors.altered, errors.all.records), (3, 3));
+    assert_eq!(server.errors_after(5).await, 3);
+    assert_eq!(server.consume("O", 2).await.len(), 2);
     let [_, warning] = server.rows_and_warning("SELECT * FROM s;").await;
-    assert!(warning.starts_with("skipped or altered 3 records"), "{warning}");
-    for (offset, place) in [(1, "key"), (2, "value"), (4, "name of a header")] {
-        let cause = format!("at offset {offset} of $s-0 (replaced invalid UTF-8 in the {place}");
-        assert!(warning.contains(&cause), "{warning}");
+    assert!(warning.starts_with("skipped 3 records"), "{warning}");
+    for (offset, cause) in
+        [(1, "cannot read the key"), (2, "cannot read the value"), (4, "the name of a header")]
+    {
+        assert!(warning.contains(&format!("at offset {offset} of $s-0 ({cause}")), "{warning}");
     }
-    // An ad-hoc query counts only what it uses, and the topic's own columns become `BYTES`.
+    // A query checks only what it uses, and the topic's own columns become `BYTES`.
     for (query, expected) in [
-        ("SELECT * FROM s ORDER BY k;", "skipped or altered 3 records"),
-        ("SELECT a.v FROM s a CROSS JOIN s b ORDER BY b.v;", "skipped or altered 1 record"),
-        ("SELECT ROWHEADERS FROM `$s`;", "skipped or altered 1 record"),
+        ("SELECT * FROM s ORDER BY k;", "skipped 3 records"),
+        ("SELECT k FROM s;", "skipped 1 record"),
+        (&format!("{MATCH} SELECT * FROM s;"), ""),
+        ("SELECT a.v FROM s a CROSS JOIN s b ORDER BY b.v;", "skipped 1 record"),
+        ("SELECT ROWHEADERS FROM `$s`;", "skipped 1 record"),
         ("SELECT ROWKEY, ROWVAL FROM `$s`;", ""),
         ("SELECT COUNT(*) FROM s;", ""),
     ] {
@@ -126,7 +124,7 @@ async fn invalid_utf8_in_a_key_a_value_or_a_header_name_is_counted() {
 
 #[tokio::test]
 #[ignore = "needs a cluster with a registry"]
-async fn a_large_unsigned_integer_is_exact_or_counted() {
+async fn a_large_unsigned_integer_is_exact_or_fails() {
     let server = Server::start().await;
     let schema = r#"syntax = "proto3"; message M { uint64 u = 1; fixed64 f = 2; int64 n = 3; }"#;
     let id = server.register("s", SchemaType::Protobuf, schema).await;
@@ -141,19 +139,21 @@ async fn a_large_unsigned_integer_is_exact_or_counted() {
         = [18446744073709551615,"0"] [0,"18446744073709551615"] [0,"0"]"#;
     server.check(script).await;
     let [rows, warning] = server.rows_and_warning("SELECT * FROM s;").await;
-    assert_eq!(rows, "[-1,0,0] [0,-1,0] [0,0,-1]");
+    assert_eq!(rows, "[0,0,-1]");
     assert!(warning.contains(" 2 records: ") && warning.contains("DECIMAL(20, 0)"), "{warning}");
     assert_eq!(server.rows_and_warning("SELECT * FROM exact;").await[1], "");
+    let lossy = server.rows_and_warning(&format!("{MATCH} SELECT * FROM s;")).await;
+    assert_eq!(lossy, ["[-1,0,0] [0,-1,0] [0,0,-1]", ""]);
     for table in ["s".to_owned(), format!("`{}s`", server.prefix)] {
         let [_, warning] = server.rows_and_warning(&format!("SELECT MIN(u) FROM {table};")).await;
-        assert!(warning.contains(" 1 record: ") && warning.contains("unsigned"), "{warning}");
+        assert!(warning.contains(" 1 record: ") && warning.contains("too large"), "{warning}");
     }
     server.stop().await;
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster with a registry"]
-async fn a_protobuf_time_that_loses_digits_is_counted() {
+async fn a_protobuf_time_that_would_lose_digits_fails() {
     let server = Server::start().await;
     let schema = r#"syntax = "proto3";
         import "google/protobuf/timestamp.proto"; import "google/type/timeofday.proto";
@@ -179,7 +179,7 @@ async fn a_protobuf_time_that_loses_digits_is_counted() {
         [("* FROM s", 4), ("* FROM n", 3), ("MAX(t) FROM s", 1), ("MAX(t) FROM n", 1)]
     {
         let [_, warning] = server.rows_and_warning(&format!("SELECT {query};")).await;
-        let is_counted = warning.starts_with(&format!("skipped or altered {count} record"));
+        let is_counted = warning.starts_with(&format!("skipped {count} record"));
         assert!(is_counted && warning.contains("below a millisecond"), "{query}: {warning}");
     }
     server.stop().await;
@@ -187,35 +187,44 @@ async fn a_protobuf_time_that_loses_digits_is_counted() {
 
 #[tokio::test]
 #[ignore = "needs a cluster with a registry"]
-async fn an_untyped_json_value_that_loses_its_type_is_counted() {
+async fn every_kind_of_query_reports_a_value_that_it_cannot_hold() {
     let server = Server::start().await;
-    let schema = r#"{"type":"object","properties":{"x":{}}}"#;
-    let id = server.register("s", SchemaType::Json, schema).await;
-    let values = [r#""1""#, "[1]", "null", "-1.5", "true", r#""[1]""#];
-    let values = values.map(|value| wire::join(id, format!(r#"{{"x":{value}}}"#).as_bytes()));
-    server.produce("s", values.iter().map(|value| record(b"k", value))).await;
-    let script = "CREATE STREAM s WITH (KAFKA_TOPIC='$s', VALUE_FORMAT='JSON_SR');
-        CREATE STREAM o WITH (VALUE_FORMAT='JSON') AS SELECT x FROM s;";
+    let script = "CREATE STREAM s (k STRING KEY, n INT) \
+                      WITH (KAFKA_TOPIC='$s', VALUE_FORMAT='JSON', PARTITIONS=1);";
     server.check(script).await;
-    // The other format also turns the array into a string.
-    let errors = server.counts_after(6).await;
-    assert_eq!((errors.altered, errors.all.records), (4, 4));
-    let [_, warning] = server.rows_and_warning("SELECT MAX(x) FROM s;").await;
-    assert!(
-        warning.contains("3 like the one at offset 3 of $s-0 (lost the JSON type"),
-        "{warning}"
+    let values = [&br#"{"n":12.9}"#[..], br#"{"n":2147483647}"#, br#"{"n":1}"#];
+    server.produce("s", values.map(|value| record(b"k", value))).await;
+    for query in ["SELECT n + 1 FROM s;", "SELECT n + 1 FROM s EMIT CHANGES LIMIT 2;"] {
+        let [rows, warning] = server.rows_and_warning(query).await;
+        assert_eq!(rows, "[null] [2]");
+        assert!(warning.contains("has a fraction") && warning.contains("overflows"), "{warning}");
+    }
+    let [rows, warning] = server.rows_and_warning("SELECT SUM(n) FROM s;").await;
+    assert!(rows == "[2147483648]" && warning.contains("has a fraction"), "{rows} {warning}");
+    let script = format!(
+        "CREATE TABLE exact AS SELECT k, SUM(n) AS n FROM s GROUP BY k;
+         {MATCH} CREATE TABLE lossy AS SELECT k, SUM(n) AS n FROM s GROUP BY k;
+         SELECT n FROM exact;
+         ~ [null]
+         SELECT n FROM lossy;
+         ~ [-2147483636]
+         INSERT INTO s VALUES ('k', -2);
+         SELECT n FROM exact;
+         ~ [2147483646]"
     );
+    server.check(&script).await;
+    assert_eq!(server.errors_of("CTAS_EXACT", 4).await, 2);
     server.stop().await;
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster with a registry"]
-async fn a_null_that_a_foreign_protobuf_schema_cannot_hold_is_counted() {
+async fn a_null_that_a_foreign_protobuf_schema_cannot_hold_fails() {
     let server = Server::start().await;
     let schema = r#"syntax = "proto3"; message M { int32 A = 1; optional int32 B = 2; N R = 3;
         message N { string C = 1; } }"#;
     let id = server.register("o", SchemaType::Protobuf, schema).await;
-    // Only the last three rows lose a null.
+    // The last three rows have a null that would be lost.
     let script = format!(
         "CREATE STREAM s (a INT, b INT, r STRUCT<c STRING>) \
              WITH (KAFKA_TOPIC='$s', VALUE_FORMAT='JSON', PARTITIONS=1);
@@ -224,8 +233,8 @@ async fn a_null_that_a_foreign_protobuf_schema_cannot_hold_is_counted() {
          CREATE STREAM p WITH (VALUE_FORMAT='PROTOBUF', VALUE_SCHEMA_ID={id}) AS SELECT * FROM s;"
     );
     server.check(&script).await;
-    let errors = server.counts_after(5).await;
-    assert_eq!((errors.altered, errors.all.records), (3, 3));
+    assert_eq!(server.errors_after(5).await, 3);
+    server.check("SELECT `A` FROM p;\n= [0] [1]").await;
     server.stop().await;
 }
 
@@ -244,25 +253,25 @@ async fn skipped_records_are_an_error_only_on_request() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a cluster with a registry"]
-async fn a_null_that_protobuf_writes_as_zero_is_counted() {
-    let check = async |(format, options, altered)| {
+async fn a_protobuf_sink_keeps_a_null_or_fails_its_record() {
+    let check = async |(before, format, rows, errors): (&str, &str, &str, u64)| {
         let server = Server::start().await;
-        // Only the last three rows lose a null.
+        // No message can hold a null array.
         let script = format!(
-            "CREATE STREAM s (n INT, r ARRAY<STRUCT<a STRING>>, m MAP<STRING, INT>, t DATE) \
+            "CREATE STREAM s (n INT, r ARRAY<INT>) \
                  WITH (KAFKA_TOPIC='$s', VALUE_FORMAT='JSON', PARTITIONS=1);
-             INSERT INTO s (n, r, m) VALUES (0, NULL, NULL), (NULL, NULL, NULL), \
-                 (0, ARRAY[STRUCT(a := CAST(NULL AS STRING))], NULL), \
-                 (0, NULL, MAP('a' := CAST(NULL AS INT)));
-             CREATE STREAM o WITH (VALUE_FORMAT='{format}'{options}) AS SELECT * FROM s;"
+             INSERT INTO s (n, r) VALUES (0, ARRAY[1]), (NULL, ARRAY[2]), (0, NULL);
+             {before}CREATE STREAM o WITH (VALUE_FORMAT='{format}') AS SELECT * FROM s;
+             SELECT * FROM o;
+             ~ {rows}"
         );
         server.check(&script).await;
-        let errors = server.counts_after(4).await;
-        assert_eq!((errors.altered, errors.all.records), (altered, altered), "{format}{options}");
+        assert_eq!(server.errors_after(3).await, errors, "{before}{format}");
         server.stop().await;
     };
-    let optional = ", VALUE_PROTOBUF_NULLABLE_REPRESENTATION='OPTIONAL'";
-    let cases = [("PROTOBUF", "", 3), ("PROTOBUF_NOSR", "", 3), ("PROTOBUF", optional, 0)];
+    let cases = ["PROTOBUF", "PROTOBUF_NOSR"].into_iter().flat_map(|format| {
+        [("", format, "[0,[1]] [null,[2]]", 1), (MATCH, format, "[0,[1]] [0,[2]] [0,[]]", 0)]
+    });
     futures::future::join_all(cases.map(check)).await;
 }
 
@@ -301,7 +310,9 @@ async fn a_join_counts_the_records_that_meet_a_later_row() {
         SELECT * FROM j;
         ~ ["a","later"] ["b","earlier"] ["c","later"]"#;
     server.check(script).await;
-    let errors = server.counts_after(6).await;
+    server.errors_after(6).await;
+    let id = server.session().await.queries().await.unwrap().remove(0).id;
+    let errors = server.runtime.statistics(&id).unwrap().errors;
     assert_eq!((errors.overtaken, errors.all.records), (1, 1));
     server.stop().await;
 }
