@@ -12,6 +12,7 @@ use super::{
     command::{Action, Command, VERSION},
     command_topic::Appended,
     derive::Attempt,
+    reconciler,
     session::Origin,
     state::{State, noun, unknown_query},
     topics, within,
@@ -21,7 +22,7 @@ use crate::{
         Error, ErrorKind, Result, Source, SourceKind,
         ast::{Control, Create, Name, Statement},
     },
-    runtime::StartOffsets,
+    runtime::{Accepted, StartOffsets},
 };
 
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -36,14 +37,19 @@ pub(super) struct Decision {
     pub(super) message: String,
     /// `None` if there is nothing to do.
     pub(super) action: Option<Action>,
-    /// The start offsets of the query that the action creates.
+    /// The start offsets of the query that the action creates or resumes.
     pub(super) offsets: Option<StartOffsets>,
+    pub(super) accepted: Accepted,
 }
 
 impl Decision {
     /// `kind`, `name` and `verb` are the parts of the command's ID.
     pub(super) fn new(kind: &str, name: &str, verb: &str, message: String) -> Self {
-        Self { id: format!("{kind}/`{name}`/{verb}"), message, action: None, offsets: None }
+        Self::with_id(format!("{kind}/`{name}`/{verb}"), message)
+    }
+
+    fn with_id(id: String, message: String) -> Self {
+        Self { id, message, action: None, offsets: None, accepted: Accepted::default() }
     }
 
     pub(super) fn with(self, action: Action) -> Self {
@@ -61,7 +67,7 @@ impl Shared {
         decision: Decision,
         attempt: &mut Option<Attempt>,
     ) -> Result<Result<CommandStatus, Error>> {
-        let Decision { id, message, action, offsets } = decision;
+        let Decision { id, message, action, offsets, accepted } = decision;
         let Some(action) = action else {
             return Ok(Ok(unwritten(state, id, message)));
         };
@@ -71,7 +77,7 @@ impl Shared {
         if !matches!(action, Action::Derive(_) | Action::Insert(_)) {
             user.groups = Vec::new();
         }
-        let command = Command { version: VERSION, sequence, user, id, message, action };
+        let command = Command { version: VERSION, sequence, user, id, message, action, accepted };
         let now_ms = self.options.clock.wall_ms();
         match self.commands.append(&command, offsets.as_ref(), now_ms).await? {
             Appended::Conflict(cause) => Ok(Err(cause)),
@@ -295,6 +301,9 @@ impl Session {
             Statement::Control { action, query } => {
                 self.control(state, *action, query.as_ref()).await
             }
+            Statement::AcceptLoss { query, offsets, topics } => {
+                self.accept_loss(state, query, *offsets, topics).await
+            }
             _ => Err(Error::statement("the statement cannot run on this endpoint")),
         }
     }
@@ -369,7 +378,27 @@ impl Session {
             _ => ("ALL", format!("{} queries {done}.", ids.len())),
         };
         let id = format!("{kind}/{name}/execute");
-        Ok(Decision { id, message, action: (!ids.is_empty()).then(|| action(ids)), offsets: None })
+        let action = (!ids.is_empty()).then(|| action(ids));
+        Ok(Decision { action, ..Decision::with_id(id, message) })
+    }
+
+    /// Resumes a query past its gaps, unless they exceed what the statement accepts.
+    async fn accept_loss(
+        &self,
+        state: &State,
+        name: &Name,
+        offsets: u64,
+        topics: &[Name],
+    ) -> Result<Decision> {
+        let resumed = self.control(state, Control::Resume, Some(name)).await?;
+        let id = name.text.to_ascii_uppercase();
+        let stored = state.queries.get(&id).ok_or_else(|| unknown_query(&id))?;
+        let definition = &stored.definition;
+        let query = reconciler::plan(&self.shared, definition, &stored.owner, stored.is_trusted)?;
+        let gaps = self.shared.options.runtime.gaps(query, definition.start.clone()).await?;
+        let topics = Vec::from_iter(topics.iter().map(|topic| topic.text.as_str()));
+        gaps.check(&id, offsets, &topics).map_err(|error| Error::statement(error.message))?;
+        Ok(Decision { offsets: gaps.offsets, accepted: gaps.accepted, ..resumed })
     }
 
     /// Returns `None` unless `id` is a transient query of this server.

@@ -18,7 +18,7 @@ use crate::{
         ast::{Query, Statement},
     },
     planner::Planner,
-    runtime::Start,
+    runtime::{Accepted, Start},
     syntax::{self, Types},
 };
 
@@ -38,6 +38,9 @@ pub(super) struct Command {
     /// The result that the user receives.
     pub(super) message: String,
     pub(super) action: Action,
+    /// The loss that a `Resume` of one query accepts. It is no action, which release 0.5.0 would reject.
+    #[serde(default, skip_serializing_if = "Accepted::is_empty")]
+    pub(super) accepted: Accepted,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -157,7 +157,7 @@ impl State {
     /// Applies the next command, and ignores one that was decided from an older state.
     pub(super) fn apply(&mut self, command: Command, is_trusted: bool) -> Result<()> {
         let status = command.status();
-        let Command { sequence, user, action, .. } = command;
+        let Command { sequence, user, action, accepted, .. } = command;
         if sequence < self.next_sequence {
             return Ok(());
         }
@@ -209,7 +209,14 @@ impl State {
             }
             Action::Terminate(ids) => self.terminate(ids),
             Action::Pause(ids) => self.set_paused(&ids, true),
-            Action::Resume(ids) => self.set_paused(&ids, false),
+            Action::Resume(ids) => {
+                self.set_paused(&ids, false);
+                let resumed = ids.first().and_then(|id| self.queries.get_mut(id));
+                if let Some(query) = resumed.filter(|_| !accepted.is_empty()) {
+                    Arc::make_mut(&mut query.definition).start.accept(accepted);
+                    query.revision = sequence;
+                }
+            }
         }
         if self.history.len() == HISTORY {
             self.history.pop_front();

@@ -49,8 +49,8 @@ fn query(id: &str, from: &str, sink: &str) -> Definition {
 }
 
 fn command(sequence: u64, action: Action) -> Command {
-    let (id, message) = ("id".to_owned(), "done".to_owned());
-    Command { version: VERSION, sequence, user: User::anonymous(), id, message, action }
+    let (id, message, accepted) = ("id".to_owned(), "done".to_owned(), Default::default());
+    Command { version: VERSION, sequence, user: User::anonymous(), id, message, action, accepted }
 }
 
 fn consumed(Record { key, value, headers, timestamp_ms }: Record) -> ConsumedRecord {

@@ -109,6 +109,14 @@ pub(crate) enum Statement {
         action: Control,
         query: Option<Name>,
     },
+    /// `RESUME … ACCEPT LOSS OF …`
+    AcceptLoss {
+        query: Name,
+        /// The most offsets that may be lost.
+        offsets: u64,
+        /// The topics that may have been deleted and created again.
+        topics: Vec<Name>,
+    },
     Set {
         key: String,
         value: Option<String>,

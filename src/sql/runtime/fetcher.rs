@@ -25,6 +25,7 @@ use tokio::{
 use super::{
     compute::Background,
     errors::{self, During as _},
+    gaps,
     metadata::{self, Topic},
 };
 use crate::{
@@ -68,8 +69,8 @@ pub(super) struct Assignment {
     pub(super) offset: i64,
     /// Where to stop. A reader without one follows the partition.
     pub(super) end_offset: Option<i64>,
-    /// Whether to continue at the log start offset if retention has deleted unread records.
-    pub(super) skips_deleted: bool,
+    /// Deleted records below this offset are skipped. Any other is an error.
+    pub(super) skips_below: i64,
 }
 
 /// Starts to fetch, and returns one reader for each assignment. Dropping the handle stops it.
@@ -458,12 +459,15 @@ impl Fetcher {
         let start =
             metadata::offsets(&self.client, [partition.clone()], OffsetSpec::Earliest, false);
         let start = start.await?[&partition];
-        if start <= offset || !feed.assignment.skips_deleted {
+        if start <= offset {
             let message = format!(
                 "offset {offset} of partition {partition} does not exist, because the partition was \
                  truncated; create the query again"
             );
             return self.fail(index, Error::fatal(message));
+        }
+        if start > feed.assignment.skips_below {
+            return Err(gaps::error(&partition, &(offset.max(feed.assignment.skips_below)..start)));
         }
         tracing::warn!(%partition, offset, start, "skipping records that retention has deleted");
         let end = feed.assignment.end_offset.map_or(start, |end| end.min(start));

@@ -49,9 +49,7 @@ impl Topic {
     pub(super) fn verify(&self, id: TopicId, partitions: usize) -> Result<()> {
         let name = &self.name;
         if id != self.id {
-            return Err(Error::fatal(format_args!(
-                "topic {name} was deleted and created again; create the query again"
-            )));
+            return Err(Error::fatal(format_args!("topic {name} was deleted and created again")));
         }
         self.expect_partitions(i32::try_from(partitions).unwrap_or(i32::MAX), self.partitions)
     }
@@ -137,7 +135,7 @@ pub(super) fn topic_error(name: &str, error: WireError) -> Error {
     match error {
         WireError::UnknownTopicOrPartition | WireError::UnknownTopicId => {
             Error::fatal(format_args!(
-                "topic {name} does not exist; if it was deleted, create it and the query again"
+                "topic {name} does not exist; if it was deleted, create it again with the same partitions"
             ))
         }
         WireError::TopicAuthorizationFailed => Error::forbidden(format_args!(

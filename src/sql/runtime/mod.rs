@@ -10,6 +10,7 @@ mod compute;
 mod database;
 mod errors;
 mod fetcher;
+mod gaps;
 mod layout;
 mod leftovers;
 mod membership;
@@ -51,6 +52,7 @@ use self::{
     compute::{Background, Compute},
     database::Database,
     errors::During as _,
+    gaps::Gaps,
     layout::Names,
     processing_log::ProcessingLog,
     supervisor::{Definition, Supervisor},
@@ -63,9 +65,9 @@ pub(crate) use self::{
     leftovers::Replayed,
     processing_log::PROCESSING_LOG_COLUMNS,
     query::{
-        Failure, Incarnation, OffsetReset, Owner, PartitionProgress, PersistentQuery, PullQuery,
-        PushQuery, QuerySettings, QueryState, QueryStatus, StageProgress, Start, StartOffsets,
-        TaskId,
+        Accepted, Failure, Incarnation, OffsetReset, Owner, PartitionProgress, PersistentQuery,
+        PullQuery, PushQuery, QuerySettings, QueryState, QueryStatus, StageProgress, Start,
+        StartOffsets, TaskId,
     },
     statistics::{Errors, Meter, SharedStatistics, Statistics},
     transient::{causes::ErrorReport, events::Events},
@@ -271,6 +273,13 @@ impl Runtime {
     ) -> Result<()> {
         let names = self.0.shared.names(&query.id, start.incarnation);
         provision::prepare_replacement(query, &names, &self.0.shared.client(&names.group)?).await
+    }
+
+    /// The records that were deleted before the query read them.
+    pub(crate) async fn gaps(&self, query: PersistentQuery, start: Start) -> Result<Gaps> {
+        let definition = Definition { query, start };
+        let names = definition.names(&self.0.shared);
+        gaps::find(&self.0.shared.client(&names.group)?, &definition, &names).await
     }
 
     /// Runs a query in the background. It replaces a running query with the same ID in place.

@@ -68,7 +68,8 @@ pub(crate) struct PersistentQuery {
     pub owner: Arc<dyn Owner>,
 }
 
-/// Where a persistent query starts. It is stored in the query's command, and a replacement keeps it.
+/// Where a persistent query starts, or continues after a loss. It is stored in the query's command,
+/// and a replacement keeps it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Start {
     pub(super) created_ms: i64,
@@ -76,6 +77,16 @@ pub(crate) struct Start {
     /// Without it, the query's ID alone names its group and topics.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<Incarnation>,
+}
+
+/// The entries of a [`Start`] that a statement has replaced to accept a loss.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Accepted(pub(super) BTreeMap<String, TopicStart>);
+
+impl Accepted {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
 }
 
 /// One attempt to create a query. No two attempts share an internal topic, and no two queries that
@@ -97,7 +108,7 @@ impl Incarnation {
     }
 }
 
-/// The first offsets of a new query's group.
+/// The first offsets of a query's group in new topics.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StartOffsets {
     pub group: String,
@@ -108,7 +119,7 @@ pub(crate) struct StartOffsets {
 pub(super) struct TopicStart {
     /// The topic ID, which reveals a topic that was deleted and created again.
     pub(super) id: String,
-    /// One offset for each partition.
+    /// For each partition, the offset below which the query needs no record.
     pub(super) offsets: Vec<i64>,
 }
 

@@ -14,6 +14,7 @@ use super::{
     compute::Background,
     database::Lease,
     errors::{self, During as _},
+    gaps,
     layout::Layout,
     membership::{Liveness, Membership},
     protocol::{Member, Step, Wanted},
@@ -52,6 +53,11 @@ async fn connect(context: &Context, definition: &Definition) -> Result<Connected
     let (Definition { query, start }, group) = (definition, &context.names.group);
     let (clients, owner) = super::connect(&*query.owner, group).await?;
     let server = context.shared.client(group)?;
+    // A paused query must stay in its group, so it finds its gaps when it is resumed.
+    let is_paused = context.commands.borrow().is_paused;
+    if !is_paused {
+        gaps::find(&server, definition, &context.names).await?.check(&query.id, 0, &[])?;
+    }
     let layout = Arc::new(Layout::resolve(query, start, &context.names, &owner, &server).await?);
     let limits = SinkLimits::describe(&server, &query.sink.topic).await?;
     let id = format!("{group}-{}", context.shared.database.server_id());
@@ -75,7 +81,15 @@ pub(super) async fn run(
     let interval = query.settings.commit_interval.min(MAX_COMMIT_INTERVAL);
     let outbox = Arc::clone(&writer.outbox);
     let run = Run {
-        environment: Environment { context, query, layout: &layout, limits, owner: &owner, outbox },
+        environment: Environment {
+            context,
+            query,
+            start: &definition.start,
+            layout: &layout,
+            limits,
+            owner: &owner,
+            outbox,
+        },
         definition,
         commands: context.commands.clone(),
         server,
@@ -263,10 +277,17 @@ impl Run<'_> {
     }
 
     async fn list_changelogs(&mut self) -> Result<()> {
-        let Environment { context, layout, .. } = self.environment;
+        let Environment { context, layout, start, .. } = self.environment;
         let now_ms = context.shared.clock.wall_ms();
         self.changelogs =
             restore::list_changelogs(&self.server, layout, &self.assigned, now_ms).await?;
+        for (task, topic, log) in &self.changelogs {
+            let partition = topic.partition(task.partition);
+            let lost = start.accepted_below(&partition)..log.start_offset;
+            if !lost.is_empty() {
+                return Err(gaps::error(&partition, &lost));
+            }
+        }
         Ok(())
     }
 

@@ -419,7 +419,24 @@ impl Parser<'_> {
 
     fn control(&mut self, action: Control) -> Result<Statement> {
         let query = if self.eat("ALL") { None } else { Some(self.name("a query ID or ALL")?) };
-        Ok(Statement::Control { action, query })
+        match query {
+            Some(query) if action == Control::Resume && self.eat("ACCEPT") => self.loss(query),
+            query => Ok(Statement::Control { action, query }),
+        }
+    }
+
+    fn loss(&mut self, query: Name) -> Result<Statement> {
+        self.expect("LOSS OF")?;
+        let (mut offsets, mut topics) = (0_u64, Vec::new());
+        self.list(|parser| {
+            if parser.eat("TOPIC") {
+                topics.push(parser.topic()?);
+                return Ok(());
+            }
+            offsets = offsets.saturating_add(parser.integer()?);
+            parser.expect("OFFSETS")
+        })?;
+        Ok(Statement::AcceptLoss { query, offsets, topics })
     }
 
     fn set(&mut self, has_value: bool) -> Result<Statement> {

@@ -173,7 +173,7 @@ async fn a_query_starts_at_its_statement_and_is_paused_replaced_and_revoked() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a broker"]
-async fn deleted_records_and_those_that_the_sink_would_reject_are_skipped() {
+async fn accepted_gaps_and_records_that_the_sink_would_reject_are_skipped() {
     let service = Service::new();
     let stream = service.source("in", Stream, SqlType::String, 1).await;
     let sink = service.source("out", Stream, SqlType::String, 1).await;
@@ -186,9 +186,12 @@ async fn deleted_records_and_those_that_the_sink_would_reject_are_skipped() {
         .await;
     let (server, query) =
         (service.server("a").await, service.persistent(select(&stream, 1), &sink));
-    let start = prepare(&server, &query).await;
+    let mut start = prepare(&server, &query).await;
     let first_five = [(ottla_client::Partition::new(&*stream.topic, 0), 5)].into();
     assert!(service.client.delete_records(&first_five).await.values().all(|it| it.is_ok()));
+    server.start(query.clone(), start.clone(), false);
+    fails_with(&server, "ACCEPT LOSS OF 5 OFFSETS").await;
+    start.accept(server.gaps(query.clone(), start.clone()).await.unwrap().accepted);
     server.start(query, start, false);
     assert_eq!(service.consume(&sink.topic, 295).await.len(), 295);
     let deleted = server.statistics("Q").unwrap().errors.deleted;

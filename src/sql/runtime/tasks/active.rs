@@ -19,7 +19,7 @@ use crate::{
     format::{Decoder, Encoder},
     model::{Error, Result, plan::Input},
     runtime::{
-        PersistentQuery, TaskId,
+        PersistentQuery, Start, TaskId,
         backlog::{Backlog, Gate},
         compute::{Background, Compute, Worker},
         database::Keyspace,
@@ -83,6 +83,7 @@ pub(in crate::runtime) struct Sealed {
 pub(in crate::runtime) struct Environment<'a> {
     pub(in crate::runtime) context: &'a Context,
     pub(in crate::runtime) query: &'a PersistentQuery,
+    pub(in crate::runtime) start: &'a Start,
     pub(in crate::runtime) layout: &'a Layout,
     pub(in crate::runtime) limits: SinkLimits,
     pub(in crate::runtime) owner: &'a Client,
@@ -127,7 +128,7 @@ impl ActiveTasks {
         offsets: &BTreeMap<Partition, i64>,
         mut stores: BTreeMap<TaskId, (Keyspace, Checkpoint)>,
     ) -> Result<Self> {
-        let Environment { context, query, layout, owner, .. } = environment;
+        let Environment { context, query, start, layout, owner, .. } = environment;
         let (shared, stages) = (&context.shared, &query.topology.stages);
         let (mut sources, mut repartitions) = (Vec::new(), Vec::new());
         for &TaskId { stage, partition } in ids {
@@ -139,7 +140,7 @@ impl ActiveTasks {
                     partition,
                     offset: offsets[&topic.partition(partition)],
                     end_offset: None,
-                    skips_deleted: is_source,
+                    skips_below: start.accepted_below(&topic.partition(partition)),
                 });
             }
         }

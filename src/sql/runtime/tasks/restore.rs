@@ -86,7 +86,7 @@ pub(in crate::runtime) async fn restore(
             partition: task.partition,
             offset: checkpoint.offset,
             end_offset: Some(log.high_watermark),
-            skips_deleted: false,
+            skips_below: 0,
         };
         Ok((assignment, (task, log, keyspace, checkpoint)))
     };

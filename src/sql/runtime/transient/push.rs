@@ -121,7 +121,7 @@ pub(in crate::runtime) async fn start(
             partition,
             offset,
             end_offset: ends.get(partition as usize).copied(),
-            skips_deleted: true,
+            skips_below: i64::MAX,
         }));
     }
     let arrivals = Arc::new(Arrivals::default());

@@ -337,7 +337,7 @@ impl Follower {
             partition,
             offset,
             end_offset: None,
-            skips_deleted: true,
+            skips_below: i64::MAX,
         });
         let arrivals = Arc::new(Arrivals::default());
         let (_fetcher, readers) = fetcher::spawn(client, assignments.collect(), &arrivals);
