@@ -13,8 +13,8 @@ use super::{
     reader::{BATCH_ROWS, Extent, Reader},
 };
 use crate::{
-    format::{Part, Registry, json::Inference},
-    model::{Column, Format, FormatKind, Result, Source, SourceKind, SqlType},
+    format::{Part, Registry, envelope_columns, json::Inference},
+    model::{Codec, Column, Format, FormatKind, Result, Source, SourceKind, SqlType},
 };
 
 /// A topic's sample has the oldest and the newest records of some partitions.
@@ -139,7 +139,7 @@ fn format(kind: FormatKind, is_unwrapped: bool) -> Format {
     Format { is_unwrapped, ..Format::of(kind) }
 }
 
-/// The latest schema of the part's subject, unless the sampled records do not use one.
+/// The latest schema in the sampled records or in the part's subject, unless they do not use one.
 async fn schema(
     registry: &Registry,
     topic: &str,
@@ -148,11 +148,18 @@ async fn schema(
 ) -> Result<Option<(Format, Vec<Column>)>> {
     let mut parts = records.iter().filter_map(|record| {
         let bytes = if part == Part::Key { &record.key } else { &record.value };
-        Some((&record.headers, bytes.as_ref()?))
+        Some((record, bytes.as_ref()?))
     });
+    let envelopes = parts.clone().filter(|(_, bytes)| bytes.starts_with(br#"{"schema":{"#));
+    if 2 * envelopes.clone().count() > parts.clone().count()
+        && let Some((_, latest)) = envelopes.max_by_key(|(record, _)| record.timestamp_ms)
+        && let Ok((columns, is_unwrapped)) = envelope_columns(latest, part, part == Part::Key).await
+    {
+        return Ok(Some((Format { is_unwrapped, ..Format::of(Codec::ConnectJson) }, columns)));
+    }
     // A subject may outlive the records that name its schemas.
     let may_be_framed = parts.clone().next().is_none()
-        || parts.any(|(headers, bytes)| part.names_schema(headers, bytes));
+        || parts.any(|(record, bytes)| part.names_schema(&record.headers, bytes));
     if may_be_framed
         && let Some(kind) = registry.format_of(topic, part).await?
         && let Some(schema) =

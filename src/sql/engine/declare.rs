@@ -17,12 +17,12 @@ use super::{
 use crate::{
     format::{self, Part, Registry},
     model::{
-        Column, Error, ErrorKind, Format, FormatKind, HeaderColumn, MATCH_KSQLDB, Position, Result,
-        Source, SourceKind,
+        Codec, Column, Error, ErrorKind, Format, FormatKind, HeaderColumn, MATCH_KSQLDB, Position,
+        Result, Source, SourceKind,
         ast::{ColumnDefinition, ColumnRole, CreateSource, Statement},
         limits,
     },
-    runtime::PROCESSING_LOG_COLUMNS,
+    runtime::{self, PROCESSING_LOG_COLUMNS},
     syntax::{self, Piece, Types, Variables},
 };
 
@@ -127,6 +127,7 @@ impl Session {
         with: &With<'_>,
         properties: &Properties,
     ) -> Result<()> {
+        self.infer_from_envelopes(source, with).await?;
         let matches_ksqldb = source.matches_ksqldb();
         let Source { topic, kind, keys, values, key_format, value_format, .. } = source;
         for (part, columns, format) in
@@ -164,6 +165,42 @@ impl Session {
                     )));
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Infers the omitted CONNECT_JSON columns from the topic's latest key and value.
+    async fn infer_from_envelopes(&self, source: &mut Source, with: &With<'_>) -> Result<()> {
+        let is_omitted = |format: &Format, columns: &[Column]| {
+            format.codec == Codec::ConnectJson && columns.is_empty()
+        };
+        let infers_keys = is_omitted(&source.key_format, &source.keys);
+        let infers_values = is_omitted(&source.value_format, &source.values);
+        if !infers_keys && !infers_values {
+            return Ok(());
+        }
+        let topic = &source.topic;
+        let [key, value] = match self.access.topic(topic).await? {
+            Some(_) => runtime::latest_parts(&self.access.client, topic).await?,
+            None => [None, None],
+        };
+        let failed = |part: Part, cause: &str| {
+            Error::statement(format!(
+                "cannot infer the {part} columns from the latest record of topic '{topic}': {cause}"
+            ))
+        };
+        if infers_keys && let Some(key) = key {
+            let inferred = format::envelope_columns(&key, Part::Key, false).await;
+            source.keys = inferred.map_err(|error| failed(Part::Key, &error.message))?.0;
+        }
+        if infers_values {
+            let value =
+                value.ok_or_else(|| failed(Part::Value, "there is none; list the columns"))?;
+            let is_unwrapped = with.wraps_single_value()? == Some(false);
+            let inferred = format::envelope_columns(&value, Part::Value, is_unwrapped).await;
+            source.values = inferred.map_err(|error| failed(Part::Value, &error.message))?.0;
+            // A flattened change repeats its key in its value.
+            source.values.retain(|value| source.keys.iter().all(|key| key.name != value.name));
         }
         Ok(())
     }
@@ -302,8 +339,8 @@ pub(super) fn check_source(source: &Source, with: &With<'_>) -> Result<()> {
     }
     if source.values.is_empty() && (is_table || source.keys.is_empty()) {
         return Err(Error::statement(format!(
-            "{} has no value column; list at least one, because only AVRO, JSON_SR and PROTOBUF \
-             can infer them",
+            "{} has no value column; list at least one, because only AVRO, JSON_SR, PROTOBUF \
+             and CONNECT_JSON can infer them",
             source.name
         )));
     }

@@ -19,10 +19,10 @@ use super::{
     with::{With, column_list, prefix},
 };
 use crate::{
-    format::{Part, can_copy},
+    format::{self, Part, can_copy},
     model::{
-        Catalog, Column, Error, Format, FormatKind, MATCH_KSQLDB, NullableRepresentation, Result,
-        Source, SourceKind,
+        Catalog, Codec, Column, Error, Format, FormatKind, MATCH_KSQLDB, NullableRepresentation,
+        Result, Source, SourceKind,
         ast::{self, Create, Name, Query},
         plan::ResultShape,
     },
@@ -115,6 +115,7 @@ impl Session {
         let planner = Planner::new(properties.semantics());
         let result = planner.plan(query, &inputs.catalog, Purpose::Persistent)?.result;
         let mut sink = self.sink(state, create, &with, &inputs, result, origin).await?;
+        format::check_writable(&sink)?;
         if sink.value_format.kind() == FormatKind::Protobuf && !with.states_nullable(Part::Value) {
             let nullable = match state.catalog.sources.get(&sink.name) {
                 Some(replaced) => replaced.value_format.codec.nullable(),
@@ -391,8 +392,8 @@ pub(super) fn check_kind(create: &Create, result: &ResultShape) -> Result<()> {
 
 /// The stated format, or else the source's, with its delimiter and its representation of nulls.
 fn sink_format(with: &With<'_>, part: Part, inherited: &Format) -> Result<Format> {
-    let stated = with.format(part)?.filter(|stated| stated.name() != inherited.name());
-    let codec = inherited.codec;
+    let codec = if inherited.codec == Codec::ConnectJson { Codec::Json } else { inherited.codec };
+    let stated = with.format(part)?.filter(|stated| stated.name() != Format::of(codec).name());
     let codec = stated.map_or(codec, |it| it.codec.with_nullable(codec.nullable()));
     with.format_options(part, Format::of(codec))
 }
@@ -434,6 +435,7 @@ fn check_schema(columns: &[Column], schema: &[Column], is_unwrapped: bool) -> Re
 
 /// Checks that a query's result can be appended to `sink`. Columns match by position.
 pub(super) fn check_insert(sink: &Source, result: &ResultShape) -> Result<()> {
+    format::check_writable(sink)?;
     let name = &sink.name;
     let fail = |cause: String| Err(Error::statement(format!("cannot insert into {name}: {cause}")));
     if sink.kind == SourceKind::Table {

@@ -1,5 +1,6 @@
 //! Whole statements against a cluster. `$` in a statement stands for the test's unique prefix.
 
+mod envelopes;
 mod gaps;
 mod identity;
 mod losses;

@@ -42,7 +42,7 @@ const KINDS: [FormatKind; 7] = {
 /// The format with this name, and the default options.
 pub(super) fn named_format(name: &str) -> Result<Format> {
     let mut all = Vec::from(KINDS.map(Format::of));
-    all.push(Format::of(Codec::ProtobufNosr(None)));
+    all.extend([Codec::ProtobufNosr(None), Codec::ConnectJson].map(Format::of));
     all.iter().find(|format| format.name().eq_ignore_ascii_case(name)).cloned().ok_or_else(|| {
         let names = Vec::from_iter(all.iter().map(Format::name)).join(", ");
         Error::statement(format!("the format '{name}' is not supported; use one of {names}"))

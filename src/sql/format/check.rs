@@ -93,6 +93,17 @@ pub(crate) fn check_source(source: &Source) -> Result<()> {
     TimestampReader::new(source).map(drop)
 }
 
+/// Checks that a statement can write records in the formats of `source`.
+pub(crate) fn check_writable(source: &Source) -> Result<()> {
+    if [&source.key_format, &source.value_format].iter().any(|it| it.codec == Codec::ConnectJson) {
+        return Err(Error::statement(format!(
+            "cannot write to {}, because CONNECT_JSON can only be read; use JSON or AVRO",
+            source.name
+        )));
+    }
+    Ok(())
+}
+
 /// The value of [`Format::is_unwrapped`]. `wraps` is the `WRAP_SINGLE_VALUE` property.
 pub(crate) fn is_unwrapped(
     kind: FormatKind,

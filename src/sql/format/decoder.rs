@@ -55,6 +55,7 @@ enum Reader {
         has_explicit_zero: bool,
     },
     Registry(Box<registry::Reader>),
+    Envelopes(Box<registry::Envelopes>),
 }
 
 impl Reader {
@@ -67,6 +68,7 @@ impl Reader {
             Codec::ProtobufNosr(nullable) => Self::Protobuf { nullable, has_explicit_zero: false },
             Codec::Delimited(delimiter) => Self::Delimited(Dialect::new(source, part, delimiter)),
             Codec::Json => Self::Json(json::Reader::of(format, columns)),
+            Codec::ConnectJson => Self::Envelopes(registry::Envelopes::new(source, part)?.into()),
             Codec::JsonSr | Codec::Avro | Codec::Protobuf(_) => {
                 Self::Registry(registry::Reader::new(registry, source, part)?.into())
             }
@@ -100,6 +102,7 @@ impl Reader {
                 dialect.read(payload, columns, needed, out, losses).map(|()| true)
             }
             Self::Json(reader) => reader.read(payload, out, losses),
+            Self::Envelopes(reader) => reader.read(bytes.slice(..length), out, losses).await,
             Self::Registry(reader) => {
                 reader.read((bytes, length), part.schema_header(headers), out, losses).await
             }
@@ -144,7 +147,11 @@ impl Reader {
                 Some(row.map_or_else(|| Original::Bytes(owned()), Original::Json))
             }
             Self::Registry(reader) => reader.original.take(),
-            Self::Nothing | Self::Delimited(_) | Self::Protobuf { .. } | Self::Json(_) => None,
+            Self::Nothing
+            | Self::Delimited(_)
+            | Self::Protobuf { .. }
+            | Self::Json(_)
+            | Self::Envelopes(_) => None,
         }
     }
 
@@ -225,6 +232,7 @@ impl Decoder {
         match &mut self.value {
             Reader::Json(reader) => reader.mask(values),
             Reader::Registry(reader) => reader.mask(values),
+            Reader::Envelopes(reader) => reader.mask(values),
             _ => {}
         }
         self

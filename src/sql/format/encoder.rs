@@ -55,9 +55,10 @@ enum Writer {
 impl Writer {
     fn new(source: &Arc<Source>, part: Part, registry: &Registry) -> Result<Self> {
         let (format, columns) = part.of(source);
+        super::check_writable(source)?;
         Ok(match format.codec {
             _ if columns.is_empty() && part == Part::Key => Self::Nothing,
-            Codec::None => Self::Nothing,
+            Codec::None | Codec::ConnectJson => Self::Nothing,
             Codec::Kafka => Self::Kafka,
             Codec::ProtobufNosr(nullable) => Self::Protobuf(nullable),
             Codec::Delimited(delimiter) => Self::Delimited(Dialect::new(source, part, delimiter)),

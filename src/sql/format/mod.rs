@@ -1,6 +1,6 @@
 //! Converts between a topic's records and events, with ksqlDB's formats.
 //!
-//! AVRO, PROTOBUF and JSON_SR use Connect's converters, and the other formats convert directly.
+//! AVRO, PROTOBUF, JSON_SR and CONNECT_JSON use Connect's converters, and the others convert directly.
 //! Records are untrusted, and an error names columns and types but never quotes a record.
 
 mod check;
@@ -34,13 +34,13 @@ use ottla_client::Header;
 use ottla_schema::wire;
 
 pub(crate) use self::{
-    check::{check_columns, check_source, is_unwrapped},
+    check::{check_columns, check_source, check_writable, is_unwrapped},
     copying::can_copy,
     decoder::Decoder,
     encoder::Encoder,
     printer::Printer,
     records::{read_noting_renamed, read_records, renamed_header},
-    registry::{RecordedNeeds, Registry, SubjectNeed, SubjectRights},
+    registry::{RecordedNeeds, Registry, SubjectNeed, SubjectRights, envelope_columns},
     scalar::has_nanos,
 };
 use crate::model::{Codec, Column, Error, Format, FormatKind, Result, Source, Value};
@@ -85,6 +85,7 @@ impl Format {
     pub(crate) fn name(&self) -> &'static str {
         match self.codec {
             Codec::ProtobufNosr(_) => "PROTOBUF_NOSR",
+            Codec::ConnectJson => "CONNECT_JSON",
             _ => name_of(self.kind()),
         }
     }

@@ -21,6 +21,8 @@ pub(crate) enum Codec {
     Kafka,
     Json,
     JsonSr,
+    /// JSON with its schema, as connectors write it. It can only be read.
+    ConnectJson,
     /// The default delimiter is a comma.
     Delimited(Option<char>),
     Avro,
@@ -49,7 +51,7 @@ impl Codec {
         match self {
             Self::None => FormatKind::None,
             Self::Kafka => FormatKind::Kafka,
-            Self::Json => FormatKind::Json,
+            Self::Json | Self::ConnectJson => FormatKind::Json,
             Self::JsonSr => FormatKind::JsonSr,
             Self::Delimited(_) => FormatKind::Delimited,
             Self::Avro => FormatKind::Avro,
@@ -87,6 +89,11 @@ impl Format {
     pub(crate) const fn uses_registry(&self) -> bool {
         matches!(self.codec, Codec::JsonSr | Codec::Avro | Codec::Protobuf(_))
     }
+
+    /// Whether its bytes contain a schema or its ID, so that equal values can have different bytes.
+    pub(crate) const fn has_schemas(&self) -> bool {
+        self.uses_registry() || matches!(self.codec, Codec::ConnectJson)
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -98,6 +105,9 @@ pub(super) struct StoredFormat {
     schema_name: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     nullable: Option<NullableRepresentation>,
+    /// `CONNECT_JSON` has the kind `JSON_SR`, so release 0.5.0 replays it and misreads no record.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_envelope: bool,
 }
 
 /// A release without `PROTOBUF_NOSR` rejects its name, instead of reading it as `PROTOBUF`.
@@ -113,18 +123,22 @@ impl From<Format> for StoredFormat {
     fn from(Format { codec, is_unwrapped, schema_id, schema_name }: Format) -> Self {
         let (kind, delimiter) = match codec {
             Codec::ProtobufNosr(_) => (StoredKind::Nosr, None),
+            Codec::ConnectJson => (StoredKind::Other(FormatKind::JsonSr), None),
             Codec::Delimited(delimiter) => (StoredKind::Other(codec.kind()), delimiter),
             _ => (StoredKind::Other(codec.kind()), None),
         };
-        Self { kind, is_unwrapped, delimiter, schema_id, schema_name, nullable: codec.nullable() }
+        let (nullable, has_envelope) = (codec.nullable(), codec == Codec::ConnectJson);
+        Self { kind, is_unwrapped, delimiter, schema_id, schema_name, nullable, has_envelope }
     }
 }
 
 impl From<StoredFormat> for Format {
     fn from(stored: StoredFormat) -> Self {
-        let StoredFormat { kind, is_unwrapped, delimiter, schema_id, schema_name, nullable } =
-            stored;
+        let StoredFormat {
+            kind, is_unwrapped, delimiter, schema_id, schema_name, nullable, ..
+        } = stored;
         let codec = match kind {
+            _ if stored.has_envelope => Codec::ConnectJson,
             StoredKind::Nosr => Codec::ProtobufNosr(nullable),
             StoredKind::Other(FormatKind::Delimited) => Codec::Delimited(delimiter),
             StoredKind::Other(kind) => Codec::from(kind).with_nullable(nullable),
@@ -148,6 +162,7 @@ mod tests {
             (Codec::Kafka, "KAFKA", "null", ""),
             (Codec::Json, "JSON", "null", ""),
             (Codec::JsonSr, "JSON_SR", "null", ""),
+            (Codec::ConnectJson, "JSON_SR", "null", r#","has_envelope":true"#),
             (Codec::Avro, "AVRO", "null", ""),
             (Codec::Delimited(None), "DELIMITED", "null", ""),
             (Codec::Delimited(Some(';')), "DELIMITED", r#"";""#, ""),

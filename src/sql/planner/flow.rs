@@ -198,7 +198,7 @@ impl Flow {
         builder.stored.push(format!("the offsets of {description}"));
         // A schema's ID and a window are part of a key's bytes, so equal keys may have been written
         // to different partitions.
-        let is_placed = !source.key_format.uses_registry() && source.window.is_none();
+        let is_placed = !source.key_format.has_schemas() && source.window.is_none();
         Self {
             kind,
             slots: source_slots(aliased),

@@ -11,6 +11,7 @@ mod database;
 mod errors;
 mod fetcher;
 mod gaps;
+mod latest;
 mod layout;
 mod leftovers;
 mod membership;
@@ -62,6 +63,7 @@ use self::{
     },
 };
 pub(crate) use self::{
+    latest::latest_parts,
     leftovers::Replayed,
     processing_log::PROCESSING_LOG_COLUMNS,
     query::{

@@ -3,6 +3,7 @@
 //! A subject is named after its topic, as `orders-key` or `orders-value`.
 
 mod details;
+mod envelope;
 mod plan;
 mod read;
 mod refine;
@@ -31,12 +32,16 @@ use ottla_schema::{
 };
 use ottla_service::Sandbox;
 
-pub(crate) use self::rights::{RecordedNeeds, SubjectNeed, SubjectRights};
-pub(super) use self::{details::Copier, read::Reader, rights::IdGuard, write::Writer};
+pub(super) use self::{
+    details::Copier, envelope::Envelopes, read::Reader, rights::IdGuard, write::Writer,
+};
+pub(crate) use self::{
+    envelope::envelope_columns,
+    rights::{RecordedNeeds, SubjectNeed, SubjectRights},
+};
 use super::{Part, name_of};
 use crate::model::{
     Column, Error, ErrorKind, Format, FormatKind, NullableRepresentation, Result, Source, SqlType,
-    limits,
 };
 
 /// The columns of a registered schema.
@@ -134,17 +139,8 @@ impl Registry {
             schema::registered(&mut *converter, schema_id, format).await.map_err(failed)?;
         let sql_type =
             schema.map_or(SqlType::String, |it| schema::sql_type(&it, format.schema_id.is_none()));
-        let (columns, is_unwrapped) = match sql_type {
-            SqlType::Struct(fields) if !format.is_unwrapped => (fields, false),
-            other => (
-                vec![Column::new(if part == Part::Key { "ROWKEY" } else { "ROWVAL" }, other)],
-                true,
-            ),
-        };
-        if columns.len() > limits::COLUMNS {
-            let message = format!("it has more than {} fields; list the columns", limits::COLUMNS);
-            return Err(failed(Error::statement(message)));
-        }
+        let (columns, is_unwrapped) =
+            schema::columns_of(sql_type, part, format.is_unwrapped).map_err(failed)?;
         Ok(Some(Inferred { schema_id, columns, is_unwrapped }))
     }
 

@@ -17,8 +17,11 @@ use crate::{
     model::{Error, Result, SqlType, Value},
 };
 
+/// The name of a struct with a decimal's scale and its unscaled bytes.
+pub(super) const VARIABLE_DECIMAL: &str = "io.debezium.data.VariableScaleDecimal";
+
 /// What converting one key or value keeps track of.
-pub(in crate::format) struct State<'a> {
+pub(super) struct State<'a> {
     budget: Budget,
     losses: &'a mut Losses,
     /// Whether the fields of the next struct are the columns.
@@ -28,17 +31,13 @@ pub(in crate::format) struct State<'a> {
 }
 
 impl<'a> State<'a> {
-    pub(in crate::format) const fn new(
-        budget: Budget,
-        is_bare: bool,
-        losses: &'a mut Losses,
-    ) -> Self {
+    pub(super) const fn new(budget: Budget, is_bare: bool, losses: &'a mut Losses) -> Self {
         Self { budget, losses, is_root: !is_bare, hides_json_type: false }
     }
 }
 
 /// How the values of one schema become values of one type.
-pub(in crate::format) enum Plan {
+pub(super) enum Plan {
     /// A primitive that keeps its representation, or is widened.
     Same(SqlType),
     Array(Box<Self>),
@@ -51,6 +50,8 @@ pub(in crate::format) enum Plan {
     Untyped(Box<json::Reader>),
     /// A 64-bit unsigned integer. A `BIGINT`, which has no reader, keeps its bits.
     Unsigned(Option<Box<json::Reader>>),
+    /// A [`VARIABLE_DECIMAL`].
+    Decimal(Box<json::Reader>),
     /// An integer time, with the number of its units in one unit of the column.
     Time(SqlType, i64),
     /// Any other pair follows the rules of the JSON format.
@@ -60,8 +61,18 @@ pub(in crate::format) enum Plan {
 
 impl Plan {
     /// `needed` has an entry for each field of `target`, or none if all are needed.
-    pub(in crate::format) fn new(target: &SqlType, source: &SchemaRef, needed: &[bool]) -> Self {
-        let inner = |target: &SqlType, source: &SchemaRef| Self::new(target, source, &[]);
+    pub(super) fn new(target: &SqlType, source: &SchemaRef, needed: &[bool]) -> Self {
+        Self::build(target, source, needed, false)
+    }
+
+    /// Like [`new`](Self::new), but a `STRING` gets the digits of a [`VARIABLE_DECIMAL`].
+    pub(super) fn of_envelope(target: &SqlType, source: &SchemaRef, needed: &[bool]) -> Self {
+        Self::build(target, source, needed, true)
+    }
+
+    fn build(target: &SqlType, source: &SchemaRef, needed: &[bool], is_envelope: bool) -> Self {
+        let inner =
+            |target: &SqlType, source: &SchemaRef| Self::build(target, source, &[], is_envelope);
         let is_time = matches!(target, SqlType::Date | SqlType::Time | SqlType::Timestamp);
         let reader = || Box::new(json::Reader::bare(target));
         match (target, &source.kind) {
@@ -76,6 +87,11 @@ impl Plan {
                     ))
                 });
                 Self::Struct(plans.collect())
+            }
+            _ if source.is_named(VARIABLE_DECIMAL)
+                && (is_envelope || *target != SqlType::String) =>
+            {
+                Self::Decimal(reader())
             }
             (_, Type::Struct(members)) if schema::is_union(source) => {
                 Self::Union(members.iter().map(|member| inner(target, &member.schema)).collect())
@@ -105,16 +121,16 @@ impl Plan {
     }
 
     /// `value` may have the [details](api::Value::with_detail) of its converter.
-    pub(in crate::format) fn apply(
-        &mut self,
-        value: &api::Value,
-        state: &mut State<'_>,
-    ) -> Result<Value> {
+    pub(super) fn apply(&mut self, value: &api::Value, state: &mut State<'_>) -> Result<Value> {
         if let Some((plain, detail)) = value.detail() {
             if let (Self::Coerce(_, reader), api::Value::String(digits)) = (&mut *self, detail) {
                 return read_json(reader, digits.as_bytes(), state);
             }
-            state.losses.add(loss_of(detail));
+            match (plain, detail) {
+                (api::Value::Float64(number), api::Value::String(digits))
+                    if !scalar::is_rounded(digits, *number) => {}
+                _ => state.losses.add(loss_of(detail)),
+            }
             return self.apply(plain, state);
         }
         Ok(match (self, value) {
@@ -154,6 +170,13 @@ impl Plan {
                     value.map_err(|error| error.context(format_args!("field {name}")))
                 });
                 Value::Struct(fields.collect::<Result<_>>()?)
+            }
+            (Self::Decimal(reader), api::Value::Struct(parts))
+                if let [api::Value::Int32(scale), api::Value::Bytes(unscaled)] = &parts[..]
+                    && (-logical::MAX_SCALE..=logical::MAX_SCALE).contains(scale) =>
+            {
+                let number = logical::to_decimal(unscaled, *scale).map_err(converted)?;
+                read_json(reader, number.to_plain_string().as_bytes(), state)?
             }
             (Self::Union(plans), api::Value::Struct(members)) => {
                 match plans.iter_mut().zip(members).find(|(_, member)| !member.is_null()) {
@@ -200,7 +223,7 @@ fn is_decimal(schema: &Schema) -> bool {
 }
 
 /// The type of an integer that stands for a time, and the number of its units in one of that type.
-pub(in crate::format) fn time_unit(schema: &Schema) -> Option<(SqlType, i64)> {
+pub(super) fn time_unit(schema: &Schema) -> Option<(SqlType, i64)> {
     const MICROS: i64 = 1000;
     const NANOS: i64 = 1_000_000;
     let avro = schema.parameters.get(LOGICAL_TYPE).map(|name| name.trim_start_matches("local-"));
@@ -235,7 +258,7 @@ fn inner_detail(value: &api::Value) -> Option<&api::Value> {
     }
 }
 
-pub(in crate::format) fn read_untyped(
+pub(super) fn read_untyped(
     reader: &mut json::Reader,
     json: &[u8],
     state: &mut State<'_>,

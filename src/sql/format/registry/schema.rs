@@ -136,6 +136,27 @@ pub(super) fn sql_type(schema: &Schema, folds: bool) -> SqlType {
     }
 }
 
+/// The columns of a key or a value of this type, and whether one column stands for all of it.
+pub(super) fn columns_of(
+    sql_type: SqlType,
+    part: Part,
+    is_unwrapped: bool,
+) -> Result<(Vec<Column>, bool)> {
+    match sql_type {
+        SqlType::Struct(fields) if !is_unwrapped && fields.len() > limits::COLUMNS => {
+            Err(Error::statement(format!(
+                "it has more than {} fields; list the columns",
+                limits::COLUMNS
+            )))
+        }
+        SqlType::Struct(fields) if !is_unwrapped => Ok((fields, false)),
+        other => {
+            let name = if part == Part::Key { "ROWKEY" } else { "ROWVAL" };
+            Ok((vec![Column::new(name, other)], true))
+        }
+    }
+}
+
 /// For each column, the field with its name, or else one whose name in upper case is that.
 pub(super) fn match_fields(columns: &[Column], fields: &[Field]) -> Vec<Option<usize>> {
     let folded = fields.iter().map(|it| it.name.to_uppercase()).enumerate();
