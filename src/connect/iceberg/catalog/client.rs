@@ -18,7 +18,7 @@ use tokio::sync::Mutex;
 
 use super::{
     MAX_METADATA_BYTES,
-    properties::{PREFIX, Properties, TRUSTED, problem},
+    properties::{DELEGATION, PREFIX, Properties, TRUSTED, problem},
     storage::{access_keys, region},
 };
 use crate::{
@@ -133,10 +133,6 @@ impl Client {
             _ => {}
         }
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        let vended = HeaderValue::from_static("vended-credentials");
-        if !properties.has_store_keys() {
-            headers.entry("x-iceberg-access-delegation").or_insert(vended);
-        }
         let signer = is_signed.then(|| Signer::for_rest(properties, &http, sandbox)).transpose()?;
         let advice = match signer {
             Some(_) => "the access keys, rest.signing-name and rest.signing-region",
@@ -173,8 +169,25 @@ impl Client {
         body: Option<&Json>,
         token: Option<HeaderValue>,
     ) -> Result<Response> {
+        self.send_with(&self.headers, url, body, token).await
+    }
+
+    /// Loads a table, and requests credentials for its files.
+    pub(super) async fn load_with_credentials(&self, url: &Url) -> Result<Response> {
+        let mut headers = self.headers.clone();
+        headers.insert(DELEGATION, HeaderValue::from_static("vended-credentials"));
+        self.send_with(&headers, url, None, None).await
+    }
+
+    async fn send_with(
+        &self,
+        headers: &HeaderMap,
+        url: &Url,
+        body: Option<&Json>,
+        token: Option<HeaderValue>,
+    ) -> Result<Response> {
         let (body, has_token) = (body.map(|json| Bytes::from(json.to_string())), token.is_some());
-        let response = self.attempt(url, body.clone(), token).await?;
+        let response = self.attempt(headers.clone(), url, body.clone(), token).await?;
         // Iceberg's specification uses 419 for an expired token.
         if !matches!(response.status.as_u16(), 401 | 419) || !has_token && self.oauth.is_none() {
             return Ok(response);
@@ -182,11 +195,12 @@ impl Client {
         if let Some(oauth) = &self.oauth {
             oauth.lock().await.forget();
         }
-        self.attempt(url, body, None).await
+        self.attempt(headers.clone(), url, body, None).await
     }
 
     async fn attempt(
         &self,
+        mut headers: HeaderMap,
         url: &Url,
         body: Option<Bytes>,
         mut token: Option<HeaderValue>,
@@ -194,7 +208,6 @@ impl Client {
         if let (None, Some(oauth)) = (&token, &self.oauth) {
             token = Some(oauth.lock().await.header(&self.http).await?);
         }
-        let mut headers = self.headers.clone();
         headers.extend(token.map(|token| (AUTHORIZATION, token)));
         self.exchange(url, headers, body).await
     }
@@ -270,7 +283,7 @@ pub(super) fn bearer(properties: &Properties) -> Option<HeaderValue> {
 
 fn headers(properties: &Properties) -> Result<HeaderMap, Problem> {
     let mut headers = HeaderMap::new();
-    for (key, value) in &properties.0 {
+    for (key, value) in properties.0.iter().filter(|(_, value)| !value.is_empty()) {
         let Some(name) = key.strip_prefix("header.") else { continue };
         let name = name.parse::<HeaderName>().ok();
         let name =

@@ -8,6 +8,8 @@ use crate::api::Problem;
 
 pub(crate) const PREFIX: &str = "iceberg.catalog.";
 pub(super) const TRUSTED: &str = "ssl.truststore.certificates";
+/// The header that requests credentials for a table's files.
+pub(super) const DELEGATION: &str = "x-iceberg-access-delegation";
 const SECRET_KEYS: &[&str] = &[
     "credential",
     "token",
@@ -127,6 +129,10 @@ const HIVE: &str = "Hive's Thrift API is not supported, but Hive 4.1 and later h
 const OTHER: &str = "this catalog is not supported; set iceberg.catalog.type to rest, glue or \
     hadoop. Reach another catalog, such as JDBC or Nessie, through a REST catalog server";
 
+fn is_delegation(key: &str) -> bool {
+    key.strip_prefix("header.").is_some_and(|name| name.eq_ignore_ascii_case(DELEGATION))
+}
+
 fn is_used(key: &str) -> bool {
     let all = [COMMON_KEYS, REST_KEYS, GLUE_KEYS, REMOTE_KEYS, SECRET_KEYS, STORE_KEYS];
     all.iter().any(|keys| is_listed(key, keys))
@@ -183,8 +189,8 @@ pub(crate) struct Properties(pub(super) BTreeMap<String, String>);
 impl Properties {
     pub(super) fn new(given: &BTreeMap<String, String>) -> Result<Self, Problem> {
         let given = given.iter().map(|(key, value)| (key.clone(), value.trim().to_owned()));
-        let (used, unused): (BTreeMap<_, _>, _) =
-            given.filter(|(_, value)| !value.is_empty()).partition(|(key, _)| is_used(key));
+        let given = given.filter(|(key, value)| !value.is_empty() || is_delegation(key));
+        let (used, unused): (BTreeMap<_, _>, _) = given.partition(|(key, _)| is_used(key));
         for (key, value) in unused {
             if is_listed(&key, PROTECTING_KEYS) && !value.eq_ignore_ascii_case("false") {
                 let reason = "is not supported, and would change access or encryption; remove it";
@@ -241,8 +247,9 @@ impl Properties {
         self.values(SECRET_KEYS).chain(self.values(STORE_KEYS))
     }
 
-    pub(super) fn has_store_keys(&self) -> bool {
-        self.values(STORE_KEYS).next().is_some()
+    /// Whether the config has neither a secret for a store nor its own header, which may be empty.
+    pub(super) fn needs_vended_credentials(&self) -> bool {
+        self.values(STORE_KEYS).next().is_none() && !self.0.keys().any(|key| is_delegation(key))
     }
 
     pub(super) fn expiry_ms(&self) -> Option<i64> {

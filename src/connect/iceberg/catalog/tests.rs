@@ -20,7 +20,7 @@ use crate::iceberg::{
         },
     },
     spec::{Change, Field, MAIN, Type},
-    upkeep::{Policy, Rounds},
+    upkeep::{Policy, Rounds, Sweeper},
 };
 
 /// Serves on loopback until the test's runtime ends.
@@ -87,7 +87,7 @@ pub(super) async fn check_lost_responses(reliable: &Catalog, lossy: &Catalog, na
     }
     assert_rows(&mut table, &[14, 10]).await;
     assert_eq!((files(&mut table).await.len(), table.metadata.snapshots.len()), (14, 3));
-    let stored = table.storage.list(&writer.layout(&table.metadata).data).await.unwrap();
+    let stored = table.storage.list(&writer.layout(&table.metadata).data).await.unwrap().unwrap();
     assert_eq!(stored.len(), 4, "{stored:?}");
 }
 
@@ -318,4 +318,72 @@ async fn a_catalog_gets_the_location_that_it_requires_and_its_reasons_are_shown(
     assert_eq!(table.metadata.location, "s3://bucket/db/t");
     let error = table.commit(&Change::of_schema(&table.metadata, schema())).await.unwrap_err();
     assert!(error.to_string().contains("the table is locked"), "{error}");
+}
+
+/// A catalog that rejects a request for credentials with `status`, and whose store forbids listing.
+/// Returns its URL, and the number of those requests.
+async fn catalog_without_vending(status: StatusCode) -> (String, Arc<Mutex<usize>>) {
+    let (rejections, exists) = (Arc::new(Mutex::new(0)), Arc::new(Mutex::new(false)));
+    let counted = rejections.clone();
+    let handle = async move |method: Method, uri: Uri, headers: HeaderMap| {
+        let name = uri.path().rsplit('/').next().unwrap();
+        if ["t", "tables"].contains(&name) && headers.contains_key("x-iceberg-access-delegation") {
+            *counted.lock() += 1;
+            return (status, json!({"error": {"message": "cannot vend"}}).to_string());
+        }
+        *exists.lock() |= method == Method::POST;
+        let spec = PartitionSpec::default();
+        let metadata = TableMetadata::new("s3://bucket/t", &schema(), &spec, &[].into(), 0);
+        let config = json!({
+            "s3.endpoint": format!("http://{}", headers["host"].to_str().unwrap()),
+            "s3.path-style-access": "true", "s3.access-key-id": "a", "s3.secret-access-key": "b",
+        });
+        match name {
+            _ if uri.path().starts_with("/bucket") => (
+                StatusCode::METHOD_NOT_ALLOWED,
+                "<Error><Code>MethodNotAllowed</Code></Error>".into(),
+            ),
+            _ if uri.path().starts_with("/denied") => (StatusCode::FORBIDDEN, String::new()),
+            "t" if !*exists.lock() => (StatusCode::NOT_FOUND, "{}".into()),
+            _ => {
+                let metadata = TableMetadata {
+                    table_uuid: uuid::Uuid::max().to_string(),
+                    ..metadata.unwrap()
+                };
+                (StatusCode::OK, json!({"metadata": metadata, "config": config}).to_string())
+            }
+        }
+    };
+    (serve(Router::new().fallback(handle)).await, rejections)
+}
+
+#[tokio::test]
+async fn a_catalog_that_vends_no_credentials_is_used_without_them() {
+    let header = "header.X-Iceberg-Access-Delegation";
+    let name = TableName::parse("db.t").unwrap();
+    for status in [StatusCode::BAD_REQUEST, StatusCode::FORBIDDEN] {
+        for (own, expected) in [(None, 2), (Some((header, "")), 0)] {
+            let (url, rejections) = catalog_without_vending(status).await;
+            let keys = properties(&Vec::from_iter(own.into_iter().chain([("uri", &*url)])));
+            let catalog = Catalog::new(&keys, &Sandbox::default()).unwrap();
+            assert!(catalog.load_table(&name).await.unwrap().is_none());
+            create(&catalog, "db.t", &[]).await.refresh().await.unwrap();
+            assert_eq!(*rejections.lock(), expected);
+        }
+        let (url, _) = catalog_without_vending(status).await;
+        let keys = properties(&[("uri", &url), (header, "vended-credentials")]);
+        let error = Catalog::new(&keys, &Sandbox::default()).unwrap().load_table(&name).await.err();
+        assert!(error.unwrap().to_string().contains("cannot vend"));
+    }
+}
+
+#[tokio::test]
+async fn a_store_that_forbids_listing_is_not_swept() {
+    let (url, _) = catalog_without_vending(StatusCode::BAD_REQUEST).await;
+    let catalog = Catalog::new(&properties(&[("uri", &url)]), &Sandbox::default()).unwrap();
+    let table = create(&catalog, "db.t", &[]).await;
+    assert_eq!(table.storage.list("s3://bucket/t/data").await, Ok(None));
+    // A missing right is still an error.
+    assert!(table.storage.list("s3://denied/t/data").await.is_err());
+    assert_eq!(Sweeper::default().run(&TableWriter::new(table, "a", None)).await, Ok(()));
 }

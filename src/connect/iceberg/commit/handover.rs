@@ -327,7 +327,9 @@ async fn keep_addable(table: &Table, files: &mut Vec<Announced>) -> Result<usize
     let (mut present, parents) =
         (BTreeSet::new(), paths.iter().filter_map(|it| it.rsplit_once('/')));
     for directory in BTreeSet::from_iter(parents.map(|(directory, _)| directory)) {
-        let listed = table.storage.list(directory).await?.into_iter();
+        let forbidden =
+            || Error::fatal("the store forbids listing; run the Java sink until it has committed");
+        let listed = table.storage.list(directory).await?.ok_or_else(forbidden)?.into_iter();
         present.extend(
             listed.map(|name| format!("{directory}/{name}")).filter(|it| paths.contains(it)),
         );

@@ -19,7 +19,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use self::sweep::Sweeper;
+pub(super) use self::sweep::Sweeper;
 use super::{
     commit::{TableWriter, WRITER_KEY},
     rows::Formats,

@@ -16,18 +16,20 @@ use crate::{
 };
 
 #[derive(Default)]
-pub(super) struct Sweeper {
+pub(in crate::iceberg) struct Sweeper {
     /// The names that the last sweep found.
     marked: BTreeSet<String>,
 }
 
 impl Sweeper {
-    pub(super) async fn run(&mut self, writer: &TableWriter) -> Result<()> {
+    pub(in crate::iceberg) async fn run(&mut self, writer: &TableWriter) -> Result<()> {
         let mut table = writer.table();
         let layout = writer.layout(&table.metadata);
         // The listing precedes the metadata, so the ledger knows every writer of a listed file.
-        let mut data = table.storage.list(&layout.data).await?;
-        let mut metadata = table.storage.list(&layout.metadata).await?;
+        let data = table.storage.list(&layout.data).await?;
+        let metadata = table.storage.list(&layout.metadata).await?;
+        // A store that forbids listing, such as S3 Tables, deletes unreferenced files itself.
+        let Some((mut data, mut metadata)) = data.zip(metadata) else { return Ok(()) };
         table.refresh().await?;
         if table.metadata.property("gc.enabled")? == Some(false) {
             return Ok(());

@@ -52,7 +52,7 @@ async fn only_this_connectors_unreferenced_files_are_deleted() {
     assert_eq!(exists, [true, true, false]);
     assert_rows(&mut table, &[9, 1]).await;
     assert_eq!((files(&mut table).await.len(), table.metadata.snapshots.len()), (3, 2));
-    let stored = table.storage.list(&writer.layout(&table.metadata).data).await.unwrap();
+    let stored = table.storage.list(&writer.layout(&table.metadata).data).await.unwrap().unwrap();
     assert_eq!(stored.len(), 3, "{stored:?}");
 }
 

@@ -1,6 +1,13 @@
 //! One table in a REST catalog: its metadata, its commits and the credentials for its files.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use futures::future::BoxFuture;
 use ottla_core::base::{Clock, SystemClock};
@@ -15,7 +22,7 @@ use crate::{
     iceberg::{
         catalog::{
             Failure, Outcome, TableCatalog,
-            client::bearer,
+            client::{Response, bearer},
             properties::Properties,
             storage::{Access, AccessSource},
         },
@@ -59,16 +66,39 @@ pub(super) struct Entry {
     catalog: Arc<Rest>,
     url: Url,
     grant: Mutex<Option<Grant>>,
+    requests_credentials: AtomicBool,
 }
 
 impl Entry {
     pub(super) fn new(catalog: Arc<Rest>, url: Url) -> Self {
-        Self { catalog, url, grant: Mutex::default() }
+        let requests_credentials = catalog.configured.needs_vended_credentials().into();
+        Self { catalog, url, grant: Mutex::default(), requests_credentials }
+    }
+
+    /// A catalog may reject the whole request if it cannot vend credentials, as Polaris does with 400,
+    /// or if the user may not have them. The table may still be usable with the worker's own.
+    async fn request(&self) -> Result<Response> {
+        let (client, url) = (&self.catalog.client, &self.url);
+        if !self.requests_credentials.load(Ordering::Relaxed) {
+            return client.send(url, None, None).await;
+        }
+        let vended = client.load_with_credentials(url).await?;
+        // Once a catalog has accepted the request, a rejection means that access has ended.
+        let is_first = self.grant.lock().is_none();
+        if !is_first || !matches!(vended.status, StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN) {
+            return Ok(vended);
+        }
+        let plain = client.send(url, None, None).await?;
+        if plain.status.is_success() {
+            tracing::info!(reason = %vended.error, "using a table without vended credentials");
+            self.requests_credentials.store(false, Ordering::Relaxed);
+        }
+        Ok(plain)
     }
 
     /// Returns `None` if the table does not exist. Also renews the grant.
     pub(super) async fn fetch(&self) -> Result<Option<TableMetadata>, Failure> {
-        let response = self.catalog.client.send(&self.url, None, None).await?;
+        let response = self.request().await?;
         if response.status == StatusCode::NOT_FOUND {
             return Ok(None);
         }

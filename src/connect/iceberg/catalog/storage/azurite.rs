@@ -54,7 +54,7 @@ async fn files_are_written_listed_read_and_deleted_with_a_key_or_a_sas() {
         for _ in 0..2 {
             files.delete(&large).await.unwrap();
         }
-        assert_eq!(files.list(&directory).await.unwrap(), ["small"]);
+        assert_eq!(files.list(&directory).await.unwrap().unwrap(), ["small"]);
         assert!(matches!(files.read(&large).await, Err(Error::Retriable(_))));
         let denied = connect("d3Jvbmc=").list(&directory).await.unwrap_err();
         assert!(matches!(&denied, Error::Fatal(it) if it.contains("access keys")), "{denied}");

@@ -275,9 +275,9 @@ impl Storage for LocalFiles {
         blocking(move || Ok(Box::new(self.create(location)?) as Box<dyn Upload>))
     }
 
-    fn list<'a>(&'a self, directory: &'a str) -> BoxFuture<'a, Result<Vec<String>>> {
+    fn list<'a>(&'a self, directory: &'a str) -> BoxFuture<'a, Result<Option<Vec<String>>>> {
         blocking(move || {
-            self.directory(path_of(directory)?)?.map_or(Ok(Vec::new()), |it| it.files())
+            self.directory(path_of(directory)?)?.map_or(Ok(Vec::new()), |it| it.files()).map(Some)
         })
     }
 

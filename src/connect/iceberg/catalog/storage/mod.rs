@@ -44,8 +44,8 @@ pub(crate) trait Storage: Send + Sync {
     /// Starts a file that is written in parts.
     fn upload<'a>(&'a self, location: &'a str) -> BoxFuture<'a, Result<Box<dyn Upload>>>;
 
-    /// The names of the files in a directory.
-    fn list<'a>(&'a self, directory: &'a str) -> BoxFuture<'a, Result<Vec<String>>>;
+    /// The names of the files in a directory. `None` if the store lets no client list files.
+    fn list<'a>(&'a self, directory: &'a str) -> BoxFuture<'a, Result<Option<Vec<String>>>>;
 
     /// A missing file is no error.
     fn delete<'a>(&'a self, location: &'a str) -> BoxFuture<'a, Result<()>>;

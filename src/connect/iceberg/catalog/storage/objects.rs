@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use bytes::Bytes;
-use futures::{TryStreamExt, future::BoxFuture};
+use futures::{StreamExt as _, future::BoxFuture};
 use object_store::{
     Error as StoreError, GetOptions, MultipartUpload, ObjectStore, ObjectStoreExt, path::Path,
 };
@@ -105,6 +105,11 @@ fn failed<'a>(action: &'a str, location: &'a str) -> impl Fn(StoreError) -> Erro
     move |error| classify(action, location, &error, &advice)
 }
 
+/// Whether the store has no such operation. `object_store` exposes the status only as text.
+fn is_unsupported(error: &StoreError) -> bool {
+    error.to_string().contains("non-2xx status code: 405")
+}
+
 impl Storage for ObjectFiles {
     fn read<'a>(&'a self, location: &'a str) -> BoxFuture<'a, Result<Bytes>> {
         Box::pin(async move {
@@ -173,17 +178,21 @@ impl Storage for ObjectFiles {
         })
     }
 
-    fn list<'a>(&'a self, directory: &'a str) -> BoxFuture<'a, Result<Vec<String>>> {
+    fn list<'a>(&'a self, directory: &'a str) -> BoxFuture<'a, Result<Option<Vec<String>>>> {
         Box::pin(async move {
             let Some((store, path)) = self.locate(&format!("{directory}/")).await? else {
                 return self.local.list(directory).await;
             };
             let (mut objects, mut names) = (store.list(Some(&path)), Vec::new());
-            while let Some(object) = objects.try_next().await.map_err(failed("list", directory))? {
+            while let Some(object) = objects.next().await {
+                let object = match object {
+                    Err(error) if is_unsupported(&error) => return Ok(None),
+                    object => object.map_err(failed("list", directory))?,
+                };
                 let name = object.location.as_ref().strip_prefix(&format!("{path}/"));
                 names.extend(name.filter(|name| !name.contains('/')).map(String::from));
             }
-            Ok(names)
+            Ok(Some(names))
         })
     }
 

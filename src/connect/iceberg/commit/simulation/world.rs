@@ -338,15 +338,11 @@ impl Storage for World {
         panic!("{location} is smaller than one part")
     }
 
-    fn list<'a>(&'a self, directory: &'a str) -> BoxFuture<'a, Result<Vec<String>>> {
+    fn list<'a>(&'a self, directory: &'a str) -> BoxFuture<'a, Result<Option<Vec<String>>>> {
         let prefix = format!("{directory}/");
         self.request(100, move |state| {
-            state
-                .files
-                .keys()
-                .filter_map(|path| path.strip_prefix(&prefix))
-                .map(String::from)
-                .collect()
+            let names = state.files.keys().filter_map(|path| path.strip_prefix(&prefix));
+            Some(names.map(String::from).collect())
         })
     }
 
