@@ -13,9 +13,16 @@ mod upkeep;
 
 use std::sync::Arc;
 
+use ottla_core::base::{Clock as _, SystemClock};
+
 pub(crate) use self::sink::tabular::control_groups;
 use crate::api::{Catalog, ConnectorKind};
 
 pub(crate) fn register(plugins: &mut Catalog) {
     plugins.connectors.push(ConnectorKind::Sink(Arc::new(sink::IcebergSink)));
+}
+
+/// The current time, for a problem.
+fn now() -> String {
+    format!("{:.0}", jiff::Timestamp::from_millisecond(SystemClock.wall_ms()).unwrap_or_default())
 }

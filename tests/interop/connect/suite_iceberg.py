@@ -141,7 +141,7 @@ PROTOBUF = """name: "event.proto" syntax: "proto3" package: "lake" dependency: "
 
 
 def protobuf_keeps_microseconds_and_unsigned_numbers() -> None:
-    """Protobuf keeps microseconds, lost nanoseconds are counted, uint64 stays positive, and Struct is JSON"""
+    """Protobuf keeps microseconds, nanoseconds need a lossy mode, uint64 stays positive, and Struct is JSON"""
     pool = descriptor_pool.DescriptorPool()
     pool.AddSerializedFile(timestamp_pb2.DESCRIPTOR.serialized_pb)
     pool.AddSerializedFile(struct_pb2.DESCRIPTOR.serialized_pb)
@@ -152,20 +152,23 @@ def protobuf_keeps_microseconds_and_unsigned_numbers() -> None:
     events[0].extra.update({"a": [1, None]})
     lake, topic = Lake("directory"), create_topic(unique("protobuf"))
     produce_with(ProtobufSerializer(event, REGISTRY), topic, events)
-    with WORKER.connector("protobuf", lake.sink_config(topic) | converter("protobuf.Protobuf")) as name:
+    config = lake.sink_config(topic) | converter("protobuf.Protobuf")
+    with WORKER.connector("protobuf", config) as name:
+        accept_loss(name, config, "truncate_times")
         first = {"id": Decimal(2**64 - 1), "at": MOMENT, "tags": ["a", "b"], "body_0": {"count": -1}}
         first["extra"] = '{"a":[1,null]}'
         lake.expect_rows([first, {"id": Decimal(0), "at": MOMENT, "tags": [], "body_0": {"raw": b"\1"}}])
-        await_altered(name, {"time_truncated": 1})
 
 
-def await_altered(name: str, counts: dict[str, int]) -> None:
-    path = f"/connectors/{name}/metrics"
-    wait_for(f"the counts {counts}", lambda: WORKER.ok("GET", path)["tasks"][0]["altered_by_reason"] == counts)
+def accept_loss(name: str, config: dict[str, str], mode: str) -> None:
+    """Expects the task to fail for want of a lossy mode, and adds that mode."""
+    trace = WORKER.await_state(name, "FAILED")["tasks"][0]["trace"]
+    expect_true(f"add {mode} to ottla.lossy.modes" in trace, trace)
+    WORKER.create(name, config | {"ottla.lossy.modes": mode})
 
 
 def json_schema_records_become_rows() -> None:
-    """a JSON Schema gives the columns, and a property that it lacks is counted"""
+    """a JSON Schema gives the columns, and a property that it lacks needs a lossy mode"""
     properties = {"id": {"type": "integer"}, "price": {"type": "number"}, "paid": {"type": "boolean"}}
     properties["items"] = {"type": "array", "items": {"type": "object", "properties": {"sku": {"type": "string"}}}}
     schema = {"title": "Order", "type": "object", "properties": properties, "required": ["id"]}
@@ -173,9 +176,10 @@ def json_schema_records_become_rows() -> None:
     rows = [{"id": 1, "price": 0.1, "paid": True, "items": [{"sku": "a"}, {}]}, {"id": 2, "items": []}]
     lake, topic = Lake("directory"), create_topic(unique("json-schema"))
     produce_with(JSONSerializer(json.dumps(schema), REGISTRY), topic, [rows[0], rows[1] | {"undeclared": 1}])
-    with WORKER.connector("json", lake.sink_config(topic) | converter("json.JsonSchema")) as name:
+    config = lake.sink_config(topic) | converter("json.JsonSchema")
+    with WORKER.connector("json", config) as name:
+        accept_loss(name, config, "drop_fields")
         lake.expect_rows(rows)
-        await_altered(name, {"property_dropped": 1})
     expect([field.name for field in lake.table().schema().fields if field.required], ["id"], "required columns")
 
 

@@ -22,6 +22,7 @@ from workers import FILES, JSON_CONVERTER, Worker, group_settings
 
 WORKER = Worker(group_settings())
 QUICK = ["--commit-interval", "200ms", "--warehouse", str(FILES)]
+INFINITE_TIMES = "--sink-set=ottla.infinite.times.enabled=true"
 
 
 def run(*arguments, status=0, variables=None):
@@ -101,7 +102,7 @@ def a_mirror_is_planned_created_and_extended():
     name, where = database.name, ["--catalog", CATALOG, "--namespace", lake.namespace, "--commit-interval", "200ms"]
     keys = {"credential": CREDENTIAL} | STORE
     where += [f"--sink-set=iceberg.catalog.{key}={value}" for key, value in keys.items()]
-    arguments = ["--table", "orders", "--table", "a,b (c)=typed", "--table", "unused", *where]
+    arguments = ["--table", "orders", "--table", "a,b (c)=typed", "--table", "unused", INFINITE_TIMES, *where]
 
     text, _ = mirror(database, *arguments, "--dry-run", call=run)
     line = ["public.orders", "id", f"{name}.public.orders", lake.name("orders"), "add"]
@@ -219,7 +220,7 @@ def mistakes_change_nothing():
 
 
 def types_change_and_losses_show():
-    """a mirror follows changes of type, keeps a column hidden, and reports the values that it cannot store"""
+    """a mirror follows changes of type, keeps a column hidden, and stops at a value that it cannot store"""
     database = Database()
     database.sql(
         """CREATE TABLE t (id int PRIMARY KEY, price numeric(6, 2), code int, wide numeric(50, 5), day date,
@@ -234,7 +235,7 @@ def types_change_and_losses_show():
     expect_true("would overwrite unchanged values" in errors, errors)
     _, errors = mirror(database, "--table=t", "--dry-run", "--capture-set=skipped.operations=d", *QUICK, call=run)
     expect_true("lack the skipped changes" in errors, errors)
-    mirror(database, "--table", "t", *QUICK, f"{hide}public.t.card")
+    mirror(database, "--table", "t", *QUICK, INFINITE_TIMES, f"{hide}public.t.card")
     for value in ("public.t.note", ""):
         _, errors = mirror(database, f"{hide}{value}", call=run, status=2)
         expect_true("would remove 'public.t.card'" in errors, errors)
@@ -250,16 +251,18 @@ def types_change_and_losses_show():
     expect(verdicts(settled(name)), {"t": "equal"}, "the verdict")
     database.sql("INSERT INTO t (id, free, note) VALUES (3, 'NaN', NULL), (4, 1, NULL)")
     database.sql("UPDATE t SET note = '__debezium_unavailable_value' WHERE id = 4")
-    expect(differences(settled(name)), [("different", "id=3", ["free"])], "losses")
-    wait_for("the problem", lambda: "null in the column 'free'" in str(WORKER.status(f"{name}-iceberg")))
-    # Both ways that the problem names keep the values.
-    mirror(database, "--sink-set=ottla.column.headers=_headers", "--capture-set=decimal.handling.mode=string")
+    expect(verdicts(settled(name)), {"t": "equal"}, "the verdict with NaN")
+    expect(result("connect", "problems", f"{name}-iceberg"), [], "the sink's problems")
+    database.sql("UPDATE t SET grid = '{{1},{2}}' WHERE id = 3")
+    trace = WORKER.await_state(f"{name}-iceberg", "FAILED")["tasks"][0]["trace"]
+    expect_true("'grid'" in trace and "replace_with_null" in trace, trace)
+    keys = {"ottla.column.headers": "_headers", "ottla.lossy.modes": "replace_with_null"}
+    WORKER.create(f"{name}-iceberg", WORKER.ok("GET", f"/connectors/{name}-iceberg/config") | keys)
 
     def keeps_values():
-        database.sql("UPDATE t SET grid = '{{1},{2}}' WHERE id = 3")
         (row,) = directory(name).table("t").scan("id = 3").to_arrow().to_pylist()
         header = {"key": "__ottla.exact.grid", "value": b"text={{1},{2}}"}
-        return row["free"] == "NAN" and header in (row.get("_headers") or [])
+        return row["free"] == "NaN" and header in (row.get("_headers") or [])
 
     wait_for("the kept values", keeps_values)
     WORKER.ok("PUT", f"/connectors/{name}-capture/stop")

@@ -3,7 +3,10 @@
 use std::{
     collections::BTreeSet,
     io::{BufReader, Read},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use flate2::read::GzDecoder;
@@ -55,6 +58,7 @@ pub(crate) struct Table {
     pub(crate) storage: Arc<dyn Storage>,
     name: TableName,
     catalog: Arc<dyn TableCatalog>,
+    is_dropped: Arc<AtomicBool>,
 }
 
 impl Table {
@@ -64,11 +68,17 @@ impl Table {
         catalog: Arc<dyn TableCatalog>,
         storage: Arc<dyn Storage>,
     ) -> Self {
-        Self { metadata: metadata.into(), storage, name: name.clone(), catalog }
+        let (name, is_dropped) = (name.clone(), Arc::default());
+        Self { metadata: metadata.into(), storage, name, catalog, is_dropped }
     }
 
     pub(crate) fn name(&self) -> &TableName {
         &self.name
+    }
+
+    /// Whether the last refresh of any clone has found no table, or another one, under its name.
+    pub(crate) fn is_dropped(&self) -> bool {
+        self.is_dropped.load(Ordering::Relaxed)
     }
 
     pub(crate) async fn refresh(&mut self) -> Result<()> {
@@ -76,13 +86,9 @@ impl Table {
         let loaded = self.catalog.load().await;
         let loaded = loaded.map_err(|it| it.context(format!("cannot load the table {name}")))?;
         let same = loaded.filter(|loaded| loaded.table_uuid == self.metadata.table_uuid);
-        self.metadata = Arc::new(same.ok_or_else(|| {
-            Error::fatal(format!(
-                "the table {name} was dropped, renamed or replaced; restart the task to continue \
-                 in a new table. To fill that from the start, first reset the connector's offsets, \
-                 which also repeats the rows of its other tables"
-            ))
-        })?);
+        self.is_dropped.store(same.is_none(), Ordering::Relaxed);
+        let dropped = || Error::fatal(format!("the table {name} was dropped, renamed or replaced"));
+        self.metadata = Arc::new(same.ok_or_else(dropped)?);
         Ok(())
     }
 

@@ -24,6 +24,7 @@ use crate::{
     api::{Error, Report, Result},
     iceberg::{
         catalog::Table,
+        now,
         spec::{Announcement, DataFile, TableMetadata},
     },
 };
@@ -47,6 +48,8 @@ pub(crate) struct Handover {
     group: String,
     /// Whether that group or the connector's has an offset in any partition.
     pub(crate) has_offsets: bool,
+    /// The offsets that the connector's tasks have committed.
+    pub(crate) own_offsets: BTreeMap<Partition, i64>,
     /// The control group's offsets of the partitions for which no task has committed one.
     control_offsets: BTreeMap<Partition, i64>,
     /// The configured control topic, until it has been searched or needs no search.
@@ -90,6 +93,9 @@ impl Handover {
             client: client.clone(),
             group: group.into(),
             has_offsets,
+            own_offsets: (offsets.iter().filter(|it| is_own(it.1)))
+                .map(|(partition, it)| (partition.clone(), it.offset))
+                .collect(),
             control_offsets: control.into_iter().map(|(key, it)| (key, it.offset)).collect(),
             unsearched: topic.filter(|_| has_offsets && !is_complete).map(Into::into),
             coordinator: None,
@@ -131,7 +137,7 @@ impl Handover {
             check_count(tables.len())
         };
         if !read_events(client, &topic, &start, group, visit).await? {
-            report_loss(report, "this connector's tables", &lacks_events(&topic));
+            report_loss(report, "this connector's tables", &lacks_events(&topic, &start));
         }
         self.coordinator = Some((topic, start));
         Ok(())
@@ -158,7 +164,7 @@ impl Handover {
                 check_count(files.len())
             };
             if !read_events(&self.client, &topic, &start, &self.group, visit).await? {
-                warn(&lacks_events(&topic));
+                warn(&lacks_events(&topic, &start));
             }
             let missing = keep_addable(&table, &mut files).await?;
             if missing > 0 {
@@ -174,13 +180,20 @@ impl Handover {
     }
 }
 
-fn lacks_events(topic: &str) -> String {
-    format!("its control topic '{topic}' is missing here, or lacks the offsets of its last commit")
+fn lacks_events(topic: &str, start: &Position) -> String {
+    format!(
+        "its control topic '{topic}' is missing here, or lacks the offsets of its last commit \
+         ({:.1000}, by partition)",
+        json!(start).to_string()
+    )
 }
 
 fn report_loss(report: &Report, tables: &str, cause: &str) {
-    let advice = "its last rows may be missing; compare them with the topic";
-    let message = format!("the Java sink wrote {tables}, but {cause}, so {advice}");
+    let message = format!(
+        "the Java sink wrote {tables}, but {cause}. Affected, as of {}: the rows that it read after \
+         its last snapshot, which may be missing; compare them with the topic",
+        now()
+    );
     report.set_past_problem(&format!("handover of {tables}"), message);
 }
 

@@ -193,6 +193,10 @@ impl Ledger {
         self.sources.iter().filter_map(|(source, it)| Some((*source, position(it)?))).collect()
     }
 
+    pub(crate) fn has_sources(&self) -> bool {
+        !self.sources.is_empty()
+    }
+
     pub(crate) fn has_writer(&self, writer: &str) -> bool {
         self.writers.contains_key(writer)
     }

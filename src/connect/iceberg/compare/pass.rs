@@ -217,7 +217,7 @@ impl Scan {
         sources: &[Source],
         reading: &mut dyn Reading,
     ) -> Result<()> {
-        let (mut unfit, mut dropped, mut altered, mut first_error) = (0_u64, 0_u64, 0_u64, None);
+        let (mut unfit, mut dropped, mut first_error) = (0_u64, 0_u64, None);
         let (mut is_last, mut key) = (false, None);
         while !is_last {
             let records;
@@ -270,18 +270,12 @@ impl Scan {
                     first_error.get_or_insert(error);
                     unfit += 1;
                 }
-                altered += u64::from(table.is_altered());
                 tally.add(Side::Source, &label, hashes);
             }
             tokio::task::yield_now().await;
         }
 
-        let report = reading.report();
-        self.notes.extend(report.problems().into_values());
-        let by_sink = (altered > 0).then_some(("by the sink", altered));
-        for (reason, count) in report.altered().into_iter().chain(by_sink) {
-            self.notes.push(format!("{count} row(s) were compared with altered values ({reason})"));
-        }
+        self.notes.extend(reading.report().problems().into_values());
         if dropped > 0 {
             self.notes
                 .push(format!("the connectors drop {dropped} row(s), which were not compared"));

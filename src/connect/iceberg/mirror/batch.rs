@@ -25,6 +25,8 @@ pub(super) struct Unchanged {
     pub(super) columns: Vec<i32>,
     /// The key of the table's row that has them, or `None` if the batch has deleted that row.
     pub(super) origin: Option<Box<[u8]>>,
+    /// That of the record, unless a snapshot will send the row again.
+    pub(super) offset: Option<i64>,
 }
 
 pub(super) struct Change {
@@ -33,7 +35,7 @@ pub(super) struct Change {
     /// The position of the row's table partition.
     pub(super) partition: u32,
     /// The caller's number for the Kafka partition of the record.
-    source: u32,
+    pub(super) source: u32,
     pub(super) unchanged: Option<Box<Unchanged>>,
 }
 
@@ -75,6 +77,11 @@ impl Batch {
         self.key = key;
     }
 
+    /// The number of changed keys.
+    pub(crate) fn len(&self) -> usize {
+        self.changes.len()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.changes.is_empty() && !self.is_truncated
     }
@@ -94,10 +101,11 @@ impl Batch {
         std::mem::replace(self, Self::new(self.format.clone(), self.key.clone()))
     }
 
-    /// The row takes the columns `unchanged` from the current row of the key `origin`.
+    /// The row takes the columns `unchanged` from the current row of the key `origin`. `offset` is
+    /// what [`Unavailable`](super::Unavailable) lists if there is no such row.
     pub(crate) fn upsert(
         &mut self,
-        source: u32,
+        (source, offset): (u32, Option<i64>),
         (key, row): (&[u8], &[u8]),
         (origin, unchanged): (&[u8], &[i32]),
     ) -> Result<()> {
@@ -115,7 +123,7 @@ impl Batch {
             }
         };
         let unchanged = (!columns.is_empty())
-            .then(|| Box::new(Unchanged { columns, origin: origin.map(Into::into) }));
+            .then(|| Box::new(Unchanged { columns, origin: origin.map(Into::into), offset }));
         self.insert(key.into(), Change { row: Some(row), partition: 0, source, unchanged })
     }
 

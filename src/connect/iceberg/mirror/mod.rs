@@ -7,7 +7,10 @@ mod batch;
 mod overwrite;
 mod search;
 
-pub(super) use self::{batch::Batch, overwrite::Overwrite};
+pub(super) use self::{
+    batch::Batch,
+    overwrite::{Overwrite, Unavailable},
+};
 use super::{catalog::Table, rows::Listing, spec::TableMetadata};
 use crate::api::{Error, Result};
 

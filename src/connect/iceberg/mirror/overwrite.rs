@@ -36,11 +36,14 @@ use crate::{
 /// How many files a commit searches concurrently, to hide the store's latency.
 const CONCURRENT_FILES: usize = 4;
 
-/// The rows that lack unchanged values, because the table has no previous row for them.
+/// The rows that are left out, because the table has no previous row with their unchanged values.
 #[derive(Default)]
 pub(crate) struct Unavailable {
-    pub(crate) rows: u64,
+    /// The source and the offset of each one's last record.
+    pub(crate) records: Vec<(u32, i64)>,
     pub(crate) columns: BTreeSet<String>,
+    /// The number of further rows, which a snapshot will send again.
+    pub(crate) awaiting_snapshot: u64,
 }
 
 /// What takes the place of a data file's delete files.
@@ -76,11 +79,13 @@ pub(crate) struct Overwrite<'a> {
 }
 
 impl<'a> Overwrite<'a> {
-    /// Writes the rows of the batch.
+    /// Writes the rows of the batch. With `stores_nulls`, an unavailable value becomes null if its
+    /// column is optional.
     pub(crate) async fn write(
         writer: &'a TableWriter,
         formats: &'a Formats,
         mut batch: Batch,
+        stores_nulls: bool,
     ) -> Result<Self> {
         let mut table = writer.table();
         // The old rows may have wider types than the batch.
@@ -93,7 +98,7 @@ impl<'a> Overwrite<'a> {
             Output(Files::new(search.batch.format.clone(), writer.clone(), Pool::default()));
         let completed =
             complete_rows(writer, &table, &search, &mut output).await.map_err(never_data)?;
-        let unavailable = write_rows(&search.batch, &completed, &mut output).await?;
+        let unavailable = write_rows(&search.batch, &completed, stores_nulls, &mut output).await?;
         let (files, revisions) = (output.0.take_all().await?, Mutex::default());
         Ok(Self { unavailable, writer, formats, search, files, revisions, is_retry: false.into() })
     }
@@ -289,6 +294,7 @@ async fn complete_rows(
 async fn write_rows(
     batch: &Batch,
     completed: &BTreeSet<usize>,
+    stores_nulls: bool,
     output: &mut Output,
 ) -> Result<Unavailable> {
     let mut order = Vec::from_iter((0..batch.changes.len()).filter(|it| !completed.contains(it)));
@@ -299,10 +305,17 @@ async fn write_rows(
         let Some(row) = &change.row else { continue };
         if let Some(unchanged) = &change.unchanged {
             let fields = batch.format.schema.fields.iter();
-            let names =
-                fields.filter(|it| unchanged.columns.contains(&it.id)).map(|it| it.name.clone());
-            unavailable.columns.extend(names);
-            unavailable.rows += 1;
+            let lacking = fields.filter(|it| unchanged.columns.contains(&it.id));
+            if !stores_nulls || lacking.clone().any(|it| it.required) {
+                match unchanged.offset {
+                    Some(offset) => {
+                        unavailable.records.push((change.source, offset));
+                        unavailable.columns.extend(lacking.map(|it| it.name.clone()));
+                    }
+                    None => unavailable.awaiting_snapshot += 1,
+                }
+                continue;
+            }
         }
         output.push(&batch.partitions[change.partition as usize], row).await?;
         tokio::task::coop::consume_budget().await;

@@ -4,7 +4,7 @@ use super::{envelope::Typed, keys};
 use crate::{
     api::{Config, Data, Error, Problem, Record, Result, Schema, Value},
     postgres::{
-        headers::{TRUNCATE, exact_field},
+        headers::{SNAPSHOT_PENDING, TRUNCATE},
         placeholder::Placeholder,
     },
 };
@@ -30,13 +30,13 @@ pub(in crate::iceberg) struct Change<'a> {
     pub(super) is_key_change: bool,
     /// `None` for an insert or a snapshot's row, which has all of its values.
     pub(super) placeholder: Option<&'a Placeholder>,
-    /// The fields that cannot represent their values, according to the capture's headers.
-    pub(super) inexact: Vec<String>,
+    /// Whether a snapshot will send its row again.
+    pub(super) awaits_snapshot: bool,
     /// Whether it is an upsert only because `cdc-field` does not name the field with its operation.
     pub(super) may_be_delete: bool,
     /// Whether it is a plain row of a sink that applies tombstones, which may be its only deletes.
     pub(super) relies_on_tombstones: bool,
-    /// The path of the operation, if its first field needs no column.
+    /// The path of the operation, if that needs no column.
     pub(super) dispensable: &'a [String],
 }
 
@@ -113,7 +113,7 @@ impl Changes {
             relies_on_tombstones: self.is_native && !is_envelope,
             dispensable: if is_envelope || self.evolves { &[] } else { &self.cdc_field },
             placeholder: (is_key_change || !is_new_row).then_some(&self.placeholder),
-            inexact: record.headers.iter().filter_map(exact_field).map(Into::into).collect(),
+            awaits_snapshot: record.headers.iter().any(|it| &*it.name == SNAPSHOT_PENDING),
         }))
     }
 
@@ -128,15 +128,19 @@ impl Changes {
     }
 
     fn operation_of_row(&self, row: Typed<'_>, record: &Record) -> Operation {
+        // A truncate has no key, so it cannot be stored as a row, even if deletes are.
+        if record.headers.iter().any(|it| &*it.name == TRUNCATE)
+            || record.key.value.is_null() && is_truncate_event(row)
+        {
+            return Operation::Truncate;
+        }
         let Some(root) = self.cdc_field.first() else { return Operation::Upsert };
         let text = row.find(&self.cdc_field).and_then(|it| it.member().value.as_str());
         let text = text.unwrap_or_default().trim();
         // Tabular's sink inserts a row with any other letter, so a truncate must have no row.
         let has_row = || row.fields().any(|(name, it)| name != root && !it.value.is_null());
         match text {
-            "T" | "t" if record.headers.iter().any(|it| &*it.name == TRUNCATE) || !has_row() => {
-                Operation::Truncate
-            }
+            "T" | "t" if !has_row() => Operation::Truncate,
             _ if text.starts_with(['D', 'd']) => Operation::Delete,
             _ => Operation::Upsert,
         }
@@ -161,6 +165,10 @@ fn envelope_op(value: Typed<'_>) -> Option<&str> {
         _ => has_source && (has("after") || has("before")),
     };
     is_envelope.then_some(op)
+}
+
+pub(super) fn is_truncate_event(value: Typed<'_>) -> bool {
+    envelope_op(value) == Some("t")
 }
 
 /// Moves a field out of a struct or a JSON object.

@@ -22,9 +22,6 @@ use crate::{
     },
 };
 
-/// The column that `DebeziumTransform` adds.
-const CHANGE_COLUMN: &str = "_cdc";
-
 const MAX_LACKING: usize = 100;
 
 /// An Iceberg sink's catalog, and the settings that route records to its tables.
@@ -54,7 +51,7 @@ impl SinkTables {
             keys::TIMESTAMP_COLUMN,
             keys::CDC_FIELD,
         ];
-        let names = keys.iter().filter_map(|key| config.get(key)).chain([CHANGE_COLUMN]);
+        let names = keys.iter().filter_map(|key| config.get(key)).chain([keys::TRANSFORM_FIELD]);
         Ok(Self { settings, catalog, record_columns: names.map(str::to_owned).collect() })
     }
 
@@ -175,12 +172,6 @@ impl Mirrored {
         &self.row.cells
     }
 
-    /// Whether the last row lacks a part of its record.
-    pub(in crate::iceberg) fn is_altered(&self) -> bool {
-        let losses = self.row.losses;
-        losses.time_truncated || losses.time_zone_dropped || losses.field_dropped
-    }
-
     /// [`Error::Data`] means that not even the record's key fits the table.
     pub(in crate::iceberg) fn convert(
         &mut self,
@@ -207,7 +198,8 @@ impl Mirrored {
         }
         self.lost.clear();
         let Err(error) = self.keyed.split(&self.layout, &input, &mut self.row) else {
-            self.lost.extend(input.lost_fields().filter_map(|it| self.layout.find(it)).flatten());
+            let inexact = input.inexact.iter().filter_map(|(name, _)| self.layout.find(name));
+            self.lost.extend(inexact.flatten().chain(self.row.lossy_leaves.iter().copied()));
             // In a source's row, the placeholder is a real value.
             let leaves = self.layout.leaves.iter().enumerate();
             let mistaken = leaves.filter(|(_, leaf)| self.row.unchanged.contains(&leaf.column()));

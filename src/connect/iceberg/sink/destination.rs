@@ -112,6 +112,11 @@ impl Destination {
         Ok(())
     }
 
+    /// Whether a task of this connector has ever claimed a partition in the table.
+    pub(super) fn has_ledger(&self) -> Result<bool> {
+        Ok(self.writer.ledger(&self.writer.metadata())?.has_sources())
+    }
+
     pub(super) fn has(&self, source: Source, offset: i64) -> bool {
         self.stored.get(&source).is_some_and(|next| offset < next.offset)
     }
@@ -184,7 +189,9 @@ impl Destination {
             let warnings = &evolve::spark_warnings(&candidate.schema) - &known;
             if self.writer.update_schema(candidate.schema.clone()).await? {
                 if let Some(mirror) = &self.mirror {
-                    mirror.observe_schema(&self.metadata, &self.layout, &candidate.schema, input);
+                    let (old, new) = (&self.layout, &candidate.schema);
+                    let is_exact = settings.is_exact_copy;
+                    mirror.observe_schema(&self.metadata, old, new, (input, place), is_exact);
                 }
                 // A field may return to a type that it had before.
                 if settings.replaces_columns {
@@ -227,6 +234,7 @@ impl Destination {
         mut next: Offsets,
         settings: &Settings,
         history: &History,
+        tolerates_errors: bool,
     ) -> Result<u64> {
         // During a replay for another table, this one is ahead.
         next.retain(|source, next| !self.has(*source, next.offset - 1));
@@ -234,7 +242,7 @@ impl Destination {
         let rows = std::mem::replace(&mut self.pending_rows, held) - held;
         match &mut self.mirror {
             Some(mirror) => {
-                if !mirror.commit(&next, &settings.formats, history).await? {
+                if !mirror.commit(&next, settings, history, tolerates_errors).await? {
                     return Ok(rows);
                 }
             }

@@ -7,15 +7,16 @@ use bytes::Bytes;
 use ottla_data::converter::{avro, json};
 
 use super::{
-    change::{Change, Operation},
-    keys, values,
+    change::{self, Change, Operation},
+    evolve::Rules,
+    inexact, keys, values,
 };
 use crate::{
     api::{
-        Config, Data, Error, Field, Header, Problem, Result, Schema, SchemaRef, SinkRecord, Type,
-        Value, logical,
+        Config, Data, Error, Field, Header, Lossy, Problem, Result, Schema, SchemaRef, SinkRecord,
+        Type, Value, logical,
     },
-    postgres::placeholder::Placeholder,
+    postgres::{headers::TRUNCATE, placeholder::Placeholder},
 };
 
 /// A value, and its schema if it has one.
@@ -102,12 +103,17 @@ impl<'a> Typed<'a> {
 }
 
 /// A record as the fields of a row.
+#[derive(Default)]
 pub(in crate::iceberg) struct Input<'a> {
     /// Null if the value has a column of its own.
     pub(super) value: Data,
     pub(super) added: Vec<(Cow<'a, str>, Data)>,
     /// `None` if the sink appends. Only an upsert has fields.
     pub(super) change: Option<Change<'a>>,
+    /// The fields whose values differ from the source's, according to the capture's headers.
+    pub(super) inexact: Vec<(String, Lossy)>,
+    /// Whether `DebeziumTransform` has made it from a truncate.
+    pub(super) has_truncate_header: bool,
 }
 
 impl Input<'_> {
@@ -115,10 +121,10 @@ impl Input<'_> {
         self.change.as_ref().map(|it| it.operation)
     }
 
-    /// The fields that are null although the source has a value.
-    pub(super) fn lost_fields(&self) -> impl Iterator<Item = &str> {
-        let inexact = self.change.iter().flat_map(|it| &it.inexact).map(String::as_str);
-        inexact.filter(|name| self.fields().any(|it| it.0 == *name && it.1.value.is_null()))
+    /// Whether it is a truncate that the sink appends as a row, which lacks the source's columns.
+    pub(super) fn is_appended_truncate(&self) -> bool {
+        self.change.is_none()
+            && (self.has_truncate_header || change::is_truncate_event(Typed::of(&self.value)))
     }
 
     pub(super) fn has_row(&self) -> bool {
@@ -205,10 +211,13 @@ impl Envelope {
         &'a self,
         SinkRecord { origin, mut record }: SinkRecord,
         change: Option<Change<'a>>,
+        rules: Rules,
     ) -> Result<Input<'a>> {
         if change.as_ref().is_some_and(|it| it.operation != Operation::Upsert) {
-            return Ok(Input { value: Data::default(), added: Vec::new(), change });
+            return Ok(Input { change, ..Input::default() });
         }
+        let inexact = inexact::restore(&mut record, rules);
+        let has_truncate_header = record.headers.iter().any(|it| &*it.name == TRUNCATE);
         let is_whole = self.0.first().is_some_and(|it| it.content == Content::Value);
         if !is_whole && !Typed::of(&record.value).has_fields() {
             return Err(Error::data(format!(
@@ -233,7 +242,7 @@ impl Envelope {
             };
             added.push((Cow::Borrowed(&**name), data));
         }
-        Ok(Input { value: record.value, added, change })
+        Ok(Input { value: record.value, added, change, inexact, has_truncate_header })
     }
 }
 
@@ -242,7 +251,8 @@ fn header(Header { name, data }: &Header) -> Result<Value> {
     let value = match &data.value {
         Value::Null => Value::Null,
         Value::Bytes(_) if !is_decimal => data.value.clone(),
-        _ => Value::Bytes(values::text(Typed::of(data))?.into_owned().into()),
+        // Only keys and values have details, so nothing is lost.
+        _ => Value::Bytes(values::text(Typed::of(data), &mut Vec::new())?.into_owned().into()),
     };
     Ok(Value::Struct(vec![Value::String(name.clone()), value]))
 }

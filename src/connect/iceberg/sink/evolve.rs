@@ -11,11 +11,10 @@ use serde_json::Value as Json;
 
 use super::{
     envelope::{Input, Typed},
-    keys,
-    values::{self, Losses},
+    keys, values,
 };
 use crate::{
-    api::{self, Error, Result, Value, logical},
+    api::{self, Error, Lossy, LossyModes, Result, Value, logical},
     iceberg::spec::{Field, PartitionSpec, Schema, Type},
 };
 
@@ -28,8 +27,11 @@ pub(super) struct Rules {
     pub(super) forces_optional: bool,
     pub(super) ignores_case: bool,
     pub(super) drops_unknown: bool,
-    /// Whether [`debezium_type`] and [`values::convert_debezium`] apply.
+    /// Whether [`debezium_type`] applies, and a decimal of variable scale is a number.
     pub(super) reads_debezium_types: bool,
+    /// Whether an infinite date or timestamp becomes the largest number or its negative.
+    pub(super) stores_infinite_times: bool,
+    pub(super) lossy: LossyModes,
     /// Whether the table's format has default values, which version 3 adds.
     pub(super) has_defaults: bool,
 }
@@ -198,9 +200,15 @@ pub(super) fn spark_warnings(schema: &Schema) -> BTreeSet<String> {
     times.chain(reserved).collect()
 }
 
-/// Whether a value shows a type. A null, an empty array and an empty object without a schema do not.
-pub(super) fn has_type(source: Typed<'_>) -> bool {
-    Evolver { names: &Names::default(), identifiers: &[] }.derive(source).is_some()
+/// Whether a field with this value would get a column.
+pub(super) fn gets_column(source: Typed<'_>, names: &Names) -> bool {
+    Evolver { names, identifiers: &[] }.field("", source).is_some()
+}
+
+/// Whether a field with this schema would get a `string` column.
+pub(super) fn is_text(schema: &api::Schema, rules: Rules) -> bool {
+    let evolver = Evolver { names: &Names::new(rules, None), identifiers: &[] };
+    evolver.derive(Typed { schema: Some(schema), value: &Value::Null }) == Some(Type::String)
 }
 
 struct Evolver<'a> {
@@ -225,9 +233,23 @@ impl Evolver<'_> {
     fn field(&self, name: &str, source: Typed<'_>) -> Option<Field> {
         let is_required = source.schema.is_some_and(|it| !it.optional);
         let is_required = is_required && !self.names.rules.forces_optional;
-        let mut field = Field::new(0, name, is_required, self.derive(source)?);
+        let kind = self.derive(source).or_else(|| self.fallback(source))?;
+        let mut field = Field::new(0, name, is_required, kind);
         field.doc = source.schema.and_then(|it| it.doc.clone());
         Some(field)
+    }
+
+    /// The type for a value that shows none, such as `[]` or `{}`. Text holds it, and also what later
+    /// records have in its place. A config that may drop the field waits for a better type instead.
+    fn fallback(&self, source: Typed<'_>) -> Option<Type> {
+        match (source.schema, source.value) {
+            _ if self.names.rules.lossy.allows(Lossy::DropFields) => None,
+            (None, Value::Null) => None,
+            (None, Value::Array(_)) => {
+                Some(Type::List(Field::new(0, "element", false, Type::String).into()))
+            }
+            _ => Some(Type::String),
+        }
     }
 
     fn derive(&self, source: Typed<'_>) -> Option<Type> {
@@ -244,6 +266,7 @@ impl Evolver<'_> {
                 Value::String(_) => Some(Type::String),
                 Value::Bytes(_) => Some(Type::Binary),
                 Value::Map(_) | Value::Struct(_) => structure(),
+                number if number.detail().is_some() => Some(Type::Double),
                 Value::Array(items) => {
                     let mut kind = items.iter().find_map(list)?;
                     self.merge_type(&mut kind, true, source);
@@ -346,7 +369,10 @@ fn widen(kind: &mut Type, is_new: bool, source: Typed<'_>) {
         Type::Decimal { scale, .. } => Type::Decimal { precision: MAX_PRECISION, scale },
         _ => return,
     };
-    let fits = |kind: &Type| values::convert(kind, source, &mut Losses::default()).is_ok();
+    let fits = |kind: &Type| {
+        let mut losses = Vec::new();
+        values::convert(kind, source, Rules::default(), &mut losses).is_ok() && losses.is_empty()
+    };
     if !source.value.is_null() && !fits(kind) && fits(&wider) {
         *kind = wider;
     }
@@ -359,12 +385,6 @@ fn precision(schema: &api::Schema) -> Option<u8> {
 /// The type in which engines can use one of Debezium's, and which holds each of its values. A time
 /// of day keeps its number, because Spark cannot read the type `time`, and MySQL's can exceed a day.
 fn debezium_type(schema: &api::Schema) -> Option<Type> {
-    if schema.is_named(logical::DECIMAL) {
-        let precision: u32 = schema.parameters.get(logical::PRECISION)?.parse().ok()?;
-        // A negative scale adds zeros before the point.
-        let zeros = logical::scale(schema).ok()?.min(0).unsigned_abs();
-        return (precision.saturating_add(zeros) > MAX_PRECISION.into()).then_some(Type::String);
-    }
     Some(match schema.name.as_deref()?.strip_prefix("io.debezium.")? {
         "time.Date" => Type::Date,
         "time.Timestamp" | "time.MicroTimestamp" => Type::Timestamp,
@@ -390,13 +410,20 @@ fn primitive(schema: &api::Schema) -> Type {
         (Connect::Int64, _) => Type::Long,
         (Connect::Float32, _) => Type::Float,
         (Connect::Float64, _) => Type::Double,
-        (Connect::Bytes, logical::DECIMAL) => {
-            let scale = logical::scale(schema).ok().and_then(|it| u8::try_from(it.max(0)).ok());
-            let scale = scale.filter(|it| *it <= MAX_PRECISION);
-            scale.map_or(Type::String, |scale| Type::Decimal { precision: MAX_PRECISION, scale })
-        }
+        (Connect::Bytes, logical::DECIMAL) => decimal_type(schema).unwrap_or(Type::String),
         (Connect::String | Connect::Bytes, "uuid") => Type::Uuid,
         (Connect::Bytes, _) => Type::Binary,
         _ => Type::String,
     }
+}
+
+/// `None` if the schema declares more digits than Iceberg's decimals have.
+fn decimal_type(schema: &api::Schema) -> Option<Type> {
+    let scale = logical::scale(schema).ok()?;
+    let declared = schema.parameters.get(logical::PRECISION).and_then(|it| it.parse::<u32>().ok());
+    // A negative scale adds zeros before the point.
+    let digits = declared.map_or(0, |digits| digits.saturating_add(scale.min(0).unsigned_abs()));
+    let scale = u8::try_from(scale.max(0)).ok()?;
+    let fits = digits.max(scale.into()) <= MAX_PRECISION.into();
+    fits.then_some(Type::Decimal { precision: MAX_PRECISION, scale })
 }

@@ -188,6 +188,13 @@ impl Keyed {
         } else {
             row.clear();
         }
+        if row.lossy_leaves.iter().any(|leaf| key.numbers.contains(leaf)) {
+            return Err(Error::data(format!(
+                "a column of the key ({}) cannot hold its value exactly, so different rows could \
+                 get the same key; mirror to a table whose column can",
+                describe(key)
+            )));
+        }
         if !key.encode(&row.cells, &mut self.key) {
             let names = describe(key);
             return Err(Error::data(format!(

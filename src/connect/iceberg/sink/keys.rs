@@ -31,6 +31,8 @@ pub(super) const CREATE_NAMESPACES: &str = "ottla.namespaces.auto-create-enabled
 pub(super) const UNKNOWN_FIELDS: &str = "ottla.unknown.fields";
 pub(super) const BUFFER_BYTES: &str = "ottla.buffer.bytes";
 pub(super) const DEBEZIUM_TYPES: &str = "ottla.debezium.types.enabled";
+pub(super) const INFINITE_TIMES: &str = "ottla.infinite.times.enabled";
+pub(super) const EXACT_COPY: &str = "ottla.exact.copy";
 pub(super) const MIRROR: &str = "ottla.mirror.enabled";
 pub(super) const REPLACE_COLUMNS: &str = "ottla.mirror.replace.columns.enabled";
 pub(super) const PLACEHOLDER: &str = "ottla.unavailable.value.placeholder";
@@ -58,6 +60,8 @@ const TUNING: &[&str] = &[
     "iceberg.kafka.*",
 ];
 
+/// The struct that `DebeziumTransform` adds, which describes the change and not the row.
+pub(super) const TRANSFORM_FIELD: &str = "_cdc";
 /// The field in which `DebeziumTransform` has the operation.
 pub(super) const TRANSFORM_OP: &str = "_cdc.op";
 
@@ -101,7 +105,7 @@ pub(super) fn ignored(config: &Config) -> Vec<Problem> {
     };
     let (creates, evolves) = (config.flag(AUTO_CREATE), config.flag(EVOLVE));
     let not_created = &format!("{AUTO_CREATE} is not true");
-    ignore(!is_mirror(config), &[ID_COLUMNS, PLACEHOLDER, REPLACE_COLUMNS], NO_MIRROR);
+    ignore(!is_mirror(config), &[ID_COLUMNS, PLACEHOLDER, REPLACE_COLUMNS, EXACT_COPY], NO_MIRROR);
     ignore(is_mirror(config) && !evolves, &[REPLACE_COLUMNS], &format!("{EVOLVE} is not true"));
     ignore(
         !creates,
@@ -195,19 +199,20 @@ fn tables() -> [Key; 7] {
     ]
 }
 
-fn schemas() -> [Key; 5] {
+fn schemas() -> [Key; 6] {
     [
         flag(EVOLVE, "Adds columns, widens types and makes columns optional.").importance(High),
         flag(FORCE_OPTIONAL, "Makes every new column optional."),
         flag(IGNORE_CASE, "Matches fields and columns in any case."),
         flag(DEBEZIUM_TYPES, "Gives Debezium's dates, timestamps and decimals usable columns."),
+        flag(INFINITE_TIMES, "Stores an infinite date or timestamp as the extreme of its type."),
         Key::new(UNKNOWN_FIELDS, Text, "What a field without a column causes.")
             .default("fail")
             .choices(&["fail", "drop"]),
     ]
 }
 
-fn mirror() -> [Key; 6] {
+fn mirror() -> [Key; 7] {
     [
         flag(MIRROR, "Keeps each key's current row, from change events, rows and tombstones.")
             .importance(High),
@@ -220,6 +225,7 @@ fn mirror() -> [Key; 6] {
             REPLACE_COLUMNS,
             "Renames a column whose field gets another type, and adds a new one.",
         ),
+        flag(EXACT_COPY, "The capture has this key too, so it fills new columns in older rows."),
         flag(UPSERT, "Each record replaces the row with its key. Tombstones are skipped."),
         Key::new(
             CDC_FIELD,

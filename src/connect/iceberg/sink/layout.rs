@@ -7,10 +7,10 @@ use super::{
     envelope::{Input, Typed},
     evolve::{self, Index, Names},
     keys,
-    values::{self, Losses, Scalar},
+    values::{self, Scalar},
 };
 use crate::{
-    api::{Error, Result, Value},
+    api::{Error, Lossy, Result, Value},
     iceberg::{
         rows::{Key, Leaf, head},
         spec::{Field, Literal, PartitionSpec, PartitionValues, Schema, Type},
@@ -85,7 +85,8 @@ struct Place<'a> {
 pub(in crate::iceberg) struct Row {
     pub(in crate::iceberg) cells: Vec<u8>,
     pub(super) partition: PartitionValues,
-    pub(super) losses: Losses,
+    /// The leaves whose values have had an allowed loss.
+    pub(super) lossy_leaves: Vec<usize>,
     /// The top-level columns for which a change has the placeholder. Each is null if it may be.
     pub(in crate::iceberg) unchanged: Vec<i32>,
     /// The values of the partition's source columns, by field ID.
@@ -101,7 +102,7 @@ impl Row {
         self.partition.clear();
         self.unchanged.clear();
         self.is_seen.clear();
-        self.losses = Losses::default();
+        self.lossy_leaves.clear();
     }
 }
 
@@ -124,13 +125,16 @@ impl Layout {
     /// Replaces the content of `row`. An error means that the record does not fit.
     pub(super) fn split(&self, input: &Input<'_>, row: &mut Row) -> Result<()> {
         row.clear();
+        for (name, loss) in &input.inexact {
+            let cause = format!("the capture could not represent the value of '{name:.200}'");
+            self.names.rules.lossy.require(*loss, cause)?;
+        }
         let placeholder = input.change.as_ref().and_then(|it| it.placeholder);
         match input.change.as_ref().map_or(&[][..], |it| it.dispensable) {
             [own, nested @ ..] if self.root.index.find(own).is_none() => {
-                // A struct has more than the operation.
-                row.losses.field_dropped =
-                    !nested.is_empty() && input.fields().any(|it| it.0 == own);
-                let fields = input.fields().filter(|(name, _)| name != own);
+                let is_metadata =
+                    |field: Typed<'_>| own == keys::TRANSFORM_FIELD || has_only(field, nested);
+                let fields = input.fields().filter(|(name, it)| name != own || !is_metadata(*it));
                 self.group(&self.root, "", fields, placeholder, 0, row)?;
             }
             _ => self.group(&self.root, "", input.fields(), placeholder, 0, row)?,
@@ -188,7 +192,7 @@ impl Layout {
             let is_expected = group.columns.get(expected).is_some_and(|it| it.name == name);
             let position = if is_expected { Some(expected) } else { group.index.find(name) };
             let Some(position) = position else {
-                self.unknown(&join(path, name), source, row)?;
+                self.unknown(&join(path, name), source)?;
                 continue;
             };
             let column = &group.columns[position];
@@ -217,12 +221,12 @@ impl Layout {
         Ok(())
     }
 
-    fn unknown(&self, path: &str, source: Typed<'_>, row: &mut Row) -> Result<()> {
-        if source.value.is_null() {
-            return Ok(());
-        }
-        if self.names.rules.drops_unknown || !evolve::has_type(source) {
-            row.losses.field_dropped = true;
+    fn unknown(&self, path: &str, source: Typed<'_>) -> Result<()> {
+        // Only a config that allows the loss has values that get no column.
+        if source.value.is_null()
+            || self.names.rules.drops_unknown
+            || !evolve::gets_column(source, &self.names)
+        {
             return Ok(());
         }
         Err(Error::data(format!(
@@ -278,13 +282,18 @@ impl Layout {
 
     fn leaf(&self, column: &Column, source: Typed<'_>, repeats: u8, row: &mut Row) -> Result<()> {
         let leaf = &self.leaves[column.leaves.start];
-        let convert = match self.names.rules.reads_debezium_types {
-            true => values::convert_debezium,
-            false => values::convert,
-        };
-        let scalar = convert(&leaf.kind, source, &mut row.losses).map_err(|reason| {
-            misfit(column, &format!("has the type {}, but the value {reason}", leaf.kind))
-        })?;
+        let (rules, mut losses) = (self.names.rules, Vec::new());
+        let describe = |reason: &str| format!("has the type {}, but the value {reason}", leaf.kind);
+        let scalar = values::convert(&leaf.kind, source, rules, &mut losses)
+            .map_err(|reason| misfit(column, &describe(reason)))?;
+        for loss in losses {
+            if !rules.lossy.allows(loss) {
+                let cause = misfit(column, &describe(&describe_loss(loss, &leaf.kind)));
+                return rules.lossy.require(loss, cause);
+            }
+            row.lossy_leaves.push(column.leaves.start);
+        }
+        let Some(scalar) = scalar else { return null(column, repeats, row) };
         if column.is_partition_source {
             row.sources.push((leaf.id, scalar.literal(&leaf.kind)));
         }
@@ -304,6 +313,26 @@ impl Layout {
         }
         check_size(row)
     }
+}
+
+/// Completes a sentence about a value.
+fn describe_loss(loss: Lossy, kind: &Type) -> String {
+    match (loss, kind) {
+        (Lossy::ReplaceWithNull, Type::Date | Type::Timestamp | Type::Timestamptz) => format!(
+            "is infinite. Set {}=true to store the type's extreme, or let it become null",
+            keys::INFINITE_TIMES
+        ),
+        (Lossy::ReplaceWithNull, _) => "is NaN or infinite, and would become null".into(),
+        (Lossy::TruncateTimes, _) => "has a finer time".into(),
+        (Lossy::DropZones, _) => "has a time zone".into(),
+        _ => "would be rounded".into(),
+    }
+}
+
+/// Whether a value has nothing but the field at `path`.
+fn has_only(source: Typed<'_>, path: &[String]) -> bool {
+    let Some((first, rest)) = path.split_first() else { return true };
+    source.fields().all(|(name, it)| it.value.is_null() || name == first && has_only(it, rest))
 }
 
 fn null(column: &Column, repeats: u8, row: &mut Row) -> Result<()> {

@@ -3,10 +3,10 @@
 //! Kafka orders only the records of one partition. A truncate, and a key change with unchanged values,
 //! involve several keys, so they need a table whose records have one partition.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use indexmap::IndexSet;
-use ottla_core::base::shell_word;
+use ottla_core::base::{TopicId, shell_word};
 use tokio::time::Instant;
 
 use super::{
@@ -15,13 +15,15 @@ use super::{
     evolve,
     keyed::Keyed,
     layout::{Layout, Row},
+    settings::Settings,
+    suspects::{Kind, Suspects},
 };
 use crate::{
-    api::{Error, History, Report, Result},
+    api::{Error, History, Lossy, LossyModes, Report, Result},
     iceberg::{
         commit::{Offsets, Source, TableWriter, Topics, never_data},
-        mirror::{Batch, Overwrite},
-        rows::{Format, Formats, Key},
+        mirror::{Batch, Overwrite, Unavailable},
+        rows::{Format, Key},
         spec::{Field, Schema, TableMetadata},
     },
 };
@@ -29,7 +31,13 @@ use crate::{
 /// How long a held delete waits for the next record, which a transform may have dropped.
 const MAX_HOLD: Duration = Duration::from_secs(30);
 
-const RECORD_KEY: &str = "record_key";
+const RECORD_KEY: Kind = Kind { name: "record_key", is_continuous: true };
+const OPERATION: Kind = Kind { name: "operation", is_continuous: true };
+const UNKEYED: Kind = Kind { name: "order", is_continuous: true };
+const UNORDERED: Kind = Kind { name: "order", is_continuous: false };
+const TOMBSTONE: Kind = Kind { name: "tombstone", is_continuous: false };
+const REPLAYED: Kind = Kind { name: "replayed_key_change", is_continuous: false };
+const UNAVAILABLE: Kind = Kind { name: "unavailable_value", is_continuous: false };
 
 /// Where a record was consumed.
 #[derive(Clone, Copy)]
@@ -55,24 +63,21 @@ pub(super) struct Mirror {
     report: Report,
     /// What a problem suggests to find the table's wrong rows.
     compare_command: String,
-    /// The key of the problem that the records' keys are not the table's.
-    record_key_problem: String,
+    suspects: Suspects,
     batch: Batch,
     held: Option<Held>,
     /// The Kafka partitions and the topics of the pending changes.
     sources: IndexSet<Source>,
     topics: Topics,
+    topic_names: BTreeMap<TopicId, String>,
     /// The partition of the last change, if that was a delete, which its tombstone only repeats.
     deleted_in: Option<Source>,
     /// Why the prepared tombstone names no row.
     unusable: Option<Error>,
     /// Whether the prepared change may be in another partition than the other changes of its row.
     is_unordered: bool,
-    /// Whether this run has reported such a change, and each of the problems that follow.
-    has_reported_key: bool,
+    /// Whether this run has reported that the table has rows from several topics.
     has_reported_topics: bool,
-    has_reported_operation: bool,
-    has_reported_ambiguity: bool,
 }
 
 impl Mirror {
@@ -92,20 +97,18 @@ impl Mirror {
         Self {
             keyed,
             writer,
-            report,
             compare_command: format!("ottla connect compare {connector} --table {table}"),
-            record_key_problem: format!("{RECORD_KEY}.{name}"),
+            suspects: Suspects::new(name, report.clone()),
+            report,
             batch,
             held,
             sources,
             topics,
+            topic_names: BTreeMap::new(),
             deleted_in,
             unusable,
             is_unordered: false,
-            has_reported_key: false,
             has_reported_topics: false,
-            has_reported_operation: false,
-            has_reported_ambiguity: false,
         }
     }
 
@@ -135,23 +138,35 @@ impl Mirror {
         self.batch.delete(self.sources.insert_full(held.source).0 as u32, &held.key)
     }
 
-    fn raise(&self, kind: &str, problem: &str) {
-        let name = self.writer.table().name().to_string();
-        self.report
-            .set_past_problem(&format!("{kind}.{name}"), format!("table '{name}': {problem}"));
+    /// The number of rows in the table, as its writers have counted them.
+    fn row_count(&self) -> u64 {
+        let metadata = self.writer.metadata();
+        let total = |name: &str| {
+            let text = metadata.parent(self.writer.branch()).and_then(|it| it.summary.get(name));
+            text.and_then(|it| it.parse::<u64>().ok()).unwrap_or(0)
+        };
+        total("total-records").saturating_sub(total("total-position-deletes"))
     }
 
     /// Reports a topic that has gained partitions since the table received rows from it.
-    pub(super) fn observe(&self, topic: &str, partition_count: i32) -> Result<()> {
-        let stored = self.writer.ledger(&self.writer.metadata())?.topics.partitions;
-        let known = self.topics.partitions.get(topic).max(stored.get(topic));
+    pub(super) fn observe(&self, topic: &str, id: TopicId, partition_count: i32) -> Result<()> {
+        let ledger = self.writer.ledger(&self.writer.metadata())?;
+        let known = self.topics.partitions.get(topic).max(ledger.topics.partitions.get(topic));
         if let Some(known) = known.filter(|known| **known < partition_count) {
             let problem = format!(
                 "the topic '{topic}' has grown from {known} to {partition_count} partitions, so \
                  the order of a key's changes is unknown, and an older one may have replaced a \
                  newer one. Compare the table with its source. One partition avoids this"
             );
-            self.raise("order", &problem);
+            let offsets = ledger.offsets().into_iter().filter(|(it, _)| it.topic_id == id);
+            let offsets =
+                offsets.map(|(it, next)| format!("{} of {topic}-{}", next.offset, it.partition));
+            let rows = format!(
+                "those of the table's {} row(s) that change from these offsets on: {:.1000}",
+                self.row_count(),
+                Vec::from_iter(offsets).join(", ")
+            );
+            self.suspects.raise(UNORDERED.name, &problem, &rows);
         }
         Ok(())
     }
@@ -166,18 +181,22 @@ impl Mirror {
                  unknown if the key occurs in more than one; give each topic its own table",
                 Vec::from_iter(topics.into_keys()).join(", ")
             );
-            self.raise("topics", &problem);
+            let rows =
+                format!("the table's {} row(s) and later ones, at any offset", self.row_count());
+            self.suspects.raise("topics", &problem, &rows);
         }
         Ok(())
     }
 
     /// Reports the new columns in which the source may have values for the table's older rows.
+    /// An exact capture sends those rows again, unless only the Iceberg table has lost the column.
     pub(super) fn observe_schema(
         &self,
         table: &TableMetadata,
         old: &Layout,
         new: &Schema,
-        input: &Input<'_>,
+        (input, place): (&Input<'_>, Place<'_>),
+        is_exact_copy: bool,
     ) {
         let present = input.fields().filter(|(name, _)| old.find(name).is_some()).count();
         let in_use = old.schema.fields.iter().filter(|it| !evolve::is_replaced(it)).count();
@@ -185,27 +204,26 @@ impl Mirror {
         let has_values = |field: &Field| {
             let schema = Typed::of(&input.value).field(&field.name).and_then(|it| it.schema);
             let has_new_type = old.find(&field.name).is_some();
-            let was_dropped =
-                table.schemas.iter().flat_map(|it| &it.fields).any(|it| it.name == field.name);
-            may_be_renamed
-                || was_dropped
-                || has_new_type
-                || schema.is_some_and(|it| !it.optional || it.default.is_some())
+            let was_dropped = !has_new_type
+                && table.schemas.iter().flat_map(|it| &it.fields).any(|it| it.name == field.name);
+            let has_default = schema.is_some_and(|it| !it.optional || it.default.is_some());
+            was_dropped || !is_exact_copy && (may_be_renamed || has_new_type || has_default)
         };
         for Field { name, .. } in new.fields.iter().filter(|it| it.id == 0 && has_values(it)) {
-            self.raise(
-                &format!("new_column.{name}"),
-                &format!(
-                    "its older rows are null in the new column '{name}', but the source may have \
-                     values for them, from a default, a rename, a change of type or a dropped \
-                     Iceberg column. The sink cannot tell when the capture has sent these rows \
-                     again, so this problem does not end then. When the lag is zero, run: {}. If \
-                     rows differ, request a snapshot of the source's table, as \
-                     docs/connect/signals.md describes, and compare again. If none differs, \
-                     nothing is missing",
-                    self.compare_command
-                ),
+            let cause = format!(
+                "older rows are null in the new column '{name}', but the source may have values \
+                 for them. When the lag is zero, run: {}. If rows differ, request a snapshot of \
+                 the source's table",
+                self.compare_command
             );
+            let rows = format!(
+                "up to {} row(s), whose last change precedes offset {} of {}-{}",
+                self.row_count() + self.batch.len() as u64,
+                place.offset,
+                place.topic,
+                place.source.partition
+            );
+            self.suspects.raise(&format!("new_column.{name}"), &cause, &rows);
         }
     }
 
@@ -235,25 +253,10 @@ impl Mirror {
             self.keyed.has_other_keys |= stored.has_other_keys;
         }
         if input.operation() == Some(Operation::Tombstone) {
-            self.keyed.has_other_keys |= self.report.has_past_problem(&self.record_key_problem);
+            self.keyed.has_other_keys |= self.suspects.is_open(RECORD_KEY);
         }
         self.keyed.split(layout, input, row)?;
-        for column in input.lost_fields() {
-            self.raise(
-                &format!("lost_value.{column}"),
-                &format!(
-                    "a row is null in the column '{column}', whose type cannot hold the source's \
-                     value, such as NaN or an array with several dimensions. This lists the rows: \
-                     {}. To keep the text of such values in a column of headers, set the sink's \
-                     ottla.column.headers=_headers. Or, to store every numeric as text, set the \
-                     capture's decimal.handling.mode=string. Then update those rows, or request a \
-                     snapshot of the source's table",
-                    self.compare_command
-                ),
-            );
-        }
         self.is_unordered = place.partition_count > 1
-            && !self.has_reported_key
             && input
                 .change
                 .as_ref()
@@ -273,28 +276,27 @@ impl Mirror {
     /// Adds the prepared change. No error is about the record any more.
     pub(super) fn apply(&mut self, change: &Change<'_>, place: Place<'_>, row: &Row) -> Result<()> {
         let (source, is_new) = self.sources.insert_full(place.source);
+        self.topic_names.entry(place.source.topic_id).or_insert_with(|| place.topic.into());
         if is_new && self.topics.partitions.get(place.topic) < Some(&place.partition_count) {
-            self.observe(place.topic, place.partition_count)?;
+            self.observe(place.topic, place.source.topic_id, place.partition_count)?;
             self.topics.partitions.insert(place.topic.into(), place.partition_count);
         }
         if self.is_unordered {
-            self.has_reported_key = true;
-            let problem = format!(
-                "the topic '{}' has several partitions, and records without a key or with another \
-                 key than the table's, so the order of a row's changes is unknown unless the \
-                 producer keeps them in one partition; give the records the table's key",
-                place.topic
-            );
-            self.raise("order", &problem);
+            self.suspects.add(UNKEYED, place, || {
+                "a topic has several partitions, and records without a key or with another key \
+                 than the table's, so the order of a row's changes is unknown unless the producer \
+                 keeps them in one partition; give the records the table's key"
+                    .into()
+            });
         }
-        if change.may_be_delete && !std::mem::replace(&mut self.has_reported_operation, true) {
-            self.raise(
-                "operation",
+        if change.may_be_delete {
+            self.suspects.add(OPERATION, place, || {
                 "a record was stored as a row although it may be a delete, because it lacks the \
                  field of iceberg.tables.cdc-field, or has its operation in another one. Correct \
                  that key, and reset the connector's offsets. It is _cdc.op after DebeziumTransform, \
-                 and __op after ExtractNewRecordState with add.fields=op",
-            );
+                 and __op after ExtractNewRecordState with add.fields=op"
+                    .into()
+            });
         }
         // A later run may read a tombstone before any row that shows this. A change event has its own
         // delete, so the ledger suffices. Plain rows lose their deletes, which is a problem.
@@ -302,16 +304,15 @@ impl Mirror {
         if self.keyed.has_ambiguous_keys
             && change.relies_on_tombstones
             && change.operation != Operation::Tombstone
-            && !std::mem::replace(&mut self.has_reported_ambiguity, true)
         {
-            self.raise(
-                RECORD_KEY,
+            self.suspects.add(RECORD_KEY, place, || {
                 "a record's key differs from its row's key column, so an earlier tombstone may have \
                  deleted another row. The sink skips tombstones until you dismiss this problem and \
                  restart it. First give the records the table's key, or set the capture's \
                  tombstones.on.delete=false. For plain rows, you can also ignore tombstones with \
-                 iceberg.tables.upsert-mode-enabled=true in place of ottla.mirror.enabled",
-            );
+                 iceberg.tables.upsert-mode-enabled=true in place of ottla.mirror.enabled"
+                    .into()
+            });
         }
         let is_delete = change.operation == Operation::Delete;
         let follows_delete =
@@ -320,14 +321,13 @@ impl Mirror {
         if let Some(error) = self.unusable.take() {
             self.report.add_skipped("tombstone", 1);
             if !follows_delete {
-                self.raise(
-                    "tombstone",
-                    &format!(
+                self.suspects.add(TOMBSTONE, place, || {
+                    format!(
                         "a tombstone has deleted no row, because {error}. Unless a delete event \
                          precedes each tombstone, deleted rows remain; give the records the \
                          table's key"
-                    ),
-                );
+                    )
+                });
             }
             return Ok(());
         }
@@ -336,12 +336,12 @@ impl Mirror {
         }
         self.add(change, place, source as u32, row).map_err(never_data)?;
         if self.batch.take_unordered() {
-            self.raise(
-                "order",
+            self.suspects.add(UNORDERED, place, || {
                 "a key has changes in several Kafka partitions, so their order is unknown, and an \
                  older one may have replaced a newer one. Compare the table with its source, and \
-                 partition the records by the table's key",
-            );
+                 partition the records by the table's key"
+                    .into()
+            });
         }
         Ok(())
     }
@@ -370,15 +370,16 @@ impl Mirror {
                 let origin = if old_key.is_empty() { key } else { old_key };
                 // In a replay, no later record need correct a value from a newer row of the old key.
                 if origin != key && !row.unchanged.is_empty() && self.is_replayed(place)? {
-                    self.raise(
-                        "replayed_key_change",
+                    self.suspects.add(REPLAYED, place, || {
                         "a change of a row's key was read again after the offsets had moved back, \
                          so its unchanged (TOAST) values may come from a newer row with the old \
                          key. Compare the table with its source, and request a snapshot if they \
-                         differ",
-                    );
+                         differ"
+                            .into()
+                    });
                 }
-                self.batch.upsert(source, (key, &row.cells), (origin, &row.unchanged))?;
+                let offset = (!change.awaits_snapshot).then_some(place.offset);
+                self.batch.upsert((source, offset), (key, &row.cells), (origin, &row.unchanged))?;
                 if origin != key {
                     self.batch.delete(source, origin)?;
                 }
@@ -397,32 +398,63 @@ impl Mirror {
     pub(super) async fn commit(
         &mut self,
         next: &Offsets,
-        formats: &Formats,
+        settings: &Settings,
         history: &History,
+        tolerates_errors: bool,
     ) -> Result<bool> {
         if self.batch.is_empty() {
+            self.suspects.report();
             return Ok(false);
         }
         self.observe_topics()?;
-        let overwrite = Overwrite::write(&self.writer, formats, self.batch.take()).await?;
-        if overwrite.unavailable.rows > 0 {
-            self.report.add_altered("unavailable_value", overwrite.unavailable.rows);
-            for column in &overwrite.unavailable.columns {
-                self.raise(
-                    &format!("unavailable_value.{column}"),
-                    &format!(
-                        "a row lacks its value in the column '{column}', because its change left \
-                         the value unchanged, and the table had no earlier row. Set REPLICA \
-                         IDENTITY FULL on the source table, and request a snapshot of it"
-                    ),
-                );
-            }
-        }
+        let (writer, batch) = (self.writer.clone(), self.batch.take());
+        let stores_nulls = settings.rules.lossy.allows(Lossy::ReplaceWithNull);
+        let overwrite = Overwrite::write(&writer, &settings.formats, batch, stores_nulls).await?;
+        self.reject(&overwrite.unavailable, tolerates_errors)?;
+        self.suspects.report();
         // After the commit, no later run would find these problems again.
         history.store_losses().await?;
         self.sources.clear();
         overwrite.commit(next, std::mem::take(&mut self.topics)).await.map_err(never_data)?;
         // Another task may have committed another topic meanwhile.
         self.observe_topics().map(|()| true)
+    }
+
+    /// Applies `errors.tolerance` to the records that lack values. Only a commit finds them, because
+    /// it takes a search of the table. The runtime no longer has them then, so they get no dead letter.
+    fn reject(&mut self, unavailable: &Unavailable, tolerates_errors: bool) -> Result<()> {
+        let Unavailable { records, columns, awaiting_snapshot } = unavailable;
+        let place = |&(source, offset): &(u32, i64)| {
+            let source = self.sources[source as usize];
+            Place { source, offset, topic: &self.topic_names[&source.topic_id], partition_count: 0 }
+        };
+        let cause = || {
+            format!(
+                "left the value of '{:.200}' unchanged, and the table has no earlier row with it. \
+                 Set REPLICA IDENTITY FULL on the source table, and request a snapshot of it",
+                Vec::from_iter(columns.iter().map(String::as_str)).join("', '")
+            )
+        };
+        if let Some(first) = records.iter().min().map(place).filter(|_| !tolerates_errors) {
+            return Err(Error::fatal(format!(
+                "the record at offset {} of {}-{}, one of {}, {}. To continue, set \
+                 errors.tolerance=all to skip such records, or for an optional column add \
+                 replace_with_null to {}",
+                first.offset,
+                first.topic,
+                first.source.partition,
+                records.len(),
+                cause(),
+                LossyModes::KEY
+            )));
+        }
+        for place in records.iter().map(place) {
+            self.suspects.add(UNAVAILABLE, place, || {
+                format!("errors.tolerance=all skipped a record that {}", cause())
+            });
+        }
+        self.report.add_skipped("error", records.len() as u64);
+        self.report.add_skipped("snapshot_pending", *awaiting_snapshot);
+        Ok(())
     }
 }

@@ -7,13 +7,16 @@ mod change;
 mod compared;
 mod defaults;
 mod destination;
+mod dropped;
 mod envelope;
 mod evolve;
+mod inexact;
 mod keyed;
 mod keys;
 mod layout;
 mod mirror;
 mod settings;
+mod suspects;
 pub(super) mod tabular;
 mod task;
 #[cfg(test)]
@@ -184,12 +187,12 @@ impl SinkConnector for IcebergSink {
         history: History,
     ) -> BoxFuture<'static, Result<Box<dyn SinkTask>>> {
         Box::pin(async move {
-            let TaskContext { id, config, environment, .. } = context;
+            let TaskContext { id, config, environment, report } = context;
             let (settings, catalog) =
                 open(&config, &environment).map_err(|it| Error::fatal(it.message))?;
             catalog.check().await?;
             let task: Box<dyn SinkTask> =
-                Box::new(Task::new(id.connector, settings, catalog, history));
+                Box::new(Task::new(id.connector, settings, catalog, history, report));
             Ok(task)
         })
     }

@@ -13,7 +13,7 @@ use super::{
     layout::Layout,
 };
 use crate::{
-    api::{Config, Error, Problem, RawConfig, SinkRecord, with_prefix},
+    api::{Config, Error, Lossy, LossyModes, Problem, RawConfig, SinkRecord, with_prefix},
     iceberg::{
         catalog::TableName,
         rows::{Formats, WriteOptions},
@@ -55,6 +55,8 @@ pub(in crate::iceberg) struct Settings {
     pub(super) creates_namespaces: bool,
     pub(super) evolves: bool,
     pub(super) replaces_columns: bool,
+    /// Whether the capture sends a table's rows again if a new column has values for them.
+    pub(super) is_exact_copy: bool,
     pub(super) create_properties: RawConfig,
     pub(super) formats: Formats,
     pub(super) interval: Duration,
@@ -91,6 +93,9 @@ impl Settings {
         }
         let has_interval = config.raw().get(keys::INTERVAL).is_some_and(|it| !it.trim().is_empty());
         let is_default = config.flag(keys::MIRROR) && !has_interval;
+        let lossy = LossyModes::new(config.raw());
+        let may_drop =
+            config.choice(keys::UNKNOWN_FIELDS) == "drop" || lossy.allows(Lossy::DropFields);
         Ok(Self {
             tables: tables(config)?,
             route: route.map(Into::into).collect(),
@@ -99,14 +104,17 @@ impl Settings {
             rules: Rules {
                 forces_optional: config.flag(keys::FORCE_OPTIONAL),
                 ignores_case: config.flag(keys::IGNORE_CASE),
-                drops_unknown: !evolves && config.choice(keys::UNKNOWN_FIELDS) == "drop",
+                drops_unknown: !evolves && may_drop,
                 reads_debezium_types: config.flag(keys::DEBEZIUM_TYPES),
+                stores_infinite_times: config.flag(keys::INFINITE_TIMES),
+                lossy,
                 has_defaults: false,
             },
             creates_tables: config.flag(keys::AUTO_CREATE),
             creates_namespaces: config.flag(keys::CREATE_NAMESPACES),
             evolves,
             replaces_columns: keys::is_mirror(config) && config.flag(keys::REPLACE_COLUMNS),
+            is_exact_copy: config.flag(keys::EXACT_COPY),
             create_properties,
             formats: Formats(write_properties?.into()),
             interval: if is_default { MIRROR_INTERVAL } else { config.millis(keys::INTERVAL) },
@@ -141,6 +149,18 @@ impl Settings {
         listed.is_none_or(|(_, selector)| selector.may_receive(topic))
     }
 
+    /// Whether a table has this connector's offsets once the group has any for its topics. Otherwise
+    /// the table may be missing because no record was routed to it.
+    pub(super) fn expects_table(&self, table: &str) -> bool {
+        let listed = self.tables.iter().find(|(name, _)| name == table);
+        listed.is_some_and(|(_, it)| !self.creates_tables || !matches!(it, Selector::Route(_)))
+    }
+
+    /// Whether some table would receive a record of this topic that has no route field.
+    pub(super) fn has_table_without_route(&self, topic: &str) -> bool {
+        (0..self.tables.len()).any(|position| self.routed(position, topic, None).is_some())
+    }
+
     /// A record as a row or a change. The inner error is the reason to skip it.
     pub(in crate::iceberg) fn input(
         &self,
@@ -152,7 +172,7 @@ impl Settings {
             Some(changes) => changes.read(&mut record.record)?.map(Some),
         };
         match change {
-            Ok(change) => self.envelope.input(record, change).map(Ok),
+            Ok(change) => self.envelope.input(record, change, self.rules).map(Ok),
             Err(reason) => Ok(Err(reason)),
         }
     }

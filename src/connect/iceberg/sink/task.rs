@@ -13,6 +13,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 use futures::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
@@ -25,10 +26,11 @@ use tokio::time::Instant;
 use super::{
     change::Operation,
     destination::{self, Destination},
+    dropped::DroppedTables,
     envelope::{Input, Typed},
     mirror::{Mirror, Place},
     settings::Settings,
-    values::{self, Losses},
+    values,
 };
 use crate::{
     api::{
@@ -48,13 +50,15 @@ const MAX_TABLES: usize = 1000;
 const MAX_FINISHED_BYTES: usize = 8 << 20;
 /// How many mirrors a task commits concurrently. Each needs memory to search and write files.
 const CONCURRENT_MIRRORS: usize = 3;
+/// For this long after a task has resumed partitions, no row waits longer than [`RECOVERY_INTERVAL`].
+/// Their backlog has already waited, and a source that restarts too sends its own a little later.
+const RECOVERY_PERIOD: Duration = Duration::from_secs(20);
+const RECOVERY_INTERVAL: Duration = Duration::from_secs(3);
 
 struct Owned {
     source: Source,
     /// That of its topic.
     partition_count: i32,
-    /// Where the task has resumed.
-    start: Option<i64>,
     /// The offset after the last record that was handled.
     next: Option<i64>,
     first_pending: Option<i64>,
@@ -77,9 +81,13 @@ pub(super) struct Task {
     targets: Vec<usize>,
     memory: usize,
     pool: Pool,
+    dropped: DroppedTables,
+    /// The end of the [`RECOVERY_PERIOD`].
+    recovers_until: Option<Instant>,
+    tolerates_errors: bool,
     is_last_commit: bool,
     commits: Commits,
-    report: Report,
+    pub(super) report: Report,
 }
 
 impl Task {
@@ -88,8 +96,8 @@ impl Task {
         settings: Settings,
         catalog: Catalog,
         history: History,
+        report: Report,
     ) -> Self {
-        let report = Report::default();
         report.set_commits(Commits::default());
         Self {
             connector,
@@ -106,6 +114,9 @@ impl Task {
             targets: Vec::new(),
             memory: 0,
             pool: Pool::default(),
+            dropped: DroppedTables::new(report.clone()),
+            recovers_until: None,
+            tolerates_errors: false,
             is_last_commit: false,
             commits: Commits::default(),
             report,
@@ -119,11 +130,16 @@ impl Task {
     async fn assign(&mut self, partitions: &[(Partition, Option<i64>)]) -> Result<SinkOffsets> {
         self.commit(false).await?;
         self.start_handover().await?;
-        for (partition, _) in partitions {
+        // The offsets of another sink, or of a tool, do not show that a table has had rows.
+        let is_inherited =
+            self.handover.as_ref().is_some_and(|it| it.has_offsets && it.own_offsets.is_empty());
+        for (partition, committed) in partitions {
+            let resumed = committed.filter(|_| !is_inherited).unwrap_or(0);
+            self.dropped.resumed.insert(partition.clone(), resumed);
             let source = source(&self.topic_ids, partition)?;
             self.owned.insert(
                 partition.clone(),
-                Owned { source, partition_count: 0, start: None, next: None, first_pending: None },
+                Owned { source, partition_count: 0, next: None, first_pending: None },
             );
         }
         let assigned = BTreeSet::from_iter(partitions.iter().map(|(partition, _)| partition));
@@ -155,8 +171,8 @@ impl Task {
             Some((partition.clone(), everywhere.max(*committed).max(inherited).max(first)?))
         };
         let starts: SinkOffsets = partitions.iter().filter_map(start).collect();
-        for (partition, owned) in &mut self.owned {
-            owned.start = owned.start.or_else(|| starts.get(partition).copied());
+        if starts.values().any(|offset| *offset > 0) {
+            self.recovers_until = Some(Instant::now() + RECOVERY_PERIOD);
         }
         Ok(starts)
     }
@@ -181,11 +197,14 @@ impl Task {
                 handover.finish(&writer, &self.report).await.map_err(in_table(&name))?;
             }
         }
+        let own =
+            handover.own_offsets.iter().filter(|it| self.topic_ids.contains_key(&*it.0.topic));
+        self.dropped.resumed.extend(own.map(|(partition, offset)| (partition.clone(), *offset)));
         self.handover = Some(handover);
         Ok(())
     }
 
-    /// Opens a table, and returns its position. It creates the table only for a row.
+    /// Opens a table, and returns its position. It creates the table only for a record with a row.
     async fn load(&mut self, name: &str, input: Option<&mut Input<'_>>) -> Result<Option<usize>> {
         let (catalog, settings) = (&self.catalog, &*self.settings);
         let parsed = TableName::parse(name).map_err(Error::data)?;
@@ -198,24 +217,13 @@ impl Task {
             }
             loaded => loaded.map_err(|failure| never_data(failure.error))?,
         };
-        let table = match (loaded, input) {
+        if loaded.is_none() && input.is_some() {
+            self.dropped.check(name, false, settings)?;
+        }
+        let table = match (loaded, input.filter(|it| it.has_row() && !it.is_appended_truncate())) {
             (Some(table), _) => table,
             (None, _) if settings.is_dynamic() && !settings.creates_tables => return Ok(None),
-            (None, Some(input)) => {
-                let table = destination::create(catalog, &parsed, input, settings).await?;
-                // A routed table may have had no earlier record.
-                let mut resumed = self.owned.iter().filter(|it| it.1.start > Some(0));
-                if settings.route.is_empty()
-                    && resumed.any(|it| settings.may_receive(name, &it.0.topic))
-                {
-                    let problem = format!(
-                        "table '{name}' is new, so it lacks any rows before the connector's offsets; \
-                         if it was dropped or renamed, restore it, or fill a table with a new connector"
-                    );
-                    self.report.set_past_problem(&format!("new_table.{name}"), problem);
-                }
-                table
-            }
+            (None, Some(input)) => destination::create(catalog, &parsed, input, settings).await?,
             (None, None) => {
                 return destination::check_creation(catalog, &parsed, settings)
                     .await
@@ -228,7 +236,11 @@ impl Task {
         if let Some(handover) = &mut self.handover {
             handover.finish(&table.writer, &self.report).await.map_err(never_data)?;
         }
+        self.dropped.check(name, table.follows_java || table.has_ledger()?, settings)?;
         claim((name, &mut table), self.owned.iter().collect(), settings, &self.history).await?;
+        if table.has_ledger()? {
+            self.dropped.resolve(name);
+        }
         Ok(Some(self.tables.insert_full(name.into(), table).0))
     }
 
@@ -240,8 +252,7 @@ impl Task {
         if self.missing.contains(name) {
             return Ok(None);
         }
-        let row = input.has_row().then_some(input);
-        let position = self.load(name, row).await.map_err(in_table(name))?;
+        let position = self.load(name, Some(input)).await.map_err(in_table(name))?;
         // After a delete that finds no table, the next row may still create it.
         let stays_missing = position.is_none() && !self.settings.creates_tables;
         self.missing.extend(stays_missing.then(|| name.to_owned()));
@@ -262,6 +273,7 @@ impl Task {
         tolerates_errors: bool,
     ) -> Result<Vec<Rejected>> {
         let (settings, mut rejected) = (self.settings.clone(), Vec::new());
+        self.tolerates_errors = tolerates_errors;
         for record in records {
             let origin = record.origin.clone();
             let place = self.place_of(&origin)?;
@@ -322,6 +334,15 @@ impl Task {
             }
         };
         if input.operation() == Some(Operation::Truncate) {
+            if route.is_none()
+                && !settings.route.is_empty()
+                && !settings.has_table_without_route(place.topic)
+            {
+                return Err(Error::data(
+                    "the record is a truncate, which has no row and so lacks the route field; route \
+                     by topic, or by a field such as source.table or _cdc.target",
+                ));
+            }
             place.partition_count = Box::pin(self.refresh_partition_count(place.topic)).await?;
         }
         let common_columns = input.added.len();
@@ -355,7 +376,8 @@ impl Task {
                 )));
             }
             if !table.prepare(&mut input, place, settings) {
-                Box::pin(table.adapt(&input, place, settings)).await.map_err(in_table(name))?;
+                let adapted = Box::pin(table.adapt(&input, place, settings)).await;
+                adapted.map_err(|error| explain_truncate(&input, error)).map_err(in_table(name))?;
                 self.memory = self.open_memory();
             }
             self.targets.push(position);
@@ -371,7 +393,6 @@ impl Task {
     async fn append(&mut self, input: &Input<'_>, place: Place<'_>) -> Result<()> {
         for position in &self.targets {
             let table = &mut self.tables[*position];
-            count_losses(&self.report, table.row.losses);
             self.memory = self.memory.saturating_sub(table.open_memory());
             if let (Some(mirror), Some(change)) = (&mut table.mirror, &input.change) {
                 mirror.apply(change, place, &table.row)?;
@@ -396,7 +417,7 @@ impl Task {
     async fn commit(&mut self, may_hold: bool) -> Result<()> {
         let may_hold = may_hold && !self.has_too_many_tables();
         let (settings, history) = (&*self.settings, &self.history);
-        let mut commits = Vec::new();
+        let (mut commits, tolerates_errors) = (Vec::new(), self.tolerates_errors);
         for (name, table) in self.tables.iter_mut().filter(|it| it.1.pending_rows > 0) {
             table.mirror.as_mut().map_or(Ok(()), |mirror| mirror.release(!may_hold))?;
             let held = table.mirror.as_ref().and_then(Mirror::held);
@@ -407,7 +428,10 @@ impl Task {
             };
             let next: Offsets = self.owned.iter().filter_map(position).collect();
             commits.push(async move {
-                table.commit(next, settings, history).await.map_err(in_table(name))
+                table
+                    .commit(next, settings, history, tolerates_errors)
+                    .await
+                    .map_err(in_table(name))
             });
         }
         let concurrency = if settings.changes.is_some() { CONCURRENT_MIRRORS } else { CONCURRENCY };
@@ -429,6 +453,22 @@ impl Task {
         Ok(())
     }
 
+    /// Replaces an error that a dropped table has caused.
+    fn explain(&self, error: Error) -> Error {
+        let dropped = self.tables.iter().find(|(_, table)| table.writer.table().is_dropped());
+        let Some((name, _)) = dropped else { return error };
+        let mut reached = self.dropped.resumed.clone();
+        reached.extend(self.owned.iter().filter_map(|(it, owned)| Some((it.clone(), owned.next?))));
+        self.dropped.explain(name, &reached, &self.settings)
+    }
+
+    /// How long a row that has arrived at this time may wait for its commit.
+    fn interval(&self, arrival: Instant) -> Duration {
+        let is_recovering = self.recovers_until.is_some_and(|end| arrival < end);
+        let interval = self.settings.interval;
+        if is_recovering { interval.min(RECOVERY_INTERVAL) } else { interval }
+    }
+
     fn has_too_many_tables(&self) -> bool {
         self.settings.is_dynamic() && self.tables.len() > MAX_TABLES
     }
@@ -446,9 +486,9 @@ async fn claim(
         BTreeMap::from_iter(owned.iter().map(|(it, owned)| ((*it).clone(), owned.source)));
     table.claim(&sources, history).await?;
     let Some(mirror) = &table.mirror else { return Ok(()) };
-    let topics =
-        BTreeMap::from_iter(owned.iter().map(|(it, owned)| (&*it.topic, owned.partition_count)));
-    topics.into_iter().try_for_each(|(topic, count)| mirror.observe(topic, count))
+    let topics = BTreeMap::from_iter(owned.iter().map(|(it, owned)| (&*it.topic, *owned)));
+    (topics.into_iter())
+        .try_for_each(|(topic, it)| mirror.observe(topic, it.source.topic_id, it.partition_count))
 }
 
 pub(super) fn source(
@@ -472,19 +512,20 @@ pub(super) fn in_table(name: &str) -> impl FnOnce(Error) -> Error + use<'_> {
 /// The text of the route field, unless it is absent or null.
 pub(super) fn route(value: &Data, settings: &Settings) -> Result<Option<String>> {
     let found = Typed::of(value).find(&settings.route).filter(|_| !settings.route.is_empty());
-    let text = found.filter(|it| !it.value.is_null()).map(values::text).transpose()?;
+    let text = found
+        .filter(|it| !it.value.is_null())
+        .map(|it| values::text(it, &mut Vec::new()))
+        .transpose()?;
     Ok(text.map(|it| if settings.is_dynamic() { it.to_lowercase() } else { it.into_owned() }))
 }
 
-fn count_losses(report: &Report, losses: Losses) {
-    for (reason, is_lost) in [
-        ("time_truncated", losses.time_truncated),
-        ("time_zone_dropped", losses.time_zone_dropped),
-        ("field_dropped", losses.field_dropped),
-    ] {
-        if is_lost {
-            report.add_altered(reason, 1);
-        }
+fn explain_truncate(input: &Input<'_>, error: Error) -> Error {
+    match error {
+        Error::Data(cause) if input.is_appended_truncate() => Error::data(format!(
+            "the record is a truncate, which has no row, and {cause}; make the table's columns \
+             optional, or omit truncates with the capture's skipped.operations=t"
+        )),
+        other => other,
     }
 }
 
@@ -501,7 +542,7 @@ impl SinkTask for Task {
         &'a mut self,
         partitions: &'a [(Partition, Option<i64>)],
     ) -> BoxFuture<'a, Result<SinkOffsets>> {
-        Box::pin(self.assign(partitions))
+        Box::pin(async { self.assign(partitions).await.map_err(|error| self.explain(error)) })
     }
 
     fn put(
@@ -509,12 +550,14 @@ impl SinkTask for Task {
         records: Vec<SinkRecord>,
         tolerates_errors: bool,
     ) -> BoxFuture<'_, Result<Vec<Rejected>>> {
-        Box::pin(self.write_all(records, tolerates_errors))
+        Box::pin(async move {
+            self.write_all(records, tolerates_errors).await.map_err(|error| self.explain(error))
+        })
     }
 
     fn wants_commit(&self) -> bool {
         let finished: usize = self.tables.values().map(|it| it.files.finished_memory()).sum();
-        self.commits.pending_since.is_some_and(|it| it.elapsed() >= self.settings.interval)
+        self.commits.pending_since.is_some_and(|it| it.elapsed() >= self.interval(it))
             || finished >= MAX_FINISHED_BYTES
             || self.memory > self.settings.buffer_bytes
             || self.has_too_many_tables()
@@ -533,7 +576,7 @@ impl SinkTask for Task {
                 owned.next = owned.next.max(consumed.get(partition).copied());
             }
             if std::mem::take(&mut self.is_last_commit) || self.wants_commit() {
-                self.commit(true).await?;
+                self.commit(true).await.map_err(|error| self.explain(error))?;
             }
             let held =
                 Vec::from_iter(self.tables.values().filter_map(|it| it.mirror.as_ref()?.held()));
@@ -566,9 +609,5 @@ impl SinkTask for Task {
             Ok(())
         };
         Box::pin(std::future::ready(result))
-    }
-
-    fn report(&self) -> Option<Report> {
-        Some(self.report.clone())
     }
 }

@@ -1,25 +1,26 @@
 //! Converts a Connect value to the primitive type of its column.
 //!
-//! It accepts what the Java sink accepts, unless the result would be another value. Only two losses
-//! are allowed, and both are noted in [`Losses`].
+//! It accepts what the Java sink accepts, and lists each way in which the result differs from the
+//! value. The caller rejects the record unless the config allows all of these losses.
 
 use std::borrow::Cow;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use bigdecimal::{BigDecimal, ToPrimitive as _};
+use bigdecimal::{BigDecimal, RoundingMode, ToPrimitive as _};
 use jiff::{civil, fmt::temporal::Pieces};
 use ottla_data::{api::LOGICAL_TYPE, converter::json};
 
-use super::envelope::Typed;
+use super::{envelope::Typed, evolve::Rules};
 use crate::{
-    api::{Error, Result, Schema, Value, logical},
+    api::{Error, Lossy, Result, Schema, Value, logical},
     iceberg::{
         rows::signed,
         spec::{Literal, Type},
     },
-    postgres::calendar::days_from_civil,
+    postgres::calendar::{INFINITY, NEGATIVE_INFINITY, days_from_civil},
 };
 
+const VARIABLE_DECIMAL: &str = "io.debezium.data.VariableScaleDecimal";
 const DAY_NANOS: i128 = 86_400_000_000_000;
 const MILLI_NANOS: i128 = 1_000_000;
 /// The longest text, and the largest exponent, that is read as a number.
@@ -29,7 +30,13 @@ const MAX_VARIABLE_SCALE: u32 = 131_072;
 /// The days with which Debezium represents PostgreSQL's infinite dates. Both have overflowed.
 const INFINITE_DATE: i32 = days_from_civil(-5_877_611, 6, 21) as i32;
 const MINUS_INFINITE_DATE: i32 = days_from_civil(-5_877_611, 6, 22) as i32;
-const INEXACT: &str = "would be rounded, or is out of range";
+/// The calendar repeats after 400 years.
+const ERA_YEARS: i64 = 400;
+const ERA_DAYS: i128 = 146_097;
+const NOT_FINITE_TEXTS: [&str; 3] = ["NaN", "Infinity", "-Infinity"];
+const OUT_OF_RANGE: &str = "is out of range";
+const NOT_FINITE: &str = "is not finite";
+const NOT_A_TIME: &str = "is not a date or time in ISO 8601";
 const MISMATCH: &str = "has another type";
 
 /// A value in the form of its column. A string is its bytes.
@@ -60,16 +67,6 @@ impl Scalar<'_> {
     }
 }
 
-/// What a row lacks of its record.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Losses {
-    /// A time had digits below a microsecond, or was a leap second.
-    pub(super) time_truncated: bool,
-    /// A text had a UTC offset, and its column has no time zone.
-    pub(super) time_zone_dropped: bool,
-    pub(super) field_dropped: bool,
-}
-
 /// Avro's logical type, if Connect has none for it.
 pub(super) fn avro_type(schema: &Schema) -> Option<&str> {
     schema.parameters.get(LOGICAL_TYPE).map(String::as_str)
@@ -97,11 +94,43 @@ fn time_unit(schema: &Schema) -> Option<(bool, i128)> {
     })
 }
 
-/// `source` is not null. The error completes a sentence about the value.
+/// `source` is not null. Returns `None` if the type has no such value, which is a loss too. The error
+/// completes a sentence about the value.
 pub(super) fn convert<'a>(
     kind: &Type,
     source: Typed<'a>,
-    losses: &mut Losses,
+    rules: Rules,
+    losses: &mut Vec<Lossy>,
+) -> Result<Option<Scalar<'a>>, &'static str> {
+    let converted = match (kind, source.value) {
+        (Type::Date | Type::Timestamp | Type::Timestamptz, _)
+            if let Some(sign) = infinite_time(source) =>
+        {
+            match kind {
+                _ if !rules.stores_infinite_times => Err(NOT_FINITE),
+                Type::Date => Ok(Scalar::Int(sign * i32::MAX)),
+                _ => Ok(Scalar::Long(i64::from(sign) * i64::MAX)),
+            }
+        }
+        (_, Value::Struct(parts))
+            if rules.reads_debezium_types
+                && source.schema.is_some_and(|it| it.is_named(VARIABLE_DECIMAL)) =>
+        {
+            variable_decimal(kind, parts, losses)
+        }
+        _ => scalar(kind, source, losses),
+    };
+    if matches!(converted, Err(NOT_FINITE)) {
+        losses.push(Lossy::ReplaceWithNull);
+        return Ok(None);
+    }
+    converted.map(Some)
+}
+
+fn scalar<'a>(
+    kind: &Type,
+    source: Typed<'a>,
+    losses: &mut Vec<Lossy>,
 ) -> Result<Scalar<'a>, &'static str> {
     Ok(match (kind, source.value) {
         (Type::Boolean, Value::Boolean(flag)) => Scalar::Boolean(*flag),
@@ -111,18 +140,17 @@ pub(super) fn convert<'a>(
         (Type::Int, _) => Scalar::Int(narrow(integer(source, losses)?)?),
         (Type::Long, _) => Scalar::Long(narrow(integer(source, losses)?)?),
         (Type::Float, Value::Float32(number)) => Scalar::Float(*number),
-        (Type::Float, _) => Scalar::Float(float(double(source)?).ok_or(INEXACT)?),
-        (Type::Double, _) => Scalar::Double(double(source)?),
+        (Type::Float, _) => Scalar::Float(float(source, losses)?),
+        (Type::Double, _) => Scalar::Double(double(source, losses)?),
         (Type::Decimal { precision, scale }, _) => {
-            let number = unscaled(source, (*scale).into())?;
+            let number = unscaled(source, (*scale).into(), losses)?;
             let fits = number.unsigned_abs() < 10_u128.saturating_pow((*precision).into());
-            Scalar::Decimal(fits.then_some(number).ok_or(INEXACT)?)
+            Scalar::Decimal(fits.then_some(number).ok_or(OUT_OF_RANGE)?)
         }
         (Type::Date, _) => {
             let nanos = nanos(kind, source, losses)?;
-            Scalar::Int(narrow(
-                (nanos % DAY_NANOS == 0).then_some(nanos / DAY_NANOS).ok_or(INEXACT)?,
-            )?)
+            losses.extend((nanos % DAY_NANOS != 0).then_some(Lossy::TruncateTimes));
+            Scalar::Int(narrow(nanos.div_euclid(DAY_NANOS))?)
         }
         (Type::Time | Type::Timestamp | Type::Timestamptz, _) => {
             let nanos = nanos(kind, source, losses)?;
@@ -130,7 +158,7 @@ pub(super) fn convert<'a>(
                 return Err("is not a time of day");
             }
             let micros = nanos.div_euclid(1000);
-            losses.time_truncated |= micros * 1000 != nanos;
+            losses.extend((micros * 1000 != nanos).then_some(Lossy::TruncateTimes));
             Scalar::Long(narrow(micros)?)
         }
         (Type::String, Value::String(text)) => Scalar::Bytes(text.as_bytes().into()),
@@ -139,7 +167,8 @@ pub(super) fn convert<'a>(
             if is_binary || source.schema.and_then(time_unit).is_some() {
                 return Err(MISMATCH);
             }
-            Scalar::Bytes(text(source).map_err(|_| MISMATCH)?.into_owned().into_bytes().into())
+            let text = text(source, losses).map_err(|_| "has a part that JSON cannot hold")?;
+            Scalar::Bytes(text.into_owned().into_bytes().into())
         }
         (Type::Uuid, Value::String(text)) => {
             let uuid = uuid::Uuid::try_parse(text).map_err(|_| "is not a UUID")?;
@@ -150,63 +179,92 @@ pub(super) fn convert<'a>(
     })
 }
 
-/// Like [`convert`], but also reads Debezium's decimals of variable scale, and PostgreSQL's
-/// infinities. Those become the largest number or its negative, which sort correctly.
-pub(super) fn convert_debezium<'a>(
+/// The sign of PostgreSQL's `infinity` or `-infinity`, in any of Debezium's forms.
+fn infinite_time(source: Typed<'_>) -> Option<i32> {
+    let sign = match source.value {
+        Value::String(text) if &**text == "infinity" => return Some(1),
+        Value::String(text) if &**text == "-infinity" => return Some(-1),
+        Value::Int32(INFINITE_DATE) | Value::Int64(i64::MAX | INFINITY) => 1,
+        Value::Int32(MINUS_INFINITE_DATE) | Value::Int64(i64::MIN | NEGATIVE_INFINITY) => -1,
+        _ => return None,
+    };
+    let name = source.schema?.name.as_deref()?;
+    let is_time = name.starts_with("io.debezium.time.")
+        || [logical::DATE, logical::TIMESTAMP].contains(&name);
+    is_time.then_some(sign)
+}
+
+fn variable_decimal(
     kind: &Type,
-    source: Typed<'a>,
-    losses: &mut Losses,
-) -> Result<Scalar<'a>, &'static str> {
-    let name = source.schema.and_then(|it| it.name.as_deref()?.strip_prefix("io.debezium."));
-    Ok(match (name.unwrap_or_default(), kind, source.value) {
-        ("data.VariableScaleDecimal", _, Value::Struct(parts)) => {
-            let [Value::Int32(scale), Value::Bytes(bytes)] = &parts[..] else {
-                return Err(MISMATCH);
-            };
-            if scale.unsigned_abs() > MAX_VARIABLE_SCALE {
-                return Err(INEXACT);
-            }
-            let digits = logical::to_decimal(bytes, *scale).map_err(|_| INEXACT)?.to_plain_string();
-            let value = Value::from(digits.as_str());
-            match convert(kind, Typed { schema: None, value: &value }, losses)? {
-                Scalar::Int(it) if *kind == Type::Int => Scalar::Int(it),
-                Scalar::Long(it) if *kind == Type::Long => Scalar::Long(it),
-                Scalar::Float(it) => Scalar::Float(it),
-                Scalar::Double(it) => Scalar::Double(it),
-                Scalar::Decimal(it) => Scalar::Decimal(it),
-                _ if *kind == Type::String => Scalar::Bytes(digits.into_bytes().into()),
-                _ => return Err(MISMATCH),
-            }
-        }
-        ("time.Date", Type::Date, Value::Int32(INFINITE_DATE)) => Scalar::Int(i32::MAX),
-        ("time.Date", Type::Date, Value::Int32(MINUS_INFINITE_DATE)) => Scalar::Int(-i32::MAX),
-        ("time.MicroTimestamp", Type::Timestamp, Value::Int64(i64::MIN)) => Scalar::Long(-i64::MAX),
-        (_, Type::Timestamptz, Value::String(it)) if &**it == "infinity" => Scalar::Long(i64::MAX),
-        (_, Type::Timestamptz, Value::String(it)) if &**it == "-infinity" => {
-            Scalar::Long(-i64::MAX)
-        }
-        _ => return convert(kind, source, losses),
+    parts: &[Value],
+    losses: &mut Vec<Lossy>,
+) -> Result<Scalar<'static>, &'static str> {
+    let [Value::Int32(scale), Value::Bytes(bytes)] = parts else { return Err(MISMATCH) };
+    if scale.unsigned_abs() > MAX_VARIABLE_SCALE {
+        return Err(OUT_OF_RANGE);
+    }
+    if *kind == Type::String {
+        let number = logical::to_decimal(bytes, *scale).map_err(|_| OUT_OF_RANGE)?;
+        return Ok(Scalar::Bytes(number.to_plain_string().into_bytes().into()));
+    }
+    let schema = logical::decimal(*scale);
+    Ok(match scalar(kind, Typed { schema: Some(&schema), value: &parts[1] }, losses)? {
+        Scalar::Int(it) if *kind == Type::Int => Scalar::Int(it),
+        Scalar::Long(it) if *kind == Type::Long => Scalar::Long(it),
+        Scalar::Float(it) => Scalar::Float(it),
+        Scalar::Double(it) => Scalar::Double(it),
+        Scalar::Decimal(it) => Scalar::Decimal(it),
+        _ => return Err(MISMATCH),
     })
 }
 
-/// A string as it is, a decimal's digits, and JSON for everything else.
-pub(super) fn text(source: Typed<'_>) -> Result<Cow<'_, str>> {
+/// A string as it is, a number's digits, and JSON for everything else.
+pub(super) fn text<'a>(source: Typed<'a>, losses: &mut Vec<Lossy>) -> Result<Cow<'a, str>> {
     if let Value::String(text) = source.value.detail().map_or(source.value, |it| it.1) {
         return Ok(Cow::Borrowed(text));
     }
     if let Some((bytes, scale)) = decimal_bytes(source) {
         return Ok(logical::to_decimal(bytes, scale)?.to_plain_string().into());
     }
-    let (mut out, mut value) = (Vec::new(), source.value.clone());
-    value.remove_details();
-    let decimals = json::DecimalFormat::Numeric;
+    if let Some(number) = whole(source) {
+        return Ok(number.to_string().into());
+    }
+    let (mut out, decimals) = (Vec::new(), json::DecimalFormat::Numeric);
     let style = json::Style { decimals, replace_null_with_default: false };
-    json::write(&mut out, source.schema, &value, style)?;
+    json::write(&mut out, source.schema, &for_json(source, losses)?, style)?;
     String::from_utf8(out).map(Cow::Owned).map_err(Error::data)
 }
 
+/// The value without the details that the JSON writer does not know.
+fn for_json(source: Typed<'_>, losses: &mut Vec<Lossy>) -> Result<Value> {
+    let mut part = |part| for_json(part, losses);
+    Ok(match (source.value.detail(), source.value) {
+        (Some((_, Value::String(_))), number) if source.schema.is_some() => number.clone(),
+        (Some((coarse, detail)), _) => {
+            let is_number = detail.as_str().is_some();
+            losses.push(if is_number { Lossy::RoundNumbers } else { Lossy::TruncateTimes });
+            coarse.clone()
+        }
+        (_, Value::Struct(_)) if source.has_fields() => {
+            Value::Struct(source.fields().map(|(_, field)| part(field)).collect::<Result<_>>()?)
+        }
+        (_, Value::Array(items)) => {
+            Value::Array(items.iter().map(|it| part(source.item(it))).collect::<Result<_>>()?)
+        }
+        (_, Value::Map(entries)) => {
+            let entries = (entries.iter())
+                .map(|(key, value)| Ok((part(source.key(key))?, part(source.item(value))?)));
+            Value::Map(entries.collect::<Result<_>>()?)
+        }
+        _ if whole(source) > Some(i64::MAX.into()) => {
+            return Err(Error::data("an unsigned integer would become negative in JSON"));
+        }
+        (_, value) => value.clone(),
+    })
+}
+
 fn narrow<T: TryFrom<i128>>(number: i128) -> Result<T, &'static str> {
-    number.try_into().map_err(|_| INEXACT)
+    number.try_into().map_err(|_| OUT_OF_RANGE)
 }
 
 fn binary<'a>(kind: &Type, source: Typed<'a>) -> Result<Cow<'a, [u8]>, &'static str> {
@@ -239,79 +297,97 @@ fn whole(source: Typed<'_>) -> Option<i128> {
     Some(if is_high { number.cast_unsigned().into() } else { number.into() })
 }
 
-fn integer(source: Typed<'_>, losses: &mut Losses) -> Result<i128, &'static str> {
+fn integer(source: Typed<'_>, losses: &mut Vec<Lossy>) -> Result<i128, &'static str> {
     if let Some(number) = whole(source) {
         return Ok(number);
     }
     if let Some((millis, Value::Int32(_))) = source.value.detail() {
-        losses.time_truncated = true;
+        losses.push(Lossy::TruncateTimes);
         return millis.as_i64().map(Into::into).ok_or(MISMATCH);
     }
-    unscaled(source, 0)
+    unscaled(source, 0, losses)
 }
 
 /// The number's digits. Those of a floating-point number are the shortest that identify it.
 fn exact(source: Typed<'_>) -> Result<BigDecimal, &'static str> {
     let parse = |text: &str| {
         let number = (text.len() <= MAX_DIGITS).then(|| text.parse::<BigDecimal>().ok());
-        number.flatten().ok_or("is not a finite number")
+        number.flatten().ok_or("is not a number")
     };
     let number = match source.value.detail().map_or(source.value, |it| it.1) {
+        Value::String(text) if NOT_FINITE_TEXTS.contains(&&**text) => return Err(NOT_FINITE),
+        Value::Float32(number) if !number.is_finite() => return Err(NOT_FINITE),
+        Value::Float64(number) if !number.is_finite() => return Err(NOT_FINITE),
         Value::String(text) => parse(text)?,
         Value::Float32(number) => parse(&format!("{number:e}"))?,
         Value::Float64(number) => parse(&format!("{number:e}"))?,
         _ => match decimal_bytes(source) {
-            Some((bytes, scale)) => logical::to_decimal(bytes, scale).map_err(|_| INEXACT)?,
+            Some((bytes, scale)) => logical::to_decimal(bytes, scale).map_err(|_| OUT_OF_RANGE)?,
             None => whole(source).ok_or(MISMATCH)?.into(),
         },
     };
     let is_bounded = number.fractional_digit_count().unsigned_abs() <= MAX_DIGITS as u64;
-    is_bounded.then_some(number).ok_or(INEXACT)
+    is_bounded.then_some(number).ok_or(OUT_OF_RANGE)
 }
 
-fn unscaled(source: Typed<'_>, scale: i32) -> Result<i128, &'static str> {
+fn unscaled(source: Typed<'_>, scale: i32, losses: &mut Vec<Lossy>) -> Result<i128, &'static str> {
     match decimal_bytes(source) {
         Some((bytes, own)) if own == scale && bytes.len() <= 16 => Ok(signed(bytes)),
         _ => {
             let number = exact(source)?;
-            let scaled = Some(number.with_scale(scale.into())).filter(|it| *it == number);
-            scaled.and_then(|it| it.into_bigint_and_exponent().0.to_i128()).ok_or(INEXACT)
+            let scaled = number.with_scale_round(scale.into(), RoundingMode::HalfUp);
+            losses.extend((scaled != number).then_some(Lossy::RoundNumbers));
+            scaled.into_bigint_and_exponent().0.to_i128().ok_or(OUT_OF_RANGE)
         }
     }
 }
 
-fn double(source: Typed<'_>) -> Result<f64, &'static str> {
-    match source.value.detail().map_or(source.value, |it| it.0) {
+fn double(source: Typed<'_>, losses: &mut Vec<Lossy>) -> Result<f64, &'static str> {
+    match source.value {
         Value::Float64(number) => return Ok(*number),
         Value::Float32(number) => return Ok((*number).into()),
-        Value::String(text) if ["NaN", "Infinity", "-Infinity"].contains(&&**text) => {
+        Value::String(text) if NOT_FINITE_TEXTS.contains(&&**text) => {
             return text.parse().map_err(|_| MISMATCH);
         }
         _ => {}
     }
     if let Some(number) = whole(source) {
-        return Some(number as f64).filter(|it| *it as i128 == number).ok_or(INEXACT);
+        losses.extend((number as f64 as i128 != number).then_some(Lossy::RoundNumbers));
+        return Ok(number as f64);
     }
-    let digits = exact(source)?.to_scientific_notation();
-    let number = digits.parse().ok().filter(|it| !json::is_rounded(&digits, *it));
-    number.ok_or(INEXACT)
+    let decimal = exact(source)?;
+    let digits = decimal.to_scientific_notation();
+    let number = digits.parse().ok().filter(|it: &f64| it.is_finite()).ok_or(OUT_OF_RANGE)?;
+    // Text may be a longer name of a double, but each digit of a decimal counts.
+    let is_rounded = match decimal_bytes(source) {
+        Some(_) => format!("{number:e}").parse().ok() != Some(decimal),
+        None => json::is_rounded(&digits, number),
+    };
+    losses.extend(is_rounded.then_some(Lossy::RoundNumbers));
+    Ok(number)
 }
 
-/// The float with the same value or the same digits.
-fn float(number: f64) -> Option<f32> {
+/// A float is exact if it has the same value or, unless that is an integer's, the same digits.
+fn float(source: Typed<'_>, losses: &mut Vec<Lossy>) -> Result<f32, &'static str> {
+    let number = double(source, losses)?;
     let short = number as f32;
-    let is_same = f64::from(short) == number || short.to_string().parse() == Ok(number);
-    (is_same || number.is_nan()).then_some(short)
+    if short.is_infinite() && number.is_finite() {
+        return Err(OUT_OF_RANGE);
+    }
+    let has_digits = || whole(source).is_none() && short.to_string().parse() == Ok(number);
+    let is_same = f64::from(short) == number || number.is_nan() || has_digits();
+    losses.extend((!is_same).then_some(Lossy::RoundNumbers));
+    Ok(short)
 }
 
 /// The nanoseconds since 1970, or for a time of day since midnight.
-fn nanos(kind: &Type, source: Typed<'_>, losses: &mut Losses) -> Result<i128, &'static str> {
+fn nanos(kind: &Type, source: Typed<'_>, losses: &mut Vec<Lossy>) -> Result<i128, &'static str> {
     let (value, rest) = match source.value.detail() {
         Some((value, Value::Int32(rest))) => (value, i128::from(*rest)),
         _ => (source.value, 0),
     };
     if let Value::String(text) = value {
-        return parse_time(kind, text, losses).ok_or("is not a date or time in ISO 8601");
+        return parse_time(kind, text, losses);
     }
     let unit = match source.schema.and_then(time_unit) {
         Some((is_of_day, unit)) if is_of_day == (*kind == Type::Time) => unit,
@@ -320,29 +396,37 @@ fn nanos(kind: &Type, source: Typed<'_>, losses: &mut Losses) -> Result<i128, &'
         None => MILLI_NANOS,
     };
     let number = integer(Typed { value, ..source }, losses)?;
-    number.checked_mul(unit).and_then(|it| it.checked_add(rest)).ok_or(INEXACT)
+    number.checked_mul(unit).and_then(|it| it.checked_add(rest)).ok_or(OUT_OF_RANGE)
 }
 
-fn parse_time(kind: &Type, text: &str, losses: &mut Losses) -> Option<i128> {
-    let dated;
-    let pieces = Pieces::parse(match kind {
-        Type::Time => {
-            dated = format!("1970-01-01T{text}");
-            dated.as_str()
-        }
-        _ => text,
-    });
-    let pieces = pieces.ok()?;
+fn parse_time(kind: &Type, text: &str, losses: &mut Vec<Lossy>) -> Result<i128, &'static str> {
+    let (eras, dated) = match kind {
+        Type::Time => (0, format!("1970-01-01T{text}").into()),
+        _ => shift_year(text).map_or((0, Cow::Borrowed(text)), |(eras, text)| (eras, text.into())),
+    };
+    let pieces = Pieces::parse(&*dated).map_err(|_| NOT_A_TIME)?;
     // The parser reads a leap second as the second before it.
-    let clock = text.split_once(['T', 't', ' ']).map_or(text, |it| it.1);
-    losses.time_truncated |= pieces.time().is_some_and(|it| it.second() == 59)
+    let clock = dated.split_once(['T', 't', ' ']).map_or("", |it| it.1);
+    let is_leap_second = pieces.time().is_some_and(|it| it.second() == 59)
         && clock.bytes().filter(u8::is_ascii_digit).nth(4) == Some(b'6');
+    losses.extend(is_leap_second.then_some(Lossy::TruncateTimes));
     let local = pieces.date().to_datetime(pieces.time().unwrap_or_default());
-    let nanos = local.duration_since(civil::DateTime::constant(1970, 1, 1, 0, 0, 0, 0)).as_nanos();
-    let offset = pieces.to_numeric_offset().map_or(0, |it| i128::from(it.seconds()));
+    let nanos = local.duration_since(civil::DateTime::constant(1970, 1, 1, 0, 0, 0, 0)).as_nanos()
+        + i128::from(eras) * ERA_DAYS * DAY_NANOS;
+    let offset = match pieces.to_numeric_offset() {
+        Some(offset) => Some(i128::from(offset.seconds())),
+        None => pieces.time_zone_annotation().is_none().then_some(0),
+    };
     if *kind == Type::Timestamptz {
-        return Some(nanos - offset * 1000 * MILLI_NANOS);
+        return Ok(nanos - offset.ok_or("has a zone but no UTC offset")? * 1000 * MILLI_NANOS);
     }
-    losses.time_zone_dropped |= offset != 0;
-    Some(nanos)
+    losses.extend((offset != Some(0)).then_some(Lossy::DropZones));
+    Ok(nanos)
+}
+
+/// Moves a date whose year has a sign into the parser's range. Returns by how many eras it has moved.
+fn shift_year(text: &str) -> Option<(i64, String)> {
+    let (year, rest) = text.split_at(1 + text.strip_prefix(['+', '-'])?.find('-')?);
+    let year = i64::from(year.parse::<i32>().ok()?);
+    Some((year.div_euclid(ERA_YEARS), format!("{:04}{rest}", year.rem_euclid(ERA_YEARS))))
 }

@@ -83,8 +83,8 @@ impl Model {
         assert!(columns.encode(&cells, &mut bytes));
         match row {
             None => batch.delete(0, &bytes),
-            Some([.., None]) => batch.upsert(0, (&bytes, &cells), (&bytes, &[NOTE_ID])),
-            Some(_) => batch.upsert(0, (&bytes, &cells), (&bytes, &[])),
+            Some([.., None]) => batch.upsert((0, None), (&bytes, &cells), (&bytes, &[NOTE_ID])),
+            Some(_) => batch.upsert((0, None), (&bytes, &cells), (&bytes, &[])),
         }
     }
 

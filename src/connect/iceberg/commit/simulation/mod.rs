@@ -83,7 +83,7 @@ async fn consume(world: &World, writer: &TableWriter, partitions: &[i32]) -> Res
         }
         match is_mirror {
             true => {
-                Overwrite::write(writer, &formats, batch)
+                Overwrite::write(writer, &formats, batch, true)
                     .await?
                     .commit(&next, Default::default())
                     .await?;

@@ -115,7 +115,7 @@ impl Run {
     }
 
     fn problems(&self) -> Vec<String> {
-        self.task.report().unwrap().problems().into_keys().collect()
+        self.task.report.problems().into_keys().collect()
     }
 }
 
@@ -264,9 +264,37 @@ async fn unchanged_values_come_from_the_batch_or_the_table() {
     assert!(run.problems().is_empty());
 
     run.commit([event("d", 1, ""), unchanged(1), unchanged(8)]).await;
-    assert_eq!(it.live().await, ["1 1 - - -", "2 1 t2 x - y -", "3 1 new x - y -", "8 1 - - -"]);
-    assert_eq!(run.problems(), ["unavailable_value.list.db.t", "unavailable_value.text.db.t"]);
-    assert_eq!(run.task.report().unwrap().altered()["unavailable_value"], 2);
+    assert_eq!(it.live().await, ["2 1 t2 x - y -", "3 1 new x - y -"]);
+    let problem = &run.task.report.problems()["unavailable_value.db.t"];
+    for part in ["table 'db.t'", "'list', 'text'", "2 record(s) since 20", "10 to 11 of t-0"] {
+        assert!(problem.contains(part), "{problem}");
+    }
+    assert_eq!(run.task.report.skipped()["error"], 2);
+}
+
+#[tokio::test]
+async fn an_unavailable_value_fails_its_commit_unless_it_may_be_null_or_a_snapshot_follows() {
+    let update = event("u", 2, "'text': '~'");
+    let pending =
+        Record { headers: vec![crate::postgres::headers::snapshot_pending()], ..update.clone() };
+    for (keys, record, expected) in [
+        ("", update.clone(), None),
+        ("ottla.lossy.modes=replace_with_null", update, Some(&["1 a", "2 -", "3 c"][..])),
+        ("", pending, Some(&["1 a", "3 c"])),
+    ] {
+        let it = Fixture::new();
+        let mut run = it.run(&format!("{MIRROR}|{keys}")).await;
+        run.commit([event("c", 1, "'text': 'a'")]).await;
+        run.put([record, event("c", 3, "'text': 'c'")]).await;
+        run.task.put(Vec::new(), false).await.unwrap();
+        let result = commit(&mut run.task, 3).await;
+        assert_eq!(it.live().await, expected.unwrap_or(&["1 a"]));
+        assert!(run.problems().is_empty());
+        if expected.is_none() {
+            assert!(result.unwrap_err().to_string().contains("offset 1 of t-0, one of 1"));
+            assert_eq!(it.run(MIRROR).await.next, 1);
+        }
+    }
 }
 
 #[tokio::test]
@@ -284,7 +312,7 @@ async fn a_key_change_keeps_unchanged_values_wherever_a_commit_or_a_restart_divi
         }
         assert_eq!(run.commit(log[run.next as usize..].to_vec()).await, 7);
         assert_eq!((it.live().await, run.problems()), (vec!["3 large".into()], vec![]));
-        assert_eq!(run.task.report().unwrap().commits().unwrap().pending_rows, 0);
+        assert_eq!(run.task.report.commits().unwrap().pending_rows, 0);
     }
 }
 
@@ -294,7 +322,7 @@ async fn the_delete_of_a_key_change_without_a_create_is_committed_eventually() {
     let mut run = it.run(MIRROR).await;
     let [delete, ..] = key_change(1, 2, "");
     assert_eq!(run.commit([event("c", 1, ""), delete]).await, 1);
-    tokio::time::advance(std::time::Duration::from_secs(60)).await;
+    tokio::time::advance(Duration::from_secs(60)).await;
     assert_eq!((durable(&mut run.task, 2).await, it.live().await.len()), (Ok(2), 0));
 }
 
@@ -305,7 +333,8 @@ async fn an_unknown_order_is_reported_and_prevents_a_truncate() {
     // The topic has grown while the connector was stopped.
     let (mut run, second) = (it.run(MIRROR).await, Partition::new("t", 1));
     run.task.open(&[(second.clone(), None)]).await.unwrap();
-    assert_eq!(run.problems(), ["order.db.t"]);
+    let problem = &run.task.report.problems()["order.db.t"];
+    assert!(problem.ends_with("1 row(s) that change from these offsets on: 1 of t-0"), "{problem}");
     assert!(run.put([truncate()]).await[0].contains("several partitions"));
     run.commit([event("c", 2, "")]).await;
 
@@ -314,12 +343,13 @@ async fn an_unknown_order_is_reported_and_prevents_a_truncate() {
     run.put([event("u", 1, "")]).await;
     assert!(run.problems().is_empty());
     run.put_in(second.clone(), [event("u", 1, "")]).await;
-    assert_eq!(run.problems(), ["order.db.t"]);
+    run.commit([]).await;
+    assert!(run.task.report.problems()["order.db.t"].ends_with("offsets 4 to 4 of t-1"));
 
     let mut run = it.run(MIRROR).await;
     run.task.open(&[(second, None)]).await.unwrap();
-    run.put([record("null", "{'id': 1}")]).await;
-    assert!(run.task.report().unwrap().problems()["order.db.t"].contains("without a key"));
+    run.commit([record("null", "{'id': 1}")]).await;
+    assert!(run.task.report.problems()["order.db.t"].contains("without a key"));
 }
 
 #[tokio::test]
@@ -367,7 +397,7 @@ async fn records_without_the_tables_key_are_rejected_or_reported() {
     assert_eq!((it.live().await, run.problems()), (vec!["1 1".into()], vec![]));
     run.commit([record("{'other': 1}", "null")]).await;
     assert_eq!(run.problems(), ["tombstone.db.t"]);
-    assert_eq!(run.task.report().unwrap().skipped()["tombstone"], 3);
+    assert_eq!(run.task.report.skipped()["tombstone"], 3);
 }
 
 #[tokio::test]
@@ -589,7 +619,10 @@ async fn debeziums_decimals_and_infinities_are_converted_only_on_request() {
     };
     let rows =
         [row(-2_147_472_692, i64::MAX, "infinity"), row(-2_147_472_691, i64::MIN, "-infinity")];
-    it.run(enabled).await.commit(rows).await;
+    let mut run = it.run(enabled).await;
+    let rejected = run.put(rows.clone()).await;
+    assert!(rejected.len() == 2 && rejected[1].contains(keys::INFINITE_TIMES), "{rejected:?}");
+    it.run(&format!("{enabled}|{}=true", keys::INFINITE_TIMES)).await.commit(rows).await;
     let expected = ["-", ""].map(|it| format!("{it}{} {it}{1} {it}{1} 12.3", i32::MAX, i64::MAX));
     assert_eq!(it.live().await, expected);
 }
@@ -610,7 +643,7 @@ async fn a_record_key_that_the_tables_key_does_not_determine_is_reported() {
         let it = Fixture::new();
         let mut run = it.run(&format!("{MIRROR}|.default-id-columns={id_columns}")).await;
         run.task.open(&[(Partition::new("t", 1), None)]).await.unwrap();
-        assert_eq!(run.put([record(key, "{'id': 1, 'name': 'a'}")]).await, [""; 0]);
+        run.commit([record(key, "{'id': 1, 'name': 'a'}")]).await;
         assert_eq!(run.problems().is_empty(), is_ordered, "{key} for {id_columns}");
     }
 }
@@ -671,14 +704,41 @@ async fn a_field_with_a_new_type_gets_a_new_column() {
 }
 
 #[tokio::test]
-async fn a_value_that_the_capture_could_not_represent_is_reported() {
-    let it = Fixture::new();
-    let mut run = it.run(MIRROR).await;
-    let headers = vec![crate::postgres::headers::with_exact_value("n", "NaN")];
-    run.commit([Record { headers: headers.clone(), ..event("c", 1, "'n': 1") }]).await;
-    assert!(run.problems().is_empty());
-    run.commit([Record { headers, ..event("c", 2, "'n': null") }]).await;
-    assert_eq!(run.problems(), ["lost_value.n.db.t"]);
+async fn a_value_that_the_capture_could_not_represent_is_restored_or_rejected() {
+    let bits = |length: i32| {
+        named(Type::Bytes, "io.debezium.data.Bits").with_parameter("length", length.to_string())
+    };
+    let (cents, wide, one) = (decimal(9, 2).1, decimal(50, 2).1, Value::Bytes(vec![1].into()));
+    let zoned = named(Type::String, "io.debezium.time.ZonedTime");
+    for (schema, value, text, modes, expected) in [
+        (zoned, "10:00:00Z".into(), "12:00:00+02", "", Ok("12:00:00+02")),
+        (wide, Value::Null, "NaN", "", Ok("NaN")),
+        (cents.clone(), Value::Null, "NaN", "", Err("add replace_with_null")),
+        (cents, Value::Null, "NaN", "replace_with_null", Ok("-")),
+        (bits(3), one.clone(), "001", "", Ok("Bytes([1])")),
+        (bits(i32::MAX), one.clone(), "1", "", Ok("Bytes([1])")),
+        (bits(i32::MAX), one, "001", "", Err("add drop_fields")),
+        (logical::time(), Value::Int32(1), "00:00:00.0011", "", Err("add truncate_times")),
+    ] {
+        let row = typed(vec![id(1), ("n", schema.with_optional(true), value)]).value;
+        let after = ("after", (*row.schema.unwrap()).clone(), row.value);
+        let mut event = typed(vec![after, ("op", Schema::new(Type::String), "c".into())]);
+        Arc::make_mut(event.value.schema.as_mut().unwrap()).name = Some("t.Envelope".into());
+        event.headers.push(crate::postgres::headers::with_exact_value("n", text));
+        for (mode, suffix) in [(MIRROR, ""), ("", " c")] {
+            let it = Fixture::new();
+            let keys = format!("{mode}|.default-id-columns=id|ottla.lossy.modes={modes}");
+            let mut run = it.run(&keys).await;
+            match expected {
+                Ok(stored) => {
+                    run.commit([event.clone()]).await;
+                    assert_eq!(it.live().await, [format!("1 {stored}{suffix}")]);
+                }
+                Err(advice) => assert!(run.put([event.clone()]).await[0].contains(advice)),
+            }
+            assert!(run.problems().is_empty());
+        }
+    }
 }
 
 #[tokio::test]

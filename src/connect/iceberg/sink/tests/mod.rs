@@ -1,8 +1,10 @@
 //! Tests of the connector on a directory warehouse. Other readers check the files in the suites.
 
+mod dropped;
+mod exact;
 mod mirror;
 
-use std::{collections::BTreeMap, fs, path::PathBuf, sync::Arc};
+use std::{collections::BTreeMap, fs, path::PathBuf, sync::Arc, time::Duration};
 
 use ottla_client::Partition;
 use ottla_core::base::{SystemClock, TopicId};
@@ -13,11 +15,11 @@ use super::{
     IcebergSink,
     destination::check_growth,
     envelope::{Input, Typed},
-    evolve::{self, Names},
+    evolve::{self, Names, Rules},
     keys,
     layout::{Layout, Row},
     task::Task,
-    values::{self, Losses},
+    values,
 };
 use crate::{
     api::*,
@@ -35,7 +37,7 @@ fn data(text: &str) -> Data {
 }
 
 fn input(value: Data) -> Input<'static> {
-    Input { value, added: Vec::new(), change: None }
+    Input { value, ..Input::default() }
 }
 
 fn partition() -> Partition {
@@ -67,6 +69,8 @@ struct Fixture {
     directory: tempfile::TempDir,
     environment: Environment,
     log: ModelLog,
+    /// What the runtime would have stored. Each new task receives it.
+    losses: parking_lot::Mutex<Losses>,
 }
 
 impl Fixture {
@@ -77,6 +81,7 @@ impl Fixture {
             directory,
             environment: Environment { sandbox: sandbox.into(), clock: Arc::new(SystemClock) },
             log: ModelLog::new(1000),
+            losses: Losses::new().into(),
         }
     }
 
@@ -110,11 +115,30 @@ impl Fixture {
         committed: Option<i64>,
         history: History,
     ) -> (Task, Option<i64>) {
-        let (settings, catalog) = super::open(&self.config(keys), &self.environment).unwrap();
-        let mut task = Task::new("c".into(), settings, catalog, history);
-        task.identify_topic("t", TOPIC_ID);
+        let mut task = self.task(keys, history);
         let start = task.open(&[(partition(), committed)]).await.unwrap().into_values().next();
         (task, start)
+    }
+
+    fn task(&self, keys: &str, history: History) -> Task {
+        let (settings, catalog) = super::open(&self.config(keys), &self.environment).unwrap();
+        let report = Report::default();
+        report.offer_losses(&self.losses.lock());
+        let mut task = Task::new("c".into(), settings, catalog, history, report);
+        task.identify_topic("t", TOPIC_ID);
+        task
+    }
+
+    /// Stores a task's problems, and returns all that are open.
+    fn store_problems(&self, task: &Task) -> Vec<String> {
+        let losses = &mut *self.losses.lock();
+        task.report.take_loss_changes().apply(losses, 0, 0);
+        task.report.offer_losses(losses);
+        losses.values().filter_map(Loss::text).collect()
+    }
+
+    fn dismiss_problems(&self) {
+        self.losses.lock().retain(|_, loss| loss.dismiss());
     }
 
     async fn metadata(&self, table: &str) -> Option<Arc<spec::TableMetadata>> {
@@ -157,63 +181,6 @@ async fn commit(task: &mut Task, consumed: i64) -> Result<i64> {
 }
 
 #[test]
-fn a_value_is_converted_exactly_or_not_at_all() {
-    let cents = Kind::Decimal { precision: 5, scale: 2 };
-    for (kind, text, expected) in [
-        (Kind::Int, "\"12\"", Some(Literal::Int(12))),
-        (Kind::Int, "2.0", Some(Literal::Int(2))),
-        (Kind::Int, "2147483648", None),
-        (Kind::Long, "1.5", None),
-        (Kind::Long, "\"1e999999999\"", None),
-        (Kind::Boolean, "\"TRUE\"", Some(Literal::Boolean(true))),
-        (Kind::Boolean, "\"yes\"", None),
-        (Kind::Float, "0.1", Some(Literal::Float(0.1))),
-        (Kind::Float, "0.123456789012", None),
-        (Kind::Double, "9007199254740993", None),
-        (Kind::Double, "\"0.1\"", Some(Literal::Double(0.1))),
-        (cents.clone(), "-19.9", Some(Literal::Decimal(-1990))),
-        (cents.clone(), "19.999", None),
-        (cents, "1000", None),
-        (Kind::Date, "\"1969-12-31\"", Some(Literal::Int(-1))),
-        (Kind::Date, "\"1970-01-01T01:00:00\"", None),
-        (Kind::Time, "\"00:00:01.5\"", Some(Literal::Long(1_500_000))),
-        (Kind::Time, "86400000", None),
-        (Kind::Timestamptz, "\"1970-01-01 01:00:00+0100\"", Some(Literal::Long(0))),
-        (Kind::Timestamp, "-1", Some(Literal::Long(-1000))),
-        (Kind::Timestamp, "9223372036854775807", None),
-        (Kind::Timestamp, "\"é\"", None),
-        (Kind::String, "{\"a\": [1]}", Some(Literal::String("{\"a\":[1]}".into()))),
-        (Kind::Fixed(1), "\"AQ==\"", Some(Literal::Bytes(vec![1]))),
-        (Kind::Fixed(2), "\"AQ==\"", None),
-        (Kind::Uuid, "\"1\"", None),
-    ] {
-        let (value, mut losses) = (data(text), Losses::default());
-        let converted = values::convert(&kind, Typed::of(&value), &mut losses);
-        assert_eq!(converted.ok().map(|it| it.literal(&kind)), expected, "{text} as {kind}");
-    }
-}
-
-#[test]
-fn times_keep_their_unit_and_report_what_they_lose() {
-    let named = |name| Schema::new(Type::Int64).with_name(name);
-    let nanos =
-        |rest| Data::new(logical::timestamp(), Value::Int64(1).with_detail(Value::Int32(rest)));
-    for (value, micros, losses) in [
-        (Data::new(named("io.debezium.time.MicroTimestamp"), Value::Int64(7)), 7, (false, false)),
-        (Data::new(named("io.debezium.time.NanoTimestamp"), Value::Int64(-1)), -1, (true, false)),
-        (nanos(2000), 1002, (false, false)),
-        (nanos(2001), 1002, (true, false)),
-        (data("\"1970-01-01T00:00:60Z\""), 59_000_000, (true, false)),
-        (data("\"1970-01-01T00:00:01+02:00\""), 1_000_000, (false, true)),
-    ] {
-        let mut found = Losses::default();
-        let converted = values::convert(&Kind::Timestamp, Typed::of(&value), &mut found).unwrap();
-        assert_eq!(converted.literal(&Kind::Timestamp), Literal::Long(micros));
-        assert_eq!((found.time_truncated, found.time_zone_dropped), losses, "{value:?}");
-    }
-}
-
-#[test]
 fn a_schema_grows_without_changing_an_id() {
     let record = |fields: Vec<(&str, Schema)>| {
         let values = vec![Value::Null; fields.len()];
@@ -238,7 +205,7 @@ fn a_schema_grows_without_changing_an_id() {
 
     let inferred = r#"{"n": null, "e": [], "l": [null, {"x": 1}, {"x": 1.5, "y": true}]}"#;
     let inferred = evolve::create(&input(data(inferred)), &names);
-    assert_eq!(describe(&inferred.fields), "l:<element:<x:double y:boolean>>");
+    assert_eq!(describe(&inferred.fields), "e:<element:string> l:<element:<x:double y:boolean>>");
 }
 
 #[test]
@@ -287,7 +254,7 @@ async fn offsets_follow_commits_and_a_new_owner_fences_the_old_one() {
     old.put(records(0, &["null", r#"{"a": 1}"#, r#"{"a": 2}"#]), false).await.unwrap();
     assert_eq!((old.wants_commit(), durable(&mut old, 3).await), (false, Ok(1)));
     assert_eq!(commit(&mut old, 4).await, Ok(4));
-    let report = old.report().unwrap();
+    let report = &old.report;
     assert_eq!((report.commits().unwrap().rows, report.skipped()["tombstone"]), (2, 1));
 
     old.put(records(4, &[r#"{"a": 3}"#]), false).await.unwrap();
@@ -308,21 +275,22 @@ async fn offsets_follow_commits_and_a_new_owner_fences_the_old_one() {
 async fn a_record_that_does_not_fit_changes_no_table() {
     let it = Fixture::new();
     let (mut task, _) = it.open("", None).await;
-    let values = ["1", "{}", r#"{"a": 1}"#, r#"{"b": 1, "a": 1.5}"#, r#"{"c": "x", "e": []}"#];
+    let values = ["1", "{}", r#"{"a": 1}"#, r#"{"b": 1, "a": 1.5}"#, r#"{"c": "x"}"#];
     let rejected = task.put(records(0, &values), true).await.unwrap();
     assert_eq!(Vec::from_iter(rejected.iter().map(|it| it.origin.offset)), [0, 1, 3]);
     assert!(
         rejected[2].error.to_string().starts_with("table 'db.t': the column 'a' has the type long")
     );
     assert_eq!(describe(&it.metadata("db.t").await.unwrap().schema().fields), "a:long c:string");
-    assert_eq!(task.report().unwrap().altered()["field_dropped"], 1);
 
     let values = [r#"{"a": 5}"#, r#"{"a": []}"#, r#"{"a": 7}"#];
     assert_eq!(task.put(records(5, &values), false).await.unwrap().len(), 1);
     assert_eq!(commit(&mut task, 5).await, Ok(6));
     assert_eq!(it.rows("db.t"), ["{a: 1}", "{a: 5, c: null}", "{a: null, c: 'x'}"]);
 
-    for (keys, count) in [("", 1), ("ottla.unknown.fields=drop", 0)] {
+    for (keys, count) in
+        [("", 1), ("ottla.unknown.fields=drop", 0), ("ottla.lossy.modes=drop_fields", 0)]
+    {
         let (mut task, _) = it.open(&format!(".evolve-schema-enabled=false|{keys}"), None).await;
         assert_eq!(task.put(records(6, &[r#"{"z": 1}"#]), true).await.unwrap().len(), count);
     }
@@ -379,13 +347,20 @@ async fn pending_rows_are_read_again_if_their_column_is_replaced() {
     }
 }
 
-#[tokio::test]
-async fn a_new_table_for_a_resumed_topic_is_a_problem() {
-    for committed in [None, Some(5)] {
-        let it = Fixture::new();
-        let (mut task, _) = it.open("", committed).await;
-        task.put(records(5, &[r#"{"a": 1}"#]), false).await.unwrap();
-        assert_eq!(task.report().unwrap().problems().is_empty(), committed.is_none());
+#[tokio::test(start_paused = true)]
+async fn a_task_that_resumes_commits_its_backlog_early() {
+    let it = Fixture::new();
+    let is_due_after = async |task: &mut Task, offset, seconds| {
+        task.put(records(offset, &[r#"{"a": 1}"#]), false).await.unwrap();
+        tokio::time::advance(Duration::from_secs(seconds)).await;
+        let is_due = durable(task, offset + 1).await.unwrap() > offset;
+        commit(task, offset + 1).await.unwrap();
+        is_due
+    };
+    assert!(!is_due_after(&mut it.open("", None).await.0, 0, 3).await);
+    let (mut task, _) = it.open("", Some(1)).await;
+    for (offset, seconds, is_due) in [(1, 1, false), (2, 3, true), (3, 30, true), (4, 30, false)] {
+        assert_eq!(is_due_after(&mut task, offset, seconds).await, is_due, "{offset}");
     }
 }
 
@@ -431,9 +406,6 @@ async fn a_field_that_becomes_a_union_or_a_string_keeps_its_value_or_is_rejected
     assert_eq!(task.put(both, false).await, Ok(Vec::new()));
     commit(&mut task, 2).await.unwrap();
     assert_eq!(it.rows("db.t"), ["{s: 'a', n: 1}", "{s: 'b', n: 2}"]);
-
-    let text = Data::new(Schema::new(Type::String), Value::String("abcd".into()));
-    assert!(values::convert(&Kind::Binary, Typed::of(&text), &mut Losses::default()).is_err());
 }
 
 #[tokio::test(start_paused = true)]
@@ -444,9 +416,10 @@ async fn an_idle_task_follows_another_writers_schema() {
     let (mut task, _) =
         it.open(".evolve-schema-enabled=false|ottla.unknown.fields=drop", None).await;
     other.put(records(1, &[r#"{"z": 1}"#]), false).await.unwrap();
-    tokio::time::advance(std::time::Duration::from_secs(1)).await;
+    tokio::time::advance(Duration::from_secs(1)).await;
     task.put(records(0, &[r#"{"z": 1}"#]), false).await.unwrap();
-    assert!(task.report().unwrap().altered().is_empty());
+    commit(&mut task, 1).await.unwrap();
+    assert_eq!(it.rows("db.t").last().unwrap(), "{a: null, z: 1}");
 }
 
 #[tokio::test]
@@ -472,10 +445,7 @@ async fn each_routed_table_skips_what_it_has() {
     let one = "iceberg.tables=db.a|.route-field=to|iceberg.table.db.a.route-regex=db\\.A";
     let (mut task, _) = it.open(one, None).await;
     assert_eq!(task.put(records(0, &values), false).await, Ok(Vec::new()));
-    assert_eq!(
-        (commit(&mut task, 4).await, task.report().unwrap().skipped()["no_route"]),
-        (Ok(4), 3)
-    );
+    assert_eq!((commit(&mut task, 4).await, task.report.skipped()["no_route"]), (Ok(4), 3));
 
     let dynamic = "iceberg.tables=|.dynamic-enabled=true|.route-field=to";
     let (mut task, start) = it.open(dynamic, None).await;
@@ -485,7 +455,7 @@ async fn each_routed_table_skips_what_it_has() {
 
     let (mut task, _) = it.open(&format!("{dynamic}|.auto-create-enabled=false"), Some(4)).await;
     task.put(records(4, &[r#"{"to": "db.c"}"#]), false).await.unwrap();
-    assert_eq!(task.report().unwrap().skipped()["unknown_table"], 1);
+    assert_eq!(task.report.skipped()["unknown_table"], 1);
     assert!(it.metadata("db.c").await.is_none());
 }
 

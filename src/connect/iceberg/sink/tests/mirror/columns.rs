@@ -22,11 +22,85 @@ async fn a_column_that_returns_after_another_engine_dropped_it_is_reported_with_
         (schema["schema-id"], metadata["current-schema-id"]) = (1.into(), 1.into());
         metadata["schemas"].as_array_mut().unwrap().push(schema);
     });
-    let mut run = it.run(MIRROR).await;
+    // The capture cannot know of this, even if it is exact.
+    let mut run = it.run(&format!("{MIRROR}|ottla.exact.copy=true")).await;
     run.commit([event("c", 2, "'n': 2, 'other': 3")]).await;
     assert_eq!(run.problems(), ["new_column.n.db.t"]);
-    let problem = &run.task.report().unwrap().problems()["new_column.n.db.t"];
+    let problem = &run.task.report.problems()["new_column.n.db.t"];
     assert!(problem.contains("run: ottla connect compare c --table db.t."), "{problem}");
+    assert!(problem.ends_with("up to 1 row(s), whose last change precedes offset 1 of t-0"));
+}
+
+#[tokio::test]
+async fn new_columns_are_no_problem_if_the_capture_is_exact() {
+    for (is_exact, count) in [(false, 3), (true, 0)] {
+        let it = Fixture::new();
+        let keys = "ottla.mirror.replace.columns.enabled=true|.default-id-columns=id";
+        let mut run = it.run(&format!("{MIRROR}|{keys}|ottla.exact.copy={is_exact}")).await;
+        let text = |name| (name, Schema::new(Type::String), "a".into());
+        let rows = [
+            vec![id(1), decimal(6, 2)],
+            vec![id(2), text("n")],
+            vec![id(3), text("n"), text("added")],
+            vec![id(4), text("n"), text("renamed")],
+        ];
+        run.commit(rows.map(typed)).await;
+        assert_eq!(run.problems().len(), count);
+    }
+}
+
+#[tokio::test]
+async fn a_problem_counts_its_records_until_it_is_dismissed() {
+    let it = Fixture::new();
+    let mut run = it.run(MIRROR).await;
+    let marked = || record("{'id': 1}", "{'id': 1, '__deleted': true}");
+    for (count, offsets) in [(2, "0 to 1"), (4, "0 to 3")] {
+        run.commit([marked(), marked()]).await;
+        let problem = it.store_problems(&run.task).concat();
+        assert!(problem.contains(&format!("{count} record(s) since 20")), "{problem}");
+        assert!(problem.ends_with(&format!("offsets {offsets} of t-0.")), "{problem}");
+    }
+    it.dismiss_problems();
+    it.store_problems(&run.task);
+    run.commit([marked()]).await;
+    assert_eq!(it.store_problems(&run.task), [""; 0]);
+}
+
+#[tokio::test]
+async fn no_lossy_mode_applies_to_a_key() {
+    let it = Fixture::new();
+    let mut run = it.run(&format!("{MIRROR}|ottla.lossy.modes=round_numbers")).await;
+    let row = |id, n| record(&format!("{{'id': {id}}}"), &format!("{{'id': {id}, 'n': {n}}}"));
+    run.commit([row("1", "1"), row("2", "2.5")]).await;
+    assert!(run.put([row("1.25", "7")]).await[0].contains("different rows could get the same key"));
+    run.commit([record("{'id': 1.75}", "null")]).await;
+    assert_eq!(it.live().await, ["1 1", "2 3"]);
+}
+
+#[tokio::test]
+async fn every_mode_handles_a_truncate() {
+    let headers = vec![crate::postgres::headers::truncate()];
+    let transformed = Record { headers, ..record("null", "{'_cdc': {'op': 'T'}}") };
+    let row = record("{'id': 1}", "{'id': 1, '_cdc': {'op': 'I'}}");
+    for keys in [MIRROR, ".cdc-field=_cdc.op", ".cdc-field=op", ".upsert-mode-enabled=true", ""] {
+        for truncate in [truncate(), transformed.clone()] {
+            let it = Fixture::new();
+            let mut run = it.run(keys).await;
+            // A truncate lacks the columns that a new table needs.
+            run.commit([truncate.clone()]).await;
+            assert!(it.metadata("db.t").await.is_none(), "{keys}");
+            run.commit([row.clone()]).await;
+            run.commit([truncate]).await;
+            assert_eq!(it.live().await.len(), if keys.is_empty() { 2 } else { 0 }, "{keys}");
+        }
+    }
+
+    let it = Fixture::new();
+    it.run("").await.commit([typed(vec![id(1)])]).await;
+    let keys = ".evolve-schema-enabled=false|ottla.unknown.fields=drop";
+    assert!(it.run(keys).await.put([transformed]).await[0].contains("skipped.operations=t"));
+    let keys = format!("{MIRROR}|iceberg.tables=|.dynamic-enabled=true|.route-field=after.to");
+    assert!(it.run(&keys).await.put([truncate()]).await[0].contains("lacks the route field"));
 }
 
 #[tokio::test]
@@ -83,9 +157,8 @@ async fn a_plain_record_key_that_is_not_the_key_column_deletes_no_row() {
     assert_eq!(it.live().await, ["1", "9"]);
     assert_eq!(run.problems(), ["record_key.db.t", "tombstone.db.t"]);
 
-    let earlier = run.task.report().unwrap();
+    it.store_problems(&run.task);
     let mut run = it.run(&format!("{MIRROR}|.default-id-columns=id")).await;
-    run.task.report().unwrap().follow(&earlier);
     run.commit([record("'1'", "null")]).await;
     assert_eq!(it.live().await, ["1", "9"]);
     assert_eq!(run.problems(), ["tombstone.db.t"]);
@@ -147,14 +220,19 @@ async fn a_transformed_truncate_applies_whatever_fields_it_has_gained() {
 
 #[tokio::test]
 async fn only_the_field_of_the_operation_needs_no_column() {
-    for (path, field, altered) in [("op", "'op': 'U'", 0), ("_cdc.op", "'_cdc': {'op': 'U'}", 1)] {
+    for (path, field) in [
+        ("op", "'op': 'U'"),
+        ("_cdc.op", "'_cdc': {'op': 'U', 'ts': 1}"),
+        ("meta.op", "'meta': {'op': 'U'}"),
+    ] {
         let it = Fixture::new();
         it.run(MIRROR).await.commit([record("{'id': 1}", "{'id': 1, 'n': 1}")]).await;
         let mut run = it.run(&format!(".cdc-field={path}|.evolve-schema-enabled=false")).await;
         let row = |more| record("{'id': 1}", &format!("{{'id': 1, {more}: 2, {field}}}"));
         run.commit([row("'n'")]).await;
         assert_eq!(it.live().await, ["1 2"]);
-        assert_eq!(run.task.report().unwrap().altered().len(), altered);
+        let with_data = record("{'id': 1}", "{'id': 1, 'meta': {'op': 'U', 'data': 1}}");
+        assert!(run.put([with_data]).await[0].contains("'meta' has no column"));
         assert!(run.put([row("'other'")]).await[0].contains("'other' has no column"));
     }
 }
