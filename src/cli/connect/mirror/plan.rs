@@ -37,6 +37,8 @@ use crate::{
 const MAX_NAME_BYTES: usize = 43;
 const CAPTURE_PLACEHOLDER: &str = "unavailable.value.placeholder";
 const SINK_PLACEHOLDER: &str = "ottla.unavailable.value.placeholder";
+/// A key of both connectors.
+const EXACT_COPY: &str = "ottla.exact.copy";
 const REVIEWED: &str = "ottla.reviewed.columns";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -308,7 +310,7 @@ impl Plan {
             wanted.entry(table).or_insert((is_added, copy));
         }
         let mut found = find_tables(args, &database, &mut capture, workers).await?;
-        let sink = load_sink(args, sink, workers).await?;
+        let sink = load_sink(args, sink, &capture, workers).await?;
         check_settings(args, &capture, &sink)?;
         let unwanted = BTreeSet::from_iter(args.remove_table.iter().map(|it| database.qualify(it)));
         if let Some(table) = unwanted.iter().find(|it| wanted.contains_key(*it)) {
@@ -559,7 +561,7 @@ fn check_settings(args: &MirrorArgs, capture: &Connector, sink: &Connector) -> R
             ("skipped.operations", operations) if operations != "none" => "the skipped changes",
             ("snapshot.mode", "no_data" | "never" | "schema_only") => "the existing rows",
             ("snapshot.mode", "initial_only") => "all later changes",
-            ("ottla.exact.copy", "false") => "the values that ALTER TABLE changes",
+            (EXACT_COPY, "false") => "the values that ALTER TABLE changes",
             ("ottla.snapshot.added.tables", "false") => "the existing rows of added tables",
             ("consumer.override.auto.offset.reset", "latest") => {
                 "the rows that are captured before the sink finds their topic"
@@ -574,6 +576,7 @@ fn check_settings(args: &MirrorArgs, capture: &Connector, sink: &Connector) -> R
 async fn load_sink(
     args: &MirrorArgs,
     name: Name,
+    capture: &Connector,
     workers: &ConnectClient,
 ) -> Result<Connector, Failure> {
     let mut defaults = args.destination.sink_config(&name);
@@ -585,6 +588,8 @@ async fn load_sink(
     let mut sink = Connector::load(name, defaults, workers).await?;
     sink.config.insert("connector.class".to_owned(), iceberg::CLASS.to_owned());
     sink.config.insert(MIRROR.to_owned(), "true".to_owned());
+    let is_exact = capture.text(EXACT_COPY).trim().eq_ignore_ascii_case("true");
+    sink.config.insert(EXACT_COPY.to_owned(), is_exact.to_string());
     for (key, value) in [(URI, &args.destination.catalog), (WAREHOUSE, &args.destination.warehouse)]
     {
         sink.config.extend(value.clone().map(|value| (key.to_owned(), value)));
