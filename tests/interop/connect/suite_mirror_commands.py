@@ -22,7 +22,6 @@ from workers import FILES, JSON_CONVERTER, Worker, group_settings
 
 WORKER = Worker(group_settings())
 QUICK = ["--commit-interval", "200ms", "--warehouse", str(FILES)]
-INFINITE_TIMES = "--sink-set=ottla.infinite.times.enabled=true"
 
 
 def run(*arguments, status=0, variables=None):
@@ -102,7 +101,7 @@ def a_mirror_is_planned_created_and_extended():
     name, where = database.name, ["--catalog", CATALOG, "--namespace", lake.namespace, "--commit-interval", "200ms"]
     keys = {"credential": CREDENTIAL} | STORE
     where += [f"--sink-set=iceberg.catalog.{key}={value}" for key, value in keys.items()]
-    arguments = ["--table", "orders", "--table", "a,b (c)=typed", "--table", "unused", INFINITE_TIMES, *where]
+    arguments = ["--table", "orders", "--table", "a,b (c)=typed", "--table", "unused", *where]
 
     text, _ = mirror(database, *arguments, "--dry-run", call=run)
     line = ["public.orders", "id", f"{name}.public.orders", lake.name("orders"), "add"]
@@ -235,7 +234,7 @@ def types_change_and_losses_show():
     expect_true("would overwrite unchanged values" in errors, errors)
     _, errors = mirror(database, "--table=t", "--dry-run", "--capture-set=skipped.operations=d", *QUICK, call=run)
     expect_true("lack the skipped changes" in errors, errors)
-    mirror(database, "--table", "t", *QUICK, INFINITE_TIMES, f"{hide}public.t.card")
+    mirror(database, "--table", "t", *QUICK, f"{hide}public.t.card")
     for value in ("public.t.note", ""):
         _, errors = mirror(database, f"{hide}{value}", call=run, status=2)
         expect_true("would remove 'public.t.card'" in errors, errors)

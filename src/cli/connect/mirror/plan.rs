@@ -583,6 +583,8 @@ async fn load_sink(
     defaults.extend(database::converters());
     defaults.insert(DEBEZIUM_TYPES.to_owned(), "true".to_owned());
     defaults.insert("ottla.mirror.replace.columns.enabled".to_owned(), "true".to_owned());
+    // `infinity` is an ordinary value in PostgreSQL, at which a copy must not stop.
+    defaults.insert("ottla.infinite.times.enabled".to_owned(), "true".to_owned());
     defaults.insert(SINK_PLACEHOLDER.to_owned(), PLACEHOLDER.to_owned());
     defaults.insert(CREATES_NAMESPACES.to_owned(), args.namespace.is_none().to_string());
     let mut sink = Connector::load(name, defaults, workers).await?;

@@ -42,8 +42,8 @@ use super::{
     rows::{FORMAT, WriteOptions},
 };
 use crate::api::{
-    Config, ConfigDef, Connector, Environment, Error, History, Problem, Result, SinkConnector,
-    SinkTask, TaskContext, Validation, with_prefix,
+    ChangedDefault, Config, ConfigDef, Connector, Environment, Error, History, Problem, RawConfig,
+    Result, SinkConnector, SinkTask, TaskContext, Validation, with_prefix,
 };
 
 pub(super) struct IcebergSink;
@@ -160,6 +160,19 @@ impl Connector for IcebergSink {
 
     fn definition(&self) -> ConfigDef {
         keys::definition()
+    }
+
+    fn changed_defaults(&self, config: &RawConfig) -> Vec<ChangedDefault> {
+        let infinite_times = ChangedDefault {
+            key: keys::INFINITE_TIMES,
+            former: "true",
+            effect: "an infinite date or timestamp makes a bad record",
+            changes_schema: true,
+        };
+        let is_enabled = |value: &String| value.trim().eq_ignore_ascii_case("true");
+        Vec::from_iter(
+            config.get(keys::DEBEZIUM_TYPES).is_some_and(is_enabled).then_some(infinite_times),
+        )
     }
 
     fn has_nullable_defaults(&self) -> bool {
