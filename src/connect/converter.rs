@@ -1,38 +1,187 @@
-//! Registers the converters, which `ottla-data` implements.
+//! Registers the converters, which `ottla-data` implements, and applies a connector's config to them.
 
-use crate::api::Catalog;
+use ottla_data::{
+    api::{Loss, LossRule},
+    converter::{IGNORE_DEFAULT, REPLACE_NULL, TIME_PRECISION},
+};
+
+use crate::{
+    api::{
+        Catalog, ChangedDefault, ConfigDef, ConnectorKind, Lossy, LossyModes, RawConfig,
+        with_prefix,
+    },
+    transform,
+};
 
 /// Adds every converter.
 pub(crate) fn register(catalog: &mut Catalog) {
     catalog.converters.extend(ottla_data::converter::plugins());
 }
 
+/// Makes a loss in a conversion a bad record, unless `modes` allow it.
+pub(crate) fn loss_rule(modes: LossyModes) -> LossRule {
+    Box::new(move |loss, cause| {
+        let mode = match loss {
+            Loss::RoundedNumber => Lossy::RoundNumbers,
+            Loss::TruncatedTime => Lossy::TruncateTimes,
+            Loss::ReplacedText => Lossy::ReplaceText,
+            Loss::DroppedField => Lossy::DropFields,
+        };
+        modes.require(mode, cause)
+    })
+}
+
+/// The changed defaults of a connector's converters and transforms that `config` does not set, each
+/// with its full key. `config` includes the worker's default converters.
+pub(crate) fn changed_defaults(
+    catalog: &Catalog,
+    config: &RawConfig,
+) -> Vec<(String, ChangedDefault)> {
+    let text = |key: &str| config.get(key).map_or("", |value| value.trim());
+    let aliases = text("transforms").split(',').map(str::trim).filter(|alias| !alias.is_empty());
+    let aliases = Vec::from_iter(aliases);
+    let role = match catalog.connector(text("connector.class")) {
+        None => return Vec::new(),
+        Some(ConnectorKind::Source(_)) => Role::Writer,
+        Some(ConnectorKind::Sink(sink)) => {
+            Role::Reader { keeps_details: sink.stores_exact_values() && aliases.is_empty() }
+        }
+    };
+    let mut all = Vec::new();
+    let mut add = |prefix: &str, changed: Vec<ChangedDefault>| {
+        let named = changed.into_iter().map(|it| (format!("{prefix}{}", it.key), it));
+        all.extend(named.filter(|(key, _)| text(key).is_empty()));
+    };
+    for name in ["key.converter", "value.converter", "header.converter"] {
+        if let Some(plugin) = catalog.converter(text(name)) {
+            let (prefix, is_key) = (format!("{name}."), name == "key.converter");
+            let section = with_prefix(config, &prefix);
+            add(&prefix, of_converter(&(plugin.definition)(), &section, role, is_key));
+        }
+    }
+    for alias in aliases {
+        let prefix = format!("transforms.{alias}.");
+        if let Some(plugin) = catalog.transform(text(&format!("{prefix}type"))) {
+            add(&prefix, transform::changed_defaults(plugin, &with_prefix(config, &prefix)));
+        }
+    }
+    all
+}
+
+/// What a connector does with its converters.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Writer,
+    Reader { keeps_details: bool },
+}
+
+fn of_converter(
+    definition: &ConfigDef,
+    section: &RawConfig,
+    role: Role,
+    is_key: bool,
+) -> Vec<ChangedDefault> {
+    let has = |key| definition.key(key).is_some();
+    let own = |key| section.get(key).filter(|_| has(key)).map_or("", |value| value.trim());
+    let nulls = transform::changed_null_default(is_key);
+    let mut changed = Vec::new();
+    // A sink that reads no schemas has no defaults, and Avro and Protobuf apply none on a read.
+    let is_schemaless = role != Role::Writer && own("schemas.enable").eq_ignore_ascii_case("false");
+    if has(REPLACE_NULL) {
+        changed.extend((!is_schemaless && own(IGNORE_DEFAULT).is_empty()).then_some(nulls));
+    } else if has(IGNORE_DEFAULT) && role == Role::Writer {
+        changed.push(ChangedDefault { key: IGNORE_DEFAULT, former: "false", ..nulls });
+    }
+    if has(TIME_PRECISION) && role == (Role::Reader { keeps_details: false }) {
+        changed.push(ChangedDefault {
+            key: TIME_PRECISION,
+            former: "connect",
+            effect: "a Protobuf time keeps its nanoseconds, as a ZonedTimestamp or a NanoTime",
+            changes_schema: true,
+        });
+    }
+    changed
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{Data, Environment, Part};
 
-    #[tokio::test]
-    async fn the_string_converter_reports_each_conversion_that_replaces_characters() {
-        let mut catalog = Catalog::default();
-        register(&mut catalog);
-        let plugin = catalog.converter("StringConverter").unwrap();
-        let clock = ottla_core::base::TokioClock::starting_at(0);
-        let environment = Environment { sandbox: std::sync::Arc::default(), clock };
-        let create = |encoding: &str| {
-            let raw = [("converter.encoding".to_owned(), encoding.to_owned())].into();
-            let config = (plugin.definition)().parse(raw).unwrap();
-            (plugin.create)(&config, Part::Value, &environment).unwrap()
-        };
-        let mut reader = create("UTF-8");
-        for (bytes, expected) in [(&b"caf\xe9"[..], true), ("é\u{fffd}".as_bytes(), false)] {
-            reader.deserialize("t", Some(bytes.into())).await.unwrap();
-            assert_eq!(reader.replaced_characters(), expected, "{bytes:?}");
+    /// Each entry as `key=former`, with `!` if an older connector retains it.
+    fn changed(pairs: &str) -> String {
+        let pairs = pairs.split_whitespace().map(|pair| pair.split_once('=').unwrap());
+        let config = pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+        let entries = changed_defaults(&crate::plugins::catalog(), &config).into_iter();
+        let mark = |entry: ChangedDefault| if entry.changes_schema { "!" } else { "" };
+        Vec::from_iter(entries.map(|(key, it)| format!("{key}={}{}", it.former, mark(it))))
+            .join(" ")
+    }
+
+    #[test]
+    fn only_defaults_that_matter_are_listed_and_those_of_keys_and_types_are_retained() {
+        let (source, sink) = ("PostgresConnector", "JdbcSinkConnector");
+        for (class, keys, expected) in [
+            (
+                source,
+                "key.converter=Json value.converter=Avro",
+                "key.converter.replace.null.with.default=true! \
+                 value.converter.ignore.default.for.nullables=false",
+            ),
+            (source, "key.converter=Protobuf", "key.converter.ignore.default.for.nullables=false!"),
+            (source, "key.converter=Json key.converter.replace.null.with.default=false", ""),
+            (source, "key.converter=JsonSchema", "key.converter.replace.null.with.default=true!"),
+            (
+                source,
+                "key.converter=JsonSchema key.converter.ignore.default.for.nullables=true",
+                "",
+            ),
+            (source, "key.converter=String value.converter=Unknown", ""),
+            (
+                sink,
+                "key.converter=Avro value.converter=Json value.converter.schemas.enable=false",
+                "",
+            ),
+            (
+                sink,
+                "value.converter=Protobuf",
+                "value.converter.ottla.time.precision.mode=connect!",
+            ),
+            ("IcebergSinkConnector", "value.converter=Protobuf", ""),
+            (
+                sink,
+                "transforms=a,b,c transforms.a.type=Cast$Value transforms.b.type=ValueToKey \
+                 transforms.c.type=Flatten$Key transforms.unused.type=Cast$Key",
+                "transforms.a.replace.null.with.default=true \
+                 transforms.b.replace.null.with.default=true! \
+                 transforms.c.replace.null.with.default=true!",
+            ),
+            (source, "transforms=a transforms.a.type=ExtractNewRecordState", ""),
+            (source, "transforms=a transforms.a.type=EventRouter", ""),
+            (
+                source,
+                "transforms=a transforms.a.type=EventRouter \
+                 transforms.a.table.expand.json.payload=true \
+                 transforms.a.table.json.payload.null.behavior=ignore",
+                "transforms.a.table.json.payload.empty.array.behavior=ignore!",
+            ),
+        ] {
+            assert_eq!(changed(&format!("connector.class={class} {keys}")), expected, "{keys}");
         }
-        let mut writer = create("ISO-8859-1");
-        for (text, expected) in [("€", true), ("é?", false)] {
-            writer.serialize("t", &Data::schemaless(text.into())).await.unwrap();
-            assert_eq!(writer.replaced_characters(), expected, "{text}");
+    }
+
+    #[test]
+    fn each_loss_needs_its_own_mode() {
+        let all = [
+            (Loss::RoundedNumber, "round_numbers"),
+            (Loss::TruncatedTime, "truncate_times"),
+            (Loss::ReplacedText, "replace_text"),
+            (Loss::DroppedField, "drop_fields"),
+        ];
+        for (named, mode) in all {
+            let rule = loss_rule(LossyModes::new(&[(LossyModes::KEY.into(), mode.into())].into()));
+            for (loss, _) in all {
+                assert_eq!(rule(loss, "cause").is_ok(), loss == named, "{loss:?} {mode}");
+            }
         }
     }
 }

@@ -7,7 +7,6 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use ottla_client::{ConsumedRecord, Partition};
-use ottla_data::api::Losses;
 use ottla_schema::wire;
 use tokio::time::{Instant, sleep};
 
@@ -18,17 +17,14 @@ use super::{
 };
 use crate::{
     api::{
-        ConfigDef, Converter, Data, Error, Header, Origin, Part, Plugin, Predicate, RawConfig,
-        Record, Report, Result, SinkConnector, Transform, Value, with_prefix,
+        ConfigDef, Converter, Data, Error, Header, Lossy, LossyModes, Origin, Part, Plugin,
+        Predicate, RawConfig, Record, Report, Result, SinkConnector, Transform, Value, with_prefix,
     },
-    transform::exact,
+    converter::loss_rule,
+    transform::{self, exact},
 };
 
 const DEFAULT_HEADER_CONVERTER: &str = "org.apache.kafka.connect.storage.SimpleHeaderConverter";
-const REPLACEMENTS: [&str; 3] =
-    ["characters_replaced", "null_replaced_with_default", "binary_header"];
-/// The bit of the last of these.
-const BINARY_HEADER: u8 = 1 << 2;
 /// Each report of a skipped record is a write to the status topic. The records that follow within
 /// this time are covered by its problem, which no user can have repaired meanwhile.
 const SKIP_REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -99,23 +95,45 @@ pub(super) struct Pipeline {
     /// Whether headers bypass the type inference of the default converter.
     keeps_header_text: bool,
     /// See [`SinkConnector::stores_exact_values`].
-    is_exact: bool,
+    stores_exact_values: bool,
+    modes: LossyModes,
     pub(super) tolerates_errors: bool,
     skip_reported_at: Option<Instant>,
-    /// What the runtime itself skips or alters.
+    /// What the runtime itself skips.
     pub(super) report: Report,
 }
 
 impl Pipeline {
     /// Creates the plugins of a config that has passed [`check`](super::check()).
     pub(super) fn new(run: &Arc<Run>) -> Result<Self> {
+        Self::create(run, false)
+    }
+
+    pub(super) fn for_sink(run: &Arc<Run>, connector: &dyn SinkConnector) -> Result<Self> {
+        let mut pipeline = Self::create(run, connector.stores_exact_values())?;
+        pipeline.keeps_header_text = connector.stores_header_text(&run.config)
+            && pipeline.converters[Part::Header as usize].class == DEFAULT_HEADER_CONVERTER;
+        Ok(pipeline)
+    }
+
+    fn create(run: &Arc<Run>, stores_exact_values: bool) -> Result<Self> {
         let (config, catalog) = (&run.config, &run.runtime.0.catalog);
+        let (modes, aliases) = (LossyModes::new(config.raw()), config.list("transforms"));
         let mut converters = Vec::new();
         for (name, part) in CONVERTERS {
             let default = (part == Part::Header).then_some(DEFAULT_HEADER_CONVERTER);
             let plugin = config.get(name).or(default).and_then(|class| catalog.converter(class));
             let section = with_prefix(config.raw(), &format!("{name}."));
-            converters.push(create(run, name, plugin, section, part)?);
+            let mut converter = create(run, name, plugin, section, part)?;
+            if stores_exact_values {
+                converter.plugin.mark_logical_types();
+                // Transforms do not know details.
+                if aliases.is_empty() {
+                    converter.plugin.keep_details();
+                }
+            }
+            converter.plugin.check_losses(loss_rule(modes));
+            converters.push(converter);
         }
         let section = |prefix: &str, alias: &str, outer: ConfigDef| {
             let all = with_prefix(config.raw(), &format!("{prefix}.{alias}."));
@@ -123,8 +141,9 @@ impl Pipeline {
             outer.parse(all).map(|outer| (outer, own))
         };
         let mut steps = Vec::new();
-        for alias in config.list("transforms") {
-            let (outer, own) = section("transforms", alias, keys::transform_definition())?;
+        for alias in aliases {
+            let (outer, mut own) = section("transforms", alias, keys::transform_definition())?;
+            own.extend(transform::inherited_keys(config.raw(), alias));
             let transform = catalog.transform(outer.text("type"));
             let predicate = outer.get("predicate").map(|alias| {
                 let (outer, own) = section("predicates", alias, keys::predicate_definition())?;
@@ -150,27 +169,12 @@ impl Pipeline {
             converters,
             steps,
             keeps_header_text: false,
-            is_exact: false,
+            stores_exact_values,
+            modes,
             tolerates_errors,
             skip_reported_at: None,
             report,
         })
-    }
-
-    pub(super) fn for_sink(run: &Arc<Run>, connector: &dyn SinkConnector) -> Result<Self> {
-        let mut pipeline = Self::new(run)?;
-        pipeline.keeps_header_text = connector.stores_header_text(&run.config)
-            && pipeline.converters[Part::Header as usize].class == DEFAULT_HEADER_CONVERTER;
-        pipeline.is_exact = connector.stores_exact_values();
-        if pipeline.is_exact {
-            for Instance { plugin, .. } in &mut pipeline.converters {
-                plugin.mark_logical_types();
-                if pipeline.steps.is_empty() {
-                    plugin.keep_details();
-                }
-            }
-        }
-        Ok(pipeline)
     }
 
     /// Transforms and serializes a source's record. `None` if a transform drops it.
@@ -184,7 +188,6 @@ impl Pipeline {
         let (mut key_id, mut value_id) = (None, None);
         let key = self.serialize(Part::Key, topic, &record.key, &mut key_id).await?;
         let value = self.serialize(Part::Value, topic, &record.value, &mut value_id).await?;
-        let mut replaced = self.replaced(Part::Key) | self.replaced(Part::Value);
         let mut headers = Vec::with_capacity(record.headers.len());
         for Header { name, data } in &record.headers {
             let is_stale = part_of(name).is_some_and(|part| match part {
@@ -195,7 +198,6 @@ impl Pipeline {
             });
             if !is_stale {
                 let value = self.serialize(Part::Header, topic, data, &mut None).await?;
-                replaced |= self.replaced(Part::Header);
                 headers.push(ottla_client::Header { name: Arc::clone(name), value });
             }
         }
@@ -204,7 +206,6 @@ impl Pipeline {
                 headers.push(ottla_client::Header { name: part.header_name().into(), value });
             }
         }
-        self.count_replaced(replaced);
         let timestamp_ms = record.timestamp_ms.unwrap_or(now_ms);
         let serialized = ottla_client::Record { key, value, headers, timestamp_ms };
         Ok(Some(Outgoing { topic: record.topic, partition: record.partition, record: serialized }))
@@ -222,29 +223,24 @@ impl Pipeline {
         });
         let key = self.deserialize(Part::Key, topic, &consumed.key, key_id).await?;
         let value = self.deserialize(Part::Value, topic, &consumed.value, value_id).await?;
-        if self.is_exact {
-            self.count_losses(&key, &value);
-        }
         let is_current = |name: &str, key: &Data, value: &Data| match part_of(name) {
             Some(wire::Part::Key) => is_verbatim(key, consumed.key.as_ref()),
             Some(wire::Part::Value) => is_verbatim(value, consumed.value.as_ref()),
             None => true,
         };
-        let mut replaced = self.replaced(Part::Key) | self.replaced(Part::Value);
         let mut headers = Vec::with_capacity(consumed.headers.len());
         for header in consumed.headers.iter().filter(|it| is_current(&it.name, &key, &value)) {
             let kept = header.value.as_deref().filter(|_| self.keeps_header_text);
             let data = if let Some(Ok(text)) = kept.map(str::from_utf8) {
                 Data::schemaless(Value::from(text))
             } else {
-                // A reader cannot tell its Base64 from text.
-                replaced |= if kept.is_some() && !self.is_exact { BINARY_HEADER } else { 0 };
+                if kept.is_some() && !self.stores_exact_values {
+                    self.allow_binary_header()?;
+                }
                 self.deserialize(Part::Header, topic, &header.value, None).await?
             };
-            replaced |= self.replaced(Part::Header);
             headers.push(Header { name: Arc::clone(&header.name), data });
         }
-        self.count_replaced(replaced);
         let mut record = self.transform(Record {
             topic: Arc::clone(&partition.topic),
             partition: Some(partition.partition),
@@ -310,7 +306,7 @@ impl Pipeline {
             if predicate.as_ref().is_some_and(|it| it.test(&record) == *is_negated) {
                 continue;
             }
-            match exact::apply(&mut *transform.plugin, record, &self.report) {
+            match exact::apply(&mut *transform.plugin, record, self.modes) {
                 Ok(Some(changed)) => record = changed,
                 Ok(None) => {
                     let total = report.as_ref().map_or(0, Report::skipped_total);
@@ -329,34 +325,15 @@ impl Pipeline {
         Ok(Some(record))
     }
 
-    /// A bit for each of [`REPLACEMENTS`] that the part's last conversion has made.
-    fn replaced(&self, part: Part) -> u8 {
-        let converter = &self.converters[part as usize].plugin;
-        u8::from(converter.replaced_characters()) | u8::from(converter.replaced_null()) << 1
-    }
-
-    /// Counts what the converters have lost in reading a record's key and value.
-    fn count_losses(&self, key: &Data, value: &Data) {
-        let lost = [(Part::Key, key), (Part::Value, value)].map(|(part, data)| match data.value {
-            Value::Null => Losses::default(),
-            _ => self.converters[part as usize].plugin.losses(),
-        });
-        let count = |reason, is_lost: &dyn Fn(&Losses) -> bool| {
-            if lost.iter().any(is_lost) {
-                self.report.add_altered(reason, 1);
-            }
-        };
-        count("time_truncated", &|it| it.truncated_times != 0 && !self.steps.is_empty());
-        count("number_rounded", &|it| it.has_rounded_number);
-        count("property_dropped", &|it| it.has_dropped_property);
-    }
-
-    fn count_replaced(&self, bits: u8) {
-        for (bit, reason) in REPLACEMENTS.into_iter().enumerate() {
-            if bits >> bit & 1 == 1 {
-                self.report.add_altered(reason, 1);
-            }
-        }
+    /// A sink that stores headers as text would write Base64, which a reader cannot tell from text.
+    fn allow_binary_header(&self) -> Result<(), Failure> {
+        let cause =
+            "a header is not UTF-8, and would be stored in Base64 among headers that are text";
+        self.modes.require(Lossy::ReplaceText, cause).map_err(|error| Failure {
+            stage: Stage::Converter(Part::Header),
+            class: DEFAULT_HEADER_CONVERTER,
+            error,
+        })
     }
 
     async fn serialize(

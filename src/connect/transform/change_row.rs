@@ -4,12 +4,12 @@
 use std::{mem, sync::Arc};
 
 use super::{
-    keys, report_overwritten,
+    allow_overwrite, keys,
     row::{self, Row},
 };
 use crate::{
     api::{
-        Config, ConfigDef, Data, Error, Field, Key, KeyType, Plugin, Record, Report, Result,
+        Config, ConfigDef, Data, Error, Field, Key, KeyType, LossyModes, Plugin, Record, Result,
         Schema, SchemaCache, SchemaRef, Transform, Type, Value, logical,
     },
     postgres::headers,
@@ -67,7 +67,7 @@ struct ChangeRow {
     /// The schema of a truncate's row.
     no_fields: SchemaRef,
     outputs: SchemaCache<Output>,
-    report: Report,
+    modes: LossyModes,
 }
 
 impl ChangeRow {
@@ -76,7 +76,7 @@ impl ChangeRow {
             pattern: config.text(PATTERN).into(),
             no_fields: Schema::new(Type::Struct(Vec::new())).into(),
             outputs: SchemaCache::default(),
-            report: Report::default(),
+            modes: LossyModes::new(config.raw()),
         }
     }
 
@@ -136,10 +136,6 @@ fn not_an_event(field: &str) -> Error {
 }
 
 impl Transform for ChangeRow {
-    fn report(&self) -> Option<Report> {
-        Some(self.report.clone())
-    }
-
     fn apply(&mut self, mut record: Record) -> Result<Option<Record>> {
         if record.value.value.is_null() {
             return Ok(Some(record));
@@ -192,7 +188,7 @@ impl Transform for ChangeRow {
                 let metadata = metadata.into_iter().filter(|it| it.0 != "offset" || has_offset);
                 let metadata = metadata.chain(key).map(|(name, value)| (name.into(), value));
                 if entries.extract_if(.., |it| it.0.as_str() == Some(METADATA)).count() > 0 {
-                    report_overwritten(&self.report, "rename or exclude the column _cdc");
+                    allow_overwrite(self.modes, "rename or exclude the column _cdc")?;
                 }
                 entries.push((METADATA.into(), Value::Map(metadata.collect())));
             }

@@ -83,7 +83,7 @@ impl DateFormat {
     /// field that is out of range over to the next. `now_ms` selects the century of a short year.
     pub(super) fn parse(&self, text: &str, now_ms: i64) -> Option<Reading> {
         let mut parsed = Parsed { year: 1970, month: 1, day: 1, ..Parsed::default() };
-        let mut input = Input(text);
+        let (mut input, mut is_misread) = (Input(text), false);
         for (index, &item) in self.0.iter().enumerate() {
             let (letter, width) = match item {
                 Item::Field(letter, width) => (letter, width),
@@ -101,6 +101,12 @@ impl DateFormat {
                     let number = input.number(if abuts { width } else { usize::MAX })?;
                     let is_short = width <= 2 && before - input.0.len() == 2;
                     parsed.set(letter, number, is_short)?;
+                    // Java reads the fraction .5 as five milliseconds.
+                    let follows_point = matches!(self.0[..index], [.., Item::Literal('.' | ',')]);
+                    is_misread |= (letter, width) == ('S', 3)
+                        && follows_point
+                        && before - input.0.len() != 3
+                        && number != 0;
                 }
                 'M' | 'L' => parsed.month = input.name(&MONTHS)? + 1,
                 'E' => drop(input.name(&DAYS)?),
@@ -118,11 +124,11 @@ impl DateFormat {
                 parsed.year += 100;
             }
         }
-        let rest = input.0.trim_start_matches(['.', '0']).trim();
+        let rest = input.0.trim_start_matches(|c: char| c.is_ascii_digit() || ".,:T ".contains(c));
         Some(Reading {
             millis: parsed.millis()?,
-            is_out_of_range: !parsed.is_in_range(),
-            has_rest: !["", "Z", "UTC", "GMT", "+00", "+0000", "+00:00"].contains(&rest),
+            is_out_of_range: is_misread || !parsed.is_in_range(),
+            has_rest: !["", "Z", "UTC", "GMT", "+00", "+0000", "+00:00"].contains(&rest.trim()),
         })
     }
 }
@@ -132,7 +138,7 @@ pub(super) struct Reading {
     pub millis: i64,
     /// Whether a field was carried into the next one, as February 30 is into March.
     pub is_out_of_range: bool,
-    /// Whether text that changes the time may follow what the pattern reads.
+    /// Whether a zone or other text follows, beyond the finer digits that the pattern leaves out.
     pub has_rest: bool,
 }
 

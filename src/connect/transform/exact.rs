@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use crate::{
-    api::{Data, Header, Record, Report, Result, Transform, Value},
+    api::{Data, Header, Lossy, LossyModes, Record, Result, Transform, Value},
     postgres::headers::{exact_field, exact_name},
 };
 
@@ -20,11 +20,11 @@ struct Original {
     field: Option<Data>,
 }
 
-/// Applies a transform. Counts the record if it loses a header without the config requesting it.
+/// Applies a transform. A record that loses a header fails, unless the config requests or allows it.
 pub(crate) fn apply(
     transform: &mut dyn Transform,
     record: Record,
-    report: &Report,
+    modes: LossyModes,
 ) -> Result<Option<Record>> {
     if !record.headers.iter().any(|header| exact_field(header).is_some()) {
         return transform.apply(record);
@@ -41,7 +41,7 @@ pub(crate) fn apply(
     let whole = originals.iter().any(|it| it.field.is_none()).then(|| record.value.clone());
     let Some(mut record) = transform.apply(record)? else { return Ok(None) };
 
-    let (value, mut is_lost) = (&record.value, false);
+    let (value, mut lost) = (&record.value, None);
     record.headers.retain_mut(|header| {
         let Some(original) = originals.iter().find(|it| it.header == header.name) else {
             return true;
@@ -53,10 +53,15 @@ pub(crate) fn apply(
             None => whole.as_ref().is_some_and(|before| is_same(before, value)),
         };
         header.name = exact_name(name).into();
-        is_lost |= !is_kept;
+        lost = lost.or((!is_kept).then_some(name));
         is_kept
     });
-    report.add_altered("exact_value_removed", is_lost.into());
+    if let Some(name) = lost {
+        let cause = format_args!(
+            "field '{name:.100}' is changed or moved, so the header with its exact value would be lost"
+        );
+        modes.require(Lossy::DropFields, cause)?;
+    }
     Ok(Some(record))
 }
 

@@ -6,8 +6,8 @@ use indexmap::IndexSet;
 
 use super::{Nulls, SYNTAX, Side, check_not_empty, keys, replace_null_key, row};
 use crate::api::{
-    Config, ConfigDef, Data, Error, Field, Key, KeyType, Record, Report, Result, Schema,
-    SchemaCache, SchemaRef, Transform, Type, Value,
+    Config, ConfigDef, Data, Error, Field, Key, KeyType, Record, Result, Schema, SchemaCache,
+    SchemaRef, Transform, Type, Value,
 };
 
 const fn syntax_key() -> Key {
@@ -21,10 +21,10 @@ struct Path {
 }
 
 impl Path {
-    fn new(config: &Config, text: &str, nulls: Nulls) -> Result<Self> {
+    fn new(config: &Config, text: &str) -> Result<Self> {
         let is_nested = config.choice(SYNTAX) == "V2";
         let names = if is_nested { parse_path(text)? } else { vec![text.to_owned()] };
-        Ok(Self { names, nulls })
+        Ok(Self { names, nulls: Nulls::new(config) })
     }
 
     fn schema(&self, root: &SchemaRef) -> Result<SchemaRef> {
@@ -48,7 +48,6 @@ impl Path {
             schema = field.map(|field| &**field);
             let default = schema.and_then(|schema| schema.default.as_ref());
             let default = default.filter(|_| self.nulls.are_replaced && child.is_null());
-            self.nulls.count(default.is_some());
             value = default.unwrap_or(child);
         }
         Ok(value.clone())
@@ -91,15 +90,11 @@ impl ExtractField {
     }
 
     pub(super) fn new(config: &Config, side: Side) -> Result<Self> {
-        Ok(Self { side, path: Path::new(config, config.text("field"), Nulls::new(config))? })
+        Ok(Self { side, path: Path::new(config, config.text("field"))? })
     }
 }
 
 impl Transform for ExtractField {
-    fn report(&self) -> Option<Report> {
-        Some(self.path.nulls.report.clone())
-    }
-
     fn apply(&mut self, mut record: Record) -> Result<Option<Record>> {
         let data = self.side.of(&mut record);
         let value = self.path.value(data)?;
@@ -112,7 +107,6 @@ impl Transform for ExtractField {
 pub(super) struct ValueToKey {
     /// Each field of the key is named after its whole path.
     fields: Vec<(Arc<str>, Path)>,
-    report: Report,
     schemas: SchemaCache<SchemaRef>,
 }
 
@@ -124,18 +118,13 @@ impl ValueToKey {
 
     pub(super) fn new(config: &Config) -> Result<Self> {
         let names: IndexSet<&str> = config.list("fields").into_iter().collect();
-        let nulls = Nulls::new(config);
-        let field = |name: &str| Ok((name.into(), Path::new(config, name, nulls.clone())?));
+        let field = |name: &str| Ok((name.into(), Path::new(config, name)?));
         let fields = names.into_iter().map(field).collect::<Result<_>>()?;
-        Ok(Self { fields, report: nulls.report, schemas: SchemaCache::default() })
+        Ok(Self { fields, schemas: SchemaCache::default() })
     }
 }
 
 impl Transform for ValueToKey {
-    fn report(&self) -> Option<Report> {
-        Some(self.report.clone())
-    }
-
     fn apply(&mut self, mut record: Record) -> Result<Option<Record>> {
         if record.value.value.is_null() {
             return Err(row::not_a_row(&Value::Null));

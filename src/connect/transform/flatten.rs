@@ -7,13 +7,13 @@ use std::{mem, sync::Arc};
 use indexmap::IndexMap;
 
 use super::{
-    Nulls, Side, keys, replace_null_key, report_overwritten,
+    Nulls, Side, allow_overwrite, keys, replace_null_key,
     row::{self, Entries, Row},
     text_or_empty,
 };
 use crate::api::{
-    Config, ConfigDef, Error, Field, Key, KeyType, Record, Report, Result, Schema, SchemaCache,
-    SchemaRef, Transform, Type, Value,
+    Config, ConfigDef, Error, Field, Key, KeyType, Lossy, LossyModes, Record, Result, Schema,
+    SchemaCache, SchemaRef, Transform, Type, Value,
 };
 
 /// The names of one record. Each repeats those of its parents, so the input does not bound them.
@@ -23,6 +23,7 @@ pub(super) struct Flatten {
     side: Side,
     delimiter: String,
     nulls: Nulls,
+    modes: LossyModes,
     schemas: SchemaCache<SchemaRef>,
 }
 
@@ -34,31 +35,32 @@ impl Flatten {
 
     pub(super) fn new(config: &Config, side: Side) -> Result<Self> {
         let delimiter = text_or_empty(config, "delimiter").unwrap_or_default().to_owned();
-        let nulls = Nulls::new(config);
-        Ok(Self { side, delimiter, nulls, schemas: SchemaCache::default() })
+        let (nulls, modes) = (Nulls::new(config), LossyModes::new(config.raw()));
+        Ok(Self { side, delimiter, nulls, modes, schemas: SchemaCache::default() })
     }
 }
 
 impl Transform for Flatten {
-    fn report(&self) -> Option<Report> {
-        Some(self.nulls.report.clone())
-    }
-
     fn apply(&mut self, mut record: Record) -> Result<Option<Record>> {
         let data = self.side.of(&mut record);
         if data.value.is_null() {
             return Ok(Some(record));
         }
-        let mut names = Names { delimiter: &self.delimiter, ..Names::default() };
+        // A key's bytes select its partition, so it cannot keep what Kafka's transform removes.
+        let keeps_empty_maps =
+            matches!(self.side, Side::Value) && !self.modes.allows(Lossy::DropFields);
+        let mut names = Names { delimiter: &self.delimiter, keeps_empty_maps, ..Names::default() };
         match Row::new(data)? {
             Row::Map(entries) => {
                 let mut flat = IndexMap::new();
                 names.flatten_map("", mem::take(entries), &mut flat)?;
                 entries.extend(flat.into_iter().map(|(name, value)| (Value::String(name), value)));
-                let report = &self.nulls.report;
-                report.add_altered("empty_map_removed", names.has_empty_map.into());
+                if names.has_dropped_map {
+                    self.modes
+                        .require(Lossy::DropFields, "an empty map in the key has no field")?;
+                }
                 if names.has_collision {
-                    report_overwritten(report, "set a delimiter that no field name contains");
+                    allow_overwrite(self.modes, "set a delimiter that no field name contains")?;
                 }
             }
             Row::Struct(schema, values) => {
@@ -68,8 +70,7 @@ impl Transform for Flatten {
                     Ok(row::derive_struct(schema, flat)?.into())
                 })?;
                 let nested = mem::replace(values, Vec::with_capacity(derived.fields().len()));
-                let fills = self.nulls.are_replaced;
-                self.nulls.count(flatten_struct(schema, Some(nested), fills, values));
+                flatten_struct(schema, Some(nested), self.nulls, values);
                 *schema = derived.clone();
             }
         }
@@ -82,7 +83,8 @@ struct Names<'a> {
     delimiter: &'a str,
     bytes: usize,
     has_collision: bool,
-    has_empty_map: bool,
+    keeps_empty_maps: bool,
+    has_dropped_map: bool,
 }
 
 impl Names<'_> {
@@ -108,8 +110,10 @@ impl Names<'_> {
             })?;
             let name = self.join(parent, key)?;
             match value {
-                Value::Map(entries) if entries.is_empty() => self.has_empty_map = true,
-                Value::Map(entries) => self.flatten_map(&name, entries, flat)?,
+                Value::Map(entries) if !entries.is_empty() => {
+                    self.flatten_map(&name, entries, flat)?;
+                }
+                Value::Map(_) if !self.keeps_empty_maps => self.has_dropped_map = true,
                 value => self.has_collision |= flat.insert(name, value).is_some(),
             }
         }
@@ -149,24 +153,24 @@ impl Names<'_> {
     }
 }
 
-/// `values` is `None` for a null struct, all of whose fields become null. Returns whether a default
-/// has replaced a null.
+/// `values` is `None` for a null struct, all of whose fields become null.
 fn flatten_struct(
     schema: &Schema,
     mut values: Option<Vec<Value>>,
-    fills: bool,
+    nulls: Nulls,
     flat: &mut Vec<Value>,
-) -> bool {
-    let mut is_replaced = fills && values.as_mut().is_some_and(|it| row::fill_defaults(schema, it));
+) {
+    if let Some(values) = &mut values {
+        nulls.fill(schema, values);
+    }
     let mut values = values.into_iter().flatten();
     for Field { schema, .. } in schema.fields() {
         match (&schema.kind, values.next().unwrap_or_default()) {
             (Type::Struct(_), Value::Struct(inner)) => {
-                is_replaced |= flatten_struct(schema, Some(inner), fills, flat);
+                flatten_struct(schema, Some(inner), nulls, flat);
             }
-            (Type::Struct(_), _) => is_replaced |= flatten_struct(schema, None, fills, flat),
+            (Type::Struct(_), _) => flatten_struct(schema, None, nulls, flat),
             (_, value) => flat.push(value),
         }
     }
-    is_replaced
 }

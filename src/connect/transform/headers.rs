@@ -11,7 +11,7 @@ use super::{
     text_or_empty,
 };
 use crate::api::{
-    Config, ConfigDef, Data, Error, Header, Importance, Key, KeyType, Record, Report, Result,
+    Config, ConfigDef, Data, Error, Header, Importance, Key, KeyType, LossyModes, Record, Result,
     Schema, Transform, Type,
 };
 
@@ -90,21 +90,17 @@ impl HeaderFrom {
             return Err(Error::fatal("fields and headers must have the same number of elements"));
         }
         let moves = config.choice("operation") == "move";
-        let remaining = moves.then(|| Selection::excluding(fields.clone()));
+        let remaining =
+            moves.then(|| Selection::excluding(fields.clone(), LossyModes::new(config.raw())));
         Ok(Self { side, fields, headers, remaining, nulls: Nulls::new(config) })
     }
 }
 
 impl Transform for HeaderFrom {
-    fn report(&self) -> Option<Report> {
-        Some(self.nulls.report.clone())
-    }
-
     fn apply(&mut self, mut record: Record) -> Result<Option<Record>> {
         let data = self.side.of(&mut record);
         // A copy must not write defaults to the record.
         let row = if self.remaining.is_some() { self.nulls.row(data)? } else { Row::new(data)? };
-        let mut is_replaced = false;
         let mut headers = Vec::with_capacity(self.headers.len());
         for (field, name) in self.fields.iter().zip(&self.headers) {
             let data = match &row {
@@ -113,15 +109,13 @@ impl Transform for HeaderFrom {
                     let (index, schema) = row::require_field(schema, field)?;
                     let takes_default = self.nulls.are_replaced && values[index].is_null();
                     let default = schema.default.as_ref().filter(|_| takes_default);
-                    is_replaced |= default.is_some();
                     Data::new(schema.clone(), default.unwrap_or(&values[index]).clone())
                 }
             };
             headers.push(Header { name: name.clone(), data });
         }
-        self.nulls.count(is_replaced);
         if let Some(remaining) = &mut self.remaining {
-            remaining.apply(row, &self.nulls.report)?;
+            remaining.apply(row)?;
         }
         record.headers.extend(headers);
         Ok(Some(record))

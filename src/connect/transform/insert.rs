@@ -1,12 +1,12 @@
 //! `InsertField`, which adds a record's metadata or a constant as fields.
 
 use super::{
-    Nulls, Side, keys, replace_null_key, report_overwritten,
+    Nulls, Side, allow_overwrite, keys, replace_null_key,
     row::{self, Row},
     text_or_empty,
 };
 use crate::api::{
-    Config, ConfigDef, Error, Field, Key, KeyType, Record, Report, Result, Schema, SchemaCache,
+    Config, ConfigDef, Error, Field, Key, KeyType, LossyModes, Record, Result, Schema, SchemaCache,
     SchemaRef, Transform, Type, Value, logical,
 };
 
@@ -37,6 +37,7 @@ pub(super) struct InsertField {
     side: Side,
     fields: Vec<(Field, Source)>,
     nulls: Nulls,
+    modes: LossyModes,
     schemas: SchemaCache<SchemaRef>,
 }
 
@@ -76,16 +77,12 @@ impl InsertField {
         if fields.is_empty() {
             return Err(Error::fatal("InsertField requires a field, such as topic.field"));
         }
-        let nulls = Nulls::new(config);
-        Ok(Self { side, fields, nulls, schemas: SchemaCache::default() })
+        let (nulls, modes) = (Nulls::new(config), LossyModes::new(config.raw()));
+        Ok(Self { side, fields, nulls, modes, schemas: SchemaCache::default() })
     }
 }
 
 impl Transform for InsertField {
-    fn report(&self) -> Option<Report> {
-        Some(self.nulls.report.clone())
-    }
-
     fn apply(&mut self, mut record: Record) -> Result<Option<Record>> {
         if self.side.of(&mut record).value.is_null() {
             return Ok(Some(record));
@@ -94,15 +91,13 @@ impl Transform for InsertField {
         let added = added.collect::<Result<Vec<_>>>()?;
         match self.nulls.row(self.side.of(&mut record))? {
             Row::Map(entries) => {
-                let mut is_overwritten = false;
                 for (field, value) in added.into_iter().filter(|(_, value)| !value.is_null()) {
                     row::update_entry(entries, &field.name, |old| {
-                        is_overwritten |= !old.is_null() && *old != value;
+                        if !old.is_null() && *old != value {
+                            allow_overwrite(self.modes, "insert the field under another name")?;
+                        }
                         Ok(value.clone())
                     })?;
-                }
-                if is_overwritten {
-                    report_overwritten(&self.nulls.report, "insert the field under another name");
                 }
             }
             Row::Struct(schema, values) => {

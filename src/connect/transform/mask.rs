@@ -8,8 +8,8 @@ use super::{
     row::{self, Row, in_field, type_name},
 };
 use crate::api::{
-    Config, ConfigDef, Data, Error, Key, KeyType, Record, Report, Result, Schema, Transform, Type,
-    Value, logical,
+    Config, ConfigDef, Data, Error, Key, KeyType, Record, Result, Schema, Transform, Type, Value,
+    logical,
 };
 
 pub(super) struct MaskField {
@@ -102,10 +102,6 @@ impl MaskField {
 }
 
 impl Transform for MaskField {
-    fn report(&self) -> Option<Report> {
-        Some(self.nulls.report.clone())
-    }
-
     fn field_after<'a>(&'a self, name: &'a str) -> Option<&'a str> {
         (matches!(self.side, Side::Key) || self.names.iter().all(|it| it != name)).then_some(name)
     }

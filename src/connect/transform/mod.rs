@@ -2,7 +2,7 @@
 //!
 //! Transforms change records in place, and derive each output schema once. Error messages name
 //! fields and types, but never quote a record's contents. A change of a value that the config does
-//! not evidently request is counted in the transform's [`Report`].
+//! not evidently request fails the record, unless the connector's [`LossyModes`] allow it.
 
 mod cast;
 mod change_row;
@@ -25,13 +25,16 @@ mod row;
 mod tests;
 mod timestamp;
 
+use ottla_data::converter::REPLACE_NULL;
+
 use self::row::Row;
 use crate::api::{
-    Catalog, Config, ConfigDef, Data, Key, KeyType, Plugin, Record, Report, Result, Schema,
-    SchemaRef, Transform, Value,
+    Catalog, ChangedDefault, Config, ConfigDef, Data, Key, KeyType, Lossy, LossyModes, Plugin,
+    RawConfig, Record, Report, Result, Schema, SchemaRef, Transform, Value,
 };
 
-const REPLACE_NULL: &str = "replace.null.with.default";
+/// The keys that an upgrade has given their former defaults.
+const RETAINED: &str = "ottla.retained.defaults";
 const SYNTAX: &str = "field.syntax.version";
 
 /// Adds every transform and predicate.
@@ -74,6 +77,48 @@ pub(crate) fn register(catalog: &mut Catalog) {
     catalog.predicates.extend(predicates::PLUGINS);
 }
 
+/// The keys of a connector that its transform `alias` receives beside its own.
+pub(crate) fn inherited_keys(connector: &RawConfig, alias: &str) -> RawConfig {
+    let text = |key| connector.get(key).map_or("", String::as_str);
+    let prefix = format!("transforms.{alias}.");
+    let retained = text(RETAINED).split(',').filter_map(|key| key.trim().strip_prefix(&prefix));
+    RawConfig::from([
+        (LossyModes::KEY.to_owned(), text(LossyModes::KEY).to_owned()),
+        (RETAINED.to_owned(), Vec::from_iter(retained).join(",")),
+    ])
+}
+
+/// Whether an upgrade has set `key`, so that its value is not the user's choice.
+fn is_retained(config: &Config, key: &str) -> bool {
+    config.raw().get(RETAINED).is_some_and(|list| list.split(',').any(|listed| listed == key))
+}
+
+/// The changed defaults that matter for a transform with the keys `section`.
+pub(crate) fn changed_defaults(
+    plugin: &Plugin<dyn Transform>,
+    section: &RawConfig,
+) -> Vec<ChangedDefault> {
+    let has_nulls = if plugin.classes == outbox::PLUGIN.classes {
+        return outbox::changed_defaults(section);
+    } else if plugin.classes == new_record_state::PLUGIN.classes {
+        new_record_state::applies_defaults(section)
+    } else {
+        (plugin.definition)().key(REPLACE_NULL).is_some()
+    };
+    // These are the `$Key` classes and `ValueToKey`.
+    let changes_key = plugin.classes.iter().any(|class| class.ends_with("Key"));
+    Vec::from_iter(has_nulls.then(|| changed_null_default(changes_key)))
+}
+
+pub(crate) const fn changed_null_default(changes_key: bool) -> ChangedDefault {
+    ChangedDefault {
+        key: REPLACE_NULL,
+        former: "true",
+        effect: "a NULL stays a NULL, even if its field has a default",
+        changes_schema: changes_key,
+    }
+}
+
 /// The part of a record that a `$Key` or `$Value` transform changes.
 #[derive(Debug, Clone, Copy)]
 enum Side {
@@ -90,30 +135,31 @@ impl Side {
     }
 }
 
-/// Applies `replace.null.with.default`, and holds the transform's report.
-#[derive(Clone)]
+/// Applies `replace.null.with.default`.
+#[derive(Clone, Copy)]
 struct Nulls {
     are_replaced: bool,
-    report: Report,
 }
 
 impl Nulls {
     fn new(config: &Config) -> Self {
-        Self { are_replaced: config.flag(REPLACE_NULL), report: Report::default() }
-    }
-
-    /// Counts a record if a default has replaced one of its nulls.
-    fn count(&self, is_replaced: bool) {
-        self.report.add_altered("null_replaced_with_default", is_replaced.into());
+        Self { are_replaced: config.flag(REPLACE_NULL) }
     }
 
     /// Gives each null field of a struct its default, if the config says so.
-    fn fill(&self, schema: &Schema, values: &mut [Value]) {
-        self.count(self.are_replaced && row::fill_defaults(schema, values));
+    fn fill(self, schema: &Schema, values: &mut [Value]) {
+        if !self.are_replaced {
+            return;
+        }
+        for (field, value) in schema.fields().iter().zip(values) {
+            if let (Value::Null, Some(default)) = (&*value, &field.schema.default) {
+                *value = default.clone();
+            }
+        }
     }
 
     /// The fields of `data`, after [`fill`](Self::fill).
-    fn row<'a>(&self, data: &'a mut Data) -> Result<Row<'a>> {
+    fn row(self, data: &mut Data) -> Result<Row<'_>> {
         let mut row = Row::new(data)?;
         if let Row::Struct(schema, values) = &mut row {
             self.fill(schema, values);
@@ -122,11 +168,10 @@ impl Nulls {
     }
 }
 
-/// Reports a record of a map in which one entry has replaced another.
-fn report_overwritten(report: &Report, advice: &str) {
-    report.add_altered("field_overwritten", 1);
-    let message = format!("two fields of a record got the same name, so one was lost; {advice}");
-    report.set_past_problem("field_overwritten", message);
+/// Fails a record in which one entry of a map would replace another, unless `modes` allow that.
+fn allow_overwrite(modes: LossyModes, advice: &str) -> Result<()> {
+    let cause = format_args!("two fields get the same name, so one would be lost; {advice}");
+    modes.require(Lossy::DropFields, cause)
 }
 
 /// Whether `schema` is that of Debezium's change events.
@@ -160,7 +205,7 @@ fn keys(keys: impl IntoIterator<Item = Key>) -> ConfigDef {
 
 const fn replace_null_key() -> Key {
     let doc = "Whether a field's default replaces a null.";
-    Key::new(REPLACE_NULL, KeyType::Boolean, doc).default("true")
+    Key::new(REPLACE_NULL, KeyType::Boolean, doc).default("false")
 }
 
 /// The value of a key for which an empty value differs from an absent one.

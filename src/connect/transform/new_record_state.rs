@@ -8,8 +8,8 @@ use super::{
     text_or_empty,
 };
 use crate::api::{
-    Config, ConfigDef, Data, Error, Field, Header, Importance, Key, KeyType, Plugin, Record,
-    Report, Result, Schema, SchemaCache, SchemaRef, Transform, Type, Value,
+    Config, ConfigDef, Data, Error, Field, Header, Importance, Key, KeyType, Plugin, RawConfig,
+    Record, Report, Result, Schema, SchemaCache, SchemaRef, Transform, Type, Value,
 };
 
 const MODE: &str = "delete.tombstone.handling.mode";
@@ -52,6 +52,12 @@ fn definition() -> ConfigDef {
     .unsupported("drop.fields.header.name", &[], use_replace)
     .unsupported("drop.fields.from.key", &["false"], use_replace)
     .unsupported("drop.fields.keep.schema.compatible", &["true"], use_replace)
+}
+
+/// Whether `replace.null.with.default` has an effect with these keys.
+pub(super) fn applies_defaults(section: &RawConfig) -> bool {
+    let modes = [MODE, FORMER_DELETES].into_iter().filter_map(|key| section.get(key));
+    modes.map(|mode| mode.trim().to_ascii_lowercase()).any(|mode| mode.starts_with("rewrite"))
 }
 
 /// What a delete event becomes.
@@ -198,6 +204,7 @@ struct Settings {
     headers: Vec<Reference>,
     route_field: Option<String>,
     nulls: Nulls,
+    report: Report,
 }
 
 impl Settings {
@@ -210,7 +217,7 @@ impl Settings {
                     "{name} is not added, because the change events have no field '{field}'; \
                      correct add.fields or add.headers"
                 );
-                self.nulls.report.set_problem("unknown_field", message);
+                self.report.set_problem("unknown_field", message);
             }
             addition
         };
@@ -269,6 +276,7 @@ impl NewRecordState {
             headers: Reference::parse_all(config, "add.headers")?,
             route_field: config.get("route.by.field").map(str::to_owned),
             nulls: Nulls::new(config),
+            report: Report::default(),
         };
         Ok(Self { settings, plans: SchemaCache::default(), deleted: None })
     }
@@ -276,7 +284,7 @@ impl NewRecordState {
 
 impl Transform for NewRecordState {
     fn report(&self) -> Option<Report> {
-        Some(self.settings.nulls.report.clone())
+        Some(self.settings.report.clone())
     }
 
     fn apply(&mut self, mut record: Record) -> Result<Option<Record>> {
@@ -288,7 +296,7 @@ impl Transform for NewRecordState {
             return Ok(settings.tombstone(record, follows_delete));
         }
         if !is_envelope(record.value.schema.as_ref()) {
-            report_bare_event(&settings.nulls.report, &record.value);
+            report_bare_event(&settings.report, &record.value);
             return Ok(Some(record));
         }
         let Row::Struct(schema, event) = Row::new(&mut record.value)? else {
@@ -297,16 +305,13 @@ impl Transform for NewRecordState {
         let plan = self.plans.get_or_try_insert(schema, || settings.plan(schema))?;
         let is_delete = event[plan.after.index].is_null();
         let is_dropped = is_delete && settings.mode.deletes == Deletes::Dropped;
-        let is_truncate = event[plan.op].as_str() == Some("t");
-        if is_truncate {
-            let message = format!(
-                "ExtractNewRecordState dropped a truncate event of '{}', so a copy still has the \
-                 table's old rows. Remove them there, and use DELETE instead of TRUNCATE",
-                record.topic
-            );
-            settings.nulls.report.set_past_problem(&format!("truncate {}", record.topic), message);
+        if event[plan.op].as_str() == Some("t") {
+            return Err(Error::data(
+                "a truncate event has no row, and without it a copy keeps the table's old rows; let \
+                 the sink read change events, or add t to the source's skipped.operations",
+            ));
         }
-        if is_truncate || is_dropped {
+        if is_dropped {
             return Ok(None);
         }
         self.deleted = is_delete.then(|| (record.topic.clone(), record.key.value.clone()));

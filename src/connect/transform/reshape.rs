@@ -5,11 +5,11 @@ use std::{collections::BTreeMap, mem, sync::Arc};
 use indexmap::IndexMap;
 
 use super::{
-    Nulls, Side, keys, list, replace_null_key, report_overwritten,
+    Nulls, Side, allow_overwrite, keys, list, replace_null_key,
     row::{self, Entries, Row},
 };
 use crate::api::{
-    Config, ConfigDef, Error, Field, Key, KeyType, Record, Report, Result, Schema, SchemaCache,
+    Config, ConfigDef, Error, Field, Key, KeyType, LossyModes, Record, Result, Schema, SchemaCache,
     SchemaRef, Transform, Type, Value,
 };
 
@@ -29,6 +29,7 @@ struct Rules {
     /// Empty includes all.
     include: Vec<Arc<str>>,
     renames: Renames,
+    modes: LossyModes,
 }
 
 impl Rules {
@@ -50,7 +51,7 @@ impl Rules {
         Ok((row::derive_struct(schema, fields.into_iter().flatten().collect())?.into(), kept))
     }
 
-    fn select(&self, entries: Entries, report: &Report) -> Result<Entries> {
+    fn select(&self, entries: Entries) -> Result<Entries> {
         let mut is_overwritten = false;
         let mut kept = IndexMap::with_capacity(entries.len());
         for (key, value) in entries {
@@ -68,20 +69,20 @@ impl Rules {
             }
         }
         if is_overwritten {
-            report_overwritten(report, "exclude or rename the other field too");
+            allow_overwrite(self.modes, "exclude or rename the other field too")?;
         }
         Ok(kept.into_iter().map(|(name, value)| (Value::String(name), value)).collect())
     }
 }
 
 impl Selection {
-    pub(super) fn excluding(exclude: Vec<Arc<str>>) -> Self {
-        Self { rules: Rules { exclude, ..Rules::default() }, ..Self::default() }
+    pub(super) fn excluding(exclude: Vec<Arc<str>>, modes: LossyModes) -> Self {
+        Self { rules: Rules { exclude, modes, ..Rules::default() }, ..Self::default() }
     }
 
-    pub(super) fn apply(&mut self, row: Row<'_>, report: &Report) -> Result<()> {
+    pub(super) fn apply(&mut self, row: Row<'_>) -> Result<()> {
         match row {
-            Row::Map(entries) => *entries = self.rules.select(mem::take(entries), report)?,
+            Row::Map(entries) => *entries = self.rules.select(mem::take(entries))?,
             Row::Struct(schema, values) => {
                 let (derived, kept) =
                     self.schemas.get_or_try_insert(schema, || self.rules.derive(schema))?;
@@ -115,18 +116,18 @@ impl ReplaceField {
 
     pub(super) fn new(config: &Config, side: Side) -> Result<Self> {
         let renames = parse_renames(config.text("renames")).map_err(Error::fatal)?;
-        let rules =
-            Rules { exclude: list(config, "exclude"), include: list(config, "include"), renames };
+        let rules = Rules {
+            exclude: list(config, "exclude"),
+            include: list(config, "include"),
+            renames,
+            modes: LossyModes::new(config.raw()),
+        };
         let selection = Selection { rules, ..Selection::default() };
         Ok(Self { side, selection, nulls: Nulls::new(config) })
     }
 }
 
 impl Transform for ReplaceField {
-    fn report(&self) -> Option<Report> {
-        Some(self.nulls.report.clone())
-    }
-
     fn field_after<'a>(&'a self, name: &'a str) -> Option<&'a str> {
         let rules = &self.selection.rules;
         match self.side {
@@ -138,7 +139,7 @@ impl Transform for ReplaceField {
     fn apply(&mut self, mut record: Record) -> Result<Option<Record>> {
         let data = self.side.of(&mut record);
         if !data.value.is_null() {
-            self.selection.apply(self.nulls.row(data)?, &self.nulls.report)?;
+            self.selection.apply(self.nulls.row(data)?)?;
         }
         Ok(Some(record))
     }
@@ -217,10 +218,6 @@ impl SetSchemaMetadata {
 }
 
 impl Transform for SetSchemaMetadata {
-    fn report(&self) -> Option<Report> {
-        Some(self.nulls.report.clone())
-    }
-
     fn apply(&mut self, mut record: Record) -> Result<Option<Record>> {
         let data = self.side.of(&mut record);
         if let Some(schema) = &mut data.schema {

@@ -29,18 +29,6 @@ impl<'a> Row<'a> {
     }
 }
 
-/// Returns whether a default has replaced a null.
-pub(super) fn fill_defaults(schema: &Schema, values: &mut [Value]) -> bool {
-    let mut is_replaced = false;
-    for (field, value) in schema.fields().iter().zip(values) {
-        if let (Value::Null, Some(default)) = (&*value, &field.schema.default) {
-            *value = default.clone();
-            is_replaced |= !default.is_null();
-        }
-    }
-    is_replaced
-}
-
 pub(super) fn not_a_row(value: &Value) -> Error {
     let advice = match value {
         Value::Null => "skip tombstones with the RecordIsTombstone predicate",

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use jiff::{Timestamp, civil::DateTime};
 use ottla_core::base::Clock;
+use ottla_data::date_pattern::EPOCH;
 
 use super::{
     Nulls, Side,
@@ -11,9 +13,12 @@ use super::{
     row::{self, Row, in_field},
 };
 use crate::api::{
-    Config, ConfigDef, Data, Environment, Error, Importance, Key, KeyType, Plugin, Record, Report,
-    Result, Schema, SchemaCache, SchemaRef, Transform, Type, Value, logical,
+    Config, ConfigDef, Data, Environment, Error, Importance, Key, KeyType, Lossy, LossyModes,
+    Plugin, Record, Result, Schema, SchemaCache, SchemaRef, Transform, Type, Value, logical,
 };
+
+const NANOS_PER_MILLI: i128 = 1_000_000;
+const NANOS_PER_SECOND: i128 = 1_000_000_000;
 
 pub(super) const PLUGINS: [Plugin<dyn Transform>; 2] = [
     Plugin {
@@ -79,7 +84,13 @@ fn create(config: &Config, side: Side, environment: &Environment) -> Result<Box<
     Ok(Box::new(TimestampConverter {
         side,
         field: config.get("field").map(str::to_owned),
-        rule: Rule { target, format, units_per_second, clock, report: nulls.report.clone() },
+        rule: Rule {
+            target,
+            format,
+            units_per_second,
+            clock,
+            modes: LossyModes::new(config.raw()),
+        },
         nulls,
         schemas: SchemaCache::default(),
     }))
@@ -112,7 +123,7 @@ struct Rule {
     format: Option<DateFormat>,
     units_per_second: i128,
     clock: Arc<dyn Clock>,
-    report: Report,
+    modes: LossyModes,
 }
 
 impl Rule {
@@ -120,39 +131,48 @@ impl Rule {
         if value.is_null() {
             return Ok(Value::Null);
         }
-        let millis = self.read(schema, value)?;
+        let nanos = self.read(schema, value)?;
+        // The other targets name their precision in the config.
+        if matches!(self.target, Form::Time | Form::Timestamp) && nanos % NANOS_PER_MILLI != 0 {
+            let cause =
+                "the time is finer than a millisecond, which only target.type=unix can hold";
+            self.modes.require(Lossy::TruncateTimes, cause)?;
+        }
+        let millis: i64 = narrow(nanos.div_euclid(NANOS_PER_MILLI))?;
         let (days, time) = (millis.div_euclid(MILLIS_PER_DAY), millis.rem_euclid(MILLIS_PER_DAY));
         // Without a schema, only milliseconds keep their meaning.
         Ok(match self.target {
             Form::String => Value::String(self.format()?.format(millis)?.into()),
-            Form::Unix => {
-                let units = i128::from(millis) * self.units_per_second;
-                self.report.add_altered("time_rounded", (units % 1000 != 0).into());
-                Value::Int64(narrow(units / 1000)?)
-            }
+            Form::Unix => Value::Int64(narrow(nanos / (NANOS_PER_SECOND / self.units_per_second))?),
             Form::Date if schema.is_some() => Value::Int32(narrow(days.into())?),
             Form::Date => Value::Int64(narrow(i128::from(millis) - i128::from(time))?),
             Form::Time if schema.is_some() => Value::Int32(narrow(time.into())?),
             Form::Time => Value::Int64(time),
-            Form::Timestamp => Value::Int64(millis),
+            // Toward zero, as in Kafka.
+            Form::Timestamp => Value::Int64(narrow(nanos / NANOS_PER_MILLI)?),
         })
     }
 
-    /// Returns milliseconds since the epoch.
-    fn read(&self, schema: Option<&Schema>, value: &Value) -> Result<i64> {
+    /// Returns nanoseconds since the epoch.
+    fn read(&self, schema: Option<&Schema>, value: &Value) -> Result<i128> {
+        let from_millis = |millis: i64| i128::from(millis) * NANOS_PER_MILLI;
         match (schema.and_then(|schema| schema.name.as_deref()), value) {
-            (Some(logical::DATE), Value::Int32(days)) => Ok(i64::from(*days) * MILLIS_PER_DAY),
-            (Some(logical::TIME), Value::Int32(millis)) => Ok((*millis).into()),
-            (Some(logical::TIMESTAMP), Value::Int64(millis)) => Ok(*millis),
+            (Some(logical::DATE), Value::Int32(days)) => {
+                Ok(from_millis(i64::from(*days) * MILLIS_PER_DAY))
+            }
+            (Some(logical::TIME), Value::Int32(millis)) => Ok(from_millis((*millis).into())),
+            (Some(logical::TIMESTAMP), Value::Int64(millis)) => Ok(from_millis(*millis)),
             (name, Value::Int64(units)) => {
                 // Differs from Kafka, which reads Debezium's types in the unit of unix.precision.
                 let unit =
                     name.and_then(debezium_units_per_second).unwrap_or(self.units_per_second);
-                let scaled = i128::from(*units) * 1000;
-                self.report.add_altered("time_rounded", (scaled % unit != 0).into());
-                narrow(scaled / unit)
+                Ok(i128::from(*units) * (NANOS_PER_SECOND / unit))
             }
-            (_, Value::String(text)) => self.parse(text),
+            // No format reads its fraction, whose length varies.
+            (Some(logical::ZONED_TIMESTAMP), Value::String(text)) => {
+                parse_iso(text).map_or_else(|| self.parse(text).map(from_millis), Ok)
+            }
+            (_, Value::String(text)) => self.parse(text).map(from_millis),
             _ => Err(Error::data(format!(
                 "cannot read a time from {}; cast it to int64 first",
                 row::type_name(value)
@@ -164,12 +184,14 @@ impl Rule {
         let reading = (self.format()?.parse(text, self.clock.wall_ms()))
             .ok_or_else(|| Error::data("the string does not match the transform's format"))?;
         if reading.is_out_of_range {
-            self.report.add_altered("time_out_of_range", 1);
-            let message = "a part of a time is out of range, and was carried into the next; check \
-                           the format, in which S reads milliseconds and not a longer fraction";
-            self.report.set_past_problem("time_out_of_range", message.to_owned());
-        } else if reading.has_rest {
-            self.report.add_altered("time_text_ignored", 1);
+            return Err(Error::data(
+                "a part of the time is out of range; check the format, in which SSS reads exactly \
+                 three digits",
+            ));
+        }
+        if reading.has_rest {
+            let cause = "the format does not read the end of the string, which may be a zone";
+            self.modes.require(Lossy::DropZones, cause)?;
         }
         Ok(reading.millis)
     }
@@ -178,6 +200,15 @@ impl Rule {
         let missing =
             || Error::data("cannot read a time from a string; set the transform's format");
         self.format.as_ref().ok_or_else(missing)
+    }
+}
+
+/// The nanoseconds since the epoch of an instant in ISO 8601.
+fn parse_iso(text: &str) -> Option<i128> {
+    match text.strip_suffix('Z') {
+        // A `Timestamp` lacks 9999-12-31.
+        Some(utc) => Some(utc.parse::<DateTime>().ok()?.duration_since(EPOCH).as_nanos()),
+        None => text.parse().ok().map(Timestamp::as_nanosecond),
     }
 }
 
@@ -223,10 +254,6 @@ impl TimestampConverter {
 }
 
 impl Transform for TimestampConverter {
-    fn report(&self) -> Option<Report> {
-        Some(self.nulls.report.clone())
-    }
-
     fn apply(&mut self, mut record: Record) -> Result<Option<Record>> {
         let data = self.side.of(&mut record);
         self.convert_value(data)?;

@@ -13,6 +13,11 @@ pub const TIME: &str = "org.apache.kafka.connect.data.Time";
 /// Int64: milliseconds since the Unix epoch.
 pub const TIMESTAMP: &str = "org.apache.kafka.connect.data.Timestamp";
 
+/// String: Debezium's instant in ISO 8601, with up to nine fractional digits.
+pub const ZONED_TIMESTAMP: &str = "io.debezium.time.ZonedTimestamp";
+/// Int64: Debezium's nanoseconds since midnight.
+pub(crate) const NANO_TIME: &str = "io.debezium.time.NanoTime";
+
 /// The optional parameter of a decimal that holds its number of digits.
 pub const PRECISION: &str = "connect.decimal.precision";
 

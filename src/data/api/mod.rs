@@ -11,5 +11,5 @@ pub use details::{LOGICAL_TYPE, PRESENCE};
 pub(crate) use ottla_service::{
     Config, ConfigDef, Error, Importance, Key, KeyType, Result, Sandbox, with_prefix,
 };
-pub use plugin::{Converter, Environment, Losses, Part, Plugin, is_named};
+pub use plugin::{Converter, Environment, Loss, LossRule, Losses, Part, Plugin, is_named};
 pub use schema::{Field, MAX_DEPTH, Schema, SchemaCache, SchemaRef, Type};

@@ -23,7 +23,21 @@ pub enum Part {
     Header,
 }
 
-/// What a payload had, and the value that was read from it lacks.
+/// A change that a conversion must make to a value, because its target cannot hold it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Loss {
+    RoundedNumber,
+    TruncatedTime,
+    ReplacedText,
+    /// A field or property is left out. So is a null that readers take for another value.
+    DroppedField,
+}
+
+/// Receives a loss with its cause, which quotes no value. An error fails the conversion.
+pub type LossRule = Box<dyn Fn(Loss, &str) -> Result<()> + Send + Sync>;
+
+/// What a payload had, and the value that was read from it lacks. It is for a caller that uses only
+/// some fields, and so cannot have a [`LossRule`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Losses {
     /// The top-level Protobuf fields in which a time had digits below a millisecond. Each has its
@@ -77,15 +91,9 @@ pub trait Converter: Send {
         self.deserialize(topic, bytes)
     }
 
-    /// Whether the last conversion replaced characters or bytes that its encoding does not have.
-    fn replaced_characters(&self) -> bool {
-        false
-    }
-
-    /// Whether the last conversion replaced a null with its field's default.
-    fn replaced_null(&self) -> bool {
-        false
-    }
+    /// Makes every conversion exact, except for the losses that `rule` accepts. An overflow always
+    /// fails. Call it before the first conversion, and after [`Self::keep_details`].
+    fn check_losses(&mut self, _rule: LossRule) {}
 
     /// What the last read has lost.
     fn losses(&self) -> Losses {
@@ -100,7 +108,7 @@ pub trait Converter: Send {
     fn mark_presence(&mut self) {}
 
     /// Makes the schemas that it reads have the parameter [`LOGICAL_TYPE`](super::LOGICAL_TYPE).
-    /// Call it first.
+    /// The caller also recognizes an unsigned `Int64` by its schema. Call it first.
     fn mark_logical_types(&mut self) {}
 
     /// The text of the registry schema that values of `schema` are written with.

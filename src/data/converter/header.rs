@@ -1,9 +1,9 @@
 //! Kafka's `SimpleHeaderConverter`, which writes values as text and infers their types from text.
 //!
-//! Differs from Kafka: inference never loses data. A type is inferred only from the whole text, a
-//! fraction gets a type that holds its digits, and a header that is not UTF-8 stays bytes.
+//! Differs from Kafka: inference never loses data. A type is inferred only if its value is written
+//! as the same text, so `007` stays a string. A header that is not UTF-8 stays bytes.
 
-use bigdecimal::{BigDecimal, ToPrimitive as _};
+use bigdecimal::BigDecimal;
 use bytes::Bytes;
 use jiff::{Timestamp, civil, tz::Offset};
 
@@ -48,14 +48,19 @@ impl Local for SimpleHeader {
 /// Infers a typed value from text. Returns `None` for a plain string.
 #[must_use]
 pub fn infer(text: &str) -> Option<Data> {
-    let mut parser = Parser(text.trim());
-    if text.len() > MAX_INFERRED_BYTES {
+    let mut parser = Parser(text);
+    let data = if text.len() > MAX_INFERRED_BYTES {
         None
-    } else if parser.0.starts_with(['[', '{']) {
-        parser.value(0, false).filter(|_| parser.0.is_empty())
+    } else if text.starts_with(['[', '{']) {
+        parser.value(0, false)
     } else {
-        literal(parser.0)
-    }
+        literal(text).filter(|data| !data.value.is_null())
+    };
+    data.filter(|data| is_written_as(data, text))
+}
+
+fn is_written_as(data: &Data, text: &str) -> bool {
+    text::convert_to_string(data.schema.as_deref(), &data.value).is_ok_and(|own| own == text)
 }
 
 /// The text that is not parsed yet.
@@ -134,7 +139,7 @@ fn literal(token: &str) -> Option<Data> {
     match token {
         "null" => Some(Data::default()),
         "true" | "false" => Some(typed(Type::Boolean, Value::Boolean(token == "true"))),
-        _ if token.starts_with(|c: char| c.is_ascii_digit() || c == '+' || c == '-') => {
+        _ if token.starts_with(|c: char| c.is_ascii_digit() || c == '-') => {
             temporal(token).or_else(|| number(token))
         }
         _ => None,
@@ -161,22 +166,21 @@ fn temporal(token: &str) -> Option<Data> {
     }
 }
 
-/// The narrowest type that holds the number.
+/// The narrowest type that holds the number with its digits.
 fn number(token: &str) -> Option<Data> {
-    // Text such as the hexadecimal ID `12e4567` is not a number that anyone means.
-    let is_moderate = |number: &BigDecimal| number.fractional_digit_count().abs() <= 400;
-    let exact = values::parse_decimal(token).filter(is_moderate)?;
-    if let Some(whole) = exact.is_integer().then(|| exact.to_i64()).flatten() {
+    if let Ok(whole) = token.parse() {
         let mut kinds = [Type::Int8, Type::Int16, Type::Int32, Type::Int64].into_iter();
         return kinds
             .find_map(|kind| Some(typed(kind.clone(), values::integer(&kind, whole).ok()?)));
     }
+    // Text such as the hexadecimal ID `12e4567` is not a number that anyone means.
+    let is_moderate = |number: &BigDecimal| number.fractional_digit_count().abs() <= 400;
+    let exact = values::parse_decimal(token).filter(is_moderate)?;
     let scale = exact.fractional_digit_count().try_into().ok()?;
-    let holds = |text: String| scale != 0 && values::parse_decimal(&text).as_ref() == Some(&exact);
     let (narrow, wide): (f32, f64) = (token.parse().ok()?, token.parse().ok()?);
-    Some(if holds(format!("{narrow:e}")) {
+    Some(if text::float32(narrow).to_string() == token {
         typed(Type::Float32, Value::Float32(narrow))
-    } else if holds(format!("{wide:e}")) {
+    } else if text::float64(wide).to_string() == token {
         typed(Type::Float64, Value::Float64(wide))
     } else {
         Data::new(logical::decimal(scale), logical::from_decimal(&exact, scale).ok()?)
@@ -211,7 +215,7 @@ fn unify(items: Vec<Data>) -> (Option<SchemaRef>, Vec<Value>) {
     (schema.map(|schema| schema.with_optional(has_null).into()), values)
 }
 
-/// Converts through the number's text, and only if no digit changes.
+/// Converts through the number's text, and only if that stays the same.
 fn widen(kind: &Type, value: &Value) -> Option<Value> {
     let text = text::to_string(None, value).ok()?;
     let widened = match kind {
@@ -220,6 +224,5 @@ fn widen(kind: &Type, value: &Value) -> Option<Value> {
         Type::Float64 => Value::Float64(text.parse().ok()?),
         _ => values::integer(kind, value.as_i64()?).ok()?,
     };
-    let digits = values::parse_decimal(&text::to_string(None, &widened).ok()?);
-    (digits == values::parse_decimal(&text)).then_some(widened)
+    (text::to_string(None, &widened).ok()? == text).then_some(widened)
 }

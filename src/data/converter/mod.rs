@@ -15,13 +15,19 @@ pub mod registry;
 #[cfg(test)]
 mod tests;
 pub mod text;
+mod tracker;
 mod values;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
 
-pub use self::header::infer;
-use crate::api::{ConfigDef, Converter, Data, Losses, Plugin, Result, is_named};
+use self::tracker::Tracker;
+pub use self::{
+    header::infer,
+    protobuf::{TIME_PRECISION, is_unsigned},
+    tracker::{IGNORE_DEFAULT, REPLACE_NULL},
+};
+use crate::api::{ConfigDef, Converter, Data, LossRule, Plugin, Result, is_named};
 
 /// Every converter.
 pub fn plugins() -> impl Iterator<Item = Plugin<dyn Converter>> {
@@ -48,16 +54,9 @@ trait Local: Send {
 
     fn read(&mut self, bytes: Option<Bytes>) -> Result<Data>;
 
-    fn is_inexact(&self) -> bool {
-        false
-    }
-
-    fn has_replaced_null(&self) -> bool {
-        false
-    }
-
-    fn lost(&self) -> Losses {
-        Losses::default()
+    /// `None` if it never loses anything.
+    fn tracker(&mut self) -> Option<&mut Tracker> {
+        None
     }
 }
 
@@ -78,15 +77,9 @@ impl<T: Local> Converter for T {
         Box::pin(ready(self.read(bytes)))
     }
 
-    fn replaced_characters(&self) -> bool {
-        self.is_inexact()
-    }
-
-    fn replaced_null(&self) -> bool {
-        self.has_replaced_null()
-    }
-
-    fn losses(&self) -> Losses {
-        self.lost()
+    fn check_losses(&mut self, rule: LossRule) {
+        if let Some(tracker) = self.tracker() {
+            tracker.rule = Some(rule);
+        }
     }
 }

@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 
-use super::{Local, common_keys, text, values::mismatch};
+use super::{Local, Tracker, common_keys, text, values::mismatch};
 use crate::api::{
-    ConfigDef, Converter, Data, Error, Key, KeyType, Plugin, Result, Schema, SchemaRef, Type, Value,
+    ConfigDef, Converter, Data, Error, Key, KeyType, Loss, Part, Plugin, Result, Schema, SchemaRef,
+    Type, Value,
 };
 
 const ENCODING: &str = "converter.encoding";
@@ -23,10 +24,10 @@ pub(super) fn plugins() -> [Plugin<dyn Converter>; 8] {
         Plugin {
             classes: &["org.apache.kafka.connect.storage.StringConverter"],
             definition: string_keys,
-            create: |config, _, _| {
+            create: |config, part, _| {
                 let schema = optional(Type::String);
                 let encoding = Encoding::named(config.choice(ENCODING));
-                Ok(Box::new(Text { schema, encoding, is_inexact: false }))
+                Ok(Box::new(Text { schema, encoding, part, tracker: Tracker::default() }))
             },
         },
         binary!("ByteArrayConverter", Bytes),
@@ -90,60 +91,86 @@ impl Encoding {
         }
     }
 
-    /// As in Java, invalid bytes become U+FFFD.
-    fn decode(self, bytes: &[u8]) -> Value {
+    /// Returns the text, and whether the bytes are valid. As in Java, invalid ones become U+FFFD.
+    fn decode(self, bytes: &[u8]) -> (Value, bool) {
+        let mut is_valid = true;
+        let or_replacement = |character: Option<char>| {
+            is_valid &= character.is_some();
+            character.unwrap_or(char::REPLACEMENT_CHARACTER)
+        };
         let text: String = match self {
-            Self::Utf8 => return Value::from(&*String::from_utf8_lossy(bytes)),
+            Self::Utf8 => match str::from_utf8(bytes) {
+                Ok(text) => return (text.into(), true),
+                Err(_) => return (Value::from(&*String::from_utf8_lossy(bytes)), false),
+            },
             Self::Utf16 { is_little_endian, has_mark } => {
+                const HALF_A_PAIR: u16 = 0xd800;
                 let (is_little_endian, bytes) = match bytes {
                     [0xfe, 0xff, rest @ ..] if has_mark => (false, rest),
                     [0xff, 0xfe, rest @ ..] if has_mark => (true, rest),
                     _ => (is_little_endian, bytes),
                 };
                 let unit = if is_little_endian { u16::from_le_bytes } else { u16::from_be_bytes };
-                let units = bytes.chunks(2).map(|pair| pair.try_into().map_or(0xfffd, unit));
-                char::decode_utf16(units).map(|c| c.unwrap_or('\u{fffd}')).collect()
+                let units = bytes.chunks(2).map(|pair| pair.try_into().map_or(HALF_A_PAIR, unit));
+                char::decode_utf16(units).map(Result::ok).map(or_replacement).collect()
             }
-            Self::Narrow { max } => bytes
-                .iter()
-                .map(|&byte| if byte <= max { byte.into() } else { '\u{fffd}' })
-                .collect(),
+            Self::Narrow { max } => {
+                let characters = bytes.iter().map(|&byte| (byte <= max).then_some(byte.into()));
+                characters.map(or_replacement).collect()
+            }
         };
-        Value::String(text.into())
+        (Value::String(text.into()), is_valid)
     }
 }
 
 struct Text {
     schema: SchemaRef,
     encoding: Encoding,
-    /// Whether the last conversion replaced anything.
-    is_inexact: bool,
+    part: Part,
+    tracker: Tracker,
+}
+
+impl Text {
+    fn render(&self, data: &Data) -> Result<String> {
+        if self.part != Part::Key {
+            return text::to_string(data.schema.as_deref(), &data.value);
+        }
+        // A key's bytes select its partition, so they must stay those that Java writes.
+        let (text, has_millis) = text::to_string_in_seconds(data.schema.as_deref(), &data.value)?;
+        if has_millis {
+            let cause = "the text of a key has no milliseconds, which JsonConverter would keep";
+            self.tracker.lose(Loss::TruncatedTime, cause)?;
+        }
+        Ok(text)
+    }
 }
 
 impl Local for Text {
     fn write(&mut self, data: &Data) -> Result<Option<Bytes>> {
-        self.is_inexact = false;
         if data.value.is_null() {
             return Ok(None);
         }
-        let text = text::to_string(data.schema.as_deref(), &data.value)?;
-        if let Encoding::Narrow { max } = self.encoding {
-            self.is_inexact = text.chars().any(|c| c > char::from(max));
+        let text = self.render(data)?;
+        if let Encoding::Narrow { max } = self.encoding
+            && text.chars().any(|c| c > char::from(max))
+        {
+            self.tracker.lose(Loss::ReplacedText, "converter.encoding lacks a character")?;
         }
         Ok(Some(self.encoding.encode(text).into()))
     }
 
     fn read(&mut self, bytes: Option<Bytes>) -> Result<Data> {
-        let value = bytes.as_ref().map_or(Value::Null, |bytes| self.encoding.decode(bytes));
-        // The bytes may encode U+FFFD itself.
-        self.is_inexact = value.as_str().zip(bytes).is_some_and(|(text, bytes)| {
-            text.contains('\u{fffd}') && self.encoding.encode(text.to_owned()) != bytes
-        });
+        let (value, is_valid) = bytes.map_or((Value::Null, true), |it| self.encoding.decode(&it));
+        if !is_valid {
+            let cause = "the bytes are not text in converter.encoding, and only \
+                         ByteArrayConverter would keep them";
+            self.tracker.lose(Loss::ReplacedText, cause)?;
+        }
         Ok(Data::new(self.schema.clone(), value))
     }
 
-    fn is_inexact(&self) -> bool {
-        self.is_inexact
+    fn tracker(&mut self) -> Option<&mut Tracker> {
+        Some(&mut self.tracker)
     }
 }
 

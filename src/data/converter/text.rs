@@ -1,13 +1,13 @@
 //! Values as text, the way Java and Kafka Connect render them.
 //!
-//! Differs from Kafka: bytes are always Base64, times are always in UTC, and a date before 1970
-//! keeps its day.
+//! Differs from Kafka: bytes are always Base64, times are always in UTC and keep their milliseconds,
+//! a date before 1970 keeps its day, and a null never becomes its field's default.
 
 use std::{fmt, fmt::Write as _};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use bigdecimal::{BigDecimal, num_bigint::Sign};
-use jiff::Timestamp;
+use jiff::{SignedDuration, civil::DateTime};
 
 use super::{
     limits::deeper,
@@ -18,6 +18,16 @@ use crate::api::{Result, Schema, Type, Value, logical};
 /// Java's `toString`, such as `Struct{id=1,tags=[a, b]}`.
 pub fn to_string(schema: Option<&Schema>, value: &Value) -> Result<String> {
     render(Dialect::Java, schema, value)
+}
+
+/// Like [`to_string`], but without milliseconds, as in Java. Also returns whether a time had any.
+pub(super) fn to_string_in_seconds(
+    schema: Option<&Schema>,
+    value: &Value,
+) -> Result<(String, bool)> {
+    let mut renderer = Renderer { omits_millis: true, ..Renderer::new(Dialect::Java) };
+    renderer.value(schema, value, 0)?;
+    Ok((renderer.out, renderer.has_millis))
 }
 
 /// Kafka's `Values.convertToString`, such as `{"id":1,"tags":["a","b"]}`.
@@ -83,20 +93,26 @@ enum Dialect {
 }
 
 fn render(dialect: Dialect, schema: Option<&Schema>, value: &Value) -> Result<String> {
-    let mut renderer = Renderer { dialect, out: String::new() };
+    let mut renderer = Renderer::new(dialect);
     renderer.value(schema, value, 0)?;
     Ok(renderer.out)
 }
 
 struct Renderer {
     dialect: Dialect,
+    omits_millis: bool,
+    has_millis: bool,
     out: String,
 }
 
 impl Renderer {
+    const fn new(dialect: Dialect) -> Self {
+        Self { dialect, omits_millis: false, has_millis: false, out: String::new() }
+    }
+
     fn value(&mut self, schema: Option<&Schema>, value: &Value, depth: usize) -> Result<()> {
-        if let Some(time) = schema.and_then(|schema| instant(schema, value)) {
-            self.time(time);
+        if let Some((millis, time)) = schema.and_then(|schema| instant(schema, value)) {
+            self.time(millis, time);
             return Ok(());
         }
         let is_java = self.dialect == Dialect::Java;
@@ -155,8 +171,7 @@ impl Renderer {
             self.push(if index > 0 { "," } else { "" });
             self.string(&field.name, depth);
             self.push(if is_java { '=' } else { ':' });
-            let default = field.schema.default.as_ref().filter(|_| value.is_null());
-            self.value(Some(&field.schema), default.unwrap_or(value), depth)?;
+            self.value(Some(&field.schema), value, depth)?;
         }
         self.push('}');
         Ok(())
@@ -170,9 +185,13 @@ impl Renderer {
         }
     }
 
-    fn time(&mut self, time: Timestamp) {
-        let format = match time.as_millisecond() {
-            _ if self.dialect == Dialect::Java => "%a %b %d %H:%M:%S UTC %Y",
+    fn time(&mut self, millis: i64, time: DateTime) {
+        let has_millis = millis % 1000 != 0;
+        self.has_millis |= has_millis;
+        let is_java = self.dialect == Dialect::Java;
+        let format = match millis {
+            _ if is_java && has_millis && !self.omits_millis => "%a %b %d %H:%M:%S.%3f UTC %Y",
+            _ if is_java => "%a %b %d %H:%M:%S UTC %Y",
             0..MILLIS_PER_DAY => "%H:%M:%S.%3fZ",
             millis if millis % MILLIS_PER_DAY == 0 => "%Y-%m-%d",
             _ => "%Y-%m-%dT%H:%M:%S.%3fZ",
@@ -186,12 +205,12 @@ impl Renderer {
     }
 }
 
-/// The time of a Date, Time or Timestamp, if it is within the years ±9999.
-fn instant(schema: &Schema, value: &Value) -> Option<Timestamp> {
+/// The milliseconds and the time of a Date, Time or Timestamp, if it is within the years ±9999.
+fn instant(schema: &Schema, value: &Value) -> Option<(i64, DateTime)> {
     let millis = match schema.name.as_deref()? {
         logical::DATE => value.as_i64()?.checked_mul(MILLIS_PER_DAY)?,
         logical::TIME | logical::TIMESTAMP => value.as_i64()?,
         _ => return None,
     };
-    Timestamp::from_millisecond(millis).ok()
+    Some((millis, values::civil_time(SignedDuration::from_millis(millis))?))
 }

@@ -1,12 +1,16 @@
 //! Rules about values and names that all formats share.
 
-use std::{borrow::Cow, cell::Cell};
+use std::borrow::Cow;
 
 use bigdecimal::BigDecimal;
+use jiff::{SignedDuration, civil::DateTime};
 use ottla_core::base::error_text::SCRUB_NAMES;
 use ottla_schema::format::plain;
 
-use crate::api::{Error, Losses, Result, Schema, Type, Value, logical};
+use crate::{
+    api::{Error, Result, Schema, Type, Value, logical},
+    date_pattern::EPOCH,
+};
 
 pub(super) const MILLIS_PER_DAY: i64 = 86_400_000;
 
@@ -18,49 +22,13 @@ pub(super) fn or_default<'a>(
 ) -> Result<&'a Value> {
     match (value, &schema.default) {
         (Value::Null, Some(default)) if replaces_null => Ok(default),
-        (Value::Null, _) if !schema.optional => Err(required()),
+        (Value::Null, Some(_)) if !schema.optional => Err(Error::data(
+            "the value is null, but its schema is required; make the field optional, or let the \
+             converter replace nulls with defaults",
+        )),
+        (Value::Null, None) if !schema.optional => Err(required()),
         _ => Ok(value),
     }
-}
-
-/// Records what one conversion has changed.
-#[derive(Default)]
-pub(crate) struct Replaced {
-    /// Whether a default has replaced a null.
-    null: Cell<bool>,
-    pub(super) losses: Cell<Losses>,
-    /// Whether a read also puts what it loses into [details](Value::with_detail).
-    pub(super) keeps_details: bool,
-}
-
-impl Replaced {
-    pub(super) fn for_read(keeps_details: bool) -> Self {
-        Self { keeps_details, ..Self::default() }
-    }
-
-    /// Like [`or_default`], for a value that the record has rather than an absent one.
-    pub(super) fn or_default<'a>(
-        &self,
-        schema: &'a Schema,
-        value: &'a Value,
-        replaces_null: bool,
-    ) -> Result<&'a Value> {
-        let result = or_default(schema, value, replaces_null)?;
-        if value.is_null() && !result.is_null() && !is_snapshot_mark(schema) {
-            self.null.set(true);
-        }
-        Ok(result)
-    }
-
-    pub(super) fn any(&self) -> bool {
-        self.null.get()
-    }
-}
-
-/// Debezium's `source.snapshot` is null in every streamed change, and that means its default.
-fn is_snapshot_mark(schema: &Schema) -> bool {
-    schema.is_named("io.debezium.data.Enum")
-        && schema.parameters.get("allowed").is_some_and(|all| all.contains(",last,false"))
 }
 
 pub(super) fn required() -> Error {
@@ -101,6 +69,11 @@ pub(super) fn integer(kind: &Type, number: i64) -> Result<Value> {
         _ => None,
     };
     value.ok_or_else(|| Error::data(format!("the number does not fit the type {}", kind.name())))
+}
+
+/// The time in UTC, if it is within the years ±9999. A `jiff::Timestamp` lacks 9999-12-31.
+pub(super) fn civil_time(since_epoch: SignedDuration) -> Option<DateTime> {
+    EPOCH.checked_add(since_epoch).ok()
 }
 
 pub(super) fn is_decimal(schema: &Schema) -> bool {

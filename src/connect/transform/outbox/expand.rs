@@ -4,11 +4,21 @@
 
 use std::{mem, sync::Arc};
 
-use bigdecimal::BigDecimal;
 use indexmap::IndexMap;
 use ottla_data::converter::json;
 
-use crate::api::{Adjustment, Config, Field, Report, Schema, SchemaRef, Type, Value};
+use crate::{
+    api::{
+        Adjustment, ChangedDefault, Config, Field, Lossy, LossyModes, RawConfig, Report, Result,
+        Schema, SchemaRef, Type, Value,
+    },
+    converter::loss_rule,
+    transform::is_retained,
+};
+
+pub(super) const EXPAND: &str = "table.expand.json.payload";
+pub(super) const NULLS: &str = "table.json.payload.null.behavior";
+pub(super) const EMPTY_ARRAYS: &str = "table.json.payload.empty.array.behavior";
 
 /// The values and the bytes of names that one byte of a payload may expand to. Each object in an
 /// array gets the members of all others, and each name repeats those of its parents.
@@ -83,41 +93,80 @@ impl Shape {
     }
 }
 
+pub(in crate::transform) fn changed_defaults(section: &RawConfig) -> Vec<ChangedDefault> {
+    if !section.get(EXPAND).is_some_and(|flag| flag.trim().eq_ignore_ascii_case("true")) {
+        return Vec::new();
+    }
+    let changed =
+        |key, effect| ChangedDefault { key, former: "ignore", effect, changes_schema: true };
+    vec![
+        changed(NULLS, "an expanded payload keeps its null members"),
+        changed(EMPTY_ARRAYS, "an expanded payload keeps its empty arrays"),
+    ]
+}
+
+/// What becomes of a member whose value shows no type.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Untyped {
+    Kept,
+    Omitted,
+    /// The schema of a connector from release 0.5.0 has no field for it, but its user has not
+    /// asked for that.
+    Lost,
+}
+
 pub(super) struct Expander {
-    keeps_nulls: bool,
-    keeps_empty_arrays: bool,
+    nulls: Untyped,
+    empty_arrays: Untyped,
     names: Adjustment,
+    modes: LossyModes,
     report: Report,
 }
 
 impl Expander {
     pub(super) fn new(config: &Config, report: Report) -> Self {
-        let keeps = |key| config.choice(key) != "ignore";
+        let untyped = |key| match config.choice(key) {
+            "ignore" if is_retained(config, key) => Untyped::Lost,
+            "ignore" => Untyped::Omitted,
+            _ => Untyped::Kept,
+        };
         Self {
-            keeps_nulls: keeps("table.json.payload.null.behavior"),
-            keeps_empty_arrays: keeps("table.json.payload.empty.array.behavior"),
+            nulls: untyped(NULLS),
+            empty_arrays: untyped(EMPTY_ARRAYS),
             names: Adjustment::named(config.choice("field.name.adjustment.mode")),
+            modes: LossyModes::new(config.raw()),
             report,
         }
     }
 
     /// Returns `None`, and reports why, if the payload must stay a string.
-    pub(super) fn expand(&self, column: &str, text: &str) -> Option<(SchemaRef, Value)> {
+    pub(super) fn expand(&self, column: &str, text: &str) -> Result<Option<(SchemaRef, Value)>> {
         let budget = text.len().saturating_add(column.len()).saturating_mul(MAX_GROWTH);
-        let mut run = Run { expander: self, budget, has_omitted: false };
-        let expanded = run.expand(column, text).inspect_err(|reason| {
-            self.report.add_altered("payload_not_expanded", 1);
-            let message = format!(
-                "a payload stays a string, because {reason}; correct the application, or remove \
-                 table.expand.json.payload and use StringConverter"
+        let mut run = Run { expander: self, budget, has_lost_member: false };
+        let (parsed, loss) = match json::parse_exactly(text.as_bytes(), loss_rule(self.modes)) {
+            Ok(value) => (Some(value), None),
+            // Only a payload that is expanded loses anything.
+            Err(error) => (json::parse(text.as_bytes()).ok(), Some(error)),
+        };
+        let expanded = match run.expand(column, parsed) {
+            Ok(expanded) => expanded,
+            Err(reason) => {
+                let message = format!(
+                    "a payload stays a string, because {reason}; correct the application, or remove \
+                     {EXPAND} and use StringConverter"
+                );
+                self.report.set_problem("payload_not_expanded", message);
+                return Ok(None);
+            }
+        };
+        if run.has_lost_member {
+            let cause = format_args!(
+                "the payload has a null or an empty array, which the retained default of {NULLS} or \
+                 {EMPTY_ARRAYS} leaves out"
             );
-            self.report.set_problem("payload_not_expanded", message);
-        });
-        if expanded.is_ok() {
-            self.report.add_altered("empty_member_removed", run.has_omitted.into());
-            self.report.add_altered("number_rounded", has_rounded_number(text).into());
+            self.modes.require(Lossy::DropFields, cause)?;
         }
-        expanded.ok()
+        loss.map_or(Ok(Some(expanded)), Err)
     }
 }
 
@@ -125,12 +174,16 @@ impl Expander {
 struct Run<'a> {
     expander: &'a Expander,
     budget: usize,
-    has_omitted: bool,
+    has_lost_member: bool,
 }
 
 impl Run<'_> {
-    fn expand(&mut self, column: &str, text: &str) -> Result<(SchemaRef, Value), Failure> {
-        let Ok(value @ (Value::Map(_) | Value::Array(_))) = json::parse(text.as_bytes()) else {
+    fn expand(
+        &mut self,
+        column: &str,
+        parsed: Option<Value>,
+    ) -> Result<(SchemaRef, Value), Failure> {
+        let Some(value @ (Value::Map(_) | Value::Array(_))) = parsed else {
             return Err("it is not a JSON object or array, or is nested too deeply");
         };
         let mut shape = Shape::default();
@@ -154,15 +207,18 @@ impl Run<'_> {
             Shape::Float => Type::Float64,
             Shape::Array(item) => Type::Array(self.schema(path, item)?.into()),
             Shape::Object(members) => {
-                let (expander, count) = (self.expander, members.len());
-                members.retain(|_, member| match member {
-                    Shape::Null => expander.keeps_nulls,
-                    Shape::Array(item) if matches!(**item, Shape::Unknown) => {
-                        expander.keeps_empty_arrays
-                    }
-                    _ => true,
+                let expander = self.expander;
+                members.retain(|_, member| {
+                    let rule = match member {
+                        Shape::Null => expander.nulls,
+                        Shape::Array(item) if matches!(**item, Shape::Unknown) => {
+                            expander.empty_arrays
+                        }
+                        _ => return true,
+                    };
+                    self.has_lost_member |= rule == Untyped::Lost;
+                    rule == Untyped::Kept
                 });
-                self.has_omitted |= members.len() < count;
                 let mut fields = IndexMap::new();
                 for (name, member) in members {
                     let name = expander.names.field(name);
@@ -211,22 +267,4 @@ impl Run<'_> {
             (_, value) => value,
         })
     }
-}
-
-/// Whether valid JSON has a number that neither an int64 nor a float64 reproduces.
-fn has_rounded_number(json: &str) -> bool {
-    let (mut is_in_string, mut is_escaped) = (false, false);
-    let is_separator = |c: char| {
-        if !mem::take(&mut is_escaped) {
-            is_escaped = is_in_string && c == '\\';
-            is_in_string ^= c == '"';
-        }
-        is_in_string || !matches!(c, '0'..='9' | '.' | '-' | '+' | 'e' | 'E')
-    };
-    // A float64 has at least 15 significant digits, and at most 17 are needed to write one.
-    let is_rounded = |text: &str| {
-        let written = text.parse::<f64>().ok().and_then(|it| it.to_string().parse().ok());
-        text.len() > 400 || written != text.parse::<BigDecimal>().ok()
-    };
-    json.split(is_separator).any(|it| it.len() > 15 && it.parse::<i64>().is_err() && is_rounded(it))
 }

@@ -4,7 +4,8 @@ mod expand;
 
 use std::sync::Arc;
 
-use self::expand::Expander;
+pub(super) use self::expand::changed_defaults;
+use self::expand::{EMPTY_ARRAYS, EXPAND, Expander, NULLS};
 use super::{
     is_envelope,
     java_regex::JavaRegex,
@@ -50,15 +51,15 @@ fn definition() -> ConfigDef {
         choice(MISSING, &["error", "ignore"], "What to do if such a column is missing."),
         Key::new(FORMER_MISSING, KeyType::Boolean, "Deprecated. Whether that is an error."),
         choice(ON_UPDATE, &["warn", "error", "fatal"], "Whether an update fails the task."),
-        flag("table.expand.json.payload", "Whether a JSON string becomes a struct."),
+        flag(EXPAND, "Whether a JSON string becomes a struct."),
         choice(
-            "table.json.payload.null.behavior",
-            &["ignore", "optional_bytes"],
+            NULLS,
+            &["optional_bytes", "ignore"],
             "Whether an expanded payload keeps its null members.",
         ),
         choice(
-            "table.json.payload.empty.array.behavior",
-            &["ignore", "optional_string"],
+            EMPTY_ARRAYS,
+            &["optional_string", "ignore"],
             "Whether an expanded payload keeps its empty arrays.",
         ),
         choice("field.name.adjustment.mode", Adjustment::NAMES, "How to adapt its names to Avro."),
@@ -210,8 +211,7 @@ impl EventRouter {
             ignores_missing: former.unwrap_or(ignores_missing),
             fails_on_update: config.choice(ON_UPDATE) == "fatal",
             emits_tombstones: config.flag("route.tombstone.on.empty.payload"),
-            expander: (config.flag("table.expand.json.payload"))
-                .then(|| Expander::new(config, report.clone())),
+            expander: (config.flag(EXPAND)).then(|| Expander::new(config, report.clone())),
             topics: Rewriter::new(config, "route.topic.regex", "route.topic.replacement")?,
             id_header: "id".into(),
             report,
@@ -259,8 +259,9 @@ impl EventRouter {
             return Ok(message);
         }
         let expanded = (self.expander.as_ref().zip(text).filter(|_| !is_empty))
-            .and_then(|(expander, text)| expander.expand(&columns.payload, text));
-        let (schema, value) = expanded.unwrap_or(payload);
+            .map(|(expander, text)| expander.expand(&columns.payload, text));
+        let expanded = expanded.transpose().map_err(in_field(&columns.payload))?;
+        let (schema, value) = expanded.flatten().unwrap_or(payload);
         message.value = if self.extras.iter().any(|extra| extra.place == Place::Envelope) {
             enclosed.insert(0, (Field::new("payload", schema), value));
             self.enclose(event, &route, enclosed)?

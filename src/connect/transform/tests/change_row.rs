@@ -83,7 +83,7 @@ async fn a_delete_without_its_row_becomes_its_key() {
 }
 
 #[tokio::test]
-async fn other_records_fail_and_a_lost_column_is_reported() {
+async fn other_records_and_a_column_that_would_be_lost_fail() {
     let mut transform = transform("DebeziumTransform", &json!({})).unwrap();
     let mut apply = |value| transform.apply(record(Data::default(), value));
     for (value, field) in [
@@ -96,11 +96,9 @@ async fn other_records_fail_and_a_lost_column_is_reported() {
         (event(true, "c", &json!({"ts_ms": null})), "'ts_ms'"),
         (event(false, "c", &json!({"source": {"table": "t"}})), "'source.db'"),
         (event(true, "c", &json!({"source": {"db": "d"}})), "'source.table'"),
+        (event(false, "c", &json!({"after": {"_cdc": 1}})), "drop_fields"),
     ] {
         let error = apply(value).unwrap_err();
         assert!(matches!(&error, Error::Data(text) if text.contains(field)), "{error}");
     }
-    let shadowed = apply(event(false, "c", &json!({"after": {"_cdc": 1}}))).unwrap().unwrap();
-    assert_eq!(write(&shadowed.value).unwrap()["payload"]["_cdc"]["op"], "I");
-    assert_eq!(transform.report().unwrap().altered()["field_overwritten"], 1);
 }

@@ -1,6 +1,7 @@
 //! What `kafka.txt` cannot show of Debezium's transforms, and the former names of keys.
 
 use super::*;
+use crate::api::Error;
 
 /// The fixture's outbox event with other values in its row.
 fn event(columns: &Json) -> Record {
@@ -11,13 +12,20 @@ fn event(columns: &Json) -> Record {
     Record { origin: None, ..record(Data::default(), read(&envelope.to_string())) }
 }
 
-/// The expanded payload, and the reasons for which it was counted as altered.
-fn expand(payload: &str) -> (Json, Vec<&'static str>) {
-    let mut router =
-        transform("EventRouter", &json!({"table.expand.json.payload": "true"})).unwrap();
-    let message = router.apply(event(&json!({"payload": payload}))).unwrap().unwrap();
-    let reasons = router.report().unwrap().altered().into_keys().collect();
-    (write(&message.value).unwrap()["payload"].take(), reasons)
+/// The expanded payload, and the keys of the problems. `connector` has keys of the connector.
+fn try_expand(payload: &str, own: &Json, connector: &Json) -> Result<(Json, Vec<String>)> {
+    let connector = serde_json::from_value(connector.clone()).unwrap();
+    let mut config = json!(crate::transform::inherited_keys(&connector, "outbox"));
+    config["table.expand.json.payload"] = "true".into();
+    config.as_object_mut().unwrap().extend(own.as_object().unwrap().clone());
+    let mut router = transform("EventRouter", &config)?;
+    let message = router.apply(event(&json!({"payload": payload})))?.unwrap();
+    let problems = router.report().unwrap().problems().into_keys().collect();
+    Ok((write(&message.value).unwrap()["payload"].take(), problems))
+}
+
+fn expand(payload: &str) -> (Json, Vec<String>) {
+    try_expand(payload, &json!({}), &json!({})).unwrap()
 }
 
 #[tokio::test]
@@ -91,22 +99,40 @@ async fn an_outbox_message_takes_its_time_and_partition_from_the_row() {
 }
 
 #[tokio::test]
-async fn expansion_keeps_every_value_or_counts_the_loss() {
+async fn expansion_keeps_every_value_or_the_whole_text() {
     for text in [
         r#"{"a":[1,5000000000],"b":[[],[1]],"c":[null],"d":"0.12345678901234567890\""}"#,
         r#"[{"a":{"b":1}},null]"#,
+        r#"{"a":null,"b":[]}"#,
         r#"{"a":0.30000000000000004,"b":9223372036854775807,"c":{}}"#,
     ] {
         assert_eq!(expand(text), (serde_json::from_str(text).unwrap(), vec![]), "{text}");
     }
     let merged = json!([{"a": {"b": 1.0, "c": null}}, {"a": {"b": 2.5, "c": 3}}]);
     assert_eq!(expand(r#"[{"a":{"b":1}},{"a":{"b":2.5,"c":3}}]"#), (merged, vec![]));
-    assert_eq!(expand(r#"{"a":null,"b":[]}"#), (json!({}), vec!["empty_member_removed"]));
-    assert_eq!(expand(r#"{"a":12345678901234567890.12}"#).1, ["number_rounded"]);
     let sparse: Vec<_> = (0..2000).map(|index| json!({index.to_string(): 1})).collect();
     let (sparse, deep) = (json!(sparse).to_string(), "[".repeat(999) + &"]".repeat(999));
-    for text in [r#"[1,"a"]"#, "[9007199254740993,0.5]", "{", "1", &sparse, &deep] {
-        assert_eq!(expand(text), (json!(text), vec!["payload_not_expanded"]), "{text:.50}");
+    for text in [r#"[1,"a"]"#, "[9007199254740993,0.5]", "{", "1e999", &sparse, &deep] {
+        assert_eq!(expand(text), (json!(text), vec!["payload_not_expanded".into()]), "{text:.50}");
+    }
+}
+
+#[tokio::test]
+async fn expansion_loses_only_what_the_config_names() {
+    let (none, key) = (json!({}), "table.json.payload.null.behavior");
+    let ignoring = json!({key: "ignore"});
+    assert_eq!(try_expand(r#"{"a":null}"#, &ignoring, &none).unwrap().0, json!({}));
+    for (payload, mode) in [
+        (r#"{"a":null}"#, "drop_fields"),
+        (r#"{"a":12345678901234567890.12}"#, "round_numbers"),
+        (r#"{"a":"\ud800"}"#, "replace_text"),
+    ] {
+        let mut connector =
+            json!({"ottla.retained.defaults": format!("x, transforms.outbox.{key}")});
+        let error = try_expand(payload, &ignoring, &connector).unwrap_err();
+        assert!(matches!(&error, Error::Data(text) if text.contains(mode)), "{error}");
+        connector["ottla.lossy.modes"] = mode.into();
+        assert!(try_expand(payload, &ignoring, &connector).unwrap().0.is_object());
     }
 }
 
@@ -125,10 +151,10 @@ async fn tables_of_one_schema_get_the_names_of_their_own_logical_topics() {
 }
 
 #[test]
-fn a_dropped_truncate_is_a_loss() {
+fn a_truncate_has_no_row_and_is_a_bad_record() {
     let mut envelope = write(&data("create")).unwrap();
     envelope["payload"]["op"] = "t".into();
     let mut unwrap = transform("ExtractNewRecordState", &json!({})).unwrap();
-    assert_eq!(unwrap.apply(record(Data::default(), read(&envelope.to_string()))), Ok(None));
-    assert_eq!(unwrap.report().unwrap().take_loss_changes().raised.len(), 1);
+    let result = unwrap.apply(record(Data::default(), read(&envelope.to_string())));
+    assert!(matches!(&result, Err(Error::Data(text)) if text.contains("truncate")), "{result:?}");
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    api::{Field, Report},
+    api::{Field, LossyModes},
     postgres::headers::{exact_value, with_exact_value},
 };
 
@@ -27,17 +27,19 @@ fn event() -> Record {
     Record { headers, ..record(plain(&json!({"span": 1})), value) }
 }
 
-/// The headers that remain as `field=text`, and `!` if the record was counted.
-fn remaining(mut record: Record, steps: &[(&str, &str)]) -> String {
-    let report = Report::default();
-    for (class, config) in steps {
-        let mut step = transform(class, &serde_json::from_str(config).unwrap()).unwrap();
-        record = crate::transform::exact::apply(&mut *step, record, &report).unwrap().unwrap();
-    }
+/// The headers that remain as `field=text`, and `!` if the record fails without a lossy mode.
+fn remaining(record: Record, steps: &[(&str, &str)]) -> String {
+    let run = |modes: &str| {
+        let modes = LossyModes::new(&[(LossyModes::KEY.into(), modes.into())].into());
+        steps.iter().try_fold(record.clone(), |record, (class, config)| {
+            let mut step = transform(class, &serde_json::from_str(config).unwrap()).unwrap();
+            crate::transform::exact::apply(&mut *step, record, modes).map(Option::unwrap)
+        })
+    };
+    let record = run("drop_fields").unwrap();
     let headers = record.headers.iter().filter_map(exact_value);
     let headers = headers.map(|(field, text)| format!("{field}={text}"));
-    let counted = report.altered().into_keys().map(|_| "!".to_owned());
-    headers.chain(counted).collect::<Vec<_>>().join(" ")
+    headers.chain(run("").err().map(|_| "!".to_owned())).collect::<Vec<_>>().join(" ")
 }
 
 #[tokio::test]

@@ -105,13 +105,26 @@ fn apply(class: &str, config: &Json, value: Data) -> Result<Data> {
     Ok(transform(class, config)?.apply(record(Data::default(), value))?.unwrap().value)
 }
 
+/// `config` with the keys under which Ottla's results are those of the original transforms.
+fn with_their_defaults(mut config: Json) -> Json {
+    for (key, value) in [
+        ("replace.null.with.default", "true"),
+        ("table.json.payload.null.behavior", "ignore"),
+        ("table.json.payload.empty.array.behavior", "ignore"),
+        ("ottla.lossy.modes", "truncate_times,drop_zones,drop_fields"),
+    ] {
+        config.as_object_mut().unwrap().entry(key).or_insert(value.into());
+    }
+    config
+}
+
 #[tokio::test]
 async fn results_match_kafka_and_debezium() {
     let (catalog, mut failures, mut used) = (catalog(), Vec::new(), Vec::new());
     for block in FIXTURE.split("\nuse ").skip(1) {
         let mut lines = block.lines().peekable();
         let (class, config) = lines.next().unwrap().split_once(' ').unwrap();
-        let config = serde_json::from_str(config).unwrap();
+        let config = with_their_defaults(serde_json::from_str(config).unwrap());
         let predicate = class.strip_prefix("predicates.");
         let plugin: Result<Box<dyn FnMut(Record) -> Json>> = match predicate {
             Some(name) => create(catalog.predicate(name), &config)

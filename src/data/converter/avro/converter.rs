@@ -9,8 +9,8 @@ use super::{Node, Options, decode, derive, encode, parse};
 use crate::{
     api::{ConfigDef, Converter, Error, Plugin, Result, Schema, SchemaRef, Value},
     converter::{
-        registry::{self, Codec, IGNORE_DEFAULT, METADATA, Mapping, Parsed, SCRUB, flag},
-        values::Replaced,
+        IGNORE_DEFAULT, Tracker,
+        registry::{self, Codec, METADATA, Mapping, Parsed, SCRUB, flag},
     },
 };
 
@@ -58,13 +58,16 @@ impl Mapping for Avro {
     fn codec(&self, parsed: &Arc<Parsed>, _indexes: &[usize]) -> Result<Arc<dyn Codec>> {
         let graph = graph(&parsed.schema).ok_or_else(|| Error::data("the schema is not Avro"))?;
         let (schema, root) = parse::parse(graph, self.options, self.marks_logical_types)?;
-        Ok(Arc::new(AvroCodec { schema, root, options: self.options }))
+        let (with_logical_types, _) = parse::parse(graph, self.options, true)?;
+        Ok(Arc::new(AvroCodec { schema, with_logical_types, root, options: self.options }))
     }
 }
 
 /// In Confluent's wire format, a value of the schema `bytes` has no length.
 struct AvroCodec {
     schema: Option<SchemaRef>,
+    /// `schema` with the units of its times.
+    with_logical_types: Option<SchemaRef>,
     root: Node,
     options: Options,
 }
@@ -79,16 +82,20 @@ impl Codec for AvroCodec {
         out: &mut Vec<u8>,
         schema: Option<&Schema>,
         value: &Value,
-        replaced: &Replaced,
+        tracker: &Tracker,
     ) -> Result<()> {
         if let (Node::Bytes, Value::Bytes(bytes)) = (&self.root, value) {
             out.extend_from_slice(bytes);
             return Ok(());
         }
-        encode::write(out, &self.root, schema, value, self.options, replaced)
+        encode::write(out, &self.root, schema, value, self.options, tracker)
     }
 
-    fn read(&self, payload: &[u8], _: &Replaced) -> Result<Value> {
+    fn target(&self) -> Option<&SchemaRef> {
+        self.with_logical_types.as_ref()
+    }
+
+    fn read(&self, payload: &[u8], _: &Tracker) -> Result<Value> {
         match self.root {
             Node::Bytes => Ok(Value::Bytes(Bytes::copy_from_slice(payload))),
             _ => decode::read(&self.root, self.schema.as_deref(), payload),

@@ -4,8 +4,9 @@ use super::{ANYTHING_FIELDS, Node, Options, write_bytes, write_long};
 use crate::{
     api::{Error, Result, Schema, Type, Value, logical},
     converter::{
+        Tracker,
         limits::deeper,
-        values::{self, Replaced, in_field, mismatch},
+        values::{self, in_field, mismatch},
     },
 };
 
@@ -16,9 +17,9 @@ pub(super) fn write(
     schema: Option<&Schema>,
     value: &Value,
     options: Options,
-    replaced: &Replaced,
+    tracker: &Tracker,
 ) -> Result<()> {
-    let mut encoder = Encoder { out, replaces_null: options.replace_null_with_default, replaced };
+    let mut encoder = Encoder { out, replaces_null: options.replace_null_with_default, tracker };
     match schema {
         Some(schema) => encoder.value(node, schema, value),
         None => encoder.anything(value, 0),
@@ -28,13 +29,12 @@ pub(super) fn write(
 struct Encoder<'a> {
     out: &'a mut Vec<u8>,
     replaces_null: bool,
-    replaced: &'a Replaced,
+    tracker: &'a Tracker,
 }
 
 impl Encoder<'_> {
     fn value(&mut self, node: &Node, schema: &Schema, value: &Value) -> Result<()> {
-        let value =
-            self.replaced.or_default(schema, value, self.replaces_null || !schema.optional)?;
+        let value = self.tracker.or_required_default(schema, value, self.replaces_null)?;
         match (node, &schema.kind, value) {
             (Node::Union { null, members, is_struct }, ..) => {
                 let member = match value {

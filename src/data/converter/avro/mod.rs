@@ -16,7 +16,7 @@ use ottla_schema::avro::parse_generated;
 pub use ottla_schema::varint::{write_bytes, write_long};
 
 pub(super) use self::converter::PLUGIN;
-use super::{json::MAX_NESTING, values::Replaced};
+use super::{Tracker, json::MAX_NESTING};
 use crate::api::{Error, Result, Schema, SchemaRef, Value};
 
 const NAMESPACE: &str = "io.confluent.connect.avro";
@@ -31,7 +31,7 @@ const ANYTHING: &str = "io.confluent.connect.avro.Anything";
 /// The parameter with the size of a `fixed`.
 const FIXED_SIZE: &str = "connect.fixed.size";
 
-/// The settings of the mapping. The default is Confluent's.
+/// The settings of the mapping. The default is that of the converter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Options {
     /// `connect.meta.data`: whether Avro schemas have properties such as `connect.name`.
@@ -50,7 +50,7 @@ impl Default for Options {
             connect_metadata: true,
             enhanced: false,
             scrub_invalid_names: false,
-            replace_null_with_default: true,
+            replace_null_with_default: false,
         }
     }
 }
@@ -82,8 +82,8 @@ impl Encoder {
     /// Appends `value` in Avro's binary encoding. After an error, `out` is unchanged.
     pub fn write(&self, out: &mut Vec<u8>, value: &Value) -> Result<()> {
         let length = out.len();
-        let (schema, replaced) = (self.schema.as_deref(), &Replaced::default());
-        let result = encode::write(out, &self.root, schema, value, self.options, replaced);
+        let (schema, tracker) = (self.schema.as_deref(), &Tracker::default());
+        let result = encode::write(out, &self.root, schema, value, self.options, tracker);
         result.inspect_err(|_| out.truncate(length))
     }
 }

@@ -9,16 +9,15 @@ use serde::de::IgnoredAny;
 use super::{DecimalFormat, Json, Reader, Style, Writer, schema};
 use crate::{
     api::{
-        Config, ConfigDef, Converter, Data, Error, Importance, Key, KeyType, Losses, Plugin,
-        Result, Schema, SchemaCache, SchemaRef,
+        Config, ConfigDef, Converter, Data, Error, Importance, Key, KeyType, Plugin, Result,
+        Schema, SchemaCache, SchemaRef,
     },
-    converter::{Local, cache::Cache, common_keys, limits, values::Replaced},
+    converter::{Local, REPLACE_NULL, Tracker, cache::Cache, common_keys, limits},
 };
 
 const SCHEMAS: &str = "schemas.enable";
 const CONTENT: &str = "schema.content";
 const DECIMALS: &str = "decimal.format";
-const REPLACE_NULL: &str = "replace.null.with.default";
 /// The largest write buffer that is kept between records.
 const KEPT_BUFFER_BYTES: usize = 1 << 20;
 
@@ -46,7 +45,7 @@ pub(crate) fn style_keys() -> ConfigDef {
         Key::new(DECIMALS, KeyType::String, decimals)
             .default("BASE64")
             .choices(&["BASE64", "NUMERIC"]),
-        Key::new(REPLACE_NULL, KeyType::Boolean, replace).default("true"),
+        Key::new(REPLACE_NULL, KeyType::Boolean, replace).default("false"),
     ];
     ConfigDef::default().group("Format", keys)
 }
@@ -68,7 +67,7 @@ struct JsonConverter {
     /// By prefix.
     schemas: Cache<Vec<u8>, Option<SchemaRef>>,
     buffer: Vec<u8>,
-    replaced: Replaced,
+    tracker: Tracker,
 }
 
 impl JsonConverter {
@@ -85,24 +84,24 @@ impl JsonConverter {
             prefixes: SchemaCache::default(),
             schemas: Cache::default(),
             buffer: Vec::new(),
-            replaced: Replaced::default(),
+            tracker: Tracker::new(config),
         })
     }
 
     fn data(&self, schema: Option<SchemaRef>, payload: &Json<'_>, bytes: usize) -> Result<Data> {
         let mut reader =
-            Reader::new(bytes, self.style.replace_null_with_default).noting(&self.replaced);
+            Reader::new(bytes, self.style.replace_null_with_default).noting(&self.tracker);
         Ok(Data { value: reader.read(schema.as_deref(), payload)?, schema })
     }
 
     fn read_envelope(&mut self, bytes: &[u8]) -> Result<Data> {
         if let Some((schema, rest)) = self.schemas.strip_key(bytes)
             && let Some(payload) = rest.trim_ascii_end().strip_suffix(b"}")
-            && let Ok(payload) = Json::parse(payload)
+            && let Ok(payload) = Json::parse_payload(payload, &self.tracker)
         {
             return self.data(schema.clone(), &payload, bytes.len());
         }
-        let envelope = Json::parse(bytes)?;
+        let envelope = Json::parse_payload(bytes, &self.tracker)?;
         let parts = envelope.get("schema").zip(envelope.get("payload"));
         let (json, payload) = parts.filter(|_| envelope.members().len() == 2).ok_or_else(|| {
             Error::data(
@@ -124,14 +123,13 @@ impl JsonConverter {
 
 impl Local for JsonConverter {
     fn write(&mut self, data: &Data) -> Result<Option<Bytes>> {
-        self.replaced = Replaced::default();
         if data.schema.is_none() && data.value.is_null() {
             return Ok(None);
         }
         self.buffer.clear();
         self.buffer.shrink_to(KEPT_BUFFER_BYTES);
-        let (out, style, replaced) = (&mut self.buffer, self.style, &self.replaced);
-        let mut writer = Writer { out, style, is_json_schema: false, replaced };
+        let (out, style, tracker) = (&mut self.buffer, self.style, &self.tracker);
+        let mut writer = Writer { out, style, is_json_schema: false, tracker };
         writer.value(data.schema.as_deref(), &data.value, 0)?;
         let create = |schema: &Schema| Ok(prefix(&schema::to_json(schema, self.style, 0)?.into()));
         let prefix: &[u8] = match &data.schema {
@@ -143,23 +141,19 @@ impl Local for JsonConverter {
     }
 
     fn read(&mut self, bytes: Option<Bytes>) -> Result<Data> {
-        self.replaced = Replaced::default();
         let Some(bytes) = bytes else { return Ok(Data::default()) };
         if self.has_envelope && self.fixed_schema.is_none() {
             self.read_envelope(&bytes)
         } else if !self.has_envelope && bytes.trim_ascii().is_empty() {
             Ok(Data::default())
         } else {
-            self.data(self.fixed_schema.clone(), &Json::parse(&bytes)?, bytes.len())
+            let payload = Json::parse_payload(&bytes, &self.tracker)?;
+            self.data(self.fixed_schema.clone(), &payload, bytes.len())
         }
     }
 
-    fn has_replaced_null(&self) -> bool {
-        self.replaced.any()
-    }
-
-    fn lost(&self) -> Losses {
-        self.replaced.losses.get()
+    fn tracker(&mut self) -> Option<&mut Tracker> {
+        Some(&mut self.tracker)
     }
 }
 

@@ -15,10 +15,11 @@ use ottla_schema::json::SMALL_OBJECT;
 
 use super::{CONSTANTS, Json, UNION, UNTYPED};
 use crate::{
-    api::{Error, Field, Losses, Result, Schema, Type, Value, logical},
+    api::{Error, Field, Loss, LossRule, Losses, Result, Schema, Type, Value, logical},
     converter::{
+        Tracker,
         limits::{ValueBudget, deeper},
-        values::{self, Replaced, in_field},
+        values::{self, in_field},
     },
 };
 
@@ -27,10 +28,20 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
+const ROUNDED: &str = "a JSON number has more digits than its floating-point type holds";
+const UNDECLARED: &str = "a JSON object has a property that its schema does not declare";
+
 /// Parses JSON without a schema. An object becomes a map with its members in order. A number
 /// becomes an `Int64` if it is written as an integer and fits, and otherwise a `Float64`.
 pub fn parse(bytes: &[u8]) -> Result<Value> {
     Reader::new(bytes.len(), true).read(None, &Json::parse(bytes)?)
+}
+
+/// Like [`parse`], but fails on a loss that `rule` does not accept.
+pub fn parse_exactly(bytes: &[u8], rule: LossRule) -> Result<Value> {
+    let tracker = Tracker::with_rule(rule);
+    let json = Json::parse_payload(bytes, &tracker)?;
+    Reader::new(bytes.len(), false).noting(&tracker).read(None, &json)
 }
 
 /// Parses the JSON that [`write_value`](super::write_value) writes for `schema`.
@@ -41,7 +52,7 @@ pub(crate) fn parse_as(schema: &Schema, bytes: &[u8]) -> Result<Value> {
 pub(crate) struct Reader<'a> {
     budget: ValueBudget,
     replaces_null: bool,
-    replaced: Option<&'a Replaced>,
+    tracker: Option<&'a Tracker>,
     /// Whether schemas named [`UNION`] and [`UNTYPED`] have their meaning.
     is_json_schema: bool,
     open_unions: usize,
@@ -55,6 +66,8 @@ struct Fit {
     /// The properties that no field stands for.
     dropped: usize,
     has_rounded: bool,
+    /// The rounded numbers whose digits no detail keeps.
+    lost_numbers: usize,
 }
 
 impl<'a> Reader<'a> {
@@ -63,7 +76,7 @@ impl<'a> Reader<'a> {
         Self {
             budget,
             replaces_null,
-            replaced: None,
+            tracker: None,
             is_json_schema: false,
             open_unions: 0,
             fit: Fit::default(),
@@ -74,18 +87,18 @@ impl<'a> Reader<'a> {
         Self { is_json_schema: true, ..Self::new(payload_bytes, replaces_null) }
     }
 
-    pub(crate) const fn noting(mut self, replaced: &'a Replaced) -> Self {
-        self.replaced = Some(replaced);
+    pub(crate) const fn noting(mut self, tracker: &'a Tracker) -> Self {
+        self.tracker = Some(tracker);
         self
     }
 
     pub(crate) fn read(&mut self, schema: Option<&Schema>, json: &Json<'_>) -> Result<Value> {
         let value = match schema {
             Some(schema) => self.typed(schema, Some(json), 0),
-            None => schemaless(json, 0, &mut self.fit.has_rounded),
+            None => self.schemaless(json, 0),
         };
-        if let Some(replaced) = self.replaced {
-            replaced.losses.set(Losses {
+        if let Some(tracker) = self.tracker {
+            tracker.losses.set(Losses {
                 has_rounded_number: self.fit.has_rounded,
                 has_dropped_property: self.fit.dropped > 0,
                 ..Losses::default()
@@ -98,11 +111,9 @@ impl<'a> Reader<'a> {
     fn typed(&mut self, schema: &Schema, json: Option<&Json<'_>>, depth: usize) -> Result<Value> {
         self.budget.spend(1)?;
         let Some(json) = json.filter(|json| !matches!(json, Json::Null)) else {
-            let replaces = self.replaces_null || (self.is_json_schema && json.is_none());
-            return self.budget.copy(match self.replaced.filter(|_| json.is_some()) {
-                Some(replaced) => replaced.or_default(schema, &Value::Null, replaces)?,
-                None => values::or_default(schema, &Value::Null, replaces)?,
-            });
+            let takes_default = json.is_none() && (self.is_json_schema || !schema.optional);
+            let replaces = self.replaces_null || takes_default;
+            return self.budget.copy(values::or_default(schema, &Value::Null, replaces)?);
         };
         if self.open_unions > 0 && schema.parameters.contains_key(CONSTANTS) {
             let key = constant_key(json);
@@ -124,20 +135,15 @@ impl<'a> Reader<'a> {
                     number.ok_or_else(|| Error::data("the number is not a 64-bit integer"));
                 values::integer(&schema.kind, number?)?
             }
-            (Type::Float32 | Type::Float64, Json::Number(text)) => {
-                let mut is_rounded = false;
-                let number = float(&schema.kind, text, &mut is_rounded)?;
-                self.fit.has_rounded |= is_rounded;
-                if is_rounded && self.replaced.is_some_and(|it| it.keeps_details) {
-                    number.with_detail(Value::from(&**text))
-                } else {
-                    number
-                }
+            (Type::Float32, Json::Number(text)) => self.float32(text)?,
+            (Type::Float64, Json::Number(text)) => {
+                self.float64(text, self.tracker.is_some_and(|tracker| tracker.keeps_details))?
             }
-            (Type::Float32 | Type::Float64, Json::String(text))
-                if ["NaN", "Infinity", "-Infinity"].contains(&&**text) =>
-            {
-                float(&schema.kind, text, &mut self.fit.has_rounded)?
+            (Type::Float32, Json::String(text)) if is_not_finite(text) => {
+                Value::Float32(text.parse().map_err(Error::data)?)
+            }
+            (Type::Float64, Json::String(text)) if is_not_finite(text) => {
+                Value::Float64(text.parse().map_err(Error::data)?)
             }
             (Type::String, Json::String(text)) => Value::from(&**text),
             (Type::Bytes, Json::String(text)) => {
@@ -175,6 +181,66 @@ impl<'a> Reader<'a> {
         })
     }
 
+    fn schemaless(&mut self, json: &Json<'_>, depth: usize) -> Result<Value> {
+        Ok(match json {
+            Json::Null => Value::Null,
+            Json::Boolean(flag) => Value::Boolean(*flag),
+            Json::Number(digits) => match digits.parse() {
+                Ok(number) => Value::Int64(number),
+                Err(_) => self.float64(digits, false)?,
+            },
+            Json::String(text) => Value::from(&**text),
+            Json::Array(items) => {
+                let depth = deeper(depth)?;
+                let items = items.iter().map(|item| self.schemaless(item, depth));
+                Value::Array(items.collect::<Result<_>>()?)
+            }
+            Json::Object(members) => {
+                let depth = deeper(depth)?;
+                let entries = members
+                    .iter()
+                    .map(|(name, json)| Ok((Value::from(&**name), self.schemaless(json, depth)?)));
+                Value::Map(entries.collect::<Result<_>>()?)
+            }
+        })
+    }
+
+    fn float64(&mut self, text: &str, keeps_digits: bool) -> Result<Value> {
+        let number: f64 = text.parse().map_err(Error::data)?;
+        if !is_rounded(text, number) {
+            return Ok(Value::Float64(number));
+        }
+        self.round(number.is_finite(), keeps_digits)?;
+        let value = Value::Float64(number);
+        Ok(if keeps_digits { value.with_detail(text.into()) } else { value })
+    }
+
+    fn float32(&mut self, text: &str) -> Result<Value> {
+        let number: f32 = text.parse().map_err(Error::data)?;
+        if self.tracker.is_some_and(Tracker::is_exact) && is_rounded_to_float32(text, number) {
+            self.round(number.is_finite(), false)?;
+        }
+        Ok(Value::Float32(number))
+    }
+
+    fn round(&mut self, is_in_range: bool, keeps_digits: bool) -> Result<()> {
+        if let Some(tracker) = self.tracker.filter(|_| !is_in_range) {
+            tracker.overflow("a JSON number is outside the range of its floating-point type")?;
+        }
+        self.fit.has_rounded = true;
+        if keeps_digits {
+            return Ok(());
+        }
+        self.fit.lost_numbers += 1;
+        self.lose(Loss::RoundedNumber, ROUNDED)
+    }
+
+    /// A union reports only the losses of the member that it selects.
+    fn lose(&self, loss: Loss, cause: &str) -> Result<()> {
+        let tracker = self.tracker.filter(|_| self.open_unions == 0);
+        tracker.map_or(Ok(()), |tracker| tracker.lose(loss, cause))
+    }
+
     fn entry(
         &mut self,
         keys: &Schema,
@@ -209,18 +275,21 @@ impl<'a> Reader<'a> {
             found += usize::from(json.is_some());
             values.push(self.typed(&field.schema, json, depth).map_err(in_field(&field.name))?);
         }
-        self.fit.dropped += members.len().saturating_sub(found);
+        if found < members.len() {
+            self.fit.dropped += members.len() - found;
+            self.lose(Loss::DroppedField, UNDECLARED)?;
+        }
         Ok(Value::Struct(values))
     }
 
     /// Selects the member that violates the fewest `const` and `enum` keywords. Among those, it
-    /// prefers a struct that keeps more fields, then one that drops fewer inside, then the first.
+    /// prefers a struct that keeps more fields, then one that loses less, then the first.
     fn union(&mut self, members: &[Field], json: &Json<'_>, depth: usize) -> Result<Value> {
         self.budget.spend(members.len())?;
         let outer = self.fit;
         self.open_unions += 1;
         let candidates = members.iter().enumerate().filter_map(|(index, member)| {
-            self.fit = outer;
+            self.fit = Fit { has_rounded: false, ..outer };
             Some((index, self.typed(&member.schema, Some(json), depth).ok()?, self.fit))
         });
         let best = candidates.min_by_key(|(_, value, fit)| {
@@ -228,7 +297,7 @@ impl<'a> Reader<'a> {
                 Value::Struct(values) => values.iter().filter(|v| !v.is_null()).count(),
                 _ => 0,
             };
-            (fit.violations, Reverse(kept), fit.dropped)
+            (fit.violations, Reverse(kept), fit.dropped, fit.has_rounded)
         });
         self.open_unions -= 1;
         // Reports an exhausted budget, which the attempts above ignore.
@@ -236,7 +305,13 @@ impl<'a> Reader<'a> {
         let (index, value, fit) = best.ok_or_else(|| {
             Error::data(format!("the JSON {} matches no member of the union", json.type_name()))
         })?;
-        self.fit = fit;
+        self.fit = Fit { has_rounded: outer.has_rounded || fit.has_rounded, ..fit };
+        if fit.lost_numbers > outer.lost_numbers {
+            self.lose(Loss::RoundedNumber, ROUNDED)?;
+        }
+        if fit.dropped > outer.dropped {
+            self.lose(Loss::DroppedField, UNDECLARED)?;
+        }
         Ok(values::union_of(members.len(), index, value))
     }
 }
@@ -255,10 +330,6 @@ pub(crate) fn constant_key(json: &Json<'_>) -> Option<String> {
 /// with up to 17 digits counts as a name of its double.
 #[must_use]
 pub fn is_rounded(text: &str, number: f64) -> bool {
-    fn digits(text: &str) -> impl Iterator<Item = u8> {
-        let mantissa = text.split(['e', 'E']).next().unwrap_or_default();
-        mantissa.trim_matches(|it| !matches!(it, '1'..='9')).bytes().filter(u8::is_ascii_digit)
-    }
     if text.len() <= 15 && number.is_normal() {
         return false;
     }
@@ -267,43 +338,38 @@ pub fn is_rounded(text: &str, number: f64) -> bool {
         ..=17 if number.is_normal() && number.abs() < (1_u64 << f64::MANTISSA_DIGITS) as f64 => {
             false
         }
-        _ => !digits(text).eq(digits(&format!("{number:e}"))),
+        _ => !has_digits_of(text, number, number.is_subnormal()),
     }
 }
 
-fn float(kind: &Type, text: &str, has_rounded: &mut bool) -> Result<Value> {
-    if *kind == Type::Float32 {
-        return text.parse().map(Value::Float32).map_err(Error::data);
+/// Like [`is_rounded`], with 2²⁴ and 9 digits. Many producers print a float as a double.
+fn is_rounded_to_float32(text: &str, number: f32) -> bool {
+    let is_small = number.is_normal() && number.abs() < (1 << f32::MANTISSA_DIGITS) as f32;
+    if is_small && text.len() <= 10 {
+        return false;
     }
-    let number = text.parse().map_err(Error::data)?;
-    *has_rounded |= is_rounded(text, number);
-    Ok(Value::Float64(number))
+    match digits(text).count() {
+        0 => false,
+        ..=9 if is_small => false,
+        _ => {
+            let is_widened = number.is_normal() && text.parse() == Ok(f64::from(number));
+            !is_widened && !has_digits_of(text, number, number.is_subnormal())
+        }
+    }
 }
 
-fn schemaless(json: &Json<'_>, depth: usize, has_rounded: &mut bool) -> Result<Value> {
-    Ok(match json {
-        Json::Null => Value::Null,
-        Json::Boolean(flag) => Value::Boolean(*flag),
-        Json::Number(digits) => match digits.parse() {
-            Ok(number) => Value::Int64(number),
-            Err(_) => float(&Type::Float64, digits, has_rounded)?,
-        },
-        Json::String(text) => Value::from(&**text),
-        Json::Array(items) => {
-            let depth = deeper(depth)?;
-            Value::Array(
-                items
-                    .iter()
-                    .map(|item| schemaless(item, depth, has_rounded))
-                    .collect::<Result<_>>()?,
-            )
-        }
-        Json::Object(members) => {
-            let depth = deeper(depth)?;
-            let entries = members.iter().map(|(name, json)| {
-                Ok((Value::from(&**name), schemaless(json, depth, has_rounded)?))
-            });
-            Value::Map(entries.collect::<Result<_>>()?)
-        }
-    })
+/// Java prints the least subnormal numbers with two digits, although one identifies them.
+fn has_digits_of(text: &str, number: impl std::fmt::LowerExp, is_subnormal: bool) -> bool {
+    digits(text).eq(digits(&format!("{number:e}")))
+        || (is_subnormal && digits(text).eq(digits(&format!("{number:.1e}"))))
+}
+
+/// The significant digits of a number.
+fn digits(text: &str) -> impl Iterator<Item = u8> {
+    let mantissa = text.split(['e', 'E']).next().unwrap_or_default();
+    mantissa.trim_matches(|it| !matches!(it, '1'..='9')).bytes().filter(u8::is_ascii_digit)
+}
+
+fn is_not_finite(text: &str) -> bool {
+    ["NaN", "Infinity", "-Infinity"].contains(&text)
 }

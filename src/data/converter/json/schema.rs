@@ -6,8 +6,9 @@ use super::{Json, Object, Reader, Style, Writer};
 use crate::{
     api::{Error, Field, Result, Schema, Type, Value},
     converter::{
+        Tracker,
         limits::{SchemaBudget, deeper},
-        values::{Replaced, in_field},
+        values::in_field,
     },
 };
 
@@ -46,9 +47,9 @@ pub(crate) fn default_json(
     let Some(default) = schema.default.as_ref().filter(|value| !value.is_null()) else {
         return Ok(None);
     };
-    let (mut text, replaced) = (Vec::new(), &Replaced::default());
+    let (mut text, tracker) = (Vec::new(), &Tracker::default());
     let written =
-        Writer { out: &mut text, style, is_json_schema, replaced }.value(Some(schema), default, 0);
+        Writer { out: &mut text, style, is_json_schema, tracker }.value(Some(schema), default, 0);
     written.map_err(|error| error.context("invalid default"))?;
     Ok(Some(Json::parse(&text)?.into_owned()))
 }

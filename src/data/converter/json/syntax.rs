@@ -8,8 +8,8 @@ use ottla_schema::json::{self, Parsed, SyntaxError, Tree};
 
 use super::write_string;
 use crate::{
-    api::{Error, MAX_DEPTH, Result},
-    converter::limits::MAX_VALUES,
+    api::{Error, Loss, MAX_DEPTH, Result},
+    converter::{Tracker, limits::MAX_VALUES},
 };
 
 /// One level of a Connect schema takes up to four levels of JSON.
@@ -29,9 +29,17 @@ pub(crate) enum Json<'a> {
 
 impl<'a> Json<'a> {
     pub(crate) fn parse(bytes: &'a [u8]) -> Result<Self> {
+        Self::parse_payload(bytes, &Tracker::default())
+    }
+
+    /// Like [`parse`](Self::parse), and reports an escape that becomes U+FFFD.
+    pub(crate) fn parse_payload(bytes: &'a [u8], tracker: &Tracker) -> Result<Self> {
         let text = str::from_utf8(bytes).map_err(|error| {
             Error::data(format!("invalid JSON at byte {}: it is not UTF-8", error.valid_up_to()))
         })?;
+        if tracker.is_exact() && has_half_surrogate(text) {
+            tracker.lose(Loss::ReplacedText, "a JSON string has half of a surrogate pair")?;
+        }
         json::parse(text.strip_prefix('\u{feff}').unwrap_or(text), MAX_NESTING).map_err(
             |SyntaxError { offset, problem }| {
                 Error::data(format!("invalid JSON at byte {offset}: {problem}"))
@@ -143,6 +151,20 @@ impl<'a> Json<'a> {
             }
         }
     }
+}
+
+fn has_half_surrogate(mut json: &str) -> bool {
+    let unit = |text: &str| u16::from_str_radix(text.strip_prefix("\\u")?.get(..4)?, 16).ok();
+    while let Some(start) = json.find('\\') {
+        let escape = &json[start..];
+        let length = match unit(escape) {
+            Some(0xd800..0xdc00) if matches!(unit(&escape[6..]), Some(0xdc00..0xe000)) => 12,
+            Some(0xd800..0xe000) => return true,
+            _ => 2,
+        };
+        json = escape.get(length..).unwrap_or_default();
+    }
+    false
 }
 
 impl<'a> Tree<'a> for Json<'a> {

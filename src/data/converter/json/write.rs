@@ -6,11 +6,12 @@ use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 
 use super::{Json, OMITS_NULL, UNION, UNTYPED};
 use crate::{
-    api::{Data, Error, Field, Result, Schema, Type, Value},
+    api::{Data, Error, Field, Loss, Result, Schema, Type, Value},
     converter::{
+        Tracker,
         limits::deeper,
         text,
-        values::{self, Replaced, in_field, mismatch},
+        values::{self, in_field, mismatch},
     },
 };
 
@@ -23,17 +24,11 @@ pub enum DecimalFormat {
     Numeric,
 }
 
-/// How to write values. The default is that of Kafka's `JsonConverter`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// How to write values.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Style {
     pub decimals: DecimalFormat,
     pub replace_null_with_default: bool,
-}
-
-impl Default for Style {
-    fn default() -> Self {
-        Self { decimals: DecimalFormat::Base64, replace_null_with_default: true }
-    }
 }
 
 /// Appends `data` without its schema. After an error, `out` is unchanged.
@@ -48,8 +43,8 @@ pub fn write(
     value: &Value,
     style: Style,
 ) -> Result<()> {
-    let (length, replaced) = (out.len(), &Replaced::default());
-    let result = Writer { out, style, is_json_schema: false, replaced }.value(schema, value, 0);
+    let (length, tracker) = (out.len(), &Tracker::default());
+    let result = Writer { out, style, is_json_schema: false, tracker }.value(schema, value, 0);
     result.inspect_err(|_| out.truncate(length))
 }
 
@@ -116,7 +111,7 @@ pub(crate) struct Writer<'a> {
     pub(crate) style: Style,
     /// Whether schemas named [`UNION`] and [`UNTYPED`] have their meaning.
     pub(crate) is_json_schema: bool,
-    pub(crate) replaced: &'a Replaced,
+    pub(crate) tracker: &'a Tracker,
 }
 
 impl Writer<'_> {
@@ -128,7 +123,7 @@ impl Writer<'_> {
     ) -> Result<()> {
         let value = match schema {
             Some(schema) if value.is_null() => {
-                self.replaced.or_default(schema, value, self.style.replace_null_with_default)?
+                self.tracker.or_default(schema, value, self.style.replace_null_with_default)?
             }
             _ => value,
         };
@@ -237,8 +232,11 @@ impl Writer<'_> {
             self.comma(index);
             if is_object {
                 let key = keys.map_or(Ok(key), |schema| {
-                    self.replaced.or_default(schema, key, self.style.replace_null_with_default)
+                    self.tracker.or_default(schema, key, self.style.replace_null_with_default)
                 })?;
+                if key.is_null() {
+                    self.tracker.lose(Loss::ReplacedText, "a null key of a map becomes text")?;
+                }
                 let name = if key.is_null() { Some("null") } else { key.as_str() };
                 write_string(self.out, name.ok_or_else(|| mismatch("string", key))?);
                 self.out.push(b':');
@@ -262,23 +260,34 @@ impl Writer<'_> {
 
     fn fields(&mut self, fields: &[Field], values: &[Value], depth: usize) -> Result<()> {
         self.out.push(b'{');
-        let (is_json_schema, replaces) =
-            (self.is_json_schema, self.style.replace_null_with_default);
-        let is_absent = |schema: &Schema, value: &Value| {
-            is_json_schema
+        let mut written = 0;
+        for (field, value) in fields.iter().zip(values) {
+            if self.is_json_schema
                 && value.is_null()
-                && !(replaces && schema.default.is_some())
-                && schema.parameters.contains_key(OMITS_NULL)
-        };
-        let present = fields.iter().zip(values).filter(|(f, value)| !is_absent(&f.schema, value));
-        for (index, (field, value)) in present.enumerate() {
-            self.comma(index);
+                && self.omits_null(&field.schema).map_err(in_field(&field.name))?
+            {
+                continue;
+            }
+            self.comma(written);
+            written += 1;
             write_string(self.out, &field.name);
             self.out.push(b':');
             self.value(Some(&field.schema), value, depth).map_err(in_field(&field.name))?;
         }
         self.out.push(b'}');
         Ok(())
+    }
+
+    /// Whether a null is written as an absent property.
+    fn omits_null(&self, schema: &Schema) -> Result<bool> {
+        let has_default = schema.default.is_some();
+        let is_omitted = !(has_default && self.style.replace_null_with_default)
+            && schema.parameters.contains_key(OMITS_NULL);
+        if is_omitted && has_default {
+            let cause = "the JSON Schema forbids a null, and an absent property has a default";
+            self.tracker.lose(Loss::DroppedField, cause)?;
+        }
+        Ok(is_omitted)
     }
 
     fn comma(&mut self, index: usize) {

@@ -10,9 +10,10 @@ use std::sync::Arc;
 use ottla_schema::format::Format;
 
 use super::{
+    IGNORE_DEFAULT, REPLACE_NULL, Tracker,
     json::{self, Json, Reader, Style, Writer},
-    registry::{self, Codec, IGNORE_DEFAULT, Mapping, Parsed, flag},
-    values::Replaced,
+    registry::{self, Codec, Mapping, Parsed, flag},
+    tracker::is_set,
 };
 use crate::api::{ConfigDef, Converter, Error, Plugin, Result, Schema, SchemaRef, Value};
 
@@ -27,7 +28,11 @@ pub(super) const PLUGIN: Plugin<dyn Converter> = Plugin {
     definition,
     create: |config, part, environment| {
         let mut style = json::style(config);
-        style.replace_null_with_default &= !config.flag(IGNORE_DEFAULT);
+        // Either key can ask for defaults, unless the other asks for nulls.
+        if is_set(config, IGNORE_DEFAULT) {
+            let is_allowed = style.replace_null_with_default || !is_set(config, REPLACE_NULL);
+            style.replace_null_with_default = is_allowed && !config.flag(IGNORE_DEFAULT);
+        }
         let options = Options {
             style,
             allows_additional_properties: config.flag(ADDITIONAL),
@@ -105,11 +110,10 @@ impl Codec for JsonCodec {
         out: &mut Vec<u8>,
         schema: Option<&Schema>,
         value: &Value,
-        replaced: &Replaced,
+        tracker: &Tracker,
     ) -> Result<()> {
         let start = out.len();
-        Writer { out, style: self.style, is_json_schema: true, replaced }
-            .value(schema, value, 0)?;
+        Writer { out, style: self.style, is_json_schema: true, tracker }.value(schema, value, 0)?;
         self.validate(&out[start..])
     }
 
@@ -117,10 +121,10 @@ impl Codec for JsonCodec {
         self.with_hints.as_ref()
     }
 
-    fn read(&self, payload: &[u8], replaced: &Replaced) -> Result<Value> {
+    fn read(&self, payload: &[u8], tracker: &Tracker) -> Result<Value> {
         self.validate(payload)?;
         Reader::for_json_schema(payload.len(), self.style.replace_null_with_default)
-            .noting(replaced)
-            .read(self.with_hints.as_deref(), &Json::parse(payload)?)
+            .noting(tracker)
+            .read(self.with_hints.as_deref(), &Json::parse_payload(payload, tracker)?)
     }
 }

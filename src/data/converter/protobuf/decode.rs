@@ -1,19 +1,25 @@
-//! Reads values in Protobuf's binary encoding. Fields that the schema lacks are skipped.
+//! Reads values in Protobuf's binary encoding.
 
+use std::fmt::Write as _;
+
+use bigdecimal::num_bigint::BigInt;
 use bytes::Bytes;
-use jiff::civil::Date;
+use jiff::{SignedDuration, civil::Date};
 use ottla_schema::{
     protobuf::{Reader, WireError, WireType},
     varint,
 };
 use serde_json::Value as Json;
 
-use super::{Cardinality, JsonMessage, Member, Message, Scalar, Shape, Slot};
+use super::{
+    Cardinality, JsonMessage, Member, Message, NULL_MARKER, Scalar, Shape, Slot, Unsigned,
+};
 use crate::{
-    api::{Error, Losses, Result, Schema, Type, Value, logical},
+    api::{Error, Loss, Losses, Result, Schema, Type, Value, logical},
     converter::{
+        Tracker,
         limits::{ValueBudget, deeper},
-        values::{self, Replaced, in_field},
+        values::{self, in_field},
     },
 };
 
@@ -22,13 +28,14 @@ pub(super) fn read(
     shape: &Shape,
     schema: &Schema,
     payload: &[u8],
-    replaced: &Replaced,
+    unsigned: Unsigned,
+    tracker: &Tracker,
 ) -> Result<Value> {
     let budget = ValueBudget::for_payload(payload.len());
-    let keeps_details = replaced.keeps_details;
-    let mut decoder = Decoder { budget, top_field: None, losses: Losses::default(), keeps_details };
+    let mut decoder =
+        Decoder { budget, top_field: None, losses: Losses::default(), unsigned, tracker };
     let value = decoder.value(shape, schema, Raw::delimited(payload));
-    replaced.losses.set(decoder.losses);
+    tracker.losses.set(decoder.losses);
     value
 }
 
@@ -105,23 +112,64 @@ fn integers<const N: usize>(message: &[u8]) -> Result<[i64; N]> {
 /// An occurrence with the positions of its slot and of its member in a `oneof`.
 type Found<'a> = ((usize, usize), Raw<'a>);
 
-struct Decoder {
+struct Decoder<'a> {
     budget: ValueBudget,
     /// The position of the top-level field that it is reading.
     top_field: Option<usize>,
     losses: Losses,
-    keeps_details: bool,
+    unsigned: Unsigned,
+    tracker: &'a Tracker,
 }
 
-impl Decoder {
-    /// Notes the part of `nanos` that a time in milliseconds lacks.
-    fn time(&mut self, millis: Value, nanos: i128) -> Value {
+impl Decoder<'_> {
+    /// Reports the part of `nanos` that a time in milliseconds lacks.
+    fn time(&mut self, millis: Value, nanos: i128) -> Result<Value> {
         let rest = (nanos % 1_000_000) as i32;
         if rest == 0 {
-            return millis;
+            return Ok(millis);
         }
         self.losses.truncated_times |= Losses::bit(self.top_field.unwrap_or(0));
-        if self.keeps_details { millis.with_detail(Value::Int32(rest)) } else { millis }
+        if self.tracker.keeps_details {
+            return Ok(millis.with_detail(Value::Int32(rest)));
+        }
+        let cause = "the time is finer than the milliseconds of its Connect type";
+        self.tracker.lose(Loss::TruncatedTime, cause).map(|()| millis)
+    }
+
+    /// As in every Protobuf runtime, a 32-bit type keeps the low bits of a varint.
+    fn scalar(&self, scalar: Scalar, kind: &Type, raw: Raw<'_>) -> Result<Value> {
+        let Raw { bits, bytes, .. } = raw;
+        let integer = match scalar {
+            Scalar::Bool => return Ok(Value::Boolean(bits != 0)),
+            Scalar::Float => return Ok(Value::Float32(f32::from_bits(bits as u32))),
+            Scalar::Double => return Ok(Value::Float64(f64::from_bits(bits))),
+            Scalar::Bytes => return Ok(Value::Bytes(Bytes::copy_from_slice(bytes))),
+            Scalar::String => {
+                return str::from_utf8(bytes)
+                    .map(Value::from)
+                    .map_err(|_| invalid("a string is not UTF-8"));
+            }
+            Scalar::Int32 | Scalar::Sfixed32 => (bits as i32).into(),
+            Scalar::Uint32 | Scalar::Fixed32 => (bits as u32).into(),
+            Scalar::Int64 | Scalar::Sfixed64 => bits.cast_signed(),
+            Scalar::Uint64 | Scalar::Fixed64 => return self.unsigned(kind, bits),
+            Scalar::Sint32 => varint::signed((bits as u32).into()),
+            Scalar::Sint64 => varint::signed(bits),
+        };
+        values::integer(kind, integer)
+    }
+
+    fn unsigned(&self, kind: &Type, number: u64) -> Result<Value> {
+        if matches!(kind, Type::Bytes) {
+            return Ok(Value::Bytes(BigInt::from(number).to_signed_bytes_be().into()));
+        }
+        if number.cast_signed() < 0 && self.unsigned != Unsigned::Long {
+            self.tracker.overflow(
+                "the unsigned number does not fit an int64; set the converter's \
+                 ottla.uint64.handling.mode=precise to read it as a decimal",
+            )?;
+        }
+        Ok(Value::Int64(number.cast_signed()))
     }
 
     fn value(&mut self, shape: &Shape, schema: &Schema, raw: Raw<'_>) -> Result<Value> {
@@ -129,7 +177,7 @@ impl Decoder {
         let Raw { bits, bytes, .. } = raw.expect(shape.wire_type())?;
         let out_of_range = || Error::data("the date or time is invalid or out of range");
         match shape {
-            Shape::Scalar(kind) => scalar(*kind, &schema.kind, raw),
+            Shape::Scalar(kind) => self.scalar(*kind, &schema.kind, raw),
             Shape::Enum(_) if schema.kind == Type::Int32 => Ok(Value::Int32(bits as i32)),
             Shape::Enum(values) => Ok(Value::String(match values.names.get(&(bits as i32)) {
                 Some(name) => name.clone(),
@@ -138,7 +186,7 @@ impl Decoder {
             })),
             Shape::Wrapper(kind) => {
                 let [value] = leading(bytes, [kind.wire_type()])?;
-                scalar(*kind, &schema.kind, value)
+                self.scalar(*kind, &schema.kind, value)
             }
             Shape::Message(message) => {
                 let fields = schema.fields().iter().map(|field| (&*field.name, &*field.schema));
@@ -171,13 +219,27 @@ impl Decoder {
             }
             Shape::Time => {
                 let [hours, minutes, seconds, nanos] = integers(bytes)?.map(i128::from);
-                let millis = (hours * 3600 + minutes * 60 + seconds) * 1000 + nanos / 1_000_000;
-                Ok(self.time(Value::Int32(millis.try_into().map_err(|_| out_of_range())?), nanos))
+                let seconds = hours * 3600 + minutes * 60 + seconds;
+                if matches!(schema.kind, Type::Int64) {
+                    let all = (seconds * 1_000_000_000 + nanos).try_into();
+                    return all.map(Value::Int64).map_err(|_| out_of_range());
+                }
+                let millis = seconds * 1000 + nanos / 1_000_000;
+                self.time(Value::Int32(millis.try_into().map_err(|_| out_of_range())?), nanos)
+            }
+            Shape::Timestamp if matches!(schema.kind, Type::String) => {
+                let [seconds, nanos] = integers(bytes)?;
+                let time = SignedDuration::from_secs(seconds)
+                    .checked_add(SignedDuration::from_nanos(nanos))
+                    .and_then(values::civil_time);
+                let mut text = String::with_capacity("-009999-12-31T23:59:59.999999999Z".len());
+                write!(text, "{}Z", time.ok_or_else(out_of_range)?).map_err(Error::data)?;
+                Ok(Value::from(&*text))
             }
             Shape::Timestamp => {
                 let [seconds, nanos] = integers(bytes)?.map(i128::from);
                 let millis = seconds * 1000 + nanos / 1_000_000;
-                Ok(self.time(Value::Int64(millis.try_into().map_err(|_| out_of_range())?), nanos))
+                self.time(Value::Int64(millis.try_into().map_err(|_| out_of_range())?), nanos)
             }
             Shape::Json(message) => {
                 Ok(Value::String(self.json(*message, raw, 0)?.to_string().into()))
@@ -229,12 +291,21 @@ impl Decoder {
         fields: impl Iterator<Item = (&'a str, &'a Schema)>,
         bytes: &[u8],
     ) -> Result<Vec<Value>> {
-        let mut found: Vec<Found<'_>> = Vec::new();
+        let (mut found, mut nulls): (Vec<Found<'_>>, Vec<u64>) = (Vec::new(), Vec::new());
         scan(bytes, |number, raw| {
-            found.extend(message.by_number.get(&number).map(|position| (*position, raw)));
+            match message.by_number.get(&number) {
+                Some(position) => found.push((*position, raw)),
+                None if number == NULL_MARKER => nulls.push(raw.bits),
+                None => {
+                    let cause = "a Protobuf message has a field that its schema does not declare";
+                    self.tracker.lose(Loss::DroppedField, cause)?;
+                }
+            }
             self.budget.spend(1)
         })?;
         found.sort_by_key(|((slot, _), _)| *slot);
+        nulls.sort_unstable();
+        let is_marked = |slot: &Slot| matches!(slot, Slot::Field(member) if nulls.binary_search(&member.number.into()).is_ok());
         self.budget.spend(message.slots.len())?;
         let (mut rest, mut values) = (&found[..], Vec::with_capacity(message.slots.len()));
         let is_top = self.top_field.is_none();
@@ -244,7 +315,11 @@ impl Decoder {
             }
             let own;
             (own, rest) = rest.split_at(rest.partition_point(|((slot, _), _)| *slot == index));
-            values.push(self.slot(slot, schema, own).map_err(in_field(name))?);
+            values.push(if own.is_empty() && schema.optional && is_marked(slot) {
+                Value::Null
+            } else {
+                self.slot(slot, schema, own).map_err(in_field(name))?
+            });
         }
         Ok(values)
     }
@@ -321,25 +396,4 @@ fn json_number(bits: u64) -> Result<Json> {
     }
     let finite = serde_json::Number::from_f64(number).map(Json::Number);
     finite.ok_or_else(|| invalid("a google.protobuf.Value has a number that JSON cannot hold"))
-}
-
-/// As in every Protobuf runtime, a 32-bit type keeps the low bits of a varint.
-fn scalar(scalar: Scalar, kind: &Type, Raw { bits, bytes, .. }: Raw<'_>) -> Result<Value> {
-    let integer = match scalar {
-        Scalar::Bool => return Ok(Value::Boolean(bits != 0)),
-        Scalar::Float => return Ok(Value::Float32(f32::from_bits(bits as u32))),
-        Scalar::Double => return Ok(Value::Float64(f64::from_bits(bits))),
-        Scalar::Bytes => return Ok(Value::Bytes(Bytes::copy_from_slice(bytes))),
-        Scalar::String => {
-            return str::from_utf8(bytes)
-                .map(Value::from)
-                .map_err(|_| invalid("a string is not UTF-8"));
-        }
-        Scalar::Int32 | Scalar::Sfixed32 => (bits as i32).into(),
-        Scalar::Uint32 | Scalar::Fixed32 => (bits as u32).into(),
-        Scalar::Int64 | Scalar::Fixed64 => bits.cast_signed(),
-        Scalar::Sint32 => varint::signed((bits as u32).into()),
-        Scalar::Sint64 => varint::signed(bits),
-    };
-    values::integer(kind, integer)
 }

@@ -1,22 +1,25 @@
 //! Writes values in Protobuf's binary encoding.
 
-use jiff::{Timestamp, tz::Offset};
+use jiff::SignedDuration;
 use ottla_schema::{
     protobuf::{Tag, WireType},
     varint,
 };
 
-use super::{Cardinality, Enum, Layout, Member, Scalar, Shape, Slot};
+use super::{Cardinality, Enum, Layout, Member, NULL_MARKER, Options, Scalar, Shape, Slot};
 use crate::{
-    api::{Error, Result, Schema, Type, Value, logical},
-    converter::values::{self, MILLIS_PER_DAY, Replaced, in_field, mismatch},
+    api::{Error, Loss, Result, Schema, Type, Value, logical},
+    converter::{
+        Tracker,
+        registry::HAS_NO_NULL,
+        values::{self, MILLIS_PER_DAY, in_field, mismatch},
+    },
 };
 
 pub(super) struct Encoder<'a> {
     pub(super) out: &'a mut Vec<u8>,
-    pub(super) replaces_null: bool,
-    pub(super) layout: Layout,
-    pub(super) replaced: &'a Replaced,
+    pub(super) options: &'a Options,
+    pub(super) tracker: &'a Tracker,
 }
 
 impl Encoder<'_> {
@@ -39,7 +42,7 @@ impl Encoder<'_> {
             (Shape::Message(message), Value::Struct(values))
                 if values.len() == message.slots.len() =>
             {
-                let is_sorted = self.layout == Layout::Nested;
+                let is_sorted = self.options.layout == Layout::Nested;
                 let mut write = |index: usize| {
                     let field =
                         schema.fields().get(index).ok_or_else(|| mismatch("struct", value))?;
@@ -64,7 +67,7 @@ impl Encoder<'_> {
                 self.out.extend_from_slice(unscaled);
                 let declared = schema.parameters.get(logical::PRECISION);
                 // A key must keep its bytes, and Confluent's converter writes the value's digits.
-                let precision = match self.layout {
+                let precision = match self.options.layout {
                     Layout::Flat => declared.and_then(|digits| digits.parse::<u32>().ok()),
                     Layout::Nested => {
                         u32::try_from(logical::to_decimal(unscaled, 0)?.digits()).ok()
@@ -73,10 +76,9 @@ impl Encoder<'_> {
                 self.integers(&[0, precision.unwrap_or(0).into(), logical::scale(schema)?.into()]);
             }
             (Shape::Date, _) => {
-                let time = Timestamp::from_millisecond(integer()?.saturating_mul(MILLIS_PER_DAY));
-                let time =
-                    time.map_err(|_| Error::data("the date is not within the years ±9999"))?;
-                let date = Offset::UTC.to_datetime(time).date();
+                let millis = integer()?.saturating_mul(MILLIS_PER_DAY);
+                let date = values::civil_time(SignedDuration::from_millis(millis))
+                    .ok_or_else(|| Error::data("the date is not within the years ±9999"))?;
                 self.integers(&[date.year().into(), date.month().into(), date.day().into()]);
             }
             (Shape::Time, _) => {
@@ -95,9 +97,12 @@ impl Encoder<'_> {
     }
 
     fn slot(&mut self, slot: &Slot, schema: &Schema, value: &Value) -> Result<()> {
-        let value =
-            self.replaced.or_default(schema, value, self.replaces_null || !schema.optional)?;
+        let value = self.tracker.or_required_default(schema, value, self.options.replaces_null)?;
         match (slot, value) {
+            (
+                Slot::Field(Member { number, cardinality: Cardinality::Repeated { .. }, .. }),
+                Value::Null,
+            ) => self.mark_null(*number, schema),
             (_, Value::Null) => Ok(()),
             (Slot::Field(member), _) => self.field(member, schema, value),
             (Slot::Oneof(members), Value::Struct(values)) if members.len() == values.len() => {
@@ -111,6 +116,23 @@ impl Encoder<'_> {
             }
             (Slot::Oneof(_), _) => Err(mismatch("oneof", value)),
         }
+    }
+
+    /// Tells a null array or map from an empty one.
+    fn mark_null(&mut self, number: u32, schema: &Schema) -> Result<()> {
+        let is_wanted = self.tracker.is_exact() && self.options.optional_for_nullables;
+        // Fitting the value to a registered schema has reported this null.
+        if !is_wanted || schema.parameters.contains_key(HAS_NO_NULL) {
+            return Ok(());
+        }
+        // A key's bytes select its partition, so they must stay those that other producers write.
+        if self.options.is_key {
+            let cause = "a null array or map in a Protobuf key would be read as empty";
+            return self.tracker.lose(Loss::DroppedField, cause);
+        }
+        Tag { number: NULL_MARKER, wire_type: WireType::Varint }.write(self.out);
+        self.varint(number.into());
+        Ok(())
     }
 
     fn field(&mut self, member: &Member, schema: &Schema, value: &Value) -> Result<()> {
@@ -154,7 +176,7 @@ impl Encoder<'_> {
     }
 
     fn item(&mut self, shape: &Shape, schema: &Schema, item: &Value) -> Result<()> {
-        match self.replaced.or_default(schema, item, self.replaces_null || !schema.optional)? {
+        match self.tracker.or_required_default(schema, item, self.options.replaces_null)? {
             Value::Null => {
                 Err(Error::data("a Protobuf array cannot hold a null; use Avro or JSON"))
             }
@@ -193,12 +215,12 @@ impl Encoder<'_> {
             (Scalar::Bool, Value::Boolean(flag)) => self.out.push((*flag).into()),
             (Scalar::Int32, _) => self.varint(signed()?.into()),
             (Scalar::Uint32, _) => self.varint(unsigned()?.into()),
-            (Scalar::Int64, _) => self.varint(long()?),
+            (Scalar::Int64 | Scalar::Uint64, _) => self.varint(long()?),
             (Scalar::Sint32, _) => varint::write_long(self.out, signed()?.into()),
             (Scalar::Sint64, _) => varint::write_long(self.out, long()?),
             (Scalar::Fixed32, _) => self.out.extend(unsigned()?.to_le_bytes()),
             (Scalar::Sfixed32, _) => self.out.extend(signed()?.to_le_bytes()),
-            (Scalar::Fixed64, _) => self.out.extend(long()?.to_le_bytes()),
+            (Scalar::Fixed64 | Scalar::Sfixed64, _) => self.out.extend(long()?.to_le_bytes()),
             (Scalar::Float, Value::Float32(number)) => self.out.extend(number.to_le_bytes()),
             (Scalar::Double, Value::Float64(number)) => self.out.extend(number.to_le_bytes()),
             (Scalar::String, Value::String(text)) => self.out.extend_from_slice(text.as_bytes()),

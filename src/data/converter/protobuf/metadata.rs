@@ -53,7 +53,9 @@ impl Metadata {
         implied_optional: Option<bool>,
     ) -> Result<()> {
         let is_stated = implied_optional != Some(schema.optional);
-        let default = json::default_json(schema, Style::default(), false)?;
+        // The text is part of the registered schema, so it follows no config.
+        let style = Style { replace_null_with_default: true, ..Style::default() };
+        let default = json::default_json(schema, style, false)?;
         let entries = [
             ("optional", is_stated.then(|| schema.optional.to_string())),
             ("name", schema.name.clone()),

@@ -9,6 +9,7 @@ mod encode;
 mod layout;
 mod metadata;
 mod parse;
+mod widen;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -18,13 +19,15 @@ use ottla_schema::{
 };
 
 use self::layout::Layout;
+pub use self::widen::is_unsigned;
 use super::{
-    registry::{
-        self, Codec, IGNORE_DEFAULT, Indexes, METADATA, Mapping, Outline, Parsed, SCRUB, flag,
-    },
-    values::{self, Replaced},
+    IGNORE_DEFAULT, Tracker,
+    registry::{self, Codec, Indexes, METADATA, Mapping, Outline, Parsed, SCRUB, flag},
+    values,
 };
-use crate::api::{ConfigDef, Converter, Error, Plugin, Result, Schema, SchemaRef, Value};
+use crate::api::{
+    ConfigDef, Converter, Error, Key, KeyType, Part, Plugin, Result, Schema, SchemaRef, Value,
+};
 
 const ENHANCED: &str = "enhanced.protobuf.schema.support";
 const OPTIONAL: &str = "optional.for.nullables";
@@ -32,6 +35,12 @@ const WRAPPERS: &str = "wrapper.for.nullables";
 const RAW_PRIMITIVES: &str = "wrapper.for.raw.primitives";
 const UNION_INDEX: &str = "generate.index.for.unions";
 const INT_ENUMS: &str = "int.for.enums";
+const UNSIGNED: &str = "ottla.uint64.handling.mode";
+pub const TIME_PRECISION: &str = "ottla.time.precision.mode";
+
+/// Protobuf cannot tell a null array or map from an empty one. This field, which has the greatest
+/// number and is in no schema, occurs with the number of each one that is null.
+const NULL_MARKER: u32 = (1 << 29) - 1;
 
 /// The prefix of the name of a struct that stands for a `oneof`.
 const UNION: &str = "io.confluent.connect.protobuf.Union.";
@@ -56,7 +65,16 @@ pub(super) const PLUGIN: Plugin<dyn Converter> = Plugin {
             wrapper_for_raw_primitives: config.flag(RAW_PRIMITIVES),
             index_for_unions: config.flag(UNION_INDEX),
             int_for_enums: config.flag(INT_ENUMS),
+            keeps_nanos: false,
+            wants_nanos: config.choice(TIME_PRECISION) == "precise",
+            unsigned: match config.choice(UNSIGNED) {
+                "precise" => Unsigned::Precise,
+                "long" => Unsigned::Long,
+                _ => Unsigned::Checked,
+            },
+            is_key: part == Part::Key,
             marks_presence: false,
+            marks_missing_nulls: false,
             layout: Layout::Flat,
         };
         registry::create(options, config, part, environment)
@@ -64,6 +82,9 @@ pub(super) const PLUGIN: Plugin<dyn Converter> = Plugin {
 };
 
 fn definition() -> ConfigDef {
+    let choice = |name, all: &'static [_], doc| {
+        Key::new(name, KeyType::String, doc).choices(all).default(all[0])
+    };
     let keys = [
         // Differs from Confluent, whose default turns a null into zero.
         flag(OPTIONAL, true, "Declares optional primitives with the label optional."),
@@ -72,6 +93,16 @@ fn definition() -> ConfigDef {
         flag(ENHANCED, false, "Includes the package in the names of structs and enums."),
         flag(UNION_INDEX, true, "Appends its index to the name of a oneof."),
         flag(INT_ENUMS, false, "Reads enums as numbers instead of names."),
+        choice(
+            TIME_PRECISION,
+            &["precise", "connect"],
+            "Reads times with their nanoseconds, or as Connect's types in milliseconds.",
+        ),
+        choice(
+            UNSIGNED,
+            &["checked", "precise", "long"],
+            "Whether a uint64 of 2^63 or more is a bad record, a decimal, or a negative int64.",
+        ),
     ];
     (registry::definition().group("Format", registry::naming_keys()).group("Format", keys))
         .tuning(&["skip.known.types", "reference.subject.name.strategy", "reference.lookup.only"])
@@ -91,8 +122,27 @@ struct Options {
     wrapper_for_raw_primitives: bool,
     index_for_unions: bool,
     int_for_enums: bool,
+    /// Whether times are read as Debezium's types, which have nanoseconds.
+    keeps_nanos: bool,
+    /// Whether the config asks for that. It applies only to a caller that reads exactly.
+    wants_nanos: bool,
+    unsigned: Unsigned,
+    is_key: bool,
     marks_presence: bool,
+    /// Whether fields without presence get the parameter [`registry::HAS_NO_NULL`].
+    marks_missing_nulls: bool,
     layout: Layout,
+}
+
+/// How a `uint64` or a `fixed64` is read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Unsigned {
+    /// As an `Int64`, if it fits.
+    Checked,
+    /// As a decimal.
+    Precise,
+    /// As the `Int64` with its bits.
+    Long,
 }
 
 impl Mapping for Options {
@@ -106,8 +156,15 @@ impl Mapping for Options {
         let descriptor = (parsed.schema.message(indexes))
             .ok_or_else(|| Error::data("the message indexes select no message of the schema"))?;
         let (schema, root) = parse::parse(&descriptor, *self)?;
+        let for_writing = Self {
+            keeps_nanos: false,
+            unsigned: Unsigned::Long,
+            marks_missing_nulls: self.optional_for_nullables,
+            ..*self
+        };
+        let (target, _) = parse::parse(&descriptor, for_writing)?;
         let prefix = write_indexes(indexes);
-        Ok(Arc::new(ProtobufCodec { schema, root, prefix, options: *self }))
+        Ok(Arc::new(ProtobufCodec { schema, target, root, prefix, options: *self }))
     }
 
     fn with_confluent_layout(&self) -> Option<Self> {
@@ -120,6 +177,16 @@ impl Mapping for Options {
 
     fn mark_presence(&mut self) {
         self.marks_presence = true;
+    }
+
+    fn mark_logical_types(&mut self) {
+        if self.unsigned == Unsigned::Checked {
+            self.unsigned = Unsigned::Long;
+        }
+    }
+
+    fn read_exactly(&mut self, keeps_details: bool) {
+        self.keeps_nanos = self.wants_nanos && !keeps_details;
     }
 
     fn read_indexes(payload: &mut &[u8]) -> Result<Indexes> {
@@ -142,6 +209,8 @@ impl Mapping for Options {
 
 struct ProtobufCodec {
     schema: SchemaRef,
+    /// See [`Codec::target`].
+    target: SchemaRef,
     root: Shape,
     /// The encoded message indexes.
     prefix: Vec<u8>,
@@ -158,16 +227,19 @@ impl Codec for ProtobufCodec {
         out: &mut Vec<u8>,
         schema: Option<&Schema>,
         value: &Value,
-        replaced: &Replaced,
+        tracker: &Tracker,
     ) -> Result<()> {
         out.extend_from_slice(&self.prefix);
-        let Options { replaces_null, layout, .. } = self.options;
-        let mut encoder = encode::Encoder { out, replaces_null, layout, replaced };
+        let mut encoder = encode::Encoder { out, options: &self.options, tracker };
         encoder.body(&self.root, schema.unwrap_or(&self.schema), value)
     }
 
-    fn read(&self, payload: &[u8], replaced: &Replaced) -> Result<Value> {
-        decode::read(&self.root, &self.schema, payload, replaced)
+    fn target(&self) -> Option<&SchemaRef> {
+        Some(&self.target)
+    }
+
+    fn read(&self, payload: &[u8], tracker: &Tracker) -> Result<Value> {
+        decode::read(&self.root, &self.schema, payload, self.options.unsigned, tracker)
     }
 }
 
@@ -207,11 +279,11 @@ enum Scalar {
     Sint32,
     Fixed32,
     Sfixed32,
-    /// Also `uint64`, whose upper half becomes negative.
     Int64,
+    Uint64,
     Sint64,
-    /// Also `sfixed64`.
     Fixed64,
+    Sfixed64,
     Float,
     Double,
     String,
@@ -222,7 +294,7 @@ impl Scalar {
     const fn wire_type(self) -> WireType {
         match self {
             Self::Fixed32 | Self::Sfixed32 | Self::Float => WireType::Fixed32,
-            Self::Fixed64 | Self::Double => WireType::Fixed64,
+            Self::Fixed64 | Self::Sfixed64 | Self::Double => WireType::Fixed64,
             Self::String | Self::Bytes => WireType::Delimited,
             _ => WireType::Varint,
         }

@@ -10,11 +10,13 @@ use super::{
     Cardinality, ENUM, Enum, JsonMessage, Member, Message, Options, Scalar, Shape, Slot, TAG, TYPE,
     UNION,
     metadata::{FIELD_OPTION, ITEMS, MESSAGE_OPTION, Metadata, OWN},
+    widen::widen,
 };
 use crate::{
     api::{Error, Field, PRESENCE, Result, Schema, SchemaRef, Type, Value, logical},
     converter::{
         limits::{SchemaBudget, deeper},
+        registry::HAS_NO_NULL,
         values::{self, in_field},
     },
 };
@@ -29,7 +31,9 @@ pub(super) fn parse(message: &MessageDescriptor, options: Options) -> Result<(Sc
         None => parser.message(message, 0).map(|(schema, all)| (schema, Shape::Message(all)))?,
     };
     let schema = if is_derived { metadata.restore(OWN, schema.kind, false) } else { schema };
-    Ok((schema.into(), shape))
+    // A derived schema has the Connect types that its values were written from.
+    let keeps_nanos = options.keeps_nanos && !is_derived;
+    Ok((widen(&schema, Options { keeps_nanos, ..options }), shape))
 }
 
 struct Parser {
@@ -141,6 +145,9 @@ impl Parser {
         {
             schema.parameters.insert(PRESENCE.to_owned(), String::new());
         }
+        if self.options.marks_missing_nulls && cardinality != Cardinality::Explicit {
+            schema.parameters.insert(HAS_NO_NULL.to_owned(), String::new());
+        }
         self.budget.charge(&schema)?;
         Ok((schema, Member { number: field.number(), shape, cardinality }))
     }
@@ -221,10 +228,10 @@ fn scalar(kind: &Kind, metadata: &Metadata) -> Option<(Schema, Scalar)> {
         Kind::Uint32 => (Type::Int64, Scalar::Uint32, Some("uint32")),
         Kind::Fixed32 => (Type::Int64, Scalar::Fixed32, Some("fixed32")),
         Kind::Int64 => (Type::Int64, Scalar::Int64, None),
-        Kind::Uint64 => (Type::Int64, Scalar::Int64, Some("uint64")),
+        Kind::Uint64 => (Type::Int64, Scalar::Uint64, Some("uint64")),
         Kind::Sint64 => (Type::Int64, Scalar::Sint64, Some("sint64")),
         Kind::Fixed64 => (Type::Int64, Scalar::Fixed64, Some("fixed64")),
-        Kind::Sfixed64 => (Type::Int64, Scalar::Fixed64, Some("sfixed64")),
+        Kind::Sfixed64 => (Type::Int64, Scalar::Sfixed64, Some("sfixed64")),
         Kind::Float => (Type::Float32, Scalar::Float, None),
         Kind::Double => (Type::Float64, Scalar::Double, None),
         Kind::String => (Type::String, Scalar::String, None),

@@ -5,6 +5,7 @@ pub mod connection;
 mod derived;
 mod projection;
 mod settings;
+mod times;
 
 use std::sync::Arc;
 
@@ -18,13 +19,13 @@ use ottla_schema::{
 use tokio::time::Instant;
 use uuid::Uuid;
 
-pub(super) use self::derived::Outline;
-pub(super) use self::settings::{IGNORE_DEFAULT, METADATA, SCRUB, definition, flag, naming_keys};
 use self::settings::{Lookup, Settings, Strategy};
-use super::{cache::Cache, limits, values::Replaced};
+pub(super) use self::settings::{METADATA, SCRUB, definition, flag, naming_keys};
+pub(super) use self::{derived::Outline, projection::HAS_NO_NULL};
+use super::{Tracker, cache::Cache, limits};
 use crate::api::{
-    Config, Converter, Data, Environment, Error, Losses, Part, Result, Schema, SchemaCache,
-    SchemaRef, Value,
+    Config, Converter, Data, Environment, Error, LossRule, Losses, Part, Result, Schema,
+    SchemaCache, SchemaRef, Value,
 };
 
 /// The estimated memory of a parsed schema for each byte of its text.
@@ -64,6 +65,9 @@ pub(super) trait Mapping: Sized + Send + Sync + 'static {
     /// See [`Converter::mark_logical_types`].
     fn mark_logical_types(&mut self) {}
 
+    /// See [`Converter::check_losses`]. A mapping may then read into types that hold more.
+    fn read_exactly(&mut self, _keeps_details: bool) {}
+
     /// Removes the indexes from the start of a payload.
     fn read_indexes(_payload: &mut &[u8]) -> Result<Indexes> {
         Ok(Indexes::new())
@@ -86,7 +90,7 @@ pub(super) trait Codec: Send + Sync {
         out: &mut Vec<u8>,
         schema: Option<&Schema>,
         value: &Value,
-        replaced: &Replaced,
+        tracker: &Tracker,
     ) -> Result<()>;
 
     /// The schema to which values of other schemas are fitted before they are written.
@@ -95,7 +99,7 @@ pub(super) trait Codec: Send + Sync {
     }
 
     /// Reads a payload without its indexes.
-    fn read(&self, payload: &[u8], replaced: &Replaced) -> Result<Value>;
+    fn read(&self, payload: &[u8], tracker: &Tracker) -> Result<Value>;
 }
 
 pub(super) fn create<M: Mapping>(
@@ -115,8 +119,7 @@ pub(super) fn create<M: Mapping>(
         registry,
         writers: SchemaCache::default(),
         schemaless: None,
-        replaced: Replaced::default(),
-        keeps_details: false,
+        tracker: Tracker::new(config),
     }))
 }
 
@@ -124,8 +127,7 @@ struct RegistryConverter<M> {
     registry: Registry<M>,
     writers: SchemaCache<Writer>,
     schemaless: Option<Writer>,
-    replaced: Replaced,
-    keeps_details: bool,
+    tracker: Tracker,
 }
 
 /// How the values of one Connect schema are written.
@@ -159,7 +161,7 @@ impl Target {
         data: &Data,
         format: Format,
         header: &mut Option<Bytes>,
-        replaced: &Replaced,
+        tracker: &Tracker,
     ) -> Result<Bytes> {
         let mut out = Vec::with_capacity(256);
         if self.guid.is_none() {
@@ -169,10 +171,10 @@ impl Target {
         let source = data.schema.as_deref();
         match self.codec.target().filter(|_| self.is_foreign) {
             Some(schema) => {
-                let value = projection::project(source, &data.value, schema, replaced)?;
-                self.codec.write(&mut out, Some(schema), &value, replaced)?;
+                let value = projection::project(source, &data.value, schema, format, tracker)?;
+                self.codec.write(&mut out, Some(schema), &value, tracker)?;
             }
-            None => self.codec.write(&mut out, source, &data.value, replaced)?,
+            None => self.codec.write(&mut out, source, &data.value, tracker)?,
         }
         let out = Bytes::from(out);
         let Some(guid) = self.guid else { return Ok(out) };
@@ -189,7 +191,6 @@ impl<M: Mapping> RegistryConverter<M> {
         data: &Data,
         header: &mut Option<Bytes>,
     ) -> Result<Option<Bytes>> {
-        self.replaced = Replaced::default();
         if data.value.is_null() {
             return Ok(None);
         }
@@ -213,7 +214,7 @@ impl<M: Mapping> RegistryConverter<M> {
         let context = |error: Error| {
             error.context(format_args!("cannot write with {} schema {}", M::FORMAT, target.id))
         };
-        target.write(data, M::FORMAT, header, &self.replaced).map(Some).map_err(context)
+        target.write(data, M::FORMAT, header, &self.tracker).map(Some).map_err(context)
     }
 }
 
@@ -257,7 +258,7 @@ impl<M: Mapping> Converter for RegistryConverter<M> {
         header: Option<Bytes>,
     ) -> BoxFuture<'a, Result<Data>> {
         Box::pin(async move {
-            self.replaced = Replaced::for_read(self.keeps_details);
+            self.tracker.losses.take();
             let Some(bytes) = bytes else { return Ok(Data::default()) };
             let header = header.as_deref().filter(|_| self.registry.settings.reads_header);
             let frame = Frame::read(header, &bytes).map_err(|error| match error {
@@ -277,21 +278,22 @@ impl<M: Mapping> Converter for RegistryConverter<M> {
             let codec = self.registry.codec(id, indexes).await.map_err(context)?;
             Ok(Data {
                 schema: codec.schema().cloned(),
-                value: codec.read(payload, &self.replaced).map_err(context)?,
+                value: codec.read(payload, &self.tracker).map_err(context)?,
             })
         })
     }
 
-    fn replaced_null(&self) -> bool {
-        self.replaced.any()
+    fn check_losses(&mut self, rule: LossRule) {
+        self.tracker.rule = Some(rule);
+        self.registry.mapping.read_exactly(self.tracker.keeps_details);
     }
 
     fn losses(&self) -> Losses {
-        self.replaced.losses.get()
+        self.tracker.losses.get()
     }
 
     fn keep_details(&mut self) {
-        self.keeps_details = true;
+        self.tracker.keeps_details = true;
     }
 
     fn mark_presence(&mut self) {

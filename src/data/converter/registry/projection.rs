@@ -1,27 +1,40 @@
 //! Fits a value to a registered schema that was not derived from the value's own.
 //!
-//! Fields match by name. A field that the target lacks is dropped, and one that the value lacks
-//! receives its default. Numbers convert only if they keep their value.
+//! Fields match by name. A field that the target lacks is a loss, and one that the value lacks
+//! receives its default. Numbers and times convert only if they keep their value.
 
 use std::cmp::Reverse;
 
+use ottla_schema::format::Format;
+
+use super::times::{self, Unit};
 use crate::{
-    api::{Error, Field, Result, Schema, Type, Value, logical},
+    api::{Error, Field, Loss, Result, Schema, Type, Value, logical},
     converter::{
-        avro,
+        Tracker, avro, is_unsigned,
         json::{self, Json, Style},
         limits::deeper,
-        values::{self, Replaced, in_field, mismatch},
+        values::{self, in_field, mismatch},
     },
 };
+
+/// The parameter of a target's field in which a null is read as zero or as empty.
+pub(crate) const HAS_NO_NULL: &str = "ottla.has.no.null";
+
+#[derive(Clone, Copy)]
+struct Context<'a> {
+    format: Format,
+    tracker: &'a Tracker,
+}
 
 pub(super) fn project(
     source: Option<&Schema>,
     value: &Value,
     target: &Schema,
-    replaced: &Replaced,
+    format: Format,
+    tracker: &Tracker,
 ) -> Result<Value> {
-    fit(source, value, target, 0, replaced)
+    fit(source, value, target, 0, Context { format, tracker })
 }
 
 fn fit(
@@ -29,20 +42,28 @@ fn fit(
     value: &Value,
     target: &Schema,
     depth: usize,
-    replaced: &Replaced,
+    context: Context<'_>,
 ) -> Result<Value> {
+    let tracker = context.tracker;
     if let Some(union) = source.filter(|schema| is_union(schema))
         && let Value::Struct(members) = value
     {
         let (index, member) = values::union_member(members)?.unwrap_or((0, &Value::Null));
         let schema = union.fields().get(index).map(|field| &*field.schema);
-        return fit(schema, member, target, deeper(depth)?, replaced);
+        return fit(schema, member, target, deeper(depth)?, context);
     }
     if value.is_null() {
-        return replaced.or_default(target, value, !target.optional).cloned();
+        if target.parameters.contains_key(HAS_NO_NULL) {
+            let cause = "the field is not optional in the registered schema, so a null would be \
+                         read as zero or as empty";
+            tracker.lose(Loss::DroppedField, cause)?;
+        }
+        let fitted = values::or_default(target, value, !target.optional)?;
+        // Only the codec knows whether the config lets a default replace the null.
+        return Ok(if tracker.is_exact() { Value::Null } else { fitted.clone() });
     }
     if is_union(target) {
-        return member(source, value, target.fields(), deeper(depth)?, replaced);
+        return member(source, value, target.fields(), deeper(depth)?, context);
     }
     if target.is_named(json::UNTYPED) && !source.is_some_and(|s| s.is_named(json::UNTYPED)) {
         let mut text = Vec::new();
@@ -53,6 +74,18 @@ fn fit(
         && from != to
     {
         return Err(Error::data(format!("a {from} cannot be written as a {to}")));
+    }
+    if let Some((source, count)) = source.zip(value.as_i64()).filter(|_| tracker.is_exact()) {
+        let units = Unit::of(source).and_then(|from| Some((from, Unit::of(target)?)));
+        if let Some(units) = units.filter(|(from, to)| from != to) {
+            let holds_nanos = context.format == Format::Protobuf;
+            return times::convert(count, units, target, holds_nanos, tracker);
+        }
+    }
+    if value.as_i64().is_some_and(i64::is_negative)
+        && is_unsigned(target) != source.is_some_and(is_unsigned)
+    {
+        tracker.overflow("the number does not fit, because only one of the types has a sign")?;
     }
     let inner = source.map(|schema| &schema.kind);
     Ok(match (&target.kind, value) {
@@ -75,8 +108,7 @@ fn fit(
         (Type::Float64, Value::Float32(number)) => Value::Float64((*number).into()),
         (Type::Array(target), Value::Array(items)) => {
             let source = if let Some(Type::Array(item)) = inner { Some(&**item) } else { None };
-            let items =
-                items.iter().map(|item| fit(source, item, target, deeper(depth)?, replaced));
+            let items = items.iter().map(|item| fit(source, item, target, deeper(depth)?, context));
             Value::Array(items.collect::<Result<_>>()?)
         }
         (Type::Map { key: key_target, value: value_target }, Value::Map(entries)) => {
@@ -87,23 +119,47 @@ fn fit(
             let depth = deeper(depth)?;
             let entries = entries.iter().map(|(key, value)| {
                 Ok((
-                    fit(keys, key, key_target, depth, replaced)?,
-                    fit(values, value, value_target, depth, replaced)?,
+                    fit(keys, key, key_target, depth, context)?,
+                    fit(values, value, value_target, depth, context)?,
                 ))
             });
             Value::Map(entries.collect::<Result<_>>()?)
         }
         (Type::Struct(fields), Value::Struct(_) | Value::Map(_)) => {
-            let fields = fields.iter().map(|Field { name, schema: target }| {
-                let fitted = match field(source, value, name) {
-                    Some((source, value)) => fit(source, value, target, deeper(depth)?, replaced),
+            let mut found = 0;
+            let fitted = fields.iter().map(|Field { name, schema: target }| {
+                let own = field(source, value, name);
+                found += usize::from(own.is_some());
+                let fitted = match own {
+                    Some((source, value)) => fit(source, value, target, deeper(depth)?, context),
                     None => values::or_default(target, &Value::Null, true).cloned(),
                 };
                 fitted.map_err(in_field(name))
             });
-            Value::Struct(fields.collect::<Result<_>>()?)
+            let fitted = fitted.collect::<Result<_>>()?;
+            match value {
+                Value::Struct(all) if found < all.len() => drop_field(source, fields, tracker)?,
+                Value::Map(all) if found < all.len() => drop_field(None, fields, tracker)?,
+                _ => {}
+            }
+            Value::Struct(fitted)
         }
         (kind, _) => number(kind, value).ok_or_else(|| mismatch(kind.name(), value))?,
+    })
+}
+
+/// Reports that `targets` lack a field. The keys of a map are data, so only a struct's is named.
+fn drop_field(source: Option<&Schema>, targets: &[Field], tracker: &Tracker) -> Result<()> {
+    tracker.lose(Loss::DroppedField, "the registered schema lacks a field").map_err(|error| {
+        let is_target = |name: &str| targets.iter().any(|target| *target.name == *name);
+        let mut names = source.map_or(&[][..], Schema::fields).iter().map(|field| &*field.name);
+        let is_lost = |name: &&str| {
+            !is_target(name) && !values::identifier(name, true).is_ok_and(|it| is_target(&it))
+        };
+        match names.find(is_lost) {
+            Some(name) => in_field(name)(error),
+            None => error,
+        }
     })
 }
 
@@ -141,7 +197,7 @@ fn member(
     value: &Value,
     members: &[Field],
     depth: usize,
-    replaced: &Replaced,
+    context: Context<'_>,
 ) -> Result<Value> {
     let mut candidates: Vec<_> = members.iter().map(|field| &*field.schema).enumerate().collect();
     let rank = |member: &Schema| {
@@ -149,9 +205,20 @@ fn member(
     };
     candidates.sort_by_key(|(_, member)| rank(member));
     let attempt =
-        |(index, member)| Some((index, member, fit(source, value, member, depth, replaced).ok()?));
-    let mut candidates = candidates.into_iter();
-    let mut best = candidates.find_map(attempt).ok_or_else(|| mismatch("union", value))?;
+        |(index, member)| Ok((index, member, fit(source, value, member, depth, context)?));
+    let (mut candidates, mut struct_error) = (candidates.into_iter(), None);
+    let best = candidates.find_map(|candidate| match attempt(candidate) {
+        Ok(found) => Some(found),
+        Err(error) => {
+            // The closest struct's error names the field that does not fit.
+            if struct_error.is_none() && !candidate.1.fields().is_empty() {
+                struct_error = Some(error);
+            }
+            None
+        }
+    });
+    let struct_error = struct_error.filter(|_| matches!(value, Value::Struct(_) | Value::Map(_)));
+    let mut best = best.ok_or_else(|| struct_error.unwrap_or_else(|| mismatch("union", value)))?;
     let first = best.1;
     let is_rival = |member: &Schema| {
         !first.fields().is_empty() && !member.fields().is_empty() && rank(member) == rank(first)
@@ -160,7 +227,7 @@ fn member(
         let (violations, kept) = score(member, value);
         (violations, Reverse(kept))
     };
-    for rival in candidates.filter(|(_, member)| is_rival(member)).filter_map(attempt) {
+    for rival in candidates.filter(|(_, member)| is_rival(member)).flat_map(attempt) {
         best = std::cmp::min_by_key(best, rival, cost);
     }
     Ok(values::union_of(members.len(), best.0, best.2))

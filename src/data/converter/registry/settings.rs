@@ -5,12 +5,11 @@ use std::time::Duration;
 use super::connection;
 use crate::{
     api::{Config, ConfigDef, Error, Key, KeyType, Part, Result},
-    converter::common_keys,
+    converter::{IGNORE_DEFAULT, common_keys},
 };
 
 pub(crate) const METADATA: &str = "connect.meta.data";
 pub(crate) const SCRUB: &str = "scrub.invalid.names";
-pub(crate) const IGNORE_DEFAULT: &str = "ignore.default.for.nullables";
 
 const AUTO_REGISTER: &str = "auto.register.schemas";
 const NORMALIZE: &str = "normalize.schemas";
@@ -80,7 +79,7 @@ pub(crate) fn definition() -> ConfigDef {
         class(KEY_DESERIALIZER, DESERIALIZERS, "Whether a key's header overrides its prefix."),
         class(VALUE_DESERIALIZER, DESERIALIZERS, "The same for a value's header."),
     ];
-    let ignore_default = flag(IGNORE_DEFAULT, false, "Keeps a null in a field with a default.");
+    let ignore_default = flag(IGNORE_DEFAULT, true, "Keeps a null in a field with a default.");
     (common_keys().merge(connection::definition()).group("Schemas", schemas))
         .group("Format", [ignore_default])
         .tuning(&["*cache.config", "*cache.size", "max.schemas.per.subject", "schemas.enable"])

@@ -10,7 +10,11 @@ use super::{mock::Server, *};
 use crate::converter::avro;
 
 /// A converter whose registry has `text` under the ID 1.
-async fn reader(format: Format, text: &str, settings: Settings<'_>) -> Box<dyn Converter> {
+pub(super) async fn reader(
+    format: Format,
+    text: &str,
+    settings: Settings<'_>,
+) -> Box<dyn Converter> {
     let registry = Server::registry(vec![json!({"schemaType": format, "schema": text})]).await;
     let class = match format {
         Format::Avro => "Avro",
@@ -20,7 +24,7 @@ async fn reader(format: Format, text: &str, settings: Settings<'_>) -> Box<dyn C
     with_registry(class, &registry.url, settings)
 }
 
-async fn read(converter: &mut Box<dyn Converter>, payload: &[u8]) -> Result<Data> {
+pub(super) async fn read(converter: &mut Box<dyn Converter>, payload: &[u8]) -> Result<Data> {
     converter.deserialize("t", Some(wire::join(1, payload).into())).await
 }
 
@@ -29,14 +33,12 @@ async fn read(converter: &mut Box<dyn Converter>, payload: &[u8]) -> Result<Data
 async fn convert(format: Format, text: &str, message: Option<&str>, value: &Json) -> Data {
     let schema = Registered::parse(format, text, &[]).unwrap();
     let payload = schema.encode(value, message).unwrap();
-    let keeping = ("ignore.default.for.nullables", "true");
-    let mut converter = reader(format, text, &[keeping]).await;
+    let mut converter = reader(format, text, &[]).await;
     let data = read(&mut converter, &payload).await.unwrap();
     let written = converter.serialize("t", &data).await.unwrap();
     assert_eq!(converter.deserialize("t", written).await.as_ref(), Ok(&data));
 
-    let by_id = [&BY_ID[..], &[keeping]].concat();
-    let written = reader(format, text, &by_id).await.serialize("t", &data).await.unwrap().unwrap();
+    let written = reader(format, text, &BY_ID).await.serialize("t", &data).await.unwrap().unwrap();
     if format != Format::Json {
         assert_eq!(schema.decode(&written[5..]), schema.decode(&payload));
     }
@@ -184,7 +186,7 @@ async fn protobuf_oneofs_enums_maps_and_well_known_types() {
     assert_data_error(read(&mut converter, b"\x02\x08").await, "select no message");
 }
 
-const BY_ID: [(&str, &str); 3] = [
+pub(super) const BY_ID: [(&str, &str); 3] = [
     ("auto.register.schemas", "false"),
     ("use.schema.id", "1"),
     ("id.compatibility.strict", "false"),
@@ -372,38 +374,4 @@ fn avro_files_may_nest_deeper_than_registered_schemas() {
     encoder.write(&mut out, &value).unwrap();
     assert_eq!(out, [&[2; crate::api::MAX_DEPTH][..], &[1]].concat());
     assert!(Registered::parse(Format::Avro, encoder.schema_json(), &[]).is_err());
-}
-
-#[tokio::test]
-async fn a_conversion_reports_whether_a_default_has_replaced_a_null() {
-    let mark = optional(Type::String).with_name("io.debezium.data.Enum");
-    let mark = mark.with_parameter("allowed", "true,last,false,incremental");
-    let schema = structure([
-        ("n", optional(Type::Int32).with_default(Value::Int32(5))),
-        ("plain", optional(Type::Int32)),
-        ("snapshot", mark.with_default("false".into())),
-    ]);
-    let row = |n| Data::new(schema.clone(), Value::Struct(vec![n, Value::Null, Value::Null]));
-    let registry = Server::registry(Vec::new()).await;
-    for class in ["Json", "Avro", "Protobuf", "JsonSchema"] {
-        let [mut replacing, mut keeping] = [true, false].map(|replaces| match class {
-            "Json" => create(class, &[("replace.null.with.default", &replaces.to_string())]),
-            _ => {
-                let settings = [("ignore.default.for.nullables", &*(!replaces).to_string())];
-                with_registry(class, &registry.url, &settings)
-            }
-        });
-        let rows = [row(Value::Null), row(Value::Int32(5)), row(Value::Null), Data::default()];
-        for (data, has_null) in rows.iter().zip([true, false, true, false]) {
-            replacing.serialize("t", data).await.unwrap();
-            assert_eq!(replacing.replaced_null(), has_null, "{class} writes {data:?}");
-            let kept = keeping.serialize("t", data).await.unwrap();
-            assert!(!keeping.replaced_null(), "{class}");
-            let read = replacing.deserialize("t", kept).await.unwrap();
-            let n = read.value.field(read.schema.as_deref(), "n");
-            let is_replaced = has_null && n.is_some_and(|(_, n)| !n.is_null());
-            assert_eq!(replacing.replaced_null(), is_replaced, "{class} reads {data:?}");
-            assert_eq!(is_replaced, has_null && class.starts_with("Json"), "{class}");
-        }
-    }
 }

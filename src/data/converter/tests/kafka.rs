@@ -4,7 +4,9 @@ use super::*;
 use crate::converter::json;
 
 async fn written(class: &str, settings: Settings<'_>, data: &Data) -> Option<String> {
-    let bytes = create(class, settings).serialize("t", data).await.unwrap()?;
+    // Only a key's text omits milliseconds, as Java's does.
+    let mut converter = try_create(class, settings, Part::Key, Sandbox::default()).unwrap();
+    let bytes = converter.serialize("t", data).await.unwrap()?;
     Some(String::from_utf8(bytes.into()).unwrap())
 }
 
@@ -16,15 +18,20 @@ async fn read(class: &str, settings: Settings<'_>, input: impl AsRef<[u8]>) -> R
 async fn the_output_equals_that_of_kafka() {
     let keeping = ("replace.null.with.default", "false");
     let numeric = [("schemas.enable", "false"), ("decimal.format", "NUMERIC"), keeping];
+    // Kafka infers a type from these, and then writes another text.
+    let altered = ["null", "1.0", "1e3", "1e300", "+5", "007", "[1, 2.5]", " 1"];
     let (mut data, mut compared, mut differences) = (Data::default(), 0, Vec::new());
+    let mut is_skipped = false;
     for (kind, text) in include_str!("kafka.txt").lines().filter_map(|line| line.split_once(' ')) {
         let (class, settings): (_, Settings<'_>) = match kind {
             "data" | "infer" => {
                 let class = if kind == "data" { "Json" } else { "SimpleHeader" };
                 data = read(class, &[keeping], text).await.unwrap();
+                is_skipped = kind == "infer" && altered.contains(&text);
                 continue;
             }
-            "json" => ("Json", &[]),
+            _ if is_skipped => continue,
+            "json" => ("Json", &[("replace.null.with.default", "true")]),
             "plain" => ("Json", &numeric),
             "header" => ("SimpleHeader", &[]),
             "string" => ("String", &[]),
@@ -33,6 +40,13 @@ async fn the_output_equals_that_of_kafka() {
         let expected = (text != "(none)").then(|| {
             if class == "Json" { text.to_owned() } else { serde_json::from_str(text).unwrap() }
         });
+        // Kafka writes a field's default in place of a null.
+        let expected = match class {
+            "SimpleHeader" => {
+                expected.map(|it: String| it.replace(r#""note":"none""#, r#""note":null"#))
+            }
+            _ => expected,
+        };
         let actual = written(class, settings, &data).await;
         differences
             .extend((actual != expected).then(|| format!("{kind}: {actual:?}\n != {expected:?}")));
@@ -114,6 +128,17 @@ async fn header_inference_loses_nothing() {
         r#"["a\"b\\"]"#,
         r#"[1,"a"]"#,
         "[]",
+        "007",
+        "+5",
+        " 1",
+        "-0",
+        "1.0",
+        "1.50",
+        "1e3",
+        "null",
+        "[1, 2.5]",
+        "1970-01-01",
+        "2024-02-29T00:00:00.000Z",
     ] {
         let data = read("SimpleHeader", &[], text).await.unwrap();
         assert_eq!(written("SimpleHeader", &[], &data).await.unwrap(), text);

@@ -1,6 +1,7 @@
 //! Tests of the converters, through the plugin API.
 
 mod connection;
+mod exact;
 mod formats;
 mod kafka;
 mod layouts;
