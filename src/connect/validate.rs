@@ -47,6 +47,5 @@ pub(crate) async fn validate(
     }
     validation.errors.extend(submission.errors.iter().cloned());
     validation.errors.extend(submission.unstorable.iter().cloned());
-    validation.warnings.extend(submission.warnings.iter().cloned());
     checked
 }

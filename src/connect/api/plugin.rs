@@ -48,11 +48,6 @@ pub(crate) trait Connector: Send + Sync {
     /// The connector's own keys, without those that all connectors have.
     fn definition(&self) -> ConfigDef;
 
-    /// Whether records have nullable fields with defaults, whose nulls a converter must keep.
-    fn has_nullable_defaults(&self) -> bool {
-        false
-    }
-
     /// The changed defaults that matter for `config`, which is as stored. The runtime leaves out
     /// those whose key it sets.
     fn changed_defaults(&self, _config: &RawConfig) -> Vec<ChangedDefault> {

@@ -65,10 +65,6 @@ impl Connector for ElasticsearchSink {
         if self.is_aiven { keys::aiven_definition() } else { keys::definition() }
     }
 
-    fn has_nullable_defaults(&self) -> bool {
-        true
-    }
-
     fn validate<'a>(
         &'a self,
         config: &'a Config,

@@ -502,13 +502,3 @@ async fn aivens_classes_keep_their_defaults_and_reject_what_would_write_elsewher
         }
     }
 }
-
-#[test]
-fn a_converter_that_replaces_nulls_gets_a_warning() {
-    let keys =
-        [("connector.class", "ElasticsearchSinkConnector"), ("value.converter", "JsonConverter")];
-    let mut config = keys.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
-    assert!(crate::task::null_warning(&crate::plugins::catalog(), &config, false).is_some());
-    config.insert("value.converter.schemas.enable".into(), "false".into());
-    assert!(crate::task::null_warning(&crate::plugins::catalog(), &config, false).is_none());
-}

@@ -37,7 +37,6 @@ pub(crate) struct Submission {
     pub(crate) errors: Vec<Problem>,
     /// The secrets that the worker has no key to encrypt. They only keep it from storing the config.
     pub(crate) unstorable: Vec<Problem>,
-    pub(crate) warnings: Vec<Problem>,
     pub(crate) redactor: Redactor,
     /// The unresolved values of the masked keys.
     secrets: RawConfig,
@@ -76,13 +75,7 @@ impl Security {
         let Resolved { config: resolved, values, errors: failed } = self.providers.resolve(&config);
         let redactor = redactor(&masker, &config, values);
         errors.extend(failed);
-        let mut effective = resolved.clone();
-        self.add_defaults(&mut effective);
-        let is_inherited = effective.get("value.converter") != resolved.get("value.converter");
-        let warning = task::null_warning(&self.catalog, &effective, is_inherited);
-        let warning = warning.map(|it| Problem::new(&it.key, redactor.apply(&it.message)));
-        let warnings = Vec::from_iter(warning);
-        Submission { masked, resolved, errors, unstorable, warnings, redactor, secrets }
+        Submission { masked, resolved, errors, unstorable, redactor, secrets }
     }
 
     /// Replaces each mask by the stored secret, unless the secret would go to another destination.

@@ -190,41 +190,6 @@ async fn the_workers_converter_keys_never_mix_with_a_connectors() {
     assert!(own.config["key.converter"].ends_with("JsonConverter"));
 }
 
-#[test]
-fn a_database_connector_warns_if_its_converter_replaces_nulls() {
-    const CDC: &str = "PostgresConnector";
-    const SINK: &str = "io.debezium.connector.jdbc.JdbcSinkConnector";
-    const KEEP: &str = "value.converter.replace.null.with.default=false";
-    const IGNORE: &str = "value.converter.ignore.default.for.nullables=true";
-    let (json, avro) = ("value.converter=JsonConverter", "value.converter=AvroConverter");
-    for (class, worker, own, advice) in [
-        (CDC, &[][..], &[][..], Some("default=false on the workers")),
-        (CDC, &[], &[KEEP], Some("default=false on the workers")),
-        (CDC, &[KEEP], &[], None),
-        (CDC, &[KEEP], &[json], Some(KEEP)),
-        (CDC, &[], &[json, KEEP], None),
-        (CDC, &[], &[avro], Some(IGNORE)),
-        (CDC, &[], &[avro, IGNORE], None),
-        (CDC, &[], &["value.converter=JsonSchemaConverter", IGNORE], None),
-        (SINK, &[], &[json], Some(KEEP)),
-        (SINK, &[], &[avro], None),
-        ("JdbcSourceConnector", &[], &[], None),
-    ] {
-        let environment =
-            Environment { sandbox: Arc::default(), clock: TokioClock::starting_at(0) };
-        let (settings, mut catalog) = (Settings::of(worker).unwrap(), Catalog::default());
-        for register in [crate::cdc::register, crate::jdbc::register, crate::converter::register] {
-            register(&mut catalog);
-        }
-        let security = Security::new(&settings, Arc::new(catalog), environment).unwrap();
-        let mut pairs: Vec<_> = own.iter().map(|pair| pair.split_once('=').unwrap()).collect();
-        pairs.push(("connector.class", class));
-        let warnings = security.submit(config(&pairs), None).warnings;
-        assert_eq!(warnings.len(), usize::from(advice.is_some()), "{pairs:?}");
-        assert!(warnings.iter().zip(advice).all(|(it, advice)| it.message.contains(advice)));
-    }
-}
-
 #[tokio::test]
 async fn only_an_authentic_config_is_the_base_of_a_new_one() {
     let keyless = unencrypted();

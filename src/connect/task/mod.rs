@@ -13,7 +13,6 @@ mod findings;
 mod keys;
 mod lenient;
 mod metrics;
-mod nulls;
 mod offset_requests;
 mod overrides;
 mod pipeline;
@@ -50,7 +49,6 @@ pub(crate) use self::{
     detached::{ConnectorPair, DetachedConnector},
     keys::{sink_definition, source_definition},
     metrics::TaskMetrics,
-    nulls::null_warning,
     supervisor::TaskHandle,
 };
 use crate::api::{

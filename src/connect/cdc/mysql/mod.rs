@@ -54,10 +54,6 @@ impl Connector for MySqlConnector {
         settings::definition(self.is_mariadb)
     }
 
-    fn has_nullable_defaults(&self) -> bool {
-        true
-    }
-
     fn changed_defaults(&self, config: &RawConfig) -> Vec<ChangedDefault> {
         super::settings::keys::changed_defaults(config, types::CHANGED_DEFAULTS)
     }

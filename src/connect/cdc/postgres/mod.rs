@@ -49,10 +49,6 @@ impl Connector for PostgresConnector {
         settings::definition()
     }
 
-    fn has_nullable_defaults(&self) -> bool {
-        true
-    }
-
     fn changed_defaults(&self, config: &RawConfig) -> Vec<ChangedDefault> {
         super::settings::keys::changed_defaults(config, settings::CHANGED_DEFAULTS)
     }

@@ -162,21 +162,14 @@ impl Connector for IcebergSink {
         keys::definition()
     }
 
-    fn changed_defaults(&self, config: &RawConfig) -> Vec<ChangedDefault> {
+    fn changed_defaults(&self, _config: &RawConfig) -> Vec<ChangedDefault> {
         let infinite_times = ChangedDefault {
             key: keys::INFINITE_TIMES,
             former: "true",
             effect: "an infinite date or timestamp makes a bad record",
             changes_schema: true,
         };
-        let is_enabled = |value: &String| value.trim().eq_ignore_ascii_case("true");
-        Vec::from_iter(
-            config.get(keys::DEBEZIUM_TYPES).is_some_and(is_enabled).then_some(infinite_times),
-        )
-    }
-
-    fn has_nullable_defaults(&self) -> bool {
-        true
+        vec![infinite_times]
     }
 
     fn validate<'a>(

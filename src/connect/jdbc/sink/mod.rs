@@ -73,10 +73,6 @@ impl Connector for JdbcSink {
         options::definition(self.0)
     }
 
-    fn has_nullable_defaults(&self) -> bool {
-        true
-    }
-
     fn validate<'a>(
         &'a self,
         config: &'a Config,
