@@ -114,7 +114,7 @@ def s3_objects_are_readable() -> None:
 
 
 def s3_headers_keep_their_text() -> None:
-    """with the default converter, the S3 sink stores each header's exact text, and counts a binary one"""
+    """with the default converter, the S3 sink stores each header's exact text, and a binary one only if allowed"""
     directory, topic = Directory("avro"), create_topic(unique("headers"))
     texts = ["1.50", "007", "+5", "1e3", " 1", "null", "[1, 2.0]", '{"a": 1}', "", None]
     producer = Producer(CLIENT)
@@ -122,11 +122,15 @@ def s3_headers_keep_their_text() -> None:
     producer.produce(topic, b"binary", partition=0, headers=[("h", b"\xff")])
     expect(producer.flush(60), 0, "unsent records")
     config = {"format.class": FORMATS["json"], "value.converter": STRING_CONVERTER, "store.kafka.headers": "true"}
-    with WORKER.connector("headers", directory.sink_config(topic, 2) | config) as name:
+    config = directory.sink_config(topic, 2) | config
+    with WORKER.connector("headers", config) as name:
+        trace = WORKER.await_state(name, "FAILED")["tasks"][0]["trace"]
+        expect_true("offset 1" in trace and "replace_text" in trace, trace)
+    directory = Directory("avro")
+    config |= directory.sink_config(topic, 2) | {"format.class": FORMATS["json"], "ottla.lossy.modes": "replace_text"}
+    with WORKER.connector("headers", config):
         wait_for("the object of headers", directory.paths)
         expect([[header["value"] for header in row] for row in directory.rows()], [texts, ["/w=="]], "the headers")
-        path, counts = f"/connectors/{name}/metrics", {"binary_header": 1}
-        wait_for(f"the counts {counts}", lambda: WORKER.ok("GET", path)["tasks"][0]["altered_by_reason"] == counts)
 
 
 def protobuf_reader(registry: SchemaRegistryClient, subject: str) -> ProtobufDeserializer:
@@ -206,6 +210,29 @@ def bad_records_fail_or_go_to_dead_letters() -> None:
         wait_for("the metric", lambda: f'dead_letter_records_total{{connector="{name}",task="0"}} 1' in metrics())
 
 
+def a_loss_needs_its_mode() -> None:
+    """a record that a converter or a transform would alter fails the task, until ottla.lossy.modes names the loss"""
+    topic, output = create_topic(unique("lossy")), FILES / unique("output")
+    produce(topic, [b'{"a": 0.1234567890123456789, "b": 2}'])
+    config = {
+        "connector.class": FILE_SINK,
+        "topics": topic,
+        "file": str(output),
+        "value.converter": "JsonConverter",
+        "value.converter.schemas.enable": "false",
+        "transforms": "rename",
+        "transforms.rename.type": "ReplaceField$Value",
+        "transforms.rename.renames": "a:b",
+    }
+    failures = [("", "VALUE_CONVERTER", "round_numbers"), ("round_numbers", "TRANSFORMATION", "drop_fields")]
+    for modes, stage, missing in failures:
+        with WORKER.connector("exact", config | {"ottla.lossy.modes": modes}) as name:
+            trace = WORKER.await_state(name, "FAILED")["tasks"][0]["trace"]
+            expect_true(stage in trace and f"add {missing} to" in trace, trace)
+    with WORKER.connector("lossy", config | {"ottla.lossy.modes": "round_numbers,drop_fields"}):
+        wait_for("the record", lambda: output.exists() and output.read_text() == "{b=0.12345678901234568}\n")
+
+
 def metrics() -> str:
     return WORKER.call("GET", "/metrics").body
 
@@ -261,8 +288,8 @@ def a_paused_connector_keeps_its_slot() -> None:
     expect(errors_of(database.cdc_config()), {}, "errors after the first connector was deleted")
 
 
-def masks_cover_exact_values_and_replaced_nulls_are_counted() -> None:
-    """a masked column has no header with its exact value, and a null that becomes a default is counted"""
+def masks_cover_exact_values_and_nulls_stay() -> None:
+    """a masked column has no header with its exact value, and a null does not become its default"""
     database = Database("masked")
     database.sql("""CREATE TABLE t (id int PRIMARY KEY, secret interval, open interval, n int DEFAULT 5);
                     INSERT INTO t VALUES (1, '1 month', '2 months', NULL), (2, NULL, NULL, 1)""")
@@ -273,15 +300,12 @@ def masks_cover_exact_values_and_replaced_nulls_are_counted() -> None:
         "transforms.unwrap.type": "io.debezium.transforms.ExtractNewRecordState",
         "transforms.mask.type": "org.apache.kafka.connect.transforms.MaskField$Value",
         "transforms.mask.fields": "secret",
-        "transforms.mask.replace.null.with.default": "false",
     }
-    with WORKER.connector("masked", database.cdc_config(config)) as name:
+    with WORKER.connector("masked", database.cdc_config(config)):
         record = read(database.topic("t"), 2)[0]
         exact = [key for key in dict(record.headers() or []) if key.startswith("__ottla.exact.")]
         expect((exact, payload(record)["secret"]), (["__ottla.exact.open"], 0), "the headers and the masked field")
-        counts = {"null_replaced_with_default": 1}
-        path = f"/connectors/{name}/metrics"
-        wait_for(f"the counts {counts}", lambda: WORKER.ok("GET", path)["tasks"][0]["altered_by_reason"] == counts)
+        expect(payload(record)["n"], None, "the null of a column with a default")
 
 
 def sandbox_limits_files_and_hosts() -> None:
@@ -494,9 +518,10 @@ CHECKS = [
     a_table_becomes_a_mirror,
     registry_converters_are_readable,
     bad_records_fail_or_go_to_dead_letters,
+    a_loss_needs_its_mode,
     validation_reports_mistakes,
     a_paused_connector_keeps_its_slot,
-    masks_cover_exact_values_and_replaced_nulls_are_counted,
+    masks_cover_exact_values_and_nulls_stay,
     sandbox_limits_files_and_hosts,
     a_secret_needs_the_workers_key,
     secrets_are_never_returned,

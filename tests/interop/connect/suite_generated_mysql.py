@@ -71,7 +71,9 @@ class MySqlCase(MySqlSourceCase):
         self.log(f"-- {source | common | method | converters}")
         postgres = self.postgres.replica_config(self.source, tables) | common | {"truncate.enabled": "true"}
         configs = [self.source.cdc_config(source), postgres | self.mysql.jdbc_login(), postgres]
-        return [config | converters for config in [*configs, search.replica_config(self.topics) | common | method]]
+        # A truncate has no row, so the index's sink must skip it.
+        index = search.replica_config(self.topics) | common | method | {"errors.tolerance": "all"}
+        return [config | converters for config in [*configs, index]]
 
     def attend(self, alteration: Any) -> None:
         with STEADY:
