@@ -65,10 +65,10 @@ const UNSUPPORTED: [(&str, &str); 5] = [
 ];
 
 #[derive(Debug, Clone)]
-#[expect(clippy::struct_excessive_bools, reason = "independent parameters of the driver")]
 pub(super) struct Database {
     pub(super) settings: Settings,
-    pub(super) reads_booleans: bool,
+    /// `tinyInt1isBit`, if it is set.
+    pub(super) reads_booleans: Option<bool>,
     pub(super) reads_years_as_dates: bool,
     pub(super) reads_zero_dates_as_null: bool,
     pub(super) is_created: bool,
@@ -167,7 +167,7 @@ impl Database {
             |name| Some(parameters.text(name)?.to_ascii_lowercase().replace(['_', ' '], ""));
         Ok(Self {
             settings,
-            reads_booleans: parameters.flag("tinyInt1isBit")?.unwrap_or(true),
+            reads_booleans: parameters.flag("tinyInt1isBit")?,
             reads_years_as_dates: parameters.flag("yearIsDateType")?.unwrap_or(true),
             reads_zero_dates_as_null: match plain("zeroDateTimeBehavior").as_deref() {
                 None | Some("exception") => false,

@@ -1,13 +1,16 @@
 //! A schema or MySQL database of its own for each test, with configs that point to it.
 
-use std::sync::Arc;
+use std::{
+    ops::{Deref, DerefMut},
+    sync::Arc,
+};
 
 use ottla_core::base::SystemClock;
 use tokio::sync::Mutex;
 use tokio_postgres::SimpleQueryMessage;
 
 use crate::{
-    api::{Config, Connector, Environment, RawConfig, TaskContext, TaskId},
+    api::{Config, Connector, Environment, RawConfig, Report, TaskContext, TaskId},
     mysql,
     postgres::{Client, testing},
 };
@@ -16,6 +19,26 @@ pub(super) struct Fixture {
     pub(super) schema: String,
     admin: Admin,
     pub(super) environment: Environment,
+}
+
+/// A task with the report that it was started with.
+pub(super) struct Running<T: ?Sized> {
+    pub(super) task: Box<T>,
+    pub(super) report: Report,
+}
+
+impl<T: ?Sized> Deref for Running<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.task
+    }
+}
+
+impl<T: ?Sized> DerefMut for Running<T> {
+    fn deref_mut(&mut self) -> &mut T {
+        &mut self.task
+    }
 }
 
 enum Admin {
@@ -96,12 +119,7 @@ impl Fixture {
 
     pub(super) fn context(&self, config: Config) -> TaskContext {
         let id = TaskId { connector: self.schema.clone(), task: 0 };
-        TaskContext {
-            report: crate::api::Report::default(),
-            id,
-            config,
-            environment: self.environment.clone(),
-        }
+        TaskContext { report: Report::default(), id, config, environment: self.environment.clone() }
     }
 
     /// Validates a config, and returns each problem as `key: message`.

@@ -73,6 +73,15 @@ pub(super) fn format_local(micros: i64) -> Option<String> {
     (0..=9999).contains(&year).then(|| format!("{year:04}-{month:02}-{day:02} {time}"))
 }
 
+/// Formats an instant in ISO 8601, which has a year zero and signs other years beyond four digits.
+pub(super) fn format_iso(micros: i64) -> String {
+    let (year, month, day) = civil_from_days(micros.div_euclid(MICROS_PER_DAY));
+    let time = format_time(micros.rem_euclid(MICROS_PER_DAY));
+    let year =
+        if (0..=9999).contains(&year) { format!("{year:04}") } else { format!("{year:+05}") };
+    format!("{year}-{month:02}-{day:02}T{time}Z")
+}
+
 /// Formats an instant as local time with its offset. A `timestamp` column ignores the offset, so
 /// the text suits both types.
 pub(super) fn format_timestamp(micros: i64, zone: &TimeZone) -> String {

@@ -3,9 +3,10 @@
 use jiff::tz::TimeZone;
 use tokio_postgres::types::Type as SqlType;
 
+use super::options::{GRANULARITY, Options};
 use crate::{
-    api::{Config, Schema, Type, Value, logical},
-    jdbc::{number, time},
+    api::{Error, Lossy, Result, Schema, Type, Value, logical},
+    jdbc::{number, session::Dialect, time},
     postgres::calendar::{civil_from_days, days_from_civil},
 };
 
@@ -40,6 +41,8 @@ pub(super) enum Decoder {
     },
     Date,
     Time,
+    /// It can be negative or exceed a day.
+    MicroTime,
     Timestamp {
         has_zone: bool,
         unit: Unit,
@@ -54,21 +57,114 @@ pub(super) enum Unit {
     Millis,
     Micros,
     Nanos,
+    /// Debezium's `MicroTimestamp`: a time without a zone, counted as if it were UTC.
+    Local,
+    /// Debezium's `ZonedTimestamp`: an instant in ISO 8601.
+    Iso,
 }
 
-impl Unit {
-    pub(super) fn new(config: &Config) -> Self {
-        match config.choice("timestamp.granularity") {
-            "micros_long" => Self::Micros,
-            "nanos_long" => Self::Nanos,
-            _ => Self::Millis,
+impl Column {
+    /// Whether the config lets a value that its schema cannot hold become null.
+    pub(super) fn may_become_null(&self, options: &Options) -> bool {
+        let has_such_values = match options.database.dialect() {
+            Dialect::Postgres => {
+                self.is_decimal && !matches!(self.decoder, Decoder::Text | Decoder::Float64)
+            }
+            Dialect::MySql => self.decoder.has_date(),
+        };
+        has_such_values && options.allows(Lossy::ReplaceWithNull, self.decoder)
+    }
+
+    /// Returns the exact value, one with a loss that the config allows, or the error of a bad record.
+    pub(super) fn decode(&self, bytes: &[u8], options: &Options) -> Result<Value> {
+        let (decoder, dialect) = (self.decoder, options.database.dialect());
+        let as_null =
+            |cause| options.require(Lossy::ReplaceWithNull, decoder, cause).map(|()| Value::Null);
+        if dialect == Dialect::MySql && decoder.is_zero_date(bytes) {
+            return as_null(
+                "the date is zero or invalid; correct the row, or cast the column in a query",
+            );
         }
+        let value = decoder.decode(bytes, &options.zone);
+        let is_special = || [&b"NaN"[..], b"Infinity", b"-Infinity"].contains(&bytes);
+        let overflows = |value: &Value| matches!(value, Value::Float64(number) if number.is_infinite() && !is_special());
+        let Some(value) = value.filter(|value| !overflows(value)) else {
+            if self.is_decimal && is_special() {
+                return as_null("a decimal cannot be NaN or infinite; cast the column in a query");
+            }
+            return Err(Error::data(
+                "the value is invalid or out of range for its schema; correct the row, or cast the \
+                 column in a query",
+            ));
+        };
+        if let Some((loss, cause)) = self.loss(bytes, &options.zone) {
+            options.require(loss, decoder, cause)?;
+        }
+        Ok(value)
+    }
+
+    /// What decoding a value loses, and how to keep it.
+    fn loss(&self, bytes: &[u8], zone: &TimeZone) -> Option<(Lossy, &'static str)> {
+        let text = || str::from_utf8(bytes).ok();
+        let has_micros = || {
+            let fraction = bytes.iter().skip_while(|byte| **byte != b'.').skip(1);
+            fraction.take_while(|byte| byte.is_ascii_digit()).skip(3).any(|byte| *byte != b'0')
+        };
+        let is_skipped = |local| {
+            let instant = time::to_instant(zone, local);
+            instant + time::offset_at(zone, instant) != local
+        };
+        Some(match self.decoder {
+            Decoder::Timestamp { has_zone: false, .. }
+                if *zone != TimeZone::UTC
+                    && text().and_then(time::parse_timestamp).is_some_and(is_skipped) =>
+            {
+                (Lossy::DropZones, "a clock change in db.timezone skips this time; check that key")
+            }
+            Decoder::Time | Decoder::Timestamp { unit: Unit::Millis, .. } if has_micros() => (
+                Lossy::TruncateTimes,
+                "the time has microseconds; set timestamp.granularity=adaptive, which changes the \
+                 field's type",
+            ),
+            Decoder::Float64
+                if self.is_decimal && text().is_some_and(number::is_rounded::<f64>) =>
+            {
+                (Lossy::RoundNumbers, "a double would round the number; set numeric.mapping=none")
+            }
+            Decoder::Boolean if !matches!(bytes, [b't' | b'f' | b'0' | b'1']) => (
+                Lossy::RoundNumbers,
+                "the TINYINT(1) is neither 0 nor 1; add tinyInt1isBit=false to the URL to read \
+                 numbers, or tinyInt1isBit=true to read it as true",
+            ),
+            _ => return None,
+        })
     }
 }
 
 impl Decoder {
-    pub(super) fn new(column: &tokio_postgres::Column, config: &Config) -> Self {
-        let unit = Unit::new(config);
+    /// For a column with this many digits of a second.
+    pub(super) fn timestamp(has_zone: bool, digits: i32, options: &Options) -> Self {
+        let unit = match options.config.choice(GRANULARITY) {
+            "micros_long" => Unit::Micros,
+            "nanos_long" => Unit::Nanos,
+            "adaptive" if digits > 3 && (has_zone || options.zone != TimeZone::UTC) => Unit::Iso,
+            "adaptive" if digits > 3 => Unit::Local,
+            _ => Unit::Millis,
+        };
+        Self::Timestamp { has_zone, unit }
+    }
+
+    /// For a column whose values may not fit Connect's `Time`, unless `fits`.
+    pub(super) fn time(fits: bool, options: &Options) -> Self {
+        if !fits && options.config.choice(GRANULARITY) == "adaptive" {
+            Self::MicroTime
+        } else {
+            Self::Time
+        }
+    }
+
+    pub(super) fn new(column: &tokio_postgres::Column, options: &Options) -> Self {
+        let digits = if column.type_modifier() < 0 { 6 } else { column.type_modifier() };
         match *column.type_() {
             SqlType::BOOL => Self::Boolean,
             SqlType::INT2 => Self::Int16,
@@ -77,18 +173,19 @@ impl Decoder {
             SqlType::FLOAT4 => Self::Float32,
             SqlType::FLOAT8 => Self::Float64,
             SqlType::NUMERIC => {
-                postgres_numeric(column.type_modifier(), config.choice("numeric.mapping"))
+                postgres_numeric(column.type_modifier(), options.config.choice("numeric.mapping"))
             }
             SqlType::DATE => Self::Date,
-            SqlType::TIME => Self::Time,
-            SqlType::TIMESTAMP => Self::Timestamp { has_zone: false, unit },
-            SqlType::TIMESTAMPTZ => Self::Timestamp { has_zone: true, unit },
+            SqlType::TIME => Self::time(digits <= 3, options),
+            SqlType::TIMESTAMP => Self::timestamp(false, digits, options),
+            SqlType::TIMESTAMPTZ => Self::timestamp(true, digits, options),
             SqlType::BYTEA => Self::Bytes,
             _ => Self::Text,
         }
     }
 
     pub(super) fn schema(self) -> Schema {
+        let debezium = |kind, name| Schema::new(kind).with_name(name).with_version(1);
         Schema::new(match self {
             Self::Boolean | Self::Bit => Type::Boolean,
             Self::Int8 => Type::Int8,
@@ -105,6 +202,13 @@ impl Decoder {
             }
             Self::Date | Self::Year => return logical::date(),
             Self::Time => return logical::time(),
+            Self::MicroTime => return debezium(Type::Int64, "io.debezium.time.MicroTime"),
+            Self::Timestamp { unit: Unit::Local, .. } => {
+                return debezium(Type::Int64, "io.debezium.time.MicroTimestamp");
+            }
+            Self::Timestamp { unit: Unit::Iso, .. } => {
+                return debezium(Type::String, "io.debezium.time.ZonedTimestamp");
+            }
             Self::Timestamp { .. } => return logical::timestamp(),
         })
     }
@@ -114,7 +218,7 @@ impl Decoder {
     }
 
     /// Whether MySQL's value is no day of the calendar, such as `0000-00-00` or `2024-02-30`.
-    pub(super) fn is_zero_date(self, bytes: &[u8]) -> bool {
+    fn is_zero_date(self, bytes: &[u8]) -> bool {
         if self == Self::Year {
             return bytes == b"0";
         }
@@ -126,23 +230,8 @@ impl Decoder {
             .is_some_and(|date| civil_from_days(days_from_civil(date.0, date.1, date.2)) != date)
     }
 
-    /// Whether [`Self::decode`] drops digits of a value.
-    pub(super) fn rounds(self, bytes: &[u8], is_decimal: bool) -> bool {
-        match self {
-            Self::Time | Self::Timestamp { unit: Unit::Millis, .. } => {
-                let fraction = bytes.iter().skip_while(|byte| **byte != b'.').skip(1);
-                fraction.take_while(|byte| byte.is_ascii_digit()).skip(3).any(|byte| *byte != b'0')
-            }
-            Self::Float64 => {
-                is_decimal && str::from_utf8(bytes).is_ok_and(number::is_rounded::<f64>)
-            }
-            Self::Boolean => !matches!(bytes, [b't' | b'f' | b'0' | b'1']),
-            _ => false,
-        }
-    }
-
     /// Returns `None` if the schema cannot hold the value, as with a decimal's NaN.
-    pub(super) fn decode(self, bytes: &[u8], zone: &TimeZone) -> Option<Value> {
+    fn decode(self, bytes: &[u8], zone: &TimeZone) -> Option<Value> {
         let text = if self == Self::Raw { "" } else { str::from_utf8(bytes).ok()? };
         Some(match (self, text) {
             (Self::Raw, _) => Value::Bytes(bytes.to_vec().into()),
@@ -166,13 +255,22 @@ impl Decoder {
                 let micros = time::parse_time(text).filter(|it| *it <= time::MICROS_PER_DAY)?;
                 Value::Int32((micros / 1000).try_into().ok()?)
             }
+            (Self::MicroTime, _) => {
+                let (sign, text) = text.strip_prefix('-').map_or((1, text), |rest| (-1, rest));
+                let (hours, rest) = text.split_once(':')?;
+                let hours = i64::from(hours.parse::<u16>().ok()?) * 3600 * time::MICROS_PER_SECOND;
+                Value::Int64(sign * (hours + time::parse_time(&format!("0:{rest}"))?))
+            }
+            (Self::Timestamp { unit: Unit::Iso, .. }, "infinity" | "-infinity") => text.into(),
             (Self::Timestamp { .. }, "infinity") => Value::Int64(time::INFINITY),
             (Self::Timestamp { .. }, "-infinity") => Value::Int64(time::NEGATIVE_INFINITY),
             (Self::Timestamp { has_zone, unit }, _) => {
-                let micros = instant(text, has_zone, zone)?;
+                // A higher number would be read as infinity.
+                let micros = instant(text, has_zone, zone).filter(|at| *at < time::INFINITY)?;
                 Value::Int64(match unit {
                     Unit::Millis => micros.div_euclid(1000),
-                    Unit::Micros => micros,
+                    Unit::Micros | Unit::Local => micros,
+                    Unit::Iso => return Some(time::format_iso(micros).as_str().into()),
                     Unit::Nanos => micros.checked_mul(1000)?,
                 })
             }

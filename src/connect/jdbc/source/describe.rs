@@ -4,7 +4,7 @@ use mysql_common::constants::{ColumnFlags, ColumnType};
 use tokio_postgres::types::Type as SqlType;
 
 use super::{
-    columns::{Column, Decoder, Unit, numeric},
+    columns::{Column, Decoder, numeric},
     options::Options,
 };
 use crate::{
@@ -51,7 +51,7 @@ async fn postgres(
     let describe = |column: &tokio_postgres::Column| Column {
         name: column.name().to_owned(),
         type_name: column.type_().name().to_owned(),
-        decoder: Decoder::new(column, &options.config),
+        decoder: Decoder::new(column, options),
         is_decimal: *column.type_() == SqlType::NUMERIC,
         is_integer: [SqlType::INT2, SqlType::INT4, SqlType::INT8].contains(column.type_()),
         is_not_null: false,
@@ -75,12 +75,14 @@ async fn postgres(
 fn mysql_column(column: &mysql::Column, is_table: bool, options: &Options) -> Column {
     use ColumnType::*;
     let (reads_booleans, reads_years_as_dates) = match &options.database {
-        Database::MySql(database) => (database.reads_booleans, database.reads_years_as_dates),
+        Database::MySql(database) => {
+            (database.reads_booleans != Some(false), database.reads_years_as_dates)
+        }
         Database::Postgres { .. } => (false, false),
     };
     let (kind, flags, length) = (column.column_type(), column.flags(), column.column_length());
-    let (is_unsigned, unit) =
-        (flags.contains(ColumnFlags::UNSIGNED_FLAG), Unit::new(&options.config));
+    let (is_unsigned, digits) =
+        (flags.contains(ColumnFlags::UNSIGNED_FLAG), column.decimals().into());
     let decoder = match (kind, is_unsigned) {
         (MYSQL_TYPE_TINY, false) if length == 1 && reads_booleans => Decoder::Boolean,
         (MYSQL_TYPE_BIT, _) if length == 1 => Decoder::Bit,
@@ -100,9 +102,9 @@ fn mysql_column(column: &mysql::Column, is_table: bool, options: &Options) -> Co
             numeric(precision, scale, options.config.choice("numeric.mapping"))
         }
         (MYSQL_TYPE_DATE, _) => Decoder::Date,
-        (MYSQL_TYPE_TIME, _) => Decoder::Time,
-        (MYSQL_TYPE_DATETIME, _) => Decoder::Timestamp { has_zone: false, unit },
-        (MYSQL_TYPE_TIMESTAMP, _) => Decoder::Timestamp { has_zone: true, unit },
+        (MYSQL_TYPE_TIME, _) => Decoder::time(false, options),
+        (MYSQL_TYPE_DATETIME, _) => Decoder::timestamp(false, digits, options),
+        (MYSQL_TYPE_TIMESTAMP, _) => Decoder::timestamp(true, digits, options),
         (MYSQL_TYPE_JSON | MYSQL_TYPE_NULL, _) => Decoder::Text,
         _ if column.character_set() == BINARY => Decoder::Raw,
         _ => Decoder::Text,

@@ -15,15 +15,16 @@ mod task;
 use futures::future::BoxFuture;
 
 use self::{
-    options::{Options, TASK_TABLES},
+    options::{GRANULARITY, Options, TASK_TABLES},
     position::Position,
     query::Query,
     tables::{Input, Table},
 };
 use super::connection::{self, CATALOG_TIMEOUT, within};
 use crate::api::{
-    Config, ConfigDef, Connector, Environment, Error, Problem, RawConfig, Result, SourceConnector,
-    SourceOffset, SourceOffsets, SourcePartition, SourceTask, TaskContext, Validation,
+    ChangedDefault, Config, ConfigDef, Connector, Environment, Error, Problem, RawConfig, Result,
+    SourceConnector, SourceOffset, SourceOffsets, SourcePartition, SourceTask, TaskContext,
+    Validation,
 };
 
 pub(super) struct JdbcSource;
@@ -35,6 +36,15 @@ impl Connector for JdbcSource {
 
     fn definition(&self) -> ConfigDef {
         options::definition()
+    }
+
+    fn changed_defaults(&self, _config: &RawConfig) -> Vec<ChangedDefault> {
+        vec![ChangedDefault {
+            key: GRANULARITY,
+            former: "connect_logical",
+            effect: "times and timestamps keep their microseconds, in Debezium's types",
+            changes_schema: true,
+        }]
     }
 
     fn validate<'a>(

@@ -6,8 +6,12 @@ use jiff::tz::TimeZone;
 use ottla_core::base::java_regex;
 use regex::Regex;
 
+use super::columns::Decoder;
 use crate::{
-    api::{Config, ConfigDef, Importance, Key, KeyType, Problem, Result, Sandbox},
+    api::{
+        Config, ConfigDef, Error, Importance, Key, KeyType, Lossy, LossyModes, Problem, Result,
+        Sandbox,
+    },
     jdbc::{
         connection::{self, Database},
         session::Session,
@@ -18,6 +22,7 @@ use crate::{
 
 /// The key of a task's config that lists its tables, as JSON.
 pub(super) const TASK_TABLES: &str = "task.tables";
+pub(super) const GRANULARITY: &str = "timestamp.granularity";
 const USER: &str = "connection.user";
 
 /// The values of `table.types`, with their `pg_class.relkind`.
@@ -75,9 +80,9 @@ pub(super) fn definition() -> ConfigDef {
         Key::new("numeric.mapping", String, "Which NUMERIC columns become integers or doubles.")
             .default("none")
             .choices(&["none", "precision_only", "best_fit", "best_fit_eager_double"]),
-        Key::new("timestamp.granularity", String, "The representation of timestamps.")
-            .default("connect_logical")
-            .choices(&["connect_logical", "micros_long", "nanos_long"]),
+        Key::new(GRANULARITY, String, "The representation of timestamps.")
+            .default("adaptive")
+            .choices(&["adaptive", "connect_logical", "micros_long", "nanos_long"]),
         Key::new("db.timezone", String, "The zone of timestamps without a time zone.")
             .default("UTC")
             .check(time::check_zone),
@@ -115,6 +120,7 @@ pub(super) struct Options {
     pub(super) incrementing_mapping: Mapping,
     pub(super) zone: TimeZone,
     pub(super) poll_interval: Duration,
+    lossy: LossyModes,
 }
 
 /// Column names, by a pattern for tables.
@@ -160,11 +166,44 @@ impl Options {
             incrementing_mapping: mapping(config, "incrementing.column.mapping")?,
             zone: time::zone(config.text("db.timezone")),
             poll_interval: config.millis("poll.interval.ms"),
+            lossy: LossyModes::new(config.raw()),
         })
     }
 
-    pub(super) const fn nulls_zero_dates(&self) -> bool {
-        matches!(&self.database, Database::MySql(database) if database.reads_zero_dates_as_null)
+    /// Whether the config names a loss in a column of this type, by any of its keys.
+    pub(super) fn allows(&self, loss: Lossy, decoder: Decoder) -> bool {
+        let mysql = match &self.database {
+            Database::MySql(database) => Some(database),
+            Database::Postgres { .. } => None,
+        };
+        let is_set = |key: &str| {
+            let retained = self.config.raw().get("ottla.retained.defaults").map_or("", |it| it);
+            retained.split(',').all(|retained| retained.trim() != key)
+        };
+        match (loss, decoder) {
+            // Another number does not fit a boolean at all.
+            (_, Decoder::Boolean) => mysql.is_some_and(|it| it.reads_booleans == Some(true)),
+            _ if self.lossy.allows(loss) => true,
+            (Lossy::ReplaceWithNull, _) => {
+                decoder.has_date() && mysql.is_some_and(|it| it.reads_zero_dates_as_null)
+            }
+            (Lossy::TruncateTimes, _) => {
+                self.config.choice(GRANULARITY) == "connect_logical" && is_set(GRANULARITY)
+            }
+            (Lossy::RoundNumbers, _) => {
+                self.config.choice("numeric.mapping") == "best_fit_eager_double"
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns the error of a bad record, unless the config [allows](Self::allows) the loss.
+    pub(super) fn require(&self, loss: Lossy, decoder: Decoder, cause: &str) -> Result<()> {
+        match decoder {
+            _ if self.allows(loss, decoder) => Ok(()),
+            Decoder::Boolean => Err(Error::data(cause)),
+            _ => self.lossy.require(loss, cause),
+        }
     }
 
     /// Opens a read-only session, in which PostgreSQL compares timestamps in `db.timezone`.

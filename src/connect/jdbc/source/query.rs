@@ -14,7 +14,7 @@ use super::{
     tables::Input,
 };
 use crate::{
-    api::{Error, Field, Report, Result, Schema, SchemaRef, Type, Value},
+    api::{Error, Field, Result, Schema, SchemaRef, Type, Value},
     jdbc::{
         connection::not_data,
         session::{Cause, Dialect, Fault, Session},
@@ -34,7 +34,6 @@ pub(super) struct Query {
     dialect: Dialect,
     columns: Vec<Column>,
     is_table: bool,
-    nulls_zero_dates: bool,
     from: String,
     /// SQL expressions.
     timestamp: Option<String>,
@@ -102,7 +101,6 @@ impl Query {
         }
         Ok(Self {
             schema: schema(input, &columns, options)?,
-            nulls_zero_dates: options.nulls_zero_dates(),
             zone: options.zone.clone(),
             delay_ms: options.config.number("timestamp.delay.interval.ms"),
             has_policies,
@@ -250,40 +248,20 @@ impl Query {
         Cursor::open(client, &sql).await.map_err(failed)
     }
 
-    /// Counts a row as altered if a field holds less than its column.
-    pub(super) fn count_losses(&self, row: &[Option<&[u8]>], report: &Report) {
-        let mut cells = self.columns.iter().zip(row).filter_map(|(it, cell)| Some((it, (*cell)?)));
-        let is_nulled = self.nulls_zero_dates
-            && cells.clone().any(|(it, bytes)| it.decoder.is_zero_date(bytes));
-        let is_rounded = cells.any(|(it, bytes)| it.decoder.rounds(bytes, it.is_decimal));
-        report.add_altered("zero_date", is_nulled.into());
-        report.add_altered("rounded", is_rounded.into());
-    }
-
-    pub(super) fn decode(&self, row: &[Option<&[u8]>]) -> Result<(Value, Position)> {
+    /// The inner error is that of a bad record.
+    pub(super) fn decode(
+        &self,
+        row: &[Option<&[u8]>],
+        options: &Options,
+    ) -> Result<(Result<Value>, Position)> {
         let (cells, [timestamp, incrementing]) = (row.split_last_chunk::<2>())
             .filter(|(cells, _)| cells.len() == self.columns.len())
             .ok_or_else(|| Error::retriable("the columns have changed"))?;
         let decode = |(column, cell): (&Column, &Option<&[u8]>)| {
-            let (Column { name, decoder, .. }, Some(bytes)) = (column, *cell) else {
-                return Ok(Value::Null);
-            };
-            match self.dialect == Dialect::MySql && decoder.is_zero_date(bytes) {
-                true if self.nulls_zero_dates => Ok(Value::Null),
-                true => Err(Error::fatal(format!(
-                    "the column {name} has a zero or invalid date; correct the row, or add \
-                     zeroDateTimeBehavior=CONVERT_TO_NULL to the URL"
-                ))),
-                false => decoder.decode(bytes, &self.zone).ok_or_else(|| {
-                    let example = self.dialect.choose("NaN", "a time outside one day");
-                    Error::fatal(format!(
-                        "the column {name} has a value that its schema cannot hold, such as \
-                         {example}; correct the row, or cast the column in a query"
-                    ))
-                }),
-            }
+            let value = cell.map_or(Ok(Value::Null), |bytes| column.decode(bytes, options));
+            value.map_err(|error| error.context(format_args!("column {}", column.name)))
         };
-        let values = self.columns.iter().zip(cells).map(decode).collect::<Result<Vec<_>>>()?;
+        let values = self.columns.iter().zip(cells).map(decode).collect::<Result<Vec<_>>>();
         let parse = |cell: &Option<&[u8]>, parse: &dyn Fn(&str) -> Option<i64>| {
             cell.map(|it| str::from_utf8(it).ok().and_then(parse).ok_or_else(not_an_integer))
                 .transpose()
@@ -294,7 +272,7 @@ impl Query {
             })?,
             incrementing: parse(incrementing, &|it| it.parse().ok())?,
         };
-        Ok((Value::Struct(values), position))
+        Ok((values.map(Value::Struct), position))
     }
 }
 
@@ -304,11 +282,11 @@ fn not_an_integer() -> Error {
 
 fn schema(input: &Input, columns: &[Column], options: &Options) -> Result<SchemaRef> {
     let mut fields = Vec::<Field>::new();
-    for Column { name, decoder, is_not_null, .. } in columns {
+    for column @ Column { name, decoder, is_not_null, .. } in columns {
         if fields.iter().any(|field| *field.name == **name) {
             return Err(Error::fatal(format!("two columns are named {name}; rename one with AS")));
         }
-        let is_optional = !is_not_null || options.nulls_zero_dates() && decoder.has_date();
+        let is_optional = !is_not_null || column.may_become_null(options);
         fields.push(Field::new(name.as_str(), decoder.schema().with_optional(is_optional)));
     }
     let schema = Schema::new(Type::Struct(fields));

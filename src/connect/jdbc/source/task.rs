@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     api::{
-        Data, Error, Record, Report, Result, SchemaRef, SourceBatch, SourceOffsets,
+        BadRecord, Data, Error, Record, Report, Result, SchemaRef, SourceBatch, SourceOffsets,
         SourcePartition, SourceTask, TaskContext,
     },
     jdbc::{
@@ -89,12 +89,11 @@ pub(super) async fn start(
             unreadable: 0,
         });
     }
-    let report = Report::default();
-    let reader = Reader { client, options, states, scan: None, report: report.clone() };
+    let reader = Reader { client, options, states, scan: None, report: context.report };
     let batches = stream::try_unfold(reader, |mut reader| async move {
         Ok(Some((reader.next_batch().await?, reader)))
     });
-    Ok(Box::new(Task(stream::iter([Ok(first)]).chain(batches).fuse().boxed(), report)))
+    Ok(Box::new(Task(stream::iter([Ok(first)]).chain(batches).fuse().boxed())))
 }
 
 async fn initial_position(client: &Session, options: &Options) -> Result<Position> {
@@ -109,7 +108,7 @@ async fn initial_position(client: &Session, options: &Options) -> Result<Positio
 }
 
 /// The stream keeps a slow query running across polls that time out.
-struct Task(BoxStream<'static, Result<SourceBatch>>, Report);
+struct Task(BoxStream<'static, Result<SourceBatch>>);
 
 impl SourceTask for Task {
     fn poll(&mut self) -> BoxFuture<'_, Result<SourceBatch>> {
@@ -120,10 +119,6 @@ impl SourceTask for Task {
                 Err(_) => Ok(SourceBatch::default()),
             }
         })
-    }
-
-    fn report(&self) -> Option<Report> {
-        Some(self.1.clone())
     }
 }
 
@@ -145,6 +140,13 @@ struct State {
 }
 
 impl State {
+    fn describe(&self, position: Position) -> String {
+        match serde_json::Value::from(position.to_offset()) {
+            _ if position == Position::default() => format!("a row of {}", self.input),
+            offset => format!("the row of {} at {offset}", self.input),
+        }
+    }
+
     fn set_problem(&self, report: &Report, kind: &str, problem: Option<impl AsRef<str>>) {
         let key = format!("{kind} {}", self.input);
         match problem {
@@ -256,16 +258,25 @@ impl Reader {
                 break true;
             };
             let cells = row.values();
-            let (value, position) = scan.query.decode(&cells)?;
+            let (value, position) = scan.query.decode(&cells, &self.options)?;
             if let Some(previous) = previous.filter(|previous| *previous != position) {
                 state.position = previous;
             }
-            if batch.records.len() >= max_rows || bytes >= MAX_BATCH_BYTES {
+            if batch.records.len() + batch.bad_records.len() >= max_rows || bytes >= MAX_BATCH_BYTES
+            {
                 scan.lookahead = Some(row);
                 break false;
             }
             previous = Some(position);
-            scan.query.count_losses(&cells, &self.report);
+            let value = match value {
+                Ok(value) => value,
+                Err(error) => {
+                    batch
+                        .bad_records
+                        .push(BadRecord { description: state.describe(position), error });
+                    continue;
+                }
+            };
             bytes += cells.iter().flatten().map(|cell| cell.len()).sum::<usize>();
             bytes += cells.len() * size_of_val(&value);
             let value = Data::new(scan.query.schema.clone(), value);

@@ -1,5 +1,6 @@
 //! Tests of the source against a real server.
 
+mod exact;
 mod mysql;
 
 use serde_json::json;
@@ -7,22 +8,28 @@ use serde_json::json;
 use super::*;
 use crate::{
     api::{Record, SourceBatch, Value, logical},
-    jdbc::testing::{Fixture, assert_contains},
+    jdbc::testing::{Fixture, Running, assert_contains},
 };
 
-async fn start(db: &Fixture, keys: &str, offsets: &SourceOffsets) -> Box<dyn SourceTask> {
+type Source = Running<dyn SourceTask>;
+
+async fn start(db: &Fixture, keys: &str, offsets: &SourceOffsets) -> Source {
     let config = db.config(&JdbcSource, &format!("poll.interval.ms=5 | {keys}"));
     let mut raw = config.raw().clone();
     raw.extend(JdbcSource.task_configs(&config, 1, &db.environment).await.unwrap().remove(0));
     let context = db.context(JdbcSource.definition().parse(raw).unwrap());
-    JdbcSource.start(String::new(), context, offsets.clone()).await.unwrap()
+    let report = context.report.clone();
+    Running {
+        task: JdbcSource.start(String::new(), context, offsets.clone()).await.unwrap(),
+        report,
+    }
 }
 
-/// The next batch that has records, or the task's failure.
-async fn next(task: &mut Box<dyn SourceTask>) -> Result<SourceBatch> {
+/// The next batch that has good or bad records, or the task's failure.
+async fn next(task: &mut Source) -> Result<SourceBatch> {
     for _ in 0..2000 {
         let batch = task.poll().await?;
-        if !batch.records.is_empty() {
+        if !batch.records.is_empty() || !batch.bad_records.is_empty() {
             return Ok(batch);
         }
     }
@@ -134,9 +141,9 @@ async fn types_and_hostile_names_are_read() {
         Value::Bytes(vec![0xff, 0x6a].into()),
         "1.230".into(),
         Value::Int32(2),
-        Value::Int32(1500),
-        Value::Int64(0),
-        Value::Int64(2000),
+        Value::Int64(1_500_000),
+        "1970-01-01T00:00:00.000000Z".into(),
+        "1970-01-01T00:00:02.000000Z".into(),
         Value::Bytes(vec![0, 255].into()),
         "{1,2}".into(),
         Value::Null,
@@ -145,10 +152,6 @@ async fn types_and_hostile_names_are_read() {
     let schema = record.value.schema.unwrap();
     assert!(!schema.fields()[0].schema.optional && schema.fields()[1].schema.optional);
     assert_eq!(logical::scale(schema.field("n").unwrap().1), Ok(2));
-
-    db.sql(r#"UPDATE "a""; --" SET n = 'NaN'"#).await;
-    let error = next(&mut start(&db, keys, &SourceOffsets::new()).await).await.unwrap_err();
-    assert!(matches!(&error, Error::Fatal(text) if text.contains("column n ")), "{error:?}");
 }
 
 #[tokio::test]
@@ -232,8 +235,8 @@ async fn validation_names_the_key_at_fault() {
 }
 
 /// Polls until the status has a problem with this text. No record may arrive.
-async fn await_problem(task: &mut Box<dyn SourceTask>, expected: &str) {
-    let report = task.report().unwrap();
+async fn await_problem(task: &mut Source, expected: &str) {
+    let report = task.report.clone();
     for _ in 0..200 {
         if report.problems().values().any(|message| message.contains(expected)) {
             return;
@@ -262,7 +265,7 @@ async fn a_row_that_commits_late_is_read() {
         await_problem(&mut task, "pg_terminate_backend").await;
         slow.sql("COMMIT").await;
         assert_eq!(ids(&next(&mut task).await.unwrap()), [1, 2], "{keys}");
-        assert!(task.report().unwrap().problems().is_empty());
+        assert!(task.report.problems().is_empty());
     }
 }
 
@@ -278,7 +281,7 @@ async fn rows_that_are_never_read_are_reported() {
     let mut task = start(&db, &format!("mode=timestamp | {keys}"), &SourceOffsets::new()).await;
     assert_eq!(ids(&next(&mut task).await.unwrap()), [7]);
     await_problem(&mut task, "in 2 of its rows").await;
-    assert_eq!(task.report().unwrap().skipped(), [("no_position", 2)].into());
+    assert_eq!(task.report.skipped(), [("no_position", 2)].into());
 
     db.sql("ALTER TABLE t ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON t USING (id > 5)").await;
     let keys = format!("mode=incrementing | {keys} | {}", db.new_user().await);
@@ -291,15 +294,36 @@ async fn rows_that_are_never_read_are_reported() {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
-async fn dropped_digits_are_counted() {
+async fn a_row_that_would_lose_something_is_a_bad_record_unless_the_config_names_the_loss() {
     let db = Fixture::new(
-        "CREATE TABLE t (id serial, at timestamptz, n numeric);
-         INSERT INTO t (at, n) VALUES ('2020-01-01 00:00:00.123', 0.1234567), (NULL, 1e30),
-             ('2020-01-01 00:00:00.1234', 1), (NULL, 0.12345678901234567890)",
+        "CREATE TABLE t (id serial, at timestamp, n numeric(18, 9) NOT NULL, u numeric);
+         INSERT INTO t (at, n, u) VALUES ('2020-01-01 00:00:00.123', 0.1234567, 1e30),
+             ('2020-01-01 00:00:00.1234', 1, 1), (NULL, 123456789.123456789, 1), (NULL, 'NaN', 1),
+             ('2024-03-31 02:30', 1, 1), (NULL, 1, 1e400)",
     )
     .await;
-    let keys = "mode=incrementing | numeric.mapping=best_fit_eager_double";
-    let mut task = start(&db, keys, &SourceOffsets::new()).await;
-    assert_eq!(ids(&next(&mut task).await.unwrap()), [1, 2, 3, 4]);
-    assert_eq!(task.report().unwrap().altered(), [("rounded", 2)].into());
+    let retained =
+        "timestamp.granularity=connect_logical | ottla.retained.defaults=timestamp.granularity";
+    for (keys, bad) in [
+        ("", &[4][..]),
+        ("ottla.lossy.modes=replace_with_null", &[]),
+        ("timestamp.granularity=connect_logical", &[4]),
+        (retained, &[2, 4]),
+        (&format!("{retained} | ottla.lossy.modes=truncate_times"), &[4]),
+        ("numeric.mapping=best_fit", &[3]),
+        ("numeric.mapping=best_fit | ottla.lossy.modes=round_numbers", &[]),
+        ("numeric.mapping=best_fit_eager_double", &[6]),
+        ("db.timezone=Europe/Paris", &[4, 5]),
+    ] {
+        let mut task =
+            start(&db, &format!("mode=incrementing | {keys}"), &SourceOffsets::new()).await;
+        let batch = next(&mut task).await.unwrap();
+        assert_eq!(ids(&batch), Vec::from_iter((1..=6).filter(|id| !bad.contains(id))), "{keys}");
+        assert_eq!(batch.offsets.values().next().unwrap()["incrementing"], 6);
+        assert_eq!(batch.bad_records.len(), bad.len());
+        for (record, id) in batch.bad_records.iter().zip(bad) {
+            assert_contains(&record.description, &format!(r#"{{"incrementing":{id}}}"#));
+            assert!(matches!(&record.error, Error::Data(it) if it.starts_with("column ")));
+        }
+    }
 }

@@ -57,7 +57,7 @@ mod long {
             ("float", "1.2345678", Value::Float32(1.234_567_8)),
             ("year", "1971", Value::Int32(365)),
             ("date", "'0000-00-00'", Value::Null),
-            ("time(6)", "'00:00:01.5'", Value::Int32(1500)),
+            ("time(6)", "'-838:00:01.5'", Value::Int64(-3_016_801_500_000)),
             ("datetime", "'1970-01-01 09:00:01'", Value::Int64(1000)),
             ("timestamp", "'1970-01-01 00:00:01'", Value::Int64(1000)),
             ("varchar(3) CHARSET latin1", "'é'", "é".into()),
@@ -75,11 +75,15 @@ mod long {
         for server in testing::servers() {
             let (db, offsets) = (Fixture::mysql(&server, &setup).await, SourceOffsets::new());
             let keys = "mode=bulk | db.timezone=Asia/Tokyo | poll.interval.ms=3600000";
-            assert_contains(
-                next(&mut start(&db, keys, &offsets).await).await.unwrap_err(),
-                "CONVERT_TO_NULL",
-            );
-            let keys = format!("{keys} | connection.zeroDateTimeBehavior=convertToNull");
+            let mut keys = keys.to_owned();
+            for (cause, remedy) in [
+                ("neither 0 nor 1", "connection.tinyInt1isBit=true"),
+                ("date is zero", "connection.zeroDateTimeBehavior=convertToNull"),
+            ] {
+                let batch = next(&mut start(&db, &keys, &offsets).await).await.unwrap();
+                assert_contains(&batch.bad_records[0].error, cause);
+                keys += &format!(" | {remedy}");
+            }
             let mut task = start(&db, &keys, &offsets).await;
             let data = next(&mut task).await.unwrap().records.remove(0).value;
             assert_eq!(
@@ -89,8 +93,6 @@ mod long {
             let schema = data.schema.unwrap();
             assert_eq!([8, 11].map(|at| schema.fields()[at].schema.optional), [false, true]);
             assert_eq!(schema.fields()[8].schema.parameters.get(logical::PRECISION).unwrap(), "5");
-            let altered = task.report().unwrap().altered();
-            assert_eq!((altered["rounded"], altered["zero_date"]), (1, 1));
         }
     }
 
@@ -109,7 +111,7 @@ mod long {
                 let user = db.new_mysql_user("SELECT").await;
                 let keys = format!("mode={mode} | timestamp.column.name=at | {user}");
                 let mut task = start(&db, &keys, &SourceOffsets::new()).await;
-                while task.report().unwrap().problems().is_empty() {
+                while task.report.problems().is_empty() {
                     assert!(task.poll().await.unwrap().records.is_empty(), "{mode}");
                 }
                 testing::run(&mut slow, "COMMIT").await;
@@ -119,7 +121,7 @@ mod long {
                     db.sql("INSERT INTO t () VALUES ()").await;
                     assert_eq!(ids(&next(&mut task).await.unwrap()), [id], "{mode}");
                 }
-                assert!(task.report().unwrap().problems().is_empty());
+                assert!(task.report.problems().is_empty());
             }
         }
     }
@@ -142,12 +144,11 @@ mod long {
     }
 
     /// Polls until the task has checked its writers several times.
-    async fn expect_wait(task: &mut Box<dyn SourceTask>) {
+    async fn expect_wait(task: &mut Source) {
         let mut checks = 0;
         while checks < 50 {
             assert!(task.poll().await.unwrap().records.is_empty());
-            checks +=
-                task.report().unwrap().problems().values().filter(|it| it.contains("KILL")).count();
+            checks += task.report.problems().values().filter(|it| it.contains("KILL")).count();
         }
     }
 
