@@ -5,9 +5,11 @@ use std::{borrow::Cow, sync::LazyLock};
 use super::{
     Flavor, locks,
     options::{KeyMode, Operation, Options},
+    values::{self, Logical, Unit},
 };
 use crate::{
     api::{Data, Error, Origin, Record, Result, Schema, SinkRecord, Type, Value},
+    jdbc::time::MICROS_PER_DAY,
     postgres::headers::{SNAPSHOT_PENDING, exact_value},
 };
 
@@ -23,6 +25,14 @@ pub(super) struct Cell<'a> {
     pub(super) value: Cow<'a, Value>,
     /// PostgreSQL's text of a value that the field cannot represent.
     pub(super) exact: Option<&'a str>,
+}
+
+impl Cell<'_> {
+    /// Whether it is a time that is negative or exceeds a day, as MySQL's `TIME` can be.
+    pub(super) fn is_outside_day(&self) -> bool {
+        matches!(values::logical(self.schema), Logical::Time(Unit::Micros))
+            && self.value.as_i64().is_some_and(|micros| !(0..=MICROS_PER_DAY).contains(&micros))
+    }
 }
 
 pub(super) struct Change<'a> {
@@ -122,6 +132,12 @@ impl<'a> Change<'a> {
                 _ => return Err(Error::data("the change event has an unknown op, or no 'after'")),
             },
             (_, Some(row)) if is_debezium && row.is_message() => return Ok(Err("logical_message")),
+            (None, Some(row)) if row.is_envelope() && row.text("op") == Some("t") => {
+                return Err(Error::data(
+                    "the source table was truncated, which only the class \
+                     io.debezium.connector.jdbc.JdbcSinkConnector can apply",
+                ));
+            }
             (_, Some(row)) => (options.operation, Some(row)),
             _ if record.value.value.is_null() => (Operation::Delete, None),
             _ => return Err(without_schema("value")),
@@ -133,7 +149,15 @@ impl<'a> Change<'a> {
                 ));
             }
             Operation::Delete if !options.deletes => return Ok(Err("delete_disabled")),
-            Operation::Truncate if !options.truncates => return Ok(Err("truncate_disabled")),
+            Operation::Truncate if options.truncates.is_none() => {
+                return Err(Error::data(
+                    "the source table was truncated; set truncate.enabled to true to empty its \
+                     copy, or to false to keep the rows",
+                ));
+            }
+            Operation::Truncate if options.truncates == Some(false) => {
+                return Ok(Err("truncate_disabled"));
+            }
             _ => {}
         }
         if options.table_format.contains("${source.") {
@@ -187,6 +211,14 @@ fn envelope(record: &Record) -> Option<Row<'_>> {
 /// The source transaction of a change event.
 pub(super) fn transaction(record: &Record) -> Option<i64> {
     envelope(record)?.transaction()
+}
+
+/// Whether every record of the consumed topic goes to the same table as this one.
+pub(super) fn has_own_topic(SinkRecord { origin, record }: &SinkRecord, options: &Options) -> bool {
+    let source_table = || envelope(record)?.child("source")?.text("table");
+    *record.topic == *origin.partition.topic
+        && (!options.table_format.contains("${source.")
+            || source_table() == record.topic.rsplit('.').next())
 }
 
 /// Whether the record is the delete event of a row whose key has changed.

@@ -1,4 +1,6 @@
-//! Creates and extends destination tables.
+//! Creates, extends and widens destination tables.
+//!
+//! Columns outside the key are nullable, because the source may drop a column or its `NOT NULL`.
 //!
 //! No event describes what an added column holds in the source's older rows. They get the field's
 //! default. If that may be wrong, the status names the column.
@@ -8,12 +10,13 @@ use super::{
     locks, mysql,
     options::Options,
     problems::Problems,
-    table::{Catalog, Generation, Table, TableName},
-    values::{self, RowFormat},
+    table::{Catalog, Column, Generation, Table, TableName},
+    values::{self, Logical, RowFormat, Unit},
+    widening::{self, Need},
 };
 use crate::{
     api::{Error, Result, Type, Value},
-    jdbc::session::{Cause, Fault, Session},
+    jdbc::session::{Cause, Dialect, Fault, Session},
     postgres::quote_literal,
 };
 
@@ -24,7 +27,7 @@ pub(super) async fn define(
     name: &TableName,
     change: &Change<'_>,
     options: &Options,
-    problems: &mut Problems,
+    problems: &Problems,
 ) -> Result<Table> {
     let failed = |Fault { error, cause }| {
         let error = match cause {
@@ -56,13 +59,65 @@ pub(super) async fn define(
                 );
                 (format!("backfill {name}.{column}"), message)
             };
-            problems.raise(client, doubtful.iter().map(problem).collect()).await?;
+            problems.raise(doubtful.iter().map(problem).collect()).await?;
         }
         catalog.describe(client, name).await?.ok_or_else(|| name.missing(options))
     };
     let table = define.await;
     locks::end_definition(client, name, table.is_ok()).await.map_err(failed)?;
     table
+}
+
+/// Widens the columns that cannot take `change`, or makes them nullable. Returns false if the database
+/// rejects that, as it does for a column that a view uses.
+pub(super) async fn widen(
+    client: &Session,
+    catalog: &Catalog,
+    name: &TableName,
+    change: &Change<'_>,
+    options: &Options,
+) -> Result<bool> {
+    let alter = async {
+        let Some(table) = catalog.describe(client, name).await? else { return Ok(()) };
+        let mut clauses = Vec::new();
+        for (index, need) in widening::needs(&table, change, options) {
+            let Column { sql: column, type_sql, collation, .. } = &table.columns[index];
+            clauses.push(match (need, client.dialect()) {
+                (Need::TypeOf(at), Dialect::Postgres) => {
+                    let relax = format!(", ALTER {column} DROP NOT NULL");
+                    let relax = if at < change.key_len { "" } else { &relax };
+                    format!("ALTER {column} TYPE {}{relax}", column_type(change, at, client)?)
+                }
+                (Need::TypeOf(at), Dialect::MySql) => {
+                    format!("MODIFY {}", column_definition(change, at, options, client)?)
+                }
+                (Need::Null, Dialect::Postgres) => format!("ALTER {column} DROP NOT NULL"),
+                (Need::Null, Dialect::MySql) => {
+                    let keyword = if collation.is_empty() { "" } else { "COLLATE" };
+                    format!("MODIFY {column} {type_sql} {keyword} {collation} NULL")
+                }
+            });
+        }
+        if !clauses.is_empty() {
+            client.execute(&format!("ALTER TABLE {name} {}", clauses.join(", "))).await?;
+            tracing::info!(table = %name, "widened columns, or made them nullable");
+        }
+        Ok(())
+    };
+    let failed = |error: Error| error.context(format_args!("cannot alter table {name}"));
+    locks::begin_definition(client, name).await.map_err(|fault| failed(fault.error))?;
+    let result: Result<()> = alter.await;
+    locks::end_definition(client, name, result.is_ok())
+        .await
+        .map_err(|fault| failed(fault.error))?;
+    match result.map_err(failed) {
+        Ok(()) => Ok(true),
+        Err(error @ Error::Retriable(_)) => Err(error),
+        Err(error) => {
+            tracing::warn!(%error, "a value that does not fit the table will be a bad record");
+            Ok(false)
+        }
+    }
 }
 
 /// Also returns the new columns that may need a backfill.
@@ -83,9 +138,7 @@ fn alter_statement(
             return Err(table.missing_column(cell.name, is_key, options));
         }
         let default = default(cell, change);
-        // Existing rows have no value, so only a column with a default can be NOT NULL.
-        let is_required = !cell.schema.optional && default.is_some();
-        let definition = column_definition(change, index, is_required, options, session)?;
+        let definition = column_definition(change, index, options, session)?;
         additions.push(format!("ADD {definition}"));
         if change.is_captured && (may_be_renamed || !explains_older_rows(cell, default)) {
             doubtful.push(options.column_name(cell.name)?);
@@ -101,10 +154,8 @@ fn create_statement(
     options: &Options,
     session: &Session,
 ) -> Result<String> {
-    let define = |(index, cell): (usize, &Cell<'_>)| {
-        column_definition(change, index, !cell.schema.optional, options, session)
-    };
-    let mut parts = change.cells.iter().enumerate().map(define).collect::<Result<Vec<_>>>()?;
+    let define = |index| column_definition(change, index, options, session);
+    let mut parts = (0..change.cells.len()).map(define).collect::<Result<Vec<_>>>()?;
     if change.key_len > 0 {
         let key = change.cells[..change.key_len].iter();
         let key: Result<Vec<_>> = key.map(|cell| options.column_name(cell.name)).collect();
@@ -118,7 +169,6 @@ fn create_statement(
 fn column_definition(
     change: &Change<'_>,
     index: usize,
-    is_required: bool,
     options: &Options,
     session: &Session,
 ) -> Result<String> {
@@ -126,16 +176,10 @@ fn column_definition(
     let (name, schema) = (options.column_name(cell.name)?, cell.schema);
     let default = default(cell, change).unwrap_or(&Value::Null);
     let describe = || -> Result<(String, Option<String>)> {
-        if let Session::MySql(session) = session {
-            let key_len = if index < change.key_len { change.key_len } else { 0 };
-            let kind = mysql::values::column_type(schema, key_len, session.server.is_mariadb())?;
+        let kind = column_type(change, index, session)?;
+        if session.dialect() == Dialect::MySql {
             let default = mysql::values::default(schema, default, &kind, &options.zone)?;
             return Ok((kind, default));
-        }
-        let mut kind = values::column_type(schema)?;
-        // MySQL's TIME can be negative or exceed a day.
-        if change.is_from_mysql && schema.is_named("io.debezium.time.MicroTime") {
-            kind = "interval".to_owned();
         }
         let text = values::format(schema, default, &kind, &RowFormat::new(&options.zone))?;
         Ok((kind, text.as_deref().map(quote_literal).transpose()?))
@@ -143,7 +187,26 @@ fn column_definition(
     let (kind, default) =
         describe().map_err(|error| error.context(format_args!("field {name}")))?;
     let default = default.map(|default| format!(" DEFAULT {default}")).unwrap_or_default();
-    Ok(format!("{name} {kind}{}{default}", if is_required { " NOT NULL" } else { "" }))
+    Ok(format!("{name} {kind}{default}"))
+}
+
+/// The type that holds every value of the cell at `index`.
+fn column_type(change: &Change<'_>, index: usize, session: &Session) -> Result<String> {
+    let (cell, is_key) = (&change.cells[index], index < change.key_len);
+    if let Session::MySql(session) = session {
+        let (key_len, is_mariadb) =
+            (if is_key { change.key_len } else { 0 }, session.server.is_mariadb());
+        return mysql::values::column_type(cell.schema, key_len, change.is_from_mysql, is_mariadb);
+    }
+    let name = match values::logical(cell.schema) {
+        Logical::Time(Unit::Micros) if change.is_from_mysql || cell.is_outside_day() => "interval",
+        // MySQL's POINT can have an SRID.
+        Logical::Point if change.is_from_mysql => "bytea",
+        // The type json has no equality.
+        Logical::Text("json") if is_key => "jsonb",
+        _ => return values::column_type(cell.schema),
+    };
+    Ok(name.to_owned())
 }
 
 /// Debezium describes a function such as `now()` as its type's zero. For dates, times and UUIDs,

@@ -6,17 +6,13 @@
 //! Invariant: such a transaction commits only if the suspended constraints hold, or if a snapshot
 //! is incomplete and a problem names the table.
 
+use std::collections::BTreeSet;
+
 use tokio_postgres::types::Type;
 
-use super::{
-    change,
-    options::Operation,
-    problems::{Found, Problems},
-    row::Row,
-    table::Catalog,
-};
+use super::{change, options::Operation, problems::Found, row::Row, table::Catalog};
 use crate::{
-    api::{Error, Result, SinkRecord},
+    api::{Error, Report, Result, SinkRecord},
     jdbc::session::{Dialect, Fault, Session},
     postgres::{Client, classify},
 };
@@ -151,25 +147,28 @@ pub(super) async fn verify(
     holds(client, catalog, &tables, !is_incomplete).await
 }
 
-/// At the end of a snapshot, clears the problems of the tables whose foreign keys hold again.
+/// At the end of a snapshot, returns the problems of the `tables` whose foreign keys hold again.
 pub(super) async fn review(
     client: &Session,
     catalog: &Catalog,
     rows: &[Row],
     records: &[SinkRecord],
-    problems: &mut Problems,
-) -> Result<()> {
-    let tables = problems.after_prefix(PROBLEM_PREFIX);
-    let is_last = |row: &Row| change::ends_snapshot(&records[row.record].record);
-    if tables.is_empty() || !rows.iter().any(is_last) {
-        return Ok(());
+    tables: &BTreeSet<String>,
+    report: &Report,
+) -> Result<Vec<String>> {
+    let mut repaired = Vec::new();
+    if !rows.iter().any(|row| change::ends_snapshot(&records[row.record].record)) {
+        return Ok(repaired);
     }
     for table in tables {
-        if holds(client, catalog, std::slice::from_ref(&table), true).await? {
-            problems.clear(client, &format!("{PROBLEM_PREFIX}{table}")).await?;
+        let key = format!("{PROBLEM_PREFIX}{table}");
+        if report.has_past_problem(&key)
+            && holds(client, catalog, std::slice::from_ref(table), true).await?
+        {
+            repaired.push(key);
         }
     }
-    Ok(())
+    Ok(repaired)
 }
 
 /// Returns false also if the user cannot read every row. The locks last until the commit.

@@ -1,6 +1,7 @@
 //! The sink connector, under Confluent's and Debezium's class names.
 //!
 //! A record becomes a `change`, and then a `row` of its `table`, which `evolution` creates or extends.
+//! `widening` finds the columns that are too narrow, and `targets` the tables that were dropped.
 //! A `batch` groups rows into `statement`s as far as the tables' `dependencies` allow. The `writer`
 //! runs them in one transaction with the `progress`, while the `task` holds `locks`. Its
 //! `findings` become counts and `problems`. `integrity` takes over if a foreign key is in the way.
@@ -23,8 +24,10 @@ mod row;
 mod servers;
 mod statement;
 mod table;
+mod targets;
 mod task;
 mod values;
+mod widening;
 mod writer;
 
 use std::collections::BTreeMap;
@@ -34,8 +37,7 @@ use ottla_client::Partition;
 use ottla_core::base::TopicId;
 
 use self::{
-    options::{Options, PROGRESS_TABLE},
-    problems::Problems,
+    options::{Options, PROGRESS_TABLE, TRUNCATE},
     progress::Progress,
     table::{Catalog, TableName},
 };
@@ -45,8 +47,8 @@ use super::{
 };
 use crate::{
     api::{
-        Config, ConfigDef, Connector, Environment, Error, History, Problem, Result, SinkConnector,
-        SinkTask, TaskContext, Validation,
+        ChangedDefault, Config, ConfigDef, Connector, Environment, Error, History, Problem,
+        RawConfig, Result, SinkConnector, SinkTask, TaskContext, Validation,
     },
     transport::ConnectCause,
 };
@@ -71,6 +73,17 @@ impl Connector for JdbcSink {
 
     fn definition(&self) -> ConfigDef {
         options::definition(self.0)
+    }
+
+    fn changed_defaults(&self, config: &RawConfig) -> Vec<ChangedDefault> {
+        let keeps_rows =
+            config.get("delete.enabled").is_some_and(|it| it.trim().eq_ignore_ascii_case("false"));
+        Vec::from_iter((self.0 == Flavor::Debezium && !keeps_rows).then_some(ChangedDefault {
+            key: TRUNCATE,
+            former: "false",
+            effect: "a truncate empties its table with delete.enabled=true, and is a bad record otherwise",
+            changes_schema: false,
+        }))
     }
 
     fn validate<'a>(
@@ -156,8 +169,7 @@ async fn check_tables(
         Vec::new()
     };
     let catalog = Catalog::prepare(&client).await?;
-    let progress =
-        Progress::new("", options, History::default()).and(Problems::new("", options)).err();
+    let progress = Progress::new("", options, History::default()).err();
     let mut problems = Vec::from_iter(progress.map(|error| Problem::new(PROGRESS_TABLE, error)));
     for topic in topics {
         let check = async {

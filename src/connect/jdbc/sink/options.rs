@@ -9,7 +9,7 @@ use crate::{
     api::{
         Config, ConfigDef, Importance, Key,
         KeyType::{self, Boolean, Int, List},
-        Problem,
+        LossyModes, Problem,
     },
     jdbc::{
         DEFAULT_PROGRESS_TABLE,
@@ -22,6 +22,7 @@ use crate::{
 
 const PLACEHOLDER: &str = "unavailable.value.placeholder";
 pub(super) const PROGRESS_TABLE: &str = "ottla.progress.table";
+pub(super) const TRUNCATE: &str = "truncate.enabled";
 const FORMER_TABLE: &str = "table.name.format";
 const FORMER_ZONE: &str = "database.time_zone";
 const KAFKA_COLUMNS: [&str; 3] = ["__connect_topic", "__connect_partition", "__connect_offset"];
@@ -111,7 +112,7 @@ fn confluent(common: ConfigDef) -> ConfigDef {
     let flag = |name, doc| Key::new(name, Boolean, doc).default("false");
     let tables = [
         flag("auto.create", "Whether to create missing tables.").importance(Importance::Medium),
-        flag("auto.evolve", "Whether to add missing columns.").importance(Importance::Medium),
+        flag("auto.evolve", "Whether to add and widen columns.").importance(Importance::Medium),
         Key::new(
             "quote.sql.identifiers",
             KeyType::String,
@@ -139,8 +140,11 @@ fn debezium(common: ConfigDef) -> ConfigDef {
             .importance(Importance::Medium),
         Key::new("quote.identifiers", Boolean, "If false, PostgreSQL lowercases names.")
             .default("false"),
-        Key::new("truncate.enabled", Boolean, "Whether a truncate event empties its table.")
-            .default("false"),
+        Key::new(
+            TRUNCATE,
+            Boolean,
+            "Whether a truncate event empties its table. The default follows delete.enabled.",
+        ),
         Key::new("field.exclude.list", List, "Fields to omit, as field or topic:field."),
         Key::new(FORMER_TABLE, KeyType::String, "The former name of collection.name.format."),
         Key::new(FORMER_ZONE, KeyType::String, "The former name of use.time.zone.")
@@ -203,7 +207,9 @@ pub(super) struct Options {
     pub(super) key_mode: KeyMode,
     pub(super) key_fields: Vec<String>,
     pub(super) deletes: bool,
-    pub(super) truncates: bool,
+    /// `None` if the config does not show whether a truncate should apply.
+    pub(super) truncates: Option<bool>,
+    pub(super) lossy: LossyModes,
     pub(super) table_format: String,
     pub(super) creates_tables: bool,
     pub(super) adds_columns: bool,
@@ -254,7 +260,8 @@ impl Options {
             },
             key_fields: list(keys.key_fields),
             deletes: config.flag("delete.enabled"),
-            truncates: is_debezium && config.flag("truncate.enabled"),
+            truncates: None,
+            lossy: LossyModes::new(config.raw()),
             table_format: config.text(keys.table).to_owned(),
             creates_tables,
             adds_columns,
@@ -274,6 +281,13 @@ impl Options {
         if options.key_mode == KeyMode::Kafka && options.key_fields.is_empty() {
             options.key_fields = KAFKA_COLUMNS.map(str::to_owned).into();
         }
+        // A truncate of one topic would also remove the rows of the others.
+        let shares_table = options.has_several_topics && !options.table_format.contains("${");
+        options.truncates = match options.deletes {
+            _ if is_debezium && config.get(TRUNCATE).is_some() => Some(config.flag(TRUNCATE)),
+            true => (!shares_table).then_some(true),
+            false => (!raw("delete.enabled").is_empty()).then_some(false),
+        };
         options.check()?;
         Ok(options)
     }

@@ -9,7 +9,8 @@
 //!
 //! Release 0.4.0 inserts into the same table, which therefore cannot gain a column. An entry's leader
 //! epoch is in a second row, whose ID is the complement of the entry's. That row has the epoch and any
-//! mark in `topic_id`, and applies only if it has the entry's next offset.
+//! mark in `topic_id`, and applies only if it has the entry's next offset. A *note* is a row with a
+//! text in `topic_id` and no offsets. Changing its partition's offsets deletes it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -146,19 +147,12 @@ impl Progress {
         options: &Options,
         report: &Report,
     ) -> Result<()> {
-        let is_due = !self.is_usable && Instant::now() >= self.retry_at;
-        let Some(table) = self.table.clone().filter(|_| is_due) else { return Ok(()) };
-        let columns = client.dialect().choose(COLUMNS, MYSQL_COLUMNS);
-        match table.create(client, columns).await.map_err(failed) {
-            Err(error @ Error::Retriable(_)) => return Err(error),
-            // The user may be allowed to write a table that it may not create.
-            _ => self.check(client).await?,
-        }
-        self.retry_at = Instant::now() + RETRY_INTERVAL;
-        if self.is_usable {
+        self.create(client).await?;
+        let Some(table) = self.table.as_ref().filter(|_| !self.is_usable) else {
             report.clear_problem(PROGRESS_TABLE);
             return Ok(());
-        }
+        };
+        let columns = client.dialect().choose(COLUMNS, MYSQL_COLUMNS);
         let message = format!(
             "the sink cannot record its progress, so a restart may write records again, which \
              can fire triggers twice, violate constraints or cascade to newer rows. Set \
@@ -168,6 +162,56 @@ impl Progress {
         );
         report.set_problem(PROGRESS_TABLE, message);
         Ok(())
+    }
+
+    async fn create(&mut self, client: &Session) -> Result<()> {
+        let is_due = !self.is_usable && Instant::now() >= self.retry_at;
+        let Some(table) = self.table.as_ref().filter(|_| is_due) else { return Ok(()) };
+        let columns = client.dialect().choose(COLUMNS, MYSQL_COLUMNS);
+        match table.create(client, columns).await.map_err(failed) {
+            Err(error @ Error::Retriable(_)) => return Err(error),
+            // The user may be allowed to write a table that it may not create.
+            _ => self.check(client).await?,
+        }
+        self.retry_at = Instant::now() + RETRY_INTERVAL;
+        Ok(())
+    }
+
+    /// Stores notes, if the user may. Runs outside a transaction.
+    pub(super) async fn add_notes(
+        &mut self,
+        client: &Session,
+        notes: &[(&Partition, String)],
+    ) -> Result<()> {
+        if notes.is_empty() {
+            return Ok(());
+        }
+        self.create(client).await?;
+        let Some(table) = self.usable() else { return Ok(()) };
+        let dialect = client.dialect();
+        let row = |(partition, note): &(&Partition, String)| {
+            let (id, connector, index) = (self.note_id(note), &self.literal, partition.partition);
+            let (topic, note) = (dialect.literal(&partition.topic)?, dialect.literal(note)?);
+            Ok(format!("({id}, {connector}, {topic}, {note}, {index}, -1, -1)"))
+        };
+        let rows = notes.iter().map(row).collect::<Result<Vec<_>>>().map_err(not_data)?.join(", ");
+        let ignore = dialect.choose("ON CONFLICT DO NOTHING", "ON DUPLICATE KEY UPDATE id = id");
+        client.execute(&format!("INSERT INTO {table} VALUES {rows} {ignore}")).await.map_err(failed)
+    }
+
+    pub(super) async fn has_note(&self, client: &Session, note: &str) -> Result<bool> {
+        let Some(table) = self.usable() else { return Ok(false) };
+        let sql = format!("SELECT 1 FROM {table} WHERE id = {}", self.note_id(note));
+        Ok(client.number(&sql).await.map_err(failed)?.is_some())
+    }
+
+    fn note_id(&self, note: &str) -> i64 {
+        locks::key(&["note", &self.connector, note])
+    }
+
+    /// Whether the group has committed records of an assigned partition that `is_chosen` accepts.
+    pub(super) fn has_committed(&self, is_chosen: impl Fn(&Partition) -> bool) -> bool {
+        self.positions.iter().any(|(partition, at)| at.committed > 0 && is_chosen(partition))
     }
 
     /// Stores offsets in the current transaction.

@@ -11,7 +11,7 @@ use super::{
     values::{self, RowFormat},
 };
 use crate::{
-    api::{Error, Result, Value},
+    api::{Error, Lossy, Result, Value},
     jdbc::session::Dialect,
 };
 
@@ -47,8 +47,8 @@ pub(super) struct Row {
     pub(super) shape: Shape,
     /// One for each of the shape's columns: PostgreSQL's text, or MySQL's literal.
     pub(super) values: Vec<Option<String>>,
-    /// The columns that cannot hold their value exactly.
-    pub(super) rounded: Vec<usize>,
+    /// Whether a value has a loss that the config allows.
+    pub(super) is_lossy: bool,
 }
 
 impl Row {
@@ -59,7 +59,7 @@ impl Row {
         options: &Options,
     ) -> Result<Self> {
         let (operation, key_len) = (change.operation, change.key_len);
-        let (mut columns, mut unchanged, mut rounded) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut columns, mut unchanged, mut is_lossy) = (Vec::new(), Vec::new(), false);
         let (mut values, mut key) = (Vec::with_capacity(change.cells.len()), Vec::new());
         let mut has_exact_key = key_len > 0;
         let format = RowFormat::new(&options.zone);
@@ -86,16 +86,20 @@ impl Row {
                 Dialect::Postgres => values::for_column(cell, column, &format),
                 Dialect::MySql => mysql::values::for_column(cell, column, &format),
             };
-            let (text, is_rounded) = formatted.map_err(invalid)?;
-            if is_key && is_rounded {
-                // It could replace another key's row, and a delete would not find it.
-                return Err(invalid(Error::data("the key would be rounded; widen the column")));
+            let text = formatted.map_err(invalid)?;
+            for loss in format.losses.take() {
+                if is_key {
+                    // It could replace another key's row, and a delete would not find it.
+                    let message = "the key does not fit exactly; widen the column";
+                    return Err(invalid(Error::data(message)));
+                }
+                options.lossy.require(loss, describe(loss)).map_err(invalid)?;
+                is_lossy = true;
             }
             if is_key {
                 has_exact_key &= is_exact(column, &cell.value);
                 key.push(name.as_str());
             }
-            rounded.extend(is_rounded.then_some(index));
             values.push(text);
             columns.push(index);
         }
@@ -127,11 +131,18 @@ impl Row {
             unchanged,
         };
         let transaction = change.transaction;
-        Ok(Self { record, first_record: record, transaction, table, shape, values, rounded })
+        Ok(Self { record, first_record: record, transaction, table, shape, values, is_lossy })
     }
 
     pub(super) fn bytes(&self) -> usize {
         self.values.iter().flatten().map(String::len).sum()
+    }
+
+    /// Whether writing it again after a later record of its key could fail or change other rows.
+    pub(super) fn must_not_repeat(&self) -> bool {
+        let is_identity = |at: &usize| self.table.columns[*at].generation == Generation::Identity;
+        let Shape { order, columns, key_len, .. } = &self.shape;
+        *order != Order::Free || *key_len > 0 && columns[*key_len..].iter().any(is_identity)
     }
 
     pub(super) fn key(&self) -> &[Option<String>] {
@@ -166,6 +177,18 @@ impl Row {
         self.shape.order = Order::Single;
         self.shape.checks_cascade = self.table.dependencies.passes_cascades_on();
         true
+    }
+}
+
+const fn describe(loss: Lossy) -> &'static str {
+    match loss {
+        Lossy::RoundNumbers => "the number would be rounded; widen the column",
+        Lossy::TruncateTimes => "the time would be rounded or truncated; widen the column",
+        Lossy::DropZones => "the time would lose its zone; use a type with a time zone",
+        Lossy::ReplaceText => "the value would be truncated or padded; change the column's type",
+        Lossy::DropFields | Lossy::ReplaceWithNull => {
+            "the value would lose its SRID, or a map's repeated key; change the column's type"
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use super::{
     dependencies::{self, Dependencies},
     locks, mysql,
     options::Options,
+    widening::Kind,
 };
 use crate::{
     api::{Error, Result},
@@ -144,6 +145,11 @@ pub(super) struct Column {
     pub(super) type_sql: String,
     /// The type's modifier, or the scale of `money`.
     pub(super) modifier: i32,
+    /// Only of MySQL's text columns.
+    pub(super) collation: String,
+    /// `None` if the sink creates no column of this type.
+    pub(super) kind: Option<Kind>,
+    pub(super) is_not_null: bool,
     /// Whether an insert must give a value.
     pub(super) is_required: bool,
     pub(super) generation: Generation,
@@ -215,20 +221,21 @@ impl Queries {
                             SELECT FROM pg_attrdef WHERE adrelid = c.oid AND adnum = a.attnum
                               AND pg_get_expr(adbin, adrelid) LIKE '%nextval(%') THEN 'sequence'
                         ELSE '' END,
-                   l.collisdeterministic IS NOT FALSE
+                   l.collisdeterministic IS NOT FALSE, a.attnotnull, a.atttypid = t.oid
             FROM pg_class c
             LEFT JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped
             LEFT JOIN pg_collation l ON l.oid = a.attcollation
             LEFT JOIN LATERAL (
                 WITH RECURSIVE chain AS (
-                    SELECT typname, typnamespace, typbasetype, typtypmod, a.atttypmod AS modifier
+                    SELECT oid, typname, typnamespace, typbasetype, typtypmod,
+                           a.atttypmod AS modifier
                     FROM pg_type WHERE oid = a.atttypid
                     UNION ALL
-                    SELECT base.typname, base.typnamespace, base.typbasetype, base.typtypmod,
-                           greatest(chain.modifier, chain.typtypmod)
+                    SELECT base.oid, base.typname, base.typnamespace, base.typbasetype,
+                           base.typtypmod, greatest(chain.modifier, chain.typtypmod)
                     FROM chain,
                          LATERAL (SELECT * FROM pg_type WHERE oid = chain.typbasetype LIMIT 1) base)
-                SELECT nspname, typname, modifier
+                SELECT chain.oid, nspname, typname, modifier
                 FROM chain JOIN pg_namespace n ON n.oid = typnamespace
                 WHERE typbasetype = 0) t ON true
             WHERE c.oid = (SELECT to_regclass($1)) ORDER BY a.attnum";
@@ -254,11 +261,16 @@ impl Queries {
             let Some(column) = row.try_get::<_, Option<String>>(2).map_err(failed)? else { break };
             let type_name: &str = row.try_get(4).map_err(failed)?;
             let is_exact = ["int2", "int4", "int8", "uuid", "text", "varchar", "bytea", "date"];
+            let modifier = row.try_get(5).map_err(failed)?;
+            let is_base_type: bool = row.try_get(10).map_err(failed)?;
             let description = Column {
                 sql: quote_identifier(&column)?,
                 type_name: type_name.to_owned(),
                 type_sql: quote_table(row.try_get(3).map_err(failed)?, type_name)?,
-                modifier: row.try_get(5).map_err(failed)?,
+                modifier,
+                collation: String::new(),
+                kind: Kind::of_postgres(type_name).filter(|_| is_base_type && modifier < 0),
+                is_not_null: row.try_get(9).map_err(failed)?,
                 is_required: row.try_get(6).map_err(failed)?,
                 generation: match row.try_get(7).map_err(failed)? {
                     "expression" => Generation::Expression,

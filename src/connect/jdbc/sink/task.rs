@@ -16,12 +16,11 @@ use super::{
     problems::Problems,
     progress::Progress,
     table::Catalog,
+    targets::Targets,
     writer::{State, TIMEOUT, Writer},
 };
 use crate::{
-    api::{
-        Error, History, Rejected, Report, Result, SinkOffsets, SinkRecord, SinkTask, TaskContext,
-    },
+    api::{Error, History, Rejected, Result, SinkOffsets, SinkRecord, SinkTask, TaskContext},
     jdbc::{
         connection::{CATALOG_TIMEOUT, Database, not_data, within},
         session::{Dialect, Session},
@@ -54,12 +53,13 @@ pub(super) async fn start(
         };
         within(CATALOG_TIMEOUT, require_durable_commits).await?;
     }
-    let mut problems = Problems::new(&context.id.connector, &options)?;
-    within(CATALOG_TIMEOUT, problems.load(&client)).await?;
+    let problems = Problems { report: context.report, history: history.clone() };
+    within(CATALOG_TIMEOUT, problems.import(&client, &context.id.connector, &options)).await?;
     Ok(Box::new(Task {
         catalog: within(CATALOG_TIMEOUT, Catalog::prepare(&client)).await?,
         progress: Progress::new(&context.id.connector, &options, history)?,
         problems,
+        targets: Targets::default(),
         inspector: Inspector::default(),
         permission: Permission::default(),
         held: Held::default(),
@@ -78,6 +78,7 @@ struct Task {
     catalog: Catalog,
     progress: Progress,
     problems: Problems,
+    targets: Targets,
     inspector: Inspector,
     permission: Permission,
     held: Held,
@@ -133,7 +134,12 @@ impl SinkTask for Task {
             }
             within(TIMEOUT, locks::acquire(&self.client, keys)).await?;
             let open = self.progress.open(&self.client, partitions, &self.options);
-            within(CATALOG_TIMEOUT, open).await
+            let offsets = within(CATALOG_TIMEOUT, open).await?;
+            if self.options.creates_tables {
+                let note = Targets::open(&self.client, &mut self.progress, partitions);
+                within(CATALOG_TIMEOUT, note).await?;
+            }
+            Ok(offsets)
         })
     }
 
@@ -147,7 +153,6 @@ impl SinkTask for Task {
                 let database = &self.options.database;
                 return Err(Error::retriable(format!("the connection to {database} was lost")));
             }
-            within(CATALOG_TIMEOUT, self.problems.refresh(&self.client)).await?;
             if records.is_empty() {
                 within(CATALOG_TIMEOUT, self.progress.clean(&self.client)).await?;
             }
@@ -160,7 +165,8 @@ impl SinkTask for Task {
                 catalog: &self.catalog,
                 options: &self.options,
                 progress: &mut self.progress,
-                problems: &mut self.problems,
+                problems: &self.problems,
+                targets: &mut self.targets,
                 inspector: &mut self.inspector,
                 permission: &mut self.permission,
                 records: &records,
@@ -203,9 +209,5 @@ impl SinkTask for Task {
             let keys: Vec<_> = partitions.iter().filter_map(|one| self.locks.remove(one)).collect();
             within(CATALOG_TIMEOUT, locks::release(&self.client, &keys)).await
         })
-    }
-
-    fn report(&self) -> Option<Report> {
-        Some(self.problems.report.clone())
     }
 }

@@ -19,9 +19,11 @@ use super::{
     row::Row,
     statement::{self, Count, Statement},
     table::{Catalog, Table, TableName},
+    targets::Targets,
+    widening,
 };
 use crate::{
-    api::{Error, Result, SinkOffsets, SinkRecord},
+    api::{Error, Lossy, Origin, Result, SinkOffsets, SinkRecord},
     jdbc::{
         connection::within,
         session::{Cause, Dialect, Fault, Session},
@@ -30,6 +32,8 @@ use crate::{
 
 /// The limit for one transaction, or for taking locks.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(300);
+/// The limit for widening columns, which rewrites their table.
+const REWRITE_TIMEOUT: Duration = Duration::from_hours(6);
 /// A transaction ends with the row that exceeds this size.
 const MAX_BATCH_BYTES: usize = 16 << 20;
 /// How often a batch is converted again because a table has changed.
@@ -40,7 +44,8 @@ pub(super) struct Writer<'a> {
     pub(super) catalog: &'a Catalog,
     pub(super) options: &'a Options,
     pub(super) progress: &'a mut Progress,
-    pub(super) problems: &'a mut Problems,
+    pub(super) problems: &'a Problems,
+    pub(super) targets: &'a mut Targets,
     pub(super) inspector: &'a mut Inspector,
     pub(super) permission: &'a mut Permission,
     pub(super) records: &'a [SinkRecord],
@@ -53,8 +58,8 @@ pub(super) struct Writer<'a> {
 /// Records are named by their index.
 #[derive(Default)]
 pub(super) struct State {
-    /// By their configured names.
-    tables: BTreeMap<String, Arc<Table>>,
+    /// By their configured names, with whether the sink may widen their columns.
+    tables: BTreeMap<String, (Arc<Table>, bool)>,
     failures: Vec<(usize, Error)>,
     skipped: Vec<(usize, &'static str)>,
 }
@@ -63,7 +68,7 @@ pub(super) struct State {
 enum Converted {
     Row(Row),
     Skipped(&'static str),
-    /// It adds a column, so the rows before it must be written first.
+    /// It alters its table, so the rows before it must be written first.
     Postponed,
 }
 
@@ -178,7 +183,7 @@ impl Writer<'_> {
         Ok((rows, self.records.len()))
     }
 
-    /// Converts a record, after creating or extending its table if the settings allow that.
+    /// Converts a record, after creating or altering its table if the settings allow that.
     async fn convert(&mut self, index: usize, is_first: bool) -> Result<Converted> {
         let Self { client, catalog, options, records, .. } = *self;
         let change = match Change::new(&records[index], options)? {
@@ -186,21 +191,31 @@ impl Writer<'_> {
             Err(reason) => return Ok(Converted::Skipped(reason)),
         };
         let writes_row = !matches!(change.operation, Operation::Delete | Operation::Truncate);
-        let mut table = match self.state.tables.get(&change.table) {
-            Some(table) => table.clone(),
+        let (mut table, mut may_widen) = match self.state.tables.get(&change.table) {
+            Some(known) => known.clone(),
             None => {
-                let name = TableName::parse(&change.table, options)?;
+                let (name, record) = (TableName::parse(&change.table, options)?, &records[index]);
+                let report = &self.problems.report;
                 let table = match within(TIMEOUT, catalog.describe(client, &name)).await? {
                     Some(table) => table,
                     None if !options.creates_tables => return Err(name.missing(options)),
                     None if !writes_row => return Ok(Converted::Skipped("missing_table")),
                     None => {
-                        if let Some(found) = self.inspector.check_missing(&name) {
-                            within(TIMEOUT, self.problems.commit(client, found)).await?;
-                        }
+                        let missing = (&name, record);
+                        let check = self.targets.check_missing(
+                            client,
+                            self.progress,
+                            missing,
+                            options,
+                            report,
+                        );
+                        within(TIMEOUT, check).await?;
                         self.define(&name, &change).await?
                     }
                 };
+                let used = (&name, &record.origin.partition);
+                within(TIMEOUT, self.targets.add(client, self.progress, used, options, report))
+                    .await?;
                 self.remember(&change, table)
             }
         };
@@ -215,21 +230,37 @@ impl Writer<'_> {
                 return Ok(Converted::Postponed);
             }
             let extended = self.define(&table.name, widest).await?;
-            table = self.remember(&change, extended);
+            (table, may_widen) = self.remember(&change, extended);
+        }
+        if may_widen && !widening::needs(&table, widest, options).is_empty() {
+            if !is_first {
+                return Ok(Converted::Postponed);
+            }
+            let name = &table.name;
+            let widen = evolution::widen(client, catalog, name, widest, options);
+            if !within(REWRITE_TIMEOUT, widen).await? {
+                self.targets.unalterable.insert(table.id);
+            }
+            let widened = within(TIMEOUT, catalog.describe(client, name)).await?;
+            let widened = widened.ok_or_else(|| Error::retriable(name.missing(options)))?;
+            (table, _) = self.remember(&change, widened);
         }
         Row::new(index, &change, table, options).map(Converted::Row)
     }
 
-    async fn define(&mut self, name: &TableName, change: &Change<'_>) -> Result<Table> {
+    async fn define(&self, name: &TableName, change: &Change<'_>) -> Result<Table> {
         let Self { client, catalog, options, .. } = *self;
         within(TIMEOUT, evolution::define(client, catalog, name, change, options, self.problems))
             .await
     }
 
-    fn remember(&mut self, change: &Change<'_>, table: Table) -> Arc<Table> {
-        let table = Arc::new(table);
-        self.state.tables.insert(change.table.clone(), table.clone());
-        table
+    fn remember(&mut self, change: &Change<'_>, table: Table) -> (Arc<Table>, bool) {
+        let may_widen = self.options.adds_columns
+            && widening::may_alter(&table)
+            && !self.targets.unalterable.contains(&table.id);
+        let known = (Arc::new(table), may_widen);
+        self.state.tables.insert(change.table.clone(), known.clone());
+        known
     }
 
     /// Writes rows in one transaction. If the database rejects it, writes each half in turn, until
@@ -362,8 +393,8 @@ impl Writer<'_> {
                 may_be_incomplete: true,
                 violates_foreign_key: true,
             }),
-            Ok(counts) if self.has_same_tables(rows).await? => Ok(counts),
-            Ok(_) => Err(Abort::TableChanged),
+            Ok(_) if !self.has_same_tables(rows).await? => Err(Abort::TableChanged),
+            Ok(counts) => check_identities(&statements, &counts, options).map(|()| counts),
             Err((index, error)) => Err(rejection(error, &statements[index].rows[..1])?),
         };
         let counts = match result {
@@ -374,15 +405,23 @@ impl Writer<'_> {
         for (statement, count) in statements.iter().zip(counts) {
             self.inspector.note_count(statement, count, records, &mut findings);
         }
-        self.problems.raise(client, std::mem::take(&mut findings.problems)).await?;
-        integrity::review(client, catalog, rows, records, self.problems).await?;
+        let Origin { partition, offset } = &records[rows[0].first_record].origin;
+        let locate = |(key, message): (&String, &String)| {
+            (key.clone(), format!("in the batch from offset {offset} of {partition}: {message}"))
+        };
+        self.problems.raise(findings.problems.iter().map(locate).collect()).await?;
+        let (tables, report) = (&self.targets.used, &self.problems.report);
+        findings
+            .repaired
+            .extend(integrity::review(client, catalog, rows, records, tables, report).await?);
         self.progress.store(client, &offsets).await?;
         if let Err(error) = client.execute("COMMIT").await {
-            let abort = rejection(error, &rows.iter().collect::<Vec<_>>())?;
-            return self.problems.load(client).await.map(|()| Some(abort));
+            return rejection(error, &rows.iter().collect::<Vec<_>>()).map(Some);
         }
         self.progress.set_stored(&offsets);
-        findings.count(&self.problems.report);
+        findings.count(report);
+        findings.repaired.retain(|key| !findings.problems.contains_key(key));
+        self.problems.resolve(findings.repaired).await?;
         Ok(None)
     }
 
@@ -390,7 +429,7 @@ impl Writer<'_> {
     /// a rejected record, whose dead letter is not durable yet.
     fn offsets_to_store(&self, rows: &[Row]) -> SinkOffsets {
         let limit = self.state.failures.iter().map(|(index, _)| *index).min().unwrap_or(usize::MAX);
-        let dependent = rows.iter().filter(|row| row.shape.order != Order::Free);
+        let dependent = rows.iter().filter(|row| row.must_not_repeat());
         let origins =
             dependent.filter(|row| row.record < limit).map(|row| &self.records[row.record].origin);
         origins.map(|origin| (origin.partition.clone(), origin.offset + 1)).collect()
@@ -443,6 +482,28 @@ fn plan<'a>(
     Ok(statements)
 }
 
+/// Rejects rows that have kept the value of an identity column, because no update can set it.
+fn check_identities(
+    statements: &[Statement<'_>],
+    counts: &[u64],
+    options: &Options,
+) -> Result<(), Abort> {
+    let mut results = statements.iter().zip(counts);
+    let kept =
+        results.find(|(statement, count)| statement.count == Count::KeptIdentity && **count > 0);
+    let Some((statement, _)) = kept else { return Ok(()) };
+    let name = &statement.rows[0].table.name;
+    let cause = format!(
+        "the record changes a GENERATED ALWAYS identity column of table {name}; run ALTER TABLE \
+         {name} ALTER … SET GENERATED BY DEFAULT"
+    );
+    options.lossy.require(Lossy::DropFields, cause).map_err(|error| Abort::Rejected {
+        error,
+        may_be_incomplete: false,
+        violates_foreign_key: false,
+    })
+}
+
 /// Fails unless the error may concern only some of the transaction's rows.
 fn rejection(Fault { error, cause }: Fault, rows: &[&Row]) -> Result<Abort> {
     let mut tables: Vec<_> = rows.iter().map(|row| &row.table).collect();
@@ -452,8 +513,11 @@ fn rejection(Fault { error, cause }: Fault, rows: &[&Row]) -> Result<Abort> {
     let error = error.context(format_args!("cannot write to table {}", names.join(", ")));
     let violates_foreign_key = cause == Cause::ForeignKey;
     let may_be_incomplete = match cause {
-        // A column was dropped after it was described.
+        // It was dropped after it was described.
         Cause::MissingColumn => return Ok(Abort::TableChanged),
+        Cause::MissingTable if tables.iter().all(|table| !table.dependencies.runs_code) => {
+            return Ok(Abort::TableChanged);
+        }
         Cause::ForeignKey => true,
         Cause::Conflict => tables.iter().any(|table| table.dependencies.has_deferrable),
         Cause::Unsupported => rows.iter().all(|row| row.shape.operation == Operation::Truncate),

@@ -16,6 +16,7 @@ use crate::{
             dependencies::Dependencies,
             locks,
             table::{Column, Generation, Table, TableName},
+            widening::Kind,
         },
     },
     mysql::{quote_identifier, quote_literal, quote_table},
@@ -68,7 +69,7 @@ impl Catalog {
         }
         let sql = format!(
             "SELECT column_name, column_type, is_nullable = 'NO' AND column_default IS NULL, extra,
-                    collation_name
+                    collation_name, is_nullable = 'NO'
              FROM information_schema.columns WHERE {is_own} ORDER BY ordinal_position"
         );
         let rows = session.query(&sql).await?;
@@ -208,6 +209,9 @@ fn column(row: &TextRow) -> Result<Column> {
     let kind = column.type_name.as_str();
     let is_exact_string = kind == "varchar" && values::EXACT_COLLATIONS.contains(&collation);
     Ok(Column {
+        collation: collation.to_owned(),
+        kind: Kind::of_mysql(&column, is_exact_string).filter(|_| !extra.contains("on update")),
+        is_not_null: row.number(5) == Some(1),
         is_required: row.number(2) == Some(1) && generation == Generation::None,
         has_exact_text: is_exact_string
             || kind.ends_with("int") && !kind.ends_with("point")

@@ -172,8 +172,8 @@ async fn run(
         }
         result => result?,
     };
-    // The values that are known to be rounded are reported. Any other is rejected.
-    if done.warnings > 0 && rows.iter().all(|row| row.rounded.is_empty()) {
+    // The config allows the losses that are known. Any other is rejected.
+    if done.warnings > 0 && rows.iter().all(|row| !row.is_lossy) {
         for warning in client.query("SHOW WARNINGS").await? {
             if let Some(code) = warning.parse(1).filter(|code| ALTERATIONS.contains(code)) {
                 let (state, message) = ("22000".to_owned(), warning.string(2));

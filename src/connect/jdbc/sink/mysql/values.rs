@@ -1,13 +1,13 @@
 //! Maps schemas to MySQL's column types, and values to literals of a column's type.
 //!
-//! Strict mode rejects what does not fit a column, but it rounds without an error. So each literal
-//! comes with whether its column alters it.
+//! Strict mode rejects what does not fit a column, but it rounds without an error. So formatting
+//! a value also notes what it loses.
 
 use bigdecimal::BigDecimal;
 use jiff::{Timestamp, tz::TimeZone};
 
 use crate::{
-    api::{Error, Result, Schema, Type, Value, logical},
+    api::{Error, Lossy, Result, Schema, Type, Value, logical},
     jdbc::{
         number,
         sink::{
@@ -26,6 +26,9 @@ pub(super) const EXACT_COLLATIONS: [&str; 2] = ["utf8mb4_0900_bin", "utf8mb4_nop
 const MAX_KEY_CHARS: usize = 768;
 /// Beyond the range of a double.
 const MAX_EXPONENT: u64 = 400;
+/// The limits of `DECIMAL`.
+const MAX_PRECISION: i32 = 65;
+pub(in crate::jdbc::sink) const MAX_SCALE: i32 = 30;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Family {
@@ -64,6 +67,9 @@ pub(super) fn column(sql: String, kind: &str) -> Column {
         type_name: kind.split(['(', ' ']).next().unwrap_or_default().to_owned(),
         type_sql: kind.to_owned(),
         modifier: modifier.unwrap_or(-1),
+        collation: String::new(),
+        kind: None,
+        is_not_null: false,
         is_required: false,
         generation: Generation::None,
         has_exact_text: false,
@@ -75,16 +81,17 @@ pub(super) fn column(sql: String, kind: &str) -> Column {
 pub(in crate::jdbc::sink) fn column_type(
     schema: &Schema,
     key_len: usize,
+    is_from_mysql: bool,
     is_mariadb: bool,
 ) -> Result<String> {
     let bits = schema.parameters.get("length").and_then(|length| length.parse::<u8>().ok());
     let name = match (values::logical(schema), &schema.kind) {
-        (Logical::Decimal, _) => {
-            return Ok(format!("decimal(65,{})", logical::scale(schema)?.clamp(0, 30)));
+        (logical, _) if logical.has_nanos() => "bigint",
+        (Logical::Decimal, _) if let Some(scale) = decimal_scale(schema)? => {
+            return Ok(format!("decimal({MAX_PRECISION},{scale})"));
         }
-        (Logical::VariableDecimal, _) => "decimal(65,30)",
         (Logical::Date | Logical::IsoDate("date"), _) => "date",
-        (Logical::Time(_) | Logical::Text("time" | "timetz"), _) => "time(6)",
+        (Logical::Time(_) | Logical::Text("time"), _) => "time(6)",
         (Logical::Timestamp, _) => "datetime(3)",
         // TIMESTAMP ends in 2038.
         (Logical::LocalTimestamp(_) | Logical::IsoDate(_), _) => "datetime(6)",
@@ -93,9 +100,9 @@ pub(in crate::jdbc::sink) fn column_type(
         }
         (Logical::Point, _) => "point",
         (Logical::Geometry, _) => "geometry",
-        (Logical::Text("jsonb"), _) | (_, Type::Map { .. } | Type::Array(_)) if key_len == 0 => {
-            "json"
-        }
+        // The type rounds long numbers and drops repeated keys, so it holds only its own values.
+        (Logical::Text("json"), _) if key_len == 0 && is_from_mysql => "json",
+        (_, Type::Map { .. } | Type::Array(_)) if key_len == 0 => "json",
         (_, Type::Int32) if schema.is_named("io.debezium.time.Year") => "year",
         (_, Type::Boolean) => "tinyint(1)",
         (_, Type::Int8) => "tinyint",
@@ -108,7 +115,7 @@ pub(in crate::jdbc::sink) fn column_type(
         (Logical::None, Type::Bytes) => {
             return Ok(format!("varbinary({})", MAX_KEY_CHARS / key_len));
         }
-        (_, Type::Struct(_)) => return Err(values::nested_struct()),
+        (Logical::None, Type::Struct(_)) => return Err(values::nested_struct()),
         _ if key_len == 0 => "longtext CHARACTER SET utf8mb4",
         _ => {
             let (length, collation) =
@@ -117,6 +124,14 @@ pub(in crate::jdbc::sink) fn column_type(
         }
     };
     Ok(name.to_owned())
+}
+
+/// The scale of a `DECIMAL` that holds every value of a `Decimal`, if there is one.
+fn decimal_scale(schema: &Schema) -> Result<Option<i32>> {
+    let scale = logical::scale(schema)?;
+    let precision = schema.parameters.get(logical::PRECISION).and_then(|it| it.parse::<i32>().ok());
+    let digits = precision.unwrap_or(0).saturating_sub(scale.min(0));
+    Ok((scale <= MAX_SCALE && digits <= MAX_PRECISION).then_some(scale.max(0)))
 }
 
 /// The default of a new column of the type `kind`.
@@ -138,12 +153,12 @@ pub(in crate::jdbc::sink) fn default(
     Ok(literal(schema, value, &column, &RowFormat::new(zone))?.map(wrap))
 }
 
-/// Returns a value's literal, and whether the column alters it.
+/// Returns a value's literal, and notes in `row` what it loses.
 pub(in crate::jdbc::sink) fn for_column(
     cell: &Cell<'_>,
     column: &Column,
     row: &RowFormat<'_>,
-) -> Result<(Option<String>, bool)> {
+) -> Result<Option<String>> {
     let takes_field = match family(column) {
         Family::Binary | Family::Geometry | Family::Json => !cell.value.is_null(),
         Family::Number => cell.value.as_i64().is_some(),
@@ -154,7 +169,7 @@ pub(in crate::jdbc::sink) fn for_column(
         None => literal(cell.schema, &cell.value, column, row)?,
     };
     row.count(literal.as_ref().map_or(0, String::len))?;
-    Ok((literal, row.is_rounded.take()))
+    Ok(literal)
 }
 
 fn literal(
@@ -167,6 +182,7 @@ fn literal(
     let bytes = |bytes: &[u8]| {
         // BINARY appends zeros.
         row.note(
+            Lossy::ReplaceText,
             column.type_name == "binary"
                 && usize::try_from(column.modifier).is_ok_and(|it| bytes.len() < it),
         );
@@ -188,21 +204,21 @@ fn literal(
         (Family::Binary, ..) => bytes(text(schema, value, column, row)?.as_bytes()),
         _ => {
             let text = text(schema, value, column, row)?;
-            row.note(is_altered(&text, column)?);
+            text_loss(&text, column)?.into_iter().for_each(|loss| row.note(loss, true));
             quote_literal(&text)
         }
     }))
 }
 
-fn is_altered(text: &str, column: &Column) -> Result<bool> {
+fn text_loss(text: &str, column: &Column) -> Result<Option<Lossy>> {
     let fit = |text: &str, target, modifier| precision::fit(text.to_owned(), target, modifier).1;
     let digits = column.modifier.max(0);
     Ok(match column.type_name.as_str() {
         "date" => fit(text, "date", -1),
         "time" => fit(text.trim_start_matches('-'), "time", digits),
         "datetime" | "timestamp" => fit(text, "timestamp", digits),
-        "varchar" => text.ends_with(' ') && fit(text, "varchar", digits + 4),
-        "json" => rounds_json(text),
+        "varchar" if text.ends_with(' ') => fit(text, "varchar", digits + 4),
+        "json" => rounds_json(text).then_some(Lossy::RoundNumbers),
         // The server would take a number that is no label as a position in the list.
         "enum" | "set"
             if text.trim().parse::<u64>().is_ok()
@@ -210,7 +226,7 @@ fn is_altered(text: &str, column: &Column) -> Result<bool> {
         {
             return Err(Error::data("the value is not one of the column's labels"));
         }
-        _ => false,
+        _ => None,
     })
 }
 
@@ -236,7 +252,7 @@ fn number(schema: &Schema, value: &Value, column: &Column, row: &RowFormat<'_>) 
     let text = match (value, value.as_i64()) {
         (Value::Int32(days), _) if kind == "year" && matches!(logical, Logical::Date) => {
             let date = local(i64::from(*days).saturating_mul(MICROS_PER_DAY))?;
-            row.note(&date[4..10] != "-01-01");
+            row.note(Lossy::TruncateTimes, &date[4..10] != "-01-01");
             date[..4].to_owned()
         }
         (_, Some(number)) => number.to_string(),
@@ -256,7 +272,8 @@ fn number(schema: &Schema, value: &Value, column: &Column, row: &RowFormat<'_>) 
     };
     let is_float = matches!(kind, "float" | "double");
     let scale = if kind == "decimal" || is_float { column.modifier } else { 0 };
-    row.note((scale >= 0 || !is_float) && precision::scale(&text) > scale.max(0));
+    let has_scale = scale >= 0 || !is_float;
+    row.note(Lossy::RoundNumbers, has_scale && precision::scale(&text) > scale.max(0));
     let float = match (kind, value) {
         // A short year would get a century.
         ("year", _) if text.parse::<f64>().is_ok_and(|year| year > 0.0 && year < 100.0) => {
@@ -265,11 +282,11 @@ fn number(schema: &Schema, value: &Value, column: &Column, row: &RowFormat<'_>) 
         ("float", Value::Float32(number)) => Some(f64::from(*number)),
         ("double", Value::Float64(number)) => Some(*number),
         ("float", _) => {
-            row.note(number::is_rounded::<f32>(&text));
+            row.note(Lossy::RoundNumbers, number::is_rounded::<f32>(&text));
             text.parse::<f32>().ok().map(f64::from)
         }
         ("double", _) => {
-            row.note(number::is_rounded::<f64>(&text));
+            row.note(Lossy::RoundNumbers, number::is_rounded::<f64>(&text));
             text.parse().ok()
         }
         _ => return Ok(text),
@@ -320,7 +337,7 @@ fn text(schema: &Schema, value: &Value, column: &Column, row: &RowFormat<'_>) ->
         }
         (logical, Value::String(text), _) if is_temporal => match text.parse::<Timestamp>() {
             Ok(at) if !matches!(logical, Logical::IsoDate("timestamp")) => {
-                row.note(at.subsec_nanosecond() % 1000 != 0);
+                row.note(Lossy::TruncateTimes, at.subsec_nanosecond() % 1000 != 0);
                 instant(at.as_microsecond())?
             }
             _ => text.trim_end_matches('Z').replace('T', " "),

@@ -1,6 +1,11 @@
-//! What the older rows of an added column get.
+//! Migrations of the source: added, dropped, renamed and widened columns.
 
-use super::*;
+use super::{
+    mysql::decimal,
+    types::{debezium, double, long},
+    *,
+};
+use crate::{api::loss_id, mysql::testing};
 
 fn with_default(schema: Schema, default: Value, value: Value) -> Data {
     Data::new(schema.with_default(default), value)
@@ -33,25 +38,136 @@ async fn older_rows_get_the_default_or_the_status_names_the_column() {
         let added = [("at", value)];
         put(&mut task, [change(1, "t", "c", 1, &[]), change(2, "t", "c", 2, &added)]).await;
         assert_eq!(db.sql("SELECT at FROM t WHERE id = 1").await, [older], "{added:?}");
-        assert_eq!(problems(&*task).contains("added \"at\""), is_named, "{added:?}");
+        assert_eq!(problems(&task).contains("added \"at\""), is_named, "{added:?}");
     }
 }
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
-async fn a_renamed_column_is_reported_until_a_user_has_seen_it() {
+async fn a_renamed_column_is_reported_until_its_table_is_copied_again() {
     let db = Fixture::new("CREATE TABLE t (id int PRIMARY KEY, old text)").await;
     db.sql("INSERT INTO t VALUES (1, 'a')").await;
-    let renamed = [change(1, "t", "c", 2, &[("new", text("b"))])];
-    put(&mut start(&db, &DEBEZIUM, REPLICA).await, renamed).await;
-    // The stored format.
-    let stored = "SELECT connector = current_schema, key, message <> '', since <= now()
-                  FROM ottla_sink_progress_problems";
-    assert_eq!(db.sql(stored).await, [r#"t|backfill "t"."new"|t|t"#]);
-
     let mut task = start(&db, &DEBEZIUM, REPLICA).await;
-    assert_ne!(problems(&*task), "");
-    task.report().unwrap().dismiss_all();
-    put(&mut task, []).await;
-    assert_eq!((problems(&*task), db.sql(stored).await), Default::default());
+    put(&mut task, [change(1, "t", "c", 2, &[("new", text("b"))])]).await;
+    assert_contains(problems(&task), "added \"new\"");
+    task.report.follow(&task.report);
+    put(&mut task, [change(2, "t", "t", 0, &[])]).await;
+    assert_eq!(task.report.take_loss_changes().resolved, [loss_id(r#"backfill "t"."new""#)].into());
+}
+
+async fn check_import(db: &Fixture, key: &str) {
+    db.sql(&format!(
+        "CREATE TABLE ottla_sink_progress_problems (connector text, {key} text, message text); \
+         INSERT INTO ottla_sink_progress_problems VALUES ('{}', 'k', 'own'), ('other', 'k', 'foreign')",
+        db.schema
+    ))
+    .await;
+    assert_eq!(
+        start(db, &DEBEZIUM, REPLICA).await.report.problems(),
+        [("k".into(), "own".into())].into()
+    );
+    assert_eq!(problems(&start(db, &DEBEZIUM, REPLICA).await), "");
+    assert_eq!(db.sql("SELECT message FROM ottla_sink_progress_problems").await, ["foreign"]);
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and MySQL"]
+async fn the_problems_of_the_previous_release_are_imported_once() {
+    check_import(&Fixture::new("").await, "key").await;
+    check_import(&Fixture::mysql(&testing::server(), "").await, "`key`").await;
+}
+
+/// Renames `old`, drops `gone`, makes `note` nullable, and widens the key and the other columns.
+async fn check_migrations(db: &Fixture) {
+    let required = |value: &str| Data::new(Schema::new(Type::String), value.into());
+    let bigint = |number| Data::new(Schema::new(Type::Int64), Value::Int64(number));
+    let event = |op, id: Data, fields: &[(&str, Data)]| Record {
+        key: row([("id", id)]),
+        ..change(1, "t", op, 0, fields)
+    };
+    let before = [
+        ("old", required("a")),
+        ("gone", int(1)),
+        ("note", required("n")),
+        ("n", int(1)),
+        ("price", decimal("1.5", 1)),
+        ("ratio", Data::new(optional(Type::Float32), Value::Float32(0.5))),
+        ("at", debezium("time.Date", Type::Int32, Value::Int32(1))),
+        ("code", int(7)),
+    ];
+    let after = [
+        ("new", required("b")),
+        ("note", Data::new(optional(Type::String), Value::Null)),
+        ("n", decimal("18446744073709551615", 0)),
+        ("price", decimal("1.255", 3)),
+        ("ratio", double(0.123_456_789_012)),
+        ("at", long("time.MicroTimestamp", 1)),
+        ("code", text("007")),
+    ];
+    let records = [
+        event("c", int(1), &before),
+        event("d", bigint(1 << 41), &[]),
+        event("c", bigint(1 << 40), &after),
+    ];
+    // The second time is a replay.
+    for _ in 0..2 {
+        put(&mut start(db, &DEBEZIUM, REPLICA).await, records.clone()).await;
+        let rows = db
+            .sql(
+                "SELECT id, old, new, note, n, round(price, 3), ratio, at, code FROM t ORDER BY id",
+            )
+            .await;
+        let rows =
+            Vec::from_iter(rows.iter().map(|it| it.replace("NULL", "null").replace(".000000", "")));
+        assert_eq!(
+            rows,
+            [
+                "1|a|null|n|1|1.500|0.5|1970-01-02 00:00:00|7",
+                "1099511627776|null|b|null|18446744073709551615|1.255|0.123456789012|1970-01-01 00:00:00.000001|007"
+            ]
+        );
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn migrations_pass_in_new_tables_and_in_those_of_the_previous_release() {
+    let released = "CREATE TABLE t (id integer NOT NULL, old text NOT NULL, gone integer NOT NULL, \
+        note text NOT NULL DEFAULT 'x', n integer NOT NULL, price numeric, ratio real, at date, \
+        code integer NOT NULL DEFAULT 5, PRIMARY KEY (id))";
+    for setup in ["", released] {
+        check_migrations(&Fixture::new(setup).await).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs MySQL"]
+async fn migrations_pass_on_mysql() {
+    let released = "CREATE TABLE t (id int NOT NULL, old longtext CHARACTER SET utf8mb4 NOT NULL, \
+        gone int NOT NULL, note longtext CHARACTER SET utf8mb4 NOT NULL DEFAULT ('x'), n int NOT NULL, \
+        price decimal(65,1), ratio float, at date, code int NOT NULL DEFAULT 5, PRIMARY KEY (id))";
+    for server in testing::servers() {
+        for setup in ["", released] {
+            check_migrations(&Fixture::mysql(&server, setup).await).await;
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_table_that_a_user_designed_or_that_cannot_be_altered_keeps_its_limits() {
+    for setup in [
+        "CREATE TABLE t (id int PRIMARY KEY, n int NOT NULL, name varchar(5))",
+        "CREATE DOMAIN own AS int; CREATE TABLE t (id int PRIMARY KEY, n own NOT NULL)",
+        "CREATE TABLE t (id int PRIMARY KEY, n int NOT NULL); CREATE VIEW v AS TABLE t",
+    ] {
+        let db = Fixture::new(setup).await;
+        let values = [Value::Int64(1), Value::Int64(1 << 40), Value::Null, Value::Int64(4)];
+        let event =
+            |(id, n)| change(1, "t", "c", id, &[("n", Data::new(optional(Type::Int64), n))]);
+        let mut task = start(&db, &DEBEZIUM, REPLICA).await;
+        let rejected = try_put(&mut task, (1..).zip(values).map(event), true).await.unwrap();
+        assert_eq!(Vec::from_iter(rejected.iter().map(|it| it.0)), [1, 2], "{setup}");
+        assert_eq!(db.sql("SELECT n FROM t ORDER BY id").await, ["1", "4"]);
+    }
 }

@@ -6,7 +6,7 @@ use super::*;
 
 const TABLE: &str = "CREATE TABLE t (id int PRIMARY KEY, name text)";
 
-async fn owner(db: &Fixture) -> Box<dyn SinkTask> {
+async fn owner(db: &Fixture) -> Sink {
     let mut task = start(db, &CONFLUENT, UPSERT).await;
     task.open(&[(partition(), None)]).await.unwrap();
     task

@@ -43,7 +43,7 @@ async fn a_key_change_that_is_no_update_keeps_the_rows_below_it() {
             assert_eq!(task.put(vec![record], false).await, Ok(Vec::new()));
         }
         assert_eq!(db.sql("TABLE t; TABLE c; TABLE g").await, ["5", "2|kept|0|5", "2"]);
-        assert_eq!(problems(&*task), "");
+        assert_eq!(problems(&task), "");
     }
 }
 
@@ -68,15 +68,16 @@ async fn changes_may_precede_the_snapshot_of_their_parents() {
     let db = Fixture::new(&format!("{PLAIN} {FAMILY}")).await;
     let mut task = start(&db, &DEBEZIUM, REPLICA).await;
     put(&mut task, [before_snapshot(child(1, 3, 7))]).await;
-    assert_contains(problems(&*task), "table \"c\" may violate a foreign key");
+    assert_contains(problems(&task), "table \"c\" may violate a foreign key");
+    task.report.follow(&task.report);
 
     let source = row([("table", text("t")), ("txId", int(2)), ("snapshot", text("last"))]);
     let mut last = row([("after", row([("id", int(7))])), ("source", source), ("op", text("r"))]);
     Arc::make_mut(last.schema.as_mut().unwrap()).name = Some("shop.Envelope".into());
     assert_eq!(task.put(numbered(1, [record(7, last)]), false).await, Ok(Vec::new()));
     assert_eq!(db.sql("SELECT parent FROM c ORDER BY id").await, ["1", "7"]);
-    assert_eq!(problems(&*task), "");
-    assert!(db.sql("TABLE ottla_sink_progress_problems").await.is_empty());
+    let resolved = task.report.take_loss_changes().resolved;
+    assert!(resolved.contains(&crate::api::loss_id(r#"unchecked "c""#)));
 }
 
 #[tokio::test]

@@ -1,6 +1,8 @@
 //! Tests of the sink against a real server.
 
+mod dropped;
 mod evolution;
+mod exact;
 mod fencing;
 mod integrity;
 mod mysql;
@@ -17,25 +19,38 @@ use ottla_client::Partition;
 use super::{Flavor, JdbcSink};
 use crate::{
     api::{
-        Data, Error, Field, Header, History, Origin, Record, Schema, SinkConnector as _,
-        SinkRecord, SinkTask, Type, Value,
+        Data, Error, Field, Header, History, Origin, Record, Report, Schema, SinkConnector as _,
+        SinkRecord, SinkTask, TaskContext, Type, Value,
     },
-    jdbc::testing::{Fixture, assert_contains},
+    jdbc::testing::{Fixture, Running, assert_contains},
 };
 
 const CONFLUENT: JdbcSink = JdbcSink(Flavor::Confluent);
 const DEBEZIUM: JdbcSink = JdbcSink(Flavor::Debezium);
 const UPSERT: &str = "insert.mode=upsert | pk.mode=record_key | delete.enabled=true";
 const REPLICA: &str = "insert.mode=upsert | primary.key.mode=record_key | delete.enabled=true \
-    | truncate.enabled=true | collection.name.format=${source.table} | schema.evolution=basic";
+    | collection.name.format=${source.table} | schema.evolution=basic";
 const UNCHANGED: &str = "__debezium_unavailable_value";
 
 fn partition() -> Partition {
     Partition { topic: "t".into(), partition: 0 }
 }
 
-async fn start(db: &Fixture, sink: &JdbcSink, keys: &str) -> Box<dyn SinkTask> {
-    sink.start(db.context(db.config(sink, keys)), History::default()).await.unwrap()
+type Sink = Running<dyn SinkTask>;
+
+async fn start(db: &Fixture, sink: &JdbcSink, keys: &str) -> Sink {
+    start_in(db, sink, keys, Report::default(), History::default()).await
+}
+
+async fn start_in(
+    db: &Fixture,
+    sink: &JdbcSink,
+    keys: &str,
+    report: Report,
+    history: History,
+) -> Sink {
+    let context = TaskContext { report: report.clone(), ..db.context(db.config(sink, keys)) };
+    Running { task: sink.start(context, history).await.unwrap(), report }
 }
 
 fn optional(kind: Type) -> Schema {
@@ -90,15 +105,13 @@ fn key_change(table: &str, old: i32, new: i32, fields: &[(&str, Data)]) -> [Reco
     [delete, tombstone(old), change(old, table, "c", new, fields)]
 }
 
-fn problems(task: &dyn SinkTask) -> String {
-    task.report().unwrap().problems().into_values().collect()
+fn problems(task: &Sink) -> String {
+    task.report.problems().into_values().collect()
 }
 
-/// The skipped and the altered records, as `reason=count`.
-fn counts(task: &dyn SinkTask) -> Vec<String> {
-    let report = task.report().unwrap();
-    let counts = report.skipped().into_iter().chain(report.altered());
-    counts.map(|(reason, count)| format!("{reason}={count}")).collect()
+/// The skipped records, as `reason=count`.
+fn counts(task: &Sink) -> Vec<String> {
+    task.report.skipped().into_iter().map(|(reason, count)| format!("{reason}={count}")).collect()
 }
 
 fn numbered(first: i64, records: impl IntoIterator<Item = Record>) -> Vec<SinkRecord> {
@@ -109,7 +122,7 @@ fn numbered(first: i64, records: impl IntoIterator<Item = Record>) -> Vec<SinkRe
 
 /// Numbers the records from offset 0, and returns the offsets and messages of the rejected ones.
 async fn try_put(
-    task: &mut Box<dyn SinkTask>,
+    task: &mut Sink,
     records: impl IntoIterator<Item = Record>,
     tolerates_errors: bool,
 ) -> Result<Vec<(i64, String)>, Error> {
@@ -118,12 +131,12 @@ async fn try_put(
     Ok(rejected.iter().map(|one| (one.origin.offset, one.error.to_string())).collect())
 }
 
-async fn put(task: &mut Box<dyn SinkTask>, records: impl IntoIterator<Item = Record>) {
+async fn put(task: &mut Sink, records: impl IntoIterator<Item = Record>) {
     assert_eq!(try_put(task, records, false).await, Ok(Vec::new()));
 }
 
 /// The message with which the task rejects `record`.
-async fn rejection(task: &mut Box<dyn SinkTask>, record: Record) -> String {
+async fn rejection(task: &mut Sink, record: Record) -> String {
     try_put(task, [record], true).await.unwrap().pop().expect("the record was stored").1
 }
 

@@ -11,7 +11,7 @@ use crate::{
 
 const TABLE: &str = "CREATE TABLE t (id int PRIMARY KEY, name varchar(5))";
 
-fn decimal(text: &str, scale: i32) -> Data {
+pub(super) fn decimal(text: &str, scale: i32) -> Data {
     let value = logical::from_decimal(&text.parse().unwrap(), scale).unwrap();
     Data::new(logical::decimal(scale).with_optional(true), value)
 }
@@ -67,7 +67,7 @@ async fn write_semantic_types(db: &Fixture) {
         semantic_types().into_iter().enumerate().map(|(at, case)| (format!("c{at}"), case.0));
     let mut task = start(db, &DEBEZIUM, REPLICA).await;
     put(&mut task, [captured(1, row(fields))]).await;
-    assert_eq!(counts(&*task), [""; 0]);
+    assert_eq!(counts(&task), [""; 0]);
 }
 
 #[tokio::test]
@@ -141,7 +141,7 @@ mod long {
             let mut task = start(&db, &CONFLUENT, keys).await;
             put(&mut task, [named(2, "x"), named(2, "c"), named(3, "d")]).await;
             assert_eq!(db.sql("SELECT * FROM bare ORDER BY id").await, ["1|a", "2|c"]);
-            assert_eq!(counts(&*task), ["missing_row=1"]);
+            assert_eq!(counts(&task), ["missing_row=1"]);
 
             db.sql("INSERT INTO codes VALUES ('0'), ('abc')").await;
             let mut task =
@@ -174,9 +174,9 @@ mod long {
                 .await;
                 put(&mut task, ["é", "x", "é"].map(|it| named(1, it))).await;
                 rejection(&mut task, named(1, "😀")).await;
-                assert_eq!(problems(&*task), "");
+                assert_eq!(problems(&task), "");
                 put(&mut task, merged.iter().map(|it| named(2, it))).await;
-                assert_contains(problems(&*task), "differ in case");
+                assert_contains(problems(&task), "differ in case");
             }
         }
     }
@@ -194,7 +194,7 @@ mod long {
 
     #[tokio::test]
     #[ignore = "needs MySQL"]
-    async fn a_value_is_stored_reported_or_rejected() {
+    async fn a_value_is_exact_or_rejected_unless_the_config_names_the_loss() {
         let table = "CREATE TABLE t (i tinyint unsigned, d decimal(5,1), f float, at datetime, \
             ts timestamp NULL, day date, y year, v varchar(3) CHARSET latin1, e enum('a', 'b'), \
             b binary(2), tt tinytext, g int AS (i + 1))";
@@ -231,7 +231,7 @@ mod long {
                 db.sql("SELECT i, g, at, ts FROM t").await,
                 ["3|4|1970-01-01 09:00:01|1970-01-01 00:00:01"]
             );
-            assert_eq!(counts(&*task), [""; 0]);
+            assert_eq!(counts(&task), [""; 0]);
             let rounded = [
                 ("i", double(1.5)),
                 ("d", decimal("0.25", 2)),
@@ -241,14 +241,11 @@ mod long {
                 ("v", text("abc ")),
                 ("b", bytes(&[1])),
             ];
-            put(&mut task, rounded.map(|(name, value)| one(name, value))).await;
-            assert_eq!(counts(&*task), ["rounded=7"]);
-            let mut restarted = start(&db, &CONFLUENT, "").await;
-            let report = restarted.report().unwrap().problems();
-            assert_eq!(report.len(), 7);
-            db.sql("DELETE FROM ottla_sink_progress_problems").await;
-            put(&mut restarted, []).await;
-            assert_eq!(problems(&*restarted), "");
+            let rounded = rounded.map(|(name, value)| one(name, value));
+            assert_eq!(try_put(&mut task, rounded.clone(), true).await.unwrap().len(), 7);
+            let modes = "ottla.lossy.modes=round_numbers,truncate_times,replace_text";
+            put(&mut start(&db, &CONFLUENT, modes).await, rounded).await;
+            assert_eq!(db.sql("SELECT count(*) FROM t").await, ["8"]);
         }
     }
 
@@ -280,9 +277,9 @@ mod long {
             task.open(&[(partition(), None)]).await.unwrap();
             put(&mut task, [named(1, "a"), named(1, "b")]).await;
             assert_eq!(db.sql("SELECT * FROM seen").await, ["a", "b"]);
-            db.sql(problems(&*task).rsplit_once("run: ").unwrap().1).await;
+            db.sql(problems(&task).rsplit_once("run: ").unwrap().1).await;
             put(&mut task, [named(1, "c")]).await;
-            assert_eq!(problems(&*task), "");
+            assert_eq!(problems(&task), "");
             let mut next = start(&db, &CONFLUENT, &keys).await;
             assert_eq!(next.open(&[(partition(), None)]).await.unwrap()[&partition()], 1);
         }

@@ -135,7 +135,7 @@ async fn a_key_change_is_an_update_wherever_a_put_ends() {
         assert_eq!(task.put(second, false).await, Ok(Vec::new()));
         let rows = db.sql("TABLE t ORDER BY id").await;
         assert_eq!(rows, ["2|5|kept", "3|2|kept", "5|null|kept", "9|null|kept"]);
-        assert_eq!(problems(&*task), "");
+        assert_eq!(problems(&task), "");
     }
 }
 
@@ -188,13 +188,13 @@ async fn cascades_across_partitions_are_reported() {
     let db = Fixture::new(TREE).await;
     let mut task = start(&db, &DEBEZIUM, REPLICA).await;
     put(&mut task, [change(1, "t", "d", 1, &[])]).await;
-    assert_eq!(problems(&*task), "");
+    assert_eq!(problems(&task), "");
     let mut late = numbered(0, [child_event(1, "u", 2, None), change(2, "t", "t", 0, &[])]);
     late.iter_mut().for_each(|record| record.origin.partition.partition = 1);
     assert_eq!(task.put(late, false).await, Ok(Vec::new()));
     for expected in ["t_parent_fkey of t has an ON DELETE", "update found no row", "was truncated"]
     {
-        assert_contains(problems(&*task), expected);
+        assert_contains(problems(&task), expected);
     }
 }
 
@@ -210,5 +210,5 @@ async fn a_replica_role_needs_no_order_between_tables() {
     db.sql(&format!("ALTER ROLE {} SET session_replication_role = replica", db.schema)).await;
     let mut task = start(&db, &DEBEZIUM, &keys).await;
     put(&mut task, [change(2, "b", "c", 2, &[]), change(1, "a", "t", 0, &[])]).await;
-    assert_eq!((db.sql("TABLE a; TABLE b").await, problems(&*task)), (vec!["2".into()], "".into()));
+    assert_eq!((db.sql("TABLE a; TABLE b").await, problems(&task)), (vec!["2".into()], "".into()));
 }

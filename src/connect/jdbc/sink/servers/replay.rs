@@ -8,25 +8,17 @@ use super::{
 };
 use crate::api::ModelLog;
 
-async fn start_with(db: &Fixture, keys: &str, history: History) -> Box<dyn SinkTask> {
-    let config = db.config(&CONFLUENT, &format!("{UPSERT} | {keys}"));
-    CONFLUENT.start(db.context(config), history).await.unwrap()
+async fn start_with(db: &Fixture, keys: &str, history: History) -> Sink {
+    start_in(db, &CONFLUENT, &format!("{UPSERT} | {keys}"), Report::default(), history).await
 }
 
 /// Returns the task with the offset that it seeks to.
-async fn assign(
-    mut task: Box<dyn SinkTask>,
-    committed: Option<i64>,
-) -> (Box<dyn SinkTask>, Option<i64>) {
+async fn assign(mut task: Sink, committed: Option<i64>) -> (Sink, Option<i64>) {
     let offsets = task.open(&[(partition(), committed)]).await.unwrap();
     (task, offsets.get(&partition()).copied())
 }
 
-async fn open(
-    db: &Fixture,
-    keys: &str,
-    committed: Option<i64>,
-) -> (Box<dyn SinkTask>, Option<i64>) {
+async fn open(db: &Fixture, keys: &str, committed: Option<i64>) -> (Sink, Option<i64>) {
     assign(start_with(db, keys, History::default()).await, committed).await
 }
 
@@ -135,8 +127,8 @@ async fn a_user_who_cannot_create_the_table_gets_the_sql() {
     let user = db.new_user().await;
     let (mut task, _) = open(&db, &user, None).await;
     put(&mut task, [child(4, None)]).await;
-    db.sql(problems(&*task).split_once("run: ").unwrap().1).await;
+    db.sql(problems(&task).split_once("run: ").unwrap().1).await;
     put(&mut task, [child(5, None)]).await;
-    assert_eq!(problems(&*task), "");
+    assert_eq!(problems(&task), "");
     assert_eq!(db.sql("SELECT next_offset FROM ottla_sink_progress").await, ["1"]);
 }

@@ -38,7 +38,7 @@ pub(super) fn bits(length: &str, value: &[u8]) -> Data {
     Data::new(schema.with_parameter("length", length), bytes(value).value)
 }
 
-fn map(key: &str, value: Data) -> Data {
+pub(super) fn map(key: &str, value: Data) -> Data {
     let kind = Type::Map { key: optional(Type::String).into(), value: value.schema.unwrap() };
     Data::new(optional(kind), Value::Map(vec![(key.into(), value.value)]))
 }
@@ -67,7 +67,7 @@ async fn logical_types_are_created_and_stored() {
         (long("time.MicroTime", time::MICROS_PER_DAY), "time without time zone", "24:00:00"),
         (Data::new(logical::timestamp(), Value::Int64(1)), LOCAL, "1970-01-01 01:00:00.001"),
         (long("time.MicroTimestamp", -1), LOCAL, "1969-12-31 23:59:59.999999"),
-        (long("time.NanoTimestamp", 1999), LOCAL, "1970-01-01 00:00:00.000001"),
+        (long("time.NanoTimestamp", 1999), "bigint", "1999"),
         (long("time.Timestamp", time::INFINITY / 1000), LOCAL, "infinity"),
         (long("time.MicroTimestamp", time::NEGATIVE_INFINITY), LOCAL, "-infinity"),
         (string("time.IsoDate", "-5877611-06-22Z"), "date", "-infinity"),
@@ -88,7 +88,9 @@ async fn logical_types_are_created_and_stored() {
         (string("time.ZonedTime", "10:15:30Z"), "time with time zone", "10:15:30+00"),
         (long("time.MicroDuration", -90_000_000_001), "interval", "P-1DT-1H-0.000001S"),
         (string("time.Interval", "P1Y2M3DT4H5M6.78S"), "interval", "P1Y2M3DT4H5M6.78S"),
-        (string("data.Json", r#"{"a":1}"#), "jsonb", r#"{"a": 1}"#),
+        (string("data.Json", r#"{"a":1,"a":2}"#), "json", r#"{"a":1,"a":2}"#),
+        (array(array(int(1))), "jsonb", "[[1, null], null]"),
+        (long("time.MicroTime", -1), "interval", "PT-0.000001S"),
         (string("data.Uuid", uuid), "uuid", uuid),
         (string("data.Enum", "red"), "text", "red"),
         (bits("10", &[1, 1]), "bit varying", "0100000001"),
@@ -153,54 +155,80 @@ async fn values_take_the_types_of_existing_columns() {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
-async fn values_are_assigned_as_in_sql_and_rounding_is_counted() {
+async fn a_column_alters_a_value_only_if_the_config_names_the_loss() {
     let decimal = |scale, unscaled: i16| {
         Data::new(logical::decimal(scale), bytes(&unscaled.to_be_bytes()).value)
     };
     let micros = |number| long("time.MicroTimestamp", number);
+    let point = row([("x", double(1.0)), ("y", double(2.0)), ("srid", int(4326))]);
+    let point = structure("data.geometry.Point", point);
+    let entries = [1, 2].map(|number| ("k".into(), Value::Int32(number)));
+    let repeated = Data { value: Value::Map(entries.into()), ..map("k", int(0)) };
     let cases = [
-        ("bigint", micros(1_700_000_000_000_001), "1700000000000001", false),
-        ("int", debezium("time.Date", Type::Int32, Value::Int32(19_000)), "19000", false),
-        ("bigint[]", array(long("time.MicroTime", 5)), "{5,NULL}", false),
-        ("bytea", bits("10", &[1, 1]), r"\x0101", false),
-        ("varbit(10)", bits("10", &[5]), "101", false),
-        ("int", decimal(2, 300), "3", false),
-        ("int[]", array(decimal(2, -300)), "{-3,NULL}", false),
-        ("int", decimal(2, -350), "-4", true),
-        ("smallint", decimal(2, 49), "0", true),
-        ("numeric(5,1)", decimal(2, 310), "3.1", false),
-        ("numeric(5,1)", decimal(2, 315), "3.2", true),
-        ("tenths", decimal(2, 315), "3.2", true),
-        ("numeric(5,1)[]", array(decimal(2, 315)), "{3.2,NULL}", true),
-        ("money", decimal(2, 315), "$3.15", false),
-        ("money", text("$1,000.50"), "$1,000.50", false),
-        ("money[]", array(decimal(3, 3151)), "{$3.15,NULL}", true),
-        ("real", double(0.125), "0.125", false),
-        ("real", double(0.123_456_789), "0.12345679", true),
-        ("float8", long("other", (1 << 53) + 1), "9.007199254740992e+15", true),
-        ("timestamp(3)", micros(1000), "1970-01-01 00:00:00.001", false),
-        ("timestamp(3)", micros(1001), "1970-01-01 00:00:00.001", true),
-        ("timestamp", long("time.NanoTimestamp", 1001), "1970-01-01 00:00:00.000001", true),
-        ("date", micros(0), "1970-01-01", false),
-        ("date", micros(1), "1970-01-01", true),
-        ("time", micros(0), "00:00:00", true),
-        ("interval(0)", long("time.MicroDuration", 1_200_000), "PT1S", true),
-        ("varchar(2)", text("ab "), "ab", true),
-        ("\"char\"", text("ab"), "a", true),
+        ("bigint", micros(1_700_000_000_000_001), "1700000000000001", ""),
+        ("int", debezium("time.Date", Type::Int32, Value::Int32(19_000)), "19000", ""),
+        ("bigint[]", array(long("time.MicroTime", 5)), "{5,NULL}", ""),
+        ("bytea", bits("10", &[1, 1]), r"\x0101", ""),
+        ("varbit(10)", bits("10", &[5]), "101", ""),
+        ("int", decimal(2, 300), "3", ""),
+        ("int[]", array(decimal(2, -300)), "{-3,NULL}", ""),
+        ("int", decimal(2, -350), "-4", "round_numbers"),
+        ("smallint", decimal(2, 49), "0", "round_numbers"),
+        ("numeric(5,1)", decimal(2, 310), "3.1", ""),
+        ("numeric(5,1)", decimal(2, 315), "3.2", "round_numbers"),
+        ("tenths", decimal(2, 315), "3.2", "round_numbers"),
+        ("numeric(5,1)[]", array(decimal(2, 315)), "{3.2,NULL}", "round_numbers"),
+        ("money", decimal(2, 315), "$3.15", ""),
+        ("money", text("$1,000.50"), "$1,000.50", ""),
+        ("money[]", array(decimal(3, 3151)), "{$3.15,NULL}", "round_numbers"),
+        ("real", double(0.125), "0.125", ""),
+        ("real", double(0.123_456_789), "0.12345679", "round_numbers"),
+        ("float8", long("other", (1 << 53) + 1), "9.007199254740992e+15", "round_numbers"),
+        ("timestamp(3)", micros(1000), "1970-01-01 00:00:00.001", ""),
+        ("timestamp(3)", micros(1001), "1970-01-01 00:00:00.001", "truncate_times"),
+        (
+            "timestamp",
+            long("time.NanoTimestamp", 1001),
+            "1970-01-01 00:00:00.000001",
+            "truncate_times",
+        ),
+        ("date", micros(0), "1970-01-01", ""),
+        ("date", micros(1), "1970-01-01", "truncate_times"),
+        ("time", micros(0), "00:00:00", "truncate_times"),
+        ("interval(0)", long("time.MicroDuration", 1_200_000), "PT1S", "truncate_times"),
+        ("varchar(2)", text("ab "), "ab", "replace_text"),
+        ("\"char\"", text("ab"), "a", "replace_text"),
+        (
+            "timestamp",
+            string("time.ZonedTimestamp", "2024-01-01T01:00:00Z"),
+            "2024-01-01 01:00:00",
+            "",
+        ),
+        ("timestamp", text("2024-01-01 01:00:00 PM"), "2024-01-01 13:00:00", ""),
+        ("timestamp", text("2024-01-01T01:00:00-01:00"), "2024-01-01 01:00:00", "drop_zones"),
+        ("timestamp", text("2024-01-01 01:00 Asia/Tokyo"), "2024-01-01 01:00:00", "drop_zones"),
+        ("time", string("time.ZonedTime", "01:00:00+02"), "01:00:00", "drop_zones"),
+        ("point", point, "(1,2)", "drop_fields"),
+        ("jsonb", repeated, r#"{"k": 2}"#, "drop_fields"),
     ];
     let db = Fixture::new("CREATE DOMAIN tenths AS numeric(5,1)").await;
     let mut task = start(&db, &CONFLUENT, "").await;
-    let mut expected = 0;
-    for (kind, value, stored, is_rounded) in cases {
+    for (kind, value, stored, mode) in cases {
         db.sql(&format!("DROP TABLE IF EXISTS t; CREATE TABLE t (c {kind})")).await;
-        put(&mut task, [record(0, row([("c", value)]))]).await;
-        expected += u64::from(is_rounded);
-        let rounded = task.report().unwrap().altered().into_values().sum::<u64>();
-        assert_eq!((db.sql("TABLE t").await, rounded), (vec![stored.into()], expected), "{kind}");
+        let record = record(0, row([("c", value)]));
+        if mode.is_empty() {
+            put(&mut task, [record]).await;
+        } else {
+            assert_contains(rejection(&mut task, record.clone()).await, &format!("add {mode} to"));
+            put(&mut start(&db, &CONFLUENT, &format!("ottla.lossy.modes={mode}")).await, [record])
+                .await;
+        }
+        assert_eq!(db.sql("TABLE t").await, [stored], "{kind}");
     }
-    assert_contains(problems(&*task), "column \"c\" of \"t\" has rounded");
 
     db.sql("DROP TABLE t; CREATE TABLE t (id int PRIMARY KEY, name text)").await;
     let record = Record { key: row([("id", decimal(1, 15))]), ..named(0, "a") };
-    assert_contains(rejection(&mut start(&db, &CONFLUENT, UPSERT).await, record).await, "rounded");
+    let mut task =
+        start(&db, &CONFLUENT, &format!("{UPSERT} | ottla.lossy.modes=round_numbers")).await;
+    assert_contains(rejection(&mut task, record).await, "the key does not fit");
 }

@@ -3,14 +3,17 @@
 pub(super) mod geometry;
 pub(super) mod precision;
 
-use std::{cell::Cell, fmt::Write as _};
+use std::{
+    cell::{Cell, RefCell},
+    fmt::Write as _,
+};
 
 use jiff::tz::TimeZone;
 use serde_json::Value as Json;
 
 use super::{change, table::Column};
 use crate::{
-    api::{Error, Result, Schema, Type, Value, logical},
+    api::{Error, Lossy, Result, Schema, Type, Value, logical},
     jdbc::time::{self, MICROS_PER_DAY},
 };
 
@@ -30,18 +33,26 @@ pub(super) struct RowFormat<'a> {
     pub(super) zone: &'a TimeZone,
     /// Nested values count once at each level.
     bytes: Cell<usize>,
-    /// The modifier of the current column's type, and whether that type rounds the value.
+    /// The modifier of the current column's type.
     modifier: Cell<i32>,
-    pub(super) is_rounded: Cell<bool>,
+    /// What the current value loses in its column.
+    pub(super) losses: RefCell<Vec<Lossy>>,
 }
 
 impl<'a> RowFormat<'a> {
     pub(super) const fn new(zone: &'a TimeZone) -> Self {
-        Self { zone, bytes: Cell::new(0), modifier: Cell::new(-1), is_rounded: Cell::new(false) }
+        Self {
+            zone,
+            bytes: Cell::new(0),
+            modifier: Cell::new(-1),
+            losses: RefCell::new(Vec::new()),
+        }
     }
 
-    pub(super) fn note(&self, is_rounded: bool) {
-        self.is_rounded.set(self.is_rounded.get() || is_rounded);
+    pub(super) fn note(&self, loss: Lossy, is_lost: bool) {
+        if is_lost && !self.losses.borrow().contains(&loss) {
+            self.losses.borrow_mut().push(loss);
+        }
     }
 
     pub(super) fn count(&self, bytes: usize) -> Result<()> {
@@ -67,7 +78,7 @@ impl Unit {
             Self::Millis => number.checked_mul(1000).ok_or_else(out_of_range),
             Self::Micros => Ok(number),
             Self::Nanos => {
-                row.note(number % 1000 != 0);
+                row.note(Lossy::TruncateTimes, number % 1000 != 0);
                 Ok(number.div_euclid(1000))
             }
         }
@@ -96,6 +107,18 @@ pub(super) enum Logical {
     Geometry,
 }
 
+impl Logical {
+    /// Whether it is a number of nanoseconds, which no database's temporal types hold.
+    pub(super) const fn has_nanos(self) -> bool {
+        matches!(
+            self,
+            Self::Time(Unit::Nanos)
+                | Self::LocalTimestamp(Unit::Nanos)
+                | Self::Duration(Unit::Nanos)
+        )
+    }
+}
+
 pub(super) fn logical(schema: &Schema) -> Logical {
     let name = match schema.name.as_deref() {
         None => return Logical::None,
@@ -121,7 +144,7 @@ pub(super) fn logical(schema: &Schema) -> Logical {
         "time.IsoTime" => Logical::Text("time"),
         "time.ZonedTime" => Logical::Text("timetz"),
         "time.Interval" => Logical::Text("interval"),
-        "data.Json" => Logical::Text("jsonb"),
+        "data.Json" => Logical::Text("json"),
         "data.Uuid" => Logical::Text("uuid"),
         "data.Xml" => Logical::Text("xml"),
         "data.Tsvector" => Logical::Text("tsvector"),
@@ -136,6 +159,7 @@ pub(super) fn logical(schema: &Schema) -> Logical {
 /// The type of a new column. It contains no text from the schema.
 pub(super) fn column_type(schema: &Schema) -> Result<String> {
     let name = match (logical(schema), &schema.kind) {
+        (logical, _) if logical.has_nanos() => "bigint",
         (Logical::Decimal | Logical::VariableDecimal, _) => "numeric",
         (Logical::Date, _) => "date",
         (Logical::Time(_), _) => "time",
@@ -153,29 +177,30 @@ pub(super) fn column_type(schema: &Schema) -> Result<String> {
         (_, Type::String) => "text",
         (Logical::Geometry, _) | (_, Type::Bytes) => "bytea",
         (_, Type::Map { .. }) => "jsonb",
+        // The rows of a multidimensional array cannot be null, empty or of different lengths.
+        (_, Type::Array(element)) if matches!(element.kind, Type::Array(_)) => "jsonb",
         (_, Type::Array(element)) => return Ok(column_type(element)? + "[]"),
         (_, Type::Struct(_)) => return Err(nested_struct()),
     };
     Ok(name.to_owned())
 }
 
-/// Formats a value, and returns whether the column rounds it.
+/// Formats a value, and notes in `row` what it loses.
 pub(super) fn for_column(
     cell: &change::Cell<'_>,
     column: &Column,
     row: &RowFormat<'_>,
-) -> Result<(Option<String>, bool)> {
+) -> Result<Option<String>> {
     row.modifier.set(column.modifier);
     let target = column.type_name.as_str();
     // Such a column stores the field's representation instead of the source's type.
     let takes_field = !cell.value.is_null()
         && (["bytea", "json", "jsonb"].contains(&target)
             || NUMBER_TYPES.contains(&target) && cell.value.as_i64().is_some());
-    let text = match cell.exact.filter(|_| !takes_field) {
+    match cell.exact.filter(|_| !takes_field) {
         Some(text) => format(&Schema::new(Type::String), &text.into(), target, row),
         None => format(cell.schema, &cell.value, target, row),
-    };
-    Ok((text?, row.is_rounded.take()))
+    }
 }
 
 /// Formats a value for a column whose base type is named `target`. A null stays null, whatever the
@@ -207,7 +232,7 @@ pub(super) fn format(
             hex(&geometry::extended(schema, value)?).split_off(2)
         }
         (Logical::Point, ..) if target != "bytea" => {
-            row.note(geometry::srid(schema, value) != 0);
+            row.note(Lossy::DropFields, geometry::srid(schema, value) != 0);
             match [part(schema, value, "x"), part(schema, value, "y")] {
                 [Value::Float64(x), Value::Float64(y)] => format!("({x},{y})"),
                 _ => return Err(mismatch()),
@@ -244,7 +269,7 @@ pub(super) fn format(
             let is_varying = target == "varbit" && row.modifier.get() > 0;
             bits(schema, bytes, is_varying.then(|| row.modifier.get()))
         }
-        (Logical::Text("jsonb"), Value::String(text), _) if target == "hstore" => {
+        (Logical::Text("json"), Value::String(text), _) if target == "hstore" => {
             hstore(&serde_json::from_str(text).unwrap_or_default())?
         }
         (Logical::None | Logical::Text(_), ..) => plain(schema, value, target, row)?,
@@ -253,11 +278,13 @@ pub(super) fn format(
     let text = match (value, target) {
         (Value::Float32(_), "float4") | (Value::Float64(_), "float8") => text,
         _ => {
-            let (text, is_rounded) = precision::fit(text, target, row.modifier.get());
-            row.note(is_rounded);
+            let (text, loss) = precision::fit(text, target, row.modifier.get());
+            loss.into_iter().for_each(|loss| row.note(loss, true));
             text
         }
     };
+    // The offset of a number is that of the connector's zone, which the column is meant to have.
+    row.note(Lossy::DropZones, value.as_str().is_some() && precision::drops_zone(&text, target));
     if text.contains('\0') {
         return Err(Error::data("the string has a NUL byte, which PostgreSQL cannot store"));
     }
@@ -399,7 +426,9 @@ pub(super) fn json(schema: &Schema, value: &Value, row: &RowFormat<'_>) -> Resul
                 let key = format(keys, key, "text", row)?.unwrap_or_default();
                 Ok((key, json(values, value, row)?))
             };
-            Json::Object(entries.iter().map(entry).collect::<Result<_>>()?)
+            let object: serde_json::Map<_, _> = entries.iter().map(entry).collect::<Result<_>>()?;
+            row.note(Lossy::DropFields, object.len() < entries.len());
+            Json::Object(object)
         }
         (Value::Boolean(flag), _) => (*flag).into(),
         (Value::Float32(number), _) if number.is_finite() => (*number).into(),
