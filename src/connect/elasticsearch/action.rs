@@ -11,7 +11,13 @@ use super::{
     document::{self, TIMESTAMP, Writer},
     keys::{ON_NULL, TIMESTAMP_FIELDS, VERSION_HEADER},
 };
-use crate::api::{Config, Error, Origin, Problem, Record, Result, SinkRecord, Value};
+use crate::{
+    api::{Config, Error, Lossy, LossyModes, Origin, Problem, Record, Result, SinkRecord, Value},
+    postgres::placeholder::Placeholder,
+};
+
+/// What change data capture sends for a large value that an update did not change.
+const UNCHANGED: &str = "__debezium_unavailable_value";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Operation {
@@ -39,9 +45,9 @@ pub(super) struct Action {
     /// A hash of the index and the ID, or of the origin if the server chooses the ID.
     pub(super) document: u64,
     pub(super) has_key: bool,
-    /// Why the stored document will differ from the record.
-    pub(super) alteration: Option<&'static str>,
-    /// The members of the first line: the index, and any ID and version.
+    /// Whether the lane gives it a version, so that the last record of its key is stored.
+    pub(super) needs_version: bool,
+    /// The members of the first line: the index, any ID, and a version that the record has.
     pub(super) target: Vec<u8>,
     /// The document, which is empty in a delete.
     pub(super) source: Vec<u8>,
@@ -57,6 +63,8 @@ pub(super) struct Template {
     version_header: Option<String>,
     timestamp_fields: Vec<String>,
     is_compact: bool,
+    lossy: LossyModes,
+    placeholder: Placeholder,
 }
 
 impl Template {
@@ -84,6 +92,8 @@ impl Template {
             version_header: config.get(VERSION_HEADER).map(str::to_owned),
             timestamp_fields: list(TIMESTAMP_FIELDS),
             is_compact: config.flag("compact.map.entries"),
+            lossy: LossyModes::new(config.raw()),
+            placeholder: Placeholder::new(UNCHANGED).expect("the placeholder is not empty"),
         })
     }
 
@@ -107,6 +117,13 @@ impl Template {
             }
             _ => return Ok(None),
         };
+        if has_key && record.key.value.is_null() && document::is_truncate(&record.value) {
+            return Err(Error::data(format!(
+                "the source table was truncated, which the sink cannot apply; stop the connector, \
+                 remove the table's documents from '{index}', and set the offset to {}",
+                offset.saturating_add(1)
+            )));
+        }
         // The consumed topic, because a transform may give several topics one name.
         let id = if has_key {
             document::id(&record.key)?
@@ -120,13 +137,14 @@ impl Template {
             target.extend_from_slice(br#","_id":"#);
             write_string(&mut target, &id);
         }
-        if has_key && self.operation == Operation::Index {
-            let (version, kind) = self.version(origin, record)?;
+        let is_versioned = has_key && self.operation == Operation::Index;
+        if let Some(name) = self.version_header.as_ref().filter(|_| is_versioned) {
+            let version = header_version(record, name)?;
             // Writing to a vector cannot fail.
-            let _ = write!(target, r#","version":{version},"version_type":"{kind}""#);
+            let _ = write!(target, r#","version":{version},"version_type":"external""#);
         }
         let mut source = Vec::with_capacity(384);
-        let alteration = self.write_source(&mut source, operation, record)?;
+        self.write_source(&mut source, operation, record, has_key)?;
         let mut hasher = DefaultHasher::new();
         (&index, id).hash(&mut hasher);
         Ok(Some(Action {
@@ -135,67 +153,95 @@ impl Template {
             operation,
             document: hasher.finish(),
             has_key,
-            alteration,
+            needs_version: is_versioned && self.version_header.is_none(),
             target,
             source,
         }))
     }
 
-    /// An offset may replace its own version, so that only a conflict with another record remains.
-    fn version(&self, origin: &Origin, record: &Record) -> Result<(i64, &'static str)> {
-        let Some(name) = &self.version_header else { return Ok((origin.offset, "external_gte")) };
-        let header = record.headers.iter().rfind(|header| *header.name == **name);
-        let version = header.and_then(|header| match &header.data.value {
-            Value::String(text) => text.trim().parse().ok(),
-            Value::Bytes(bytes) => str::from_utf8(bytes).ok()?.trim().parse().ok(),
-            value => value.as_i64(),
-        });
-        let missing = || {
-            Error::data(format!(
-                "the header '{name}' must be a version, which is a whole number from 0"
-            ))
-        };
-        Ok((version.filter(|version| *version >= 0).ok_or_else(missing)?, "external"))
-    }
-
-    /// Returns the reason if the stored document will differ from the record.
     fn write_source(
         &self,
         out: &mut Vec<u8>,
         operation: Operation,
         record: &Record,
-    ) -> Result<Option<&'static str>> {
+        has_key: bool,
+    ) -> Result<()> {
         let data = &record.value;
-        let mut writer = Writer { out, is_compact: self.is_compact, has_long_decimal: None };
-        let mut alteration = None;
+        let mut writer = Writer {
+            out,
+            is_compact: self.is_compact,
+            has_long_decimal: None,
+            // Without a key, the document is the event and not the row.
+            placeholder: (has_key && operation != Operation::Create).then_some(&self.placeholder),
+            omitted: None,
+        };
         match operation {
-            Operation::Delete => return Ok(None),
-            Operation::Index => writer.document(data, None)?,
-            Operation::Create => {
-                let timestamp = self.timestamp(record)?;
-                let own = document::timestamp(data, &[TIMESTAMP.to_owned()]);
-                alteration = own.filter(|own| *own != timestamp).map(|_| "replaced_timestamp");
-                writer.document(data, Some(&timestamp))?;
+            Operation::Delete => Ok(()),
+            Operation::Index => {
+                writer.document(data, None)?;
+                let Some(field) = writer.omitted else { return Ok(()) };
+                let cause = format!(
+                    "the event left out the unchanged field '{field}', so the document would lose \
+                     it; set write.method=upsert, or REPLICA IDENTITY FULL on the source table"
+                );
+                self.lossy.require(Lossy::DropFields, cause)
             }
+            Operation::Create => writer.document(data, Some(&self.timestamp(record)?)),
             Operation::Update => {
                 // The server parses the numbers of an update as doubles.
                 writer.has_long_decimal = Some(false);
                 writer.document(data, None)?;
-                alteration = (writer.has_long_decimal == Some(true)).then_some("rounded_decimal");
+                if writer.has_long_decimal == Some(false) {
+                    return Ok(());
+                }
+                let cause = "an upsert would round a decimal to a double; set write.method=insert, \
+                             or send decimals as strings";
+                self.lossy.require(Lossy::RoundNumbers, cause)
             }
         }
-        Ok(alteration)
     }
 
+    /// The document's `@timestamp`, which replaces the record's own field of that name.
     fn timestamp(&self, record: &Record) -> Result<Value> {
-        let found = match self.timestamp_fields[..] {
-            [] => record.timestamp_ms.map(Value::Int64),
-            _ => document::timestamp(&record.value, &self.timestamp_fields),
+        let own = document::timestamp(&record.value, &[TIMESTAMP]);
+        let chosen = match self.timestamp_fields[..] {
+            [] => own.clone().map(|(own, _)| own).or(record.timestamp_ms.map(Value::Int64)),
+            _ => {
+                document::timestamp(&record.value, &self.timestamp_fields).map(|(chosen, _)| chosen)
+            }
         };
-        found.ok_or_else(|| {
+        let chosen = chosen.ok_or_else(|| {
             Error::data(format!(
                 "the record has no value for {TIMESTAMP}; check {TIMESTAMP_FIELDS}"
             ))
-        })
+        })?;
+        match own {
+            Some((own, _)) if own != chosen => {
+                let cause = format!(
+                    "{TIMESTAMP_FIELDS} would replace the record's own {TIMESTAMP}; list that field first"
+                );
+                self.lossy.require(Lossy::DropFields, cause)?;
+            }
+            Some((_, false)) => {
+                let cause = format!("{TIMESTAMP} is finer than a millisecond; rename the field");
+                self.lossy.require(Lossy::TruncateTimes, cause)?;
+            }
+            _ => {}
+        }
+        Ok(chosen)
     }
+}
+
+fn header_version(record: &Record, name: &str) -> Result<i64> {
+    let header = record.headers.iter().rfind(|header| *header.name == *name);
+    let version = header.and_then(|header| match &header.data.value {
+        Value::String(text) => text.trim().parse().ok(),
+        Value::Bytes(bytes) => str::from_utf8(bytes).ok()?.trim().parse().ok(),
+        value => value.as_i64(),
+    });
+    version.filter(|version| *version >= 0).ok_or_else(|| {
+        Error::data(format!(
+            "the header '{name}' must be a version, which is a whole number from 0"
+        ))
+    })
 }

@@ -40,7 +40,7 @@ impl Bulk {
             ownership: None,
             is_upsert,
             path: format!(
-                "_bulk?filter_path=items.*.status,items.*.error.type,items.*.error.reason,items.*.error.index{revisions}{alias}"
+                "_bulk?filter_path=items.*.status,items.*.result,items.*.error.type,items.*.error.reason,items.*.error.index{revisions}{alias}"
             ),
             max_actions: config.count("batch.size"),
             max_bytes: config.number("bulk.size.bytes").try_into().unwrap_or(usize::MAX),
@@ -70,7 +70,7 @@ impl Bulk {
             let lane: Box<dyn Lane> = if self.is_upsert {
                 Box::new(Upserts::new(slots))
             } else {
-                Box::new(Inserts(slots))
+                Box::new(Inserts::new(slots))
             };
             runs.push(self.run_lane(client, lane, stops_at_rejection, &is_stopped));
         }

@@ -2,7 +2,10 @@
 
 use ottla_data::converter::json::{self, DecimalFormat, Style};
 
-use crate::api::{Data, Error, MAX_DEPTH, Result, Schema, Type, Value, logical};
+use crate::{
+    api::{Data, Error, MAX_DEPTH, Result, Schema, Type, Value, logical},
+    postgres::placeholder::Placeholder,
+};
 
 pub(super) const TIMESTAMP: &str = "@timestamp";
 const MAX_ID_BYTES: usize = 512;
@@ -17,17 +20,33 @@ pub(super) struct Writer<'a> {
     pub(super) is_compact: bool,
     /// Whether the document has a decimal that a double cannot hold, if that is being checked.
     pub(super) has_long_decimal: Option<bool>,
+    /// The value of the top-level fields to leave out.
+    pub(super) placeholder: Option<&'a Placeholder>,
+    /// The first field that was left out.
+    pub(super) omitted: Option<String>,
 }
 
 impl Writer<'_> {
     /// Writes an object. `timestamp` is the value of `@timestamp`, and replaces the record's own.
     pub(super) fn document(&mut self, data: &Data, timestamp: Option<&Value>) -> Result<()> {
-        let members = members(data.schema.as_deref(), &data.value).ok_or_else(|| {
+        let mut members = members(data.schema.as_deref(), &data.value).ok_or_else(|| {
             Error::data(
                 "a document needs a struct or a map with string keys; check value.converter, or wrap \
                  the value with the transform HoistField",
             )
         })?;
+        if let Some(placeholder) = self.placeholder {
+            members.retain(|(name, schema, value)| {
+                let is_omitted = match schema {
+                    Some(_) => placeholder.matches(value),
+                    None => placeholder.matches_untyped(value),
+                };
+                if is_omitted {
+                    self.omitted.get_or_insert_with(|| (*name).to_owned());
+                }
+                !is_omitted
+            });
+        }
         let own =
             members.into_iter().filter(|(name, ..)| timestamp.is_none() || *name != TIMESTAMP);
         self.object(timestamp.map(|value| (TIMESTAMP, None, value)).into_iter().chain(own), 0)
@@ -152,16 +171,24 @@ pub(super) fn id(key: &Data) -> Result<String> {
     }
 }
 
-/// The first of `fields` that has a value, as text or in milliseconds.
-pub(super) fn timestamp(data: &Data, fields: &[String]) -> Option<Value> {
-    let mut found = fields.iter().filter_map(|name| data.value.field(data.schema.as_deref(), name));
+/// Whether it is the change event of a truncated table.
+pub(super) fn is_truncate(data: &Data) -> bool {
+    let field = |name| Some(data.value.field(data.schema.as_deref(), name)?.1);
+    field("op").and_then(Value::as_str) == Some("t") && field("source").is_some()
+}
+
+/// The first of `fields` that has a value, as text or in milliseconds, and whether that is exact.
+pub(super) fn timestamp(data: &Data, fields: &[impl AsRef<str>]) -> Option<(Value, bool)> {
+    let mut found =
+        fields.iter().filter_map(|name| data.value.field(data.schema.as_deref(), name.as_ref()));
     let (schema, value) = found.find(|(_, value)| !value.is_null())?;
     let value = value.detail().map_or(value, |(plain, _)| plain);
-    let Some(number) = value.as_i64() else { return Some(value.clone()) };
-    Some(Value::Int64(match schema.and_then(|schema| schema.name.as_deref()) {
-        Some(logical::DATE | "io.debezium.time.Date") => number.saturating_mul(86_400_000),
-        Some("io.debezium.time.MicroTimestamp") => number.div_euclid(1000),
-        Some("io.debezium.time.NanoTimestamp") => number.div_euclid(1_000_000),
-        _ => number,
-    }))
+    let Some(number) = value.as_i64() else { return Some((value.clone(), true)) };
+    let (number, per_milli) = match schema.and_then(|schema| schema.name.as_deref()) {
+        Some(logical::DATE | "io.debezium.time.Date") => (number.saturating_mul(86_400_000), 1),
+        Some("io.debezium.time.MicroTimestamp") => (number, 1000),
+        Some("io.debezium.time.NanoTimestamp") => (number, 1_000_000),
+        _ => (number, 1),
+    };
+    Some((Value::Int64(number.div_euclid(per_milli)), number % per_milli == 0))
 }

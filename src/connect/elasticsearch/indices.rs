@@ -1,4 +1,4 @@
-//! Creates indices and data streams before their first write, extends mappings, and reports an
+//! Creates indices and data streams before their first write, extends mappings, and stops at an
 //! index that was deleted.
 
 use std::{collections::BTreeMap, time::Duration};
@@ -13,7 +13,7 @@ use crate::api::{Config, Error, Report, Result, SchemaCache, SchemaRef};
 /// A router can create names without end. Beyond this many, all are checked again.
 const MAX_KNOWN: usize = 4096;
 /// How often a name that receives writes is checked for a deletion.
-const CHECK_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 5 });
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 5 });
 
 const HIDDEN: &str = "hidden_settings";
 
@@ -21,6 +21,8 @@ const HIDDEN: &str = "hidden_settings";
 struct Known {
     identity: Identity,
     checked_at: Instant,
+    /// Whether a check has found it unchanged.
+    is_confirmed: bool,
     /// Whether it was prepared for a write since the check.
     is_written: bool,
     /// Whether a write has had a record's key as its ID.
@@ -66,13 +68,20 @@ impl Indices {
         }
     }
 
-    /// Forgets and reports the written names that were deleted. A write creates a missing index, so
-    /// only its UUID shows that. Also reports an alias that has rolled over, and a name whose
-    /// settings the user cannot read.
-    pub(super) async fn check(&mut self, client: &Client, report: &Report) -> Result<()> {
+    /// Stops at a written name that was deleted, unless it was checked within `interval`. A write
+    /// creates a missing index, so only its UUID shows that. Also reports an alias that has rolled
+    /// over, and a name whose settings the user cannot read.
+    pub(super) async fn check(
+        &mut self,
+        client: &Client,
+        report: &Report,
+        interval: Duration,
+    ) -> Result<()> {
         let mut deleted = Vec::new();
         for (name, known) in &mut self.known {
-            if known.is_written && known.is_deleted(client, &self.targets, name).await? {
+            if known.is_written
+                && known.is_deleted(client, report, (&self.targets, name), interval).await?
+            {
                 deleted.push(name.clone());
             } else if known.identity == Identity::Several && std::mem::take(&mut known.has_keys) {
                 let problem = format!(
@@ -85,7 +94,7 @@ impl Indices {
         }
         for name in deleted {
             self.known.remove(&name);
-            report_deletion(report, &name, "was deleted");
+            stop_at_deletion(report, &name)?;
         }
         match self.known.iter().find(|(_, known)| known.identity == Identity::Hidden) {
             Some((name, _)) => report.set_problem(HIDDEN, hidden_settings(name)),
@@ -107,10 +116,10 @@ impl Indices {
     ) -> Result<()> {
         let in_index = |error: Error| error.context(format!("cannot prepare '{name}'"));
         if let Some(known) = self.known.get_mut(name).filter(|it| !it.is_written)
-            && known.is_deleted(client, &self.targets, name).await?
+            && known.is_deleted(client, report, (&self.targets, name), CHECK_INTERVAL).await?
         {
             self.known.remove(name);
-            report_deletion(report, name, "was deleted");
+            stop_at_deletion(report, name)?;
         }
         if !self.known.contains_key(name) {
             let is_missing = match exists(client, &self.targets, name).await.map_err(in_index)? {
@@ -118,10 +127,11 @@ impl Indices {
                 // OpenSearch has separate rights for the two requests.
                 None => identify(client, &self.targets, name).await? == Identity::Missing,
             };
+            // The problem is all that shows a deletion if a write has created the index again.
+            if is_missing && is_resumed || report.has_past_problem(&deletion_key(name)) {
+                stop_at_deletion(report, name)?;
+            }
             if is_missing {
-                if is_resumed {
-                    report_deletion(report, name, "was missing, although its topic has offsets");
-                }
                 create(client, &self.targets, name).await.map_err(in_index)?;
             }
             if self.known.len() >= MAX_KNOWN {
@@ -130,6 +140,7 @@ impl Indices {
             let known = Known {
                 identity: identify(client, &self.targets, name).await.map_err(in_index)?,
                 checked_at: Instant::now(),
+                is_confirmed: false,
                 is_written: false,
                 has_keys: false,
                 schemas: SchemaCache::default(),
@@ -161,25 +172,43 @@ impl Indices {
 
 impl Known {
     /// False until a check is due.
-    async fn is_deleted(&mut self, client: &Client, targets: &Targets, name: &str) -> Result<bool> {
-        if Instant::now() < self.checked_at + CHECK_INTERVAL {
+    async fn is_deleted(
+        &mut self,
+        client: &Client,
+        report: &Report,
+        (targets, name): (&Targets, &str),
+        interval: Duration,
+    ) -> Result<bool> {
+        if Instant::now() < self.checked_at + interval {
             return Ok(false);
         }
         let before = std::mem::replace(&mut self.identity, identify(client, targets, name).await?);
         (self.checked_at, self.is_written) = (Instant::now(), false);
-        Ok(match (&before, &self.identity) {
+        let is_deleted = match (&before, &self.identity) {
             (Identity::Index(before), Identity::Index(now)) => before != now,
             (before, now) => before != now && *now == Identity::Missing,
-        })
+        };
+        // The acceptance of an earlier deletion must not cover the next one.
+        if !is_deleted && !std::mem::replace(&mut self.is_confirmed, true) {
+            let key = deletion_key(name);
+            if !report.has_past_problem(&key) {
+                report.resolve_past_problem(&key);
+            }
+        }
+        Ok(is_deleted)
     }
 }
 
-fn report_deletion(report: &Report, name: &str, event: &str) {
-    let problem = format!(
-        "'{name}' {event}, so it lacks any documents of earlier records; to write them again, stop \
-         the connector, delete the new index, and reset the offsets"
+fn deletion_key(name: &str) -> String {
+    format!("missing_index {name}")
+}
+
+fn stop_at_deletion(report: &Report, name: &str) -> Result<()> {
+    let message = format!(
+        "'{name}' was deleted, and a new one lacks the documents of earlier records. To write them \
+         again, first stop the connector and reset its offsets"
     );
-    report.set_past_problem(&format!("deleted_index {name}"), problem);
+    report.stop_at_gaps(&deletion_key(name), &["deleted"], message)
 }
 
 fn hidden_settings(name: &str) -> String {

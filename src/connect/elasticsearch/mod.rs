@@ -6,7 +6,6 @@
 mod action;
 mod bulk;
 mod client;
-mod conflicts;
 mod document;
 mod indices;
 mod keys;
@@ -86,8 +85,8 @@ impl SinkConnector for ElasticsearchSink {
     ) -> BoxFuture<'static, Result<Box<dyn SinkTask>>> {
         let checked = self.check_keys(&context.config);
         Box::pin(async move {
-            let task =
-                checked.and_then(|()| Task::new(&context.config, &context.environment.sandbox));
+            let TaskContext { config, environment, report, .. } = context;
+            let task = checked.and_then(|()| Task::new(&config, &environment.sandbox, report));
             let task: Box<dyn SinkTask> = Box::new(task.map_err(|it| Error::fatal(it.message))?);
             Ok(task)
         })

@@ -47,8 +47,10 @@ pub(super) enum Outcome {
     Stored,
     /// The server has this ID, with a version that the action may not replace.
     Conflict,
-    /// A later upsert of the same fields was stored in its place.
+    /// A later record of the key overwrites all that it would write.
     Superseded,
+    /// An ingest pipeline dropped the document.
+    Dropped,
     /// An upsert replaced a document that another writer had just created.
     Replaced,
     Failed(Error),
@@ -86,6 +88,7 @@ pub(super) struct Cause {
 struct Item {
     status: u16,
     error: Option<Cause>,
+    result: Option<String>,
     #[serde(rename = "_seq_no")]
     sequence: Option<i64>,
     #[serde(rename = "_primary_term")]
@@ -137,10 +140,16 @@ impl Response {
             .filter(|body| body.items.len() == operations.len())
             .ok_or_else(|| self.foreign())?;
         let reply = |(mut item, operation): (BTreeMap<String, Item>, &Operation)| {
-            let Item { status, error, sequence, term, version } = item.remove(operation.name())?;
+            let Item { status, error, result, sequence, term, version } =
+                item.remove(operation.name())?;
             let (cause, status) = (error.unwrap_or_default(), StatusCode::from_u16(status).ok()?);
+            // An update that changes nothing has the same result, with the document's revision.
+            let is_dropped = result.as_deref() == Some("noop") && sequence.is_none_or(|it| it < 0);
             Some(Reply {
-                outcome: cause.outcome(&self.node, status, *operation),
+                outcome: match cause.outcome(&self.node, status, *operation) {
+                    Outcome::Stored if is_dropped => Outcome::Dropped,
+                    outcome => outcome,
+                },
                 status,
                 revision: sequence.zip(term),
                 version: version.or_else(|| cause.current_version()),

@@ -8,7 +8,7 @@ use super::{
     tests::{config, offsets, records, task},
     *,
 };
-use crate::api::{Data, Field, Header, Sandbox, Schema, Type, Value, logical};
+use crate::api::{Data, Field, Header, Report, Sandbox, Schema, Type, Value, logical};
 
 /// The server, and a name that no other test uses.
 struct Index {
@@ -62,7 +62,7 @@ async fn a_plain_config_is_valid_on_opensearch() {
 
 #[tokio::test]
 #[ignore = "needs OpenSearch"]
-async fn documents_follow_their_keys_and_a_repetition_changes_nothing() {
+async fn documents_follow_their_keys_after_a_repetition_and_in_a_new_log() {
     let index = Index::new();
     let keys = "behavior.on.null.values=delete connection.compression=true";
     let pairs = [
@@ -73,7 +73,7 @@ async fn documents_follow_their_keys_and_a_repetition_changes_nothing() {
         r#"d={"n":4}"#,
         "d=",
     ];
-    for conflicts in [0, 2] {
+    for superseded in [0, 2] {
         let mut task = index.task(keys);
         let rejected = task.put(records(&index.name, 0, &pairs), true).await.unwrap();
         let message = rejected[0].error.to_string();
@@ -84,17 +84,75 @@ async fn documents_follow_their_keys_and_a_repetition_changes_nothing() {
             "{rejected:?}"
         );
         index.put(&mut task, 0, &[]).await;
-        let report = task.report().unwrap();
-        assert_eq!((report.skipped_total(), report.problems()), (conflicts, [].into()));
+        let report = task.report.clone();
+        assert_eq!((report.skipped_total(), report.problems()), (superseded, [].into()));
         assert_eq!(index.documents().await, json!({"a": {"n": 3}, "b\"/é": {"n": 2}}));
     }
 
-    // As after the topic was created again.
-    let mut task = index.task(keys);
-    for (first, pair, has_problem) in [(0, r#"a={"n":5}"#, true), (9, r#"a={"n":6}"#, false)] {
-        index.put(&mut task, first, &[pair]).await;
-        index.put(&mut task, 0, &[]).await;
-        assert_eq!(!task.report().unwrap().problems().is_empty(), has_problem);
+    // As after the topic was created again, or its keys have moved to a new partition.
+    let mut task = index.task(&format!("{keys} max.retries=0"));
+    let pairs = [r#"a={"n":5}"#, r#"d={"n":6}"#, r#"a={"n":7}"#, r#"a={"n":"no"}"#];
+    assert_eq!(index.put(&mut task, 0, &pairs).await, [3]);
+    assert_eq!(index.put(&mut task, 0, &[r#"b"/é="#]).await, [0; 0]);
+    assert_eq!(index.documents().await, json!({"a": {"n": 7}, "d": {"n": 6}}));
+    assert!(task.report.problems().is_empty());
+}
+
+#[tokio::test]
+#[ignore = "needs OpenSearch"]
+async fn a_deleted_index_stops_the_task_until_a_user_accepts_each_loss() {
+    let (index, report) = (Index::new(), Report::default());
+    let partition = ottla_client::Partition::new(&*index.name, 0);
+    let start = async |committed| {
+        let config = config(&index.url, index.login);
+        let mut task = Task::new(&config, &Sandbox::default(), report.clone()).unwrap();
+        task.open(&[(partition.clone(), committed)]).await.unwrap();
+        task
+    };
+    let write = async |task: &mut Task| {
+        task.put(records(&index.name, 1, &["a={}"]), true).await?;
+        task.pre_commit(&[(partition.clone(), 2)].into()).await
+    };
+    let mut task = start(None).await;
+    write(&mut task).await.unwrap();
+    for case in ["deleted", "replaced", "stopped"] {
+        index.call(Method::DELETE, "$", None).await;
+        match case {
+            "replaced" => drop(index.call(Method::PUT, "$", None).await),
+            "stopped" => task = start(Some(1)).await,
+            _ => {}
+        }
+        assert!(matches!(write(&mut task).await, Err(Error::Fatal(_))), "{case}");
+        assert!(report.problems().values().all(|it| it.contains("was deleted")));
+        // A restart does not accept the loss.
+        report.follow(&report);
+        assert!(matches!(write(&mut start(Some(1)).await).await, Err(Error::Fatal(_))), "{case}");
+        report.dismiss_all();
+        task = start(Some(1)).await;
+        write(&mut task).await.unwrap();
+        assert_eq!(index.documents().await, json!({"a": {}}));
+        assert!(!report.take_loss_changes().resolved.is_empty(), "{case}");
+        report.offer_losses(&[].into());
+    }
+    index.call(Method::DELETE, "$", None).await;
+    write(&mut start(None).await).await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "needs OpenSearch"]
+async fn a_document_that_a_pipeline_drops_is_counted_on_opensearch() {
+    for method in ["insert", "upsert"] {
+        let index = Index::new();
+        let pipeline = json!({"processors": [{"drop": {"if": "ctx.debug == true"}}]});
+        index.call(Method::PUT, "_ingest/pipeline/$", Some(pipeline)).await;
+        index
+            .call(Method::PUT, "$", Some(json!({"settings": {"default_pipeline": index.name}})))
+            .await;
+        let mut task = index.task(&format!("write.method={method}"));
+        let pairs = [r#"a={"debug":true}"#, r#"b={"debug":true}"#, r#"a={"n":1}"#];
+        assert_eq!(index.put(&mut task, 0, &pairs).await, [0; 0]);
+        assert_eq!(index.documents().await, json!({"a": {"n": 1}}), "{method}");
+        assert_eq!(task.report.skipped(), [("dropped_by_pipeline", 2)].into(), "{method}");
     }
 }
 
@@ -117,37 +175,6 @@ mod long {
 
     #[tokio::test]
     #[ignore = "needs OpenSearch"]
-    async fn a_deleted_index_is_reported_and_gets_its_mapping_again() {
-        let value = row(vec![("at", logical::timestamp(), Value::Int64(1))]);
-        let key = Data::schemaless("a".into());
-        for case in ["deleted", "replaced", "stopped", "reset"] {
-            let index = Index::new();
-            let mut task = index.task("");
-            put_row(&index, &mut task, 0, key.clone(), value.clone()).await;
-            index.put(&mut task, 0, &[]).await;
-            assert!(task.report().unwrap().problems().is_empty());
-            index.call(Method::DELETE, "$", None).await;
-            if case == "replaced" {
-                index.call(Method::PUT, "$", None).await;
-            } else if case != "deleted" {
-                task = index.task("");
-                let partition = ottla_client::Partition::new(&*index.name, 0);
-                task.open(&[(partition, (case == "stopped").then_some(1))]).await.unwrap();
-            }
-            put_row(&index, &mut task, 1, key.clone(), value.clone()).await;
-            let problems = task.report().unwrap().problems();
-            assert_eq!(
-                problems.contains_key(&format!("deleted_index {}", index.name)),
-                case != "reset",
-                "{case}"
-            );
-            let found = index.call(Method::GET, "$/_mapping", None).await;
-            assert_eq!(found[&index.name]["mappings"]["properties"]["at"]["type"], "date");
-        }
-    }
-
-    #[tokio::test]
-    #[ignore = "needs OpenSearch"]
     async fn an_alias_that_rolls_over_is_a_problem_for_keys() {
         let existing = "external.resource.usage=ALIAS_INDEX topic.to.external.resource.mapping=$:$";
         for (keys, count) in [("", 1), (existing, 1), ("key.ignore=true", 0)] {
@@ -158,7 +185,7 @@ mod long {
             for expected in [0, count] {
                 index.put(&mut task, 0, &["a={}"]).await;
                 index.put(&mut task, 0, &[]).await;
-                assert_eq!(task.report().unwrap().problems().len(), expected, "{keys}");
+                assert_eq!(task.report.problems().len(), expected, "{keys}");
                 index.call(Method::POST, "$/_rollover", None).await;
             }
         }
@@ -236,7 +263,7 @@ mod long {
             let mut task = index.task(&format!("connection.username={user}"));
             assert_eq!(index.put(&mut task, 0, &["a={}"]).await, [0; 0]);
             index.put(&mut task, 0, &[]).await;
-            let problems = task.report().unwrap().problems().into_values();
+            let problems = task.report.problems().into_values();
             let names_right = problems.map(|it| it.contains("view_index_metadata"));
             assert_eq!(Vec::from_iter(names_right), vec![true; count], "{user}");
         }
@@ -281,10 +308,7 @@ mod long {
                 "7": {"at": 2024, "price": -1.25, "text": "2024-01-01", "null": null, "map": [{"key": 1, "value": "a"}]},
                 r#"{"id":7,"b":"x"}"#: {"null": i64::MAX, "bytes": "/w=="},
             });
-            assert_eq!(
-                (index.documents().await, task.report().unwrap().problems()),
-                (expected, [].into())
-            );
+            assert_eq!((index.documents().await, task.report.problems()), (expected, [].into()));
             let mapping = index.call(Method::GET, "$/_mapping", None).await;
             let fields = &mapping[&index.name]["mappings"]["properties"];
             let types = ["at", "price", "text", "bytes"]
@@ -306,7 +330,7 @@ mod long {
 
     #[tokio::test]
     #[ignore = "needs OpenSearch"]
-    async fn upserts_merge_fields_and_count_the_decimals_that_the_server_rounds() {
+    async fn upserts_merge_fields_and_reject_the_decimals_that_the_server_rounds() {
         let index = Index::new();
         let mut task = index.task("write.method=upsert behavior.on.null.values=delete");
         let pairs = [
@@ -320,17 +344,13 @@ mod long {
         ];
         assert_eq!(index.put(&mut task, 0, &pairs).await, [5]);
         assert_eq!(index.documents().await, json!({"a": {"x": 1, "y": 2}, "b": {"y": 3}}));
-        for text in ["1.10", "12345678901234567890.12"] {
-            put_row(
-                &index,
-                &mut task,
-                9,
-                Data::schemaless("a".into()),
-                row(vec![("d", logical::decimal(2), decimal(text))]),
-            )
-            .await;
+        let mut lossy = index.task("write.method=upsert ottla.lossy.modes=round_numbers");
+        for (text, count) in [("1.10", 0), ("12345678901234567890.12", 1)] {
+            let mut all = records(&index.name, 9, &["a="]);
+            all[0].record.value = row(vec![("d", logical::decimal(2), decimal(text))]);
+            assert_eq!(task.put(all.clone(), true).await.unwrap().len(), count);
+            assert_eq!(lossy.put(all, true).await, Ok(vec![]));
         }
-        assert_eq!(task.report().unwrap().altered(), [("rounded_decimal", 1)].into());
 
         // A repeated name makes the server reject the whole request.
         let mut all = records(&index.name, 0, &["c={}", "d={}", "e={}"]);
@@ -392,7 +412,7 @@ mod long {
         ]);
         assert_eq!(index.put(&mut task, 1, &pairs).await, [22]);
         assert_eq!(index.documents().await, json!({"a": {"n": 2, "o": {"y": 1, "z": 1}}}));
-        assert_eq!(task.report().unwrap().skipped(), [("superseded", 20)].into());
+        assert_eq!(task.report.skipped(), [("superseded", 20)].into());
     }
 
     #[tokio::test]
@@ -418,7 +438,7 @@ mod long {
         let mut task = index.task("external.version.header=v");
         assert_eq!(offsets(&task.put(all, true).await.unwrap()), [2]);
         assert_eq!(
-            (index.documents().await, task.report().unwrap().skipped_total()),
+            (index.documents().await, task.report.skipped_total()),
             (json!({"a": {"n": 1}}), 1)
         );
     }
@@ -449,16 +469,25 @@ mod long {
         for _ in 0..2 {
             assert_eq!(index.put(&mut task, 0, &[r#"={"@timestamp":1}"#]).await, [0; 0]);
         }
-        assert_eq!(task.report().unwrap().altered(), [("replaced_timestamp", 1)].into());
+        assert_eq!(index.put(&mut task, 5, &["={}"]).await, [0; 0]);
         let mut task = index.task(&format!("{keys} data.stream.timestamp.field=a,b"));
         assert_eq!(
             index
-                .put(&mut task, 1, &[r#"={"a":null,"b":"2024-01-01"}"#, "={}", r#"={"a":"never"}"#])
+                .put(
+                    &mut task,
+                    1,
+                    &[
+                        r#"={"a":null,"b":"2024-01-01"}"#,
+                        "={}",
+                        r#"={"a":"never"}"#,
+                        r#"={"a":1,"@timestamp":2}"#
+                    ]
+                )
                 .await,
-            [2, 3]
+            [2, 3, 4]
         );
         let id = |offset| format!("{}+0+{offset}", index.name);
-        let expected = json!({id(0): {"@timestamp": 1_700_000_000_000_i64}, id(1): {"@timestamp": "2024-01-01", "a": null, "b": "2024-01-01"}});
+        let expected = json!({id(0): {"@timestamp": 1}, id(5): {"@timestamp": 1_700_000_000_000_i64}, id(1): {"@timestamp": "2024-01-01", "a": null, "b": "2024-01-01"}});
         assert_eq!(index.documents().await, expected);
 
         let result = index
@@ -480,7 +509,7 @@ mod long {
         let mut task = index.task(keys);
         let all = || records("t", 0, &[r#"a={"n":1}"#, r#"b={"n":{}}"#, r#"c={"n":2}"#]);
         assert_eq!(task.put(all(), false).await, Ok(vec![]));
-        assert_eq!(task.report().unwrap().skipped(), [("malformed_document", 1)].into());
+        assert_eq!(task.report.skipped(), [("malformed_document", 1)].into());
         assert_eq!(index.documents().await, json!({"a": {"n": 1}, "c": {"n": 2}}));
 
         index.call(Method::PUT, "$-1/_settings", Some(json!({"index.blocks.write": true}))).await;

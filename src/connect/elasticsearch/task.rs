@@ -1,6 +1,6 @@
-//! A task: converts records, delivers them, and accounts for each one that was not stored as it is.
+//! A task: converts records, delivers them, and accounts for each one that was not stored.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use ottla_client::Partition;
@@ -10,9 +10,7 @@ use super::{
     action::{Action, Template},
     bulk::Bulk,
     client::Client,
-    conflicts::Conflicts,
-    indices::Indices,
-    keys::VERSION_HEADER,
+    indices::{CHECK_INTERVAL, Indices},
     response::Outcome,
     target::Targets,
 };
@@ -33,11 +31,9 @@ pub(super) struct Task {
     flush_timeout: Duration,
     drops_invalid: bool,
     on_malformed: &'static str,
-    /// `None` if the records bring their own versions, so that conflicts are intended.
-    conflicts: Option<Conflicts>,
-    /// The partitions that had committed records when they were opened, until their first write.
-    resumed: BTreeSet<Partition>,
-    report: Report,
+    /// The topics that had committed records when they were opened.
+    resumed: BTreeSet<Arc<str>>,
+    pub(super) report: Report,
 }
 
 /// The state of one call to `put`.
@@ -54,9 +50,8 @@ impl Put {
 }
 
 impl Task {
-    pub(super) fn new(config: &Config, sandbox: &Sandbox) -> Result<Self, Problem> {
+    pub(super) fn new(config: &Config, sandbox: &Sandbox, report: Report) -> Result<Self, Problem> {
         let targets = Targets::new(config)?;
-        let has_own_versions = config.get(VERSION_HEADER).is_some() && !targets.is_data_stream();
         Ok(Self {
             template: Template::new(config, targets.is_data_stream())?,
             bulk: Bulk::new(config, targets.requires_alias()),
@@ -66,14 +61,13 @@ impl Task {
             flush_timeout: config.millis("flush.timeout.ms"),
             drops_invalid: config.flag("drop.invalid.message"),
             on_malformed: config.choice("behavior.on.malformed.documents"),
-            conflicts: (!has_own_versions).then(Conflicts::default),
             resumed: BTreeSet::new(),
-            report: Report::default(),
+            report,
         })
     }
 
     async fn write(&mut self, records: Vec<SinkRecord>, put: &mut Put) -> Result<()> {
-        self.indices.check(&self.client, &self.report).await?;
+        self.indices.check(&self.client, &self.report, CHECK_INTERVAL).await?;
         let mut bytes = 0;
         for record in records {
             match self.convert(&record).await {
@@ -119,7 +113,7 @@ impl Task {
         })?;
         let Some(action) = self.template.action(consumed, name)? else { return Ok(None) };
         let schema = record.value.schema.as_ref();
-        let is_resumed = self.resumed.remove(&origin.partition) && !is_routed;
+        let is_resumed = !is_routed && self.resumed.contains(&origin.partition.topic);
         self.indices
             .prepare(&self.client, &self.report, &action, &record.topic, schema, is_resumed)
             .await?;
@@ -138,16 +132,20 @@ impl Task {
             )
         })??;
         for (action, outcome) in actions.into_iter().zip(outcomes) {
-            let conflicts = self.conflicts.as_mut().filter(|_| action.has_key);
             match outcome {
-                Some(Outcome::Stored) => {
-                    conflicts.into_iter().for_each(|it| it.resolve(&action));
-                    action.alteration.into_iter().for_each(|it| self.report.add_altered(it, 1));
-                }
                 Some(Outcome::Conflict) => {
-                    conflicts.into_iter().for_each(|it| it.add(&action));
                     self.report.add_skipped("version_conflict", 1);
+                    if action.has_key && self.indices.targets.is_data_stream() {
+                        let Action { origin: Origin { partition, offset }, index, .. } = action;
+                        let problem = format!(
+                            "the record at offset {offset} of {partition} was not written to \
+                             '{index}', because the data stream has a document with its key. Unless \
+                             the record was repeated after a restart, set key.ignore=true"
+                        );
+                        self.report.set_past_problem(&format!("repeated_key {index}"), problem);
+                    }
                 }
+                Some(Outcome::Dropped) => self.report.add_skipped("dropped_by_pipeline", 1),
                 Some(Outcome::Superseded) => self.report.add_skipped("superseded", 1),
                 Some(Outcome::Replaced) => {
                     let Action { origin: Origin { partition, offset }, index, .. } = action;
@@ -165,8 +163,8 @@ impl Task {
                 Some(Outcome::Failed(error)) => {
                     put.rejected.push(Rejected { origin: action.origin, error });
                 }
-                // The task is about to fail, and commits nothing of this call.
-                None => {}
+                // Without an outcome, the task is about to fail, and commits nothing of this call.
+                Some(Outcome::Stored) | None => {}
             }
         }
         Ok(())
@@ -192,16 +190,12 @@ impl SinkTask for Task {
         self.bulk.ownership = Some(checks);
     }
 
-    fn report(&self) -> Option<Report> {
-        Some(self.report.clone())
-    }
-
     fn open<'a>(
         &'a mut self,
         partitions: &'a [(Partition, Option<i64>)],
     ) -> BoxFuture<'a, Result<SinkOffsets>> {
         let resumed = partitions.iter().filter(|(_, committed)| *committed > Some(0));
-        self.resumed.extend(resumed.map(|(partition, _)| partition.clone()));
+        self.resumed.extend(resumed.map(|(partition, _)| partition.topic.clone()));
         Box::pin(async { Ok(SinkOffsets::new()) })
     }
 
@@ -211,13 +205,8 @@ impl SinkTask for Task {
         tolerates_errors: bool,
     ) -> BoxFuture<'_, Result<Vec<Rejected>>> {
         Box::pin(async move {
-            let is_idle = records.is_empty();
             let mut put = Put { tolerates_errors, held: Vec::new(), rejected: Vec::new() };
             self.write(records, &mut put).await?;
-            let is_data_stream = self.indices.targets.is_data_stream();
-            self.conflicts
-                .iter_mut()
-                .for_each(|it| it.review(&self.report, is_idle, is_data_stream));
             put.rejected.sort_by(|one, other| one.origin.cmp(&other.origin));
             Ok(put.rejected)
         })
@@ -227,13 +216,10 @@ impl SinkTask for Task {
         &'a mut self,
         consumed: &'a SinkOffsets,
     ) -> BoxFuture<'a, Result<SinkOffsets>> {
-        let mut durable = consumed.clone();
-        self.conflicts.iter().for_each(|it| it.hold_back(&mut durable));
-        Box::pin(async { Ok(durable) })
-    }
-
-    fn close<'a>(&'a mut self, partitions: &'a [Partition]) -> BoxFuture<'a, Result<()>> {
-        self.conflicts.iter_mut().for_each(|it| it.forget(partitions));
-        Box::pin(async { Ok(()) })
+        Box::pin(async {
+            // A write creates a deleted index again, after which no later task could detect that.
+            self.indices.check(&self.client, &self.report, Duration::ZERO).await?;
+            Ok(consumed.clone())
+        })
     }
 }

@@ -17,7 +17,7 @@ use serde_json::{Value as Json, json};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
-use crate::api::{Data, Origin, Record, Rejected, Sandbox, SinkRecord, Value};
+use crate::api::{Data, Origin, Record, Rejected, Report, Sandbox, SinkRecord, Value};
 
 /// `keys` are `name=value` pairs, separated by spaces.
 pub(super) fn config(url: &str, keys: &str) -> Config {
@@ -29,7 +29,7 @@ pub(super) fn config(url: &str, keys: &str) -> Config {
 }
 
 pub(super) fn task(url: &str, keys: &str) -> Task {
-    Task::new(&config(url, keys), &Sandbox::default()).unwrap()
+    Task::new(&config(url, keys), &Sandbox::default(), Report::default()).unwrap()
 }
 
 /// From `key=JSON` pairs, with offsets from `first`. An empty part is null.
@@ -58,11 +58,11 @@ pub(super) fn offsets(rejected: &[Rejected]) -> Vec<i64> {
     rejected.iter().map(|rejected| rejected.origin.offset).collect()
 }
 
-/// Applies actions in order. It ignores offsets as versions, as if it had forgotten them.
+/// Applies actions in order.
 #[derive(Default)]
 struct Model {
     documents: BTreeMap<String, Json>,
-    /// The number of writes to each ID, which is its version and its sequence number.
+    /// The version of each ID, which is also its sequence number.
     versions: BTreeMap<String, i64>,
     /// Whether requests time out at random, and arrive later.
     delays: bool,
@@ -106,7 +106,8 @@ impl Model {
             return json!({"status": 404, "error": {"type": "document_missing_exception"}});
         }
         if meta["if_seq_no"].as_i64().is_some_and(|it| it != version)
-            || meta["version_type"] == "external" && meta["version"].as_i64() <= Some(version)
+            || meta["version_type"] == "external"
+                && meta["version"].as_i64() <= self.versions.get(id).copied()
         {
             return json!({"status": 409, "error": {"reason": format!("current version [{version}]")}});
         }
@@ -114,6 +115,7 @@ impl Model {
         self.apply(operation, id, source);
         version +=
             i64::from(source["detect_noop"] == false || self.documents.get(id) != before.as_ref());
+        version = meta["version"].as_i64().unwrap_or(version);
         self.versions.insert(id.into(), version);
         let status = if exists { 200 } else { 201 };
         json!({"status": status, "_version": version, "_seq_no": version, "_primary_term": 1})
@@ -208,9 +210,10 @@ async fn each_document_ends_as_its_records_in_order_leave_it_despite_retries_and
                 );
             }
         }
+        // Another log has written these versions, as before a topic was created again.
+        let versions = (0..25).map(|id| (id.to_string(), random.random_range(0..400))).collect();
         let (url, model) =
-            serve(Model { faults: Some(random), delays: method == "upsert", ..Model::default() })
-                .await;
+            serve(Model { faults: Some(random), delays: true, versions, ..Model::default() }).await;
         let keys = format!(
             "write.method={method} behavior.on.null.values=delete batch.size=20 max.in.flight.requests=3 max.retries=100"
         );
@@ -316,7 +319,7 @@ async fn a_record_that_cannot_be_a_document_stops_the_task_or_is_accounted_for()
             rejected,
             "{keys}"
         );
-        let report = task.report().unwrap();
+        let report = task.report.clone();
         assert_eq!(
             (model.lock().documents.len(), report.skipped_total()),
             (stored, skipped),
@@ -368,10 +371,12 @@ async fn requests_reach_a_trusted_node_with_their_credentials_while_another_is_d
             &urls,
             &format!("max.retries=0 connection.timeout.ms=600000 {tls}={} {keys}", path(store)),
         );
-        let result =
-            Task::new(&config, &sandbox).unwrap().put(records("t", 0, &["a={}"]), false).await;
+        let result = Task::new(&config, &sandbox, Report::default())
+            .unwrap()
+            .put(records("t", 0, &["a={}"]), false)
+            .await;
         assert_eq!(
-            (result.is_ok(), model.lock().authorizations.pop().as_deref()),
+            (result.is_ok(), std::mem::take(&mut model.lock().authorizations).pop().as_deref()),
             (header.is_some(), header),
             "{result:?}"
         );
@@ -419,37 +424,34 @@ async fn validation_names_each_key_that_is_wrong_or_has_no_effect() {
         assert!(!format!("{found:?}").contains("hunter2"));
     }
     let elsewhere = Sandbox { hosts: Some(vec!["localhost".into()]), ..Sandbox::default() };
-    assert_eq!(Task::new(&config(&url, ""), &elsewhere).err().unwrap().key, keys::URL);
+    assert_eq!(
+        Task::new(&config(&url, ""), &elsewhere, Report::default()).err().unwrap().key,
+        keys::URL
+    );
 }
 
 #[tokio::test]
-async fn an_offset_is_not_committed_past_a_conflict_that_is_neither_resolved_nor_reported() {
-    let (url, model) = serve(Model::default()).await;
-    let mut task = task(&url, "");
-    let (partition, report) = (Partition::new("t", 0), task.report().unwrap());
-    // The record, whether it conflicts, the offset to commit, and the number of problems.
-    for (offset, (pair, conflicts, committed, problems)) in (0..).zip([
-        ("a={}", true, 0, 0),
-        ("b={}", false, 0, 0),
-        ("a={}", false, 3, 0),
-        ("c={}", true, 3, 0),
-        ("", false, 5, 1),
-        ("d={}", true, 5, 1),
-        ("", false, 7, 1),
-        ("c={}", false, 8, 1),
-        ("d={}", false, 9, 0),
-    ]) {
-        model.lock().response =
-            conflicts.then(|| (200, json!({"items": [{"index": {"status": 409}}]})));
-        let pairs = Vec::from_iter(Some(pair).filter(|it| !it.is_empty()));
-        task.put(records("t", offset, &pairs), false).await.unwrap();
-        let durable = task.pre_commit(&[(partition.clone(), offset + 1)].into()).await.unwrap();
-        assert_eq!(
-            (durable[&partition], report.problems().len()),
-            (committed, problems),
-            "{offset}"
-        );
+async fn an_unchanged_value_stays_in_its_document_or_its_record_is_bad() {
+    let pairs = [r#"a={"big":"x","n":1}"#, r#"a={"big":"__debezium_unavailable_value","n":2}"#];
+    for (keys, rejected, expected) in [
+        ("", &[1][..], json!({"big": "x", "n": 1})),
+        ("write.method=upsert", &[], json!({"big": "x", "n": 2})),
+        ("ottla.lossy.modes=drop_fields", &[], json!({"n": 2})),
+    ] {
+        let (url, model) = serve(Model::default()).await;
+        let result = task(&url, keys).put(records("t", 0, &pairs), true).await.unwrap();
+        assert_eq!((&*offsets(&result), &model.lock().documents["a"]), (rejected, &expected));
     }
+}
+
+#[tokio::test]
+async fn a_truncate_event_is_a_bad_record_unless_events_are_the_documents() {
+    let (url, _) = serve(Model::default()).await;
+    let truncate = || records("t", 7, &[r#"={"op":"t","source":{},"after":null}"#]);
+    let rejected = task(&url, "").put(truncate(), false).await.unwrap();
+    let message = rejected[0].error.to_string();
+    assert!(message.contains("was truncated") && message.ends_with("offset to 8"), "{message}");
+    assert_eq!(task(&url, "key.ignore=true").put(truncate(), false).await, Ok(vec![]));
 }
 
 #[tokio::test]
@@ -467,7 +469,7 @@ async fn aivens_classes_keep_their_defaults_and_reject_what_would_write_elsewher
     ] {
         let config = parse(class, "index.write.method", "upsert").unwrap();
         assert_eq!(config.choice("write.method"), "upsert");
-        let mut task = Task::new(&config, &Sandbox::default()).unwrap();
+        let mut task = Task::new(&config, &Sandbox::default(), Report::default()).unwrap();
         assert_eq!(task.put(records("t", 0, &["a="]), false).await, Ok(vec![]));
         let report = parse(class, "behavior.on.malformed.documents", "report").unwrap();
         assert!(keys::check_aiven(&report).unwrap_err().message.contains("errors.tolerance=all"));

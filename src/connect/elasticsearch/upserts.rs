@@ -146,6 +146,10 @@ impl<'a> Document<'a> {
                 let error = Error::retriable("another writer changed a document during an upsert");
                 return Ok(Some(in_index(action, error)));
             }
+            (Outcome::Dropped, State::Missing | State::At(_)) => {
+                self.state = state;
+                self.finish(Outcome::Dropped);
+            }
             (_, State::At(_)) if action.operation == Operation::Delete => {
                 self.state = State::Missing;
                 self.finish(Outcome::Stored);
@@ -173,10 +177,10 @@ impl<'a> Document<'a> {
         Ok(None)
     }
 
-    /// A rejected action supersedes nothing, so the one before it is sent next.
+    /// A rejected or dropped action supersedes nothing, so the one before it is sent next.
     fn finish(&mut self, outcome: Outcome) {
         let Some(mut run) = self.runs.pop_front() else { return };
-        let is_rejected = matches!(outcome, Outcome::Failed(_));
+        let is_rejected = matches!(outcome, Outcome::Failed(_) | Outcome::Dropped);
         if let Some((_, slot)) = run.pop() {
             *slot = Some(outcome);
         }

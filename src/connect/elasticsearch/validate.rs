@@ -10,13 +10,13 @@ use super::{
     target::Targets,
     task::Task,
 };
-use crate::api::{Config, Error, Problem, Sandbox, Validation};
+use crate::api::{Config, Error, Problem, Report, Sandbox, Validation};
 
 /// The first version of Elasticsearch that has data streams and `require_alias`.
 const OLDEST_VERSION: [u32; 2] = [7, 10];
 
 pub(super) async fn review(config: &Config, sandbox: &Sandbox) -> Validation {
-    let Task { client, indices, .. } = &match Task::new(config, sandbox) {
+    let Task { client, indices, .. } = &match Task::new(config, sandbox, Report::default()) {
         Ok(task) => task,
         Err(problem) => return Validation { errors: vec![problem], warnings: Vec::new() },
     };
