@@ -14,7 +14,7 @@ use super::{
     reader::{Reader, is_same_file},
     rotation::{self, Doubt, Next},
 };
-use crate::api::{Config, Error, Report, Result, Sandbox};
+use crate::api::{BadRecord, Config, Error, Lossy, LossyModes, Report, Result, Sandbox};
 
 pub(super) const MAX_LINE_KEY: &str = "ottla.max.line.bytes";
 pub(super) const GRACE_KEY: &str = "ottla.rotation.grace.ms";
@@ -28,6 +28,8 @@ const STALL_AFTER: Duration = Duration::from_secs(60);
 const INCOMPLETE: &str = "incomplete";
 /// The key of the problem that the file may not be in UTF-8.
 const AMBIGUOUS: &str = "encoding";
+
+pub(super) type Lines = Vec<Result<Arc<str>, BadRecord>>;
 
 /// The time after a rotation in which the old file is still followed.
 #[derive(Clone, Copy)]
@@ -43,6 +45,7 @@ pub(super) struct Follower {
     path: ConfinedPath,
     sandbox: Arc<Sandbox>,
     encoding: Option<Encoding>,
+    lossy: LossyModes,
     batch_size: usize,
     max_line_bytes: usize,
     grace_period: Duration,
@@ -54,16 +57,22 @@ pub(super) struct Follower {
     previous: Option<(File, u64)>,
     /// When the task last read new bytes, or started.
     grown_at: Instant,
-    pub(super) report: Report,
+    report: Report,
 }
 
 impl Follower {
-    pub(super) fn new(config: &Config, sandbox: Arc<Sandbox>, offset: Offset) -> Result<Self> {
+    pub(super) fn new(
+        config: &Config,
+        sandbox: Arc<Sandbox>,
+        offset: Offset,
+        report: Report,
+    ) -> Result<Self> {
         Ok(Self {
             file: config.text("file").to_owned(),
             path: ConfinedPath::new(config, &sandbox)?,
             sandbox,
             encoding: Encoding::named(config.choice(encoding::KEY)),
+            lossy: LossyModes::new(config.raw()),
             batch_size: config.count("batch.size"),
             max_line_bytes: config.count(MAX_LINE_KEY),
             grace_period: config.millis(GRACE_KEY),
@@ -72,7 +81,7 @@ impl Follower {
             grace: None,
             previous: None,
             grown_at: Instant::now(),
-            report: Report::default(),
+            report,
         })
     }
 
@@ -82,7 +91,7 @@ impl Follower {
     }
 
     /// Returns the next lines, if any. After an error the follower must not be used again.
-    pub(super) fn read_lines(&mut self) -> Result<Vec<Arc<str>>> {
+    pub(super) fn read_lines(&mut self) -> Result<Lines> {
         self.check_previous();
         let mut lines = Vec::new();
         let reader = match self.reader.take() {
@@ -165,7 +174,7 @@ impl Follower {
     }
 
     /// Moves complete lines from the reader's buffer to `lines`.
-    fn take_lines(&self, reader: &mut Reader, lines: &mut Vec<Arc<str>>) -> Result<()> {
+    fn take_lines(&self, reader: &mut Reader, lines: &mut Lines) -> Result<()> {
         // After a truncation, a writer without O_APPEND continues at its old position. The hole
         // before that reads as zeros.
         if reader.head().starts_with(&[0; 4]) && reader.consumed().iter().all(|byte| *byte == 0) {
@@ -196,13 +205,22 @@ impl Follower {
         Ok(())
     }
 
-    fn decode(&self, reader: &Reader, encoding: Encoding, bytes: usize) -> Arc<str> {
+    fn decode(
+        &self,
+        reader: &Reader,
+        encoding: Encoding,
+        bytes: usize,
+    ) -> Result<Arc<str>, BadRecord> {
         let (text, is_exact) = encoding.decode(&reader.unread()[..bytes]);
         if !is_exact {
-            self.report.add_altered("invalid_encoding", 1);
+            let cause = format!("the line is not valid in its encoding; check {}", encoding::KEY);
+            self.lossy.require(Lossy::ReplaceText, cause).map_err(|error| BadRecord {
+                description: format!("the line at position {} of {}", reader.position(), self.path),
+                error,
+            })?;
         }
         // Files that were concatenated have a mark at the start of each part.
-        text.strip_prefix('\u{feff}').unwrap_or(&text).into()
+        Ok(text.strip_prefix('\u{feff}').unwrap_or(&text).into())
     }
 
     /// Reports a file that is read as UTF-8 only by default, and is plausible as UTF-16 too.
@@ -300,7 +318,7 @@ impl Follower {
     }
 
     /// Leaves a rotated file. No terminator will follow its last line.
-    fn finish(&mut self, reader: Reader, lines: &mut Vec<Arc<str>>) -> Result<()> {
+    fn finish(&mut self, reader: Reader, lines: &mut Lines) -> Result<()> {
         let rest = reader.unread().len();
         if self.has_incomplete_line(&reader)? {
             lines.push(self.decode(&reader, self.encoding_of(&reader)?, rest));

@@ -128,8 +128,10 @@ impl SinkTask for Task {
             for SinkRecord { origin, record } in records {
                 match text::to_string(record.value.schema.as_deref(), &record.value.value) {
                     Ok(line) => lines.extend([&line, "\n"]),
-                    Err(error) if tolerates_errors => rejected.push(Rejected { origin, error }),
-                    Err(error) => return Ok(vec![Rejected { origin, error }]),
+                    Err(error) => rejected.push(Rejected { origin, error }),
+                }
+                if !tolerates_errors && !rejected.is_empty() {
+                    break;
                 }
             }
             if !lines.is_empty() {

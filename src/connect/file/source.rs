@@ -16,7 +16,7 @@ use super::{
 };
 use crate::api::{
     Config, ConfigDef, Connector, Data, Environment, Error, Key, KeyType, RawConfig, Record,
-    Report, Result, Schema, SchemaRef, SourceBatch, SourceConnector, SourceOffset, SourceOffsets,
+    Result, Schema, SchemaRef, SourceBatch, SourceConnector, SourceOffset, SourceOffsets,
     SourcePartition, SourceTask, TaskContext, Type, Validation, Value,
 };
 
@@ -100,12 +100,12 @@ impl SourceConnector for FileSource {
         offsets: SourceOffsets,
     ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {
         Box::pin(async move {
-            let TaskContext { config, environment, .. } = context;
+            let TaskContext { config, environment, report, .. } = context;
             let partition = SourcePartition::new(&json!({"filename": config.text("file")}));
             let offset = offsets.get(&partition).map(Offset::decode).transpose()?;
             let offset = offset.unwrap_or_default();
             let task: Box<dyn SourceTask> = Box::new(Task {
-                follower: Follower::new(&config, environment.sandbox, offset)?,
+                follower: Follower::new(&config, environment.sandbox, offset, report)?,
                 offset,
                 partition,
                 topic: config.text("topic").into(),
@@ -137,19 +137,20 @@ impl SourceTask for Task {
                 return Ok(batch);
             }
             let timestamp_ms = Some(self.clock.wall_ms());
-            batch.records.extend(lines.into_iter().map(|line| Record {
-                topic: self.topic.clone(),
-                value: Data::new(self.schema.clone(), Value::String(line)),
-                timestamp_ms,
-                ..Record::default()
-            }));
+            for line in lines {
+                match line {
+                    Ok(line) => batch.records.push(Record {
+                        topic: self.topic.clone(),
+                        value: Data::new(self.schema.clone(), Value::String(line)),
+                        timestamp_ms,
+                        ..Record::default()
+                    }),
+                    Err(bad) => batch.bad_records.push(bad),
+                }
+            }
             self.offset = offset;
             batch.offsets.insert(self.partition.clone(), offset.encode());
             Ok(batch)
         })
-    }
-
-    fn report(&self) -> Option<Report> {
-        Some(self.follower.report.clone())
     }
 }

@@ -10,6 +10,7 @@ use crate::api::{
     Problem, ignored_keys,
 };
 
+pub(super) const DECIMAL_FORMAT: &str = "json.decimal.format";
 const HOUR_MS: i64 = 3_600_000;
 
 pub(super) fn definition() -> ConfigDef {
@@ -43,7 +44,7 @@ pub(super) fn ignored(config: &Config) -> Vec<Problem> {
         &["batch.prefix", "batch.separator", "batch.suffix"],
         "request.body.format is json; to frame JSON text, use the format string and StringConverter",
     );
-    ignore(!is_json, &["batch.json.as.array"], "request.body.format is not json");
+    ignore(!is_json, &["batch.json.as.array", DECIMAL_FORMAT], "request.body.format is not json");
     ignore(
         is_json && is_batched && !config.flag("batch.json.as.array"),
         &["batch.json.as.array"],
@@ -97,7 +98,7 @@ pub(super) fn status_ranges(text: &str) -> Result<Vec<RangeInclusive<u16>>, Stri
     ranges.collect::<Option<_>>().ok_or_else(|| "Expected a list such as 404,408-429,500-".into())
 }
 
-fn request() -> [Key; 6] {
+fn request() -> [Key; 7] {
     [
         Key::new("http.api.url", Text, "The URL. It may contain ${topic} and ${key}.").required(),
         Key::new("request.method", Text, "The HTTP method.")
@@ -108,6 +109,9 @@ fn request() -> [Key; 6] {
             .default("string")
             .choices(&["string", "json"])
             .importance(Medium),
+        Key::new(DECIMAL_FORMAT, Text, "The form of decimals in JSON. BASE64 omits the scale.")
+            .default("NUMERIC")
+            .choices(&["BASE64", "NUMERIC"]),
         Key::new("headers", Password, "Headers, as name:value|name:value.").importance(Medium),
         Key::new("header.separator", Text, "Separates the headers.").default("|"),
         Key::new("behavior.on.null.values", Text, "What a record without a value causes.")

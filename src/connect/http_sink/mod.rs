@@ -19,9 +19,9 @@ use self::{
     request::{Batch, Template},
 };
 use crate::api::{
-    Catalog, Config, ConfigDef, Connector, ConnectorKind, Environment, Error, History, Problem,
-    Rejected, Report, Result, Sandbox, SinkConnector, SinkOffsets, SinkRecord, SinkTask,
-    TaskContext, Validation,
+    Catalog, ChangedDefault, Config, ConfigDef, Connector, ConnectorKind, Environment, Error,
+    History, Problem, RawConfig, Rejected, Report, Result, Sandbox, SinkConnector, SinkOffsets,
+    SinkRecord, SinkTask, TaskContext, Validation,
 };
 use crate::http::{self, is_denial};
 
@@ -43,6 +43,17 @@ impl Connector for HttpSink {
         keys::definition()
     }
 
+    fn changed_defaults(&self, config: &RawConfig) -> Vec<ChangedDefault> {
+        let format = config.get("request.body.format");
+        let is_json = format.is_some_and(|it| it.trim().eq_ignore_ascii_case("json"));
+        Vec::from_iter(is_json.then_some(ChangedDefault {
+            key: keys::DECIMAL_FORMAT,
+            former: "BASE64",
+            effect: "a decimal is a JSON number, because Base64 omits its scale",
+            changes_schema: true,
+        }))
+    }
+
     fn validate<'a>(
         &'a self,
         config: &'a Config,
@@ -50,7 +61,7 @@ impl Connector for HttpSink {
     ) -> BoxFuture<'a, Validation> {
         Box::pin(async {
             // The endpoint itself gets no request, because any could have an effect.
-            let problem = match Task::new(config, &environment.sandbox) {
+            let problem = match Task::new(config, &environment.sandbox, Report::default()) {
                 Ok(mut task) => task.client.authorization().await.err().map(|error| match error {
                     Error::Retriable(message) => Problem::new("oauth2.token.url", message),
                     error => Problem::new("oauth2.client.secret", error),
@@ -69,7 +80,7 @@ impl SinkConnector for HttpSink {
         _: History,
     ) -> BoxFuture<'static, Result<Box<dyn SinkTask>>> {
         Box::pin(async move {
-            let task = Task::new(&context.config, &context.environment.sandbox);
+            let task = Task::new(&context.config, &context.environment.sandbox, context.report);
             let task: Box<dyn SinkTask> = Box::new(task.map_err(|it| Error::fatal(it.message))?);
             Ok(task)
         })
@@ -91,7 +102,7 @@ struct Task {
 }
 
 impl Task {
-    fn new(config: &Config, sandbox: &Sandbox) -> Result<Self, Problem> {
+    fn new(config: &Config, sandbox: &Sandbox, report: Report) -> Result<Self, Problem> {
         let on_error = match config.choice("behavior.on.error") {
             "log" => OnError::Log,
             "ignore" => OnError::Ignore,
@@ -105,7 +116,7 @@ impl Task {
         }
         let template = Template::new(config, sandbox)?;
         let client = run_blocking_inline(|| Client::new(config, sandbox))?;
-        Ok(Self { template, client, on_error, report: Report::default() })
+        Ok(Self { template, client, on_error, report })
     }
 
     /// Returns the records that the endpoint rejected.
@@ -162,10 +173,6 @@ impl Task {
 }
 
 impl SinkTask for Task {
-    fn report(&self) -> Option<Report> {
-        Some(self.report.clone())
-    }
-
     fn put(
         &mut self,
         records: Vec<SinkRecord>,

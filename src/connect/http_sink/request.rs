@@ -5,7 +5,7 @@ use ottla_data::converter::{json, text};
 use ottla_service::rest::escape;
 use reqwest::{Method, StatusCode, Url};
 
-use super::keys::untrimmed;
+use super::keys::{DECIMAL_FORMAT, untrimmed};
 use crate::api::{Config, Data, Error, Origin, Problem, Record, Result, Sandbox, Value, logical};
 
 const URL: &str = "http.api.url";
@@ -35,6 +35,7 @@ pub(super) struct Template {
     batch_key: String,
     max_records: usize,
     is_json: bool,
+    decimals: json::DecimalFormat,
     /// What precedes, separates and follows the values.
     frame: [String; 3],
     on_null: &'static str,
@@ -68,6 +69,10 @@ impl Template {
             batch_key: config.text("batch.key.pattern").into(),
             max_records,
             is_json,
+            decimals: match config.choice(DECIMAL_FORMAT) {
+                "BASE64" => json::DecimalFormat::Base64,
+                _ => json::DecimalFormat::Numeric,
+            },
             frame: frame.map(str::to_owned),
             on_null: config.choice("behavior.on.null.values"),
         })
@@ -98,7 +103,8 @@ impl Template {
             // the whole collection.
             if bytes.iter().all(|byte| *byte == b'.') {
                 return Err(Error::data(format!(
-                    "{URL} needs a key or topic that is not null, empty or only dots"
+                    "{URL} needs a key or topic that is not null, empty or only dots; the \
+                     event of a truncated table has no key"
                 )));
             }
             Ok(escape(bytes))
@@ -133,7 +139,7 @@ impl Template {
             return plain(data);
         }
         let mut bytes = Vec::new();
-        let style = json::Style { replace_null_with_default: false, ..json::Style::default() };
+        let style = json::Style { decimals: self.decimals, replace_null_with_default: false };
         json::write_value(&mut bytes, data, style).map(|()| bytes)
     }
 }

@@ -53,7 +53,12 @@ impl Server {
     }
 
     fn task(&self, path: &str, keys: &[(&str, &str)]) -> Task {
-        Task::new(&config(&format!("{}{path}", self.url), keys), &Sandbox::default()).unwrap()
+        Task::new(
+            &config(&format!("{}{path}", self.url), keys),
+            &Sandbox::default(),
+            Report::default(),
+        )
+        .unwrap()
     }
 
     fn requests(&self) -> Vec<String> {
@@ -163,7 +168,7 @@ async fn a_request_without_a_response_is_never_skipped() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/?secret", silent.local_addr().unwrap());
     let keys = [("behavior.on.error", "ignore"), ("http.request.timeout.ms", "10")];
-    let mut task = Task::new(&config(&url, &keys), &Sandbox::default()).unwrap();
+    let mut task = Task::new(&config(&url, &keys), &Sandbox::default(), Report::default()).unwrap();
     let error = task.put(records(&["=a"]), true).await.unwrap_err();
     assert!(matches!(&error, Error::Retriable(text) if !text.contains("secret")), "{error}");
 }
@@ -215,7 +220,10 @@ async fn only_a_trusted_server_receives_records() {
     let sandbox = Sandbox { directories: vec![fixtures()], ..Sandbox::default() };
     for (store, is_trusted) in [("ca.crt", true), ("self-signed.crt", false)] {
         let config = config(&url, &[("https.ssl.truststore.location", &path(store))]);
-        let result = Task::new(&config, &sandbox).unwrap().put(records(&["=!"]), false).await;
+        let result = Task::new(&config, &sandbox, Report::default())
+            .unwrap()
+            .put(records(&["=!"]), false)
+            .await;
         assert_eq!(result.is_ok(), is_trusted, "{result:?}");
     }
 }
@@ -237,7 +245,9 @@ fn invalid_settings_name_their_key_and_no_secret() {
         &[("reporter.error.topic.name", "errors"), ("behavior.on.error", "log")],
     ];
     for keys in cases {
-        let problem = Task::new(&config("http://localhost/", keys), &sandbox).err().unwrap();
+        let problem = Task::new(&config("http://localhost/", keys), &sandbox, Report::default())
+            .err()
+            .unwrap();
         assert_eq!(problem.key, keys[0].0);
         assert!(!problem.message.contains("hunter2"), "{problem:?}");
     }
@@ -250,7 +260,7 @@ async fn skipped_records_are_counted_and_an_outage_stays_a_problem() {
     let server = Server::start(&[400, 503]).await;
     let keys = [("behavior.on.error", "ignore"), ("max.retries", "0"), ("batch.max.size", "2")];
     let mut task = server.task("/", &keys);
-    let report = task.report().unwrap();
+    let report = task.report.clone();
     for (pairs, problems) in [(&["a=1", "a=", "a=2"][..], 0), (&["a=3"], 1), (&["a=4"], 1)] {
         task.put(records(pairs), false).await.unwrap();
         assert_eq!(report.problems().len(), problems, "{pairs:?}");
@@ -301,5 +311,20 @@ async fn a_key_without_effect_is_a_warning() {
         let found = HttpSink.validate(&config("http://127.0.0.1/", &pairs), &environment).await;
         let names: Vec<_> = found.warnings.iter().map(|it| &*it.key).collect();
         assert_eq!((found.errors, &*names.join(" ")), (vec![], expected), "{keys}");
+    }
+}
+
+#[tokio::test]
+async fn a_decimal_in_json_is_a_number_unless_the_config_asks_for_base64() {
+    let server = Server::start(&[]).await;
+    let json = ("request.body.format", "json");
+    for (keys, body) in
+        [(&[json][..], "[1.50]"), (&[json, ("json.decimal.format", "BASE64")], r#"["AJY="]"#)]
+    {
+        let mut all = records(&["k=v"]);
+        let unscaled = Value::Bytes(vec![0, 150].into());
+        all[0].record.value = Data::new(crate::api::logical::decimal(2), unscaled);
+        assert_eq!(server.task("/", keys).put(all, false).await, Ok(Vec::new()));
+        assert_eq!(server.requests(), [format!("POST / {body}")]);
     }
 }

@@ -211,8 +211,13 @@ impl Fixture {
         self.bucket.check(0).await?;
         let mut settings = Settings::new(&self.config).unwrap();
         settings.part_bytes = part_bytes;
-        let mut task =
-            Task::new(settings, self.bucket.clone(), Arc::new(SystemClock), Default::default());
+        let mut task = Task::new(
+            settings,
+            self.bucket.clone(),
+            Arc::new(SystemClock),
+            Default::default(),
+            Default::default(),
+        );
         let offsets = task.open(&[(Partition::new("t", 0), None)]).await?;
         let start = offsets.into_values().next().unwrap_or(0);
         task.put(events(start..RECORDS), false).await.map(drop)

@@ -203,9 +203,13 @@ fn format() -> [Key; 13] {
             .default("none")
             .choices(&["none", "gzip"]),
         Key::new("s3.compression.level", Int, "The gzip level.").default("-1").range(-1..=9),
-        Key::new("json.decimal.format", Text, "The form of decimals in JSON files.")
-            .default("BASE64")
-            .choices(&["BASE64", "NUMERIC"]),
+        Key::new(
+            "json.decimal.format",
+            Text,
+            "The form of decimals in JSON. BASE64 omits the scale.",
+        )
+        .default("NUMERIC")
+        .choices(&["BASE64", "NUMERIC"]),
         Key::new("format.bytearray.extension", Text, "The extension of byte array files.")
             .default(".bin")
             .check(|text| match text.strip_prefix('.') {

@@ -32,8 +32,8 @@ use ottla_core::base::{TopicId, run_blocking_inline};
 
 use self::{commit::Bucket, settings::Settings, task::Task};
 use crate::api::{
-    Catalog, Config, ConfigDef, Connector, ConnectorKind, Environment, Error, History, Problem,
-    Result, SinkConnector, SinkTask, TaskContext, Validation,
+    Catalog, ChangedDefault, Config, ConfigDef, Connector, ConnectorKind, Environment, Error,
+    History, Problem, RawConfig, Result, SinkConnector, SinkTask, TaskContext, Validation,
 };
 
 pub(crate) fn register(catalog: &mut Catalog) {
@@ -57,6 +57,19 @@ impl Connector for S3Sink {
 
     fn definition(&self) -> ConfigDef {
         keys::definition()
+    }
+
+    fn changed_defaults(&self, config: &RawConfig) -> Vec<ChangedDefault> {
+        let mut classes =
+            ["format.class", keys::KEYS_FORMAT].into_iter().filter_map(|it| config.get(it));
+        let is_json =
+            classes.any(|class| class.trim().to_ascii_lowercase().ends_with("jsonformat"));
+        Vec::from_iter(is_json.then_some(ChangedDefault {
+            key: "json.decimal.format",
+            former: "BASE64",
+            effect: "a decimal is a JSON number, because Base64 omits its scale",
+            changes_schema: true,
+        }))
     }
 
     fn validate<'a>(
@@ -85,11 +98,11 @@ impl SinkConnector for S3Sink {
         history: History,
     ) -> BoxFuture<'static, Result<Box<dyn SinkTask>>> {
         Box::pin(async move {
-            let TaskContext { id, config, environment, .. } = context;
+            let TaskContext { id, config, environment, report } = context;
             let (settings, bucket) = open(&id.connector, &config, &environment)?;
             bucket.check(id.task).await?;
             let task: Box<dyn SinkTask> =
-                Box::new(Task::new(settings, bucket, environment.clock, history));
+                Box::new(Task::new(settings, bucket, environment.clock, history, report));
             Ok(task)
         })
     }

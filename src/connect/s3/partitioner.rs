@@ -156,12 +156,19 @@ impl Extractor {
             }
             Self::Field(name) => name,
         };
-        let timestamp_ms = match find(&record.value, name)? {
-            (Some(schema), Value::Int32(days)) if schema.is_named(logical::DATE) => {
+        let (schema, value) = find(&record.value, name)?;
+        let timestamp_ms = match (value, schema.and_then(|schema| schema.name.as_deref())) {
+            (Value::String(text), _) => parse_time(text).map(Timestamp::as_millisecond),
+            (Value::Int32(days), Some(logical::DATE | "io.debezium.time.Date")) => {
                 Some(i64::from(*days) * DAY_MS)
             }
-            (_, Value::String(text)) => parse_time(text).map(Timestamp::as_millisecond),
-            (_, other) => other.as_i64(),
+            (Value::Int64(micros), Some("io.debezium.time.MicroTimestamp")) => {
+                Some(micros.div_euclid(1000))
+            }
+            (Value::Int64(nanos), Some("io.debezium.time.NanoTimestamp")) => {
+                Some(nanos.div_euclid(1_000_000))
+            }
+            _ => value.as_i64(),
         };
         timestamp_ms.ok_or_else(|| {
             Error::data(format!("the field '{name}' holds neither milliseconds nor ISO 8601 text"))

@@ -1,6 +1,6 @@
 //! `schema.compatibility`: converts a record to the schema of the open files, if that is allowed.
 
-use std::{cell::Cell, sync::Arc};
+use std::sync::Arc;
 
 use crate::api::{Data, Schema, SchemaRef, Type, Value};
 
@@ -9,7 +9,7 @@ pub(super) enum Compatibility {
     None,
     /// Older records are converted to the newest schema seen.
     Backward,
-    /// Newer records are converted to the oldest schema seen.
+    /// Newer records are converted to the oldest schema seen, which drops their new fields.
     Forward,
 }
 
@@ -22,19 +22,18 @@ impl Compatibility {
         }
     }
 
-    /// Returns `data` with the schema `current`, or unchanged if it needs new files. The flag is
-    /// set if a value was dropped, or a null replaced by a default.
-    pub(super) fn adapt(self, data: Data, current: Option<&SchemaRef>) -> (Data, bool) {
-        let (Some(own), Some(current)) = (&data.schema, current) else { return (data, false) };
+    /// Returns `data` with the schema `current`, or unchanged if it needs new files.
+    pub(super) fn adapt(self, data: Data, current: Option<&SchemaRef>) -> Data {
+        let (Some(own), Some(current)) = (&data.schema, current) else { return data };
         let is_allowed = match (self, own.version, current.version) {
             (Self::Backward, Some(own), Some(current)) => own < current,
             (Self::Forward, Some(own), Some(current)) => own > current,
             _ => false,
         };
-        let is_lossy = Cell::new(false);
-        match is_allowed.then(|| project(&data.value, own, current, &is_lossy)).flatten() {
-            Some(value) => (Data::new(current.clone(), value), is_lossy.get()),
-            None => (data, false),
+        let drops_fields = self == Self::Forward;
+        match is_allowed.then(|| project(&data.value, own, current, drops_fields)).flatten() {
+            Some(value) => Data::new(current.clone(), value),
+            None => data,
         }
     }
 }
@@ -43,23 +42,23 @@ pub(super) fn is_same(a: Option<&SchemaRef>, b: Option<&SchemaRef>) -> bool {
     matches!((a, b), (Some(a), Some(b)) if Arc::ptr_eq(a, b)) || a == b
 }
 
-fn project(value: &Value, from: &Schema, to: &Schema, is_lossy: &Cell<bool>) -> Option<Value> {
-    let project = |value: &Value, from: &Schema, to: &Schema| project(value, from, to, is_lossy);
+/// Returns `None` if `to` cannot hold the value.
+fn project(value: &Value, from: &Schema, to: &Schema, drops_fields: bool) -> Option<Value> {
+    let project =
+        |value: &Value, from: &Schema, to: &Schema| project(value, from, to, drops_fields);
     let absent =
         |schema: &Schema| schema.default.clone().or(schema.optional.then_some(Value::Null));
     if from.name != to.name || from.parameters.get("scale") != to.parameters.get("scale") {
         return None;
     }
     Some(match (value, &from.kind, &to.kind) {
-        (Value::Null, ..) if to.optional => Value::Null,
-        (Value::Null, ..) => {
-            is_lossy.set(true);
-            to.default.clone()?
-        }
+        (Value::Null, ..) => to.optional.then_some(Value::Null)?,
         (Value::Struct(values), _, Type::Struct(fields)) => {
             let mut own = from.fields().iter().zip(values);
-            if own.any(|(field, value)| !value.is_null() && to.field(&field.name).is_none()) {
-                is_lossy.set(true);
+            if !drops_fields
+                && own.any(|(field, value)| !value.is_null() && to.field(&field.name).is_none())
+            {
+                return None;
             }
             let fields = fields.iter().map(|field| match from.field(&field.name) {
                 Some((index, schema)) => project(values.get(index)?, schema, &field.schema),

@@ -186,7 +186,13 @@ async fn attempt(world: &Arc<World>, clock: Arc<dyn Clock>, bug: Option<PlantedB
     let history = world.log.history();
     let offered =
         if bug == Some(PlantedBug::IgnoreRewrite) { History::default() } else { history.clone() };
-    let mut task = Task::new(Settings::new(&config).unwrap(), bucket, clock, offered);
+    let mut task = Task::new(
+        Settings::new(&config).unwrap(),
+        bucket,
+        clock,
+        offered,
+        crate::api::Report::default(),
+    );
     let mut group = world.committed.lock().clone();
     let rewound = history.check_group(group.clone()).await?;
     group.extend(rewound);

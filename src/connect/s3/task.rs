@@ -20,7 +20,7 @@ pub(super) struct Task {
     history: History,
     topic_ids: BTreeMap<String, TopicId>,
     writers: BTreeMap<Partition, Writer>,
-    report: Report,
+    pub(super) report: Report,
 }
 
 impl Task {
@@ -29,8 +29,9 @@ impl Task {
         bucket: Bucket,
         clock: Arc<dyn Clock>,
         history: History,
+        report: Report,
     ) -> Self {
-        let (topic_ids, writers, report) = Default::default();
+        let (topic_ids, writers) = Default::default();
         Self { settings, bucket, clock, history, topic_ids, writers, report }
     }
 
@@ -122,10 +123,6 @@ impl SinkTask for Task {
         tolerates_errors: bool,
     ) -> BoxFuture<'_, Result<Vec<Rejected>>> {
         Box::pin(self.write_all(records, tolerates_errors))
-    }
-
-    fn report(&self) -> Option<Report> {
-        Some(self.report.clone())
     }
 
     fn wants_commit(&self) -> bool {

@@ -85,8 +85,13 @@ impl Fixture {
     /// Opens partition 0 of the topic with this ID, and returns where the task starts.
     pub(super) async fn open(&self, keys: &[(&str, &str)], topic_id: u128) -> (Task, Option<i64>) {
         let settings = Settings::new(&config(keys)).unwrap();
-        let mut task =
-            Task::new(settings, self.bucket(), TokioClock::starting_at(NOW_MS), History::default());
+        let mut task = Task::new(
+            settings,
+            self.bucket(),
+            TokioClock::starting_at(NOW_MS),
+            History::default(),
+            Report::default(),
+        );
         task.identify_topic("t", TopicId(uuid::Uuid::from_u128(topic_id)));
         let offsets = task.open(&[(Partition::new("t", 0), None)]).await.unwrap();
         (task, offsets.into_values().next())
@@ -264,8 +269,48 @@ async fn a_schema_change_rotates_unless_the_record_can_be_converted() {
         let objects = contents(&*fixture.0).await.split_off("topics");
         let texts = objects.values().map(|all| String::from_utf8_lossy(all).replace('\n', " "));
         assert_eq!(Vec::from_iter(texts).join("|"), expected, "{mode}");
-        let altered = task.report().unwrap().altered().get("schema_compatibility").copied();
-        assert_eq!(altered, (mode == "FORWARD").then_some(2), "{mode}");
+    }
+}
+
+#[tokio::test]
+async fn a_record_that_a_newer_schema_cannot_hold_starts_a_new_file() {
+    let number = || Schema::new(Type::Int64);
+    let data = |version, field, value| {
+        let schema = Schema::new(Type::Struct(vec![field])).with_version(version);
+        Data::new(schema, Value::Struct(vec![value]))
+    };
+    let newer = data(2, Field::new("a", number().with_default(Value::Int64(7))), Value::Int64(0));
+    for (name, value, expected) in
+        [("a", Value::Null, r#"{"a":null}"#), ("b", Value::Int64(1), r#"{"b":1}"#)]
+    {
+        let fixture = Fixture::default();
+        let (mut task, _) = fixture.open(&[("schema.compatibility", "BACKWARD")], 1).await;
+        let older = data(1, Field::new(name, number().with_optional(true)), value);
+        let values = [newer.clone(), older, newer.clone()];
+        task.put((0..).zip(values).map(|(at, it)| record(0, at, it)).collect(), false)
+            .await
+            .unwrap();
+        let objects = contents(&*fixture.0).await.split_off("topics");
+        let texts = objects.values().map(|all| String::from_utf8_lossy(all).trim().to_owned());
+        assert_eq!(Vec::from_iter(texts), [r#"{"a":0}"#, expected]);
+    }
+}
+
+#[test]
+fn a_timestamp_field_has_the_unit_of_its_schema() {
+    let extractor = super::partitioner::Extractor::Field("at".into());
+    for (name, number) in
+        [("Timestamp", -2), ("MicroTimestamp", -1001), ("NanoTimestamp", -1_000_001)]
+    {
+        let field = Field::new(
+            "at",
+            Schema::new(Type::Int64).with_name(format!("io.debezium.time.{name}")),
+        );
+        let data = Data::new(
+            Schema::new(Type::Struct(vec![field])),
+            Value::Struct(vec![Value::Int64(number)]),
+        );
+        assert_eq!(extractor.timestamp_ms(&record(0, 0, data).record, 0), Ok(-2), "{name}");
     }
 }
 
@@ -297,7 +342,7 @@ async fn a_null_value_fails_the_task_or_is_counted() {
 
     let (mut task, _) = Fixture::default().open(&[("behavior.on.null.values", "ignore")], 1).await;
     task.put(vec![record(0, 0, Data::default()), event(0, 1)], false).await.unwrap();
-    assert_eq!(task.report().unwrap().skipped(), [("null_value", 1)].into());
+    assert_eq!(task.report.skipped(), [("null_value", 1)].into());
 }
 
 #[test]

@@ -121,9 +121,8 @@ impl Writer {
         let directory = settings.directory(&record, timestamp_ms.unwrap_or(now_ms))?;
         let key =
             matches!(settings.on_null, OnNull::Write { .. }).then(|| hash(&record.record.key));
-        let mut is_lossy = false;
         if !is_tombstone {
-            (record.record.value, is_lossy) =
+            record.record.value =
                 settings.compatibility.adapt(record.record.value, self.schema.as_ref());
         }
         let schema = if is_tombstone { &self.schema } else { &record.record.value.schema }.clone();
@@ -136,9 +135,6 @@ impl Writer {
         let (destination, rows) =
             (Destination { is_tombstone, directory }, settings.rows(record.record)?);
         let is_full = self.append(destination, &rows, key, &record.origin, settings).await?;
-        if is_lossy {
-            report.add_altered("schema_compatibility", 1);
-        }
         self.schema = schema;
         let batch = self.batch.get_or_insert_with(|| settings.rotation.start(offset, now_ms));
         batch.add(next_offset, timestamp_ms);

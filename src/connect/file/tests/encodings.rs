@@ -30,7 +30,7 @@ async fn every_form_gives_the_same_lines_if_it_arrives_whole_or_byte_by_byte() {
                     tail.poll().await.unwrap();
                     tail.poll().await.unwrap();
                     lines.append(&mut tail.lines);
-                    assert!(tail.report().altered().is_empty() && tail.problems().is_empty());
+                    assert!(tail.bad_records.is_empty() && tail.problems().is_empty());
                 }
                 assert_eq!(lines, LINES, "{encoding} {mark:?} {end:?} {chunk_bytes}");
             }
@@ -95,20 +95,32 @@ async fn a_file_that_is_plausible_in_two_encodings_is_a_problem_until_the_config
 }
 
 #[tokio::test(start_paused = true)]
-async fn invalid_text_is_counted_unless_the_config_names_its_encoding() {
-    for (bytes, encoding, expected, altered) in [
-        (&b"caf\xe9 \x80\nok\n"[..], "auto", "caf\u{fffd} \u{fffd}|ok", 1),
-        (b"caf\xe9 \x80\nok\n", "windows-1252", "café €|ok", 0),
-        ("\u{feff}a\n\u{feff}b\n".as_bytes(), "auto", "a|b", 0),
-        (b"caf\xe9\n", "iso-8859-1", "café", 0),
-        (b"\xff\xfe\x00\xd8\n\0", "auto", "\u{fffd}", 1),
-        (b"one\n\0\0\0two\n", "auto", "one|\0\0\0two", 0),
+async fn invalid_text_is_a_bad_record_unless_the_config_names_its_encoding_or_the_loss() {
+    let encoding = |name| ("ottla.file.encoding", name);
+    for (bytes, key, expected, bad_position) in [
+        (&b"ok\ncaf\xe9 \x80\nend\n"[..], encoding("auto"), "ok|end", Some(3)),
+        (
+            b"caf\xe9 \x80\nok\n",
+            ("ottla.lossy.modes", "replace_text"),
+            "caf\u{fffd} \u{fffd}|ok",
+            None,
+        ),
+        (b"caf\xe9 \x80\nok\n", encoding("windows-1252"), "café €|ok", None),
+        (b"\x81\n", encoding("windows-1252"), "", Some(0)),
+        ("\u{feff}a\n\u{feff}b\u{fffd}\n".as_bytes(), encoding("auto"), "a|b\u{fffd}", None),
+        (b"caf\xe9\n", encoding("iso-8859-1"), "café", None),
+        (b"\xff\xfe\x00\xd8\n\0", encoding("auto"), "", Some(0)),
+        (b"one\n\0\0\0two\n", encoding("auto"), "one|\0\0\0two", None),
     ] {
         let mut tail = Tail::new();
-        tail.keys.push(("ottla.file.encoding", encoding));
+        tail.keys.push(key);
         append(&tail.log, bytes);
         assert_eq!(tail.read(1).await, expected);
-        assert_eq!(tail.report().altered().values().sum::<u64>(), altered, "{expected}");
+        let positions =
+            tail.bad_records.iter().map(|it| it.description.split(" of ").next().unwrap());
+        let expected = bad_position.map(|at| format!("the line at position {at}"));
+        assert_eq!(Vec::from_iter(positions), Vec::from_iter(expected));
+        assert_eq!(tail.offsets.values().next().unwrap()["position"], bytes.len());
     }
 }
 

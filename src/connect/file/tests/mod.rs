@@ -79,22 +79,36 @@ struct Tail {
     task: Option<Box<dyn SourceTask>>,
     offsets: SourceOffsets,
     lines: Vec<String>,
+    bad_records: Vec<BadRecord>,
+    report: Report,
 }
 
 impl Tail {
     fn new() -> Self {
-        let (files, (keys, task, offsets, lines)) = (Files::new(), Default::default());
-        Self { log: files.path("allowed/app.log"), files, keys, task, offsets, lines }
+        let (files, (keys, task, offsets, lines, bad_records, report)) =
+            (Files::new(), Default::default());
+        Self {
+            log: files.path("allowed/app.log"),
+            files,
+            keys,
+            task,
+            offsets,
+            lines,
+            bad_records,
+            report,
+        }
     }
 
     /// Starts the task if it is stopped.
     async fn poll(&mut self) -> Result<()> {
         if self.task.is_none() {
             let context = self.files.context_with(&FileSource, &self.log, &self.keys);
+            self.report = context.report.clone();
             self.task = Some(FileSource.start(String::new(), context, self.offsets.clone()).await?);
         }
         let batch = self.task.as_mut().unwrap().poll().await?;
         self.lines.extend(batch.records.iter().map(|it| it.value.value.as_str().unwrap().into()));
+        self.bad_records.extend(batch.bad_records);
         self.offsets.extend(batch.offsets);
         Ok(())
     }
@@ -118,7 +132,7 @@ impl Tail {
     }
 
     fn report(&self) -> Report {
-        self.task.as_ref().unwrap().report().unwrap()
+        self.report.clone()
     }
 
     fn problems(&self) -> String {
@@ -144,16 +158,16 @@ async fn the_source_returns_complete_lines_and_resumes_at_a_byte_position() {
     let file = files.path("allowed/f");
     let mut task = files.source(&file, 0).await;
     assert_eq!(poll(&mut task).await, "");
-    append(&file, b"\xc3\xa9\n\nb\r\nc\rd\xff\npart");
+    append(&file, b"\xc3\xa9\n\nb\r\nc\rde\npart");
     assert_eq!(poll(&mut task).await, "é||b@7");
-    assert_eq!(poll(&mut task).await, "c|d\u{fffd}@12");
+    assert_eq!(poll(&mut task).await, "c|de@12");
     append(&file, b"ia");
     assert_eq!(poll(&mut task).await, "");
     append(&file, b"l\r");
     assert_eq!(poll(&mut task).await, "partial@20");
     append(&file, b"\n");
     assert_eq!(poll(&mut task).await, "@21");
-    assert_eq!(poll(&mut files.source(&file, 7).await).await, "c|d\u{fffd}|partial@21");
+    assert_eq!(poll(&mut files.source(&file, 7).await).await, "c|de|partial@21");
 }
 
 #[tokio::test(start_paused = true)]

@@ -24,8 +24,6 @@ pub(super) struct Column {
     pub(super) field: FieldRef,
     /// A struct's fields, a list's element, or the struct of a map's entries.
     children: Vec<Self>,
-    /// Replaces null in a required field.
-    default: Option<Value>,
     /// The scale of a decimal that Parquet cannot represent, and that is stored as text.
     text_scale: Option<i32>,
 }
@@ -40,7 +38,7 @@ impl Column {
 
     fn group(name: &str, children: Vec<Self>) -> Self {
         let field = Field::new(name, DataType::Struct(fields(&children)), false).into();
-        Self { field, children, default: None, text_scale: None }
+        Self { field, children, text_scale: None }
     }
 
     fn new(name: &str, schema: &Schema, depth: usize, budget: &mut usize) -> Result<Self> {
@@ -93,7 +91,7 @@ impl Column {
             }
         };
         let field = Field::new(name, data_type, schema.optional).into();
-        Ok(Self { field, children, default: schema.default.clone(), text_scale })
+        Ok(Self { field, children, text_scale })
     }
 
     pub(super) fn fields(&self) -> Fields {
@@ -116,10 +114,7 @@ impl Column {
                 *bytes += self.leaves() * size_of::<Value>();
                 Value::Null
             }
-            (_, Value::Null) => {
-                let default = self.default.as_ref().filter(|default| !default.is_null());
-                self.conform(default.ok_or_else(|| invalid("is required, but null"))?, bytes)?
-            }
+            (_, Value::Null) => return Err(invalid("is required, but null")),
             (T::Boolean, Value::Boolean(_))
             | (T::Int8, Value::Int8(_))
             | (T::Int16, Value::Int16(_))

@@ -1,9 +1,11 @@
 //! Reads the encoders' output back with independent readers.
 
-use std::io::Read;
+use std::{io::Read, sync::Arc};
 
 use ::parquet::file::reader::{FileReader, SerializedFileReader};
+use bigdecimal::BigDecimal;
 use bytes::Bytes;
+use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
 use super::Format;
 use crate::{
@@ -38,7 +40,7 @@ pub(in crate::s3) fn nested_values() -> [Data; 2] {
     let decimal = |digits| optional(logical::decimal(2).with_parameter(logical::PRECISION, digits));
     let point = || structure([("x", of(Type::Int8)), ("in", structure([("y", of(Type::Int16))]))]);
     let list = || of(Type::Array(optional(point()).into()));
-    let schema = std::sync::Arc::new(structure([
+    let schema = Arc::new(structure([
         ("flag", of(Type::Boolean).with_default(Value::Boolean(false))),
         ("real", optional(of(Type::Float32))),
         ("raw", optional(of(Type::Bytes))),
@@ -69,6 +71,7 @@ pub(in crate::s3) fn nested_values() -> [Data; 2] {
         Value::Map(vec![("k".into(), Value::Array(vec![point()]))]),
     ];
     let mut empty = vec![Value::Null; full.len()];
+    empty[0] = Value::Boolean(false);
     empty[10] = Value::Array(Vec::new());
     [full, empty].map(|values| Data::new(schema.clone(), Value::Struct(values)))
 }
@@ -96,7 +99,8 @@ fn parquet_holds_nested_and_logical_types_with_every_codec() {
 fn parquet_rejects_single_records_and_unusable_schemas() {
     let parquet =
         Format::new(&config(&[("format.class", &format("parquet.Parquet"))]), Part::Value);
-    let schema = logical::decimal(0).with_parameter(logical::PRECISION, "2").into();
+    let schema = logical::decimal(0).with_parameter(logical::PRECISION, "2");
+    let schema = schema.with_default(Value::Bytes(vec![1].into())).into();
     let mut encoder = parquet.encoder(Some(&schema)).unwrap();
     let bytes = |bytes: &[u8]| Value::Bytes(bytes.to_vec().into());
     for value in [bytes(&[100]), bytes(&[1; 33]), Value::Int32(1), Value::Null] {
@@ -133,6 +137,34 @@ fn parquet_streams_row_groups_of_a_large_file() {
         .unwrap()
         .map(|row| ::parquet::record::RowAccessor::get_bytes(&row.unwrap(), 0).unwrap().data()[0]);
     assert!(firsts.eq(0..18));
+}
+
+#[test]
+fn decimals_keep_their_scale_and_every_digit() {
+    let mut random = SmallRng::seed_from_u64(1);
+    let digits = |random: &mut SmallRng| random.random::<i128>() >> random.random_range(2..128);
+    for scale in [0, 2, 20] {
+        let numbers = [u64::MAX.into(), 0].into_iter().chain((0..50).map(|_| digits(&mut random)));
+        let numbers =
+            Vec::from_iter(numbers.map(|it: i128| BigDecimal::new(it.into(), scale.into())));
+        let schema = Arc::new(logical::decimal(scale));
+        let value =
+            |number| Data::new(schema.clone(), logical::from_decimal(number, scale).unwrap());
+        let values = Vec::from_iter(numbers.iter().map(value));
+        let (_, lines) = encode(&[], &values);
+        let read =
+            str::from_utf8(&lines).unwrap().lines().map(|it| it.parse::<BigDecimal>().unwrap());
+        assert_eq!(Vec::from_iter(read), numbers);
+
+        let (_, file) = encode(&[("format.class", &format("parquet.Parquet"))], &values);
+        let reader = SerializedFileReader::new(file).unwrap();
+        let read = reader.get_row_iter(None).unwrap().map(|row| {
+            let number =
+                ::parquet::record::RowAccessor::get_decimal(&row.unwrap(), 0).unwrap().clone();
+            logical::to_decimal(number.data(), number.scale()).unwrap()
+        });
+        assert_eq!(Vec::from_iter(read), numbers);
+    }
 }
 
 #[test]
