@@ -181,6 +181,10 @@ pub(crate) trait SinkTask: Send {
     /// A sink that tracks its own progress needs it to recognize a topic that was created again.
     fn identify_topic(&mut self, _topic: &str, _id: TopicId) {}
 
+    /// Like [`identify_topic`](Self::identify_topic), only for a topic that the connector has also
+    /// read under another ID. Its offsets then no longer identify a record.
+    fn identify_recreated_topic(&mut self, _topic: &str, _id: TopicId) {}
+
     /// Receives a client with the connector's rights before [`open`](Self::open), for a sink that
     /// reads the state of its predecessor from the cluster.
     fn use_client(&mut self, _client: &Client) {}

@@ -1,6 +1,7 @@
 //! Turns a record into an action of a bulk request. No I/O.
 
 use std::{
+    collections::BTreeMap,
     hash::{DefaultHasher, Hash as _, Hasher as _},
     io::Write as _,
 };
@@ -65,6 +66,8 @@ pub(super) struct Template {
     is_compact: bool,
     lossy: LossyModes,
     placeholder: Placeholder,
+    /// By topic: what tells its IDs from those of a deleted topic with the same name.
+    pub(super) id_suffixes: BTreeMap<String, String>,
 }
 
 impl Template {
@@ -93,6 +96,7 @@ impl Template {
             timestamp_fields: list(TIMESTAMP_FIELDS),
             is_compact: config.flag("compact.map.entries"),
             lossy: LossyModes::new(config.raw()),
+            id_suffixes: BTreeMap::new(),
             placeholder: Placeholder::new(UNCHANGED).expect("the placeholder is not empty"),
         })
     }
@@ -128,7 +132,8 @@ impl Template {
         let id = if has_key {
             document::id(&record.key)?
         } else {
-            format!("{}+{}+{offset}", partition.topic, partition.partition)
+            let suffix = self.id_suffixes.get(&*partition.topic).map_or("", String::as_str);
+            format!("{}+{}+{offset}{suffix}", partition.topic, partition.partition)
         };
         let mut target = Vec::with_capacity(128);
         target.extend_from_slice(br#""_index":"#);

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use ottla_client::Partition;
+use ottla_core::base::TopicId;
 use tokio::time::timeout;
 
 use super::{
@@ -186,6 +187,10 @@ impl Task {
 }
 
 impl SinkTask for Task {
+    fn identify_recreated_topic(&mut self, topic: &str, id: TopicId) {
+        self.template.id_suffixes.insert(topic.to_owned(), format!("+{id}"));
+    }
+
     fn use_ownership(&mut self, checks: OwnershipChecks) {
         self.bulk.ownership = Some(checks);
     }

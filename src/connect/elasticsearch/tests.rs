@@ -445,6 +445,18 @@ async fn an_unchanged_value_stays_in_its_document_or_its_record_is_bad() {
 }
 
 #[tokio::test]
+async fn the_offsets_of_a_recreated_topic_replace_no_documents() {
+    let (url, model) = serve(Model::default()).await;
+    let (mut task, id) = (task(&url, "key.ignore=true"), uuid::Uuid::from_u128(7));
+    task.put(records("t", 0, &[r#"={"n":1}"#]), false).await.unwrap();
+    task.identify_recreated_topic("t", ottla_core::base::TopicId(id));
+    for _ in 0..2 {
+        task.put(records("t", 0, &[r#"={"n":2}"#]), false).await.unwrap();
+    }
+    assert!(model.lock().documents.values().eq(&[json!({"n": 1}), json!({"n": 2})]));
+}
+
+#[tokio::test]
 async fn a_truncate_event_is_a_bad_record_unless_events_are_the_documents() {
     let (url, _) = serve(Model::default()).await;
     let truncate = || records("t", 7, &[r#"={"op":"t","source":{},"after":null}"#]);

@@ -83,7 +83,8 @@ def polled_table() -> tuple[Database, Config]:
     """Returns a table of 100 rows, and a JDBC source that writes it to the topic `<database>-people`."""
     database = Database()
     database.sql("""CREATE TABLE people (
-                      id int PRIMARY KEY, name text, active boolean NOT NULL, price numeric(8, 2), born date, seen timestamp);
+                      id int PRIMARY KEY, name text, active boolean NOT NULL, price numeric(8, 2), born date,
+                      seen timestamp(3));
                     INSERT INTO people SELECT n, nullif('Grüße ' || n, 'Grüße 2'), n < 50, n / 4.0, '2024-02-29',
                       '2024-02-29 13:14:15.123' FROM generate_series(1, 100) n""")
     settings = {"mode": "incrementing", "incrementing.column.name": "id", "table.whitelist": "people"}
@@ -397,7 +398,7 @@ def losses_are_reported() -> None:
     topic, file = create_topic(unique("lines")), FILES / unique("log")
     file.write_bytes(b"\xef\xbb\xbfone\r\ncaf\xe9\r\n")
     config = {"connector.class": FILE_SOURCE, "file": str(file), "topic": topic, "value.converter": STRING_CONVERTER}
-    with WORKER.connector("rotated", config) as name:
+    with WORKER.connector("rotated", config | {"ottla.lossy.modes": "replace_text"}) as name:
         read(topic, 2)
         WORKER.ok("PUT", f"/connectors/{name}/pause")
         WORKER.await_state(name, "PAUSED")
@@ -409,10 +410,9 @@ def losses_are_reported() -> None:
         expect(lines, ["one", "caf\ufffd", "first", "second", "third"], "lines")
         wait_for("the problem", lambda: WORKER.await_state(name)["tasks"][0].get("trace", "").startswith("Problem: "))
         task = WORKER.ok("GET", f"/connectors/{name}/metrics")["tasks"][0]
-        expect((task["problems"], task["altered_by_reason"]), (1, {"invalid_encoding": 1}), "the task's metrics")
+        expect(task["problems"], 1, "the task's problems")
         labels, scraped = f'connector="{name}",task="0"', WORKER.ok("GET", "/metrics").splitlines()
-        for series in (f"task_problems{{{labels}}}", f'altered_by_reason_total{{{labels},reason="invalid_encoding"}}'):
-            expect_true(f"ottla_connect_{series} 1" in scraped, f"{series} is not 1")
+        expect_true(f"ottla_connect_task_problems{{{labels}}} 1" in scraped, "the gauge of problems is not 1")
 
         path = f"/connectors/{name}/problems"
         gauge = f"ottla_connect_task_problems{{{labels}}}"

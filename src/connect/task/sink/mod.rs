@@ -269,6 +269,9 @@ impl Runner {
         let partitions: Vec<_> = partitions.into_iter().map(with_offset).collect();
         for (topic, id) in self.subscription.iter().filter(|(_, id)| **id != TopicId::NONE) {
             self.task.identify_topic(topic, *id);
+            if self.run.reporter.incarnations.lock().is_recreated(topic) {
+                self.task.identify_recreated_topic(topic, *id);
+            }
         }
         self.task.use_client(&self.client);
         let seeks = self.task.open(&partitions).await?;
