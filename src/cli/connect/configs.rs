@@ -42,6 +42,15 @@ struct Validation {
     configs: Vec<Validated>,
     #[serde(default)]
     warnings: Vec<Problem>,
+    #[serde(default)]
+    differences: Vec<Problem>,
+}
+
+/// What the validation reports about a valid config.
+pub(super) struct Remarks {
+    pub(super) warnings: Vec<Problem>,
+    /// The defaults that give other results than Debezium's or Kafka Connect's.
+    differences: Vec<Problem>,
 }
 
 #[derive(Deserialize)]
@@ -82,12 +91,12 @@ pub(super) async fn submit(
     out: &mut Out,
 ) -> Result<(), Failure> {
     let (name, definition) = source.load()?;
-    let (result, warnings) =
+    let (result, remarks) =
         store(client, &name, definition, may_replace, source.dry_run, out).await?;
-    print_outcome(&name, result, &warnings, out)
+    print_outcome(&name, result, &remarks, out)
 }
 
-/// Validates a config and, unless it is a dry run, stores it. Returns the result and the warnings.
+/// Validates a config and, unless it is a dry run, stores it. Returns the result and the remarks.
 pub(super) async fn store(
     client: &ConnectClient,
     name: &Name,
@@ -95,7 +104,7 @@ pub(super) async fn store(
     may_replace: bool,
     dry_run: bool,
     out: &mut Out,
-) -> Result<(&'static str, Vec<Problem>), Failure> {
+) -> Result<(&'static str, Remarks), Failure> {
     // Before the validation, which can fail because the existing connector holds a resource.
     let exists = match client.change(Method::GET, &name.path(""), None).await {
         Err(error) if error.is_not_found() => false,
@@ -104,7 +113,7 @@ pub(super) async fn store(
     if exists && !may_replace {
         return Err(ConnectError::Exists(name.to_string()).into());
     }
-    let warnings = validate(client, name, &config, out).await?;
+    let remarks = validate(client, name, &config, out).await?;
     let result = if dry_run {
         "valid"
     } else if exists {
@@ -119,7 +128,7 @@ pub(super) async fn store(
         client.change(Method::POST, "/connectors", Some(body)).await?;
         "created"
     };
-    Ok((result, warnings))
+    Ok((result, remarks))
 }
 
 pub(super) async fn update(
@@ -140,12 +149,12 @@ pub(super) async fn update(
         }
     }
     config.extend(set.iter().cloned());
-    let warnings = validate(client, &name, &config, out).await?;
+    let remarks = validate(client, &name, &config, out).await?;
     if !dry_run {
         // Unlike PUT, this keeps a concurrent change of another key.
         client.change(Method::PATCH, &path, Some(json!(changes))).await?;
     }
-    print_outcome(&name, if dry_run { "valid" } else { "updated" }, &warnings, out)
+    print_outcome(&name, if dry_run { "valid" } else { "updated" }, &remarks, out)
 }
 
 pub(super) async fn show(
@@ -160,13 +169,13 @@ pub(super) async fn show(
     out.rows(&Vec::from_iter(config), &["key", "value"], |(key, value)| cells([key, value]))
 }
 
-/// Prints and returns the warnings. If there are errors, it fails, after printing them as JSON.
+/// Prints the warnings. If there are errors, it fails, after printing them as JSON.
 pub(super) async fn validate(
     client: &ConnectClient,
     name: &Name,
     config: &Config,
     out: &mut Out,
-) -> Result<Vec<Problem>, Failure> {
+) -> Result<Remarks, Failure> {
     let class = config.get("connector.class").and_then(|class| class.parse::<Name>().ok());
     let class = class.ok_or_else(|| {
         Failure::usage(
@@ -174,7 +183,7 @@ pub(super) async fn validate(
         )
     })?;
     let path = class.plugin_path("/config/validate");
-    let Validation { configs, warnings } =
+    let Validation { configs, warnings, differences } =
         match client.send(Method::PUT, &path, Some(json!(config))).await {
             Err(ConnectError::Rejected { message, .. })
                 if message.contains(UNKNOWN_CONNECTOR_CLASS) =>
@@ -193,7 +202,7 @@ pub(super) async fn validate(
         errors.extend(messages.into_iter().map(problem));
     }
     if errors.is_empty() {
-        return Ok(warnings);
+        return Ok(Remarks { warnings, differences });
     }
     if out.is_json() {
         let name = name.as_str();
@@ -211,14 +220,21 @@ pub(super) async fn validate(
 fn print_outcome(
     name: &Name,
     result: &str,
-    warnings: &[Problem],
+    Remarks { warnings, differences }: &Remarks,
     out: &mut Out,
 ) -> Result<(), Failure> {
     if out.is_json() {
         let name = name.as_str();
         return out
-            .json(&json!({ "name": name, "result": result, "errors": [], "warnings": warnings }));
+            .json(&json!({ "name": name, "result": result, "errors": [], "warnings": warnings, "differences": differences }));
     }
     print_result(name, result, out)?;
-    if result == "valid" { out.note("Dry run: nothing changed.") } else { Ok(()) }
+    if result != "valid" {
+        return Ok(());
+    }
+    if !differences.is_empty() {
+        out.note("These defaults differ from Debezium's or Kafka Connect's:")?;
+        differences.iter().try_for_each(|it| out.note(&format!("  {}", it.line())))?;
+    }
+    out.note("Dry run: nothing changed.")
 }

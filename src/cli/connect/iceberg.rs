@@ -299,7 +299,7 @@ pub(crate) async fn run(
         check_mirror(&args, &config, workers).await?;
     }
     let definition = Definition { config: config.clone(), initial_state: None };
-    let (result, warnings) =
+    let (result, configs::Remarks { warnings, .. }) =
         configs::store(workers, &name, definition, false, args.dry_run, out).await?;
     let table = config.get(TABLES).cloned();
     let queries = queries(&config, table.as_deref().unwrap_or_default());

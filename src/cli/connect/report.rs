@@ -40,6 +40,8 @@ pub(super) struct State {
     pub(super) state: String,
     worker_id: Option<String>,
     pub(super) trace: Option<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    retained_defaults: BTreeMap<String, String>,
 }
 
 impl State {
@@ -88,8 +90,6 @@ struct Metrics {
     records_per_second: f64,
     #[serde(default)]
     skipped_by_reason: BTreeMap<String, u64>,
-    #[serde(default)]
-    altered_by_reason: BTreeMap<String, u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     commits: Option<Commits>,
 }
@@ -201,18 +201,19 @@ pub(super) async fn describe(
                 it.task
             ))?;
         }
-        for (verb, counts) in
-            [("skipped", &it.skipped_by_reason), ("altered", &it.altered_by_reason)]
-        {
-            let counts = counts.iter().map(|(reason, count)| format!("{reason} {count}"));
-            let counts = counts.collect::<Vec<_>>().join(", ");
-            if !counts.is_empty() {
-                out.paragraph(&format!(
-                    "Records that task {} {verb}, by reason: {counts}",
-                    it.task
-                ))?;
-            }
+        let counts = it.skipped_by_reason.iter().map(|(reason, count)| format!("{reason} {count}"));
+        let counts = Vec::from_iter(counts).join(", ");
+        if !counts.is_empty() {
+            out.paragraph(&format!("Records that task {} skipped, by reason: {counts}", it.task))?;
         }
+    }
+    if !connector.retained_defaults.is_empty() {
+        let settings =
+            connector.retained_defaults.iter().map(|(key, value)| format!("{key}={value}"));
+        out.paragraph(&format!(
+            "It retains these defaults of release 0.5.0, so that its schemas stay the same: {}",
+            printable(&Vec::from_iter(settings).join(", "))
+        ))?;
     }
     let labelled = tasks.iter().map(|task| (format!("task {}", task.id), &task.state));
     let all: Vec<_> =
@@ -280,9 +281,10 @@ pub(super) async fn problems(
         problems: Vec<Value>,
     }
     let Problems { problems } = client.get(&name.path("/problems")).await?;
-    out.rows(&problems, &["id", "task", "message"], |row| {
+    out.rows(&problems, &["id", "time", "task", "message"], |row| {
         vec![
             cell(row["id"].as_str()),
+            cell(row["time"].as_str()),
             cell(Some(&row["task"].to_string())),
             cell(row["message"].as_str()),
         ]
@@ -329,7 +331,12 @@ mod tests {
             ("RUNNING", "timeout\nProblem: a", (Some("timeout"), Some("Problem: a"))),
             ("FAILED", "Problem: a", (Some("Problem: a"), None)),
         ] {
-            let state = State { state: state.into(), worker_id: None, trace: Some(trace.into()) };
+            let state = State {
+                state: state.into(),
+                worker_id: None,
+                trace: Some(trace.into()),
+                retained_defaults: BTreeMap::new(),
+            };
             assert_eq!(state.error_and_problems(), expected);
         }
     }

@@ -31,8 +31,9 @@ pub(crate) use ottla_service::{
     Validation, security::Clients, with_prefix,
 };
 pub(crate) use plugin::{
-    Catalog, ChangedDefault, Connector, ConnectorKind, OwnershipChecks, Predicate, Rejected,
-    SinkConnector, SinkTask, SourceConnector, SourceTask, TaskContext, Transform,
+    Catalog, ChangedDefault, Connector, ConnectorKind, OwnershipChecks, Predicate, RETAINED_KEYS,
+    Rejected, SinkConnector, SinkTask, SourceConnector, SourceTask, TaskContext, Transform,
+    is_retained,
 };
 pub(crate) use record::{
     BadRecord, Header, Origin, Record, SinkOffsets, SinkRecord, SourceBatch, SourceOffset,

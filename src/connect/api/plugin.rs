@@ -40,6 +40,14 @@ pub(crate) struct ChangedDefault {
     pub changes_schema: bool,
 }
 
+/// The key under which a task's config lists the keys that retain their former default.
+pub(crate) const RETAINED_KEYS: &str = "ottla.retained.defaults";
+
+/// Whether `key` retains its former default, so that its value is not the user's choice.
+pub(crate) fn is_retained(config: &RawConfig, key: &str) -> bool {
+    config.get(RETAINED_KEYS).is_some_and(|list| list.split(',').any(|listed| listed.trim() == key))
+}
+
 /// What sources and sinks have in common. Implementations hold no state.
 pub(crate) trait Connector: Send + Sync {
     /// The class name, followed by its aliases. The simple name is accepted without being listed.
@@ -144,9 +152,15 @@ pub(crate) trait SinkConnector: Connector {
 
     /// Whether the sink stores more than Connect's types hold. It then receives Avro's logical types
     /// as parameters, binary headers unchanged and, without transforms, a value's
-    /// [details](super::Value::with_detail). The runtime counts what the converters lose.
+    /// [details](super::Value::with_detail).
     fn stores_exact_values(&self) -> bool {
         false
+    }
+
+    /// Whether the sink applies or stores the headers in which an exact capture has the values that
+    /// their fields cannot hold. Otherwise a record with such a header is a bad record.
+    fn keeps_exact_headers(&self, config: &Config) -> bool {
+        self.stores_exact_values() || self.stores_header_text(config)
     }
 
     /// Applies a user's change of the group's offsets, for a sink that tracks its own progress.

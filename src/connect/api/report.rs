@@ -1,5 +1,4 @@
-//! How a task or a transform reports a problem that does not stop it, and the records that it skips
-//! or alters.
+//! How a task or a transform reports a problem that does not stop it, and the records that it skips.
 //!
 //! The plugin creates a [`Report`] and returns a clone from its `report` method. The runtime reads
 //! it about every second, and shows it in the task's status, in the metrics and in the log.
@@ -36,7 +35,6 @@ struct Entries {
     /// The connector's losses, as the runtime last read them.
     losses: Losses,
     skipped: BTreeMap<&'static str, u64>,
-    altered: BTreeMap<&'static str, u64>,
     commits: Option<Commits>,
 }
 
@@ -150,12 +148,11 @@ impl Report {
 
     /// Counts records that the plugin did not deliver.
     pub(crate) fn add_skipped(&self, reason: &'static str, count: u64) {
-        add(&mut self.0.lock().skipped, reason, count);
-    }
-
-    /// Counts records that the plugin delivered with a value that differs from the original.
-    pub(crate) fn add_altered(&self, reason: &'static str, count: u64) {
-        add(&mut self.0.lock().altered, reason, count);
+        if count > 0 {
+            let skipped = &mut self.0.lock().skipped;
+            let total = skipped.entry(reason).or_default();
+            *total = total.saturating_add(count);
+        }
     }
 
     /// Replaces the totals of this run.
@@ -196,12 +193,6 @@ impl Report {
     pub(crate) fn skipped_total(&self) -> u64 {
         self.0.lock().skipped.values().fold(0, |sum, count| sum.saturating_add(*count))
     }
-
-    /// The total of altered records, by reason.
-    #[must_use]
-    pub(crate) fn altered(&self) -> BTreeMap<&'static str, u64> {
-        self.0.lock().altered.clone()
-    }
 }
 
 #[cfg(test)]
@@ -219,12 +210,5 @@ impl Report {
         let mut losses = Losses::new();
         earlier.take_loss_changes().apply(&mut losses, 0, 0);
         self.offer_losses(&losses);
-    }
-}
-
-fn add(counts: &mut BTreeMap<&'static str, u64>, reason: &'static str, count: u64) {
-    if count > 0 {
-        let total = counts.entry(reason).or_default();
-        *total = total.saturating_add(count);
     }
 }

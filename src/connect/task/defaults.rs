@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::{Catalog, ChangedDefault, RawConfig, StoredConfig};
-
-/// Lists the retained keys in a task's config, so that a plugin can tell them from a user's choice.
-const RETAINED_KEYS: &str = "ottla.retained.defaults";
+use crate::{
+    api::{Catalog, ChangedDefault, RETAINED_KEYS, RawConfig, StoredConfig},
+    converter,
+};
 
 /// The changed defaults that apply to `config`, by key. It includes the worker's default converters.
 pub(crate) fn changed_defaults(
@@ -19,6 +19,7 @@ pub(crate) fn changed_defaults(
     let kind = config.get("connector.class").and_then(|class| catalog.connector(class.trim()));
     let own = kind.into_iter().flat_map(|kind| kind.connector().changed_defaults(config));
     let all = own.map(|changed| (changed.key.to_owned(), changed));
+    let all = all.chain(converter::changed_defaults(catalog, config));
     all.filter(|(key, _)| !config.contains_key(key)).collect()
 }
 
@@ -41,5 +42,30 @@ pub(super) fn retain(catalog: &Catalog, config: &mut RawConfig, stored: &StoredC
         let keys = Vec::from_iter(retained.keys().map(String::as_str)).join(",");
         config.insert(RETAINED_KEYS.to_owned(), keys);
         config.extend(retained);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{plugins::catalog, task::testing::raw};
+
+    #[test]
+    fn only_a_connector_of_the_last_release_retains_the_defaults_of_its_schemas() {
+        let base = "connector.class=MySqlConnector key.converter=Json value.converter=Json \
+                    skipped.operations=none";
+        let (unsigned, nulls) =
+            ("bigint.unsigned.handling.mode", "key.converter.replace.null.with.default");
+        for (retained, added) in [
+            (None, format!("{unsigned}=long {nulls}=true {RETAINED_KEYS}={unsigned},{nulls}")),
+            (Some(vec![unsigned]), format!("{unsigned}=long {RETAINED_KEYS}={unsigned}")),
+            // The list is not signed, so it must not be able to set other keys.
+            (Some(vec!["database.hostname", "enable.time.adjuster"]), String::new()),
+        ] {
+            let retained = retained.map(|keys| keys.into_iter().map(String::from).collect());
+            let mut config = raw(base);
+            retain(&catalog(), &mut config, &StoredConfig { retained, ..StoredConfig::default() });
+            assert_eq!(config, raw(&format!("{base} {added}")));
+        }
     }
 }

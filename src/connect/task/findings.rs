@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use indexmap::IndexSet;
 
-use super::metrics::{Counters, Outcome};
+use super::metrics::Counters;
 use crate::api::{
     Commits, LossChanges, LossStore, Losses, PROBLEM_PREFIX, Report, TaskId, loss_id,
 };
@@ -12,7 +12,7 @@ use crate::api::{
 struct Watched {
     report: Report,
     /// The totals that the counters already include.
-    counted: BTreeMap<(Outcome, &'static str), u64>,
+    counted: BTreeMap<&'static str, u64>,
     commits: Commits,
     problems: BTreeMap<String, String>,
 }
@@ -44,18 +44,15 @@ impl Findings {
         self.watched.clear();
     }
 
-    /// Adds the commits, and the records that were skipped or altered, since the last call to `counters`.
+    /// Adds the commits, and the records that were skipped, since the last call to `counters`.
     pub(super) fn count(&mut self, counters: &Counters) {
         for Watched { report, counted, commits, .. } in &mut self.watched {
             if let Some(current) = report.commits() {
                 counters.add_commits(std::mem::replace(commits, current), current);
             }
-            let all = [(Outcome::Skipped, report.skipped()), (Outcome::Altered, report.altered())];
-            for (outcome, totals) in all {
-                for (reason, total) in totals {
-                    let before = counted.insert((outcome, reason), total).unwrap_or(0);
-                    counters.add_by_reason(outcome, reason, total - before);
-                }
+            for (reason, total) in report.skipped() {
+                let before = counted.insert(reason, total).unwrap_or(0);
+                counters.add_by_reason(reason, total - before);
             }
         }
     }

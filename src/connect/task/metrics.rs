@@ -33,7 +33,6 @@ pub(crate) struct TaskMetrics {
     /// The number of current problems.
     pub(crate) problems: usize,
     pub(crate) skipped_by_reason: BTreeMap<String, u64>,
-    pub(crate) altered_by_reason: BTreeMap<String, u64>,
     /// Only for a sink whose rows become visible in commits.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) commits: Option<CommitMetrics>,
@@ -49,14 +48,7 @@ pub(crate) struct CommitMetrics {
     lag_ms: u64,
 }
 
-/// What happened to a record that was not delivered as it was.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Outcome {
-    Skipped,
-    Altered,
-}
-
-/// The records of one outcome and reason.
+/// The skipped records of one reason.
 #[derive(Debug)]
 struct Tally {
     counter: Counter,
@@ -78,7 +70,7 @@ impl Tally {
 
 #[derive(Debug, Default)]
 struct Totals {
-    reasons: BTreeMap<(Outcome, &'static str), Tally>,
+    reasons: BTreeMap<&'static str, Tally>,
     /// Without the rate and the counts by reason.
     snapshot: TaskMetrics,
     /// The records of each recent second since the start.
@@ -146,27 +138,21 @@ impl Counters {
     }
 
     /// Also logs the records that earlier calls could not, so `count` may be zero.
-    pub(super) fn add_by_reason(&self, outcome: Outcome, reason: &'static str, count: u64) {
+    pub(super) fn add_by_reason(&self, reason: &'static str, count: u64) {
         let (task, mut totals) = (&self.id, self.totals.lock());
-        let tally = totals.reasons.entry((outcome, reason)).or_insert_with(|| {
+        let tally = totals.reasons.entry(reason).or_insert_with(|| {
             let labels = [
                 ("connector", task.connector.clone()),
                 ("task", task.task.to_string()),
                 ("reason", reason.to_owned()),
             ];
-            let counter = match outcome {
-                Outcome::Skipped => counter!("ottla_connect_skipped_by_reason_total", &labels),
-                Outcome::Altered => counter!("ottla_connect_altered_by_reason_total", &labels),
-            };
+            let counter = counter!("ottla_connect_skipped_by_reason_total", &labels);
             Tally { counter, total: 0, logged: 0, logged_at: None }
         });
         tally.counter.increment(count);
         tally.total = tally.total.saturating_add(count);
         if let Some(count) = tally.take_due(Instant::now()) {
-            match outcome {
-                Outcome::Skipped => tracing::info!(%task, reason, count, "skipped records"),
-                Outcome::Altered => tracing::warn!(%task, reason, count, "altered records"),
-            }
+            tracing::info!(%task, reason, count, "skipped records");
         }
     }
 
@@ -211,12 +197,8 @@ impl Counters {
         let seconds = (elapsed.as_secs_f64() - first as f64).max(1.0);
         let mut metrics = totals.snapshot.clone();
         metrics.records_per_second = records as f64 / seconds;
-        for ((outcome, reason), tally) in &totals.reasons {
-            let by_reason = match outcome {
-                Outcome::Skipped => &mut metrics.skipped_by_reason,
-                Outcome::Altered => &mut metrics.altered_by_reason,
-            };
-            by_reason.insert((*reason).to_owned(), tally.total);
+        for (reason, tally) in &totals.reasons {
+            metrics.skipped_by_reason.insert((*reason).to_owned(), tally.total);
         }
         metrics
     }

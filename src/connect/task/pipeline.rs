@@ -21,6 +21,7 @@ use crate::{
         Predicate, RawConfig, Record, Report, Result, SinkConnector, Transform, Value, with_prefix,
     },
     converter::loss_rule,
+    postgres::headers::exact_field,
     transform::{self, exact},
 };
 
@@ -94,6 +95,8 @@ pub(super) struct Pipeline {
     steps: Vec<Step>,
     /// Whether headers bypass the type inference of the default converter.
     keeps_header_text: bool,
+    /// See [`SinkConnector::keeps_exact_headers`].
+    drops_exact_headers: bool,
     /// See [`SinkConnector::stores_exact_values`].
     stores_exact_values: bool,
     modes: LossyModes,
@@ -113,6 +116,7 @@ impl Pipeline {
         let mut pipeline = Self::create(run, connector.stores_exact_values())?;
         pipeline.keeps_header_text = connector.stores_header_text(&run.config)
             && pipeline.converters[Part::Header as usize].class == DEFAULT_HEADER_CONVERTER;
+        pipeline.drops_exact_headers = !connector.keeps_exact_headers(&run.config);
         Ok(pipeline)
     }
 
@@ -169,6 +173,7 @@ impl Pipeline {
             converters,
             steps,
             keeps_header_text: false,
+            drops_exact_headers: false,
             stores_exact_values,
             modes,
             tolerates_errors,
@@ -252,6 +257,15 @@ impl Pipeline {
         })?;
         if let Some(Record { key, value, headers, .. }) = &mut record {
             headers.retain(|header| is_current(&header.name, key, value));
+            if self.drops_exact_headers
+                && let Some(field) = headers.iter().find_map(exact_field)
+            {
+                let cause = format_args!(
+                    "only a header has the exact value of field '{field:.100}', and this sink stores no headers"
+                );
+                let failure = |error| Failure { stage: Stage::Put, class: "", error };
+                self.modes.require(Lossy::DropFields, cause).map_err(failure)?;
+            }
         }
         Ok(record)
     }

@@ -30,11 +30,9 @@ use ottla_data::converter::REPLACE_NULL;
 use self::row::Row;
 use crate::api::{
     Catalog, ChangedDefault, Config, ConfigDef, Data, Key, KeyType, Lossy, LossyModes, Plugin,
-    RawConfig, Record, Report, Result, Schema, SchemaRef, Transform, Value,
+    RETAINED_KEYS, RawConfig, Record, Report, Result, Schema, SchemaRef, Transform, Value,
 };
 
-/// The keys that an upgrade has given their former defaults.
-const RETAINED: &str = "ottla.retained.defaults";
 const SYNTAX: &str = "field.syntax.version";
 
 /// Adds every transform and predicate.
@@ -81,16 +79,12 @@ pub(crate) fn register(catalog: &mut Catalog) {
 pub(crate) fn inherited_keys(connector: &RawConfig, alias: &str) -> RawConfig {
     let text = |key| connector.get(key).map_or("", String::as_str);
     let prefix = format!("transforms.{alias}.");
-    let retained = text(RETAINED).split(',').filter_map(|key| key.trim().strip_prefix(&prefix));
+    let retained =
+        text(RETAINED_KEYS).split(',').filter_map(|key| key.trim().strip_prefix(&prefix));
     RawConfig::from([
         (LossyModes::KEY.to_owned(), text(LossyModes::KEY).to_owned()),
-        (RETAINED.to_owned(), Vec::from_iter(retained).join(",")),
+        (RETAINED_KEYS.to_owned(), Vec::from_iter(retained).join(",")),
     ])
-}
-
-/// Whether an upgrade has set `key`, so that its value is not the user's choice.
-fn is_retained(config: &Config, key: &str) -> bool {
-    config.raw().get(RETAINED).is_some_and(|list| list.split(',').any(|listed| listed == key))
 }
 
 /// The changed defaults that matter for a transform with the keys `section`.

@@ -308,7 +308,7 @@ impl Transform for NewRecordState {
         if event[plan.op].as_str() == Some("t") {
             return Err(Error::data(
                 "a truncate event has no row, and without it a copy keeps the table's old rows; let \
-                 the sink read change events, or add t to the source's skipped.operations",
+                 a JDBC or Iceberg sink read change events, or add t to the source's skipped.operations",
             ));
         }
         if is_dropped {

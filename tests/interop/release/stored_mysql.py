@@ -91,8 +91,9 @@ def mysql_source_resumes() -> None:
         expect(worker.offsets("mysql"), FACTS["mysql-offsets"], "the offsets")
         worker.ok("PUT", "/connectors/mysql/resume")
         await_rows(3)
-        [stored] = worker.offsets("mysql")
-        expect([field for field in stored["offset"] if field.startswith("ottla_gap")], [], "the gaps")
+        expect(worker.ok("GET", "/connectors/mysql/problems")["problems"], [], "the problems")
+        retained = worker.ok("GET", "/connectors/mysql/status")["connector"]["retained_defaults"]
+        expect(retained["bigint.unsigned.handling.mode"], "long", "the retained type")
 
 
 CHECKS = [mysql_source_resumes]

@@ -426,7 +426,8 @@ impl Plan {
             iceberg::resolve_warehouse(workers, &mut self.sink.config).await;
         }
         for it in [&self.capture, &self.sink].into_iter().filter(|it| it.action() != Action::Keep) {
-            self.warnings.extend(configs::validate(workers, &it.name, &it.config, out).await?);
+            let remarks = configs::validate(workers, &it.name, &it.config, out).await?;
+            self.warnings.extend(remarks.warnings);
         }
         let is_new =
             |name: &str| self.tables.iter().any(|it| it.is_new && it.iceberg_table == name);

@@ -107,6 +107,10 @@ impl Connector for JdbcSink {
 }
 
 impl SinkConnector for JdbcSink {
+    fn keeps_exact_headers(&self, _config: &Config) -> bool {
+        true
+    }
+
     fn start(
         &self,
         context: TaskContext,

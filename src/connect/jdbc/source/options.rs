@@ -10,7 +10,7 @@ use super::columns::Decoder;
 use crate::{
     api::{
         Config, ConfigDef, Error, Importance, Key, KeyType, Lossy, LossyModes, Problem, Result,
-        Sandbox,
+        Sandbox, is_retained,
     },
     jdbc::{
         connection::{self, Database},
@@ -176,10 +176,7 @@ impl Options {
             Database::MySql(database) => Some(database),
             Database::Postgres { .. } => None,
         };
-        let is_set = |key: &str| {
-            let retained = self.config.raw().get("ottla.retained.defaults").map_or("", |it| it);
-            retained.split(',').all(|retained| retained.trim() != key)
-        };
+        let is_set = |key: &str| !is_retained(self.config.raw(), key);
         match (loss, decoder) {
             // Another number does not fit a boolean at all.
             (_, Decoder::Boolean) => mysql.is_some_and(|it| it.reads_booleans == Some(true)),

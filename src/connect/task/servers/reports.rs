@@ -1,6 +1,6 @@
 //! Problems and counts reach the status and the metrics, and untrusted task keys are checked.
 
-use ottla_client::Committed;
+use ottla_client::{Committed, Header};
 
 use super::*;
 use crate::api::Mark;
@@ -11,10 +11,10 @@ impl Fixture {
             .await;
     }
 
-    /// The number of problems, and the counts of skipped and of altered records.
+    /// The number of problems, and the counts of skipped records.
     fn findings(&self) -> Json {
         let it = self.runtime.metrics(&self.name).remove(0);
-        json!([it.problems, it.skipped_by_reason, it.altered_by_reason])
+        json!([it.problems, it.skipped_by_reason])
     }
 }
 
@@ -29,19 +29,18 @@ async fn problems_and_counts_of_sources_and_sinks_are_shown() {
         it.until(|state| state.acknowledged == 3 || !state.stored.is_empty()).await;
         let report = it.probe.state.lock().report.clone();
         report.add_skipped("own", 2);
-        report.add_altered("rounded", 3);
         report.set_problem("a", "hunter2 expires");
         report.set_problem("b", "run ALTER");
         it.trace(Some("Problem: [hidden] expires\nProblem: run ALTER")).await;
         let skipped = json!({"own": 2, "transform": 2});
-        assert_eq!(it.findings(), json!([2, skipped, {"rounded": 3}]));
+        assert_eq!(it.findings(), json!([2, skipped]));
 
         report.clear_problem("a");
         it.trace(Some("Problem: run ALTER")).await;
-        report.add_altered("rounded", 1);
+        report.add_skipped("own", 1);
         task.set_paused(true);
         assert_eq!(it.status(RunState::Paused).await, "");
-        assert_eq!(it.findings(), json!([0, skipped, {"rounded": 4}]));
+        assert_eq!(it.findings(), json!([0, {"own": 3, "transform": 2}]));
     }
 }
 
@@ -61,7 +60,7 @@ async fn a_skipped_record_without_a_dead_letter_is_a_stored_problem() {
         assert!(trace.contains(stage) && trace.contains("--dismiss"), "{trace}");
         assert!(!trace.contains("hunter2"), "{trace}");
         assert_eq!(it.probe.state.lock().losses.len(), 1);
-        assert_eq!(it.findings(), json!([1, {"error": 1}, {}]));
+        assert_eq!(it.findings(), json!([1, {"error": 1}]));
     }
 }
 
@@ -170,4 +169,27 @@ async fn an_offset_gets_its_epoch_when_it_is_set_or_first_seen_unless_the_log_is
     it.until(|state| state.statuses.iter().any(|it| it.1.as_deref().is_some_and(is_shown))).await;
     it.until(|state| state.stored.len() == 2).await;
     assert!(it.probe.state.lock().losses.is_empty());
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster"]
+async fn a_header_that_the_sink_would_lose_makes_a_bad_record() {
+    for (keys, is_stored) in [("", false), ("ottla.lossy.modes=drop_fields", true)] {
+        let it = Fixture::sink(keys, "").await;
+        let header = Header { name: "__ottla.exact.price".into(), value: Some("text=NaN".into()) };
+        let producer = Producer::new(it.client.clone(), ProducerConfig::default());
+        drop(
+            producer
+                .send(&it.name, None, Record { headers: vec![header], ..record("a") })
+                .await
+                .unwrap(),
+        );
+        producer.flush().await;
+        let _task = it.start(0);
+        if is_stored {
+            it.until(|state| state.stored == ["a"]).await;
+        } else {
+            assert!(it.status(RunState::Failed).await.contains("exact value of field 'price'"));
+        }
+    }
 }

@@ -86,7 +86,7 @@ pub(super) fn stop_at_recreated<'a>(
         let message = format!(
             "topic '{topic}' was deleted and created again, so any records of the old one that the \
              sink had not stored are missing. The sink will read the new one from its start, and keys \
-             that are made from offsets will replace those of the old one"
+             that are made from offsets can replace those of the old one"
         );
         outcome =
             outcome.and(report.stop_at_gaps(&format!("recreated {topic}"), &[new_id], message));

@@ -10,10 +10,9 @@ use ottla_data::converter::json;
 use crate::{
     api::{
         Adjustment, ChangedDefault, Config, Field, Lossy, LossyModes, RawConfig, Report, Result,
-        Schema, SchemaRef, Type, Value,
+        Schema, SchemaRef, Type, Value, is_retained,
     },
     converter::loss_rule,
-    transform::is_retained,
 };
 
 pub(super) const EXPAND: &str = "table.expand.json.payload";
@@ -126,7 +125,7 @@ pub(super) struct Expander {
 impl Expander {
     pub(super) fn new(config: &Config, report: Report) -> Self {
         let untyped = |key| match config.choice(key) {
-            "ignore" if is_retained(config, key) => Untyped::Lost,
+            "ignore" if is_retained(config.raw(), key) => Untyped::Lost,
             "ignore" => Untyped::Omitted,
             _ => Untyped::Kept,
         };

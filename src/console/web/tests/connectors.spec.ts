@@ -70,7 +70,7 @@ test("creates a connector from a validated form, and deletes it", async ({
   await expect(page.getByText("No connectors")).toBeVisible();
 });
 
-test("shows a task's problem and its altered records @long", async ({
+test("shows a task's problem and its skipped records @long", async ({
   page,
   startCluster,
   createWorker,
@@ -81,19 +81,24 @@ test("shows a task's problem and its altered records @long", async ({
   const file = join(worker.files, "in.txt");
   writeFileSync(file, "caf\xe9\n", "latin1");
   const response = await page.request.put(`${worker.url}/connectors/lines/config`, {
-    data: { "connector.class": "FileStreamSource", file, topic: "lines" },
+    data: {
+      "connector.class": "FileStreamSource",
+      file,
+      topic: "lines",
+      "errors.tolerance": "all",
+    },
   });
   expect(response.status()).toBe(201);
   await page.goto(cluster.url("/connectors/lines"));
-  await expect(page.getByRole("table", { name: "Skipped and altered records" })).toContainText(
-    /Altered\s*invalid_encoding\s*1/,
-  );
+  await expect(page.getByRole("table", { name: "Skipped records" })).toContainText(/error\s*1/);
+  await page.getByRole("button", { name: /^Dismiss: problem/ }).click();
+  await expect(page.getByRole("table", { name: "Lost data" })).toBeHidden();
   writeFileSync(file, "another text\n");
   await expect(page.getByRole("table", { name: "Tasks" })).toContainText("Warning");
   await expect(page.getByText(/Problem: .* was truncated or replaced/)).toBeVisible();
   await expectState(page, "Degraded");
   await checkAccessibility(page);
-  await page.getByRole("button", { name: /^Dismiss problem/ }).click();
+  await page.getByRole("button", { name: /^Dismiss: problem/ }).click();
   await expect(page.getByRole("table", { name: "Lost data" })).toBeHidden();
   await expectState(page, "Running");
 });

@@ -38,36 +38,32 @@ const CHART_MIN_MS = 60_000;
 const TOPICS_SHOWN = 200;
 
 type Metric = "records" | "bytes" | "errors" | "skipped" | "records_per_second";
-type Outcome = "skipped" | "altered";
-/** A worker of release 0.2.0 has no counts by reason. */
-type TaskMetrics = Record<Metric | "task", number> &
-  Partial<Record<`${Outcome}_by_reason`, Record<string, number>>> & { commits?: Commits };
+type TaskMetrics = Record<Metric | "task", number> & {
+  skipped_by_reason?: Record<string, number>;
+  commits?: Commits;
+};
 /** Only a sink that commits rows to tables has them. */
 type Commits = Record<"count" | "rows" | "pending_rows" | "lag_ms", number>;
 
 interface Reason {
-  outcome: Outcome;
   reason: string;
   records: number;
 }
 
 const REASON_COLUMNS: Column<Reason>[] = [
-  { header: "Outcome", cell: (it) => capitalized(it.outcome) },
   { header: "Reason", wrap: true, cell: (it) => it.reason },
   { header: "Records", numeric: true, cell: (it) => count(it.records) },
 ];
 
-/** The skipped and altered records of all tasks. */
+/** The skipped records of all tasks. */
 function reasonsOf(tasks: TaskMetrics[]): Reason[] {
-  return (["skipped", "altered"] as const).flatMap((outcome) => {
-    const totals = new Map<string, number>();
-    for (const task of tasks) {
-      for (const [reason, records] of Object.entries(task[`${outcome}_by_reason`] ?? {})) {
-        totals.set(reason, (totals.get(reason) ?? 0) + records);
-      }
+  const totals = new Map<string, number>();
+  for (const task of tasks) {
+    for (const [reason, records] of Object.entries(task.skipped_by_reason ?? {})) {
+      totals.set(reason, (totals.get(reason) ?? 0) + records);
     }
-    return [...totals].map(([reason, records]) => ({ outcome, reason, records }));
-  });
+  }
+  return [...totals].map(([reason, records]) => ({ reason, records }));
 }
 
 function sum(tasks: TaskMetrics[] | null | undefined, metric: Metric): number | null {
@@ -138,6 +134,8 @@ function Topics({ name }: { name: string }): VNode {
 interface Loss {
   id: string;
   message: string;
+  /** Whether a task waits for its dismissal. */
+  stops_task?: boolean;
 }
 
 /** A stopped connector has no task whose trace would show these problems. */
@@ -156,9 +154,13 @@ function LostData({ name }: { name: string }): VNode | null {
     {
       header: "Actions",
       actions: true,
-      cell: ({ id }) => (
-        <Button small label={`Dismiss problem ${id}`} onClick={() => dismiss(id)}>
-          Dismiss
+      cell: ({ id, stops_task }) => (
+        <Button
+          small
+          label={`${stops_task ? "Accept the loss" : "Dismiss"}: problem ${id}`}
+          onClick={() => dismiss(id)}
+        >
+          {stops_task ? "Accept the loss" : "Dismiss"}
         </Button>
       ),
     },
@@ -253,12 +255,12 @@ export function StatusTab({ connector, onRestart }: StatusProps): VNode {
         />
       </Card>
       {reasons.length > 0 && (
-        <Card title="Skipped and altered records" flush>
+        <Card title="Skipped records" flush>
           <Table
-            label="Skipped and altered records"
+            label="Skipped records"
             columns={REASON_COLUMNS}
             rows={reasons}
-            rowKey={(it) => `${it.outcome} ${it.reason}`}
+            rowKey={(it) => it.reason}
           />
         </Card>
       )}
