@@ -7,6 +7,7 @@ mod history;
 mod ignored;
 mod losses;
 mod lossy;
+mod pins;
 mod plugin;
 mod record;
 mod report;
@@ -29,6 +30,10 @@ pub(crate) use ottla_data::api::{
 pub(crate) use ottla_service::{
     Config, ConfigDef, Error, Importance, Key, KeyType, Problem, RawConfig, Result, Sandbox,
     Validation, security::Clients, with_prefix,
+};
+pub(crate) use pins::{
+    Layout, Pin, PinChanges, PinStore, PinnedColumn, PinnedPartition, Pins, Proposal, Review,
+    Version,
 };
 pub(crate) use plugin::{
     Catalog, ChangedDefault, Connector, ConnectorKind, OwnershipChecks, Predicate, RETAINED_KEYS,

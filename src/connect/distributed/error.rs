@@ -27,6 +27,10 @@ pub enum HerderError {
          '/connectors/{0}/stop' endpoint"
     )]
     NotStopped(String),
+    #[error(
+        "connector {0} has no review with this digest; nothing was approved, so review it again"
+    )]
+    OutdatedReview(String),
     #[error("the config of connector {0} and its tasks exceeds 900 KiB; shorten it")]
     TooLarge(String),
     /// The connector's config cannot be prepared, or an operation on its offsets failed.

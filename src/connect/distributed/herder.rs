@@ -16,7 +16,7 @@ use super::{
     configs::{Command, Configs, Expect},
     follower::Follower,
     group::Group,
-    leader, losses,
+    leader, losses, pins,
     publisher::{self, Publisher},
     shared::{STEP_TIMEOUT, Shared, within},
     state::State,
@@ -26,8 +26,8 @@ use super::{
 };
 use crate::{
     api::{
-        Catalog, Environment, Error, LossChanges, Losses, Preparer, RawConfig, RunState, Status,
-        StoredConfig, TargetState, TaskId,
+        Catalog, Environment, Error, LossChanges, Losses, Pins, Preparer, RawConfig, RunState,
+        Status, StoredConfig, TargetState, TaskId,
     },
     task::{OffsetEntry, Runtime, RuntimeSettings, TaskMetrics},
 };
@@ -320,6 +320,23 @@ impl Herder {
             losses.retain(|own, loss| id.is_some_and(|id| id != own) || loss.dismiss());
         };
         losses::update(&self.shared, name, dismiss).await
+    }
+
+    /// Works on every worker, in every state of the connector.
+    pub(crate) async fn pins(&self, name: &str) -> Result<Pins> {
+        self.shared.refresh_configs().await?;
+        self.shared.read(|state| state.configs.connector(name).map(drop))?;
+        pins::load(&self.shared, name).await
+    }
+
+    /// Approves the proposed columns that `digest` identifies, and restarts the tasks, which read
+    /// the approval when they start.
+    pub(crate) async fn approve(&self, name: &str, digest: &str) -> Result<()> {
+        self.shared.refresh_configs().await?;
+        self.shared.read(|state| state.configs.connector(name).map(drop))?;
+        self.shared.read(State::check_leader)?;
+        pins::approve(&self.shared, name, digest).await?;
+        self.restart_connector(name, true, false).await.map(drop)
     }
 
     /// Works on every worker, in every state of the connector.

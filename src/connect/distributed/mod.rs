@@ -17,6 +17,7 @@ mod group;
 mod herder;
 mod leader;
 mod losses;
+mod pins;
 mod publisher;
 #[cfg(test)]
 mod servers;

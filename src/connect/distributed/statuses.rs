@@ -1,5 +1,5 @@
-//! The state of the status topic: statuses, active topics, losses and the IDs of connectors' topics.
-//! It has no I/O.
+//! The state of the status topic: statuses, active topics, losses, pinned columns and the IDs of
+//! connectors' topics. It has no I/O.
 //!
 //! Every worker writes this topic, so a stale write can follow a current one. Each report names the
 //! group member that wrote it, and only the report of the member that the plan names is shown.
@@ -14,7 +14,9 @@ use super::{
     codec::{DecodeError, Entry},
     configs::{Configs, Connector},
 };
-use crate::api::{KnownTopic, KnownTopics, Loss, Losses, RunState, Status, TargetState, TaskId};
+use crate::api::{
+    KnownTopic, KnownTopics, Loss, Losses, Pin, Pins, RunState, Status, TargetState, TaskId,
+};
 
 /// How many members' reports are kept for one subject.
 const MAX_REPORTS: usize = 4;
@@ -33,6 +35,8 @@ pub(super) enum Key {
     Topic { connector: String, topic: String },
     Loss { connector: String, id: String },
     Input { connector: String, topic: String },
+    Pin { connector: String, table: String },
+    Approval { connector: String, table: String },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +58,10 @@ pub(super) struct Statuses {
     /// Like its offsets, they remain when a connector is deleted.
     losses: ByConnector<Loss>,
     inputs: ByConnector<KnownTopic>,
+    /// They outlast both the connector and its offsets.
+    pins: ByConnector<Pin>,
+    /// The digest of each pin whose proposal a user has approved.
+    approvals: ByConnector<String>,
 }
 
 impl Statuses {
@@ -77,8 +85,20 @@ impl Statuses {
                 set(&mut self.inputs, connector, topic, entry.value()?);
             }
             Key::Loss { connector, id } => set(&mut self.losses, connector, id, entry.value()?),
+            Key::Pin { connector, table } => set(&mut self.pins, connector, table, entry.value()?),
+            Key::Approval { connector, table } => {
+                set(&mut self.approvals, connector, table, entry.value()?);
+            }
         }
         Ok(())
+    }
+
+    pub(super) fn pins(&self, connector: &str) -> Pins {
+        let mut pins = self.pins.get(connector).map(|it| Pins::clone(it)).unwrap_or_default();
+        for (table, digest) in self.approvals.get(connector).into_iter().flat_map(|it| it.iter()) {
+            pins.entry(table.clone()).and_modify(|pin| pin.is_approved = pin.digest() == *digest);
+        }
+        pins
     }
 
     pub(super) fn losses(&self, connector: &str) -> Arc<Losses> {

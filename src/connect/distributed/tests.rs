@@ -244,3 +244,23 @@ fn the_stored_form_of_a_sinks_topic_is_stable() {
     let obsolete = statuses.obsolete(&Configs::default(), &Plan::default());
     assert_eq!(Entry::new(&obsolete[0], &statuses.inputs("x")["t"]), entry);
 }
+
+/// The fixture of the stored format. Later releases must read it.
+#[test]
+fn a_stored_pin_is_approved_only_by_its_own_digest() {
+    let key = r#"ottla:{"pin":{"connector":"x","table":"t"}}"#;
+    let value = r#"{"version":1,"data":{"versions":[[1,{"approved":{"oid":7,"columns":[{"name":"a","number":1,"visible_chars":0,"stamp":5}]}}],[2,{"ended":"was dropped"}]],"last_serial":2,"partitions":[{"name":"p","oid":8,"link":9}],"proposal":{"after":2,"reason":"r","layout":null,"partitions":[]}}}"#;
+    let entry = Entry { key: key.into(), value: Some(value.into()) };
+    let mut statuses = super::statuses::Statuses::default();
+    statuses.apply(&entry).unwrap();
+    let mut pin = statuses.pins("x")["t"].clone();
+    assert_eq!(Entry::new(&entry.key::<Key>().unwrap(), &pin), entry);
+    assert_eq!(statuses.obsolete(&Configs::default(), &Plan::default()), []);
+
+    let approval = Key::Approval { connector: "x".to_owned(), table: "t".to_owned() };
+    statuses.apply(&Entry::new(&approval, &pin.digest())).unwrap();
+    assert!(statuses.pins("x")["t"].is_approved);
+    pin.last_serial += 1;
+    statuses.apply(&Entry::new(&entry.key::<Key>().unwrap(), &pin)).unwrap();
+    assert!(!statuses.pins("x")["t"].is_approved);
+}

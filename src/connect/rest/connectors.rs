@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 
 use super::{ApiError, App, Reply, VERSION, call::Call, configs::find, error::if_unknown, plugins};
 use crate::{
-    api::{Loss, Status, TargetState, TaskId},
+    api::{Loss, Review, Status, TargetState, TaskId},
     distributed::{ConnectorInfo, TaskInfo},
     task::{OffsetEntry, TaskMetrics},
 };
@@ -157,6 +157,21 @@ pub(super) async fn dismiss(call: Call) -> Reply {
     }
     herder.dismiss(name, id).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// The changes of pinned columns that await an approval. Kafka Connect has no such path.
+pub(super) async fn review(call: Call) -> Reply {
+    ok(json!(Review::new(&call.app.herder().await?.pins(call.name()).await?)))
+}
+
+pub(super) async fn approve(call: Call) -> Reply {
+    call.check_groups()?;
+    let (name, digest) = (call.name(), call.segment("digest"));
+    call.on_leader(|herder| async move {
+        herder.approve(name, digest).await?;
+        Ok(StatusCode::NO_CONTENT.into_response())
+    })
+    .await
 }
 
 pub(super) async fn delete(call: Call) -> Reply {

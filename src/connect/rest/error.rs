@@ -67,6 +67,7 @@ impl From<HerderError> for ApiError {
             }
             E::UnknownConnector(_) | E::UnknownTask(_) => StatusCode::NOT_FOUND,
             E::AlreadyExists(_) | E::Conflict(_) => StatusCode::CONFLICT,
+            E::OutdatedReview(_) => StatusCode::PRECONDITION_FAILED,
             E::NotStopped(_) | E::TooLarge(_) | E::Connector(api::Error::Data(_)) => {
                 StatusCode::BAD_REQUEST
             }

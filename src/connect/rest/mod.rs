@@ -129,6 +129,8 @@ pub(crate) fn routes(app: &Arc<App>, is_https: bool) -> Routes<Security> {
         GET "/connectors/{name}/problems" READ => connectors::problems;
         DELETE "/connectors/{name}/problems" CHANGE => connectors::dismiss;
         DELETE "/connectors/{name}/problems/{id}" CHANGE => connectors::dismiss;
+        GET "/connectors/{name}/review" READ => connectors::review;
+        PUT "/connectors/{name}/review/{digest}" CHANGE => connectors::approve;
         GET "/connectors/{name}/snapshot" READ => mirrors::snapshot;
         GET "/connectors/{name}/backlog" READ => mirrors::backlog;
         PUT "/connectors/{name}/comparisons/{id}" CHANGE => mirrors::compare;
