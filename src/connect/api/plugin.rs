@@ -11,8 +11,8 @@ use ottla_core::base::TopicId;
 use ottla_data::api::is_named;
 
 use super::{
-    Config, ConfigDef, Converter, Environment, Error, History, Origin, Plugin, RawConfig, Record,
-    Report, Result, SinkOffsets, SinkRecord, SourceBatch, SourceOffset, SourceOffsets,
+    Config, ConfigDef, Converter, Environment, Error, History, Origin, PinStore, Plugin, RawConfig,
+    Record, Report, Result, SinkOffsets, SinkRecord, SourceBatch, SourceOffset, SourceOffsets,
     SourcePartition, TaskId, Validation,
 };
 
@@ -113,6 +113,17 @@ pub(crate) trait SourceConnector: Connector {
         context: TaskContext,
         offsets: SourceOffsets,
     ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>>;
+
+    /// Replaces [`start`](Self::start) on a worker, for a connector that pins columns.
+    fn start_with_pins(
+        &self,
+        cluster: String,
+        context: TaskContext,
+        offsets: SourceOffsets,
+        _pins: Arc<dyn PinStore>,
+    ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {
+        self.start(cluster, context, offsets)
+    }
 }
 
 pub(crate) trait SourceTask: Send {

@@ -22,9 +22,10 @@ use super::{ConnectorInfo, Health, Herder, HerderError, Settings};
 use crate::{
     api::{
         Catalog, Clients, Config, ConfigDef, Connector, ConnectorKind, Converter, Data,
-        Environment, Error, Plugin, Prepared, Preparer, RawConfig, Record, Report, Result,
-        RunState, SourceBatch, SourceConnector, SourceOffset, SourceOffsets, SourcePartition,
-        SourceTask, StoredConfig, TargetState, TaskContext, TaskId, Validation,
+        Environment, Error, Layout, Pin, PinStore, Plugin, Prepared, Preparer, Proposal, RawConfig,
+        Record, Report, Result, Review, RunState, SourceBatch, SourceConnector, SourceOffset,
+        SourceOffsets, SourcePartition, SourceTask, StoredConfig, TargetState, TaskContext, TaskId,
+        Validation,
     },
     task::OffsetEntry,
 };
@@ -41,6 +42,8 @@ struct Probe {
     failing_task: Option<u32>,
     /// The task that reports a loss, and puts a gap into its first offset.
     losing_task: Option<u32>,
+    /// The reason of a proposal at which the task stops, unless it is approved.
+    proposal: Option<String>,
 }
 
 /// Each task writes one record to the topic with the connector's name, unless it has an offset.
@@ -90,6 +93,28 @@ impl SourceConnector for Once {
 
     fn check_offset(&self, _: &SourcePartition, _: Option<&SourceOffset>) -> Result<()> {
         Ok(())
+    }
+
+    fn start_with_pins(
+        &self,
+        cluster: String,
+        context: TaskContext,
+        offsets: SourceOffsets,
+        pins: Arc<dyn PinStore>,
+    ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {
+        let (connector, reason) = (Self(self.0.clone()), self.0.lock().proposal.clone());
+        Box::pin(async move {
+            if let Some(reason) = reason
+                && !pins.load().await?.get("t").is_some_and(|pin| pin.is_approved)
+            {
+                let (layout, partitions) = (Some(Layout::default()), BTreeSet::new());
+                let proposal = Some(Proposal { after: 0, reason, layout, partitions });
+                let pin = Pin { proposal, ..Pin::default() };
+                pins.store(&[("t".to_owned(), Some(pin))].into()).await?;
+                return Err(Error::fatal("needs a review"));
+            }
+            connector.start(cluster, context, offsets).await
+        })
     }
 
     fn start(
@@ -342,6 +367,34 @@ async fn zombie(transactional_id: String, topic: &str) -> TransactionalProducer 
     producer.send(topic, Some(0), record).await.unwrap();
     producer.flush().await.unwrap();
     producer
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster"]
+async fn only_the_digest_of_the_present_review_approves_it() {
+    let cluster = Cluster::new("review").await;
+    let (name, a) = (&*cluster.name, cluster.join("a").await);
+    let digest = async || Review::new(&a.pins(name).await.unwrap()).digest.unwrap();
+    cluster.probe.lock().proposal = Some("first".to_owned());
+    a.create(name, cluster.config(1), TargetState::Started).await.unwrap();
+    cluster.shows(&a, "Running: a Failed").await;
+    let first = digest().await;
+
+    a.dismiss(name, None).await.unwrap();
+    a.set_target_state(name, TargetState::Stopped).await.unwrap();
+    a.reset_offsets(name).await.unwrap();
+    a.delete(name).await.unwrap();
+    a.create(name, cluster.config(1), TargetState::Stopped).await.unwrap();
+    assert!(digest().await == first && !a.pins(name).await.unwrap()["t"].is_approved);
+
+    cluster.probe.lock().proposal = Some("second".to_owned());
+    a.set_target_state(name, TargetState::Started).await.unwrap();
+    eventually(async || (digest().await != first).then_some(())).await;
+    cluster.shows(&a, "Running: a Failed").await;
+    assert!(matches!(a.approve(name, &first).await, Err(HerderError::OutdatedReview(_))));
+    a.approve(name, &digest().await).await.unwrap();
+    cluster.shows(&a, "Running: a Running").await;
+    a.shutdown().await;
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use tokio::{sync::Notify, task::JoinSet};
 use super::{
     codec::Entry,
     configs::{Connector, TaskSet},
-    losses,
+    losses, pins,
     publisher::publish,
     shared::Shared,
     state::{Goal, State},
@@ -16,7 +16,8 @@ use super::{
 };
 use crate::{
     api::{
-        Error, KnownTopics, LossChanges, LossStore, Losses, Result, RunState, TaskId, TopicChanges,
+        Error, KnownTopics, LossChanges, LossStore, Losses, PinStore, Result, RunState, TaskId,
+        TopicChanges,
     },
     task::{TaskHandle, TaskHost, TaskSpec},
 };
@@ -173,6 +174,11 @@ impl TaskHost for Holder {
             }
             is_new
         });
+    }
+
+    fn pin_store(&self) -> Option<Arc<dyn PinStore>> {
+        let (shared, connector) = (Arc::clone(&self.shared), self.id.connector.clone());
+        Some(Arc::new(pins::Store { shared, connector }))
     }
 
     fn is_current<'a>(&'a self, _id: &'a TaskId) -> BoxFuture<'a, Result<bool>> {

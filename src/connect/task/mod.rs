@@ -52,8 +52,8 @@ pub(crate) use self::{
     supervisor::TaskHandle,
 };
 use crate::api::{
-    Catalog, Config, ConnectorKind, Environment, Error, LossStore, Prepared, Preparer, RawConfig,
-    Result, RunState, SourceOffset, StoredConfig, TaskId,
+    Catalog, Config, ConnectorKind, Environment, Error, LossStore, PinStore, Prepared, Preparer,
+    RawConfig, Result, RunState, SourceOffset, StoredConfig, TaskId,
 };
 
 /// The worker's keys that affect tasks.
@@ -83,6 +83,11 @@ pub(crate) trait TaskHost: Send + Sync {
     /// for a transactional source whenever its producer has been initialized, and before it is
     /// initialized again. If not, the task exits without a status.
     fn is_current<'a>(&'a self, id: &'a TaskId) -> BoxFuture<'a, Result<bool>>;
+
+    /// Where the connector's pinned columns are stored.
+    fn pin_store(&self) -> Option<Arc<dyn PinStore>> {
+        None
+    }
 }
 
 /// A task to start.

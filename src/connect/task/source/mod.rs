@@ -77,7 +77,10 @@ pub(super) async fn run(run: &Arc<Run>, connector: &dyn SourceConnector) -> Resu
         };
         let cluster = run.runtime.cluster_name().await?;
         let dismissed = run.reporter.remove_dismissed(&mut offsets);
-        let task = connector.start(cluster, run.context(), offsets).await?;
+        let task = match run.reporter.host.pin_store() {
+            Some(pins) => connector.start_with_pins(cluster, run.context(), offsets, pins).await?,
+            None => connector.start(cluster, run.context(), offsets).await?,
+        };
         Ok(Some((output, task, dismissed)))
     };
     let Some(started) = run.unless_interrupted(start).await else { return Ok(Exit::Interrupted) };
