@@ -12,6 +12,7 @@ mod input;
 mod mirror;
 mod offsets;
 mod report;
+mod review;
 
 use clap::{Args, Subcommand};
 use ottla_service::rest::escape;
@@ -104,6 +105,8 @@ enum Command {
         #[arg(long, value_name = "ID")]
         dismiss: Option<Name>,
     },
+    /// Show how the tables of a capture that hides columns have changed, or approve that
+    Review(review::ReviewArgs),
     /// Mirror tables of PostgreSQL, MySQL or MariaDB into Iceberg, or show or change a mirror
     Mirror(Box<mirror::MirrorArgs>),
     /// Compare a mirror's Iceberg tables with their source; fails if they differ
@@ -128,6 +131,7 @@ pub(super) async fn run(args: ConnectArgs, shared: &Shared, out: &mut Out) -> Re
         Command::Apply(source) => return configs::submit(client, &source, true, out).await,
         Command::Update(args) => return configs::update(client, args, out).await,
         Command::Config(it) => return configs::show(client, &it.name, out).await,
+        Command::Review(args) => return review::run(client, args, out).await,
         Command::Mirror(args) => return mirror::run(&args, client, shared, out).await,
         Command::Compare(args) => return compare::run(args, client, out).await,
         Command::Offsets(command) => return offsets::run(client, command, out).await,
