@@ -1,12 +1,12 @@
 //! Change data capture, with Debezium's config keys, records and offsets.
 //!
 //! `postgres` and `mysql` are the connectors. The other modules are what both need, and do no I/O,
-//! except `reading`.
+//! except `reading` and the store of `pins`.
 
 mod envelope;
-mod hidden;
 mod mysql;
 mod names;
+mod pins;
 mod postgres;
 mod reading;
 mod settings;

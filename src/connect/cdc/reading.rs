@@ -1,18 +1,20 @@
 //! Lists and reads a connector's tables outside its task, for a mirror's plan and its comparison.
 //!
-//! A reading is a snapshot with the task's own code, so masks, column lists and the guard of hidden
+//! A reading is a snapshot with the task's own code, so masks, column lists and pinned
 //! columns apply. It is one read-only transaction, without a replication slot or a write lock, and
 //! it ends when it is dropped.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use serde::Serialize;
 
-use super::{mysql, postgres};
+use super::{mysql, pins::PinSource, postgres};
 use crate::{
     api::{
-        Config, ConnectorKind, Environment, Record, Report, Result, SourceOffsets, SourcePartition,
+        Config, ConnectorKind, Environment, Pins, Record, Report, Result, SourceOffsets,
+        SourcePartition,
     },
     postgres::{Settings, classify, connect},
 };
@@ -55,33 +57,46 @@ pub(crate) trait Reading: Send {
     fn report(&self) -> &Report;
 }
 
-/// A connector for change data capture.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Capture {
+enum Database {
     Postgres,
     MySql { is_mariadb: bool },
 }
 
+/// A connector for change data capture.
+#[derive(Debug, Clone)]
+pub(crate) struct Capture {
+    database: Database,
+    connector: String,
+    pins: Pins,
+}
+
 impl Capture {
     pub(crate) fn of(kind: &ConnectorKind) -> Option<Self> {
-        match *kind.connector().classes().first()? {
-            "io.debezium.connector.postgresql.PostgresConnector" => Some(Self::Postgres),
-            "io.debezium.connector.mysql.MySqlConnector" => Some(Self::MySql { is_mariadb: false }),
+        let database = match *kind.connector().classes().first()? {
+            "io.debezium.connector.postgresql.PostgresConnector" => Database::Postgres,
+            "io.debezium.connector.mysql.MySqlConnector" => Database::MySql { is_mariadb: false },
             "io.debezium.connector.mariadb.MariaDbConnector" => {
-                Some(Self::MySql { is_mariadb: true })
+                Database::MySql { is_mariadb: true }
             }
-            _ => None,
-        }
+            _ => return None,
+        };
+        Some(Self { database, connector: String::new(), pins: Pins::new() })
+    }
+
+    /// Makes each reading check its tables against a connector's pinned columns.
+    pub(crate) fn with_pins(self, connector: &str, pins: Pins) -> Self {
+        Self { connector: connector.to_owned(), pins, ..self }
     }
 
     pub(crate) async fn tables(
-        self,
+        &self,
         config: &Config,
         environment: &Environment,
     ) -> Result<Vec<CapturedTable>> {
-        match self {
-            Self::Postgres => postgres::reading::tables(config, environment).await,
-            Self::MySql { is_mariadb } => {
+        match self.database {
+            Database::Postgres => postgres::reading::tables(config, environment).await,
+            Database::MySql { is_mariadb } => {
                 mysql::reading::tables(config, is_mariadb, environment).await
             }
         }
@@ -90,13 +105,13 @@ impl Capture {
     /// Whether the offsets are of the config's present tables, and no table waits for a snapshot
     /// that blocks the stream.
     pub(crate) fn is_snapshot_complete(
-        self,
+        &self,
         config: &Config,
         offsets: &SourceOffsets,
     ) -> Result<bool> {
-        match self {
-            Self::Postgres => postgres::reading::is_snapshot_complete(config, offsets),
-            Self::MySql { is_mariadb } => {
+        match self.database {
+            Database::Postgres => postgres::reading::is_snapshot_complete(config, offsets),
+            Database::MySql { is_mariadb } => {
                 mysql::reading::is_snapshot_complete(config, is_mariadb, offsets)
             }
         }
@@ -105,34 +120,43 @@ impl Capture {
     /// The bytes of the database's log after the connector's position, which include the changes of
     /// other tables. `None` if that log has no such position.
     pub(crate) async fn backlog(
-        self,
+        &self,
         config: &Config,
         environment: &Environment,
         offsets: &SourceOffsets,
     ) -> Result<Option<u64>> {
-        match self {
-            Self::Postgres => slot_backlog(config, environment).await,
-            Self::MySql { is_mariadb } => {
+        match self.database {
+            Database::Postgres => slot_backlog(config, environment).await,
+            Database::MySql { is_mariadb } => {
                 mysql::reading::backlog(config, is_mariadb, environment, offsets).await
             }
         }
     }
 
-    /// `offsets` are the connector's, which have the columns that it has accepted.
+    /// `offsets` are the connector's.
     pub(crate) async fn read(
-        self,
+        &self,
         config: &Config,
         environment: &Environment,
         offsets: &SourceOffsets,
         tables: &[String],
     ) -> Result<Box<dyn Reading>> {
-        match self {
-            Self::Postgres => {
-                Box::pin(postgres::reading::open(config, environment, offsets, tables)).await
+        let store = Arc::new(Mutex::new(self.pins.clone()));
+        let pins = PinSource { connector: self.connector.clone(), store };
+        match self.database {
+            Database::Postgres => {
+                Box::pin(postgres::reading::open(config, environment, offsets, pins, tables)).await
             }
-            Self::MySql { is_mariadb } => {
-                Box::pin(mysql::reading::open(config, is_mariadb, environment, offsets, tables))
-                    .await
+            Database::MySql { is_mariadb } => {
+                Box::pin(mysql::reading::open(
+                    config,
+                    is_mariadb,
+                    environment,
+                    offsets,
+                    pins,
+                    tables,
+                ))
+                .await
             }
         }
     }

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     ops::{Deref, DerefMut},
+    sync::Arc,
 };
 
 use parking_lot::Mutex;
@@ -36,11 +37,20 @@ impl DerefMut for Task {
     }
 }
 
-/// Keeps the problems about lost data from one run to the next, as the runtime's store does.
+/// Keeps the problems about lost data and the pins from one run to the next, as the runtime does.
 #[derive(Default)]
-pub(super) struct Reports(Mutex<Report>);
+pub(super) struct Reports(Mutex<Report>, Arc<Mutex<Pins>>);
 
 impl Reports {
+    pub(super) fn pins(&self) -> Arc<Mutex<Pins>> {
+        self.1.clone()
+    }
+
+    /// Does what the confirmation of a review does.
+    pub(super) fn approve(&self) {
+        self.1.lock().values_mut().for_each(|pin| pin.is_approved = pin.proposal.is_some());
+    }
+
     pub(super) fn next(&self) -> Report {
         let report = Report::default();
         let last = std::mem::replace(&mut *self.0.lock(), report.clone());

@@ -228,7 +228,8 @@ async fn start(call: &Call, herder: &Herder, key: Key) -> Result<Arc<Job>, ApiEr
         None => find_source(herder, &sink_info).await?,
     };
     let source = detach(call, herder, &source_info).await?;
-    let capture = capture(&source, &source_info.name)?;
+    let pins = herder.pins(&source_info.name).await?;
+    let capture = capture(&source, &source_info.name)?.with_pins(&source_info.name, pins);
     let clients = call.app.security.clients_of(&call.caller).await.map_err(rejection)?;
     let pair = ConnectorPair::new(source, sink, &*clients).await.map_err(rejection)?;
     let is_halted =

@@ -36,9 +36,8 @@ MODES: dict[str, Config] = {
         "binary.handling.mode": "base64",
         "unavailable.value.placeholder": "UNCHANGED",
         "column.exclude.list": r"public\.items\.note",
-        # Otherwise Ottla stops at the new table, which could be a copy with the excluded values.
-        "ottla.reviewed.columns": r"public\.created_later",
-        "table.exclude.list": r"public\.no_key",
+        # Ottla would stop at the new table, which could be a copy with the excluded values.
+        "table.exclude.list": r"public\.no_key,public\.created_later",
         "key.converter": "org.apache.kafka.connect.json.JsonConverter",
         "value.converter": "org.apache.kafka.connect.json.JsonConverter",
         "value.converter.replace.null.with.default": "false",

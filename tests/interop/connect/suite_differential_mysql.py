@@ -50,6 +50,7 @@ MODES: dict[str, Config] = {
         "provide.transaction.metadata": "true",
         "skipped.operations": "none",
         "tombstones.on.delete": "false",
+        "include.query": "true",
     },
     "isostring": {
         "decimal.handling.mode": "double",
@@ -64,9 +65,6 @@ MODES: dict[str, Config] = {
         "sink.type": f"{CONVERTERS}.JdbcSinkDataTypesConverter",
         "sink.selector.boolean": r".*\.integers\.flag",
         "sink.selector.string": r".*\.strings\.v",
-        "include.query": "true",
-        # Otherwise Ottla omits the statements, because they can quote the excluded column.
-        "ottla.reviewed.columns": ".*",
     },
 }
 

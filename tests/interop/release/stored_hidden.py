@@ -9,6 +9,7 @@ from fixture import FACTS, PASSWORD
 from stored_connectors import PORT_REFERENCE, FixtureWorker, advance_wal
 from stored_mysql import CONFIG as MYSQL_CONFIG
 from stored_mysql import commit, execute, has_server, new_worker
+from support import wait_for
 from topics import payload, read
 
 PRIMARY_UUID = "22222222-2222-3333-4444-555555555555"
@@ -69,9 +70,16 @@ def prepare() -> None:
 def expect_stop_until_hidden(worker: FixtureWorker, name: str) -> None:
     worker.ok("PUT", f"/connectors/{name}/resume")
     trace = worker.await_state(name, "FAILED")["tasks"][0]["trace"]
-    expect_true("vault.users.card_no" in trace, f"the error does not name the column: {trace}")
+    expect_true("vault.users has the column card_no" in trace, f"the error does not name the column: {trace}")
     await_rows(name, 2)
-    worker.ok("PATCH", f"/connectors/{name}/config", {HIDING[name][0]: "vault.users.card,vault.users.card_no"})
+    worker.ok("PATCH", f"/connectors/{name}/config", {HIDING[name][0]: "vault.users.(card|card_no)"})
+
+    def hiding_review() -> str | None:
+        review = worker.ok("GET", f"/connectors/{name}/review")
+        columns = [column for table in review["tables"] for column in table["proposed"]["columns"]]
+        return review["digest"] if any(column["visible_chars"] == 0 for column in columns) else None
+
+    worker.ok("PUT", f"/connectors/{name}/review/{wait_for('a review with the hidden column', hiding_review)}")
     await_rows(name, 3)
     worker.ok("PUT", f"/connectors/{name}/stop")
     worker.await_state(name, "STOPPED")
@@ -79,7 +87,7 @@ def expect_stop_until_hidden(worker: FixtureWorker, name: str) -> None:
 
 
 def postgres_source_detects_a_rename() -> None:
-    """a PostgreSQL source stops at an excluded column's new name, and continues once that is excluded"""
+    """a PostgreSQL source stops at an excluded column's new name, and continues once that is excluded and approved"""
     advance_wal(database, FACTS["hidden-lsn"])
     database.sql(f"{RENAME}; {AFTER_RENAME}")
     with FixtureWorker("hidden-workers", "admin") as worker:
@@ -87,7 +95,7 @@ def postgres_source_detects_a_rename() -> None:
 
 
 def mysql_source_detects_a_rename() -> None:
-    """a MySQL source stops at a masked column's new name, and continues once that is masked"""
+    """a MySQL source stops at a masked column's new name, and continues once that is masked and approved"""
     execute(["SET sql_log_bin = 0", RENAME])
     commit([AFTER_RENAME], len(SNAPSHOT) + 2, PRIMARY_UUID)
     with new_worker("hidden-workers") as worker:

@@ -26,7 +26,7 @@ use crate::{
     cdc::{
         MAX_BATCH_BYTES,
         envelope::Mark,
-        hidden::hidden_order,
+        pins::hidden_order,
         signal::{Cursor, Job},
         values::{from_hex, to_hex},
     },

@@ -9,8 +9,8 @@ mod binlog;
 mod catalog;
 mod envelope;
 mod gaps;
-mod guard;
 mod incremental;
+mod pins;
 mod position;
 pub(super) mod reading;
 mod roster;
@@ -28,12 +28,15 @@ mod task;
 mod types;
 mod validate;
 
+use std::sync::Arc;
+
 use futures::future::BoxFuture;
 
-use super::{hidden, names, signal};
+use super::{names, pins::PinSource, signal};
 use crate::api::{
-    ChangedDefault, Config, ConfigDef, Connector, Environment, RawConfig, Result, SourceConnector,
-    SourceOffset, SourceOffsets, SourcePartition, SourceTask, TaskContext, Validation,
+    ChangedDefault, Config, ConfigDef, Connector, Environment, Error, PinStore, RawConfig, Result,
+    SourceConnector, SourceOffset, SourceOffsets, SourcePartition, SourceTask, TaskContext,
+    Validation,
 };
 
 /// Either class works with either server. The class decides the names in the records.
@@ -96,19 +99,31 @@ impl SourceConnector for MySqlConnector {
         names::check_partition(partition)?;
         signal::check_offset(offset, crate::mysql::quote_table)?;
         roster::Roster::new(Some(offset), &[].into())?;
-        hidden::check_offset(offset)?;
+        super::pins::check_offset(offset)?;
         position::Position::from_offset(offset).map(drop)
     }
 
+    /// Without a store, a task could not keep hidden columns hidden.
     fn start(
+        &self,
+        _: String,
+        _: TaskContext,
+        _: SourceOffsets,
+    ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {
+        Box::pin(async { Err(Error::fatal("a capture needs a worker that stores pinned columns")) })
+    }
+
+    fn start_with_pins(
         &self,
         _cluster: String,
         context: TaskContext,
         offsets: SourceOffsets,
+        store: Arc<dyn PinStore>,
     ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {
+        let pins = PinSource { connector: context.id.connector.clone(), store };
         let settings = settings::Settings::new(&context.config, self.is_mariadb);
         Box::pin(async move {
-            let task = task::Task::start(settings?, context, &offsets).await?;
+            let task = task::Task::start(settings?, context, &offsets, pins).await?;
             Ok(Box::new(task) as Box<dyn SourceTask>)
         })
     }

@@ -19,8 +19,8 @@ use super::{
 use crate::{
     api::{Config, Environment, Error, Record, Report, Result, SourceOffsets},
     cdc::{
-        hidden::WHOLE,
         names,
+        pins::{PinSource, WHOLE},
         reading::{BATCH_TIMEOUT, CapturedTable, NO_KEY, Reading, partition},
         signal::{Job, Queue},
     },
@@ -53,16 +53,14 @@ pub(in crate::cdc) async fn tables(
             (settings.field_names.field(column), is_hidden)
         };
         let fields = columns.iter().map(field).collect();
-        let (obstacle, key_masks) = match Table::new(captured.name.clone(), definition, &emitter) {
-            Err(error) => (Some(format!("cannot be captured: {error}")), Vec::new()),
-            Ok(table) if custom.is_none() && !table.has_unique_key => {
-                (Some(NO_KEY.to_owned()), table.key_masks)
-            }
-            Ok(table) => (table.mask_obstacle, table.key_masks),
+        let obstacle = match Table::new(captured.name.clone(), definition, &emitter) {
+            Err(error) => Some(format!("cannot be captured: {error}")),
+            Ok(table) if custom.is_none() && !table.has_unique_key => Some(NO_KEY.to_owned()),
+            Ok(table) => table.mask_obstacle,
         };
         let topic = names::table_topic(settings, database, table);
         let rows = estimates.get(&name).copied().flatten().unwrap_or(0);
-        let warning = None;
+        let (warning, key_masks) = (None, Vec::new());
         tables.push(CapturedTable { name, topic, key, key_masks, rows, obstacle, warning, fields });
     }
     Ok(tables)
@@ -113,6 +111,7 @@ pub(in crate::cdc) async fn open(
     is_mariadb: bool,
     environment: &Environment,
     offsets: &SourceOffsets,
+    pins: PinSource,
     names: &[String],
 ) -> Result<Box<dyn Reading>> {
     let mut settings = Settings::new(config, is_mariadb)?;
@@ -120,7 +119,9 @@ pub(in crate::cdc) async fn open(
     (settings.locking, settings.emits_ddl) = (Locking::None, false);
     let offset = offsets.get(&partition(&settings.prefix));
     let mut state =
-        State::open(Arc::new(settings), environment.clone(), offset, Report::default()).await?;
+        State::open(Arc::new(settings), environment.clone(), offset, Report::default(), pins)
+            .await?;
+    state.pins.handle_skip();
     // The task shows the problems that `open` has found.
     state.emitter.output.report = Report::default();
     let tables = catalog::captured(state.lookup.client().await?, &state.settings).await?;

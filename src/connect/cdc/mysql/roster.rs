@@ -36,15 +36,12 @@ pub(super) struct KeyForm {
 
 impl KeyForm {
     /// `lengths` are those of the key's columns. A wider integer or string keeps its values.
-    /// `masks` change the key only in the rows, so they count only for an exact copy.
     pub(super) fn new(
         id: &str,
         key: &[Field],
         lengths: impl Iterator<Item = Option<u32>> + Clone,
-        masks: &[String],
         is_exact_copy: bool,
     ) -> Self {
-        let masks = masks.iter().filter(|_| is_exact_copy);
         let form = |float: &str| {
             let parts =
                 key.iter().zip(lengths.clone()).map(|(Field { name, schema, .. }, length)| {
@@ -59,7 +56,7 @@ impl KeyForm {
                     let scale = schema.parameters.get("scale").unwrap_or(&digits);
                     format!("{name} {prefix}{kind} {logical} {scale}")
                 });
-            hash(&Vec::from_iter(parts.chain(masks.clone().cloned())).join(","))
+            hash(&Vec::from_iter(parts).join(","))
         };
         let own = form("unrounded ");
         Self { table: hash(id), form: own, equivalent: if is_exact_copy { form("") } else { own } }
@@ -193,23 +190,10 @@ mod tests {
         assert_eq!(["d.t", "d.u"].map(|id| roster.contains(id)), [Some(true), Some(false)]);
         let changes = [Type::Int32, Type::Int64, Type::String].map(|kind| {
             let field = Field::new("id", Schema::new(kind));
-            roster.replace_key(KeyForm::new("d.t", &[field], [Some(5)].into_iter(), &[], false))
+            roster.replace_key(KeyForm::new("d.t", &[field], [Some(5)].into_iter(), false))
         });
         assert_eq!(changes, [false, false, true]);
         assert!(Roster::new(Some(&offset("AAAA")), &[].into()).is_err());
-    }
-
-    #[test]
-    fn a_mask_changes_the_key_only_of_an_exact_copy() {
-        for is_exact in [false, true] {
-            let mut roster = Roster::new(None, &["d.t".to_owned()].into()).unwrap();
-            let key = [Field::new("id", Schema::new(Type::String))];
-            let changes = [None, Some("id as 1"), Some("id as 1"), Some("id as 12")].map(|mask| {
-                let masks = Vec::from_iter(mask.map(str::to_owned));
-                roster.replace_key(KeyForm::new("d.t", &key, [None].into_iter(), &masks, is_exact))
-            });
-            assert_eq!(changes, [false, is_exact, false, is_exact]);
-        }
     }
 
     #[test]

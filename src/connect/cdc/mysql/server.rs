@@ -201,9 +201,8 @@ impl Facts {
         if !missing.is_empty() {
             return Err(Error::retriable(format!(
                 "the server lacks the transactions {:.1000}, which the connector has read; wait \
-                 until this replica catches up, or, if they are lost, reset the offsets{}",
-                missing.to_string(),
-                settings.reset_warning()
+                 until this replica catches up, or, if they are lost, reset the offsets",
+                missing.to_string()
             )));
         }
         let mut purged = self.purged(client, &files).await?.subtract(gtids);
@@ -244,8 +243,7 @@ impl Facts {
 pub(super) fn cannot_resume(reason: &str) -> Error {
     Error::fatal(format!(
         "cannot resume, because {reason}; for a new snapshot, which delivers no missed deletes, \
-         set snapshot.mode=when_needed or reset the connector's offsets (before a reset, check \
-         that the config has the present name of any column that it hides)"
+         set snapshot.mode=when_needed or reset the connector's offsets"
     ))
 }
 

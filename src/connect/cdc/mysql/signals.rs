@@ -4,8 +4,8 @@ use tokio::time::Instant;
 
 use super::{
     catalog::{self, Captured},
-    guard,
     incremental::Chunk,
+    pins,
     position::Coordinates,
     settings::Settings,
     stream::{Action, Ddl, Name, Stream},
@@ -134,10 +134,13 @@ pub(super) async fn read_chunk(state: &mut State, stream: &Stream) -> Result<()>
 
 /// Emits a chunk that is due, and follows the signals of the batch.
 pub(super) async fn finish_batch(state: &mut State, stream: &Stream) -> Result<()> {
-    let State { signals, emitter, gaps, guard, lookup, settings, tracker, .. } = state;
+    let State { signals, emitter, gaps, pins, lookup, settings, tracker, .. } = state;
     if let Some(chunk) = signals.chunk.take_if(|it| stream.has_reached(&it.watermark.at)) {
-        // Only now has the guard followed the DDL that precedes the chunk.
-        let accepted = guard::accept_visible(guard, &chunk.table);
+        // Only now have the pins followed the DDL that precedes the chunk.
+        let accepted = pins::accept_visible(pins, lookup.client().await?, &chunk.table).await;
+        if let Err(error @ Error::Retriable(_)) = accepted {
+            return Err(error);
+        }
         if !signals.queue.advance(accepted.map(|()| chunk.release(emitter, gaps))) {
             signals.end_scan();
         }

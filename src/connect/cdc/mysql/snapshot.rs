@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::{
     catalog::{self, Captured},
     envelope::Place,
-    guard,
+    pins,
     position::Point,
     schema_changes::SchemaChange,
     server::{self, Facts},
@@ -155,7 +155,7 @@ impl Snapshot {
         let definition = definition.ok_or_else(|| Error::retriable("the table has disappeared"))?;
         let table =
             self.current.insert(Table::new(captured.name.clone(), definition, &state.emitter)?);
-        guard::accept_visible(&mut state.guard, table)?;
+        pins::accept_visible(&mut state.pins, &mut self.client, table).await?;
         state.gaps.roster.add(&table.id);
         let (all, job) = (captured.sql()?, self.jobs.iter().find(|job| job.is_for(database, name)));
         let filtered = job.and_then(|job| job.filtered(&all));

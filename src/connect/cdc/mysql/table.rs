@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use super::{
     envelope::Emitter,
+    pins,
     roster::KeyForm,
     settings::{Mask, Settings},
     stream::Name,
     types::{Codec, Definition, Inexact},
 };
 use crate::{
-    api::{Data, Error, Field, Lossy, Result, Schema, SchemaRef, Value},
+    api::{Data, Error, Field, Lossy, Result, SchemaRef, Value},
     cdc::{
-        envelope,
-        hidden::{Layout, WHOLE},
-        names,
+        envelope, names,
+        pins::{Observed, WHOLE, hidden_key},
     },
 };
 
@@ -63,8 +63,6 @@ pub(super) struct Table {
     pub is_emitted: bool,
     /// Whether no two rows have the same record key.
     pub has_unique_key: bool,
-    /// Each key column that a mask changes in the rows, with that mask's description.
-    pub key_masks: Vec<String>,
     /// Why the masks keep the rows from making a copy. It continues a sentence after the name.
     pub mask_obstacle: Option<String>,
     pub key_form: KeyForm,
@@ -77,18 +75,9 @@ pub(super) struct Table {
     signal: Vec<Conversion>,
 }
 
-fn obstacle(mask: &Mask, column: &str, schema: &Schema, is_key: bool) -> Option<String> {
-    if schema.name.as_deref().is_some_and(|name| name.starts_with("io.debezium.time.")) {
-        return Some(format!(
-            "has the column {column}, whose masked values would be no valid times; exclude it"
-        ));
-    }
-    (is_key && !mask.is_unique()).then(|| {
-        format!(
-            "has the key column {column}, whose mask would let rows replace each other; a key can \
-             only be hashed, if it is a text column of at least {} characters",
-            Mask::MIN_UNIQUE_HASH_CHARS
-        )
+fn obstacle(Field { name, schema, .. }: &Field) -> Option<String> {
+    schema.name.as_deref().is_some_and(|name| name.starts_with("io.debezium.time.")).then(|| {
+        format!("has the column {name}, whose masked values would be no valid times; exclude it")
     })
 }
 
@@ -133,18 +122,16 @@ impl Table {
             });
         let (key_fields, key) =
             fields(custom_key.unwrap_or_else(|| definition.key.clone()), false)?;
-        let (mut key_masks, mut mask_obstacle) = (Vec::new(), None);
-        for (Field { name, schema, .. }, Conversion { index, mask, .. }) in
-            value_fields.iter().zip(&value)
+        let mut key_ids = key.iter().map(|it| format!("{id}.{}", columns[it.index].name));
+        if let Some(column) = key_ids.find(|column| settings.exposure(column) < WHOLE)
+            && settings.emits(database, table)
         {
-            let Some(mask) = mask.as_ref().filter(|mask| mask.changes(schema)) else { continue };
-            let is_key = key.iter().any(|it| it.index == *index);
-            key_masks.extend(is_key.then(|| format!("{name} {}", mask.description())));
-            mask_obstacle = mask_obstacle.or_else(|| obstacle(mask, name, schema, is_key));
+            return Err(hidden_key(&column));
         }
-        key_masks.sort_unstable();
+        let mut masked = value_fields.iter().zip(&value).filter(|(_, it)| it.mask.is_some());
+        let mask_obstacle = masked.find_map(|(field, _)| obstacle(field));
         let lengths = key.iter().map(|it| columns[it.index].length());
-        let key_form = KeyForm::new(&id, &key_fields, lengths, &key_masks, settings.is_exact_copy);
+        let key_form = KeyForm::new(&id, &key_fields, lengths, settings.is_exact_copy);
         let signal_columns = if settings.is_signal_table(database, table) { 3 } else { 0 };
         let (_, signal) = fields(visible().take(signal_columns).collect(), false)?;
 
@@ -158,7 +145,6 @@ impl Table {
             envelope: envelope::schema(envelope_name, row.into(), source.clone()).into(),
             is_emitted: settings.emits(database, table),
             has_unique_key,
-            key_masks,
             mask_obstacle,
             key_form,
             key_schema: (!key.is_empty()).then_some(record(key_fields, "Key")?.into()),
@@ -174,15 +160,14 @@ impl Table {
         })
     }
 
-    pub(super) fn layout(&self) -> Layout {
+    pub(super) fn observed(&self) -> Observed {
         let visible = self.definition.columns.iter().filter(|it| !it.is_hidden);
-        Layout::of_names(visible.map(|it| it.name.clone()))
+        pins::observe(&self.settings, &self.id, visible.map(|it| &it.name))
     }
 
     /// Whether the records have all of a column's values.
     pub(super) fn publishes(&self, name: &str) -> bool {
-        self.key.iter().any(|it| self.definition.columns[it.index].name == name)
-            || self.settings.exposure(&format!("{}.{name}", self.id)) == WHOLE
+        self.settings.exposure(&format!("{}.{name}", self.id)) == WHOLE
     }
 
     /// The list of a query for [`Format::Text`]. The user needs no privilege on an excluded column.

@@ -14,7 +14,7 @@ use super::{
     catalog::{self, Captured, Lookup},
     envelope::Emitter,
     gaps::{ANY_TABLE, Gaps},
-    guard,
+    pins,
     position::{Coordinates, Point, Position, Tracker},
     schema_changes::SchemaTopic,
     server::{self, Facts},
@@ -29,7 +29,11 @@ use crate::{
         Environment, Error, Report, Result, SourceBatch, SourceOffset, SourceOffsets,
         SourcePartition, SourceTask, TaskContext,
     },
-    cdc::{hidden::Guard, names, signal::Queue},
+    cdc::{
+        names,
+        pins::{PinSource, PinnedTables},
+        signal::Queue,
+    },
     mysql::quote_table,
 };
 
@@ -58,7 +62,7 @@ pub(super) struct State {
     pub tracker: Tracker,
     pub signals: Signals,
     pub gaps: Gaps,
-    pub guard: Guard,
+    pub pins: PinnedTables,
     pub lookup: Lookup,
     pub obstacle: Option<Obstacle>,
     /// Whether DDL may have changed the problems of the captured tables.
@@ -73,6 +77,7 @@ impl State {
         environment: Environment,
         offset: Option<&SourceOffset>,
         report: Report,
+        pins: PinSource,
     ) -> Result<Self> {
         let mut lookup = Lookup::new(settings.clone(), environment.sandbox.clone());
         let tables = catalog::captured(lookup.client().await?, &settings).await?;
@@ -80,8 +85,7 @@ impl State {
         let report = &emitter.output.report;
         if settings.withholds_query {
             let problem = "the records lack source.query, because a statement can quote a masked or \
-                           excluded value; remove include.query, or set ottla.reviewed.columns=.* \
-                           to publish statements anyway";
+                           excluded value; remove include.query";
             report.set_problem("include_query", problem);
         }
         let queue = Queue::new(&settings, report.clone(), offset, quote_table)?;
@@ -94,7 +98,7 @@ impl State {
                 offset,
                 tables.iter().map(|it| it.name.id()).collect(),
             )?,
-            guard: guard::open(lookup.client().await?, &settings, offset, report).await?,
+            pins: pins::open(lookup.client().await?, &settings, pins, offset).await?,
             obstacle: None,
             is_catalog_stale: true,
             topics: BTreeMap::new(),
@@ -129,8 +133,9 @@ impl Task {
         settings: Settings,
         context: TaskContext,
         offsets: &SourceOffsets,
+        pins: PinSource,
     ) -> Result<Self> {
-        let runner = Box::new(Runner::start(Arc::new(settings), context, offsets).await?);
+        let runner = Box::new(Runner::start(Arc::new(settings), context, offsets, pins).await?);
         Ok(Self { batch: Some(runner.into_batch()), is_inside_transaction: false })
     }
 }
@@ -165,8 +170,6 @@ struct Runner {
     /// The position in the last batch that had offsets.
     reported: Option<Position>,
     stamp: Stamp,
-    /// The end of the binlog when the task started, until the stream has reached it.
-    backlog_end: Option<Coordinates>,
     /// An error of the stream, which follows the batch with the records before it.
     failure: Option<Error>,
     /// The keys of the captured tables' problems.
@@ -180,10 +183,12 @@ impl Runner {
         settings: Arc<Settings>,
         context: TaskContext,
         offsets: &SourceOffsets,
+        pins: PinSource,
     ) -> Result<Self> {
         let partition = SourcePartition::new(&json!({ "server": settings.prefix }));
         let offset = offsets.get(&partition);
-        let state = State::open(settings, context.environment, offset, context.report).await?;
+        let state =
+            State::open(settings, context.environment, offset, context.report, pins).await?;
         let mut runner = Self {
             state,
             partition,
@@ -191,7 +196,6 @@ impl Runner {
             snapshot: None,
             reported: None,
             stamp: Stamp::default(),
-            backlog_end: None,
             failure: None,
             problems: Vec::new(),
             next_catalog_check: Instant::now(),
@@ -211,9 +215,6 @@ impl Runner {
             || stored.as_ref().is_none_or(|it| it.is_snapshot_pending);
         if settings.streams() {
             let facts = Facts::check(client).await?;
-            if settings.reviewed_columns.is_some() {
-                self.backlog_end = Some(facts.end(client).await?.at);
-            }
             let (sandbox, stamp) = (&state.environment.sandbox, Stamp::from_offset(offset)?);
             if let Some(Position { point, .. }) = &stored
                 && let Some(reason) =
@@ -246,6 +247,8 @@ impl Runner {
         state.tracker.stored.is_snapshot_pending = needs_snapshot;
         if streams_first {
             self.stream = Some(Stream::open(state).await?);
+        } else {
+            state.pins.handle_skip();
         }
         Ok(())
     }
@@ -262,7 +265,7 @@ impl Runner {
         // Otherwise each further row would cause another snapshot.
         Facts::check(state.lookup.client().await?).await?;
         let snapshot = self.snapshot.insert(Snapshot::begin(state, Vec::new()).await?);
-        guard::handle_skip(state).await?;
+        state.pins.handle_skip();
         state.gaps.add(ANY_TABLE, &format!("a snapshot replaced the stream, because {reason}"));
         state.signals.end_scan();
         state.tracker = Tracker::new(Position::at(snapshot.point.clone()));
@@ -275,14 +278,15 @@ impl Runner {
     fn into_batch(mut self: Box<Self>) -> BoxFuture<'static, (Box<Self>, Result<SourceBatch>)> {
         Box::pin(async move {
             let result = self.next_batch().await;
-            (self, result)
+            let stored = self.state.pins.store().await;
+            (self, stored.and(result))
         })
     }
 
     async fn next_batch(&mut self) -> Result<SourceBatch> {
         if let Some(error) = self.failure.take() {
             match self.state.obstacle.take() {
-                Some(Obstacle::Statement(next)) => return Err(self.advise(&error, &next)?),
+                Some(Obstacle::Statement(next)) => return Err(self.advise(&error, &next)),
                 Some(Obstacle::Unreadable(reason))
                     if self.may_replace_stream(self.state.tracker.stored.is_snapshot_pending) =>
                 {
@@ -307,33 +311,33 @@ impl Runner {
         }
         Box::pin(self.stamp.follow(&mut self.state)).await?;
 
-        let State { emitter, tracker, signals, guard, .. } = &mut self.state;
+        let State { emitter, tracker, signals, pins, .. } = &mut self.state;
         let bad_records = std::mem::take(&mut emitter.output.bad_records);
         let (records, position) = (emitter.output.take_records(), tracker.position());
         let (mut offsets, is_inside_transaction) =
             (SourceOffsets::new(), tracker.is_inside_transaction());
-        let is_changed = signals.queue.is_changed() || guard.is_changed();
+        let is_changed = signals.queue.is_changed() || pins.has_moved();
         if !records.is_empty() || is_changed || self.reported.as_ref() != Some(&position) {
-            offsets.insert(self.partition.clone(), self.offset(&position)?);
+            offsets.insert(self.partition.clone(), self.offset(&position));
             self.reported = Some(position);
         }
         Ok(SourceBatch { records, bad_records, offsets, is_inside_transaction })
     }
 
-    fn offset(&mut self, position: &Position) -> Result<SourceOffset> {
-        let State { signals, gaps, guard, settings, .. } = &mut self.state;
+    fn offset(&mut self, position: &Position) -> SourceOffset {
+        let State { signals, gaps, pins, settings, .. } = &mut self.state;
         let mut offset = position.to_offset();
         signals.queue.add_to_offset(&mut offset);
         gaps.roster.add_to_offset(&mut offset);
-        guard.add_to_offset(&mut offset)?;
+        pins.add_to_offset(&mut offset);
         self.stamp.add_to_offset(&mut offset);
         offset.insert(SELECTION_FIELD.to_owned(), settings.selection.clone().into());
-        Ok(offset)
+        offset
     }
 
     /// Adds the offset that skips a transaction to its error.
-    fn advise(&mut self, error: &Error, next: &Position) -> Result<Error> {
-        let whole = json!(self.offset(next)?).to_string();
+    fn advise(&mut self, error: &Error, next: &Position) -> Error {
+        let whole = json!(self.offset(next)).to_string();
         let advice = if whole.len() <= MAX_ADVISED_BYTES {
             format!("set the offset to {whole} instead")
         } else {
@@ -342,7 +346,7 @@ impl Runner {
                 json!(next.to_offset())
             )
         };
-        Ok(Error::fatal(format!("{error}; if it changed no captured table, {advice}")))
+        Error::fatal(format!("{error}; if it changed no captured table, {advice}"))
     }
 
     /// Starts or cancels a requested snapshot, and opens the stream if it is the next to run.
@@ -381,9 +385,6 @@ impl Runner {
         if let Err(error) = stream.read(state, deadline, until).await {
             self.failure = Some(error);
             return Ok(());
-        }
-        if self.backlog_end.take_if(|end| stream.has_reached(end)).is_some() {
-            state.guard.handle_backlog_end();
         }
         signals::finish_batch(state, stream).await?;
         if until.is_some_and(|until| stream.has_reached(until)) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{
     catalog::{self, Captured},
     envelope::Emitter,
-    guard,
+    pins,
     server::{self, Facts},
     settings::{self, Locking, Settings, SnapshotMode},
     snapshot,
@@ -17,9 +17,10 @@ use crate::{
     api::{Config, Error, Problem, Report, Result, Sandbox, Validation},
     cdc::{
         names,
+        pins::reject_idle,
         settings::{
             is_set,
-            unused::{self, MAX_LISTED, NO_STREAM, RENAME_WARNING, Rule, warning},
+            unused::{self, MAX_LISTED, NO_STREAM, Rule, warning},
         },
     },
     mysql::{Client, quote_table},
@@ -51,9 +52,8 @@ fn unused_keys(config: &Config, is_mariadb: bool) -> Vec<Problem> {
         (&["database.server.id", "gtid.", "include.query"], mode == "initial_only", NO_STREAM),
         (
             &["include.query"],
-            crate::cdc::settings::follows_hidden(config),
-            "a statement can quote a masked or excluded value; to publish statements anyway, set \
-             ottla.reviewed.columns=.*",
+            crate::cdc::settings::hides_columns(config),
+            "a statement can quote a masked or excluded value",
         ),
         (
             &["schema.history."],
@@ -186,19 +186,16 @@ async fn check_tables(
         );
         found.warnings.push(Problem::new("snapshot.locking.mode", message));
     }
-    let mut columns = Vec::new();
-    if unused::needs_columns(settings) || !settings.masks.0.is_empty() {
-        for (id, layout) in guard::layouts(client, settings).await? {
-            columns.extend(layout.column_ids(&id));
-        }
+    let (ids, mut columns) = (Vec::from_iter(tables.iter().map(|it| it.name.id())), Vec::new());
+    if unused::needs_columns(settings) || settings.hides_columns {
+        let mut all = pins::columns(client).await?;
+        columns.extend(pins::column_ids(&all));
+        let idle = reject_idle(&pins::idle_patterns(client, settings, &columns).await?);
+        found.errors.extend(idle.err().map(|error| Problem::new("column.exclude.list", error)));
+        all.retain(|id, _| ids.contains(id));
+        columns = pins::column_ids(&all).collect();
     }
-    let ids: Vec<_> = tables.iter().map(|it| it.name.id()).collect();
     found.warnings.extend(unused::unmatched(settings, "database", &ids, &columns));
-    for pattern in settings.masks.0.iter().flat_map(|(it, _)| it.unmatched(&columns)) {
-        let key = format!("'{pattern}' in a key that masks or truncates");
-        let message = warning(&key, "it matches no captured column").message + RENAME_WARNING;
-        found.warnings.push(Problem::new("column.exclude.list", message));
-    }
     Ok(())
 }
 

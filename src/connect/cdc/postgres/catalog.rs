@@ -1,29 +1,20 @@
 //! Reads tables, columns and types from PostgreSQL's system catalogs.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt::Display,
-    str::FromStr,
-};
+use std::{collections::BTreeSet, fmt::Display, str::FromStr};
 
-use serde::{Deserialize, de::DeserializeOwned};
+use serde::de::DeserializeOwned;
 
 use super::{
     connection::Connection,
+    numbers::{self, State},
     pgoutput::{Attribute, Relation, malformed},
+    pins::{Family, family_sql},
     settings::Settings,
-    signal::Visibility,
     table::{Column, Description},
     types::{PgType, PgTypes},
 };
 use crate::{
     api::{Error, Result},
-    cdc::hidden::{
-        Guard, Layout,
-        family::Kin,
-        numbers::{self, State},
-        origin::Origin,
-    },
     postgres::{quote_literal, quote_table},
 };
 
@@ -68,7 +59,7 @@ impl Captured {
                          ELSE i.inhparent IS DISTINCT FROM tree.parentrelid::oid END)",
             self.oid
         );
-        (self.is_partitioned && settings.reviewed_columns.is_some()).then_some(sql)
+        (self.is_partitioned && settings.hides_columns).then_some(sql)
     }
 }
 
@@ -145,7 +136,7 @@ pub(super) async fn describe(
     settings: &Settings,
     table: &Captured,
 ) -> Result<Description> {
-    let (mut columns, layout) = columns(connection, settings, table.oid, None).await?;
+    let (mut columns, family) = present(connection, settings, table.oid, &table.id()).await?;
     let (key, is_key_nullable) = unique_key(connection, table.oid).await?;
     if settings.omits_unstreamed_columns() {
         let sql = format!(
@@ -167,7 +158,7 @@ pub(super) async fn describe(
         is_key_nullable,
         types: types(connection, &columns).await?,
         columns,
-        layout,
+        family,
     })
 }
 
@@ -178,20 +169,18 @@ pub(super) async fn describe(
 pub(super) async fn describe_relation(
     connection: &mut Connection,
     settings: &Settings,
-    guard: &Guard,
     relation: &Relation,
 ) -> Result<Description> {
-    let logged_id = format!("{}.{}", relation.schema, relation.name);
-    let (current, mut layout) =
-        columns(connection, settings, relation.oid, Some(&logged_id)).await?;
-    if settings.reviewed_columns.is_some() {
-        if layout.columns.is_empty() && layout.kin.is_empty() {
-            guard.restore_relatives(&mut layout);
-        }
-        let attributes = attributes(connection, settings, relation.oid).await?;
-        let logged = relation.attributes.iter().map(|attribute| &*attribute.name);
-        layout.columns = numbers::identify(&Vec::from_iter(logged), &attributes);
-        layout.may_omit = numbers::may_omit(&attributes);
+    let (oid, id) = (relation.oid, format!("{}.{}", relation.schema, relation.name));
+    let (current, numbered) = columns(connection, oid).await?;
+    let mut family = Family::default();
+    if settings.hides_columns {
+        let [members] = connection.query_one(&format!("SELECT {}", family_sql(oid))).await?;
+        let logged = Vec::from_iter(relation.attributes.iter().map(|attribute| &*attribute.name));
+        let identified = numbers::identify(&logged, &attributes(connection, settings, oid).await?);
+        family = Family::new(settings, oid, &id, &members, &identified)?;
+        // The root's present columns say nothing of a row with other names.
+        family.observed.root.take_if(|_| identified != numbered);
     }
     let column = |attribute: &Attribute| {
         let found = current.iter().find(|column| {
@@ -220,7 +209,7 @@ pub(super) async fn describe_relation(
         is_key_nullable,
         types: types(connection, &columns).await?,
         columns,
-        layout,
+        family,
     })
 }
 
@@ -259,146 +248,6 @@ async fn attributes(
     connection.query(&sql).await?.into_iter().map(attribute).collect()
 }
 
-/// An expression for the name and the parents of the table `p` in the schema `s`.
-const PLACE: &str = "s.nspname || '.' || p.relname
-    || ARRAY(SELECT inhparent FROM pg_inherits WHERE inhrelid = p.oid ORDER BY 1)::text";
-
-/// A row of [`family_sql`].
-#[derive(Deserialize)]
-struct Member {
-    oid: u32,
-    id: String,
-    origin: Origin,
-    kin: Kin,
-    /// [`PLACE`], if it has tables below it.
-    place: Option<String>,
-    /// Whether the last change of its type's row was after its creation, and gave it no new owner.
-    is_renamed: bool,
-    /// Whether one of its columns has changed after that transaction.
-    is_altered: bool,
-    /// The `xmin` of each column's row. Empty for a partition below the table.
-    stamps: BTreeMap<String, u32>,
-}
-
-/// An expression for [`layout`]: the table, each table above it, and each of its partitions.
-fn family_sql(oid: impl Display) -> String {
-    // The row of the system attribute -1 has the transaction and the command that created its table.
-    // ATTACH and DETACH rewrite the rows of all columns, and a rename that of the table's type.
-    // Replayed WAL and a rollback falsify cmin, so the distance to the row of pg_inherits must also
-    // be that within one CREATE TABLE. Creating an index or a TOAST table already exceeds it.
-    format!(
-        "(WITH RECURSIVE above (id) AS (
-              SELECT {oid}::oid UNION SELECT inhparent FROM above JOIN pg_inherits ON inhrelid = id),
-          below (id, link) AS (
-              SELECT {oid}::oid, 0::int8
-              UNION SELECT inhrelid, link + i.xmin::text::int8
-              FROM below JOIN pg_inherits i ON inhparent = id JOIN pg_class p ON p.oid = inhrelid
-              WHERE p.relispartition AND NOT to_jsonb(i) @> '{{\"inhdetachpending\": true}}')
-          SELECT json_agg(json_build_object('oid', id::int8, 'id', s.nspname || '.' || p.relname,
-              'place', CASE WHEN p.relhassubclass THEN {PLACE} END,
-              'is_renamed', NOT t.xmin = made.xmin AND NOT EXISTS (
-                  SELECT FROM pg_shdepend d JOIN pg_database b ON b.oid = d.dbid
-                  WHERE (datname, classid, objid, deptype)
-                      = (current_database(), 'pg_class'::regclass::oid, id, 'o') AND d.xmin = t.xmin),
-              'is_altered', EXISTS (SELECT FROM pg_attribute a
-                                    WHERE a.attrelid = id AND a.attnum > 0 AND NOT a.xmin = made.xmin),
-              'stamps', (SELECT coalesce(json_object_agg(attname, a.xmin::text::int8), '{{}}')
-                         FROM pg_attribute a
-                         WHERE a.attrelid = id AND link = 0 AND a.attnum > 0 AND NOT a.attisdropped),
-              'origin',
-              (SELECT CASE
-                   WHEN coalesce(bool_and(i.xmin = made.xmin), bool_or(is_intact)) IS NOT TRUE
-                       THEN 'Unknown'
-                   WHEN bool_or(is_intact) AND NOT bool_or(a.attislocal)
-                       AND max(i.cmin::text::int8) - made.cmin::text::int8
-                           BETWEEN 1 AND 2 + (p.relchecks > 0 OR bool_or(a.atthasdef))::int
-                       AND (NOT p.relhassubclass OR t.xmin = made.xmin AND t.cmin = made.cmin)
-                       THEN 'Inherited'
-                   ELSE 'Created' END
-               FROM pg_attribute a LEFT JOIN pg_inherits i ON i.inhrelid = id,
-                    LATERAL (SELECT a.xmin = made.xmin AND a.cmin = made.cmin) state (is_intact)
-               WHERE a.attrelid = id AND a.attnum > 0),
-              'kin', json_build_object('is_above', link = 0 AND id <> {oid}, 'link', link, 'numbers',
-                  (SELECT coalesce(json_agg(json_build_array(own.attnum, coalesce(other.attnum, 0))
-                                            ORDER BY own.attnum), '[]')
-                   FROM pg_attribute own
-                   LEFT JOIN pg_attribute other ON (other.attrelid, other.attname) = (id, own.attname)
-                   WHERE own.attrelid = {oid} AND own.attnum > 0 AND NOT own.attisdropped)))
-              ORDER BY id)
-          FROM (TABLE below UNION SELECT id, 0 FROM above) family
-          JOIN pg_class p ON p.oid = id JOIN pg_namespace s ON s.oid = p.relnamespace
-          JOIN pg_type t ON t.oid = p.reltype
-          JOIN pg_attribute made ON (made.attrelid, made.attnum) = (id, -1))"
-    )
-}
-
-fn layout(
-    settings: &Settings,
-    oid: u32,
-    logged_id: Option<&str>,
-    family: &str,
-    columns: Vec<(String, u16)>,
-) -> Result<Layout> {
-    let mut family: Vec<Member> = json_list(family)?;
-    let own = family.extract_if(.., |it| it.oid == oid).last();
-    let exclude = &settings.columns.exclude;
-    let excludes = |id: &String, name: &str| exclude.position(&format!("{id}.{name}")).is_some();
-    let (above, below): (Vec<_>, Vec<_>) = family.iter().partition(|it| it.kin.is_above);
-    // The server continues to send a partition's rows under the former name of their root.
-    let renamed = own.iter().filter(|it| it.place.is_some());
-    let renamed = renamed.filter(|it| logged_id.is_some_and(|logged| logged != it.id));
-    let others = renamed.chain(below).map(|it| &it.id);
-    // One partition for each column is enough, and there may be thousands.
-    let excluding =
-        columns.iter().filter_map(|(name, _)| others.clone().find(|id| excludes(id, name)));
-    let relatives: Vec<_> =
-        above.iter().map(|it| &it.id).chain(BTreeSet::from_iter(excluding)).cloned().collect();
-    let depends_on_names = columns.iter().any(|(name, _)| {
-        let mut ids = own.iter().map(|it| &it.id).chain(&relatives);
-        exclude.may_match_column(name) && !ids.any(|id| excludes(id, name))
-    });
-    // Under its former name, the config may have hidden a column that it publishes now.
-    let origin_of = |it: &Member| {
-        let is_suspect = it.is_renamed && (it.is_altered || depends_on_names);
-        if is_suspect { Origin::Unknown } else { it.origin }
-    };
-    let mut stamps = own.as_ref().map(|own| own.stamps.clone()).unwrap_or_default();
-    for (name, stamp) in &mut stamps {
-        let inherited = above.iter().filter_map(|it| it.stamps.get(name));
-        *stamp = inherited.fold(*stamp, |sum, other| sum.wrapping_add(*other));
-    }
-    // Otherwise no other name or parent can hide more.
-    let parents = family.iter().chain(&own).filter(|_| depends_on_names);
-    Ok(Layout {
-        oid,
-        relatives,
-        stamps,
-        may_omit: false,
-        origin: own.as_ref().map_or(Origin::Unknown, origin_of),
-        kin_origins: family.iter().map(|it| (it.oid, it.id.clone(), origin_of(it))).collect(),
-        parents: parents.filter_map(|it| Some((it.oid, it.place.clone()?))).collect(),
-        kin: family.into_iter().map(|it| (it.oid, it.kin)).collect(),
-        columns,
-    })
-}
-
-/// What the query saw, and the [`PLACE`] of each of these tables.
-pub(super) async fn parents(
-    connection: &mut Connection,
-    oids: &[u32],
-) -> Result<(Visibility, BTreeMap<u32, String>)> {
-    let oids = Vec::from_iter(oids.iter().map(u32::to_string)).join(",");
-    let sql = format!(
-        "SELECT txid_current_snapshot(), pg_is_in_recovery(),
-                (SELECT json_agg(json_build_array(p.oid::int8, {PLACE}))
-                 FROM pg_class p JOIN pg_namespace s ON s.oid = relnamespace
-                 WHERE p.oid = ANY ('{{{oids}}}'::oid[]))"
-    );
-    let [snapshot, is_standby, names] = connection.query_one(&sql).await?;
-    let visibility = Visibility::parse(&snapshot, is_standby == "t").ok_or_else(malformed)?;
-    Ok((visibility, json_list::<(u32, String)>(&names)?.into_iter().collect()))
-}
-
 /// A condition for the rows that a root has in these partitions.
 pub(super) async fn partition_filter(
     connection: &mut Connection,
@@ -417,54 +266,26 @@ pub(super) async fn partition_filter(
     Ok(condition)
 }
 
-/// The names of the tables that are above this one now.
-pub(super) async fn ancestors(connection: &mut Connection, oid: u32) -> Result<Vec<String>> {
-    let [family] = connection.query_one(&format!("SELECT {}", family_sql(oid))).await?;
-    let above = json_list::<Member>(&family)?.into_iter().filter(|it| it.kin.is_above);
-    Ok(above.map(|it| it.id).collect())
-}
-
-/// The schema, the name and the columns of each table.
-pub(super) async fn layouts(
-    connection: &mut Connection,
-    settings: &Settings,
-) -> Result<Vec<(String, String, Layout)>> {
-    let sql = format!(
-        "SELECT c.oid, nspname, relname,
-                (SELECT json_agg(json_build_array(attname, attnum) ORDER BY attnum)
-                 FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped), {}
-         FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
-         WHERE relkind IN ('r', 'p') AND relpersistence <> 't'",
-        family_sql("c.oid")
-    );
-    let rows =
-        connection.query(&sql).await.map_err(|error| error.context("cannot list columns"))?;
-    let table = |[oid, schema, name, columns, family]: [String; 5]| {
-        Ok((schema, name, layout(settings, parse(&oid)?, None, &family, json_list(&columns)?)?))
-    };
-    rows.into_iter().map(table).collect()
-}
-
-/// Each column of a foreign table as `schema.table.column`. Such a table can be a partition.
-pub(super) async fn foreign_columns(connection: &mut Connection) -> Result<Vec<String>> {
-    let sql = "SELECT nspname || '.' || relname || '.' || attname
-               FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
-               JOIN pg_attribute ON attrelid = c.oid
-               WHERE relkind = 'f' AND attnum > 0 AND NOT attisdropped";
-    Ok(connection.query(sql).await?.into_iter().map(|[column]| column).collect())
-}
-
-/// A table's present columns. `logged_id` is its `schema.table` in the stream.
-pub(super) async fn columns(
+/// A table's present columns and family, for rows under the name `id`.
+pub(super) async fn present(
     connection: &mut Connection,
     settings: &Settings,
     oid: u32,
-    logged_id: Option<&str>,
-) -> Result<(Vec<Column>, Layout)> {
-    let mut family = String::new();
-    if !settings.columns.include.is_empty() || !settings.columns.exclude.is_empty() {
-        [family] = connection.query_one(&format!("SELECT {}", family_sql(oid))).await?;
+    id: &str,
+) -> Result<(Vec<Column>, Family)> {
+    let mut members = String::new();
+    if settings.hides_columns {
+        [members] = connection.query_one(&format!("SELECT {}", family_sql(oid))).await?;
     }
+    let (columns, numbered) = columns(connection, oid).await?;
+    Ok((columns, Family::new(settings, oid, id, &members, &numbered)?))
+}
+
+/// A table's present columns, and their names with their numbers.
+async fn columns(
+    connection: &mut Connection,
+    oid: u32,
+) -> Result<(Vec<Column>, Vec<(String, u16)>)> {
     let sql = format!(
         "SELECT attname, atttypid, atttypmod, attnotnull OR typnotnull,
                 CASE WHEN typtype <> 'd' THEN pg_get_expr(adbin, adrelid) END, attnum
@@ -482,10 +303,7 @@ pub(super) async fn columns(
         };
         Ok((column, numbered))
     };
-    let rows = connection.query(&sql).await?;
-    let (described, columns): (Vec<_>, Vec<_>) =
-        rows.into_iter().map(column).collect::<Result<_>>()?;
-    Ok((described, layout(settings, oid, logged_id, &family, columns)?))
+    connection.query(&sql).await?.into_iter().map(column).collect()
 }
 
 /// Defines `used`: the type of the `pg_attribute` row `own`, and every type that it is made of.

@@ -131,10 +131,10 @@ mod tests {
             is_optional: true,
             default: None,
         };
-        let (schema, name, types, layout) = Default::default();
+        let (schema, name, types, family) = Default::default();
         let (columns, key) = (vec![column("k"), column("v")], vec!["k".into()]);
         let description =
-            Description { schema, name, columns, key, is_key_nullable: false, types, layout };
+            Description { schema, name, columns, key, is_key_nullable: false, types, family };
         Table::new(description, &settings::for_tests()).unwrap()
     }
 

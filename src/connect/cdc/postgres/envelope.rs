@@ -18,7 +18,7 @@ use crate::{
         self, Channel, Counts, Event, FORMAT_VERSION, Mark, Op, Output, source_fields,
         transaction_field,
     },
-    cdc::hidden::Guard,
+    cdc::pins::PinnedTables,
     cdc::values::{binary, binary_schema, named, optional, required},
     postgres::headers,
 };
@@ -116,7 +116,7 @@ pub(super) struct Emitter {
     /// The end of the previous transaction, for `source.sequence`.
     pub last_commit: Option<Lsn>,
     pub arrivals: Arrivals,
-    pub guard: Guard,
+    pub pins: PinnedTables,
     /// Whether the stream runs ahead of the first complete snapshot.
     pub is_snapshot_pending: bool,
     settings: Arc<Settings>,
@@ -149,7 +149,7 @@ impl Emitter {
             transaction: Transaction::default(),
             last_commit: None,
             arrivals: Arrivals::default(),
-            guard: Guard::off(),
+            pins: PinnedTables::default(),
             is_snapshot_pending: false,
             constants: [FORMAT_VERSION, "postgresql", &settings.prefix, &settings.server.database]
                 .map(Value::from),

@@ -13,7 +13,9 @@ mod deferred;
 mod envelope;
 mod failover;
 mod lookup;
+mod numbers;
 mod pgoutput;
+mod pins;
 mod position;
 pub(super) mod reading;
 #[cfg(test)]
@@ -30,12 +32,15 @@ mod types;
 mod validate;
 mod watch;
 
+use std::sync::Arc;
+
 use futures::future::BoxFuture;
 
-use super::{MAX_BATCH_BYTES, names};
+use super::{MAX_BATCH_BYTES, names, pins::PinSource};
 use crate::api::{
-    ChangedDefault, Config, ConfigDef, Connector, Environment, RawConfig, Result, SourceConnector,
-    SourceOffset, SourceOffsets, SourcePartition, SourceTask, TaskContext, Validation,
+    ChangedDefault, Config, ConfigDef, Connector, Environment, Error, PinStore, RawConfig, Result,
+    SourceConnector, SourceOffset, SourceOffsets, SourcePartition, SourceTask, TaskContext,
+    Validation,
 };
 
 pub(super) struct PostgresConnector;
@@ -96,18 +101,30 @@ impl SourceConnector for PostgresConnector {
         };
         names::check_partition(partition)?;
         signal::check_offset(offset)?;
-        super::hidden::check_offset(offset)?;
+        super::pins::check_offset(offset)?;
         position::Position::from_offset(offset).map(drop)
     }
 
+    /// Without a store, a task could not keep hidden columns hidden.
     fn start(
+        &self,
+        _: String,
+        _: TaskContext,
+        _: SourceOffsets,
+    ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {
+        Box::pin(async { Err(Error::fatal("a capture needs a worker that stores pinned columns")) })
+    }
+
+    fn start_with_pins(
         &self,
         cluster: String,
         context: TaskContext,
         offsets: SourceOffsets,
+        store: Arc<dyn PinStore>,
     ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {
+        let pins = PinSource { connector: context.id.connector.clone(), store };
         Box::pin(async move {
-            let task = task::Task::start(&cluster, context, offsets).await?;
+            let task = task::Task::start(&cluster, context, offsets, pins).await?;
             Ok(Box::new(task) as Box<dyn SourceTask>)
         })
     }

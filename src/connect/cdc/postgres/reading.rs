@@ -11,15 +11,16 @@ use super::{
     envelope::Emitter,
     names,
     pgoutput::malformed,
+    pins,
     position::{Lsn, Position},
     settings::Settings,
     snapshot::Snapshot,
     table::Table,
-    task::open_guard,
     watch,
 };
 use crate::{
     api::{Config, Environment, Error, Record, Report, Result, SourceOffsets},
+    cdc::pins::PinSource,
     cdc::reading::{BATCH_TIMEOUT, CapturedTable, NO_KEY, Reading, partition},
 };
 
@@ -94,7 +95,7 @@ pub(in crate::cdc) async fn tables(
                 references.join(", ")
             )
         });
-        let all = description.layout.columns.iter().map(|(name, _)| &**name);
+        let all = description.family.observed.layout.columns.iter().map(|it| &*it.name);
         let is_omitted =
             |name: &&str| names().all(|it| it != *name) && description.includes(name, settings);
         let omitted = Vec::from_iter(all.filter(is_omitted)).join(", ");
@@ -164,12 +165,14 @@ pub(in crate::cdc) async fn open(
     config: &Config,
     environment: &Environment,
     offsets: &SourceOffsets,
+    pins: PinSource,
     names: &[String],
 ) -> Result<Box<dyn Reading>> {
     let settings = Arc::new(Settings::new(config)?);
     let mut emitter = Emitter::new(settings.clone(), Report::default());
     let offset = offsets.get(&partition(&settings.prefix));
-    emitter.guard = open_guard(&settings, environment, offset, &emitter.report).await?;
+    emitter.pins = pins::open(&settings, &environment.sandbox, pins, offset).await?;
+    emitter.pins.handle_skip();
     let mut lookup = Connection::open(&settings, &environment.sandbox, Mode::Sql).await?;
     let mut tables = emitted(&mut lookup, &settings).await?;
     tables.retain(|table| names.contains(&table.id()));

@@ -53,10 +53,9 @@ impl Slot {
             Self::At(lsn) => Ok(Some(lsn)),
             Self::Invalid => Err(Error::fatal(format!(
                 "the server invalidated the replication slot '{0}', so changes are lost; set \
-                 snapshot.mode=when_needed, or reset the connector's offsets{1} and run: SELECT \
+                 snapshot.mode=when_needed, or reset the connector's offsets and run: SELECT \
                  pg_drop_replication_slot('{0}');",
-                settings.slot,
-                settings.reset_warning()
+                settings.slot
             ))),
         }
     }
@@ -117,10 +116,9 @@ pub(super) fn check_continuity(
     };
     Err(Error::fatal(format!(
         "cannot resume the replication slot '{}' at the stored offset {resume}: {reason}, so \
-         changes may be lost; reset the connector's offsets{}, or set \
+         changes may be lost; reset the connector's offsets, or set \
          snapshot.mode=when_needed{advice}",
-        settings.slot,
-        settings.reset_warning()
+        settings.slot
     )))
 }
 

@@ -127,8 +127,7 @@ pub(super) async fn problem(
     let lost = |what: &str| {
         format!(
             "the replication slot '{slot}' {what}, so changes are lost; reset the connector's \
-             offsets{}, or set snapshot.mode=when_needed",
-            settings.reset_warning()
+             offsets, or set snapshot.mode=when_needed"
         )
     };
     Ok(match connection.query(&sql).await?.pop() {

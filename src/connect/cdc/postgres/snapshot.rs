@@ -214,7 +214,7 @@ impl Snapshot {
     async fn select(&mut self, captured: &Captured, emitter: &mut Emitter) -> Result<()> {
         let description = catalog::describe(&mut self.connection, &self.settings, captured).await?;
         let table = Table::new(description, &self.settings)?;
-        emitter.guard.accept(&table.id, &table.description.layout)?;
+        emitter.pins.accept(&table.id, &table.description.family.observed)?;
         // The user needs no privilege on an excluded column.
         let column = |(index, name): (usize, &String)| {
             if table.uses(index) { quote_identifier(name) } else { Ok("NULL".to_owned()) }

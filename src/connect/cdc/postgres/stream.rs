@@ -1,6 +1,6 @@
 //! Streams changes from the replication slot, and reports the committed position to it.
 
-mod parents;
+mod pins;
 mod repair;
 
 use std::{
@@ -12,7 +12,6 @@ use std::{
 use futures::FutureExt;
 use tokio::time::{Instant, sleep};
 
-use self::parents::Parents;
 use super::{
     MAX_BATCH_BYTES,
     arrivals::Seen,
@@ -25,12 +24,11 @@ use super::{
     position::{Lsn, Position, Tracker},
     settings::Settings,
     setup,
-    signal::{Place, Signals},
+    signal::{Place, Signals, Visibility},
     table::{Mismatch, Table},
 };
 use crate::{
     api::{Environment, Error, Result},
-    cdc::hidden::origin::Partition,
     postgres::quote_identifier,
 };
 
@@ -60,7 +58,8 @@ pub(super) struct Stream {
     unchecked: BTreeSet<u32>,
     /// The table of the last description, until the next change.
     described: Option<(u32, String)>,
-    parents: Parents,
+    /// For each table, what the last query of its parents saw, and the transaction that it was for.
+    confirmed_parents: BTreeMap<u32, (Visibility, u32)>,
     deferred: DeferredKeys,
     /// The open transaction, until a query has waited for it to be visible.
     unawaited: Option<u32>,
@@ -111,7 +110,7 @@ impl Stream {
             tables: BTreeMap::new(),
             unchecked: BTreeSet::new(),
             described: None,
-            parents: Parents::default(),
+            confirmed_parents: BTreeMap::new(),
             deferred: DeferredKeys::default(),
             unawaited: None,
             unannounced: None,
@@ -182,7 +181,8 @@ impl Stream {
             self.last_status = now;
             self.next_status = now + self.settings.status_interval.min(MAX_STATUS_INTERVAL);
             self.is_offset_due = true;
-            self.parents.expire();
+            // Transaction IDs wrap around, so the result of a query must not get old.
+            self.confirmed_parents.clear();
             if let Some(side) = self.side.take() {
                 side.close().await;
             }
@@ -254,7 +254,6 @@ impl Stream {
                 }
             }
             Message::Row { lsn, table, change } => {
-                self.check_parents(table, emitter).await?;
                 self.check_columns(table, emitter).await?;
                 let (start, is_new) = self.start_change(lsn, emitter)?;
                 if is_new {
@@ -372,23 +371,21 @@ impl Stream {
             self.tables.insert(relation.oid, None);
             return Ok(());
         }
-        if self.settings.reviewed_columns.is_some() {
+        if self.settings.hides_columns {
             // The row's own transaction may have attached its partition.
             Box::pin(self.await_visible()).await?;
         }
         let (settings, side) = (self.settings.clone(), self.side().await?);
-        let described =
-            catalog::describe_relation(side, &settings, &emitter.guard, &relation).await;
+        let described = catalog::describe_relation(side, &settings, &relation).await;
         let description = described.map_err(|error| {
             error.context(format_args!("cannot describe {}.{}", relation.schema, relation.name))
         })?;
-        self.parents.describe(&description.layout);
         // VACUUM and ANALYZE also cause the message. Keeping the schemas keeps converters' caches.
         let table = match self.tables.remove(&oid).flatten() {
             Some((_, table)) if table.description == description => table,
             _ => Table::new(description, &self.settings)?,
         };
-        if table.is_emitted && settings.reviewed_columns.is_some() {
+        if table.is_emitted && settings.hides_columns {
             self.unchecked.insert(oid);
         }
         // Under a deferrable key, only a full identity has the old rows that tell two rows apart.
@@ -399,31 +396,6 @@ impl Stream {
         table.report_problems(&emitter.report);
         emitter.arrivals.describe(oid, &table);
         self.tables.insert(oid, Some((relation, table)));
-        Ok(())
-    }
-
-    /// Precedes each row. Fails if the table's rows could reveal a hidden column.
-    async fn check_columns(&mut self, oid: u32, emitter: &mut Emitter) -> Result<()> {
-        let described = self.described.take();
-        if !self.unchecked.contains(&oid) {
-            return Ok(());
-        }
-        // The row's partition is described after its root. The catalog may no longer have it.
-        let mut partition = None;
-        if let Some((oid, id)) = described.filter(|(other, _)| *other != oid) {
-            let ancestors = Box::pin(catalog::ancestors(self.side().await?, oid)).await?;
-            partition = Some(Partition { oid, id, ancestors });
-        }
-        if let Some(Some((_, table))) = self.tables.get(&oid)
-            && table.is_emitted
-        {
-            let layout = &table.description.layout;
-            if let Some(partition) = partition {
-                emitter.guard.check_partition(&table.id, layout, &partition)?;
-            }
-            emitter.guard.accept(&table.id, layout)?;
-        }
-        self.unchecked.remove(&oid);
         Ok(())
     }
 
@@ -512,9 +484,8 @@ fn in_slot(error: Error, connection: &Connection, settings: &Settings) -> Error 
         Error::Fatal(text) if is_undefined => Error::fatal(format!(
             "{text}; the slot has changes from a time without this publication, and creating \
              it now does not help; if publication.name was changed, restore it; otherwise stop \
-             the connector, reset its offsets for a new snapshot{}, and run: SELECT \
-             pg_drop_replication_slot('{slot}');",
-            settings.reset_warning()
+             the connector, reset its offsets for a new snapshot, and run: SELECT \
+             pg_drop_replication_slot('{slot}');"
         )),
         error => error,
     };

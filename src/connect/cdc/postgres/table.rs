@@ -5,12 +5,13 @@ use std::sync::Arc;
 use super::{
     envelope, names,
     pgoutput::{Attribute, Cell, malformed},
+    pins::{self, Family},
     settings::Settings,
     types::{self, Codec, PgTypes},
 };
 use crate::{
     api::{Data, Error, Field, Header, Report, Result, SchemaRef, Value},
-    cdc::{hidden::Layout, settings::AllowedLosses},
+    cdc::{pins::hidden_key, settings::AllowedLosses},
     postgres::{headers, quote_table},
 };
 
@@ -42,15 +43,27 @@ pub(super) struct Description {
     /// Whether the key's index lets several rows have a null.
     pub is_key_nullable: bool,
     pub types: PgTypes,
-    pub layout: Layout,
+    pub family: Family,
 }
 
 impl Description {
     /// Whether the column lists accept a column, under this table's name and its relatives'.
     pub(super) fn includes(&self, name: &str, settings: &Settings) -> bool {
-        let is_excluded = |id| settings.columns.exclude.position(&format!("{id}.{name}")).is_some();
-        settings.columns.accepts(&format!("{}.{}.{name}", self.schema, self.name))
-            && !self.layout.relatives.iter().any(is_excluded)
+        let id = format!("{}.{}", self.schema, self.name);
+        pins::includes(settings, &id, &self.family.relatives, name)
+    }
+
+    /// The indexes of the record key's columns. Fails if the records would reveal a hidden one.
+    pub(super) fn record_key(&self, settings: &Settings) -> Result<Vec<usize>> {
+        let id = format!("{}.{}", self.schema, self.name);
+        let names = Vec::from_iter(self.columns.iter().map(|it| &*it.attribute.name));
+        let key = names::custom_key(settings, &id, names.iter()).unwrap_or_else(|| own_key(self));
+        match key.iter().map(|index| names[*index]).find(|name| !self.includes(name, settings)) {
+            Some(name) if settings.emits(&self.schema, &self.name) => {
+                Err(hidden_key(&format!("{id}.{name}")))
+            }
+            _ => Ok(key),
+        }
     }
 }
 
@@ -155,13 +168,8 @@ impl Table {
                 ))
             })
         };
-        let custom_key =
-            names::custom_key(settings, &id, columns.iter().map(|it| &*it.attribute.name));
-        let (key_fields, key): (Vec<_>, Vec<_>) = (custom_key
-            .unwrap_or_else(|| own_key(&description)))
-        .into_iter()
-        .map(key_field)
-        .collect::<Result<_>>()?;
+        let (key_fields, key): (Vec<_>, Vec<_>) =
+            description.record_key(settings)?.into_iter().map(key_field).collect::<Result<_>>()?;
 
         for (field, conversion) in value_fields.iter().zip(&mut value) {
             let is_key = key.iter().any(|key| key.index == conversion.index);

@@ -7,18 +7,17 @@
 //!
 //! A table that appears later, or whose changes were missed, gets a snapshot in the same way.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
-    catalog,
     claim::Claim,
     connection::{Connection, Mode},
     envelope::Emitter,
-    failover,
+    failover, pins,
     position::{Lsn, Position},
     settings::{Settings, SnapshotMode},
     setup::{self, Slot},
@@ -30,10 +29,9 @@ use super::{
 };
 use crate::{
     api::{
-        Environment, Report, Result, SourceBatch, SourceOffset, SourceOffsets, SourcePartition,
-        SourceTask, TaskContext,
+        Environment, Result, SourceBatch, SourceOffsets, SourcePartition, SourceTask, TaskContext,
     },
-    cdc::hidden::{self, Guard},
+    cdc::pins::PinSource,
 };
 
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);
@@ -62,6 +60,7 @@ impl Task {
         cluster: &str,
         context: TaskContext,
         offsets: SourceOffsets,
+        pins: PinSource,
     ) -> Result<Self> {
         let TaskContext { config, environment, id, report } = context;
         let settings = Arc::new(Settings::new(&config)?);
@@ -71,8 +70,8 @@ impl Task {
         let mut emitter = Emitter::new(settings.clone(), report);
         let (sandbox, report) = (environment.sandbox.clone(), emitter.report.clone());
         let signals = Signals::new(settings.clone(), sandbox, report, offsets.get(&partition))?;
-        emitter.guard =
-            open_guard(&settings, &environment, offsets.get(&partition), &emitter.report).await?;
+        emitter.pins =
+            pins::open(&settings, &environment.sandbox, pins, offsets.get(&partition)).await?;
         let mut watch = None;
         let (mut position, snapshot) = if settings.streams() {
             let report = emitter.report.clone();
@@ -103,6 +102,9 @@ impl Task {
             next_heartbeat: Instant::now(),
         };
         task.open_stream().await?;
+        if task.stream.is_none() {
+            task.emitter.pins.handle_skip();
+        }
         Ok(task)
     }
 
@@ -191,12 +193,12 @@ impl Task {
         }
         let is_due = ledger.is_some() || (is_offset_due && self.reported != Some(self.position));
         let mut offsets = ledger.unwrap_or_default();
-        let is_changed = self.signals.queue.is_changed() || self.emitter.guard.is_changed();
+        let is_changed = self.signals.queue.is_changed() || self.emitter.pins.has_moved();
         if !records.is_empty() || !bad_records.is_empty() || is_due || is_changed {
             let mut offset = self.position.to_offset();
             self.watch.iter().for_each(|watch| watch.add_to(&mut offset));
             self.signals.queue.add_to_offset(&mut offset);
-            self.emitter.guard.add_to_offset(&mut offset)?;
+            self.emitter.pins.add_to_offset(&mut offset);
             offsets.insert(self.partition.clone(), offset);
             self.reported = Some(self.position);
         }
@@ -243,7 +245,10 @@ impl Task {
 
 impl SourceTask for Task {
     fn poll(&mut self) -> BoxFuture<'_, Result<SourceBatch>> {
-        Box::pin(self.next_batch())
+        Box::pin(async {
+            let batch = self.next_batch().await;
+            self.emitter.pins.store().await.and(batch)
+        })
     }
 
     fn committed<'a>(&'a mut self, offsets: &'a SourceOffsets) -> BoxFuture<'a, Result<()>> {
@@ -270,41 +275,6 @@ impl SourceTask for Task {
             }
         })
     }
-}
-
-pub(super) async fn open_guard(
-    settings: &Arc<Settings>,
-    environment: &Environment,
-    offset: Option<&SourceOffset>,
-    report: &Report,
-) -> Result<Guard> {
-    let own = settings.clone();
-    let mut guard =
-        Guard::open(settings, Box::new(move |column: &str| own.exposure(column)), offset)?;
-    if guard.is_blank() {
-        let mut connection = Connection::open(settings, &environment.sandbox, Mode::Sql).await?;
-        let (mut columns, mut below) = (catalog::foreign_columns(&mut connection).await?, vec![]);
-        let tables = catalog::layouts(&mut connection, settings).await?;
-        let emitted = tables.iter().filter(|(schema, name, _)| settings.emits(schema, name));
-        let emitted = BTreeSet::from_iter(emitted.map(|(.., layout)| layout.oid));
-        for (schema, name, layout) in tables {
-            let id = format!("{schema}.{name}");
-            columns.extend(layout.column_ids(&id));
-            if settings.emits(&schema, &name) {
-                guard.trust(id, layout, false);
-            } else if layout.kin.iter().any(|(oid, kin)| kin.is_above && emitted.contains(oid)) {
-                below.push(id);
-            }
-        }
-        connection.close().await;
-        let missing =
-            guard.report_unmatched(&[&settings.columns.exclude], &columns, &below, report);
-        // A connector that has run with this config must also run after an upgrade.
-        if offset.is_none() {
-            hidden::reject_missing(missing)?;
-        }
-    }
-    Ok(guard)
 }
 
 fn needs_snapshot(mode: SnapshotMode, stored: Option<Position>) -> bool {

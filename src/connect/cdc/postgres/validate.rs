@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{
     catalog, claim,
     connection::{Connection, Mode},
-    failover, names,
+    failover, names, pins,
     settings::{self, Settings, SnapshotMode, unused},
     setup::{self, Slot},
     signal, watch,
@@ -13,6 +13,8 @@ use super::{
 use crate::api::{Config, Error, Problem, Sandbox, Validation};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+/// The most tables whose record keys are checked.
+const MAX_CHECKED_TABLES: usize = 200;
 const MAX_LISTED_TABLES: usize = 10;
 
 pub(super) async fn validate(config: &Config, sandbox: &Sandbox) -> Validation {
@@ -62,6 +64,22 @@ async fn check(config: &Config, sandbox: &Sandbox, found: &mut Validation) -> Re
     if !settings.streams() {
         let names = tables.iter().map(|table| (&*table.schema, &*table.name));
         names::check_topics(settings, names).map_err(at("table.include.list"))?;
+    }
+    if settings.hides_columns {
+        let key = if settings.columns.include.is_empty() {
+            "column.exclude.list"
+        } else {
+            "column.include.list"
+        };
+        let columns = pins::column_ids(&mut connection).await.map_err(at_host)?;
+        problems.extend(pins::check_patterns(settings, &columns).err().map(at(key)));
+        for table in tables.iter().take(MAX_CHECKED_TABLES) {
+            let described = catalog::describe(&mut connection, settings, table).await;
+            if let Err(error) = described.map_err(at_host)?.record_key(settings) {
+                problems.push(at(key)(error));
+                break;
+            }
+        }
     }
     let unused = unused::in_database(&mut connection, config, settings, &tables).await;
     found.warnings.extend(unused.map_err(at_host)?);

@@ -4,8 +4,8 @@ use super::{MAX_INTERVAL_MS, PREFIX_VARIABLE};
 use crate::{
     api::{ChangedDefault, ConfigDef, Importance, Key, KeyType, RawConfig},
     cdc::{
-        hidden::REVIEWED_KEY,
         names::{self, Adjustment, Patterns},
+        pins::REVIEWED_KEY,
     },
 };
 
@@ -126,10 +126,7 @@ pub(in crate::cdc) const fn query_timeout() -> Key {
 }
 
 pub(in crate::cdc) fn reviewed_columns() -> Key {
-    patterns(
-        REVIEWED_KEY,
-        "Columns and new tables that may be published although they may have replaced a hidden one.",
-    )
+    patterns(REVIEWED_KEY, "Deprecated. Use 'ottla connect review'.")
 }
 
 pub(in crate::cdc) const fn chunk_size() -> Key {

@@ -6,8 +6,8 @@ pub(super) mod unused;
 use std::{fmt::Display, time::Duration};
 
 use super::{
-    hidden::{REVIEWED_KEY, WHOLE},
     names::{Adjustment, Filter, Patterns},
+    pins::{REVIEWED_KEY, WHOLE},
 };
 use crate::api::{Config, Error, Lossy, LossyModes, Problem, Result};
 
@@ -67,8 +67,9 @@ pub(super) struct Common {
     pub schemas: Filter,
     pub tables: Filter,
     pub columns: Filter,
-    /// `None` if the task does not follow hidden columns.
-    pub reviewed_columns: Option<Patterns>,
+    pub hides_columns: bool,
+    /// What a user has reviewed under release 0.5.0.
+    pub reviewed_columns: Patterns,
     pub key_columns: Patterns,
     pub schema_names: Adjustment,
     pub field_names: Adjustment,
@@ -134,7 +135,8 @@ impl Common {
             schemas: filter(config, container)?,
             tables: filter(config, "table")?,
             columns: filter(config, "column")?,
-            reviewed_columns: follows_hidden(config).then_some(patterns(config, REVIEWED_KEY)?),
+            hides_columns: hides_columns(config),
+            reviewed_columns: patterns(config, REVIEWED_KEY)?,
             key_columns: Patterns::parse_key_columns(config.text("message.key.columns"))
                 .inspect(|it| it.log_warnings("message.key.columns"))
                 .map_err(Error::Fatal)?,
@@ -173,14 +175,6 @@ impl Common {
         if self.columns.accepts(column) { WHOLE } else { 0 }
     }
 
-    /// Follows an error's advice to reset the offsets, which have the columns that the task knows.
-    pub(super) const fn reset_warning(&self) -> &'static str {
-        if self.reviewed_columns.is_none() {
-            return "";
-        }
-        " (before a reset, check that the config hides each column by its present name)"
-    }
-
     pub(super) fn streams(&self) -> bool {
         self.snapshot_mode != SnapshotMode::InitialOnly
     }
@@ -190,13 +184,12 @@ impl Common {
     }
 }
 
-/// Whether the config hides columns, and has not declared every column as reviewed.
-pub(super) fn follows_hidden(config: &Config) -> bool {
+pub(super) fn hides_columns(config: &Config) -> bool {
     let is_mask =
         |key: &String| key.starts_with("column.mask.") || key.starts_with("column.truncate.");
     let has_list =
         config.get("column.include.list").or(config.get("column.exclude.list")).is_some();
-    (has_list || config.raw().keys().any(is_mask)) && config.text(REVIEWED_KEY).trim() != ".*"
+    has_list || config.raw().keys().any(is_mask)
 }
 
 /// Whether a key has a value other than through its default.

@@ -3,14 +3,12 @@
 use super::{Common, SnapshotMode, is_set};
 use crate::{
     api::{Config, ConfigDef, Key, Problem},
-    cdc::names::Patterns,
+    cdc::{names::Patterns, pins::REVIEWED_KEY},
 };
 
 /// The most names in a message.
 pub(in crate::cdc) const MAX_LISTED: usize = 10;
 pub(in crate::cdc) const NO_STREAM: &str = "snapshot.mode=initial_only streams no changes";
-pub(in crate::cdc) const RENAME_WARNING: &str =
-    "; if the column was renamed, a first start or a reset of the offsets can publish its values";
 
 /// What only a stream reads.
 const STREAMING: &[&str] = &[
@@ -36,7 +34,13 @@ pub(in crate::cdc) fn in_config(
 ) -> Vec<Problem> {
     let is_set = |key| is_set(config, key);
     let snapshot = config.choice("snapshot.mode");
-    let shared: [Rule; 9] = [
+    let shared: [Rule; 10] = [
+        (
+            &[REVIEWED_KEY],
+            true,
+            "it is only imported at the first start after an upgrade; then remove it, and approve \
+             changes with 'ottla connect review'",
+        ),
         (STREAMING, snapshot == "initial_only", NO_STREAM),
         (
             &["snapshot.include.collection.list"],
@@ -109,9 +113,8 @@ pub(in crate::cdc) fn unmatched(
         unmatched.truncate(MAX_LISTED);
         let message = format!(
             "'{}' in {key} has no effect, because it matches no captured {container}.{form}; \
-             correct it{}",
-            unmatched.join("', '"),
-            if key == "column.exclude.list" { RENAME_WARNING } else { "" }
+             correct it",
+            unmatched.join("', '")
         );
         (!unmatched.is_empty()).then(|| Problem::new(key, message))
     };

@@ -93,8 +93,9 @@ impl Fixture {
     async fn try_start(&self) -> Result<Task> {
         let report = self.reports.next();
         let context = TaskContext { report: report.clone(), ..self.context() };
+        let (offsets, pins) = (self.offsets.clone(), self.reports.pins());
         Ok(Task(
-            self.connector().start(String::new(), context, self.offsets.clone()).await?,
+            self.connector().start_with_pins(String::new(), context, offsets, pins).await?,
             report,
         ))
     }

@@ -25,9 +25,6 @@ pub(in crate::cdc::mysql) enum Mask {
 }
 
 impl Mask {
-    /// With 80 bits, a billion values have a collision less than once in a million tables.
-    pub(in crate::cdc::mysql) const MIN_UNIQUE_HASH_CHARS: usize = 20;
-
     fn parse(key: &str) -> Option<Self> {
         let count = |start| key.strip_prefix(start)?.strip_suffix(".chars")?.parse::<usize>().ok();
         if let Some(count) = count("column.mask.with.") {
@@ -46,25 +43,6 @@ impl Mask {
         };
         let is_serialized = !hash.starts_with("v2.");
         Some(Self::Hash { algorithm, salt: salt.into(), is_serialized, length: usize::MAX })
-    }
-
-    /// Whether a resolved mask can change a value of this schema.
-    pub(in crate::cdc::mysql) fn changes(&self, schema: &Schema) -> bool {
-        !matches!(self, Self::Truncate(_)) || matches!(schema.kind, Type::String | Type::Bytes)
-    }
-
-    /// Whether a resolved mask keeps different values apart.
-    pub(in crate::cdc::mysql) fn is_unique(&self) -> bool {
-        matches!(self, Self::Hash { length, .. } if *length >= Self::MIN_UNIQUE_HASH_CHARS)
-    }
-
-    /// Equal for two resolved masks only if they give the same results. Offsets have its digest.
-    pub(in crate::cdc::mysql) fn description(&self) -> String {
-        match (self, self.apply("".into())) {
-            (Self::Truncate(count), _) => format!("first {count}"),
-            (_, Value::String(text)) => format!("as {text}"),
-            _ => String::new(),
-        }
     }
 
     pub(in crate::cdc::mysql) fn apply(&self, value: Value) -> Value {
@@ -137,7 +115,7 @@ impl Masks {
     }
 
     /// Finds the mask of `database.table.column`, and notes it in the column's schema. Fails if the
-    /// column is to be masked, but is not text.
+    /// mask cannot change the column's values.
     pub(in crate::cdc::mysql) fn resolve(
         &self,
         column: &str,
@@ -146,10 +124,20 @@ impl Masks {
     ) -> Result<Option<Mask>, String> {
         let Some(mut mask) = self.find(column).cloned() else { return Ok(None) };
         let (name, value) = match &mut mask {
-            Mask::Truncate(count) if length.is_some_and(|it| it <= *count) => return Ok(None),
             // A decimal's bytes cannot be cut.
-            Mask::Truncate(_) if schema.name.is_some() && schema.kind != Type::String => {
-                return Ok(None);
+            Mask::Truncate(_)
+                if schema.kind != Type::String
+                    && (schema.kind != Type::Bytes || schema.name.is_some()) =>
+            {
+                return Err(format!(
+                    "cannot truncate {column}, which is neither text nor binary; exclude the column"
+                ));
+            }
+            Mask::Truncate(count) if length.is_some_and(|it| it <= *count) => {
+                return Err(format!(
+                    "truncating {column} hides nothing, because its values have at most {count} \
+                     characters; lower the limit, or remove the column from that key"
+                ));
             }
             Mask::Truncate(count) => ("truncateLength", count.to_string()),
             _ if schema.kind != Type::String => {

@@ -14,8 +14,8 @@ pub(super) use crate::cdc::settings::SnapshotMode;
 use crate::{
     api::{Config, Error, Problem, Result},
     cdc::{
-        hidden::WHOLE,
         names::{Filter, Patterns},
+        pins::WHOLE,
         settings::{self, Common, patterns, query_timeout},
     },
     mysql,
@@ -124,8 +124,8 @@ impl Settings {
             emits_other_tables_ddl: !only("tables"),
             emits_other_databases_ddl: !only("tables") && !only("databases"),
             // Differs from Debezium: a statement on any table can quote a hidden value.
-            includes_query: config.flag("include.query") && !settings::follows_hidden(config),
-            withholds_query: config.flag("include.query") && settings::follows_hidden(config),
+            includes_query: config.flag("include.query") && !settings::hides_columns(config),
+            withholds_query: config.flag("include.query") && settings::hides_columns(config),
             modes: Modes::new(config)?,
             masks: Masks::new(config).map_err(|problem| Error::Fatal(problem.message))?,
         })

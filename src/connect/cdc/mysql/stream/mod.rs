@@ -18,7 +18,7 @@ use self::{
 };
 pub(super) use self::{
     dump::{Dump, Start},
-    statement::{Action, Ddl, Effect, Name, has_word},
+    statement::{Action, Ddl, Effect, Name},
 };
 use super::{
     binlog::{Body, Event, GtidSet},
@@ -245,8 +245,7 @@ impl Stream {
         }
         Err(Error::fatal(format!(
             "the XA transaction {xid} commits at {commit}, but the server has purged the binlog \
-             with its rows; reset the connector's offsets for a new snapshot{}",
-            state.settings.reset_warning()
+             with its rows; reset the connector's offsets for a new snapshot"
         )))
     }
 

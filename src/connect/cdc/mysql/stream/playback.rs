@@ -15,7 +15,7 @@ use crate::{
             binlog::{Gtid, GtidSet, Header, RowsKind, TableMap},
             catalog::{is_sequence, is_view_or_has_trigger, missing_grant},
             envelope::Place,
-            guard,
+            pins,
             position::Coordinates,
             schema_changes::SchemaChange,
             server::Facts,
@@ -73,9 +73,8 @@ impl Playback {
             return Err(Error::fatal(format!(
                 "the transaction at {} has {statement} in statement format, without its rows; set \
                  binlog_format=ROW for all sessions, and reset the connector's offsets for a new \
-                 snapshot{}",
-                content.start,
-                state.settings.reset_warning()
+                 snapshot",
+                content.start
             )));
         }
         let mut reread = None;
@@ -309,8 +308,7 @@ async fn load(
         return Err(Error::fatal(format!(
             "{reason}, so their columns are unknown; set it, and let the connector that wrote the \
              offset run until it has passed that moment; for a new snapshot instead, set \
-             snapshot.mode=when_needed or reset the offsets{}",
-            state.settings.reset_warning()
+             snapshot.mode=when_needed or reset the offsets"
         )));
     }
     let (client, catalog) = state.lookup.open().await?;
@@ -327,7 +325,7 @@ async fn load(
         }
     };
     if table.is_emitted {
-        state.guard.accept(&table.id, &table.layout())?;
+        state.pins.accept(&table.id, &table.observed())?;
         state.claim_topic(&table.name)?;
         state.gaps.handle_rows(&table, &state.settings);
     }
@@ -391,7 +389,7 @@ async fn emit_ddl(
     }
     state.emitter.output.is_replay = false;
     state.signals.handle_ddl(ddl);
-    guard::handle_ddl(&mut state.guard, &state.settings, ddl, sql);
+    pins::handle_ddl(&mut state.pins, ddl);
     if let Some(table) = truncated {
         if state.settings.is_signal_table(&table.name.database, &table.name.table) {
             state.signals.received.push(Received::Deleted { id: None });

@@ -138,11 +138,6 @@ pub(super) fn classify(query: &Query, folds_case: bool) -> Statement {
     statement.unwrap_or(Statement::Other)
 }
 
-/// Whether the SQL has one of the words outside of quotes and comments.
-pub(in crate::cdc::mysql) fn has_word(sql: &str, words: &[&str]) -> bool {
-    Tokens { rest: sql, has_escapes: true }.any(|it| it.is_any(words))
-}
-
 fn one(name: Name, action: Action) -> Statement {
     Statement::Ddl(Ddl::Tables(vec![(name, action)]))
 }

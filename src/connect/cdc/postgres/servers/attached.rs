@@ -1,11 +1,11 @@
 //! Copies that become partitions, and partitions that leave their root, while columns are excluded.
 
 use super::{
-    hidden::{ALL_TABLES, EXCLUDED, PARTITIONED, REVIEWED},
+    hidden::{CARD, EXCLUDED, assert_stops},
     *,
 };
 use crate::cdc::{
-    hidden::{origin::Origin, tests::SECRET},
+    pins::tests::{REVIEW, SECRET},
     postgres::{
         catalog,
         connection::{Connection, Mode},
@@ -15,7 +15,15 @@ use crate::cdc::{
 };
 
 const VIA_ROOT: &str = "publish.via.partition.root";
-const CARD: (&str, &str) = (EXCLUDED, "public.a.card");
+const PARTITIONED: &str = "CREATE TABLE a (id int PRIMARY KEY, note text, card text) \
+    PARTITION BY LIST (id); CREATE TABLE a1 PARTITION OF a FOR VALUES IN (0); \
+    INSERT INTO a VALUES (0, 'n', 's3cret')";
+const FAMILY: &str = "CREATE TABLE a (id int PRIMARY KEY, note text, card text) PARTITION BY LIST (id); \
+    CREATE TABLE a1 PARTITION OF a FOR VALUES IN (0, 1) PARTITION BY LIST (id); \
+    CREATE TABLE a11 PARTITION OF a1 DEFAULT; INSERT INTO a VALUES (0, 'n', 's3cret'); \
+    CREATE TABLE b (LIKE a INCLUDING ALL); CREATE TABLE kid (PRIMARY KEY (id)) INHERITS (b); \
+    INSERT INTO kid SELECT * FROM a";
+const INSERT: &str = "INSERT INTO a VALUES (1, 'n', $)";
 const COPY: &str =
     "CREATE TABLE x (LIKE a INCLUDING ALL); INSERT INTO x SELECT 1, note, card FROM a";
 const SWAP: &str = "ALTER TABLE x RENAME card TO w; ALTER TABLE x RENAME note TO card; \
@@ -25,55 +33,68 @@ const DETACH: &str = "ALTER TABLE a DETACH PARTITION x";
 const CREATE: &str = "CREATE TABLE x PARTITION OF a FOR VALUES IN (1)";
 const UPDATE: &str = "UPDATE x SET id = id";
 
-impl Fixture {
-    /// Runs the transactions that `|` separates.
-    async fn script(&self, script: &str) {
-        for sql in script.split('|') {
-            self.sql(sql).await;
-        }
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn partitions_and_children_have_the_exclusions_of_their_ancestors() {
+    for via_root in ["false", "true"] {
+        let keys = [(EXCLUDED, "public.[ab].card"), (VIA_ROOT, via_root)];
+        let mut db = Fixture::new(FAMILY, &keys).await;
+        assert_eq!(db.try_run().await.unwrap().len(), 2);
+        db.script(
+            "CREATE TABLE a2 PARTITION OF a DEFAULT; INSERT INTO a VALUES (1, 'n', $), (2, 'n', $)",
+        )
+        .await;
+        assert!(db.try_run().await.unwrap().len() >= 2);
+        db.sql("UPDATE a2 SET note = 'm'; DROP TABLE a2").await;
+        assert_fatal(db.try_run().await, REVIEW);
+        db.set(&[(EXCLUDED, "public.(a|b|a2).card")]);
+        assert_fatal(db.try_run().await, REVIEW);
+        db.reports.approve();
+        assert!(!db.try_run().await.unwrap().is_empty());
+        db.sql("ALTER TABLE a1 DETACH PARTITION a11; UPDATE a11 SET note = 'm'").await;
+        assert_fatal(db.run_until_error().await, "public.a11 has the column card, which");
+        db.finish().await;
     }
 }
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
-async fn the_catalog_proves_only_a_created_partition_to_be_no_copy() {
-    use Origin::{Created, Inherited, Unknown};
-    let like = "CREATE TABLE x (LIKE a)";
-    let failed = "BEGIN; ALTER TABLE x ALTER id SET STATISTICS 1; ROLLBACK";
-    let all = "ALTER id SET STATISTICS 1, ALTER note SET STATISTICS 1, ALTER card SET STATISTICS 1";
-    let defaults = "ALTER TABLE a ALTER note SET DEFAULT '', ADD CHECK (id >= 0)";
-    let middle = format!("{CREATE} PARTITION BY LIST (id); CREATE TABLE l PARTITION OF x DEFAULT");
-    let db = Fixture::new("", &[CARD]).await;
-    let settings = Settings::new(&db.parsed()).unwrap();
-    let sandbox = &db.environment.sandbox;
-    let mut connection = Connection::open(&settings, sandbox, Mode::Sql).await.unwrap();
-    for (script, expected) in [
-        (CREATE.to_owned(), Inherited),
-        (format!("BEGIN; SAVEPOINT s; {CREATE}; RELEASE s; COMMIT"), Inherited),
-        (format!("{defaults}; {CREATE}|ALTER TABLE a RENAME card TO w"), Inherited),
-        (format!("{CREATE}|VACUUM (FULL, FREEZE) x, pg_attribute, pg_inherits"), Inherited),
-        (middle.clone(), Inherited),
-        ("CREATE TABLE u (id int)|CREATE TABLE x () INHERITS (u)".to_owned(), Inherited),
-        ("CREATE TABLE u (id int)|CREATE TABLE x (own int) INHERITS (u)".to_owned(), Created),
-        (format!("{middle}|ALTER TABLE x RENAME TO y; ALTER TABLE y RENAME TO x"), Created),
-        (format!("{CREATE}|ALTER TABLE a {all}"), Created),
-        (COPY.to_owned(), Created),
-        (format!("{like}; {ATTACH}"), Created),
-        (format!("{COPY}; {SWAP}; {ATTACH}"), Created),
-        (format!("{COPY}; {SWAP}; {ATTACH}|{failed}|VACUUM FREEZE pg_attribute"), Created),
-        (format!("{COPY}; {SWAP}; {ATTACH}|BEGIN; DROP TABLE x; ROLLBACK"), Created),
-        (format!("{CREATE}; {DETACH}; {SWAP}; {ATTACH}"), Created),
-        (format!("BEGIN; {like}; SAVEPOINT s; {ATTACH}; COMMIT"), Unknown),
-        (format!("{COPY}|{ATTACH}|VACUUM (FULL, FREEZE) x, pg_attribute, pg_inherits"), Unknown),
-        (format!("{CREATE}|{DETACH}"), Unknown),
-        (format!("{CREATE}|{DETACH}|{ATTACH}"), Unknown),
-    ] {
-        db.script(&format!("DROP TABLE IF EXISTS a, u, x; {PARTITIONED}|{script}")).await;
-        let oid = db.sql("SELECT 'x'::regclass::oid").await[0].parse().unwrap();
-        let (_, layout) = catalog::columns(&mut connection, &settings, oid, None).await.unwrap();
-        assert_eq!(layout.origin, expected, "{script}");
-    }
+async fn rows_under_the_name_of_the_root_have_the_exclusions_of_its_partitions() {
+    let keys = [(EXCLUDED, "public.(a11.card|b.card|a2.note)"), (VIA_ROOT, "true")];
+    let mut db = Fixture::new(FAMILY, &keys).await;
+    assert!(summary(&db.try_run().await.unwrap()).contains(&"a r {id:0} {id:0,note:n}".into()));
+    db.script(INSERT).await;
+    assert_eq!(summary(&db.try_run().await.unwrap()), ["a c {id:1} {id:1,note:n}"]);
+    db.script("CREATE TABLE a2 PARTITION OF a DEFAULT; INSERT INTO a VALUES (2, $); DROP TABLE a2")
+        .await;
+    assert_fatal(db.try_run().await, "public.a2, which is no longer its partition");
     db.finish().await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_new_partition_passes_unless_its_root_or_its_own_past_differs() {
+    let keys = [CARD, ("table.include.list", "public.(a1|x)")];
+    let mut db = Fixture::new(PARTITIONED, &keys).await;
+    db.try_run().await.unwrap();
+    db.script(&format!("ALTER TABLE a ADD z int; {CREATE}; {INSERT}")).await;
+    assert!(
+        summary(&db.try_run().await.unwrap()).contains(&"x c {id:1} {id:1,note:n,z:null}".into())
+    );
+    db.finish().await;
+
+    let (swap, rename) = (SWAP.replace(" x ", " a "), "ALTER TABLE a RENAME card TO w");
+    let to_note = "INSERT INTO a (id, note) VALUES (1, $)";
+    for script in [
+        format!("ALTER TABLE a DROP note; ALTER TABLE a RENAME card TO note; {CREATE}; {to_note}"),
+        format!("{swap}; {CREATE}; {to_note}"),
+        format!("{swap}; {CREATE}; {to_note}; {swap}"),
+        format!("{rename}; {CREATE}; {INSERT}"),
+        format!("{CREATE}|{rename}|{INSERT}|{DETACH}"),
+        format!("{CREATE}|{rename}|{INSERT}|DROP TABLE x"),
+    ] {
+        assert_stops(PARTITIONED, &keys, &script).await.finish().await;
+    }
 }
 
 #[tokio::test]
@@ -92,11 +113,9 @@ async fn an_attached_copy_needs_a_review() {
             format!("{COPY}|{SWAP}|{ATTACH}; {rename}"),
         ] {
             let keys = [CARD, (VIA_ROOT, via_root), ("table.include.list", "public.a.?")];
-            let mut db = Fixture::new(PARTITIONED, &keys).await;
-            db.try_run().await.unwrap();
-            db.script(&script).await;
-            assert_fatal(db.run_until_error().await, "public.a2 is new to");
-            db.set(&[(EXCLUDED, "public.a.card,public.a2.note"), (REVIEWED, "public.a2")]);
+            let mut db = assert_stops(PARTITIONED, &keys, &script).await;
+            db.set(&[(EXCLUDED, "public.a.card,public.a2.note")]);
+            db.reports.approve();
             let mut task = db.start().await;
             assert!(summary(&db.next_records(&mut task).await)[0].ends_with("{id:1} {id:1}"));
             db.stop(task).await;
@@ -106,85 +125,91 @@ async fn an_attached_copy_needs_a_review() {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
-async fn the_review_of_a_new_root_covers_its_present_partitions_and_no_later_one() {
-    let mut db =
-        Fixture::new(PARTITIONED, &[CARD, (VIA_ROOT, "true"), (REVIEWED, "public.b")]).await;
-    db.set(&[("table.include.list", "public.[ab]")]);
-    db.try_run().await.unwrap();
-    db.sql("CREATE TABLE b (id int PRIMARY KEY) PARTITION BY LIST (id)").await;
-    for key in [1, 2] {
-        db.script(&format!(
-            "CREATE TABLE b{key} (LIKE b)|ALTER TABLE b ATTACH PARTITION b{key} FOR VALUES IN ({key})|\
-             INSERT INTO b VALUES ({key})"
-        ))
-        .await;
-        match key {
-            1 => assert!(!db.try_run().await.unwrap().is_empty()),
-            _ => assert_fatal(db.try_run().await, "public.b2 is new to public.b"),
-        }
-    }
-    db.finish().await;
-}
-
-#[tokio::test]
-#[ignore = "needs PostgreSQL"]
-async fn a_pattern_passes_a_new_table_that_is_attached_and_no_former_partition() {
-    let insert = format!("INSERT INTO a VALUES (1, 'n', '{SECRET}')");
-    let rename = "ALTER TABLE a RENAME card TO w";
-    for (via_root, script, error) in [
-        ("false", format!("CREATE TABLE x (LIKE a); {ATTACH}|{insert}"), None),
-        ("true", format!("CREATE TABLE x (LIKE a); {ATTACH}|{insert}"), None),
-        ("false", format!("{CREATE}|{rename}|{insert}|{DETACH}"), Some("by its exact name")),
-        ("false", format!("{CREATE}|{rename}|{insert}|DROP TABLE x"), Some("by its exact name")),
-    ] {
-        let mut db = Fixture::new(PARTITIONED, &[CARD, (VIA_ROOT, via_root), ALL_TABLES]).await;
-        db.try_run().await.unwrap();
-        db.script(&script).await;
-        match error {
-            Some(error) => assert_fatal(db.try_run().await, error),
-            None => assert!(!db.try_run().await.unwrap().is_empty()),
-        }
-        db.finish().await;
+async fn a_copy_that_one_transaction_creates_and_attaches_needs_a_review() {
+    let schema = "CREATE TABLE a (id int, note int, card int) PARTITION BY LIST (id)";
+    let failed = "BEGIN; ALTER TABLE x ALTER id SET STATISTICS 1; ROLLBACK";
+    let copy = format!("CREATE TABLE x (LIKE a); INSERT INTO x VALUES (1, 0, 7); {SWAP}; {ATTACH}");
+    for via_root in ["false", "true"] {
+        let script = format!("{copy}|{failed}|VACUUM FREEZE pg_attribute|INSERT INTO a VALUES (1)");
+        assert_stops(schema, &[CARD, (VIA_ROOT, via_root)], &script).await.finish().await;
     }
 }
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
 async fn a_partition_that_was_away_from_its_root_needs_a_review() {
-    let away = format!("{DETACH}|{SWAP}|{ATTACH}|{UPDATE}");
-    let middle = format!(
-        "CREATE TABLE m1 PARTITION OF a DEFAULT PARTITION BY LIST (id); \
-         CREATE TABLE l PARTITION OF m1 DEFAULT; INSERT INTO a VALUES (2, '{SECRET}')"
+    let schema = format!(
+        "{PARTITIONED}; {CREATE}; INSERT INTO a VALUES (1, 'n', '{SECRET}'); \
+         CREATE TABLE m0 (LIKE a INCLUDING ALL); CREATE TABLE u (id int PRIMARY KEY, note text, pin text)"
     );
-    for (script, error) in [
-        (format!("{away}|{DETACH}|{SWAP}|{ATTACH}"), "public.x is new to public.a"),
-        (format!("{away}|{DETACH}"), "public.x has left public.a"),
-        (format!("{away}|DROP TABLE x"), "public.x has left public.a"),
-        // The pattern of the middle partition also matches a known column.
-        (format!("{middle}|DROP TABLE m1"), "public.l has left public.a"),
+    let away = format!("{DETACH}|{SWAP}|{ATTACH}|{UPDATE}");
+    let middle = "CREATE TABLE m1 PARTITION OF a DEFAULT PARTITION BY LIST (id); \
+        CREATE TABLE l PARTITION OF m1 DEFAULT; INSERT INTO a VALUES (2, $)";
+    let attached = "ALTER TABLE u DROP note; ALTER TABLE u RENAME pin TO note; \
+        ALTER TABLE u ADD card text; ALTER TABLE a ATTACH PARTITION u DEFAULT; \
+        INSERT INTO a VALUES (2, $)";
+    let keys = [(EXCLUDED, "public.a.card,public.m[0-9].note,public.u.pin"), (VIA_ROOT, "true")];
+    for script in [
+        format!("{away}|{DETACH}|{SWAP}|{ATTACH}"),
+        format!("{away}|{DETACH}"),
+        format!("{away}|DROP TABLE x"),
+        format!("{middle}|DROP TABLE m1"),
+        format!("{middle}|ALTER TABLE a DETACH PARTITION m1"),
+        attached.to_owned(),
+        format!("{attached}; DROP TABLE u"),
     ] {
-        let sql = format!(
-            "{PARTITIONED}; {CREATE}; INSERT INTO a VALUES (1, 'n', '{SECRET}'); \
-             CREATE TABLE m0 (LIKE a INCLUDING ALL)"
-        );
-        let keys = [(EXCLUDED, "public.a.card,public.m[0-9].note"), (VIA_ROOT, "true"), ALL_TABLES];
-        let mut db = Fixture::new(&sql, &keys).await;
-        db.try_run().await.unwrap();
-        db.script(&script).await;
-        assert_fatal(db.try_run().await, error);
-        db.finish().await;
+        assert_stops(&schema, &keys, &script).await.finish().await;
     }
 }
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
-async fn a_table_is_new_although_only_an_uncaptured_one_has_a_hidden_column() {
-    let sql = format!("{PARTITIONED}; CREATE TABLE b (id int PRIMARY KEY)");
-    let mut db = Fixture::new(&sql, &[CARD, ("table.include.list", "public.[bx]")]).await;
-    db.try_run().await.unwrap();
-    db.script(&format!("{COPY}|{UPDATE}")).await;
-    assert_fatal(db.try_run().await, "public.x is new to the task");
-    db.finish().await;
+async fn a_partition_that_had_an_excluded_name_needs_a_review() {
+    let schema = "CREATE TABLE r (id int PRIMARY KEY, card text) PARTITION BY LIST (id); \
+        CREATE TABLE h (id int PRIMARY KEY, card text)";
+    let (insert, rename) = ("INSERT INTO r VALUES (1, $)", "ALTER TABLE h1 RENAME TO x");
+    let create = "CREATE TABLE h1 PARTITION OF r DEFAULT";
+    for script in [
+        format!("{create}|{rename}|{insert}"),
+        format!("{create}; {rename}|{insert}"),
+        format!(
+            "{create} PARTITION BY LIST (id); CREATE TABLE l PARTITION OF h1 DEFAULT|{insert}|{rename}"
+        ),
+    ] {
+        assert_stops(schema, &[(EXCLUDED, r"public\.h.*\.card")], &script).await.finish().await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_pinned_table_that_was_below_a_root_meanwhile_needs_a_review() {
+    let plain = "CREATE TABLE x (LIKE a INCLUDING ALL)";
+    let nested = format!("{plain} PARTITION BY LIST (id); CREATE TABLE l PARTITION OF x DEFAULT");
+    let child = "CREATE TABLE p (LIKE a); CREATE TABLE x (LIKE a INCLUDING ALL, own int)";
+    for (table, start, end) in [
+        (plain, ATTACH, DETACH),
+        (plain, ATTACH, "DROP TABLE x"),
+        (&nested, ATTACH, DETACH),
+        (child, "ALTER TABLE x INHERIT p", "ALTER TABLE x NO INHERIT p"),
+    ] {
+        let script = format!("{start}|INSERT INTO x VALUES (1, 'n', $)|{end}");
+        let keys = [(EXCLUDED, "public.[ap].card")];
+        assert_stops(&format!("{PARTITIONED}; {table}"), &keys, &script).await.finish().await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_table_that_takes_another_name_needs_a_review() {
+    let plain =
+        "CREATE TABLE a (id int PRIMARY KEY, card text); INSERT INTO a VALUES (1, 's3cret')";
+    let script = "ALTER TABLE a RENAME TO x; CREATE TABLE a (LIKE x INCLUDING ALL)|\
+        INSERT INTO a VALUES (2)|ALTER TABLE x RENAME card TO w|UPDATE x SET id = id";
+    assert_stops(plain, &[(EXCLUDED, "public.[ax].card")], script).await.finish().await;
+    // Only an uncaptured table has a hidden column.
+    let schema = format!("{PARTITIONED}; CREATE TABLE b (id int PRIMARY KEY)");
+    let keys = [CARD, ("table.include.list", "public.[bx]")];
+    assert_stops(&schema, &keys, &format!("{COPY}|{UPDATE}")).await.finish().await;
 }
 
 #[tokio::test]
@@ -209,6 +234,8 @@ async fn a_snapshot_starts_again_if_a_table_with_rows_is_attached_before_its_roo
         db.sql(change).await;
         match db.try_drain(&mut task).await {
             Ok(_) if is_harmless => {}
+            // The new partition gets a snapshot of its own, which may start before the drain ends.
+            error @ Err(Error::Fatal(_)) if is_harmless => assert_fatal(error, REVIEW),
             Err(Error::Retriable(text)) if !is_harmless => assert!(text.contains("was attached")),
             result => panic!("{change}: {result:?}"),
         }
@@ -250,9 +277,7 @@ async fn a_running_task_applies_the_exclusions_of_a_parents_new_name() {
         // The task knows this parent already.
         ("false", "c", "INSERT INTO d VALUES (1); ALTER TABLE p INHERIT u"),
     ] {
-        let reviewed = (REVIEWED, "public.a,public.u,public.p");
-        let excluded = (EXCLUDED, "public.[au].card,s.r.card,public.z.pin");
-        let keys = [excluded, (VIA_ROOT, via_root), reviewed];
+        let keys = [(EXCLUDED, "(public.[au]|s.r).card"), (VIA_ROOT, via_root)];
         let roots = if change.contains("TABLE r") { "public.[ra],s.r" } else { "public.r" };
         let tables =
             ("table.include.list", if via_root == "true" { roots } else { "public.[lcd]" });
@@ -261,89 +286,12 @@ async fn a_running_task_applies_the_exclusions_of_a_parents_new_name() {
         db.sql(&format!("INSERT INTO {table} VALUES (1, 'plain')")).await;
         assert!(format!("{:?}", db.drain(&mut task).await).contains("plain"));
         db.sql(&format!("{change}; INSERT INTO {table} VALUES (2, '{SECRET}')")).await;
-        let rows = summary(&db.drain(&mut task).await);
-        assert!(rows.iter().any(|row| row.ends_with("{id:2} {id:2}")), "{change}: {rows:?}");
+        match db.try_drain(&mut task).await.map(|records| summary(&records)) {
+            Ok(rows) => assert!(rows.iter().any(|it| it.ends_with("{id:2} {id:2}")), "{rows:?}"),
+            error => assert_fatal(error, REVIEW),
+        }
         db.stop(task).await;
     }
-}
-
-#[tokio::test]
-#[ignore = "needs PostgreSQL"]
-async fn a_new_table_needs_its_exact_review_if_a_former_name_may_have_hidden_more() {
-    let sql = format!(
-        "CREATE TABLE r (id int PRIMARY KEY, card text) PARTITION BY LIST (id); \
-         CREATE TABLE h (id int PRIMARY KEY, pin text); INSERT INTO h VALUES (1, '{SECRET}'); \
-         CREATE TABLE k (id int PRIMARY KEY) PARTITION BY LIST (id)"
-    );
-    let insert = format!("INSERT INTO r VALUES (1, '{SECRET}')");
-    let middle = "CREATE TABLE h1 PARTITION OF r DEFAULT PARTITION BY LIST (id); \
-        CREATE TABLE l PARTITION OF h1 DEFAULT";
-    let owned = "CREATE ROLE $; CREATE TABLE x PARTITION OF r DEFAULT|ALTER TABLE x OWNER TO $|\
-        GRANT USAGE ON SCHEMA public TO $|ALTER TABLE r ADD n int|INSERT INTO r VALUES (1)";
-    let harmless = "CREATE TABLE y PARTITION OF k DEFAULT|ALTER TABLE y RENAME TO x|\
-        INSERT INTO k VALUES (1)";
-    for (script, is_stopped) in [
-        (
-            format!("CREATE TABLE h1 PARTITION OF r DEFAULT|ALTER TABLE h1 RENAME TO x|{insert}"),
-            true,
-        ),
-        (format!("{middle}|{insert}|ALTER TABLE h1 RENAME TO x"), true),
-        (owned.to_owned(), false),
-        (harmless.to_owned(), false),
-    ] {
-        let keys = [(EXCLUDED, r"public\.h.*\.card,public.h.pin"), ALL_TABLES];
-        let mut db = Fixture::new(&sql, &keys).await;
-        db.try_run().await.unwrap();
-        db.script(&script.replace('$', &db.name)).await;
-        if is_stopped {
-            assert_fatal(
-                db.try_run().await,
-                "add public.x to ottla.reviewed.columns by its exact name",
-            );
-        } else {
-            assert!(!db.try_run().await.unwrap().is_empty());
-        }
-        db.finish().await;
-    }
-}
-
-#[tokio::test]
-#[ignore = "needs PostgreSQL"]
-async fn a_known_table_that_was_below_a_root_meanwhile_needs_a_review_of_its_hidden_names() {
-    let plain = "CREATE TABLE x (LIKE a INCLUDING ALL)";
-    let nested = format!("{plain} PARTITION BY LIST (id); CREATE TABLE l PARTITION OF x DEFAULT");
-    let child = "CREATE TABLE p (LIKE a); CREATE TABLE x (LIKE a INCLUDING ALL, own int)";
-    for (table, start, end) in [
-        (plain, ATTACH, DETACH),
-        (plain, ATTACH, "DROP TABLE x"),
-        (&nested, ATTACH, DETACH),
-        (child, "ALTER TABLE x INHERIT p", "ALTER TABLE x NO INHERIT p"),
-    ] {
-        let keys = [(EXCLUDED, "public.[ap].card"), ALL_TABLES];
-        let mut db = Fixture::new(&format!("{PARTITIONED}; {table}"), &keys).await;
-        db.try_run().await.unwrap();
-        db.script(&format!("{start}|INSERT INTO x VALUES (1, 'n', '{SECRET}')|{end}")).await;
-        assert_fatal(db.try_run().await, "may have had another parent");
-        db.finish().await;
-    }
-}
-
-#[tokio::test]
-#[ignore = "needs PostgreSQL"]
-async fn a_table_keeps_its_hidden_columns_after_another_has_taken_its_name() {
-    let sql = format!(
-        "CREATE TABLE a (id int PRIMARY KEY, card text); INSERT INTO a VALUES (1, '{SECRET}')"
-    );
-    let keys = [(EXCLUDED, "public.[ax].card"), (REVIEWED, "public.a,public.x")];
-    let mut db = Fixture::new(&sql, &keys).await;
-    db.try_run().await.unwrap();
-    db.script(
-        "ALTER TABLE a RENAME TO x; CREATE TABLE a (LIKE x INCLUDING ALL)|\
-        INSERT INTO a VALUES (2)|ALTER TABLE x RENAME card TO w|UPDATE x SET id = id",
-    )
-    .await;
-    assert_fatal(db.try_run().await, "may be in public.x.w");
-    db.finish().await;
 }
 
 #[tokio::test]
@@ -371,8 +319,7 @@ async fn a_grant_of_the_roots_columns_suffices_for_the_snapshot_of_a_new_partiti
         "{PARTITIONED}; CREATE TABLE x (LIKE a INCLUDING ALL); INSERT INTO x VALUES (1, 'n', '{SECRET}'); \
          CREATE PUBLICATION dbz_publication FOR TABLE a WITH (publish_via_partition_root)"
     );
-    let keys =
-        [CARD, (VIA_ROOT, "true"), (REVIEWED, "public.x"), ("table.include.list", "public.a1?")];
+    let keys = [CARD, (VIA_ROOT, "true"), ("table.include.list", "public.a1?")];
     let mut db = Fixture::new(&sql, &keys).await;
     let user = db.name.clone();
     db.sql(&format!(
@@ -383,51 +330,11 @@ async fn a_grant_of_the_roots_columns_suffices_for_the_snapshot_of_a_new_partiti
     assert_eq!(db.review().await[0], "");
     let mut task = db.start().await;
     db.drain(&mut task).await;
+    task.stop().await;
     db.sql(ATTACH).await;
+    assert_fatal(db.run_until_error().await, "the new partition public.x");
+    db.reports.approve();
+    let mut task = db.start().await;
     assert_eq!(summary(&db.next_records(&mut task).await), ["a r {id:1} {id:1,note:n}"]);
     db.stop(task).await;
-}
-
-mod long {
-    use std::collections::BTreeSet;
-
-    use super::*;
-    use crate::cdc::hidden::{
-        origin::tests::{Forest, ROOTS},
-        tests::review,
-    };
-
-    #[tokio::test]
-    #[ignore = "needs PostgreSQL"]
-    async fn generated_moves_of_partitions_never_publish_a_hidden_value() {
-        let (mut stops, mut records) = (0, 0);
-        for seed in 0..12 {
-            let (mut forest, mut db) = (Forest::new(seed), Fixture::new(ROOTS, &[]).await);
-            if forest.is_via_root {
-                db.set(&[(VIA_ROOT, "true"), ("table.include.list", "public.[ab]")]);
-            }
-            let mut lists = [BTreeSet::from([r"(a|m\d+).card".to_owned()]), BTreeSet::new()];
-            for steps in [0, 3, 3, 3, 3] {
-                for sql in (0..steps).flat_map(|_| forest.step()) {
-                    println!("seed {seed}: {sql}");
-                    db.sql(&sql).await;
-                }
-                let secrets = forest.catch_up();
-                lists[1] = BTreeSet::from_iter((!forest.has_copies).then(|| "[^.]+".to_owned()));
-                records += loop {
-                    for (key, list) in [EXCLUDED, REVIEWED].into_iter().zip(&lists) {
-                        let list = Vec::from_iter(list.iter().map(|name| format!("public.{name}")));
-                        db.set(&[(key, &list.join(","))]);
-                    }
-                    match db.try_run().await {
-                        Ok(records) => break records.len(),
-                        Err(error) => review(&error, "public.", &secrets, &mut lists),
-                    }
-                    stops += 1;
-                };
-            }
-            db.finish().await;
-        }
-        assert!(stops > 0 && records > 60, "{stops} stops, {records} records");
-    }
 }

@@ -1,7 +1,7 @@
 //! Statements that change a column's name or type, for which the stream has no rows.
 
 use super::*;
-use crate::cdc::hidden::tests::SECRET;
+use crate::cdc::pins::tests::SECRET;
 
 const TABLE: &str =
     "CREATE TABLE t (id int PRIMARY KEY, a varchar(9), b varchar(9), at timestamp, hidden int);
@@ -83,11 +83,16 @@ async fn a_column_that_leaves_the_copy_right_causes_no_snapshot() {
     let keys = [EXACT, ("column.exclude.list", "public.t.hidden")];
     let mut db = Fixture::new(TABLE, &keys).await;
     let script = "UPDATE t SET a = 'x'; ALTER TABLE t ALTER a TYPE text, ALTER b TYPE varchar(20)|\
-        UPDATE t SET a = 'y'; ALTER TABLE t DROP b|\
         ALTER TABLE t ADD c int; UPDATE t SET c = 1|\
+        UPDATE t SET a = 'y'|\
         ALTER TABLE t ALTER hidden TYPE oid";
     let (task, records) = db.migrate(script, &[]).await;
     assert_eq!((records.len(), count_reads(&records)), (3, 0));
+    db.stop(task).await;
+
+    let mut db = Fixture::new(TABLE, &[EXACT]).await;
+    let (task, records) = db.migrate("UPDATE t SET a = 'y'; ALTER TABLE t DROP b", &[]).await;
+    assert_eq!((records.len(), count_reads(&records)), (1, 0));
     db.stop(task).await;
 }
 
@@ -139,7 +144,7 @@ async fn the_snapshot_after_a_rename_does_not_publish_a_hidden_column() {
     let mut task = db.start().await;
     for _ in 0..MAX_POLLS {
         if let Err(error) = db.poll(&mut task).await {
-            assert!(error.to_string().contains("public.t.other"), "{error}");
+            assert!(error.to_string().contains("column other in place of card"), "{error}");
             return db.stop(task).await;
         }
     }

@@ -215,7 +215,12 @@ impl Fixture {
             config: self.parsed(),
             environment: self.environment.clone(),
         };
-        let task = PostgresConnector.start(self.cluster.to_owned(), context, self.offsets.clone());
+        let task = PostgresConnector.start_with_pins(
+            self.cluster.to_owned(),
+            context,
+            self.offsets.clone(),
+            self.reports.pins(),
+        );
         Ok(Task(task.await?, report))
     }
 
@@ -229,7 +234,7 @@ impl Fixture {
         self.bad_records.extend(tolerate(&mut batch, &self.config)?);
         if self.config.contains_key("column.exclude.list") {
             // A later error would discard the batch before a test has seen it.
-            assert!(!format!("{:?}", batch.records).contains(crate::cdc::hidden::tests::SECRET));
+            assert!(!format!("{:?}", batch.records).contains(crate::cdc::pins::tests::SECRET));
         }
         self.offsets.extend(batch.offsets.clone());
         task.committed(&batch.offsets).await?;

@@ -152,7 +152,6 @@ async fn validation_warns_of_keys_that_do_not_apply_to_the_database() {
         CREATE PUBLICATION dbz_publication FOR TABLE a";
     let mut db = Fixture::new(sql, &[]).await;
     for (key, unused, used) in [
-        ("column.exclude.list", "a.secret", "public.a.secret"),
         ("message.key.columns", "public.a:key", "public.a:id"),
         ("snapshot.include.collection.list", "a", "public.a"),
         ("publish.via.partition.root", "true", "false"),

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use super::window::{Cells, Chunk, Visibility};
 use crate::{
     api::{Error, Result, Sandbox},
-    cdc::hidden::hidden_order,
+    cdc::pins::hidden_order,
     cdc::postgres::{
         MAX_BATCH_BYTES,
         catalog::{self, Captured, parse},
@@ -279,9 +279,7 @@ impl Order {
             })?;
             let attribute = &column.attribute;
             let id = format!("{}.{}", table.id, attribute.name);
-            if !description.includes(&attribute.name, settings)
-                && table.key_names().all(|it| it != attribute.name)
-            {
+            if !description.includes(&attribute.name, settings) {
                 return Err(hidden_order(&id));
             }
             order.id += &format!(" {}:{}", attribute.name, attribute.type_oid);

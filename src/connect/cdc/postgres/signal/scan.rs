@@ -157,8 +157,8 @@ impl Scan {
 
     fn emit(&mut self, rows: &[Cells], lsn: Lsn, emitter: &mut Emitter) -> Result<()> {
         let table = &mut self.layout.as_mut().expect("a held chunk has a layout").table;
-        // The chunk may be ahead of the stream, so the guard must not remember its columns.
-        emitter.guard.check(&table.id, &table.description.layout)?;
+        // The chunk may be ahead of the stream, so the pin must not advance.
+        emitter.pins.check(&table.id, &table.description.family.observed)?;
         let none = Transaction::none(emitter.now_ms);
         let streamed = std::mem::replace(&mut emitter.transaction, none);
         emitter.is_replay = false;

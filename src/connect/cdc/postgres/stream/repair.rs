@@ -34,7 +34,7 @@ impl Stream {
         }
     }
 
-    fn table(&self, oid: u32) -> Option<&Table> {
+    pub(super) fn table(&self, oid: u32) -> Option<&Table> {
         self.tables.get(&oid)?.as_ref().map(|(_, table)| table)
     }
 
@@ -120,11 +120,11 @@ impl Stream {
         let (mut side, table) = self.side.take().zip(self.table(oid)).ok_or_else(malformed)?;
         match lookup::find(&mut side, oid, table, row).await {
             Ok(found) => {
-                if found.is_some() && table.is_emitted && self.settings.reviewed_columns.is_some() {
+                if found.is_some() && table.is_emitted && self.settings.hides_columns {
                     // The query has used the change's names, which may have hidden values by now.
                     let (_, present) =
-                        catalog::columns(&mut side, &self.settings, oid, None).await?;
-                    emitter.guard.check(&table.id, &present)?;
+                        catalog::present(&mut side, &self.settings, oid, &table.id).await?;
+                    emitter.pins.check(&table.id, &present.observed)?;
                 }
                 self.side = Some(side);
                 Ok(found)

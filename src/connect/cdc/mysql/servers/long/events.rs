@@ -65,7 +65,7 @@ async fn filters_masks_and_custom_keys_apply_to_the_snapshot_and_the_stream() {
                     column.mask.with.2.chars=$db.a.m \
                     column.truncate.to.3.chars=$db.a.t skip.messages.without.change=true \
                     skipped.operations=t \
-                    snapshot.select.statement.overrides=$db.a ottla.reviewed.columns=.*";
+                    snapshot.select.statement.overrides=$db.a";
         let mut db = Fixture::new(&server, sql, keys).await;
         let select = format!("SELECT * FROM {}.a WHERE id = 1;", db.name);
         db.config.insert(format!("snapshot.select.statement.overrides.{}.a", db.name), select);
@@ -77,14 +77,18 @@ async fn filters_masks_and_custom_keys_apply_to_the_snapshot_and_the_stream() {
         }
         db.sql("UPDATE a SET x = 1; UPDATE a SET id = 3 WHERE id = 1; TRUNCATE a").await;
         assert_eq!(db.drain(&mut task).await, ["a u {n:5} {h:ba7816bf,id:3,m:**,n:5,t:abc}"]);
-        assert_eq!(
-            payload(&db.records[1].value)["source"]["query"],
-            "UPDATE a SET id = 3 WHERE id = 1"
-        );
+        assert_eq!(payload(&db.records[1].value)["source"]["query"], Json::Null);
+        assert!(task.report().problems().contains_key("include_query"));
         assert_eq!(task.report().skipped(), [("skipped_operation", 1), ("unchanged", 2)].into());
-        drop(task);
-        db.config.remove("ottla.reviewed.columns");
-        assert!(db.start().await.report().problems().contains_key("include_query"));
+
+        let mut db = Fixture::new(&server, TABLE, "include.query=true").await;
+        db.run().await;
+        if !db.is_mariadb() {
+            db.sql("SET binlog_rows_query_log_events = ON").await;
+        }
+        db.sql("INSERT INTO a VALUES (1, 1)").await;
+        db.run().await;
+        assert_eq!(payload(&db.records[0].value)["source"]["query"], "INSERT INTO a VALUES (1, 1)");
     }
 }
 

@@ -83,10 +83,13 @@ async fn a_table_or_column_that_the_snapshot_could_not_see_is_a_gap() {
         for table in ["a", "b", "c"] {
             db.sql(&format!("INSERT INTO {table} VALUES (1, 1)")).await;
         }
-        assert_eq!(db.drain(&mut task).await.len(), 3);
-        let mut gaps = task.report().problems();
-        // The catalog does not show the excluded column.
-        assert!(gaps.remove("hidden_columns").is_some());
+        // The first start could not pin a table that the catalog does not show.
+        assert_fatal(db.try_drain(&mut task).await, ".b is new");
+        db.reports.approve();
+        let mut task = db.start().await;
+        db.drain(&mut task).await;
+        assert_eq!(db.records.len(), 3);
+        let gaps = task.report().problems();
         assert!(gaps.values().all(|it| it.contains("GRANT SELECT")));
         assert!(gaps.into_keys().eq(["a", "b"].map(|table| format!("gap.{}.{table}.*", db.name))));
         assert_eq!(db.review().await[1].contains("foreign keys"), db.is_mariadb());

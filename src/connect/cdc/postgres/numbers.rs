@@ -5,19 +5,9 @@
 //!
 //! Invariant: a number is right, or it is 0.
 
-use crate::api::Error;
-
-/// Explains a stop that is due to a hidden column without a number in a row of the table `id`.
-pub(super) fn unidentified(id: &str, error: Error) -> Error {
-    error.context(format_args!(
-        "the catalog cannot identify the columns of a row, because {id} or a column was dropped \
-         before the task read it, or because columns have changed since"
-    ))
-}
-
 /// What an attribute of the catalog was when a row that the slot still delivers was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::cdc) enum State {
+pub(super) enum State {
     /// It had its present name.
     Settled,
     /// It may have had another name, or may have been added after the row. The row may also lack
@@ -30,7 +20,7 @@ pub(in crate::cdc) enum State {
 }
 
 #[derive(Debug, Clone)]
-pub(in crate::cdc) struct Attribute {
+pub(super) struct Attribute {
     pub name: String,
     pub number: u16,
     pub state: State,
@@ -39,7 +29,7 @@ pub(in crate::cdc) struct Attribute {
 /// Returns the `logged` columns and those that the row is known to lack, each with its number.
 /// The latter have their present names, so a name can occur twice.
 /// `attributes` are in the order of their numbers, without those that were dropped before the row.
-pub(in crate::cdc) fn identify(logged: &[&str], attributes: &[Attribute]) -> Vec<(String, u16)> {
+pub(super) fn identify(logged: &[&str], attributes: &[Attribute]) -> Vec<(String, u16)> {
     // No statement reorders columns, so each lies between its earliest and its latest place.
     let earliest = places(logged.iter(), attributes.iter());
     let latest = places(logged.iter().rev(), attributes.iter().rev());
@@ -60,11 +50,6 @@ pub(in crate::cdc) fn identify(logged: &[&str], attributes: &[Attribute]) -> Vec
         columns.sort_by_key(|(_, number)| *number);
     }
     columns
-}
-
-/// Whether a row may lack a dropped attribute only because its publication omitted it.
-pub(in crate::cdc) fn may_omit(attributes: &[Attribute]) -> bool {
-    attributes.iter().any(|attribute| attribute.state == State::Uncertain)
 }
 
 /// The number of the first attribute that each name can be after those before it, or 0.
