@@ -169,6 +169,12 @@ fn send_error(topic: &str, failed: &SendError) -> Error {
                 failed.error
             ))
         }
+        (_, Some(WireError::InvalidRecord)) => Error::fatal(format!(
+            "{}; a compacted topic rejects a record without a key, such as a captured TRUNCATE; if \
+             that is the cause, set the topic's cleanup.policy=delete, or skipped.operations=t, which \
+             leaves the truncated rows in the topic",
+            failed.error
+        )),
         (Some(cause), _) => client_error(&failed.error).context(cause),
         (None, _) => client_error(&failed.error),
     };
