@@ -244,6 +244,8 @@ const EXAMPLES: &[&str] = &[
     "ottla connect topics orders",
     "ottla connect problems orders",
     "ottla connect problems orders --dismiss 2c70e12b7a",
+    "ottla connect review orders",
+    "ottla connect review orders --approve 5d41402abc4b2a76b9719d91",
     "ottla connect mirror postgres://cdc@db/shop --table orders --table customers --dry-run",
     "ottla connect mirror mysql://cdc@db/shop --password-file db.txt --table orders --catalog http://catalog:8181",
     "ottla connect compare shop",

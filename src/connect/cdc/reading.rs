@@ -32,8 +32,6 @@ pub(crate) struct CapturedTable {
     /// Before any transform.
     pub(crate) topic: String,
     pub(crate) key: Vec<String>,
-    /// Describes each mask that changes a key column in the rows.
-    pub(crate) key_masks: Vec<String>,
     /// The database's estimate, or 0.
     pub(crate) rows: u64,
     /// Why the records cannot keep a copy current. It continues a sentence after the name.

@@ -229,7 +229,7 @@ def types_change_and_losses_show():
     name, hide = database.name, "--capture-set=column.exclude.list="
     for typo in (f"{hide}{name}.t.card", "--capture-set=column.exclude.lst=public.t.card"):
         _, errors = mirror(database, "--table", "t", *QUICK, typo, call=run, status=1)
-        expect_true("could be published" in errors, errors)
+        expect_true("could be published" in errors or "hides no column" in errors, errors)
     _, errors = mirror(database, "--table", "t", "--capture-set=unavailable.value.placeholder=x", call=run, status=1)
     expect_true("would overwrite unchanged values" in errors, errors)
     _, errors = mirror(database, "--table=t", "--dry-run", "--capture-set=skipped.operations=d", *QUICK, call=run)
@@ -457,21 +457,14 @@ def unlogged_changes_are_found(flavor):
     expect_true("keyless has no key" in errors, errors)
     for mask in ("mask.with.3.chars", "truncate.to.8.chars", "mask.hash.SHA-256.with.salt.s"):
         _, errors = mirror(database, "--table=t", f"--capture-set=column.{mask}={name}.t.code", call=run, status=1)
-        expect_true("rows replace each other" in errors, errors)
+        expect_true("message.key.columns" in errors, errors)
     truncate = "--capture-set=column.truncate.to"
     stamps = f"--capture-set=column.mask.with.3.chars={name}.stamps.at"
     _, errors = mirror(database, "--table=stamps", stamps, call=run, status=1)
     expect_true("no valid times" in errors, errors)
-    harmless = [f"{truncate}.1.chars={name}.t.id", f"{truncate}.9.chars={name}.t.code"]
-    mirror(database, "--table=t", "--dry-run", *harmless, *QUICK)
-    hidden = [f"column.exclude.list={name}.t.secret", f"column.mask.hash.SHA-256.with.salt.s={name}.people.email"]
-    mirror(database, "--table", "t", *QUICK, f"--capture-set={hidden[0]}")
-    people, reviewed = ["--table", "people", f"--capture-set={hidden[1]}"], f"ottla.reviewed.columns={name}.people"
-    _, errors = mirror(database, *people, call=run, status=1)
-    expect_true(f"--capture-set {reviewed}" in errors, errors)
-    mirror(database, *people, "--capture-set", reviewed)
-    # The record's key has the address, and the row its hash.
-    database.sql("INSERT INTO people VALUES ('eve@example.com', 9);\nDELETE FROM people WHERE age = 9")
+    _, errors = mirror(database, "--table=t", f"{truncate}.1.chars={name}.t.id", call=run, status=1)
+    expect_true("neither text nor binary" in errors, errors)
+    mirror(database, "--table=t", "--table=people", *QUICK, f"--capture-set=column.exclude.list={name}.t.secret")
     expect(verdicts(settled(name)), {"t": "equal", "people": "equal"}, "verdicts")
     database.sql(
         """UPDATE t SET at = NOW() WHERE id = 1;
@@ -486,7 +479,7 @@ def unlogged_changes_are_found(flavor):
         ("missing", 'id=4, code="d"', []),
         ("extra", 'id=18446744073709551615, code="c"', []),
         ("different", 'id=2, code="b"', ["at"]),
-        ("missing", "email=[hidden]", []),
+        ("missing", 'email="bob@example.com"', []),
     ]
     expect(sorted(differences(settled(name))), sorted(found), "differences")
     remove(name)

@@ -39,7 +39,6 @@ const CAPTURE_PLACEHOLDER: &str = "unavailable.value.placeholder";
 const SINK_PLACEHOLDER: &str = "ottla.unavailable.value.placeholder";
 /// A key of both connectors.
 const EXACT_COPY: &str = "ottla.exact.copy";
-const REVIEWED: &str = "ottla.reviewed.columns";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -158,22 +157,6 @@ impl Connector {
         Ok(())
     }
 
-    /// Why an existing capture would fail on this added table, which may be a copy of hidden values.
-    fn check_reviewed(&self, table: &str) -> Option<String> {
-        let (reviewed, existing) = (self.text(REVIEWED), self.existing.as_ref()?);
-        let separator = if reviewed.is_empty() { "" } else { "," };
-        let is_plain = table.chars().all(|c| c.is_alphanumeric() || "._".contains(c));
-        let entry = if is_plain { table.to_owned() } else { database::pattern(table) };
-        let list = format!(",{},", reviewed.replace(", ", ","));
-        let is_reviewed = [&*entry, ".*"].iter().any(|it| list.contains(&format!(",{it},")));
-        (!is_reviewed && existing.keys().any(|key| hides_columns(key))).then(|| {
-            format!(
-                "{table} may have copies of the columns that the mirror hides; hide those too, and \
-                 pass --capture-set {REVIEWED}={reviewed}{separator}{entry}"
-            )
-        })
-    }
-
     /// Why the user's keys would spoil the copies that an existing capture feeds.
     async fn check_copies(
         &self,
@@ -201,14 +184,12 @@ impl Connector {
             let new = found.iter().find(|it| it.name == old.name)?;
             match (&old.obstacle, &new.obstacle) {
                 (None, Some(obstacle)) => Some(format!("{} {obstacle}", new.name)),
-                (None, None) if (&old.key, &old.key_masks) != (&new.key, &new.key_masks) => {
-                    Some(format!(
-                        "{} would get another key or another mask on its key, so no change would \
+                (None, None) if old.key != new.key => Some(format!(
+                    "{} would get another key, so no change would \
                          replace its older rows; remove the table, delete its topic, and add it \
                          again with a new Iceberg table",
-                        new.name
-                    ))
-                }
+                    new.name
+                )),
                 _ => None,
             }
         };
@@ -245,7 +226,6 @@ pub(super) struct Found {
     pub(super) exists: bool,
     pub(super) topic: String,
     key: Vec<String>,
-    key_masks: Vec<String>,
     rows: u64,
     obstacle: Option<String>,
     warning: Option<String>,
@@ -337,7 +317,6 @@ impl Plan {
             let (is_added, copy) = wanted.get(&table.name).copied().unwrap_or_default();
             if is_added {
                 faults.extend(check_topic(&table.topic, client).await?);
-                faults.extend(plan.capture.check_reviewed(&table.name));
             }
             if let Some(warning) = &table.warning {
                 warn(&format!("{} {warning}", table.name));

@@ -60,8 +60,8 @@ pub(in crate::cdc) async fn tables(
         };
         let topic = names::table_topic(settings, database, table);
         let rows = estimates.get(&name).copied().flatten().unwrap_or(0);
-        let (warning, key_masks) = (None, Vec::new());
-        tables.push(CapturedTable { name, topic, key, key_masks, rows, obstacle, warning, fields });
+        let warning = None;
+        tables.push(CapturedTable { name, topic, key, rows, obstacle, warning, fields });
     }
     Ok(tables)
 }

@@ -132,8 +132,7 @@ pub(in crate::cdc) async fn tables(
         };
         let topic = names::table_topic(settings, &captured.schema, &captured.name);
         let (name, rows) = (captured.id(), parse(&rows)?);
-        let key_masks = Vec::new();
-        tables.push(CapturedTable { name, topic, key, key_masks, rows, obstacle, warning, fields });
+        tables.push(CapturedTable { name, topic, key, rows, obstacle, warning, fields });
     }
     connection.close().await;
     Ok(tables)
