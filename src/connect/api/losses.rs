@@ -2,11 +2,6 @@
 //!
 //! Invariants: the runtime stores a loss before it commits an offset that passes it. Only a user, or
 //! the plugin that has repaired the loss, removes it.
-//!
-//! A plugin may keep a *copy* of a loss with its own state, such as a gap in its offset. It would
-//! report the loss again from there, so a dismissal stays in the store until the copy is gone.
-//! A missing copy ends its loss only under the config that last had it, because another config may
-//! look in another place.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,9 +26,9 @@ pub(crate) struct Loss {
     message: String,
     /// The last message that differed from the first.
     latest: Option<String>,
-    has_copy: bool,
-    /// The revision of the connector's config under which the copy was last reported.
-    revision: i64,
+    /// When it was first stored. Release 0.5.0 stored no time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) time_ms: Option<i64>,
     pub(crate) is_dismissed: bool,
     /// The digests of the gaps at which a task has stopped. A dismissal accepts only these.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -56,11 +51,6 @@ pub(crate) fn loss_id(key: &str) -> String {
     digest(&SHA256, key.as_bytes()).as_ref()[..5].iter().map(|it| format!("{it:02x}")).collect()
 }
 
-/// The ID of the loss whose copy is this field of an offset.
-pub(crate) fn copied_loss_id(field: &str) -> String {
-    loss_id(field.strip_prefix("ottla_").unwrap_or(field))
-}
-
 impl Loss {
     /// `None` if it is dismissed.
     pub(crate) fn text(&self) -> Option<String> {
@@ -81,10 +71,6 @@ impl Loss {
         !self.gaps.is_empty()
     }
 
-    pub(crate) const fn has_copy(&self) -> bool {
-        self.has_copy
-    }
-
     /// Whether a user has accepted all of `gaps`.
     pub(crate) fn accepts(&self, gaps: &Gaps) -> bool {
         self.is_dismissed && gaps.digests.is_subset(&self.gaps)
@@ -93,7 +79,7 @@ impl Loss {
     /// Returns whether the store must keep the loss, for a task that can meet it again.
     pub(crate) fn dismiss(&mut self) -> bool {
         self.is_dismissed = true;
-        self.has_copy || self.stops_task()
+        self.stops_task()
     }
 }
 
@@ -120,9 +106,6 @@ pub(crate) type TopicChanges = BTreeMap<String, Option<KnownTopic>>;
 
 /// Where the losses of one task's connector are stored, and the topics whose deletion would be one.
 pub(crate) trait LossStore: Send + Sync {
-    /// The revision of the config that the task runs with.
-    fn revision(&self) -> i64;
-
     /// As this worker last read them. It must not block.
     fn losses(&self) -> Losses;
 
@@ -139,14 +122,12 @@ pub(crate) trait LossStore: Send + Sync {
 /// What plugins have reported, and the store lacks. Applying it twice equals applying it once.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct LossChanges {
-    /// The IDs of losses that are repaired, or whose dismissal has reached their copy.
+    /// The IDs of losses that are repaired.
     pub(crate) resolved: BTreeSet<String>,
     /// The first and the last message, by key.
     pub(crate) raised: BTreeMap<String, [String; 2]>,
     /// By key.
     pub(crate) gaps: BTreeMap<String, Gaps>,
-    /// The message of every loss that has a copy, by key.
-    pub(crate) copies: Option<BTreeMap<String, String>>,
 }
 
 impl LossChanges {
@@ -175,43 +156,30 @@ impl LossChanges {
         for (key, gaps) in later.gaps {
             self.gaps.insert(key, Gaps { message: redact(&gaps.message), ..gaps });
         }
-        if let Some(copies) = later.copies {
-            self.copies = Some(copies.into_iter().map(|(key, it)| (key, redact(&it))).collect());
-        }
     }
 
-    /// `revision` is that of the config under which the plugin has found its copies.
-    pub(crate) fn apply(&self, losses: &mut Losses, task: u32, revision: i64) {
+    pub(crate) fn apply(&self, losses: &mut Losses, task: u32, now_ms: i64) {
         losses.retain(|id, _| !self.resolved.contains(id));
-        if let Some(copies) = &self.copies {
-            copies.iter().for_each(|(key, message)| add(losses, key, message, task, true));
-            let ids = BTreeSet::from_iter(copies.keys().map(|key| loss_id(key)));
-            losses.retain(|id, loss| {
-                if ids.contains(id) {
-                    loss.revision = revision;
-                    return true;
-                }
-                let had_copy = std::mem::take(&mut loss.has_copy);
-                !had_copy || loss.revision != revision && !loss.is_dismissed
-            });
-        }
+        let blank = Loss { task, time_ms: Some(now_ms), ..Loss::default() };
         for (key, messages) in &self.raised {
-            messages.iter().for_each(|message| add(losses, key, message, task, false));
+            messages.iter().for_each(|message| add(losses, key, message, &blank));
         }
         for (key, gaps) in &self.gaps {
-            add_gaps(losses.entry(loss_id(key)).or_default(), gaps, task);
+            add_gaps(losses.entry(loss_id(key)).or_default(), gaps, &blank);
         }
     }
 }
 
 /// Gaps never share the overflow's problem, because each needs an acceptance of its own.
-fn add_gaps(loss: &mut Loss, gaps: &Gaps, task: u32) {
+fn add_gaps(loss: &mut Loss, gaps: &Gaps, blank: &Loss) {
     if loss.accepts(gaps) {
         return;
     }
     let message = limited(&gaps.message).to_owned();
-    if loss.is_dismissed || !loss.stops_task() || loss.gaps.is_subset(&gaps.digests) {
-        *loss = Loss { task, message, ..Loss::default() };
+    if loss.is_dismissed || !loss.stops_task() {
+        *loss = Loss { message, ..blank.clone() };
+    } else if loss.gaps.is_subset(&gaps.digests) {
+        (loss.message, loss.latest) = (message, None);
     } else if loss.message != message {
         loss.latest = Some(message);
     }
@@ -222,20 +190,19 @@ fn limited(message: &str) -> &str {
     &message[..message.floor_char_boundary(MAX_MESSAGE_BYTES)]
 }
 
-fn add(losses: &mut Losses, key: &str, message: &str, task: u32, has_copy: bool) {
+fn add(losses: &mut Losses, key: &str, message: &str, blank: &Loss) {
     let id = loss_id(key);
     let is_full = || losses.values().filter(|loss| !loss.stops_task()).count() >= MAX_LOSSES;
     if !losses.contains_key(&id) && key != OVERFLOW_KEY && is_full() {
         let message = format!("beyond {MAX_LOSSES} problems, the rest share this one: {message}");
-        return add(losses, OVERFLOW_KEY, &message, task, false);
+        return add(losses, OVERFLOW_KEY, &message, blank);
     }
     let message = limited(message);
-    let new = || Loss { task, message: message.to_owned(), has_copy, ..Loss::default() };
+    let new = || Loss { message: message.to_owned(), ..blank.clone() };
     let loss = losses.entry(id).or_insert_with(new);
-    if loss.is_dismissed && !has_copy {
+    if loss.is_dismissed {
         *loss = new();
     }
-    loss.has_copy |= has_copy;
     if loss.message != message {
         loss.latest = Some(message.to_owned());
     }
@@ -253,10 +220,6 @@ mod tests {
         losses.values().filter_map(Loss::text).collect()
     }
 
-    fn copies(keys: &[&str]) -> BTreeMap<String, String> {
-        keys.iter().map(|key| ((*key).to_owned(), (*key).to_owned())).collect()
-    }
-
     #[test]
     fn a_loss_keeps_its_first_and_its_last_message_until_it_is_resolved() {
         let (report, mut losses) = (Report::default(), Losses::new());
@@ -270,41 +233,6 @@ mod tests {
         assert_eq!(sync(&report, &mut losses), ["d."]);
         report.resolve_past_problem("key");
         assert_eq!(sync(&report, &mut losses), [""; 0]);
-    }
-
-    #[test]
-    fn a_dismissal_waits_for_the_copy_and_does_not_hide_the_next_loss() {
-        let (report, mut losses) = (Report::default(), Losses::new());
-        report.set_copied_problems(copies(&["a", "b"]));
-        sync(&report, &mut losses);
-        assert!(losses.get_mut(&loss_id("a")).unwrap().dismiss());
-
-        let restarted = Report::default();
-        restarted.set_copied_problems(copies(&["a", "b"]));
-        assert_eq!(sync(&restarted, &mut losses), ["b."]);
-        assert_eq!(restarted.take_dismissed(), ["a"]);
-        // The loss happens again, before the store knows that the copy was gone.
-        restarted.set_copied_problems(copies(&["a"]));
-        restarted.offer_losses(&losses);
-        assert_eq!(restarted.take_dismissed(), [""; 0]);
-        assert_eq!(sync(&restarted, &mut losses), ["a."]);
-    }
-
-    #[test]
-    fn a_loss_outlasts_a_config_that_does_not_find_its_copy() {
-        let mut losses = Losses::new();
-        let report = |losses: &mut Losses, revision, keys: &[&str]| {
-            let copies = Some(copies(keys));
-            LossChanges { copies, ..LossChanges::default() }.apply(losses, 0, revision);
-            BTreeSet::from_iter(losses.values().filter_map(Loss::text))
-                .into_iter()
-                .collect::<String>()
-        };
-        report(&mut losses, 1, &["a", "b", "c"]);
-        losses.get_mut(&loss_id("c")).unwrap().dismiss();
-        assert_eq!(report(&mut losses, 2, &["b"]), "a.b.");
-        // A user removes one copy, and the dismissal does not hide a loss in the new place.
-        assert_eq!(report(&mut losses, 2, &["c"]), "a.c.");
     }
 
     #[test]

@@ -19,8 +19,7 @@ pub(crate) use history::model::Log as ModelLog;
 pub(crate) use history::{Cluster, EpochEnd, History, Mark, Position, Positions};
 pub(crate) use ignored::ignored_keys;
 pub(crate) use losses::{
-    Gaps, KnownTopic, KnownTopics, Loss, LossChanges, LossStore, Losses, TopicChanges,
-    copied_loss_id, loss_id,
+    Gaps, KnownTopic, KnownTopics, Loss, LossChanges, LossStore, Losses, TopicChanges, loss_id,
 };
 pub(crate) use lossy::{Lossy, LossyModes};
 pub(crate) use ottla_data::api::{

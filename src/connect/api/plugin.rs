@@ -25,6 +25,17 @@ pub(crate) struct TaskContext {
     pub environment: Environment,
     /// The runtime reads it until the run ends, also if the task fails to start.
     pub report: Report,
+    /// The connector's pinned columns.
+    pub pins: Arc<dyn PinStore>,
+}
+
+#[cfg(test)]
+impl TaskContext {
+    /// A context whose report and pins no runtime stores.
+    pub(crate) fn unstored(id: TaskId, config: Config, environment: Environment) -> Self {
+        let pins = Arc::new(parking_lot::Mutex::new(super::Pins::new()));
+        Self { id, config, environment, report: Report::default(), pins }
+    }
 }
 
 /// A key whose default differs from that of the product whose keys the connector takes.
@@ -113,17 +124,6 @@ pub(crate) trait SourceConnector: Connector {
         context: TaskContext,
         offsets: SourceOffsets,
     ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>>;
-
-    /// Replaces [`start`](Self::start) on a worker, for a connector that pins columns.
-    fn start_with_pins(
-        &self,
-        cluster: String,
-        context: TaskContext,
-        offsets: SourceOffsets,
-        _pins: Arc<dyn PinStore>,
-    ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {
-        self.start(cluster, context, offsets)
-    }
 }
 
 pub(crate) trait SourceTask: Send {
@@ -139,11 +139,6 @@ pub(crate) trait SourceTask: Send {
     /// Releases the task's resources in an orderly stop. A pause also stops the task.
     fn stop(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
-    }
-
-    /// The task's problems and counts. Called once, after the task has started.
-    fn report(&self) -> Option<Report> {
-        None
     }
 }
 
@@ -261,11 +256,6 @@ pub(crate) trait SinkTask: Send {
     /// Discards what is buffered for partitions that were revoked or lost.
     fn close<'a>(&'a mut self, _partitions: &'a [Partition]) -> BoxFuture<'a, Result<()>> {
         Box::pin(async { Ok(()) })
-    }
-
-    /// The task's problems and counts. Called once, after the task has started.
-    fn report(&self) -> Option<Report> {
-        None
     }
 }
 

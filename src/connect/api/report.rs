@@ -1,6 +1,6 @@
 //! How a task or a transform reports a problem that does not stop it, and the records that it skips.
 //!
-//! The plugin creates a [`Report`] and returns a clone from its `report` method. The runtime reads
+//! A task receives a [`Report`] in its context, and a transform returns its own. The runtime reads
 //! it about every second, and shows it in the task's status, in the metrics and in the log.
 //! It also stores the problems about lost data, before it commits an offset.
 
@@ -29,9 +29,6 @@ struct Entries {
     problems: BTreeMap<String, String>,
     /// Those that the runtime has not taken yet.
     loss_changes: LossChanges,
-    /// The losses that the plugin has a copy of, and the keys of those that a user has dismissed.
-    copies: BTreeMap<String, String>,
-    dismissed: Vec<String>,
     /// The connector's losses, as the runtime last read them.
     losses: Losses,
     skipped: BTreeMap<&'static str, u64>,
@@ -92,26 +89,6 @@ impl Report {
         self.0.lock().loss_changes.resolve(loss_id(key));
     }
 
-    /// Like [`set_past_problem`](Self::set_past_problem), for a plugin that keeps a copy of its
-    /// losses. `all` replaces the earlier ones, also of former runs. The plugin must poll
-    /// [`take_dismissed`](Self::take_dismissed). A copy in an offset is a field that is named like
-    /// the key, with or without the prefix `ottla_`.
-    pub(crate) fn set_copied_problems(&self, all: BTreeMap<String, String>) {
-        let entries = &mut *self.0.lock();
-        (entries.loss_changes.copies, entries.copies) = (Some(all.clone()), all);
-    }
-
-    /// The keys of the copies that the plugin must delete now.
-    pub(crate) fn take_dismissed(&self) -> Vec<String> {
-        let Entries { loss_changes, copies, dismissed, .. } = &mut *self.0.lock();
-        for key in &*dismissed {
-            copies.remove(key);
-            loss_changes.resolve(loss_id(key));
-            loss_changes.copies = Some(copies.clone());
-        }
-        std::mem::take(dismissed)
-    }
-
     /// Whether any run or task of the connector has stored this past problem, and it is not dismissed.
     pub(crate) fn has_past_problem(&self, key: &str) -> bool {
         let losses = &self.0.lock().losses;
@@ -127,15 +104,9 @@ impl Report {
         }
     }
 
-    /// Passes on the stored losses, and the dismissals that the plugin has not followed yet.
+    /// Passes on the stored losses.
     pub(crate) fn offer_losses(&self, losses: &Losses) {
-        let Entries { loss_changes, copies, dismissed, losses: known, .. } = &mut *self.0.lock();
-        known.clone_from(losses);
-        let is_due = |id: String| {
-            losses.get(&id).is_some_and(|it| it.is_dismissed)
-                && !loss_changes.resolved.contains(&id)
-        };
-        *dismissed = copies.keys().filter(|key| is_due(loss_id(key))).cloned().collect();
+        self.0.lock().losses.clone_from(losses);
     }
 
     pub(crate) fn take_loss_changes(&self) -> LossChanges {
@@ -167,15 +138,11 @@ impl Report {
     /// The message of each problem by key, except the past ones that the runtime has taken.
     #[must_use]
     pub(crate) fn problems(&self) -> BTreeMap<String, String> {
-        let Entries { problems, loss_changes, copies, .. } = &*self.0.lock();
+        let Entries { problems, loss_changes, .. } = &*self.0.lock();
         let raised = loss_changes.raised.iter().map(|(key, [_, last])| (key, last));
         let gaps = loss_changes.gaps.iter().map(|(key, gaps)| (key, &gaps.message));
-        let all = problems.iter().chain(copies).chain(raised).chain(gaps);
+        let all = problems.iter().chain(raised).chain(gaps);
         all.map(|(key, message)| (key.clone(), message.clone())).collect()
-    }
-
-    pub(crate) fn is_clone_of(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
     }
 
     /// The problems that are not about lost data.

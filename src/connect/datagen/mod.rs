@@ -74,7 +74,7 @@ impl Connector for Datagen {
         environment: &'a Environment,
     ) -> BoxFuture<'a, Validation> {
         Box::pin(async {
-            match DataSet::new(config, &environment.sandbox) {
+            match DataSet::new(config, &environment.sandbox, &Report::default()) {
                 Ok(DataSet { warnings, .. }) => Validation { errors: Vec::new(), warnings },
                 Err(error) => Validation { errors: vec![error], warnings: Vec::new() },
             }
@@ -106,7 +106,7 @@ impl SourceConnector for Datagen {
         offsets: SourceOffsets,
     ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {
         Box::pin(async move {
-            let TaskContext { id, config, environment, .. } = context;
+            let TaskContext { id, config, environment, report, .. } = context;
             let partition = SourcePartition::new(&json!({"task.id": id.task}));
             let seed = match config.get(SEED) {
                 Some(_) => Random::new(config.number(SEED).cast_unsigned()),
@@ -114,7 +114,7 @@ impl SourceConnector for Datagen {
             };
             let limit = u64::try_from(config.number("iterations")).ok().filter(|limit| *limit > 0);
             let task: Box<dyn SourceTask> = Box::new(Task {
-                data_set: DataSet::new(&config, &environment.sandbox)
+                data_set: DataSet::new(&config, &environment.sandbox, &report)
                     .map_err(|problem| Error::fatal(problem.message))?,
                 topic: config.text("kafka.topic").into(),
                 seed: seed.fork(id.task.into()),
@@ -139,13 +139,12 @@ struct DataSet {
     root: Node,
     key_field: Option<String>,
     /// Has a problem if the values differ from what the schema requests.
-    report: Report,
     /// About every part of the schema that is ignored.
     warnings: Vec<Problem>,
 }
 
 impl DataSet {
-    fn new(config: &Config, sandbox: &Sandbox) -> Result<Self, Problem> {
+    fn new(config: &Config, sandbox: &Sandbox, report: &Report) -> Result<Self, Problem> {
         let built_in = quickstart::find(config.choice("quickstart"));
         let file = config.get(SCHEMA_FILE);
         let key = if file.is_some() { SCHEMA_FILE } else { "schema.string" };
@@ -167,7 +166,6 @@ impl DataSet {
             }
         };
         let (root, ignored) = parse::parse(&schema).map_err(invalid)?;
-        let report = Report::default();
         if !ignored.requests.is_empty() {
             let notes = ignored.requests.join("; ");
             report.set_problem("schema", format!("the values do not follow {key}: {notes}"));
@@ -179,7 +177,7 @@ impl DataSet {
             let message = format!("schema.keyfield names '{name}', which the schema does not have");
             return Err(Problem::new("schema.keyfield", message));
         }
-        Ok(Self { root, key_field: key_field.map(str::to_owned), report, warnings })
+        Ok(Self { root, key_field: key_field.map(str::to_owned), warnings })
     }
 
     /// Returns a key and a value.
@@ -206,10 +204,6 @@ struct Task {
 }
 
 impl SourceTask for Task {
-    fn report(&self) -> Option<Report> {
-        Some(self.data_set.report.clone())
-    }
-
     fn poll(&mut self) -> BoxFuture<'_, Result<SourceBatch>> {
         Box::pin(async {
             let started = Instant::now();

@@ -10,17 +10,20 @@ fn config(keys: &[(&str, &str)]) -> Config {
     Datagen.definition().parse(keys.map(|&(k, v)| (k.into(), v.into())).collect()).unwrap()
 }
 
-async fn start(config: &Config, task: u32, offsets: SourceOffsets) -> Box<dyn SourceTask> {
+fn context(config: &Config, task: u32) -> TaskContext {
     let environment = Environment { sandbox: Arc::default(), clock: TokioClock::starting_at(0) };
-    let id = TaskId { connector: "c".into(), task };
-    Datagen
-        .start(
-            String::new(),
-            TaskContext { report: Report::default(), id, config: config.clone(), environment },
-            offsets,
-        )
-        .await
-        .unwrap()
+    TaskContext::unstored(TaskId { connector: "c".into(), task }, config.clone(), environment)
+}
+
+async fn start(config: &Config, task: u32, offsets: SourceOffsets) -> Box<dyn SourceTask> {
+    Datagen.start(String::new(), context(config, task), offsets).await.unwrap()
+}
+
+async fn report(config: &Config) -> Report {
+    let context = context(config, 0);
+    let report = context.report.clone();
+    Datagen.start(String::new(), context, SourceOffsets::new()).await.unwrap();
+    report
 }
 
 fn values(schema: &Json, count: u64) -> Vec<Value> {
@@ -141,7 +144,9 @@ fn invalid_and_oversized_schemas_are_rejected() {
         let reason = parse::parse(&schema).unwrap_err();
         assert!(reason.contains(expected), "{schema}: {reason}");
     }
-    let key = |keys| DataSet::new(&config(keys), &Sandbox::default()).err().unwrap().key;
+    let key = |keys| {
+        DataSet::new(&config(keys), &Sandbox::default(), &Report::default()).err().unwrap().key
+    };
     assert_eq!(key(&[]), "quickstart");
     assert_eq!(key(&[("schema.string", "{")]), "schema.string");
     assert_eq!(key(&[("quickstart", "USERS"), ("schema.keyfield", "no")]), "schema.keyfield");
@@ -200,7 +205,7 @@ async fn an_annotation_without_effect_is_a_problem() {
         (typed(decimal), "±100."),
     ] {
         let config = config(&[("schema.string", &record_of(&field).to_string())]);
-        let report = start(&config, 0, SourceOffsets::new()).await.report().unwrap();
+        let report = report(&config).await;
         assert!(report.problems()["schema"].contains(expected), "{field}");
         assert!(warnings(&config).await.contains(expected), "{field}");
     }
@@ -220,7 +225,7 @@ async fn an_unknown_attribute_is_only_a_warning() {
     let schema = record_of(&json!({"name": "a", "doc": "", "type": kind})).to_string();
     let custom = config(&[("schema.string", &schema)]);
     assert_eq!(warnings(&custom).await, "schema.string: the attribute 'arg.property' is ignored");
-    assert!(start(&custom, 0, SourceOffsets::new()).await.report().unwrap().problems().is_empty());
+    assert!(report(&custom).await.problems().is_empty());
     for name in quickstart::NAMES {
         assert_eq!(warnings(&config(&[("quickstart", name)])).await, "");
     }
@@ -237,8 +242,13 @@ fn a_schema_file_must_be_in_an_allowed_directory() {
     std::fs::write(path("other"), &schema).unwrap();
     std::os::unix::fs::symlink(path("other"), path("allowed/link")).unwrap();
     let sandbox = Sandbox { directories: vec![path("allowed")], ..Sandbox::default() };
-    let load =
-        |name| DataSet::new(&config(&[(SCHEMA_FILE, path(name).to_str().unwrap())]), &sandbox);
+    let load = |name| {
+        DataSet::new(
+            &config(&[(SCHEMA_FILE, path(name).to_str().unwrap())]),
+            &sandbox,
+            &Report::default(),
+        )
+    };
     assert!(load("allowed/schema").unwrap().root.schema.field("a").is_some());
     for name in ["other", "allowed/../other", "allowed/link", "allowed/missing", "allowed/large"] {
         assert_eq!(load(name).err().unwrap().key, SCHEMA_FILE, "{name}");

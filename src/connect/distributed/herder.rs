@@ -396,8 +396,8 @@ impl Herder {
         if let Some(problem) = problem {
             let mut changes = LossChanges::default();
             changes.raise("changed_offsets", problem.to_owned());
-            // The revision matters only for a loss that a plugin keeps a copy of.
-            losses::update(shared, name, |losses| changes.apply(losses, 0, 0)).await?;
+            let now_ms = shared.clock.wall_ms();
+            losses::update(shared, name, |losses| changes.apply(losses, 0, now_ms)).await?;
         }
         Ok(())
     }

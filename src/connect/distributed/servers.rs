@@ -22,10 +22,9 @@ use super::{ConnectorInfo, Health, Herder, HerderError, Settings};
 use crate::{
     api::{
         Catalog, Clients, Config, ConfigDef, Connector, ConnectorKind, Converter, Data,
-        Environment, Error, Layout, Pin, PinStore, Plugin, Prepared, Preparer, Proposal, RawConfig,
-        Record, Report, Result, Review, RunState, SourceBatch, SourceConnector, SourceOffset,
-        SourceOffsets, SourcePartition, SourceTask, StoredConfig, TargetState, TaskContext, TaskId,
-        Validation,
+        Environment, Error, Layout, Pin, Plugin, Prepared, Preparer, Proposal, RawConfig, Record,
+        Result, Review, RunState, SourceBatch, SourceConnector, SourceOffset, SourceOffsets,
+        SourcePartition, SourceTask, StoredConfig, TargetState, TaskContext, TaskId, Validation,
     },
     task::OffsetEntry,
 };
@@ -40,7 +39,7 @@ struct Probe {
     task_configs_error: Option<Error>,
     task_count: Option<usize>,
     failing_task: Option<u32>,
-    /// The task that reports a loss, and puts a gap into its first offset.
+    /// The task that reports two losses before its first offset.
     losing_task: Option<u32>,
     /// The reason of a proposal at which the task stops, unless it is approved.
     proposal: Option<String>,
@@ -54,7 +53,6 @@ struct OnceTask {
     probe: Arc<Mutex<Probe>>,
     is_done: bool,
     offset: SourceOffset,
-    report: Report,
 }
 
 fn partition(task: u32) -> SourcePartition {
@@ -95,33 +93,33 @@ impl SourceConnector for Once {
         Ok(())
     }
 
-    fn start_with_pins(
+    fn start(
         &self,
-        cluster: String,
+        _cluster: String,
         context: TaskContext,
         offsets: SourceOffsets,
-        pins: Arc<dyn PinStore>,
     ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {
         let (connector, reason) = (Self(self.0.clone()), self.0.lock().proposal.clone());
         Box::pin(async move {
             if let Some(reason) = reason
-                && !pins.load().await?.get("t").is_some_and(|pin| pin.is_approved)
+                && !context.pins.load().await?.get("t").is_some_and(|pin| pin.is_approved)
             {
                 let (layout, partitions) = (Some(Layout::default()), BTreeSet::new());
                 let proposal = Some(Proposal { after: 0, reason, layout, partitions });
                 let pin = Pin { proposal, ..Pin::default() };
-                pins.store(&[("t".to_owned(), Some(pin))].into()).await?;
+                context.pins.store(&[("t".to_owned(), Some(pin))].into()).await?;
                 return Err(Error::fatal("needs a review"));
             }
-            connector.start(cluster, context, offsets).await
+            connector.start_task(context, &offsets).await
         })
     }
+}
 
-    fn start(
+impl Once {
+    fn start_task(
         &self,
-        _cluster: String,
-        TaskContext { id, .. }: TaskContext,
-        offsets: SourceOffsets,
+        TaskContext { id, report, .. }: TaskContext,
+        offsets: &SourceOffsets,
     ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {
         let mut probe = self.0.lock();
         *probe.starts.entry(id.clone()).or_default() += 1;
@@ -132,27 +130,18 @@ impl SourceConnector for Once {
             probe.overlaps.push(id.clone());
         }
         let is_done = offsets.contains_key(&partition(id.task));
-        let report = Report::default();
-        let mut offset = offsets.get(&partition(id.task)).cloned().unwrap_or_else(done);
-        if probe.losing_task == Some(id.task) {
-            if !is_done {
-                report.set_past_problem("event", "an event".into());
-                offset.insert("ottla_gap.t".to_owned(), "a gap".into());
-            }
-            let gap = offset.get("ottla_gap.t").map(|_| ("gap.t".to_owned(), "a gap".to_owned()));
-            report.set_copied_problems(gap.into_iter().collect());
+        let offset = offsets.get(&partition(id.task)).cloned().unwrap_or_else(done);
+        if probe.losing_task == Some(id.task) && !is_done {
+            report.set_past_problem("event", "an event".into());
+            report.set_past_problem("gap.t", "a gap".into());
         }
         let task: Box<dyn SourceTask> =
-            Box::new(OnceTask { id, probe: self.0.clone(), is_done, offset, report });
+            Box::new(OnceTask { id, probe: self.0.clone(), is_done, offset });
         Box::pin(async { Ok(task) })
     }
 }
 
 impl SourceTask for OnceTask {
-    fn report(&self) -> Option<Report> {
-        Some(self.report.clone())
-    }
-
     fn poll(&mut self) -> BoxFuture<'_, Result<SourceBatch>> {
         Box::pin(async {
             let mut batch = SourceBatch::default();
@@ -421,14 +410,11 @@ async fn a_loss_stays_until_it_is_dismissed_or_the_offsets_are_reset() {
     b.set_target_state(name, TargetState::Paused).await.unwrap();
     cluster.has_problems(&b, Paused, &format!("|{both}")).await;
 
-    // The offset still has the gap when the task resumes.
     b.dismiss(name, Some(&crate::api::loss_id("gap.t"))).await.unwrap();
     cluster.has_problems(&b, Paused, "|an event").await;
     b.set_target_state(name, TargetState::Started).await.unwrap();
     cluster.has_problems(&b, Running, "|an event").await;
     assert_eq!(b.shared.read(|state| state.statuses.losses(name).len()), 1);
-    // The plugin has returned no offset since.
-    assert!(b.offsets(name).await.unwrap().iter().all(|entry| entry.offset == Some(done())));
 
     assert_eq!(b.connector(name).await.unwrap().status.trace, None);
     b.set_target_state(name, TargetState::Stopped).await.unwrap();
@@ -441,12 +427,7 @@ async fn a_loss_stays_until_it_is_dismissed_or_the_offsets_are_reset() {
     cluster.has_problems(&b, Running, &format!("|{both}")).await;
     cluster.has_records(4).await;
 
-    // As release 0.4.0 dismisses a gap.
-    b.set_target_state(name, TargetState::Stopped).await.unwrap();
-    let without_gap = OffsetEntry { partition: partition(1).to_json(), offset: Some(done()) };
-    b.alter_offsets(name, &[without_gap]).await.unwrap();
-    b.set_target_state(name, TargetState::Started).await.unwrap();
-    cluster.has_problems(&b, Running, "|an event").await;
+    assert!(b.losses(name).await.unwrap().values().all(|loss| loss.time_ms > Some(0)));
     b.dismiss(name, None).await.unwrap();
     cluster.has_problems(&b, Running, "|").await;
     b.shutdown().await;

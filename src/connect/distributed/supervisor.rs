@@ -33,11 +33,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
             false
         });
         for (id, goal) in acquired {
-            // A later change of the config ends the goal.
-            let revision =
-                shared.read(|state| state.configs.connector_of(&id).map_or(0, |it| it.revision));
-            let holder =
-                Holder { shared: Arc::clone(&shared), id, goal, revision, is_stale: Notify::new() };
+            let holder = Holder { shared: Arc::clone(&shared), id, goal, is_stale: Notify::new() };
             holders.spawn(Arc::new(holder).hold());
         }
         tokio::select! {
@@ -52,7 +48,6 @@ struct Holder {
     shared: Arc<Shared>,
     id: TaskId,
     goal: Goal,
-    revision: i64,
     /// Notified when the task is told to exit.
     is_stale: Notify,
 }
@@ -120,10 +115,6 @@ impl Holder {
 }
 
 impl LossStore for Holder {
-    fn revision(&self) -> i64 {
-        self.revision
-    }
-
     fn losses(&self) -> Losses {
         self.shared.read(|state| {
             let mut losses = Losses::clone(&state.statuses.losses(&self.id.connector));
@@ -137,7 +128,8 @@ impl LossStore for Holder {
 
     fn store<'a>(&'a self, changes: &'a LossChanges) -> BoxFuture<'a, Result<()>> {
         Box::pin(async {
-            let apply = |losses: &mut Losses| changes.apply(losses, self.id.task, self.revision);
+            let now_ms = self.shared.clock.wall_ms();
+            let apply = |losses: &mut Losses| changes.apply(losses, self.id.task, now_ms);
             losses::update(&self.shared, &self.id.connector, apply).await.map_err(Error::retriable)
         })
     }
@@ -176,9 +168,9 @@ impl TaskHost for Holder {
         });
     }
 
-    fn pin_store(&self) -> Option<Arc<dyn PinStore>> {
+    fn pin_store(&self) -> Arc<dyn PinStore> {
         let (shared, connector) = (Arc::clone(&self.shared), self.id.connector.clone());
-        Some(Arc::new(pins::Store { shared, connector }))
+        Arc::new(pins::Store { shared, connector })
     }
 
     fn is_current<'a>(&'a self, _id: &'a TaskId) -> BoxFuture<'a, Result<bool>> {

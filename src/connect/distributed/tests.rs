@@ -194,10 +194,12 @@ fn a_stored_loss_is_read_and_outlasts_its_connector() {
         (Entry { key: key.into(), value: Some(value.into()) }, State::default());
     state.statuses.apply(&entry).unwrap();
     let mut loss = state.statuses.losses("x")[&crate::api::loss_id("key")].clone();
-    assert_eq!(Entry::new(&entry.key::<Key>().unwrap(), &loss), entry);
+    let written = Entry::new(&entry.key::<Key>().unwrap(), &loss);
+    let expected = value.replace(r#""has_copy":true,"revision":7,"#, "");
+    assert_eq!(written, Entry { value: Some(expected.into()), ..entry.clone() });
     assert_eq!(
         (loss.task, loss.text().unwrap(), loss.dismiss()),
-        (1, "a. Most recently: b.".into(), true)
+        (1, "a. Most recently: b.".into(), false)
     );
     assert_eq!(state.statuses.obsolete(&state.configs, &state.plan), []);
     state.statuses.apply(&Entry { value: None, ..entry }).unwrap();

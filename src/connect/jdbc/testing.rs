@@ -119,7 +119,7 @@ impl Fixture {
 
     pub(super) fn context(&self, config: Config) -> TaskContext {
         let id = TaskId { connector: self.schema.clone(), task: 0 };
-        TaskContext { report: Report::default(), id, config, environment: self.environment.clone() }
+        TaskContext::unstored(id, config, self.environment.clone())
     }
 
     /// Validates a config, and returns each problem as `key: message`.

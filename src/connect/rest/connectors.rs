@@ -8,6 +8,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use futures::future::join_all;
+use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -142,7 +143,11 @@ pub(super) async fn reset_topics(call: Call) -> Reply {
 /// The problems about lost data. Kafka Connect has no such path.
 pub(super) async fn problems(call: Call) -> Reply {
     let losses = call.app.herder().await?.losses(call.name()).await?;
-    let describe = |(id, loss): (&String, &Loss)| json!({ "id": id, "task": loss.task, "stops_task": loss.stops_task(), "message": loss.text() });
+    let describe = |(id, loss): (&String, &Loss)| {
+        let time = loss.time_ms.and_then(|ms| Timestamp::from_millisecond(ms).ok());
+        let time = time.map(|time| format!("{time:.0}"));
+        json!({ "id": id, "time": time, "task": loss.task, "stops_task": loss.stops_task(), "message": loss.text() })
+    };
     ok(json!({ "problems": Value::from_iter(losses.iter().map(describe)) }))
 }
 

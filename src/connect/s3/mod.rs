@@ -98,7 +98,7 @@ impl SinkConnector for S3Sink {
         history: History,
     ) -> BoxFuture<'static, Result<Box<dyn SinkTask>>> {
         Box::pin(async move {
-            let TaskContext { id, config, environment, report } = context;
+            let TaskContext { id, config, environment, report, .. } = context;
             let (settings, bucket) = open(&id.connector, &config, &environment)?;
             bucket.check(id.task).await?;
             let task: Box<dyn SinkTask> =

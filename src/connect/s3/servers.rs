@@ -35,12 +35,11 @@ impl Directory {
             ("topics.dir", &format!("{}/topics", self.0)),
             (COMMIT_PREFIX, &format!("{}/commits", self.0)),
         ];
-        TaskContext {
-            report: Report::default(),
-            id: TaskId { connector: "a/b c".into(), task: 0 },
-            config: config(&[&own, keys].concat()),
-            environment: Environment { sandbox: Arc::default(), clock: Arc::new(SystemClock) },
-        }
+        TaskContext::unstored(
+            TaskId { connector: "a/b c".into(), task: 0 },
+            config(&[&own, keys].concat()),
+            Environment { sandbox: Arc::default(), clock: Arc::new(SystemClock) },
+        )
     }
 
     async fn open(&self, keys: &[(&str, &str)]) -> (Box<dyn SinkTask>, Option<i64>) {

@@ -434,10 +434,7 @@ async fn a_store_without_conditional_puts_is_rejected_and_its_errors_are_not_quo
     assert!(message.contains("403 (AccessDenied)") && !message.contains("the-token"), "{message}");
     let id = TaskId { connector: "c".into(), task: 0 };
     let error = S3Sink
-        .start(
-            TaskContext { report: Report::default(), id, config, environment },
-            History::default(),
-        )
+        .start(TaskContext::unstored(id, config, environment), History::default())
         .await
         .err()
         .unwrap();

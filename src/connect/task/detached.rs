@@ -10,6 +10,7 @@ use ottla_client::{
     Client, ConsumedRecord, Consumer, ConsumerConfig, OffsetSpec, Partition, WireError, bulk,
 };
 use ottla_service::topic_log::client_error;
+use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 
 use super::{
@@ -21,8 +22,8 @@ use super::{
     supervisor::{Command, Reporter, Run},
 };
 use crate::api::{
-    Clients, Config, ConnectorKind, Environment, Error, Origin, Prepared, Record, Result, RunState,
-    SinkOffsets, SinkRecord, SourceOffsets, TaskId,
+    Clients, Config, ConnectorKind, Environment, Error, Origin, PinStore, Pins, Prepared, Record,
+    Result, RunState, SinkOffsets, SinkRecord, SourceOffsets, TaskId,
 };
 
 const POLL: Duration = Duration::from_secs(1);
@@ -33,6 +34,11 @@ const READ_BIT: i32 = 1 << 3;
 struct SilentHost;
 
 impl TaskHost for SilentHost {
+    /// It starts no task, and only a task uses the pins of its context.
+    fn pin_store(&self) -> Arc<dyn PinStore> {
+        Arc::new(Mutex::new(Pins::new()))
+    }
+
     fn status(&self, _: &TaskId, _: RunState, _: Option<String>) {}
 
     fn topic_used(&self, _: &TaskId, _: &str) {}

@@ -33,9 +33,6 @@ pub(super) struct Findings {
 
 impl Findings {
     pub(super) fn watch(&mut self, report: Report) {
-        if self.watched.iter().any(|watched| watched.report.is_clone_of(&report)) {
-            return;
-        }
         let (counted, commits, problems) = Default::default();
         self.watched.push(Watched { report, counted, commits, problems });
     }
@@ -76,7 +73,8 @@ impl Findings {
     /// Shows this task's losses, whether they are stored yet or not, and passes dismissals on.
     pub(super) fn read_losses(&mut self, task: &TaskId, store: Option<&dyn LossStore>) {
         let mut losses: Losses = store.map(LossStore::losses).unwrap_or_default();
-        self.unstored.apply(&mut losses, task.task, store.map_or(0, LossStore::revision));
+        // A trace does not show the time.
+        self.unstored.apply(&mut losses, task.task, 0);
         self.watched.iter().for_each(|watched| watched.report.offer_losses(&losses));
         let gaps = BTreeSet::from_iter(self.gaps.iter().map(|key| loss_id(key)));
         self.is_blocked = gaps.iter().any(|id| losses.get(id).is_some_and(|it| !it.is_dismissed));

@@ -85,9 +85,7 @@ pub(crate) trait TaskHost: Send + Sync {
     fn is_current<'a>(&'a self, id: &'a TaskId) -> BoxFuture<'a, Result<bool>>;
 
     /// Where the connector's pinned columns are stored.
-    fn pin_store(&self) -> Option<Arc<dyn PinStore>> {
-        None
-    }
+    fn pin_store(&self) -> Arc<dyn PinStore>;
 }
 
 /// A task to start.

@@ -15,8 +15,8 @@ use tokio::{
 
 use super::{Runtime, TaskHost, TaskSpec, findings::Findings, metrics::Counters, sink, source};
 use crate::api::{
-    Config, ConnectorKind, Error, LossChanges, LossStore, Losses, Prepared, RawConfig, Report,
-    Result, RunState, SourceOffsets, TaskContext, TaskId, copied_loss_id,
+    Config, ConnectorKind, Error, LossChanges, LossStore, Prepared, RawConfig, Report, Result,
+    RunState, TaskContext, TaskId,
 };
 
 const MIN_BACKOFF: Duration = Duration::from_millis(250);
@@ -223,7 +223,7 @@ impl Reporter {
         }
     }
 
-    /// Shows a plugin's report until the end of the run.
+    /// Shows a report until the end of the run.
     pub(super) fn watch(&self, report: Option<Report>) {
         if let Some(report) = report {
             let mut reported = self.reported.lock();
@@ -268,12 +268,10 @@ impl Reporter {
         if changes == LossChanges::default() {
             return Ok(());
         }
-        // Plugins repeat their copies often. A loss that is raised again needs the store even if
-        // it seems to change nothing, because this worker may not have read its dismissal yet.
-        let before = store.losses();
-        let mut after = before.clone();
-        changes.apply(&mut after, self.id.task, store.revision());
-        if after != before || !changes.raised.is_empty() || !changes.gaps.is_empty() {
+        // Plugins often resolve a loss that does not exist. One that is raised again needs the store
+        // even if it seems to change nothing, because this worker may not have read its dismissal yet.
+        let resolves = store.losses().keys().any(|id| changes.resolved.contains(id));
+        if resolves || !changes.raised.is_empty() || !changes.gaps.is_empty() {
             let stored = store.store(&changes).await;
             stored.map_err(|error| error.context("cannot store a problem about lost data"))?;
         }
@@ -283,29 +281,6 @@ impl Reporter {
         }
         self.show_problems(&mut reported);
         Ok(())
-    }
-
-    /// Removes the copies of dismissed losses from the offsets that a source is about to start with.
-    /// Returns the offsets that have changed, and the dismissals for
-    /// [`end_dismissals`](Self::end_dismissals) once those offsets are committed.
-    pub(super) fn remove_dismissed(&self, offsets: &mut SourceOffsets) -> (SourceOffsets, Losses) {
-        let mut dismissed = self.store.as_ref().map(|store| store.losses()).unwrap_or_default();
-        dismissed
-            .retain(|_, loss| loss.is_dismissed && loss.has_copy() && loss.task == self.id.task);
-        let mut changed = SourceOffsets::new();
-        for (partition, offset) in offsets.iter_mut().filter(|_| !dismissed.is_empty()) {
-            let count = offset.len();
-            offset.retain(|field, _| !dismissed.contains_key(&copied_loss_id(field)));
-            if offset.len() < count {
-                changed.insert(partition.clone(), offset.clone());
-            }
-        }
-        (changed, dismissed)
-    }
-
-    /// A loss with the same key is a new one from now on.
-    pub(super) fn end_dismissals(&self, dismissed: Losses) {
-        self.reported.lock().findings.unstored.resolved.extend(dismissed.into_keys());
     }
 
     /// Returns once a user has accepted the gaps at which the latest run has stopped.
@@ -377,6 +352,7 @@ impl Run {
             config: self.config.clone(),
             environment,
             report,
+            pins: self.reporter.host.pin_store(),
         }
     }
 

@@ -79,6 +79,10 @@ pub(super) struct Probe {
 }
 
 impl TaskHost for Probe {
+    fn pin_store(&self) -> Arc<dyn PinStore> {
+        Arc::new(Mutex::new(Pins::new()))
+    }
+
     fn status(&self, _: &TaskId, state: RunState, trace: Option<String>) {
         self.state.lock().statuses.push((state, trace));
     }
@@ -102,10 +106,6 @@ impl LossStore for Probe {
         topics.retain(|name, _| !changes.contains_key(name));
         topics.extend(changes.clone().into_iter().filter_map(|(name, known)| Some((name, known?))));
         Box::pin(async { Ok(()) })
-    }
-
-    fn revision(&self) -> i64 {
-        0
     }
 
     fn losses(&self) -> Losses {
@@ -353,6 +353,7 @@ impl SourceConnector for ListSource {
         offsets: SourceOffsets,
     ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {
         let topic = context.config.text("topic").to_owned();
+        self.0.state.lock().report = context.report;
         let task = ListReader { probe: self.0.clone(), topic, next: next_of(&offsets) };
         Box::pin(async { Ok(Box::new(task) as Box<dyn SourceTask>) })
     }
@@ -366,10 +367,6 @@ struct ListReader {
 }
 
 impl SourceTask for ListReader {
-    fn report(&self) -> Option<Report> {
-        Some(self.probe.state.lock().report.clone())
-    }
-
     fn poll(&mut self) -> BoxFuture<'_, Result<SourceBatch>> {
         Box::pin(async {
             let value = self.probe.state.lock().values.get(self.next as usize).cloned();
@@ -422,6 +419,7 @@ impl SinkConnector for ListSink {
         context: TaskContext,
         _: History,
     ) -> BoxFuture<'static, Result<Box<dyn SinkTask>>> {
+        self.0.state.lock().report = context.report;
         let task = ListWriter { probe: self.0.clone(), task: context.id.task, checks: None };
         Box::pin(async { Ok(Box::new(task) as Box<dyn SinkTask>) })
     }
@@ -436,10 +434,6 @@ struct ListWriter {
 impl SinkTask for ListWriter {
     fn use_ownership(&mut self, checks: OwnershipChecks) {
         self.checks = Some(checks);
-    }
-
-    fn report(&self) -> Option<Report> {
-        Some(self.probe.state.lock().report.clone())
     }
 
     fn open<'a>(

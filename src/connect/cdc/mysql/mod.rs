@@ -34,9 +34,8 @@ use futures::future::BoxFuture;
 
 use super::{names, pins::PinSource, signal};
 use crate::api::{
-    ChangedDefault, Config, ConfigDef, Connector, Environment, Error, PinStore, RawConfig, Result,
-    SourceConnector, SourceOffset, SourceOffsets, SourcePartition, SourceTask, TaskContext,
-    Validation,
+    ChangedDefault, Config, ConfigDef, Connector, Environment, RawConfig, Result, SourceConnector,
+    SourceOffset, SourceOffsets, SourcePartition, SourceTask, TaskContext, Validation,
 };
 
 /// Either class works with either server. The class decides the names in the records.
@@ -103,24 +102,14 @@ impl SourceConnector for MySqlConnector {
         position::Position::from_offset(offset).map(drop)
     }
 
-    /// Without a store, a task could not keep hidden columns hidden.
     fn start(
-        &self,
-        _: String,
-        _: TaskContext,
-        _: SourceOffsets,
-    ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {
-        Box::pin(async { Err(Error::fatal("a capture needs a worker that stores pinned columns")) })
-    }
-
-    fn start_with_pins(
         &self,
         _cluster: String,
         context: TaskContext,
         offsets: SourceOffsets,
-        store: Arc<dyn PinStore>,
     ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {
-        let pins = PinSource { connector: context.id.connector.clone(), store };
+        let pins =
+            PinSource { connector: context.id.connector.clone(), store: Arc::clone(&context.pins) };
         let settings = settings::Settings::new(&context.config, self.is_mariadb);
         Box::pin(async move {
             let task = task::Task::start(settings?, context, &offsets, pins).await?;

@@ -38,9 +38,8 @@ use futures::future::BoxFuture;
 
 use super::{MAX_BATCH_BYTES, names, pins::PinSource};
 use crate::api::{
-    ChangedDefault, Config, ConfigDef, Connector, Environment, Error, PinStore, RawConfig, Result,
-    SourceConnector, SourceOffset, SourceOffsets, SourcePartition, SourceTask, TaskContext,
-    Validation,
+    ChangedDefault, Config, ConfigDef, Connector, Environment, RawConfig, Result, SourceConnector,
+    SourceOffset, SourceOffsets, SourcePartition, SourceTask, TaskContext, Validation,
 };
 
 pub(super) struct PostgresConnector;
@@ -105,24 +104,14 @@ impl SourceConnector for PostgresConnector {
         position::Position::from_offset(offset).map(drop)
     }
 
-    /// Without a store, a task could not keep hidden columns hidden.
     fn start(
-        &self,
-        _: String,
-        _: TaskContext,
-        _: SourceOffsets,
-    ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {
-        Box::pin(async { Err(Error::fatal("a capture needs a worker that stores pinned columns")) })
-    }
-
-    fn start_with_pins(
         &self,
         cluster: String,
         context: TaskContext,
         offsets: SourceOffsets,
-        store: Arc<dyn PinStore>,
     ) -> BoxFuture<'static, Result<Box<dyn SourceTask>>> {
-        let pins = PinSource { connector: context.id.connector.clone(), store };
+        let pins =
+            PinSource { connector: context.id.connector.clone(), store: Arc::clone(&context.pins) };
         Box::pin(async move {
             let task = task::Task::start(&cluster, context, offsets, pins).await?;
             Ok(Box::new(task) as Box<dyn SourceTask>)

@@ -62,7 +62,7 @@ impl Task {
         offsets: SourceOffsets,
         pins: PinSource,
     ) -> Result<Self> {
-        let TaskContext { config, environment, id, report } = context;
+        let TaskContext { config, environment, id, report, .. } = context;
         let settings = Arc::new(Settings::new(&config)?);
         let partition = SourcePartition::new(&json!({ "server": settings.prefix }));
         let mut stored = offsets.get(&partition).map(Position::from_offset).transpose()?;

@@ -9,13 +9,11 @@ use super::{
     names::{Adjustment, Filter, Patterns},
     pins::{REVIEWED_KEY, WHOLE},
 };
-use crate::api::{Config, Error, Lossy, LossyModes, Problem, Result};
+use crate::api::{Config, Error, Lossy, LossyModes, Problem, Result, is_retained};
 
 pub(super) const MAX_INTERVAL_MS: i64 = i32::MAX as i64;
 /// Stands for `topic.prefix` in `transaction.topic`.
 const PREFIX_VARIABLE: &str = "${database.server.name}";
-/// Lists the keys to which an upgrade has given their former defaults.
-const RETAINED_KEY: &str = "ottla.retained.defaults";
 
 /// The changes that the config allows to a value that its field cannot hold.
 #[derive(Debug, Clone, Copy)]
@@ -199,8 +197,7 @@ pub(super) fn is_set(config: &Config, key: &str) -> bool {
 
 /// Whether the user has set a key, as opposed to an upgrade that has retained its former default.
 pub(super) fn is_chosen(config: &Config, key: &str) -> bool {
-    let retained = config.raw().get(RETAINED_KEY).map_or("", String::as_str);
-    is_set(config, key) && retained.split(',').all(|name| name.trim() != key)
+    is_set(config, key) && !is_retained(config.raw(), key)
 }
 
 pub(super) fn patterns(config: &Config, key: &str) -> Result<Patterns> {

@@ -53,12 +53,11 @@ impl Files {
         ];
         let raw = keys.iter().chain(more).map(|&(key, value)| (key.into(), value.into())).collect();
         let sandbox = Sandbox { directories: vec![self.path("allowed")], ..Sandbox::default() };
-        TaskContext {
-            report: Report::default(),
-            id: TaskId { connector: "c".into(), task: 0 },
-            config: connector.definition().parse(raw).unwrap(),
-            environment: Environment { sandbox: sandbox.into(), clock: TokioClock::starting_at(7) },
-        }
+        TaskContext::unstored(
+            TaskId { connector: "c".into(), task: 0 },
+            connector.definition().parse(raw).unwrap(),
+            Environment { sandbox: sandbox.into(), clock: TokioClock::starting_at(7) },
+        )
     }
 
     async fn source(&self, file: &Path, position: u64) -> Box<dyn SourceTask> {

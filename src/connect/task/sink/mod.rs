@@ -69,7 +69,6 @@ pub(super) async fn run(run: &Arc<Run>, connector: &dyn SinkConnector) -> Result
         return Ok(Exit::Interrupted);
     };
     let mut runner = runner?;
-    run.reporter.watch(runner.task.report());
     run.report_started();
     let result = contain_panic(runner.consume()).await;
     let Runner { task, mut consumer, .. } = runner;

@@ -70,33 +70,18 @@ pub(super) async fn run(run: &Arc<Run>, connector: &dyn SourceConnector) -> Resu
     let settings = ProducerSettings::new(run.config.raw())?;
     let max_record_bytes = settings.producer.request_bytes;
     let start = async {
-        let Some((output, mut offsets)) =
+        let Some((output, offsets)) =
             connect(run, settings, boundary, is_transactional, pipeline.report.clone()).await?
         else {
             return Ok::<_, Error>(None);
         };
         let cluster = run.runtime.cluster_name().await?;
-        let dismissed = run.reporter.remove_dismissed(&mut offsets);
-        let task = match run.reporter.host.pin_store() {
-            Some(pins) => connector.start_with_pins(cluster, run.context(), offsets, pins).await?,
-            None => connector.start(cluster, run.context(), offsets).await?,
-        };
-        Ok(Some((output, task, dismissed)))
+        let task = connector.start(cluster, run.context(), offsets).await?;
+        Ok(Some((output, task)))
     };
     let Some(started) = run.unless_interrupted(start).await else { return Ok(Exit::Interrupted) };
-    let Some((mut output, task, (cleaned, dismissed))) = started? else {
-        return Ok(Exit::Superseded);
-    };
-    // The plugin may never return another offset.
-    if !cleaned.is_empty()
-        && let Err(error) = output.commit(&cleaned).await
-    {
-        output.close().await;
-        return Err(error);
-    }
-    run.reporter.end_dismissals(dismissed);
-    run.reporter.watch(task.report());
-    // A gap that a user has removed from the offset must not appear in the first status.
+    let Some((output, task)) = started? else { return Ok(Exit::Superseded) };
+    // The first status shows what the start has found.
     run.store_losses().await?;
     run.report_started();
     stream(run, task, pipeline, output, boundary, max_record_bytes).await?;

@@ -55,10 +55,6 @@ impl LossStore for Shared {
         unreachable!("only a sink has them")
     }
 
-    fn revision(&self) -> i64 {
-        0
-    }
-
     fn losses(&self) -> Losses {
         self.0.lock().losses.clone()
     }

@@ -82,20 +82,19 @@ impl Fixture {
     }
 
     fn context(&self) -> TaskContext {
-        TaskContext {
-            report: Report::default(),
-            id: TaskId { connector: self.name.clone(), task: 0 },
-            config: self.connector().definition().parse(self.config.clone()).unwrap(),
-            environment: Environment { sandbox: Arc::default(), clock: Arc::new(SystemClock) },
-        }
+        TaskContext::unstored(
+            TaskId { connector: self.name.clone(), task: 0 },
+            self.connector().definition().parse(self.config.clone()).unwrap(),
+            Environment { sandbox: Arc::default(), clock: Arc::new(SystemClock) },
+        )
     }
 
     async fn try_start(&self) -> Result<Task> {
         let report = self.reports.next();
-        let context = TaskContext { report: report.clone(), ..self.context() };
-        let (offsets, pins) = (self.offsets.clone(), self.reports.pins());
+        let context =
+            TaskContext { report: report.clone(), pins: self.reports.pins(), ..self.context() };
         Ok(Task(
-            self.connector().start_with_pins(String::new(), context, offsets, pins).await?,
+            self.connector().start(String::new(), context, self.offsets.clone()).await?,
             report,
         ))
     }

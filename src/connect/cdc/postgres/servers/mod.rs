@@ -211,16 +211,12 @@ impl Fixture {
         let report = self.reports.next();
         let context = TaskContext {
             report: report.clone(),
+            pins: self.reports.pins(),
             id,
             config: self.parsed(),
             environment: self.environment.clone(),
         };
-        let task = PostgresConnector.start_with_pins(
-            self.cluster.to_owned(),
-            context,
-            self.offsets.clone(),
-            self.reports.pins(),
-        );
+        let task = PostgresConnector.start(self.cluster.to_owned(), context, self.offsets.clone());
         Ok(Task(task.await?, report))
     }
 
