@@ -30,6 +30,8 @@ from topics import CLIENT, create_topic
 HTTP = httpx.Client(auth=("admin", PASSWORD), timeout=90, trust_env=False)
 # An object of a response may gain fields, unless it is inside one of these.
 PAYLOADS = {"key", "value", "headers"}
+# 2^53 + 1 as a DOUBLE.
+ROUNDED = "9.007199254740992E15"
 Reads = Iterator[tuple[str, Callable[[], str]]]
 
 AVRO_FIELDS = {
@@ -255,6 +257,10 @@ def is_same_output(name: str, found: str, released: str) -> bool:
     # Up to 0.5.0, this table had a record's control characters unescaped.
     if name.endswith("log dump -o table"):
         return found.replace("\n", r"\n") == escape_controls(released)
+    # Up to 0.5.0, SQL rounded this number. It now skips the record, which also narrows a table.
+    if ROUNDED in released:
+        exact_rows = [line.split() for line in released.splitlines() if ROUNDED not in line]
+        return [line.split() for line in found.splitlines()] == exact_rows
     # A row of SQL is all payload, and a download is a record's own bytes.
     if found == released or any(part in name for part in ("sql ", "query-stream", "0/0/")):
         return found == released
