@@ -295,6 +295,13 @@ impl Herder {
         self.remove_statuses(|all| all.topic_keys(name).collect()).await
     }
 
+    /// Makes the connector's next tasks treat a topic as new, so that its deletion is no gap.
+    pub(crate) async fn forget_topic(&self, name: &str, topic: &str) -> Result<()> {
+        let key = Key::Input { connector: name.to_owned(), topic: topic.to_owned() };
+        let is_known = |all: &Statuses| all.inputs(name).contains_key(topic);
+        self.remove_statuses(|all| Vec::from_iter(is_known(all).then_some(key))).await
+    }
+
     async fn remove_statuses(&self, keys: impl FnOnce(&Statuses) -> Vec<Key>) -> Result<()> {
         self.shared.refresh().await?;
         let keys = self.shared.read(|state| keys(&state.statuses));

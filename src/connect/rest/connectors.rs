@@ -140,6 +140,12 @@ pub(super) async fn reset_topics(call: Call) -> Reply {
     Ok(StatusCode::ACCEPTED.into_response())
 }
 
+/// Kafka Connect has no such path.
+pub(super) async fn forget_topic(call: Call) -> Reply {
+    call.app.herder().await?.forget_topic(call.name(), call.segment("topic")).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
 /// The problems about lost data. Kafka Connect has no such path.
 pub(super) async fn problems(call: Call) -> Reply {
     let losses = call.app.herder().await?.losses(call.name()).await?;

@@ -126,6 +126,7 @@ pub(crate) fn routes(app: &Arc<App>, is_https: bool) -> Routes<Security> {
         POST "/connectors/{name}/tasks/{task}/restart" CHANGE => connectors::restart_task;
         GET "/connectors/{name}/topics" READ => connectors::topics;
         PUT "/connectors/{name}/topics/reset" CHANGE => connectors::reset_topics;
+        DELETE "/connectors/{name}/topics/{topic}" CHANGE => connectors::forget_topic;
         GET "/connectors/{name}/problems" READ => connectors::problems;
         DELETE "/connectors/{name}/problems" CHANGE => connectors::dismiss;
         DELETE "/connectors/{name}/problems/{id}" CHANGE => connectors::dismiss;

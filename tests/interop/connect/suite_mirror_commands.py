@@ -485,33 +485,17 @@ def unlogged_changes_are_found(flavor):
     remove(name)
 
 
-def a_changed_mask_on_a_key_is_rejected_or_reported(flavor):
-    """an existing table's key gets no other mask, and a wider column that changes its masked key is a gap"""
+def a_masked_or_changed_key_is_rejected(flavor):
+    """an existing table's key gets no mask, and no other columns"""
     database = database_on(flavor)
-    tables = {"plain": 30, "hashed": 20, "cut": 8, "wide": 64}
-    for table, length in tables.items():
-        database.sql(f"CREATE TABLE {table} (k VARCHAR({length}) KEY, n INT) SELECT 'a' k, 1 n")
-    name, column = database.name, "--capture-set=column"
-    masks = [f"{column}.mask.hash.SHA-256.with.salt.s={name}.(hashed|wide).k", f"{column}.truncate.to.8.chars=.*cut.k"]
-    mirror(database, *(f"--table={table}" for table in tables), *masks, *QUICK)
-    for mask, table, error in [
-        ("with.3.chars", "plain", "rows replace each other"),
-        ("hash.SHA-256.with.salt.t", "plain", "another mask on its key"),
-        ("hash.SHA-256.with.salt.t", "hashed", "another mask on its key"),
-    ]:
-        _, errors = mirror(database, f"{column}.mask.{mask}={name}.{table}.k", call=run, status=1)
-        expect_true(error in errors, errors)
+    database.sql("CREATE TABLE plain (k VARCHAR(30) KEY, n INT) SELECT 'a' k, 1 n")
+    name = database.name
+    mirror(database, "--table=plain", *QUICK)
+    for mask in ("with.3.chars", "hash.SHA-256.with.salt.t"):
+        _, errors = mirror(database, f"--capture-set=column.mask.{mask}={name}.plain.k", call=run, status=1)
+        expect_true("the record key would have its values" in errors, errors)
     _, errors = mirror(database, f"--capture-set=message.key.columns={name}.plain:n", call=run, status=1)
     expect_true("another key" in errors, errors)
-    for table in ("wide", "plain", "hashed", "cut"):
-        database.sql(f"ALTER TABLE {table} MODIFY k VARCHAR(100);\nINSERT INTO {table} VALUES ('b', 2)")
-
-    def gaps():
-        problems = str(result("connect", "problems", f"{name}-capture"))
-        return [table for table in tables if f"the key of {name}.{table} has changed" in problems]
-
-    wait_for("the last gap", lambda: "cut" in gaps())
-    expect(gaps(), ["hashed", "cut"], "the tables with a gap")
     remove(name)
 
 
@@ -536,6 +520,9 @@ def the_status_shows_what_waits(flavor):
     wait_for("the warning", lambda: "If it was deleted" in mirror(database, call=run)[1])
     mirror(database, "--sink-set=value.converter=org.apache.kafka.connect.storage.StringConverter")
     WORKER.ok("PUT", f"/connectors/{name}-capture/resume")
+    WORKER.await_state(f"{name}-capture", "FAILED")
+    expect_true("was deleted" in run("connect", "problems", f"{name}-capture")[0], "the capture names no gap")
+    run("connect", "problems", f"{name}-capture", "--dismiss", "all")
     WORKER.await_state(f"{name}-iceberg", "FAILED")
     text, _ = mirror(database, call=run, status=1)
     expect_true("Commit lag: unknown" in text, text)
@@ -669,7 +656,7 @@ CHECKS = [
     a_busy_source_gets_a_verdict,
     on("mysql", unlogged_changes_are_found),
     on("mariadb", unlogged_changes_are_found),
-    on("mysql", a_changed_mask_on_a_key_is_rejected_or_reported),
+    on("mysql", a_masked_or_changed_key_is_rejected),
     on("postgres", the_status_shows_what_waits),
     on("mysql", the_status_shows_what_waits),
     on("postgres", tables_are_taken_out),

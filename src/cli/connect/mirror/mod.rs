@@ -13,6 +13,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
 use ottla_core::base::shell_word;
+use ottla_service::rest::escape;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -157,6 +158,13 @@ async fn execute(plan: &Plan, workers: &ConnectClient) -> Result<(), ConnectErro
     let Plan { capture, sink, .. } = plan;
     let half =
         |cause, remains: String| ConnectError::HalfMirrored { cause: Box::new(cause), remains };
+    // A table that returns gets a new topic and a snapshot, so its deleted topic is no gap.
+    for table in plan.tables.iter().filter(|table| table.is_new) {
+        for connector in [capture, sink].into_iter().filter(|it| it.existing.is_some()) {
+            let path = connector.name.path(&format!("/topics/{}", escape(&table.topic)));
+            workers.change(Method::DELETE, &path, None).await?;
+        }
+    }
     store(sink, "RUNNING", workers).await?;
     if let Err(cause) = store(capture, "STOPPED", workers).await {
         // After any other error, the capture may have been stored.
