@@ -335,9 +335,13 @@ struct View<'a> {
 }
 
 impl View<'_> {
-    /// The brokers that are there, and those that were until lately.
+    /// The brokers that are unfenced or were fenced recently. While there are none, as after a
+    /// stop of all nodes, every registered broker: librdkafka forgets the brokers that a response
+    /// omits, and does not bootstrap again after an empty list (its issue 5301).
     fn brokers(&self, departed_lately: impl Fn(NodeId) -> bool) -> Vec<MetadataResponseBroker> {
-        let is_listed = |broker: &&Arc<Broker>| !broker.fenced || departed_lately(broker.id);
+        let is_present = |broker: &Arc<Broker>| !broker.fenced || departed_lately(broker.id);
+        let none_present = !self.image.brokers().any(is_present);
+        let is_listed = |broker: &&Arc<Broker>| none_present || is_present(broker);
         let described = self.image.brokers().filter(is_listed).filter_map(|broker| {
             let endpoint = broker.endpoint(self.listener)?;
             Some(
@@ -557,6 +561,16 @@ pub(in crate::api) mod tests {
             assert_eq!(found[0].partitions[0].error_code, code.code());
             assert!(view.brokers(|_| false).is_empty());
         }
+    }
+
+    #[test]
+    fn fenced_brokers_are_listed_while_all_are_fenced() {
+        let mut records = Release::THIS.bootstrap(ClusterId(Uuid::from_u128(9))).records;
+        records.extend([broker(1, true), broker(2, true)]);
+        let image = MetadataImage::default().apply(5, &Batch::new(records)).0;
+        let view = View { image: &image, listener: "PLAINTEXT", version: 13 };
+        let listed: Vec<_> = view.brokers(|_| false).iter().map(|broker| broker.node_id).collect();
+        assert_eq!(listed, [BrokerId(1), BrokerId(2)]);
     }
 
     #[test]
