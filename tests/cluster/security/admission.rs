@@ -35,6 +35,23 @@ async fn a_node_joins_a_secured_cluster_only_if_it_states_its_authorizer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_plaintext_node_does_not_join_brokers_that_all_have_sasl() {
+    let cluster = TestCluster::new(3);
+    let sasl = [
+        ("listeners", "PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0"),
+        ("sasl.enabled.mechanisms", "SCRAM-SHA-256"),
+    ];
+    let first = cluster.start_with(1, &Machine::default(), &[], &sasl);
+    first.bootstrap(&[1]).await.unwrap();
+    let _first = first.serves().await;
+
+    let open = cluster.start(2, &Machine::default(), &[1]);
+    assert_needs(open.try_serves().await, "authorizer.class.name");
+    let stated = cluster.start_with(3, &Machine::default(), &[1], &[NO_AUTHORIZER]);
+    stated.serves().await.assert_serves().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_lost_its_authorizer_key_does_not_start() {
     let machine = Machine::default();
     TestCluster::standalone(&machine, AUTHORIZER).await.stop().await;

@@ -79,7 +79,10 @@ pub enum Evidence {
     /// A broker, fenced or not, enforces the ACLs.
     #[error("node {0} is registered with an authorizer")]
     Broker(NodeId),
-    /// A broker did before a restore, or before it was unregistered.
+    /// Every registered broker has a secured listener, and the node has none.
+    #[error("every registered broker has a listener with TLS or SASL")]
+    Listeners,
+    /// A broker enforced the ACLs before a restore, or before it was unregistered.
     #[error("the cluster's former brokers had an authorizer")]
     FormerAuthorizer,
     /// Such a broker had a secured listener, and the node has none.
@@ -166,6 +169,11 @@ impl Broker {
     fn has_feature(&self, name: &str) -> bool {
         self.features.iter().any(|feature| feature.name == name)
     }
+
+    fn has_secured_listener(&self) -> bool {
+        // Kafka's code for PLAINTEXT is 0.
+        self.endpoints.iter().any(|one| one.name != CLUSTER_LISTENER && one.security_protocol != 0)
+    }
 }
 
 impl MetadataImage {
@@ -173,6 +181,13 @@ impl MetadataImage {
     pub(crate) fn security_evidence(&self, has_secured_listener: bool) -> Option<Evidence> {
         if let Some(broker) = self.brokers().find(|broker| broker.has_feature(AUTHORIZER)) {
             return Some(Evidence::Broker(broker.id));
+        }
+        // One secured broker is not enough: while a rolling restart adds TLS or SASL, a node that
+        // still has its old file must be able to restart.
+        let are_all_secured = self.security.registered.has_secured_listener
+            && self.brokers().all(|broker| broker.has_secured_listener());
+        if are_all_secured && !has_secured_listener {
+            return Some(Evidence::Listeners);
         }
         match self.security.former {
             Some(former) if former.has_authorizer => Some(Evidence::FormerAuthorizer),
@@ -282,12 +297,9 @@ impl MetadataImage {
         let all_have = |name: &str| {
             self.brokers().next().is_some() && self.brokers().all(|broker| broker.has_feature(name))
         };
-        let mut endpoints = self.brokers().flat_map(|broker| &broker.endpoints);
         SecurityRecord {
             has_authorizer: self.brokers().any(|broker| broker.has_feature(AUTHORIZER)),
-            // Kafka's code for PLAINTEXT is 0.
-            has_secured_listener: endpoints
-                .any(|one| one.name != CLUSTER_LISTENER && one.security_protocol != 0),
+            has_secured_listener: self.brokers().any(|broker| broker.has_secured_listener()),
             password_needs_certificate: all_have(PASSWORD_NEEDS_CERTIFICATE),
             certificate_needs_login: all_have(CERTIFICATE_NEEDS_LOGIN),
         }
@@ -397,6 +409,17 @@ mod tests {
         let fixture =
             include_str!("../../../../tests/release/fixtures/metadata-version-7-security.txt");
         assert_eq!(lines, fixture);
+    }
+
+    #[test]
+    fn a_node_needs_a_secured_listener_once_every_broker_has_one() {
+        let rolling =
+            after(&cluster(Release::OLDEST), [registration(1, 3, &[]), registration(2, 0, &[])]);
+        assert_eq!(rolling.security_evidence(false), None);
+
+        let secured = after(&rolling, [registration(2, 3, &[])]);
+        let evidence = [false, true].map(|is_secured| secured.security_evidence(is_secured));
+        assert_eq!(evidence, [Some(Evidence::Listeners), None]);
     }
 
     #[test]
