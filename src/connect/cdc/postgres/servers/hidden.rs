@@ -155,7 +155,10 @@ async fn an_appended_column_joins_the_pin_and_a_publication_may_omit_columns() {
          UPDATE a SET n = 1, pin = $",
     )
     .await;
-    assert_eq!(summary(&db.try_run().await.unwrap()), ["a u {id:0} {id:0,n:1,note:n,p:}"]);
+    // The changed publication also starts a snapshot of the table, in this run or the next.
+    let mut records = summary(&db.try_run().await.unwrap());
+    records.retain(|record| record != "a r {id:0} {id:0,n:1,note:n,p:}");
+    assert_eq!(records, ["a u {id:0} {id:0,n:1,note:n,p:}"]);
     db.script("ALTER TABLE a RENAME pin TO w|UPDATE a SET n = 2").await;
     assert_fatal(db.try_run().await, "column w in place of pin");
     db.finish().await;
