@@ -257,8 +257,8 @@ def is_same_output(name: str, found: str, released: str) -> bool:
     # Up to 0.5.0, this table had a record's control characters unescaped.
     if name.endswith("log dump -o table"):
         return found.replace("\n", r"\n") == escape_controls(released)
-    # Up to 0.5.0, SQL rounded this number. It now skips the record, which also narrows a table.
-    if ROUNDED in released:
+    # Up to 0.5.0, a query rounded this number. It now skips the record, which also narrows a table.
+    if ROUNDED in released and "sql PRINT " not in name:
         exact_rows = [line.split() for line in released.splitlines() if ROUNDED not in line]
         return [line.split() for line in found.splitlines()] == exact_rows
     # A row of SQL is all payload, and a download is a record's own bytes.
