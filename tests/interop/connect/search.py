@@ -3,6 +3,7 @@
 import http.client
 import json
 import os
+from urllib.parse import quote
 
 from checks import Failed
 from support import Json
@@ -43,6 +44,13 @@ def query(topic: str, size: int) -> Json:
 
 def documents(topic: str) -> dict[str, Json]:
     return {hit["_id"]: hit["_source"] for hit in query(topic, 10_000)["hits"]}
+
+
+def remove_documents(topic: str) -> None:
+    """Empties a topic's index but keeps it, because the sink stops at a deleted one."""
+    # This build of OpenSearch lacks the module with `_delete_by_query`.
+    for name in documents(topic):
+        call("DELETE", f"/{topic.lower()}/_doc/{quote(name, safe='')}")
 
 
 def replica_config(topics: list[str]) -> Config:

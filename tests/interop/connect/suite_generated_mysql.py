@@ -81,9 +81,7 @@ class MySqlCase(MySqlSourceCase):
                 if sql:
                     self.try_in_copy(database.sql, sql)
             if alteration.emptied:
-                search.call("DELETE", f"/{self.source.topic(alteration.emptied)}?ignore_unavailable=true")
-                # The task then creates the index again, with its mapping.
-                self.worker.ok("POST", f"/connectors/{self.connectors[-1]}/restart?includeTasks=true")
+                search.remove_documents(self.source.topic(alteration.emptied))
 
     def contents(self, table: Table) -> tuple[Rows, dict[str, Rows]]:
         types = self.schema.types_of(table)
