@@ -258,6 +258,13 @@ pub(super) fn awaits_snapshot(record: &Record) -> bool {
         || snapshot_mark(record).is_some_and(|mark| !["false", "incremental"].contains(&mark))
 }
 
+/// Whether the record creates a row under a new key, and that row was gone again when the capture
+/// read its unchanged values. A later record then deletes or moves it.
+pub(super) fn is_gone_from_source(record: &Record) -> bool {
+    ends_key_change(record)
+        && record.headers.iter().any(|header| unavailable_field(header).is_some())
+}
+
 /// Whether one of the records after `index` deletes the row of that record's key.
 pub(super) fn is_deleted_later(records: &[SinkRecord], index: usize) -> bool {
     let Record { topic, key, .. } = &records[index].record;

@@ -575,8 +575,10 @@ fn check_existing(
     options: &Options,
 ) -> Result<(), Abort> {
     let is_superseded = |row: &&Row| {
-        change::awaits_snapshot(&records[row.record].record)
-            || options.deletes && change::is_deleted_later(records, row.record)
+        let record = &records[row.record].record;
+        let is_deleted =
+            || change::is_gone_from_source(record) || change::is_deleted_later(records, row.record);
+        change::awaits_snapshot(record) || options.deletes && is_deleted()
     };
     let incomplete =
         statements.iter().zip(counts).find(|(Statement { rows, count, .. }, found)| {

@@ -61,6 +61,25 @@ async fn a_new_row_without_its_value_is_a_bad_record() {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and MySQL"]
+async fn a_moved_row_that_the_capture_no_longer_found_needs_no_delete_in_its_batch() {
+    for db in databases(TABLE).await {
+        let mut task = start(&db, &DEBEZIUM, REPLICA).await;
+        let old_key = Header { name: "__debezium.oldkey".into(), data: text("") };
+        let moved = change(1, "t", "c", 2, &[("n", int(1)), ("big", text(UNCHANGED))]);
+
+        // Debezium does not read the table, so its row may still exist.
+        let of_debezium = Record { headers: vec![old_key.clone()], ..moved.clone() };
+        assert_eq!(try_put(&mut task, [of_debezium], true).await.unwrap().len(), 1);
+
+        let gone = Record { headers: vec![old_key, headers::unchanged("big")], ..moved };
+        put(&mut task, [create(1), gone]).await;
+        assert_eq!(counts(&task), ["superseded=1"]);
+        assert_eq!(db.sql("SELECT * FROM t").await, ["1|1|kept"]);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and MySQL"]
 async fn an_update_is_not_replayed_after_the_delete_of_its_row() {
     for db in databases(TABLE).await {
         let committed = [(partition(), Some(1))];
