@@ -360,17 +360,21 @@ impl PinnedTables {
     /// Follows a logged statement after which the same names may stand for other values.
     /// `statement` continues a sentence after the name of each table that `selects`.
     pub(super) fn handle_end(&mut self, selects: impl Fn(&str) -> bool, statement: &str) {
-        let ended = Version::Ended(statement.to_owned());
         for id in Vec::from_iter(self.pins.keys().filter(|id| selects(id)).cloned()) {
             let mut pin = self.pin(&id);
-            let next = pin.position(self.place(&id).serial).map_or(0, |index| index + 1);
+            let current = pin.position(self.place(&id).serial);
+            let ended = Version::Ended(match current.map(|index| &pin.versions[index].1) {
+                Some(Version::Ended(earlier)) => join_statements(earlier, statement),
+                _ => statement.to_owned(),
+            });
+            let next = current.map_or(0, |index| index + 1);
             let replayed = pin.versions[next..].iter().find(|(_, it)| it.layout().is_none());
             let serial = match replayed {
                 Some((serial, version)) if *version == ended => *serial,
                 _ => {
                     pin.proposal = None;
                     let after = last_version(&pin);
-                    insert(&mut pin, after, ended.clone())
+                    insert(&mut pin, after, ended)
                 }
             };
             self.replace(&id, pin);
@@ -437,6 +441,18 @@ impl PinnedTables {
 
 fn layouts(pin: &Pin) -> impl Iterator<Item = &Layout> {
     pin.versions.iter().filter_map(|(_, version)| version.layout())
+}
+
+/// A review must show every statement since the last approval, because in a swap of names the last
+/// one alone looks harmless.
+fn join_statements(earlier: &str, statement: &str) -> String {
+    const MAX_BYTES: usize = 2000;
+    const OMITTED: &str = ", and has had further changes";
+    if earlier.len() < MAX_BYTES {
+        format!("{earlier}, and {statement}")
+    } else {
+        format!("{}{OMITTED}", earlier.trim_end_matches(OMITTED))
+    }
 }
 
 fn last_version(pin: &Pin) -> u64 {

@@ -288,6 +288,19 @@ async fn a_logged_rename_outlasts_a_reset_of_the_offsets() {
 }
 
 #[tokio::test]
+async fn a_review_shows_both_halves_of_a_swap() {
+    let reports = first_start("id note card").await;
+    let mut pinned = open(&reports, &SourceOffset::new()).await;
+    let halves = ["card renamed to note", "note renamed to card"];
+    for half in halves {
+        pinned.handle_end(|_| true, &format!("has had its column {half}"));
+    }
+    for half in halves {
+        assert_fatal(pinned.accept("d.a", &table("id note card")), half);
+    }
+}
+
+#[tokio::test]
 async fn a_config_that_hides_nothing_removes_the_pins_only_after_a_review() {
     let reports = first_start("id card").await;
     let source = || PinSource { connector: "c".to_owned(), store: reports.pins() };
