@@ -325,7 +325,8 @@ impl Parser<'_> {
         if self.take(&["DATABASE", "SCHEMA"]) {
             return self.database(false);
         }
-        let is_lossy = self.has(&["IGNORE"]);
+        // Reorganizing a LIST partition deletes the rows that no new list has.
+        let is_lossy = self.has(&["IGNORE"]) || self.has(&["REORGANIZE"]) && self.has(&["IN"]);
         self.skip(&["ONLINE", "IGNORE"]);
         let name = self.take(&["TABLE"]).then(|| self.name())??;
         if self.take(&["WAIT"]) {
@@ -371,7 +372,10 @@ impl Parser<'_> {
                 let is_null = pair[1].is_any(&["NULL"]);
                 pair[0].is_any(if is_null { &["NOT"] } else { &["DEFAULT"] })
             };
-            let is_computed = self.has(&["AS", "AUTO_INCREMENT", "SERIAL"]);
+            // With explicit_defaults_for_timestamp off, a TIMESTAMP without NULL has a default.
+            let count = |word| self.rest.iter().filter(|it| it.is_any(&[word])).count();
+            let is_computed =
+                self.has(&["AS", "AUTO_INCREMENT", "SERIAL"]) || count("TIMESTAMP") > count("NULL");
             when(is_column && (is_computed || self.rest.windows(2).any(fills)), Effect::Values)
         } else {
             when(self.take(&["MODIFY", "CHANGE", "CONVERT"]), Effect::Values)
@@ -415,6 +419,17 @@ mod tests {
             ("ALTER TABLE a DROP c, MODIFY b bigint", "d.a Alter(Values), c>"),
             ("ALTER TABLE a IMPORT TABLESPACE", "d.a Alter(Files)"),
             ("ALTER TABLE a DROP PARTITION p, q", "d.a Alter(Rows)"),
+            (
+                "ALTER TABLE a REORGANIZE PARTITION p, q INTO (PARTITION p VALUES IN (1))",
+                "d.a Alter(Rows)",
+            ),
+            (
+                "ALTER TABLE a REORGANIZE PARTITION p INTO (PARTITION p VALUES LESS THAN (9))",
+                "d.a Alter(None)",
+            ),
+            ("ALTER TABLE a ADD b timestamp(3)", "d.a Alter(Values), >b"),
+            ("ALTER TABLE a ADD (b timestamp NULL, c timestamp)", "d.a Alter(Values), >b, >c"),
+            ("ALTER TABLE a ADD b timestamp(3) NULL", "d.a Alter(None), >b"),
             ("ALTER TABLE a EXCHANGE PARTITION p WITH TABLE b", "d.a Alter(Rows), d.b Alter(Rows)"),
             ("ALTER TABLE a RENAME TO e.b", "d.a Alter(None), e.b d.a"),
             ("RENAME TABLE a TO b, c TO a", "d.b d.a, d.a d.c"),
