@@ -105,7 +105,7 @@ impl Snapshot {
         }
         let mut locker = None;
         if settings.locks(facts.is_mariadb) && !tables.is_empty() {
-            locker = Some(lock(&settings, &sandbox, &tables).await?);
+            locker = Some(lock(&settings, &sandbox, &tables, jobs.is_empty()).await?);
         }
         let point = start_transaction(&mut client, &facts, &settings, locker.is_some()).await?;
         // The transaction keeps a lock on each table that it has read, which blocks DDL.
@@ -233,17 +233,30 @@ impl Snapshot {
 }
 
 /// Returns a session that blocks writes to the tables until it is dropped.
-async fn lock(settings: &Settings, sandbox: &Sandbox, tables: &[Captured]) -> Result<Client> {
+/// `is_whole` is whether they are all tables of a first snapshot.
+async fn lock(
+    settings: &Settings,
+    sandbox: &Sandbox,
+    tables: &[Captured],
+    is_whole: bool,
+) -> Result<Client> {
+    const GLOBAL_LOCK: &str = "FLUSH TABLES WITH READ LOCK";
     let mut client = server::connect(settings, sandbox).await?;
     let wait_s = settings.lock_timeout.as_secs().max(1);
     client.execute(&format!("SET SESSION lock_wait_timeout = {wait_s}")).await?;
     let is_denied = |code| matches!(code, Some(1044 | 1045 | 1142 | 1227));
-    let mut result = client.execute("FLUSH TABLES WITH READ LOCK").await;
-    // Managed servers do not allow the global lock.
-    if settings.locking != Locking::Global && result.as_ref().is_err_and(|it| is_denied(it.code()))
-    {
-        let list = tables.iter().map(|it| Ok(it.sql()? + " READ")).collect::<Result<Vec<_>>>()?;
-        result = client.execute(&format!("LOCK TABLES {}", list.join(", "))).await;
+    let list = tables.iter().map(|it| Ok(it.sql()? + " READ")).collect::<Result<Vec<_>>>()?;
+    let of_tables = format!("LOCK TABLES {}", list.join(", "));
+    // A repair starts at a time that no operator has chosen, so it must not wait for the statements
+    // on other tables. Managed servers do not allow the global lock.
+    let (first, second) = match settings.locking {
+        Locking::Global => (GLOBAL_LOCK, None),
+        _ if is_whole => (GLOBAL_LOCK, Some(&*of_tables)),
+        _ => (&*of_tables, Some(GLOBAL_LOCK)),
+    };
+    let mut result = client.execute(first).await;
+    if let Some(second) = second.filter(|_| result.as_ref().is_err_and(|it| is_denied(it.code()))) {
+        result = client.execute(second).await;
     }
     match result {
         Ok(_) => Ok(client),

@@ -53,6 +53,20 @@ async fn a_gap_in_the_same_table_is_repaired_and_leaves_no_problem() {
 
 #[tokio::test]
 #[ignore = "needs MySQL or MariaDB"]
+async fn a_repair_waits_for_no_lock_on_another_table() {
+    for server in testing::servers() {
+        let mut db = Fixture::new(&server, TABLES, EXACT).await;
+        db.run().await;
+        db.sql("ALTER TABLE a DROP PARTITION p").await;
+        let mut task = db.start().await;
+        let mut writer = db.session().await;
+        writer.execute("LOCK TABLES b WRITE").await.unwrap();
+        db.await_begin(&mut task).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs MySQL or MariaDB"]
 async fn other_tables_stream_during_a_repair_and_an_interrupted_one_starts_again() {
     for server in testing::servers() {
         let rows = Vec::from_iter((20..2000).map(|id| format!("({id}, 0)"))).join(",");

@@ -48,7 +48,7 @@ fn connection_keys(is_mariadb: bool) -> Vec<Key> {
             .range(1..=MAX_INTERVAL_MS),
         keys::query_timeout(),
     ];
-    let user = "A user with SELECT, RELOAD, REPLICATION SLAVE and REPLICATION CLIENT.";
+    let user = "A user with SELECT, RELOAD, LOCK TABLES, REPLICATION SLAVE and REPLICATION CLIENT.";
     keys::login("3306", user).into_iter().chain(own).collect()
 }
 
