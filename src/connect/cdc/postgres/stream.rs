@@ -263,6 +263,7 @@ impl Stream {
             }
             Message::Row { lsn, table, change } => {
                 emitter.table_oid = Some(table);
+                self.note_partition(table, emitter).await?;
                 self.check_columns(table, emitter).await?;
                 let (start, is_new) = self.start_change(lsn, emitter)?;
                 if is_new {
@@ -309,6 +310,23 @@ impl Stream {
                     emitter.records.truncate(start);
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Precedes a change of `root`. The server describes a partition between its root and its first
+    /// change, which is the only trace of one that is gone before any check.
+    async fn note_partition(&mut self, root: u32, emitter: &mut Emitter) -> Result<()> {
+        let described = self.described.as_ref().map(|(oid, _)| *oid);
+        if let Some(partition) = described.filter(|oid| *oid != root)
+            && self.table(root).is_some_and(|table| table.is_emitted)
+            && !self.is_withheld(root, emitter)
+        {
+            if !emitter.arrivals.is_settled(partition) {
+                // The row's own transaction may have created it.
+                Box::pin(self.await_visible()).await?;
+            }
+            emitter.arrivals.partitions.insert((root, partition));
         }
         Ok(())
     }
@@ -367,6 +385,10 @@ impl Stream {
                     self.check_columns(oid, emitter).await?;
                 }
                 Err(mismatch) => {
+                    if matches!(mismatch, Mismatch::Label) && self.settings.is_exact_copy {
+                        // A check misses a label that was added and renamed since the last one.
+                        emitter.arrivals.add_gap(table, "an enum has renamed a label");
+                    }
                     if let Err(error) = table.relax(mismatch, &self.settings) {
                         return emitter.repairs.handle_failure(&table.id, error);
                     }

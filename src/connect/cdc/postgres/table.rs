@@ -333,19 +333,24 @@ impl Table {
     }
 
     fn decode(&self, conversion: &Conversion, text: &str) -> Result<Value, Mismatch> {
+        let is_unknown = |labels: &[String], label: &str| {
+            self.checks_labels && labels.binary_search_by(|it| it.as_str().cmp(label)).is_err()
+        };
         if let Codec::Enum(labels) = &conversion.codec
-            && self.checks_labels
-            && labels.binary_search_by(|label| label.as_str().cmp(text)).is_err()
+            && is_unknown(labels, text)
         {
             return Err(Mismatch::Label);
         }
         let value = conversion.codec.decode(text);
         if let (Some(Value::Array(elements)), Codec::Array(element)) = (&value, &conversion.codec)
-            && matches!(**element, Codec::Enum(_))
-            && !self.description.types.has_null_labels
-            && elements.contains(&Value::Null)
+            && let Codec::Enum(labels) = &**element
         {
-            return Err(Mismatch::NullElement);
+            if elements.iter().filter_map(Value::as_str).any(|label| is_unknown(labels, label)) {
+                return Err(Mismatch::Label);
+            }
+            if !self.description.types.has_null_labels && elements.contains(&Value::Null) {
+                return Err(Mismatch::NullElement);
+            }
         }
         if conversion.exact.is_none() {
             self.check_loss(conversion, text, value.is_some()).map_err(Mismatch::Inexact)?;

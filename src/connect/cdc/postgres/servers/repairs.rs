@@ -44,6 +44,9 @@ async fn a_gap_in_the_same_table_is_repaired_and_leaves_no_problem() {
         "TRUNCATE t1",
         "DROP TABLE t1, t2",
         "DROP TABLE t1, t2; CREATE TABLE t3 PARTITION OF t DEFAULT",
+        "CREATE TABLE t3 PARTITION OF t DEFAULT; INSERT INTO t VALUES (-1, 'c'); DROP TABLE t3",
+        "ALTER TABLE t DETACH PARTITION t1; DELETE FROM t1;
+         ALTER TABLE t ATTACH PARTITION t1 FOR VALUES FROM (-10) TO (10)",
         "ALTER TABLE t DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (id, v)",
         "ALTER PUBLICATION dbz_publication DROP TABLE t; DELETE FROM t WHERE id = 1",
     ] {
@@ -55,6 +58,35 @@ async fn a_gap_in_the_same_table_is_repaired_and_leaves_no_problem() {
         records.extend(db.settle(&mut task, &[]).await);
         assert_eq!(markers(&records), ["t begin", "t end"], "{script}");
         db.assert_copy(&records, "t").await;
+        db.stop(task).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn values_that_no_record_has_are_repaired_although_no_check_saw_their_cause() {
+    let table = "CREATE TYPE e AS ENUM ('a');
+        CREATE TABLE t (id int PRIMARY KEY, one e, many e[], g int GENERATED ALWAYS AS (id) STORED);
+        INSERT INTO t VALUES (1, 'a')";
+    let (add, rename) = ("ALTER TYPE e ADD VALUE 'n'", "ALTER TYPE e RENAME VALUE 'n' TO 'm'");
+    for (script, repairs) in [
+        (&["ALTER TABLE t ALTER g DROP EXPRESSION"][..], 1),
+        (&[add, "UPDATE t SET one = 'n'", rename], 1),
+        (&[add, "UPDATE t SET many = '{a,n}'", rename], 1),
+        (&[add, "UPDATE t SET one = 'n', many = '{n}'"], 0),
+    ] {
+        let mut db = Fixture::new(table, &EXACT).await;
+        let mut records = db.run().await;
+        // PostgreSQL 18 publishes stored columns, so their values are not missing.
+        if script.len() == 1 && summary(&records)[0].contains("g:") {
+            continue;
+        }
+        for sql in script {
+            db.sql(sql).await;
+        }
+        let mut task = db.start().await;
+        records.extend(db.settle(&mut task, &[]).await);
+        assert_eq!(markers(&records), ["t begin", "t end"].repeat(repairs), "{script:?}");
         db.stop(task).await;
     }
 }

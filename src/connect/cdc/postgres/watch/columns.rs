@@ -42,6 +42,9 @@ pub(super) struct Columns {
     /// A digest of the names in the record key. Release 0.5.0 has none.
     #[serde(default)]
     key: Option<u32>,
+    /// The numbers of the generated columns that no record has.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    omitted: Vec<i16>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,6 +55,8 @@ enum Change {
     /// Its enum has renamed a label, or its composite type has other attributes.
     Redefined,
     Renamed,
+    /// It is no longer generated, so only later records have it.
+    Included,
     /// Its values are the same, but its field has another type, for which a copy needs a new column.
     Widened,
     /// It is new, and follows a column that was added and dropped since the last check.
@@ -66,7 +71,8 @@ const fn value_type(oid: u32) -> u32 {
 }
 
 impl Columns {
-    fn new(table: &Relation, known: Option<&Self>) -> Self {
+    fn new(source: &Source<'_>, known: Option<&Self>) -> Self {
+        let table = source.target;
         let present: Vec<_> = (table.attributes.iter())
             .map(|(number, name, kind)| (*number, names::digest([name]), value_type(kind.oid)))
             .collect();
@@ -82,6 +88,8 @@ impl Columns {
         let definitions =
             definitions.map(|(number, parts)| (*number, parts.len(), names::digest(parts)));
         let key = Some(names::digest(&table.key));
+        let omitted = (table.attributes.iter())
+            .filter(|(_, name, _)| source.omitted_columns.contains(&name.as_str()));
         Self {
             highest: table.columns,
             present,
@@ -89,6 +97,7 @@ impl Columns {
             former,
             definitions: definitions.collect(),
             key,
+            omitted: omitted.map(|(number, ..)| *number).collect(),
         }
     }
 
@@ -110,6 +119,9 @@ impl Columns {
         match self.present.iter().find(|it| it.1 == name) {
             Some(known) if known.0 != number => Some(Change::Replaced),
             Some(known) if known.2 != kind => Some(Change::Retyped),
+            Some(_) if self.omitted.contains(&number) && !now.omitted.contains(&number) => {
+                Some(Change::Included)
+            }
             Some(_) => {
                 (now.narrowness(number) < self.narrowness(number)).then_some(Change::Widened)
             }
@@ -149,7 +161,7 @@ pub(super) fn compare(
     let (before, mut after) = (std::mem::take(&mut ledger.layouts), BTreeMap::new());
     for source @ Source { leaf, target, .. } in sources {
         let known = before.get(&target.oid);
-        let now = &*after.entry(target.oid).or_insert_with(|| Columns::new(target, known));
+        let now = &*after.entry(target.oid).or_insert_with(|| Columns::new(source, known));
         let Some(entry) = ledger.tables.get(&leaf.oid) else { continue };
         let (mut changes, mut has_new_key) = (Vec::new(), false);
         // A snapshot in progress is later than every change that the stream delivers before it.
@@ -207,6 +219,7 @@ fn note(ledger: &mut Ledger, source: &Source<'_>, name: &str, change: Change, se
             Change::Retyped => "got another type",
             Change::Redefined => "had its type altered",
             Change::Renamed => "was renamed",
+            Change::Included => "is no longer generated",
             Change::Widened => "got a precision that changes its field's type",
             Change::MaybeReplaced => "may have taken the name of another column",
             Change::Transient => "may have got another name or type",

@@ -40,11 +40,13 @@ pub(super) struct Source<'a> {
     pub target: &'a Relation,
     /// The OIDs of the catalog entries that put it into a publication.
     pub entries: Vec<u32>,
+    /// Changes whenever a partition whose link its changes depend on is attached. Zero without one.
+    pub attachment: u32,
     pub fault: Option<Fault>,
     /// The captured columns that changes lack.
     pub missing_columns: Vec<&'a str>,
     /// The generated columns that neither changes nor snapshots have.
-    omitted_columns: Vec<&'a str>,
+    pub omitted_columns: Vec<&'a str>,
     /// The captured columns whose values in older rows no change has, if they are new.
     pub filled: Vec<&'a Filled>,
     /// Whether a gap leads to a repair.
@@ -158,6 +160,10 @@ fn source<'a>(
     ];
     let fault = faults.into_iter().find_map(|(applies, fault)| applies.then_some(fault));
     let entries = main.or(inserts).map(|cover| cover.entries).unwrap_or_default();
+    let is_listed = Cover::new(inventory.main.as_ref(), &[leaf]).is_some();
+    let needs_link = |it: &&&Relation| it.oid != target.oid || it.oid == leaf.oid && !is_listed;
+    let links = chain.iter().take_while(needs_link);
+    let attachment = links.map(|it| it.attached_by).fold(0, u32::wrapping_add);
     let is_repaired = settings.repairs()
         && !target.key.is_empty()
         && settings.snapshot_tables.accepts(&target.id());
@@ -176,6 +182,7 @@ fn source<'a>(
         leaf,
         target,
         entries,
+        attachment,
         fault,
         missing_columns,
         omitted_columns,

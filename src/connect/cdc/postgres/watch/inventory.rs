@@ -48,6 +48,8 @@ pub(super) struct Relation {
     pub name: String,
     /// The partitioned table above it.
     pub parent: Option<u32>,
+    /// The transaction that has attached it to `parent`, or zero.
+    pub attached_by: u32,
     pub partitions: Vec<u32>,
     pub is_captured: bool,
     pub is_partitioned: bool,
@@ -214,7 +216,8 @@ async fn relations(
     let has_custom_keys = !settings.key_columns.is_empty();
     let sql = format!(
         "SELECT c.oid, n.oid, nspname, relname, relkind, relpersistence = 'p',
-            (SELECT inhparent FROM pg_inherits WHERE inhrelid = c.oid AND relispartition),
+            (SELECT json_build_array(inhparent::int8, xmin::text::int8) FROM pg_inherits
+             WHERE inhrelid = c.oid AND relispartition),
             has_schema_privilege(n.oid, 'USAGE') AND has_any_column_privilege(c.oid, 'SELECT'),
             relrowsecurity AND row_security_active(c.oid),
             relreplident = 'f' OR i.indkey IS NOT NULL,
@@ -273,6 +276,7 @@ async fn relations(
         let generated = json::<Vec<_>>(&generated)?.unwrap_or_default().into_iter();
         let column =
             |(name, is_stored, is_in_identity)| Generated { name, is_stored, is_in_identity };
+        let (parent, attached_by) = json::<(u32, u32)>(&parent)?.unzip();
         let relation = Relation {
             oid: parse(&oid)?,
             schema_oid: parse(&schema_oid)?,
@@ -281,7 +285,8 @@ async fn relations(
                 .is_some_and(|columns| is_key_outside_identity(&schema, &name, &columns, settings)),
             schema,
             name,
-            parent: json(&parent)?,
+            parent,
+            attached_by: attached_by.unwrap_or_default(),
             is_partitioned: kind == "p",
             is_foreign: kind == "f",
             is_logged: logged == "t" && kind != "f",

@@ -34,6 +34,8 @@ const GAP_PREFIX: &str = "gap.";
 /// Starts the reason of a gap that concerns a column's values.
 const LOSS_PREFIX: &str = "records lack ";
 const REUSED_NAME: &str = "the table was dropped or renamed, and its name is used again";
+pub(super) const LOST_PARTITION: &str =
+    "a partition was dropped or detached, which deletes no row in the WAL";
 /// In place of a table's name.
 pub(super) const ANY_TABLE: &str = "*";
 
@@ -61,6 +63,8 @@ pub(super) struct Entry {
     pub name: Arc<str>,
     /// The OID of a catalog entry that has put it into the publication, or zero.
     published_by: u32,
+    /// See [`Source::attachment`].
+    attachment: u32,
     /// The table's highest column number, or zero if that is unknown.
     columns: i16,
     pub footprint: Footprint,
@@ -121,6 +125,9 @@ struct Stored {
     /// Release 0.4.0 has none.
     #[serde(default)]
     layouts: BTreeMap<u32, Columns>,
+    /// Those that are not zero, by OID. Release 0.5.0 has none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    attachments: BTreeMap<u32, u32>,
 }
 
 impl Stored {
@@ -168,10 +175,17 @@ impl<'a> Observation<'a> {
 
 impl Entry {
     fn new(source: &Source<'_>, state: State, is_new: bool) -> Self {
-        let (target, name) = (source.target.oid, source.target.id().into());
-        let published_by = source.entries.iter().copied().min().unwrap_or_default();
-        let (columns, footprint) = (source.leaf.columns, source.leaf.storage.footprint.clone());
-        Self { target, name, published_by, columns, footprint, state, is_new, has_log: false }
+        Self {
+            target: source.target.oid,
+            name: source.target.id().into(),
+            published_by: source.entries.iter().copied().min().unwrap_or_default(),
+            attachment: source.attachment,
+            columns: source.leaf.columns,
+            footprint: source.leaf.storage.footprint.clone(),
+            state,
+            is_new,
+            has_log: false,
+        }
     }
 
     /// Returns whether that changes the entry. A snapshot holds the log until it is complete.
@@ -206,6 +220,11 @@ impl Ledger {
 
     pub(super) fn has_gap(&self, name: &str) -> bool {
         self.gaps.contains_key(name)
+    }
+
+    /// Whether the topic of `root` receives the rows of `partition`.
+    pub(super) fn has_partition(&self, root: u32, partition: u32) -> bool {
+        self.tables.get(&partition).is_some_and(|entry| entry.target == root)
     }
 
     /// Notes a `TRUNCATE` in the stream. Returns whether the table has partitions.
@@ -305,7 +324,10 @@ impl Ledger {
         seen: &Observation<'_>,
         is_own_change: bool,
     ) {
-        let is_interrupted = !is_own_change && !source.entries.contains(&entry.published_by);
+        let known = std::mem::replace(&mut entry.attachment, source.attachment);
+        let is_reattached = known != 0 && ![0, known].contains(&source.attachment);
+        let is_interrupted =
+            is_reattached || !is_own_change && !source.entries.contains(&entry.published_by);
         entry.state = match entry.state {
             State::Unread if source.is_covered() => State::Behind,
             State::Unread => State::Unread,
@@ -360,8 +382,7 @@ impl Ledger {
             return;
         }
         if entry.target != oid && target.is_some_and(|target| *target.id() == *entry.name) {
-            let reason = "a partition was dropped or detached, which deletes no row in the WAL";
-            self.add_gap(&entry.name, reason);
+            self.add_gap(&entry.name, LOST_PARTITION);
         } else {
             self.remember(entry);
         }
@@ -432,6 +453,7 @@ impl Ledger {
         let entry = |(oid, it): (&u32, &Entry)| {
             (*oid, it.target, it.name.to_string(), it.published_by, it.state, it.is_new, it.has_log)
         };
+        let attached = self.tables.iter().filter(|(_, entry)| entry.attachment != 0);
         let stored = Stored {
             newest: self.newest,
             revision: self.revision,
@@ -444,6 +466,7 @@ impl Ledger {
             columns: self.tables.values().map(|entry| entry.columns).collect(),
             footprints: self.tables.values().map(|entry| entry.footprint.clone()).collect(),
             layouts: self.layouts.clone(),
+            attachments: attached.map(|(oid, entry)| (*oid, entry.attachment)).collect(),
         };
         let text = json!(stored).to_string();
         let (mut parts, mut rest) = (SourceOffsets::new(), &*text);
@@ -477,6 +500,7 @@ impl Ledger {
             columns,
             footprints,
             layouts,
+            attachments,
         } = stored;
         let (mut columns, mut footprints) = (columns.into_iter(), footprints.into_iter());
         let entry = |(oid, target, name, published_by, state, is_new, has_log): StoredEntry| {
@@ -486,9 +510,18 @@ impl Ledger {
                 State::Reading => State::Behind,
                 state => state,
             };
-            let (name, columns) = (name.into(), columns.next().unwrap_or_default());
-            let (footprint, has_log) = (footprints.next().unwrap_or_default(), false);
-            (oid, Entry { target, name, published_by, columns, footprint, state, is_new, has_log })
+            let entry = Entry {
+                target,
+                name: name.into(),
+                published_by,
+                attachment: attachments.get(&oid).copied().unwrap_or_default(),
+                columns: columns.next().unwrap_or_default(),
+                footprint: footprints.next().unwrap_or_default(),
+                state,
+                is_new,
+                has_log: false,
+            };
+            (oid, entry)
         };
         let former_oids = former_oids.into_iter().chain(std::iter::repeat(0));
         Ok(Some(Self {

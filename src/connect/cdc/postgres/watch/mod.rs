@@ -34,7 +34,7 @@ use self::{
     columns::Described,
     coverage::Source,
     inventory::Inventory,
-    ledger::{ANY_TABLE, Ledger, Observation, State},
+    ledger::{ANY_TABLE, LOST_PARTITION, Ledger, Observation, State},
     repairs::Targets,
     rewrites::Rewrites,
 };
@@ -132,7 +132,10 @@ impl Watch {
             self.is_dirty |= self.ledger.note_truncate(oid);
         }
         let seen = arrivals.take_seen();
-        let mut is_urgent = false;
+        let mut unknown_partitions = std::mem::take(&mut arrivals.partitions);
+        unknown_partitions
+            .retain(|(root, partition)| !self.ledger.has_partition(*root, *partition));
+        let mut is_urgent = !unknown_partitions.is_empty();
         for table in &seen {
             let last_column = self.last_columns.get(&table.oid);
             let described = table.columns.last().map(|(name, _)| name);
@@ -165,7 +168,12 @@ impl Watch {
             self.targets.note_foreign_name(&table, &mut self.ledger, repairs);
             self.note_name(table.oid, &table.name, table.commit);
         }
-        for (table, reason) in arrivals.take_gaps() {
+        let lost_partitions = (unknown_partitions.into_iter())
+            .filter(|(root, partition)| !self.ledger.has_partition(*root, *partition))
+            .filter_map(|(root, _)| Some((self.names.get(&root)?.clone(), LOST_PARTITION)));
+        let mut gaps = arrivals.take_gaps();
+        gaps.extend(lost_partitions);
+        for (table, reason) in gaps {
             if !repairs.handle_gap(&table, reason) {
                 self.ledger.add_gap(&table, reason);
             }
