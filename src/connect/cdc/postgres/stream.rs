@@ -98,7 +98,7 @@ impl Stream {
         };
         // The server silently starts at the slot's position if that is later. Now that this
         // connection holds the slot, no other client can advance it after the check.
-        let mut side = Connection::open(&settings, &environment.sandbox, Mode::Sql).await?;
+        let mut side = open_side(&settings, &environment).await?;
         check_slot(&mut side, &settings, position).await?;
         tracing::info!(slot = settings.slot, lsn = %position.resume, "streaming changes");
         Ok(Self {
@@ -463,7 +463,7 @@ impl Stream {
     async fn side(&mut self) -> Result<&mut Connection> {
         let connection = match self.side.take() {
             Some(connection) => connection,
-            None => Connection::open(&self.settings, &self.environment.sandbox, Mode::Sql).await?,
+            None => open_side(&self.settings, &self.environment).await?,
         };
         Ok(self.side.insert(connection))
     }
@@ -494,6 +494,17 @@ impl Stream {
         }
         self.connection.close().await;
     }
+}
+
+/// Opens the connection for the stream's own queries.
+///
+/// Such a query can queue behind DDL that waits for the task's open snapshot, which is not read
+/// meanwhile. The server cannot see that cycle, and it blocks every user of the table. The timeout
+/// restarts the task, which ends the snapshot.
+async fn open_side(settings: &Settings, environment: &Environment) -> Result<Connection> {
+    let mut side = Connection::open(settings, &environment.sandbox, Mode::Sql).await?;
+    side.execute("SET lock_timeout = '2s'").await?;
+    Ok(side)
 }
 
 /// Fails unless the slot delivers every change after `position`.

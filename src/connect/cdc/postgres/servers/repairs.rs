@@ -148,6 +148,43 @@ async fn other_tables_stream_during_a_repair_and_an_interrupted_one_starts_again
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
+async fn ddl_during_a_repair_does_not_deadlock_with_a_query_of_the_stream() {
+    let sql =
+        "CREATE TABLE t (id int PRIMARY KEY, v text); ALTER TABLE t ALTER v SET STORAGE EXTERNAL;
+        INSERT INTO t VALUES (0, repeat('x', 9000));
+        INSERT INTO t SELECT n, n FROM generate_series(1, 2000) n";
+    let mut db = Fixture::new(sql, &EXACT).await;
+    let mut records = db.run().await;
+    db.set(&[("max.batch.size", "2")]);
+    db.sql("ALTER TABLE t ADD a int DEFAULT 1").await;
+    let mut task = db.start().await;
+    db.await_marker(&mut task, &mut records, "t begin").await;
+
+    // The stream reads the unchanged value of this row from the table.
+    db.sql("UPDATE t SET id = -1 WHERE id = 0").await;
+    let session = db.session().await;
+    let ddl = tokio::spawn(async move { session.batch_execute("ALTER TABLE t ADD b int").await });
+    let waiting = "SELECT 1 FROM pg_locks WHERE relation = 't'::regclass AND NOT granted";
+    while db.sql(waiting).await.is_empty() {}
+    let error = loop {
+        match db.poll(&mut task).await {
+            Ok(batch) => records.extend(batch),
+            Err(error) => break error,
+        }
+        assert_eq!(markers(&records), ["t begin"]);
+    };
+    assert!(matches!(&error, Error::Retriable(text) if text.contains("lock timeout")), "{error}");
+    task.stop().await;
+    ddl.await.unwrap().unwrap();
+
+    db.set(&[("max.batch.size", "500")]);
+    let mut task = db.start().await;
+    db.await_marker(&mut task, &mut records, "t end").await;
+    db.stop(task).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_replaced_table_is_held_until_a_resync() {
     for script in [
         "DROP TABLE u; CREATE TABLE u (id int PRIMARY KEY, v text)",
