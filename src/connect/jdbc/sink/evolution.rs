@@ -84,9 +84,6 @@ pub(super) async fn widen(
         let (needs, mut clauses) = (widening::needs(&table, change, options), Vec::new());
         // A staging table has no readers.
         let freezes = stage.is_none() && needs.iter().any(|it| matches!(it.1, Need::TypeOf(_)));
-        if freezes {
-            freeze::check(&table, client.dialect())?;
-        }
         for (index, need) in needs {
             let column = &table.columns[index].sql;
             clauses.push(match (need, client.dialect()) {
@@ -101,6 +98,9 @@ pub(super) async fn widen(
                 }
                 (Need::Null, dialect) => make_nullable(&table.columns[index], dialect),
             });
+        }
+        if freezes {
+            freeze::check(&table, &clauses, client.dialect())?;
         }
         if !clauses.is_empty() {
             client.execute(&format!("ALTER TABLE {name} {}", clauses.join(", "))).await?;

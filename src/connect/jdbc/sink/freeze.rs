@@ -20,8 +20,9 @@ use crate::{
 const PART_BYTES: usize = if cfg!(test) { 1 << 10 } else { 8 << 20 };
 const ROWS: &str = "pg_temp.ottla_sink_rows";
 
-/// Precedes the change of a type. Fails if the table's rows cannot be loaded again.
-pub(super) fn check(table: &Table, dialect: Dialect) -> Result<()> {
+/// Precedes the `clauses` of an `ALTER TABLE` that change a type. Fails if the table's rows cannot be
+/// loaded again.
+pub(super) fn check(table: &Table, clauses: &[String], dialect: Dialect) -> Result<()> {
     let found = &table.dependencies;
     let is_plain = !(found.intercepts_writes
         || found.is_referenced
@@ -30,11 +31,13 @@ pub(super) fn check(table: &Table, dialect: Dialect) -> Result<()> {
     if is_plain || dialect == Dialect::MySql {
         return Ok(());
     }
-    Err(Error::fatal(
+    Err(Error::fatal(format!(
         "a column needs another type, which would show the table empty to open transactions, because \
-         it has triggers, rules, policies, partitions, children or foreign keys to it; alter it while \
-         no transaction is about to read it",
-    ))
+         it has triggers, rules, policies, partitions, children or foreign keys to it; while no \
+         transaction is about to read it, run: ALTER TABLE {} {}",
+        table.name,
+        clauses.join(", ")
+    )))
 }
 
 /// Follows the last write of a transaction that has changed a type.

@@ -239,22 +239,18 @@ impl Task {
             return Err(Error::fatal(failure));
         }
         let table = Source::of(record).map(|source| source.name());
-        let marker = Marker::from_record(record);
-        // Another repair would usually fail in the same way.
-        let failure = match marker {
-            Some(_) => format!(
-                "a repair waits until you remove its obstacle, such as a view that uses a changed \
-                 column: {failure}"
+        let message = match table.filter(|_| options.replaces_rows()) {
+            // Another repair would usually fail in the same way.
+            _ if Marker::from_record(record).is_some() => {
+                format!("a repair waits until you remove its obstacle: {failure}")
+            }
+            Some(table) => format!(
+                "{failure}. To copy the table again, if its capture has ottla.exact.copy=true, {}",
+                source::resync(&table)
             ),
             None => failure,
         };
-        let table = table.or(marker.map(|marker| marker.table));
-        let remedy = table.filter(|_| options.replaces_rows()).map(|table| {
-            let resync = source::resync(&table);
-            format!(". To copy the table again, if its capture has ottla.exact.copy=true, {resync}")
-        });
-        self.paused
-            .add(&partition.topic, Some(Error::fatal(failure + &remedy.unwrap_or_default())));
+        self.paused.add(&partition.topic, Some(Error::fatal(message)));
         Ok(None)
     }
 }

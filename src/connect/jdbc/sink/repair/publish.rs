@@ -113,7 +113,7 @@ impl Publisher<'_> {
         }
         let Reshape { mut clauses, new_key, changes_type, .. } = plan;
         if changes_type {
-            freeze::check(copy, client.dialect())?;
+            freeze::check(copy, &clauses, client.dialect())?;
         }
         if let Some(key) = new_key {
             if copy.dependencies.is_referenced {
