@@ -371,10 +371,7 @@ async fn apply(
             to.problems.report.resolve_past_problem(&stored.problem("staged"));
             stored.store(&to.client, &to.progress).await
         }
-        Effect::Publish => {
-            publish(stored, to, &scratch).await?;
-            scratch.drop_tables(&to.client).await
-        }
+        Effect::Publish => publish(stored, to).await,
         Effect::CleanUp => scratch.drop_tables(&to.client).await,
         Effect::Missed => {
             let message = format!(
@@ -453,11 +450,15 @@ async fn write_staged(
         Ok(())
     };
     within(TIMEOUT, note_rows).await?;
+    if stored.repair.lacks_shape && stored.staged_for.is_some() {
+        within(REWRITE_TIMEOUT, publish(stored, to)).await?;
+    }
     let context = format!("cannot write the staging table for a repair of table {table}");
     Ok(failures.into_iter().map(|(index, error)| (index, error.context(&context))).collect())
 }
 
-async fn publish(stored: &Stored, to: &mut Destination, scratch: &Scratch) -> Result<()> {
+async fn publish(stored: &mut Stored, to: &mut Destination) -> Result<()> {
+    let scratch = &Scratch::new(stored, &to.progress, &to.options)?;
     let writers = Writers::read(&to.client, &to.progress).await?;
     let table = match &stored.staged_for {
         Some(table) => table.clone(),
@@ -471,11 +472,12 @@ async fn publish(stored: &Stored, to: &mut Destination, scratch: &Scratch) -> Re
     let staging = describe_staging(stored, to, &stage).await?;
     let may_suspend = to.permission.is_granted(&to.client).await?;
     let Destination { client, catalog, options, progress, problems, .. } = &*to;
-    let find_others = |writers: &Writers| {
-        let own = (&*stored.topic, &*stored.source, stored.repair.partitions);
-        writers.others(&name, own, progress, options)
-    };
+    let own = (&*stored.topic, &*stored.source, stored.repair.partitions);
+    let find_others = |writers: &Writers| writers.others(&name, own, progress, options);
     let others = find_others(&writers);
+    stored.repair.lacks_shape =
+        staging.is_none() && stage.copy.is_some() && stage.may_reshape && others.is_none();
+    let stored = &*stored;
     let publisher = Publisher {
         client,
         catalog,
@@ -514,7 +516,7 @@ async fn publish(stored: &Stored, to: &mut Destination, scratch: &Scratch) -> Re
     };
     transact.await.map_err(|error| error.context(format_args!("table {name}")))?;
     tracing::info!(table = %name, "replaced the rows of a table");
-    Ok(())
+    scratch.drop_tables(client).await
 }
 
 /// The keys of the lasting problems that no longer apply once the rows of `name` are replaced.

@@ -57,6 +57,10 @@ pub(super) struct Repair {
     id: i64,
     pub(super) partitions: i32,
     is_published: bool,
+    /// Whether it was published without a row, and so without the table's present key and types.
+    /// The next rows are then staged and published too.
+    #[serde(default)]
+    pub(super) lacks_shape: bool,
     cursors: BTreeMap<i32, Cursor>,
 }
 
@@ -67,7 +71,7 @@ impl Repair {
         match self.cursors.get(&partition) {
             None => Route::Copy,
             Some(cursor) if offset < cursor.offset => Route::Superseded,
-            Some(cursor) if cursor.step == Step::Published => Route::Copy,
+            Some(cursor) if cursor.step == Step::Published && !self.lacks_shape => Route::Copy,
             Some(cursor) if cursor.id == self.id => Route::Staging,
             Some(_) => Route::Superseded,
         }
@@ -102,7 +106,8 @@ impl Repair {
             return Effect::None;
         }
         let (step, effect) = if marker.id > self.id {
-            (self.id, self.partitions, self.is_published) = (marker.id, marker.partitions, false);
+            (self.id, self.partitions) = (marker.id, marker.partitions);
+            (self.is_published, self.lacks_shape) = (false, false);
             (Step::Begun, Effect::Start)
         } else if self.is_published {
             // A user has moved only this partition back, and the records before the marker are written.
@@ -127,7 +132,8 @@ impl Repair {
             return Effect::Missed;
         }
         if cursor.step == Step::Published {
-            return if self.is_published { Effect::CleanUp } else { Effect::None };
+            let is_complete = self.is_published && !self.lacks_shape;
+            return if is_complete { Effect::CleanUp } else { Effect::None };
         }
         cursor.step = Step::Ended;
         if self.awaited().next().is_some() {

@@ -278,8 +278,9 @@ async fn a_type_waits_for_a_user_if_the_rows_cannot_be_loaded_again() {
     owner.put([change(1, "t", "c", 1, &[("n", int(1))])]).await;
     db.sql("CREATE TABLE child (id int REFERENCES t)").await;
     let retyped = repair(1, [change(1, "t", "r", 1, &[("n", text("one"))])]);
-    assert_contains(owner.try_put(retyped).await.unwrap_err(), "needs another type");
-    db.sql("ALTER TABLE t ALTER n TYPE text").await;
+    let error = owner.try_put(retyped).await.unwrap_err().to_string();
+    assert_contains(&error, "needs another type");
+    db.sql(error.split_once("run: ").unwrap().1).await;
     owner.put([marker(1, End, 1)]).await;
     assert_eq!(db.sql("SELECT n FROM t").await, ["one"]);
 }
@@ -351,6 +352,26 @@ async fn the_sinks_own_table_gets_the_new_key_and_types() {
         assert_eq!(db.sql("SELECT count(*) FROM t WHERE id = 1").await, ["3"]);
 
         owner.put(repair(3, [renamed_key(1)]).into_iter().chain([1, 2].map(renamed_key))).await;
+        assert_eq!(db.sql("SELECT code, n FROM t ORDER BY code").await, ["1|7", "2|7"]);
+        assert_eq!((owner.problems(), scratch_tables(&db).await), (String::new(), vec![]));
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and MySQL"]
+async fn after_a_repair_without_rows_the_first_rows_give_the_copy_its_key() {
+    for db in databases("").await {
+        let mut owner = Owner::new(&db, 0).await;
+        owner.put([change(1, "t", "c", 1, &[("n", text("one"))])]).await;
+        owner.put(repair(1, [])).await;
+        assert_eq!(db.sql("SELECT count(*) FROM t").await, ["0"]);
+        assert_eq!(owner.problems(), "");
+
+        let next = owner.next;
+        drop(owner);
+        let mut owner = Owner::with_keys(&db, "", 0, next).await;
+        owner.put([renamed_key(1)]).await;
+        owner.put([renamed_key(2)]).await;
         assert_eq!(db.sql("SELECT code, n FROM t ORDER BY code").await, ["1|7", "2|7"]);
         assert_eq!((owner.problems(), scratch_tables(&db).await), (String::new(), vec![]));
     }
