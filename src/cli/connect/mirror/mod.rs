@@ -197,7 +197,7 @@ pub(super) async fn run(
         printable(&duckdb),
         printable(&pyiceberg)
     );
-    let failure = status.failure().or_else(|| status.halted_tables());
+    let failure = status.failure().or_else(|| status.halted_tables(&plan, !args.no_wait));
     finish(&document, if is_changed && failure.is_none() { &advice } else { "" }, out)?;
     Ok(failure.map_or(Ok(()), Err)?)
 }

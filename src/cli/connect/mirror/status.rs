@@ -175,8 +175,11 @@ impl Status {
         })
     }
 
-    pub(super) fn halted_tables(&self) -> Option<ConnectError> {
-        let halted = self.tables.iter().filter(|it| it.state.needs_operator());
+    /// A resynced table is halted until its repair arrives, so it counts only if the command `has_waited`.
+    pub(super) fn halted_tables(&self, plan: &Plan, has_waited: bool) -> Option<ConnectError> {
+        let planned = self.tables.iter().zip(&plan.tables);
+        let others = planned.filter(|(_, table)| has_waited || !table.is_resynced);
+        let halted = others.map(|(it, _)| it).filter(|it| it.state.needs_operator());
         let names = Vec::from_iter(halted.map(|it| format!("{} ({})", it.table, it.state.name())));
         (!names.is_empty()).then(|| ConnectError::HaltedTables(printable(&names.join(", "))))
     }
