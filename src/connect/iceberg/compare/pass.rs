@@ -186,7 +186,7 @@ impl Scan {
         sources: &[Source],
         starts: &SinkOffsets,
     ) -> Result<bool> {
-        let mut visit = |record: SinkRecord| match self.table.convert(sink_tables, record) {
+        let mut visit = |record: SinkRecord| match self.table.convert(sink_tables, record, true) {
             Ok(Converted::Truncate) => Err(Error::fatal("a truncate is in flight")),
             Ok(Converted::Change | Converted::Unfit(_))
                 if self.in_flight.len() >= MAX_IN_FLIGHT =>
@@ -240,7 +240,7 @@ impl Scan {
                                  a comparison cannot follow",
                             ));
                         }
-                        self.table.convert(sink_tables, record)
+                        self.table.convert(sink_tables, record, false)
                     }
                     other => other.map(|_| Converted::Skipped),
                 };

@@ -194,6 +194,7 @@ impl Mirrored {
         &mut self,
         sink_tables: &SinkTables,
         record: SinkRecord,
+        is_from_topic: bool,
     ) -> Result<Converted> {
         let Ok(mut input) = sink_tables.settings.input(record)? else {
             return Ok(Converted::Skipped);
@@ -201,7 +202,10 @@ impl Mirrored {
         if input.operation() == Some(Operation::Truncate) {
             return Ok(Converted::Truncate);
         }
-        input.ignored.extend(self.retired.names(input.timestamp_ms));
+        // A row of the source is current, so the table must have each of its fields.
+        if is_from_topic {
+            input.ignored.extend(self.retired.names(input.timestamp_ms, None));
+        }
         if sink_tables.settings.completes_keys() {
             self.keyed.complete(Some(&self.layout), &mut input);
         }

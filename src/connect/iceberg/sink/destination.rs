@@ -212,7 +212,7 @@ impl Destination {
         place: Place<'_>,
         settings: &Settings,
     ) -> bool {
-        input.ignored.extend(self.retired.names(input.timestamp_ms));
+        input.ignored.extend(self.retired.names(input.timestamp_ms, self.repair_id()));
         if let Some(mirror) = self.mirror.as_mut().filter(|_| settings.completes_keys()) {
             mirror.keyed.complete(Some(&self.layout), input);
         }
@@ -243,7 +243,7 @@ impl Destination {
             if self.is_superseded(place.source) {
                 return Ok(());
             }
-            input.ignored = self.retired.names(input.timestamp_ms).collect();
+            input.ignored = self.retired.names(input.timestamp_ms, self.repair_id()).collect();
             let (current, input) = (&self.layout, &*input);
             let extended = (settings.evolves && input.has_row())
                 .then(|| self.extend(input, settings))

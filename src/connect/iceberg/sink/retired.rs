@@ -86,7 +86,7 @@ pub(super) async fn drop_columns(
     Err(Error::retriable("cannot drop a column, because other writers keep changing the schema"))
 }
 
-/// The names of a table's dropped columns, each with the timestamp below which its field is ignored.
+/// The names of a table's dropped columns, each with the time of its drop.
 pub(super) struct Retired(Vec<(Arc<str>, i64)>);
 
 impl Retired {
@@ -94,12 +94,19 @@ impl Retired {
         let stored = table.properties.iter().filter(|(key, _)| key.starts_with(PROPERTY));
         let dropped = stored.filter_map(|(_, it)| serde_json::from_str::<(String, i64)>(it).ok());
         let absent = dropped.filter(|(name, _)| layout.find(name).is_none());
-        Self(absent.map(|(name, time)| (name.into(), time.saturating_add(GRACE_MS))).collect())
+        Self(absent.map(|(name, time)| (name.into(), time)).collect())
     }
 
-    /// The fields to ignore in a record.
-    pub(super) fn names(&self, timestamp_ms: Option<i64>) -> impl Iterator<Item = Arc<str>> {
-        let older = self.0.iter().filter(move |(_, end)| timestamp_ms < Some(*end));
-        older.map(|(name, _)| name.clone())
+    /// The fields to ignore in a record. `repair` is the ID of the one in progress, which is also its
+    /// start time. A later repair shows which columns the source has, even within the grace period.
+    pub(super) fn names(
+        &self,
+        timestamp_ms: Option<i64>,
+        repair: Option<i64>,
+    ) -> impl Iterator<Item = Arc<str>> {
+        let is_older = move |(_, dropped_ms): &&(Arc<str>, i64)| {
+            timestamp_ms < Some(dropped_ms.saturating_add(GRACE_MS)) && repair <= Some(*dropped_ms)
+        };
+        self.0.iter().filter(is_older).map(|(name, _)| name.clone())
     }
 }

@@ -203,6 +203,22 @@ async fn a_confirmed_column_is_dropped_and_only_a_later_record_adds_it_again() {
 }
 
 #[tokio::test]
+async fn a_repair_after_a_drop_restores_a_column_that_has_returned_immediately() {
+    let it = Fixture::new();
+    it.run(OWN).await.commit([event("c", 1, "'old': 'x', 'n': 1")]).await;
+    let token = format!("{}/2", it.table("db.t").await.metadata.table_uuid);
+    let keys = format!("{OWN}|iceberg.table.db.t.ottla.drop.columns={token}");
+    it.run(&keys).await.commit([event("c", 2, "'n': 2")]).await;
+    let columns = async || describe(&it.table("db.t").await.metadata.schema().fields);
+    assert_eq!(columns().await, "id:!long n:long");
+
+    let later_ms = it.environment.clock.wall_ms() + 1;
+    let row = Record { timestamp_ms: Some(later_ms), ..event("r", 1, "'n': 1, 'old': 'y'") };
+    it.run(&keys).await.commit([begin(later_ms, 1), row, end(later_ms, 1)]).await;
+    assert_eq!(columns().await, "id:!long n:long old:string");
+}
+
+#[tokio::test]
 async fn times_of_another_unit_never_share_a_column() {
     let time = |kind, name: &str, value| (named(kind, &format!("io.debezium.time.{name}")), value);
     let list = |(schema, value): (Schema, Value)| {
