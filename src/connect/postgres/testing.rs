@@ -7,7 +7,11 @@ use crate::api::Sandbox;
 
 /// The superuser's settings for the database `postgres`, without TLS.
 pub(crate) fn server() -> Settings {
-    let text = std::env::var("OTTLA_TEST_POSTGRES").expect("OTTLA_TEST_POSTGRES is not set");
+    parse(&std::env::var("OTTLA_TEST_POSTGRES").expect("OTTLA_TEST_POSTGRES is not set"))
+}
+
+/// Reads a connection string of `start_postgres`.
+pub(crate) fn parse(text: &str) -> Settings {
     let value = |key| text.split(' ').find_map(|pair| pair.strip_prefix(key)).unwrap();
     Settings {
         password: Some(Secret::new(value("password="))),

@@ -12,6 +12,7 @@ mod connection;
 mod deferred;
 mod envelope;
 mod failover;
+mod history;
 mod lookup;
 mod numbers;
 mod pgoutput;

@@ -16,6 +16,7 @@ use crate::api::{Error, Result, SourceOffset};
 
 /// The longer of the two headers of a WAL page.
 const PAGE_HEADER_BYTES: u64 = 40;
+const LAST_COMMIT: &str = "ottla_last_commit";
 
 /// A WAL location.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,6 +66,48 @@ struct Change {
     ordinal: u64,
 }
 
+/// Identifies a transaction. A restored server assigns LSNs and IDs again, but not the times.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Commit {
+    /// The start of its commit record.
+    pub lsn: Lsn,
+    pub xid: u32,
+    pub time_us: i64,
+}
+
+/// The end of what the task has read: from `since` up to the position, the stream has only `commit`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct LastCommit {
+    /// A digest of the publications' names. With others, a stream has other transactions.
+    pub publications: u32,
+    pub since: Lsn,
+    /// It is at `since`, and may be incomplete. `None` before the first transaction.
+    pub commit: Option<Commit>,
+}
+
+impl LastCommit {
+    /// The stored form starts with `resume`, so that it does not apply to an offset that was edited.
+    fn to_text(self, resume: Lsn) -> String {
+        let commit = self.commit.map(|it| format!(" {} {}", it.xid, it.time_us));
+        format!("{resume} {} {}{}", self.publications, self.since, commit.unwrap_or_default())
+    }
+
+    fn parse(text: &str, resume: Lsn) -> Option<Self> {
+        let mut words = text.split(' ');
+        Lsn::parse(words.next()?).filter(|lsn| *lsn == resume)?;
+        let (publications, since) = (words.next()?.parse().ok()?, Lsn::parse(words.next()?)?);
+        let commit = match words.next() {
+            Some(xid) => Some(Commit {
+                lsn: since,
+                xid: xid.parse().ok()?,
+                time_us: words.next()?.parse().ok()?,
+            }),
+            None => None,
+        };
+        Some(Self { publications, since, commit })
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Position {
     /// Every transaction that commits before this LSN is processed.
@@ -73,11 +116,20 @@ pub(super) struct Position {
     partial: Option<Change>,
     /// Whether a snapshot was started and is not complete.
     pub is_snapshot_pending: bool,
+    /// `None` until this release has opened a stream.
+    pub last_commit: Option<LastCommit>,
 }
 
 impl Position {
     pub(super) const fn at(resume: Lsn) -> Self {
-        Self { resume, partial: None, is_snapshot_pending: false }
+        Self { resume, partial: None, is_snapshot_pending: false, last_commit: None }
+    }
+
+    /// The position for a stream of the publications with this digest.
+    pub(super) fn for_publications(self, publications: u32) -> Self {
+        let known = self.last_commit.filter(|last| last.publications == publications);
+        let first = LastCommit { publications, since: self.resume, commit: None };
+        Self { last_commit: Some(known.unwrap_or(first)), ..self }
     }
 
     /// Reads an offset of this connector or of Debezium.
@@ -107,7 +159,10 @@ impl Position {
             _ => None,
         };
         let is_complete = is_true("snapshot_completed") || is_true("last_snapshot_record");
-        Ok(Self { resume: Lsn(resume), partial, is_snapshot_pending: is_snapshot && !is_complete })
+        let (resume, is_snapshot_pending) = (Lsn(resume), is_snapshot && !is_complete);
+        let last_commit =
+            offset.get(LAST_COMMIT).and_then(|text| LastCommit::parse(text.as_str()?, resume));
+        Ok(Self { resume, partial, is_snapshot_pending, last_commit })
     }
 
     pub(super) fn to_offset(self) -> SourceOffset {
@@ -120,6 +175,9 @@ impl Position {
         if let Some(change) = self.partial {
             set("txId", change.xid.into());
             set("lsn_events_processed", change.ordinal.into());
+        }
+        if let Some(last) = self.last_commit {
+            set(LAST_COMMIT, last.to_text(self.resume).into());
         }
         if self.is_snapshot_pending {
             set("snapshot", "INITIAL".into());
@@ -160,10 +218,13 @@ impl Tracker {
         self.transaction.as_ref().map(|open| open.last.xid)
     }
 
-    /// `commit_lsn` is the start of the transaction's commit record.
-    pub(super) fn begin(&mut self, xid: u32, commit_lsn: Lsn) {
-        let last = Change { xid, lsn: Lsn(0), ordinal: 0 };
-        self.transaction = Some(Open { last, is_replayed: commit_lsn < self.position.resume });
+    pub(super) fn begin(&mut self, commit: Commit) {
+        let last = Change { xid: commit.xid, lsn: Lsn(0), ordinal: 0 };
+        let is_replayed = commit.lsn < self.position.resume;
+        if let Some(known) = self.position.last_commit.as_mut().filter(|_| !is_replayed) {
+            (known.since, known.commit) = (commit.lsn, Some(commit));
+        }
+        self.transaction = Some(Open { last, is_replayed });
     }
 
     /// Returns whether the change is new.
@@ -215,7 +276,7 @@ mod tests {
             "lsn": 120, "txId": 7, "ts_usec": 1, "lsn_events_processed": 2});
         let mut tracker = Tracker::new(read(&streaming).unwrap());
         assert_eq!(tracker.position().resume, Lsn(100));
-        tracker.begin(7, Lsn(200));
+        tracker.begin(Commit { lsn: Lsn(200), xid: 7, time_us: 1 });
         let new = [90, 120, 120, 120, 130].map(|lsn| tracker.change(Lsn(lsn)));
         assert_eq!(new, [false, false, false, true, true]);
 
@@ -229,6 +290,18 @@ mod tests {
         assert_eq!(read(&begin), Ok(Position::at(Lsn(100))));
         assert!(read(&json!({"txId": 7})).is_err());
         assert!(read(&json!({"lsn": "0/1"})).is_err());
+    }
+
+    #[test]
+    fn the_last_commit_applies_only_to_its_own_position_and_publications() {
+        let offset = |lsn| json!({"lsn": lsn, LAST_COMMIT: "0/64 9 0/50 7 1"});
+        let commit = Some(Commit { lsn: Lsn(80), xid: 7, time_us: 1 });
+        let position = read(&offset(100)).unwrap();
+        let expected = LastCommit { publications: 9, since: Lsn(80), commit };
+        assert_eq!(position.for_publications(9).last_commit, Some(expected));
+        let expected = LastCommit { publications: 8, since: Lsn(100), commit: None };
+        assert_eq!(position.for_publications(8).last_commit, Some(expected));
+        assert_eq!(read(&offset(200)), Ok(Position::at(Lsn(200))));
     }
 
     #[test]
@@ -305,10 +378,10 @@ mod tests {
                     events.push(*event);
                 }
             }
-            let (mut tracker, mut batch) = (Tracker::new(position), Vec::new());
+            let (mut tracker, mut batch) = (Tracker::new(position.for_publications(1)), Vec::new());
             for event in events {
                 match event {
-                    Event::Begin(xid, lsn) => tracker.begin(xid, lsn),
+                    Event::Begin(xid, lsn) => tracker.begin(Commit { lsn, xid, time_us: 1 }),
                     Event::Change(lsn, id) => batch.extend(tracker.change(lsn).then_some(id)),
                     Event::Commit(lsn) => drop(tracker.commit(lsn)),
                     Event::Keepalive(lsn) => tracker.advance(lsn),

@@ -37,16 +37,6 @@ pub(super) async fn current_lsn(connection: &mut Connection) -> Result<Lsn> {
     Lsn::parse(&lsn).ok_or_else(malformed)
 }
 
-/// Identifies the history that a replication connection reads: the cluster, its timeline, the
-/// database and the server's start. A restore from files changes only the last, as any restart does.
-pub(super) async fn history(connection: &mut Connection) -> Result<String> {
-    let [system, timeline, _, _] = connection.query_one("IDENTIFY_SYSTEM").await?;
-    let sql = "SELECT oid, extract(epoch FROM pg_postmaster_start_time())
-               FROM pg_database WHERE datname = current_database()";
-    let [database, started] = connection.query_one(sql).await?;
-    Ok(format!("{system}/{timeline}/{database}/{started}"))
-}
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Slot {
     Missing,
@@ -124,12 +114,15 @@ pub(super) fn check_continuity(
         }
         Some(_) => return Ok(()),
     };
-    Err(Error::fatal(format!(
+    Err(Error::fatal(format!("{}{advice}", cannot_resume(settings, resume, &reason))))
+}
+
+pub(super) fn cannot_resume(settings: &Settings, resume: Lsn, reason: &str) -> String {
+    format!(
         "cannot resume the replication slot '{}' at the stored offset {resume}: {reason}, so \
-         changes may be lost; reset the connector's offsets, or set \
-         snapshot.mode=when_needed{advice}",
+         changes may be lost; reset the connector's offsets, or set snapshot.mode=when_needed",
         settings.slot
-    )))
+    )
 }
 
 /// Creates a slot on a replication connection, and returns the LSN at which it starts.

@@ -19,9 +19,10 @@ use super::{
     connection::{Connection, Mode, PIN_SEARCH_PATH},
     deferred::DeferredKeys,
     envelope::{Emitter, Transaction},
-    lookup,
+    history, lookup,
+    names::digest,
     pgoutput::{self, Message, Relation, RowChange, malformed},
-    position::{Lsn, Position, Tracker},
+    position::{Commit, Lsn, Position, Tracker},
     settings::Settings,
     setup,
     signal::{Place, Signals, Visibility},
@@ -38,7 +39,7 @@ const MAX_STATUS_INTERVAL: Duration = Duration::from_secs(10);
 /// A server that shuts down requests replies without a pause until its WAL is confirmed.
 const MIN_REPLY_INTERVAL: Duration = Duration::from_millis(100);
 /// A busy server may respond only after half of `wal_sender_timeout`.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(90);
+pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The server process of a previous task may still hold the slot.
 const START_ATTEMPTS: u32 = 4;
 const START_BACKOFF: Duration = Duration::from_millis(250);
@@ -74,23 +75,31 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    /// Starts after `position`. `confirmed` is the last committed LSN, or zero.
+    /// Starts after `position`. `confirmed` is the last committed LSN, or zero. `verified` is the
+    /// [history](history::identify) that the position belongs to.
     pub(super) async fn open(
         settings: Arc<Settings>,
         environment: Environment,
         position: Position,
         confirmed: Lsn,
+        verified: &str,
     ) -> Result<Self> {
         let mut attempts = 1;
-        let connection = loop {
+        let (connection, publications) = loop {
             let mut connection =
                 Connection::open(&settings, &environment.sandbox, Mode::Replication).await?;
             let version = setup::check_server(&mut connection, &settings).await?;
+            if history::identify(&mut connection).await? != verified {
+                return Err(Error::retriable(format!(
+                    "{} has restarted or failed over, so the task starts again to verify its offset",
+                    settings.server
+                )));
+            }
             let publications = catalog::publications(&mut connection, &settings).await?;
             check_slot(&mut connection, &settings, position).await?;
             let command = start_command(&settings, &publications, position.resume, version)?;
             match connection.execute(&command).await {
-                Ok(()) => break connection,
+                Ok(()) => break (connection, publications),
                 Err(Error::Retriable(_)) if attempts < START_ATTEMPTS => attempts += 1,
                 Err(error) => return Err(in_slot(error, &connection, &settings)),
             }
@@ -102,7 +111,7 @@ impl Stream {
         check_slot(&mut side, &settings, position).await?;
         tracing::info!(slot = settings.slot, lsn = %position.resume, "streaming changes");
         Ok(Self {
-            tracker: Tracker::new(position),
+            tracker: Tracker::new(position.for_publications(digest(&publications))),
             is_offset_due: false,
             connection,
             side: Some(side),
@@ -205,10 +214,7 @@ impl Stream {
         };
         self.silence = if has_input { Duration::ZERO } else { self.silence + now.elapsed() };
         if self.silence > SILENCE_TIMEOUT {
-            return Err(Error::retriable(format!(
-                "the server has not responded for {} s; check the network and the server",
-                SILENCE_TIMEOUT.as_secs()
-            )));
+            return Err(silence_error());
         }
         Ok(has_input || may_wait)
     }
@@ -229,7 +235,7 @@ impl Stream {
             }
             Message::Begin { commit_lsn, .. } if commit_lsn >= until => self.tracker.advance(until),
             Message::Begin { lsn, commit_lsn, time_us, xid } => {
-                self.tracker.begin(xid, commit_lsn);
+                self.tracker.begin(Commit { lsn: commit_lsn, xid, time_us });
                 emitter.transaction = Transaction::streamed(xid, time_us);
                 self.unannounced = Some(lsn);
                 self.unawaited = Some(xid);
@@ -522,7 +528,14 @@ async fn check_slot(
     }
 }
 
-fn start_command(
+pub(super) fn silence_error() -> Error {
+    Error::retriable(format!(
+        "the server has not responded for {} s; check the network and the server",
+        SILENCE_TIMEOUT.as_secs()
+    ))
+}
+
+pub(super) fn start_command(
     settings: &Settings,
     publications: &[String],
     lsn: Lsn,
@@ -540,12 +553,12 @@ fn start_command(
 }
 
 /// Before version 18, decoding fails at a change that is older than the publication.
-fn lacks_publication(connection: &Connection, settings: &Settings) -> bool {
+pub(super) fn lacks_publication(connection: &Connection, settings: &Settings) -> bool {
     (connection.last_error.as_ref())
         .is_some_and(|(code, message)| code == "42704" && message.contains(&settings.publication))
 }
 
-fn in_slot(error: Error, connection: &Connection, settings: &Settings) -> Error {
+pub(super) fn in_slot(error: Error, connection: &Connection, settings: &Settings) -> Error {
     let slot = &settings.slot;
     let error = match error {
         Error::Fatal(text) if lacks_publication(connection, settings) => Error::fatal(format!(

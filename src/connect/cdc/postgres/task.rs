@@ -18,7 +18,7 @@ use super::{
     claim::Claim,
     connection::{Connection, Mode},
     envelope::Emitter,
-    failover, pins,
+    failover, history, pins,
     position::{Lsn, Position},
     settings::{Settings, SnapshotMode},
     setup::{self, Slot},
@@ -132,10 +132,11 @@ impl Task {
             self.emitter.repairs.start();
         }
         let is_next = is_behind || self.emitter.repairs.is_started();
-        if self.stream.is_none() && self.settings.streams() && is_next {
+        if let Some(watch) = self.watch.as_ref().filter(|_| self.stream.is_none() && is_next) {
             let (settings, environment) = (self.settings.clone(), self.environment.clone());
-            self.stream =
-                Some(Stream::open(settings, environment, self.position, self.confirmed).await?);
+            let open =
+                Stream::open(settings, environment, self.position, self.confirmed, watch.history());
+            self.stream = Some(open.await?);
         }
         Ok(())
     }
@@ -388,15 +389,32 @@ async fn prepare_slot(
     }
     let slot = state.position(settings)?;
     failover::prepare(&mut connection, settings).await?;
+    let history = history::identify(&mut connection).await?;
     let (mut gap, mut is_rewound, original) = (None, false, *stored);
     if let Some(position) = stored {
         let (resume, wal_end) = (position.resume, setup::current_lsn(&mut connection).await?);
         is_rewound = resume > wal_end;
         let ahead = slot.filter(|slot| *slot > resume && settings.trusts_slot);
-        match (setup::check_continuity(settings, resume, slot, wal_end), ahead) {
+        let mut continuity = setup::check_continuity(settings, resume, slot, wal_end);
+        if let Some(slot) = slot.filter(|_| continuity.is_ok())
+            && start.history(settings)?.as_ref() != Some(&history)
+            && Box::pin(history::has_diverged(
+                &mut connection,
+                settings,
+                environment,
+                *position,
+                slot,
+            ))
+            .await?
+        {
+            let reason = "the server's WAL has other transactions before it than the connector has \
+                          read, as after a restore or a failover";
+            continuity = Err(Error::Fatal(setup::cannot_resume(settings, resume, reason)));
+        }
+        match (continuity, ahead) {
             (Err(_), Some(slot)) => {
                 tracing::warn!(slot = settings.slot, "resuming at {slot} instead of {resume}");
-                position.resume = slot;
+                (position.resume, position.last_commit) = (slot, None);
                 // Only Debezium's driver confirms more than the offset.
                 let is_own = start.offset.is_some_and(watch::has_ledger);
                 gap = is_own.then_some("something else has advanced the replication slot");
@@ -420,7 +438,6 @@ async fn prepare_slot(
     start.has_snapshot = has_snapshot;
     start.is_resuming = stored.is_some() || (slot.is_some() && !has_snapshot);
     let is_created = watch.prepare(&mut connection, start, emitter).await?;
-    let history = setup::history(&mut connection).await?;
     watch.handle_start(history, gap, is_rewound, &mut emitter.repairs);
 
     let position = stored.or(slot.map(Position::at));

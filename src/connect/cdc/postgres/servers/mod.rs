@@ -9,6 +9,7 @@ mod events;
 mod hidden;
 mod neighbours;
 mod repairs;
+mod restores;
 mod rewrites;
 mod setup;
 mod signals;
@@ -33,6 +34,7 @@ struct Fixture {
     name: String,
     /// The name of the connector's Connect cluster.
     cluster: &'static str,
+    server: postgres::Settings,
     client: Client,
     /// Holds an advisory lock. See [`Self::await_alone`].
     admin: Client,
@@ -45,9 +47,13 @@ struct Fixture {
 
 impl Fixture {
     async fn new(sql: &str, keys: &[(&str, &str)]) -> Self {
+        Self::on(&testing::server(), sql, keys).await
+    }
+
+    async fn on(server: &postgres::Settings, sql: &str, keys: &[(&str, &str)]) -> Self {
         let name = format!("cdc{:016x}", u64::from_be_bytes(random_bytes()));
-        let server = postgres::Settings { database: name.clone(), ..testing::server() };
-        let admin = postgres::connect(&testing::server(), &Sandbox::default()).await.unwrap();
+        let admin = postgres::connect(server, &Sandbox::default()).await.unwrap();
+        let server = postgres::Settings { database: name.clone(), ..server.clone() };
         admin.batch_execute("SELECT pg_advisory_lock_shared(1)").await.unwrap();
         admin.batch_execute(&format!("CREATE DATABASE {name}")).await.unwrap();
         let client = postgres::connect(&server, &Sandbox::default()).await.unwrap();
@@ -59,6 +65,7 @@ impl Fixture {
         let mut fixture = Self {
             name: name.clone(),
             cluster: "first",
+            server: server.clone(),
             client,
             admin,
             config,
@@ -92,7 +99,7 @@ impl Fixture {
     async fn session(&self) -> Client {
         let server = postgres::Settings {
             database: self.config["database.dbname"].clone(),
-            ..testing::server()
+            ..self.server.clone()
         };
         postgres::connect(&server, &Sandbox::default()).await.unwrap()
     }
@@ -104,6 +111,7 @@ impl Fixture {
             client: self.session().await,
             admin: self.session().await,
             cluster: self.cluster,
+            server: self.server.clone(),
             name: name.clone(),
             config: self.config.clone(),
             environment: self.environment.clone(),

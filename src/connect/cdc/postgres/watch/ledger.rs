@@ -88,7 +88,7 @@ pub(super) struct Ledger {
     selection: u32,
     /// A digest of the name of the slot that the offset belongs to.
     pub slot: Option<u32>,
-    /// See `setup::history`.
+    /// See `history::identify`.
     pub history: Option<String>,
     /// The name and the OID of each table that was dropped or renamed, and whose topic keeps its rows.
     /// Zero is no table's OID.

@@ -124,6 +124,11 @@ impl Watch {
         self.report_gaps(repairs);
     }
 
+    /// What [`handle_start`](Self::handle_start) has received.
+    pub(super) fn history(&self) -> &str {
+        self.ledger.history.as_deref().unwrap_or_default()
+    }
+
     /// Runs a check if it is due, or if the stream has met a table that the ledger does not have.
     pub(super) async fn poll(&mut self, emitter: &mut Emitter) -> Result<()> {
         let (arrivals, repairs) = (&mut emitter.arrivals, &emitter.output.repairs);

@@ -44,6 +44,11 @@ pub(in crate::cdc) struct Start<'a> {
 }
 
 impl Start<'_> {
+    /// The history of the server on which the offset was written, if that is known.
+    pub(in crate::cdc) fn history(&self, settings: &Settings) -> Result<Option<String>> {
+        Ok(self.ledger(settings)?.and_then(|ledger| ledger.history))
+    }
+
     fn ledger(&self, settings: &Settings) -> Result<Option<Ledger>> {
         self.offset.map_or(Ok(None), |offset| Ledger::load(&settings.prefix, offset, self.offsets))
     }
