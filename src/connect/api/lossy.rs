@@ -20,15 +20,25 @@ pub(crate) enum Lossy {
     DropFields,
     /// A value that the target's type does not have, such as a zero date or NaN, becomes null.
     ReplaceWithNull,
+    /// The changes that a MySQL foreign key passes on to a table have no records.
+    DropCascades,
 }
 
-const MODES: [(Lossy, &str); 6] = [
+impl Lossy {
+    /// The mode in a config.
+    pub(crate) const fn name(self) -> &'static str {
+        MODES[self as usize].1
+    }
+}
+
+const MODES: [(Lossy, &str); 7] = [
     (Lossy::RoundNumbers, "round_numbers"),
     (Lossy::TruncateTimes, "truncate_times"),
     (Lossy::DropZones, "drop_zones"),
     (Lossy::ReplaceText, "replace_text"),
     (Lossy::DropFields, "drop_fields"),
     (Lossy::ReplaceWithNull, "replace_with_null"),
+    (Lossy::DropCascades, "drop_cascades"),
 ];
 
 /// The losses that a connector's config allows. The default allows none.
@@ -40,8 +50,8 @@ impl LossyModes {
 
     /// The key's definition, which every connector has.
     pub(crate) fn key() -> Key {
-        let doc = "The changes that may be made to a value that its target cannot hold. Without \
-                   the matching one, its record is a bad record.";
+        let doc = "The losses that the connector may cause. Without the matching one, a value that \
+                   its target cannot hold makes a bad record.";
         Key::new(Self::KEY, KeyType::List, doc).importance(Importance::Medium).check(|list| {
             let known = MODES.map(|(_, name)| name);
             match names(list).find(|name| !known.contains(name)) {
@@ -52,8 +62,12 @@ impl LossyModes {
     }
 
     pub(crate) fn new(config: &RawConfig) -> Self {
-        let list = config.get(Self::KEY).map_or("", String::as_str);
-        Self(MODES.map(|(_, name)| names(list).any(|listed| listed == name)))
+        Self(MODES.map(|(_, name)| Self::listed(config).any(|listed| listed == name)))
+    }
+
+    /// The names in the config's list.
+    pub(crate) fn listed(config: &RawConfig) -> impl Iterator<Item = &str> {
+        names(config.get(Self::KEY).map_or("", String::as_str))
     }
 
     pub(crate) const fn allows(self, loss: Lossy) -> bool {
@@ -66,7 +80,7 @@ impl LossyModes {
         if self.allows(loss) {
             return Ok(());
         }
-        let (_, name) = MODES[loss as usize];
+        let name = loss.name();
         Err(Error::Data(format!("{cause}; to accept that loss, add {name} to {}", Self::KEY)))
     }
 }

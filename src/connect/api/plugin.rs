@@ -51,12 +51,13 @@ impl TaskContext {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ChangedDefault {
     pub key: &'static str,
-    /// The other product's default, which release 0.5.0 also had.
+    /// The other product's default, which release 0.5.0 also had. For `ottla.lossy.modes`, it is one
+    /// mode, which applies beside those that a config lists.
     pub former: &'static str,
     /// What the present default does instead, such as "BIGINT UNSIGNED is a decimal".
     pub effect: &'static str,
-    /// Whether a field's type or a record key depends on it. A connector that release 0.5.0 created
-    /// then retains `former`, until its config sets the key.
+    /// Whether a field's type, a record key or the config's validity depends on it. A connector that
+    /// release 0.5.0 created then retains `former`, until its config sets the key.
     pub changes_schema: bool,
 }
 

@@ -11,7 +11,7 @@ use tracing::warn;
 
 use super::{ApiError, Reply, call::Call, connectors::info_json};
 use crate::{
-    api::{Error, Problem, RawConfig, StoredConfig, TargetState},
+    api::{Error, Problem, RETAINED_KEYS, RawConfig, StoredConfig, TargetState},
     distributed::{ConnectorInfo, Herder, HerderError},
     security::Submission,
     task::Checked,
@@ -89,16 +89,20 @@ impl Posted {
             None => false,
         };
         let shared = shared_resource(call, &self.values).await?;
-        let submission = match is_unsigned {
+        let mut submission = match is_unsigned {
             true => app.security.submit_over_unsigned(self.values),
             false => app.security.submit(self.values, previous),
         };
+        let retains_mode =
+            previous.is_some_and(|it| app.security.retain_lossy_mode(&mut submission, it));
         let mut checked =
             validate(&app.catalog, &app.environment, app.exactly_once, &submission).await;
         if checked.kind.is_none() {
             let first = checked.validation.errors.first();
             return Err(ApiError::bad_request(first.map_or("", |problem| &problem.message)));
         }
+        // The caller has not submitted this key.
+        checked.validation.warnings.retain(|it| !(retains_mode && it.key == RETAINED_KEYS));
         checked.validation.errors.extend(shared);
         let null = "Null value can not be supplied as the configuration value.";
         checked.validation.errors.extend(self.nulls.into_iter().map(|key| Problem::new(key, null)));

@@ -10,9 +10,9 @@ use super::{
     configs::{Posted, find},
 };
 use crate::{
-    api::{ConfigDef, ConnectorKind, Key, KeyType, Plugin, Problem, RawConfig},
+    api::{ConfigDef, ConnectorKind, Key, KeyType, LossyModes, Plugin, Problem, RawConfig},
     security::MASK,
-    task::{NamedKey, changed_defaults, sink_definition, source_definition},
+    task::{NamedKey, changed_defaults, former_value, sink_definition, source_definition},
 };
 
 pub(super) const fn kind_name(kind: &ConnectorKind) -> &'static str {
@@ -117,10 +117,11 @@ pub(super) async fn validate(call: Call) -> Reply {
             "Included connector type {class} does not match request type {requested}"
         )));
     }
-    // A form that edits a connector sends its masks back.
+    // A form that edits a connector sends its masks back, and a connector may retain a lossy mode.
     let mut previous = None;
     if let Some(name) = posted.values.get("name")
-        && posted.values.values().any(|value| value.contains(MASK))
+        && (posted.values.values().any(|value| value.contains(MASK))
+            || changed_defaults(catalog, &posted.values).contains_key(LossyModes::KEY))
     {
         previous = find(&call.app.herder().await?, name).await?.map(|info| info.config);
     }
@@ -142,7 +143,8 @@ pub(super) async fn validate(call: Call) -> Reply {
         .map(|warning| json!({ "name": warning.key, "message": warning.message }));
     let differences =
         changed_defaults(catalog, &submission.resolved).into_iter().map(|(key, it)| {
-            let message = format!("{}; for the other result, set {key}={}", it.effect, it.former);
+            let former = former_value(&submission.resolved, &it);
+            let message = format!("{}; for the other result, set {key}={former}", it.effect);
             json!({ "name": key, "message": message })
         });
     let body = json!({

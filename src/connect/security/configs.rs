@@ -16,7 +16,10 @@ use super::{
     providers::Resolved,
 };
 use crate::{
-    api::{Clients, Error, Prepared, Preparer, Problem, RawConfig, Result, StoredConfig},
+    api::{
+        Clients, Error, LossyModes, Prepared, Preparer, Problem, RETAINED_KEYS, RawConfig, Result,
+        StoredConfig,
+    },
     task::{self, NamedKey},
 };
 
@@ -188,7 +191,9 @@ impl Security {
         });
         // A deployment tool submits the same config again, which must not change a schema either.
         let retained = previous.into_iter().flat_map(|it| self.retained_defaults(it).into_keys());
-        let retained = retained.filter(|key| !submission.masked.contains_key(key));
+        // A retained lossy mode applies beside those that the config lists.
+        let retained =
+            retained.filter(|key| key == LossyModes::KEY || !submission.masked.contains_key(key));
         let mut stored = StoredConfig {
             properties: submission.masked.clone(),
             sealed: sealed.collect::<Result<_>>()?,
@@ -200,6 +205,19 @@ impl Security {
             stored.sealed.insert(SIGNATURE.to_owned(), format!("{kind}:{signature}"));
         }
         Ok(stored)
+    }
+
+    /// Adds the lossy mode that `previous` retains to what plugins validate, because the task will run
+    /// with it. Returns whether there is one.
+    pub(crate) fn retain_lossy_mode(
+        &self,
+        submission: &mut Submission,
+        previous: &StoredConfig,
+    ) -> bool {
+        let mut retained = task::retained_defaults(&self.catalog, &submission.resolved, previous);
+        let Some((key, modes)) = retained.remove_entry(LossyModes::KEY) else { return false };
+        submission.resolved.extend([(RETAINED_KEYS.to_owned(), key.clone()), (key, modes)]);
+        true
     }
 
     /// The former defaults with which a connector runs, by key.

@@ -67,6 +67,24 @@ async fn secrets_are_stored_masked_and_reach_the_task() {
 }
 
 #[test]
+fn a_capture_of_the_last_release_keeps_its_lossy_mode_when_a_config_lists_others() {
+    const MODES: &str = "ottla.lossy.modes";
+    let environment = Environment { sandbox: Arc::default(), clock: TokioClock::starting_at(0) };
+    let catalog = Arc::new(crate::plugins::catalog());
+    let security = Security::new(&Settings::of(&[KEY]).unwrap(), catalog, environment).unwrap();
+    let class = ("connector.class", "MySqlConnector");
+    let former = StoredConfig { properties: config(&[class]), ..StoredConfig::default() };
+    for (previous, expected) in [(Some(&former), Some("drop_zones,drop_cascades")), (None, None)] {
+        let mut submission = security.submit(config(&[class, (MODES, "drop_zones")]), previous);
+        let stored = security.seal("c", &submission, None, previous).unwrap();
+        assert_eq!(stored.properties[MODES], "drop_zones");
+        assert_eq!(security.retained_defaults(&stored).get(MODES).map(String::as_str), expected);
+        assert_eq!(security.retain_lossy_mode(&mut submission, &stored), expected.is_some());
+        assert_eq!(submission.resolved[MODES], expected.unwrap_or("drop_zones"));
+    }
+}
+
+#[test]
 fn a_worker_without_a_key_stores_only_configs_without_secrets() {
     let security = security(&[]);
     let submission = security.submit(original(), None);

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    api::{Catalog, ChangedDefault, RETAINED_KEYS, RawConfig, StoredConfig},
+    api::{Catalog, ChangedDefault, LossyModes, RETAINED_KEYS, RawConfig, StoredConfig},
     converter,
 };
 
@@ -20,7 +20,17 @@ pub(crate) fn changed_defaults(
     let own = kind.into_iter().flat_map(|kind| kind.connector().changed_defaults(config));
     let all = own.map(|changed| (changed.key.to_owned(), changed));
     let all = all.chain(converter::changed_defaults(catalog, config));
-    all.filter(|(key, _)| !config.contains_key(key)).collect()
+    let is_set = |key: &str, changed: &ChangedDefault| match key {
+        LossyModes::KEY => LossyModes::listed(config).any(|mode| mode == changed.former),
+        key => config.contains_key(key),
+    };
+    all.filter(|(key, changed)| !is_set(key, changed)).collect()
+}
+
+/// The value of a changed default's key that gives `config` the former result.
+pub(crate) fn former_value(config: &RawConfig, changed: &ChangedDefault) -> String {
+    let others = LossyModes::listed(config).filter(|_| changed.key == LossyModes::KEY);
+    Vec::from_iter(others.chain([changed.former])).join(",")
 }
 
 /// The former defaults that a connector retains. `config` is as for [`changed_defaults`].
@@ -32,7 +42,7 @@ pub(crate) fn retained_defaults(
     let is_listed = |key: &String| stored.retained.as_ref().is_none_or(|keys| keys.contains(key));
     let changed = changed_defaults(catalog, config).into_iter();
     let retained = changed.filter(|(key, changed)| changed.changes_schema && is_listed(key));
-    retained.map(|(key, changed)| (key, changed.former.to_owned())).collect()
+    retained.map(|(key, changed)| (key, former_value(config, &changed))).collect()
 }
 
 /// Adds the retained defaults to the config that a connector runs with.
@@ -53,7 +63,7 @@ mod tests {
     #[test]
     fn only_a_connector_of_the_last_release_retains_the_defaults_of_its_schemas() {
         let base = "connector.class=MySqlConnector key.converter=Json value.converter=Json \
-                    skipped.operations=none";
+                    skipped.operations=none ottla.lossy.modes=drop_cascades";
         let (unsigned, nulls) =
             ("bigint.unsigned.handling.mode", "key.converter.replace.null.with.default");
         for (retained, added) in [
@@ -66,6 +76,22 @@ mod tests {
             let mut config = raw(base);
             retain(&catalog(), &mut config, &StoredConfig { retained, ..StoredConfig::default() });
             assert_eq!(config, raw(&format!("{base} {added}")));
+        }
+    }
+
+    #[test]
+    fn a_retained_lossy_mode_applies_beside_those_of_the_config() {
+        let retained = Some([LossyModes::KEY.to_owned()].into());
+        let stored = StoredConfig { retained, ..StoredConfig::default() };
+        for (keys, expected) in [
+            ("", Some("drop_cascades")),
+            ("ottla.lossy.modes=drop_zones", Some("drop_zones,drop_cascades")),
+            ("ottla.lossy.modes=drop_cascades,drop_zones", None),
+            ("snapshot.mode=initial_only", None),
+        ] {
+            let config = raw(&format!("connector.class=MySqlConnector {keys}"));
+            let retained = retained_defaults(&catalog(), &config, &stored);
+            assert_eq!(retained.get(LossyModes::KEY).map(String::as_str), expected, "{keys}");
         }
     }
 }

@@ -46,7 +46,7 @@ use self::{
 };
 pub(crate) use self::{
     check::{Checked, NamedKey, check},
-    defaults::{changed_defaults, retained_defaults},
+    defaults::{changed_defaults, former_value, retained_defaults},
     detached::{ConnectorPair, DetachedConnector},
     keys::{sink_definition, source_definition},
     metrics::TaskMetrics,

@@ -17,9 +17,6 @@ use crate::{
 /// A connection that was idle for longer may have been closed on the way.
 const MAX_IDLE: Duration = Duration::from_secs(30);
 
-/// Starts the key of the problem about a table's cascading foreign key.
-pub(super) const CASCADE_PREFIX: &str = "cascade.";
-
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Captured {
     pub name: Name,
@@ -68,29 +65,24 @@ pub(super) async fn created_after(client: &mut Client, time_s: u32) -> Result<BT
     Ok(client.query(&sql).await?.iter().map(|row| row.string(0)).collect())
 }
 
-/// The problems of the captured tables, by key. Fails if one cannot be captured.
-pub(super) async fn problems(
+/// Describes a foreign key with `CASCADE` or `SET NULL` for each captured table that has one, by its ID.
+pub(super) async fn cascading_keys(
     client: &mut Client,
+    settings: &Settings,
+) -> Result<BTreeMap<String, String>> {
+    let has_action = |(_, key): &(Name, String)| {
+        let rules = key.rsplit(')').next().unwrap_or_default();
+        rules.contains("CASCADE") || rules.contains("SET NULL")
+    };
+    let keys = foreign_keys(client, settings).await?.into_iter().filter(has_action);
+    Ok(keys.map(|(name, key)| (name.id(), key)).collect())
+}
+
+/// The problems of the captured tables, by key. Fails if one cannot be captured.
+pub(super) fn problems(
     settings: &Settings,
     tables: &[Captured],
 ) -> Result<BTreeMap<String, String>> {
-    let mut found = BTreeMap::new();
-    for (name, key) in foreign_keys(client, settings).await? {
-        let (id, rules) = (name.id(), key.rsplit(')').next().unwrap_or_default());
-        if rules.contains("CASCADE") || rules.contains("SET NULL") {
-            let advice = if settings.repairs() {
-                "a snapshot repairs the table after each such change of a parent, if the config allows \
-                 one and the user can run SHOW CREATE TABLE on the table and all its ancestors"
-            } else {
-                "change them before their parent, or give a copy in a database the same foreign key"
-            };
-            let message = format!(
-                "the server does not log the rows of {id} that this foreign key changes: {key}; \
-                 {advice}"
-            );
-            found.insert(format!("{CASCADE_PREFIX}{id}"), message);
-        }
-    }
     if let Some(table) = tables.iter().find(|it| it.is_versioned) {
         return Err(Error::fatal(format!(
             "{} is system-versioned, so the binlog has its history as inserts, and its deletes as \
@@ -98,11 +90,8 @@ pub(super) async fn problems(
             table.name.id()
         )));
     }
-    let tables = tables.iter().map(Captured::parts);
-    found.extend(
-        crate::cdc::names::collision(settings, tables).map(|it| ("topic_collision".into(), it)),
-    );
-    Ok(found)
+    let collision = crate::cdc::names::collision(settings, tables.iter().map(Captured::parts));
+    Ok(collision.map(|it| ("topic_collision".into(), it)).into_iter().collect())
 }
 
 /// Describes the foreign keys of the captured tables. A key's rules follow its last parenthesis.
@@ -135,13 +124,29 @@ async fn foreign_keys(client: &mut Client, settings: &Settings) -> Result<Vec<(N
     Ok(keys)
 }
 
-/// `None` if the table is gone, or the user has privileges only on its columns.
-pub(super) async fn create_statement(client: &mut Client, name: &Name) -> Result<Option<String>> {
+/// The result of `SHOW CREATE TABLE`.
+pub(super) enum Shown {
+    Statement(String),
+    Missing,
+    /// The user has no privilege on the table, or only on its columns.
+    Denied,
+}
+
+pub(super) async fn show_create(client: &mut Client, name: &Name) -> Result<Shown> {
     let sql = format!("SHOW CREATE TABLE {}", quote_table(&name.database, &name.table)?);
     match client.query(&sql).await {
-        Err(failure) if matches!(failure.code(), Some(1049 | 1142 | 1146)) => Ok(None),
-        rows => Ok(rows?.first().map(|row| row.string(1))),
+        Err(failure) if matches!(failure.code(), Some(1049 | 1146)) => Ok(Shown::Missing),
+        Err(failure) if failure.code() == Some(1142) => Ok(Shown::Denied),
+        rows => Ok(rows?.first().map_or(Shown::Missing, |row| Shown::Statement(row.string(1)))),
     }
+}
+
+/// `None` if the table is gone, or the user has privileges only on its columns.
+pub(super) async fn create_statement(client: &mut Client, name: &Name) -> Result<Option<String>> {
+    Ok(match show_create(client, name).await? {
+        Shown::Statement(statement) => Some(statement),
+        Shown::Missing | Shown::Denied => None,
+    })
 }
 
 /// Whether the rows are those in which MariaDB logs the state of a sequence.

@@ -27,6 +27,7 @@ mod stream;
 mod table;
 mod task;
 mod types;
+mod unrepaired;
 mod validate;
 
 use std::sync::Arc;
@@ -58,7 +59,9 @@ impl Connector for MySqlConnector {
     }
 
     fn changed_defaults(&self, config: &RawConfig) -> Vec<ChangedDefault> {
-        super::settings::keys::changed_defaults(config, types::CHANGED_DEFAULTS)
+        let mut changed = super::settings::keys::changed_defaults(config, types::CHANGED_DEFAULTS);
+        changed.extend(unrepaired::changed_default(config));
+        changed
     }
 
     fn validate<'a>(

@@ -26,6 +26,7 @@ use super::{
     snapshot::Snapshot,
     stamp::Stamp,
     stream::{Cascades, Effect, Name, Stream},
+    unrepaired::OnCascade,
 };
 use crate::{
     api::{
@@ -554,7 +555,7 @@ impl Runner {
         Ok(())
     }
 
-    /// Shows the problems of the captured tables.
+    /// Shows the problems of the captured tables. Fails if the changes of one would be lost.
     async fn check_catalog(&mut self) -> Result<()> {
         let State { settings, emitter, lookup, cascades, is_catalog_stale, .. } = &mut self.state;
         if !*is_catalog_stale || Instant::now() < self.next_catalog_check || !settings.streams() {
@@ -562,14 +563,15 @@ impl Runner {
         }
         let client = lookup.client().await?;
         let tables = catalog::captured(client, settings).await?;
-        let mut found = catalog::problems(client, settings, &tables).await?;
+        let mut found = catalog::problems(settings, &tables)?;
         let repairs = &mut emitter.output.repairs;
-        let key = |table: &str| format!("{}{table}", catalog::CASCADE_PREFIX);
-        let has_action = |table: &str| found.contains_key(&key(table));
-        let followed = Box::pin(cascades.refresh(client, &tables, has_action, repairs)).await?;
-        for table in followed {
-            found.remove(&key(&table));
+        let losses = Box::pin(cascades.refresh(client, settings, &tables, repairs)).await?;
+        if let Some(loss) =
+            losses.values().next().filter(|_| settings.on_cascade == OnCascade::Stop)
+        {
+            return Err(Error::fatal(loss));
         }
+        found.extend(losses.iter().map(|(table, loss)| (format!("cascade.{table}"), loss.clone())));
         repairs.handle_tables(tables.iter().map(|table| table.name.id()));
         let report = &emitter.output.report;
         self.problems
@@ -578,12 +580,10 @@ impl Runner {
             .for_each(|key| report.clear_problem(key));
         found.iter().for_each(|(key, message)| report.set_problem(key, message));
         // The copy stays wrong after the foreign key is dropped.
-        let cascading = found.keys().filter_map(|key| key.strip_prefix(catalog::CASCADE_PREFIX));
-        for table in cascading.filter(|_| settings.is_exact_copy) {
+        for table in losses.keys().filter(|_| settings.is_exact_copy) {
             let message = format!(
                 "a copy of {table} may lack the changes of a foreign key that has cascaded; once the \
-                 problem {}{table} is gone, replace the copy with 'ottla connect resync'",
-                catalog::CASCADE_PREFIX
+                 problem cascade.{table} is gone, replace the copy with 'ottla connect resync'"
             );
             report.set_past_problem(&format!("cascaded.{table}"), message);
         }

@@ -9,15 +9,17 @@ use super::{
     server::{self, Facts},
     settings::{self, Locking, Settings, SnapshotMode},
     snapshot,
-    stream::{Dump, Start},
+    stream::{Cascades, Dump, Start},
     table::Table,
     types::{self, Catalog},
+    unrepaired::OnCascade,
 };
 use crate::{
     api::{Config, Error, Problem, Report, Result, Sandbox, Validation},
     cdc::{
         names,
         pins::reject_idle,
+        repair::{Context, Repairs},
         settings::{
             is_set,
             unused::{self, MAX_LISTED, NO_STREAM, Rule, warning},
@@ -131,7 +133,8 @@ async fn check(
             .errors
             .extend(facts.blockers(client).await.into_iter().map(|it| Problem::new(HOST, it)));
         check_binlog(client, &facts, settings, sandbox, &tables, found).await;
-        let problems = catalog::problems(client, settings, &tables).await?.into_values();
+        check_cascades(client, settings, &tables, found).await?;
+        let problems = catalog::problems(settings, &tables)?.into_values();
         found
             .warnings
             .extend(problems.take(MAX_LISTED).map(|it| Problem::new("table.include.list", it)));
@@ -196,6 +199,28 @@ async fn check_tables(
         columns = pins::column_ids(&all).collect();
     }
     found.warnings.extend(unused::unmatched(settings, "database", &ids, &columns));
+    Ok(())
+}
+
+/// Runs the check of a task that starts without an offset.
+async fn check_cascades(
+    client: &mut Client,
+    settings: &Settings,
+    tables: &[Captured],
+    found: &mut Validation,
+) -> Result<()> {
+    let partial = settings.selects.keys().cloned().collect();
+    let mut repairs = Repairs::new(settings, Context { partial, ..Context::default() }, None)?;
+    let losses =
+        Box::pin(Cascades::new(None).refresh(client, settings, tables, &mut repairs)).await?;
+    let list = if settings.on_cascade == OnCascade::Stop {
+        &mut found.errors
+    } else {
+        &mut found.warnings
+    };
+    list.extend(
+        losses.into_values().take(MAX_LISTED).map(|it| Problem::new("ottla.exact.copy", it)),
+    );
     Ok(())
 }
 

@@ -75,6 +75,7 @@ struct Attempt {
 }
 
 /// What a task tells the repairs of its connector.
+#[derive(Default)]
 pub(super) struct Context {
     pub connector: String,
     pub report: Report,

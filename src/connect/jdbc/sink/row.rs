@@ -201,7 +201,7 @@ const fn describe(loss: Lossy) -> &'static str {
         Lossy::TruncateTimes => "the time would be rounded or truncated; widen the column",
         Lossy::DropZones => "the time would lose its zone; use a type with a time zone",
         Lossy::ReplaceText => "the value would be truncated or padded; change the column's type",
-        Lossy::DropFields | Lossy::ReplaceWithNull => {
+        Lossy::DropFields | Lossy::ReplaceWithNull | Lossy::DropCascades => {
             "the value would lose its SRID, or a map's repeated key; change the column's type"
         }
     }

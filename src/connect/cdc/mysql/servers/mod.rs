@@ -1,5 +1,6 @@
 //! Tests of the connector against real MySQL and MariaDB servers, and their harness.
 
+mod cascades;
 mod long;
 mod repairs;
 mod values;
@@ -88,6 +89,15 @@ impl Fixture {
             self.connector().definition().parse(self.config.clone()).unwrap(),
             Environment { sandbox: Arc::default(), clock: Arc::new(SystemClock) },
         )
+    }
+
+    /// The messages of the validation's errors, and of its warnings.
+    async fn review(&self) -> [String; 2] {
+        let (TaskContext { config, environment, .. }, connector) =
+            (self.context(), self.connector());
+        let found = connector.validate(&config, &environment).await;
+        [found.errors, found.warnings]
+            .map(|all| all.iter().map(|it| it.message.clone() + "\n").collect())
     }
 
     async fn try_start(&self) -> Result<Task> {

@@ -9,7 +9,7 @@ pub(super) use keys::definition;
 pub(super) use mask::{Mask, Masks};
 use ottla_core::security::random_bytes;
 
-use super::types::Modes;
+use super::{types::Modes, unrepaired::OnCascade};
 pub(super) use crate::cdc::settings::SnapshotMode;
 use crate::{
     api::{Config, Error, Problem, Result},
@@ -69,6 +69,8 @@ pub(super) struct Settings {
     pub includes_query: bool,
     /// Whether `include.query` is set, but has no effect.
     pub withholds_query: bool,
+    /// For a table that the capture cannot repair.
+    pub on_cascade: OnCascade,
     pub modes: Modes,
     pub masks: Masks,
 }
@@ -126,6 +128,7 @@ impl Settings {
             // Differs from Debezium: a statement on any table can quote a hidden value.
             includes_query: config.flag("include.query") && !settings::hides_columns(config),
             withholds_query: config.flag("include.query") && settings::hides_columns(config),
+            on_cascade: OnCascade::new(config.raw()),
             modes: Modes::new(config)?,
             masks: Masks::new(config).map_err(|problem| Error::Fatal(problem.message))?,
         })

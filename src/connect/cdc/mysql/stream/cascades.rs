@@ -1,7 +1,7 @@
 //! Finds the changes that a foreign key's action may have passed on to a captured table.
 //!
 //! The binlog has only the change of the first parent, which need not be captured. An exact copy
-//! repairs each table that such a change can reach.
+//! repairs each table that such a change can reach. `unrepaired` decides about the other tables.
 //!
 //! The keys come from the catalog, which is ahead of the stream. A table is therefore also repaired if
 //! its causes are not those of the offset, or if the stream has a statement that may have changed them.
@@ -25,8 +25,11 @@ use crate::{
     cdc::{
         mysql::{
             binlog::{Rows, RowsKind, TableMap},
-            catalog::{Captured, create_statement},
+            catalog::{Captured, Shown, cascading_keys, create_statement, show_create},
             roster::hash,
+            settings::Settings,
+            task::State,
+            unrepaired::{self, OnCascade},
         },
         repair::Repairs,
     },
@@ -57,11 +60,11 @@ struct ForeignKey {
 }
 
 impl ForeignKey {
-    /// Reads the keys in the result of `SHOW CREATE TABLE`.
-    fn parse_all(statement: &str) -> Vec<Self> {
+    /// Reads the keys in the result of `SHOW CREATE TABLE`. `None` if one is not understood.
+    fn parse_all(statement: &str) -> Option<Vec<Self>> {
         let tokens = Vec::from_iter(Tokens { rest: statement, has_escapes: true });
         // FOREIGN is a reserved word, so a name would be quoted.
-        tokens.split(|token| token.is_any(&["FOREIGN"])).skip(1).filter_map(Self::parse).collect()
+        tokens.split(|token| token.is_any(&["FOREIGN"])).skip(1).map(Self::parse).collect()
     }
 
     /// Takes `KEY (columns) REFERENCES parent (columns) rules`, and whatever follows.
@@ -106,6 +109,33 @@ fn declares_action(sql: &str) -> bool {
         pair[0].is_any(&["DELETE", "UPDATE"]) && pair[1].is_any(&["CASCADE", "SET"])
     };
     tokens.windows(2).any(is_action)
+}
+
+/// Fails if a statement gives a key with an action to a table that the capture cannot repair. The next
+/// check of the catalog could follow the key's first cascade, or miss the key.
+pub(super) async fn check_ddl(
+    changes: &[(Name, Action)],
+    sql: &str,
+    state: &mut State,
+) -> Result<()> {
+    let State { settings, emitter, lookup, .. } = state;
+    for (name, action) in changes.iter().filter(|_| settings.on_cascade == OnCascade::Stop) {
+        if !settings.emits(&name.database, &name.table) || emitter.output.repairs.covers(&name.id())
+        {
+            continue;
+        }
+        let has_action = match action {
+            Action::Create | Action::Alter(_) => declares_action(sql),
+            Action::RenameFrom(_) => create_statement(lookup.client().await?, name)
+                .await?
+                .is_some_and(|statement| declares_action(&statement)),
+            _ => false,
+        };
+        if has_action {
+            return Err(unrepaired::declared(&name.id(), &emitter.place.at, settings));
+        }
+    }
+    Ok(())
 }
 
 fn names(tokens: &[Token<'_>]) -> Vec<String> {
@@ -195,20 +225,22 @@ impl Cascades {
         }
     }
 
-    /// Reads the causes of the captured `tables` that have a key with an action. Returns those of them
-    /// whose every cascade leads to a repair.
+    /// Reads the causes of the captured `tables` that have a key with an action. Describes, by table,
+    /// the cascades that lead to no repair, unless the config accepts their loss.
     pub(in crate::cdc::mysql) async fn refresh(
         &mut self,
         client: &mut Client,
+        settings: &Settings,
         tables: &[Captured],
-        has_action: impl Fn(&str) -> bool,
         repairs: &mut Repairs,
-    ) -> Result<Vec<String>> {
+    ) -> Result<BTreeMap<String, String>> {
+        let cascading = cascading_keys(client, settings).await?;
         let (mut keys, mut parents) = (Keys::default(), Parents::default());
-        let (mut digests, mut followed) = (BTreeMap::new(), Vec::new());
+        let (mut digests, mut losses) = (BTreeMap::new(), BTreeMap::new());
         for Captured { name, .. } in tables {
             let id = name.id();
-            if has_action(&id) && repairs.covers(&id) {
+            let mut lost = cascading.get(&id);
+            if lost.is_some() && repairs.covers(&id) {
                 let (causes, is_complete) = keys.causes(client, name).await?;
                 let (mut text, child) = (String::new(), Arc::<str>::from(&*id));
                 for (parent, cause) in causes {
@@ -224,16 +256,19 @@ impl Cascades {
                         .insert(child.clone());
                 }
                 digests.insert(hash(&id), hash(&text));
-                followed.extend(is_complete.then(|| id.clone()));
+                lost = lost.filter(|_| !is_complete);
+            }
+            if let Some(key) = lost.filter(|_| settings.on_cascade != OnCascade::Ignore) {
+                losses.insert(id.clone(), unrepaired::describe(&id, key, settings));
             }
             let table = hash(&id);
             if self.digests.as_ref().is_some_and(|known| known.get(&table) != digests.get(&table)) {
-                // A table without repairs has had a lasting problem since it got the key.
+                // For a table without repairs, the config has accepted the loss, or the task stops.
                 let _ = repairs.handle_catalog_gap(&id, NEW_KEYS);
             }
         }
         (self.parents, self.digests) = (parents.into(), Some(digests));
-        Ok(followed)
+        Ok(losses)
     }
 
     /// Repairs the tables whose causes a statement has added or renamed, because the catalog may lack
@@ -264,7 +299,7 @@ impl Cascades {
     }
 }
 
-/// The foreign keys of each table that was read, or `None` if the user cannot see them.
+/// The foreign keys of each table that was read, or `None` if they are hidden or not understood.
 #[derive(Default)]
 struct Keys(BTreeMap<Name, Option<Vec<ForeignKey>>>);
 
@@ -279,8 +314,13 @@ impl Keys {
         let mut pending = vec![(child.clone(), None)];
         while let Some((table, effect)) = pending.pop() {
             if !self.0.contains_key(&table) {
-                let statement = create_statement(client, &table).await?;
-                self.0.insert(table.clone(), statement.as_deref().map(ForeignKey::parse_all));
+                let keys = match show_create(client, &table).await? {
+                    Shown::Statement(statement) => ForeignKey::parse_all(&statement),
+                    // Nothing cascades from it, and its creation makes the catalog stale.
+                    Shown::Missing => Some(Vec::new()),
+                    Shown::Denied => None,
+                };
+                self.0.insert(table.clone(), keys);
             }
             is_complete &= self.0[&table].is_some();
             for key in self.0[&table].iter().flatten() {
@@ -293,8 +333,6 @@ impl Keys {
                 }
             }
         }
-        // The caller has seen an action, so without a cause the key was dropped or not understood.
-        is_complete &= !found.is_empty();
         Ok((found, is_complete))
     }
 }

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
     assembler::{Assembler, Change, Item, Transaction},
+    cascades,
     dump::{Dump, Start},
     statement::{Action, Ddl, Effect, Name},
 };
@@ -434,12 +435,13 @@ async fn emit_ddl(
     state: &mut State,
     tables: &mut Tables,
 ) -> Result<()> {
+    let changes = if let Ddl::Tables(changes) = ddl { &changes[..] } else { &[] };
+    Box::pin(cascades::check_ddl(changes, sql, state)).await?;
     let mut records = Vec::new();
     if state.settings.emits_ddl {
         let (client, catalog) = state.lookup.open().await?;
         records = SchemaChange::streamed(client, catalog, &state.emitter, ddl, sql).await?;
     }
-    let changes = if let Ddl::Tables(changes) = ddl { &changes[..] } else { &[] };
     let mut truncated = None;
     for (name, action) in changes {
         let former = tables.remove(&*name.id());

@@ -98,11 +98,9 @@ async fn changes_without_row_events_are_problems_that_outlast_a_restart() {
     for server in testing::servers() {
         let sql = format!(
             "{TABLE}; CREATE TABLE p (id int PRIMARY KEY) PARTITION BY HASH (id); \
-             CREATE TABLE r (n int); \
-             CREATE TABLE c (a int, FOREIGN KEY (a) REFERENCES a (id) ON DELETE CASCADE)"
+             CREATE TABLE r (n int)"
         );
         let mut db = Fixture::new(&server, &sql, "").await;
-        assert!(db.review().await[1].contains("ON DELETE CASCADE"));
         let mut task = db.start().await;
         db.drain(&mut task).await;
         db.sql(
@@ -111,8 +109,7 @@ async fn changes_without_row_events_are_problems_that_outlast_a_restart() {
         )
         .await;
         db.drain(&mut task).await;
-        let expected =
-            ["cascade.$.c", "gap.$.a.*", "gap.$.p", "gap.$.r"].map(|it| it.replace('$', &db.name));
+        let expected = ["gap.$.a.*", "gap.$.p", "gap.$.r"].map(|it| it.replace('$', &db.name));
         assert_eq!(problems(&task), expected);
         drop(task);
         assert!(db.offset().keys().all(|field| !field.contains("gap")));

@@ -68,15 +68,6 @@ impl Fixture {
         panic!("there are no records: {:?}", self.offsets);
     }
 
-    /// The messages of the validation's errors, and of its warnings.
-    async fn review(&self) -> [String; 2] {
-        let (TaskContext { config, environment, .. }, connector) =
-            (self.context(), self.connector());
-        let found = connector.validate(&config, &environment).await;
-        [found.errors, found.warnings]
-            .map(|all| all.iter().map(|it| it.message.clone() + "\n").collect())
-    }
-
     /// Fills the table `a` with the IDs from 1.
     async fn fill(&mut self, rows: usize) {
         let values: Vec<_> = (1..=rows).map(|id| format!("({id}, 0)")).collect();

@@ -27,21 +27,24 @@ async fn a_user_who_can_only_read_learns_of_cascading_foreign_keys() {
         );
         let mut db = Fixture::new(&server, &sql, "").await;
         db.restrict("SELECT ON $db.*").await;
-        assert!(db.review().await[1].contains("ON DELETE CASCADE"));
-        let expected = ["c", "n"].map(|table| format!("cascade.{}.{table}", db.name));
-        assert_eq!(problems(&db.start().await), expected);
+        let [errors, _] = db.review().await;
+        let is_rejected = |table| errors.contains(&format!("rows of {}.{table} ", db.name));
+        assert_eq!(["c", "n", "r"].map(is_rejected), [true, true, false], "{errors}");
     }
 }
 
 #[tokio::test]
 #[ignore = "needs MySQL or MariaDB"]
-async fn an_exact_copy_has_a_lasting_problem_for_a_cascade_from_a_hidden_parent() {
+async fn an_exact_copy_cannot_repair_a_cascade_from_a_hidden_parent() {
     for server in testing::servers() {
         let sql = format!(
             "{TABLE}; CREATE TABLE c (a int, CONSTRAINT k FOREIGN KEY (a) REFERENCES a (id) ON DELETE CASCADE)"
         );
         let mut db = Fixture::new(&server, &sql, "ottla.exact.copy=true").await;
         db.restrict("SELECT ON $db.c").await;
+        assert_fatal(db.try_start().await, "all its ancestors");
+
+        db.set(&format!("ottla.lossy.modes=drop_cascades {RETAINED_KEYS}=ottla.lossy.modes"));
         let report = db.start().await.report().clone();
         let lasting = Vec::from_iter(report.take_loss_changes().raised.into_keys());
         assert_eq!(lasting, [format!("cascaded.{}.c", db.name)]);
