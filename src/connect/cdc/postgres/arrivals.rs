@@ -88,8 +88,6 @@ pub(super) struct Arrivals {
     logs: BTreeMap<u32, Log>,
     seen: Vec<Seen>,
     gaps: Vec<(Arc<str>, &'static str)>,
-    /// The tables that have had a `TRUNCATE`, even if the config skips it.
-    pub truncated: BTreeSet<u32>,
     /// The OIDs of each table and its partition whose change was published via that table.
     pub partitions: BTreeSet<(u32, u32)>,
     /// Every transaction that commits before this LSN is streamed.

@@ -303,7 +303,6 @@ impl Stream {
                     emitter.table_oid = Some(oid);
                     if is_new {
                         self.announce(oid, lsn, None, emitter, signals);
-                        emitter.arrivals.truncated.insert(oid);
                     }
                     if let Some((_, table)) = self.tables.get(&oid).ok_or_else(malformed)? {
                         emitter.truncate(table, lsn);

@@ -109,52 +109,29 @@ async fn a_new_file_with_the_same_values_is_no_problem() {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
-async fn a_truncated_partition_is_a_gap_unless_the_stream_has_it() {
-    for (script, is_gap) in [
-        ("TRUNCATE r1", true),
-        ("TRUNCATE r2; INSERT INTO r VALUES (2)|ANALYZE r2", true),
-        ("TRUNCATE r1, r2", true),
-        ("TRUNCATE r|INSERT INTO r VALUES (1)|TRUNCATE r1", true),
-        ("CREATE TABLE r3 PARTITION OF r DEFAULT; INSERT INTO r VALUES (3)|TRUNCATE r3", true),
-        ("TRUNCATE r", false),
-        ("BEGIN; SAVEPOINT s; TRUNCATE r; COMMIT|ALTER TABLE r1 SET (fillfactor = 50)", false),
-        ("DELETE FROM r2|VACUUM FULL r1, r2|CLUSTER r1 USING r1_pkey", false),
+async fn a_new_file_of_a_partition_is_a_gap() {
+    for script in [
+        "TRUNCATE r1",
+        "TRUNCATE r1|VACUUM FULL r1",
+        "TRUNCATE r1|CLUSTER r1 USING r1_pkey",
+        "TRUNCATE r|INSERT INTO r VALUES (1)|TRUNCATE r1, r2",
+        "CREATE TABLE r3 PARTITION OF r DEFAULT; INSERT INTO r VALUES (3)|TRUNCATE r3",
     ] {
         let (mut db, mut task) = Fixture::started(PARTITIONED, &[VIA_ROOT]).await;
         db.drain(&mut task).await;
         db.rewrite(&mut task, script).await;
-        assert_eq!(problems(&task), Vec::from_iter(is_gap.then_some("gap.public.r")), "{script}");
+        assert_eq!(problems(&task), ["gap.public.r"], "{script}");
         db.stop(task).await;
     }
 }
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
-async fn a_truncate_of_the_root_is_remembered_across_restarts() {
-    let mut db = Fixture::new(PARTITIONED, &[VIA_ROOT]).await;
-    db.run().await;
-    db.sql("TRUNCATE r").await;
-    db.set(&[("status.update.interval.ms", "10000")]);
-    let mut task = db.start().await;
-    assert_eq!(summary(&db.next_records(&mut task).await), ["r t null null"]);
-    task.stop().await;
-    db.set(&[("status.update.interval.ms", "50")]);
-    let mut task = db.start().await;
-    db.rewrite(&mut task, "").await;
-    assert_eq!(problems(&task), [""; 0]);
-    db.rewrite(&mut task, "TRUNCATE r1, r2").await;
-    assert_eq!(problems(&task), ["gap.public.r"]);
-    db.stop(task).await;
-}
-
-#[tokio::test]
-#[ignore = "needs PostgreSQL"]
-async fn a_truncated_partition_counts_as_skipped_if_the_config_skips_truncates() {
+async fn a_truncated_partition_is_no_gap_if_the_config_skips_truncates() {
     let (mut db, mut task) =
         Fixture::started(PARTITIONED, &[VIA_ROOT, ("skipped.operations", "t")]).await;
     db.drain(&mut task).await;
     db.rewrite(&mut task, "TRUNCATE r2").await;
     assert_eq!(problems(&task), [""; 0]);
-    assert_eq!(task.report().skipped(), [("skipped_operation", 1)].into());
     db.stop(task).await;
 }

@@ -140,10 +140,10 @@ fn nullable_key(tables: &[&Relation]) -> String {
 }
 
 /// The reason of a gap.
-pub(super) fn truncated(partition: &Relation) -> String {
+pub(super) fn new_file(partition: &Relation) -> String {
     format!(
-        "PostgreSQL does not send a TRUNCATE of its partition {} (use DELETE instead; for the \
-         condition of its rows, run: SELECT pg_get_partition_constraintdef({}::regclass);)",
+        "its partition {} was truncated or rewritten, and PostgreSQL sends no TRUNCATE of a single \
+         partition (for the condition of its rows, run: SELECT pg_get_partition_constraintdef({}::regclass);)",
         partition.id(),
         quote_literal(&partition.quoted()).unwrap_or_default()
     )

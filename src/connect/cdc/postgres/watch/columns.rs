@@ -12,7 +12,6 @@ use super::{
     coverage::Source,
     inventory::Relation,
     ledger::{Ledger, State},
-    storage,
 };
 use crate::cdc::postgres::{names, settings::Settings, types::ColumnType};
 
@@ -173,10 +172,7 @@ pub(super) fn compare(
         if let Some(known) = known.filter(|known| *known != now) {
             let has_rows = !matches!(entry.state, State::Unread | State::Behind);
             has_new_key = has_rows && known.key.is_some_and(|key| Some(key) != now.key);
-            let rewritten = match leaf.storage.change_since(&entry.footprint) {
-                storage::Change::Rewritten(columns) => columns,
-                storage::Change::None | storage::Change::Truncated => Vec::new(),
-            };
+            let rewritten = leaf.storage.rewritten_since(&entry.footprint);
             for ((_, name, _), column) in target.attributes.iter().zip(&now.present) {
                 // `rewrites` handles the types that change with a rewrite.
                 let is_own = |it: &Change| {

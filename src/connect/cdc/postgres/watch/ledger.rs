@@ -227,17 +227,6 @@ impl Ledger {
         self.tables.get(&partition).is_some_and(|entry| entry.target == root)
     }
 
-    /// Notes a `TRUNCATE` in the stream. Returns whether the table has partitions.
-    pub(super) fn note_truncate(&mut self, root: u32) -> bool {
-        let mut has_partitions = false;
-        for (_, entry) in
-            self.tables.iter_mut().filter(|(oid, it)| it.target == root && **oid != root)
-        {
-            (entry.footprint.is_root_truncated, has_partitions) = (true, true);
-        }
-        has_partitions
-    }
-
     pub(super) fn add_loss(&mut self, column: &str, loss: &str) {
         self.add_gap(column, &format!("{LOSS_PREFIX}{loss}"));
     }

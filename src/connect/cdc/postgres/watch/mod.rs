@@ -36,7 +36,6 @@ use self::{
     inventory::Inventory,
     ledger::{ANY_TABLE, LOST_PARTITION, Ledger, Observation, State},
     repairs::Targets,
-    rewrites::Rewrites,
 };
 use super::{
     arrivals::Arrivals,
@@ -71,7 +70,6 @@ pub(super) struct Watch {
     claim: Option<Claim>,
     connection: Option<Connection>,
     ledger: Ledger,
-    rewrites: Rewrites,
     /// The ledger as it was last stored, and its fields in the offset.
     stored: Option<(Ledger, SourceOffset)>,
     /// Whether `ledger` may differ from `stored`.
@@ -132,10 +130,6 @@ impl Watch {
     /// Runs a check if it is due, or if the stream has met a table that the ledger does not have.
     pub(super) async fn poll(&mut self, emitter: &mut Emitter) -> Result<()> {
         let (arrivals, repairs) = (&mut emitter.arrivals, &emitter.output.repairs);
-        self.rewrites.streamed = arrivals.streamed;
-        for oid in std::mem::take(&mut arrivals.truncated) {
-            self.is_dirty |= self.ledger.note_truncate(oid);
-        }
         let seen = arrivals.take_seen();
         let mut unknown_partitions = std::mem::take(&mut arrivals.partitions);
         unknown_partitions
@@ -353,7 +347,7 @@ impl Watch {
         self.ledger.adopt(&seen);
         let described = std::mem::take(&mut self.described);
         columns::compare(&mut self.ledger, &sources, &described, &self.settings);
-        self.rewrites.compare(&mut self.ledger, &sources, now, &self.settings, &self.report);
+        rewrites::compare(&mut self.ledger, &sources, &self.settings);
         self.is_dirty = true;
         self.names = self.ledger.tables.values().map(|it| (it.target, it.name.clone())).collect();
         self.last_columns = (sources.iter())
@@ -363,12 +357,12 @@ impl Watch {
         self.found_at.retain(|oid, _| self.ledger.tables.contains_key(oid));
         self.report_gaps(repairs);
         if repairs.is_enabled() {
-            let Self { targets, ledger, settings, rewrites, .. } = self;
+            let Self { targets, ledger, settings, .. } = self;
             let seen = Observation::new(inventory, &sources, settings);
             targets.plan_repairs(
                 &seen,
                 newest,
-                (rewrites.streamed, now),
+                (arrivals.streamed, now),
                 ledger,
                 settings,
                 repairs,

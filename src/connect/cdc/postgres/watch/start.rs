@@ -8,7 +8,7 @@ use std::{
 use tokio::time::Instant;
 
 use super::{
-    LIMIT_LOCK_WAITS, Rewrites, Targets, Watch, advice,
+    LIMIT_LOCK_WAITS, Targets, Watch, advice,
     coverage::{self, Fault},
     inventory::Inventory,
     ledger::{Ledger, Observation, State},
@@ -79,7 +79,6 @@ impl Watch {
             claim: Some(claim),
             connection: Some(connection),
             ledger: Ledger::default(),
-            rewrites: Rewrites::default(),
             stored: None,
             is_dirty: true,
             names: BTreeMap::new(),

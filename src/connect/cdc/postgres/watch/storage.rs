@@ -1,4 +1,4 @@
-//! Reads how tables are stored, and determines which statement has given a table a new file.
+//! Reads how tables are stored, and determines whether a table's new file has new values.
 //!
 //! PostgreSQL keeps no record of that statement, but each kind leaves traces in the catalog:
 //!
@@ -35,23 +35,20 @@ pub(super) struct Footprint {
     writers: Vec<u32>,
     /// The number and the digest of each column with a missing value (`atthasmissing`).
     missing: Vec<(i16, i32)>,
-    /// Whether the stream has had a `TRUNCATE` of its root since `file` was recorded.
-    pub is_root_truncated: bool,
 }
 
+/// The last element is unused, but release 0.5.0 requires it.
 type StoredFootprint = (u32, u32, u32, Vec<u32>, Vec<(i16, i32)>, bool);
 
 impl From<StoredFootprint> for Footprint {
-    fn from(
-        (file, toast, tablespace, writers, missing, is_root_truncated): StoredFootprint,
-    ) -> Self {
-        Self { file, toast, tablespace, writers, missing, is_root_truncated }
+    fn from((file, toast, tablespace, writers, missing, _): StoredFootprint) -> Self {
+        Self { file, toast, tablespace, writers, missing }
     }
 }
 
 impl From<Footprint> for StoredFootprint {
     fn from(it: Footprint) -> Self {
-        (it.file, it.toast, it.tablespace, it.writers, it.missing, it.is_root_truncated)
+        (it.file, it.toast, it.tablespace, it.writers, it.missing, false)
     }
 }
 
@@ -72,49 +69,27 @@ struct Definition {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Storage {
     pub footprint: Footprint,
-    /// The transaction that has created the file, or a later one that has altered the table.
-    pub file_writer: u32,
     /// Whether its TOAST table or an index has one of the next two file numbers.
     has_consecutive_files: bool,
-    /// `TRUNCATE` resets the row estimate until the next `ANALYZE`. `VACUUM FULL` sets it.
-    has_no_estimate: bool,
     /// All columns, unless the table has its first file.
     columns: Vec<Definition>,
 }
 
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Change<'a> {
-    /// The rows have their values.
-    None,
-    Truncated,
-    /// With the columns whose values may be new.
-    Rewritten(Vec<&'a str>),
-}
-
 impl Storage {
-    pub(super) fn change_since(&self, known: &Footprint) -> Change<'_> {
+    /// The columns whose values may be new.
+    pub(super) fn rewritten_since(&self, known: &Footprint) -> Vec<&str> {
         let now = &self.footprint;
-        if known.file == 0 || known.file == now.file {
-            return Change::None;
-        }
-        let is_moved = known.tablespace != now.tablespace;
-        if self.has_consecutive_files && !is_moved {
-            return Change::Truncated;
+        let is_truncated = self.has_consecutive_files && known.tablespace == now.tablespace;
+        let has_same_toast = known.toast != 0 && known.toast == now.toast;
+        if [0, now.file].contains(&known.file) || is_truncated || has_same_toast {
+            return Vec::new();
         }
         let is_altered = |column: &&Definition| {
             let is_cleared = column.is_digest_conclusive
                 && known.missing.contains(&(column.number, column.digest));
             !known.writers.contains(&column.writer) && !is_cleared
         };
-        let altered: Vec<_> = self.columns.iter().filter(is_altered).map(|it| &*it.name).collect();
-        let has_same_toast = known.toast != 0 && known.toast == now.toast;
-        if !altered.is_empty() && !has_same_toast {
-            Change::Rewritten(altered)
-        } else if self.has_no_estimate && !is_moved && (has_same_toast || known.toast == 0) {
-            Change::Truncated
-        } else {
-            Change::None
-        }
+        self.columns.iter().filter(is_altered).map(|it| &*it.name).collect()
     }
 }
 
@@ -123,13 +98,10 @@ pub(super) async fn read(
     connection: &mut Connection,
     condition: &str,
 ) -> Result<BTreeMap<u32, Storage>> {
-    // A new file rebuilds the indexes, whose rows change less often than the table's.
     let sql = format!(
         "SELECT c.oid, c.relfilenode, c.reltoastrelid, c.reltablespace,
-            coalesce((SELECT x.xmin FROM pg_class x WHERE x.oid = indexes[1]), c.xmin),
             EXISTS (SELECT FROM pg_class x WHERE x.oid = ANY (indexes || c.reltoastrelid)
                        AND x.relfilenode::int8 - c.relfilenode::int8 IN (1, 2)),
-            c.reltuples < 0,
             (SELECT json_agg(DISTINCT a.xmin::text::int8) FROM pg_attribute a
              WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped),
             (SELECT json_agg(json_build_array(attnum, attname, a.xmin::text::int8,
@@ -147,8 +119,8 @@ pub(super) async fn read(
          WHERE {condition}"
     );
     let mut found = BTreeMap::new();
-    for [oid, file, toast, tablespace, writer, rest @ ..] in connection.query::<9>(&sql).await? {
-        let [is_consecutive, has_no_estimate, writers, columns] = rest;
+    for [oid, file, toast, tablespace, rest @ ..] in connection.query::<7>(&sql).await? {
+        let [is_consecutive, writers, columns] = rest;
         let columns: Vec<Definition> = json_list(&columns)?;
         let missing = columns.iter().filter(|column| column.has_missing);
         let footprint = Footprint {
@@ -157,15 +129,8 @@ pub(super) async fn read(
             tablespace: parse(&tablespace)?,
             writers: json_list(&writers)?,
             missing: missing.map(|column| (column.number, column.digest)).collect(),
-            is_root_truncated: false,
         };
-        let storage = Storage {
-            footprint,
-            file_writer: parse(&writer)?,
-            has_consecutive_files: is_consecutive == "t",
-            has_no_estimate: has_no_estimate == "t",
-            columns,
-        };
+        let storage = Storage { footprint, has_consecutive_files: is_consecutive == "t", columns };
         found.insert(parse(&oid)?, storage);
     }
     Ok(found)

@@ -165,7 +165,7 @@ fn reads_the_stored_form() {
     assert!(report.problems().keys().eq(["gap.public.a"]));
     assert_eq!(ledger.slot, Some(9));
     let footprints = [16400, 16401].map(|oid| &ledger.tables[&oid].footprint);
-    assert_eq!(footprints.map(|it| (it.file, it.is_root_truncated)), [(16500, true), (0, false)]);
+    assert_eq!(footprints.map(|it| it.file), [16500, 0]);
     assert_eq!(crate::cdc::names::digest(["debezium"]), 0x993b_4eb8);
 }
 
