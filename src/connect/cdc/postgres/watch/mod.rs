@@ -36,6 +36,7 @@ use self::{
     inventory::Inventory,
     ledger::{ANY_TABLE, LOST_PARTITION, Ledger, Observation, State},
     repairs::Targets,
+    start::{START_LOCK, first_ledger},
 };
 use super::{
     arrivals::Arrivals,
@@ -43,6 +44,7 @@ use super::{
     claim::Claim,
     connection::{Connection, Mode},
     envelope::Emitter,
+    names,
     position::Lsn,
     settings::{Settings, SnapshotMode},
     setup, slot,
@@ -96,6 +98,87 @@ pub(super) struct Watch {
 }
 
 impl Watch {
+    /// Fails if another connector uses the slot.
+    pub(super) async fn new(
+        settings: Arc<Settings>,
+        environment: Environment,
+        claim: Claim,
+        start: &Start<'_>,
+        report: Report,
+    ) -> Result<Self> {
+        let mark = slot::Mark::new(&settings, &claim);
+        let connection =
+            start::occupy_slot(&settings, &environment.sandbox, &mark, &claim, start).await?;
+        Ok(Self {
+            settings,
+            environment,
+            mark,
+            claim: Some(claim),
+            connection: Some(connection),
+            ledger: Ledger::default(),
+            stored: None,
+            is_dirty: true,
+            names: BTreeMap::new(),
+            last_columns: BTreeMap::new(),
+            described: Vec::new(),
+            passed_over: BTreeSet::new(),
+            found_at: BTreeMap::new(),
+            wanted: BTreeMap::new(),
+            targets: Targets::default(),
+            next_check: Instant::now(),
+            next_snapshot: Instant::now(),
+            report,
+            reported: BTreeSet::new(),
+        })
+    }
+
+    /// Creates or updates the publications. Returns whether it has created them.
+    ///
+    /// `setup` is the connection that creates the slot next.
+    pub(super) async fn prepare(
+        &mut self,
+        setup: &mut Connection,
+        start: Start<'_>,
+        emitter: &mut Emitter,
+    ) -> Result<bool> {
+        let settings = &self.settings.clone();
+        setup.execute(&format!("SELECT pg_advisory_lock_shared({START_LOCK})")).await?;
+        let mut connection = self.connect().await?;
+        let before = read(&mut connection, settings).await?;
+        let known = start.ledger(settings)?.or_else(|| {
+            let has_history = start.offset.is_some() || before.main.is_some();
+            (start.is_resuming && has_history).then(|| first_ledger(&before, settings))
+        });
+        let is_known = known.is_some();
+        if let Some(ledger) = known {
+            self.ledger = ledger;
+            self.compare(&before, false);
+        }
+
+        let sandbox = &self.environment.sandbox;
+        start::publish(&mut connection, setup, settings, sandbox, &self.mark).await?;
+
+        let inventory = read(&mut connection, settings).await?;
+        if !is_known {
+            self.ledger = first_ledger(&inventory, settings);
+        }
+        self.ledger.slot = Some(names::digest([&settings.slot]));
+        let problems = self.observe(&mut connection, &inventory, true, emitter).await?;
+        for entry in self.ledger.tables.values_mut() {
+            if start.has_snapshot && settings.snapshot_tables.accepts(&entry.name) {
+                entry.state = match entry.state {
+                    State::Unread => State::Uncovered,
+                    State::Behind => State::Reading,
+                    state => state,
+                };
+                self.wanted.remove(&entry.target);
+            }
+        }
+        self.show(problems);
+        self.connection = Some(connection);
+        Ok(before.main.is_none())
+    }
+
     /// Follows [`prepare`](Self::prepare). `gap` is why the slot lacks changes after the offset, and
     /// `is_rewound` whether the WAL ends before it.
     pub(super) fn handle_start(

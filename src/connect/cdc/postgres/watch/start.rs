@@ -1,25 +1,17 @@
 //! Prepares the publications when a task starts, and tries the same for a validation.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
-
-use tokio::time::Instant;
-
 use super::{
-    LIMIT_LOCK_WAITS, Targets, Watch, advice,
+    LIMIT_LOCK_WAITS, advice,
     coverage::{self, Fault},
     inventory::Inventory,
-    ledger::{Ledger, Observation, State},
-    publication, read,
+    ledger::{Ledger, Observation},
+    publication,
 };
 use crate::{
-    api::{Environment, Error, Problem, Report, Result, SourceOffset, SourceOffsets, Validation},
+    api::{Error, Problem, Result, Sandbox, SourceOffset, SourceOffsets, Validation},
     cdc::postgres::{
         claim::Claim,
         connection::Connection,
-        envelope::Emitter,
         names,
         settings::{PublicationMode, Settings},
         slot,
@@ -30,7 +22,7 @@ use crate::{
 /// Another connector may create or alter the same publication concurrently.
 const ATTEMPTS: usize = 3;
 /// The advisory lock that a starting task shares until it has its slot.
-const START_LOCK: i64 = i64::from_be_bytes(*b"ottlacdc");
+pub(super) const START_LOCK: i64 = i64::from_be_bytes(*b"ottlacdc");
 
 /// What a task starts from.
 pub(in crate::cdc) struct Start<'a> {
@@ -49,108 +41,51 @@ impl Start<'_> {
         Ok(self.ledger(settings)?.and_then(|ledger| ledger.history))
     }
 
-    fn ledger(&self, settings: &Settings) -> Result<Option<Ledger>> {
+    pub(super) fn ledger(&self, settings: &Settings) -> Result<Option<Ledger>> {
         self.offset.map_or(Ok(None), |offset| Ledger::load(&settings.prefix, offset, self.offsets))
     }
 }
 
-impl Watch {
-    /// Fails if another connector uses the slot.
-    pub(in crate::cdc) async fn new(
-        settings: Arc<Settings>,
-        environment: Environment,
-        claim: Claim,
-        start: &Start<'_>,
-        report: Report,
-    ) -> Result<Self> {
-        let mark = slot::Mark::new(&settings, &claim);
-        let mut connection = slot::open_marked(&settings, &environment.sandbox, &mark).await?;
-        slot::check_marks(&mut connection, &settings, &mark).await?;
-        // An offset of Debezium or of a former release does not name its slot.
-        let (ledger, own) = (start.ledger(&settings)?, names::digest([&settings.slot]));
-        if start.offset.is_none() || ledger.and_then(|it| it.slot).is_some_and(|slot| slot != own) {
-            claim.check(&mut connection).await?;
-        }
-        connection.execute(LIMIT_LOCK_WAITS).await?;
-        Ok(Self {
-            settings,
-            environment,
-            mark,
-            claim: Some(claim),
-            connection: Some(connection),
-            ledger: Ledger::default(),
-            stored: None,
-            is_dirty: true,
-            names: BTreeMap::new(),
-            last_columns: BTreeMap::new(),
-            described: Vec::new(),
-            passed_over: BTreeSet::new(),
-            found_at: BTreeMap::new(),
-            wanted: BTreeMap::new(),
-            targets: Targets::default(),
-            next_check: Instant::now(),
-            next_snapshot: Instant::now(),
-            report,
-            reported: BTreeSet::new(),
-        })
+/// Opens the connection that has the slot's mark. Fails if another connector uses the slot.
+pub(super) async fn occupy_slot(
+    settings: &Settings,
+    sandbox: &Sandbox,
+    mark: &slot::Mark,
+    claim: &Claim,
+    start: &Start<'_>,
+) -> Result<Connection> {
+    let mut connection = slot::open_marked(settings, sandbox, mark).await?;
+    slot::check_marks(&mut connection, settings, mark).await?;
+    // An offset of Debezium or of a former release does not name its slot.
+    let (ledger, own) = (start.ledger(settings)?, names::digest([&settings.slot]));
+    if start.offset.is_none() || ledger.and_then(|it| it.slot).is_some_and(|slot| slot != own) {
+        claim.check(&mut connection).await?;
     }
-
-    /// Creates or updates the publications. Returns whether it has created them.
-    ///
-    /// `setup` is the connection that creates the slot next.
-    pub(in crate::cdc) async fn prepare(
-        &mut self,
-        setup: &mut Connection,
-        start: Start<'_>,
-        emitter: &mut Emitter,
-    ) -> Result<bool> {
-        let settings = &self.settings.clone();
-        setup.execute(&format!("SELECT pg_advisory_lock_shared({START_LOCK})")).await?;
-        let mut connection = self.connect().await?;
-        let before = read(&mut connection, settings).await?;
-        let known = start.ledger(settings)?.or_else(|| {
-            let has_history = start.offset.is_some() || before.main.is_some();
-            (start.is_resuming && has_history).then(|| first_ledger(&before, settings))
-        });
-        let is_known = known.is_some();
-        if let Some(ledger) = known {
-            self.ledger = ledger;
-            self.compare(&before, false);
-        }
-
-        connection.execute("SET lock_timeout = 0").await?;
-        let mut attempts = 1;
-        while let Err(error) = apply(&mut connection, settings, Some(setup)).await {
-            if attempts == ATTEMPTS {
-                return Err(error);
-            }
-            (attempts, connection) = (attempts + 1, self.connect().await?);
-        }
-        connection.execute(LIMIT_LOCK_WAITS).await?;
-
-        let inventory = read(&mut connection, settings).await?;
-        if !is_known {
-            self.ledger = first_ledger(&inventory, settings);
-        }
-        self.ledger.slot = Some(names::digest([&settings.slot]));
-        let problems = self.observe(&mut connection, &inventory, true, emitter).await?;
-        for entry in self.ledger.tables.values_mut() {
-            if start.has_snapshot && settings.snapshot_tables.accepts(&entry.name) {
-                entry.state = match entry.state {
-                    State::Unread => State::Uncovered,
-                    State::Behind => State::Reading,
-                    state => state,
-                };
-                self.wanted.remove(&entry.target);
-            }
-        }
-        self.show(problems);
-        self.connection = Some(connection);
-        Ok(before.main.is_none())
-    }
+    connection.execute(LIMIT_LOCK_WAITS).await?;
+    Ok(connection)
 }
 
-fn first_ledger(inventory: &Inventory, settings: &Settings) -> Ledger {
+/// Makes the publications match the config. `connection` has `mark`, and is replaced after an error.
+pub(super) async fn publish(
+    connection: &mut Connection,
+    setup: &mut Connection,
+    settings: &Settings,
+    sandbox: &Sandbox,
+    mark: &slot::Mark,
+) -> Result<()> {
+    connection.execute("SET lock_timeout = 0").await?;
+    let mut attempts = 1;
+    while let Err(error) = apply(connection, settings, Some(setup)).await {
+        if attempts == ATTEMPTS {
+            return Err(error);
+        }
+        (attempts, *connection) = (attempts + 1, slot::open_marked(settings, sandbox, mark).await?);
+        connection.execute(LIMIT_LOCK_WAITS).await?;
+    }
+    connection.execute(LIMIT_LOCK_WAITS).await
+}
+
+pub(super) fn first_ledger(inventory: &Inventory, settings: &Settings) -> Ledger {
     let sources = &coverage::sources(inventory, settings);
     Ledger::new(&Observation::new(inventory, sources, settings))
 }

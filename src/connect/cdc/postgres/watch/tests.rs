@@ -166,7 +166,7 @@ fn reads_the_stored_form() {
     assert_eq!(ledger.slot, Some(9));
     let footprints = [16400, 16401].map(|oid| &ledger.tables[&oid].footprint);
     assert_eq!(footprints.map(|it| it.file), [16500, 0]);
-    assert_eq!(crate::cdc::names::digest(["debezium"]), 0x993b_4eb8);
+    assert_eq!(names::digest(["debezium"]), 0x993b_4eb8);
 }
 
 #[test]
