@@ -317,14 +317,22 @@ impl Cursor {
             if let Some(sampled) = &scan.sampled {
                 sampled.check_key(partition, record).map_err(to_datafusion)?;
             }
+            let event = match event {
+                Ok(_) if renamed.binary_search(&record.offset).is_ok() => Err(Rejected {
+                    at: RejectedAt::Deserialization,
+                    error: renamed_header(),
+                    origin: Some((scan.table.source.topic.clone(), partition, record.offset)),
+                }),
+                other => other,
+            };
             match event {
-                Err(rejected) => (scan.table.on_rejected)(rejected),
-                Ok(_) if renamed.binary_search(&record.offset).is_ok() => {
-                    (scan.table.on_rejected)(Rejected {
-                        at: RejectedAt::Deserialization,
-                        error: renamed_header(),
-                        origin: Some((scan.table.source.topic.clone(), partition, record.offset)),
-                    });
+                Err(rejected) => {
+                    (scan.table.on_rejected)(rejected);
+                    let Some(decoder) = &mut self.decoder else { continue };
+                    let tombstone = decoder.tombstone(partition, record).await;
+                    if let Some((_, event)) = tombstone.map_err(to_datafusion)? {
+                        self.apply(partition, record, event)?;
+                    }
                 }
                 Ok(event) if scan.table.source.kind == SourceKind::Table => {
                     self.apply(partition, record, event)?;

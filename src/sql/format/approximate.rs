@@ -47,7 +47,7 @@ fn error(header: &str, field: &str) -> Error {
         false => ("lacks its unchanged value", "set REPLICA IDENTITY FULL on the source table, "),
     };
     Error::data(format!(
-        "field {field:.100} {fault}, as the header {header:.120} shows; {remedy}declare the columns \
-         without that field, or accept the loss with {MATCH_KSQLDB}"
+        "field {field:.100} {fault}, as the header {header:.120} shows; {remedy}select or declare \
+         only other fields, or accept the loss with {MATCH_KSQLDB}"
     ))
 }

@@ -1,12 +1,13 @@
 //! Turns records into events.
 //!
 //! A record is rejected if a column that the query uses cannot hold its value exactly, unless the
-//! query only copies that value to its sink.
+//! query only copies that value to its sink. In a table, it still ends its key's earlier row.
 
 use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
 use ottla_client::{ConsumedRecord, Header};
+use ottla_schema::wire;
 
 use super::{
     Part, Registry, approximate,
@@ -278,6 +279,33 @@ impl Decoder {
             });
         }
         Ok(())
+    }
+
+    /// What takes the place of a table's record that [`decode`](Self::decode) has rejected, because its
+    /// key's earlier row is no longer current. `None` if the key fails too, or if the query matches
+    /// ksqlDB, which keeps that row.
+    pub(crate) async fn tombstone(
+        &mut self,
+        partition: i32,
+        record: &ConsumedRecord,
+    ) -> Result<Option<(Headers, Event)>> {
+        if self.source.kind == SourceKind::Stream || self.is_lossy {
+            return Ok(None);
+        }
+        let key_schema = wire::Part::Key.header_name();
+        let headers = record.headers.iter().filter(|it| &*it.name == key_schema).cloned().collect();
+        let record = ConsumedRecord { key: record.key.clone(), value: None, headers, ..*record };
+        // The batch's later records have not asked for theirs yet.
+        let later = std::mem::take(&mut self.originals);
+        let event = self.event(partition, &record).await;
+        let event = event.and_then(|event| self.finish(&record, &event).map(|()| event));
+        let headers = self.headers(&record);
+        self.originals = later;
+        match event {
+            Ok(event) => Ok(Some((headers, event))),
+            Err(error) if error.kind == ErrorKind::Data => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// Keeps what the query copies of the record that was read last, and checks its losses.

@@ -83,6 +83,83 @@ async fn change_events_are_read_by_their_schemas() {
     server.stop().await;
 }
 
+const STREAM: &str = "CREATE STREAM s (id INT KEY, op STRING) \
+                      WITH (KAFKA_TOPIC='$s', FORMAT='CONNECT_JSON', PARTITIONS=1);";
+
+fn row(id: i32, amount: &str) -> Record {
+    change("int32", id, Some(amount))
+}
+
+fn with_header(name: &str, value: &str, record: Record) -> Record {
+    let header = Header { name: name.into(), value: Some(value.to_owned().into()) };
+    Record { headers: vec![header], ..record }
+}
+
+impl Server {
+    /// The warning that a query has once it has returned its rows.
+    async fn warning(&self, text: &str) -> String {
+        let mut session = self.session().await;
+        let rows = session.query(text, true).await.map_err(|failed| failed.error);
+        read(rows.unwrap()).await.unwrap();
+        let summary = session.errors.lock().summary(true);
+        summary.unwrap_or_default().replace(&self.prefix, "$")
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with a registry"]
+async fn no_query_takes_the_row_before_a_failed_record_for_the_current_one() {
+    let server = Server::start().await;
+    server.check(STREAM).await;
+    let changes = [
+        row(1, "AQ=="),
+        row(2, "AQ=="),
+        row(3, "AQ=="),
+        with_header("__ottla.unchanged.note", "true", row(1, "Ag==")),
+        with_header("__ottla.exact.amount", "NaN", row(2, "AA==")),
+        Record { value: Some("{".into()), ..row(3, "") },
+        row(4, "BA=="),
+    ];
+    server.send(&changes).await;
+    let script = r#"
+        CREATE TABLE changes WITH (KAFKA_TOPIC='$s', FORMAT='CONNECT_JSON');
+        SELECT after->amount, ROWOFFSET FROM changes WHERE id = 1;
+        = [0.02,3]
+        SELECT * FROM changes WHERE id = 1;
+        ! the record at offset 3 of $s-0
+        SELECT after->amount FROM changes WHERE id IN (1, 2);
+        ! as the header __ottla.exact.amount shows
+        SET 'ottla.sql.match.ksqldb'='true'; SELECT after->amount FROM changes WHERE id = 2;
+        = [0.00]
+        SELECT op FROM changes WHERE id = 3;
+        ! the record at offset 5 of $s-0
+        SELECT id, after->amount FROM changes;
+        = [1,0.02] [4,0.04]
+        SELECT id, after->amount FROM changes ORDER BY id;
+        = [4,0.04]
+        CREATE TABLE payments AS SELECT id, after->amount FROM changes;
+        SELECT * FROM payments;
+        ~ [1,0.02] [4,0.04]
+        CREATE TABLE totals WITH (KEY_FORMAT='JSON') AS SELECT op, SUM(after->amount) FROM changes GROUP BY op;
+        SELECT * FROM totals;
+        ~ ["u",0.06]
+        CREATE TABLE joined AS SELECT c.id, c.after->note FROM payments p JOIN changes c ON c.id = p.id;
+        SELECT * FROM joined;
+        ~ [4,null]
+        SET 'ottla.sql.match.ksqldb'='true'; CREATE TABLE lossy (id INT PRIMARY KEY, op STRING) WITH (KAFKA_TOPIC='$s', FORMAT='CONNECT_JSON');
+        SELECT ROWOFFSET FROM lossy WHERE id = 3;
+        = [2]"#;
+    server.check(script).await;
+    assert_eq!(server.errors_of("CTAS_PAYMENTS", changes.len()).await, 2);
+    assert_eq!(server.warning("SELECT after->amount FROM changes WHERE id = 1;").await, "");
+    let warning = server.warning("SELECT after->amount FROM changes;").await;
+    assert!(warning.starts_with("skipped 2 records: 1 at offset 4 of $s-0"), "{warning}");
+
+    server.send(&[row(3, "Aw==")]).await;
+    server.check("SELECT after->amount FROM changes WHERE id = 3;\n~ [0.03]").await;
+    server.stop().await;
+}
+
 #[tokio::test]
 #[ignore = "needs a cluster with a registry"]
 async fn a_repair_marker_is_no_row_and_no_failed_record() {

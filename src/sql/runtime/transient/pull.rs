@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use super::{
     events::{ClientOutput, Events},
-    table_copy::{KeyRange, Rows},
+    failed_rows::FailedRows,
+    table_copy::{KeyRange, Latest, Rows},
 };
 use crate::{
-    model::{Error, Event, Headers, Result},
+    model::{Error, Headers, Result, plan::Input},
     operators::{self, MemoryStore},
     runtime::{PullQuery, Shared, compute::Worker, processing_log::Logger, tasks::task},
 };
@@ -23,12 +24,18 @@ pub(in crate::runtime) fn start(
     let [stage] = &query.topology.stages[..] else {
         return Err(Error::fatal("the plan of a pull query must have one stage"));
     };
+    let [Input::Source(source)] = &stage.inputs[..] else {
+        return Err(Error::fatal("the plan of a pull query must read one source"));
+    };
+    let registry = shared.registry.with_rights(query.owner.subject_rights());
     let log = shared.processing_log.transient(&query.id);
     let (output, mut events) = ClientOutput::new(query.limit, false, &log);
     events.copy_statistics = Some(rows.log.statistics.clone());
     let is_short = query.keys.as_ref().is_some_and(|keys| keys.len() <= KEYS_PER_PAGE);
     let mut pull = Pull {
         operators: operators::Task::new(Arc::clone(stage), operators::Options::default()),
+        failed_rows: FailedRows::new(Arc::clone(source), registry),
+        is_lookup: query.keys.is_some(),
         log,
         output: output.clone(),
         query,
@@ -44,6 +51,9 @@ pub(in crate::runtime) fn start(
 struct Pull {
     query: PullQuery,
     operators: operators::Task,
+    failed_rows: FailedRows,
+    /// A scan skips a failed row. For a lookup, that would claim that the key has none.
+    is_lookup: bool,
     log: Arc<Logger>,
     output: ClientOutput,
 }
@@ -64,26 +74,37 @@ impl Pull {
 
     fn scan(&mut self, rows: &Rows, mut range: KeyRange, worker: &mut Worker) -> Result<()> {
         while !range.is_empty() && !self.output.is_done() {
-            let mut events = rows.next_page(&mut range)?;
+            let mut page = rows.next_page(&mut range)?;
             let PullQuery { window_start_ms, window_end_ms, .. } = &self.query;
-            events.retain(|event| {
+            page.retain(|Latest { event, .. }| {
                 event.window.is_none_or(|it| {
                     window_start_ms.contains(&it.start_ms) && window_end_ms.contains(&it.end_ms)
                 })
             });
-            self.process(events, worker)?;
+            self.process(page, worker)?;
         }
         Ok(())
     }
 
-    fn process(&mut self, events: Vec<Event>, worker: &mut Worker) -> Result<()> {
+    fn process(&mut self, page: Vec<Latest>, worker: &mut Worker) -> Result<()> {
+        let mut events = Vec::with_capacity(page.len());
+        for Latest { partition, has_failed, event } in page {
+            let decoded = match &event.row {
+                Some(row) if has_failed => self.failed_rows.decode(partition, row, worker)?,
+                _ => Ok(event),
+            };
+            match decoded {
+                Ok(event) => events.push((0, Headers::default(), event)),
+                Err(rejected) if self.is_lookup => {
+                    return Err(self.failed_rows.lookup_error(rejected));
+                }
+                Err(rejected) => self.log.reject(&rejected),
+            }
+        }
         if !events.is_empty() {
             let mut output = task::Output { destination: &mut self.output, log: &self.log, worker };
-            let (events, mut store) = (
-                events.into_iter().map(|event| (0, Headers::default(), event)),
-                MemoryStore::default(),
-            );
-            self.operators.process(events.collect(), &mut store, &mut output)?;
+            let mut store = MemoryStore::default();
+            self.operators.process(events, &mut store, &mut output)?;
             self.operators.flush(&mut store, &mut output)?;
         }
         worker.yield_core();

@@ -15,6 +15,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
+use super::failed_rows;
 use crate::{
     encoding,
     format::{Decoder, RecordedNeeds},
@@ -180,7 +181,15 @@ fn row_key(key: &[Value], window: Option<Window>) -> Vec<u8> {
     bytes
 }
 
-/// A value is the record's partition and its event. Its format does not outlive the process.
+/// What the latest record of a key has left.
+pub(in crate::runtime) struct Latest {
+    pub(super) partition: i32,
+    /// Whether the event's row is a [packed](failed_rows::pack) record.
+    pub(super) has_failed: bool,
+    pub(super) event: Event,
+}
+
+/// A value has the fields of a [`Latest`]. Its format does not outlive the process.
 pub(in crate::runtime) struct Rows {
     keyspace: Keyspace,
     /// `None` for a table without windows.
@@ -189,27 +198,27 @@ pub(in crate::runtime) struct Rows {
     stream_times: RwLock<BTreeMap<i32, i64>>,
     /// The rights on subjects that decoding the rows has needed.
     needs: Arc<RecordedNeeds>,
-    /// Receives the records that the copy skips.
+    /// Receives the failed records that replace no row.
     pub(in crate::runtime) log: Arc<Logger>,
 }
 
 impl Rows {
-    pub(in crate::runtime) fn get(&self, key: &[Value]) -> Result<Option<Event>> {
+    pub(in crate::runtime) fn get(&self, key: &[Value]) -> Result<Option<Latest>> {
         self.keyspace.get(&row_key(key, None))?.map_or(Ok(None), |value| self.decode(&value))
     }
 
     /// Returns the next rows of `range`, and removes them from it.
-    pub(in crate::runtime) fn next_page(&self, range: &mut KeyRange) -> Result<Vec<Event>> {
-        let mut events = Vec::new();
-        self.visit_page(range, |_, event| events.extend(event))?;
-        Ok(events)
+    pub(in crate::runtime) fn next_page(&self, range: &mut KeyRange) -> Result<Vec<Latest>> {
+        let mut page = Vec::new();
+        self.visit_page(range, |_, latest| page.extend(latest))?;
+        Ok(page)
     }
 
     /// Passes `None` for a window that has expired.
     fn visit_page(
         &self,
         range: &mut KeyRange,
-        mut visit: impl FnMut(&[u8], Option<Event>),
+        mut visit: impl FnMut(&[u8], Option<Latest>),
     ) -> Result<()> {
         let mut cursor =
             self.keyspace.cursor(&range.0.start[..]..&range.0.end[..], Direction::Forward);
@@ -227,25 +236,25 @@ impl Rows {
         Ok(())
     }
 
-    fn decode(&self, value: &[u8]) -> Result<Option<Event>> {
-        let (partition, event) = value
+    fn decode(&self, value: &[u8]) -> Result<Option<Latest>> {
+        let (&[partition @ .., has_failed], event): (&[u8; 5], _) = value
             .split_first_chunk()
             .ok_or_else(|| Error::fatal("a row of a table's copy is invalid"))?;
-        let event = encoding::decode_event(event)?;
+        let (partition, event) = (i32::from_be_bytes(partition), encoding::decode_event(event)?);
         let is_expired =
             event.window.zip(self.retention_ms).is_some_and(|(window, retention_ms)| {
-                let stream_time =
-                    self.stream_times.read().get(&i32::from_be_bytes(*partition)).copied();
+                let stream_time = self.stream_times.read().get(&partition).copied();
                 stream_time
                     .is_some_and(|time_ms| window.end_ms <= time_ms.saturating_sub(retention_ms))
             });
-        Ok((!is_expired).then_some(event))
+        Ok((!is_expired).then_some(Latest { partition, has_failed: has_failed != 0, event }))
     }
 
-    fn write(&self, partition: i32, events: &[Event]) -> Result<()> {
-        let changes = events.iter().map(|event| {
+    fn write(&self, partition: i32, latest: &[Latest]) -> Result<()> {
+        let changes = latest.iter().map(|Latest { has_failed, event, .. }| {
             let value = event.row.is_some().then(|| {
                 let mut value = partition.to_be_bytes().to_vec();
+                value.push(u8::from(*has_failed));
                 encoding::write_event(event, &mut value);
                 value
             });
@@ -256,7 +265,7 @@ impl Rows {
             .write(changes.iter().map(|(key, value)| (&key[..], value.as_deref())), None)?;
         // The timestamp of another producer's record may be unrelated to its window.
         let time = |event: &Event| event.window.map(|window| event.timestamp_ms.min(window.end_ms));
-        if let Some(time_ms) = events.iter().filter_map(time).max() {
+        if let Some(time_ms) = latest.iter().filter_map(|it| time(&it.event)).max() {
             let mut times = self.stream_times.write();
             let latest = times.entry(partition).or_insert(time_ms);
             *latest = time_ms.max(*latest);
@@ -269,7 +278,7 @@ impl Rows {
         let (mut range, mut kept) = (KeyRange::all(), 0);
         while !range.is_empty() {
             let mut expired = Vec::new();
-            self.visit_page(&mut range, |key, event| match event {
+            self.visit_page(&mut range, |key, latest| match latest {
                 Some(_) => kept += 1,
                 None => expired.push(key.to_vec()),
             })?;
@@ -300,13 +309,24 @@ impl FollowedPartition {
         let (partition, mut decoded) = (self.reader.partition.partition, Vec::new());
         let (records, renamed) = self.reader.read_noting_renamed(PAGE)?;
         worker.wait(self.decoder.decode(partition, records, renamed, &mut decoded))?;
-        let events =
-            decoded.into_iter().filter_map(|event| event.inspect_err(|it| log.reject(it)).ok());
-        let events: Vec<_> = events.collect();
+        let mut latest = Vec::with_capacity(records.len());
+        for (record, event) in records.iter().zip(decoded) {
+            match event {
+                Ok(event) => latest.push(Latest { partition, has_failed: false, event }),
+                Err(rejected) => match worker.wait(self.decoder.tombstone(partition, record))? {
+                    Some((_, mut event)) => {
+                        let is_renamed = renamed.binary_search(&record.offset).is_ok();
+                        event.row = Some(failed_rows::pack(record, is_renamed));
+                        latest.push(Latest { partition, has_failed: true, event });
+                    }
+                    None => log.reject(&rejected),
+                },
+            }
+        }
         let deleted = self.reader.take_deleted();
         deleted.into_iter().for_each(|offsets| log.deleted(&self.reader.partition, offsets));
-        self.written += events.len();
-        rows.write(partition, &events)
+        self.written += latest.len();
+        rows.write(partition, &latest)
     }
 }
 
