@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 use super::{errors::corrupt, isolation::Cluster};
 use crate::{
     format::read_noting_renamed,
-    model::{Error, Result},
+    model::{Error, Result, SourceKind},
 };
 
 /// The records of one chunk, and the rows of one of DataFusion's batches.
@@ -33,6 +33,7 @@ type Fetched = (Vec<RawBatch>, Option<i64>);
 
 pub(super) struct Reader {
     cluster: Cluster,
+    kind: SourceKind,
     /// The first one is being read.
     extents: VecDeque<Extent>,
     /// The offset of its next fetch, unless it has been fetched to its end.
@@ -47,10 +48,11 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    pub(super) fn new(cluster: &Cluster, extents: Vec<Extent>) -> Self {
+    pub(super) fn new(cluster: &Cluster, extents: Vec<Extent>, kind: SourceKind) -> Self {
         let extents = VecDeque::from_iter(extents.into_iter().filter(|(_, it)| !it.is_empty()));
         Self {
             cluster: cluster.clone(),
+            kind,
             position: extents.front().map(|(_, range)| range.start),
             extents,
             ahead: None,
@@ -86,8 +88,8 @@ impl Reader {
                 bytes += size(&record);
                 records.push(record);
             } else if let Some(batch) = self.batches.pop_front() {
-                let (mut read, renamed) =
-                    read_noting_renamed(&batch).map_err(|error| corrupt(&partition, &error))?;
+                let (mut read, renamed) = read_noting_renamed(&batch, self.kind)
+                    .map_err(|error| corrupt(&partition, &error))?;
                 self.renamed.extend(renamed.into_iter().filter(|offset| range.contains(offset)));
                 read.retain(|record| range.contains(&record.offset));
                 self.records = read.into();

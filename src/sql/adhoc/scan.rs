@@ -252,7 +252,11 @@ impl PartitionStream for Share {
     fn execute(&self, context: Arc<TaskContext>) -> SendableRecordBatchStream {
         let cursor = self.scan.decoder().map_err(to_datafusion).map(|decoder| Cursor {
             scan: Arc::clone(&self.scan),
-            reader: Reader::new(&self.scan.table.client, self.extents.clone()),
+            reader: Reader::new(
+                &self.scan.table.client,
+                self.extents.clone(),
+                self.scan.table.source.kind,
+            ),
             decoder,
             latest: IndexMap::new(),
             finished: VecDeque::new(),

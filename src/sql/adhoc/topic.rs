@@ -70,7 +70,7 @@ impl Topic {
         limit: usize,
         names: &BTreeSet<String>,
     ) -> Result<bool> {
-        let (mut reader, mut bytes) = (Reader::new(client, extents), 0);
+        let (mut reader, mut bytes) = (Reader::new(client, extents, SourceKind::Stream), 0);
         while let Some(chunk) = reader.next(BATCH_ROWS).await? {
             if bytes >= limit {
                 return Ok(false);
@@ -196,7 +196,7 @@ async fn read(
     extents: Vec<Extent>,
     values: usize,
 ) -> Result<Vec<ConsumedRecord>> {
-    let mut reader = Reader::new(client, extents);
+    let mut reader = Reader::new(client, extents, SourceKind::Stream);
     let (mut records, mut bytes, mut found) = (Vec::new(), 0, 0);
     while bytes < SAMPLE_BYTES && found < values {
         let Some(chunk) = reader.next(SAMPLED_RECORDS as usize).await? else { break };

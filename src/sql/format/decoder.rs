@@ -14,7 +14,7 @@ use super::{
     delimited::Dialect,
     json, kafka,
     loss::{Loss, Losses},
-    protobuf, registry, renamed_header,
+    protobuf, registry, removals, renamed_header,
     timestamp::TimestampReader,
     window,
 };
@@ -211,6 +211,10 @@ impl Decoder {
         self
     }
 
+    pub(crate) fn kind(&self) -> SourceKind {
+        self.source.kind
+    }
+
     /// What a record passes on to its results. Call it for each event of the last
     /// [`decode`](Self::decode), in order.
     pub(crate) fn headers(&mut self, record: &ConsumedRecord) -> Headers {
@@ -394,10 +398,7 @@ impl Decoder {
                 .await?;
         }
         if source.kind == SourceKind::Table && event.key.iter().all(Value::is_null) {
-            return Err(Error::data(format!(
-                "a record of table {} has no key; produce it with one, or declare a stream",
-                source.name
-            )));
+            return Err(removals::keyless(source, record));
         }
         if let Some(bytes) = &record.value {
             let mut row = Vec::with_capacity(self.needed.len());

@@ -19,6 +19,7 @@ mod printer;
 mod protobuf;
 mod records;
 mod registry;
+mod removals;
 mod scalar;
 #[cfg(test)]
 mod servers;

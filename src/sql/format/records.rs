@@ -4,10 +4,8 @@ use std::borrow::Cow;
 
 use ottla_client::{BatchError, ConsumedRecord, Header, RawBatch};
 
-use crate::model::{Error, MATCH_KSQLDB};
-
-/// The header of a record without a key and a value, with which a capture marks a table's snapshot.
-const REPAIR_HEADER: &str = "__ottla.repair";
+use super::removals;
+use crate::model::{Error, MATCH_KSQLDB, SourceKind};
 
 /// Rejects a record that [`read_noting_renamed`] has reported.
 pub(crate) fn renamed_header() -> Error {
@@ -22,20 +20,15 @@ pub(crate) fn read_records(batch: &RawBatch) -> Result<Vec<ConsumedRecord>, Batc
     read_all(batch).map(|(records, _)| records)
 }
 
-/// The records that a query reads, which excludes repair markers. It also returns the offsets of the
+/// The records that a query [reads](removals::is_read) as `kind`. It also returns the offsets of the
 /// records whose header names it changed, as [`read_records`] does.
 pub(crate) fn read_noting_renamed(
     batch: &RawBatch,
+    kind: SourceKind,
 ) -> Result<(Vec<ConsumedRecord>, Vec<i64>), BatchError> {
     let (mut records, renamed) = read_all(batch)?;
-    records.retain(|record| !is_repair_marker(record));
+    records.retain(|record| removals::is_read(record, kind));
     Ok((records, renamed))
-}
-
-fn is_repair_marker(record: &ConsumedRecord) -> bool {
-    record.value.is_none()
-        && record.key.is_none()
-        && record.headers.iter().any(|header| &*header.name == REPAIR_HEADER)
 }
 
 fn read_all(batch: &RawBatch) -> Result<(Vec<ConsumedRecord>, Vec<i64>), BatchError> {

@@ -30,7 +30,7 @@ use super::{
 };
 use crate::{
     format::read_noting_renamed,
-    model::{Error, ErrorKind, Result},
+    model::{Error, ErrorKind, Result, SourceKind},
 };
 
 /// The size of one fetch, which its partitions share.
@@ -181,17 +181,18 @@ impl Reader {
 
     /// Returns up to `limit` records, which may be none although the position advances.
     pub(super) fn read(&mut self, limit: usize) -> Result<&[ConsumedRecord]> {
-        self.read_noting_renamed(limit).map(|(records, _)| records)
+        self.read_noting_renamed(limit, SourceKind::Stream).map(|(records, _)| records)
     }
 
-    /// Like [`read`](Self::read). It also returns ascending offsets, which include those of the
-    /// records in which a header's name is not UTF-8.
+    /// Like [`read`](Self::read), for a source of this `kind`. It also returns ascending offsets, which
+    /// include those of the records in which a header's name is not UTF-8.
     pub(super) fn read_noting_renamed(
         &mut self,
         limit: usize,
+        kind: SourceKind,
     ) -> Result<(&[ConsumedRecord], &[i64])> {
         if self.taken == self.records.len() {
-            self.refill(limit).map_err(|error| {
+            self.refill(limit, kind).map_err(|error| {
                 Error::fatal(format_args!("cannot read partition {}: {error}", self.partition))
             })?;
         }
@@ -205,7 +206,7 @@ impl Reader {
         Ok((&self.records[start..self.taken], &self.renamed))
     }
 
-    fn refill(&mut self, wanted: usize) -> Result<(), BatchError> {
+    fn refill(&mut self, wanted: usize, kind: SourceKind) -> Result<(), BatchError> {
         self.records.clear();
         self.renamed.clear();
         self.taken = 0;
@@ -224,7 +225,7 @@ impl Reader {
             && let Some(batch) = self.batches.pop_front()
         {
             let unread = self.position..self.end_offset;
-            let (records, renamed) = read_noting_renamed(&batch)?;
+            let (records, renamed) = read_noting_renamed(&batch, kind)?;
             self.renamed.extend(renamed.into_iter().filter(|offset| unread.contains(offset)));
             for record in records.into_iter().filter(|it| unread.contains(&it.offset)) {
                 bytes += [&record.key, &record.value]

@@ -162,28 +162,37 @@ async fn no_query_takes_the_row_before_a_failed_record_for_the_current_one() {
 
 #[tokio::test]
 #[ignore = "needs a cluster with a registry"]
-async fn a_repair_marker_is_no_row_and_no_failed_record() {
+async fn a_repair_and_a_truncate_are_failed_records_of_a_table() {
     let server = Server::start().await;
-    let stream = "CREATE STREAM s (id INT KEY, op STRING) \
-                  WITH (KAFKA_TOPIC='$s', FORMAT='CONNECT_JSON', PARTITIONS=1);";
-    server.check(stream).await;
-    let marker = || {
-        let header = Header { name: "__ottla.repair".into(), value: Some("{}".into()) };
-        Record { key: None, value: None, headers: vec![header], ..record(b"", b"") }
+    server.check(STREAM).await;
+    let marker = |phase| {
+        let text = json!({"id": 1, "phase": phase, "table": "t", "partitions": 1}).to_string();
+        with_header("__ottla.repair", &text, Record::default())
     };
-    let row = |id, amount| change("int32", id, Some(amount));
-    // The source has lost row 1, which the repair's snapshot therefore lacks.
-    server.send(&[row(1, "AQ=="), row(2, "Ag=="), marker(), row(2, "Aw=="), marker()]).await;
+    // No row precedes the first repair. The source has lost row 1 before the second.
+    server.send(&[marker("begin"), row(1, "AQ=="), row(2, "Ag=="), marker("end")]).await;
+    server.send(&[marker("begin"), row(2, "Aw=="), marker("end"), row(3, "BA==")]).await;
     let script = "
         CREATE TABLE changes WITH (KAFKA_TOPIC='$s', FORMAT='CONNECT_JSON');
-        CREATE TABLE payments AS SELECT id, after->amount FROM changes WHERE op <> 'd' AND ROWOFFSET > 2;
+        CREATE TABLE payments AS SELECT id, after->amount FROM changes WHERE op <> 'd' AND ROWOFFSET > 4;
         SELECT * FROM payments ORDER BY id;
-        ~ [2,0.03]
-        SELECT id FROM changes ORDER BY id;
-        = [1] [2]
+        ~ [2,0.03] [3,0.04]
+        CREATE STREAM copied AS SELECT * FROM s;
         SELECT COUNT(*) FROM `$s`;
-        = [3]";
+        = [4]";
     server.check(script).await;
-    assert_eq!(server.errors_after(3).await, 0);
+    assert_eq!(server.errors_of("CTAS_PAYMENTS", 4).await, 1);
+    assert_eq!(server.errors_of("CSAS_COPIED", 4).await, 0);
+    assert_eq!(server.warning("SELECT id FROM s;").await, "");
+    let stale = "table CHANGES keeps the rows that it removes";
+    for query in ["SELECT id FROM changes;", "SELECT COUNT(*) FROM changes;"] {
+        let warning = server.warning(query).await;
+        let start = "skipped 1 record: 1 at offset 4 of $s-0 (a capture's repair";
+        assert!(warning.starts_with(start) && warning.contains(stale), "{warning}");
+    }
+
+    server.send(&[Record { key: None, ..change("int32", 0, None) }]).await;
+    let warning = server.warning("SELECT COUNT(*) FROM changes WHERE ROWOFFSET > 4;").await;
+    assert!(warning.contains("TRUNCATE") && warning.contains(stale), "{warning}");
     server.stop().await;
 }

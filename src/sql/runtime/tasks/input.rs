@@ -266,7 +266,7 @@ impl Input {
             Origin::Source(reader, decoder) => {
                 let (from, deleted) = (reader.partition.clone(), reader.take_deleted());
                 deleted.into_iter().for_each(|offsets| log.deleted(&from, offsets));
-                let (records, renamed) = reader.read_noting_renamed(limit)?;
+                let (records, renamed) = reader.read_noting_renamed(limit, decoder.kind())?;
                 let mut events = Vec::with_capacity(records.len());
                 worker.wait(decoder.decode(from.partition, records, renamed, &mut events))?;
                 for (record, event) in records.iter().zip(events) {

@@ -307,7 +307,7 @@ impl FollowedPartition {
     fn step(&mut self, rows: &Rows, worker: &mut Worker) -> Result<()> {
         let log = &rows.log;
         let (partition, mut decoded) = (self.reader.partition.partition, Vec::new());
-        let (records, renamed) = self.reader.read_noting_renamed(PAGE)?;
+        let (records, renamed) = self.reader.read_noting_renamed(PAGE, self.decoder.kind())?;
         worker.wait(self.decoder.decode(partition, records, renamed, &mut decoded))?;
         let mut latest = Vec::with_capacity(records.len());
         for (record, event) in records.iter().zip(decoded) {
