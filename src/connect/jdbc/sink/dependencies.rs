@@ -30,9 +30,11 @@ pub(super) const SQL: &str = "
         ('children', relkind = 'r' AND relhassubclass)) facts (kind, holds)
     WHERE c.oid = ANY ((SELECT oids FROM tree)::oid[]) AND holds
     UNION
-    SELECT CASE WHEN indisunique AND indisexclusion THEN 'temporal' ELSE 'unique' END, '',
+    SELECT CASE WHEN indisunique AND indisexclusion THEN 'temporal' ELSE 'unique' END,
+           CASE WHEN indisprimary AND indrelid = to_regclass($1) THEN 'primary' ELSE '' END,
            ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = indrelid AND indisunique
-                   AND attnum = ANY ((indkey::int2[])[:indnkeyatts - 1]) ORDER BY 1),
+                   AND attnum = ANY ((indkey::int2[])[:indnkeyatts - 1])
+                 ORDER BY array_position(indkey::int2[], attnum)),
            NOT indimmediate
     FROM pg_index
     WHERE indrelid = ANY ((SELECT oids FROM tree)::oid[]) AND (indisunique OR indisexclusion)
@@ -95,7 +97,9 @@ pub(super) struct Dependencies {
     /// Not if the session has disabled its triggers.
     pub(super) has_foreign_key: bool,
     pub(super) has_delete_action: bool,
-    is_deleted_by_cascade: bool,
+    pub(super) is_deleted_by_cascade: bool,
+    /// In the order of its index. Empty if there is none, or if it is inexact.
+    pub(super) primary_key: Vec<String>,
     /// The columns whose update changes other rows.
     propagated: Vec<String>,
     uniques: Vec<Unique>,
@@ -112,6 +116,9 @@ impl Dependencies {
             match kind {
                 "unique" | "temporal" => {
                     let is_inexact = kind == "temporal";
+                    if name == "primary" && !is_inexact {
+                        found.primary_key.clone_from(&columns);
+                    }
                     found.uniques.push(Unique { columns, is_deferrable, is_inexact });
                 }
                 "children" => found.has_children = true,

@@ -2,7 +2,7 @@
 //!
 //! A record becomes a `change`, and then a `row` of its `table`, which `evolution` creates or extends.
 //! `widening` finds the columns that are too narrow, and `targets` the tables that were dropped.
-//! `freeze` keeps a table readable while a type changes.
+//! A `witness` row shows those that have lost their rows. `freeze` keeps a table readable while a type changes.
 //! A `batch` groups rows into `statement`s as far as the tables' `dependencies` allow. The `writer`
 //! runs them in one transaction with the `progress`, while the `task` holds `locks`. Its
 //! `findings` become counts and `problems`. `integrity` takes over if a foreign key is in the way.
@@ -35,6 +35,7 @@ mod targets;
 mod task;
 mod values;
 mod widening;
+mod witness;
 mod writer;
 mod writers;
 

@@ -256,9 +256,27 @@ impl Progress {
 
     /// The text and the number of a note.
     pub(super) async fn note(&self, client: &Session, name: &str) -> Result<Option<(String, i64)>> {
+        self.select_note(client, name, "").await
+    }
+
+    /// Like [`Self::note`], and locks it until the current transaction ends.
+    pub(super) async fn lock_note(
+        &self,
+        client: &Session,
+        name: &str,
+    ) -> Result<Option<(String, i64)>> {
+        self.select_note(client, name, " FOR UPDATE").await
+    }
+
+    async fn select_note(
+        &self,
+        client: &Session,
+        name: &str,
+        lock: &str,
+    ) -> Result<Option<(String, i64)>> {
         let Some(table) = self.usable() else { return Ok(None) };
         let id = self.note_id(name);
-        let sql = format!("SELECT topic_id, group_offset FROM {table} WHERE id = {id}");
+        let sql = format!("SELECT topic_id, group_offset FROM {table} WHERE id = {id}{lock}");
         let row = client.query(&sql).await.map_err(failed)?.pop();
         Ok(row.map(|row| (row.text(0).to_owned(), row.number(1).unwrap_or(-1))))
     }

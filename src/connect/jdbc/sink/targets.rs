@@ -18,6 +18,7 @@ use super::{
     progress::{Note, Progress},
     table::{Catalog, Table, TableName},
     widening,
+    witness::{self, Verdict, Witnesses},
 };
 use crate::{
     api::{Error, Origin, Report, Result, SinkRecord},
@@ -34,6 +35,7 @@ pub(super) struct Targets {
     pub(super) unalterable: BTreeSet<i64>,
     /// The consumed topics whose tables have an active foreign key.
     pub(super) joined: BTreeSet<Arc<str>>,
+    pub(super) witnesses: Witnesses,
 }
 
 impl Targets {
@@ -75,13 +77,13 @@ impl Targets {
         Ok(!self.covered[partition])
     }
 
-    /// Stops if another table has replaced that of `record`. MySQL also changes the identity of a table
-    /// that it rebuilds, so only an empty one counts there.
+    /// Stops if another table has replaced that of `record`, or if it has lost its rows.
     pub(super) async fn check_existing(
         &mut self,
         client: &Session,
         progress: &Progress,
         (table, record): (&Table, &SinkRecord),
+        options: &Options,
         report: &Report,
     ) -> Result<()> {
         let Table { name, identity, dependencies, .. } = table;
@@ -91,18 +93,26 @@ impl Targets {
         }
         // Another task may have altered or repaired it.
         let noted = progress.note(client, &table_note_name(name)).await?;
-        if noted.is_none_or(|(_, noted)| noted < 0 || noted == *identity) {
-            return Ok(());
-        }
-        if client.dialect() == Dialect::Postgres {
-            return stop(name, ("was created again", "may lack"), record, report);
-        }
-        match client.number(&format!("SELECT 1 FROM {name} LIMIT 1")).await {
-            Ok(None) => stop(name, ("was created again, and is empty", "lacks"), record, report),
-            Err(fault) if matches!(fault.error, Error::Retriable(_)) => Err(fault.error),
-            // The user may not be allowed to read it.
-            _ => Ok(()),
-        }
+        let is_same = noted.is_none_or(|(_, noted)| noted < 0 || noted == *identity);
+        let fate = match self.witnesses.verify(client, progress, table, options).await? {
+            _ if !is_same && client.dialect() == Dialect::Postgres => {
+                ("was created again", "may lack")
+            }
+            Verdict::Replaced => ("was created again or emptied", "lacks some or all of"),
+            Verdict::Emptied => ("was emptied", "lacks"),
+            // MySQL also changes the identity of a table that it alters.
+            Verdict::Unknown if !is_same && is_empty(client, name).await? => {
+                ("was created again, and is empty", "lacks")
+            }
+            Verdict::Unknown | Verdict::Intact => return Ok(()),
+        };
+        stop(name, fate, record, report)?;
+        witness::forget(client, progress, name).await
+    }
+
+    /// Makes the next [`Self::check_existing`] of a table look at its notes.
+    pub(super) fn distrust(&mut self, table: &Table) {
+        self.used.insert(table.name.to_string(), -1);
     }
 
     /// Stops if the missing table of `record` had rows that a new one would lack.
@@ -127,7 +137,7 @@ impl Targets {
             stop(name, ("was dropped or renamed", "lacks"), record, report)?;
         }
         self.used.remove(&name.to_string());
-        Ok(())
+        witness::forget(client, progress, name).await
     }
 
     /// Notes a table that a record of `partition` needs, and that has passed its check.
@@ -160,10 +170,13 @@ pub(super) async fn note_replaced(
     progress: &Progress,
     (name, table): (&TableName, Option<&Table>),
     partitions: &[Partition],
+    options: &Options,
 ) -> Result<()> {
     if let Some((table, first)) = table.zip(partitions.first()) {
+        witness::replace(client, progress, (table, first), options).await?;
         return progress.store_notes(client, &[table_note(table, first)]).await;
     }
+    witness::forget(client, progress, name).await?;
     progress.remove_note(client, &table_note_name(name)).await?;
     progress.store_notes(client, &Vec::from_iter(partitions.iter().map(start_note))).await
 }
@@ -176,6 +189,14 @@ pub(super) async fn is_new(
 ) -> Result<bool> {
     Ok(!progress.has_committed(|other| other.topic == partition.topic)
         || progress.note(client, &start_note(partition).name).await?.is_some())
+}
+
+/// False if the user may not read it.
+async fn is_empty(client: &Session, name: &TableName) -> Result<bool> {
+    match client.number(&format!("SELECT 1 FROM {name} LIMIT 1")).await {
+        Err(fault) if matches!(fault.error, Error::Retriable(_)) => Err(fault.error),
+        found => Ok(matches!(found, Ok(None))),
+    }
 }
 
 /// Fails unless a user has accepted the loss.

@@ -109,6 +109,14 @@ impl Abort {
     }
 }
 
+/// A table that a transaction writes.
+struct Touched<'a> {
+    table: &'a Arc<Table>,
+    /// The first of its records.
+    record: usize,
+    removes_rows: bool,
+}
+
 /// Who checks the foreign keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Checks {
@@ -276,7 +284,9 @@ impl Writer<'_> {
         let (progress, report) = (&*self.progress, &problems.report);
         match catalog.describe(client, &name).await? {
             Some(table) => {
-                self.targets.check_existing(client, progress, (&table, record), report).await?;
+                self.targets
+                    .check_existing(client, progress, (&table, record), options, report)
+                    .await?;
                 Ok(Some(table))
             }
             None if !options.creates_tables => Err(name.missing(options)),
@@ -438,7 +448,11 @@ impl Writer<'_> {
         let groups = batch::group(rows);
         let statements = plan(&groups, client);
         let run = async |sql| client.execute(sql).await.map_err(Error::from);
+        let tables = touched(rows);
         run("BEGIN").await?;
+        if !self.admit(&tables).await? {
+            return run("ROLLBACK").await.map(|()| Some(Abort::TableChanged));
+        }
         if checks == Checks::Sink {
             run(integrity::suspend(client.dialect())).await?;
         }
@@ -456,13 +470,16 @@ impl Writer<'_> {
                 may_be_incomplete: true,
                 violates_foreign_key: true,
             }),
-            Ok(_) if !self.has_same_tables(rows).await? => Err(Abort::TableChanged),
+            Ok(_) if !self.has_same_tables(&tables).await? => Err(Abort::TableChanged),
             Ok(counts) => check_identities(&statements, &counts, options)
                 .and_then(|()| check_existing(&statements, &counts, records, options))
                 .map(|()| counts),
             Err((index, error)) => Err(rejection(error, &statements[index].rows[..1])?),
         };
         let counts = match result {
+            Ok(_) if !self.update_witnesses(&tables).await? => {
+                return run("ROLLBACK").await.map(|()| Some(Abort::TableChanged));
+            }
             Ok(counts) => counts,
             Err(abort) => return run("ROLLBACK").await.map(|()| Some(abort)),
         };
@@ -502,14 +519,33 @@ impl Writer<'_> {
         origins.map(|origin| (origin.partition.clone(), origin.offset + 1)).collect()
     }
 
-    async fn has_same_tables(&self, rows: &[Row]) -> Result<bool> {
-        let mut tables: Vec<&Arc<Table>> = Vec::new();
-        for Row { table, .. } in rows {
-            if !tables.iter().rev().any(|other| Arc::ptr_eq(other, table)) {
-                tables.push(table);
+    /// Returns false if a table may have lost its rows. The next attempt then checks them all.
+    async fn admit(&mut self, tables: &[Touched<'_>]) -> Result<bool> {
+        let Self { client, options, stage, .. } = *self;
+        for Touched { table, .. } in tables.iter().filter(|_| stage.is_none()) {
+            if !self.targets.witnesses.admit(client, self.progress, table, options).await? {
+                tables.iter().for_each(|other| self.targets.distrust(other.table));
+                return Ok(false);
             }
         }
-        for table in tables {
+        Ok(true)
+    }
+
+    /// Returns false if that has aborted the transaction.
+    async fn update_witnesses(&mut self, tables: &[Touched<'_>]) -> Result<bool> {
+        let Self { client, options, records, stage, .. } = *self;
+        let witnesses = &mut self.targets.witnesses;
+        for &Touched { table, record, removes_rows } in tables.iter().filter(|_| stage.is_none()) {
+            let used = (&**table, &records[record].origin.partition);
+            if !witnesses.update(client, self.progress, used, removes_rows, options).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    async fn has_same_tables(&self, tables: &[Touched<'_>]) -> Result<bool> {
+        for &Touched { table, .. } in tables {
             match self.catalog.describe(self.client, &table.name).await {
                 Ok(Some(current)) if current == **table => {}
                 Err(error @ Error::Retriable(_)) => return Err(error),
@@ -519,6 +555,23 @@ impl Writer<'_> {
         }
         Ok(true)
     }
+}
+
+/// The descriptions that `rows` were formatted for, in the order of their tables' IDs.
+fn touched(rows: &[Row]) -> Vec<Touched<'_>> {
+    let mut tables: Vec<Touched<'_>> = Vec::new();
+    for Row { table, record, shape, .. } in rows {
+        let removes_rows = matches!(
+            shape.operation,
+            Operation::Delete | Operation::Truncate | Operation::ChangeKey
+        );
+        match tables.iter_mut().rfind(|other| Arc::ptr_eq(other.table, table)) {
+            Some(known) => known.removes_rows |= removes_rows,
+            None => tables.push(Touched { table, record: *record, removes_rows }),
+        }
+    }
+    tables.sort_by_key(|touched| touched.table.id);
+    tables
 }
 
 /// Deferrable constraints are checked at the commit, because one statement of the source becomes

@@ -88,8 +88,11 @@ impl Catalog {
         for index in session.query(&sql).await?.chunk_by(|a, b| a.text(0) == b.text(0)) {
             // A part without a column is an expression.
             let is_partial = index.iter().any(|it| it.text(1).is_empty() || it.number(2).is_some());
-            dependencies
-                .add_unique(index.iter().map(|it| it.text(1).to_owned()).collect(), is_partial);
+            let columns = Vec::from_iter(index.iter().map(|it| it.text(1).to_owned()));
+            if index[0].text(0) == "PRIMARY" && !is_partial {
+                dependencies.primary_key.clone_from(&columns);
+            }
+            dependencies.add_unique(columns, is_partial);
         }
         let own = quote_table(facts.text(0), facts.text(1))?;
         for key in &*self.foreign_keys(session).await? {

@@ -499,7 +499,8 @@ async fn publish(stored: &mut Stored, to: &mut Destination) -> Result<()> {
         stored.store(client, progress).await?;
         let partitions =
             Vec::from_iter((0..stored.repair.partitions).map(|it| stored.partition(it)));
-        targets::note_replaced(client, progress, (&name, copy.as_ref()), &partitions).await?;
+        targets::note_replaced(client, progress, (&name, copy.as_ref()), &partitions, options)
+            .await?;
         let mut repaired =
             integrity::review(client, catalog, &writers.tables(), &problems.report).await?;
         match &others {

@@ -49,27 +49,121 @@ async fn check_drops(db: &Fixture) {
     assert!(stops(&mut resume(db, &report, Some(2)).await, "t").await);
 }
 
+/// MySQL has only the second in which a table was created.
+const AGE_NOTES: &str = "UPDATE ottla_sink_progress SET group_offset = group_offset - 1 \
+    WHERE topic_id LIKE 'table:%' OR topic_id LIKE 'row:%'";
+
+fn changes(op: &str, ids: impl IntoIterator<Item = i32>) -> Vec<Record> {
+    ids.into_iter().map(|id| change(1, "t", op, id, &[])).collect()
+}
+
 async fn check_replacements(db: &Fixture) {
-    // MySQL has only the second in which a table was created.
-    let age_notes = "UPDATE ottla_sink_progress SET group_offset = group_offset - 1 WHERE topic_id LIKE 'table:%'";
-    let recreate = "DROP TABLE t; CREATE TABLE t (id int PRIMARY KEY)";
     let report = Report::default();
-    assert!(!stops(&mut resume(db, &report, None).await, "t").await);
-    db.sql(&format!("{recreate}; INSERT INTO t VALUES (1); {age_notes}")).await;
-    assert!(!stops(&mut resume(db, &report, Some(1)).await, "t").await);
-    db.sql(&format!("{recreate}; {age_notes}")).await;
-    for _ in 0..2 {
-        assert!(stops(&mut resume(db, &report, Some(1)).await, "t").await);
+    let alter_and_write = async |sql: &str| {
+        db.sql(&format!("{sql}; {AGE_NOTES}")).await;
+        stops(&mut resume(db, &report, Some(1)).await, "t").await
+    };
+    put(&mut resume(db, &report, None).await, changes("c", 1..4)).await;
+    let swap =
+        "CREATE TABLE n LIKE t; INSERT INTO n SELECT * FROM t; DROP TABLE t; RENAME TABLE n TO t";
+    for rebuild in
+        ["OPTIMIZE TABLE t", "ALTER TABLE t FORCE", "ALTER TABLE t MODIFY id bigint", swap]
+    {
+        assert!(!alter_and_write(rebuild).await, "{rebuild}");
     }
-    report.dismiss_all();
-    assert!(!stops(&mut resume(db, &report, Some(1)).await, "t").await);
+    for recreate in [
+        "CREATE TABLE n LIKE t; INSERT INTO n VALUES (1), (9); DROP TABLE t; RENAME TABLE n TO t",
+        "DROP TABLE t; CREATE TABLE t (id int PRIMARY KEY)",
+    ] {
+        assert!(alter_and_write(recreate).await, "{recreate}");
+        assert!(alter_and_write("DO 1").await, "{recreate}");
+        report.dismiss_all();
+        assert!(!alter_and_write("DO 1").await, "{recreate}");
+        report.take_loss_changes();
+        report.offer_losses(&[].into());
+    }
+    put(&mut resume(db, &report, Some(1)).await, changes("d", [1])).await;
+    assert!(!alter_and_write("ALTER TABLE t FORCE").await);
 }
 
 #[tokio::test]
 #[ignore = "needs MySQL"]
-async fn a_mysql_table_that_was_created_again_stops_its_topic_unless_it_has_rows() {
+async fn a_mysql_table_that_was_created_again_stops_its_topic_if_it_lacks_rows() {
     for server in testing::servers() {
         check_replacements(&Fixture::mysql(&server, "").await).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and MySQL"]
+async fn a_copy_that_a_user_has_emptied_stops_its_topic() {
+    for db in databases("").await {
+        let report = Report::default();
+        let mut task = resume(&db, &report, None).await;
+        for empty in ["TRUNCATE t", "DELETE FROM t"] {
+            put(&mut task, changes("c", 1..4)).await;
+            // The sink deletes the row that it has noted.
+            put(&mut task, changes("d", [3])).await;
+            db.sql(empty).await;
+            assert!(stops(&mut task, "t").await, "{empty}");
+            assert!(stops(&mut resume(&db, &report, Some(1)).await, "t").await, "{empty}");
+            report.dismiss_all();
+            task = resume(&db, &report, Some(1)).await;
+            assert!(!stops(&mut task, "t").await, "{empty}");
+            assert!(!report.take_loss_changes().resolved.is_empty());
+            report.offer_losses(&[].into());
+        }
+        // A sink that keeps no copy may fill a table that its reader empties.
+        let keys = REPLICA.replace("delete.enabled=true", "delete.enabled=false");
+        let mut task = start(&db, &DEBEZIUM, &keys).await;
+        assert!(!stops(&mut task, "u").await);
+        db.sql("TRUNCATE u").await;
+        assert!(!stops(&mut task, "u").await);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs MySQL"]
+async fn a_rebuild_is_no_loss_whatever_the_type_of_the_key() {
+    for server in testing::servers() {
+        for (kind, value) in [
+            ("float", "0.1"),
+            ("binary(3)", "x'ff00'"),
+            ("bit(9)", "300"),
+            ("enum('b', 'a')", "'a'"),
+            ("varchar(9) CHARSET latin1", "x'e95c27'"),
+            ("timestamp(3)", "'2030-01-01 00:00:00.5'"),
+        ] {
+            let setup = format!(
+                "CREATE TABLE t (id int UNIQUE, k {kind} NOT NULL DEFAULT {value}, PRIMARY KEY (k, id))"
+            );
+            let (db, report) = (Fixture::mysql(&server, &setup).await, Report::default());
+            assert!(!stops(&mut resume(&db, &report, None).await, "t").await, "{kind}");
+            db.sql(&format!("ALTER TABLE t FORCE; {AGE_NOTES}")).await;
+            assert!(!stops(&mut resume(&db, &report, Some(1)).await, "t").await, "{kind}");
+            db.sql("TRUNCATE t").await;
+            assert!(stops(&mut resume(&db, &report, Some(1)).await, "t").await, "{kind}");
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and MySQL"]
+async fn a_copy_that_the_sink_has_emptied_continues() {
+    for db in databases("").await {
+        let keys = format!("{REPLICA} | tasks.max=2");
+        let (mut one, mut other) =
+            (start(&db, &DEBEZIUM, &keys).await, start(&db, &DEBEZIUM, &keys).await);
+        put(&mut one, changes("c", 1..3)).await;
+        put(&mut other, changes("t", [0])).await;
+        for _ in 0..20 {
+            tokio::join!(put(&mut one, changes("c", [1])), put(&mut other, changes("c", [2])));
+            tokio::join!(put(&mut one, changes("d", [1])), put(&mut other, changes("d", [2])));
+        }
+        put(&mut one, changes("c", 1..4)).await;
+        db.sql("DELETE FROM t WHERE id = 3").await;
+        put(&mut one, changes("d", 1..3)).await;
+        assert!(!stops(&mut other, "t").await);
     }
 }
 

@@ -333,6 +333,19 @@ async fn an_empty_snapshot_empties_the_copy_or_lets_the_next_row_create_it() {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and MySQL"]
+async fn a_repair_fills_a_copy_that_a_user_has_emptied() {
+    for db in databases("").await {
+        let mut owner = Owner::new(&db, 0).await;
+        owner.put([upsert(9, "a")].into_iter().chain(repair(1, [upsert(1, "a")]))).await;
+        db.sql("TRUNCATE t").await;
+        assert_contains(owner.try_put([upsert(2, "b")]).await.unwrap_err(), "was emptied");
+        owner.put(repair(2, [upsert(1, "a")]).into_iter().chain([upsert(2, "b")])).await;
+        assert_eq!(db.sql(ROWS).await, ["1|a", "2|b"]);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and MySQL"]
 async fn the_sinks_own_table_gets_the_new_key_and_types() {
     let bigint = |number| Data::new(Schema::new(Type::Int64), Value::Int64(number));
     let keyed =
