@@ -334,7 +334,7 @@ impl Cursor {
                     (scan.table.on_rejected)(rejected);
                     let Some(decoder) = &mut self.decoder else { continue };
                     let tombstone = decoder.tombstone(partition, record).await;
-                    if let Some((_, event)) = tombstone.map_err(to_datafusion)? {
+                    if let Some(event) = tombstone.map_err(to_datafusion)? {
                         self.apply(partition, record, event)?;
                     }
                 }

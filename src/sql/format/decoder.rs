@@ -1,7 +1,7 @@
 //! Turns records into events.
 //!
 //! A record is rejected if a column that the query uses cannot hold its value exactly, unless the
-//! query only copies that value to its sink. In a table, it still ends its key's earlier row.
+//! query only copies that value to its sink.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -287,12 +287,12 @@ impl Decoder {
 
     /// What takes the place of a table's record that [`decode`](Self::decode) has rejected, because its
     /// key's earlier row is no longer current. `None` if the key fails too, or if the query matches
-    /// ksqlDB, which keeps that row.
+    /// ksqlDB, which keeps that row. It must not reach a sink, whose readers would delete the row.
     pub(crate) async fn tombstone(
         &mut self,
         partition: i32,
         record: &ConsumedRecord,
-    ) -> Result<Option<(Headers, Event)>> {
+    ) -> Result<Option<Event>> {
         if self.source.kind == SourceKind::Stream || self.is_lossy {
             return Ok(None);
         }
@@ -303,10 +303,9 @@ impl Decoder {
         let later = std::mem::take(&mut self.originals);
         let event = self.event(partition, &record).await;
         let event = event.and_then(|event| self.finish(&record, &event).map(|()| event));
-        let headers = self.headers(&record);
         self.originals = later;
         match event {
-            Ok(event) => Ok(Some((headers, event))),
+            Ok(event) => Ok(Some(event)),
             Err(error) if error.kind == ErrorKind::Data => Ok(None),
             Err(error) => Err(error),
         }

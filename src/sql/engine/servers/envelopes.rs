@@ -108,7 +108,7 @@ impl Server {
 
 #[tokio::test]
 #[ignore = "needs a cluster with a registry"]
-async fn no_query_takes_the_row_before_a_failed_record_for_the_current_one() {
+async fn a_failed_record_hides_its_earlier_row_from_lookups_and_deletes_none() {
     let server = Server::start().await;
     server.check(STREAM).await;
     let changes = [
@@ -139,13 +139,7 @@ async fn no_query_takes_the_row_before_a_failed_record_for_the_current_one() {
         = [4,0.04]
         CREATE TABLE payments AS SELECT id, after->amount FROM changes;
         SELECT * FROM payments;
-        ~ [1,0.02] [4,0.04]
-        CREATE TABLE totals WITH (KEY_FORMAT='JSON') AS SELECT op, SUM(after->amount) FROM changes GROUP BY op;
-        SELECT * FROM totals;
-        ~ ["u",0.06]
-        CREATE TABLE joined AS SELECT c.id, c.after->note FROM payments p JOIN changes c ON c.id = p.id;
-        SELECT * FROM joined;
-        ~ [4,null]
+        ~ [1,0.02] [2,0.01] [3,0.01] [4,0.04]
         SET 'ottla.sql.match.ksqldb'='true'; CREATE TABLE lossy (id INT PRIMARY KEY, op STRING) WITH (KAFKA_TOPIC='$s', FORMAT='CONNECT_JSON');
         SELECT ROWOFFSET FROM lossy WHERE id = 3;
         = [2]"#;

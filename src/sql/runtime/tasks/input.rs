@@ -272,11 +272,7 @@ impl Input {
                 for (record, event) in records.iter().zip(events) {
                     let bytes = record.key.iter().chain(&record.value).map(|it| it.len() as u64);
                     self.consumed.bytes += bytes.sum::<u64>();
-                    let event = match event.inspect_err(|rejected| log.reject(rejected)) {
-                        Ok(event) => Some((decoder.headers(record), event)),
-                        Err(_) => worker.wait(decoder.tombstone(from.partition, record))?,
-                    };
-                    let Some((headers, event)) = event else {
+                    let Ok(event) = event.inspect_err(|rejected| log.reject(rejected)) else {
                         self.consumed.records += 1;
                         continue;
                     };
@@ -286,6 +282,7 @@ impl Input {
                     {
                         log.misplaced(&from, record.offset);
                     }
+                    let headers = decoder.headers(record);
                     self.decoded.push_back(Decoded { offset: record.offset, headers, event });
                 }
             }

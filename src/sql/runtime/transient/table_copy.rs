@@ -314,7 +314,7 @@ impl FollowedPartition {
             match event {
                 Ok(event) => latest.push(Latest { partition, has_failed: false, event }),
                 Err(rejected) => match worker.wait(self.decoder.tombstone(partition, record))? {
-                    Some((_, mut event)) => {
+                    Some(mut event) => {
                         let is_renamed = renamed.binary_search(&record.offset).is_ok();
                         event.row = Some(failed_rows::pack(record, is_renamed));
                         latest.push(Latest { partition, has_failed: true, event });
