@@ -158,7 +158,9 @@ async fn a_restored_server_is_detected_after_its_wal_has_passed_the_offset() {
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
 async fn a_crash_that_moves_the_slot_back_is_no_restore() {
-    let cases: [(&str, fn(&mut Fixture)); 7] = [
+    type Change = fn(&mut Fixture);
+    // What is captured before the crash, and what changes before the next start.
+    let cases: [(&str, Change); 7] = [
         (UPDATE, |_| {}),
         ("", |_| {}),
         (LONG, |_| {}),
