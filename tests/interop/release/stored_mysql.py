@@ -94,6 +94,10 @@ def mysql_source_resumes() -> None:
         expect(worker.ok("GET", "/connectors/mysql/problems")["problems"], [], "the problems")
         retained = worker.ok("GET", "/connectors/mysql/status")["connector"]["retained_defaults"]
         expect(retained["bigint.unsigned.handling.mode"], "long", "the retained type")
+        # A deployment tool submits the same config again.
+        worker.create("mysql", CONFIG)
+        retained = worker.await_state("mysql")["connector"]["retained_defaults"]
+        expect(retained["ottla.lossy.modes"], "drop_cascades", "the retained lossy mode")
 
 
 CHECKS = [mysql_source_resumes]
