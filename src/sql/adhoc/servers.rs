@@ -143,7 +143,7 @@ async fn a_topic_is_a_table_with_an_inferred_schema() {
 #[ignore = "needs a cluster and a Schema Registry"]
 async fn a_scan_reads_the_committed_records_at_its_start() {
     let mut fixture = fixture();
-    let changes = [("a", "1"), ("b", "2"), ("a", "3"), ("b", ""), ("", "4"), ("a", "bad")];
+    let changes = [("a", "1"), ("b", "2"), ("a", "3"), ("b", ""), ("", "4"), ("b", "bad")];
     let topic = fixture.topic(changes.map(|(key, value)| (0, record(key, value, 0)))).await;
     fixture.declare("S", SourceKind::Stream, &topic, FormatKind::Delimited);
     fixture.declare("T", SourceKind::Table, &topic, FormatKind::Delimited);

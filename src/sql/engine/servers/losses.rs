@@ -68,19 +68,20 @@ async fn push_and_pull_queries_tell_their_client_what_they_skip() {
     assert_eq!(server.rows_and_warning("SELECT n FROM s;").await, ["[1] [0]", ""]);
     server.produce("s", [record(b"a", b"x"), record(b"a", b"y"), record(b"c", b"2")]).await;
     let skipped = "skipped 2 records: 2 like the one at offset 2 of $s-0 (cannot read the value";
+    let latest = "skipped 1 record: 1 at offset 3 of $s-0 (cannot read the value";
     // The second query on the table reads the copy that the first has loaded.
-    for (query, expected) in [
-        ("SELECT n FROM s;", "[1] [0] [2]"),
-        ("SELECT n FROM s EMIT CHANGES LIMIT 3;", "[1] [0] [2]"),
-        ("SELECT n FROM t;", "[1] [0] [2]"),
-        ("SELECT n FROM t WHERE k = 'a';", "[1]"),
+    for (query, expected, skipped) in [
+        ("SELECT n FROM s;", "[1] [0] [2]", skipped),
+        ("SELECT n FROM s EMIT CHANGES LIMIT 3;", "[1] [0] [2]", skipped),
+        ("SELECT n FROM t;", "[0] [2]", latest),
+        ("SELECT n FROM t WHERE n > 0;", "[2]", latest),
     ] {
         let [rows, warning] = server.rows_and_warning(query).await;
         assert!(rows == expected && warning.starts_with(skipped), "{query}: {rows}; {warning}");
     }
-    let [rows, warning] = server.rows_and_warning("SELECT k FROM t WHERE 1 / n = 1;").await;
-    assert_eq!(rows, r#"["a"]"#);
-    assert!(warning.starts_with("skipped or failed to process 3 records: 2 like"), "{warning}");
+    let [rows, warning] = server.rows_and_warning("SELECT k FROM t WHERE 2 / n = 1;").await;
+    assert_eq!(rows, r#"["c"]"#);
+    assert!(warning.starts_with("skipped or failed to process 2 records: 1 at"), "{warning}");
     assert!(warning.ends_with("division by zero)"), "{warning}");
     server.stop().await;
 }
