@@ -148,6 +148,27 @@ async fn a_rebuild_is_no_loss_whatever_the_type_of_the_key() {
 }
 
 #[tokio::test]
+#[ignore = "needs MySQL"]
+async fn a_user_who_may_not_read_a_table_still_inserts() {
+    for server in testing::servers() {
+        let db = Fixture::mysql(&server, "").await;
+        // It creates the progress table.
+        drop(resume(&db, &Report::default(), None).await);
+        let user = db.new_mysql_user("CREATE, INSERT, UPDATE, DELETE").await;
+        db.sql(&format!("GRANT SELECT ON ottla_sink_progress TO {}", db.schema)).await;
+        let keys = format!("primary.key.mode=record_key | schema.evolution=basic | {user}");
+        // The first task creates the table, and the second finds it.
+        for ids in [[1, 2], [3, 4]] {
+            let mut task = start(&db, &DEBEZIUM, &keys).await;
+            for id in ids {
+                put(&mut task, changes("c", [id])).await;
+            }
+        }
+        assert_eq!(db.sql("SELECT count(*) FROM t").await, ["4"]);
+    }
+}
+
+#[tokio::test]
 #[ignore = "needs PostgreSQL and MySQL"]
 async fn a_copy_that_the_sink_has_emptied_continues() {
     for db in databases("").await {
