@@ -449,8 +449,9 @@ impl Writer<'_> {
         let statements = plan(&groups, client);
         let run = async |sql| client.execute(sql).await.map_err(Error::from);
         let tables = touched(rows);
-        run("BEGIN").await?;
-        if !self.admit(&tables).await? {
+        // Both sessions keep this order, and PostgreSQL's needs only one round trip for it.
+        let ((), is_admitted) = tokio::try_join!(biased; run("BEGIN"), self.admit(&tables))?;
+        if !is_admitted {
             return run("ROLLBACK").await.map(|()| Some(Abort::TableChanged));
         }
         if checks == Checks::Sink {
