@@ -526,7 +526,7 @@ async fn a_user_who_may_not_create_the_staging_table_pauses_the_topic() {
         let mut owner = Owner::with_keys(db, &user, 0, 0).await;
         let error = owner.try_put(repair(1, [upsert(2, "new")])).await.unwrap_err().to_string();
         assert_contains(&error, "Let the user create tables");
-        db.sql(error.split_once("run: ").unwrap().1.split_once(". To copy").unwrap().0).await;
+        db.sql(error.split_once("run: ").unwrap().1).await;
         let error = owner.try_put(repair(1, [upsert(2, "new")])).await.unwrap_err();
         assert_contains(&error, "staging table");
         assert_contains(&error, "grant the privilege");
