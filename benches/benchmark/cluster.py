@@ -30,7 +30,7 @@ from .testbed import with_peer_host
 from .tls import Certificates
 from .usage import MIB, cpu_seconds
 
-LIB = Path(__file__).parents[1] / "lib.sh"
+LIB = Path(__file__).parents[2] / "scripts" / "lib.sh"
 TIMEOUT_S = 120
 QUIET = {"log_level": 0}
 FLUSH_MESSAGES = {FLUSH: "1", FLUSH_TLS: "1", NO_FLUSH: str(2**63 - 1)}

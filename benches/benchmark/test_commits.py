@@ -11,7 +11,7 @@ from pathlib import Path
 from .__main__ import resolve_commit
 from .results import BenchmarkError
 
-BUILDER = Path(__file__).parents[1] / "lib/commit_build.py"
+BUILDER = Path(__file__).parents[2] / "scripts/lib/commit_build.py"
 MANIFEST = """[workspace]
 members = ["src/log"]
 

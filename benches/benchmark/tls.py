@@ -6,7 +6,7 @@ from pathlib import Path
 
 from .results import BenchmarkError
 
-SECURE_LIB = Path(__file__).parents[1] / "lib" / "secure.sh"
+SECURE_LIB = Path(__file__).parents[2] / "scripts" / "lib" / "secure.sh"
 
 
 @dataclass(frozen=True)
