@@ -87,5 +87,3 @@ pub(crate) use segment::header::EndMarker;
 pub(crate) use segment::lookup::ReadLimits;
 pub(crate) use segment::response_slice::ResponseSlice;
 pub(crate) use segment::{AbortedTxn, TimestampOffset};
-#[cfg(test)]
-pub(crate) use tests::{conversion::revert_to_old_layout, mirror::truncated as truncated_mirror};

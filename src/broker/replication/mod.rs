@@ -31,6 +31,7 @@ mod metrics;
 mod partition;
 mod rejections;
 pub(crate) mod repair;
+pub(crate) mod simulated;
 mod space;
 mod stages;
 mod streams;
@@ -38,7 +39,7 @@ pub mod subscription;
 mod tail;
 mod tail_cache;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 mod throttle;
 mod topic_traffic;
 mod waiting;

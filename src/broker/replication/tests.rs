@@ -26,8 +26,9 @@ use ottla_core::{
 use parking_lot::Mutex;
 use tokio::time::{self, Instant};
 
+pub(super) use super::simulated::{DIRECTORY, INCARNATION, NODE, NOW_MS, image, opened, opened_on};
 use super::{
-    Acks, AppendError, Carrier, FetchError, Isolation, Metrics, Opener, Partition, Partitions,
+    simulated::nowhere, Acks, AppendError, Carrier, FetchError, Isolation, Metrics, Opener, Partition, Partitions,
     PartitionsConfig, Source,
     alter::IsrQuestions,
     deadlines::Deadlines,
@@ -54,12 +55,6 @@ use crate::{
     },
     peers::transport::OpenError,
 };
-
-pub(super) const NODE: NodeId = NodeId(1);
-pub(super) const NOW_MS: i64 = 1_700_000_000_000;
-pub(super) const INCARNATION: uuid::Uuid = uuid::Uuid::from_u128(11);
-/// The first log directory; others follow it.
-pub(super) const DIRECTORY: u128 = 101;
 
 /// A replica without a role.
 pub(super) fn replica(dir: &SimDir, config: TopicConfig, blocking: Blocking) -> Arc<Partition> {
@@ -115,11 +110,6 @@ pub(super) fn registration(epoch: i32, isr: &[NodeId]) -> Registration {
     }
 }
 
-/// There are no other nodes.
-fn nowhere() -> Opener {
-    Arc::new(|node, _, _| async move { Err(OpenError::TimedOut(node)) }.boxed())
-}
-
 pub(super) fn batch() -> Bytes {
     let mut builder = BatchBuilder::new(BatchOptions::default());
     builder.push(&NewRecord { timestamp_ms: NOW_MS, value: Some(b"v"), ..NewRecord::default() });
@@ -133,61 +123,6 @@ pub(super) async fn append(partition: &Arc<Partition>) {
 
 pub(super) fn unflushed(partition: &Partition) -> i64 {
     partition.log().log_end_offset().since(partition.log().flushed_offset())
-}
-
-/// An image in which this node leads `count` partitions of one topic, in no known directory.
-pub(crate) fn image(topic: TopicId, count: i32) -> MetadataImage {
-    let name = TopicRecord { name: "t".to_owned(), topic_id: topic.into() };
-    let partition = |index| PartitionRecord {
-        partition_id: index,
-        topic_id: topic.into(),
-        replicas: vec![NODE.0],
-        isr: vec![NODE.0],
-        leader: Some(NODE.0),
-        directories: vec![directory::UNASSIGNED.into()],
-        ..PartitionRecord::default()
-    };
-    let records = std::iter::once(name.into()).chain((0..count).map(|i| partition(i).into()));
-    let broker = RegisterBrokerRecord {
-        broker_id: NODE.0,
-        incarnation_id: INCARNATION.into(),
-        ..RegisterBrokerRecord::default()
-    };
-    let records = std::iter::once(broker.into()).chain(records);
-    let batch = Batch { metadata_version: 1, records: records.collect() };
-    MetadataImage::default().apply(1, &batch).0
-}
-
-pub(crate) async fn opened(dirs: &[SimDir], image: &MetadataImage) -> Partitions {
-    opened_on(Blocking::inline(), dirs, image).await
-}
-
-pub(super) async fn opened_on(
-    blocking: Blocking,
-    dirs: &[SimDir],
-    image: &MetadataImage,
-) -> Partitions {
-    let settings = [("node.id", "1"), ("log.dirs", "/simulated-a,/simulated-b")];
-    let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let directories = dirs.iter().zip(DIRECTORY..).map(|(dir, id)| {
-        let directory = LogDirectory::open(Arc::new(dir.clone())).unwrap();
-        let directory_id = DirectoryId(uuid::Uuid::from_u128(id));
-        directory
-            .set_meta(MetaProperties { cluster_id: None, node_id: NODE, directory_id })
-            .unwrap();
-        Arc::new(directory)
-    });
-    let partitions = Partitions::new(PartitionsConfig {
-        node: Arc::new(NodeConfig::from_settings(settings.into()).unwrap()),
-        directories: directories.collect(),
-        clock: TokioClock::starting_at(NOW_MS),
-        blocking,
-        metrics: Metrics::new(),
-        incarnation: INCARNATION,
-        opener: nowhere(),
-    });
-    partitions.open(image, |_, _| ()).await.unwrap();
-    partitions
 }
 
 /// Where a log begins and ends, and at which offset each of its epochs starts.

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
     use crate::{
         log::SimDir,
-        replication::tests::{image, opened},
+        replication::simulated::{image, opened},
     };
 
     #[tokio::test(start_paused = true)]

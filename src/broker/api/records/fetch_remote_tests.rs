@@ -17,7 +17,7 @@ use super::{
 use crate::{
     log::StoredCopy,
     replication::{Isolation, Source},
-    tiering::tier_reader::{TierReader, tests::Store},
+    tiering::tier_reader::{TierReader, simulated::SimulatedStore as Store},
 };
 
 const STORAGE_ERROR: i16 = ResponseError::KafkaStorageError.code();

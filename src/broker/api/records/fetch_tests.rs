@@ -31,7 +31,7 @@ use crate::{
     log::{Origin, SimDir},
     replication::{
         Acks, Carrier, Isolation, Partition, Partitions, Records, Source,
-        tests::{image, opened},
+        simulated::{image, opened},
     },
 };
 

@@ -46,8 +46,6 @@ mod recovery;
 pub(crate) mod slowness;
 pub mod store;
 
-#[cfg(test)]
-pub(crate) use self::driver::NoPeers;
 pub(crate) use self::{
     core::ChangeError,
     driver::{Environment, Fatal},

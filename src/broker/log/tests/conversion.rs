@@ -14,20 +14,6 @@ const EPOCH: BrokerEpoch = BrokerEpoch(5);
 /// `t-0` has several segments, and `t-1` has one.
 const ENDS: [i64; 2] = [40, 3];
 
-fn remove_matching(dir: &SimDir, parts: &[&str]) {
-    for (path, _) in dir.backup().files() {
-        if parts.iter().any(|part| path.contains(part)) {
-            dir.remove(path);
-        }
-    }
-}
-
-/// Removes every file of a stopped directory that releases below metadata level 4 did not write. Their
-/// other files have today's formats.
-pub(crate) fn revert_to_old_layout(dir: &SimDir) {
-    remove_matching(dir, &["ottla-copy.", "ottla-receipts.", "ottla-manifest", "ottla-scrub"]);
-}
-
 /// Starts as a node does.
 fn try_start(dir: &SimDir) -> Option<LogDirectory> {
     let directory = LogDirectory::open(Arc::new(dir.clone())).ok()?;
@@ -89,7 +75,7 @@ fn written(is_clean: bool) -> (SimDir, Vec<Records>) {
 fn opening_keeps_the_old_layout() {
     for is_clean in [true, false] {
         let (dir, _) = written(is_clean);
-        revert_to_old_layout(&dir);
+        dir.revert_to_old_layout();
         let before = dir.backup();
         let directory = directory(&dir);
         directory.set_meta(META).unwrap();
@@ -105,9 +91,9 @@ fn opening_keeps_the_old_layout() {
 fn a_conversion_that_is_cut_at_any_write_or_sync_loses_nothing_and_leaves_no_damage() {
     for (is_clean, has_markers) in [(true, true), (false, true), (true, false), (false, false)] {
         let (dir, records) = written(is_clean);
-        revert_to_old_layout(&dir);
+        dir.revert_to_old_layout();
         if !has_markers {
-            remove_matching(&dir, &["ottla-owner.", MARKED]);
+            dir.remove_matching(&["ottla-owner.", MARKED]);
         }
         let old = dir.backup();
         // Without a seed, only the process dies.
@@ -148,7 +134,7 @@ fn a_conversion_that_is_cut_at_any_write_or_sync_loses_nothing_and_leaves_no_dam
 #[test]
 fn the_first_start_finds_records_that_an_old_directory_has_lost() {
     let (dir, _) = written(true);
-    revert_to_old_layout(&dir);
+    dir.revert_to_old_layout();
     dir.truncate("t-1/00000000000000000000.log", 0);
     let log = try_start(&dir).unwrap().log("t", PartitionIndex(1)).unwrap();
     assert_eq!(log.lost_tail().map(|lost| lost.reached), Some(Offset(ENDS[1])));
@@ -159,7 +145,7 @@ fn a_converted_directory_without_its_copies_is_not_taken_for_an_old_one() {
     // What remains are the manifests, or the receipts.
     for (is_clean, lost) in [(true, "ottla-receipts."), (false, "ottla-manifest")] {
         let (dir, _) = written(is_clean);
-        remove_matching(&dir, &["ottla-copy.", lost]);
+        dir.remove_matching(&["ottla-copy.", lost]);
         let directory = directory(&dir);
         assert!(!directory.disk.has_old_layout() && !directory.was_clean());
     }
@@ -169,8 +155,8 @@ fn a_converted_directory_without_its_copies_is_not_taken_for_an_old_one() {
 fn the_manifest_of_a_foreign_log_does_not_end_the_old_layout() {
     let (dir, _) = written(true);
     let converted = dir.backup();
-    revert_to_old_layout(&dir);
+    dir.revert_to_old_layout();
     dir.restore(&converted, "t-0");
-    remove_matching(&dir, &["t-0/ottla-owner."]);
+    dir.remove_matching(&["t-0/ottla-owner."]);
     assert!(directory(&dir).disk.has_old_layout());
 }

@@ -357,7 +357,7 @@ fn missing_segments_are_noticed_without_the_manifest() {
 fn a_log_of_the_old_layout_adopts_a_manifest_and_gets_its_epochs_back() {
     let (peer, epochs) = (Replica::peer(), "t-0/leader-epoch-checkpoint");
     let dir = Replica::filled().stop(Stop::Clean);
-    revert_to_old_layout(&dir);
+    dir.revert_to_old_layout();
     let backup = dir.backup();
     let len = backup.content(epochs).unwrap().len();
     for byte in 0..=len + 1 {

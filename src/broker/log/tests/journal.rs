@@ -296,7 +296,7 @@ fn in_the_old_layout_damage_before_the_last_frame_is_an_error_and_a_torn_last_fr
     for (position, is_torn) in [(9, false), (4_096 + 20, false), (2 * 4_096 + 20, true)] {
         let dir = SimDir::new();
         journaled(&dir, &[b"a", b"b"]);
-        revert_to_old_layout(&dir);
+        dir.revert_to_old_layout();
         dir.corrupt(JOURNAL, position, 1);
         match LogDirectory::open(Arc::new(dir.clone())) {
             Ok(directory) if is_torn => {

@@ -22,7 +22,7 @@ const fn writable(epoch: i32) -> MirrorPartition {
     MirrorPartition { phase, ..COPYING }
 }
 
-pub(crate) const fn truncated(offset: i64, epoch: i32) -> MirrorPartition {
+const fn truncated(offset: i64, epoch: i32) -> MirrorPartition {
     let truncation = Some(Truncation { offset: Offset(offset), epoch: LeaderEpoch(epoch) });
     MirrorPartition { truncation, ..COPYING }
 }

@@ -3,7 +3,7 @@
 mod arrivals;
 mod buffering;
 mod compaction;
-pub(super) mod conversion;
+mod conversion;
 mod crash;
 mod cut;
 mod damage;
@@ -14,7 +14,7 @@ mod full;
 mod journal;
 mod kafka_tool;
 mod lifecycle;
-pub(super) mod mirror;
+mod mirror;
 mod moves;
 mod padding;
 mod patch;
@@ -38,7 +38,6 @@ use ottla_core::{
     protocol::batch::{Attributes, BatchBuilder, BatchOptions, Batches, NewRecord, Producer},
 };
 
-use self::conversion::revert_to_old_layout;
 use super::{
     fs::dir,
     integrity::{manifest, offline},

@@ -89,7 +89,7 @@ impl Fixture {
     fn close_for(self, history: History) -> SimDir {
         let dir = self.close();
         if history == History::Upgraded {
-            revert_to_old_layout(&dir);
+            dir.revert_to_old_layout();
         }
         dir
     }

@@ -26,7 +26,7 @@ use crate::{
         tests::{NODE, NOW_MS, batch, registration, replica, replica_in},
         wire::Pushed,
     },
-    tiering::tier_reader::{TierReader, tests::Store},
+    tiering::tier_reader::{TierReader, simulated::SimulatedStore as Store},
 };
 
 const OTHER: NodeId = NodeId(2);

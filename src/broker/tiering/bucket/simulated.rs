@@ -222,6 +222,11 @@ impl SimulatedBucket {
         }
         result
     }
+
+    /// Loses an object.
+    pub(crate) fn remove(&self, key: &str) {
+        self.store.lock().objects.remove(key);
+    }
 }
 
 #[cfg(test)]
@@ -255,11 +260,6 @@ impl SimulatedBucket {
         if let Some((bytes, _)) = self.store.lock().objects.get_mut(key) {
             bytes.truncate(length);
         }
-    }
-
-    /// Loses an object.
-    pub(crate) fn remove(&self, key: &str) {
-        self.store.lock().objects.remove(key);
     }
 
     /// Executes all late writes and deletions now.

@@ -22,8 +22,9 @@ mod limits;
 mod metrics;
 mod read_ahead;
 mod reading;
+pub(crate) mod simulated;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 mod transactions;
 
 use std::{fmt::Debug, ops::Range, sync::Arc, time::Duration};

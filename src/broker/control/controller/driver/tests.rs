@@ -11,11 +11,19 @@ use super::*;
 use crate::control::{
     metadata::{ConfigResource, Record, Release, records::ConfigRecord},
     quorum::{
-        Bootstrap, Environment, Machine as _, MemStore, Member, NoPeers, Quorum, QuorumConfig,
+        Bootstrap, Environment, Machine as _, MemStore, Member, Peers, Quorum, QuorumConfig, SnapshotSource, raftpb::Message,
     },
 };
 
 const KEY: &str = "message.max.bytes";
+
+struct NoPeers;
+
+impl Peers for NoPeers {
+    fn send(&self, _: Vec<Message>) {}
+
+    fn send_snapshot(&self, _: SnapshotSource) {}
+}
 
 /// Counts up one setting, by what the image says it is; a request of 0 only reads it, and one of
 /// [`TORN`] has a second entry that is refused. [`TIME`] reads the controller's clock.

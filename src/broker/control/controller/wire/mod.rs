@@ -26,7 +26,8 @@ use ottla_core::protocol::shape::{ShapeError, check_request, check_response};
 use prost::Message as _;
 use uuid::Uuid;
 
-use super::{Request, Requester, Response, driver::RequestId, request::Kind};
+use super::{Request, Requester, Response, request::Kind};
+use crate::control::metadata::RequestId;
 use crate::{control::metadata::records, limits::quota::Enforcement};
 
 const ENVELOPE_EMPTY: u8 = 0;

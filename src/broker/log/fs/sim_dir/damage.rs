@@ -81,6 +81,21 @@ impl SimDir {
         self.restore(&SimBackup::default(), path);
     }
 
+    /// Removes every file whose path contains one of `parts`.
+    pub(crate) fn remove_matching(&self, parts: &[&str]) {
+        for (path, _) in self.backup().files() {
+            if parts.iter().any(|part| path.contains(part)) {
+                self.remove(path);
+            }
+        }
+    }
+
+    /// Removes every file of a stopped log directory that releases below metadata level 4 did not
+    /// write. Their other files have today's formats.
+    pub(crate) fn revert_to_old_layout(&self) {
+        self.remove_matching(&["ottla-copy.", "ottla-receipts.", "ottla-manifest", "ottla-scrub"]);
+    }
+
     /// Turns the part of `range` that lies within the file into bad sectors: a read that touches
     /// them fails with `EIO`, until they are overwritten or truncated. They follow a rename.
     pub fn fail_reads(&self, path: &str, range: Range<usize>) {

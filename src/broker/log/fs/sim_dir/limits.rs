@@ -23,7 +23,6 @@ impl SimDir {
     }
 
     /// Makes the volume report no size, like ramfs.
-    #[cfg(test)]
     pub(crate) fn hide_size(&self) {
         self.0.lock().hides_size = true;
     }

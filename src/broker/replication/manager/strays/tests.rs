@@ -9,7 +9,7 @@ use super::*;
 use crate::{
     control::metadata::{Batch, records::RegisterBrokerRecord},
     log::{
-        Dir as _, MetaProperties, Open, SimDir, directory::ownership::MARKED, revert_to_old_layout,
+        Dir as _, MetaProperties, Open, SimDir, directory::ownership::MARKED,
     },
     replication::tests::{DIRECTORY, INCARNATION, NODE, NOW_MS, append, image, opened},
 };
@@ -99,7 +99,7 @@ async fn used_directory() -> SimDir {
 /// The same as a release without owner markers leaves it.
 async fn unmarked_directory() -> SimDir {
     let dir = used_directory().await;
-    revert_to_old_layout(&dir);
+    dir.revert_to_old_layout();
     dir.remove_file(MARKED).unwrap();
     let marker = names(&dir, "t-0").into_iter().find(|name| name.starts_with("ottla-owner."));
     dir.remove_file(&format!("t-0/{}", marker.unwrap())).unwrap();

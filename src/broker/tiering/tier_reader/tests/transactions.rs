@@ -1,6 +1,6 @@
 //! A mirror that truncates into its evicted records.
 
-use ottla_core::protocol::batch::Marker;
+use ottla_core::{link::{MirrorPartition, Phase, Truncation}, protocol::batch::Marker};
 
 use super::*;
 use crate::log::{Append, ExportCursor, ExportRequest, LogDirectory, Origin, SimDir, StoredCopy};
@@ -62,7 +62,8 @@ async fn truncated(offset: i64, has_store: bool) -> (i64, Vec<i64>) {
     log.evict(StoredCopy { end, last_epoch: leader_epoch, incarnation: 0 }, None, end, 0).unwrap();
     tiered.replica.evicted = log.evicted_offsets().unwrap();
 
-    let mirror = crate::log::truncated_mirror(offset, 1);
+    let truncation = Some(Truncation { offset: Offset(offset), epoch: LeaderEpoch(1) });
+    let mirror = MirrorPartition { since_epoch: LeaderEpoch(0), phase: Phase::Copying, truncation };
     let at = log.evicted_truncation(&mirror).unwrap();
     let open = reader(&store).open_transactions(&tiered.replica, at, 0).await.unwrap();
     log.prepare_mirror_with(&mirror, has_store.then_some(open)).unwrap();
