@@ -89,16 +89,19 @@ fn leadership(config: &NodeConfig, quorum: &Handle) -> Option<Leadership> {
     })
 }
 
-impl Replica for Arc<Partition> {
+/// A replica whose history is being installed.
+struct Restored(Arc<Partition>);
+
+impl Replica for Restored {
     fn current_log(&self) -> Arc<Log> {
-        self.log()
+        self.0.log()
     }
 
     fn change<T: Send + 'static>(
         &self,
         job: impl FnOnce(&Arc<Log>) -> T + Send + 'static,
     ) -> impl Future<Output = Option<T>> + Send {
-        self.change_restored_log(job)
+        self.0.change_restored_log(job)
     }
 }
 
@@ -278,6 +281,7 @@ async fn install(
 ) -> Result<Arc<Log>, Error> {
     let replica = replica.ok_or(Error::Interrupted)?;
     let (at, log) = (replica.id(), replica.log());
+    let replica = Restored(replica);
     let is_recovery = image.is_comparing(at);
     let claimed = match remote.claimed() {
         Ok(claimed) => claimed,

@@ -1,7 +1,7 @@
 //! Encodes the outcome of a handler for the connection, with its throttle time, and counts its
 //! error codes.
 
-use std::{convert::identity, sync::Arc};
+use std::{sync::Arc};
 
 use bytes::Bytes;
 use kafka_protocol::{ResponseError, messages::ResponseKind};
@@ -15,7 +15,7 @@ use tracing::error;
 use super::{meter::Meter, request::RequestContext, table};
 use crate::{
     access::net::{CloseReason, Origin, Part, RecordSource, Reply, Response},
-    api::records::fetch::FileRecords,
+    api::{records::fetch::FileRecords, share::delivery::FilePiece},
     channels::share_leader::Piece,
     limits::{quota::throttle_time_ms, stall::RecordReader},
     replication::Records,
@@ -71,7 +71,7 @@ impl RequestContext {
                     self.error_counts.count(Some(key), partition.acknowledge_error_code);
                 }
                 share_fetch_response::encode(version, correlation_id, &response, records)
-                    .map(|parts| from_parts(parts, identity, |piece| piece.records.reader()))
+                    .map(|parts| from_parts(parts, FilePiece, |piece| piece.records.reader()))
             }
             Outcome::Silent => return Reply::Silent,
             Outcome::Close(reason) => return Reply::Close(reason),

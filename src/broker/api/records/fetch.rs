@@ -15,7 +15,7 @@ use ottla_core::{
     base::{Blocking, HashMap, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition},
     protocol::{
         ResponseError, StrBytes,
-        fetch_response::{self, FetchResponse, Partition as PartitionResponse, Topic},
+        fetch_response::{FetchResponse, Partition as PartitionResponse, Topic},
     },
     security::{Operation, Resource},
 };
@@ -45,12 +45,6 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// cannot request a partition that has moved there until that fetch returns.
 // Differs from Kafka: there it reads nothing of that partition for up to `fetch.max.wait.ms`.
 const WAIT_WHILE_LEADERS_MOVE: Duration = Duration::from_millis(20);
-
-impl fetch_response::RecordSource for Records {
-    fn size_bytes(&self) -> usize {
-        self.len_bytes() as usize
-    }
-}
 
 /// Adapts records to the response writer.
 pub(in crate::api) struct FileRecords(pub(in crate::api) Records);

@@ -12,7 +12,7 @@ use ottla_core::{
     base::{Blocking, Clock, NodeId, PartitionIndex, TopicId, TopicPartition},
     config::NodeConfig,
     protocol::{
-        ResponseError, StrBytes, fetch_response,
+        ResponseError, StrBytes,
         generated::{
             ShareAcknowledgeRequest, ShareAcknowledgeResponse, ShareFetchRequest,
             ShareFetchResponse,
@@ -54,35 +54,32 @@ const MEMBER_ID_MAX_CHARS: usize = 36;
 type Parsed = BTreeMap<TopicPartition, Result<Acknowledgements, AckError>>;
 type Confirmations = Vec<(TopicPartition, Confirmation)>;
 
-impl fetch_response::RecordSource for Piece {
-    fn size_bytes(&self) -> usize {
-        self.len_bytes as usize
-    }
-}
+/// Adapts a piece to the response writer.
+pub(in crate::api) struct FilePiece(pub(in crate::api) Piece);
 
-impl RecordSource for Piece {
+impl RecordSource for FilePiece {
     fn len(&self) -> u64 {
-        self.len_bytes.into()
+        self.0.len_bytes.into()
     }
 
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<()> {
-        self.records.read_at(u64::from(self.position) + position, buffer)
+        self.0.records.read_at(u64::from(self.0.position) + position, buffer)
     }
 
     fn is_cached(&self, position: u64, length: usize) -> bool {
-        self.records.is_cached(u64::from(self.position) + position, length)
+        self.0.records.is_cached(u64::from(self.0.position) + position, length)
     }
 
     fn read_cached_at(&self, position: u64, buffer: &mut [u8]) -> bool {
-        self.records.read_cached_at(u64::from(self.position) + position, buffer)
+        self.0.records.read_cached_at(u64::from(self.0.position) + position, buffer)
     }
 
     fn read_threads(&self) -> Option<&Blocking> {
-        Some(&self.records.reader().threads)
+        Some(&self.0.records.reader().threads)
     }
 
     fn file(&self) -> Option<(BorrowedFd<'_>, u64)> {
-        self.records.descriptor().map(|(file, start)| (file, start + u64::from(self.position)))
+        self.0.records.descriptor().map(|(file, start)| (file, start + u64::from(self.0.position)))
     }
 }
 

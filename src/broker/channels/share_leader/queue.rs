@@ -40,12 +40,6 @@ pub(super) const LEASE_WAIT: Duration = Duration::from_millis(LEASE_MS + LEASE_M
 
 pub(super) type Reply = oneshot::Sender<Result<(), StateError>>;
 
-impl From<AckError> for StateError {
-    fn from(error: AckError) -> Self {
-        Self { code: error.code(), message: Some(error.to_string()) }
-    }
-}
-
 /// The error for an acknowledgement that finds no share partition.
 pub(super) fn nothing_delivered() -> StateError {
     let message = "this leader has delivered no records of the partition to the group";

@@ -9,6 +9,7 @@ use ottla_core::{
     protocol::{
         ResponseError,
         batch::{HEADER_BYTES, Header},
+        fetch_response,
     },
 };
 
@@ -35,6 +36,12 @@ pub(crate) struct Piece {
     /// Where the batches start within `records`.
     pub(crate) position: u32,
     pub(crate) len_bytes: u32,
+}
+
+impl fetch_response::RecordSource for Piece {
+    fn size_bytes(&self) -> usize {
+        self.len_bytes as usize
+    }
 }
 
 #[derive(Debug)]

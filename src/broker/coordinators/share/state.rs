@@ -7,6 +7,7 @@ use ottla_core::{
     protocol::ResponseError,
 };
 
+use super::partition::AckError;
 use crate::limits::budget::Owner;
 
 /// Names a share partition: one group's view of one partition.
@@ -111,6 +112,12 @@ pub(crate) struct StateError {
 impl StateError {
     pub(crate) fn new(code: ResponseError, message: impl Into<String>) -> Self {
         Self { code, message: Some(message.into()) }
+    }
+}
+
+impl From<AckError> for StateError {
+    fn from(error: AckError) -> Self {
+        Self { code: error.code(), message: Some(error.to_string()) }
     }
 }
 

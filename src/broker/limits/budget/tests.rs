@@ -9,15 +9,6 @@ const LIMIT: u64 = 64_000;
 const ALICE: Owner = Owner(1);
 const BOB: Owner = Owner(2);
 
-impl Budgets {
-    /// Budgets of which only `kind` has a limit.
-    pub(crate) fn limiting(kind: Kind, bytes: u64) -> Self {
-        let budgets = Self::default();
-        budgets.of(kind).set_limit(bytes);
-        budgets
-    }
-}
-
 #[test]
 fn the_cli_recognizes_a_rejection_by_each_budget() {
     for kind in Kind::ALL {

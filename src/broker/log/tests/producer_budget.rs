@@ -12,9 +12,16 @@ use crate::{
 pub(super) const DAY_MS: i64 = 86_400_000;
 const OWNERS: &str = "t-0/ottla-producer-owners";
 
+/// Budgets in which only producers have a limit.
+fn producer_budgets(limit_bytes: u64) -> Budgets {
+    let budgets = Budgets::default();
+    budgets.of(Kind::Producers).set_limit(limit_bytes);
+    budgets
+}
+
 /// A directory with a budget for 40 producers.
 fn limited(dir: &SimDir) -> (LogDirectory, Arc<Budget>) {
-    let budgets = Budgets::limiting(Kind::Producers, 40 * PRODUCER_BYTES);
+    let budgets = producer_budgets(40 * PRODUCER_BYTES);
     let (directory, budget) = (directory(dir), budgets.of(Kind::Producers));
     directory.set_producer_budget(budget);
     (directory, Arc::clone(budget))
@@ -22,7 +29,7 @@ fn limited(dir: &SimDir) -> (LogDirectory, Arc<Budget>) {
 
 /// Gives `directory` a budget that is more than half used for as long as the result lives.
 pub(super) fn apply_pressure(directory: &LogDirectory) -> Account {
-    let budgets = Budgets::limiting(Kind::Producers, 1_000 * PRODUCER_BYTES);
+    let budgets = producer_budgets(1_000 * PRODUCER_BYTES);
     directory.set_producer_budget(budgets.of(Kind::Producers));
     let mut account = budgets.account(Kind::Producers);
     account.set(Owner::UNKNOWN, 600 * PRODUCER_BYTES);

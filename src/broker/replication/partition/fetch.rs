@@ -2,7 +2,7 @@
 
 use std::{io, os::fd::BorrowedFd, sync::Arc};
 
-use ottla_core::base::{LeaderEpoch, NodeId, Offset};
+use ottla_core::{base::{LeaderEpoch, NodeId, Offset}, protocol::fetch_response};
 
 use super::{Inner, Partition, role::Role};
 use crate::{
@@ -151,6 +151,12 @@ impl PartitionRead {
 pub(crate) struct Records {
     batches: Batches,
     io: Arc<DirectoryIo>,
+}
+
+impl fetch_response::RecordSource for Records {
+    fn size_bytes(&self) -> usize {
+        self.len_bytes() as usize
+    }
 }
 
 #[derive(Debug)]
