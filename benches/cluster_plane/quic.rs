@@ -5,16 +5,14 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use futures::future::{BoxFuture, try_join_all};
-use ottla_broker::peers::{
-    cert::{Credentials, Files, NewNode, new_ca, new_node},
-    transport::{
-        NotServed, Options, PeerInfo, Seams, Service, Socket, Stream, StreamClass, SystemResolver,
-        Transport, TransportConfig,
-    },
-};
 use ottla_core::{
     base::{Clock as _, DirectoryId, NodeId, SystemClock},
     config::{Address, NodeConfig},
+};
+use ottla_transport::{
+    NotServed, Options, PeerInfo, Seams, Service, Socket, Stream, StreamClass, SystemResolver,
+    Transport, TransportConfig,
+    cert::{Credentials, Files, NewNode, new_ca, new_node},
 };
 use tempfile::TempDir;
 use tokio::{

@@ -5,7 +5,8 @@ use std::{
     time::Duration,
 };
 
-use ottla_broker::peers::cert::{self, CertError, Files, NewNode};
+use ottla_transport::cert::{self, CertError, Files, NewNode};
+
 use ottla_core::base::{Clock as _, NodeId, SystemClock};
 
 const DAY_MS: i64 = 86_400_000;

@@ -3,7 +3,8 @@
 
 use std::{collections::BTreeSet, ops::Range, sync::Arc, time::Duration};
 
-use ottla_broker::tiering::bucket::{BucketError, Condition, ErrorKind, Faults, SharedBucket};
+use ottla_tiering::bucket::{BucketError, Condition, ErrorKind, Faults, SharedBucket};
+
 use parking_lot::Mutex;
 use rand::{
     RngExt as _, SeedableRng as _,

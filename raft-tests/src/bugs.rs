@@ -14,7 +14,6 @@ mod hunt {
     use std::ops::AddAssign;
 
     use anyhow::bail;
-    use ottla_broker::{control::quorum, replication};
     use ottla_core::base::Planted;
     use raft_tests::{Options, Outcome, replica, run, sweep::sweep};
 
@@ -37,10 +36,10 @@ mod hunt {
             "{:<26} {:<8} {:>10} {:>11}  violated invariant",
             "bug", "core", "found by", "seeds tried"
         );
-        hunt.each("quorum", &quorum::core::Bug::ALL, |bug, seed| {
+        hunt.each("quorum", &ottla_quorum::core::Bug::ALL, |bug, seed| {
             run(Options { bug: Planted::one(bug), ..Options::new(seed) })
         });
-        hunt.each("replica", &replication::Bug::ALL, |bug, seed| {
+        hunt.each("replica", &ottla_replication::Bug::ALL, |bug, seed| {
             replica::run(Options { bug: Planted::one(bug), ..Options::new(seed) })
         });
         if hunt.planted == 0 {

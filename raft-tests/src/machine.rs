@@ -4,14 +4,12 @@
 use std::{collections::BTreeMap, hash::BuildHasher as _};
 
 use bytes::Bytes;
-use ottla_broker::control::{
-    metadata::{
-        Batch, MetadataImage, Release,
-        records::{ConfigRecord, PartitionRecord, RemoveTopicRecord, TopicRecord},
-    },
-    quorum::Machine,
-};
 use ottla_core::base::ClusterId;
+use ottla_metadata::{
+    Batch, MetadataImage, Release,
+    records::{ConfigRecord, PartitionRecord, RemoveTopicRecord, TopicRecord},
+};
+use ottla_quorum::Machine;
 use rand::{RngExt as _, rngs::SmallRng};
 use rustc_hash::FxBuildHasher;
 use uuid::Uuid;

@@ -8,14 +8,7 @@ use std::{fmt::Write as _, fs, path::Path, time::Instant};
 
 use anyhow::{Context as _, ensure};
 use clap::{Args, ValueEnum};
-use ottla_broker::control::{
-    controller::{Config, Controller, Decision, Request, Response},
-    metadata::{Batch, ImageLoader, MetadataDelta, MetadataImage, Release},
-    quorum::{
-        Configuration, Identity, Member, RocksStore, Store,
-        store::{Applied, Point, Write},
-    },
-};
+use ottla_controller::{Config, Controller, Decision, Request, Response};
 use ottla_core::{
     base::{ClusterId, DirectoryId, NodeId},
     protocol::{
@@ -26,6 +19,11 @@ use ottla_core::{
             create_topics_request::CreatableTopic,
         },
     },
+};
+use ottla_metadata::{Batch, ImageLoader, MetadataDelta, MetadataImage, Release};
+use ottla_quorum::{
+    Configuration, Identity, Member, RocksStore, Store,
+    store::{Applied, Point, Write},
 };
 use rand::{SeedableRng as _, rngs::SmallRng};
 use uuid::Uuid;

@@ -19,7 +19,7 @@
 use std::{fmt::Write as _, path::Path};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use ottla_broker::control::quorum::Change;
+use ottla_quorum::Change;
 
 use crate::sim::{Failure, Sim};
 

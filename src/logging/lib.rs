@@ -6,6 +6,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "waits for a real reader, and is never simulated")]
 
+mod captured;
 mod escape;
 mod limit;
 mod queue;
@@ -35,7 +36,7 @@ use tracing_subscriber::{
     registry::LookupSpan,
 };
 
-pub use self::escape::EscapedFields;
+pub use self::{captured::CapturedLogs, escape::EscapedFields};
 use self::{
     escape::{Escaped, EscapedJson},
     limit::Limited,

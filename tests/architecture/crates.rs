@@ -6,39 +6,66 @@ use std::{
     path::Path,
 };
 
-use crate::layers::CRATES;
+use crate::{
+    layers::CRATES,
+    sources::{entries, root},
+};
+
+/// The names of the crates in a folder of the tree, without `ottla-`.
+pub(crate) fn crates_in(folder: &str) -> BTreeSet<String> {
+    let crates = entries(&root().join(folder)).filter(|path| path.join("Cargo.toml").exists());
+    crates.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect()
+}
+
+/// The workspace's crates that the one in `directory` names for its build or its tests, without
+/// `ottla-`.
+pub(crate) fn direct_dependencies(directory: &str) -> BTreeSet<String> {
+    let manifest = fs::read_to_string(root().join(directory).join("Cargo.toml"));
+    let manifest: toml::Table = manifest.expect("a manifest").parse().expect("TOML");
+    let sections = ["dependencies", "dev-dependencies", "build-dependencies"];
+    let lists = sections.into_iter().filter_map(|section| manifest.get(section)?.as_table());
+    let names = lists.flat_map(toml::Table::keys).filter_map(|name| name.strip_prefix("ottla"));
+    names.map(|name| name.trim_start_matches('-').to_owned()).collect()
+}
 
 #[test]
 fn crates_depend_only_on_the_layers_below_them() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let mut table: BTreeMap<&str, &[&str]> = CRATES.iter().copied().collect();
-    for entry in fs::read_dir(root).unwrap() {
-        let entry = entry.unwrap();
-        let Ok(manifest) = fs::read_to_string(entry.path().join("Cargo.toml")) else { continue };
-        let manifest: toml::Table = manifest.parse().unwrap();
-        let name = entry.file_name().into_string().unwrap();
-        let allowed = table.remove(&*name).unwrap_or_else(|| panic!("{name} is not in the table"));
-        let sections = ["dependencies", "dev-dependencies", "build-dependencies"];
-        let lists = sections.into_iter().filter_map(|section| manifest.get(section)?.as_table());
-        for dependency in lists.flat_map(toml::Table::keys) {
-            let is_allowed = match dependency.strip_prefix("ottla") {
-                Some("-features") => true,
-                Some(rest) => allowed.contains(&rest.trim_start_matches('-')),
-                None => true,
-            };
-            assert!(is_allowed, "{name} depends on {dependency}");
+    let table: BTreeMap<&str, &[&str]> = CRATES.iter().copied().collect();
+    let broker = crates_in("src/broker");
+    let mut directories: Vec<_> =
+        crates_in("src").into_iter().map(|name| (format!("src/{name}"), name)).collect();
+    directories.extend(broker.iter().map(|name| (format!("src/broker/{name}"), "broker".into())));
+    let layers: BTreeSet<_> = directories.iter().map(|(_, layer)| layer.as_str()).collect();
+    assert_eq!(layers, table.keys().copied().collect());
+    for (directory, layer) in &directories {
+        for dependency in direct_dependencies(directory) {
+            let needed = if broker.contains(&dependency) { "broker" } else { &dependency };
+            let is_allowed = needed == "features" || table[layer.as_str()].contains(&needed);
+            assert!(is_allowed, "{directory} depends on {dependency}");
         }
     }
-    assert!(table.is_empty(), "these crates do not exist: {table:?}");
+}
+
+/// Their tests then start without compiling RocksDB, and the controller's decisions cannot propose.
+#[test]
+fn the_data_plane_and_the_controller_do_not_depend_on_the_quorum() {
+    assert!(dependency_tree("ottla-quorum").contains("rocksdb"));
+    for name in ["log", "transport", "controller", "coordinators", "tiering", "replication"] {
+        let tree = dependency_tree(&format!("ottla-{name}"));
+        assert!(tree.contains("ottla-core"), "the lock file lacks {name}");
+        assert!(!tree.contains("rocksdb"), "{name} depends on RocksDB");
+    }
 }
 
 #[test]
 fn no_service_depends_on_another_or_on_the_broker() {
     let services = ["registry", "console", "link", "connect", "sql"];
+    let broker = crates_in("src/broker");
     for service in services {
         let tree = dependency_tree(&format!("ottla-{service}"));
         assert!(tree.contains("ottla-client"), "the lock file lacks {service}");
-        for other in services.into_iter().chain(["broker"]).filter(|other| *other != service) {
+        let others = services.into_iter().filter(|other| *other != service);
+        for other in others.chain(broker.iter().map(String::as_str)) {
             assert!(!tree.contains(&format!("ottla-{other}")), "{service} depends on {other}");
         }
     }
@@ -50,7 +77,7 @@ fn the_simulators_and_the_commands_do_not_depend_on_each_other() {
     let roots = ["ottla-cli", "chaos", "raft-tests"];
     for root in roots {
         let tree = dependency_tree(root);
-        assert!(tree.contains("ottla-broker"), "the lock file lacks {root}");
+        assert!(tree.contains("ottla-quorum"), "the lock file lacks {root}");
         for other in roots.into_iter().filter(|other| *other != root) {
             assert!(!tree.contains(other), "{root} depends on {other}");
         }

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs, path::Path};
 use ottla_core::protocol::api::{APIS, NEW_APIS};
 
 use crate::{
-    layers::BROKER,
+    crates::{crates_in, direct_dependencies},
     sources::{root, sources},
 };
 
@@ -26,17 +26,15 @@ fn the_architecture_shows_the_folders_in_their_order() {
     let (_, picture) = page.split_once("── broker/").expect("the picture of the folders");
     let lines = picture.lines().skip(1).map_while(|line| line.strip_prefix("│   "));
     let shown = lines.filter_map(|line| line.split_once("── ")?.1.split_once('/'));
-    let shown: Vec<_> = shown.collect();
-    assert_eq!(shown.len(), BROKER.len());
-    for ((name, text), (folder, rules)) in shown.into_iter().zip(BROKER.iter().rev()) {
-        assert_eq!(name, *folder);
-        for (module, _) in rules.iter().filter(|rule| rule.0 != name) {
-            assert!(
-                text.split([' ', ',', ';']).any(|word| word == *module),
-                "{name} lacks {module}"
-            );
+    let mut below = crates_in("src/broker");
+    let all = below.clone();
+    for (name, _) in shown {
+        assert!(below.remove(name), "{name} is not a crate, or is shown twice");
+        for dependency in direct_dependencies(&format!("src/broker/{name}")).intersection(&all) {
+            assert!(below.contains(dependency), "{name} is shown below {dependency}");
         }
     }
+    assert!(below.is_empty(), "the picture lacks {below:?}");
 }
 
 #[test]

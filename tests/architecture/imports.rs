@@ -1,68 +1,28 @@
 //! Checks the code against the tables in `layers.rs`.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{collections::BTreeSet, ffi::OsString, path::Path};
 
 use crate::{
-    layers::{BROKER, CLI, CORE, ONLY_IN, Rule, WITHOUT_IO},
+    layers::{LAYERED, WITHOUT_IO},
     sources::{Source, entries, is_part_of_name, root, sources, without_comments},
 };
 
-fn broker_rules() -> impl Iterator<Item = &'static Rule> {
-    BROKER.iter().flat_map(|(_, rules)| *rules)
-}
-
-/// The modules that a path from the root of a crate leads into. A released path omits the folder. A
-/// path that ends at a folder or at the root gives access to all of it.
-fn modules_of(path: &[&str]) -> Vec<&'static str> {
-    let Some(first) = path.first() else { return broker_rules().map(|rule| rule.0).collect() };
-    if *first == "jwt" {
-        return vec!["auth"];
-    }
-    let named = |name: &str, rules: &[&'static Rule]| -> Vec<_> {
-        rules.iter().map(|rule| rule.0).filter(|module| *module == name).collect()
-    };
-    let folder = BROKER.iter().filter(|(name, _)| name == first).flat_map(|(_, rules)| *rules);
-    let (folder, all): (Vec<_>, Vec<_>) =
-        (folder.collect(), CORE.iter().chain(broker_rules()).collect());
-    let candidates = [named(path.get(1).unwrap_or(&""), &folder), named(first, &all)];
-    let module = candidates.into_iter().find(|found| !found.is_empty());
-    module.unwrap_or_else(|| folder.iter().map(|rule| rule.0).collect())
-}
-
-/// The rule of a file's module, and the file's path inside it. `None` for the roots of crates and
-/// folders, and in the crates that are one module.
-fn rule_of(source: &Source) -> Option<(&'static Rule, &str)> {
-    let path = source.path.to_str().expect("a path in UTF-8");
-    if let Some(rest) = path.strip_prefix("cli/") {
-        return Some((&CLI, rest));
-    }
-    let inside = path.strip_prefix("core/").or_else(|| path.strip_prefix("broker/"))?;
-    let parts: Vec<_> = inside.split('/').collect();
-    let [module] = modules_of(&parts)[..] else { return None };
-    let rule = CORE.iter().chain(broker_rules()).find(|rule| rule.0 == module)?;
-    Some((rule, inside.split_once(&format!("{module}/"))?.1))
-}
-
+/// The imports of a file in a layered crate that its module's rule does not allow.
 fn violations(source: &Source) -> BTreeSet<String> {
-    let (path, paths) = (source.path.display(), source.crate_paths());
-    let imports =
-        paths.iter().flat_map(|path| modules_of(&Vec::from_iter(path.iter().map(String::as_str))));
-    let Some((&(module, allowed), file)) = rule_of(source) else {
-        // The root of a folder only declares its modules.
-        let is_folder_root = source.path.starts_with("broker") && source.path.iter().count() > 2;
-        let imports = imports.filter(|_| is_folder_root);
-        return imports
-            .map(|import| format!("src/{path} imports {import} outside a module"))
-            .collect();
-    };
     let mut found = BTreeSet::new();
-    for import in imports.filter(|import| *import != module) {
-        if !allowed.split(' ').any(|name| name == import) {
-            found.insert(format!("src/{path} imports {import}, which {module} may not"));
-        }
-        for (_, _, files) in ONLY_IN.iter().filter(|it| (it.0, it.1) == (module, import)) {
-            if !file.starts_with(files) && !source.is_test() {
-                found.insert(format!("src/{path} imports {import}, which only {files} may"));
+    for (directory, rules) in LAYERED {
+        let is_in = |module: &str| source.path.starts_with(Path::new(directory).join(module));
+        let Some((module, allowed)) = rules.iter().find(|(module, _)| is_in(module)) else {
+            continue;
+        };
+        for path in source.crate_paths() {
+            // A path that ends at the crate's root gives access to every module.
+            let is_imported = |other: &&str| path.first().is_none_or(|first| first == other);
+            for other in rules.iter().map(|(other, _)| *other).filter(is_imported) {
+                if other != *module && !allowed.split(' ').any(|name| name == other) {
+                    let file = source.path.display();
+                    found.insert(format!("src/{file} imports {other}, which {module} may not"));
+                }
             }
         }
     }
@@ -75,77 +35,45 @@ fn modules_import_only_what_the_table_allows() {
     assert!(found.is_empty(), "see tests/architecture/layers.rs:\n{}\n", found.join("\n"));
 }
 
-/// The released paths still compile inside the broker, but lead a reader to no folder.
-#[test]
-fn the_brokers_imports_name_the_folder() {
-    let is_folder = |name: &str| BROKER.iter().any(|(folder, _)| *folder == name);
-    let omits_folder = |name: &str| broker_rules().any(|rule| rule.0 == name) && !is_folder(name);
-    for source in sources().iter().filter(|source| source.path.starts_with("broker")) {
-        for module in source.crate_paths().iter().filter_map(|path| path.first()) {
-            let path = source.path.display();
-            assert!(!omits_folder(module), "src/{path} imports {module} without its folder");
-        }
-    }
-}
-
-/// With the check of the imports, this rules out an upward import between the broker's folders.
 #[test]
 fn the_table_has_no_cycle() {
-    let mut below = BTreeSet::new();
-    for (module, imports) in CORE.iter().chain(broker_rules()) {
-        for import in imports.split_whitespace() {
-            assert!(below.contains(import), "{module} imports {import}, which is not below it");
+    for (_, rules) in LAYERED {
+        let mut below = BTreeSet::new();
+        for (module, imports) in *rules {
+            for import in imports.split_whitespace() {
+                assert!(below.contains(import), "{module} imports {import}, which is not below it");
+            }
+            assert!(below.insert(*module), "{module} has two rules");
         }
-        assert!(below.insert(*module), "{module} has two rules");
     }
 }
 
 #[test]
 fn the_table_has_every_folder_and_module() {
-    let folders = |path: &str| -> BTreeSet<String> {
-        let folders = entries(&root().join(path)).filter(|path| path.is_dir());
-        folders.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect()
-    };
-    let names =
-        |rules: &[Rule]| rules.iter().map(|rule| rule.0.to_owned()).collect::<BTreeSet<_>>();
-    assert_eq!(folders("src/core"), names(CORE));
-    assert_eq!(folders("src/broker"), BROKER.iter().map(|it| it.0.to_owned()).collect());
-    for (folder, rules) in BROKER {
-        let (path, mut listed) = (format!("src/broker/{folder}"), names(rules));
-        // A folder is either a module with its own files, or only a group of modules.
-        if listed.remove(*folder) {
-            assert!(listed.is_subset(&folders(&path)), "{path} lacks one of {listed:?}");
-        } else {
-            assert_eq!(folders(&path), listed, "{path}");
-            let files = entries(&root().join(&path)).filter(|path| path.is_file()).count();
-            assert_eq!(files, 1, "{path} may have only mod.rs beside its modules");
-        }
+    for (directory, rules) in LAYERED {
+        let folders = entries(&root().join("src").join(directory)).filter(|path| path.is_dir());
+        let folders: BTreeSet<_> = folders.map(|path| path.file_name().unwrap().into()).collect();
+        let listed: BTreeSet<OsString> = rules.iter().map(|(module, _)| module.into()).collect();
+        assert_eq!(listed, folders, "{directory}");
     }
 }
 
 #[test]
 fn an_upward_import_is_found_in_every_form() {
     let is_allowed = |path: &str, text: &str| {
-        violations(&Source { path: Path::new("broker").join(path), text: text.into() }).is_empty()
+        let path = Path::new("broker/tiering").join(path);
+        violations(&Source { path, text: text.into() }).is_empty()
     };
-    assert!(is_allowed("log/fs/disk.rs", "use crate::{budget::Budget, limits::budget::Kind};"));
+    assert!(is_allowed("tier/chunk.rs", "use crate::{bucket::Bucket, tier::Place};"));
     for (path, text) in [
-        ("log/fs/disk.rs", "use crate::metadata::MetadataImage;"),
-        ("log/fs/disk.rs", "use crate::{base::Clock, control::{metadata::MetadataImage}};"),
-        ("log/fs/disk.rs", "use crate::control;"),
-        ("log/fs/disk.rs", "fn f() { super::super::super::node::dev(); }"),
-        ("control/metadata/mod.rs", "use super::quorum::Handle;"),
-        ("control/controller/topics.rs", "use crate::quorum::Handle;"),
-        ("control/mod.rs", "use crate::api::Context;"),
-        ("log/mod.rs", "use crate::{\n    base::Clock, // a, b\n    node::Node,\n};"),
-        ("log/mod.rs", "use crate::*;"),
-        ("log/mod.rs", "use crate as root;"),
-        ("log/mod.rs", "use crate::jwt::Token;"),
-        ("log/mod.rs", "macro_rules! m { () => { $crate::node::dev() } }"),
-        ("peers/cert/mod.rs", "use ottla_core::link::LinkId;"),
-        ("observability/mod.rs", "use self::telemetry::Telemetry;"),
-        ("tasks/mod.rs", "use tier_writer::TierWriter;"),
-        ("tasks/lifecycle.rs", "use super::tier_writer::TierWriter;"),
+        ("tier/chunk.rs", "use crate::backup::Header;"),
+        ("tier/chunk.rs", "use crate::{bucket::Bucket, backup::{format::Header}};"),
+        ("tier/chunk.rs", "fn f() { super::super::backup::write(); }"),
+        ("tier/mod.rs", "use super::tier_reader::TierReader;"),
+        ("tier/mod.rs", "use crate::{\n    bucket::Bucket, // a, b\n    backup::Header,\n};"),
+        ("tier/mod.rs", "use crate::*;"),
+        ("tier/mod.rs", "use crate as root;"),
+        ("tier/mod.rs", "macro_rules! m { () => { $crate::backup::write() } }"),
     ] {
         assert!(!is_allowed(path, text), "{path}: {text}");
     }
@@ -206,7 +134,7 @@ fn the_keyed_half_of_sql_does_not_use_datafusion() {
 #[test]
 fn a_nodes_directories_are_opened_in_one_place() {
     let openers = ["RocksStore::open", "ReplaceableStore::new", "StdDir::create", "StdDir::at"];
-    let owners = ["broker/node/directories/locked.rs", "broker/control/quorum/store"];
+    let owners = ["broker/node/directories/locked.rs", "broker/quorum/store"];
     for source in sources().iter() {
         let code = without_comments(source.product_code());
         let opener = openers.iter().find(|opener| code.contains(**opener));

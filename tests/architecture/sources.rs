@@ -28,23 +28,12 @@ impl Source {
 
     /// Every path that may lead out of the file's module, as seen from the crate's root.
     pub(crate) fn crate_paths(&self) -> Vec<Vec<String>> {
-        // The paths inside `src/cli` start with `cli`, because its modules have names like the broker's.
-        let parts = self.path.iter().skip(usize::from(!self.path.starts_with("cli")));
+        let crate_depth = if self.path.starts_with("broker") { 2 } else { 1 };
+        let parts = self.path.iter().skip(crate_depth);
         let parts = parts.filter_map(|part| Some(part.to_str()?.trim_end_matches(".rs")));
         let mut module: Vec<_> = parts.filter(|part| !["mod", "lib"].contains(part)).collect();
         let (mut inline_indents, mut found, mut line_start) = (Vec::new(), Vec::new(), 0);
         let text = without_comments(&self.text);
-        // The tables name core's modules like the broker's own.
-        let text = match self.path.iter().next().and_then(|name| name.to_str()) {
-            Some("broker") => text.replace("ottla_core::", "crate::"),
-            Some("cli") => text
-                .replace("crate::", "crate::cli::")
-                .replace("ottla_core::", "crate::")
-                // A logger's name in strings. The module is private.
-                .replace("ottla_broker::audit", "")
-                .replace("ottla_broker::", "crate::"),
-            _ => text,
-        };
         for line in text.split_inclusive('\n') {
             let (code, indent) = (line.trim(), line.len() - line.trim_start().len());
             let mut words = code.split(' ').rev();
@@ -159,7 +148,7 @@ mod tests {
     use super::super::Delta;
 }
 use super::Record;";
-    let source = Source { path: "broker/control/metadata/image.rs".into(), text: text.into() };
+    let source = Source { path: "core/control/metadata/image.rs".into(), text: text.into() };
     let paths: Vec<_> = source.crate_paths().iter().map(|path| path.join("::")).collect();
     let expected = "base::Clock control::quorum control::quorum::Store control::cluster config::Value \
                     control::metadata::image::Image control::metadata::Delta control::metadata::Record";

@@ -5,10 +5,9 @@
 
 use std::net::SocketAddr;
 
-use ottla_broker::{
-    control::metadata::Release,
-    log::{Dir as _, SimFault, SimOperation},
-};
+use ottla_log::{Dir as _, SimFault, SimOperation};
+use ottla_metadata::Release;
+
 use ottla_client::{Committed, NewTopic, Partition, Resource};
 use ottla_service::{
     state_topic::{self, Retention},

@@ -2,10 +2,9 @@
 
 use std::{fs, path::Path, process::Stdio};
 
-use ottla_broker::{
-    control::metadata::Release,
-    tiering::bucket::{Claim, ErrorKind, Status, Store},
-};
+use ottla_metadata::Release;
+use ottla_tiering::bucket::{Claim, ErrorKind, Status, Store};
+
 use ottla_core::config::{NodeConfig, RemoteStoreConfig};
 use tempfile::TempDir;
 use tokio::{

@@ -10,7 +10,6 @@ use kafka_protocol::{
         incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig},
     },
 };
-use ottla_broker::control::metadata::{ConfigResource, Release};
 use ottla_client::{ConfigChange, NewTopic, Resource};
 use ottla_core::{
     base::NodeId,
@@ -19,6 +18,7 @@ use ottla_core::{
         definition,
     },
 };
+use ottla_metadata::{ConfigResource, Release};
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader},

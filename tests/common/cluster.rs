@@ -8,13 +8,12 @@ use std::{
     },
 };
 
-use ottla_broker::{
-    access::net::{Listener as _, SocketBuffers, TcpListener},
-    control::metadata::Release,
-    node::{Beginning, ClusterSeams, Node, Operator, READINESS, Seams, StartError},
-    observability::{Readiness, Registry},
-    peers::cert::{self, Credentials, Files, NewNode},
-};
+use ottla_access::net::{Listener as _, SocketBuffers, TcpListener};
+use ottla_metadata::Release;
+use ottla_node::{Beginning, ClusterSeams, Node, Operator, READINESS, Seams, StartError};
+use ottla_observability::{Readiness, Registry};
+use ottla_transport::cert::{self, Credentials, Files, NewNode};
+
 use ottla_client::TcpConnect;
 use ottla_core::tls::FileValues;
 use ottla_core::{

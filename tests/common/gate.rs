@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Condvar, Mutex},
 };
 
-use ottla_broker::log::{Capacity, Dir, Entry, File, Lock, Open, Space};
+use ottla_log::{Capacity, Dir, Entry, File, Lock, Open, Space};
 
 /// Open by default. Clones share it.
 #[derive(Debug, Clone, Default)]

@@ -5,10 +5,9 @@ use std::sync::{
     atomic::{AtomicI64, AtomicU64, Ordering},
 };
 
-use ottla_broker::{
-    control::quorum::MemStore,
-    log::{Dir, SimDir, StdDir},
-};
+use ottla_log::{Dir, SimDir, StdDir};
+use ottla_quorum::MemStore;
+
 use tempfile::TempDir;
 
 use super::gate::{Gate, Gated};

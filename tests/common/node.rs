@@ -3,17 +3,15 @@
 use std::{net::SocketAddr, process::Output, sync::Arc, time::Duration};
 
 use kafka_protocol::messages::ApiVersionsRequest;
-use ottla_broker::{
-    control::cluster::{BootstrapError, Cluster, Description, Founded, VotersChange, VotersError},
-    node::{Node, Operator, StartError},
-    observability::{Readiness, Registry},
-};
 use ottla_client::{
     Client, ClientConfig, ClientError, ConfigChange, ConsumedRecord, Consumer, ConsumerConfig,
     Delivery, NewTopic, OffsetSpec, Partition, Producer, ProducerConfig, Record, Resource,
     TcpConnect,
 };
+use ottla_cluster::{BootstrapError, Cluster, Description, Founded, VotersChange, VotersError};
 use ottla_core::base::NodeId;
+use ottla_node::{Node, Operator, StartError};
+use ottla_observability::{Readiness, Registry};
 use tokio::{
     net::TcpStream,
     process::Command,

@@ -11,7 +11,8 @@ use std::{
     task::{Context, Poll},
 };
 
-use ottla_broker::peers::transport::{Datagrams, Socket};
+use ottla_transport::{Datagrams, Socket};
+
 use rustix::net::sockopt;
 use tokio::io::ReadBuf;
 

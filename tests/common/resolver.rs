@@ -3,7 +3,7 @@
 use std::{io, net::SocketAddr};
 
 use futures::{FutureExt as _, future::BoxFuture};
-use ottla_broker::peers::transport::{Resolve, SystemResolver};
+use ottla_transport::{Resolve, SystemResolver};
 
 /// The system resolver, except that names under `.invalid` fail without a DNS query, and that
 /// `PORT-PORT.test` stands for those loopback ports, as one name does for several nodes.

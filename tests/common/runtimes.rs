@@ -1,6 +1,7 @@
 //! Separate control and data runtimes for one node, as in a process.
 
-use ottla_broker::peers::transport::Socket;
+use ottla_transport::Socket;
+
 use ottla_core::base::Runtimes;
 use tokio::runtime::{Builder, Handle, Runtime};
 

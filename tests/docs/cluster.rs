@@ -3,7 +3,8 @@
 
 use std::fs;
 
-use ottla_broker::peers::cert;
+use ottla_transport::cert;
+
 use ottla_core::{
     base::NodeId,
     config::{Sources, check_startup},

@@ -13,7 +13,8 @@ use std::{
     thread,
 };
 
-use ottla_broker::peers::cert;
+use ottla_transport::cert;
+
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;

@@ -11,11 +11,11 @@ use kafka_protocol::messages::{
     InitProducerIdRequest, ProduceRequest, TopicName,
     produce_request::{PartitionProduceData, TopicProduceData},
 };
-use ottla_broker::control::metadata::features::{
-    METADATA_VERSION, METADATA_VERSION_MAX, METADATA_VERSION_MIN, SUPPORTED,
-};
 use ottla_client::{Lane, Target};
 use ottla_core::protocol::batch::Batch;
+use ottla_metadata::features::{
+    METADATA_VERSION, METADATA_VERSION_MAX, METADATA_VERSION_MIN, SUPPORTED,
+};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

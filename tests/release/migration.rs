@@ -2,7 +2,8 @@
 
 use std::{env, fs, path::Path};
 
-use ottla_broker::control::metadata::features::METADATA_VERSION_MAX;
+use ottla_metadata::features::METADATA_VERSION_MAX;
+
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, fs, path::Path};
 
-use ottla_broker::control::metadata::features::METADATA_VERSION_MAX;
+use ottla_metadata::features::METADATA_VERSION_MAX;
 
 /// The highest level that a release supports.
 const CLOSED_LEVEL: i32 = 6;
@@ -13,8 +13,7 @@ const RELEASED_FIELDS: &str = include_str!("fixtures/metadata-records.txt");
 
 #[test]
 fn released_metadata_levels_are_closed() {
-    let fields =
-        fields_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/broker/control/metadata"));
+    let fields = fields_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/broker/metadata"));
     let current: BTreeSet<_> = fields.iter().map(String::as_str).collect();
     let released: BTreeSet<_> = RELEASED_FIELDS.lines().collect();
     let next_level = CLOSED_LEVEL + 1;

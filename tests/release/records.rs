@@ -1,6 +1,6 @@
 //! The stored form of the security and link records, byte for byte.
 
-use ottla_broker::control::metadata::MetadataImage;
+use ottla_metadata::MetadataImage;
 
 /// An ACL, a delegation token and a bootstrap superuser at metadata version 3. Do not edit them.
 const PAIRS: [(&[u8], &[u8]); 3] = [

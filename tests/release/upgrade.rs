@@ -16,9 +16,8 @@ use std::{
     time::Duration,
 };
 
-use ottla_broker::control::metadata::features::{
-    METADATA_VERSION, METADATA_VERSION_MAX, METADATA_VERSION_MIN,
-};
+use ottla_metadata::features::{METADATA_VERSION, METADATA_VERSION_MAX, METADATA_VERSION_MIN};
+
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{

@@ -10,8 +10,8 @@ use kafka_protocol::{
     },
     protocol::StrBytes,
 };
-use ottla_broker::control::metadata::features::{METADATA_VERSION, METADATA_VERSION_MAX};
 use ottla_client::{Client, ClientError, Lane, Target};
+use ottla_metadata::features::{METADATA_VERSION, METADATA_VERSION_MAX};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 

@@ -15,7 +15,8 @@ use std::{
     time::Duration,
 };
 
-use ottla_broker::peers::cert::CertError;
+use ottla_transport::cert::CertError;
+
 use ottla_client::{Client, ClientConfig, ClientError, TcpConnect};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;

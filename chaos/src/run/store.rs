@@ -2,7 +2,8 @@
 
 use std::{env, io, net::SocketAddr, process};
 
-use ottla_broker::tiering::bucket;
+use ottla_tiering::bucket;
+
 use ottla_core::{
     base::{Clock as _, SystemClock},
     config::{NodeConfig, RemoteStoreConfig},

@@ -14,12 +14,12 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use ottla_broker::{
-    control::{metadata::Release, quorum::MemStore},
-    log::SimDir,
-    node::{Beginning, Node, Operator, READINESS, Seams},
-    observability::{Readiness, Registry},
-};
+use ottla_log::SimDir;
+use ottla_metadata::Release;
+use ottla_node::{Beginning, Node, Operator, READINESS, Seams};
+use ottla_observability::{Readiness, Registry};
+use ottla_quorum::MemStore;
+
 use ottla_client::{Client, ClientConfig, Compression};
 use ottla_core::{base::Runtimes, tls::FileValues};
 use ottla_core::{

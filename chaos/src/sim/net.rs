@@ -3,7 +3,7 @@
 use std::{io, net::SocketAddr};
 
 use futures::future::BoxFuture;
-use ottla_broker::access::net::Listener;
+use ottla_access::net::Listener;
 use ottla_client::{Connect, Stream};
 use ottla_core::http::Accept;
 use turmoil::net::{TcpListener, TcpStream};

@@ -19,10 +19,10 @@ use tracing_subscriber::{
 
 /// Which events count: all packets, and what the node and this suite tell. The Raft library tells
 /// of the election timeouts that it draws unseeded, which the quorum's core then replaces.
-const EVENTS: &str = "off,turmoil=trace,ottla=debug,ottla_broker::quorum::raft=info,chaos=debug";
+const EVENTS: &str = "off,turmoil=trace,ottla=debug,ottla::quorum::raft=info,chaos=debug";
 /// The same where nodes talk to each other: turmoil would tell what is in their packets, which is
 /// encrypted, and so never the same.
-const EVENTS_OF_NODES: &str = "off,ottla=debug,ottla_broker::quorum::raft=info,chaos=debug";
+const EVENTS_OF_NODES: &str = "off,ottla=debug,ottla::quorum::raft=info,chaos=debug";
 
 /// A trace. Clones share it.
 #[derive(Clone, Default)]

@@ -5,13 +5,11 @@ mod quorums;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use ottla_broker::control::{
-    metadata::MetadataImage,
-    quorum::{
-        Configuration,
-        core::Committed,
-        raftpb::{Entry, Message, MessageType, StateRole},
-    },
+use ottla_metadata::MetadataImage;
+use ottla_quorum::{
+    Configuration,
+    core::Committed,
+    raftpb::{Entry, Message, MessageType, StateRole},
 };
 
 use crate::{

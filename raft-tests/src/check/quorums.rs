@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ottla_broker::control::quorum::Configuration;
+use ottla_quorum::Configuration;
 
 /// Whether `peers` hold a majority of each half of the configuration.
 pub(super) fn decides(configuration: &Configuration, peers: &BTreeSet<u64>) -> bool {

@@ -5,10 +5,9 @@ use std::{
     ops::Range,
 };
 
-use ottla_broker::{
-    control::metadata::{MetadataImage, Partition},
-    replication::leader::{AlterPartition, Registration},
-};
+use ottla_metadata::{MetadataImage, Partition};
+use ottla_replication::leader::{AlterPartition, Registration};
+
 use ottla_core::base::{LeaderEpoch, NodeId, Offset};
 
 use super::host::{At, Host, Stored};

@@ -1,8 +1,8 @@
 //! Producers, consumers and configuration changes.
 
 use bytes::Bytes;
-use ottla_broker::log::{Append, Origin};
 use ottla_core::protocol::batch::{BatchBuilder, BatchOptions, NewRecord};
+use ottla_log::{Append, Origin};
 use rand::RngExt as _;
 
 use super::{

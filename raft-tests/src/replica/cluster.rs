@@ -5,10 +5,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, bail};
-use ottla_broker::control::{
-    controller::{Config, Controller, Request, Response},
-    metadata::{ConfigResource, MetadataImage, Release},
-};
+use ottla_controller::{Config, Controller, Request, Response};
 use ottla_core::{
     base::{BrokerEpoch, NodeId, PartitionIndex, TopicPartition},
     protocol::{
@@ -26,6 +23,7 @@ use ottla_core::{
         },
     },
 };
+use ottla_metadata::{ConfigResource, MetadataImage, Release};
 use rand::rngs::SmallRng;
 use uuid::Uuid;
 
@@ -139,7 +137,7 @@ impl Cluster {
         Request::BrokerHeartbeat(request)
     }
 
-    fn fold(&mut self, batches: &[ottla_broker::control::metadata::Batch]) {
+    fn fold(&mut self, batches: &[ottla_metadata::Batch]) {
         for batch in batches {
             let image = self.newest();
             let next = image.apply(image.applied_index() + 1, batch).0;

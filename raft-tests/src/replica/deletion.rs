@@ -1,9 +1,10 @@
 //! DeleteRecords: the request, the followers' checkpoints, and the acknowledgement (KIP-107).
 
-use ottla_broker::replication::{
+use ottla_replication::{
     follower::LogStartCheckpoint,
     wire::{Acknowledged, LogStarts},
 };
+
 use rand::RngExt as _;
 
 use super::{

@@ -1,6 +1,8 @@
 //! What goes wrong, and when.
 
-use ottla_broker::{control::controller::Response, log::SimDir};
+use ottla_controller::Response;
+use ottla_log::SimDir;
+
 use ottla_core::base::{NodeId, Offset};
 use rand::{RngExt as _, seq::SliceRandom as _};
 

@@ -4,15 +4,13 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use anyhow::anyhow;
 use bytes::Bytes;
-use ottla_broker::{
-    control::metadata::MetadataImage,
-    log::{Log, LogConfig, LogDirectory, SimBackup, SimDir},
-    replication::{follower::Follower, leader::Leader, subscription::Session},
-};
 use ottla_core::{
     base::{BrokerEpoch, DirectoryId, LeaderEpoch, NodeId, Offset, TopicPartition},
     protocol::batch::Batches,
 };
+use ottla_log::{Log, LogConfig, LogDirectory, SimBackup, SimDir};
+use ottla_metadata::MetadataImage;
+use ottla_replication::{follower::Follower, leader::Leader, subscription::Session};
 
 use uuid::Uuid;
 

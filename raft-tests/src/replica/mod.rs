@@ -29,17 +29,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use ottla_broker::{
-    control::{
-        controller::{Request, Response},
-        metadata::Partition,
-    },
-    replication::{Bug, follower::LogStartCheckpoint, isr_request, leader::AlterError},
-};
+use ottla_controller::{Request, Response};
 use ottla_core::{
     base::{BrokerEpoch, LeaderEpoch, NodeId, Offset, PartitionEpoch},
     protocol::ResponseError,
 };
+use ottla_metadata::Partition;
+use ottla_replication::{Bug, follower::LogStartCheckpoint, isr_request, leader::AlterError};
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
 pub use self::counts::Counts;

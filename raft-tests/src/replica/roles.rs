@@ -1,20 +1,17 @@
 //! What a node does with the metadata and with what its core asks for: the shell of production in
 //! virtual time.
 
-use ottla_broker::{
-    control::{
-        controller::Request,
-        metadata::{MetadataImage, MinIsr, Partition},
-    },
-    log::{Append, Origin},
-    replication::{
-        follower::{self, Action, Follower, FollowerConfig},
-        isr_request,
-        leader::{self, Leader, LeaderConfig, Registration},
-        subscription::Session,
-        wire,
-    },
+use ottla_controller::Request;
+use ottla_log::{Append, Origin};
+use ottla_metadata::{MetadataImage, MinIsr, Partition};
+use ottla_replication::{
+    follower::{self, Action, Follower, FollowerConfig},
+    isr_request,
+    leader::{self, Leader, LeaderConfig, Registration},
+    subscription::Session,
+    wire,
 };
+
 use ottla_core::base::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 use rand::RngExt as _;
 

@@ -1,12 +1,8 @@
 //! Disks that go back in time without leaving a trace, and the log reports that elections then rely on.
 
-use ottla_broker::{
-    control::{
-        controller::{LogReportsRequest, Request},
-        metadata::LogReports,
-    },
-    replication::log_report,
-};
+use ottla_controller::{LogReportsRequest, Request};
+use ottla_metadata::LogReports;
+use ottla_replication::log_report;
 
 use super::{
     RequestKind, Sim, cluster,

@@ -2,12 +2,12 @@
 //! then may arrive late, as a shell may handle what it had read before it noticed.
 
 use bytes::Bytes;
-use ottla_broker::replication::{
+use ottla_core::base::{BrokerEpoch, Offset};
+use ottla_replication::{
     leader::Push,
     subscription::{Answer, Refusal, Session},
     wire::{Acknowledged, LogStarts, Pushed, Reply, Request},
 };
-use ottla_core::base::{BrokerEpoch, Offset};
 use rand::RngExt as _;
 
 use super::{
@@ -258,7 +258,7 @@ impl Sim {
     }
 
     /// Whether some follower misses something.
-    pub(super) fn has_pushes(leading: &Leading, log: &ottla_broker::log::Log) -> bool {
+    pub(super) fn has_pushes(leading: &Leading, log: &ottla_log::Log) -> bool {
         let mut nodes = leading.sessions.keys();
         nodes.any(|node| leading.core.next_push(*node, log).is_some())
     }

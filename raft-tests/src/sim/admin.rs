@@ -3,7 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use ottla_broker::control::quorum::{Change, Configuration};
+use ottla_quorum::{Change, Configuration};
+
 use rand::RngExt as _;
 
 use super::{Event, Sim};

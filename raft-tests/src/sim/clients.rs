@@ -2,7 +2,7 @@
 //! told.
 
 use bytes::Bytes;
-use ottla_broker::control::quorum::core::CoreError;
+use ottla_quorum::core::CoreError;
 use rand::RngExt as _;
 
 use super::{

@@ -6,11 +6,12 @@
 
 use std::collections::BTreeMap;
 
-use ottla_broker::control::quorum::{
+use ottla_quorum::{
     Identity, MemStore, Store as _,
     core::Bug,
     raftpb::{Message, MessageType},
 };
+
 use rand::RngExt as _;
 
 use super::{

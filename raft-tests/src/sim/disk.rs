@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use anyhow::Context as _;
-use ottla_broker::control::quorum::{
+use ottla_quorum::{
     Effects, Store as _,
     core::{Apply, Committed, Fetch, SnapshotWanted},
     store::{Applied, Point, Write},

@@ -1,6 +1,7 @@
 //! What goes wrong, and when.
 
-use ottla_broker::control::quorum::raftpb::EntryType;
+use ottla_quorum::raftpb::EntryType;
+
 use rand::RngExt as _;
 
 use super::{

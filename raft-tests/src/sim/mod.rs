@@ -17,11 +17,12 @@ use std::{
     ops::Range,
 };
 
-use ottla_broker::control::quorum::{
+use ottla_quorum::{
     Configuration,
     core::{Bug, Fetch, SnapshotWanted},
     raftpb::{Message, StateRole},
 };
+
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
 pub use self::counts::Counts;

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use imbl::OrdMap;
-use ottla_broker::control::quorum::{
+use ottla_core::base::{ClusterId, DirectoryId, NodeId, Planted};
+use ottla_quorum::{
     Configuration, Core, CoreConfig, Identity, MemStore, Member, Store as _,
     core::{Apply, Bug},
     raftpb::Entry,
     store::{Applied, Point},
 };
-use ottla_core::base::{ClusterId, DirectoryId, NodeId, Planted};
 use uuid::Uuid;
 
 use super::faults::CrashPoint;

@@ -1,6 +1,6 @@
 //! What a story tells a cluster to do.
 
-use ottla_broker::control::quorum::Change;
+use ottla_quorum::Change;
 
 use super::{Failure, Sim};
 use crate::linear::Key;

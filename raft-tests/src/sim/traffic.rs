@@ -1,6 +1,6 @@
 //! Messages between nodes.
 
-use ottla_broker::control::quorum::{
+use ottla_quorum::{
     CoreError, Store as _,
     raftpb::{Message, MessageType},
 };

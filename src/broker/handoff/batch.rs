@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use super::poll_woken;
 
 /// Something that processes queued work once it is woken. Waking it needlessly does no harm.
-pub(crate) trait Wakeup: Send + Sync + 'static {
+pub trait Wakeup: Send + Sync + 'static {
     fn wake(self: Arc<Self>);
 }
 
@@ -28,7 +28,7 @@ thread_local! {
 }
 
 /// Wakes `target` at the end of this thread's batch, or immediately if there is none.
-pub(crate) fn wake_after_batch(target: &Arc<impl Wakeup>) {
+pub fn wake_after_batch(target: &Arc<impl Wakeup>) {
     let is_deferred = TARGETS.with_borrow_mut(|targets| {
         let Some(targets) = targets else { return false };
         let is_target = |known| std::ptr::addr_eq(Arc::as_ptr(known), Arc::as_ptr(target));
@@ -43,19 +43,19 @@ pub(crate) fn wake_after_batch(target: &Arc<impl Wakeup>) {
 }
 
 /// Collects this thread's wake-ups until it is dropped. It must not be held over an `await`.
-pub(crate) struct Batch {
+pub struct Batch {
     outer: Option<Targets>,
     /// Keeps it on its thread.
     _thread: std::marker::PhantomData<*const ()>,
 }
 
 impl Batch {
-    pub(crate) fn start() -> Self {
+    pub fn start() -> Self {
         Self { outer: TARGETS.replace(Some(Vec::new())), _thread: std::marker::PhantomData }
     }
 
     /// Ends the batch, and polls the inline futures that it wakes on this thread.
-    pub(crate) fn continue_here(self) {
+    pub fn continue_here(self) {
         poll_woken(|| drop(self));
     }
 }
@@ -67,7 +67,7 @@ impl Drop for Batch {
 }
 
 /// Makes each poll of `future` a batch, so its wake-ups never wait for anything that it awaits.
-pub(crate) fn batched<F: Future + Unpin>(mut future: F) -> impl Future<Output = F::Output> {
+pub fn batched<F: Future + Unpin>(mut future: F) -> impl Future<Output = F::Output> {
     poll_fn(move |cx| {
         let _batch = Batch::start();
         Pin::new(&mut future).poll(cx)

@@ -82,9 +82,7 @@ impl Drop for Owner {
 
 /// Runs `future`, which must not block or use task-local values. Any thread within the context of the
 /// data runtime may poll it.
-pub(crate) async fn run_inline<T: Send + 'static>(
-    future: impl Future<Output = T> + Send + 'static,
-) -> T {
+pub async fn run_inline<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> T {
     let (sender, mut output) = oneshot::channel();
     let future: Task = Box::pin(async move {
         // The receiver outlives this future.
@@ -98,14 +96,14 @@ pub(crate) async fn run_inline<T: Send + 'static>(
 
 /// Waits for `signal` between two rounds of an inline future's loop. If it was signalled during the
 /// last round, the future's own task continues, or other threads could keep this one here forever.
-pub(crate) async fn next_round(signal: &Notify) {
+pub async fn next_round(signal: &Notify) {
     let mut signalled = pin!(signal.notified());
     if signalled.as_mut().enable() { yield_now().await } else { signalled.await }
 }
 
 /// Calls `wake`, and then polls the inline futures that it has woken. They wait for it, so it must
 /// not block. The caller must hold no lock that they take.
-pub(crate) fn poll_woken(wake: impl FnOnce()) {
+pub fn poll_woken(wake: impl FnOnce()) {
     let outer = WOKEN.replace(Some(Vec::new()));
     wake();
     WOKEN.replace(outer).into_iter().flatten().for_each(Inline::poll_here);

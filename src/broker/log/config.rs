@@ -65,7 +65,7 @@ impl Default for LogConfig {
 
 impl LogConfig {
     /// Whether retention may remove segments that it kept under `former`.
-    pub(crate) fn retains_less_than(&self, former: &Self) -> bool {
+    pub fn retains_less_than(&self, former: &Self) -> bool {
         let is_lower = |now: i64, former: i64| now >= 0 && (former < 0 || now < former);
         self.delete
             && (!former.delete

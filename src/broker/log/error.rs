@@ -169,7 +169,7 @@ pub enum LogError {
 
 impl LogError {
     /// Whether the volume lacks space, inodes or quota. The operation can be repeated later.
-    pub(crate) fn is_no_space(&self) -> bool {
+    pub fn is_no_space(&self) -> bool {
         matches!(self, Self::Storage(error) if is_no_space(&error.source))
     }
 

@@ -132,7 +132,7 @@ impl Checked {
 mod tests {
     use ottla_core::base::Offset;
 
-    use crate::log::{
+    use crate::{
         SimDir,
         partition::State,
         tests::{batch, client, create, directory, small},

@@ -37,17 +37,17 @@ pub(super) const ALL_EPOCHS: LeaderEpoch = LeaderEpoch(i32::MAX);
 
 /// The contents of `ottla-mirror`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct MirrorEpochs {
+pub struct MirrorEpochs {
     /// Batches of earlier leader epochs may have the producer IDs of another cluster.
-    pub(crate) mirrored_below: LeaderEpoch,
+    pub mirrored_below: LeaderEpoch,
     /// The epoch of the last [`Truncation`] that was applied. The batches cannot show this, because
     /// retention may delete all of them.
-    pub(crate) truncated_in: LeaderEpoch,
+    pub truncated_in: LeaderEpoch,
 }
 
 impl MirrorEpochs {
     /// Of a log that was never a mirror.
-    pub(crate) const NONE: Self =
+    pub const NONE: Self =
         Self { mirrored_below: LeaderEpoch::NONE, truncated_in: LeaderEpoch::NONE };
 
     fn after(self, mirror: &MirrorPartition) -> Self {
@@ -77,13 +77,13 @@ impl MirrorEpochs {
 
 impl Log {
     /// Whether [`Self::prepare_mirror_with`] has nothing to do. Does not block.
-    pub(crate) fn is_prepared_for(&self, mirror: &MirrorPartition) -> bool {
+    pub fn is_prepared_for(&self, mirror: &MirrorPartition) -> bool {
         let stored = self.mirror_epochs();
         stored == stored.after(mirror)
     }
 
     /// The offset of the mirror's due truncation, if that keeps some evicted records but not all.
-    pub(crate) fn evicted_truncation(&self, mirror: &MirrorPartition) -> Option<Offset> {
+    pub fn evicted_truncation(&self, mirror: &MirrorPartition) -> Option<Offset> {
         let Truncation { offset, epoch } = self.mirror_epochs().due(mirror)?;
         (self.before_evicted(offset) < offset && !self.has_batches_since(epoch)).then_some(offset)
     }
@@ -97,7 +97,7 @@ impl Log {
     /// or follows in an epoch with that state, and must not append meanwhile. An
     /// [`Self::evicted_truncation`] empties the log unless it gets the transactions that are `open`
     /// there. Blocks.
-    pub(crate) fn prepare_mirror_with(
+    pub fn prepare_mirror_with(
         &self,
         mirror: &MirrorPartition,
         open: Option<OpenTransactions>,
@@ -136,7 +136,7 @@ impl Log {
         Ok(())
     }
 
-    pub(crate) fn mirror_epochs(&self) -> MirrorEpochs {
+    pub fn mirror_epochs(&self) -> MirrorEpochs {
         self.state.read().mirror
     }
 
@@ -194,7 +194,7 @@ impl Log {
 
     /// The end of the batches whose leader epoch is below `epoch`. If they are all deleted, this may
     /// be the log start offset.
-    pub(crate) fn end_before_epoch(&self, epoch: LeaderEpoch) -> Offset {
+    pub fn end_before_epoch(&self, epoch: LeaderEpoch) -> Offset {
         let state = self.state.read();
         let first = state.epochs.all().iter().find(|entry| entry.epoch >= epoch);
         first.map_or(state.log_end_offset, |entry| entry.start_offset)
@@ -208,7 +208,7 @@ impl Log {
 
     /// [`Self::append_stamped`] for `Origin::Mirror`. If the log is empty, the first batch may start
     /// below the log end offset. Only the partition's writer calls this.
-    pub(crate) fn append_mirrored(
+    pub fn append_mirrored(
         &self,
         batches: &[Bytes],
         how: Append,

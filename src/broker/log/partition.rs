@@ -135,7 +135,7 @@ pub struct Append {
 }
 
 /// The fixed part of a batch as the log holds it.
-pub(crate) type StampedHeader = [u8; HEADER_BYTES];
+pub type StampedHeader = [u8; HEADER_BYTES];
 
 /// What an append did.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -191,7 +191,7 @@ impl Log {
         self.disk.location()
     }
 
-    pub(crate) fn disk_id(&self) -> DiskId {
+    pub fn disk_id(&self) -> DiskId {
         self.disk.id()
     }
 
@@ -240,7 +240,7 @@ impl Log {
 
     /// How many segments there are.
     #[must_use]
-    pub(crate) fn segment_count(&self) -> usize {
+    pub fn segment_count(&self) -> usize {
         self.state.read().segments.len()
     }
 
@@ -259,7 +259,7 @@ impl Log {
     ///
     /// # Errors
     /// [`LogError::Offline`], with the first failure.
-    pub(crate) fn check_online(&self) -> Result<(), LogError> {
+    pub fn check_online(&self) -> Result<(), LogError> {
         self.disk.check()
     }
 
@@ -276,7 +276,7 @@ impl Log {
     }
 
     /// Forgets producers that have not written for `producer.id.expiration.ms`.
-    pub(crate) fn expire_producers(&self, now_ms: i64) {
+    pub fn expire_producers(&self, now_ms: i64) {
         let expiration_ms = self.config().producer_id_expiration_ms;
         let producers = &mut self.state.write().producers;
         producers.expire(now_ms, expiration_ms);
@@ -291,16 +291,13 @@ impl Log {
 
     /// The newest leader epoch that the log knows.
     #[must_use]
-    pub(crate) fn latest_epoch(&self) -> Option<LeaderEpoch> {
+    pub fn latest_epoch(&self) -> Option<LeaderEpoch> {
         self.state.read().epochs.latest().map(|latest| latest.epoch)
     }
 
     /// The largest epoch not above `epoch` and its end offset (KIP-101, KIP-279).
     #[must_use]
-    pub(crate) fn offset_for_leader_epoch(
-        &self,
-        epoch: LeaderEpoch,
-    ) -> Option<(LeaderEpoch, Offset)> {
+    pub fn offset_for_leader_epoch(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
         let state = self.state.read();
         state.epochs.end_offset(epoch, state.log_end_offset)
     }
@@ -314,7 +311,7 @@ impl Log {
     }
 
     /// Forgets a leader epoch in which nothing was written, as a restart does. Nobody appends meanwhile.
-    pub(crate) fn forget_empty_epoch(&self) {
+    pub fn forget_empty_epoch(&self) {
         let mut state = self.state.write();
         let end = state.log_end_offset;
         state.epochs.truncate_from_end(end);

@@ -29,7 +29,7 @@ pub(super) const MAX_RETRIES: usize = 8;
 
 /// Where the records of a timestamp lie: the batch that a caller must look into.
 #[derive(Debug, Clone)]
-pub(crate) struct TimestampBatch {
+pub struct TimestampBatch {
     /// The whole batch.
     pub slice: FileSlice,
     /// Offset of its last record.
@@ -38,7 +38,7 @@ pub(crate) struct TimestampBatch {
 
 /// The result of [`Log::read_cached`].
 #[derive(Debug)]
-pub(crate) enum CachedRead {
+pub enum CachedRead {
     /// No batch qualifies.
     Nothing,
     Batches(CachedSlice),
@@ -48,17 +48,17 @@ pub(crate) enum CachedRead {
 
 /// Batches that were located without reading a file.
 #[derive(Debug)]
-pub(crate) struct CachedSlice {
+pub struct CachedSlice {
     /// Its file is not pinned, and may not be open.
-    pub(crate) slice: ResponseSlice,
+    pub slice: ResponseSlice,
     /// The base offset of the first batch.
-    pub(crate) base_offset: Offset,
+    pub base_offset: Offset,
     /// See [`FileSlice::is_cut`].
-    pub(crate) is_cut: bool,
+    pub is_cut: bool,
     /// Whether they are in the active segment, which compaction has not changed.
-    pub(crate) is_active: bool,
+    pub is_active: bool,
     /// The batches are not verified, so their file may be used only while they are fresh.
-    pub(crate) age: Age,
+    pub age: Age,
 }
 
 impl Log {
@@ -88,7 +88,7 @@ impl Log {
     ///
     /// # Errors
     /// As [`Self::read`].
-    pub(crate) fn read_records(
+    pub fn read_records(
         &self,
         from: Offset,
         upper_bound: Offset,
@@ -124,7 +124,7 @@ impl Log {
 
     /// Like [`Self::read_records`], but only from cached positions, so it never blocks. With
     /// `needs_aborted`, it also misses unless no aborted transaction can overlap the batches.
-    pub(crate) fn read_cached(
+    pub fn read_cached(
         &self,
         from: Offset,
         limits: ReadLimits,
@@ -212,7 +212,7 @@ impl Log {
     /// About how many bytes the log has from `offset` on. Reads nothing: within a segment, records are
     /// taken to be of one size.
     #[must_use]
-    pub(crate) fn bytes_from(&self, offset: Offset) -> u64 {
+    pub fn bytes_from(&self, offset: Offset) -> u64 {
         let state = self.state.read();
         let offset = offset.max(state.evicted_below);
         let first = state.segment_at(offset);
@@ -228,7 +228,7 @@ impl Log {
 
     /// How many bytes lie behind a slice of this log.
     #[must_use]
-    pub(crate) fn bytes_behind(&self, slice: &FileSlice) -> u64 {
+    pub fn bytes_behind(&self, slice: &FileSlice) -> u64 {
         let state = self.state.read();
         let later = state.segments.iter().filter(|segment| segment.base > slice.segment.base);
         let later: u64 = later.map(|segment| u64::from(segment.size_bytes())).sum();
@@ -240,7 +240,7 @@ impl Log {
     ///
     /// # Errors
     /// Where the disk fails.
-    pub(crate) fn batch_for_timestamp(
+    pub fn batch_for_timestamp(
         &self,
         timestamp_ms: i64,
         from: Offset,
@@ -323,7 +323,7 @@ impl Log {
 
     /// The first batch that holds `offset` or a later one. Unlike a fetch, this does not make the log
     /// keep its pages in the page cache.
-    pub(crate) fn batch_from(&self, offset: Offset) -> Result<Option<FileSlice>, LogError> {
+    pub fn batch_from(&self, offset: Offset) -> Result<Option<FileSlice>, LogError> {
         self.with_retries(
             |view| {
                 let Some((segment, ..)) = view.locate(self, offset)? else { return Ok(None) };
@@ -335,7 +335,7 @@ impl Log {
     }
 
     /// The last batch that starts below `offset`, unless it ends before the local start offset.
-    pub(crate) fn batch_before(&self, offset: Offset) -> Result<Option<FileSlice>, LogError> {
+    pub fn batch_before(&self, offset: Offset) -> Result<Option<FileSlice>, LogError> {
         self.with_retries(
             |view| {
                 for segment in view.segments.iter().rev().filter(|segment| segment.base < offset) {
@@ -366,7 +366,7 @@ impl Log {
 
     /// The highest timestamp in the log and the last offset of the first batch that has it.
     #[must_use]
-    pub(crate) fn max_timestamp(&self) -> Option<TimestampOffset> {
+    pub fn max_timestamp(&self) -> Option<TimestampOffset> {
         let state = self.state.read();
         let highest = state.segments.iter().filter_map(|segment| segment.max_timestamp());
         // Of equal timestamps the first counts.
@@ -381,11 +381,7 @@ impl Log {
     /// The batches that may hold the first record with the largest timestamp in `from..end`, by an
     /// offset in each, in order. These are the batch that `from` splits, whose header also covers
     /// deleted records, and the first of the others with the largest timestamp.
-    pub(crate) fn newest_batches(
-        &self,
-        from: Offset,
-        end: Offset,
-    ) -> Result<Vec<Offset>, LogError> {
+    pub fn newest_batches(&self, from: Offset, end: Offset) -> Result<Vec<Offset>, LogError> {
         self.with_retries(
             |view| {
                 let range = from.max(view.start)..end.min(view.end);

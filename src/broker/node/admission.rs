@@ -8,17 +8,14 @@
 
 use std::collections::BTreeMap;
 
+use ottla_cluster::is_loopback;
 use ottla_core::{
     base::NodeId,
     config::{HttpListener, NO_AUTHORIZER, NodeConfig, SecurityProtocol, Source},
 };
-
-use crate::control::{
-    cluster::is_loopback,
-    metadata::{
-        CLUSTER_LISTENER, ConfigResource, MetadataImage, features::METADATA_VERSION,
-        protection::Protection, security::Evidence,
-    },
+use ottla_metadata::{
+    CLUSTER_LISTENER, ConfigResource, MetadataImage, features::METADATA_VERSION,
+    protection::Protection, security::Evidence,
 };
 
 /// Releases that lack this level accept an HTTP login without the client listeners' certificate.
@@ -128,11 +125,12 @@ fn overrides(config: &NodeConfig, image: &MetadataImage) -> [BTreeMap<String, St
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::control::metadata::{
+    use ottla_metadata::{
         Batch,
         records::{BootstrapSuperuserRecord, BrokerEndpoint, RegisterBrokerRecord},
     };
+
+    use super::*;
 
     fn config(lines: &str) -> NodeConfig {
         NodeConfig::from_toml(&format!("node.id = 1\n{lines}")).unwrap()

@@ -3,25 +3,21 @@
 
 use std::{fs, io};
 
+use ottla_access::auth::Authenticator;
+use ottla_cluster::loopback_warnings;
 use ottla_core::{
     base::{Clock as _, SystemClock},
     config::{HttpListener, Loaded, NodeConfig, SuperuserError, Violation, check_startup},
     http::Tls,
     tls::FileValues,
 };
+use ottla_log::{MetaProperties, checkpoint::META_PROPERTIES};
+use ottla_metadata::{ConfigResource, MetadataImage};
+use ottla_observability::logging;
+use ottla_tasks::tls::Source;
 use tracing::warn;
 
 use super::{ProcessError, credentials, process::in_words, startup_topics};
-use crate::{
-    access::auth::Authenticator,
-    control::{
-        cluster::loopback_warnings,
-        metadata::{ConfigResource, MetadataImage},
-    },
-    log::{MetaProperties, checkpoint::META_PROPERTIES},
-    observability::logging,
-    tasks::tls::Source,
-};
 
 const NO_ENCRYPTION_KEY: &str = "ottla.remote.url: an object store requires \
     ottla.remote.encryption.key, because it receives the cluster's passwords and compacted topics. \

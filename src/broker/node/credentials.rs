@@ -1,8 +1,7 @@
 //! Chooses the source of the node's certificate: the cluster secret, or files.
 
 use ottla_core::config::{ClusterTls, NodeConfig};
-
-use crate::peers::cert::{CertError, Credentials, Files};
+use ottla_transport::cert::{CertError, Credentials, Files};
 
 /// The certificate files, if the node uses any.
 pub(super) fn files(config: &NodeConfig) -> Option<Files> {

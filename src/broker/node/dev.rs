@@ -9,8 +9,7 @@ use ottla_core::{
     base::{Clock as _, NodeId, SystemClock},
     config::NO_AUTHORIZER,
 };
-
-use crate::peers::cert::{self, CertError};
+use ottla_transport::cert::{self, CertError};
 
 /// Certificates of all nodes, within their directory.
 const CERTIFICATES: &str = "certificates";

@@ -2,20 +2,13 @@
 
 use std::io;
 
+use ottla_cluster::{OutdatedCluster, RESTORE_ADVICE};
 use ottla_core::base::{BlockingStopped, ClusterId, NodeId};
+use ottla_log::{LogError, OpenError};
+use ottla_metadata::RolesError;
+use ottla_tasks::lifecycle;
 
 use super::{NodeFailure, admission::MissingSetting};
-use crate::{
-    control::{
-        cluster::{OutdatedCluster, RESTORE_ADVICE},
-        metadata::RolesError,
-        quorum,
-    },
-    log::{LogError, OpenError},
-    peers::transport,
-    replication,
-    tasks::lifecycle,
-};
 
 /// Why a node does not start.
 #[derive(Debug, thiserror::Error)]
@@ -51,10 +44,10 @@ pub enum StartError {
     },
     /// The quorum does not start.
     #[error("cannot start the metadata quorum")]
-    Quorum(#[from] quorum::StartError),
+    Quorum(#[from] ottla_quorum::StartError),
     /// The way to other nodes cannot be opened.
     #[error("cannot start the inter-node transport")]
-    Transport(#[from] transport::StartError),
+    Transport(#[from] ottla_transport::StartError),
     /// Certificate and data are of two clusters.
     #[error(
         "log directory {location} belongs to cluster {found}, but the certificate in \
@@ -109,7 +102,7 @@ pub enum StartError {
     ObjectStore(Box<dyn std::error::Error + Send + Sync>),
     /// The partitions could not be opened.
     #[error(transparent)]
-    Partitions(#[from] replication::OpenError),
+    Partitions(#[from] ottla_replication::OpenError),
     /// The controller refused this node.
     #[error(transparent)]
     Registration(#[from] lifecycle::RegistrationError),

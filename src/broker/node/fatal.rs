@@ -15,10 +15,10 @@ use std::{
     },
 };
 
+use ottla_quorum::{Fatal, FatalHook};
 use tracing::error;
 
 use super::process::in_words;
-use crate::control::quorum::{Fatal, FatalHook};
 
 /// The environment variable that marks a restarted process.
 const RESTARTED: &str = "RESTARTED_FOR_REPAIR";

@@ -1,26 +1,22 @@
-//! Reports this node's health to the checks of [`crate::control::cluster::can_stop`].
+//! Reports this node's health to the checks of [`ottla_cluster::can_stop`].
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use ottla_cluster::{
+    Cluster,
+    can_stop::{FAULTS_MAX, Fault, NodeHealth, ReplicaFault},
+    view::{DynamicConfig, Published},
+};
 use ottla_core::{
     base::NodeId,
     config::{TopicConfig, TopicLayers},
 };
+use ottla_metadata::{ConfigResource, MetadataImage};
+use ottla_observability::Readiness;
+use ottla_replication::Partitions;
 use uuid::Uuid;
 
 use super::readiness::SHUTTING_DOWN;
-use crate::{
-    control::{
-        cluster::{
-            Cluster,
-            can_stop::{FAULTS_MAX, Fault, NodeHealth, ReplicaFault},
-            view::{DynamicConfig, Published},
-        },
-        metadata::{ConfigResource, MetadataImage},
-    },
-    observability::Readiness,
-    replication::Partitions,
-};
 
 /// An in-sync follower that has been behind for this long may be about to leave the ISR.
 const LAG_MAX_MS: u64 = 5_000;

@@ -3,9 +3,19 @@
 use std::sync::Arc;
 
 use futures::FutureExt as _;
+use ottla_cluster::{Cluster, ClusterConfig, MIGRATES, loopback_warnings};
 use ottla_core::{
     base::{ClusterId, Runtimes, Workload},
     config::{Address, BudgetConfig, NodeConfig},
+};
+use ottla_observability::Readiness;
+use ottla_quorum::{
+    Bootstrap, Environment, Handle, Identity, Member, Origin, OutdatedStore, Quorum, QuorumConfig,
+};
+use ottla_replication::{Opener, wire};
+use ottla_transport::{
+    ConnectError, Resolve, Socket, Transport, TransportConfig,
+    cert::{self, Credentials},
 };
 use rand::{RngExt as _, rngs::StdRng};
 use tokio::{sync::watch, task::JoinSet};
@@ -21,21 +31,6 @@ use super::{
     process::in_words,
     readiness,
     readiness::QUORUM,
-};
-use crate::{
-    control::{
-        cluster::{Cluster, ClusterConfig, MIGRATES, loopback_warnings},
-        quorum::{
-            self, Bootstrap, Environment, Handle, Identity, Member, Origin, OutdatedStore, Quorum,
-            QuorumConfig,
-        },
-    },
-    observability::Readiness,
-    peers::{
-        cert::{self, Credentials},
-        transport::{self, ConnectError, Resolve, Socket, Transport, TransportConfig},
-    },
-    replication::{Opener, wire},
 };
 
 /// How a node that was never used comes into a cluster.
@@ -126,7 +121,9 @@ pub(super) async fn begin(
         until_space(&seams.readiness, move || {
             let (store, blocking) = (Arc::clone(&environment.store), environment.blocking.clone());
             async move {
-                Ok::<_, quorum::StartError>(blocking.run(move || store.replace(identity)).await??)
+                Ok::<_, ottla_quorum::StartError>(
+                    blocking.run(move || store.replace(identity)).await??,
+                )
             }
         })
     };
@@ -140,12 +137,12 @@ pub(super) async fn begin(
     };
     let started = start(None).await.map_err(|error| match error {
         // The store has outlived the files of its directory, so nothing vouches for it.
-        quorum::StartError::Foreign { found, .. }
+        ottla_quorum::StartError::Foreign { found, .. }
             if can_rejoin
                 && found.member.node_id == member.node_id
                 && Some(found.cluster_id) == cluster_id =>
         {
-            quorum::StoreError::Corrupt {
+            ottla_quorum::StoreError::Corrupt {
                 what: "identity: meta.properties has another directory ID",
             }
             .into()
@@ -153,23 +150,23 @@ pub(super) async fn begin(
         error => error,
     });
     let was_member = started.is_ok();
-    if matches!(started, Ok(_) | Err(quorum::StartError::NotBootstrapped)) {
+    if matches!(started, Ok(_) | Err(ottla_quorum::StartError::NotBootstrapped)) {
         seams.operator.security.loaded(started.as_ref().ok().map(Quorum::handle));
     }
     let mut quorum: Quorum = match started {
-        Err(quorum::StartError::Store(error)) if error.is_damage() && can_rejoin => {
+        Err(ottla_quorum::StartError::Store(error)) if error.is_damage() && can_rejoin => {
             let cause = in_words(&error);
             warn!(cause, "the metadata store is damaged; asking the quorum leader for readmission");
             cluster.set_store_damage(cause);
             seams.operator.security.loaded(None);
             let Origin::Join { cluster_id, peer_id } = find_cluster(true).await else {
-                return Err(quorum::StartError::Store(error).into());
+                return Err(ottla_quorum::StartError::Store(error).into());
             };
             replace_store(Identity { cluster_id, member, peer_id }).await?;
             health.record_repair(Cause::Damaged);
             start(None).await?
         }
-        Err(quorum::StartError::NotBootstrapped) => {
+        Err(ottla_quorum::StartError::NotBootstrapped) => {
             owner::check_unused_store(config, &labels, certified.is_some(), seams.beginning)?;
             let origin = match (seams.beginning, labels[0].cluster()) {
                 (Beginning::Waits, None) => find_cluster(false).await,
@@ -209,26 +206,26 @@ pub(super) async fn begin(
 async fn read_outdated_store(
     seams: &Seams,
     member: Member,
-) -> Result<Option<OutdatedStore>, quorum::StartError> {
+) -> Result<Option<OutdatedStore>, ottla_quorum::StartError> {
     let read = until_space(&seams.readiness, || {
         let (store, blocking) = (Arc::clone(&seams.store), seams.quorum_io.clone());
         async move { Ok(blocking.run(move || OutdatedStore::read(&*store, member)).await??) }
     });
     match read.await {
-        Err(quorum::StartError::Store(error)) if error.is_damage() => Ok(None),
+        Err(ottla_quorum::StartError::Store(error)) if error.is_damage() => Ok(None),
         read => read,
     }
 }
 
 /// Repeats `attempt` while the metadata store lacks disk space.
-async fn until_space<T, F: Future<Output = Result<T, quorum::StartError>>>(
+async fn until_space<T, F: Future<Output = Result<T, ottla_quorum::StartError>>>(
     readiness: &Readiness,
     attempt: impl Fn() -> F,
-) -> Result<T, quorum::StartError> {
+) -> Result<T, ottla_quorum::StartError> {
     let mut is_logged = false;
     loop {
         match attempt().await {
-            Err(quorum::StartError::Store(error)) if error.is_no_space() => {
+            Err(ottla_quorum::StartError::Store(error)) if error.is_no_space() => {
                 if !std::mem::replace(&mut is_logged, true) {
                     let cause = in_words(&error);
                     warn!(cause, "the start waits for disk space for the metadata store");
@@ -237,7 +234,7 @@ async fn until_space<T, F: Future<Output = Result<T, quorum::StartError>>>(
             }
             result => return result,
         }
-        tokio::time::sleep(crate::replication::SPACE_RETRY).await;
+        tokio::time::sleep(ottla_replication::SPACE_RETRY).await;
     }
 }
 
@@ -296,7 +293,7 @@ fn connect(
     seed: u64,
 ) -> Result<(), StartError> {
     let ClusterSeams { credentials, socket, resolver, watch } = cluster_seams;
-    let address = socket.local_addr().map_err(transport::StartError::from)?;
+    let address = socket.local_addr().map_err(ottla_transport::StartError::from)?;
     let advertised = advertised(config, address.port());
     if socket.is_system() {
         cluster.set_system_address(address);
@@ -306,11 +303,11 @@ fn connect(
         features: wire::FEATURES | MIGRATES,
         ..TransportConfig::new(config, member.directory_id)
     };
-    let mut options =
-        transport::Options::for_node(config, &socket).map_err(transport::StartError::from)?;
+    let mut options = ottla_transport::Options::for_node(config, &socket)
+        .map_err(ottla_transport::StartError::from)?;
     options.runtimes = runtimes.clone();
     let transport_seams =
-        transport::Seams { socket, clock: Arc::clone(&seams.clock), resolver, seed };
+        ottla_transport::Seams { socket, clock: Arc::clone(&seams.clock), resolver, seed };
     let service = Arc::new(cluster.plane());
     let transport = metrics::with_local_recorder(&seams.registry, || {
         Transport::start(transport_config, &credentials, transport_seams, service, options)
@@ -321,7 +318,7 @@ fn connect(
     }
     let shown = transport.clone();
     seams.registry.on_render(Box::new(move |render| {
-        crate::tasks::monitoring::collector::transport(&shown, render);
+        ottla_tasks::monitoring::collector::transport(&shown, render);
     }));
     if let Some(watch) = watch {
         let renewed = transport.clone();

@@ -6,18 +6,14 @@
 use std::{sync::Arc, time::Duration};
 
 use metrics::{Gauge, counter, describe_counter, describe_gauge, gauge};
+use ottla_cluster::Cluster;
 use ottla_core::config::{NodeConfig, RepairConfig};
+use ottla_observability::Registry;
+use ottla_quorum::{Handle, StoreError};
 use tokio::time::{Instant, sleep};
 use tracing::{error, warn};
 
 use super::{Seams, process::in_words};
-use crate::{
-    control::{
-        cluster::Cluster,
-        quorum::{Handle, StoreError},
-    },
-    observability::Registry,
-};
 
 /// The longest time between two verifications. The store is small compared with the partition logs.
 const VERIFY_INTERVAL_MAX: Duration = Duration::from_secs(300);

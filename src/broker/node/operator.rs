@@ -24,19 +24,17 @@ use axum::{
     response::{IntoResponse, Response},
     routing::MethodFilter,
 };
+use ottla_cluster::{Cluster, FoundingSummary, QuorumSummary, VotersChange, VotersError};
 use ottla_core::{
     base::{DirectoryId, NodeId},
     http::{Access, AuditNote, Guard, HttpError, Routes},
 };
+use ottla_observability::http::Right;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::Instant;
 
 use super::endpoint::{STARTING, SecurityState};
-use crate::{
-    control::cluster::{Cluster, FoundingSummary, QuorumSummary, VotersChange, VotersError},
-    observability::http::Right,
-};
 
 /// How long the leader may take if the request sets no timeout.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,7 +46,7 @@ pub struct Operator {
     cluster: Arc<OnceLock<Cluster>>,
     pub(super) security: SecurityState,
     /// `None` if the application that embeds the node owns the log.
-    pub(super) log_level: Option<crate::observability::LogLevel>,
+    pub(super) log_level: Option<ottla_observability::LogLevel>,
 }
 
 /// A change of the voters that an operator asks for.

@@ -3,11 +3,19 @@
 use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::Duration};
 
 use futures::FutureExt as _;
+use ottla_access::net::{Listener as _, SocketBuffers, TcpListener};
 use ottla_core::{
     base::{Blocking, Clock as _, Runtimes, SystemClock, host_port},
     config::{Listener, LoadError, Loaded, NodeConfig, Origin},
     service::ServiceName,
     tls::FileValues,
+};
+use ottla_metadata::Release;
+use ottla_observability::{LogLevel, Readiness, Registry, logging, process_metrics};
+use ottla_quorum::StoreError;
+use ottla_transport::{
+    Socket, SystemResolver,
+    cert::{self, CertError, Credentials},
 };
 use rand::{TryRng, rngs::SysRng};
 use tokio::{
@@ -27,18 +35,6 @@ use super::{
     fatal,
     readiness::RECOVERY,
     services::{Launchers, Reserved},
-};
-use crate::{
-    access::net::{Listener as _, SocketBuffers, TcpListener},
-    control::{
-        metadata::Release,
-        quorum::{self, StoreError},
-    },
-    observability::{LogLevel, Readiness, Registry, logging, process_metrics},
-    peers::{
-        cert::{self, CertError, Credentials},
-        transport::{Socket, SystemResolver},
-    },
 };
 
 /// Threads that flush, open and clean logs. Flushes of several logs overlap in the file system's
@@ -307,7 +303,7 @@ async fn serve(
 /// Adds the store's path to an error of the store.
 fn start_failure(config: &NodeConfig, error: StartError) -> ProcessError {
     match error {
-        StartError::Quorum(quorum::StartError::Store(source)) => {
+        StartError::Quorum(ottla_quorum::StartError::Store(source)) => {
             store_failure(config.metadata_home(), source)
         }
         error => ProcessError::Start(Box::new(error)),
@@ -444,8 +440,9 @@ fn raise_file_limit() {
 
 #[cfg(test)]
 mod tests {
+    use ottla_quorum::{Fatal, RocksStore};
+
     use super::*;
-    use crate::control::quorum::{Fatal, RocksStore};
 
     #[tokio::test(start_paused = true)]
     async fn a_signal_ends_a_start_at_once_unless_others_may_count_on_the_node() {

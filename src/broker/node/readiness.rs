@@ -2,13 +2,11 @@
 
 use std::sync::{Arc, Weak};
 
+use ottla_log::LogDirectory;
+use ottla_observability::{Condition, Readiness};
 use tokio::sync::watch;
 
 use super::directories::Directory;
-use crate::{
-    log::LogDirectory,
-    observability::{Condition, Readiness},
-};
 
 /// The quorum has a leader.
 pub(super) const QUORUM: &str = "quorum";

@@ -13,9 +13,16 @@ use std::{
 
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
+use ottla_cluster::{Cluster, ClusterConfig, Description};
 use ottla_core::{
     base::{Clock as _, NodeId, Runtimes, SystemClock, TopicPartition},
     config::{NodeConfig, Sources},
+};
+use ottla_metadata::MetadataImage;
+use ottla_quorum::{Member, RocksStore};
+use ottla_transport::{
+    NotServed, PeerInfo, Service, Socket, Stream, StreamClass, SystemResolver, Transport,
+    TransportConfig, cert::Credentials,
 };
 use rand::{TryRng as _, rngs::SysRng};
 use tokio::time::Instant;
@@ -24,20 +31,6 @@ use super::{
     ProcessError, credentials,
     directories::locked::{Identified, Locked, QUORUM_DIRECTORY},
     recover_bucket::{Differences, ShorterLog, compared_partitions, differences},
-};
-use crate::{
-    control::{
-        cluster::{Cluster, ClusterConfig, Description},
-        metadata::MetadataImage,
-        quorum::{self, Member, RocksStore},
-    },
-    peers::{
-        cert::Credentials,
-        transport::{
-            self, NotServed, PeerInfo, Service, Socket, Stream, StreamClass, SystemResolver,
-            Transport, TransportConfig,
-        },
-    },
 };
 
 /// How long the leader that the seeds know may take to be confirmed by its majority.
@@ -81,7 +74,7 @@ pub enum RecoverError {
     },
     /// The quorum refuses, or its store fails.
     #[error(transparent)]
-    Quorum(#[from] quorum::RecoverError),
+    Quorum(#[from] ottla_quorum::RecoverError),
 }
 
 /// A voter that the survivor knew.
@@ -197,8 +190,8 @@ pub async fn recover(
     if voters.len() > 1 && available.count() > voters.len() / 2 {
         return Err(RecoveryError::MajorityRemains(own.node_id));
     }
-    let image =
-        quorum::last_image(&stopped.store).map_err(|error| RecoverError::Quorum(error.into()))?;
+    let image = ottla_quorum::last_image(&stopped.store)
+        .map_err(|error| RecoverError::Quorum(error.into()))?;
     let is_peer = |node: NodeId| {
         let is_member = survey.configuration.members.values().any(|one| one.node_id == node);
         let is_broker = image.broker(node).is_some() || image.replica_count(node) > 0;
@@ -262,7 +255,7 @@ fn load(config: &Path) -> Result<NodeConfig, RecoverError> {
 struct Stopped<'a> {
     /// Read-only.
     store: RocksStore,
-    survey: quorum::Survey,
+    survey: ottla_quorum::Survey,
     directories: Identified<'a>,
     confirmation: Option<&'a str>,
 }
@@ -273,7 +266,7 @@ impl<'a> Stopped<'a> {
         let Some(store) = locked.read_store(home)? else {
             return Err(RecoverError::NoStore(home.join(QUORUM_DIRECTORY)));
         };
-        let survey = quorum::survey(&store)?;
+        let survey = ottla_quorum::survey(&store)?;
         let (found, node) = (survey.identity.member.node_id, config.node_id);
         if found != node {
             return Err(RecoverError::ForeignNode { found, node });
@@ -311,7 +304,7 @@ impl<'a> Stopped<'a> {
         drop(store);
         let recovered = directories.keeping_owner(|| -> Result<_, RecoverError> {
             let store = directories.open_store(QUORUM_DIRECTORY)?;
-            Ok(quorum::recover(&store, confirmation, lost, compared)?)
+            Ok(ottla_quorum::recover(&store, confirmation, lost, compared)?)
         })??;
         Ok(survivor(&survey, Some(recovered.peer_id)))
     }
@@ -339,9 +332,9 @@ pub(super) async fn query_seeds(
     let seed = SysRng.try_next_u64();
     let seed =
         seed.map_err(|error| system("generate a random seed")(std::io::Error::other(error)))?;
-    let seams = transport::Seams { socket, clock, resolver: Arc::new(SystemResolver), seed };
+    let seams = ottla_transport::Seams { socket, clock, resolver: Arc::new(SystemResolver), seed };
     let transport_config = TransportConfig::new(config, member.directory_id);
-    let options = transport::Options::default();
+    let options = ottla_transport::Options::default();
     let started = Transport::start(transport_config, credentials, seams, Arc::new(Away), options);
     let transport = started.map_err(|error| ProcessError::Start(Box::new(error.into())))?;
     cluster.connect(transport.clone());
@@ -373,7 +366,7 @@ impl Service for Away {
     fn stream(&self, _: Arc<PeerInfo>, _: StreamClass, _: Stream) {}
 }
 
-fn survivor(survey: &quorum::Survey, recovered_as: Option<u64>) -> Survivor {
+fn survivor(survey: &ottla_quorum::Survey, recovered_as: Option<u64>) -> Survivor {
     let voters = survey.voters().into_iter().map(|(peer, member)| FormerVoter {
         node: member.node_id.0,
         peer,
@@ -399,10 +392,10 @@ mod tests {
     use std::collections::BTreeMap;
 
     use ottla_core::base::{ClusterId, DirectoryId};
+    use ottla_quorum::{Configuration, Identity, Member, Store as _};
     use uuid::Uuid;
 
     use super::*;
-    use crate::control::quorum::{Configuration, Identity, Member, Store as _};
 
     #[test]
     fn only_a_used_store_that_no_node_holds_is_recovered() {

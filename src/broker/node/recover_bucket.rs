@@ -11,11 +11,8 @@ use ottla_core::{
     config::{BrokerLayers, NodeConfig, TopicConfig, TopicLayers},
     protocol::batch::{HEADER_BYTES, Header},
 };
-
-use crate::{
-    control::metadata::{ConfigResource, MetadataImage, TRANSACTION_TOPIC},
-    tiering::backup::{StoredTopic, Survey},
-};
+use ottla_metadata::{ConfigResource, MetadataImage, TRANSACTION_TOPIC};
+use ottla_tiering::backup::{StoredTopic, Survey};
 
 /// A recovery must also be possible while the store is down.
 const TIMEOUT: Duration = Duration::from_secs(60);

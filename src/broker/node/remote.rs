@@ -2,7 +2,19 @@
 
 use std::{fmt, fs, io, sync::Arc, time::Duration};
 
+use ottla_cluster::{Cluster, Controllers};
+use ottla_controller::Request;
 use ottla_core::config::{NodeConfig, REMOTE_URL, RemoteConfig, RemoteStoreConfig};
+use ottla_log::Dir;
+use ottla_metadata::{ConfigResource, MetadataImage, RemoteRequest};
+use ottla_quorum::Handle;
+use ottla_tiering::{
+    backup::{self, Duty},
+    bucket::{
+        BucketError, CLAIM_LEASE, ErrorKind, Expected, HeartbeatWriter, Keeper, Metadata, Position,
+        Remote, Reply, SetupError, Status, Store,
+    },
+};
 use rand::{RngExt, rngs::StdRng};
 use tokio::{
     task::JoinSet,
@@ -11,22 +23,6 @@ use tokio::{
 use tracing::{debug, info, warn};
 
 use super::{Seams, StartError};
-use crate::{
-    control::{
-        cluster::{Cluster, Controllers},
-        controller::Request,
-        metadata::{ConfigResource, MetadataImage, RemoteRequest},
-        quorum::Handle,
-    },
-    log::Dir,
-    tiering::{
-        backup::{self, Duty},
-        bucket::{
-            BucketError, CLAIM_LEASE, ErrorKind, Expected, HeartbeatWriter, Keeper, Metadata,
-            Position, Remote, Reply, SetupError, Status, Store,
-        },
-    },
-};
 
 /// Lets one check fail without ending the lease.
 const CHECK_INTERVAL: Duration = Duration::from_secs(CLAIM_LEASE.as_secs() / 3);

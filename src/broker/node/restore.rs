@@ -15,6 +15,15 @@ use ottla_core::{
     base::{Clock as _, ClusterId, DirectoryId, SystemClock},
     config::{NodeConfig, RemoteStoreConfig, Sources, TopicConfig, TopicLayers},
 };
+use ottla_log::{LogDirectory, MetaProperties, is_log_name};
+use ottla_metadata::MetadataImage;
+use ottla_quorum::Member;
+use ottla_tiering::{
+    backup::{
+        Keys, Notify, Plan, Retrying, Survey, Target, Watch, load_backup, report::ClusterReport,
+    },
+    bucket::{Bucket, Claim, Store, probe},
+};
 use rand::{
     SeedableRng as _,
     rngs::{StdRng, SysRng},
@@ -31,21 +40,8 @@ use super::{
     process::in_words,
     recover::query_seeds,
 };
-use crate::{
-    control::{
-        metadata::MetadataImage,
-        quorum::{self, Member},
-    },
-    log::{LogDirectory, MetaProperties, is_log_name},
-    tiering::{
-        backup::{
-            Keys, Notify, Plan, Retrying, Survey, Target, Watch, load_backup, report::ClusterReport,
-        },
-        bucket::{Bucket, Claim, Store, probe},
-    },
-};
 
-pub use crate::tiering::backup::report as restore_report;
+pub use ottla_tiering::backup::report as restore_report;
 
 /// Why a cluster was not restored.
 #[derive(Debug, thiserror::Error)]
@@ -301,9 +297,9 @@ async fn plan(
     backup: Option<&str>,
     target: &Target,
     pass: Pass,
-) -> Result<Plan, crate::tiering::backup::Error> {
+) -> Result<Plan, ottla_tiering::backup::Error> {
     let chosen = load_backup(bucket, keys, backup).await?;
-    crate::tiering::backup::check_tails(bucket).await?;
+    ottla_tiering::backup::check_tails(bucket).await?;
     let generation = (pass == Pass::Fence).then_some(target.generation);
     let mut survey = Survey::take(bucket, |_| true, generation).await?;
     if pass != Pass::Check {
@@ -402,7 +398,8 @@ fn write_store(
     }
     let (term, last_peer_id) = (plan.header.term, plan.header.last_peer_id);
     let store = directories.open_store(STAGING_DIRECTORY)?;
-    let written = quorum::restore(&store, cluster_id, member, &plan.image, term, last_peer_id);
+    let written =
+        ottla_quorum::restore(&store, cluster_id, member, &plan.image, term, last_peer_id);
     drop(store);
     written.map_err(|source| ProcessError::Store { path: staging.clone(), source })?;
     fs::rename(&staging, &path).and_then(|()| fs::File::open(home)?.sync_all()).map_err(failed)

@@ -8,9 +8,21 @@ use std::{
 };
 
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
+use ottla_api::{ContextParts, Tiering};
+use ottla_cluster::{Controllers, view::Published};
+use ottla_controller::{Request, RestoreStep};
 use ottla_core::{
     base::{Clock, LogLimit, NodeId, Offset, TopicId, TopicPartition},
     config::{NodeConfig, RemoteConfig, RemoteStoreConfig},
+};
+use ottla_log::{AppendError, Log};
+use ottla_metadata::{ConfigResource, MetadataImage, restore::OnDamage};
+use ottla_quorum::Handle;
+use ottla_replication::{Partition, Partitions};
+use ottla_tiering::{
+    backup::{Error, Installation, Keys, LatestEnds, Leadership, Replica, Uploader},
+    bucket::{Remote, Status},
+    tier::{Key, Statuses, Tails},
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -21,22 +33,6 @@ use tokio::{
 use tracing::{debug, error, warn};
 
 use super::Seams;
-use crate::{
-    api::{ContextParts, Tiering},
-    control::{
-        cluster::{Controllers, view::Published},
-        controller::{Request, RestoreStep},
-        metadata::{ConfigResource, MetadataImage, restore::OnDamage},
-        quorum::Handle,
-    },
-    log::{AppendError, Log},
-    replication::{Partition, Partitions},
-    tiering::{
-        backup::{Error, Installation, Keys, LatestEnds, Leadership, Replica, Uploader},
-        bucket::{Remote, Status},
-        tier::{Key, Statuses, Tails},
-    },
-};
 
 const CONCURRENT_INSTALLS: usize = 16;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

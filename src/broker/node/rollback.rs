@@ -6,15 +6,13 @@
 use std::sync::Arc;
 
 use ottla_core::base::{Blocking, BlockingStopped, BrokerEpoch, NodeId};
+use ottla_log::{LogDirectory, LogError, LostTail};
+use ottla_metadata::MetadataImage;
+use ottla_replication::with_space;
 use tracing::error;
 use uuid::Uuid;
 
 use super::directories::Directory;
-use crate::{
-    control::metadata::MetadataImage,
-    log::{LogDirectory, LogError, LostTail},
-    replication::with_space,
-};
 
 /// The result of comparing the log directories with the broker's previous registration.
 pub(super) struct RollbackCheck {

@@ -6,17 +6,13 @@ use ottla_core::{
     base::{Blocking, Clock},
     tls::FileValues,
 };
+use ottla_log::Dir;
+use ottla_metadata::Release;
+use ottla_observability::{Readiness, Registry};
+use ottla_quorum::{FatalHook, Store};
+use ottla_tiering::bucket::SharedBucket;
 
 use super::{Beginning, ClusterSeams, Operator};
-use crate::{
-    control::{
-        metadata::Release,
-        quorum::{FatalHook, Store},
-    },
-    log::Dir,
-    observability::{Readiness, Registry},
-    tiering::bucket::SharedBucket,
-};
 
 /// Everything through which a node touches the world, its listeners apart.
 pub struct Seams {

@@ -43,7 +43,8 @@ mod tests {
 
     #[test]
     fn each_warning_names_its_listener_and_key() {
-        let store = concat!(env!("CARGO_MANIFEST_DIR"), "/../core/tls/stores/fixtures/shared.jks");
+        let store =
+            concat!(env!("CARGO_MANIFEST_DIR"), "/../../core/tls/stores/fixtures/shared.jks");
         let jaas = format!("Module required ssl.truststore.location=\"{store}\";");
         let settings = [
             ("node.id", "1"),

@@ -3,17 +3,14 @@
 use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
+use ottla_channels::share_channel::ShareChannel;
+use ottla_coordinators::{
+    group::{KEPT_OFFSET, Request, StateAction, StateFailure, StateWork},
+    share::{ShareKey, StateOperation},
+};
 use ottla_core::{
     base::{PartitionIndex, TopicId},
     protocol::ResponseError,
-};
-
-use crate::{
-    channels::share_channel::ShareChannel,
-    coordinators::{
-        group::{KEPT_OFFSET, Request, StateAction, StateFailure, StateWork},
-        share::{ShareKey, StateOperation},
-    },
 };
 
 /// The most operations of one group that are in flight.

@@ -7,6 +7,8 @@
 
 use std::{collections::BTreeMap, fs, io, path::PathBuf, sync::Arc, time::Duration};
 
+use ottla_cluster::{Controllers, view::Published};
+use ottla_controller::{BootstrapSuperuserRequest, Request, Response};
 use ottla_core::{
     config::NodeConfig,
     security::{
@@ -15,15 +17,11 @@ use ottla_core::{
         scram::{ITERATIONS_MIN, ScramCredential, ScramHash},
     },
 };
+use ottla_metadata::{MetadataImage, records::UserScramCredentialRecord};
 use tokio::time::{self, Instant};
 use tracing::{info, warn};
 
 use super::{Seams, StartError};
-use crate::control::{
-    cluster::{Controllers, view::Published},
-    controller::{BootstrapSuperuserRequest, Request, Response},
-    metadata::{MetadataImage, records::UserScramCredentialRecord},
-};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);

@@ -2,19 +2,17 @@
 
 use std::sync::Arc;
 
+use ottla_cluster::view::Published;
 use ottla_core::{
     base::Offset,
     config::{BudgetConfig, NodeConfig, RemoteConfig, RemoteStoreConfig},
 };
-
-use crate::{
-    control::{cluster::view::Published, metadata::ConfigResource},
-    limits::budget,
-    tiering::{
-        bucket::{BucketError, Remote, SharedBucket},
-        tier::{Manifest, Place, Statuses},
-        tier_reader::{Environment, TierReader},
-    },
+use ottla_limits::budget;
+use ottla_metadata::ConfigResource;
+use ottla_tiering::{
+    bucket::{BucketError, Remote, SharedBucket},
+    tier::{Manifest, Place, Statuses},
+    tier_reader::{Environment, TierReader},
 };
 
 const DEFAULT_CACHE_MAX_BYTES: u64 = 1 << 30;

@@ -3,14 +3,14 @@
 use std::path::Path;
 
 use ottla_core::config::Sources;
+use ottla_tiering::{
+    backup::{Notify, Unfence, report::UnfenceReport},
+    bucket::StoredClaim,
+};
 
 use super::{
     ProcessError, RestoreError,
     restore::{Source, unusable},
-};
-use crate::tiering::{
-    backup::{Notify, Unfence, report::UnfenceReport},
-    bucket::StoredClaim,
 };
 
 /// Checks that the restored cluster never used the store that the file `config` names. With the

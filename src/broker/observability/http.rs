@@ -20,6 +20,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::MethodFilter,
 };
+use ottla_access::net::Listener;
 use ottla_core::{
     base::run_blocking_inline,
     http::{
@@ -37,7 +38,6 @@ use super::{
     kafka_names::{NameSets, Translator},
     logging::SetLevelError,
 };
-use crate::access::net::Listener;
 
 const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -54,7 +54,7 @@ pub struct Sources {
 
 /// What a route of the operator endpoint requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Right {
+pub enum Right {
     ReadMetrics,
     Read,
     ReadLogs,
@@ -78,7 +78,7 @@ pub async fn serve<L: Listener>(
 }
 
 /// The routes of this module.
-pub(crate) fn routes<G: Guard<Right = Right>, S>(guard: Arc<G>, sources: Sources) -> Routes<G, S> {
+pub fn routes<G: Guard<Right = Right>, S>(guard: Arc<G>, sources: Sources) -> Routes<G, S> {
     let healthy = async || Json(json!({ "status": "ok" }));
     let translator = Arc::new(Mutex::new(Translator::new(Instant::now())));
     Routes::<G, Detailed>::new(guard)
@@ -95,7 +95,7 @@ pub(crate) fn routes<G: Guard<Right = Right>, S>(guard: Arc<G>, sources: Sources
 }
 
 /// Like [`serve`], with a given server and routes.
-pub(crate) async fn serve_routes<L: Listener, G: Guard>(
+pub async fn serve_routes<L: Listener, G: Guard>(
     server: Server,
     listener: L,
     routes: Routes<G>,
@@ -143,7 +143,7 @@ async fn ready(State(sources): State<Sources>) -> (StatusCode, Json<serde_json::
 }
 
 /// The response of a probe that requires all of `conditions`.
-pub(crate) fn verdict(conditions: &[super::Condition]) -> (StatusCode, Json<serde_json::Value>) {
+pub fn verdict(conditions: &[super::Condition]) -> (StatusCode, Json<serde_json::Value>) {
     let ready = conditions.iter().all(|condition| condition.ready);
     let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, Json(json!({ "ready": ready, "conditions": conditions })))

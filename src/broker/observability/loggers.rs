@@ -9,7 +9,7 @@ use ottla_core::base::log_targets;
 use tracing_subscriber::filter::LevelFilter;
 
 /// The logger whose level applies if no other does.
-pub(crate) const ROOT_LOGGER: &str = "root";
+pub const ROOT_LOGGER: &str = "root";
 
 /// The loggers that always exist. Any other module becomes one when a directive names it.
 const MODULES: &[&str] = &[
@@ -36,7 +36,7 @@ const MODULES: &[&str] = &[
 ];
 
 /// Kafka's level names. Nothing is logged above ERROR, so FATAL turns a logger off.
-pub(crate) const LOGGER_LEVELS: [(&str, LevelFilter); 6] = [
+pub const LOGGER_LEVELS: [(&str, LevelFilter); 6] = [
     ("FATAL", LevelFilter::OFF),
     ("ERROR", LevelFilter::ERROR),
     ("WARN", LevelFilter::WARN),
@@ -46,7 +46,7 @@ pub(crate) const LOGGER_LEVELS: [(&str, LevelFilter); 6] = [
 ];
 
 /// The level with this name in Kafka.
-pub(crate) fn logger_level(name: &str) -> Option<LevelFilter> {
+pub fn logger_level(name: &str) -> Option<LevelFilter> {
     LOGGER_LEVELS.iter().find(|(known, _)| *known == name).map(|(_, level)| *level)
 }
 
@@ -121,15 +121,16 @@ fn logger_name(path: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::observability::LogLevel;
+    use crate::LogLevel;
 
     #[test]
     fn every_listed_logger_selects_a_module() {
-        let sources = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
-        for name in MODULES {
-            if let Some(module) = log_targets::to_targets(name).strip_prefix("ottla_broker::") {
-                assert!(sources.join(module.replace("::", "/")).is_dir(), "{name}");
-            }
+        let sources = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+        for name in MODULES.iter().filter(|name| name.starts_with("ottla::")) {
+            let path = log_targets::to_targets(name).replace("ottla_", "").replace("::", "/");
+            let exists =
+                [sources.join(&path), sources.join("..").join(&path)].map(|it| it.is_dir());
+            assert!(exists.contains(&true), "{name}");
         }
     }
 

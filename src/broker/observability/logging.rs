@@ -105,17 +105,17 @@ impl LogLevel {
     }
 
     /// The newest lines of the log.
-    pub(crate) fn recent_lines(&self) -> String {
+    pub fn recent_lines(&self) -> String {
         self.recent.text()
     }
 
     /// Every logger with the name of its effective level.
-    pub(crate) fn loggers(&self) -> BTreeMap<String, &'static str> {
+    pub fn loggers(&self) -> BTreeMap<String, &'static str> {
         Directives::parse(&self.current()).loggers()
     }
 
     /// Sets or removes the levels of loggers, atomically with respect to other changes.
-    pub(crate) fn set_loggers(
+    pub fn set_loggers(
         &self,
         changes: &[(&str, Option<LevelFilter>)],
     ) -> Result<(), SetLevelError> {
@@ -145,7 +145,7 @@ fn normalize(directives: &str) -> Result<String, InvalidLevel> {
     Ok(EnvFilter::try_new(log_targets::to_public_paths(directives))?.to_string())
 }
 
-pub(crate) fn parse(directives: &str) -> Result<EnvFilter, InvalidLevel> {
+pub fn parse(directives: &str) -> Result<EnvFilter, InvalidLevel> {
     let mut any = false;
     for directive in directives.split(',').map(str::trim).filter(|one| !one.is_empty()) {
         any = true;

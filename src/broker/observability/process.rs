@@ -13,7 +13,7 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Adds the memory, file handles and processor time of the process, and its dropped log lines.
 /// For [`Registry::on_render`](super::Registry::on_render).
-pub(crate) fn process_metrics(render: &mut Render) {
+pub fn process_metrics(render: &mut Render) {
     let (name, help) = ottla_logging::DROPPED_METRIC;
     for (kind, count) in ottla_logging::dropped_lines() {
         render.counter(name, help, &[("kind", kind)], count as f64);

@@ -66,13 +66,13 @@ impl Registry {
 
     /// A clone whose gauges are removed once their last handle is dropped, for objects that are
     /// deleted at run time.
-    pub(crate) fn with_transient_gauges(&self) -> Self {
+    pub fn with_transient_gauges(&self) -> Self {
         Self { shared: Arc::clone(&self.shared), is_transient: true }
     }
 
     /// Has `hook` add metrics whenever the registry is rendered, instead of keeping them up to date
     /// in between. It runs on the thread that renders and must not wait for I/O.
-    pub(crate) fn on_render(&self, hook: Box<dyn Fn(&mut Render) + Send + Sync>) {
+    pub fn on_render(&self, hook: Box<dyn Fn(&mut Render) + Send + Sync>) {
         self.shared.hooks.write().push(Arc::from(hook));
     }
 
@@ -86,7 +86,7 @@ impl Registry {
     }
 
     /// The current values of the metrics of `/metrics`.
-    pub(crate) fn snapshot(&self) -> Render {
+    pub fn snapshot(&self) -> Render {
         self.collect(Render::default())
     }
 
@@ -122,7 +122,7 @@ impl Registry {
     }
 
     /// The upper bound and the count of each bucket of a histogram; empty if it does not exist.
-    pub(crate) fn histogram_counts(&self, name: &str, labels: &[(&str, &str)]) -> Vec<(f64, u64)> {
+    pub fn histogram_counts(&self, name: &str, labels: &[(&str, &str)]) -> Vec<(f64, u64)> {
         let state = self.shared.state.read();
         let Some(Family::Histogram(series)) = state.families.get(name) else { return Vec::new() };
         let Some(buckets) = series.get(&Labels::new(labels.iter().copied())) else {

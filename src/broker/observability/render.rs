@@ -7,13 +7,13 @@ use metrics_exporter_prometheus::formatting::{
 };
 
 /// The label value of a series that adds up everything beyond a limit. No topic can have this name.
-pub(crate) const OTHER: &str = "(other)";
+pub const OTHER: &str = "(other)";
 
 /// The metrics of one scrape.
 ///
 /// Keeps all samples of a name together, as the format requires, in whatever order they are added.
 #[derive(Debug, Default)]
-pub(crate) struct Render {
+pub struct Render {
     families: BTreeMap<String, Samples>,
     is_detailed: bool,
 }
@@ -27,10 +27,10 @@ pub(super) enum Kind {
 
 /// The text between the braces of a sample.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Labels(String);
+pub struct Labels(String);
 
 impl Labels {
-    pub(crate) fn new<'a>(labels: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
+    pub fn new<'a>(labels: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
         let mut text = String::new();
         write_labels(&mut text, labels);
         Self(text)
@@ -106,24 +106,24 @@ impl Render {
     }
 
     /// Whether to add the series that are too many for `/metrics`, such as those per partition.
-    pub(crate) const fn is_detailed(&self) -> bool {
+    pub const fn is_detailed(&self) -> bool {
         self.is_detailed
     }
 
     /// Adds a sample of the gauge `name`. Names end in their unit; names and labels are like those
     /// of a Rust variable.
-    pub(crate) fn gauge(&mut self, name: &str, help: &str, labels: &[(&str, &str)], value: f64) {
+    pub fn gauge(&mut self, name: &str, help: &str, labels: &[(&str, &str)], value: f64) {
         self.add(name, help, Kind::Gauge, labels, value);
     }
 
     /// Adds a sample of the counter `name`, which only rises while the process runs. Names end in
     /// `_total`.
-    pub(crate) fn counter(&mut self, name: &str, help: &str, labels: &[(&str, &str)], value: f64) {
+    pub fn counter(&mut self, name: &str, help: &str, labels: &[(&str, &str)], value: f64) {
         self.add(name, help, Kind::Counter, labels, value);
     }
 
     /// Like [`Self::gauge`], for labels that many gauges share.
-    pub(crate) fn gauge_with(&mut self, name: &str, help: &str, labels: &Labels, value: f64) {
+    pub fn gauge_with(&mut self, name: &str, help: &str, labels: &Labels, value: f64) {
         let family = match self.families.get_mut(name) {
             Some(family) => family,
             None => self.family(name, help, Kind::Gauge),
@@ -144,7 +144,7 @@ impl Render {
 
     /// The samples of a gauge: the label's value, which is empty if there is no label, and the
     /// number. With several labels, the text spans from the first value to the last.
-    pub(crate) fn gauges(&self, name: &str) -> impl Iterator<Item = (&str, f64)> + use<'_> {
+    pub fn gauges(&self, name: &str) -> impl Iterator<Item = (&str, f64)> + use<'_> {
         self.samples(name).into_iter().flat_map(Samples::values).map(|(labels, value)| {
             let label = labels.split_once('"').and_then(|(_, rest)| rest.strip_suffix('"'));
             (label.unwrap_or(""), value)

@@ -1,6 +1,7 @@
 use std::{io, net::SocketAddr, time::Duration};
 
 use metrics::{counter, describe_counter, gauge, histogram, with_local_recorder};
+use ottla_access::net::Listener;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex},
     sync::{mpsc, oneshot},
@@ -15,7 +16,6 @@ use super::{
     logging::SetLevelError,
     process, process_metrics,
 };
-use crate::access::net::Listener;
 
 const PEER: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 1);
 

@@ -63,12 +63,12 @@ impl IsrQuestions {
 
 impl Partitions {
     /// Logs the changes of the ISRs, until it is dropped.
-    pub(crate) async fn log_isr_changes(&self) {
+    pub async fn log_isr_changes(&self) {
         self.shared.isr_log.run().await;
     }
 
     /// Asks what the partitions want to know, until it is dropped.
-    pub(crate) async fn ask_controller(&self, ask: AskController<'_>) {
+    pub async fn ask_controller(&self, ask: AskController<'_>) {
         let questions = &self.shared.questions;
         loop {
             let taken = questions.take();

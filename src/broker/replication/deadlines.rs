@@ -53,7 +53,7 @@ impl Deadlines {
 impl Partitions {
     /// Like `set_out_of_touch(true)`, for the control runtime: the partitions' locks are taken on the
     /// data runtime.
-    pub(crate) fn lose_touch(self: &Arc<Self>, runtimes: &Runtimes) {
+    pub fn lose_touch(self: &Arc<Self>, runtimes: &Runtimes) {
         let Some(data) = runtimes.handle(Workload::Data) else {
             return self.set_out_of_touch(true);
         };
@@ -64,7 +64,7 @@ impl Partitions {
     }
 
     /// Looks after partitions in time, until it is dropped.
-    pub(crate) async fn keep_deadlines(&self) {
+    pub async fn keep_deadlines(&self) {
         let deadlines = &self.shared.deadlines;
         loop {
             match deadlines.due(self.shared.now_ms()) {

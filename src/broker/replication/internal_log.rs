@@ -3,13 +3,11 @@
 use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
+use ottla_coordinators::coordinator::{self, BoxFuture, ReadError, ShardLog};
 use ottla_core::base::{LeaderEpoch, Offset};
+use ottla_log::{LogError, Origin};
 
 use super::{Acks, AppendError, Carrier, FetchError, FetchWait, Isolation, Partition, Source};
-use crate::{
-    coordinators::coordinator::{self, BoxFuture, ReadError, ShardLog},
-    log::{self, LogError, Origin},
-};
 
 /// How large one change of a coordinator may be, unless `max.message.bytes` allows more. A classic
 /// group is a single record with the subscriptions of all members.
@@ -18,7 +16,7 @@ const CHANGE_MAX_BYTES: usize = 16 << 20;
 
 /// One leadership of this node over a partition of an internal topic.
 #[derive(Debug)]
-pub(crate) struct InternalLog {
+pub struct InternalLog {
     partition: Arc<Partition>,
     leader_epoch: LeaderEpoch,
 }
@@ -26,7 +24,7 @@ pub(crate) struct InternalLog {
 impl InternalLog {
     /// The leadership of `partition` in `leader_epoch`.
     #[must_use]
-    pub(crate) const fn new(partition: Arc<Partition>, leader_epoch: LeaderEpoch) -> Self {
+    pub const fn new(partition: Arc<Partition>, leader_epoch: LeaderEpoch) -> Self {
         Self { partition, leader_epoch }
     }
 
@@ -133,13 +131,13 @@ impl ShardLog for InternalLog {
     }
 }
 
-const fn shard_error(error: &log::AppendError) -> coordinator::AppendError {
+const fn shard_error(error: &ottla_log::AppendError) -> coordinator::AppendError {
     match *error {
-        log::AppendError::LargerThanSegment { .. } => coordinator::AppendError::TooLarge,
-        log::AppendError::InvalidProducerEpoch { producer_id, found, .. } => {
+        ottla_log::AppendError::LargerThanSegment { .. } => coordinator::AppendError::TooLarge,
+        ottla_log::AppendError::InvalidProducerEpoch { producer_id, found, .. } => {
             coordinator::AppendError::ProducerFenced { producer_id, epoch: found }
         }
-        log::AppendError::TransactionCoordinatorFenced { producer_id, found, .. } => {
+        ottla_log::AppendError::TransactionCoordinatorFenced { producer_id, found, .. } => {
             coordinator::AppendError::CoordinatorFenced { producer_id, coordinator_epoch: found }
         }
         _ => coordinator::AppendError::Storage,

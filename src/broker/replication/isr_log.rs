@@ -83,12 +83,13 @@ fn log(node: NodeId, change: IsrChange, changes: &Changes) {
 
 #[cfg(test)]
 mod tests {
+    use ottla_logging::CapturedLogs;
+
     use super::*;
-    use crate::captured_logs::CapturedLogs;
 
     #[tokio::test(start_paused = true)]
     async fn a_node_that_flaps_gets_one_line_per_cause_and_interval() {
-        let logs = CapturedLogs::of("ottla_broker", tracing::Level::INFO);
+        let logs = CapturedLogs::of("ottla", tracing::Level::INFO);
         let (isr_log, topic) = (IsrLog::default(), Arc::from("t"));
         let flap = async {
             for _ in 0..4 {

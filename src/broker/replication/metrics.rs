@@ -6,11 +6,11 @@ use metrics::{
     Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, describe_histogram,
     gauge, histogram,
 };
+use ottla_log::Origin;
 
 use super::{
     acknowledged::Loss, stages::Stages, topic_traffic::TrafficTable, zone_traffic::ZoneTraffic,
 };
-use crate::log::Origin;
 
 /// Handles that all partitions share, from the recorder that is current when they are made.
 #[derive(Clone)]

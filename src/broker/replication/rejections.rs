@@ -35,10 +35,10 @@ const SHARD_ENTRIES_MAX: usize = ENTRIES_MAX / SHARDS;
 
 /// The partition that a batch was sent to.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Destination<'a> {
+pub struct Destination<'a> {
     /// Its topic id is `NONE` if the request names a topic that this node does not know.
-    pub(crate) id: TopicPartition,
-    pub(crate) topic: &'a str,
+    pub id: TopicPartition,
+    pub topic: &'a str,
 }
 
 /// The batches that this node rejected recently with a retriable error.
@@ -163,7 +163,7 @@ impl Rejections {
 impl Partitions {
     /// Records that `batch` was rejected before it reached a partition, because this node does not
     /// lead the partition or does not know it yet.
-    pub(crate) fn note_rejected(&self, to: Destination<'_>, batch: &[u8]) {
+    pub fn note_rejected(&self, to: Destination<'_>, batch: &[u8]) {
         self.shared.rejections.rejected(to, batch, self.shared.now_ms());
     }
 }

@@ -8,16 +8,14 @@ use ottla_core::{
     base::{Blocking, DirectoryId, NodeId, TokioClock, TopicId},
     config::NodeConfig,
 };
+use ottla_log::{LogDirectory, MetaProperties, SimDir};
+use ottla_metadata::{
+    Batch, MetadataImage, directory,
+    records::{PartitionRecord, RegisterBrokerRecord, TopicRecord},
+};
+use ottla_transport::OpenError;
 
 use super::{Metrics, Opener, Partitions, PartitionsConfig};
-use crate::{
-    control::metadata::{
-        Batch, MetadataImage, directory,
-        records::{PartitionRecord, RegisterBrokerRecord, TopicRecord},
-    },
-    log::{LogDirectory, MetaProperties, SimDir},
-    peers::transport::OpenError,
-};
 
 pub(super) const NODE: NodeId = NodeId(1);
 pub(super) const NOW_MS: i64 = 1_700_000_000_000;
@@ -31,7 +29,7 @@ pub(super) fn nowhere() -> Opener {
 }
 
 /// An image in which this node leads `count` partitions of one topic, in no known directory.
-pub(crate) fn image(topic: TopicId, count: i32) -> MetadataImage {
+pub fn image(topic: TopicId, count: i32) -> MetadataImage {
     let name = TopicRecord { name: "t".to_owned(), topic_id: topic.into() };
     let partition = |index| PartitionRecord {
         partition_id: index,
@@ -54,7 +52,7 @@ pub(crate) fn image(topic: TopicId, count: i32) -> MetadataImage {
 }
 
 /// A replica manager that has opened the logs of `image` in `dirs`.
-pub(crate) async fn opened(dirs: &[SimDir], image: &MetadataImage) -> Partitions {
+pub async fn opened(dirs: &[SimDir], image: &MetadataImage) -> Partitions {
     opened_on(Blocking::inline(), dirs, image).await
 }
 

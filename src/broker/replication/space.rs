@@ -7,16 +7,14 @@ use ottla_core::{
     base::{Blocking, BlockingStopped, TopicPartition},
     protocol::batch::Header,
 };
+use ottla_log::{LogDirectory, Origin, Writer};
+use ottla_metadata::{AUDIT_TOPIC, OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_TOPIC};
 use tracing::warn;
 
 use super::Partitions;
-use crate::{
-    control::metadata::{AUDIT_TOPIC, OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_TOPIC},
-    log::{self, LogDirectory, Origin, Writer},
-};
 
 /// The pause before work that lacked disk space is repeated.
-pub(crate) const SPACE_RETRY: Duration = Duration::from_millis(500);
+pub const SPACE_RETRY: Duration = Duration::from_millis(500);
 
 /// The part of the reserve that an append may use.
 pub(super) fn writer(topic: &str, origin: Origin, is_in_sync: bool, batches: &[Bytes]) -> Writer {
@@ -37,28 +35,28 @@ pub(super) fn writer(topic: &str, origin: Origin, is_in_sync: bool, batches: &[B
     }
 }
 
-pub(super) fn lacks_space(error: &log::AppendError) -> bool {
-    matches!(error, log::AppendError::Log(error) if error.is_no_space())
+pub(super) fn lacks_space(error: &ottla_log::AppendError) -> bool {
+    matches!(error, ottla_log::AppendError::Log(error) if error.is_no_space())
 }
 
 impl Partitions {
     /// Whether the replica would reject a produce request for lack of disk space.
-    pub(crate) fn is_full(&self, id: TopicPartition) -> bool {
+    pub fn is_full(&self, id: TopicPartition) -> bool {
         let lacks_log = || self.obstacle(id) == Some(super::Obstacle::FullDisk);
         self.lookup(id).map_or_else(lacks_log, |one| one.log().is_volume_full())
     }
 
-    pub(crate) fn set_tenant_usage(&self, bytes: BTreeMap<String, u64>) {
+    pub fn set_tenant_usage(&self, bytes: BTreeMap<String, u64>) {
         *self.tenant_usage.write() = bytes;
     }
 
     /// What counts against the tenant's storage limit.
-    pub(crate) fn tenant_bytes(&self, tenant: &str) -> u64 {
+    pub fn tenant_bytes(&self, tenant: &str) -> u64 {
         self.tenant_usage.read().get(tenant).copied().unwrap_or(0)
     }
 
     /// Rejects a batch, and returns the tenant's usage, if that has reached `limit_bytes`.
-    pub(crate) fn admit_for_tenant(&self, tenant: &str, limit_bytes: u64) -> Result<(), u64> {
+    pub fn admit_for_tenant(&self, tenant: &str, limit_bytes: u64) -> Result<(), u64> {
         let used_bytes = self.tenant_bytes(tenant);
         if used_bytes < limit_bytes {
             return Ok(());
@@ -70,7 +68,7 @@ impl Partitions {
 
 /// Runs a step of the node's start once `directories` have space for it. Its writes do not fail for
 /// lack of space.
-pub(crate) async fn with_space<T: Send + 'static>(
+pub async fn with_space<T: Send + 'static>(
     pool: &Blocking,
     directories: &[Arc<LogDirectory>],
     mut job: impl FnOnce() -> T + Send + 'static,

@@ -8,8 +8,8 @@ const NAME: &str = "ottla_produce_stage_seconds";
 
 /// One histogram per stage, in the order in which a write passes them.
 #[derive(Clone)]
-pub(crate) struct Stages {
-    pub(crate) validate: Histogram,
+pub struct Stages {
+    pub validate: Histogram,
     pub(super) append_queue: Histogram,
     pub(super) append: Histogram,
     pub(super) flush_queue: Histogram,

@@ -1,8 +1,8 @@
 //! What a follower and the leader of a partition say to each other: the meaning of the frames.
 
 use ottla_core::base::{BrokerEpoch, LeaderEpoch, Offset};
-
-use crate::{log::Log, peers::transport::StreamClass};
+use ottla_log::Log;
+use ottla_transport::StreamClass;
 
 /// Names a subscription of a follower. Later ones are greater, over all lives of the node, so that
 /// nothing said under one is taken for another's.

@@ -19,13 +19,13 @@ use ottla_core::{
     config::{BrokerLayers, BudgetConfig},
     protocol::batch::{HEADER_BYTES, Header},
 };
+use ottla_log::StampedHeader;
 
 use super::{
     Carrier,
     held_requests::HeldRequests,
     tail_cache::{CacheWriter, TailCache, memory_scale},
 };
-use crate::log::StampedHeader;
 
 /// The memory that the tails of all partitions of a node may take, at a [`memory_scale`] of 1.
 const NODE_UNIT_BYTES: usize = 16 << 20;

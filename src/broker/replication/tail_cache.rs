@@ -24,9 +24,8 @@ use ottla_core::{
     config::{BrokerLayers, BudgetConfig},
     protocol::batch::{HEADER_BYTES, Header},
 };
+use ottla_log::StampedHeader;
 use parking_lot::Mutex;
-
-use crate::log::StampedHeader;
 
 const SHARDS: usize = 16;
 /// The size of a shard at a [`memory_scale`] of 1.

@@ -23,37 +23,35 @@ use ottla_core::{
     config::{NodeConfig, TopicConfig},
     protocol::batch::{BatchBuilder, BatchOptions, NewRecord, Producer},
 };
+use ottla_log::{
+    Dir as _, LogConfig, LogDirectory, MetaProperties, Origin, SimDir, SimFault, SimOperation,
+};
+use ottla_logging::CapturedLogs;
+use ottla_metadata::{
+    Batch, ConfigResourceType, MetadataImage, directory,
+    records::{
+        ConfigRecord, LeaderChange, PartitionChangeRecord, PartitionRecord, RegisterBrokerRecord,
+        TopicRecord,
+    },
+};
+use ottla_transport::OpenError;
 use parking_lot::Mutex;
 use tokio::time::{self, Instant};
 
 pub(super) use super::simulated::{DIRECTORY, INCARNATION, NODE, NOW_MS, image, opened, opened_on};
 use super::{
-    simulated::nowhere, Acks, AppendError, Carrier, FetchError, Isolation, Metrics, Opener, Partition, Partitions,
+    Acks, AppendError, Carrier, FetchError, Isolation, Metrics, Opener, Partition, Partitions,
     PartitionsConfig, Source,
     alter::IsrQuestions,
     deadlines::Deadlines,
     io::DirectoryIo,
     leader::Registration,
     partition::{Assignment, Shared},
+    simulated::nowhere,
     streams::Upstreams,
     subscription::LogView,
     tail::TailMemory,
     throttle::Throttles,
-};
-use crate::{
-    captured_logs::CapturedLogs,
-    control::metadata::{
-        Batch, ConfigResourceType, MetadataImage, directory,
-        records::{
-            ConfigRecord, LeaderChange, PartitionChangeRecord, PartitionRecord,
-            RegisterBrokerRecord, TopicRecord,
-        },
-    },
-    log::{
-        self, Dir as _, LogConfig, LogDirectory, MetaProperties, Origin, SimDir, SimFault,
-        SimOperation,
-    },
-    peers::transport::OpenError,
 };
 
 /// A replica without a role.

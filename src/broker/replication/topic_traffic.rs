@@ -12,10 +12,10 @@ use std::{
 };
 
 use ottla_core::{base::TopicId, service::TopicSample};
+use ottla_metadata::MetadataImage;
 use parking_lot::Mutex;
 
 use super::Partitions;
-use crate::control::metadata::MetadataImage;
 
 /// Finds the counters of a topic for a new replica. Clones share them.
 #[derive(Debug, Clone, Default)]
@@ -42,7 +42,7 @@ impl TrafficTable {
 
 /// One partition's part of a request. A failed one also counts as `Produce` or `Fetch`.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum TopicRequest {
+pub enum TopicRequest {
     Produce,
     FailedProduce,
     Fetch,
@@ -50,11 +50,11 @@ pub(crate) enum TopicRequest {
 }
 
 /// A count for each [`TopicRequest`].
-pub(crate) type RequestCounts = [u64; 4];
+pub type RequestCounts = [u64; 4];
 
 /// The counters of one topic.
 #[derive(Debug)]
-pub(crate) struct TopicTraffic {
+pub struct TopicTraffic {
     produced_records: AtomicU64,
     produced_bytes: AtomicU64,
     fetched_bytes: AtomicU64,
@@ -64,16 +64,16 @@ pub(crate) struct TopicTraffic {
 }
 
 impl TopicTraffic {
-    pub(crate) fn count_request(&self, request: TopicRequest) {
+    pub fn count_request(&self, request: TopicRequest) {
         self.requests[request as usize].fetch_add(1, Relaxed);
     }
 
-    pub(crate) fn count_produced(&self, records: u64, bytes: u64) {
+    pub fn count_produced(&self, records: u64, bytes: u64) {
         self.produced_records.fetch_add(records, Relaxed);
         self.produced_bytes.fetch_add(bytes, Relaxed);
     }
 
-    pub(crate) fn count_fetched(&self, bytes: u64) {
+    pub fn count_fetched(&self, bytes: u64) {
         self.fetched_bytes.fetch_add(bytes, Relaxed);
     }
 }
@@ -90,7 +90,7 @@ impl Drop for TopicTraffic {
 
 impl Partitions {
     /// The traffic and size of each topic in `image` that has a replica here, ordered by id.
-    pub(crate) fn topic_samples(&self, image: &MetadataImage) -> Vec<(TopicSample, RequestCounts)> {
+    pub fn topic_samples(&self, image: &MetadataImage) -> Vec<(TopicSample, RequestCounts)> {
         let mut samples = BTreeMap::new();
         for replica in self.all() {
             let id = replica.id().topic;

@@ -96,7 +96,7 @@ impl WaitingWrites {
 
 /// A fetch that waits for bytes in any of its partitions.
 #[derive(Debug, Default)]
-pub(crate) struct FetchWait {
+pub struct FetchWait {
     missing_bytes: AtomicI64,
     is_interrupted: AtomicBool,
     ready: Notify,
@@ -113,10 +113,10 @@ struct Changes {
 
 /// A watched partition has changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Change {
-    pub(crate) slot: u32,
+pub struct Change {
+    pub slot: u32,
     /// False if the change ended the watch.
-    pub(crate) is_watched: bool,
+    pub is_watched: bool,
 }
 
 /// A request to report a partition's changes to `wait`, under the number `slot`.
@@ -124,29 +124,29 @@ pub(crate) struct Change {
 /// A watch outlives the request that registered it. It ends with the first change that wakes the
 /// fetch, or that finds no fetch waiting, so an abandoned session costs each partition one change.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Watch<'a> {
-    pub(crate) wait: &'a Arc<FetchWait>,
-    pub(crate) slot: u32,
+pub struct Watch<'a> {
+    pub wait: &'a Arc<FetchWait>,
+    pub slot: u32,
 }
 
 impl FetchWait {
     /// A fetch that misses this many bytes.
-    pub(crate) fn missing(bytes: i64) -> Arc<Self> {
+    pub fn missing(bytes: i64) -> Arc<Self> {
         Arc::new(Self { missing_bytes: AtomicI64::new(bytes), ..Self::default() })
     }
 
     /// Waits until the bytes are committed or a partition's state changes. May return early.
-    pub(crate) async fn ready(&self) {
+    pub async fn ready(&self) {
         self.ready.notified().await;
     }
 
     /// Restarts the count of missing bytes, before the partitions are read.
-    pub(crate) fn reset(&self, bytes: i64) {
+    pub fn reset(&self, bytes: i64) {
         self.missing_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Counts bytes that the fetch may read. Returns whether that woke it.
-    pub(crate) fn handle_bytes(&self, bytes: i64) -> bool {
+    pub fn handle_bytes(&self, bytes: i64) -> bool {
         let is_enough = self.missing_bytes.fetch_sub(bytes, Ordering::Relaxed) <= bytes;
         if is_enough {
             self.ready.notify_one();
@@ -155,18 +155,18 @@ impl FetchWait {
     }
 
     /// Ends the wait, because the client has sent its next request.
-    pub(crate) fn interrupt(&self) {
+    pub fn interrupt(&self) {
         self.is_interrupted.store(true, Ordering::Relaxed);
         self.ready.notify_one();
     }
 
     /// Whether [`Self::interrupt`] was called since the last call.
-    pub(crate) fn take_interrupt(&self) -> bool {
+    pub fn take_interrupt(&self) -> bool {
         self.is_interrupted.swap(false, Ordering::Relaxed)
     }
 
     /// The changes since the last call.
-    pub(crate) fn take_changes(&self) -> Vec<Change> {
+    pub fn take_changes(&self) -> Vec<Change> {
         let Changes { slots, by_slot } = &mut *self.changes.lock();
         let mut changes = Vec::with_capacity(slots.len());
         changes.extend(
@@ -178,7 +178,7 @@ impl FetchWait {
     }
 
     /// Discards a change of the partition that `slot` no longer stands for.
-    pub(crate) fn forget_change(&self, slot: u32) {
+    pub fn forget_change(&self, slot: u32) {
         if let Some(change) = self.changes.lock().by_slot.get_mut(slot as usize) {
             *change = None;
         }

@@ -30,13 +30,13 @@
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use ottla_core::base::{BrokerEpoch, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
+use ottla_log::{Arrivals, History};
 use uuid::Uuid;
 
 use super::{
     Budget,
     subscription::{Answer, Progress, Refusal, Session, Subscribe},
 };
-use crate::log::{Arrivals, History};
 
 /// The version that this release speaks.
 pub const VERSION: u8 = 1;
@@ -47,7 +47,7 @@ pub const PUSH_HEADER_BYTES: usize = 41;
 
 /// The transport feature bits without which 0.5.0 sends neither [`LogStarts`] (bit 0) nor
 /// [`HistoryReply`] (bit 1). This release sends them and never reads them.
-pub(crate) const FEATURES: u64 = 0b11;
+pub const FEATURES: u64 = 0b11;
 /// The largest [`HistoryReply`]. A producer takes up to 230 bytes of it, and a leader epoch 12.
 pub(crate) const HISTORY_MAX_BYTES: usize = 256 << 20;
 

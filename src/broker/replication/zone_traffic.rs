@@ -13,13 +13,13 @@ use std::{
 };
 
 use ottla_core::base::NodeId;
+use ottla_metadata::MetadataImage;
 use parking_lot::{Mutex, RwLock};
 
 use super::Partitions;
-use crate::control::metadata::MetadataImage;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum PeerZone {
+pub enum PeerZone {
     Named(String),
     /// The peer has no rack.
     Unset,
@@ -28,21 +28,21 @@ pub(crate) enum PeerZone {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct ZoneTraffic {
-    pub(crate) pushed: NodeBytes,
-    pub(crate) received: NodeBytes,
-    pub(crate) fetched: ClientBytes,
+pub struct ZoneTraffic {
+    pub pushed: NodeBytes,
+    pub received: NodeBytes,
+    pub fetched: ClientBytes,
 }
 
 impl Partitions {
-    pub(crate) fn zone_traffic(&self) -> &ZoneTraffic {
+    pub fn zone_traffic(&self) -> &ZoneTraffic {
         &self.shared.metrics.zones
     }
 }
 
 /// One direction of replication.
 #[derive(Debug, Default)]
-pub(crate) struct NodeBytes {
+pub struct NodeBytes {
     /// The bytes that `totals` does not have yet.
     recent: RwLock<BTreeMap<NodeId, AtomicU64>>,
     totals: Mutex<BTreeMap<PeerZone, u64>>,
@@ -57,7 +57,7 @@ impl NodeBytes {
         *self.recent.write().entry(node).or_default().get_mut() += bytes;
     }
 
-    pub(crate) fn totals(&self, image: &MetadataImage) -> BTreeMap<PeerZone, u64> {
+    pub fn totals(&self, image: &MetadataImage) -> BTreeMap<PeerZone, u64> {
         let mut totals = self.totals.lock();
         for (node, bytes) in self.recent.read().iter() {
             let zone = image.broker(*node).map_or(PeerZone::Other, |broker| {
@@ -72,7 +72,7 @@ impl NodeBytes {
 
 /// Fetches by consumers.
 #[derive(Debug, Default)]
-pub(crate) struct ClientBytes {
+pub struct ClientBytes {
     named: RwLock<BTreeMap<String, AtomicU64>>,
     /// The index of the newest image whose racks `named` has.
     index: AtomicU64,
@@ -82,7 +82,7 @@ pub(crate) struct ClientBytes {
 
 impl ClientBytes {
     /// `rack` is the client's text, which is empty if it names none.
-    pub(crate) fn count(&self, image: &MetadataImage, rack: &str, bytes: u64) {
+    pub fn count(&self, image: &MetadataImage, rack: &str, bytes: u64) {
         if rack.is_empty() {
             self.count_without_rack(bytes);
         } else {
@@ -91,11 +91,11 @@ impl ClientBytes {
         }
     }
 
-    pub(crate) fn count_without_rack(&self, bytes: u64) {
+    pub fn count_without_rack(&self, bytes: u64) {
         self.unset.fetch_add(bytes, Relaxed);
     }
 
-    pub(crate) fn totals(&self, image: &MetadataImage) -> BTreeMap<PeerZone, u64> {
+    pub fn totals(&self, image: &MetadataImage) -> BTreeMap<PeerZone, u64> {
         self.add_racks(image);
         let named = self.named.read();
         let zones = named.iter().map(|(name, bytes)| (PeerZone::Named(name.clone()), bytes));

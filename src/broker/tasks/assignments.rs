@@ -7,24 +7,19 @@ use kafka_protocol::messages::{
     AssignReplicasToDirsRequest,
     assign_replicas_to_dirs_request::{DirectoryData, PartitionData, TopicData},
 };
+use ottla_cluster::{Controllers, LeaderError};
+use ottla_controller::{Request, Response};
 use ottla_core::{
     base::{DirectoryId, NodeId, TopicId},
     protocol::ResponseError,
 };
+use ottla_quorum::Handle;
+use ottla_replication::{Misplaced, Partitions};
 use tokio::{
     sync::watch,
     time::{self, Instant},
 };
 use tracing::warn;
-
-use crate::{
-    control::{
-        cluster::{Controllers, LeaderError},
-        controller::{Request, Response},
-        quorum::Handle,
-    },
-    replication::{Misplaced, Partitions},
-};
 
 /// Replicas that one request names, as in Kafka.
 const REQUEST_MAX: usize = 2_250;
@@ -46,7 +41,7 @@ enum AssignError {
 }
 
 /// Reports changed assignments until the node stops.
-pub(crate) async fn run(
+pub async fn run(
     node: NodeId,
     partitions: Arc<Partitions>,
     quorum: Handle,

@@ -11,10 +11,13 @@ use futures::{
     future::{BoxFuture, Fuse, FusedFuture as _},
 };
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
+use ottla_access::audit::{Audit, Record};
+use ottla_cluster::view::{DynamicConfig, Published};
 use ottla_core::{
     base::{Clock, LogLimit, NodeId},
     config::{AuditConfig, AuditDestination},
 };
+use ottla_metadata::{AUDIT_TOPIC, ConfigResource};
 use tokio::{
     sync::{mpsc, oneshot},
     task::{JoinSet, coop},
@@ -23,13 +26,6 @@ use tokio::{
 use tracing::{info, warn};
 
 use super::audit_topic::{AuditTopic, TopicRecord, WriteError};
-use crate::{
-    access::audit::{Audit, Record},
-    control::{
-        cluster::view::{DynamicConfig, Published},
-        metadata::{AUDIT_TOPIC, ConfigResource},
-    },
-};
 
 /// An event that is not in the topic after this long is logged too.
 const FALLBACK_AFTER: Duration = Duration::from_secs(5);
@@ -48,16 +44,11 @@ enum Command {
 
 /// Controls the writer task.
 #[derive(Debug)]
-pub(crate) struct AuditWriter(mpsc::Sender<Command>);
+pub struct AuditWriter(mpsc::Sender<Command>);
 
 impl AuditWriter {
     /// Spawns the writer, which runs until it is aborted. Its metrics use the current recorder.
-    pub(crate) fn spawn(
-        audit: &Audit,
-        node: NodeId,
-        clock: &dyn Clock,
-        tasks: &mut JoinSet<()>,
-    ) -> Self {
+    pub fn spawn(audit: &Audit, node: NodeId, clock: &dyn Clock, tasks: &mut JoinSet<()>) -> Self {
         describe_counter!(
             "ottla_audit_fallback_events_total",
             "Audit events that were logged because the audit topic was unavailable."
@@ -86,13 +77,13 @@ impl AuditWriter {
     }
 
     /// Gives the writer access to the topic, once the node has joined a cluster.
-    pub(crate) async fn attach(&self, topic: AuditTopic) {
+    pub async fn attach(&self, topic: AuditTopic) {
         let _ = self.0.send(Command::Attach(topic)).await;
     }
 
     /// Waits until all events so far are written, including the counts of repeats, or until
     /// [`FLUSH_TIMEOUT`].
-    pub(crate) async fn flush(&self) {
+    pub async fn flush(&self) {
         let (done, flushed) = oneshot::channel();
         let flush = async {
             let _ = self.0.send(Command::Flush(done)).await;
@@ -105,7 +96,7 @@ impl AuditWriter {
 
 /// Enables the default destination when a dynamic change adds a secured listener. For a
 /// controller-only node, the listeners of the brokers count.
-pub(crate) async fn follow_listeners(audit: Audit, config: DynamicConfig, published: Published) {
+pub async fn follow_listeners(audit: Audit, config: DynamicConfig, published: Published) {
     if config.node().is_controller_only() {
         published.wait_until(|image| image.has_secured_listener()).await;
         return audit.enable_by_default();

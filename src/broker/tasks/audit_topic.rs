@@ -11,6 +11,8 @@ use kafka_protocol::messages::{
     CreateTopicsRequest, TopicName,
     create_topics_request::{CreatableTopic, CreatableTopicConfig},
 };
+use ottla_cluster::{AuditAppendError, Cluster, LeaderError, view::Published};
+use ottla_controller::ControllerRequest;
 use ottla_core::{
     base::{NodeId, PartitionIndex, TopicPartition},
     config::{AuditConfig, NodeConfig},
@@ -20,18 +22,11 @@ use ottla_core::{
         compression::CompressionError,
     },
 };
+use ottla_log::Origin;
+use ottla_metadata::{AUDIT_TOPIC, MetadataImage};
+use ottla_replication::{Acks, AppendError, Carrier, Partitions};
 use prost::Message as _;
 use tokio::time::{Instant, timeout_at};
-
-use crate::{
-    control::{
-        cluster::{AuditAppendError, Cluster, LeaderError, view::Published},
-        controller::{self, ControllerRequest},
-        metadata::{AUDIT_TOPIC, MetadataImage},
-    },
-    log::Origin,
-    replication::{Acks, AppendError, Carrier, Partitions},
-};
 
 /// The time limit for one attempt, including the creation of the topic.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -95,7 +90,7 @@ pub(super) enum WriteError {
 
 /// The handles that a write needs.
 #[derive(Clone)]
-pub(crate) struct AuditTopic {
+pub struct AuditTopic {
     node: NodeId,
     replication_factor: i16,
     published: Published,
@@ -106,7 +101,7 @@ pub(crate) struct AuditTopic {
 impl AuditTopic {
     /// Starts to append the events that peers send. Any node can lead the partition, whatever its
     /// own destination.
-    pub(crate) fn start(
+    pub fn start(
         config: &NodeConfig,
         published: &Published,
         partitions: &Arc<Partitions>,
@@ -176,7 +171,8 @@ impl AuditTopic {
     /// with fewer replicas, and the balancer adds the others later.
     async fn create(&self, deadline: Instant) -> Result<(), WriteError> {
         let image = self.published.image();
-        let brokers = image.brokers().filter(|broker| !controller::is_drained(&image, broker.id));
+        let brokers =
+            image.brokers().filter(|broker| !ottla_controller::is_drained(&image, broker.id));
         let brokers = i16::try_from(brokers.count()).unwrap_or(i16::MAX).max(1);
         let configs = TOPIC_CONFIGS.map(|(name, value)| {
             CreatableTopicConfig::default()

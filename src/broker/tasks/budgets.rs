@@ -6,19 +6,16 @@ use ottla_core::{
     base::NodeId,
     config::{BudgetConfig, NodeConfig},
 };
-use parking_lot::Mutex;
-
-use crate::{
-    control::metadata::{
-        ConfigResource, MetadataImage, OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_TOPIC,
-    },
-    limits::budget::{Account, Budgets, Kind, Owner},
-    observability::{Registry, Render},
+use ottla_limits::budget::{Account, Budgets, Kind, Owner};
+use ottla_metadata::{
+    ConfigResource, MetadataImage, OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_TOPIC,
 };
+use ottla_observability::{Registry, Render};
+use parking_lot::Mutex;
 
 /// Applies the configuration and the metadata to a node's budgets.
 #[derive(Debug)]
-pub(crate) struct BudgetLimits {
+pub struct BudgetLimits {
     node: Arc<NodeConfig>,
     budgets: Budgets,
     metadata: Mutex<Account>,
@@ -27,7 +24,7 @@ pub(crate) struct BudgetLimits {
 
 impl BudgetLimits {
     /// Exports the metrics for as long as the result lives.
-    pub(crate) fn new(node: &Arc<NodeConfig>, budgets: &Budgets, registry: &Registry) -> Arc<Self> {
+    pub fn new(node: &Arc<NodeConfig>, budgets: &Budgets, registry: &Registry) -> Arc<Self> {
         let limits = Arc::new(Self {
             node: Arc::clone(node),
             budgets: budgets.clone(),
@@ -43,7 +40,7 @@ impl BudgetLimits {
         limits
     }
 
-    pub(crate) fn apply(&self, image: &MetadataImage) {
+    pub fn apply(&self, image: &MetadataImage) {
         let node = self.node.node_id;
         let own = image.config(&ConfigResource::broker(node));
         let cluster_default = image.config(&ConfigResource::all_brokers());

@@ -12,21 +12,18 @@ use std::{
 
 use futures::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
+use ottla_cluster::{
+    Cluster,
+    clock::{Distrust, Limits, NodeClock, ROUND_TRIP_MAX_MS, Reading, Trust, Vote},
+};
 use ottla_core::{
     base::NodeId,
     config::{NodeConfig, SelfCheckConfig},
 };
+use ottla_metadata::{ConfigResource, MetadataImage};
+use ottla_quorum::Handle;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
-
-use crate::control::{
-    cluster::{
-        Cluster,
-        clock::{Distrust, Limits, NodeClock, ROUND_TRIP_MAX_MS, Reading, Trust, Vote},
-    },
-    metadata::{ConfigResource, MetadataImage},
-    quorum::Handle,
-};
 
 /// The interval between decisions, and between polls while the clock is distrusted.
 const TICK: Duration = Duration::from_secs(1);
@@ -72,7 +69,7 @@ struct Response {
 }
 
 /// See the module.
-pub(crate) struct ClockMonitor {
+pub struct ClockMonitor {
     node: Arc<NodeConfig>,
     clock: Arc<NodeClock>,
     cluster: Cluster,
@@ -89,7 +86,7 @@ pub(crate) struct ClockMonitor {
 impl ClockMonitor {
     /// Makes the first decision, so a sole voter's clock is trusted on return. `stored_ms` is the last
     /// time that an earlier incarnation trusted. Metrics go to the current recorder.
-    pub(crate) fn new(
+    pub fn new(
         node: Arc<NodeConfig>,
         clock: Arc<NodeClock>,
         cluster: Cluster,
@@ -114,7 +111,7 @@ impl ClockMonitor {
     }
 
     /// Runs until the task is aborted.
-    pub(crate) async fn run(mut self) {
+    pub async fn run(mut self) {
         let mut requests = FuturesUnordered::<BoxFuture<'static, Response>>::new();
         let mut polled: Option<(Instant, BTreeSet<NodeId>)> = None;
         loop {

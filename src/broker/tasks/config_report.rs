@@ -6,9 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use ottla_core::config::{
     Finding, Ignored, NodeConfig, Scope, Source, audit_broker, audit_setting,
 };
+use ottla_metadata::{ConfigResource, ConfigResourceType, MetadataDelta, MetadataImage};
 use tracing::{error, warn};
-
-use crate::control::metadata::{ConfigResource, ConfigResourceType, MetadataDelta, MetadataImage};
 
 /// Reports the settings that `delta` changed between two images, or all settings if there is none.
 pub(super) fn report(
@@ -83,11 +82,10 @@ fn log(resource: &str, key: &str, reason: &Ignored) {
 
 #[cfg(test)]
 mod tests {
+    use ottla_logging::CapturedLogs;
+    use ottla_metadata::{Batch, records::ConfigRecord};
+
     use super::*;
-    use crate::{
-        captured_logs::CapturedLogs,
-        control::metadata::{Batch, records::ConfigRecord},
-    };
 
     fn batch(settings: &[(ConfigResourceType, &str, &str, &str)]) -> Batch {
         let records = settings.iter().map(|(kind, resource, name, value)| {

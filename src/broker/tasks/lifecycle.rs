@@ -10,11 +10,20 @@ use kafka_protocol::messages::{
     BrokerHeartbeatRequest, BrokerRegistrationRequest,
     broker_registration_request::{Feature, Listener as RegisteredListener},
 };
+use ottla_cluster::{
+    Controllers, EXIT_WATCH_FEATURE, LeaderError,
+    view::{DynamicConfig, Published},
+};
+use ottla_controller::{AddressConflict, Request, Response};
 use ottla_core::{
     base::{BrokerEpoch, DirectoryId, Runtimes},
     config::{Address, SecurityProtocol},
     protocol::{ResponseError, StrBytes, tags},
 };
+use ottla_metadata::{Broker, CLUSTER_LISTENER, MetadataImage, Release, features};
+use ottla_observability::Readiness;
+use ottla_quorum::Handle;
+use ottla_replication::Partitions;
 use tokio::{
     sync::watch,
     time::{self, Instant},
@@ -23,22 +32,9 @@ use tracing::{error, info, warn};
 use uuid::Uuid;
 
 use super::watchdog::Stuck;
-use crate::{
-    control::{
-        cluster::{
-            Controllers, EXIT_WATCH_FEATURE, LeaderError,
-            view::{DynamicConfig, Published},
-        },
-        controller::{AddressConflict, Request, Response},
-        metadata::{Broker, CLUSTER_LISTENER, MetadataImage, Release, features},
-        quorum::Handle,
-    },
-    observability::Readiness,
-    replication::Partitions,
-};
 
 /// The readiness check that passes once the controller has registered and unfenced this broker.
-pub(crate) const REGISTRATION: &str = "registration";
+pub const REGISTRATION: &str = "registration";
 
 /// How long the controller may take for one answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -78,10 +74,10 @@ fn remedy(refusal: ResponseError) -> String {
 
 /// Where clients reach this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Endpoint {
+pub struct Endpoint {
     pub(crate) name: String,
-    pub(crate) host: String,
-    pub(crate) port: u16,
+    pub host: String,
+    pub port: u16,
     pub(crate) protocol: SecurityProtocol,
 }
 
@@ -110,18 +106,18 @@ fn records_clean_epoch(node: &Broker) -> bool {
 
 /// What this node tells the cluster of itself.
 #[derive(Debug, Clone)]
-pub(crate) struct Registration {
+pub struct Registration {
     /// They change with the listeners.
-    pub(crate) endpoints: watch::Receiver<Vec<Endpoint>>,
+    pub endpoints: watch::Receiver<Vec<Endpoint>>,
     /// Where other nodes reach this one; none for a node that is alone.
-    pub(crate) cluster: Option<Address>,
-    pub(crate) directories: Vec<DirectoryId>,
-    pub(crate) incarnation: Uuid,
+    pub cluster: Option<Address>,
+    pub directories: Vec<DirectoryId>,
+    pub incarnation: Uuid,
     /// Whether the node accepts TCP connections on its cluster port.
-    pub(crate) has_exit_watch: bool,
+    pub has_exit_watch: bool,
     /// The broker epoch in which all its logs were closed cleanly, if they are still complete.
-    pub(crate) clean_epoch: Option<BrokerEpoch>,
-    pub(crate) release: Release,
+    pub clean_epoch: Option<BrokerEpoch>,
+    pub release: Release,
 }
 
 /// How long a refusal may last that time may cure.
@@ -147,16 +143,16 @@ const APPLY_STALL: Duration = Duration::from_millis(500);
 
 /// Registers the broker, renews its lease and performs its controlled shutdown.
 #[derive(Clone)]
-pub(crate) struct Lifecycle {
-    pub(crate) config: DynamicConfig,
-    pub(crate) published: Published,
-    pub(crate) partitions: Arc<Partitions>,
-    pub(crate) quorum: Handle,
-    pub(crate) controllers: Controllers,
-    pub(crate) runtimes: Runtimes,
-    pub(crate) stuck: watch::Receiver<Stuck>,
+pub struct Lifecycle {
+    pub config: DynamicConfig,
+    pub published: Published,
+    pub partitions: Arc<Partitions>,
+    pub quorum: Handle,
+    pub controllers: Controllers,
+    pub runtimes: Runtimes,
+    pub stuck: watch::Receiver<Stuck>,
     /// The metadata index of the latest response which showed that this broker leads nothing.
-    pub(crate) fenced_at: watch::Sender<u64>,
+    pub fenced_at: watch::Sender<u64>,
 }
 
 impl Lifecycle {
@@ -164,7 +160,7 @@ impl Lifecycle {
     ///
     /// # Errors
     /// If the controller rejects the registration.
-    pub(crate) async fn register_at_startup(
+    pub async fn register_at_startup(
         &self,
         registration: &Registration,
         readiness: &Readiness,
@@ -248,7 +244,7 @@ impl Lifecycle {
     }
 
     /// Amends the registration whenever its endpoints are outdated, until the task is aborted.
-    pub(crate) async fn amend_registration(self, registration: Registration) {
+    pub async fn amend_registration(self, registration: Registration) {
         let (node, mut endpoints) = (self.config.node_id(), registration.endpoints.clone());
         loop {
             let wanted = endpoints.borrow_and_update().clone();
@@ -301,10 +297,10 @@ impl Lifecycle {
         });
         let cluster_id = image.cluster_id().map(|id| id.to_string()).unwrap_or_default();
         let mut features = registration.release.registered();
-        features.extend(crate::control::metadata::services::service_features(self.config.node()));
-        features.extend(crate::control::metadata::roles::roles_feature(self.config.node().roles()));
-        features.extend(crate::control::metadata::security::security_features(self.config.node()));
-        features.push(crate::control::metadata::deletion::deletion_feature(self.config.node()));
+        features.extend(ottla_metadata::services::service_features(self.config.node()));
+        features.extend(ottla_metadata::roles::roles_feature(self.config.node().roles()));
+        features.extend(ottla_metadata::security::security_features(self.config.node()));
+        features.push(ottla_metadata::deletion::deletion_feature(self.config.node()));
         if registration.has_exit_watch {
             let name = StrBytes::from_static_str(EXIT_WATCH_FEATURE);
             features.push(Feature::default().with_name(name).with_max_supported_version(1));
@@ -312,8 +308,8 @@ impl Lifecycle {
         // The start has rejected invalid settings.
         let remote =
             ottla_core::config::RemoteStoreConfig::resolve(self.config.node().layers(&(), &()));
-        if let Ok(Some(store)) = crate::tiering::bucket::Store::from_config(&remote) {
-            features.push(crate::control::metadata::remote::store_feature(&store.fingerprint()));
+        if let Ok(Some(store)) = ottla_tiering::bucket::Store::from_config(&remote) {
+            features.push(ottla_metadata::remote::store_feature(&store.fingerprint()));
         }
         BrokerRegistrationRequest::default()
             .with_broker_id(node.wire().into())
@@ -397,7 +393,7 @@ impl Lifecycle {
 
     /// Asks the controller to move this broker's leaderships to other brokers, if there are any, so
     /// that clients need not wait for its lease to expire.
-    pub(crate) async fn controlled_shutdown(&self) {
+    pub async fn controlled_shutdown(&self) {
         let image = self.published.image();
         let node = self.config.node_id();
         // Also where it is fenced for all it knows: a heartbeat that undoes that may be on its way.
@@ -475,7 +471,7 @@ impl Lifecycle {
     }
 
     /// Keeps the lease of this node alive until it stops.
-    pub(crate) async fn heartbeat(
+    pub async fn heartbeat(
         self,
         registration: Registration,
         mut epoch: BrokerEpoch,

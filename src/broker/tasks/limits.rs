@@ -6,21 +6,16 @@ use std::{
     time::Duration,
 };
 
+use ottla_access::net::{Acceptance, Handler, Limits, Server};
+use ottla_cluster::view::{DynamicConfig, Published};
 use ottla_core::{
     base::{Blocking, HashMap},
     config::{BrokerConfig, ListenerSet, NodeConfig, Value},
 };
+use ottla_metadata::{ConfigResource, MetadataImage};
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::watch;
 use tracing::warn;
-
-use crate::{
-    access::net::{Acceptance, Handler, Limits, Server},
-    control::{
-        cluster::view::{DynamicConfig, Published},
-        metadata::{ConfigResource, MetadataImage},
-    },
-};
 
 const MAX_CONNECTIONS: &str = "max.connections";
 const CREATION_RATE: &str = "max.connection.creation.rate";
@@ -33,11 +28,7 @@ const FOREVER: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
 const RESPONSE_MEMORY_MIN_BYTES: usize = 32 << 20;
 
 /// The current limits. Host names are resolved on `blocking`.
-pub(crate) async fn limits(
-    config: &DynamicConfig,
-    image: &MetadataImage,
-    blocking: &Blocking,
-) -> Limits {
+pub async fn limits(config: &DynamicConfig, image: &MetadataImage, blocking: &Blocking) -> Limits {
     let by_listener = of_listeners(config.node(), image);
     let config = config.current();
     let defaults = Limits::default();
@@ -119,7 +110,7 @@ fn of_listeners(node: &NodeConfig, image: &MetadataImage) -> HashMap<String, Acc
 }
 
 /// Applies configuration changes to the server until the task is aborted.
-pub(crate) async fn follow<H: Handler>(
+pub async fn follow<H: Handler>(
     mut changes: watch::Receiver<()>,
     config: DynamicConfig,
     published: Published,

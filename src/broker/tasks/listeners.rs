@@ -6,10 +6,16 @@
 
 use std::{convert::Infallible, io, mem, sync::Arc, time::Duration};
 
+use ottla_access::net::{
+    Closing, Handler, ListenError, Listener, ListenerCommand, ListenerCommands, Proposal, Server,
+    SocketBuffers,
+};
+use ottla_cluster::view::{DynamicConfig, Published};
 use ottla_core::{
     base::{Blocking, reload::When},
     config::{self, ListenerSet, SecurityProtocol},
 };
+use ottla_metadata::ConfigResource;
 use tokio::{
     sync::{oneshot, watch},
     task::JoinSet,
@@ -20,16 +26,6 @@ use tracing::{error, info, warn};
 use super::{
     lifecycle::Endpoint,
     tls::{self, Source, TlsListeners},
-};
-use crate::{
-    access::net::{
-        Closing, Handler, ListenError, Listener, ListenerCommand, ListenerCommands, Proposal,
-        Server, SocketBuffers,
-    },
-    control::{
-        cluster::view::{DynamicConfig, Published},
-        metadata::ConfigResource,
-    },
 };
 
 /// The interval between attempts to bind a port.
@@ -53,7 +49,7 @@ enum State<L> {
 }
 
 /// The client listeners of a node.
-pub(crate) struct Listeners<L> {
+pub struct Listeners<L> {
     config: DynamicConfig,
     published: Published,
     blocking: Blocking,
@@ -71,7 +67,7 @@ impl<L: Listener> Listeners<L> {
     ///
     /// # Errors
     /// If a listener cannot be opened, with its name.
-    pub(crate) async fn open(
+    pub async fn open(
         sockets: Vec<(String, L)>,
         config: DynamicConfig,
         published: Published,
@@ -126,16 +122,12 @@ impl<L: Listener> Listeners<L> {
     }
 
     /// The advertised endpoints.
-    pub(crate) fn endpoints(&self) -> watch::Receiver<Vec<Endpoint>> {
+    pub fn endpoints(&self) -> watch::Receiver<Vec<Endpoint>> {
         self.endpoints.subscribe()
     }
 
     /// Serves the listeners. Returns after `server` has stopped and all connections have closed.
-    pub(crate) async fn run<H: Handler>(
-        mut self,
-        server: Arc<Server<H>>,
-        mut commands: ListenerCommands,
-    ) {
+    pub async fn run<H: Handler>(mut self, server: Arc<Server<H>>, mut commands: ListenerCommands) {
         let mut serving = JoinSet::new();
         let mut changes = self.config.subscribe();
         // The configuration may have changed since the listeners were opened.

@@ -3,18 +3,13 @@
 
 use std::{sync::Arc, time::Duration};
 
+use ottla_cluster::Controllers;
+use ottla_controller::{LogReportsRequest, Request, Response};
 use ottla_core::base::{LeaderEpoch, NodeId, TopicPartition};
+use ottla_metadata::{LogReports, Takeover};
+use ottla_replication::{Partitions, ResignationCause};
 use tokio::time::{self, Instant};
 use tracing::debug;
-
-use crate::{
-    control::{
-        cluster::Controllers,
-        controller::{LogReportsRequest, Request, Response},
-        metadata::{LogReports, Takeover},
-    },
-    replication::{Partitions, ResignationCause},
-};
 
 /// The partitions in one request, which is then at most about 400 KiB.
 const REQUEST_MAX: usize = 1_000;
@@ -23,15 +18,15 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const REPEAT: Duration = Duration::from_millis(250);
 const REPEAT_MAX: Duration = Duration::from_secs(2);
 
-pub(crate) struct LogReporter {
-    pub(crate) node: NodeId,
-    pub(crate) partitions: Arc<Partitions>,
-    pub(crate) controllers: Controllers,
+pub struct LogReporter {
+    pub node: NodeId,
+    pub partitions: Arc<Partitions>,
+    pub controllers: Controllers,
 }
 
 impl LogReporter {
     /// Runs until it is aborted.
-    pub(crate) async fn run(self) {
+    pub async fn run(self) {
         loop {
             let resigning =
                 ResignationCause::ALL.map(|cause| self.partitions.resigning(cause).len());
@@ -47,7 +42,7 @@ impl LogReporter {
 
     /// Reports everything once. Returns a metadata index that includes the resulting elections, or
     /// `None` if a request failed.
-    pub(crate) async fn report(&self) -> Option<u64> {
+    pub async fn report(&self) -> Option<u64> {
         if self.controllers.defers_log_reports() {
             return None;
         }

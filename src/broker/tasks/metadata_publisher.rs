@@ -4,23 +4,19 @@
 use std::{sync::Arc, time::Duration};
 
 use kafka_protocol::messages::TopicName;
+use ottla_channels::{share_channel::ShareChannel, txn_channel::TxnChannel};
+use ottla_cluster::view::{DynamicConfig, Published, RecentlyFenced};
+use ottla_coordinators::group::{Groups, OFFSETS_TOPIC};
 use ottla_core::{base::PartitionIndex, protocol::StrBytes};
+use ottla_metadata::{
+    ConfigResourceType, MetadataDelta, MetadataImage, SHARE_STATE_TOPIC, TRANSACTION_TOPIC,
+};
+use ottla_quorum::{Handle, Subscription, Update};
+use ottla_replication::{OpenError, Partitions};
 use tokio::time::{Instant, sleep_until};
 use tracing::warn;
 
 use super::{config_report, shards::LedShards};
-use crate::{
-    channels::{share_channel::ShareChannel, txn_channel::TxnChannel},
-    control::{
-        cluster::view::{DynamicConfig, Published, RecentlyFenced},
-        metadata::{
-            ConfigResourceType, MetadataDelta, MetadataImage, SHARE_STATE_TOPIC, TRANSACTION_TOPIC,
-        },
-        quorum::{Handle, Subscription, Update},
-    },
-    coordinators::group::{Groups, OFFSETS_TOPIC},
-    replication::{OpenError, Partitions},
-};
 
 const READ_INDEX_RETRY: Duration = Duration::from_secs(1);
 /// How often logs that had to wait for their disks are created again.
@@ -28,7 +24,7 @@ const POSTPONED_RETRY: Duration = Duration::from_secs(1);
 
 /// The coordinator shards that this node leads.
 #[derive(Debug, Default)]
-pub(crate) struct Led {
+pub struct Led {
     groups: LedShards,
     transactions: LedShards,
     shares: LedShards,
@@ -36,24 +32,21 @@ pub(crate) struct Led {
 
 /// Applies metadata updates to the components of the broker, then publishes them.
 #[derive(Clone)]
-pub(crate) struct Publisher {
-    pub(crate) budget_limits: Arc<super::budgets::BudgetLimits>,
-    pub(crate) config: DynamicConfig,
-    pub(crate) published: Published,
-    pub(crate) recently_fenced: RecentlyFenced,
-    pub(crate) partitions: Arc<Partitions>,
-    pub(crate) groups: Groups,
-    pub(crate) transactions: TxnChannel,
-    pub(crate) shares: ShareChannel,
-    pub(crate) quorum: Handle,
+pub struct Publisher {
+    pub budget_limits: Arc<super::budgets::BudgetLimits>,
+    pub config: DynamicConfig,
+    pub published: Published,
+    pub recently_fenced: RecentlyFenced,
+    pub partitions: Arc<Partitions>,
+    pub groups: Groups,
+    pub transactions: TxnChannel,
+    pub shares: ShareChannel,
+    pub quorum: Handle,
 }
 
 impl Publisher {
     /// Applies the first image.
-    pub(crate) async fn start(
-        &self,
-        updates: &mut Subscription<MetadataImage>,
-    ) -> Result<Led, OpenError> {
+    pub async fn start(&self, updates: &mut Subscription<MetadataImage>) -> Result<Led, OpenError> {
         let mut led = Led::default();
         if let Some(update) = updates.next().await {
             self.apply(update, &mut led).await?;
@@ -62,7 +55,7 @@ impl Publisher {
     }
 
     /// Applies updates until the quorum stops.
-    pub(crate) async fn run(self, mut updates: Subscription<MetadataImage>, mut led: Led) {
+    pub async fn run(self, mut updates: Subscription<MetadataImage>, mut led: Led) {
         let mut retry_at = Instant::now();
         loop {
             let applied = tokio::select! {

@@ -4,21 +4,16 @@ use std::{sync::Arc, time::Duration};
 
 use futures::FutureExt as _;
 use kafka_protocol::messages::{AlterPartitionRequest, AlterPartitionResponse};
+use ottla_cluster::{Cluster, Controllers};
+use ottla_controller::{Request, Response};
+use ottla_replication::Partitions;
 use tokio::{task::JoinSet, time::Instant};
-
-use crate::{
-    control::{
-        cluster::{Cluster, Controllers},
-        controller::{Request, Response},
-    },
-    replication::Partitions,
-};
 
 /// How long the controller may take for one answer.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Serves replica streams and spawns the replication tasks, which run until they are aborted.
-pub(crate) fn start(cluster: &Cluster, partitions: &Arc<Partitions>, tasks: &mut JoinSet<()>) {
+pub fn start(cluster: &Cluster, partitions: &Arc<Partitions>, tasks: &mut JoinSet<()>) {
     // Weak, because the partitions hold the cluster to open streams.
     let weak = Arc::downgrade(partitions);
     cluster.serve_replicas(Box::new(move |class, stream| {

@@ -2,13 +2,10 @@
 
 use std::{collections::BTreeMap, mem, sync::Arc};
 
+use ottla_coordinators::coordinator::{Runtime, Shard};
 use ottla_core::base::{LeaderEpoch, NodeId, PartitionIndex, TopicId, TopicPartition};
-
-use crate::{
-    control::metadata::Topic,
-    coordinators::coordinator::{Runtime, Shard},
-    replication::{InternalLog, Partitions},
-};
+use ottla_metadata::Topic;
+use ottla_replication::{InternalLog, Partitions};
 
 /// The partitions of one internal topic that this node leads.
 #[derive(Debug, Default)]

@@ -3,24 +3,19 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use ottla_cluster::{
+    Controllers,
+    view::{DynamicConfig, Published},
+};
+use ottla_controller::{DirectoryRoom, ReplicaSizesRequest, Request, TopicSizes};
 use ottla_core::base::{NodeId, TopicId};
+use ottla_log::{LogDirectory, Space};
+use ottla_replication::Partitions;
 use tokio::{
     sync::watch,
     time::{self, Instant},
 };
 use tracing::debug;
-
-use crate::{
-    control::{
-        cluster::{
-            Controllers,
-            view::{DynamicConfig, Published},
-        },
-        controller::{DirectoryRoom, ReplicaSizesRequest, Request, TopicSizes},
-    },
-    log::{LogDirectory, Space},
-    replication::Partitions,
-};
 
 /// Partitions that one request names: about 60 KiB.
 const REQUEST_MAX: usize = 5_000;
@@ -30,7 +25,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const REPORTS_PER_LOOK: u32 = 2;
 
 /// Reports sizes periodically until the node stops.
-pub(crate) async fn run(
+pub async fn run(
     partitions: Arc<Partitions>,
     config: DynamicConfig,
     published: Published,
@@ -111,11 +106,10 @@ fn room((directory, space): (Arc<LogDirectory>, Option<Space>)) -> Option<Direct
 
 #[cfg(test)]
 mod tests {
+    use ottla_log::SimDir;
+    use ottla_replication::simulated::{image, opened};
+
     use super::*;
-    use crate::{
-        log::SimDir,
-        replication::simulated::{image, opened},
-    };
 
     #[tokio::test(start_paused = true)]
     async fn a_volume_that_reports_no_size_has_room_for_the_balancer() {

@@ -7,21 +7,16 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
+use ottla_cluster::{Cluster, reports::storage_usage::StorageUsage, view::Published};
 use ottla_core::{
     base::{NodeId, TopicPartition},
     security::tenant,
 };
+use ottla_metadata::MetadataImage;
+use ottla_replication::Partitions;
 use tokio::{
     sync::watch,
     time::{self, Instant},
-};
-
-use crate::{
-    control::{
-        cluster::{Cluster, reports::storage_usage::StorageUsage, view::Published},
-        metadata::MetadataImage,
-    },
-    replication::Partitions,
 };
 
 /// The pause between two rounds, and the longest wait for a peer.
@@ -31,7 +26,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const MISSED_ROUNDS_MAX: u32 = 4;
 
 /// Runs until the node stops.
-pub(crate) async fn run(
+pub async fn run(
     node: NodeId,
     partitions: Arc<Partitions>,
     published: Published,

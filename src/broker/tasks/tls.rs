@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use metrics::{Counter, counter, describe_counter};
+use ottla_access::net::{ListenError, TlsAcceptor, TlsSettings};
 use ottla_core::{
     base::{
         Blocking, Clock,
@@ -15,14 +16,10 @@ use ottla_core::{
     security::Properties,
     tls::{self, CertificateInfo, FileValues, PrincipalMapper, Stamp, TlsError},
 };
+use ottla_observability::{Registry, Render};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::{error, info, warn};
-
-use crate::{
-    access::net::{ListenError, TlsAcceptor, TlsSettings},
-    observability::{Registry, Render},
-};
 
 /// The interval between polls of the files.
 pub(super) const POLL: Duration = Duration::from_secs(1);
@@ -32,7 +29,7 @@ const EXPIRY_WARNING_MS: i64 = 30 * DAY_MS;
 
 /// The `ssl.*` settings of one listener.
 #[derive(Clone)]
-pub(crate) struct Source {
+pub struct Source {
     listener: Listener,
     properties: Properties,
     files: FileValues,
@@ -50,11 +47,7 @@ pub(super) struct Loaded {
 
 impl Source {
     /// The settings of the listeners that use TLS.
-    pub(crate) fn all(
-        layers: BrokerLayers<'_>,
-        listeners: &[Listener],
-        files: &FileValues,
-    ) -> Vec<Self> {
+    pub fn all(layers: BrokerLayers<'_>, listeners: &[Listener], files: &FileValues) -> Vec<Self> {
         let source = |listener: &Listener| {
             let properties = layers.listener_tls_properties(listener)?;
             let files = layers.listener_tls_files(&listener.name, files);
@@ -64,7 +57,7 @@ impl Source {
     }
 
     /// Every reason why the listener could not start with these settings. Blocks.
-    pub(crate) fn problems(self) -> Vec<ListenError> {
+    pub fn problems(self) -> Vec<ListenError> {
         let Err(first) = self.clone().load() else { return Vec::new() };
         let all = tls::server_problems(&self.properties);
         if all.is_empty() {
@@ -114,14 +107,14 @@ struct Active {
 }
 
 /// What the metrics report of a Kafka or HTTP listener.
-pub(crate) struct Status {
-    pub(crate) expires_ms: Option<i64>,
+pub struct Status {
+    pub expires_ms: Option<i64>,
     /// Whether its newest files or settings failed to load.
-    pub(crate) is_rejected: bool,
+    pub is_rejected: bool,
 }
 
 impl Status {
-    pub(crate) fn render(&self, listener: &str, render: &mut Render) {
+    pub fn render(&self, listener: &str, render: &mut Render) {
         if let Some(expires_ms) = self.expires_ms {
             render.gauge(
                 "ottla_tls_certificate_expiry_timestamp_seconds",
@@ -140,7 +133,7 @@ impl Status {
 }
 
 /// The TLS state of a node's client listeners.
-pub(crate) struct TlsListeners {
+pub struct TlsListeners {
     active: BTreeMap<String, Active>,
     /// The node's static TLS settings that were read from files.
     files: FileValues,
@@ -153,7 +146,7 @@ pub(crate) struct TlsListeners {
 }
 
 impl TlsListeners {
-    pub(crate) fn new(
+    pub fn new(
         files: FileValues,
         handshake_timeout: Duration,
         clock: Arc<dyn Clock>,

@@ -3,20 +3,17 @@
 
 use std::{sync::Arc, time::Duration};
 
+use ottla_cluster::Controllers;
+use ottla_controller::{DelegationTokenRequest, Request, TokenChange};
 use ottla_core::base::Clock;
+use ottla_quorum::Handle;
 use tokio::time::{self, Instant};
 use tracing::debug;
-
-use crate::control::{
-    cluster::Controllers,
-    controller::{DelegationTokenRequest, Request, TokenChange},
-    quorum::Handle,
-};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Checks for expired tokens after every `interval`, until the task is aborted.
-pub(crate) async fn run(
+pub async fn run(
     interval: Duration,
     quorum: Handle,
     controllers: Controllers,

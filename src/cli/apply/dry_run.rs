@@ -1,7 +1,6 @@
 //! Has the controller run the whole plan without storing it, so that budgets apply to its sum.
 
 use bytes::Bytes;
-use ottla_broker::control::metadata::ConfigResourceType;
 use ottla_client::{Client, ClientError, ConfigChange, Lane, Target, retrying};
 use ottla_core::{
     protocol::{
@@ -10,6 +9,7 @@ use ottla_core::{
     },
     security::acl::Acl,
 };
+use ottla_metadata::ConfigResourceType;
 
 use super::{
     error::Problem,

@@ -1,4 +1,4 @@
-//! `node can-stop`: requests the verdict of [`ottla_broker::control::cluster::can_stop`], and can wait for a
+//! `node can-stop`: requests the verdict of [`ottla_cluster::can_stop`], and can wait for a
 //! safe one.
 //!
 //! Invariant: the command succeeds only on a verdict that a broker has just returned as safe.
@@ -6,10 +6,8 @@
 use std::{io::Write as _, time::Duration};
 
 use clap::Args;
-use ottla_broker::control::cluster::can_stop::{
-    Blocker, Kind, POLL_INTERVAL, Request, TAG, Verdict,
-};
 use ottla_client::{Client, ClientError, Lane, Target, WireError, retrying};
+use ottla_cluster::can_stop::{Blocker, Kind, POLL_INTERVAL, Request, TAG, Verdict};
 use ottla_core::protocol::messages::{ApiKey, DescribeQuorumRequest};
 use tokio::time::{Instant, sleep};
 

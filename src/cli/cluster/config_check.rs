@@ -3,8 +3,8 @@
 use std::{io, path::PathBuf};
 
 use clap::Args;
-use ottla_broker::node::{ProcessError, check_settings};
 use ottla_core::config::{Loaded, Origin, Rejected, Scope, Sources, definition};
+use ottla_node::{ProcessError, check_settings};
 use serde::Serialize;
 
 use crate::{

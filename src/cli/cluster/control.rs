@@ -4,10 +4,9 @@
 
 use std::time::Duration;
 
-use ottla_broker::{
-    control::cluster::{ClusterStatus, QuorumSummary, zones::Zones},
-    node::{VotersChangeRequest, VotersRequest},
-};
+use ottla_cluster::{ClusterStatus, QuorumSummary, zones::Zones};
+use ottla_node::{VotersChangeRequest, VotersRequest};
+
 use ottla_client::{Client, ClientError, VoterAction, WireError, retrying};
 use ottla_core::{base::DirectoryId, protocol::operator::Report};
 use serde::{Deserialize, de::DeserializeOwned};

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use clap::Subcommand;
-use ottla_broker::control::metadata::features::METADATA_VERSION;
 use ottla_client::{Client, ClientError};
 use ottla_core::{base::error_text::ROLE_ENABLE, security::acl::ROLES_VERSION};
+use ottla_metadata::features::METADATA_VERSION;
 use serde::Serialize;
 
 use crate::common::{

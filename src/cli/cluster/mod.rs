@@ -16,13 +16,11 @@ pub(super) mod unregister;
 use std::{collections::BTreeSet, time::Duration};
 
 use clap::{Args, Subcommand};
-use ottla_broker::{
-    control::cluster::{
-        BrokerState, BrokerSummary, ClusterSummary, FoundingSummary, LagFigures, MemberRole,
-        MemberSummary, MovesSummary, NodeFigures,
-    },
-    node::{BootstrapRequest, VotersChangeRequest, VotersRequest},
+use ottla_cluster::{
+    BrokerState, BrokerSummary, ClusterSummary, FoundingSummary, LagFigures, MemberRole,
+    MemberSummary, MovesSummary, NodeFigures,
 };
+use ottla_node::{BootstrapRequest, VotersChangeRequest, VotersRequest};
 use tokio::time::{Instant, sleep};
 
 use self::{

@@ -5,12 +5,12 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use clap::Args;
 use indicatif::{HumanBytes, ProgressBar};
-use ottla_broker::node::{
-    self, RestoreOptions,
-    restore_report::{ClusterReport, Records, TAG, TopicReport, TopicRequest, UnfenceReport},
-};
 use ottla_client::{Client, Target, WireError};
 use ottla_core::{base::shell_word, protocol::messages::DescribeQuorumRequest};
+use ottla_node::{
+    RestoreOptions,
+    restore_report::{ClusterReport, Records, TAG, TopicReport, TopicRequest, UnfenceReport},
+};
 use tokio::time::{Instant, sleep};
 
 use crate::common::{
@@ -84,7 +84,7 @@ pub(crate) async fn cluster(args: &RestoreCluster, out: &mut Out) -> Result<(), 
     let mut options = RestoreOptions::default();
     (options.backup, options.force) = (args.backup.as_deref(), args.force.as_deref());
     options.dry_run = args.dry_run;
-    let report = node::restore_cluster(&args.config, options, notices(&spinner)).await;
+    let report = ottla_node::restore_cluster(&args.config, options, notices(&spinner)).await;
     spinner.finish_and_clear();
     let report = report?;
     report.warnings.iter().for_each(|warning| warn(warning));
@@ -114,7 +114,7 @@ pub(crate) async fn cluster(args: &RestoreCluster, out: &mut Out) -> Result<(), 
 pub(crate) async fn unfence(args: &Unfence, out: &mut Out) -> Result<(), Failure> {
     let spinner = progress(None, "reading the object store");
     let report =
-        node::unfence_cluster(&args.config, args.confirm.as_deref(), notices(&spinner)).await;
+        ottla_node::unfence_cluster(&args.config, args.confirm.as_deref(), notices(&spinner)).await;
     spinner.finish_and_clear();
     let report = report?;
     if out.is_json() {

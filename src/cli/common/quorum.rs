@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use ottla_broker::control::cluster::ClusterStatus;
+use ottla_cluster::ClusterStatus;
+
 use ottla_client::{Client, retrying};
 use ottla_core::protocol::operator::Report;
 use tokio::time::timeout;

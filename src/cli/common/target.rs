@@ -8,7 +8,7 @@
 use std::{io::Write as _, time::Duration};
 
 use clap::ArgMatches;
-use ottla_broker::control::cluster::NodeSummary;
+use ottla_cluster::NodeSummary;
 use tokio::{
     net::lookup_host,
     time::{sleep, timeout},

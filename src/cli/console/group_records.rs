@@ -1,8 +1,8 @@
 //! The group coordinator's record codecs for the console.
 
 use bytes::Bytes;
-use ottla_broker::coordinators::group::{inspect_key, inspect_value};
 use ottla_console::tools::GroupRecords;
+use ottla_coordinators::group::{inspect_key, inspect_value};
 
 #[derive(Debug)]
 pub(super) struct Codecs;

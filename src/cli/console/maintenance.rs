@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
-use ottla_broker::control::cluster::damage::ReplicaReport;
 use ottla_client::{Client, Partition};
+use ottla_cluster::damage::ReplicaReport;
 use ottla_console::{
     ApiError,
     tools::{

@@ -267,7 +267,7 @@ impl Redactor {
     }
 }
 
-/// A logger's name, such as `ottla_broker::auth::token`, is also followed by a colon.
+/// A logger's name, such as `ottla_access::auth::token`, is also followed by a colon.
 fn ends_in_module_path(text: &str) -> bool {
     text.trim_end_matches(|it: char| it.is_ascii_lowercase() || it == '_').ends_with("::")
 }

@@ -7,7 +7,6 @@ use std::{
 
 use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use clap::{Args, Subcommand};
-use ottla_broker::node::{self, ProcessError};
 use ottla_core::{
     base::{ClusterId, random_uuid},
     config::Sources,
@@ -17,6 +16,7 @@ use ottla_core::{
         scram::{ITERATIONS_MAX, ITERATIONS_MIN, ScramCredential, ScramHash, random_salt},
     },
 };
+use ottla_node::ProcessError;
 
 use super::Script;
 use crate::common::{
@@ -105,7 +105,7 @@ fn add_users(config: &Path, arguments: &[String], out: &mut Out) -> Result<(), F
     let added = added.map_err(|cause| Failure::usage(format!("invalid --add-scram: {cause}")))?;
     let loaded = Sources::of_process(Some(config)).load().map_err(ProcessError::from)?;
     let home = loaded.config.metadata_home();
-    node::check_directory(home)?;
+    ottla_node::check_directory(home)?;
     if home.join("quorum").exists() {
         // Containers run the same command at every start, and Kafka skips it too.
         warn(&format!(

@@ -7,10 +7,9 @@ use std::{
     time::Duration,
 };
 
-use ottla_broker::{
-    control::controller::balance::{self, Node, Plan, Replicas, Room, Rooms, Stance},
-    log::Space,
-};
+use ottla_controller::balance::{self, Node, Plan, Replicas, Room, Rooms, Stance};
+use ottla_log::Space;
+
 use ottla_client::{
     BrokerDescription, Client, Directory, DiskUse, Partition, Reassignment, Resource, retrying,
 };

@@ -5,10 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ottla_broker::control::{
-    cluster::damage::Report,
-    controller::balance::{self, Node, Plan, Replicas, Shortage, Stance},
-};
+use ottla_cluster::damage::Report;
+use ottla_controller::balance::{self, Node, Plan, Replicas, Shortage, Stance};
+
 use ottla_client::{Client, ConfigSource, Partition, PerElement, Reassignment, retrying};
 use ottla_core::{base::NodeId, config::default_min_isr, service::ServiceName};
 

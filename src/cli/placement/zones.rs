@@ -5,7 +5,8 @@ use std::{
     sync::Arc,
 };
 
-use ottla_broker::control::cluster::{ClusterStatus, zones::Zones};
+use ottla_cluster::{ClusterStatus, zones::Zones};
+
 use ottla_client::{Client, ClientError, Partition, Resource, Target, WireError, inspect};
 use ottla_core::protocol::{
     messages::{ApiKey, DescribeQuorumRequest},

@@ -3,11 +3,11 @@
 use std::{path::PathBuf, pin::pin};
 
 use clap::{Args, Subcommand};
-use ottla_broker::node::{
+use ottla_core::config::{REMOTE_URL, Sources};
+use ottla_node::{
     ProcessError,
     remote_check::{Check, Outcome, Report},
 };
-use ottla_core::config::{REMOTE_URL, Sources};
 
 use super::{
     common::{

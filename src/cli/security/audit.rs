@@ -4,10 +4,10 @@ use std::{collections::VecDeque, ops::Range, time::Duration};
 
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
-use ottla_broker::control::metadata::AUDIT_TOPIC;
 use ottla_client::{
     Client, ConsumedRecord, Consumer, ConsumerConfig, OffsetSpec, Partition, WireError, retrying,
 };
+use ottla_metadata::AUDIT_TOPIC;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 

@@ -7,11 +7,11 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
-use ottla_broker::peers::cert::{self, Files, NewNode, Request, Summary};
 use ottla_core::{
     base::{Clock as _, ClusterId, NodeId, SystemClock, shell_word, text},
     config::{ClusterSecret, ClusterSecrets},
 };
+use ottla_transport::cert::{self, Files, NewNode, Request, Summary};
 use serde::Serialize;
 
 use crate::common::{failure::Failure, output::Out};

@@ -17,8 +17,8 @@ use std::{
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use futures::future::{join_all, try_join_all};
-use ottla_broker::node::DevNode;
 use ottla_core::{config::is_node_variable, security::random_bytes};
+use ottla_node::DevNode;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader},
@@ -82,7 +82,7 @@ pub(crate) fn settings(
     registry_port: RegistryPort,
     workers: &[Worker],
 ) -> Result<BTreeMap<String, String>, Failure> {
-    let mut settings = node.settings().map_err(ottla_broker::node::ProcessError::from)?;
+    let mut settings = node.settings().map_err(ottla_node::ProcessError::from)?;
     registry_port.apply(node, &mut settings);
     let key = key_file(&node.directory, "link.key")?;
     settings.insert("ottla.link.secret.key.file".to_owned(), key);

@@ -10,12 +10,12 @@ use std::{
 };
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
-use ottla_broker::peers::cert::{self, Files};
 use ottla_core::{
     base::{Clock as _, SystemClock, shell_word},
     config::{properties, read_password},
     security::{Properties, Secret, jaas, random_bytes},
 };
+use ottla_transport::cert::{self, Files};
 
 use super::{dev_worker::Worker, services::Addresses};
 use crate::common::{

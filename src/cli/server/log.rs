@@ -7,9 +7,9 @@ use std::{
 
 use bytes::Bytes;
 use clap::Subcommand;
-use ottla_broker::log::inspect_files;
 use ottla_client::{RawBatch, batches};
 use ottla_core::protocol::batch::Record;
+use ottla_log::inspect_files;
 use serde::{Serialize, Serializer};
 
 use super::replicas;

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use ottla_broker::node::{self, AffectedPartition, Recovery, RecoveryError, Survivor};
 use ottla_core::base::{NodeId, shell_word};
+use ottla_node::{AffectedPartition, Recovery, RecoveryError, Survivor};
 
 use crate::common::{
     failure::Failure,
@@ -29,7 +29,7 @@ pub(crate) struct RecoverArgs {
 
 pub(crate) async fn run(args: &RecoverArgs, out: &mut Out) -> Result<(), Failure> {
     let lost = args.lost.iter().copied().map(NodeId).collect();
-    let recovery = node::recover(&args.config, args.confirm.as_deref(), &lost).await;
+    let recovery = ottla_node::recover(&args.config, args.confirm.as_deref(), &lost).await;
     let recovery = recovery.map_err(|error| match error {
         RecoveryError::Recover(error) => Failure::Recover(error),
         RecoveryError::NotAPeer(_) => Failure::usage(format!("--lost: {error}")),

@@ -17,7 +17,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use ottla_broker::log::{
+use ottla_client::{RawBatch, batches};
+use ottla_core::base::TopicId;
+use ottla_log::{
     MetaProperties,
     checkpoint::{
         CLEANER, HIGH_WATERMARKS, LOG_STARTS, META_PROPERTIES, Offsets, PARTITION_METADATA,
@@ -25,8 +27,6 @@ use ottla_broker::log::{
     },
     is_log_name,
 };
-use ottla_client::{RawBatch, batches};
-use ottla_core::base::TopicId;
 use serde::Serialize;
 
 use super::log::segments;

@@ -3,9 +3,9 @@
 use std::{cell::Cell, path::PathBuf, sync::Arc};
 
 use clap::Args;
-use ottla_broker::node::{self, ProcessError};
 use ottla_core::config::{ConsoleMode, Sources, is_node_variable};
 use ottla_logging::announce;
+use ottla_node::ProcessError;
 use rustix::process::{Signal, getpid, kill_process};
 
 use super::{
@@ -94,10 +94,11 @@ pub(crate) fn server(args: ServerArgs, log_level: Option<&str>) -> Result<(), Fa
     sources.overrides = args.overrides.overrides;
     let loaded = sources.load().map_err(ProcessError::from)?;
     let last_line = args.ready_line.map(|line| line + "\n").unwrap_or_default();
-    let ready = |node: &node::Ready| announce(&(Addresses::from(node).announcement() + &last_line));
-    node::restart_for_repairs();
+    let ready =
+        |node: &ottla_node::Ready| announce(&(Addresses::from(node).announcement() + &last_line));
+    ottla_node::restart_for_repairs();
     let launchers = launchers(&loaded.config, args.any_service_port)?;
-    Ok(node::run_node(loaded, log_level, launchers, ready)?)
+    Ok(ottla_node::run_node(loaded, log_level, launchers, ready)?)
 }
 
 pub(crate) fn dev(args: &DevArgs, log_level: Option<&str>) -> Result<(), Failure> {
@@ -105,9 +106,9 @@ pub(crate) fn dev(args: &DevArgs, log_level: Option<&str>) -> Result<(), Failure
     let overrides = &args.overrides.overrides;
     check_dev_overrides(overrides, args.nodes > 1 || args.secure)?;
     // Certificates and config files are written here before any node starts.
-    node::check_directory(&args.dir)?;
+    ottla_node::check_directory(&args.dir)?;
     let lock = dev::lock_directory(&args.dir)?;
-    let node = |number| node::DevNode {
+    let node = |number| ottla_node::DevNode {
         directory: args.dir.clone(),
         number,
         of: args.nodes,
@@ -160,13 +161,13 @@ pub(crate) fn dev(args: &DevArgs, log_level: Option<&str>) -> Result<(), Failure
         args.registry_port.is_none() && registry == Some(registry_port.listener(1, args.nodes));
     if args.nodes == 1 {
         loaded.is_standalone = true;
-        let ready = |node: &node::Ready| ready(&node.into());
+        let ready = |node: &ottla_node::Ready| ready(&node.into());
         let mut launchers = launchers(&loaded.config, has_default_port)?;
         if !workers.is_empty() {
             let workers = Arc::clone(&workers);
             launchers.before_stop = Some(Box::new(move || workers.iter().for_each(Worker::stop)));
         }
-        node::run_node(loaded, log_level, launchers, ready)?;
+        ottla_node::run_node(loaded, log_level, launchers, ready)?;
         return worker_failure.take().map_or(Ok(()), Err);
     }
     let nodes = (1..=args.nodes).map(node).collect();

@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use ottla_broker::node::{ConsoleParts, DevNode, Launcher, Launchers, Ready};
+use ottla_node::{ConsoleParts, DevNode, Launcher, Launchers, Ready};
+
 use ottla_client::TcpConnect;
 use ottla_console::Console;
 use ottla_core::{

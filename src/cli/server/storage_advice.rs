@@ -50,11 +50,10 @@ pub(crate) fn for_message(message: &str) -> Option<&'static str> {
 mod tests {
     use std::{io, sync::Arc};
 
-    use ottla_broker::{
-        control::quorum::{RocksStore, StoreError},
-        log::{LogError, OpenError, Operation, StorageError},
-        node::{ProcessError, RecoverError, StartError},
-    };
+    use ottla_log::{LogError, OpenError, Operation, StorageError};
+    use ottla_node::{ProcessError, RecoverError, StartError};
+    use ottla_quorum::{RocksStore, StoreError};
+
     use rustix::io::Errno;
 
     use crate::common::failure::{Failure, next_step};

@@ -10,11 +10,11 @@ use std::{
 };
 
 use clap::Args;
-use ottla_broker::control::cluster::tiering::Remote;
 use ottla_client::{
     Client, ConfigEntry, FollowerLag, LeaderWord, Partition, PartitionDescription, Reassignment,
     Resource, TopicDescription, bulk, retrying,
 };
+use ottla_cluster::tiering::Remote;
 use serde::Serialize;
 
 use super::remote;

@@ -7,8 +7,8 @@ use std::{
 };
 
 use clap::Args;
-use ottla_broker::control::cluster::damage::{ReplicaReport, Report};
 use ottla_client::{Client, ClientError, Partition, PartitionDescription};
+use ottla_cluster::damage::{ReplicaReport, Report};
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 

@@ -1,12 +1,12 @@
-//! Requests what the object store has of partitions, as [`ottla_broker::control::cluster::tiering`]
+//! Requests what the object store has of partitions, as [`ottla_cluster::tiering`]
 //! describes it.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use futures::future::join_all;
-use ottla_broker::control::cluster::tiering::{Remote, Report, TAG};
 use ottla_client::{Client, ClientError, Lane, Partition, Target};
+use ottla_cluster::tiering::{Remote, Report, TAG};
 use ottla_core::protocol::{
     StrBytes,
     messages::{

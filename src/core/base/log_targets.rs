@@ -1,86 +1,117 @@
 //! Translates log directives between logger names and `tracing` targets.
 //!
-//! Operators name a module by its public path (`ottla::quorum=debug`). An event's target starts with
-//! the crate that defines the module and includes its folder (`ottla_broker::control::quorum`).
+//! Operators name a module `ottla::group`, whichever crate has it. An event's target is its module
+//! path, `ottla_coordinators::group`.
 
 /// The target of audit events. The log level does not apply to it.
 pub const AUDIT_TARGET: &str = "ottla_broker::audit";
 
-const BROKER: &str = "ottla_broker::";
-
-/// Public path prefix and target prefix. The first match applies.
-const CRATES: [(&str, &str); 7] = [
-    ("ottla::base", "ottla_core::base"),
-    ("ottla::config", "ottla_core::config"),
-    ("ottla::http", "ottla_core::http"),
-    ("ottla::protocol", "ottla_core::protocol"),
-    ("ottla::client", "ottla_client"),
-    // The commands log no events. Their crate's name would also select `ottla_client`.
-    ("ottla::cli", "ottla::cli"),
-    ("ottla::", BROKER),
-];
-
-/// The broker's folders that only group modules. A name may leave the folder out.
-const FOLDERS: [(&str, &[&str]); 8] = [
+/// The crates of `src/broker`, each with those of its modules that have a logger name of their own.
+const BROKER: [(&str, &[&str]); 17] = [
     // Without `audit`, whose events have the target `AUDIT_TARGET`.
     ("access", &["auth", "net"]),
+    ("api", &[]),
     ("channels", &["share_channel", "share_leader", "txn_channel"]),
-    ("control", &["cluster", "controller", "metadata", "quorum"]),
+    ("cluster", &[]),
+    ("controller", &[]),
     ("coordinators", &["coordinator", "group", "share", "transaction"]),
+    ("handoff", &[]),
     ("limits", &["budget", "quota", "stall"]),
+    ("log", &[]),
+    ("metadata", &[]),
+    ("node", &[]),
     ("observability", &["telemetry"]),
-    ("peers", &["cert", "transport"]),
+    ("quorum", &[]),
+    ("replication", &[]),
+    ("tasks", &[]),
     ("tiering", &["backup", "bucket", "tier", "tier_reader"]),
+    ("transport", &["cert"]),
 ];
 
-/// Rewrites the public paths in comma-separated directives to targets.
+/// The other crates that have logger names, in the same form.
+const LIBRARIES: [(&str, &[&str]); 2] =
+    [("client", &[]), ("core", &["base", "config", "http", "protocol"])];
+
+/// Names that select several loggers. Each may also precede one of those.
+const GROUPS: [(&str, &[&str]); 2] = [
+    ("control", &["cluster", "controller", "metadata", "quorum"]),
+    ("peers", &["cert", "transport"]),
+];
+
+/// The name that selects all crates of the broker. It may also stand for `ottla` in a longer name.
+const WHOLE_BROKER: &str = "ottla_broker";
+
+/// Rewrites the names in comma-separated directives to targets.
 #[must_use]
 pub fn to_targets(directives: &str) -> String {
-    rewrite_names(directives, |name| {
-        let target = replace_prefix(name, &CRATES);
-        with_folder(&target).unwrap_or(target)
-    })
+    let mut directives: Vec<(Vec<String>, &str)> =
+        split(directives).map(|(name, rest)| (targets(name), rest)).collect();
+    // Of two directives for one target the later applies, so a group must precede its members.
+    directives.sort_by_key(|(targets, _)| std::cmp::Reverse(targets.len()));
+    let expanded = directives
+        .into_iter()
+        .flat_map(|(targets, rest)| targets.into_iter().map(move |target| target + rest));
+    expanded.collect::<Vec<_>>().join(",")
 }
 
-/// Rewrites the targets in comma-separated directives to public paths.
+/// Rewrites the names in comma-separated directives to their shortest form, such as `ottla::group`.
 #[must_use]
 pub fn to_public_paths(directives: &str) -> String {
-    let to_public = CRATES.map(|(public, target)| (target, public));
-    rewrite_names(directives, |name| {
-        let target = replace_prefix(name, &CRATES);
-        replace_prefix(&without_folder(&target).unwrap_or(target), &to_public)
-    })
-}
-
-/// Rewrites the name in each directive, and keeps its span, fields and level.
-fn rewrite_names(directives: &str, rewrite: impl Fn(&str) -> String) -> String {
-    let rewritten = directives.split(',').map(str::trim).map(|directive| {
-        let name_end = directive.find(['[', '=']).unwrap_or(directive.len());
-        let (name, rest) = directive.split_at(name_end);
-        rewrite(name) + rest
+    let rewritten = split(directives).map(|(name, rest)| match short_path(name) {
+        Some(path) => format!("ottla::{path}{rest}"),
+        None => format!("{name}{rest}"),
     });
     rewritten.collect::<Vec<_>>().join(",")
 }
 
-fn replace_prefix(name: &str, prefixes: &[(&str, &str)]) -> String {
-    let replace = |(from, to): &(&str, &str)| Some(format!("{to}{}", name.strip_prefix(from)?));
-    prefixes.iter().find_map(replace).unwrap_or_else(|| name.to_owned())
+/// Splits each directive into its name and the rest: its span, fields and level.
+fn split(directives: &str) -> impl Iterator<Item = (&str, &str)> {
+    let directives = directives.split(',').map(str::trim);
+    directives.map(|text| text.split_at(text.find(['[', '=']).unwrap_or(text.len())))
 }
 
-fn with_folder(target: &str) -> Option<String> {
-    let path = target.strip_prefix(BROKER)?;
-    Some(format!("{BROKER}{}::{path}", folder_of(path)?))
+fn crates() -> impl Iterator<Item = (&'static str, &'static [&'static str])> {
+    BROKER.into_iter().chain(LIBRARIES)
 }
 
-fn without_folder(target: &str) -> Option<String> {
-    let (folder, path) = target.strip_prefix(BROKER)?.split_once("::")?;
-    (folder_of(path)? == folder).then(|| format!("{BROKER}{path}"))
+fn first_segment(path: &str) -> &str {
+    path.split_once("::").map_or(path, |(first, _)| first)
 }
 
-/// The folder of the first module in `path`.
-fn folder_of(path: &str) -> Option<&'static str> {
-    let module = path.split("::").next()?;
-    FOLDERS.iter().find(|(_, modules)| modules.contains(&module)).map(|(folder, _)| *folder)
+/// What follows `ottla::` in the shortest form of a name. `None` if the name has no such form.
+fn short_path(name: &str) -> Option<&str> {
+    let path = match name.split_once("::") {
+        Some(("ottla" | WHOLE_BROKER, path)) => path,
+        _ => name
+            .strip_prefix("ottla_")
+            .filter(|path| crates().any(|(known, _)| known == first_segment(path)))?,
+    };
+    let Some((first, rest)) = path.split_once("::") else { return Some(path) };
+    let is_optional = crates()
+        .chain(GROUPS)
+        .any(|(parent, members)| parent == first && members.contains(&first_segment(rest)));
+    Some(if is_optional { rest } else { path })
+}
+
+fn targets(name: &str) -> Vec<String> {
+    if name == WHOLE_BROKER {
+        return BROKER.map(|(name, _)| format!("ottla_{name}")).into();
+    }
+    let Some(path) = short_path(name) else { return vec![name.to_owned()] };
+    match GROUPS.into_iter().find(|(group, _)| *group == path) {
+        Some((_, members)) => members.iter().map(|member| target(member)).collect(),
+        None => vec![target(path)],
+    }
+}
+
+fn target(path: &str) -> String {
+    let first = first_segment(path);
+    match crates().find(|(name, modules)| *name == first || modules.contains(&first)) {
+        Some((name, _)) if name == first => format!("ottla_{path}"),
+        Some((name, _)) => format!("ottla_{name}::{path}"),
+        None if path == "audit" => AUDIT_TARGET.to_owned(),
+        None => format!("ottla::{path}"),
+    }
 }
 
 #[cfg(test)]
@@ -91,7 +122,7 @@ mod tests {
     fn public_paths_and_targets_translate_both_ways() {
         let public = "info,ottla=warn,ottla::node::check=debug,ottla::client::cluster=trace,\
                       ottla_cli=off,ottla::config=debug,quinn=error";
-        let targets = "info,ottla=warn,ottla_broker::node::check=debug,ottla_client::cluster=trace,\
+        let targets = "info,ottla=warn,ottla_node::check=debug,ottla_client::cluster=trace,\
                        ottla_cli=off,ottla_core::config=debug,quinn=error";
         assert_eq!(to_targets(public), targets);
         assert_eq!(to_targets(targets), targets);
@@ -101,26 +132,43 @@ mod tests {
 
     #[test]
     fn the_folder_is_optional() {
-        let (public, target) = (
-            "ottla::quorum::raft[{peer}]=debug",
-            "ottla_broker::control::quorum::raft[{peer}]=debug",
-        );
-        for name in [public, target, "ottla::control::quorum::raft[{peer}]=debug"] {
-            assert_eq!(to_targets(name), target);
-            assert_eq!(to_public_paths(name), public);
+        for (path, target, other_paths) in [
+            ("quorum::raft", "ottla_quorum::raft", ["control::quorum::raft", "quorum::raft"]),
+            ("group", "ottla_coordinators::group", ["coordinators::group", "group"]),
+            ("cert", "ottla_transport::cert", ["peers::cert", "transport::cert"]),
+        ] {
+            let names =
+                other_paths.map(|it| [format!("ottla::{it}"), format!("ottla_broker::{it}")]);
+            for name in names.as_flattened().iter().map(String::as_str).chain([target]) {
+                let directive = format!("{name}[{{peer}}]=debug");
+                assert_eq!(to_targets(&directive), format!("{target}[{{peer}}]=debug"));
+                assert_eq!(to_public_paths(&directive), format!("ottla::{path}[{{peer}}]=debug"));
+            }
         }
+    }
+
+    #[test]
+    fn a_group_selects_its_members_unless_they_have_their_own_directive() {
+        assert_eq!(
+            to_targets("ottla::quorum=warn,ottla_broker::control=debug"),
+            "ottla_cluster=debug,ottla_controller=debug,ottla_metadata=debug,ottla_quorum=debug,\
+             ottla_quorum=warn"
+        );
+        let targets = to_targets("ottla::peers=warn,ottla_broker=debug");
+        assert!(targets.starts_with("ottla_access=debug,ottla_api=debug,"), "{targets}");
+        assert!(targets.ends_with(",ottla_transport=warn"), "{targets}");
     }
 
     #[test]
     fn the_names_in_the_manual_select_their_modules() {
         for (name, target) in [
-            ("ottla::quorum", "ottla_broker::control::quorum"),
+            ("ottla::quorum", "ottla_quorum"),
             ("ottla::client", "ottla_client"),
-            ("ottla::log::directory", "ottla_broker::log::directory"),
-            ("ottla::observability", "ottla_broker::observability"),
-            ("ottla::replication::manager", "ottla_broker::replication::manager"),
-            ("ottla::tasks::tier_writer", "ottla_broker::tasks::tier_writer"),
-            ("ottla::telemetry", "ottla_broker::observability::telemetry"),
+            ("ottla::log::directory", "ottla_log::directory"),
+            ("ottla::observability", "ottla_observability"),
+            ("ottla::replication::manager", "ottla_replication::manager"),
+            ("ottla::tasks::tier_writer", "ottla_tasks::tier_writer"),
+            ("ottla::telemetry", "ottla_observability::telemetry"),
             ("ottla::audit", AUDIT_TARGET),
         ] {
             assert_eq!(to_targets(name), target);

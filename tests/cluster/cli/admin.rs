@@ -1,6 +1,7 @@
 //! Administration with nothing but `--bootstrap-server`: replicas, leaders, voters and nodes.
 
-use ottla_broker::control::metadata::Partition;
+use ottla_metadata::Partition;
+
 use ottla_client::{VoterAction, WireError};
 use ottla_core::base::{NodeId, PartitionIndex};
 
@@ -125,7 +126,7 @@ async fn a_new_machine_inherits_nothing_from_a_removed_node_with_its_id() {
 
     let new = cluster.start_with(3, &Machine::default(), &[1, 2], &MANUAL).serves().await;
     node.wait_for_voters(&[1, 2, 3]).await;
-    let resource = ottla_broker::control::metadata::ConfigResource::broker(NodeId(3));
+    let resource = ottla_metadata::ConfigResource::broker(NodeId(3));
     assert_eq!(new.node.context().image().config(&resource), None);
 }
 

@@ -1,11 +1,9 @@
 //! `topic damage` and `topic accept-loss`, with the doctor's findings and the gauges.
 
 use kafka_protocol::messages::DescribeQuorumRequest;
-use ottla_broker::{
-    control::cluster::damage::{PARTITIONS_MAX, TAG},
-    log::Dir as _,
-};
 use ottla_client::WireError;
+use ottla_cluster::damage::{PARTITIONS_MAX, TAG};
+use ottla_log::Dir as _;
 use serde_json::{Value, json};
 use tokio::time::{Duration, Instant, sleep, timeout};
 

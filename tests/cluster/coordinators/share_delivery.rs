@@ -296,7 +296,7 @@ mod long {
 
     pub(super) async fn wait_for(
         node: &TestNode,
-        is_so: impl Fn(&ottla_broker::control::metadata::Partition) -> bool,
+        is_so: impl Fn(&ottla_metadata::Partition) -> bool,
     ) {
         let context = node.node.context();
         eventually("the partition changes", || {

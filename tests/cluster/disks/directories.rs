@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use ottla_broker::{
-    control::metadata::Partition,
-    log::{Dir as _, SimFault, SimOperation},
-};
+use ottla_log::{Dir as _, SimFault, SimOperation};
+use ottla_metadata::Partition;
+
 use ottla_client::{
     Acks, Client, ConfigChange, NewTopic, Producer, ProducerConfig, Record, Resource,
 };

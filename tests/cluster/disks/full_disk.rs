@@ -6,7 +6,6 @@ use kafka_protocol::messages::{
     ProduceRequest,
     produce_request::{PartitionProduceData, TopicProduceData},
 };
-use ottla_broker::log::{Dir as _, SimDir};
 use ottla_client::{
     Committed, Lane, NewTopic, OffsetSpec, Partition, Resource, Target, TransactionConfig,
     TransactionalProducer, share_groups,
@@ -15,6 +14,7 @@ use ottla_core::{
     base::{NodeId, PartitionIndex, ProducerEpoch, ProducerId},
     protocol::batch::{BatchBuilder, BatchOptions, NewRecord, Producer},
 };
+use ottla_log::{Dir as _, SimDir};
 use tokio::time::timeout;
 
 use crate::{

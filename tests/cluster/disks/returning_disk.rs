@@ -8,9 +8,9 @@ use kafka_protocol::{
     },
     protocol::StrBytes,
 };
-use ottla_broker::control::metadata::Partition;
 use ottla_client::{Lane, Resource, Target};
 use ottla_core::base::{NodeId, PartitionIndex};
+use ottla_metadata::Partition;
 
 use crate::{
     common::{Machine, TestCluster, TestNode, eventually, voters},

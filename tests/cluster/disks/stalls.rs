@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use ottla_broker::log::Dir as _;
 use ottla_client::{
     Acks, Client, Consumer, ConsumerConfig, NewTopic, OffsetSpec, Partition, Producer,
     ProducerConfig, Record, Resource,
 };
 use ottla_core::base::{LeaderEpoch, NodeId, PartitionIndex, TopicPartition};
+use ottla_log::Dir as _;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::common::{
@@ -173,7 +173,7 @@ async fn retention_continues_while_another_disk_is_blocked() {
     let produce = async |topic| {
         node.produce(topic, [record("key", Some(vec![1]), 1)]).await.remove(0).unwrap();
     };
-    let has_expired = |disk: &ottla_broker::log::SimDir, log| {
+    let has_expired = |disk: &ottla_log::SimDir, log| {
         disk.list(log).unwrap().iter().all(|file| file.name != "00000000000000000000.log")
     };
 

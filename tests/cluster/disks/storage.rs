@@ -9,11 +9,11 @@ use std::{
 };
 
 use futures::future::join_all;
-use ottla_broker::log::Dir as _;
 use ottla_client::{
     Client, ClientConfig, Consumer, ConsumerConfig, NewTopic, Partition, Producer, ProducerConfig,
     TcpConnect,
 };
+use ottla_log::Dir as _;
 use rustix::io::Errno;
 use tempfile::TempDir;
 use tokio::{

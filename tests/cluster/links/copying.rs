@@ -1,6 +1,7 @@
 //! What a link copies, and what clients cannot do to a mirror.
 
-use ottla_broker::control::metadata::ConfigResource;
+use ottla_metadata::ConfigResource;
+
 use ottla_client::{ClientError, Committed, Compression, ConfigChange, Resource, WireError};
 use ottla_core::{
     link::{Filter, admin::LinkState},

@@ -1,6 +1,5 @@
 //! Leader changes in clusters of several nodes.
 
-use ottla_broker::control::metadata;
 use ottla_client::Resource;
 use ottla_core::base::PartitionIndex;
 
@@ -9,8 +8,8 @@ use crate::common::{CONTROLLER_ONLY, eventually};
 
 async fn wait_for_partition(
     node: &TestNode,
-    holds: impl Fn(&metadata::Partition) -> bool,
-) -> Arc<metadata::Partition> {
+    holds: impl Fn(&ottla_metadata::Partition) -> bool,
+) -> Arc<ottla_metadata::Partition> {
     let partition = || {
         let image = node.node.context().image();
         image.topic_by_name("t")?.partition(PartitionIndex(0)).filter(|it| holds(it)).cloned()
@@ -79,7 +78,7 @@ async fn after_an_unclean_election_at_the_source_only_a_confirmed_truncation_res
     source.set(Resource::Topic("t".to_owned()), "unclean.leader.election.enable", "true").await;
     let moved = source.client().reassign(&[(first("t"), Some(vec![4, 5]))]).await.unwrap();
     assert!(moved.iter().all(|(_, result)| result.is_ok()), "{moved:?}");
-    let is_moved = |it: &metadata::Partition| it.replicas.iter().all(|node| node.0 > 3);
+    let is_moved = |it: &ottla_metadata::Partition| it.replicas.iter().all(|node| node.0 > 3);
     wait_for_partition(&source, |it| is_moved(it) && it.isr.len() == 2).await;
     source.write("t", &["a", "b"]).await;
     follower.stop().await;

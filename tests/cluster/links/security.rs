@@ -2,7 +2,8 @@
 
 use std::io;
 
-use ottla_broker::log::{Dir, Open};
+use ottla_log::{Dir, Open};
+
 use ottla_client::{ClientConfig, ClientSecurity};
 use ottla_core::link::admin::Alteration;
 use parking_lot::Mutex;
@@ -171,7 +172,7 @@ async fn credentials_survive_a_restart_and_appear_in_no_reply_log_or_file() {
         ("replies", replies.unwrap(), "SASL_PLAINTEXT"),
         ("the command's output", described.into_bytes(), "SASL_PLAINTEXT"),
         ("metrics", metrics.into_bytes(), "ottla_link_"),
-        ("logs", logs.0.lock().clone(), "ottla_broker"),
+        ("logs", logs.0.lock().clone(), "ottla_node"),
         ("the log directory", files, "second-record"),
         ("the metadata image", image, "SASL_PLAINTEXT"),
         ("the metadata log", entries, "SASL_PLAINTEXT"),

@@ -1,9 +1,8 @@
 //! The rules for a source that deletes records or topics.
 
-use ottla_broker::{
-    log::Origin,
-    replication::{Acks, Carrier},
-};
+use ottla_log::Origin;
+use ottla_replication::{Acks, Carrier};
+
 use ottla_core::{
     base::{LeaderEpoch, Offset, PartitionIndex, TopicPartition},
     link::admin::LinkState,

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use ottla_broker::{
-    access::net::{Listener as _, SocketBuffers, TcpListener},
-    observability::http::{Sources, serve},
-};
+use ottla_access::net::{Listener as _, SocketBuffers, TcpListener};
+use ottla_observability::http::{Sources, serve};
+
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,

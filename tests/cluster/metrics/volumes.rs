@@ -1,6 +1,6 @@
 //! The free space of a node's directories.
 
-use ottla_broker::log::Dir as _;
+use ottla_log::Dir as _;
 
 use super::series;
 use crate::{

@@ -11,15 +11,13 @@ use kafka_protocol::{
     },
     protocol::StrBytes,
 };
-use ottla_broker::{
-    log::{Dir as _, SimDir, SimFault, SimOperation},
-    node::NodeFailure,
-};
 use ottla_client::{ClientError, Lane, Record, Resource, Target};
 use ottla_core::{
     base::{NodeId, PartitionIndex},
     protocol::batch::{BatchBuilder, BatchOptions, NewRecord},
 };
+use ottla_log::{Dir as _, SimDir, SimFault, SimOperation};
+use ottla_node::NodeFailure;
 use tokio::{
     net::TcpStream,
     time::{sleep, timeout},

@@ -9,9 +9,9 @@ use kafka_protocol::{
     },
     protocol::StrBytes,
 };
-use ottla_broker::log::{Dir as _, SimFault, SimOperation};
 use ottla_client::{Lane, Resource, Target};
 use ottla_core::base::PartitionIndex;
+use ottla_log::{Dir as _, SimFault, SimOperation};
 use tempfile::TempDir;
 use tokio::time::timeout;
 

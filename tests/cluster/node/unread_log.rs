@@ -12,8 +12,8 @@ use std::{
 };
 
 use kafka_protocol::messages::{ConsumerGroupHeartbeatRequest, FindCoordinatorRequest, GroupId};
-use ottla_broker::peers::cert;
 use ottla_client::{Client, ClientConfig, Lane, Target, TcpConnect};
+use ottla_transport::cert;
 use parking_lot::Mutex;
 use rustix::{
     io::ioctl_fionbio,

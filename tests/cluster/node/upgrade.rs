@@ -1,6 +1,6 @@
 //! Releases that come and go.
 
-use ottla_broker::control::metadata::{
+use ottla_metadata::{
     AUDIT_TOPIC, Batch, Release, features::AUDIT_TOPIC_VERSION, records::FeatureLevelRecord,
 };
 

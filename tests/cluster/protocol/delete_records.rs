@@ -6,12 +6,13 @@ use kafka_protocol::messages::{
     DeleteRecordsRequest, TopicName,
     delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic},
 };
-use ottla_broker::{log::Dir as _, replication::Partition};
 use ottla_client::NewTopic;
 use ottla_core::{
     base::{PartitionIndex, TopicPartition},
     protocol::ResponseError,
 };
+use ottla_log::Dir as _;
+use ottla_replication::Partition;
 
 use crate::common::{Machine, TestCluster, TestNode, call, record};
 
@@ -59,8 +60,7 @@ async fn three(cluster: &TestCluster) -> Vec<(TestNode, Machine)> {
 
 /// The line for `t` in the machine's checkpoint of log start offsets.
 pub(crate) fn checkpointed(machine: &Machine) -> Option<String> {
-    let file =
-        machine.first().open("log-start-offset-checkpoint", ottla_broker::log::Open::Existing);
+    let file = machine.first().open("log-start-offset-checkpoint", ottla_log::Open::Existing);
     let mut bytes = vec![0; 1_000];
     let length = file.ok()?.read_at(0, &mut bytes).unwrap();
     let text = String::from_utf8(bytes[..length].to_vec()).unwrap();

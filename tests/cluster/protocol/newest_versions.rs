@@ -4,7 +4,7 @@ use kafka_protocol::messages::{
     BrokerId, EndTxnRequest, FindCoordinatorRequest, GroupId, InitProducerIdRequest, TopicName,
     TransactionalId,
 };
-use ottla_broker::control::cluster::VotersChange;
+use ottla_cluster::VotersChange;
 use ottla_core::protocol::{
     CONTROLLER_ID_NOT_REGISTERED, ResponseError, StrBytes,
     generated::{

@@ -5,12 +5,12 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use kafka_protocol::messages::{
     DescribeTransactionsRequest, FindCoordinatorRequest, InitProducerIdRequest, TransactionalId,
 };
-use ottla_broker::log::Log;
 use ottla_client::{Committed, NewTopic, Partition, Resource};
 use ottla_core::{
     base::{Clock as _, PartitionIndex, SystemClock},
     protocol::StrBytes,
 };
+use ottla_log::Log;
 use tokio::time::{sleep, timeout};
 
 use crate::common::{LONG, Machine, TestCluster, TestNode, call, eventually, record};

@@ -2,7 +2,8 @@
 
 use std::{slice, time::Duration};
 
-use ottla_broker::peers::transport::Lane;
+use ottla_transport::Lane;
+
 use tokio::time::{sleep, timeout};
 
 use crate::{

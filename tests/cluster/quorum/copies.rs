@@ -1,6 +1,7 @@
 //! A second process that runs on a copy of a node's directories, as in a restore drill.
 
-use ottla_broker::peers::transport::Lane;
+use ottla_transport::Lane;
+
 use ottla_core::base::NodeId;
 
 use super::suspicion::replicated;

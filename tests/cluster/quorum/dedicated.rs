@@ -3,9 +3,10 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kafka_protocol::messages::MetadataRequest;
-use ottla_broker::control::{cluster::VotersChange, metadata::OFFSETS_TOPIC};
 use ottla_client::{NewTopic, Partition, Resource};
+use ottla_cluster::VotersChange;
 use ottla_core::base::{Clock as _, NodeId, SystemClock};
+use ottla_metadata::OFFSETS_TOPIC;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 

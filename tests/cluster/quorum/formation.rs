@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use ottla_broker::{
-    control::{cluster::BootstrapError, metadata::Release},
-    log::{LogDirectory, MetaProperties},
-    node::StartError,
-};
+use ottla_cluster::BootstrapError;
+use ottla_log::{LogDirectory, MetaProperties};
+use ottla_metadata::Release;
+use ottla_node::StartError;
+
 use ottla_core::base::NodeId;
 
 use crate::common::{Machine, TestCluster, eventually, voters};

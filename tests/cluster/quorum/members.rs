@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use kafka_protocol::messages::{BrokerId, UnregisterBrokerRequest};
-use ottla_broker::control::cluster::VotersChange::{Add, Lead, Remove};
 use ottla_client::{Lane, NewTopic, Target, WireError};
+use ottla_cluster::VotersChange::{Add, Lead, Remove};
 use ottla_core::base::{DirectoryId, NodeId};
 use tokio::time::{Instant, sleep, timeout};
 

@@ -1,11 +1,9 @@
 //! Nodes whose metadata store is damaged, missing or restored from a backup.
 
 use futures::future::join_all;
-use ottla_broker::control::{
-    cluster::VotersChange,
-    metadata::Release,
-    quorum::{MemStore, Store as _},
-};
+use ottla_cluster::VotersChange;
+use ottla_metadata::Release;
+use ottla_quorum::{MemStore, Store as _};
 
 use crate::{
     common::{Machine, StartingNode, TestCluster, TestNode, eventually},

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use kafka_protocol::messages::{BrokerHeartbeatRequest, BrokerId};
-use ottla_broker::control::{cluster::VotersChange::Lead, controller::Request};
+use ottla_cluster::VotersChange::Lead;
+use ottla_controller::Request;
 use ottla_core::base::NodeId;
 use tokio::time::{Instant, timeout};
 

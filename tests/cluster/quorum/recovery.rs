@@ -1,9 +1,8 @@
 //! What is left when the majority of the voters is lost.
 
-use ottla_broker::control::{
-    cluster::VotersChange::Add,
-    quorum::{self, RecoverError},
-};
+use ottla_cluster::VotersChange::Add;
+use ottla_quorum::RecoverError;
+
 use ottla_core::base::NodeId;
 
 use crate::{
@@ -22,11 +21,12 @@ async fn a_survivor_of_a_lost_majority_goes_on_alone_and_takes_nodes_in() {
     }
 
     let survivor = &machines[0];
-    let survey = quorum::survey(survivor.store()).unwrap();
+    let survey = ottla_quorum::survey(survivor.store()).unwrap();
     assert_eq!(survey.voters().len(), 3);
-    let refused = quorum::recover(survivor.store(), "yes", &[].into(), &[]).unwrap_err();
+    let refused = ottla_quorum::recover(survivor.store(), "yes", &[].into(), &[]).unwrap_err();
     assert!(matches!(refused, RecoverError::NotConfirmed { .. }), "{refused}");
-    quorum::recover(survivor.store(), &survey.confirmation(), &[NodeId(2)].into(), &[]).unwrap();
+    ottla_quorum::recover(survivor.store(), &survey.confirmation(), &[NodeId(2)].into(), &[])
+        .unwrap();
 
     let first = cluster.start(1, survivor, &[1, 2, 3]).serves().await;
     assert_eq!(voters(&first.describe().await), [1]);

@@ -10,8 +10,9 @@ use kafka_protocol::{
     },
     records::{Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType},
 };
-use ottla_broker::control::{cluster::VotersChange::Lead, controller::Request};
 use ottla_client::{Acks, ConfigChange, Producer, ProducerConfig, Resource};
+use ottla_cluster::VotersChange::Lead;
+use ottla_controller::Request;
 use ottla_core::{
     base::NodeId,
     protocol::{ResponseError, StrBytes},

@@ -2,7 +2,8 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Stdio};
 
-use ottla_broker::peers::cert;
+use ottla_transport::cert;
+
 use ottla_client::NewTopic;
 use ottla_core::{
     base::{Clock as _, ClusterId, SystemClock},

@@ -7,18 +7,14 @@ use kafka_protocol::messages::{
     fetch_request::{FetchPartition, FetchTopic},
     metadata_request::MetadataRequestTopic,
 };
-use ottla_broker::{
-    control::{
-        cluster::VotersChange::Lead,
-        metadata::{Batch, records::BrokerRegistrationChangeRecord},
-    },
-    log::Dir as _,
-};
 use ottla_client::{Lane, NewTopic, Target, TopicView};
+use ottla_cluster::VotersChange::Lead;
 use ottla_core::{
     base::NodeId,
     protocol::{ResponseError, StrBytes},
 };
+use ottla_log::Dir as _;
+use ottla_metadata::{Batch, records::BrokerRegistrationChangeRecord};
 use tokio::time::timeout;
 
 use crate::{

@@ -1,6 +1,6 @@
 //! Voters across racks, and the warnings about the loss of one.
 
-use ottla_broker::control::cluster::VotersChange::Add;
+use ottla_cluster::VotersChange::Add;
 
 use crate::common::{Machine, TestCluster, TestNode, eventually, record};
 

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use ottla_broker::control::metadata::AUDIT_TOPIC;
+use ottla_metadata::AUDIT_TOPIC;
+
 use ottla_client::{Consumer, ConsumerConfig, Partition};
 use serde_json::{Value, json};
 

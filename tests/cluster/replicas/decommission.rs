@@ -1,6 +1,7 @@
 //! `ottla node decommission` and `ottla topic reassign`, as an operator runs them.
 
-use ottla_broker::control::metadata::ConfigResource;
+use ottla_metadata::ConfigResource;
+
 use ottla_client::{ConfigChange, Resource};
 use ottla_core::base::NodeId;
 

@@ -10,14 +10,12 @@ use kafka_protocol::{
     },
     protocol::StrBytes,
 };
-use ottla_broker::{
-    log::{SimFault, SimOperation},
-    replication::Partition as Replica,
-};
 use ottla_client::{
     Client, Fetched, Lane, NewTopic, Partition, Producer, ProducerConfig, Record, Target,
 };
 use ottla_core::base::{PartitionIndex, TopicPartition};
+use ottla_log::{SimFault, SimOperation};
+use ottla_replication::Partition as Replica;
 use tokio::time::{Instant, sleep};
 
 use crate::common::{LONG, Machine, TestCluster, TestNode, eventually};

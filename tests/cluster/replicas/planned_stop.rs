@@ -16,8 +16,8 @@ use kafka_protocol::{
     },
     records::{Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType},
 };
-use ottla_broker::control::controller::Request;
 use ottla_client::{Client, Lane, NewTopic, Target};
+use ottla_controller::Request;
 use ottla_core::base::TopicId;
 use tokio::{
     sync::mpsc,

@@ -9,9 +9,9 @@ use kafka_protocol::{
     },
     protocol::StrBytes,
 };
-use ottla_broker::replication::Partition;
 use ottla_client::{Acks, Client, Lane, NewTopic, Producer, ProducerConfig, Record, Target};
 use ottla_core::base::{NodeId, Offset, PartitionIndex, TopicPartition};
+use ottla_replication::Partition;
 use tokio::time::timeout;
 
 use crate::common::{Machine, TestCluster, TestNode, eventually};

@@ -22,7 +22,7 @@ async fn write(client: &Client, topic: &str) {
 async fn wait_for(
     node: &TestNode,
     topic: &str,
-    is_so: impl Fn(&ottla_broker::control::metadata::Partition) -> bool,
+    is_so: impl Fn(&ottla_metadata::Partition) -> bool,
 ) {
     let context = node.node.context();
     eventually(topic, || {

@@ -1,9 +1,8 @@
 //! A node does not start if a missing setting would change who can reach the cluster.
 
-use ottla_broker::{
-    control::{metadata::Release, quorum},
-    node::StartError,
-};
+use ottla_metadata::Release;
+use ottla_node::StartError;
+
 use ottla_client::WireError;
 
 use super::requests::AUTHORIZER;
@@ -74,8 +73,8 @@ async fn a_cluster_stays_secured_after_a_quorum_recovery() {
         node.stop().await;
     }
     let store = machines[0].store();
-    let confirmation = quorum::survey(store).unwrap().confirmation();
-    quorum::recover(store, &confirmation, &[].into(), &[]).unwrap();
+    let confirmation = ottla_quorum::survey(store).unwrap().confirmation();
+    ottla_quorum::recover(store, &confirmation, &[].into(), &[]).unwrap();
     assert_needs(cluster.start(1, &machines[0], &[1]).try_serves().await, "authorizer.class.name");
 }
 

@@ -6,9 +6,9 @@ use kafka_protocol::messages::{
     incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig},
     *,
 };
-use ottla_broker::control::metadata::AUDIT_TOPIC;
 use ottla_client::{Consumer, ConsumerConfig, Partition};
 use ottla_core::protocol::{ResponseError, api::APIS};
+use ottla_metadata::AUDIT_TOPIC;
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader},

@@ -7,13 +7,13 @@ use std::sync::{
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use kafka_protocol::messages::MetadataRequest;
-use ottla_broker::control::metadata::Release;
 use ottla_client::Stream;
 use ottla_core::{
     base::{Clock, SystemClock},
     security::Properties,
     tls,
 };
+use ottla_metadata::Release;
 use parking_lot::Mutex;
 use ring::{
     rand::SystemRandom,

@@ -11,9 +11,9 @@ use kafka_protocol::{
     },
     protocol::{Decodable, Encodable, HeaderVersion, Request},
 };
-use ottla_broker::control::metadata::MetadataImage;
 use ottla_client::{Consumer, ConsumerConfig, Partition, Producer, ProducerConfig};
 use ottla_core::protocol::{ResponseError, api::APIS};
+use ottla_metadata::MetadataImage;
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 use uuid::Uuid;
 

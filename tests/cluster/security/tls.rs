@@ -8,7 +8,6 @@ use kafka_protocol::messages::{
     produce_request::{PartitionProduceData, TopicProduceData},
     *,
 };
-use ottla_broker::control::metadata::{ConfigResource, Release};
 use ottla_client::Stream;
 use ottla_core::{
     base::NodeId,
@@ -18,6 +17,7 @@ use ottla_core::{
     },
     tls::{CertificateInfo, client_config},
 };
+use ottla_metadata::{ConfigResource, Release};
 use rcgen::date_time_ymd;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},

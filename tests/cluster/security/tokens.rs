@@ -5,11 +5,11 @@ use kafka_protocol::messages::{
     create_delegation_token_request::CreatableRenewers,
     describe_delegation_token_request::DescribeDelegationTokenOwner, *,
 };
-use ottla_broker::control::metadata::MetadataImage;
 use ottla_core::{
     protocol::ResponseError::{self, *},
     security::scram::ScramHash::{self, Sha256, Sha512},
 };
+use ottla_metadata::MetadataImage;
 use tokio::net::TcpStream;
 
 use super::{

@@ -7,11 +7,11 @@ use kafka_protocol::messages::{
     describe_user_scram_credentials_request::UserName,
     *,
 };
-use ottla_broker::control::metadata::Release;
 use ottla_core::{
     protocol::ResponseError,
     security::scram::ScramHash::{self, Sha256, Sha512},
 };
+use ottla_metadata::Release;
 use tempfile::NamedTempFile;
 use tokio::{io::AsyncWriteExt as _, net::TcpStream, process::Command, time::timeout};
 

@@ -6,7 +6,6 @@ use kafka_protocol::messages::{
     FetchRequest, FetchResponse, TopicName,
     fetch_request::{FetchPartition, FetchTopic},
 };
-use ottla_broker::log::Dir as _;
 use ottla_client::Resource;
 use ottla_core::{
     base::Offset,
@@ -18,6 +17,7 @@ use ottla_core::{
         },
     },
 };
+use ottla_log::Dir as _;
 use tokio::io::AsyncWriteExt as _;
 
 use super::{

@@ -11,7 +11,8 @@ mod unused;
 
 use std::{ops::Range, path::Path, sync::Arc};
 
-use ottla_broker::log::Log;
+use ottla_log::Log;
+
 use ottla_core::base::{Offset, PartitionIndex, TopicPartition};
 
 use crate::common::{Machine, TestCluster, TestNode, eventually, record};

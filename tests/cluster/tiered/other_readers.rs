@@ -1,6 +1,7 @@
 //! Evicted records on a follower, and at both ends of a cluster link.
 
-use ottla_broker::control::metadata::ConfigResource;
+use ottla_metadata::ConfigResource;
+
 use ottla_client::Resource;
 use ottla_core::base::Offset;
 

@@ -1,8 +1,8 @@
 //! The ACLs and the audit events of `ottla topic restore`.
 
 use kafka_protocol::messages::DescribeQuorumRequest;
-use ottla_broker::node::restore_report::TAG;
 use ottla_core::protocol::ResponseError::{self, *};
+use ottla_node::restore_report::TAG;
 use serde_json::{Value, json};
 
 use super::reads::{EVICTING, eager, new_store, produce};

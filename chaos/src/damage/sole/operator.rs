@@ -4,8 +4,8 @@
 use std::{collections::BTreeMap, ops::Range, slice, time::Duration};
 
 use kafka_protocol::messages::DescribeQuorumRequest;
-use ottla_broker::control::cluster::damage::{PartitionReport, Report, Request, TAG};
 use ottla_client::{Client, ConsumerConfig, Fetched, Lane, Partition, Target, fetch};
+use ottla_cluster::damage::{PartitionReport, Report, Request, TAG};
 use serde::de::DeserializeOwned;
 
 use super::{NODE, check::Outcome};

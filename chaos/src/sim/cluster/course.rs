@@ -2,7 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ottla_broker::log::{Dir as _, Open, SimDir};
+use ottla_log::{Dir as _, Open, SimDir};
+
 use ottla_client::{Client, ClientConfig, Compression, Connect};
 use ottla_core::base::PartitionIndex;
 use parking_lot::Mutex;

@@ -7,10 +7,9 @@ use std::{
     time::Duration,
 };
 
-use ottla_broker::{
-    control::quorum::{MemStore, Store as _},
-    log::{Dir as _, Open, SimBackup, SimDir},
-};
+use ottla_log::{Dir as _, Open, SimBackup, SimDir};
+use ottla_quorum::{MemStore, Store as _};
+
 use parking_lot::Mutex;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use ottla_broker::peers::transport::{Datagrams, Resolve, Socket};
+use ottla_transport::{Datagrams, Resolve, Socket};
 use parking_lot::Mutex;
 use rand::{SeedableRng as _, rngs::StdRng};
 use tokio::time::sleep;

@@ -9,13 +9,9 @@ use std::{
     time::Duration,
 };
 
-use ottla_broker::{
-    control::{
-        metadata::{MetadataImage, Release},
-        quorum,
-    },
-    log::{Dir as _, SimDir, SimFault, SimOperation},
-};
+use ottla_log::{Dir as _, SimDir, SimFault, SimOperation};
+use ottla_metadata::{MetadataImage, Release};
+
 use ottla_client::{Client, ConfigChange};
 use ottla_core::base::NodeId;
 use rand::{RngExt as _, rngs::StdRng, seq::IndexedRandom as _};
@@ -339,18 +335,20 @@ impl Backend for Machines {
     }
 
     fn recover_quorum(&mut self, lost: &[u32]) -> Result<(), Anomaly> {
-        let failed = |error: quorum::RecoverError| {
+        let failed = |error: ottla_quorum::RecoverError| {
             Anomaly::of_cluster(Kind::Unavailable, format!("cannot recover the quorum: {error}"))
         };
         let mut survivors = Vec::new();
         for seat in self.world.seats.iter().filter(|seat| !lost.contains(&seat.node)) {
             let store = seat.disks().store;
-            survivors.push((quorum::survey(&*store).map_err(failed)?, store));
+            survivors.push((ottla_quorum::survey(&*store).map_err(failed)?, store));
         }
         let best = survivors.iter().max_by_key(|(survey, _)| (survey.last_term, survey.last_index));
         let (survey, store) = best.expect("half of the nodes survive");
         let lost = lost.iter().copied().map(NodeId).collect();
-        quorum::recover(&**store, &survey.confirmation(), &lost, &[]).map(drop).map_err(failed)
+        ottla_quorum::recover(&**store, &survey.confirmation(), &lost, &[])
+            .map(drop)
+            .map_err(failed)
     }
 
     fn flip_bit(

@@ -1,7 +1,7 @@
 //! Whole clusters under a simulated network, simulated disks and virtual time, with the scenarios,
 //! clients and rules of [`crate::run`].
 //!
-//! Every node is [`ottla_broker::node::Node`] as a process starts it, with QUIC over simulated UDP.
+//! Every node is [`ottla_node::Node`] as a process starts it, with QUIC over simulated UDP.
 //! All clients share one simulated host, so that their histories have one clock. The seed and the
 //! scenario decide everything.
 
@@ -20,12 +20,11 @@ use std::{
     time::Duration,
 };
 
-use ottla_broker::{
-    control::metadata::{Release, records::Uuid},
-    log::SimDir,
-    peers::cert,
-    tiering::bucket::SimulatedBucket,
-};
+use ottla_log::SimDir;
+use ottla_metadata::{Release, records::Uuid};
+use ottla_tiering::bucket::SimulatedBucket;
+use ottla_transport::cert;
+
 use parking_lot::Mutex;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 

@@ -11,19 +11,16 @@ use std::{
     time::Duration,
 };
 
-use ottla_broker::{
-    control::{
-        cluster::{VotersChange, VotersError, view::Published},
-        metadata::{MetadataImage, Release},
-        quorum::{self, MemStore},
-    },
-    log::{Dir, SimDir},
-    node::{Beginning, ClusterSeams, Node, Operator, READINESS, Seams},
-    observability::{Readiness, Registry},
-    peers::cert::{self, CertError, NewNode},
-    replication::Partitions,
-    tiering::bucket::SimulatedBucket,
-};
+use ottla_cluster::{VotersChange, VotersError, view::Published};
+use ottla_log::{Dir, SimDir};
+use ottla_metadata::{MetadataImage, Release};
+use ottla_node::{Beginning, ClusterSeams, Node, Operator, READINESS, Seams};
+use ottla_observability::{Readiness, Registry};
+use ottla_quorum::MemStore;
+use ottla_replication::Partitions;
+use ottla_tiering::bucket::SimulatedBucket;
+use ottla_transport::cert::{self, CertError, NewNode};
+
 use ottla_core::tls::FileValues;
 use ottla_core::{
     base::{Blocking, Clock, FurtherDelay, NodeId, Runtimes, TokioClock},
@@ -97,7 +94,7 @@ struct Window {
     published: Published,
     registry: Registry,
     partitions: Arc<Partitions>,
-    quorum: quorum::Handle<MetadataImage>,
+    quorum: ottla_quorum::Handle<MetadataImage>,
 }
 
 /// A machine, what is on its disks, and the node that lives on it.
@@ -618,7 +615,7 @@ async fn found(operator: Operator, voters: BTreeSet<NodeId>) {
         sleep(FOUNDING).await;
         let Some(cluster) = operator.cluster() else { continue };
         match cluster.bootstrap(&voters).await {
-            Ok(_) | Err(ottla_broker::control::cluster::BootstrapError::Exists { .. }) => return,
+            Ok(_) | Err(ottla_cluster::BootstrapError::Exists { .. }) => return,
             Err(error) => info!(%error, "not bootstrapped yet"),
         }
     }

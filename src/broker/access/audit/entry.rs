@@ -21,7 +21,7 @@ const SCHEMA_VERSION: u32 = 1;
 /// The longest text in any field but `detail`.
 const TEXT_MAX_BYTES: usize = 512;
 /// The longest `detail`.
-pub(crate) const DETAIL_MAX_BYTES: usize = 4096;
+pub const DETAIL_MAX_BYTES: usize = 4096;
 /// Ends a truncated text.
 const ELLIPSIS: &str = "…";
 /// The action of an event that counts suppressed events.
@@ -29,7 +29,7 @@ pub(super) const SUPPRESSED: &str = "EventsSuppressed";
 
 /// How an action ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Outcome {
+pub enum Outcome {
     Success,
     Failure,
     /// The change may have been applied: it timed out, or its connection closed first.
@@ -48,23 +48,23 @@ impl Outcome {
 
 /// What happened. Equal entries are repeats. An empty text means that the field does not apply.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Entry {
-    pub(crate) kind: Kind,
-    pub(crate) outcome: Outcome,
-    pub(crate) principal: String,
-    pub(crate) address: Option<IpAddr>,
-    pub(crate) listener: String,
-    pub(crate) client_id: String,
-    pub(crate) action: String,
-    pub(crate) resource: String,
-    pub(crate) detail: String,
+pub struct Entry {
+    pub kind: Kind,
+    pub outcome: Outcome,
+    pub principal: String,
+    pub address: Option<IpAddr>,
+    pub listener: String,
+    pub client_id: String,
+    pub action: String,
+    pub resource: String,
+    pub detail: String,
     /// The name of a Kafka error code.
-    pub(crate) error: String,
+    pub error: String,
 }
 
 impl Entry {
     /// An entry whose other fields are empty.
-    pub(crate) fn new(kind: Kind, outcome: Outcome, action: impl Into<String>) -> Self {
+    pub fn new(kind: Kind, outcome: Outcome, action: impl Into<String>) -> Self {
         Self {
             kind,
             outcome,
@@ -96,12 +96,12 @@ impl Entry {
         self
     }
 
-    pub(crate) fn is_failed_login(&self) -> bool {
+    pub fn is_failed_login(&self) -> bool {
         self.kind == Kind::Login && self.outcome == Outcome::Failure
     }
 
     /// Whether it is a change that was or may have been applied. These have priority.
-    pub(crate) fn is_applied_change(&self) -> bool {
+    pub fn is_applied_change(&self) -> bool {
         self.kind == Kind::Change && self.outcome != Outcome::Failure
     }
 
@@ -112,11 +112,11 @@ impl Entry {
         self.is_applied_change()
             && (matches!(&*self.action, "CreateAcls" | "DeleteAcls" | "AlterUserScramCredentials")
                 || matches!(kind, "broker" | "cluster" | "link")
-                || (kind, name) == ("topic", crate::control::metadata::AUDIT_TOPIC))
+                || (kind, name) == ("topic", ottla_metadata::AUDIT_TOPIC))
     }
 
     /// The approximate memory that it takes in a queue.
-    pub(crate) fn size_bytes(&self) -> usize {
+    pub fn size_bytes(&self) -> usize {
         let Self { principal, listener, client_id, action, resource, detail, error, .. } = self;
         let texts = [principal, listener, client_id, action, resource, detail, error];
         size_of::<Self>() + size_of::<Record>() + texts.map(String::capacity).iter().sum::<usize>()
@@ -124,29 +124,29 @@ impl Entry {
 }
 
 /// Limits a client's text to the length of a field.
-pub(crate) fn truncate(text: &str) -> Cow<'_, str> {
+pub fn truncate(text: &str) -> Cow<'_, str> {
     truncate_to(text, TEXT_MAX_BYTES)
 }
 
 /// The `resource` field, such as `topic:orders`.
-pub(crate) fn resource_name(kind: &str, name: &str) -> String {
+pub fn resource_name(kind: &str, name: &str) -> String {
     format!("{}:{}", kind.to_ascii_lowercase(), truncate(name))
 }
 
 /// A client's text within a detail. It is quoted if it could be mistaken for further items.
-pub(crate) fn quoted(text: &str) -> String {
+pub fn quoted(text: &str) -> String {
     let text = truncate(text);
     let is_plain = |c: char| c.is_ascii_graphic() && !matches!(c, '"' | ',' | '=' | '<' | '\\');
     if !text.is_empty() && text.chars().all(is_plain) { text.into() } else { format!("{text:?}") }
 }
 
 /// The item of a detail that names the group or role through which a decision came.
-pub(crate) fn via_item(decision: &Decision<'_>) -> Option<String> {
+pub fn via_item(decision: &Decision<'_>) -> Option<String> {
     decision.via_text().map(|via| format!("via={}", quoted(&via)))
 }
 
 /// The detail of a denial.
-pub(crate) fn denial_detail(operation: Operation, decision: Option<&Decision<'_>>) -> String {
+pub fn denial_detail(operation: Operation, decision: Option<&Decision<'_>>) -> String {
     let via = decision.and_then(via_item).map(|via| format!(", {via}"));
     format!("operation={operation}{}", via.unwrap_or_default())
 }
@@ -161,11 +161,11 @@ fn truncate_to(text: &str, max_bytes: usize) -> Cow<'_, str> {
 
 /// An entry that is ready to be written.
 #[derive(Debug, Clone)]
-pub(crate) struct Record {
-    pub(crate) entry: Arc<Entry>,
+pub struct Record {
+    pub entry: Arc<Entry>,
     /// The client's port. A record of repeats has none.
     pub(crate) port: Option<u16>,
-    pub(crate) time_ms: i64,
+    pub time_ms: i64,
     /// The number of events that it stands for.
     pub(crate) count: u64,
 }
@@ -204,7 +204,7 @@ fn present(text: &str) -> Option<&str> {
 
 impl Record {
     /// The value of the record in the audit topic.
-    pub(crate) fn to_json(&self, node: NodeId, id: &str) -> Vec<u8> {
+    pub fn to_json(&self, node: NodeId, id: &str) -> Vec<u8> {
         let entry = &*self.entry;
         let json = Json {
             version: SCHEMA_VERSION,
@@ -228,7 +228,7 @@ impl Record {
     }
 
     /// Writes one line to the node's log. The line has the event's own time, because it may be late.
-    pub(crate) fn log(&self) {
+    pub fn log(&self) {
         let entry = &*self.entry;
         let message = match (entry.kind, entry.outcome) {
             _ if entry.action == SUPPRESSED => "audit events were suppressed",

@@ -27,14 +27,14 @@ use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
 use self::buffer::{Admission, Buffer, Now, WINDOW};
-pub(crate) use self::entry::{
+pub use self::entry::{
     DETAIL_MAX_BYTES, Entry, Outcome, Record, denial_detail, quoted, resource_name, truncate,
     via_item,
 };
 
 /// The category of an [`Event`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Kind {
+pub enum Kind {
     Login,
     Denial,
     Change,
@@ -57,26 +57,26 @@ impl Kind {
 
 /// Something that a client did or attempted. No field may contain a secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Event {
-    pub(crate) kind: Kind,
-    pub(crate) succeeded: bool,
+pub struct Event {
+    pub kind: Kind,
+    pub succeeded: bool,
     /// For a failed login, the identity that the client claimed, if it is known.
-    pub(crate) principal: Option<Principal>,
-    pub(crate) address: SocketAddr,
-    pub(crate) listener: Arc<str>,
+    pub principal: Option<Principal>,
+    pub address: SocketAddr,
+    pub listener: Arc<str>,
     /// The mechanism of a login, or the API of a request.
-    pub(crate) action: String,
+    pub action: String,
     /// Empty for a login.
-    pub(crate) resource: String,
+    pub resource: String,
     /// The cause of a failure, or what changed.
-    pub(crate) detail: String,
+    pub detail: String,
 }
 
 /// Records events without blocking. Cheap to clone.
 ///
 /// Until it is configured, it logs every kind of event under the default rate limits.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Audit(Arc<Shared>);
+pub struct Audit(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
@@ -130,7 +130,7 @@ impl State {
 
 impl Audit {
     /// Applies the settings in the node's file. The metrics use the current recorder.
-    pub(crate) fn configure(&self, file: BrokerLayers<'_>, clock: Arc<dyn Clock>) {
+    pub fn configure(&self, file: BrokerLayers<'_>, clock: Arc<dyn Clock>) {
         const EVENTS: &str = "ottla_audit_events_total";
         const SUPPRESSED: &str = "ottla_audit_suppressed_events_total";
         describe_counter!(EVENTS, "Audit events, including folded and suppressed ones.");
@@ -147,32 +147,32 @@ impl Audit {
     }
 
     /// Makes the log the default destination, because the node has become secured.
-    pub(crate) fn enable_by_default(&self) {
+    pub fn enable_by_default(&self) {
         self.0.state.lock().default_destination = AuditDestination::Log;
     }
 
     /// Where the events of a kind are written.
-    pub(crate) fn destination_of(&self, kind: Kind) -> AuditDestination {
+    pub fn destination_of(&self, kind: Kind) -> AuditDestination {
         self.0.state.lock().destination_of(kind)
     }
 
     /// Whether events are written to the audit topic.
-    pub(crate) fn uses_topic(&self) -> bool {
+    pub fn uses_topic(&self) -> bool {
         self.0.state.lock().config.destination == Some(AuditDestination::Topic)
     }
 
     /// Whether an event would be recorded. Use it to avoid building one that would not.
-    pub(crate) fn wants(&self, kind: Kind, principal: &str) -> bool {
+    pub fn wants(&self, kind: Kind, principal: &str) -> bool {
         self.0.state.lock().wants(kind, principal)
     }
 
-    pub(crate) fn record(&self, event: Event) {
+    pub fn record(&self, event: Event) {
         let outcome = if event.succeeded { Outcome::Success } else { Outcome::Failure };
         self.record_as(event, outcome);
     }
 
     /// Like [`Self::record`], with `outcome` in place of the event's.
-    pub(crate) fn record_as(&self, event: Event, outcome: Outcome) {
+    pub fn record_as(&self, event: Event, outcome: Outcome) {
         let Event { kind, principal, address, listener, action, resource, detail, .. } = event;
         let entry = Entry {
             principal: truncate(principal.as_ref().map_or("", Principal::as_str)).into(),
@@ -186,7 +186,7 @@ impl Audit {
     }
 
     /// Like [`Self::record`], for a caller that also has a client ID or an error code.
-    pub(crate) fn record_entry(&self, entry: Entry, port: Option<u16>) {
+    pub fn record_entry(&self, entry: Entry, port: Option<u16>) {
         let entry = entry.truncated();
         let mut state = self.0.state.lock();
         // Anyone can claim an excluded name in a login that fails.
@@ -223,22 +223,22 @@ impl Audit {
 /// The writer's side.
 impl Audit {
     /// Sets whether a writer takes the queued events.
-    pub(crate) fn set_has_writer(&self, has_writer: bool) {
+    pub fn set_has_writer(&self, has_writer: bool) {
         self.0.state.lock().has_writer = has_writer;
     }
 
     /// Waits until [`Self::take`] or [`Self::next_deadline`] may have a new result. Cancel-safe.
-    pub(crate) async fn recorded(&self) {
+    pub async fn recorded(&self) {
         self.0.recorded.notified().await;
     }
 
     /// When the next count of repeated or suppressed events is due.
-    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+    pub fn next_deadline(&self) -> Option<Instant> {
         self.0.state.lock().buffer.next_deadline()
     }
 
     /// Removes the queued events and the counts that are due, or all counts for a flush.
-    pub(crate) fn take(&self, is_flush: bool) -> Vec<Record> {
+    pub fn take(&self, is_flush: bool) -> Vec<Record> {
         let mut state = self.0.state.lock();
         let (now, wall_ms) = (Instant::now(), state.clock.wall_ms());
         state.buffer.take(if is_flush { now + WINDOW } else { now }, wall_ms)

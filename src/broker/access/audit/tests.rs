@@ -1,11 +1,11 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use ottla_core::base::{NodeId, TokioClock, log_targets::AUDIT_TARGET};
+use ottla_logging::CapturedLogs;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::{entry::SUPPRESSED, *};
-use crate::captured_logs::CapturedLogs;
 
 fn configured(settings: &[(&str, &str)]) -> Audit {
     let file: BTreeMap<String, String> =

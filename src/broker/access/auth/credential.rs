@@ -11,14 +11,14 @@ use ottla_core::{
         scram::{ScramCredential, ScramHash},
     },
 };
+use ottla_metadata::{ConfigResource, MetadataImage, Overrides};
 use parking_lot::Mutex;
 
 use super::Authenticator;
-use crate::control::metadata::{ConfigResource, MetadataImage, Overrides};
 
 /// What a login was verified against.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Credential {
+pub enum Credential {
     /// SCRAM verifies one credential of the user, and PLAIN all of them.
     Stored { user: Arc<str>, verified: Vec<(ScramHash, ScramCredential)> },
     /// A user in the listener's JAAS setting, which can change at run time.
@@ -38,7 +38,7 @@ impl Credential {
 
 /// The credential of an open connection. It is compared once for each image.
 #[derive(Debug)]
-pub(crate) struct SessionCredential(Mutex<State>);
+pub struct SessionCredential(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
@@ -50,12 +50,12 @@ struct State {
 }
 
 impl SessionCredential {
-    pub(crate) fn new(credential: Credential) -> Self {
+    pub fn new(credential: Credential) -> Self {
         Self(Mutex::new(State { credential, valid_at: None, listed_in: None }))
     }
 
     /// Whether `image` still has the credential of this connection to `listener`.
-    pub(crate) fn is_valid(
+    pub fn is_valid(
         &self,
         authenticator: &Authenticator,
         node: &NodeConfig,
@@ -92,7 +92,7 @@ impl SessionCredential {
     }
 
     /// Whether the login used the SCRAM credentials of `name`.
-    pub(crate) fn is_stored_for(&self, name: &str) -> bool {
+    pub fn is_stored_for(&self, name: &str) -> bool {
         matches!(&self.0.lock().credential, Credential::Stored { user, .. } if **user == *name)
     }
 
@@ -100,7 +100,7 @@ impl SessionCredential {
     ///
     /// A request changes only one mechanism. A client that changes its own password therefore needs
     /// its connection for the other one, which would otherwise keep the former password.
-    pub(crate) fn follow_own_change(&self, name: &str, image: &MetadataImage) {
+    pub fn follow_own_change(&self, name: &str, image: &MetadataImage) {
         if self.is_stored_for(name)
             && let Some(credential) = Credential::all_stored(image, name)
         {

@@ -3,23 +3,23 @@
 use std::sync::Arc;
 
 use ottla_core::{config::NodeConfig, security::plain::PlainMessage};
+use ottla_metadata::MetadataImage;
 
 #[cfg(feature = "gssapi")]
 use super::gssapi::GssapiExchange;
 use super::{AuthError, Login, oauth::OAuthBearer, passwords::Passwords, scram::Scram};
-use crate::control::metadata::MetadataImage;
 
 /// The state that a step reads.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Environment<'a> {
-    pub(crate) node: &'a NodeConfig,
-    pub(crate) image: &'a MetadataImage,
-    pub(crate) now_ms: i64,
+pub struct Environment<'a> {
+    pub node: &'a NodeConfig,
+    pub image: &'a MetadataImage,
+    pub now_ms: i64,
 }
 
 /// The server's response to one message of the client.
 #[derive(Debug)]
-pub(crate) enum Step {
+pub enum Step {
     /// The exchange continues.
     Challenge(Vec<u8>),
     /// The client is authenticated.
@@ -28,7 +28,7 @@ pub(crate) enum Step {
 
 /// An exchange in progress.
 #[derive(Debug)]
-pub(crate) enum Exchange {
+pub enum Exchange {
     Plain(Arc<Passwords>),
     Scram(Box<Scram>),
     OAuthBearer(Arc<OAuthBearer>),
@@ -41,7 +41,7 @@ impl Exchange {
     ///
     /// # Errors
     /// If the login has failed.
-    pub(crate) async fn step(
+    pub async fn step(
         &mut self,
         message: &[u8],
         environment: Environment<'_>,

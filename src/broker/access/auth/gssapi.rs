@@ -64,7 +64,7 @@ impl Gssapi {
 
 /// An exchange in progress.
 #[derive(Debug)]
-pub(crate) struct GssapiExchange {
+pub struct GssapiExchange {
     gssapi: Arc<Gssapi>,
     /// `None` while a step runs, and after the last.
     acceptor: Option<Acceptor>,

@@ -28,7 +28,7 @@ const CALLBACK_HANDLER: &str = "sasl.server.callback.handler.class";
 /// Invalid SASL settings of a listener.
 #[derive(Debug, thiserror::Error)]
 #[error("listener {listener}: {problem}")]
-pub(crate) struct SaslConfigError {
+pub struct SaslConfigError {
     listener: String,
     problem: Problem,
 }
@@ -147,7 +147,7 @@ impl Verifier {
 
 /// The enabled mechanisms of a listener.
 #[derive(Debug)]
-pub(crate) struct ListenerSasl {
+pub struct ListenerSasl {
     settings: Settings,
     verifiers: Vec<(Mechanism, Verifier)>,
 }
@@ -175,18 +175,18 @@ impl ListenerSasl {
     }
 
     /// The enabled mechanisms, in the configured order.
-    pub(crate) fn mechanisms(&self) -> impl Iterator<Item = Mechanism> {
+    pub fn mechanisms(&self) -> impl Iterator<Item = Mechanism> {
         self.verifiers.iter().map(|(mechanism, _)| *mechanism)
     }
 
     /// `connections.max.reauth.ms`, if it is set.
-    pub(crate) fn max_session(&self, mechanism: Mechanism) -> Option<Duration> {
+    pub fn max_session(&self, mechanism: Mechanism) -> Option<Duration> {
         let (_, properties) = self.settings.mechanisms.iter().find(|(one, _)| *one == mechanism)?;
         properties.parse(MAX_SESSION).ok()?.filter(|ms| *ms > 0).map(Duration::from_millis)
     }
 
     /// Starts an exchange, if the mechanism with this name is enabled.
-    pub(crate) fn start(&self, name: &str) -> Option<(Mechanism, Exchange)> {
+    pub fn start(&self, name: &str) -> Option<(Mechanism, Exchange)> {
         let (mechanism, verifier) = self.verifiers.iter().find(|(one, _)| one.name() == name)?;
         Some((*mechanism, verifier.exchange()))
     }

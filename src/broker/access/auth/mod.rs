@@ -27,26 +27,28 @@ use ottla_core::{
         acl::{GROUP, ROLE},
     },
 };
+use ottla_metadata::MetadataImage;
 use parking_lot::Mutex;
 
-use crate::control::metadata::MetadataImage;
-pub(crate) use credential::{Credential, SessionCredential};
-pub(crate) use exchange::{Environment, Exchange, Step};
+pub(crate) use credential::Credential;
+pub use credential::SessionCredential;
+pub use exchange::{Environment, Exchange, Step};
+pub use listener::ListenerSasl;
+pub(crate) use listener::SaslConfigError;
 use listener::Settings;
-pub(crate) use listener::{ListenerSasl, SaslConfigError};
 use passwords::Passwords;
-pub(crate) use tokens::Tokens;
+pub use tokens::Tokens;
 
 /// A verified identity.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Login {
-    pub(crate) identity: CallerIdentity,
+pub struct Login {
+    pub identity: CallerIdentity,
     /// When the credential expires, in milliseconds since the epoch.
-    pub(crate) expires_at_ms: Option<i64>,
+    pub expires_at_ms: Option<i64>,
     /// If the credential is a delegation token, the principal that requested it.
-    pub(crate) token_requester: Option<Principal>,
+    pub token_requester: Option<Principal>,
     /// `None` if the cluster does not store the credential.
-    pub(crate) credential: Option<Credential>,
+    pub credential: Option<Credential>,
 }
 
 impl Login {
@@ -59,22 +61,22 @@ impl Login {
 /// A failed login. `Display` is the text for the client.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("Authentication failed: {message}")]
-pub(crate) struct AuthError {
+pub struct AuthError {
     message: String,
     /// The cause for the operator, if the client must not learn it.
     hidden_cause: Option<String>,
     /// The identity that the client claimed.
-    pub(crate) claimed: Option<Principal>,
+    pub claimed: Option<Principal>,
 }
 
 impl AuthError {
     /// A failure whose cause the client may learn.
-    pub(crate) fn new(cause: impl ToString) -> Self {
+    pub fn new(cause: impl ToString) -> Self {
         Self { message: cause.to_string(), hidden_cause: None, claimed: None }
     }
 
     /// A wrong user name or password. Only the operator learns which.
-    pub(crate) fn bad_credentials(user: &str, cause: impl ToString) -> Self {
+    pub fn bad_credentials(user: &str, cause: impl ToString) -> Self {
         Self {
             message: "Invalid username or password".to_owned(),
             hidden_cause: Some(cause.to_string()),
@@ -83,7 +85,7 @@ impl AuthError {
     }
 
     /// The cause for the log.
-    pub(crate) fn cause(&self) -> &str {
+    pub fn cause(&self) -> &str {
         self.hidden_cause.as_deref().unwrap_or(&self.message)
     }
 }
@@ -92,7 +94,7 @@ impl AuthError {
 ///
 /// Metrics go to the recorder that is current where it is created.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Authenticator {
+pub struct Authenticator {
     listeners: Arc<Mutex<BTreeMap<String, Arc<ListenerSasl>>>>,
     metrics: Arc<metrics::Metrics>,
     jwks_metrics: oauth::JwksMetrics,
@@ -103,7 +105,7 @@ impl Authenticator {
     ///
     /// # Errors
     /// If the SASL settings of one of them are invalid.
-    pub(crate) fn new(layers: BrokerLayers<'_>) -> Result<Self, SaslConfigError> {
+    pub fn new(layers: BrokerLayers<'_>) -> Result<Self, SaslConfigError> {
         let authenticator = Self::default();
         for name in sasl_listeners(layers) {
             authenticator.listener(&name, layers)?;
@@ -115,7 +117,7 @@ impl Authenticator {
     ///
     /// # Errors
     /// If the settings are invalid.
-    pub(crate) fn listener(
+    pub fn listener(
         &self,
         name: &str,
         layers: BrokerLayers<'_>,
@@ -137,7 +139,7 @@ impl Authenticator {
     ///
     /// # Errors
     /// If neither accepts it.
-    pub(crate) fn verify_password<'a>(
+    pub fn verify_password<'a>(
         &self,
         layers: BrokerLayers<'_>,
         image: &'a MetadataImage,
@@ -159,7 +161,7 @@ impl Authenticator {
     ///
     /// # Errors
     /// If none accepts it.
-    pub(crate) fn verify_bearer<'a>(
+    pub fn verify_bearer<'a>(
         &self,
         layers: BrokerLayers<'_>,
         token: &'a str,
@@ -173,7 +175,7 @@ impl Authenticator {
 
     /// Logs the listeners that ignore groups although ACLs or roles name one. Call it at the start
     /// and for each OAuth login.
-    pub(crate) fn warn_of_ignored_groups(&self, image: &MetadataImage) {
+    pub fn warn_of_ignored_groups(&self, image: &MetadataImage) {
         // The rules are ordered by principal, so this skips those of roles and users.
         let principals = image.acls().iter().map(|acl| &acl.principal);
         let mut first = principals.take_while(|it| it.as_str() < ROLE);
@@ -186,7 +188,7 @@ impl Authenticator {
     }
 
     /// Counts a finished SASL exchange.
-    pub(crate) fn count(&self, mechanism: Option<Mechanism>, succeeded: bool) {
+    pub fn count(&self, mechanism: Option<Mechanism>, succeeded: bool) {
         self.metrics.count(mechanism, succeeded);
     }
 }

@@ -10,9 +10,9 @@ use ottla_core::{
         scram::{ScramCredential, ScramHash},
     },
 };
+use ottla_metadata::MetadataImage;
 
 use super::{AuthError, Credential, Login};
-use crate::control::metadata::MetadataImage;
 
 pub(super) const UNKNOWN_USER: &str = "the user does not exist";
 const WRONG_PASSWORD: &str = "the password is wrong";
@@ -23,7 +23,7 @@ static HASHING: LazyLock<std::io::Result<Blocking>> =
 
 /// The users of PLAIN.
 #[derive(Debug)]
-pub(crate) enum Passwords {
+pub enum Passwords {
     /// The `user_NAME` options of the JAAS entry.
     Listed(BTreeMap<String, Secret>),
     /// The users that have a SCRAM credential.

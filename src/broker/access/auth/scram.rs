@@ -8,7 +8,7 @@ use super::{AuthError, Credential, Environment, Login, Step, passwords::UNKNOWN_
 
 /// The server's side of one exchange.
 #[derive(Debug)]
-pub(crate) struct Scram {
+pub struct Scram {
     hash: ScramHash,
     /// Set by the client's first message.
     started: Option<(ClientFirst, ServerExchange)>,

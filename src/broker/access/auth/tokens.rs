@@ -17,11 +17,11 @@ use ottla_core::{
         scram::{ITERATIONS_MIN, ScramCredential, ScramHash},
     },
 };
+use ottla_metadata::{DelegationTokens, MetadataImage};
 use parking_lot::Mutex;
 use ring::{digest, hmac};
 
 use super::{AuthError, Credential, Environment, Login, passwords::run_hashing};
-use crate::control::metadata::{DelegationTokens, MetadataImage};
 
 const SECRET_KEY: &str = "delegation.token.secret.key";
 const DISABLED: &str =
@@ -44,12 +44,12 @@ impl SecretKey {
 
 /// The token settings of a node that has a secret key.
 #[derive(Debug)]
-pub(crate) struct Tokens {
+pub struct Tokens {
     key: SecretKey,
-    pub(crate) max_lifetime_ms: i64,
+    pub max_lifetime_ms: i64,
     /// The default and the limit of the time from a creation or renewal to the expiry.
-    pub(crate) renew_period_ms: i64,
-    pub(crate) expiry_check_interval: Duration,
+    pub renew_period_ms: i64,
+    pub expiry_check_interval: Duration,
     index: Arc<Mutex<Index>>,
 }
 
@@ -81,7 +81,7 @@ impl Index {
 
 impl Tokens {
     /// Returns `None` if tokens are disabled.
-    pub(crate) fn new(node: &NodeConfig) -> Option<Self> {
+    pub fn new(node: &NodeConfig) -> Option<Self> {
         let millis = |name| {
             let value = node.layers(&(), &()).find(name).value;
             value.and_then(|value| value.as_integer()).expect("the key has a number by default")
@@ -96,7 +96,7 @@ impl Tokens {
         })
     }
 
-    pub(crate) fn hmac(&self, token_id: &str) -> Bytes {
+    pub fn hmac(&self, token_id: &str) -> Bytes {
         Bytes::copy_from_slice(self.key.hmac(token_id).as_ref())
     }
 
@@ -104,7 +104,7 @@ impl Tokens {
     ///
     /// # Errors
     /// If no hashing thread is available. The first call derives the HMAC of every token.
-    pub(crate) async fn find(
+    pub async fn find(
         &self,
         image: &MetadataImage,
         hmac: &Bytes,

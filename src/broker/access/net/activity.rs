@@ -16,7 +16,7 @@ use ottla_core::protocol::messages::ApiKey;
 use tokio::time::Instant;
 
 /// The APIs whose waiting requests are counted separately. All others share one further count.
-pub(crate) const WAITING_APIS: [ApiKey; 3] = [ApiKey::Produce, ApiKey::Fetch, ApiKey::ShareFetch];
+pub const WAITING_APIS: [ApiKey; 3] = [ApiKey::Produce, ApiKey::Fetch, ApiKey::ShareFetch];
 
 /// The values of [`Activity::readable_at`] that are not times.
 const NOT_READING: u64 = u64::MAX;
@@ -24,7 +24,7 @@ const AWAITING_BYTES: u64 = u64::MAX - 1;
 
 /// The counters of one connection. Times are nanoseconds since it opened.
 #[derive(Debug)]
-pub(crate) struct Activity {
+pub struct Activity {
     opened_at: Instant,
     active_at: AtomicU64,
     /// When the socket became readable, until the connection's task reads it.
@@ -38,18 +38,18 @@ pub(crate) struct Activity {
 
 /// An [`Activity`] at one moment.
 #[derive(Debug)]
-pub(crate) struct ActivitySample {
-    pub(crate) age: Duration,
+pub struct ActivitySample {
+    pub age: Duration,
     /// The time since the last request or response. It is zero while a request waits.
-    pub(crate) idle: Duration,
-    pub(crate) requests: u64,
-    pub(crate) received_bytes: u64,
-    pub(crate) sent_bytes: u64,
+    pub idle: Duration,
+    pub requests: u64,
+    pub received_bytes: u64,
+    pub sent_bytes: u64,
     /// Whether bytes of a request wait for a thread.
-    pub(crate) has_queued_request: bool,
+    pub has_queued_request: bool,
     /// The waiting requests of each of [`WAITING_APIS`], and then those of all other APIs.
-    pub(crate) waiting: [u32; WAITING_APIS.len() + 1],
-    pub(crate) queued_responses: u32,
+    pub waiting: [u32; WAITING_APIS.len() + 1],
+    pub queued_responses: u32,
 }
 
 impl Default for Activity {
@@ -69,7 +69,7 @@ impl Default for Activity {
 }
 
 impl Activity {
-    pub(crate) fn sample(&self, now: Instant) -> ActivitySample {
+    pub fn sample(&self, now: Instant) -> ActivitySample {
         let age = now.saturating_duration_since(self.opened_at);
         let waiting = self.waiting.each_ref().map(|count| count.load(Relaxed));
         let idle = age.saturating_sub(Duration::from_nanos(self.active_at.load(Relaxed)));

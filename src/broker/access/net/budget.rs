@@ -99,7 +99,7 @@ impl RequestMemory {
     }
 
     /// For a request that may hold its memory for as long as its client asks.
-    pub(crate) fn shortage(&self) -> Shortage {
+    pub fn shortage(&self) -> Shortage {
         Shortage(self.budget.clone())
     }
 
@@ -115,10 +115,10 @@ impl RequestMemory {
 
 /// Tells a long poll to respond early, because other requests need its memory.
 #[derive(Debug, Clone)]
-pub(crate) struct Shortage(Budget);
+pub struct Shortage(Budget);
 
 impl Shortage {
-    pub(crate) async fn wait(&self) {
+    pub async fn wait(&self) {
         sleep(SHORTAGE_INTERVAL).await;
         while self.0.0.waiters.load(SeqCst) == 0 {
             sleep(SHORTAGE_INTERVAL).await;

@@ -10,7 +10,7 @@ const QUEUE: usize = 16;
 
 /// Why a set of listeners is not in effect.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ListenError {
+pub enum ListenError {
     #[error(
         "cannot listen on {listener}: {error}; check that the port is free and that the address \
          belongs to this machine"
@@ -23,35 +23,35 @@ pub(crate) enum ListenError {
 }
 
 /// A change to this broker's settings that affects its listeners.
-pub(crate) struct Proposal {
+pub struct Proposal {
     /// The broker's dynamic settings after the change.
-    pub(crate) settings: BTreeMap<String, String>,
+    pub settings: BTreeMap<String, String>,
     /// The TLS keys in the request. Their listeners reload their files even if no value changes.
-    pub(crate) tls_keys: Vec<String>,
+    pub tls_keys: Vec<String>,
 }
 
-pub(crate) enum ListenerCommand {
+pub enum ListenerCommand {
     /// Checks that the listeners could be opened, and changes nothing.
     Probe(Proposal),
     /// Applies the published configuration now.
     Apply { tls_keys: Vec<String> },
 }
 
-pub(crate) type ListenerCommands =
+pub type ListenerCommands =
     mpsc::Receiver<(ListenerCommand, oneshot::Sender<Result<(), ListenError>>)>;
 
 #[derive(Debug, Clone)]
-pub(crate) struct ListenerControl(
+pub struct ListenerControl(
     mpsc::Sender<(ListenerCommand, oneshot::Sender<Result<(), ListenError>>)>,
 );
 
 impl ListenerControl {
-    pub(crate) fn channel() -> (Self, ListenerCommands) {
+    pub fn channel() -> (Self, ListenerCommands) {
         let (sender, receiver) = mpsc::channel(QUEUE);
         (Self(sender), receiver)
     }
 
-    pub(crate) async fn call(&self, command: ListenerCommand) -> Result<(), ListenError> {
+    pub async fn call(&self, command: ListenerCommand) -> Result<(), ListenError> {
         let (reply, outcome) = oneshot::channel();
         self.0.send((command, reply)).await.map_err(|_| ListenError::Stopped)?;
         outcome.await.map_err(|_| ListenError::Stopped)?

@@ -17,10 +17,10 @@ use futures::future::BoxFuture;
 use ottla_core::{
     base::Blocking, config::SecurityProtocol, security::CallerIdentity, service::ServiceName,
 };
+use ottla_limits::stall::RecordReader;
 use tokio::time::Instant;
 
 use super::{activity::Activity, admission::Admit, budget::RequestMemory};
-use crate::limits::stall::RecordReader;
 
 /// Answers the requests of client connections.
 pub trait Handler: Send + Sync + 'static {
@@ -76,15 +76,15 @@ pub struct ConnectionSecurity {
     /// The listener's security protocol.
     pub protocol: SecurityProtocol,
     /// The identity of the client's certificate, or the one that a service connects as.
-    pub(crate) identity: Option<CallerIdentity>,
-    pub(crate) origin: Origin,
+    pub identity: Option<CallerIdentity>,
+    pub origin: Origin,
     /// The connection's counters, which the server adds before it opens the session.
-    pub(crate) activity: Option<Arc<Activity>>,
+    pub activity: Option<Arc<Activity>>,
 }
 
 /// Who opened a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub enum Origin {
     /// A client, through a listener.
     Client,
     /// A service, for a caller that it authenticated.
@@ -108,7 +108,7 @@ pub struct Gate {
     /// No request is read before this time (KIP-219).
     pub muted_until: Option<Instant>,
     /// No further request is read, and the connection is closed after the responses that are due.
-    pub(crate) is_dismissed: bool,
+    pub is_dismissed: bool,
 }
 
 /// What a request waits for before it starts, apart from its connection's turn.
@@ -326,7 +326,7 @@ impl Response {
         Self::with_readers(parts, Vec::new())
     }
 
-    pub(crate) const fn with_readers(parts: Vec<Part>, readers: Vec<Arc<RecordReader>>) -> Self {
+    pub const fn with_readers(parts: Vec<Part>, readers: Vec<Arc<RecordReader>>) -> Self {
         Self { parts, readers }
     }
 

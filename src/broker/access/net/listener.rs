@@ -82,7 +82,7 @@ impl Default for SocketBuffers {
 
 impl SocketBuffers {
     /// The settings of the listener `name`. A key with the listener's prefix wins.
-    pub(crate) fn of_listener(layers: BrokerLayers<'_>, name: &str) -> Self {
+    pub fn of_listener(layers: BrokerLayers<'_>, name: &str) -> Self {
         let number = |key| {
             layers.find_for_listener(name, key).or_else(|| layers.find(key).value)?.as_integer()
         };

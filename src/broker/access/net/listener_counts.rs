@@ -14,29 +14,29 @@ use tokio::time::Instant;
 
 /// The counters of all listeners, by name. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ListenerTable(Arc<Mutex<BTreeMap<String, Weak<ListenerCounts>>>>);
+pub struct ListenerTable(Arc<Mutex<BTreeMap<String, Weak<ListenerCounts>>>>);
 
 #[derive(Debug, Default)]
 pub(super) struct ListenerCounts(Mutex<ListenerSample>);
 
 /// The counters of one listener at one moment.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct ListenerSample {
-    pub(crate) opened: u64,
-    pub(crate) closed: u64,
+pub struct ListenerSample {
+    pub opened: u64,
+    pub closed: u64,
     blocked_before: Duration,
     blocked_since: Option<Instant>,
 }
 
 impl ListenerSample {
     /// For how long a connection limit has kept the listener from accepting, up to now.
-    pub(crate) fn blocked(&self) -> Duration {
+    pub fn blocked(&self) -> Duration {
         self.blocked_before + self.blocked_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 }
 
 impl ListenerTable {
-    pub(crate) fn samples(&self) -> Vec<(String, ListenerSample)> {
+    pub fn samples(&self) -> Vec<(String, ListenerSample)> {
         let mut samples = Vec::new();
         for (name, counts) in self.0.lock().iter() {
             if let Some(counts) = counts.upgrade() {

@@ -40,21 +40,18 @@ use std::{net::IpAddr, time::Duration};
 
 use ottla_core::base::HashMap;
 
-pub(crate) use activity::{Activity, WAITING_APIS};
-pub(crate) use admission::Admit;
-pub(crate) use budget::{RequestMemory, Shortage};
-pub(crate) use control::{
-    ListenError, ListenerCommand, ListenerCommands, ListenerControl, Proposal,
+pub use activity::{Activity, WAITING_APIS};
+pub use admission::Admit;
+pub use budget::{RequestMemory, Shortage};
+pub use control::{ListenError, ListenerCommand, ListenerCommands, ListenerControl, Proposal};
+pub use handler::{
+    CloseReason, Connection, ConnectionSecurity, Frame, Gate, Handler, Origin, Part, RecordSource,
+    Reply, RequestClass, Response, Started,
 };
-pub(crate) use handler::Origin;
-pub(crate) use handler::{CloseReason, ConnectionSecurity};
-pub use handler::{Connection, Frame, Gate, Handler, Part, Reply, Response};
-pub(crate) use handler::{RecordSource, RequestClass, Started};
 pub use listener::{Listener, SocketBuffers, TcpListener};
-pub(crate) use listener_counts::ListenerTable;
-pub(crate) use server::Closing;
-pub use server::Server;
-pub(crate) use tls::{TlsAcceptor, TlsSettings};
+pub use listener_counts::ListenerTable;
+pub use server::{Closing, Server};
+pub use tls::{TlsAcceptor, TlsSettings};
 
 /// What clients may take.
 #[derive(Debug, Clone)]

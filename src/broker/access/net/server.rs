@@ -50,7 +50,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const CLOSE_DRAIN: Duration = Duration::from_secs(5);
 
 /// Closes one listener while the server keeps running.
-pub(crate) struct Closing {
+pub struct Closing {
     close: oneshot::Receiver<()>,
     released: oneshot::Sender<Infallible>,
 }
@@ -58,7 +58,7 @@ pub(crate) struct Closing {
 impl Closing {
     /// Also returns the sender that closes the listener, and a receiver that completes when the
     /// listener's port is free. Dropping the sender leaves the listener open.
-    pub(crate) fn new() -> (Self, oneshot::Sender<()>, oneshot::Receiver<Infallible>) {
+    pub fn new() -> (Self, oneshot::Sender<()>, oneshot::Receiver<Infallible>) {
         let ((closer, close), (released, is_released)) = (oneshot::channel(), oneshot::channel());
         (Self { close, released }, closer, is_released)
     }
@@ -154,7 +154,7 @@ impl<H: Handler> Server<H> {
     }
 
     /// The connection counters of the listeners.
-    pub(crate) fn listener_table(&self) -> ListenerTable {
+    pub fn listener_table(&self) -> ListenerTable {
         self.shared.metrics.listeners.clone()
     }
 
@@ -170,12 +170,12 @@ impl<H: Handler> Server<H> {
 
     /// While set, the listeners close all their connections without a response, and each new one
     /// immediately. They keep their ports, so resuming cannot fail.
-    pub(crate) fn set_suspended(&self, is_suspended: bool) {
+    pub fn set_suspended(&self, is_suspended: bool) {
         self.is_suspended.send_replace(is_suspended);
     }
 
     /// Waits until [`Server::stop`] is called.
-    pub(crate) async fn stopping(&self) {
+    pub async fn stopping(&self) {
         // The sender lives in `self`, so this cannot fail.
         let _ = self.stop.subscribe().wait_for(Option::is_some).await;
     }
@@ -191,7 +191,7 @@ impl<H: Handler> Server<H> {
 
     /// Serves a connection of a service until it closes. The service bounds their number, so the
     /// listeners' connection limits do not apply.
-    pub(crate) fn serve_stream<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
+    pub fn serve_stream<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
         &self,
         stream: S,
         peer: SocketAddr,
@@ -209,7 +209,7 @@ impl<H: Handler> Server<H> {
 
     /// Like [`Server::serve`], for any security protocol, and also ends on `closing`. `tls` must be
     /// set if the protocol uses TLS.
-    pub(crate) async fn serve_until<L: Listener>(
+    pub async fn serve_until<L: Listener>(
         &self,
         mut listener: L,
         name: &str,

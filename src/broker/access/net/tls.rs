@@ -115,14 +115,14 @@ const fn alert_advice(alert: AlertDescription) -> &'static str {
 }
 
 /// The settings for new connections.
-pub(crate) struct TlsSettings {
-    pub(crate) config: Arc<ServerConfig>,
+pub struct TlsSettings {
+    pub config: Arc<ServerConfig>,
     /// `None` if a client certificate does not name the principal, because SASL does.
-    pub(crate) mapper: Option<PrincipalMapper>,
+    pub mapper: Option<PrincipalMapper>,
 }
 
 /// The TLS side of one listener.
-pub(crate) struct TlsAcceptor {
+pub struct TlsAcceptor {
     settings: ArcSwap<TlsSettings>,
     handshake_timeout: Duration,
     failures: [Counter; REASONS.len()],
@@ -136,11 +136,7 @@ pub(super) struct Secured<S> {
 
 impl TlsAcceptor {
     /// Metrics go to the current recorder.
-    pub(crate) fn new(
-        listener: &str,
-        settings: Arc<TlsSettings>,
-        handshake_timeout: Duration,
-    ) -> Self {
+    pub fn new(listener: &str, settings: Arc<TlsSettings>, handshake_timeout: Duration) -> Self {
         describe_counter!(
             "ottla_tls_handshake_failures_total",
             "Failed TLS handshakes on client listeners, by reason."
@@ -153,7 +149,7 @@ impl TlsAcceptor {
     }
 
     /// Replaces the settings. Established connections are not affected.
-    pub(crate) fn replace(&self, settings: Arc<TlsSettings>) {
+    pub fn replace(&self, settings: Arc<TlsSettings>) {
         self.settings.store(settings);
     }
 

@@ -18,6 +18,7 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use ottla_core::base::{Blocking, BlockingStopped};
+use ottla_limits::stall::RecordReader;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt},
     time::{Instant, timeout_at},
@@ -29,7 +30,6 @@ use super::{
     handler::{Part, RecordSource, Response},
     stream::Outgoing,
 };
-use crate::limits::stall::RecordReader;
 
 /// How much of a response is kept for a slow client when buffers are scarce.
 const PROBE_BYTES: usize = 4 << 10;
@@ -382,10 +382,11 @@ mod tests {
     use std::time::Duration;
 
     use ottla_core::base::FurtherDelay;
+    use ottla_limits::stall::READ_WAIT_MAX;
     use tokio::io::{BufWriter, duplex};
 
     use super::*;
-    use crate::{access::net::stream::split, limits::stall::READ_WAIT_MAX};
+    use crate::net::stream::split;
 
     #[tokio::test(start_paused = true)]
     async fn a_response_that_stays_in_the_stream_buffer_times_out() {

@@ -14,27 +14,23 @@ use kafka_protocol::messages::{
     alter_configs_response::AlterConfigsResourceResponse as ReplaceResult,
     incremental_alter_configs_response::AlterConfigsResourceResponse as AlterResult,
 };
+use ottla_access::{
+    auth::Authenticator,
+    net::{ListenerCommand, Proposal},
+};
+use ottla_controller::ControllerRequest;
 use ottla_core::{
     base::NodeId,
     config::{self, Alteration, Change, ListenerSet, Operation, SecurityProtocol, Target},
     protocol::{ResponseError, StrBytes},
 };
+use ottla_metadata::{ConfigResource, ConfigResourceType};
 use tokio::time::timeout;
 
 use super::loggers;
 use crate::{
-    access::{
-        auth::Authenticator,
-        net::{ListenerCommand, Proposal},
-    },
-    api::{
-        Context,
-        pipeline::{error::WireError, request::RequestContext},
-    },
-    control::{
-        controller::ControllerRequest,
-        metadata::{ConfigResource, ConfigResourceType},
-    },
+    Context,
+    pipeline::{error::WireError, request::RequestContext},
 };
 
 /// A resource's type and name, as in the request.
@@ -77,7 +73,7 @@ impl Checked {
 }
 
 /// AlterConfigs 0–2.
-pub(in crate::api) async fn alter_configs(
+pub(crate) async fn alter_configs(
     context: &RequestContext,
     mut request: AlterConfigsRequest,
 ) -> AlterConfigsResponse {
@@ -105,7 +101,7 @@ pub(in crate::api) async fn alter_configs(
 }
 
 /// IncrementalAlterConfigs 0–1.
-pub(in crate::api) async fn incremental_alter_configs(
+pub(crate) async fn incremental_alter_configs(
     context: &RequestContext,
     mut request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {

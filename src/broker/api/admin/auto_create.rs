@@ -7,25 +7,21 @@ use kafka_protocol::messages::{
     create_topics_request::{CreatableTopic, CreatableTopicConfig},
     metadata_request::MetadataRequestTopic,
 };
+use ottla_channels::share_channel;
+use ottla_cluster::topic_defaults::with_broker_defaults;
+use ottla_controller::illegal_topic_name;
 use ottla_core::{
     base::TopicId,
     config::{BrokerConfig, ShareCoordinatorConfig, TransactionConfig},
     protocol::{ResponseError, StrBytes},
     security::tenant,
 };
+use ottla_metadata::{
+    MetadataImage, OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_TOPIC, is_internal,
+};
 
 use super::discovery::topic_name;
-use crate::{
-    api::pipeline::{audit::PendingChange, request::RequestContext},
-    channels::share_channel,
-    control::{
-        cluster::topic_defaults::with_broker_defaults,
-        controller::{self, illegal_topic_name},
-        metadata::{
-            MetadataImage, OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_TOPIC, is_internal,
-        },
-    },
-};
+use crate::pipeline::{audit::PendingChange, request::RequestContext};
 
 /// How long a client waits for a topic that its request creates. It asks again on its own, so this
 /// only spares it a round.
@@ -51,7 +47,7 @@ pub(super) fn missing(image: &MetadataImage, topics: &[MetadataRequestTopic]) ->
 type Refused = (TopicName, ResponseError);
 
 /// Creates topics; returns those that it could not.
-pub(in crate::api) async fn create(
+pub(crate) async fn create(
     context: &RequestContext,
     image: &MetadataImage,
     config: &BrokerConfig,
@@ -134,7 +130,7 @@ fn creatable(
     // Differs from Kafka: the replication factor is limited to the number of brokers, so that groups
     // and transactions work in a small cluster. An offline broker counts.
     let brokers =
-        image.brokers().filter(|broker| !controller::is_drained(image, broker.id)).count();
+        image.brokers().filter(|broker| !ottla_controller::is_drained(image, broker.id)).count();
     let brokers = i16::try_from(brokers).unwrap_or(i16::MAX).max(1);
     topic
         .with_num_partitions(partitions)

@@ -1,4 +1,4 @@
-//! Authorizes and serves the requests of [`crate::control::cluster::can_stop`].
+//! Authorizes and serves the requests of [`ottla_cluster::can_stop`].
 //!
 //! A check needs Describe on the cluster. It covers every topic, but names only those that the
 //! caller may describe.
@@ -8,15 +8,12 @@ use ottla_core::{
     security::{Operation, Resource},
 };
 
-use crate::api::pipeline::{error::WireError, request::RequestContext};
+use crate::pipeline::{error::WireError, request::RequestContext};
 
 const REQUEST_MAX_BYTES: usize = 1 << 10;
 
 /// Serves the tagged field of a DescribeQuorum request, and returns the result as JSON.
-pub(in crate::api) async fn check(
-    context: &RequestContext,
-    field: &[u8],
-) -> Result<Vec<u8>, WireError> {
+pub(crate) async fn check(context: &RequestContext, field: &[u8]) -> Result<Vec<u8>, WireError> {
     context.authorize(Operation::Describe, Resource::CLUSTER)?;
     let request = (field.len() <= REQUEST_MAX_BYTES).then(|| serde_json::from_slice(field).ok());
     let request = request.flatten().ok_or_else(|| {

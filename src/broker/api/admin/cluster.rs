@@ -18,12 +18,10 @@ use ottla_core::{
     base::{NodeId, PartitionIndex, TopicPartition},
     protocol::{ResponseError, pins},
 };
+use ottla_metadata::{MetadataImage, Partition, Topic};
 use tokio::time::{Instant, sleep};
 
-use crate::{
-    api::pipeline::request::RequestContext,
-    control::metadata::{MetadataImage, Partition, Topic},
-};
+use crate::pipeline::request::RequestContext;
 
 /// UnregisterBroker carries no timeout.
 const UNREGISTER_TIMEOUT_MS: i32 = 30_000;
@@ -34,7 +32,7 @@ const SAFE_DOWNGRADE: i8 = 2;
 const ELECTION_RETRY: Duration = Duration::from_millis(100);
 
 /// UnregisterBroker 0.
-pub(in crate::api) async fn unregister_broker(
+pub(crate) async fn unregister_broker(
     context: &RequestContext,
     request: UnregisterBrokerRequest,
 ) -> UnregisterBrokerResponse {
@@ -42,7 +40,7 @@ pub(in crate::api) async fn unregister_broker(
 }
 
 /// UpdateFeatures 0–2.
-pub(in crate::api) async fn update_features(
+pub(crate) async fn update_features(
     context: &RequestContext,
     request: UpdateFeaturesRequest,
 ) -> UpdateFeaturesResponse {
@@ -61,7 +59,7 @@ fn in_newest_version(mut request: UpdateFeaturesRequest, version: i16) -> Update
 }
 
 /// ElectLeaders 0–2.
-pub(in crate::api) async fn elect_leaders(
+pub(crate) async fn elect_leaders(
     context: &RequestContext,
     request: ElectLeadersRequest,
 ) -> ElectLeadersResponse {
@@ -81,7 +79,7 @@ pub(in crate::api) async fn elect_leaders(
 }
 
 /// AlterPartitionReassignments 0–1.
-pub(in crate::api) async fn alter_partition_reassignments(
+pub(crate) async fn alter_partition_reassignments(
     context: &RequestContext,
     request: AlterPartitionReassignmentsRequest,
 ) -> AlterPartitionReassignmentsResponse {
@@ -92,7 +90,7 @@ pub(in crate::api) async fn alter_partition_reassignments(
 /// ListPartitionReassignments 0: the running reassignments of the requested partitions, or of all.
 ///
 /// Differs from Kafka: with the private tagged field of [`pins`], lists pinned partitions instead.
-pub(in crate::api) async fn list_partition_reassignments(
+pub(crate) async fn list_partition_reassignments(
     context: &RequestContext,
     request: ListPartitionReassignmentsRequest,
 ) -> ListPartitionReassignmentsResponse {
@@ -157,12 +155,12 @@ mod tests {
         list_partition_reassignments_request::ListPartitionReassignmentsTopics,
         update_features_request::FeatureUpdateKey,
     };
-
-    use super::{super::discovery::tests::image, *};
-    use crate::control::metadata::{
+    use ottla_metadata::{
         Batch,
         records::{NodeList, PartitionChangeRecord},
     };
+
+    use super::{super::discovery::tests::image, *};
 
     #[test]
     fn only_reassignments_under_way_are_listed() {

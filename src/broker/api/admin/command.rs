@@ -1,15 +1,13 @@
 //! The common steps of the commands that travel as JSON in a tagged field of DescribeQuorum.
 
+use ottla_access::audit::{Entry, Kind, Outcome, resource_name};
 use ottla_core::{
     protocol::ResponseError,
     security::{Operation, Resource},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{
-    access::audit::{Entry, Kind, Outcome, resource_name},
-    api::pipeline::{audit::PendingEntry, error::WireError, request::RequestContext},
-};
+use crate::pipeline::{audit::PendingEntry, error::WireError, request::RequestContext};
 
 /// Checks that the caller may describe the cluster, and parses its request.
 pub(super) fn decode<T: DeserializeOwned>(

@@ -16,24 +16,20 @@ use kafka_protocol::messages::{
     },
     list_config_resources_response::ConfigResource as Listed,
 };
+use ottla_controller::replica_defaults;
 use ottla_core::{
     base::NodeId,
     config::{self, BrokerLayers, Entry, NodeConfig, TopicLayers},
     protocol::ResponseError,
     security::{Operation, masking::VISIBLE_FIELDS},
 };
+use ottla_metadata::{ConfigResource, ConfigResourceType, MetadataImage};
 
 use super::{discovery::unknown_topic, loggers, relay};
 use crate::{
-    api::{
-        each_once,
-        pipeline::{error::WireError, request::RequestContext},
-        security::access::configured,
-    },
-    control::{
-        controller::replica_defaults,
-        metadata::{ConfigResource, ConfigResourceType, MetadataImage},
-    },
+    each_once,
+    pipeline::{error::WireError, request::RequestContext},
+    security::access::configured,
 };
 
 /// Groups and subscriptions to metrics that one request may ask for. Each name there could be has a
@@ -41,7 +37,7 @@ use crate::{
 const ANY_NAME_MAX: usize = 10_000;
 
 /// DescribeConfigs 1–4.
-pub(in crate::api) async fn describe_configs(
+pub(crate) async fn describe_configs(
     context: &RequestContext,
     request: DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
@@ -111,7 +107,7 @@ async fn describe_controller(
 }
 
 /// ListConfigResources 0–1. Version 0 lists only client metrics subscriptions.
-pub(in crate::api) async fn list_resources(
+pub(crate) async fn list_resources(
     context: &RequestContext,
     request: ListConfigResourcesRequest,
 ) -> ListConfigResourcesResponse {
@@ -263,12 +259,12 @@ mod tests {
 
     use kafka_protocol::messages::{ApiKey, ResponseKind};
     use ottla_core::{base::TopicId, protocol::api};
-
-    use super::*;
-    use crate::control::metadata::{
+    use ottla_metadata::{
         Batch, Record,
         records::{ConfigRecord, TopicRecord},
     };
+
+    use super::*;
 
     fn node() -> NodeConfig {
         let settings = [

@@ -2,6 +2,7 @@
 //!
 //! A listing needs Describe on the cluster, as the list of users does.
 
+use ottla_access::net::Origin;
 use ottla_core::{
     base::run_blocking_inline,
     protocol::{
@@ -12,10 +13,7 @@ use ottla_core::{
 use tokio::time::Instant;
 
 use super::command;
-use crate::{
-    access::net::Origin,
-    api::pipeline::{connections::OpenConnection, error::WireError, request::RequestContext},
-};
+use crate::pipeline::{connections::OpenConnection, error::WireError, request::RequestContext};
 
 const REQUEST_MAX_BYTES: usize = 32 << 10;
 /// A node with more connections moves its other tasks off the thread that lists them.

@@ -1,40 +1,33 @@
-//! Authorizes, audits and serves the requests of [`crate::control::cluster::damage`].
+//! Authorizes, audits and serves the requests of [`ottla_cluster::damage`].
 //!
 //! A report needs Describe on the cluster, and names only topics that the caller may describe.
 //! Accepting a loss needs Alter on the cluster, as an unclean leader election does.
 
 use std::{ops::Range, time::Duration};
 
+use ottla_cluster::{
+    DamageSurvey, ReplicaCallError,
+    damage::{PARTITIONS_MAX, Report, Request},
+};
 use ottla_core::{
     base::{NodeId, Offset, PartitionIndex, TopicPartition},
     protocol::ResponseError,
     security::{Operation, Resource},
 };
+use ottla_metadata::MetadataImage;
 use tokio::time::Instant;
 
 use super::command::{self, Change};
 use crate::{
-    api::{
-        each_once,
-        pipeline::{error::WireError, request::RequestContext},
-    },
-    control::{
-        cluster::{
-            DamageSurvey, ReplicaCallError,
-            damage::{PARTITIONS_MAX, Report, Request},
-        },
-        metadata::MetadataImage,
-    },
+    each_once,
+    pipeline::{error::WireError, request::RequestContext},
 };
 
 const REQUEST_MAX_BYTES: usize = 512 << 10;
 const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 
 /// Serves the tagged field of a DescribeQuorum request, and returns the result as JSON.
-pub(in crate::api) async fn execute(
-    context: &RequestContext,
-    field: &[u8],
-) -> Result<Vec<u8>, WireError> {
+pub(crate) async fn execute(context: &RequestContext, field: &[u8]) -> Result<Vec<u8>, WireError> {
     match command::decode(context, field, REQUEST_MAX_BYTES)? {
         Request::Problems { topic, timeout_ms } => {
             command::encode(&problems(context, topic.as_deref(), deadline(timeout_ms)).await?)

@@ -18,23 +18,21 @@ use ottla_core::{
     protocol::{ResponseError, nodes, tags::CALLER_GROUPS},
     security::{Operation, Resource},
 };
+use ottla_metadata::{Broker, CLUSTER_LISTENER, MetadataImage, Partition, Topic};
 
 use super::discovery::{
     NO_NODE, active_controller, broker_ids, controller_id, offline_replicas, port, topic_name,
     unknown_topic, unsure,
 };
 use super::liveness::leaders_of;
-use crate::{
-    api::pipeline::request::RequestContext,
-    control::metadata::{self, Broker, CLUSTER_LISTENER, MetadataImage, Partition, Topic},
-};
+use crate::pipeline::request::RequestContext;
 
 /// DescribeCluster asks for the brokers; 2 would be the controllers.
 const ENDPOINT_TYPE_BROKERS: i8 = 1;
 const ENDPOINT_TYPE_CONTROLLERS: i8 = 2;
 
 /// DescribeCluster 0–2.
-pub(in crate::api) async fn describe_cluster(
+pub(crate) async fn describe_cluster(
     context: &RequestContext,
     request: DescribeClusterRequest,
 ) -> DescribeClusterResponse {
@@ -109,7 +107,7 @@ fn detailed_entry(node: &Broker, listener: &str) -> DescribeClusterBroker {
     node.roles().as_str().clone_into(&mut details.roles);
     for feature in &node.features {
         let level = i16::try_from(feature.max_supported_version).unwrap_or(i16::MAX);
-        if metadata::features::SUPPORTED.iter().any(|known| known.name == feature.name) {
+        if ottla_metadata::features::SUPPORTED.iter().any(|known| known.name == feature.name) {
             details.max_levels.insert(feature.name.clone(), level);
         }
     }
@@ -118,7 +116,7 @@ fn detailed_entry(node: &Broker, listener: &str) -> DescribeClusterBroker {
 }
 
 /// DescribeTopicPartitions 0.
-pub(in crate::api) async fn describe_topic_partitions(
+pub(crate) async fn describe_topic_partitions(
     context: &RequestContext,
     request: DescribeTopicPartitionsRequest,
 ) -> DescribeTopicPartitionsResponse {
@@ -256,7 +254,7 @@ impl Page {
             DescribeTopicPartitionsResponseTopic::default()
                 .with_error_code(unknown_topic(name).code())
                 .with_name(Some(topic_name(name)))
-                .with_is_internal(metadata::is_internal(name)),
+                .with_is_internal(ottla_metadata::is_internal(name)),
         );
         true
     }

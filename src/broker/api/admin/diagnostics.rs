@@ -11,7 +11,7 @@ use ottla_core::security::{
 };
 use serde_json::json;
 
-use crate::api::pipeline::request::RequestContext;
+use crate::pipeline::request::RequestContext;
 
 const METRICS_MAX_BYTES: usize = 16 << 20;
 

@@ -16,6 +16,7 @@ use kafka_protocol::messages::{
     metadata_request::MetadataRequestTopic,
     metadata_response::{MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic},
 };
+use ottla_controller::illegal_topic_name;
 use ottla_core::{
     base::{NodeId, PartitionIndex, TopicId},
     protocol::{
@@ -24,32 +25,27 @@ use ottla_core::{
     },
     security::{Operation, Resource},
 };
+use ottla_metadata::{
+    Broker, MetadataImage, Partition, Topic,
+    features::{self, SupportedFeature},
+    is_internal,
+    records::BrokerEndpoint,
+};
 
 use super::{
     auto_create::{create, missing},
     liveness::leaders_of,
 };
 use crate::{
-    api::{
-        Context,
-        pipeline::{request::RequestContext, table},
-    },
-    control::{
-        controller::illegal_topic_name,
-        metadata::{
-            Broker, MetadataImage, Partition, Topic,
-            features::{self, SupportedFeature},
-            is_internal,
-            records::BrokerEndpoint,
-        },
-    },
+    Context,
+    pipeline::{request::RequestContext, table},
 };
 
 /// Stands for "none" where a node id is expected.
-pub(in crate::api) const NO_NODE: BrokerId = BrokerId(-1);
+pub(crate) const NO_NODE: BrokerId = BrokerId(-1);
 
 /// ApiVersions 0–5.
-pub(in crate::api) async fn api_versions(
+pub(crate) async fn api_versions(
     context: &RequestContext,
     request: ApiVersionsRequest,
 ) -> ApiVersionsResponse {
@@ -119,7 +115,7 @@ fn is_software_name(name: &str) -> bool {
 }
 
 /// Metadata 0–13.
-pub(in crate::api) async fn metadata(
+pub(crate) async fn metadata(
     context: &RequestContext,
     request: MetadataRequest,
 ) -> MetadataResponse {
@@ -249,7 +245,7 @@ fn remove_denied(
 }
 
 /// `None` while no controller responds to this node, whose metadata may then be stale.
-pub(in crate::api) fn active_controller(context: &Context) -> Option<NodeId> {
+pub(crate) fn active_controller(context: &Context) -> Option<NodeId> {
     if context.partitions.is_out_of_touch() {
         return None;
     }
@@ -258,7 +254,7 @@ pub(in crate::api) fn active_controller(context: &Context) -> Option<NodeId> {
 
 /// The broker to which the caller sends admin requests: the active controller if a response from
 /// `image` lists it. Every other broker forwards them, and the client is known to reach this one.
-pub(in crate::api) fn controller_id(context: &RequestContext, image: &MetadataImage) -> BrokerId {
+pub(crate) fn controller_id(context: &RequestContext, image: &MetadataImage) -> BrokerId {
     let Some(controller) = active_controller(context) else { return NO_NODE };
     let listed = image
         .brokers()
@@ -270,7 +266,7 @@ pub(in crate::api) fn controller_id(context: &RequestContext, image: &MetadataIm
 }
 
 /// Where `node` is reached through the listener, if it is registered there.
-pub(in crate::api) fn endpoint<'a>(
+pub(crate) fn endpoint<'a>(
     image: &'a MetadataImage,
     node: NodeId,
     listener: &str,
@@ -278,20 +274,20 @@ pub(in crate::api) fn endpoint<'a>(
     image.broker(node)?.endpoint(listener)
 }
 
-pub(in crate::api) fn port(endpoint: &BrokerEndpoint) -> i32 {
+pub(crate) fn port(endpoint: &BrokerEndpoint) -> i32 {
     i32::try_from(endpoint.port).unwrap_or(0)
 }
 
-pub(in crate::api) fn broker_ids(nodes: &[NodeId]) -> Vec<BrokerId> {
+pub(crate) fn broker_ids(nodes: &[NodeId]) -> Vec<BrokerId> {
     nodes.iter().map(|node| node.wire().into()).collect()
 }
 
-pub(in crate::api) fn topic_name(name: &str) -> TopicName {
+pub(crate) fn topic_name(name: &str) -> TopicName {
     StrBytes::from_string(name.to_owned()).into()
 }
 
 /// Which code a topic that does not exist is answered with.
-pub(in crate::api) fn unknown_topic(name: &str) -> ResponseError {
+pub(crate) fn unknown_topic(name: &str) -> ResponseError {
     if illegal_topic_name(name).is_some() {
         ResponseError::InvalidTopicException
     } else {
@@ -300,10 +296,7 @@ pub(in crate::api) fn unknown_topic(name: &str) -> ResponseError {
 }
 
 /// The replicas whose brokers are away, or cannot reach their disk.
-pub(in crate::api) fn offline_replicas(
-    image: &MetadataImage,
-    partition: &Partition,
-) -> Vec<NodeId> {
+pub(crate) fn offline_replicas(image: &MetadataImage, partition: &Partition) -> Vec<NodeId> {
     let is_online = |node: NodeId, broker: &Broker| {
         !broker.fenced && partition.directory(node).is_some_and(|dir| broker.has_online(dir))
     };
@@ -313,7 +306,7 @@ pub(in crate::api) fn offline_replicas(
 
 /// What a topic is answered with by a node that knows of no controller. Others may have made it since
 /// this node was cut off: a client is to ask again, and so another node.
-pub(in crate::api) fn unsure(error_code: i16) -> i16 {
+pub(crate) fn unsure(error_code: i16) -> i16 {
     if error_code == ResponseError::UnknownTopicOrPartition.code() {
         ResponseError::LeaderNotAvailable.code()
     } else {
@@ -444,17 +437,17 @@ fn failed(code: ResponseError) -> MetadataResponseTopic {
 }
 
 #[cfg(test)]
-pub(in crate::api) mod tests {
+pub(crate) mod tests {
     use kafka_protocol::messages::{ApiKey, ResponseKind};
     use ottla_core::{base::ClusterId, protocol::api};
-    use uuid::Uuid;
-
-    use super::*;
-    use crate::control::metadata::OFFSETS_TOPIC;
-    use crate::control::metadata::{
+    use ottla_metadata::OFFSETS_TOPIC;
+    use ottla_metadata::{
         Batch, Record, Release,
         records::{PartitionRecord, RegisterBrokerRecord, TopicRecord},
     };
+    use uuid::Uuid;
+
+    use super::*;
 
     fn broker(id: u32, fenced: bool) -> Record {
         let end_points = vec![BrokerEndpoint {
@@ -493,7 +486,7 @@ pub(in crate::api) mod tests {
     }
 
     /// Broker 1 is alive, 2 is fenced; `orders` has a partition without a leader.
-    pub(in crate::api) fn image() -> MetadataImage {
+    pub(crate) fn image() -> MetadataImage {
         let mut records = Release::THIS.bootstrap(ClusterId(Uuid::from_u128(9))).records;
         records.extend([broker(1, false), broker(2, true)]);
         records.extend(topic("orders", 7, &[Some(1), None]));
@@ -501,11 +494,11 @@ pub(in crate::api) mod tests {
         MetadataImage::default().apply(5, &Batch::new(records)).0
     }
 
-    pub(in crate::api) fn by_name(name: &str) -> MetadataRequestTopic {
+    pub(crate) fn by_name(name: &str) -> MetadataRequestTopic {
         MetadataRequestTopic::default().with_name(Some(topic_name(name)))
     }
 
-    pub(in crate::api) fn by_id(id: u128) -> MetadataRequestTopic {
+    pub(crate) fn by_id(id: u128) -> MetadataRequestTopic {
         MetadataRequestTopic::default().with_name(None).with_topic_id(Uuid::from_u128(id))
     }
 

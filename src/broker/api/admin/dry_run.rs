@@ -6,7 +6,7 @@ use ottla_core::{
     security::{Operation, Resource},
 };
 
-use crate::api::{
+use crate::{
     pipeline::{error::WireError, request::RequestContext},
     security::access::configured,
 };

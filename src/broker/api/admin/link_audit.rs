@@ -1,23 +1,21 @@
 //! The audit events of link commands. They never contain a client property.
 
+use ottla_access::audit::{Entry, Kind, Outcome, quoted, resource_name};
 use ottla_core::{
     link::admin::{AdminError, Command, ErrorKind, Reply},
     security::Operation,
 };
 
-use crate::{
-    access::audit::{Entry, Kind, Outcome, quoted, resource_name},
-    api::pipeline::{audit::PendingEntry, request::RequestContext},
-};
+use crate::pipeline::{audit::PendingEntry, request::RequestContext};
 
 /// A command that is running. If it is dropped, it is recorded with an unknown outcome.
 #[derive(Default)]
 #[must_use]
-pub(in crate::api) struct PendingCommand(PendingEntry);
+pub(crate) struct PendingCommand(PendingEntry);
 
 impl PendingCommand {
     /// Records nothing for a command that changes nothing.
-    pub(in crate::api) fn start(context: &RequestContext, command: &Command) -> Self {
+    pub(crate) fn start(context: &RequestContext, command: &Command) -> Self {
         let is_dry_run = matches!(
             command,
             Command::Create { dry_run: true, .. }
@@ -31,16 +29,13 @@ impl PendingCommand {
     }
 
     /// Records that the command was not started.
-    pub(in crate::api) fn reject(mut self, error: AdminError) -> Result<Reply, AdminError> {
+    pub(crate) fn reject(mut self, error: AdminError) -> Result<Reply, AdminError> {
         self.0.set(Outcome::Failure, Some(error.kind));
         Err(error)
     }
 
     /// Records the service's result.
-    pub(in crate::api) fn finish(
-        mut self,
-        result: Result<Reply, AdminError>,
-    ) -> Result<Reply, AdminError> {
+    pub(crate) fn finish(mut self, result: Result<Reply, AdminError>) -> Result<Reply, AdminError> {
         match result.as_ref().err().map(|error| error.kind) {
             None => self.0.set(Outcome::Success, None::<ErrorKind>),
             kind @ Some(ErrorKind::Unavailable) => self.0.set(Outcome::Unknown, kind),
@@ -52,7 +47,7 @@ impl PendingCommand {
 
 impl RequestContext {
     /// Records that the caller lacks `operation` on the cluster for `command`.
-    pub(in crate::api) fn record_link_denial(&self, command: &Command, operation: Operation) {
+    pub(crate) fn record_link_denial(&self, command: &Command, operation: Operation) {
         self.record(describe(command, Kind::Denial, Outcome::Failure, Some(operation)));
     }
 }

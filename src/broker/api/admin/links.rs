@@ -31,7 +31,7 @@ use tokio::{
 };
 
 use super::link_audit::PendingCommand;
-use crate::api::pipeline::request::RequestContext;
+use crate::pipeline::request::RequestContext;
 
 /// How long a command waits for the link service, which starts just after the listeners.
 const START_WAIT: Duration = Duration::from_secs(2);
@@ -44,7 +44,7 @@ type Outcome = Result<Reply, AdminError>;
 
 /// Passes commands to this node's link service.
 #[derive(Debug)]
-pub(crate) struct LinkCommands {
+pub struct LinkCommands {
     handler: watch::Sender<Option<Arc<dyn AdminHandler>>>,
     /// `None` once the node stops. A task must not hold the context that owns it.
     changes: Mutex<Option<JoinSet<()>>>,
@@ -57,12 +57,12 @@ impl Default for LinkCommands {
 }
 
 impl LinkCommands {
-    pub(crate) fn set_handler(&self, handler: Arc<dyn AdminHandler>) {
+    pub fn set_handler(&self, handler: Arc<dyn AdminHandler>) {
         self.handler.send_replace(Some(handler));
     }
 
     /// Rejects further commands, and cancels the running ones.
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         drop(self.changes.lock().take());
         self.handler.send_replace(None);
     }
@@ -126,10 +126,7 @@ fn stopping() -> AdminError {
 }
 
 /// The response to a DescribeQuorum request with the tagged field `field`.
-pub(in crate::api) async fn respond(
-    context: RequestContext,
-    field: Bytes,
-) -> DescribeQuorumResponse {
+pub(crate) async fn respond(context: RequestContext, field: Bytes) -> DescribeQuorumResponse {
     let outcome = execute(&context, &field).await;
     let is_denied = outcome.as_ref().is_err_and(|error| error.kind == ErrorKind::Denied);
     let json = serde_json::to_vec(&outcome).expect("a reply has only text keys");

@@ -15,18 +15,14 @@ use std::{
 
 use futures::future::join_all;
 use kafka_protocol::messages::BrokerId;
+use ottla_cluster::{Cluster, SUSPICION_MAX};
 use ottla_core::base::NodeId;
+use ottla_metadata::{MetadataImage, Topic};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::discovery::active_controller;
-use crate::{
-    api::{Context, records::leadership::NEWS_MAX},
-    control::{
-        cluster::{Cluster, SUSPICION_MAX},
-        metadata::{MetadataImage, Topic},
-    },
-};
+use crate::{Context, records::leadership::NEWS_MAX};
 
 /// How long a response waits for a broker that missed its last probe, or while this node is isolated:
 /// the client is then better served by another node.
@@ -40,7 +36,7 @@ const ELECTION_PROBES_MAX: usize = 8;
 
 /// Unfenced brokers that missed their last probe.
 #[derive(Debug, Default)]
-pub(in crate::api) struct OutOfReach(Mutex<BTreeSet<NodeId>>);
+pub(crate) struct OutOfReach(Mutex<BTreeSet<NodeId>>);
 
 impl OutOfReach {
     fn has(&self, node: NodeId) -> bool {
@@ -61,7 +57,7 @@ impl Context {
     /// Lets a client see a change that it has just made through another node, by waiting briefly for
     /// the metadata entries that this node has received. Contacts the controller only if `is_known`
     /// then finds that the image lacks something that the client has named.
-    pub(in crate::api) async fn catch_up_for(&self, is_known: impl Fn(&MetadataImage) -> bool) {
+    pub(crate) async fn catch_up_for(&self, is_known: impl Fn(&MetadataImage) -> bool) {
         if active_controller(self).is_none() {
             return;
         }
@@ -80,7 +76,7 @@ impl Context {
 
     /// The newest image, once none of the brokers that a response would name is suspect, or after
     /// [`SUSPICION_MAX`]. In a healthy cluster it returns immediately, without calling `named`.
-    pub(in crate::api) async fn settled_image(
+    pub(crate) async fn settled_image(
         &self,
         named: impl Fn(&MetadataImage) -> BTreeSet<NodeId>,
     ) -> Arc<MetadataImage> {
@@ -116,12 +112,12 @@ impl Context {
     }
 
     /// Whether a broker missed its last probe, and no controller confirms what it leads.
-    pub(in crate::api) fn may_be_dead(&self, node: NodeId) -> bool {
+    pub(crate) fn may_be_dead(&self, node: NodeId) -> bool {
         self.out_of_reach.has(node) && active_controller(self).is_none()
     }
 
     /// Whether a broker missed its last probe.
-    pub(in crate::api) fn is_silent(&self, broker: BrokerId) -> bool {
+    pub(crate) fn is_silent(&self, broker: BrokerId) -> bool {
         u32::try_from(broker.0).is_ok_and(|id| self.out_of_reach.has(NodeId(id)))
     }
 

@@ -15,6 +15,7 @@ use kafka_protocol::messages::{
         DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
     },
 };
+use ottla_cluster::tiering;
 use ottla_core::{
     base::{NodeId, PartitionIndex, TopicPartition},
     protocol::{
@@ -23,17 +24,15 @@ use ottla_core::{
         node_report, nodes, tags,
     },
 };
+use ottla_log::{Log, LogDirectory, Space};
+use ottla_metadata::MetadataImage;
+use ottla_replication::{Lag, MoveError, Partition, Partitions};
 
 use super::{diagnostics, relay};
-use crate::{
-    api::{Context, pipeline::request::RequestContext},
-    control::{cluster::tiering, metadata::MetadataImage},
-    log::{Log, LogDirectory, Space},
-    replication::{Lag, MoveError, Partition, Partitions},
-};
+use crate::{Context, pipeline::request::RequestContext};
 
 /// AlterReplicaLogDirs 1–2.
-pub(in crate::api) async fn alter_replica_log_dirs(
+pub(crate) async fn alter_replica_log_dirs(
     context: &RequestContext,
     request: AlterReplicaLogDirsRequest,
 ) -> AlterReplicaLogDirsResponse {
@@ -104,7 +103,7 @@ async fn alter_one(
 /// the tag of [`node_report`], the node adds facts about its host. With that of
 /// [`tiering`], it adds what the object store has. That of [`nodes`] selects a controller-only node.
 // Differs from Kafka: no directory is cordoned, because `cordoned.log.dirs` has no effect.
-pub(in crate::api) async fn describe_log_dirs(
+pub(crate) async fn describe_log_dirs(
     context: &RequestContext,
     request: DescribeLogDirsRequest,
 ) -> DescribeLogDirsResponse {

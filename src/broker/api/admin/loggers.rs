@@ -10,18 +10,16 @@ use ottla_core::{
     config::Operation,
     protocol::{ResponseError, StrBytes},
 };
+use ottla_observability::{LOGGER_LEVELS, LogLevel, ROOT_LOGGER, logger_level};
 use tracing::info;
 
-use crate::{
-    api::{Context, pipeline::error::WireError},
-    observability::{LOGGER_LEVELS, LogLevel, ROOT_LOGGER, logger_level},
-};
+use crate::{Context, pipeline::error::WireError};
 
 /// `DYNAMIC_BROKER_LOGGER_CONFIG`.
 const SOURCE: i8 = 6;
 
 /// Every logger of the broker `name`, with its level.
-pub(in crate::api) fn describe(
+pub(crate) fn describe(
     context: &Context,
     name: &str,
 ) -> Result<Vec<DescribeConfigsResourceResult>, WireError> {
@@ -35,7 +33,7 @@ pub(in crate::api) fn describe(
 }
 
 /// Applies all changes of a resource, or none.
-pub(in crate::api) fn alter(
+pub(crate) fn alter(
     context: &Context,
     resource: &AlterConfigsResource,
     validate_only: bool,

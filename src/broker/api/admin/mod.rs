@@ -39,10 +39,10 @@ use ottla_core::{
     protocol::{self, ResponseError},
     security::{Operation, Resource},
 };
+use ottla_metadata::AUDIT_TOPIC;
 
 use self::discovery::topic_name;
 use super::pipeline::{error::WireError, reject::Reject, request::RequestContext};
-use crate::control::metadata::AUDIT_TOPIC;
 
 /// CreateTopics 2–7. The response describes a topic only if the caller may describe its configs.
 pub(super) async fn create_topics(

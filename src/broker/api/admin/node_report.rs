@@ -13,13 +13,14 @@ use ottla_core::{
     },
     security::{Operation, Resource},
 };
+use ottla_limits::budget::Kind;
+use ottla_log::Dir;
+use ottla_metadata::ConfigResource;
+use ottla_observability::Registry;
 use serde::Serialize;
 use tokio::{sync::Mutex, time::timeout};
 
-use crate::{
-    api::pipeline::request::RequestContext, control::metadata::ConfigResource,
-    limits::budget::Kind, log::Dir, observability::Registry,
-};
+use crate::pipeline::request::RequestContext;
 
 /// How long a request waits for its report.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -54,7 +55,7 @@ impl SlowFollower {
 
 /// The sources of the facts about a node's host.
 #[derive(Debug, Clone)]
-pub(crate) struct Host {
+pub struct Host {
     registry: Registry,
     /// Any log directory. They share the open file limit.
     logs: Option<Arc<dyn Dir>>,
@@ -64,11 +65,7 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    pub(crate) fn new(
-        registry: Registry,
-        logs: &[Arc<dyn Dir>],
-        metadata: Option<Arc<dyn Dir>>,
-    ) -> Self {
+    pub fn new(registry: Registry, logs: &[Arc<dyn Dir>], metadata: Option<Arc<dyn Dir>>) -> Self {
         Self { registry, logs: logs.first().cloned(), metadata, in_progress: Arc::default() }
     }
 
@@ -164,7 +161,7 @@ fn volume(dir: &dyn Dir) -> Volume {
 }
 
 /// The value of the tagged field: a report, or nothing if it could not be created in time.
-pub(in crate::api) async fn encoded(context: &RequestContext) -> Bytes {
+pub(crate) async fn encoded(context: &RequestContext) -> Bytes {
     let fields = timeout(TIMEOUT, report(context)).await.ok().flatten();
     // Serializing plain structs cannot fail.
     fields.and_then(|fields| serde_json::to_vec(&fields).ok()).unwrap_or_default().into()

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use kafka_protocol::messages::DescribeQuorumResponse;
+use ottla_cluster::QuorumSummary;
 use ottla_core::protocol::{
     ResponseError,
     operator::{Query, Report, TAG},
@@ -13,16 +14,13 @@ use ottla_core::protocol::{
 use tokio::time::Instant;
 
 use super::quorum::unanswered;
-use crate::{
-    api::{Context, pipeline::error::WireError},
-    control::cluster::QuorumSummary,
-};
+use crate::{Context, pipeline::error::WireError};
 
 /// The longest that a report waits for other nodes.
 const MAX_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The response to a DescribeQuorum request whose tagged field is `query`.
-pub(in crate::api) async fn report(context: &Context, query: Query) -> DescribeQuorumResponse {
+pub(crate) async fn report(context: &Context, query: Query) -> DescribeQuorumResponse {
     let timeout = Duration::from_millis(query.timeout_ms.into()).min(MAX_TIMEOUT);
     let response = DescribeQuorumResponse::default();
     match json(context, query.report, Instant::now() + timeout).await {

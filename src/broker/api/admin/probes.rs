@@ -16,15 +16,11 @@ type Probe = BoxFuture<'static, ()>;
 
 /// The most recent probe of each peer.
 #[derive(Debug, Default)]
-pub(in crate::api) struct Probes(Mutex<BTreeMap<NodeId, WeakShared<Probe>>>);
+pub(crate) struct Probes(Mutex<BTreeMap<NodeId, WeakShared<Probe>>>);
 
 impl Probes {
     /// Returns the in-flight probe of `peer`, or creates one with `start` if there is none.
-    pub(in crate::api) fn join_or_start<F>(
-        &self,
-        peer: NodeId,
-        start: impl FnOnce() -> F,
-    ) -> Shared<Probe>
+    pub(crate) fn join_or_start<F>(&self, peer: NodeId, start: impl FnOnce() -> F) -> Shared<Probe>
     where
         F: Future<Output = ()> + Send + 'static,
     {

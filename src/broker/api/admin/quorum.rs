@@ -16,6 +16,7 @@ use kafka_protocol::messages::{
     RemoveRaftVoterRequest, RemoveRaftVoterResponse, UnregisterBrokerRequest,
     describe_quorum_request, describe_quorum_response as response,
 };
+use ottla_cluster::{Description, LeaderError, Replica, VotersChange, VotersError};
 use ottla_core::{
     base::{DirectoryId, NodeId},
     link,
@@ -26,20 +27,15 @@ use ottla_core::{
     },
     security::{Operation, Resource},
 };
+use ottla_metadata::{CLUSTER_LISTENER, MetadataImage};
+use ottla_tiering::backup;
 use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::{can_stop, damage, links, operator};
 use crate::{
-    api::{
-        Context,
-        pipeline::{error::WireError, reject::Reject, request::RequestContext},
-    },
-    control::{
-        cluster::{self, Description, LeaderError, Replica, VotersChange, VotersError},
-        metadata::{CLUSTER_LISTENER, MetadataImage},
-    },
-    tiering::backup,
+    Context,
+    pipeline::{error::WireError, reject::Reject, request::RequestContext},
 };
 
 /// The topic under whose name Kafka's tools ask for the quorum.
@@ -49,7 +45,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// DescribeQuorum 0–2. A link command runs in the returned future, so that the connection notices
 /// if its client disconnects.
-pub(in crate::api) async fn describe_quorum(
+pub(crate) async fn describe_quorum(
     context: &RequestContext,
     mut request: DescribeQuorumRequest,
 ) -> impl Future<Output = DescribeQuorumResponse> + Send + use<> {
@@ -75,14 +71,17 @@ async fn quorum_response(
     context: &RequestContext,
     request: DescribeQuorumRequest,
 ) -> DescribeQuorumResponse {
-    if let Some(field) = request.unknown_tagged_fields.get(&cluster::damage::TAG) {
-        return tagged_response(cluster::damage::TAG, damage::execute(context, field).await);
+    if let Some(field) = request.unknown_tagged_fields.get(&ottla_cluster::damage::TAG) {
+        return tagged_response(ottla_cluster::damage::TAG, damage::execute(context, field).await);
     }
     if let Some(field) = request.unknown_tagged_fields.get(&backup::report::TAG) {
         return tagged_response(backup::report::TAG, super::restore::execute(context, field).await);
     }
-    if let Some(field) = request.unknown_tagged_fields.get(&cluster::can_stop::TAG) {
-        return tagged_response(cluster::can_stop::TAG, can_stop::check(context, field).await);
+    if let Some(field) = request.unknown_tagged_fields.get(&ottla_cluster::can_stop::TAG) {
+        return tagged_response(
+            ottla_cluster::can_stop::TAG,
+            can_stop::check(context, field).await,
+        );
     }
     if let Some(field) = request.unknown_tagged_fields.get(&connections::TAG) {
         return tagged_response(connections::TAG, super::connections::list(context, field));
@@ -108,7 +107,7 @@ async fn quorum_response(
     }
 }
 
-pub(in crate::api) fn unanswered(error: &LeaderError) -> WireError {
+pub(crate) fn unanswered(error: &LeaderError) -> WireError {
     let code = match error {
         LeaderError::NoCluster | LeaderError::NoLeader => ResponseError::NotController,
         LeaderError::Unknown => ResponseError::RequestTimedOut,
@@ -204,7 +203,7 @@ fn nodes(image: &MetadataImage, quorum: &Description) -> Vec<response::Node> {
 
 /// AddRaftVoter 0–1.
 // Differs from Kafka: it responds after the commit even if `ack_when_committed` is false.
-pub(in crate::api) async fn add_raft_voter(
+pub(crate) async fn add_raft_voter(
     context: &RequestContext,
     request: AddRaftVoterRequest,
 ) -> AddRaftVoterResponse {
@@ -227,7 +226,7 @@ pub(in crate::api) async fn add_raft_voter(
 }
 
 /// RemoveRaftVoter 0.
-pub(in crate::api) async fn remove_raft_voter(
+pub(crate) async fn remove_raft_voter(
     context: &RequestContext,
     request: RemoveRaftVoterRequest,
 ) -> RemoveRaftVoterResponse {
@@ -251,7 +250,7 @@ pub(in crate::api) async fn remove_raft_voter(
 /// UnregisterController 0. Kafka's tools send it after RemoveRaftVoter.
 // Differs from Kafka: a voter is rejected. A broker has no controller registration, so for it the
 // request only confirms that nothing is left to remove.
-pub(in crate::api) async fn unregister_controller(
+pub(crate) async fn unregister_controller(
     context: &RequestContext,
     request: UnregisterControllerRequest,
 ) -> UnregisterControllerResponse {
@@ -355,12 +354,12 @@ async fn check_not_applied(
 mod tests {
     use kafka_protocol::messages::{ApiKey, ResponseKind};
     use ottla_core::protocol::api;
+    use ottla_quorum::Member;
 
     use super::{
         super::discovery::{tests::image, topic_name},
         *,
     };
-    use crate::control::quorum::Member;
 
     #[test]
     fn the_quorum_is_described_under_kafkas_topic() {

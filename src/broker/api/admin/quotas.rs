@@ -19,7 +19,7 @@ use ottla_core::{
     },
 };
 
-use crate::api::pipeline::{error::WireError, reject::Reject, request::RequestContext};
+use crate::pipeline::{error::WireError, reject::Reject, request::RequestContext};
 
 const MATCH_EXACT: i8 = 0;
 const MATCH_DEFAULT: i8 = 1;
@@ -83,7 +83,7 @@ fn filter(request: &DescribeClientQuotasRequest) -> Result<Vec<Component<'_>>, W
 }
 
 /// DescribeClientQuotas 0–1. A strict filter excludes entities that have further parts.
-pub(in crate::api) async fn describe_client_quotas(
+pub(crate) async fn describe_client_quotas(
     context: &RequestContext,
     request: DescribeClientQuotasRequest,
 ) -> DescribeClientQuotasResponse {
@@ -119,7 +119,7 @@ pub(in crate::api) async fn describe_client_quotas(
 }
 
 /// AlterClientQuotas 0–1.
-pub(in crate::api) async fn alter_client_quotas(
+pub(crate) async fn alter_client_quotas(
     context: &RequestContext,
     request: AlterClientQuotasRequest,
 ) -> AlterClientQuotasResponse {

@@ -20,7 +20,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use crate::api::pipeline::{error::WireError, request::RequestContext};
+use crate::pipeline::{error::WireError, request::RequestContext};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The most requests that a node relays concurrently.
@@ -29,7 +29,7 @@ const IN_FLIGHT_MAX: usize = 16;
 const MESSAGE_MAX_BYTES: usize = 1 << 20;
 
 /// Opens connections to other nodes on behalf of a client.
-pub(crate) trait Delegate: fmt::Debug + Send + Sync {
+pub trait Delegate: fmt::Debug + Send + Sync {
     fn connect(
         &self,
         node: NodeId,
@@ -40,7 +40,7 @@ pub(crate) trait Delegate: fmt::Debug + Send + Sync {
 }
 
 #[derive(Debug)]
-pub(crate) struct Relay {
+pub struct Relay {
     /// Empty if the node has no cluster listener.
     delegate: OnceLock<Box<dyn Delegate>>,
     slots: Semaphore,
@@ -53,7 +53,7 @@ impl Default for Relay {
 }
 
 impl Relay {
-    pub(crate) fn attach(&self, delegate: Box<dyn Delegate>) {
+    pub fn attach(&self, delegate: Box<dyn Delegate>) {
         drop(self.delegate.set(delegate));
     }
 }

@@ -1,4 +1,4 @@
-//! Authorizes, audits and serves `ottla topic restore`, as [`crate::tiering::backup::report`]
+//! Authorizes, audits and serves `ottla topic restore`, as [`ottla_tiering::backup::report`]
 //! describes it.
 //!
 //! A dry run needs Describe on the cluster, and shows only topics that the caller may describe. A
@@ -6,10 +6,20 @@
 
 use std::time::Duration;
 
+use ottla_controller::{Request, Response, RestoreStep};
 use ottla_core::{
     base::TopicId,
     protocol::ResponseError as E,
     security::{Operation, Resource},
+};
+use ottla_metadata::RestoredTopic;
+use ottla_tiering::{
+    backup::{
+        self, StoredTopic, Survey,
+        report::{Records, TopicReport, TopicRequest},
+    },
+    bucket::SharedBucket,
+    tier::TOPICS,
 };
 use tokio::time::Instant;
 
@@ -17,21 +27,7 @@ use super::{
     command::{self, Change},
     quorum::unanswered,
 };
-use crate::{
-    api::pipeline::{error::WireError, request::RequestContext},
-    control::{
-        controller::{Request, Response, RestoreStep},
-        metadata::RestoredTopic,
-    },
-    tiering::{
-        backup::{
-            self, StoredTopic, Survey,
-            report::{Records, TopicReport, TopicRequest},
-        },
-        bucket::SharedBucket,
-        tier::TOPICS,
-    },
-};
+use crate::pipeline::{error::WireError, request::RequestContext};
 
 const REQUEST_MAX_BYTES: usize = 4 << 10;
 const NEEDS_KEY: &str = "its copy is encrypted with a key that ottla.remote.encryption.key does not \
@@ -39,10 +35,7 @@ const NEEDS_KEY: &str = "its copy is encrypted with a key that ottla.remote.encr
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Serves the tagged field of a DescribeQuorum request, and returns the result as JSON.
-pub(in crate::api) async fn execute(
-    context: &RequestContext,
-    field: &[u8],
-) -> Result<Vec<u8>, WireError> {
+pub(crate) async fn execute(context: &RequestContext, field: &[u8]) -> Result<Vec<u8>, WireError> {
     let request: TopicRequest = command::decode(context, field, REQUEST_MAX_BYTES)?;
     let reports = match &request.topic {
         None if request.dry_run => list(context).await?,

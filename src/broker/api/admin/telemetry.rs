@@ -7,11 +7,12 @@ use kafka_protocol::messages::{
     GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse, PushTelemetryRequest,
     PushTelemetryResponse,
 };
+use ottla_observability::telemetry::Client;
 
-use crate::{api::pipeline::request::RequestContext, observability::telemetry::Client};
+use crate::pipeline::request::RequestContext;
 
 /// GetTelemetrySubscriptions 0.
-pub(in crate::api) async fn get_subscriptions(
+pub(crate) async fn get_subscriptions(
     context: &RequestContext,
     request: GetTelemetrySubscriptionsRequest,
 ) -> GetTelemetrySubscriptionsResponse {
@@ -22,7 +23,7 @@ pub(in crate::api) async fn get_subscriptions(
 }
 
 /// PushTelemetry 0.
-pub(in crate::api) async fn push(
+pub(crate) async fn push(
     context: &RequestContext,
     request: PushTelemetryRequest,
 ) -> PushTelemetryResponse {

@@ -1,4 +1,4 @@
-//! Creates the report of [`crate::control::cluster::tiering`] from memory, so it never waits for
+//! Creates the report of [`ottla_cluster::tiering`] from memory, so it never waits for
 //! the store.
 
 use std::{
@@ -8,38 +8,34 @@ use std::{
 
 use bytes::Bytes;
 use kafka_protocol::messages::TopicName;
+use ottla_cluster::tiering::{
+    ControllerState, DuePurge, Failure, HEALTH, LastingFailure, NodeState, PartitionReport,
+    Problem, Remote, Report, Uploads,
+};
 use ottla_core::{
     base::Offset,
     config::RemoteConfig,
     security::{Operation, Resource},
 };
+use ottla_metadata::{ConfigResource, MetadataImage};
+use ottla_replication::Partition;
+use ottla_tiering::{
+    backup::Progress,
+    bucket,
+    tier::{Archived, Failing, Status, Statuses},
+};
 use tokio::sync::watch;
 
-use crate::{
-    api::pipeline::request::RequestContext,
-    control::{
-        cluster::tiering::{
-            ControllerState, DuePurge, Failure, HEALTH, LastingFailure, NodeState, PartitionReport,
-            Problem, Remote, Report, Uploads,
-        },
-        metadata::{ConfigResource, MetadataImage},
-    },
-    replication::Partition,
-    tiering::{
-        backup::Progress,
-        bucket,
-        tier::{Archived, Failing, Status, Statuses},
-    },
-};
+use crate::pipeline::request::RequestContext;
 
 /// The handles of a node that has an object store.
 #[derive(Debug)]
-pub(crate) struct Tiering {
-    pub(crate) remote: bucket::Remote,
-    pub(crate) statuses: Arc<Statuses>,
-    pub(crate) backups: watch::Receiver<Progress>,
+pub struct Tiering {
+    pub remote: bucket::Remote,
+    pub statuses: Arc<Statuses>,
+    pub backups: watch::Receiver<Progress>,
     /// The IDs of the keys with which this node decrypts copies.
-    pub(crate) key_ids: Vec<u64>,
+    pub key_ids: Vec<u64>,
 }
 
 /// The response's field for the request's field `scope`. `asked` is `None` for all partitions.

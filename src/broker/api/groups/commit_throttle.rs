@@ -5,16 +5,15 @@
 use std::time::Duration;
 
 use kafka_protocol::messages::OffsetCommitRequest;
+use ottla_coordinators::coordinator::InFlight;
 use ottla_core::{
     base::{LogLimit, TopicPartition},
     protocol::ResponseError,
 };
+use ottla_metadata::OFFSETS_TOPIC;
 use tracing::warn;
 
-use crate::{
-    api::pipeline::request::RequestContext, control::metadata::OFFSETS_TOPIC,
-    coordinators::coordinator::InFlight,
-};
+use crate::pipeline::request::RequestContext;
 
 /// The size of an offset's record without its group, topic and metadata.
 const RECORD_BYTES: usize = 64;
@@ -23,7 +22,7 @@ const DELAY_MAX: Duration = Duration::from_secs(5);
 
 impl RequestContext {
     /// Waits until the disk has capacity for `request`. The error is retriable.
-    pub(in crate::api) async fn throttle_commit(
+    pub(crate) async fn throttle_commit(
         &self,
         request: &OffsetCommitRequest,
     ) -> Result<InFlight, ResponseError> {

@@ -6,17 +6,15 @@ use kafka_protocol::messages::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, ConsumerGroupHeartbeatRequest,
     ConsumerGroupHeartbeatResponse, GroupId, consumer_group_describe_response::DescribedGroup,
 };
+use ottla_coordinators::group::{Client, ConsumerHeartbeat, Request, TopicFilter, response_of};
 use ottla_core::{
     protocol::{ResponseError, StrBytes},
     security::{Operation, Resource},
 };
 
 use crate::{
-    api::{
-        each_once,
-        pipeline::{error::WireError, reject::Reject, request::RequestContext},
-    },
-    coordinators::group::{Client, ConsumerHeartbeat, Request, TopicFilter, response_of},
+    each_once,
+    pipeline::{error::WireError, reject::Reject, request::RequestContext},
 };
 
 fn check_feature(context: &RequestContext) -> Result<(), WireError> {
@@ -29,7 +27,7 @@ fn check_feature(context: &RequestContext) -> Result<(), WireError> {
 }
 
 /// Needs DESCRIBE on each subscribed topic. A regular expression matches only such topics.
-pub(in crate::api) async fn heartbeat(
+pub(crate) async fn heartbeat(
     context: &RequestContext,
     request: ConsumerGroupHeartbeatRequest,
 ) -> ConsumerGroupHeartbeatResponse {
@@ -59,7 +57,7 @@ pub(in crate::api) async fn heartbeat(
 }
 
 /// Needs DESCRIBE on each topic in a group's assignments.
-pub(in crate::api) async fn describe(
+pub(crate) async fn describe(
     context: &RequestContext,
     request: ConsumerGroupDescribeRequest,
 ) -> ConsumerGroupDescribeResponse {

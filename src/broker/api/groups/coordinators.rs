@@ -8,26 +8,24 @@ use std::{collections::BTreeSet, time::Duration};
 use kafka_protocol::messages::{
     FindCoordinatorRequest, FindCoordinatorResponse, find_coordinator_response::Coordinator,
 };
+use ottla_coordinators::{coordinator::partition_for, share::ShareKey};
 use ottla_core::{
     base::{NodeId, PartitionIndex, TopicPartition},
     protocol::{ResponseError, StrBytes},
     security::{Operation, Resource},
 };
+use ottla_metadata::{
+    MetadataImage, OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_TOPIC, records::BrokerEndpoint,
+};
 use tokio::time::timeout;
 
 use crate::{
-    api::{
-        Context,
-        admin::{
-            auto_create::create,
-            discovery::{NO_NODE, endpoint, port},
-        },
-        pipeline::{error::WireError, request::RequestContext},
+    Context,
+    admin::{
+        auto_create::create,
+        discovery::{NO_NODE, endpoint, port},
     },
-    control::metadata::{
-        MetadataImage, OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_TOPIC, records::BrokerEndpoint,
-    },
-    coordinators::{coordinator::partition_for, share::ShareKey},
+    pipeline::{error::WireError, request::RequestContext},
 };
 
 /// The kinds of coordinators, as FindCoordinator numbers them.
@@ -39,7 +37,7 @@ const KEY_TYPE_SHARE: i8 = 2;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// FindCoordinator 0–6.
-pub(in crate::api) async fn find_coordinator(
+pub(crate) async fn find_coordinator(
     context: &RequestContext,
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
@@ -109,7 +107,7 @@ pub(in crate::api) async fn find_coordinator(
 }
 
 /// Creates a coordinator's topic. If that fails, the caller finds no coordinator and the client retries.
-pub(in crate::api) async fn create_if_missing(context: &RequestContext, topic: &str) {
+pub(crate) async fn create_if_missing(context: &RequestContext, topic: &str) {
     let image = context.image();
     if image.topic_by_name(topic).is_none() {
         let names = BTreeSet::from([topic.to_owned()]);
@@ -203,7 +201,7 @@ mod tests {
     use ottla_core::protocol::api;
 
     use super::*;
-    use crate::api::admin::discovery::tests::image;
+    use crate::admin::discovery::tests::image;
 
     #[test]
     fn the_leader_of_its_partition_coordinates_a_group() {

@@ -7,26 +7,24 @@ use kafka_protocol::messages::{
     },
     *,
 };
+use ottla_access::net::Origin;
+use ottla_coordinators::group::{Client, set_from_link};
 use ottla_core::{
     base::PartitionIndex,
     protocol::{ResponseError, StrBytes},
     security::{Operation, Resource},
     service::ServiceName,
 };
+use ottla_metadata::MetadataImage;
 
 use super::topic_ids::FetchById;
 use crate::{
-    access::net::Origin,
-    api::{
-        groups,
-        pipeline::{reject::Reject, request::RequestContext},
-        records::mirrors,
-    },
-    control::metadata::MetadataImage,
-    coordinators::group::{Client, set_from_link},
+    groups,
+    pipeline::{reject::Reject, request::RequestContext},
+    records::mirrors,
 };
 
-pub(in crate::api) fn is_link(context: &RequestContext) -> bool {
+pub(crate) fn is_link(context: &RequestContext) -> bool {
     context.caller.origin == Origin::Service(ServiceName::Links)
 }
 
@@ -40,7 +38,7 @@ impl groups::Topics for ImageTopics<'_> {
     }
 }
 
-pub(in crate::api) async fn join_group(
+pub(crate) async fn join_group(
     context: &RequestContext,
     request: JoinGroupRequest,
 ) -> JoinGroupResponse {
@@ -49,28 +47,28 @@ pub(in crate::api) async fn join_group(
     groups::join_group(&context.groups_of_caller(), request, context.version, client).await
 }
 
-pub(in crate::api) async fn sync_group(
+pub(crate) async fn sync_group(
     context: &RequestContext,
     request: SyncGroupRequest,
 ) -> SyncGroupResponse {
     groups::sync_group(&context.groups_of_caller(), request).await
 }
 
-pub(in crate::api) async fn heartbeat(
+pub(crate) async fn heartbeat(
     context: &RequestContext,
     request: HeartbeatRequest,
 ) -> HeartbeatResponse {
     groups::heartbeat(&context.groups_of_caller(), request).await
 }
 
-pub(in crate::api) async fn leave_group(
+pub(crate) async fn leave_group(
     context: &RequestContext,
     request: LeaveGroupRequest,
 ) -> LeaveGroupResponse {
     groups::leave_group(&context.groups_of_caller(), request, context.version).await
 }
 
-pub(in crate::api) async fn offset_commit(
+pub(crate) async fn offset_commit(
     context: &RequestContext,
     mut request: OffsetCommitRequest,
 ) -> OffsetCommitResponse {
@@ -96,7 +94,7 @@ pub(in crate::api) async fn offset_commit(
     response
 }
 
-pub(in crate::api) async fn offset_delete(
+pub(crate) async fn offset_delete(
     context: &RequestContext,
     request: OffsetDeleteRequest,
 ) -> OffsetDeleteResponse {
@@ -104,14 +102,14 @@ pub(in crate::api) async fn offset_delete(
     groups::offset_delete(&context.groups, request, &ImageTopics(&image)).await
 }
 
-pub(in crate::api) async fn delete_groups(
+pub(crate) async fn delete_groups(
     context: &RequestContext,
     request: DeleteGroupsRequest,
 ) -> DeleteGroupsResponse {
     groups::delete_groups(&context.groups, request).await
 }
 
-pub(in crate::api) async fn describe_groups(
+pub(crate) async fn describe_groups(
     context: &RequestContext,
     request: DescribeGroupsRequest,
 ) -> DescribeGroupsResponse {
@@ -126,7 +124,7 @@ pub(in crate::api) async fn describe_groups(
 }
 
 /// Lists the groups that the caller may describe: all, if it may describe the cluster.
-pub(in crate::api) async fn list_groups(
+pub(crate) async fn list_groups(
     context: &RequestContext,
     request: ListGroupsRequest,
 ) -> ListGroupsResponse {
@@ -166,7 +164,7 @@ macro_rules! hide_topics {
 }
 
 /// Needs DESCRIBE on each group, and on each topic.
-pub(in crate::api) async fn offset_fetch(
+pub(crate) async fn offset_fetch(
     context: &RequestContext,
     mut request: OffsetFetchRequest,
 ) -> OffsetFetchResponse {
@@ -187,7 +185,7 @@ pub(in crate::api) async fn offset_fetch(
         return response;
     }
     let requested =
-        crate::api::each_once(std::mem::take(&mut request.groups), |group| group.group_id.clone());
+        crate::each_once(std::mem::take(&mut request.groups), |group| group.group_id.clone());
     let (denied, allowed): (Vec<_>, Vec<_>) =
         requested.partition(|group| is_denied(&group.group_id));
     let named: std::collections::BTreeSet<GroupId> = allowed

@@ -28,16 +28,16 @@ use kafka_protocol::messages::{
         OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponseTopic,
     },
 };
+use ottla_coordinators::{
+    coordinator::Failure,
+    group::{Client, Groups, Request, response_of},
+};
 use ottla_core::{
     base::PartitionIndex,
     protocol::{ResponseError, StrBytes},
 };
 
 use super::each_once;
-use crate::coordinators::{
-    coordinator::Failure,
-    group::{Client, Groups, Request, response_of},
-};
 
 /// Which partitions there are: offsets are committed and deleted only for those.
 pub trait Topics {

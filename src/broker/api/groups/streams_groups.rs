@@ -5,6 +5,12 @@ use std::collections::BTreeSet;
 use kafka_protocol::messages::{
     CreateTopicsRequest, CreateTopicsResponse, GroupId, create_topics_request::CreatableTopic,
 };
+use ottla_cluster::topic_defaults::with_broker_defaults;
+use ottla_controller::illegal_topic_name;
+use ottla_coordinators::group::{
+    Client, Request, response_of,
+    streams::{self, DescriptionUpdate, Heartbeat, HeartbeatResult},
+};
 use ottla_core::{
     protocol::{
         ResponseError, StrBytes,
@@ -20,18 +26,9 @@ use ottla_core::{
 };
 
 use crate::{
-    api::{
-        admin, each_once,
-        pipeline::{
-            audit::PendingChange, error::WireError, reject::Reject, request::RequestContext,
-        },
-        security::access::{Access, MayCreate, Rule},
-    },
-    control::{cluster::topic_defaults::with_broker_defaults, controller::illegal_topic_name},
-    coordinators::group::{
-        Client, Request, response_of,
-        streams::{self, DescriptionUpdate, Heartbeat, HeartbeatResult},
-    },
+    admin, each_once,
+    pipeline::{audit::PendingChange, error::WireError, reject::Reject, request::RequestContext},
+    security::access::{Access, MayCreate, Rule},
 };
 
 /// How long a heartbeat waits for its internal topics. The next one tries again.
@@ -51,7 +48,7 @@ fn authorize_topics(context: &RequestContext, topics: &BTreeSet<&str>) -> Result
 }
 
 /// Needs DESCRIBE on each topic of the topology, and CREATE for its missing internal topics.
-pub(in crate::api) async fn heartbeat(
+pub(crate) async fn heartbeat(
     context: &RequestContext,
     request: StreamsGroupHeartbeatRequest,
 ) -> StreamsGroupHeartbeatResponse {
@@ -108,7 +105,7 @@ async fn create_topics(
 }
 
 /// Needs DESCRIBE on each topic of a group's topology.
-pub(in crate::api) async fn describe(
+pub(crate) async fn describe(
     context: &RequestContext,
     request: StreamsGroupDescribeRequest,
 ) -> StreamsGroupDescribeResponse {
@@ -152,7 +149,7 @@ async fn describe_group(
 }
 
 /// Differs from Kafka, which serves this API only with a plug-in.
-pub(in crate::api) async fn update_description(
+pub(crate) async fn update_description(
     context: &RequestContext,
     request: DescriptionRequest,
 ) -> DescriptionResponse {

@@ -14,14 +14,12 @@ use ottla_core::{
     base::TopicId,
     protocol::{ResponseError, StrBytes},
 };
+use ottla_metadata::{MetadataImage, RecreatedTopics};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use crate::{
-    api::{Context, pipeline::error::WireError, records::leadership::NEWS_MAX},
-    control::metadata::{MetadataImage, RecreatedTopics},
-};
+use crate::{Context, pipeline::error::WireError, records::leadership::NEWS_MAX};
 
 impl Context {
     /// Waits briefly if a topic was re-created and this node still serves the old one. `None` stands
@@ -29,10 +27,7 @@ impl Context {
     ///
     /// # Errors
     /// `COORDINATOR_LOAD_IN_PROGRESS`, which clients retry, if the node still lags afterwards.
-    pub(in crate::api) async fn await_recreated(
-        &self,
-        names: Option<Vec<&str>>,
-    ) -> Result<(), WireError> {
+    pub(crate) async fn await_recreated(&self, names: Option<Vec<&str>>) -> Result<(), WireError> {
         let (served, latest) = (self.image(), self.quorum.image());
         let is_recreated = |name: &str| {
             let both = served.topic_by_name(name).zip(latest.topic_by_name(name));
@@ -52,7 +47,7 @@ impl Context {
 
     /// Like [`Self::await_recreated`], but first learns of all committed metadata. Without a quorum,
     /// the fetch continues with what the node knows.
-    pub(in crate::api) async fn await_fetched_topics(
+    pub(crate) async fn await_fetched_topics(
         &self,
         request: &OffsetFetchRequest,
         version: i16,
@@ -73,20 +68,16 @@ impl Context {
 /// The re-created topics that existed when a connection last fetched offsets, or else at its first
 /// commit. Its consumer has no position in their predecessors.
 #[derive(Debug, Default)]
-pub(in crate::api) struct KnownTopics(Mutex<Option<RecreatedTopics>>);
+pub(crate) struct KnownTopics(Mutex<Option<RecreatedTopics>>);
 
 impl KnownTopics {
-    pub(in crate::api) fn handle_fetch(&self, image: &MetadataImage) {
+    pub(crate) fn handle_fetch(&self, image: &MetadataImage) {
         *self.0.lock() = Some(image.recreated_topics());
     }
 
     /// Replaces leader epoch 0 with -1 for the known topics. They never had that epoch, and some
     /// clients send it if they have none. The topics of `request` must have their ids.
-    pub(in crate::api) fn handle_commit(
-        &self,
-        image: &MetadataImage,
-        request: &mut OffsetCommitRequest,
-    ) {
+    pub(crate) fn handle_commit(&self, image: &MetadataImage, request: &mut OffsetCommitRequest) {
         let mut guard = self.0.lock();
         let known = guard.get_or_insert_with(|| image.recreated_topics());
         let topics = request.topics.iter_mut().filter(|it| known.contains(TopicId(it.topic_id)));
@@ -99,14 +90,14 @@ impl KnownTopics {
 }
 
 /// Resolves the topic ids of one request against one image.
-pub(in crate::api) struct TopicNames {
+pub(crate) struct TopicNames {
     image: Arc<MetadataImage>,
     /// A request that repeats an id gets one copy of the name.
     resolved: BTreeMap<Uuid, TopicName>,
 }
 
 impl TopicNames {
-    pub(in crate::api) const fn new(image: Arc<MetadataImage>) -> Self {
+    pub(crate) const fn new(image: Arc<MetadataImage>) -> Self {
         Self { image, resolved: BTreeMap::new() }
     }
 
@@ -114,7 +105,7 @@ impl TopicNames {
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC_ID`.
-    pub(in crate::api) fn fill_in(
+    pub(crate) fn fill_in(
         &mut self,
         by_id: bool,
         id: Uuid,
@@ -130,7 +121,7 @@ impl TopicNames {
 }
 
 /// The state of an OffsetFetch that identifies topics by id, while the coordinator serves it by name.
-pub(in crate::api) struct FetchById {
+pub(crate) struct FetchById {
     image: Arc<MetadataImage>,
     /// The errors for each group's unknown ids.
     unknown: BTreeMap<GroupId, Vec<OffsetFetchResponseTopics>>,
@@ -138,10 +129,7 @@ pub(in crate::api) struct FetchById {
 
 impl FetchById {
     /// Fills in the topic names of `request`, and removes the topics that do not exist.
-    pub(in crate::api) fn resolve(
-        image: Arc<MetadataImage>,
-        request: &mut OffsetFetchRequest,
-    ) -> Self {
+    pub(crate) fn resolve(image: Arc<MetadataImage>, request: &mut OffsetFetchRequest) -> Self {
         let mut names = TopicNames::new(image);
         let mut unknown = BTreeMap::<_, Vec<_>>::new();
         for group in &mut request.groups {
@@ -158,7 +146,7 @@ impl FetchById {
 
     /// Fills in the topic ids of a group's response, and adds the errors for its unknown ids. It
     /// omits the offsets of deleted topics, which have no id.
-    pub(in crate::api) fn complete(&mut self, group: &mut OffsetFetchResponseGroup) {
+    pub(crate) fn complete(&mut self, group: &mut OffsetFetchResponseGroup) {
         group.topics.retain_mut(|topic| {
             let known = self.image.topic_by_name(&topic.name);
             known.map(|known| topic.topic_id = known.id.0).is_some()

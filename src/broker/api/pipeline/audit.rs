@@ -7,6 +7,10 @@
 use std::{collections::BTreeMap, future, mem, sync::Arc};
 
 use kafka_protocol::protocol::Request;
+use ottla_access::audit::{
+    Audit, DETAIL_MAX_BYTES, Entry, Kind, Outcome, denial_detail, quoted, resource_name, truncate,
+    via_item,
+};
 use ottla_core::{
     protocol::{CONTROLLER_ID_NOT_REGISTERED, Key, ResponseError},
     security::{CLUSTER_NAME, Operation, Principal, Resource, acl::Decision},
@@ -14,16 +18,12 @@ use ottla_core::{
 use parking_lot::Mutex;
 
 use super::request::RequestContext;
-use crate::access::audit::{
-    Audit, DETAIL_MAX_BYTES, Entry, Kind, Outcome, denial_detail, quoted, resource_name, truncate,
-    via_item,
-};
 
 /// Separates the items of an event's detail.
 const SEPARATOR: &str = ", ";
 
 /// Describes what a request changes.
-pub(in crate::api) trait Audited: Request<Response: Default> + Clone {
+pub(crate) trait Audited: Request<Response: Default> + Clone {
     /// Whether the request is an admin change. A validate-only request is not.
     fn is_change(&self) -> bool;
 
@@ -38,12 +38,12 @@ pub(in crate::api) trait Audited: Request<Response: Default> + Clone {
 }
 
 /// For each resource on which a request was allowed, the item that names the group or role.
-pub(in crate::api) type Reasons = Mutex<BTreeMap<String, Option<String>>>;
+pub(crate) type Reasons = Mutex<BTreeMap<String, Option<String>>>;
 
 /// A request whose handler is running. If it is dropped, for example because the connection closed,
 /// its changes are recorded with an unknown outcome.
 #[must_use]
-pub(in crate::api) struct PendingChange<Q: Audited>(Option<Box<Started<Q>>>);
+pub(crate) struct PendingChange<Q: Audited>(Option<Box<Started<Q>>>);
 
 struct Started<Q> {
     context: RequestContext,
@@ -52,7 +52,7 @@ struct Started<Q> {
 }
 
 impl<Q: Audited> PendingChange<Q> {
-    pub(in crate::api) async fn start(context: &RequestContext, request: &Q) -> Self {
+    pub(crate) async fn start(context: &RequestContext, request: &Q) -> Self {
         let principal = context.caller.principal.as_str();
         if !request.is_change() || !context.audit.wants(Kind::Change, principal) {
             return Self(None);
@@ -63,7 +63,7 @@ impl<Q: Audited> PendingChange<Q> {
     }
 
     /// Records the outcome, and returns `response`.
-    pub(in crate::api) fn finish(mut self, response: Q::Response) -> Q::Response {
+    pub(crate) fn finish(mut self, response: Q::Response) -> Q::Response {
         self.record(Some(&response));
         response
     }
@@ -90,15 +90,15 @@ impl<Q: Audited> Drop for PendingChange<Q> {
 /// cancelled change keeps its initial outcome. The default records nothing.
 #[derive(Default)]
 #[must_use]
-pub(in crate::api) struct PendingEntry(Option<(Audit, Entry, u16)>);
+pub(crate) struct PendingEntry(Option<(Audit, Entry, u16)>);
 
 impl PendingEntry {
-    pub(in crate::api) fn start(context: &RequestContext, entry: Entry) -> Self {
+    pub(crate) fn start(context: &RequestContext, entry: Entry) -> Self {
         Self(Some((context.audit.clone(), context.identify(entry), context.caller.address.port())))
     }
 
     /// `error` is a variant of an enum.
-    pub(in crate::api) fn set(&mut self, outcome: Outcome, error: Option<impl std::fmt::Debug>) {
+    pub(crate) fn set(&mut self, outcome: Outcome, error: Option<impl std::fmt::Debug>) {
         if let Some((_, entry, _)) = &mut self.0 {
             entry.outcome = outcome;
             entry.error = error.map(constant_name).unwrap_or_default();
@@ -115,23 +115,23 @@ impl Drop for PendingEntry {
 }
 
 /// Records the changes of one request.
-pub(in crate::api) struct Changes<'a> {
+pub(crate) struct Changes<'a> {
     context: &'a RequestContext,
     /// Differs from the context's API if a topic is created automatically.
     key: Key,
     has_response: bool,
     /// The result of [`Audited::resolve`].
-    pub(in crate::api) resolved: Option<&'a str>,
+    pub(crate) resolved: Option<&'a str>,
 }
 
 impl Changes<'_> {
     /// Whether the handler returned a response.
-    pub(in crate::api) const fn has_response(&self) -> bool {
+    pub(crate) const fn has_response(&self) -> bool {
         self.has_response
     }
 
     /// An item for each role that lists the user.
-    pub(in crate::api) fn roles_of(&self, user: &str) -> Vec<String> {
+    pub(crate) fn roles_of(&self, user: &str) -> Vec<String> {
         let image = self.context.image();
         let roles = image.acls().roles_listing(&Principal::user(user));
         roles.map(|role| format!("keeps_role={}", quoted(role))).collect()
@@ -141,7 +141,7 @@ impl Changes<'_> {
     ///
     /// Items that exceed the length of a detail continue in further events, so padding a request
     /// hides nothing.
-    pub(in crate::api) fn add(
+    pub(crate) fn add(
         &self,
         resource: &str,
         code: Option<i16>,
@@ -179,7 +179,7 @@ impl Changes<'_> {
 
 impl RequestContext {
     /// Prepares a change's events to name the group or role that allowed it.
-    pub(in crate::api) fn keep_reasons(&mut self, request: &impl Audited) {
+    pub(crate) fn keep_reasons(&mut self, request: &impl Audited) {
         self.reasons = request.is_change().then(Arc::default);
     }
 
@@ -206,7 +206,7 @@ impl RequestContext {
     }
 
     /// Records that the caller was denied `operation` on `resource`.
-    pub(in crate::api) fn record_denial(&self, operation: Operation, resource: Resource<'_>) {
+    pub(crate) fn record_denial(&self, operation: Operation, resource: Resource<'_>) {
         if self.audit.wants(Kind::Denial, self.caller.principal.as_str()) {
             let image = self.image();
             let decision = self.with_access(&image, |it| image.decide(it, operation, resource));
@@ -220,12 +220,12 @@ impl RequestContext {
     }
 
     /// Records an entry with the caller's identity.
-    pub(in crate::api) fn record(&self, entry: Entry) {
+    pub(crate) fn record(&self, entry: Entry) {
         self.audit.record_entry(self.identify(entry), Some(self.caller.address.port()));
     }
 
     /// Adds the caller's identity to an entry.
-    pub(in crate::api) fn identify(&self, entry: Entry) -> Entry {
+    pub(crate) fn identify(&self, entry: Entry) -> Entry {
         Entry {
             principal: truncate(self.caller.principal.as_str()).into(),
             address: Some(self.caller.address.ip().to_canonical()),

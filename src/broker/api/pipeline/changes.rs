@@ -5,6 +5,7 @@
 use std::{collections::BTreeMap, fmt::Display, sync::Arc};
 
 use kafka_protocol::messages::{alter_client_quotas_request::OpData, *};
+use ottla_access::audit::{quoted, resource_name};
 use ottla_core::{
     base::{DirectoryId, TopicId},
     config::{self, Scope},
@@ -15,18 +16,15 @@ use ottla_core::{
         scram::ScramHash,
     },
 };
+use ottla_metadata::ConfigResourceType;
+use ottla_observability::logger_level;
 use uuid::Uuid;
 
 use super::{
     audit::{Audited, Changes},
     request::RequestContext,
 };
-use crate::{
-    access::audit::{quoted, resource_name},
-    api::security::tokens,
-    control::metadata::ConfigResourceType,
-    observability::logger_level,
-};
+use crate::security::tokens;
 
 /// Implements [`Audited`] for APIs that make no admin change.
 macro_rules! not_changes {

@@ -2,9 +2,8 @@
 
 use bytes::Buf as _;
 use kafka_protocol::messages::ApiKey;
+use ottla_access::net::{Frame, RequestClass};
 use ottla_core::protocol::{Key, generated};
-
-use crate::access::net::{Frame, RequestClass};
 
 /// A Metadata request that names at most this many topics is no listing. Producers and consumers
 /// send those before their first record.

@@ -4,14 +4,11 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, ops::Deref, sync::Arc};
 
+use ottla_access::net::{Activity, Connection, Origin, WAITING_APIS};
 use ottla_core::security::Principal;
+use ottla_observability::{OTHER, Render, telemetry::ClientSoftware};
 use parking_lot::Mutex;
 use tokio::time::Instant;
-
-use crate::{
-    access::net::{Activity, Connection, Origin, WAITING_APIS},
-    observability::{OTHER, Render, telemetry::ClientSoftware},
-};
 
 /// The most series of client software. Clients choose the names.
 const SOFTWARE_SERIES_MAX: usize = 100;
@@ -20,7 +17,7 @@ const CLIENT_ID_MAX_BYTES: usize = 256;
 
 /// Clones share the table.
 #[derive(Debug, Clone, Default)]
-pub(in crate::api) struct Connections(Arc<Mutex<Table>>);
+pub(crate) struct Connections(Arc<Mutex<Table>>);
 
 #[derive(Debug, Default)]
 struct Table {
@@ -29,15 +26,15 @@ struct Table {
 }
 
 #[derive(Debug)]
-pub(in crate::api) struct OpenConnection {
-    pub(in crate::api) socket: Connection,
-    pub(in crate::api) origin: Origin,
-    pub(in crate::api) activity: Arc<Activity>,
-    pub(in crate::api) software: Arc<ClientSoftware>,
+pub(crate) struct OpenConnection {
+    pub(crate) socket: Connection,
+    pub(crate) origin: Origin,
+    pub(crate) activity: Arc<Activity>,
+    pub(crate) software: Arc<ClientSoftware>,
     /// `None` until the client has logged in.
-    pub(in crate::api) principal: Mutex<Option<Principal>>,
+    pub(crate) principal: Mutex<Option<Principal>>,
     /// From the latest request.
-    pub(in crate::api) client_id: Mutex<Arc<str>>,
+    pub(crate) client_id: Mutex<Arc<str>>,
 }
 
 impl OpenConnection {
@@ -91,7 +88,7 @@ impl Connections {
     }
 
     /// Includes the connections of the services in the nodes.
-    pub(in crate::api) fn all(&self) -> Vec<Arc<OpenConnection>> {
+    pub(crate) fn all(&self) -> Vec<Arc<OpenConnection>> {
         self.0.lock().open.values().cloned().collect()
     }
 

@@ -6,6 +6,20 @@ use std::{
     time::Duration,
 };
 
+use ottla_access::{
+    audit::Audit,
+    auth::{Authenticator, Tokens},
+    net::ListenerControl,
+};
+use ottla_channels::{
+    share_channel::ShareChannel, share_leader::ShareLeader, txn_channel::TxnChannel,
+};
+use ottla_cluster::{
+    Cluster, Controllers, LeaderError,
+    view::{DynamicConfig, Published, RecentlyFenced},
+};
+use ottla_controller::{ControllerRequest, Request, Requester};
+use ottla_coordinators::{coordinator::WriteThrottle, group::Groups};
 use ottla_core::{
     base::{Clock, NodeId},
     config::{BrokerConfig, BudgetConfig, NodeConfig, TelemetryConfig},
@@ -13,6 +27,10 @@ use ottla_core::{
     security::acl::Authorizer,
     service::RecordValidator,
 };
+use ottla_limits::budget::{self, Budgets};
+use ottla_metadata::{MetadataImage, security::Authorization};
+use ottla_observability::{LogLevel, Registry, telemetry::Telemetry};
+use ottla_replication::Partitions;
 use tokio::time::Instant;
 
 use super::{
@@ -20,38 +38,16 @@ use super::{
     undecodable::UndecodableLog,
 };
 use crate::{
-    access::{
-        audit::Audit,
-        auth::{Authenticator, Tokens},
-        net::ListenerControl,
+    Tiering,
+    admin::{
+        links::LinkCommands, liveness::OutOfReach, node_report::Host, probes::Probes, relay::Relay,
     },
-    api::{
-        Tiering,
-        admin::{
-            links::LinkCommands, liveness::OutOfReach, node_report::Host, probes::Probes,
-            relay::Relay,
-        },
-        records::{
-            fetch_session::{FetchSessions, Limits},
-            traffic::Traffic,
-            validate::{DefaultProduceConfig, ValidationSlots},
-        },
-        transactions::producers::ProducerIds,
+    records::{
+        fetch_session::{FetchSessions, Limits},
+        traffic::Traffic,
+        validate::{DefaultProduceConfig, ValidationSlots},
     },
-    channels::{share_channel::ShareChannel, share_leader::ShareLeader, txn_channel::TxnChannel},
-    control::{
-        cluster::{
-            Cluster, Controllers, LeaderError,
-            view::{DynamicConfig, Published, RecentlyFenced},
-        },
-        controller::{ControllerRequest, Request, Requester},
-        metadata::{MetadataImage, security::Authorization},
-        quorum,
-    },
-    coordinators::{coordinator::WriteThrottle, group::Groups},
-    limits::budget::{self, Budgets},
-    observability::{LogLevel, Registry, telemetry::Telemetry},
-    replication::Partitions,
+    transactions::producers::ProducerIds,
 };
 
 /// The parts of a node that requests are answered from.
@@ -64,7 +60,7 @@ pub struct ContextParts {
     /// The image that clients are served from.
     pub published: Published,
     /// The metadata quorum.
-    pub quorum: quorum::Handle<MetadataImage>,
+    pub quorum: ottla_quorum::Handle<MetadataImage>,
     /// The active controller, wherever it is.
     pub controllers: Controllers,
     /// This node's part in the cluster.
@@ -74,22 +70,22 @@ pub struct ContextParts {
     /// The group coordinator.
     pub groups: Groups,
     /// The ids of fetch sessions are drawn from a generator with this seed.
-    pub(crate) seed: u64,
+    pub seed: u64,
     /// The metadata publisher keeps these two up to date.
-    pub(crate) dynamic_config: DynamicConfig,
-    pub(crate) recently_fenced: RecentlyFenced,
-    pub(crate) authenticator: Authenticator,
-    pub(crate) audit: Audit,
-    pub(crate) budgets: Budgets,
-    pub(crate) listeners: ListenerControl,
-    pub(crate) transactions: TxnChannel,
-    pub(crate) shares: ShareChannel,
-    pub(crate) share_leader: Arc<ShareLeader>,
-    pub(crate) host: Host,
+    pub dynamic_config: DynamicConfig,
+    pub recently_fenced: RecentlyFenced,
+    pub authenticator: Authenticator,
+    pub audit: Audit,
+    pub budgets: Budgets,
+    pub listeners: ListenerControl,
+    pub transactions: TxnChannel,
+    pub shares: ShareChannel,
+    pub share_leader: Arc<ShareLeader>,
+    pub host: Host,
     /// `None` if the node has no object store.
-    pub(crate) tiering: Option<Tiering>,
+    pub tiering: Option<Tiering>,
     /// `None` if the node shares its process, and so the log, with others, as in tests.
-    pub(crate) log_level: Option<LogLevel>,
+    pub log_level: Option<LogLevel>,
 }
 
 /// The state that request handlers share. Cheap to clone.
@@ -101,26 +97,26 @@ pub struct Context(Arc<Shared>);
 pub struct Shared {
     parts: ContextParts,
     /// Set once the Schema Registry runs on this node.
-    pub(crate) record_validator: OnceLock<Arc<dyn RecordValidator>>,
-    pub(crate) relay: Relay,
-    pub(crate) link_commands: LinkCommands,
-    pub(crate) telemetry: Arc<Telemetry>,
+    pub record_validator: OnceLock<Arc<dyn RecordValidator>>,
+    pub relay: Relay,
+    pub link_commands: LinkCommands,
+    pub telemetry: Arc<Telemetry>,
     authorization: Authorization,
     /// `None` if delegation tokens are disabled.
-    pub(crate) tokens: Option<Tokens>,
-    pub(in crate::api) connections: Connections,
-    pub(in crate::api) fetch_sessions: Arc<FetchSessions>,
-    pub(in crate::api) producer_ids: ProducerIds,
-    pub(in crate::api) out_of_reach: OutOfReach,
-    pub(in crate::api) probes: Probes,
+    pub tokens: Option<Tokens>,
+    pub(crate) connections: Connections,
+    pub(crate) fetch_sessions: Arc<FetchSessions>,
+    pub(crate) producer_ids: ProducerIds,
+    pub(crate) out_of_reach: OutOfReach,
+    pub(crate) probes: Probes,
     /// The index of the last image whose successor a request awaited in vain.
-    pub(in crate::api) stalled_at: AtomicU64,
-    pub(in crate::api) undecodable: UndecodableLog,
-    pub(in crate::api) validation_slots: ValidationSlots,
-    pub(in crate::api) default_produce_config: DefaultProduceConfig,
-    pub(in crate::api) throttler: Throttler,
-    pub(in crate::api) commit_throttle: WriteThrottle,
-    pub(in crate::api) traffic: Traffic,
+    pub(crate) stalled_at: AtomicU64,
+    pub(crate) undecodable: UndecodableLog,
+    pub(crate) validation_slots: ValidationSlots,
+    pub(crate) default_produce_config: DefaultProduceConfig,
+    pub(crate) throttler: Throttler,
+    pub(crate) commit_throttle: WriteThrottle,
+    pub(crate) traffic: Traffic,
     pub(crate) error_counts: Arc<ErrorCounts>,
 }
 
@@ -141,7 +137,7 @@ impl Deref for Shared {
 }
 
 impl Context {
-    pub(crate) fn new(parts: ContextParts) -> Self {
+    pub fn new(parts: ContextParts) -> Self {
         let slots = parts.dynamic_config.current().max_incremental_fetch_session_cache_slots;
         let memory = budget::memory_limit(&BudgetConfig::resolve(parts.node.layers(&(), &())));
         // At about 150 bytes each, both limits together take at most a twentieth of the memory.
@@ -181,7 +177,7 @@ impl Context {
     }
 
     /// Adds the metrics of errors, connections and fetch sessions to `registry`.
-    pub(crate) fn register_metrics(&self, registry: &Registry) {
+    pub fn register_metrics(&self, registry: &Registry) {
         self.error_counts.register(registry);
         let connections = self.connections.clone();
         let sessions = Arc::downgrade(&self.fetch_sessions);
@@ -194,12 +190,12 @@ impl Context {
     }
 
     /// `None` if the node has no object store.
-    pub(in crate::api) fn tiering(&self) -> Option<&Tiering> {
+    pub(crate) fn tiering(&self) -> Option<&Tiering> {
         self.tiering.as_ref()
     }
 
     /// Returns a weak reference, as a function that upgrades it.
-    pub(in crate::api) fn weakly(&self) -> impl Fn() -> Option<Self> + Send + Sync + use<> {
+    pub(crate) fn weakly(&self) -> impl Fn() -> Option<Self> + Send + Sync + use<> {
         let shared = Arc::downgrade(&self.0);
         move || shared.upgrade().map(Self)
     }
@@ -212,7 +208,7 @@ impl Context {
 
     /// Whether no broker can be a coordinator. Metadata still lists the brokers then, so a client
     /// would take their empty lists of groups or transactions for complete.
-    pub(in crate::api) fn are_all_brokers_fenced(&self) -> bool {
+    pub(crate) fn are_all_brokers_fenced(&self) -> bool {
         self.image().brokers().all(|broker| broker.fenced)
     }
 
@@ -223,7 +219,7 @@ impl Context {
     }
 
     /// `None` if every operation is allowed.
-    pub(crate) fn authorizer(&self) -> Option<&Authorizer> {
+    pub fn authorizer(&self) -> Option<&Authorizer> {
         self.authorization.authorizer(|| self.image())
     }
 
@@ -235,7 +231,7 @@ impl Context {
 
     /// Has the controller decide a request, and waits until this node has applied the decision.
     /// `requester` is `None` for the node's own requests.
-    pub(in crate::api) async fn call_controller<Q: ControllerRequest>(
+    pub(crate) async fn call_controller<Q: ControllerRequest>(
         &self,
         request: Q,
         requester: Option<Requester>,

@@ -1,12 +1,9 @@
 //! From what went wrong inside to what a client is told: the one place where it is decided.
 
 use ottla_core::protocol::ResponseError;
-
-use crate::{
-    limits::budget::Exceeded,
-    log::{self, LogError},
-    replication::{AppendError, FetchError},
-};
+use ottla_limits::budget::Exceeded;
+use ottla_log::LogError;
+use ottla_replication::{AppendError, FetchError};
 
 /// An error code and, where the API has room for it, a sentence.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,7 +46,7 @@ impl From<&LogError> for WireError {
 
 impl From<&AppendError> for WireError {
     fn from(error: &AppendError) -> Self {
-        use log::AppendError as Log;
+        use ottla_log::AppendError as Log;
         let code = match error {
             AppendError::NotLeader => ResponseError::NotLeaderOrFollower,
             // The one that has clients try again where they are.

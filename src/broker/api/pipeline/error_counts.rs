@@ -12,8 +12,7 @@ use ottla_core::protocol::{
     CONTROLLER_ID_NOT_REGISTERED, Key, ResponseError, api::DecodeError,
     fetch_response::FetchResponse, shape,
 };
-
-use crate::observability::{Registry, Render};
+use ottla_observability::{Registry, Render};
 
 /// API keys are below this. The last index counts the requests of unknown APIs.
 const APIS: usize = 128;
@@ -32,7 +31,7 @@ impl Default for ErrorCounts {
 
 impl ErrorCounts {
     /// Counts `code` unless it is 0. `api` is `None` if the API is unknown.
-    pub(in crate::api) fn count(&self, api: Option<Key>, code: i16) {
+    pub(crate) fn count(&self, api: Option<Key>, code: i16) {
         if code == 0 {
             return;
         }
@@ -43,14 +42,14 @@ impl ErrorCounts {
     }
 
     /// Counts the codes in an encoded response, which starts with its header.
-    pub(in crate::api) fn count_response(&self, api: Key, version: i16, response: &[u8]) {
+    pub(crate) fn count_response(&self, api: Key, version: i16, response: &[u8]) {
         let walked =
             shape::error_codes(api, version, response, &mut |code| self.count(Some(api), code));
         debug_assert_eq!(walked, Ok(()), "a response of {api:?} {version} is malformed");
     }
 
     /// Counts the codes in a Fetch response, which is not encoded in one piece.
-    pub(in crate::api) fn count_fetch<R>(&self, api: Key, response: &FetchResponse<R>) {
+    pub(crate) fn count_fetch<R>(&self, api: Key, response: &FetchResponse<R>) {
         self.count(Some(api), response.error_code);
         for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
             self.count(Some(api), partition.data.error_code);
@@ -58,7 +57,7 @@ impl ErrorCounts {
     }
 
     /// Counts a request that cannot be decoded, although its client may only see the connection close.
-    pub(in crate::api) fn count_undecodable(&self, error: &DecodeError) {
+    pub(crate) fn count_undecodable(&self, error: &DecodeError) {
         let (api, code) = match *error {
             DecodeError::Short(_) => (None, ResponseError::InvalidRequest),
             DecodeError::UnknownApi { key } => {
@@ -126,7 +125,7 @@ mod tests {
     use ottla_core::protocol::api::encode_response;
 
     use super::*;
-    use crate::api::pipeline::reply::without_length;
+    use crate::pipeline::reply::without_length;
 
     fn rendered(counts: &Arc<ErrorCounts>) -> Vec<String> {
         let registry = Registry::new();

@@ -3,10 +3,18 @@
 
 use std::net::IpAddr;
 
+use ottla_access::{
+    audit::{Event, Kind},
+    net::{
+        Admit, CloseReason, Connection, ConnectionSecurity, Frame, Gate, Handler, Origin, Reply,
+        RequestClass, RequestMemory, Started,
+    },
+};
 use ottla_core::protocol::{
     api::{self, Body},
     messages::{ApiKey, RequestKind},
 };
+use ottla_replication::Carrier;
 use tracing::debug;
 
 use super::{
@@ -16,31 +24,21 @@ use super::{
     request::RequestContext,
     session::{Route, Session},
 };
-use crate::{
-    access::{
-        audit::{Event, Kind},
-        net::{
-            Admit, CloseReason, Connection, ConnectionSecurity, Frame, Gate, Handler, Origin,
-            Reply, RequestClass, RequestMemory, Started,
-        },
-    },
-    api::Context,
-    replication::Carrier,
-};
+use crate::Context;
 
 /// The memory that a decoded request may take before the login, in addition to its frame.
 const LOGIN_DECODED_MAX_BYTES: usize = 4 << 10;
 
 /// Handles the requests of client connections.
 #[derive(Debug, Clone)]
-pub(crate) struct Api {
+pub struct Api {
     context: Context,
 }
 
 impl Api {
     /// Creates a handler that serves requests from `context`.
     #[must_use]
-    pub(crate) const fn new(context: Context) -> Self {
+    pub const fn new(context: Context) -> Self {
         Self { context }
     }
 }

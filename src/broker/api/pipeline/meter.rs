@@ -17,6 +17,8 @@ use std::{
 };
 
 use kafka_protocol::messages::RequestKind;
+use ottla_access::net::Started;
+use ottla_channels::share_leader::ShareConnection;
 use ottla_core::{
     protocol::{
         api::{Body, RequestBody},
@@ -24,17 +26,13 @@ use ottla_core::{
     },
     security::{Principal, quota::QuotaKind},
 };
+use ottla_limits::quota::{Client, Enforcement, Limit};
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::{Instant, sleep};
 
 use super::{request::RequestContext, table};
-use crate::{
-    access::net::Started,
-    api::Context,
-    channels::share_leader::ShareConnection,
-    limits::quota::{Client, Enforcement, Limit},
-};
+use crate::Context;
 
 /// How often a delayed connection checks whether its quota has changed.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -48,7 +46,7 @@ const FETCH_PARTITION_BYTES: usize = 40;
 
 /// The quotas that an API is charged to. All but `Exempt` include `request_percentage`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::api) enum QuotaClass {
+pub(crate) enum QuotaClass {
     /// None, because a delay could fail the client's authentication.
     Exempt,
     RequestTime,
@@ -75,7 +73,7 @@ impl QuotaClass {
 
     /// How the controller treats the request's mutations. Automatic topic creation is strict,
     /// because clients retry an unknown topic.
-    pub(in crate::api) const fn enforcement(self, version: i16) -> Enforcement {
+    pub(crate) const fn enforcement(self, version: i16) -> Enforcement {
         match self {
             Self::Mutations(strict_since) if version < strict_since => Enforcement::Permissive,
             _ => Enforcement::Strict,
@@ -85,7 +83,7 @@ impl QuotaClass {
 
 /// The quota state of one connection.
 #[derive(Debug, Default)]
-pub(in crate::api) struct Throttle {
+pub(crate) struct Throttle {
     /// Delays the next request.
     mute: DelaySlot,
     /// Delays the next acquisition. It does not follow the bucket's later debt, or other consumers of
@@ -99,7 +97,7 @@ pub(in crate::api) struct Throttle {
 
 impl Throttle {
     /// When the connection should check again whether it may read a request, or `None` if it may now.
-    pub(in crate::api) fn muted_until(&self, context: &Context) -> Option<Instant> {
+    pub(crate) fn muted_until(&self, context: &Context) -> Option<Instant> {
         self.mute.next_check(context)
     }
 }
@@ -135,20 +133,20 @@ impl DelaySlot {
 }
 
 /// What a request has used before its client is known.
-pub(in crate::api) struct Usage {
+pub(crate) struct Usage {
     frame_bytes: usize,
     /// `None` if no client has a `request_percentage`.
     cpu_time: Option<Duration>,
 }
 
 impl Usage {
-    pub(in crate::api) fn new(context: &Context, frame_bytes: usize) -> Self {
+    pub(crate) fn new(context: &Context, frame_bytes: usize) -> Self {
         let is_timed = context.image().quotas().has(QuotaKind::RequestPercentage);
         Self { frame_bytes, cpu_time: is_timed.then_some(Duration::ZERO) }
     }
 
     /// Runs `work` and adds its CPU time.
-    pub(in crate::api) fn timed<T>(&mut self, work: impl FnOnce() -> T) -> T {
+    pub(crate) fn timed<T>(&mut self, work: impl FnOnce() -> T) -> T {
         let Some(total) = &mut self.cpu_time else { return work() };
         let since = thread_cpu_time();
         let output = work();
@@ -159,7 +157,7 @@ impl Usage {
 
 /// Charges one request.
 #[derive(Debug)]
-pub(in crate::api) struct Meter {
+pub(crate) struct Meter {
     context: Context,
     throttle: Arc<Throttle>,
     shares: Weak<ShareConnection>,
@@ -174,7 +172,7 @@ pub(in crate::api) struct Meter {
 }
 
 /// Starts a request under its client's quotas. `throttle` is `None` until the client has logged in.
-pub(in crate::api) async fn dispatch(
+pub(crate) async fn dispatch(
     mut context: RequestContext,
     request: RequestBody,
     throttle: Option<Arc<Throttle>>,
@@ -260,12 +258,12 @@ impl Meter {
     }
 
     /// When a ShareFetch should check again whether it may acquire, or `None` if it may now.
-    pub(in crate::api) fn acquisition_delayed_until(&self) -> Option<Instant> {
+    pub(crate) fn acquisition_delayed_until(&self) -> Option<Instant> {
         self.throttle.acquisition.next_check(&self.context)
     }
 
     /// The most record bytes that a fetch should return now, apart from its first batch.
-    pub(in crate::api) fn fetch_allowance(&self) -> usize {
+    pub(crate) fn fetch_allowance(&self) -> usize {
         self.limit_of(QuotaKind::ConsumerByteRate).map_or(usize::MAX, |limit| {
             self.context
                 .throttler
@@ -275,7 +273,7 @@ impl Meter {
 
     /// Charges a Fetch response. Its size is estimated, because its throttle time is set before it
     /// is encoded.
-    pub(in crate::api) fn charge_fetch(&self, response: &FetchResponse<impl RecordSource>) {
+    pub(crate) fn charge_fetch(&self, response: &FetchResponse<impl RecordSource>) {
         let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
         let sizes = partitions.map(|it| {
             FETCH_PARTITION_BYTES + it.records.as_ref().map_or(0, RecordSource::size_bytes)
@@ -286,7 +284,7 @@ impl Meter {
     /// Charges a ShareFetch response, from the size of each partition's records. One without records is
     /// free, so that polling does not prolong the delay.
     // Differs from Kafka: it mutes the connection, so locks expire before their acknowledgements are read.
-    pub(in crate::api) fn charge_acquired(&self, record_bytes: impl Iterator<Item = usize>) {
+    pub(crate) fn charge_acquired(&self, record_bytes: impl Iterator<Item = usize>) {
         let sizes = record_bytes.filter(|bytes| *bytes > 0);
         let bytes: usize = sizes.map(|bytes| FETCH_PARTITION_BYTES + bytes).sum();
         if let Some(limit) = self.limit_of(QuotaKind::ConsumerByteRate).filter(|_| bytes > 0) {
@@ -295,7 +293,7 @@ impl Meter {
     }
 
     /// Mutes the connection for the throttle time in the controller's response.
-    pub(in crate::api) fn apply_controller_throttle(&self, throttle_time_ms: i32) {
+    pub(crate) fn apply_controller_throttle(&self, throttle_time_ms: i32) {
         if let Some(limit) = self.limit_of(QuotaKind::ControllerMutationRate) {
             let delay = Duration::from_millis(throttle_time_ms.try_into().unwrap_or(0));
             self.extend(&self.throttle.mute, limit, delay);
@@ -304,7 +302,7 @@ impl Meter {
 
     /// Charges the CPU time so far, and returns the throttle time for the response: how long the
     /// connection remains muted.
-    pub(in crate::api) fn finish(&self) -> Duration {
+    pub(crate) fn finish(&self) -> Duration {
         self.charge_time();
         let Some((kind, delay)) = self.pause_locks_while_muted() else { return Duration::ZERO };
         self.report(kind, delay);

@@ -9,7 +9,7 @@ use ottla_core::protocol::{StrBytes, generated};
 use super::error::WireError;
 
 /// A request that can be rejected as a whole.
-pub(in crate::api) trait Reject: Request {
+pub(crate) trait Reject: Request {
     /// The response of `version` that reports `error` for everything in the request.
     fn reject(&self, version: i16, error: &WireError) -> Self::Response;
 }

@@ -1,28 +1,26 @@
 //! Encodes the outcome of a handler for the connection, with its throttle time, and counts its
 //! error codes.
 
-use std::{sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kafka_protocol::{ResponseError, messages::ResponseKind};
+use ottla_access::net::{CloseReason, Origin, Part, RecordSource, Reply, Response};
+use ottla_channels::share_leader::Piece;
 use ottla_core::protocol::{
     api::{self, Body},
     fetch_response::{self, FetchResponse},
     frame, generated, share_fetch_response,
 };
+use ottla_limits::{quota::throttle_time_ms, stall::RecordReader};
+use ottla_replication::Records;
 use tracing::error;
 
 use super::{meter::Meter, request::RequestContext, table};
-use crate::{
-    access::net::{CloseReason, Origin, Part, RecordSource, Reply, Response},
-    api::{records::fetch::FileRecords, share::delivery::FilePiece},
-    channels::share_leader::Piece,
-    limits::{quota::throttle_time_ms, stall::RecordReader},
-    replication::Records,
-};
+use crate::{records::fetch::FileRecords, share::delivery::FilePiece};
 
 /// The result of a request, before it is encoded.
-pub(in crate::api) enum Outcome {
+pub(crate) enum Outcome {
     Response(ResponseKind),
     /// The response of a handler that uses the generated types.
     Generated(generated::ResponseKind),
@@ -36,7 +34,7 @@ pub(in crate::api) enum Outcome {
 }
 
 impl RequestContext {
-    pub(in crate::api) fn reply(&self, mut outcome: Outcome) -> Reply {
+    pub(crate) fn reply(&self, mut outcome: Outcome) -> Reply {
         // A fetch that waited may hold records that were written after its session ended.
         if matches!(outcome, Outcome::Fetch(_) | Outcome::ShareFetch(..))
             && self.caller.is_revoked(&self.shared)
@@ -145,6 +143,6 @@ fn from_parts<R, S: RecordSource>(
 }
 
 /// Removes the length prefix, which the connection adds.
-pub(in crate::api) fn without_length(frame: Bytes) -> Bytes {
+pub(crate) fn without_length(frame: Bytes) -> Bytes {
     frame.slice(frame::LENGTH_BYTES..)
 }

@@ -9,6 +9,13 @@ use std::{
     },
 };
 
+use ottla_access::{
+    auth::SessionCredential,
+    net::{Origin, Shortage},
+};
+use ottla_channels::share_leader::ShareConnection;
+use ottla_controller::{ControllerRequest, Requester};
+use ottla_coordinators::group::Groups;
 use ottla_core::{
     config::SecurityProtocol,
     protocol::Key,
@@ -17,50 +24,39 @@ use ottla_core::{
         acl::{Access, Session, Source},
     },
 };
+use ottla_metadata::MetadataImage;
+use ottla_observability::telemetry::ClientSoftware;
+use ottla_replication::Carrier;
 use parking_lot::Mutex;
 
 use super::{audit::Reasons, error::WireError, meter::Meter, reject::Reject, table};
 use crate::{
-    access::{
-        auth::SessionCredential,
-        net::{Origin, Shortage},
-    },
-    api::{
-        Context,
-        groups::topic_ids::KnownTopics,
-        records::fetch_session::ConnectionFetches,
-        security::{grants::Grants, service_rights::service_may},
-    },
-    channels::share_leader::ShareConnection,
-    control::{
-        controller::{ControllerRequest, Requester},
-        metadata::MetadataImage,
-    },
-    coordinators::group::Groups,
-    observability::telemetry::ClientSoftware,
-    replication::Carrier,
+    Context,
+    groups::topic_ids::KnownTopics,
+    records::fetch_session::ConnectionFetches,
+    security::{grants::Grants, service_rights::service_may},
 };
 
 /// The client at the other end of a connection.
 #[derive(Debug)]
-pub(in crate::api) struct Caller {
-    pub(in crate::api) identity: CallerIdentity,
-    pub(in crate::api) address: SocketAddr,
+pub(crate) struct Caller {
+    pub(crate) identity: CallerIdentity,
+    pub(crate) address: SocketAddr,
     /// The name of the listener that accepted the connection.
-    pub(in crate::api) listener: Arc<str>,
-    pub(in crate::api) protocol: SecurityProtocol,
+    pub(crate) listener: Arc<str>,
+    pub(crate) protocol: SecurityProtocol,
     /// Whether the client logged in with a delegation token.
-    pub(in crate::api) is_token: bool,
+    pub(crate) is_token: bool,
     /// `None` if the cluster stores no credential of the client's login.
-    pub(in crate::api) credential: Option<SessionCredential>,
-    pub(in crate::api) origin: Origin,
-    pub(in crate::api) grants: Grants,
-    pub(in crate::api) session: Mutex<Session>,
-    pub(in crate::api) fetches: ConnectionFetches,
-    pub(in crate::api) known_topics: Arc<KnownTopics>,
-    pub(in crate::api) shares: Arc<ShareConnection>,
-    pub(in crate::api) software: Arc<ClientSoftware>,
-    pub(in crate::api) is_dismissed: Arc<AtomicBool>,
+    pub(crate) credential: Option<SessionCredential>,
+    pub(crate) origin: Origin,
+    pub(crate) grants: Grants,
+    pub(crate) session: Mutex<Session>,
+    pub(crate) fetches: ConnectionFetches,
+    pub(crate) known_topics: Arc<KnownTopics>,
+    pub(crate) shares: Arc<ShareConnection>,
+    pub(crate) software: Arc<ClientSoftware>,
+    pub(crate) is_dismissed: Arc<AtomicBool>,
 }
 
 impl Deref for Caller {
@@ -73,7 +69,7 @@ impl Deref for Caller {
 
 impl Caller {
     /// Whether the credential of the client's login was changed or deleted.
-    pub(in crate::api) fn is_revoked(&self, context: &Context) -> bool {
+    pub(crate) fn is_revoked(&self, context: &Context) -> bool {
         self.credential.as_ref().is_some_and(|credential| {
             let image = context.image();
             !credential.is_valid(&context.authenticator, &context.node, &self.listener, &image)
@@ -81,28 +77,28 @@ impl Caller {
     }
 
     /// Closes the connection after the responses that are due, so that the client asks another broker.
-    pub(in crate::api) fn dismiss(&self) {
+    pub(crate) fn dismiss(&self) {
         self.is_dismissed.store(true, Ordering::Relaxed);
     }
 }
 
 /// The first argument of every handler. It dereferences to the node's [`Context`].
 #[derive(Debug, Clone)]
-pub(in crate::api) struct RequestContext {
-    pub(in crate::api) shared: Context,
-    pub(in crate::api) caller: Arc<Caller>,
-    pub(in crate::api) client_id: Arc<str>,
-    pub(in crate::api) key: Key,
-    pub(in crate::api) version: i16,
-    pub(in crate::api) correlation_id: i32,
+pub(crate) struct RequestContext {
+    pub(crate) shared: Context,
+    pub(crate) caller: Arc<Caller>,
+    pub(crate) client_id: Arc<str>,
+    pub(crate) key: Key,
+    pub(crate) version: i16,
+    pub(crate) correlation_id: i32,
     /// The buffer that the records of a Produce request are slices of.
-    pub(in crate::api) carrier: Carrier,
+    pub(crate) carrier: Carrier,
     /// Ends a long poll early.
-    pub(in crate::api) shortage: Shortage,
+    pub(crate) shortage: Shortage,
     /// `None` if no quota applies to the request.
-    pub(in crate::api) meter: Option<Arc<Meter>>,
+    pub(crate) meter: Option<Arc<Meter>>,
     /// `None` unless the request is an audited change.
-    pub(in crate::api) reasons: Option<Arc<Reasons>>,
+    pub(crate) reasons: Option<Arc<Reasons>>,
 }
 
 impl Deref for RequestContext {
@@ -115,17 +111,17 @@ impl Deref for RequestContext {
 
 impl RequestContext {
     /// The name of the listener, which selects the endpoints in a response.
-    pub(in crate::api) fn listener(&self) -> &str {
+    pub(crate) fn listener(&self) -> &str {
         &self.caller.listener
     }
 
     /// The group coordinator, which charges what a request creates to the caller.
-    pub(in crate::api) fn groups_of_caller(&self) -> Groups {
+    pub(crate) fn groups_of_caller(&self) -> Groups {
         self.groups.on_behalf_of(self.caller.principal.clone())
     }
 
     /// Releases the request's buffer, for a context that is kept until the response is sent.
-    pub(in crate::api) fn without_carrier(self) -> Self {
+    pub(crate) fn without_carrier(self) -> Self {
         Self { carrier: Carrier::default(), ..self }
     }
 
@@ -133,7 +129,7 @@ impl RequestContext {
     ///
     /// # Errors
     /// If no controller responded in time.
-    pub(in crate::api) async fn try_forward<Q: ControllerRequest>(
+    pub(crate) async fn try_forward<Q: ControllerRequest>(
         &self,
         request: Q,
         timeout_ms: i32,
@@ -147,7 +143,7 @@ impl RequestContext {
     }
 
     /// The same, but a failure becomes an error response.
-    pub(in crate::api) async fn forward<Q>(
+    pub(crate) async fn forward<Q>(
         &self,
         request: Q,
         timeout_ms: i32,
@@ -163,7 +159,7 @@ impl RequestContext {
 
     /// Calls `decide` with the caller's rights under the ACLs of `image`. `None` if the node has no
     /// authorizer. The rights of a service that acts for itself are not in the ACLs.
-    pub(in crate::api) fn with_access<'r, T>(
+    pub(crate) fn with_access<'r, T>(
         &self,
         image: &'r MetadataImage,
         decide: impl FnOnce(&mut Access<'_, 'r>) -> T,
@@ -175,17 +171,13 @@ impl RequestContext {
 
     /// Whether the caller may perform `operation` on `resource`. Use it to filter a listing or to
     /// try an alternative right; use [`Self::authorize`] if `false` would reject something.
-    pub(in crate::api) fn may(&self, operation: Operation, resource: Resource<'_>) -> bool {
+    pub(crate) fn may(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.may_unmasked(operation, resource) || self.may_masked(operation, resource)
     }
 
     /// Like [`Self::may`], without the masked right. That stays out of the connection's grants, which
     /// hold for every API.
-    pub(in crate::api) fn may_unmasked(
-        &self,
-        operation: Operation,
-        resource: Resource<'_>,
-    ) -> bool {
+    pub(crate) fn may_unmasked(&self, operation: Operation, resource: Resource<'_>) -> bool {
         let Caller { grants, origin, .. } = &*self.caller;
         if let Origin::Service(service) = *origin {
             return service_may(service, self.key, operation, resource);
@@ -206,7 +198,7 @@ impl RequestContext {
     }
 
     /// Whether the caller may perform `operation` on at least one resource of a type.
-    pub(in crate::api) fn may_any(&self, operation: Operation, kind: ResourceType) -> bool {
+    pub(crate) fn may_any(&self, operation: Operation, kind: ResourceType) -> bool {
         if let Origin::Service(service) = self.caller.origin {
             let state_topic = Resource { kind, name: service.state_topic() };
             return service_may(service, self.key, operation, state_topic);
@@ -220,7 +212,7 @@ impl RequestContext {
     /// # Errors
     /// The authorization error for the resource's type. It does not name the resource, because the
     /// caller may have given only a topic id.
-    pub(in crate::api) fn authorize(
+    pub(crate) fn authorize(
         &self,
         operation: Operation,
         resource: Resource<'_>,
@@ -246,20 +238,20 @@ impl RequestContext {
     }
 
     /// The group or role with a DENY that a job or a token without the caller's groups would escape.
-    pub(in crate::api) fn group_denial(&self) -> Option<String> {
+    pub(crate) fn group_denial(&self) -> Option<String> {
         let image = self.image();
         self.with_access(&image, |access| access.group_denial())??.via_text()
     }
 
     /// The `authorized_operations` bit field for a resource (KIP-430).
-    pub(in crate::api) fn authorized_operations(&self, resource: Resource<'_>) -> i32 {
+    pub(crate) fn authorized_operations(&self, resource: Resource<'_>) -> i32 {
         let operations = resource.kind.operations().iter();
         let allowed = operations.filter(|operation| self.may(**operation, resource));
         allowed.fold(0, |bits, operation| bits | 1 << operation.code())
     }
 
     /// The same for the cluster, whose bits are shown only to a caller that may describe it.
-    pub(in crate::api) fn cluster_operations(&self) -> i32 {
+    pub(crate) fn cluster_operations(&self) -> i32 {
         if self.may(Operation::Describe, Resource::CLUSTER) {
             self.authorized_operations(Resource::CLUSTER)
         } else {

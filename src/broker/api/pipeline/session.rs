@@ -16,10 +16,16 @@ use kafka_protocol::messages::{
     ApiKey, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
     SaslHandshakeResponse,
 };
+use ottla_access::{
+    audit::{Event, Kind, quoted},
+    auth::{AuthError, Environment, Exchange, ListenerSasl, Login, SessionCredential, Step},
+    net::{CloseReason, Connection, ConnectionSecurity, Gate, Origin, Reply, Response},
+};
 use ottla_core::{
     protocol::ResponseError,
     security::{CallerIdentity, Mechanism, Principal},
 };
+use ottla_metadata::ConfigResource;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -29,22 +35,14 @@ use super::{
     reply::Outcome,
     request::{Caller, RequestContext},
 };
-use crate::{
-    access::{
-        audit::{Event, Kind, quoted},
-        auth::{AuthError, Environment, Exchange, ListenerSasl, Login, SessionCredential, Step},
-        net::{CloseReason, Connection, ConnectionSecurity, Gate, Origin, Reply, Response},
-    },
-    api::{Context, records::fetch_session::ConnectionFetches, security::grants::Grants},
-    control::metadata::ConfigResource,
-};
+use crate::{Context, records::fetch_session::ConnectionFetches, security::grants::Grants};
 
 /// The longest session. It keeps a far expiry from overflowing the clock.
 const SESSION_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 /// The state of one connection.
 #[derive(Debug)]
-pub(crate) struct Session(Mutex<State>);
+pub struct Session(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
@@ -84,7 +82,7 @@ struct Attempt {
 
 /// Where a frame goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::api) enum Route {
+pub(crate) enum Route {
     Table,
     /// To [`Session::handshake`].
     Handshake,
@@ -97,7 +95,7 @@ pub(in crate::api) enum Route {
 }
 
 impl Session {
-    pub(in crate::api) fn new(
+    pub(crate) fn new(
         context: &Context,
         connection: Connection,
         security: ConnectionSecurity,
@@ -138,24 +136,24 @@ impl Session {
         }))
     }
 
-    pub(in crate::api) fn caller(&self) -> Arc<Caller> {
+    pub(crate) fn caller(&self) -> Arc<Caller> {
         Arc::clone(&self.0.lock().caller)
     }
 
     /// Records the client id of a request, and returns a copy of it.
-    pub(in crate::api) fn client_id(&self, id: &str) -> Arc<str> {
+    pub(crate) fn client_id(&self, id: &str) -> Arc<str> {
         self.0.lock().registration.intern_client_id(id)
     }
 
     /// The connection's quota state. `None` during a login and for a service, which are neither
     /// charged nor delayed.
-    pub(in crate::api) fn throttle(&self) -> Option<Arc<Throttle>> {
+    pub(crate) fn throttle(&self) -> Option<Arc<Throttle>> {
         let state = self.0.lock();
         let is_service = matches!(state.caller.origin, Origin::Service(_));
         (state.login_deadline.is_none() && !is_service).then(|| Arc::clone(&state.throttle))
     }
 
-    pub(in crate::api) fn gate(&self) -> Gate {
+    pub(crate) fn gate(&self) -> Gate {
         let State { caller, login_deadline, .. } = &*self.0.lock();
         // A service has no other node to turn to.
         let is_dismissed =
@@ -163,7 +161,7 @@ impl Session {
         Gate { login_deadline: *login_deadline, is_dismissed, ..Gate::default() }
     }
 
-    pub(in crate::api) fn route(&self, context: &Context, api_key: Option<i16>) -> Route {
+    pub(crate) fn route(&self, context: &Context, api_key: Option<i16>) -> Route {
         let key = api_key.and_then(|key| ApiKey::try_from(key).ok());
         let state = self.0.lock();
         match (&state.phase, key) {
@@ -190,7 +188,7 @@ impl Session {
     }
 
     /// Closes a connection that broke the order of the login, or whose session has ended.
-    pub(in crate::api) fn reject(&self, context: &Context, cause: &str) -> Reply {
+    pub(crate) fn reject(&self, context: &Context, cause: &str) -> Reply {
         let mechanism = match self.take_phase() {
             Phase::Closed => return Reply::Close(CloseReason::NotAuthenticated),
             Phase::Exchange(attempt) => Some(attempt.mechanism),
@@ -202,7 +200,7 @@ impl Session {
     }
 
     /// Handles SaslHandshake, which starts a login or a re-authentication.
-    pub(in crate::api) async fn handshake(
+    pub(crate) async fn handshake(
         &self,
         context: &RequestContext,
         request: &SaslHandshakeRequest,
@@ -231,7 +229,7 @@ impl Session {
     }
 
     /// Handles SaslAuthenticate, which carries one message of the mechanism.
-    pub(in crate::api) async fn authenticate(
+    pub(crate) async fn authenticate(
         &self,
         context: &RequestContext,
         request: &SaslAuthenticateRequest,
@@ -255,11 +253,7 @@ impl Session {
     }
 
     /// Handles one message of a login that began with SaslHandshake v0, which cannot carry an error.
-    pub(in crate::api) async fn authenticate_raw(
-        &self,
-        context: &Context,
-        message: &[u8],
-    ) -> Reply {
+    pub(crate) async fn authenticate_raw(&self, context: &Context, message: &[u8]) -> Reply {
         match self.step(context, message).await {
             Ok((message, _)) => Response::from(message).into(),
             Err(_) => close_after(context, Reply::Silent).await,
@@ -421,7 +415,7 @@ async fn close_after(context: &Context, reply: Reply) -> Reply {
 }
 
 /// SaslHandshake on a listener without SASL.
-pub(in crate::api) async fn unexpected_handshake(
+pub(crate) async fn unexpected_handshake(
     _: &RequestContext,
     _: SaslHandshakeRequest,
 ) -> SaslHandshakeResponse {
@@ -429,7 +423,7 @@ pub(in crate::api) async fn unexpected_handshake(
 }
 
 /// SaslAuthenticate while no login is in progress.
-pub(in crate::api) async fn unexpected_authenticate(
+pub(crate) async fn unexpected_authenticate(
     _: &RequestContext,
     _: SaslAuthenticateRequest,
 ) -> SaslAuthenticateResponse {

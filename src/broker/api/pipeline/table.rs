@@ -16,6 +16,7 @@
 use kafka_protocol::messages::{
     ApiKey, RequestKind, ResponseKind, api_versions_response::ApiVersion,
 };
+use ottla_access::net::{CloseReason, Reply, Started};
 use ottla_core::{
     protocol::{
         Key,
@@ -33,21 +34,18 @@ use super::{
     session,
 };
 use crate::{
-    access::net::{CloseReason, Reply, Started},
-    api::{
-        admin::{
-            self, alter_configs, cluster, configs, describe, discovery, log_dirs, quorum, quotas,
-            telemetry,
-        },
-        groups::{consumer_groups, coordinators, group_handlers, streams_groups},
-        records::{delete_records, fetch, offsets, produce},
-        security::{
-            access::{Access, Anyone, Cluster, ClusterOr, Each, Group, InHandler, MayCreate, Rule},
-            acls, tokens, users,
-        },
-        share,
-        transactions::{self, markers, producers, txn_offsets},
+    admin::{
+        self, alter_configs, cluster, configs, describe, discovery, log_dirs, quorum, quotas,
+        telemetry,
     },
+    groups::{consumer_groups, coordinators, group_handlers, streams_groups},
+    records::{delete_records, fetch, offsets, produce},
+    security::{
+        access::{Access, Anyone, Cluster, ClusterOr, Each, Group, InHandler, MayCreate, Rule},
+        acls, tokens, users,
+    },
+    share,
+    transactions::{self, markers, producers, txn_offsets},
 };
 
 /// Applies the access rule, and calls the handler unless the rule denies the whole request.
@@ -137,7 +135,7 @@ macro_rules! api_table {
         const KEYS: &[i16] = &[$(generated::ApiKey::$new as i16,)* $(ApiKey::$key as i16),*];
 
         /// Authorizes a decoded request and starts its handler.
-        pub(in crate::api) async fn dispatch(context: RequestContext, body: RequestBody) -> Started {
+        pub(crate) async fn dispatch(context: RequestContext, body: RequestBody) -> Started {
             if let Body::Generated(request) = &body {
                 context.await_unknown_topics(request).await;
             }
@@ -157,7 +155,7 @@ macro_rules! api_table {
         }
 
         /// The quotas that an API is charged to.
-        pub(in crate::api) const fn quota_class(key: Key) -> QuotaClass {
+        pub(crate) const fn quota_class(key: Key) -> QuotaClass {
             match key {
                 $(Key::Codec(ApiKey::$key) => $class,)*
                 $(_ if key.code() == generated::ApiKey::$new as i16 => $new_class,)*
@@ -166,7 +164,7 @@ macro_rules! api_table {
         }
 
         /// The `throttle_time_ms` of a response, if it has one.
-        pub(in crate::api) const fn throttle_time_field(response: &mut ResponseKind) -> Option<&mut i32> {
+        pub(crate) const fn throttle_time_field(response: &mut ResponseKind) -> Option<&mut i32> {
             match response {
                 $(ResponseKind::$key(_response) => throttle_time_field!($key, _response),)*
                 _ => None,
@@ -174,7 +172,7 @@ macro_rules! api_table {
         }
 
         /// The same for the rows of the `generated` block.
-        pub(in crate::api) const fn generated_throttle_time_field(
+        pub(crate) const fn generated_throttle_time_field(
             response: &mut generated::ResponseKind,
         ) -> Option<&mut i32> {
             match response {
@@ -291,6 +289,6 @@ const fn has_row(key: i16) -> bool {
 }
 
 /// The APIs and versions that ApiVersions lists.
-pub(in crate::api) fn advertised() -> Vec<ApiVersion> {
+pub(crate) fn advertised() -> Vec<ApiVersion> {
     api::advertised()
 }

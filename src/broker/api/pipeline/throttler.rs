@@ -6,19 +6,16 @@ use metrics::{
     Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, describe_histogram,
     gauge, histogram,
 };
+use ottla_access::net::Admit;
 use ottla_core::{
     base::{LogLimit, Sharded},
     config::NodeConfig,
     security::quota::{QuotaKind, Quotas},
 };
+use ottla_limits::quota::{Buckets, Client, Limit, Windows, throttle_time_ms};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::info;
-
-use crate::{
-    access::net::Admit,
-    limits::quota::{Buckets, Client, Limit, Windows, throttle_time_ms},
-};
 
 /// The longest delay for a new connection (KIP-612).
 const CONNECTION_DELAY_MAX: Duration = Duration::from_secs(1);
@@ -26,7 +23,7 @@ const CONNECTION_DELAY_MAX: Duration = Duration::from_secs(1);
 const SHARDS: usize = 16;
 
 #[derive(Debug)]
-pub(in crate::api) struct Throttler {
+pub(crate) struct Throttler {
     windows: Windows,
     origin: Instant,
     buckets: Sharded<Mutex<Buckets>>,
@@ -40,7 +37,7 @@ pub(in crate::api) struct Throttler {
 
 impl Throttler {
     /// Metrics go to the current recorder.
-    pub(in crate::api) fn new(node: &NodeConfig) -> Self {
+    pub(crate) fn new(node: &NodeConfig) -> Self {
         describe_histogram!("ottla_quota_throttle_seconds", "Delays that quotas imposed.");
         describe_gauge!("ottla_quota_buckets", "Token buckets that track quota usage.");
         describe_counter!(
@@ -60,7 +57,7 @@ impl Throttler {
         }
     }
 
-    pub(in crate::api) fn limit(
+    pub(crate) fn limit(
         &self,
         quotas: &Quotas,
         kind: QuotaKind,
@@ -71,7 +68,7 @@ impl Throttler {
 
     /// Runs `action` on the table that has the bucket of `limit`, with a time that never decreases
     /// between calls.
-    pub(in crate::api) fn with_buckets<T>(
+    pub(crate) fn with_buckets<T>(
         &self,
         limit: &Limit,
         action: impl FnOnce(&mut Buckets, Duration) -> T,
@@ -86,7 +83,7 @@ impl Throttler {
     }
 
     /// Reports that a client has to wait.
-    pub(in crate::api) fn report(&self, kind: QuotaKind, client: Client<'_>, delay: Duration) {
+    pub(crate) fn report(&self, kind: QuotaKind, client: Client<'_>, delay: Duration) {
         self.delays[kind as usize].record(delay.as_secs_f64());
         if let Some(more) = self.client_log.permits() {
             let (user, client_id) = (client.user, format!("{:.200}", client.id));
@@ -96,7 +93,7 @@ impl Throttler {
     }
 
     /// Applies `connection_creation_rate` to a new connection.
-    pub(in crate::api) fn admit(&self, quotas: &Quotas, address: IpAddr) -> Admit {
+    pub(crate) fn admit(&self, quotas: &Quotas, address: IpAddr) -> Admit {
         let Some(limit) = Limit::for_address(quotas, self.windows, address) else {
             return Admit::Now;
         };

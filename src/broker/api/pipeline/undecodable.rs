@@ -25,7 +25,7 @@ const LINES_PER_INTERVAL: usize = 20;
 const CLIENT_ID_MAX_BYTES: usize = 128;
 
 #[derive(Debug, Default)]
-pub(in crate::api) struct UndecodableLog(Mutex<Window>);
+pub(crate) struct UndecodableLog(Mutex<Window>);
 
 #[derive(Debug, Default)]
 struct Window {
@@ -54,7 +54,7 @@ impl Header {
 
 impl UndecodableLog {
     /// `frame` is the request without its length.
-    pub(in crate::api) fn record(
+    pub(crate) fn record(
         &self,
         peer: SocketAddr,
         principal: &Principal,
@@ -104,8 +104,9 @@ impl UndecodableLog {
 
 #[cfg(test)]
 mod tests {
+    use ottla_logging::CapturedLogs;
+
     use super::*;
-    use crate::captured_logs::CapturedLogs;
 
     fn send(log: &UndecodableLog, key: i16, version: i16, client_id: &str) {
         let length = i16::try_from(client_id.len()).unwrap();

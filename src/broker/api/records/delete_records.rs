@@ -16,16 +16,14 @@ use ottla_core::{
     protocol::ResponseError,
     security::Resource,
 };
+use ottla_replication::{Partition, io::DirectoryIo};
 use tokio::time::{Instant, timeout_at};
 use uuid::Uuid;
 
 use super::{mirrors, topics::TopicRef};
 use crate::{
-    api::{
-        Context,
-        pipeline::{error::WireError, request::RequestContext},
-    },
-    replication::{Partition, io::DirectoryIo},
+    Context,
+    pipeline::{error::WireError, request::RequestContext},
 };
 
 /// A partition with an offset, or the error to return for it.
@@ -34,7 +32,7 @@ type Outcome<T> = Result<(Arc<Partition>, T), WireError>;
 type Deletion = (Arc<Partition>, Option<Offset>);
 
 /// Deletes the records on this node. The returned future completes with the response.
-pub(in crate::api) async fn start(
+pub(crate) async fn start(
     context: &RequestContext,
     request: DeleteRecordsRequest,
 ) -> impl Future<Output = DeleteRecordsResponse> + Send + use<> {

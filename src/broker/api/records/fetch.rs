@@ -11,6 +11,7 @@ use kafka_protocol::messages::{
         AbortedTransaction, EpochEndOffset, LeaderIdAndEpoch, NodeEndpoint, PartitionData,
     },
 };
+use ottla_access::net::RecordSource;
 use ottla_core::{
     base::{Blocking, HashMap, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition},
     protocol::{
@@ -19,6 +20,8 @@ use ottla_core::{
     },
     security::{Operation, Resource},
 };
+use ottla_log::AbortedTxn;
+use ottla_replication::{Isolation, Offsets, Partition, Records, Source};
 use tokio::time::{self, Instant};
 use uuid::Uuid;
 
@@ -29,13 +32,8 @@ use super::{
     topics::TopicRef,
 };
 use crate::{
-    access::net::RecordSource,
-    api::{
-        admin::discovery::{NO_NODE, port},
-        pipeline::{error::WireError, reply::Outcome, request::RequestContext},
-    },
-    log::AbortedTxn,
-    replication::{Isolation, Offsets, Partition, Records, Source},
+    admin::discovery::{NO_NODE, port},
+    pipeline::{error::WireError, reply::Outcome, request::RequestContext},
 };
 
 /// The longest wait of any fetch, because its request holds memory that all clients share.
@@ -47,7 +45,7 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 const WAIT_WHILE_LEADERS_MOVE: Duration = Duration::from_millis(20);
 
 /// Adapts records to the response writer.
-pub(in crate::api) struct FileRecords(pub(in crate::api) Records);
+pub(crate) struct FileRecords(pub(crate) Records);
 
 impl RecordSource for FileRecords {
     fn len(&self) -> u64 {
@@ -76,7 +74,7 @@ impl RecordSource for FileRecords {
 }
 
 /// Fetch 4–18. Nothing happens in the order of the connection.
-pub(in crate::api) async fn start(
+pub(crate) async fn start(
     context: &RequestContext,
     request: FetchRequest,
 ) -> impl Future<Output = Outcome> + Send + use<> {
@@ -192,7 +190,7 @@ async fn handle(context: &RequestContext, mut request: FetchRequest) -> FetchRes
 }
 
 /// Completes when a fetch that may wait for `wait` since `started` has to respond.
-pub(in crate::api) async fn long_poll(context: &RequestContext, started: Instant, wait: Duration) {
+pub(crate) async fn long_poll(context: &RequestContext, started: Instant, wait: Duration) {
     if wait.is_zero() {
         return;
     }
@@ -362,7 +360,7 @@ fn divergence(
 
 /// The topics of the response: every listed partition of a full fetch, or those with something new
 /// for an incremental one. `visits` are in the order of the response.
-pub(in crate::api) fn topics(
+pub(crate) fn topics(
     lease: &mut Lease,
     visits: Vec<Visit>,
     isolation: Isolation,

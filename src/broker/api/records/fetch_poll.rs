@@ -12,41 +12,38 @@ use ottla_core::{
     base::{HashMap, LeaderEpoch, NodeId, Offset},
     protocol::ResponseError,
 };
+use ottla_replication::{
+    DirectoryIo, FetchError, Isolation, Partition, PartitionRead, ReadRequest, Source, TopicRequest,
+};
 use tokio::time;
 
 use super::{
     fetch_remote::RemoteReads,
     fetch_table::{Entry, Served, Slot, Table},
 };
-use crate::{
-    api::pipeline::{error::WireError, meter::Meter},
-    replication::{
-        DirectoryIo, FetchError, Isolation, Partition, PartitionRead, ReadRequest, Source,
-        TopicRequest,
-    },
-};
+use crate::pipeline::{error::WireError, meter::Meter};
 
 /// How often a fetch reads partitions whose records did not fit behind those of other directories.
 const ROUNDS_MAX: usize = 3;
 
 /// The limits of a request.
-pub(in crate::api) struct Plan {
-    pub(in crate::api) min_bytes: usize,
-    pub(in crate::api) max_bytes: usize,
-    pub(in crate::api) isolation: Isolation,
-    pub(in crate::api) source: Source,
-    pub(in crate::api) meter: Option<Arc<Meter>>,
+pub(crate) struct Plan {
+    pub(crate) min_bytes: usize,
+    pub(crate) max_bytes: usize,
+    pub(crate) isolation: Isolation,
+    pub(crate) source: Source,
+    pub(crate) meter: Option<Arc<Meter>>,
 }
 
 /// A replica that the client may read.
-pub(in crate::api) struct Target {
-    pub(in crate::api) replica: Arc<Partition>,
+pub(crate) struct Target {
+    pub(crate) replica: Arc<Partition>,
     /// The preferred read replica, if that is another node.
-    pub(in crate::api) nearer: Option<NodeId>,
+    pub(crate) nearer: Option<NodeId>,
     /// The epoch and offset to which the client must truncate, if its log diverges from this one.
-    pub(in crate::api) diverging: Option<(LeaderEpoch, Offset)>,
+    pub(crate) diverging: Option<(LeaderEpoch, Offset)>,
     /// Whether the next request must check it again even if the partition does not change.
-    pub(in crate::api) needs_check: bool,
+    pub(crate) needs_check: bool,
 }
 
 impl Target {
@@ -57,13 +54,13 @@ impl Target {
 }
 
 /// A pending partition and its result so far.
-pub(in crate::api) struct Visit {
-    pub(in crate::api) slot: Slot,
-    pub(in crate::api) target: Result<Target, ResponseError>,
+pub(crate) struct Visit {
+    pub(crate) slot: Slot,
+    pub(crate) target: Result<Target, ResponseError>,
     /// `None` before the first read, and if `target` is an error.
-    pub(in crate::api) read: Option<PartitionRead>,
+    pub(crate) read: Option<PartitionRead>,
     /// Whether an incremental response must include it; set by [`Poll::finish`].
-    pub(in crate::api) is_news: bool,
+    pub(crate) is_news: bool,
 }
 
 impl Visit {
@@ -72,7 +69,7 @@ impl Visit {
     }
 
     /// Adds the read and its records to the traffic of their topic.
-    pub(in crate::api) fn count_traffic(&self) {
+    pub(crate) fn count_traffic(&self) {
         if let Ok(target) = &self.target {
             target.replica.traffic().count_request(TopicRequest::Fetch);
             target.replica.traffic().count_fetched(self.len_bytes() as u64);
@@ -138,7 +135,7 @@ struct ColdRead {
 type ColdReads = Vec<(Arc<DirectoryIo>, Vec<ColdRead>)>;
 
 /// See the module.
-pub(in crate::api) struct Poll<'a> {
+pub(crate) struct Poll<'a> {
     table: &'a mut Table,
     plan: Plan,
     visits: Vec<Visit>,
@@ -149,14 +146,14 @@ pub(in crate::api) struct Poll<'a> {
     stalled: Vec<Arc<DirectoryIo>>,
     remote: RemoteReads,
     /// How long the fetch has waited for new or remote records.
-    pub(in crate::api) waited: Duration,
+    pub(crate) waited: Duration,
     /// Counts reads of partitions.
     #[cfg(test)]
-    pub(in crate::api) reads: usize,
+    pub(crate) reads: usize,
 }
 
 impl<'a> Poll<'a> {
-    pub(in crate::api) fn new(table: &'a mut Table, plan: Plan) -> Self {
+    pub(crate) fn new(table: &'a mut Table, plan: Plan) -> Self {
         Self {
             table,
             plan,
@@ -172,10 +169,7 @@ impl<'a> Poll<'a> {
     }
 
     /// Resolves the pending partitions with `check`, replacing the results of an earlier call.
-    pub(in crate::api) fn check(
-        &mut self,
-        mut check: impl FnMut(&Entry) -> Result<Target, ResponseError>,
-    ) {
+    pub(crate) fn check(&mut self, mut check: impl FnMut(&Entry) -> Result<Target, ResponseError>) {
         self.table.wait().reset(as_i64(self.plan.min_bytes));
         self.table.take_changed();
         let table = &*self.table;
@@ -187,7 +181,7 @@ impl<'a> Poll<'a> {
     }
 
     /// The partitions that have failed so far.
-    pub(in crate::api) fn errors(&self) -> impl Iterator<Item = (&Entry, ResponseError)> {
+    pub(crate) fn errors(&self) -> impl Iterator<Item = (&Entry, ResponseError)> {
         self.visits
             .iter()
             .filter_map(|visit| Some((self.table.entry(visit.slot), *visit.target.as_ref().err()?)))
@@ -195,7 +189,7 @@ impl<'a> Poll<'a> {
 
     /// Reads the checked partitions. If that is not enough, waits for more until `timeout` completes.
     /// While it has no records, it also waits for the object store, up to that one's own limit.
-    pub(in crate::api) async fn run(&mut self, timeout: Option<impl Future<Output = ()>>) {
+    pub(crate) async fn run(&mut self, timeout: Option<impl Future<Output = ()>>) {
         self.read((0..self.visits.len()).collect()).await;
         if !self.is_done() && (timeout.is_some() || self.remote.is_waiting()) {
             self.wait(OptionFuture::from(timeout)).await;
@@ -251,10 +245,7 @@ impl<'a> Poll<'a> {
     }
 
     /// Fails the partitions that `check` now rejects, and drops their records.
-    pub(in crate::api) fn recheck(
-        &mut self,
-        mut check: impl FnMut(&Entry) -> Result<(), ResponseError>,
-    ) {
+    pub(crate) fn recheck(&mut self, mut check: impl FnMut(&Entry) -> Result<(), ResponseError>) {
         for visit in self.visits.iter_mut().filter(|visit| visit.target.is_ok()) {
             if let Err(error) = check(self.table.entry(visit.slot)) {
                 self.bytes -= visit.len_bytes();
@@ -264,7 +255,7 @@ impl<'a> Poll<'a> {
     }
 
     /// Records the results in the table, and returns them in the order of the response.
-    pub(in crate::api) fn finish(mut self) -> Vec<Visit> {
+    pub(crate) fn finish(mut self) -> Vec<Visit> {
         let mut visits = std::mem::take(&mut self.visits);
         visits.sort_unstable_by_key(|visit| self.table.entry(visit.slot).rank);
         for visit in &mut visits {
@@ -287,7 +278,7 @@ impl<'a> Poll<'a> {
     }
 
     /// The size of the records that were read.
-    pub(in crate::api) const fn len_bytes(&self) -> usize {
+    pub(crate) const fn len_bytes(&self) -> usize {
         self.bytes
     }
 

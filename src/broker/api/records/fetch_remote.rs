@@ -14,13 +14,10 @@ use std::{
 
 use futures::{FutureExt as _, future::BoxFuture};
 use ottla_core::protocol::batch::HEADER_BYTES;
+use ottla_log::LogError;
+use ottla_replication::{FetchError, Partition, PartitionRead, ReadRequest};
+use ottla_tiering::tier_reader::TierReader;
 use tokio::time::{Instant, timeout_at};
-
-use crate::{
-    log::LogError,
-    replication::{FetchError, Partition, PartitionRead, ReadRequest},
-    tiering::tier_reader::TierReader,
-};
 
 /// How long a fetch whose first download has completed waits for its other ones.
 // Differs from Kafka: there, it waits for all of them, even if it has local records.

@@ -8,16 +8,14 @@ use ottla_core::{
     base::{LeaderEpoch, Offset},
     protocol::ResponseError,
 };
+use ottla_log::StoredCopy;
+use ottla_replication::{Isolation, Source};
+use ottla_tiering::tier_reader::{TierReader, simulated::SimulatedStore as Store};
 use tokio::time::{Instant, sleep};
 
 use super::{
     fetch_tests::{Broker, Response, batch, long_poll, request},
     timestamps,
-};
-use crate::{
-    log::StoredCopy,
-    replication::{Isolation, Source},
-    tiering::tier_reader::{TierReader, simulated::SimulatedStore as Store},
 };
 
 const STORAGE_ERROR: i16 = ResponseError::KafkaStorageError.code();

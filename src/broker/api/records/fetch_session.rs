@@ -23,47 +23,45 @@ use std::{
 
 use kafka_protocol::{ResponseError, messages::FetchRequest};
 use ottla_core::{base::HashMap, config::BrokerConfig, protocol::StrBytes};
+use ottla_observability::Render;
+use ottla_replication::{FetchWait, Isolation};
 use parking_lot::RwLock;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use super::fetch_table::{Slot, Table};
-use crate::{
-    api::pipeline::request::Caller,
-    observability::Render,
-    replication::{FetchWait, Isolation},
-};
+use crate::pipeline::request::Caller;
 
 /// The epoch of a full fetch that requests a new session.
-pub(in crate::api) const INITIAL_EPOCH: i32 = 0;
+pub(crate) const INITIAL_EPOCH: i32 = 0;
 /// The epoch of a full fetch without a session.
-pub(in crate::api) const FINAL_EPOCH: i32 = -1;
+pub(crate) const FINAL_EPOCH: i32 = -1;
 
 /// Limits of the cache, from `max.incremental.fetch.session.cache.slots` and
 /// `min.incremental.fetch.session.eviction.ms`.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::api) struct Limits {
-    pub(in crate::api) slots: usize,
+pub(crate) struct Limits {
+    pub(crate) slots: usize,
     /// The partitions in all sessions together, at about 150 bytes each.
-    pub(in crate::api) partitions: usize,
+    pub(crate) partitions: usize,
     /// The partitions in the tables of all connections together.
-    pub(in crate::api) connection_partitions: usize,
-    pub(in crate::api) eviction_ms: i64,
+    pub(crate) connection_partitions: usize,
+    pub(crate) eviction_ms: i64,
 }
 
 /// Everything outside a partition that its result in a fetch depends on.
 #[derive(Debug)]
-pub(in crate::api) struct Scope {
+pub(crate) struct Scope {
     /// Of the metadata image, which has the topics, the ACLs and the racks.
-    pub(in crate::api) applied_index: u64,
-    pub(in crate::api) config: Weak<BrokerConfig>,
-    pub(in crate::api) offline_directories: usize,
+    pub(crate) applied_index: u64,
+    pub(crate) config: Weak<BrokerConfig>,
+    pub(crate) offline_directories: usize,
     /// Another principal may continue a session.
-    pub(in crate::api) caller: Weak<Caller>,
-    pub(in crate::api) version: i16,
-    pub(in crate::api) is_replica: bool,
-    pub(in crate::api) isolation: Isolation,
-    pub(in crate::api) rack: StrBytes,
+    pub(crate) caller: Weak<Caller>,
+    pub(crate) version: i16,
+    pub(crate) is_replica: bool,
+    pub(crate) isolation: Isolation,
+    pub(crate) rack: StrBytes,
 }
 
 impl PartialEq for Scope {
@@ -138,17 +136,17 @@ struct Session {
 
 /// The table of a connection's fetches without a session.
 #[derive(Debug, Default)]
-pub(in crate::api) struct ConnectionFetches(OnceLock<ConnectionTable>);
+pub(crate) struct ConnectionFetches(OnceLock<ConnectionTable>);
 
 type ConnectionTable = (Arc<Mutex<State>>, Arc<Reservation>);
 
 /// One request's exclusive use of a table.
 #[derive(Debug)]
-pub(in crate::api) struct Lease {
+pub(crate) struct Lease {
     /// Zero if the response must not name a session.
-    pub(in crate::api) session_id: i32,
+    pub(crate) session_id: i32,
     /// The partitions of a full fetch, in its order. `None` for an incremental fetch.
-    pub(in crate::api) listed: Option<Vec<Slot>>,
+    pub(crate) listed: Option<Vec<Slot>>,
     state: OwnedMutexGuard<State>,
     /// Whether the table is emptied after this request.
     is_temporary: bool,
@@ -157,12 +155,12 @@ pub(in crate::api) struct Lease {
 }
 
 impl Lease {
-    pub(in crate::api) fn table(&mut self) -> &mut Table {
+    pub(crate) fn table(&mut self) -> &mut Table {
         &mut self.state.table
     }
 
     /// Makes every partition pending if `scope` differs from that of the previous request.
-    pub(in crate::api) fn enter(&mut self, scope: Scope) {
+    pub(crate) fn enter(&mut self, scope: Scope) {
         if self.state.scope.as_ref() != Some(&scope) {
             self.state.table.invalidate();
             self.state.scope = (scope.rack.len() <= RACK_MAX_BYTES).then(|| {
@@ -174,7 +172,7 @@ impl Lease {
 
     /// Empties a connection's table after this request, because the request names topics that are
     /// unknown and so can have names of any length.
-    pub(in crate::api) const fn do_not_keep(&mut self) {
+    pub(crate) const fn do_not_keep(&mut self) {
         self.is_temporary |= self.session_id == 0;
     }
 }
@@ -192,7 +190,7 @@ impl Drop for Lease {
 
 /// All fetch sessions of a node.
 #[derive(Debug)]
-pub(in crate::api) struct FetchSessions {
+pub(crate) struct FetchSessions {
     limits: Limits,
     cache: RwLock<Cache>,
     session_partitions: Arc<AtomicUsize>,
@@ -207,7 +205,7 @@ struct Cache {
 }
 
 impl FetchSessions {
-    pub(in crate::api) fn new(limits: Limits, seed: u64) -> Self {
+    pub(crate) fn new(limits: Limits, seed: u64) -> Self {
         let cache = Cache { rng: SmallRng::seed_from_u64(seed), sessions: HashMap::default() };
         Self {
             limits,
@@ -218,7 +216,7 @@ impl FetchSessions {
         }
     }
 
-    pub(in crate::api) fn render(&self, render: &mut Render) {
+    pub(crate) fn render(&self, render: &mut Render) {
         let sessions = self.cache.read().sessions.len();
         render.gauge("ottla_fetch_sessions", "Incremental fetch sessions.", &[], sessions as f64);
         render.gauge(
@@ -236,7 +234,7 @@ impl FetchSessions {
     }
 
     /// Finds or creates the table that `request` belongs to, and applies the request to it.
-    pub(in crate::api) async fn begin(
+    pub(crate) async fn begin(
         &self,
         request: &FetchRequest,
         version: i16,
@@ -389,7 +387,7 @@ mod tests {
     use kafka_protocol::messages::fetch_request::ForgottenTopic;
 
     use super::*;
-    use crate::api::records::fetch_tests::request;
+    use crate::records::fetch_tests::request;
 
     const LIMITS: Limits =
         Limits { slots: 2, partitions: 9, connection_partitions: 3, eviction_ms: 1_000 };

@@ -14,13 +14,12 @@ use ottla_core::{
     base::{HashMap, PartitionIndex, TopicId},
     protocol::StrBytes,
 };
+use ottla_replication::{FetchWait, Offsets, Partition, Watch};
 use uuid::Uuid;
-
-use crate::replication::{FetchWait, Offsets, Partition, Watch};
 
 /// How a client names a topic: by ID from Fetch v13 on, by name before.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(in crate::api) enum TopicKey {
+pub(crate) enum TopicKey {
     Id(TopicId),
     Name(StrBytes),
 }
@@ -41,11 +40,11 @@ impl TopicKey {
 
 /// What a client last requested of one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::api) struct Position {
-    pub(in crate::api) fetch_offset: i64,
-    pub(in crate::api) current_leader_epoch: i32,
-    pub(in crate::api) last_fetched_epoch: i32,
-    pub(in crate::api) max_bytes: i32,
+pub(crate) struct Position {
+    pub(crate) fetch_offset: i64,
+    pub(crate) current_leader_epoch: i32,
+    pub(crate) last_fetched_epoch: i32,
+    pub(crate) max_bytes: i32,
 }
 
 impl From<&FetchPartition> for Position {
@@ -60,20 +59,20 @@ impl From<&FetchPartition> for Position {
 }
 
 /// An entry's place in its table. A removed entry's slot is reused.
-pub(in crate::api) type Slot = u32;
+pub(crate) type Slot = u32;
 
 /// One partition of a table.
 #[derive(Debug)]
-pub(in crate::api) struct Entry {
-    pub(in crate::api) topic: Arc<TopicKey>,
-    pub(in crate::api) index: PartitionIndex,
-    pub(in crate::api) position: Position,
+pub(crate) struct Entry {
+    pub(crate) topic: Arc<TopicKey>,
+    pub(crate) index: PartitionIndex,
+    pub(crate) position: Position,
     /// Partitions are served in the order of their ranks.
-    pub(in crate::api) rank: u64,
+    pub(crate) rank: u64,
     /// The offsets in the last response, unless that was an error.
-    pub(in crate::api) reported: Option<Offsets>,
+    pub(crate) reported: Option<Offsets>,
     /// The replica that was last read. Weak, so that an abandoned session keeps no deleted log.
-    pub(in crate::api) replica: Weak<Partition>,
+    pub(crate) replica: Weak<Partition>,
     is_watched: bool,
     is_pending: bool,
 }
@@ -86,7 +85,7 @@ struct Topic {
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(in crate::api) struct Table {
+pub(crate) struct Table {
     entries: Vec<Option<Entry>>,
     free: Vec<Slot>,
     topics: HashMap<Arc<TopicKey>, Topic>,
@@ -96,20 +95,20 @@ pub(in crate::api) struct Table {
 }
 
 impl Table {
-    pub(in crate::api) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.len() - self.free.len()
     }
 
     /// The most partitions that it has held, which determines its memory.
-    pub(in crate::api) fn capacity(&self) -> usize {
+    pub(crate) fn capacity(&self) -> usize {
         self.entries.len()
     }
 
-    pub(in crate::api) const fn wait(&self) -> &Arc<FetchWait> {
+    pub(crate) const fn wait(&self) -> &Arc<FetchWait> {
         &self.wait
     }
 
-    pub(in crate::api) fn entry(&self, slot: Slot) -> &Entry {
+    pub(crate) fn entry(&self, slot: Slot) -> &Entry {
         self.entries[slot as usize].as_ref().expect("entries are removed only between requests")
     }
 
@@ -118,7 +117,7 @@ impl Table {
     }
 
     /// Applies a full request. Returns the slots of its partitions in its order, each once.
-    pub(in crate::api) fn replace(&mut self, request: &FetchRequest, by_id: bool) -> Vec<Slot> {
+    pub(crate) fn replace(&mut self, request: &FetchRequest, by_id: bool) -> Vec<Slot> {
         let first_rank = self.next_rank;
         let mut listed =
             Vec::with_capacity(request.topics.iter().map(|topic| topic.partitions.len()).sum());
@@ -141,7 +140,7 @@ impl Table {
     }
 
     /// Applies an incremental request.
-    pub(in crate::api) fn update(&mut self, request: &FetchRequest, by_id: bool) {
+    pub(crate) fn update(&mut self, request: &FetchRequest, by_id: bool) {
         let mut next_rank = self.next_rank;
         self.upsert(request, by_id, |_, entry, is_new| {
             if is_new {
@@ -223,7 +222,7 @@ impl Table {
     }
 
     /// Makes every partition pending.
-    pub(in crate::api) fn invalidate(&mut self) {
+    pub(crate) fn invalidate(&mut self) {
         for (slot, entry) in (0..).zip(&mut self.entries) {
             if let Some(entry) = entry {
                 entry.set_pending(slot, &mut self.pending);
@@ -235,7 +234,7 @@ impl Table {
     ///
     /// A request must call this before [`Self::watch`]. A change can stem from a slot's previous
     /// entry, and must not be taken for the end of the new entry's watch.
-    pub(in crate::api) fn take_changed(&mut self) -> Vec<Slot> {
+    pub(crate) fn take_changed(&mut self) -> Vec<Slot> {
         let changed = self.wait.take_changes().into_iter().filter_map(|change| {
             let entry = self.entries.get_mut(change.slot as usize)?.as_mut()?;
             entry.is_watched &= change.is_watched;
@@ -245,17 +244,13 @@ impl Table {
         changed.collect()
     }
 
-    pub(in crate::api) fn pending(&self) -> &[Slot] {
+    pub(crate) fn pending(&self) -> &[Slot] {
         &self.pending
     }
 
     /// Records that `replica` is about to be read for `slot`. Returns the watch that the read must
     /// register, unless one is in place.
-    pub(in crate::api) fn watch(
-        &mut self,
-        slot: Slot,
-        replica: &Arc<Partition>,
-    ) -> Option<Watch<'_>> {
+    pub(crate) fn watch(&mut self, slot: Slot, replica: &Arc<Partition>) -> Option<Watch<'_>> {
         let watch = Watch { wait: &self.wait, slot };
         let entry = self.entries[slot as usize].as_mut()?;
         if !std::ptr::eq(entry.replica.as_ptr(), Arc::as_ptr(replica)) {
@@ -267,7 +262,7 @@ impl Table {
     }
 
     /// Records the response for every pending partition.
-    pub(in crate::api) fn settle(&mut self, served: impl Iterator<Item = (Slot, Served)>) {
+    pub(crate) fn settle(&mut self, served: impl Iterator<Item = (Slot, Served)>) {
         self.pending.clear();
         for (slot, Served { offsets, has_records, is_idle }) in served {
             if has_records {
@@ -286,12 +281,12 @@ impl Table {
 
 /// What a response had for one partition.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::api) struct Served {
+pub(crate) struct Served {
     /// `None` for an error.
-    pub(in crate::api) offsets: Option<Offsets>,
-    pub(in crate::api) has_records: bool,
+    pub(crate) offsets: Option<Offsets>,
+    pub(crate) has_records: bool,
     /// Whether the same request would get the same offsets and no records.
-    pub(in crate::api) is_idle: bool,
+    pub(crate) is_idle: bool,
 }
 
 impl Entry {

@@ -20,6 +20,11 @@ use ottla_core::{
         fetch_response::{self, FetchResponse},
     },
 };
+use ottla_log::{Origin, SimDir};
+use ottla_replication::{
+    Acks, Carrier, Isolation, Partition, Partitions, Records, Source,
+    simulated::{image, opened},
+};
 use tokio::time;
 
 use super::{
@@ -27,18 +32,11 @@ use super::{
     fetch_poll::{Plan, Poll, Target},
     fetch_session::{ConnectionFetches, FetchSessions, Limits},
 };
-use crate::{
-    log::{Origin, SimDir},
-    replication::{
-        Acks, Carrier, Isolation, Partition, Partitions, Records, Source,
-        simulated::{image, opened},
-    },
-};
 
 const TOPIC: TopicId = TopicId(uuid::Uuid::from_u128(7));
 
 /// A request for these partitions of topic `t` and their offsets, which does not wait.
-pub(in crate::api) fn request(
+pub(crate) fn request(
     session_id: i32,
     epoch: i32,
     offsets: impl IntoIterator<Item = (i32, i64)>,

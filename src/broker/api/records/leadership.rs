@@ -16,17 +16,15 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use ottla_core::base::{LeaderEpoch, NodeId, PartitionIndex, ProducerId, TopicId, TopicPartition};
+use ottla_metadata::{MetadataImage, Partition};
 use tokio::time::timeout;
 
 use super::topics::TopicRef;
-use crate::{
-    api::{Context, pipeline::request::Caller},
-    control::metadata::{MetadataImage, Partition},
-};
+use crate::{Context, pipeline::request::Caller};
 
 /// How long news may take. Where they take longer, such as without a controller, the client asks
 /// again anyway.
-pub(in crate::api) const NEWS_MAX: Duration = Duration::from_millis(250);
+pub(crate) const NEWS_MAX: Duration = Duration::from_millis(250);
 /// How long another node may go on leading after it has said that it stops.
 const SUCCESSION_MAX: Duration = Duration::from_secs(1);
 
@@ -42,7 +40,7 @@ fn successor_of(leader: NodeId, partition: &Partition, image: &MetadataImage) ->
 impl Context {
     /// Of these partitions of a topic, those with a replica here that does not lead, as far as this node
     /// has heard.
-    pub(in crate::api) fn followed(
+    pub(crate) fn followed(
         &self,
         topic: TopicId,
         indexes: impl Iterator<Item = i32>,
@@ -61,7 +59,7 @@ impl Context {
     /// Who is to lead a partition that this node leads, once it has said that it stops, if that is told
     /// to `producer`. The epoch is that of now, as clients would take none for older than a later one
     /// that never comes.
-    pub(in crate::api) fn successor(
+    pub(crate) fn successor(
         &self,
         topic: &TopicRef,
         index: PartitionIndex,
@@ -76,7 +74,7 @@ impl Context {
     }
 
     /// Lets a client wait that may know of these partitions what this node has not heard yet.
-    pub(in crate::api) async fn catch_up_with_client(&self, early: &[TopicPartition]) {
+    pub(crate) async fn catch_up_with_client(&self, early: &[TopicPartition]) {
         // A node that stops is asked too late.
         if !early.is_empty() && !self.is_leaving() {
             self.hear_of_leaderships(early).await;
@@ -113,7 +111,7 @@ impl Context {
 
     /// Of the `partitions` that this node leads in `believed`, those for which the quorum does not
     /// confirm that. Another node may have committed records that this one lacks.
-    pub(in crate::api) async fn unconfirmed_leaderships(
+    pub(crate) async fn unconfirmed_leaderships(
         &self,
         believed: &MetadataImage,
         mut partitions: Vec<TopicPartition>,
@@ -133,7 +131,7 @@ impl Context {
     }
 
     /// Waits until clients are served from all that was decided before this call.
-    pub(in crate::api) async fn hear_all(&self) {
+    pub(crate) async fn hear_all(&self) {
         let hear = async {
             if self.quorum.read_index().await.is_ok() {
                 self.published.wait_for(self.quorum.image().applied_index()).await;
@@ -145,7 +143,7 @@ impl Context {
     /// Closes the connection after its due responses, if this node rejected one of `partitions` as a
     /// leader that is cut off. librdkafka and the Java client ask another broker only if they have no
     /// connection. Metadata must keep naming this node, or they would send no request to reject.
-    pub(in crate::api) fn dismiss_if_cut_off(
+    pub(crate) fn dismiss_if_cut_off(
         &self,
         caller: &Caller,
         partitions: &[(TopicRef, PartitionIndex)],
@@ -161,10 +159,7 @@ impl Context {
 
     /// Waits until clients are not told any more that this node leads partitions that it does not
     /// lead.
-    pub(in crate::api) async fn hear_of_resignations(
-        &self,
-        partitions: &[(TopicRef, PartitionIndex)],
-    ) {
+    pub(crate) async fn hear_of_resignations(&self, partitions: &[(TopicRef, PartitionIndex)]) {
         let own = Some(self.node_id());
         let elsewhere = self.published.wait_until(|image| {
             partitions.iter().all(|(topic, index)| {

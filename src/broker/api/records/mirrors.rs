@@ -6,17 +6,15 @@ use ottla_core::{
     link::Phase,
     protocol::ResponseError,
 };
+use ottla_metadata::MetadataImage;
 
-use crate::{
-    api::pipeline::{error::WireError, reject::Reject},
-    control::metadata::MetadataImage,
-};
+use crate::pipeline::{error::WireError, reject::Reject};
 
 /// Rejects a client's write to a read-only mirror partition.
 ///
 /// During a promotion the error has the code `retriable`, so a client that was started early keeps
 /// its records. Otherwise it is POLICY_VIOLATION, which no client retries.
-pub(in crate::api) fn check_writable(
+pub(crate) fn check_writable(
     image: &MetadataImage,
     topic: TopicId,
     partition: PartitionIndex,
@@ -38,7 +36,7 @@ pub(in crate::api) fn check_writable(
 
 /// Removes the writable partitions from an OffsetCommit of the link service, and returns their
 /// errors. A node with stale metadata therefore cannot overwrite the commits of local consumers.
-pub(in crate::api) fn keep_read_only(
+pub(crate) fn keep_read_only(
     image: &MetadataImage,
     request: &mut OffsetCommitRequest,
     version: i16,

@@ -19,6 +19,6 @@ pub(super) mod producer_budget;
 pub(super) mod schema_validation;
 pub(super) mod timestamps;
 pub(super) mod topics;
-pub(crate) mod traffic;
+pub mod traffic;
 mod unknown_topics;
 pub(super) mod validate;

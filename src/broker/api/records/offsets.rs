@@ -14,27 +14,25 @@ use ottla_core::{
     base::{HashMap, LeaderEpoch, Offset, PartitionIndex},
     protocol::ResponseError,
 };
+use ottla_log::TimestampOffset;
+use ottla_replication::{Isolation, Partition, Source};
 use tokio::time::{Instant, timeout_at};
 use uuid::Uuid;
 
 use super::{timestamps, topics::TopicRef};
 use crate::{
-    api::{
-        Context,
-        pipeline::{error::WireError, request::RequestContext},
-    },
-    log::TimestampOffset,
-    replication::{Isolation, Partition, Source},
+    Context,
+    pipeline::{error::WireError, request::RequestContext},
 };
 
 /// The timestamps that stand for something else (KIP-79, KIP-734, KIP-405, KIP-1005, KIP-1023).
 mod special {
-    pub(in crate::api) const LATEST: i64 = -1;
-    pub(in crate::api) const EARLIEST: i64 = -2;
-    pub(in crate::api) const MAX_TIMESTAMP: i64 = -3;
-    pub(in crate::api) const EARLIEST_LOCAL: i64 = -4;
-    pub(in crate::api) const LATEST_TIERED: i64 = -5;
-    pub(in crate::api) const EARLIEST_PENDING_UPLOAD: i64 = -6;
+    pub(crate) const LATEST: i64 = -1;
+    pub(crate) const EARLIEST: i64 = -2;
+    pub(crate) const MAX_TIMESTAMP: i64 = -3;
+    pub(crate) const EARLIEST_LOCAL: i64 = -4;
+    pub(crate) const LATEST_TIERED: i64 = -5;
+    pub(crate) const EARLIEST_PENDING_UPLOAD: i64 = -6;
 }
 
 /// What was found: an offset, its timestamp, and the epoch it was written in.
@@ -58,7 +56,7 @@ enum Lookup {
 
 /// ListOffsets 1–11. Local lookups happen in the order of the connection. The returned future does
 /// the remote ones, so later requests do not wait for them.
-pub(in crate::api) async fn list_offsets(
+pub(crate) async fn list_offsets(
     context: &RequestContext,
     request: ListOffsetsRequest,
 ) -> impl Future<Output = ListOffsetsResponse> + Send + use<> {
@@ -236,7 +234,7 @@ async fn search(
 }
 
 /// OffsetForLeaderEpoch 2–4. The first thing that a consumer asks a new leader (KIP-320).
-pub(in crate::api) async fn offset_for_leader_epoch(
+pub(crate) async fn offset_for_leader_epoch(
     context: &RequestContext,
     request: OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {

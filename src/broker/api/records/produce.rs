@@ -17,12 +17,17 @@ use kafka_protocol::messages::{
         TopicProduceResponse,
     },
 };
+use ottla_access::net::CloseReason;
 use ottla_core::{
     base::{LeaderEpoch, NodeId, PartitionIndex, ProducerId, TopicPartition},
     config::schema_validation_rules,
     protocol::ResponseError,
     security::{Operation, Resource, tenant},
 };
+use ottla_handoff::batched;
+use ottla_log::Origin;
+use ottla_metadata::{ConfigResource, MetadataImage};
+use ottla_replication::{Acks, AppendError, Appended, Destination, Partition, TopicRequest};
 use tokio::{sync::oneshot, time};
 
 use super::{
@@ -33,23 +38,16 @@ use super::{
     validate::{ProduceError, RecordError, SchemaCopy, Validator},
 };
 use crate::{
-    access::net::CloseReason,
-    api::{
-        Context,
-        admin::discovery::port,
-        pipeline::{error::WireError, reply, request::RequestContext},
-    },
-    control::metadata::{ConfigResource, MetadataImage},
-    handoff::batched,
-    log::Origin,
-    replication::{Acks, AppendError, Appended, Destination, Partition, TopicRequest},
+    Context,
+    admin::discovery::port,
+    pipeline::{error::WireError, reply, request::RequestContext},
 };
 
 /// How long past its timeout a write waits if it needs only this node's disk. As in Kafka, a
 /// request's timeout applies to the wait for followers.
 const LOCAL_WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(in crate::api) type Outcome = oneshot::Receiver<Result<Appended, AppendError>>;
+pub(crate) type Outcome = oneshot::Receiver<Result<Appended, AppendError>>;
 
 /// One partition's part of a request, appended or refused.
 struct Started {
@@ -99,7 +97,7 @@ impl Targets {
 /// Appends the request's records. If the client may know of a newer leader, it first waits for the
 /// metadata to catch up. The returned future yields the response. With `acks=0` there is none, and a
 /// failure closes the connection.
-pub(in crate::api) async fn start(
+pub(crate) async fn start(
     context: &RequestContext,
     request: ProduceRequest,
 ) -> impl Future<Output = reply::Outcome> + Send + use<> {
@@ -363,7 +361,7 @@ fn writable(
 }
 
 /// Applies to every client that writes under a tenant's prefix.
-pub(in crate::api) fn check_storage_limit(
+pub(crate) fn check_storage_limit(
     context: &Context,
     image: &MetadataImage,
     topic: &str,

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use kafka_protocol::messages::ProduceRequest;
+use ottla_channels::txn_channel::{Registration, TxnChannel};
 use ottla_core::{
     base::{ProducerEpoch, ProducerId},
     config::TransactionConfig,
@@ -16,15 +17,12 @@ use ottla_core::{
     },
     security::{Operation, Resource},
 };
+use ottla_metadata::ConfigResource;
+use ottla_replication::{Acks, Partition, TxnGuard, TxnProtocol};
 use tokio::sync::oneshot;
 
 use super::produce::Outcome;
-use crate::{
-    api::pipeline::{error::WireError, request::RequestContext},
-    channels::txn_channel::{Registration, TxnChannel},
-    control::metadata::ConfigResource,
-    replication::{Acks, Partition, TxnGuard, TxnProtocol},
-};
+use crate::pipeline::{error::WireError, request::RequestContext};
 
 /// The first Produce version whose clients know `TRANSACTION_ABORTABLE`.
 const ABORTABLE_VERSION: i16 = 11;
@@ -32,7 +30,7 @@ const ABORTABLE_VERSION: i16 = 11;
 const IMPLICIT_VERSION: i16 = 12;
 
 /// The transaction that a request writes to.
-pub(in crate::api) struct Transaction<'a> {
+pub(crate) struct Transaction<'a> {
     context: &'a RequestContext,
     channel: &'a TxnChannel,
     id: StrBytes,
@@ -51,7 +49,7 @@ struct Waiting {
 
 impl<'a> Transaction<'a> {
     /// `None` if the request has no transactional batch. An error applies to the whole request.
-    pub(in crate::api) fn of(
+    pub(crate) fn of(
         context: &'a RequestContext,
         request: &ProduceRequest,
     ) -> Result<Option<Self>, WireError> {
@@ -76,7 +74,7 @@ impl<'a> Transaction<'a> {
 
     /// Appends `batch` if its transaction is open in the partition. Otherwise the returned outcome is
     /// a placeholder, and [`Self::register`] returns the one for `slot`.
-    pub(in crate::api) fn append(
+    pub(crate) fn append(
         &mut self,
         slot: usize,
         partition: Arc<Partition>,
@@ -93,9 +91,7 @@ impl<'a> Transaction<'a> {
     }
 
     /// Contacts the coordinator, and appends the waiting batches that it confirms.
-    pub(in crate::api) async fn register(
-        self,
-    ) -> Vec<(usize, Result<(ProducerId, Outcome), WireError>)> {
+    pub(crate) async fn register(self) -> Vec<(usize, Result<(ProducerId, Outcome), WireError>)> {
         let results = self.call_coordinator().await;
         let Self { context, producer: (producer_id, _), waiting, .. } = self;
         let finish = |(waiting, result): (Waiting, Result<(), ResponseError>)| {
@@ -143,12 +139,12 @@ impl<'a> Transaction<'a> {
 }
 
 /// Whether a batch of this Produce request needs the coordinator to open a transaction in its partition.
-pub(in crate::api) fn is_verified(context: &RequestContext) -> bool {
+pub(crate) fn is_verified(context: &RequestContext) -> bool {
     context.version >= IMPLICIT_VERSION || verifies_partitions(context)
 }
 
 /// The current value of `transaction.partition.verification.enable`.
-pub(in crate::api) fn verifies_partitions(context: &RequestContext) -> bool {
+pub(crate) fn verifies_partitions(context: &RequestContext) -> bool {
     let image = context.image();
     let own = image.config(&ConfigResource::broker(context.node_id()));
     let cluster_default = image.config(&ConfigResource::all_brokers());

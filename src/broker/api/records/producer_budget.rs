@@ -3,28 +3,22 @@
 //! A marker cannot be rejected, and it gives its producer an entry in the partition even if the
 //! producer wrote nothing there. So the entry is admitted when the partition joins the transaction.
 
+use ottla_coordinators::coordinator::partition_for;
 use ottla_core::{
     base::{PartitionIndex, ProducerId, TopicPartition},
     protocol::batch::Header,
 };
+use ottla_limits::budget::Exceeded;
+use ottla_log::Admission;
+use ottla_metadata::{MetadataImage, TRANSACTION_TOPIC};
+use ottla_replication::Partition;
 
 use super::produce_transaction::is_verified;
-use crate::{
-    api::pipeline::request::RequestContext,
-    control::metadata::{MetadataImage, TRANSACTION_TOPIC},
-    coordinators::coordinator::partition_for,
-    limits::budget::Exceeded,
-    log::Admission,
-    replication::Partition,
-};
+use crate::pipeline::request::RequestContext;
 
 impl RequestContext {
     /// Admits the producer of a batch, if it has one.
-    pub(in crate::api) fn admit_batch(
-        &self,
-        replica: &Partition,
-        header: &Header,
-    ) -> Result<(), Exceeded> {
+    pub(crate) fn admit_batch(&self, replica: &Partition, header: &Header) -> Result<(), Exceeded> {
         if !header.has_producer() {
             return Ok(());
         }
@@ -35,7 +29,7 @@ impl RequestContext {
     ///
     /// The replicas of a remote partition see only the marker. The coordinator therefore reserves its
     /// own budget, in the log that has the transactional ID. This bounds the total of such entries.
-    pub(in crate::api) fn admit_marker(
+    pub(crate) fn admit_marker(
         &self,
         (transactional_id, producer): (&str, ProducerId),
         topic: &str,

@@ -6,15 +6,13 @@ use ottla_core::{
     protocol::{ResponseError, batch::Batch},
     service::{Candidate, Rejection, ValidationError, ValidationRules},
 };
+use ottla_replication::Partition;
 
 use super::validate::{ProduceError, RecordError, SchemaCopy};
-use crate::{
-    api::{Context, pipeline::error::WireError},
-    replication::Partition,
-};
+use crate::{Context, pipeline::error::WireError};
 
 /// Checks a batch that is otherwise valid for `partition`.
-pub(in crate::api) async fn check(
+pub(crate) async fn check(
     context: &Context,
     topic: &str,
     rules: &ValidationRules,

@@ -13,18 +13,16 @@ use ottla_core::{
         batch::{Batch, RecordLimits},
     },
 };
+use ottla_log::{FileSlice, LogError, TimestampOffset};
+use ottla_replication::Partition;
 
-use crate::{
-    api::pipeline::error::WireError,
-    log::{FileSlice, LogError, TimestampOffset},
-    replication::Partition,
-};
+use crate::pipeline::error::WireError;
 
 /// How often a lookup starts again because segments were evicted under it.
 const ATTEMPTS_MAX: usize = 4;
 
 /// The first record before `end` whose timestamp is at least `timestamp_ms`.
-pub(in crate::api) async fn first_at_or_after(
+pub(crate) async fn first_at_or_after(
     partition: &Arc<Partition>,
     timestamp_ms: i64,
     end: Offset,
@@ -55,7 +53,7 @@ pub(in crate::api) async fn first_at_or_after(
 
 /// The first record with the largest timestamp before `end` (KIP-734).
 // Differs from Kafka: there, only the local records count.
-pub(in crate::api) async fn newest(
+pub(crate) async fn newest(
     partition: &Arc<Partition>,
     end: Offset,
 ) -> Result<Option<TimestampOffset>, WireError> {

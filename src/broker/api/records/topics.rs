@@ -9,15 +9,13 @@ use ottla_core::{
     protocol::{ResponseError, StrBytes},
     security::{Operation, Resource},
 };
+use ottla_metadata::{MetadataImage, records::BrokerEndpoint};
+use ottla_replication::{Partition, Source};
 use uuid::Uuid;
 
 use crate::{
-    api::{
-        Context,
-        pipeline::{error::WireError, request::RequestContext},
-    },
-    control::metadata::{self, MetadataImage, records::BrokerEndpoint},
-    replication::{Partition, Source},
+    Context,
+    pipeline::{error::WireError, request::RequestContext},
 };
 
 /// A topic as a request names it: by name, or by id in newer versions.
@@ -45,7 +43,7 @@ impl TopicRef {
     }
 
     pub(crate) fn is_reserved(&self, context: &Context) -> bool {
-        metadata::is_internal(&self.name) && context.image().is_reserved(&self.name)
+        ottla_metadata::is_internal(&self.name) && context.image().is_reserved(&self.name)
     }
 
     fn unknown(&self) -> WireError {
@@ -60,7 +58,7 @@ impl TopicRef {
 impl RequestContext {
     /// Authorizes an operation on a topic that may be named by id. An unknown id has no name to
     /// authorize, and fails here because a later image may know it.
-    pub(in crate::api) fn authorize_topic(
+    pub(crate) fn authorize_topic(
         &self,
         operation: Operation,
         topic: &TopicRef,

@@ -2,22 +2,22 @@
 
 use metrics::{Counter, Histogram, counter, describe_counter, describe_histogram, histogram};
 
-pub(crate) const PRODUCED_RECORDS: &str = "ottla_produced_records_total";
-pub(crate) const PRODUCED_BYTES: &str = "ottla_produced_bytes_total";
-pub(crate) const FETCHED_BYTES: &str = "ottla_fetched_bytes_total";
-pub(crate) const FETCH_SECONDS: &str = "ottla_fetch_processing_duration_seconds";
+pub const PRODUCED_RECORDS: &str = "ottla_produced_records_total";
+pub const PRODUCED_BYTES: &str = "ottla_produced_bytes_total";
+pub const FETCHED_BYTES: &str = "ottla_fetched_bytes_total";
+pub const FETCH_SECONDS: &str = "ottla_fetch_processing_duration_seconds";
 
 #[derive(Debug)]
-pub(in crate::api) struct Traffic {
-    pub(in crate::api) produced_records: Counter,
-    pub(in crate::api) produced_bytes: Counter,
-    pub(in crate::api) fetched_bytes: Counter,
-    pub(in crate::api) fetch_seconds: Histogram,
+pub(crate) struct Traffic {
+    pub(crate) produced_records: Counter,
+    pub(crate) produced_bytes: Counter,
+    pub(crate) fetched_bytes: Counter,
+    pub(crate) fetch_seconds: Histogram,
 }
 
 impl Traffic {
     /// Registers with the current recorder.
-    pub(in crate::api) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         describe_counter!(PRODUCED_RECORDS, "Records in valid batches from producers.");
         describe_counter!(PRODUCED_BYTES, "Bytes of valid batches from producers.");
         describe_counter!(FETCHED_BYTES, "Bytes of batches returned to consumers.");

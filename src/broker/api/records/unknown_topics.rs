@@ -16,13 +16,11 @@ use ottla_core::{
     protocol::generated,
     security::{Operation, Resource},
 };
+use ottla_metadata::{ConfigResourceType, MetadataImage};
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use crate::{
-    api::pipeline::request::RequestContext,
-    control::metadata::{ConfigResourceType, MetadataImage},
-};
+use crate::pipeline::request::RequestContext;
 
 /// How long the quorum may take to confirm that a topic does not exist.
 const CONFIRMATION_MAX: Duration = Duration::from_secs(1);
@@ -31,7 +29,7 @@ const CREATION_MAX: Duration = Duration::from_secs(3);
 
 /// A topic in a request.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::api) struct Named<'a> {
+pub(crate) struct Named<'a> {
     name: &'a str,
     /// [`TopicId::NONE`] if the request has only the name.
     id: TopicId,
@@ -62,14 +60,14 @@ impl<'a> Named<'a> {
 }
 
 /// A request whose handler may look up topics in this node's image.
-pub(in crate::api) trait NamesTopics: Sync {
+pub(crate) trait NamesTopics: Sync {
     /// Whether `test` holds for any of its topics.
     fn any_topic(&self, test: impl Fn(Named<'_>) -> bool) -> bool;
 }
 
 impl RequestContext {
     /// Returns immediately if this node serves every topic and partition of `request`.
-    pub(in crate::api) async fn await_unknown_topics(&self, request: &impl NamesTopics) {
+    pub(crate) async fn await_unknown_topics(&self, request: &impl NamesTopics) {
         if self.names_unknown(request, &self.image()) {
             // Boxed, to keep the future of an ordinary request small.
             Box::pin(self.learn_topics(request)).await;

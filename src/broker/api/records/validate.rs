@@ -22,15 +22,13 @@ use ottla_core::{
         },
     },
 };
+use ottla_metadata::{ConfigResource, MetadataImage, Overrides};
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
     task::yield_now,
 };
 
-use crate::{
-    api::{Context, pipeline::error::WireError},
-    control::metadata::{ConfigResource, MetadataImage, Overrides},
-};
+use crate::{Context, pipeline::error::WireError};
 
 /// How many bytes of one request are validated before the worker's other tasks get a turn.
 const YIELD_BYTES: usize = 4 << 20;
@@ -41,7 +39,7 @@ const COPY_BYTES: usize = 4 << 20;
 
 /// Limits the memory and the threads that validation uses on a node.
 #[derive(Debug)]
-pub(in crate::api) struct ValidationSlots {
+pub(crate) struct ValidationSlots {
     /// One per core. Each takes a thread, and memory up to the decompression limit.
     expensive: Semaphore,
     /// Two per core, each for [`COPY_BYTES`]. A batch that gets none is decompressed again.
@@ -66,40 +64,40 @@ impl Default for ValidationSlots {
 
 /// The uncompressed form of one batch, kept between its record validation and its schema validation.
 #[derive(Debug, Default)]
-pub(in crate::api) struct SchemaCopy<'a> {
+pub(crate) struct SchemaCopy<'a> {
     copy: DecompressedCopy,
     _slot: Option<SemaphorePermit<'a>>,
 }
 
 impl<'a> SchemaCopy<'a> {
-    pub(in crate::api) fn reserve(context: &'a Context) -> Self {
+    pub(crate) fn reserve(context: &'a Context) -> Self {
         let slot = context.validation_slots.copies.try_acquire();
         let reserved = |slot| Self { copy: DecompressedCopy::up_to(COPY_BYTES), _slot: Some(slot) };
         slot.map(reserved).unwrap_or_default()
     }
 
-    pub(in crate::api) const fn batch(&self) -> Option<&Batch> {
+    pub(crate) const fn batch(&self) -> Option<&Batch> {
         self.copy.batch()
     }
 }
 
 /// The [`ProduceConfig`] of topics that override none of its keys, and the image that it is from.
 #[derive(Debug, Default)]
-pub(in crate::api) struct DefaultProduceConfig(ArcSwapOption<(Weak<MetadataImage>, ProduceConfig)>);
+pub(crate) struct DefaultProduceConfig(ArcSwapOption<(Weak<MetadataImage>, ProduceConfig)>);
 
 /// Why a batch was not written, with the records that caused it (KIP-467).
 #[derive(Debug)]
-pub(in crate::api) struct ProduceError {
-    pub(in crate::api) error: WireError,
-    pub(in crate::api) records: Vec<RecordError>,
+pub(crate) struct ProduceError {
+    pub(crate) error: WireError,
+    pub(crate) records: Vec<RecordError>,
 }
 
 /// Why a record was rejected.
 #[derive(Debug)]
-pub(in crate::api) struct RecordError {
+pub(crate) struct RecordError {
     /// The record's position in its batch.
-    pub(in crate::api) index: i32,
-    pub(in crate::api) reason: String,
+    pub(crate) index: i32,
+    pub(crate) reason: String,
 }
 
 impl From<WireError> for ProduceError {
@@ -109,7 +107,7 @@ impl From<WireError> for ProduceError {
 }
 
 /// Validates the batches of one Produce request.
-pub(in crate::api) struct Validator<'a> {
+pub(crate) struct Validator<'a> {
     context: &'a Context,
     version: i16,
     now_ms: i64,
@@ -119,13 +117,13 @@ pub(in crate::api) struct Validator<'a> {
 }
 
 impl<'a> Validator<'a> {
-    pub(in crate::api) fn new(context: &'a Context, version: i16) -> Self {
+    pub(crate) fn new(context: &'a Context, version: i16) -> Self {
         let (now_ms, record_errors_left) = (context.clock.wall_ms(), MAX_RECORD_ERRORS);
         Self { context, version, now_ms, bytes_since_yield: 0, record_errors_left }
     }
 
     /// The settings that `TopicConfig` does not have, for a topic with these overrides.
-    pub(in crate::api) fn produce_config(
+    pub(crate) fn produce_config(
         &self,
         image: &Arc<MetadataImage>,
         topic: Option<&Overrides>,
@@ -152,7 +150,7 @@ impl<'a> Validator<'a> {
     }
 
     /// Returns the batch to append for one partition.
-    pub(in crate::api) async fn validate(
+    pub(crate) async fn validate(
         &mut self,
         records: Option<Bytes>,
         config: &TopicConfig,
@@ -237,7 +235,7 @@ impl<'a> Validator<'a> {
     }
 
     /// Bounds the number of records that one response names.
-    pub(in crate::api) fn limit_record_errors(&mut self, mut error: ProduceError) -> ProduceError {
+    pub(crate) fn limit_record_errors(&mut self, mut error: ProduceError) -> ProduceError {
         error.records.truncate(self.record_errors_left);
         self.record_errors_left -= error.records.len();
         error

@@ -9,17 +9,15 @@ use ottla_core::{
     protocol::generated::{self, DescribeShareGroupOffsetsRequest, StreamsGroupDescribeRequest},
     security::{Operation, Resource},
 };
+use ottla_metadata::ConfigResourceType;
 
 use crate::{
-    api::{
-        groups::topic_ids::TopicNames,
-        pipeline::{error::WireError, reject::Reject, request::RequestContext},
-    },
-    control::metadata::ConfigResourceType,
+    groups::topic_ids::TopicNames,
+    pipeline::{error::WireError, reject::Reject, request::RequestContext},
 };
 
 /// The outcome of a rule.
-pub(in crate::api) enum Access<Q: Request> {
+pub(crate) enum Access<Q: Request> {
     /// The handler runs.
     Granted,
     /// The handler runs on the rest of the request, and the function merges the responses.
@@ -30,7 +28,7 @@ pub(in crate::api) enum Access<Q: Request> {
 
 impl<Q: Request> Access<Q> {
     /// Adds the denied elements to the handler's response.
-    pub(in crate::api) fn complete(self, mut response: Q::Response) -> Q::Response {
+    pub(crate) fn complete(self, mut response: Q::Response) -> Q::Response {
         if let Self::Partial(denied, merge) = self {
             merge(&mut response, denied);
         }
@@ -39,7 +37,7 @@ impl<Q: Request> Access<Q> {
 }
 
 /// An access rule for requests of type `Q`.
-pub(in crate::api) trait Rule<Q: Request> {
+pub(crate) trait Rule<Q: Request> {
     fn check(&self, context: &RequestContext, request: &mut Q) -> Access<Q>;
 }
 
@@ -55,7 +53,7 @@ fn all_or_nothing<Q: Reject>(
 }
 
 /// Needs no ACL.
-pub(in crate::api) struct Anyone;
+pub(crate) struct Anyone;
 
 impl<Q: Request> Rule<Q> for Anyone {
     fn check(&self, _: &RequestContext, _: &mut Q) -> Access<Q> {
@@ -65,7 +63,7 @@ impl<Q: Request> Rule<Q> for Anyone {
 
 /// The handler authorizes each resource itself, because it first has to resolve topic ids, consult
 /// a session or filter a listing.
-pub(in crate::api) struct InHandler;
+pub(crate) struct InHandler;
 
 impl<Q: Request> Rule<Q> for InHandler {
     fn check(&self, _: &RequestContext, _: &mut Q) -> Access<Q> {
@@ -74,7 +72,7 @@ impl<Q: Request> Rule<Q> for InHandler {
 }
 
 /// Needs an operation on the cluster.
-pub(in crate::api) struct Cluster(pub(in crate::api) Operation);
+pub(crate) struct Cluster(pub(crate) Operation);
 
 impl<Q: Reject> Rule<Q> for Cluster {
     fn check(&self, context: &RequestContext, request: &mut Q) -> Access<Q> {
@@ -83,7 +81,7 @@ impl<Q: Reject> Rule<Q> for Cluster {
 }
 
 /// Needs an operation on the request's group.
-pub(in crate::api) struct Group(pub(in crate::api) Operation);
+pub(crate) struct Group(pub(crate) Operation);
 
 macro_rules! group_rules {
     ($($request:ty),*) => {$(
@@ -112,7 +110,7 @@ group_rules!(
 );
 
 /// Needs an operation on the resource of each element. Other elements are still served.
-pub(in crate::api) struct Each(pub(in crate::api) Operation);
+pub(crate) struct Each(pub(crate) Operation);
 
 /// Implements [`Each`]: the request's list, the response's list and an element's resource.
 macro_rules! element_rules {
@@ -183,7 +181,7 @@ impl Rule<OffsetCommitRequest> for Each {
 }
 
 /// The resource that protects a configuration.
-pub(in crate::api) fn configured(resource_type: i8, name: &str) -> Resource<'_> {
+pub(crate) fn configured(resource_type: i8, name: &str) -> Resource<'_> {
     match ConfigResourceType::from_wire(resource_type) {
         Some(ConfigResourceType::Topic) => Resource::topic(name),
         Some(ConfigResourceType::Group) => Resource::group(name),
@@ -192,7 +190,7 @@ pub(in crate::api) fn configured(resource_type: i8, name: &str) -> Resource<'_> 
 }
 
 /// Needs an operation on the cluster, or else the second rule.
-pub(in crate::api) struct ClusterOr<R>(pub(in crate::api) Operation, pub(in crate::api) R);
+pub(crate) struct ClusterOr<R>(pub(crate) Operation, pub(crate) R);
 
 impl<Q: Reject, R: Rule<Q>> Rule<Q> for ClusterOr<R> {
     fn check(&self, context: &RequestContext, request: &mut Q) -> Access<Q> {
@@ -205,7 +203,7 @@ impl<Q: Reject, R: Rule<Q>> Rule<Q> for ClusterOr<R> {
 }
 
 /// Needs `Create` on the cluster or on each topic. The former does not cover a service's state topic.
-pub(in crate::api) struct MayCreate;
+pub(crate) struct MayCreate;
 
 impl Rule<CreateTopicsRequest> for MayCreate {
     fn check(

@@ -12,7 +12,7 @@ use kafka_protocol::messages::{
 };
 use ottla_core::{protocol::ResponseError, security::acl::AclFilter};
 
-use crate::api::pipeline::{error::WireError, reject::Reject, request::RequestContext};
+use crate::pipeline::{error::WireError, reject::Reject, request::RequestContext};
 
 fn security_disabled() -> WireError {
     WireError::new(
@@ -22,7 +22,7 @@ fn security_disabled() -> WireError {
 }
 
 /// DescribeAcls 1–3.
-pub(in crate::api) async fn describe_acls(
+pub(crate) async fn describe_acls(
     context: &RequestContext,
     request: DescribeAclsRequest,
 ) -> DescribeAclsResponse {
@@ -69,7 +69,7 @@ pub(in crate::api) async fn describe_acls(
 }
 
 /// CreateAcls 1–3.
-pub(in crate::api) async fn create_acls(
+pub(crate) async fn create_acls(
     context: &RequestContext,
     request: CreateAclsRequest,
 ) -> CreateAclsResponse {
@@ -80,7 +80,7 @@ pub(in crate::api) async fn create_acls(
 }
 
 /// DeleteAcls 1–3.
-pub(in crate::api) async fn delete_acls(
+pub(crate) async fn delete_acls(
     context: &RequestContext,
     request: DeleteAclsRequest,
 ) -> DeleteAclsResponse {

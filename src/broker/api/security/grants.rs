@@ -14,7 +14,7 @@ const NAME_MAX_BYTES: usize = 249;
 
 /// The grants of one principal at one address.
 #[derive(Debug, Default)]
-pub(in crate::api) struct Grants(Mutex<Known>);
+pub(crate) struct Grants(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
@@ -25,7 +25,7 @@ struct Known {
 impl Grants {
     /// Whether the operation is allowed in the image at `applied_index`. Calls `decide` unless that
     /// is known. Denials are not remembered.
-    pub(in crate::api) fn allows(
+    pub(crate) fn allows(
         &self,
         applied_index: u64,
         operation: Operation,

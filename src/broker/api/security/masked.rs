@@ -1,15 +1,13 @@
 //! What the masked right allows on a connection of the console.
 
 use kafka_protocol::messages::ApiKey;
+use ottla_access::audit::{Entry, Kind, Outcome, resource_name, via_item};
 use ottla_core::{
     protocol::Key,
     security::{Operation, Resource, ResourceType},
 };
 
-use crate::{
-    access::audit::{Entry, Kind, Outcome, resource_name, via_item},
-    api::pipeline::request::RequestContext,
-};
+use crate::pipeline::request::RequestContext;
 
 /// The right is per API, because the Read that Fetch needs would also allow ShareFetch and
 /// OffsetCommit. The handler of DescribeConfigs further limits it to the list of visible fields.
@@ -25,16 +23,12 @@ fn is_browsing(key: Key, operation: Operation, resource: Resource<'_>) -> bool {
 
 impl RequestContext {
     /// Whether the masked right stands in for `operation` in this request.
-    pub(in crate::api) fn may_masked(&self, operation: Operation, resource: Resource<'_>) -> bool {
+    pub(crate) fn may_masked(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.masked_grant(operation, resource).is_some()
     }
 
     /// Like [`Self::may_masked`], and records a fetch.
-    pub(in crate::api) fn authorize_masked(
-        &self,
-        operation: Operation,
-        resource: Resource<'_>,
-    ) -> bool {
+    pub(crate) fn authorize_masked(&self, operation: Operation, resource: Resource<'_>) -> bool {
         let Some(detail) = self.masked_grant(operation, resource) else { return false };
         if operation == Operation::Read {
             self.record(Entry {

@@ -8,7 +8,7 @@ use ottla_core::{
 };
 
 /// Whether `service` may perform `operation` on `resource` in a request of the API `key`.
-pub(in crate::api) fn service_may(
+pub(crate) fn service_may(
     service: ServiceName,
     key: Key,
     operation: Operation,

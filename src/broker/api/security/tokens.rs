@@ -16,24 +16,20 @@ use kafka_protocol::messages::{
         DescribedDelegationToken, DescribedDelegationTokenRenewer,
     },
 };
+use ottla_access::{
+    audit::{Entry, Kind, Outcome, quoted, resource_name},
+    auth::Tokens,
+};
+use ottla_controller::{DelegationTokenRequest, TokenChange, TokenExpiry};
 use ottla_core::{
     base::random_uuid,
     config::SecurityProtocol,
     protocol::{ResponseError, StrBytes, tags::OWNER_GROUPS},
     security::{Operation, Principal, Resource, ResourceType, acl::Groups},
 };
+use ottla_metadata::records::DelegationTokenRecord;
 
-use crate::{
-    access::{
-        audit::{Entry, Kind, Outcome, quoted, resource_name},
-        auth::Tokens,
-    },
-    api::pipeline::{reject::Reject, request::RequestContext},
-    control::{
-        controller::{DelegationTokenRequest, TokenChange, TokenExpiry},
-        metadata::records::DelegationTokenRecord,
-    },
-};
+use crate::pipeline::{reject::Reject, request::RequestContext};
 
 const USER_TYPE: &str = "User";
 /// The first version whose responses name a token's requester.
@@ -112,7 +108,7 @@ fn split_requester(requester: &str, version: i16) -> (StrBytes, StrBytes) {
 }
 
 /// CreateDelegationToken 1–3. A token for another owner needs CREATE_TOKENS on that user.
-pub(in crate::api) async fn create(
+pub(crate) async fn create(
     context: &RequestContext,
     request: CreateDelegationTokenRequest,
 ) -> CreateDelegationTokenResponse {
@@ -191,7 +187,7 @@ fn named_groups(request: &CreateDelegationTokenRequest) -> Option<Groups> {
 }
 
 /// RenewDelegationToken 1–2.
-pub(in crate::api) async fn renew(
+pub(crate) async fn renew(
     context: &RequestContext,
     request: RenewDelegationTokenRequest,
 ) -> RenewDelegationTokenResponse {
@@ -202,7 +198,7 @@ pub(in crate::api) async fn renew(
 }
 
 /// ExpireDelegationToken 1–2. A negative period removes the token.
-pub(in crate::api) async fn expire(
+pub(crate) async fn expire(
     context: &RequestContext,
     request: ExpireDelegationTokenRequest,
 ) -> ExpireDelegationTokenResponse {
@@ -238,7 +234,7 @@ async fn set_expiry(
 }
 
 /// The id of the token that a request names by its HMAC, for the audit log.
-pub(in crate::api) async fn id_of(context: &RequestContext, hmac: &Bytes) -> Option<Arc<str>> {
+pub(crate) async fn id_of(context: &RequestContext, hmac: &Bytes) -> Option<Arc<str>> {
     let tokens = check_connection(context).and_then(|()| enabled(context)).ok()?;
     find(context, tokens, hmac).await.ok()
 }
@@ -262,7 +258,7 @@ async fn find(
 }
 
 /// DescribeDelegationToken 1–3. Null owners select every token, and an empty list selects none.
-pub(in crate::api) async fn describe(
+pub(crate) async fn describe(
     context: &RequestContext,
     request: DescribeDelegationTokenRequest,
 ) -> DescribeDelegationTokenResponse {

@@ -16,12 +16,13 @@ use ottla_core::{
     protocol::ResponseError,
     security::{Principal, scram::ScramHash},
 };
+use ottla_metadata::MetadataImage;
 use tracing::warn;
 
-use crate::{api::pipeline::request::RequestContext, control::metadata::MetadataImage};
+use crate::pipeline::request::RequestContext;
 
 /// DescribeUserScramCredentials 0. A request without names describes every user.
-pub(in crate::api) async fn describe_credentials(
+pub(crate) async fn describe_credentials(
     context: &RequestContext,
     request: DescribeUserScramCredentialsRequest,
 ) -> DescribeUserScramCredentialsResponse {
@@ -59,7 +60,7 @@ fn describe(
 }
 
 /// AlterUserScramCredentials 0.
-pub(in crate::api) async fn alter_credentials(
+pub(crate) async fn alter_credentials(
     context: &RequestContext,
     request: AlterUserScramCredentialsRequest,
 ) -> AlterUserScramCredentialsResponse {

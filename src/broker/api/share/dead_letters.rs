@@ -3,6 +3,8 @@
 
 use bytes::Bytes;
 use futures::FutureExt as _;
+use ottla_channels::share_channel::ShareChannel;
+use ottla_coordinators::share::StateError;
 use ottla_core::{
     base::TopicPartition,
     config::{TopicConfig, schema_validation_rules},
@@ -11,23 +13,19 @@ use ottla_core::{
         batch::{Batch, RecordLimits},
     },
 };
+use ottla_log::Origin;
+use ottla_metadata::ConfigResource;
+use ottla_replication::{Acks, Carrier};
 
 use crate::{
-    api::{
-        Context,
-        pipeline::error::WireError,
-        records::{
-            mirrors,
-            produce::check_storage_limit,
-            schema_validation,
-            validate::{ProduceError, SchemaCopy, Validator},
-        },
+    Context,
+    pipeline::error::WireError,
+    records::{
+        mirrors,
+        produce::check_storage_limit,
+        schema_validation,
+        validate::{ProduceError, SchemaCopy, Validator},
     },
-    channels::share_channel::ShareChannel,
-    control::metadata::ConfigResource,
-    coordinators::share::StateError,
-    log::Origin,
-    replication::{Acks, Carrier},
 };
 
 /// The Produce version whose rules apply.
@@ -35,7 +33,7 @@ const PRODUCE_VERSION: i16 = 13;
 
 impl Context {
     /// Has this node append the dead letters that `channel` sends or receives.
-    pub(crate) fn append_dead_letters_of(&self, channel: &ShareChannel) {
+    pub fn append_dead_letters_of(&self, channel: &ShareChannel) {
         // Weak, because the context holds the channel.
         let context = self.weakly();
         channel.set_append(Box::new(move |at, batch| {

@@ -8,6 +8,19 @@ use std::{collections::BTreeMap, io, os::fd::BorrowedFd, sync::Arc, time::Durati
 use kafka_protocol::messages::{
     GroupId, share_acknowledge_response as acknowledged, share_fetch_response as fetched,
 };
+use ottla_access::net::RecordSource;
+use ottla_channels::{
+    share_channel::ShareChannel,
+    share_leader::{
+        Confirmation, Delivery, Fetch, Limits, Parts, Piece, ShareLeader, Target, Turn,
+    },
+};
+use ottla_cluster::view::Published;
+use ottla_coordinators::share::{
+    StateError,
+    partition::{AckError, Acknowledgements},
+    session::{CLOSE_EPOCH, Change, MemberKey, OPEN_EPOCH, SessionError},
+};
 use ottla_core::{
     base::{Blocking, Clock, NodeId, PartitionIndex, TopicId, TopicPartition},
     config::NodeConfig,
@@ -20,31 +33,16 @@ use ottla_core::{
     },
     security::{Operation, Resource},
 };
+use ottla_limits::budget::{Budgets, Kind, Sender};
 use tokio::time::Instant;
 
 use crate::{
-    access::net::RecordSource,
-    api::{
-        Context,
-        admin::discovery::port,
-        pipeline::{
-            error::WireError, meter::Meter, reject::Reject, reply::Outcome, request::RequestContext,
-        },
-        records::{fetch::long_poll, timestamps, topics::TopicRef},
+    Context,
+    admin::discovery::port,
+    pipeline::{
+        error::WireError, meter::Meter, reject::Reject, reply::Outcome, request::RequestContext,
     },
-    channels::{
-        share_channel::ShareChannel,
-        share_leader::{
-            Confirmation, Delivery, Fetch, Limits, Parts, Piece, ShareLeader, Target, Turn,
-        },
-    },
-    control::cluster::view::Published,
-    coordinators::share::{
-        StateError,
-        partition::{AckError, Acknowledgements},
-        session::{CLOSE_EPOCH, Change, MemberKey, OPEN_EPOCH, SessionError},
-    },
-    limits::budget::{Budgets, Kind, Sender},
+    records::{fetch::long_poll, timestamps, topics::TopicRef},
 };
 
 /// The length of a UUID in its longest form.
@@ -55,7 +53,7 @@ type Parsed = BTreeMap<TopicPartition, Result<Acknowledgements, AckError>>;
 type Confirmations = Vec<(TopicPartition, Confirmation)>;
 
 /// Adapts a piece to the response writer.
-pub(in crate::api) struct FilePiece(pub(in crate::api) Piece);
+pub(crate) struct FilePiece(pub(crate) Piece);
 
 impl RecordSource for FilePiece {
     fn len(&self) -> u64 {
@@ -90,7 +88,7 @@ impl From<SessionError> for WireError {
 }
 
 /// Creates the part of a node that delivers records to share groups.
-pub(crate) fn share_leader(
+pub fn share_leader(
     node: &Arc<NodeConfig>,
     clock: &Arc<dyn Clock>,
     published: &Published,
@@ -113,7 +111,7 @@ pub(crate) fn share_leader(
 }
 
 /// ShareFetch 1–2.
-pub(in crate::api) async fn fetch(
+pub(crate) async fn fetch(
     context: &RequestContext,
     request: ShareFetchRequest,
 ) -> impl Future<Output = Outcome> + Send + use<> {
@@ -160,7 +158,7 @@ pub(in crate::api) async fn fetch(
 }
 
 /// ShareAcknowledge 1–2.
-pub(in crate::api) async fn acknowledge(
+pub(crate) async fn acknowledge(
     context: &RequestContext,
     request: ShareAcknowledgeRequest,
 ) -> impl Future<Output = ShareAcknowledgeResponse> + Send + use<> {

@@ -4,24 +4,22 @@ use kafka_protocol::messages::{
     GroupId, ShareGroupDescribeRequest, ShareGroupDescribeResponse, ShareGroupHeartbeatRequest,
     ShareGroupHeartbeatResponse, share_group_describe_response::DescribedGroup,
 };
+use ottla_coordinators::group::{Client, Request, ShareHeartbeat, response_of};
 use ottla_core::{
     protocol::{ResponseError, StrBytes},
     security::{Operation, Resource},
 };
 
 use crate::{
-    api::{
-        each_once,
-        pipeline::{error::WireError, reject::Reject, request::RequestContext},
-    },
-    coordinators::group::{Client, Request, ShareHeartbeat, response_of},
+    each_once,
+    pipeline::{error::WireError, reject::Reject, request::RequestContext},
 };
 
 /// Kafka's limit on a member ID, in UTF-16 code units: the length of a UUID with hyphens.
 const MAX_MEMBER_ID_LENGTH: usize = 36;
 
 /// Needs DESCRIBE on each subscribed topic.
-pub(in crate::api) async fn heartbeat(
+pub(crate) async fn heartbeat(
     context: &RequestContext,
     request: ShareGroupHeartbeatRequest,
 ) -> ShareGroupHeartbeatResponse {
@@ -52,7 +50,7 @@ async fn try_heartbeat(
 }
 
 /// Needs DESCRIBE on each topic in a group's assignments.
-pub(in crate::api) async fn describe(
+pub(crate) async fn describe(
     context: &RequestContext,
     request: ShareGroupDescribeRequest,
 ) -> ShareGroupDescribeResponse {

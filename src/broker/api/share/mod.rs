@@ -6,17 +6,15 @@ pub(super) mod groups;
 pub(super) mod offsets;
 pub(super) mod state;
 
+use ottla_channels::share_channel::ShareChannel;
+use ottla_coordinators::{group::Rejection, share::StateError};
 use ottla_core::protocol::ResponseError;
 
 use super::{Context, pipeline::error::WireError};
-use crate::{
-    channels::share_channel::ShareChannel,
-    coordinators::{group::Rejection, share::StateError},
-};
 
 impl Context {
     /// The share coordinator, if the cluster has share groups.
-    pub(in crate::api) fn shares(&self) -> Result<&ShareChannel, WireError> {
+    pub(crate) fn shares(&self) -> Result<&ShareChannel, WireError> {
         if self.image().supports_share_groups() {
             return Ok(&self.shares);
         }

@@ -12,6 +12,11 @@ use kafka_protocol::messages::{
     },
     delete_share_group_offsets_response::DeleteShareGroupOffsetsResponseTopic as DeletedTopic,
 };
+use ottla_channels::share_channel::ShareChannel;
+use ottla_coordinators::{
+    group::{Rejection, Request, StartOffset, Unfinished, response_of},
+    share::{ShareKey, StateOperation},
+};
 use ottla_core::{
     base::{PartitionIndex, TopicId},
     protocol::{
@@ -30,16 +35,9 @@ use ottla_core::{
 };
 
 use crate::{
-    api::{
-        each_once,
-        groups::group_handlers::is_link,
-        pipeline::{error::WireError, reject::Reject, request::RequestContext},
-    },
-    channels::share_channel::ShareChannel,
-    coordinators::{
-        group::{Rejection, Request, StartOffset, Unfinished, response_of},
-        share::{ShareKey, StateOperation},
-    },
+    each_once,
+    groups::group_handlers::is_link,
+    pipeline::{error::WireError, reject::Reject, request::RequestContext},
 };
 
 /// How many groups of a request are described concurrently.
@@ -56,7 +54,7 @@ macro_rules! with_error {
 }
 
 /// Needs DESCRIBE on each topic. Others are omitted, or get an error if the request names them.
-pub(in crate::api) async fn describe(
+pub(crate) async fn describe(
     context: &RequestContext,
     request: DescribeShareGroupOffsetsRequest,
 ) -> DescribeShareGroupOffsetsResponse {
@@ -159,7 +157,7 @@ async fn read_offset(
 }
 
 /// Needs READ on each topic.
-pub(in crate::api) async fn alter(
+pub(crate) async fn alter(
     context: &RequestContext,
     request: AlterShareGroupOffsetsRequest,
 ) -> AlterShareGroupOffsetsResponse {
@@ -221,7 +219,7 @@ async fn alter_topics(
 }
 
 /// Needs READ on each topic.
-pub(in crate::api) async fn delete(
+pub(crate) async fn delete(
     context: &RequestContext,
     request: DeleteShareGroupOffsetsRequest,
 ) -> DeleteShareGroupOffsetsResponse {

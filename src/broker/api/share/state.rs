@@ -12,6 +12,7 @@ use kafka_protocol::messages::{
     delete_share_group_state_response, initialize_share_group_state_response,
     read_share_group_state_response, write_share_group_state_response,
 };
+use ottla_coordinators::share::{DeliveryState, ShareKey, StateBatch, StateOperation, StoredState};
 use ottla_core::{
     base::{PartitionIndex, TopicId},
     protocol::{
@@ -24,12 +25,9 @@ use ottla_core::{
         },
     },
 };
+use ottla_limits::budget::Owner;
 
-use crate::{
-    api::pipeline::{error::WireError, request::RequestContext},
-    coordinators::share::{DeliveryState, ShareKey, StateBatch, StateOperation, StoredState},
-    limits::budget::Owner,
-};
+use crate::pipeline::{error::WireError, request::RequestContext};
 
 /// The operations of one request that are in flight together.
 const CONCURRENCY: usize = 1_024;
@@ -71,7 +69,7 @@ macro_rules! results {
 }
 
 /// InitializeShareGroupState 0.
-pub(in crate::api) async fn initialize(
+pub(crate) async fn initialize(
     context: &RequestContext,
     request: InitializeShareGroupStateRequest,
 ) -> InitializeShareGroupStateResponse {
@@ -89,7 +87,7 @@ pub(in crate::api) async fn initialize(
 }
 
 /// ReadShareGroupState 0.
-pub(in crate::api) async fn read(
+pub(crate) async fn read(
     context: &RequestContext,
     request: ReadShareGroupStateRequest,
 ) -> ReadShareGroupStateResponse {
@@ -103,7 +101,7 @@ pub(in crate::api) async fn read(
 }
 
 /// WriteShareGroupState 0–1.
-pub(in crate::api) async fn write(
+pub(crate) async fn write(
     context: &RequestContext,
     request: WriteShareGroupStateRequest,
 ) -> WriteShareGroupStateResponse {
@@ -117,7 +115,7 @@ pub(in crate::api) async fn write(
 }
 
 /// DeleteShareGroupState 0.
-pub(in crate::api) async fn delete(
+pub(crate) async fn delete(
     context: &RequestContext,
     request: DeleteShareGroupStateRequest,
 ) -> DeleteShareGroupStateResponse {
@@ -131,7 +129,7 @@ pub(in crate::api) async fn delete(
 }
 
 /// ReadShareGroupStateSummary 0–1.
-pub(in crate::api) async fn summarize(
+pub(crate) async fn summarize(
     context: &RequestContext,
     request: ReadShareGroupStateSummaryRequest,
 ) -> ReadShareGroupStateSummaryResponse {

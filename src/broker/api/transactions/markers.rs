@@ -11,6 +11,7 @@ use kafka_protocol::messages::{
         WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
     },
 };
+use ottla_channels::txn_channel::TxnChannel;
 use ottla_core::{
     base::{ProducerEpoch, ProducerId},
     protocol::{
@@ -24,10 +25,7 @@ use ottla_core::{
 };
 use tokio::time::Instant;
 
-use crate::{
-    api::pipeline::{reject::Reject, request::RequestContext},
-    channels::txn_channel::TxnChannel,
-};
+use crate::pipeline::{reject::Reject, request::RequestContext};
 
 /// After this time, the remaining markers of a request are not written.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,7 +36,7 @@ const MAX_CONCURRENT_WRITES: usize = 1_000;
 type Codes = BTreeMap<TopicName, BTreeMap<i32, i16>>;
 
 /// Writes the markers in order. The response has one result per producer and partition.
-pub(in crate::api) async fn write_txn_markers(
+pub(crate) async fn write_txn_markers(
     context: &RequestContext,
     request: WriteTxnMarkersRequest,
 ) -> WriteTxnMarkersResponse {

@@ -15,22 +15,20 @@ use kafka_protocol::messages::{
     list_transactions_response::TransactionState as Listed,
     *,
 };
+use ottla_channels::txn_channel::{Registration, TxnChannel, by_topic};
+use ottla_coordinators::transaction::{Entry, Operation, Producer, Protocol, State};
 use ottla_core::{
     base::{PartitionIndex, Pattern},
     protocol::{ResponseError, StrBytes},
     security::{Operation as Right, Resource},
 };
+use ottla_metadata::OFFSETS_TOPIC;
 
 use super::{
     Context,
     groups::coordinators,
     pipeline::{error::WireError, request::RequestContext},
     records::mirrors,
-};
-use crate::{
-    channels::txn_channel::{Registration, TxnChannel, by_topic},
-    control::metadata::OFFSETS_TOPIC,
-    coordinators::transaction::{Entry, Operation, Producer, Protocol, State},
 };
 
 impl Context {

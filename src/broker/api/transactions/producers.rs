@@ -7,6 +7,7 @@ use kafka_protocol::messages::{
     InitProducerIdRequest, InitProducerIdResponse,
     describe_producers_response::{PartitionResponse, ProducerState, TopicResponse},
 };
+use ottla_coordinators::transaction::{self, Producer};
 use ottla_core::{
     base::{PartitionIndex, ProducerId},
     protocol::ResponseError,
@@ -19,13 +20,10 @@ use tokio::{
 use uuid::Uuid;
 
 use crate::{
-    api::{
-        Context,
-        admin::discovery::unknown_topic,
-        pipeline::{error::WireError, reject::Reject, request::RequestContext},
-        transactions,
-    },
-    coordinators::transaction::{self, Producer},
+    Context,
+    admin::discovery::unknown_topic,
+    pipeline::{error::WireError, reject::Reject, request::RequestContext},
+    transactions,
 };
 
 /// How long a producer waits for the controller, before it is told to ask again.
@@ -33,7 +31,7 @@ const ALLOCATE_TIMEOUT_MS: i32 = 5_000;
 
 /// Ids that the controller gave to this node and that no producer has yet (KIP-730).
 #[derive(Debug, Default)]
-pub(in crate::api) struct ProducerIds(Mutex<Block>);
+pub(crate) struct ProducerIds(Mutex<Block>);
 
 #[derive(Debug, Default)]
 struct Block {
@@ -44,7 +42,7 @@ struct Block {
 
 impl ProducerIds {
     /// An id that no producer has had.
-    pub(in crate::api) async fn next(&self, context: &Context) -> Result<ProducerId, WireError> {
+    pub(crate) async fn next(&self, context: &Context) -> Result<ProducerId, WireError> {
         // Controller failures are temporary, but the Java client treats most of their codes as fatal.
         let retriable =
             |error| WireError { code: ResponseError::CoordinatorLoadInProgress, ..error };
@@ -88,7 +86,7 @@ async fn allocate(context: &Context) -> Result<Range<i64>, WireError> {
 }
 
 /// InitProducerId 0–5.
-pub(in crate::api) async fn init_producer_id(
+pub(crate) async fn init_producer_id(
     context: &RequestContext,
     request: InitProducerIdRequest,
 ) -> InitProducerIdResponse {
@@ -135,7 +133,7 @@ fn authorize_producer(
 }
 
 /// DescribeProducers 0.
-pub(in crate::api) async fn describe_producers(
+pub(crate) async fn describe_producers(
     context: &RequestContext,
     request: DescribeProducersRequest,
 ) -> DescribeProducersResponse {

@@ -7,6 +7,8 @@ use kafka_protocol::messages::{
     OffsetCommitRequest, OffsetCommitResponse,
     offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
 };
+use ottla_channels::txn_channel::Registration;
+use ottla_coordinators::group::{OFFSETS_TOPIC, Request, Response, TransactionalCommit};
 use ottla_core::{
     base::{PartitionIndex, ProducerEpoch, ProducerId},
     protocol::{
@@ -23,13 +25,9 @@ use ottla_core::{
 };
 
 use crate::{
-    api::{
-        groups::topic_ids::TopicNames,
-        pipeline::{reject::Reject, request::RequestContext},
-        records::produce_transaction::verifies_partitions,
-    },
-    channels::txn_channel::Registration,
-    coordinators::group::{OFFSETS_TOPIC, Request, Response, TransactionalCommit},
+    groups::topic_ids::TopicNames,
+    pipeline::{reject::Reject, request::RequestContext},
+    records::produce_transaction::verifies_partitions,
 };
 
 /// The first version that adds the offsets partition to the transaction, without AddOffsetsToTxn.
@@ -38,7 +36,7 @@ const ADDS_PARTITION: i16 = 5;
 const HAS_TOPIC_IDS: i16 = 6;
 
 /// Needs WRITE on the transactional id, READ on the group and READ on each topic.
-pub(in crate::api) async fn txn_offset_commit(
+pub(crate) async fn txn_offset_commit(
     context: &RequestContext,
     request: TxnOffsetCommitRequest,
 ) -> TxnOffsetCommitResponse {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use metrics::{Counter, counter, describe_counter};
+use ottla_coordinators::share::{ShareKey, StateError};
 use ottla_core::{
     base::{LogLimit, Offset},
     protocol::{
@@ -11,13 +12,10 @@ use ottla_core::{
         batch::{Batch, Batches, RecordLimits},
     },
 };
+use ottla_replication::{FetchError, Isolation, Partition, PartitionRead, ReadRequest, Source};
 use tracing::warn;
 
 use super::{DeadLetters, read_error, skips::Path};
-use crate::{
-    coordinators::share::{ShareKey, StateError},
-    replication::{FetchError, Isolation, Partition, PartitionRead, ReadRequest, Source},
-};
 
 /// One step reads this much of the log, and stops once it has copied this much.
 const STEP_BYTES: u32 = 1 << 20;

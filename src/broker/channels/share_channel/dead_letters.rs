@@ -7,6 +7,7 @@
 use std::{ops::Range, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use ottla_coordinators::share::{ShareKey, StateError};
 use ottla_core::{
     base::{PartitionIndex, TopicPartition},
     config::DEAD_LETTER_TOPIC_ENABLE,
@@ -16,6 +17,8 @@ use ottla_core::{
     },
     security::tenant,
 };
+use ottla_metadata::{ConfigResource, GroupSettings, MetadataImage};
+use ottla_replication::Partition;
 use tokio::time::Instant;
 
 use super::{
@@ -24,11 +27,6 @@ use super::{
     skips::{PATH_HEADER, Path, Skip, TOPIC_HEADER},
     topics,
     wire::Call,
-};
-use crate::{
-    control::metadata::{ConfigResource, GroupSettings, MetadataImage},
-    coordinators::share::{ShareKey, StateError},
-    replication::Partition,
 };
 
 /// The time limit for one batch, and for the creation of the topic.

@@ -1,7 +1,7 @@
 //! Connects the share coordinator with partition leaders and group coordinators, over the cluster plane.
 //!
 //! A call is local if the other side is this node. The decisions are in
-//! [`share::coordinator`](crate::coordinators::share::coordinator); this module routes, retries,
+//! [`share::coordinator`](ottla_coordinators::share::coordinator); this module routes, retries,
 //! and does the I/O for pruning and for dead letters.
 //!
 //! Nothing is sent while `share.version` is 0.
@@ -27,17 +27,29 @@ use futures::{
     future::{BoxFuture, join_all},
 };
 use metrics::{Counter, counter, describe_counter};
+use ottla_cluster::{Cluster, view::Published};
+use ottla_coordinators::{
+    coordinator::{self, Runtime},
+    share::{
+        ShareKey, StateError, StateOperation, StoredState,
+        coordinator::{Caller, Config, Metrics, Request, ShareShard},
+    },
+};
 use ottla_core::{
     base::{Clock, NodeId, PartitionIndex, TopicPartition},
     config::{NodeConfig, ShareCoordinatorConfig},
     protocol::ResponseError,
 };
+use ottla_limits::budget::{Budgets, Owner};
+use ottla_metadata::{MetadataImage, SHARE_STATE_TOPIC};
+use ottla_quorum::Handle;
+use ottla_replication::{FetchError, Isolation, Partition, Partitions};
 use tokio::{
     sync::Mutex,
     time::{Instant, timeout, timeout_at},
 };
 
-pub(crate) use self::topics::state_topic;
+pub use self::topics::state_topic;
 use self::{
     copies::Omissions,
     peers::Peers,
@@ -45,29 +57,13 @@ use self::{
     throttle::Throttle,
     wire::{Call, Reply},
 };
-pub(crate) use crate::coordinators::share::coordinator::Contents as ShareStates;
-use crate::{
-    control::{
-        cluster::{Cluster, view::Published},
-        metadata::{MetadataImage, SHARE_STATE_TOPIC},
-        quorum::Handle,
-    },
-    coordinators::{
-        coordinator::{self, Runtime},
-        share::{
-            ShareKey, StateError, StateOperation, StoredState,
-            coordinator::{Caller, Config, Metrics, Request, ShareShard},
-        },
-    },
-    limits::budget::{Budgets, Owner},
-    replication::{FetchError, Isolation, Partition, Partitions},
-};
+pub use ottla_coordinators::share::coordinator::Contents as ShareStates;
 
 const MIN_BACKOFF: Duration = Duration::from_millis(5);
 const MAX_BACKOFF: Duration = Duration::from_millis(200);
 
 /// Validates a batch as if a producer had sent it, and commits it in a partition that this node leads.
-pub(crate) type Append =
+pub type Append =
     Box<dyn Fn(TopicPartition, Bytes) -> BoxFuture<'static, Result<(), StateError>> + Send + Sync>;
 
 /// Loads a share partition whose replica this node leads, unless it is loaded.
@@ -75,17 +71,17 @@ pub(crate) type Resume =
     Box<dyn Fn(ShareKey, &Arc<Partition>, Owner) -> Result<(), StateError> + Send + Sync>;
 
 /// The parts of the node that the channel uses.
-pub(crate) struct Routes {
-    pub(crate) node: Arc<NodeConfig>,
-    pub(crate) published: Published,
-    pub(crate) partitions: Arc<Partitions>,
-    pub(crate) quorum: Handle,
-    pub(crate) cluster: Cluster,
+pub struct Routes {
+    pub node: Arc<NodeConfig>,
+    pub published: Published,
+    pub partitions: Arc<Partitions>,
+    pub quorum: Handle,
+    pub cluster: Cluster,
 }
 
 /// This node's share coordinator, and its routes to other nodes. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct ShareChannel(Arc<Shared>);
+pub struct ShareChannel(Arc<Shared>);
 
 struct Shared {
     runtime: Runtime<ShareShard>,
@@ -118,7 +114,7 @@ impl fmt::Debug for ShareChannel {
 
 impl ShareChannel {
     /// Creates the coordinator, without shards, and starts to serve other nodes.
-    pub(crate) fn start(clock: Arc<dyn Clock>, budgets: Budgets, routes: Routes) -> Self {
+    pub fn start(clock: Arc<dyn Clock>, budgets: Budgets, routes: Routes) -> Self {
         let config = ShareCoordinatorConfig::resolve(routes.node.layers(&(), &()));
         let limits = Config {
             updates_per_snapshot: config.updates_per_snapshot.unsigned_abs(),
@@ -168,12 +164,12 @@ impl ShareChannel {
         Self(shared)
     }
 
-    pub(crate) fn runtime(&self) -> &Runtime<ShareShard> {
+    pub fn runtime(&self) -> &Runtime<ShareShard> {
         &self.0.runtime
     }
 
     /// Sets how this node appends dead letters. Only the first call has an effect.
-    pub(crate) fn set_append(&self, append: Append) {
+    pub fn set_append(&self, append: Append) {
         drop(self.0.append.set(append));
     }
 
@@ -187,7 +183,7 @@ impl ShareChannel {
     /// It creates the state topic if necessary, and retries while the coordinator moves or loads, for
     /// at most `share.coordinator.write.timeout.ms`. After a retriable error, the outcome is unknown.
     /// Concurrent calls to one node share requests. The result has batches only for a read.
-    pub(crate) async fn call(
+    pub async fn call(
         &self,
         key: &ShareKey,
         operation: StateOperation,
@@ -218,7 +214,7 @@ impl ShareChannel {
     }
 
     /// Applies a client's operation once. Fails unless this node is the key's coordinator.
-    pub(crate) async fn call_here(
+    pub async fn call_here(
         &self,
         key: ShareKey,
         operation: StateOperation,
@@ -227,7 +223,7 @@ impl ShareChannel {
     }
 
     /// The end offset that counts for a share partition's lag, from the partition's leader on any node.
-    pub(crate) async fn end_offset(&self, key: &ShareKey) -> Result<i64, StateError> {
+    pub async fn end_offset(&self, key: &ShareKey) -> Result<i64, StateError> {
         let (call, deadline) =
             (Call::EndOffset(key.topic_partition()), Instant::now() + self.write_timeout());
         match self.retry(key, call, deadline).await? {
@@ -237,7 +233,7 @@ impl ShareChannel {
     }
 
     /// The committed state of each shard on this node, or `None` if it is loading or does not respond.
-    pub(crate) async fn committed(&self) -> Vec<Option<ShareStates>> {
+    pub async fn committed(&self) -> Vec<Option<ShareStates>> {
         let calls = self.runtime().partitions().into_iter().map(|shard| async move {
             let slot = Arc::new(OnceLock::new());
             let request = Request::Committed(Arc::clone(&slot));

@@ -2,12 +2,13 @@
 
 use std::{collections::BTreeMap, mem, sync::Arc};
 
+use ottla_cluster::Cluster;
+use ottla_coordinators::share::StateError;
 use ottla_core::{base::NodeId, protocol::ResponseError};
 use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
 
 use super::wire::{self, Call, Reply};
-use crate::{control::cluster::Cluster, coordinators::share::StateError};
 
 /// The limit on the size of a request and its response together, unless it has only one call. The
 /// cluster plane allows 4 MiB for each.

@@ -4,10 +4,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use metrics::{Counter, counter, describe_counter};
+use ottla_coordinators::share::ShareKey;
 use ottla_core::base::LogLimit;
 use tracing::warn;
-
-use crate::coordinators::share::ShareKey;
 
 pub(super) const TOPIC_HEADER: &str = "__dlq.errors.topic";
 pub(super) const PATH_HEADER: &str = "__dlq.errors.path";

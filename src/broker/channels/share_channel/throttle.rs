@@ -3,20 +3,18 @@
 use std::time::Duration;
 
 use metrics::{Counter, counter, describe_counter};
+use ottla_coordinators::{
+    coordinator::{InFlight, WriteThrottle},
+    share::{ShareKey, StateOperation},
+};
 use ottla_core::{
     base::{LogLimit, PartitionIndex, TopicPartition},
     protocol::ResponseError,
 };
+use ottla_metadata::SHARE_STATE_TOPIC;
 use tracing::warn;
 
 use super::Routes;
-use crate::{
-    control::metadata::SHARE_STATE_TOPIC,
-    coordinators::{
-        coordinator::{InFlight, WriteThrottle},
-        share::{ShareKey, StateOperation},
-    },
-};
 
 /// The size of a record without its group id and its ranges.
 const RECORD_BYTES: usize = 96;

@@ -4,29 +4,22 @@ use kafka_protocol::messages::{
     CreateTopicsRequest, TopicName,
     create_topics_request::{CreatableTopic, CreatableTopicConfig},
 };
+use ottla_cluster::topic_defaults::with_broker_defaults;
+use ottla_controller::ControllerRequest;
+use ottla_coordinators::share::StateError;
 use ottla_core::{
     config::{DEAD_LETTER_TOPIC_ENABLE, NodeConfig, ShareCoordinatorConfig},
     protocol::{ResponseError, StrBytes},
 };
+use ottla_metadata::{MetadataImage, SHARE_STATE_TOPIC};
 use tokio::time::{Instant, timeout_at};
 
 use super::ShareChannel;
-use crate::{
-    control::{
-        cluster::topic_defaults::with_broker_defaults,
-        controller::{self, ControllerRequest},
-        metadata::{MetadataImage, SHARE_STATE_TOPIC},
-    },
-    coordinators::share::StateError,
-};
 
 /// `__share_group_state`. The controller adds the configs that keep its records.
-pub(crate) fn state_topic(
-    image: &MetadataImage,
-    config: &ShareCoordinatorConfig,
-) -> CreatableTopic {
+pub fn state_topic(image: &MetadataImage, config: &ShareCoordinatorConfig) -> CreatableTopic {
     // Differs from Kafka: it starts with at most one replica per broker, like the other internal topics.
-    let brokers = image.brokers().filter(|broker| !controller::is_drained(image, broker.id));
+    let brokers = image.brokers().filter(|broker| !ottla_controller::is_drained(image, broker.id));
     let brokers = i16::try_from(brokers.count()).unwrap_or(i16::MAX).max(1);
     let configs = [
         ("compression.type", "producer".to_owned()),

@@ -7,16 +7,14 @@ use std::{
 };
 
 use futures::future::join_all;
+use ottla_coordinators::share::coordinator::{Effect, RESUME_INTERVAL, Request};
 use ottla_core::base::{LeaderEpoch, Offset, PartitionIndex, TopicPartition};
+use ottla_metadata::{MetadataImage, SHARE_STATE_TOPIC};
+use ottla_replication::{FetchError, Partition};
 use tokio::time::{Instant, timeout};
 use tracing::warn;
 
 use super::{Routes, ShareChannel, Shared, wire::Call};
-use crate::{
-    control::metadata::{MetadataImage, SHARE_STATE_TOPIC},
-    coordinators::share::coordinator::{Effect, RESUME_INTERVAL, Request},
-    replication::{FetchError, Partition},
-};
 
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 

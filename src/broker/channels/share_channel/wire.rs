@@ -1,20 +1,17 @@
 //! The cluster plane's share messages, as protobuf. Fields are only ever added.
 
 use bytes::Bytes;
+use ottla_coordinators::share::{
+    DeliveryState, ShareKey, StateBatch, StateError, StateOperation, StoredState,
+    coordinator::MAX_BATCHES,
+};
 use ottla_core::{
     base::{PartitionIndex, TopicId, TopicPartition},
     protocol::ResponseError,
 };
+use ottla_limits::budget::Owner;
 use prost::Message as _;
 use uuid::Uuid;
-
-use crate::{
-    coordinators::share::{
-        DeliveryState, ShareKey, StateBatch, StateError, StateOperation, StoredState,
-        coordinator::MAX_BATCHES,
-    },
-    limits::budget::Owner,
-};
 
 /// The most that a call and its reply take apart from the group id and the batches.
 const CALL_BYTES: usize = 512;

@@ -6,7 +6,13 @@
 use std::{mem::take, pin::pin, sync::Arc, time::Duration};
 
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use ottla_coordinators::share::{
+    StateError, StateOperation,
+    partition::{SharePartition, Undeliverable},
+};
 use ottla_core::{base::Offset, protocol::ResponseError};
+use ottla_limits::budget::{Account, Owner};
+use ottla_replication::{FetchError, Isolation};
 use tokio::time::{Instant, sleep_until};
 use tracing::warn;
 
@@ -16,15 +22,7 @@ use super::{
     queue::{FIXED_BYTES, Inner, LEASE_MS, Queue, Reply, Wait},
     run::{LIFETIME_MS, READ_MAX_BYTES, READ_MIN_BYTES, Run, read_error},
 };
-use crate::{
-    channels::share_channel::{DeadLetters, LetterProgress},
-    coordinators::share::{
-        StateError, StateOperation,
-        partition::{SharePartition, Undeliverable},
-    },
-    limits::budget::{Account, Owner},
-    replication::{FetchError, Isolation},
-};
+use crate::share_channel::{DeadLetters, LetterProgress};
 
 /// How long an unused queue stays in memory.
 const IDLE_MS: u64 = 60_000;

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use ottla_coordinators::share::ShareKey;
 use tokio::time::Instant;
 
 use super::queue::LEASE_WAIT;
-use crate::coordinators::share::ShareKey;
 
 const MAX_BYTES: usize = 1 << 20;
 /// The memory of an entry without its group id.

@@ -2,20 +2,18 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
+use ottla_coordinators::share::{
+    StateError,
+    partition::{Acquire, AcquiredRange},
+};
 use ottla_core::base::TopicPartition;
+use ottla_limits::stall::READ_WAIT_MAX;
+use ottla_replication::Partition;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
     Piece, ShareLeader, Turn,
     queue::{Queue, Wait},
-};
-use crate::{
-    coordinators::share::{
-        StateError,
-        partition::{Acquire, AcquiredRange},
-    },
-    limits::stall::READ_WAIT_MAX,
-    replication::Partition,
 };
 
 /// How long a partition whose records are being read keeps its turn before later ones. Otherwise
@@ -23,16 +21,16 @@ use crate::{
 const TURN_MAX: Duration = Duration::from_millis(100);
 
 /// The replica of a partition that the member may read, if this node leads it.
-pub(crate) type Target = Result<Arc<Partition>, StateError>;
+pub type Target = Result<Arc<Partition>, StateError>;
 
 /// The limits of a request.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Limits {
-    pub(crate) min_bytes: usize,
-    pub(crate) max_bytes: usize,
-    pub(crate) max_records: i64,
-    pub(crate) batch_size: i64,
-    pub(crate) is_exact: bool,
+pub struct Limits {
+    pub min_bytes: usize,
+    pub max_bytes: usize,
+    pub max_records: i64,
+    pub batch_size: i64,
+    pub is_exact: bool,
 }
 
 impl Limits {
@@ -43,12 +41,12 @@ impl Limits {
 
 /// One partition of a response.
 #[derive(Debug, Default)]
-pub(crate) struct Delivery {
+pub struct Delivery {
     /// Set only if it has no records.
-    pub(crate) error: Option<StateError>,
-    pub(crate) ranges: Vec<AcquiredRange>,
-    pub(crate) pieces: Vec<Piece>,
-    pub(crate) bytes: usize,
+    pub error: Option<StateError>,
+    pub ranges: Vec<AcquiredRange>,
+    pub pieces: Vec<Piece>,
+    pub bytes: usize,
     pub(super) records: i64,
     /// The end of the batches in `pieces`. Clients need ascending offsets.
     pub(super) floor: i64,
@@ -68,7 +66,7 @@ struct Visit {
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Fetch<'a> {
+pub struct Fetch<'a> {
     leader: &'a ShareLeader,
     turn: &'a Turn,
     limits: Limits,
@@ -81,7 +79,7 @@ pub(crate) struct Fetch<'a> {
 
 impl<'a> Fetch<'a> {
     /// `targets` has an entry for each of the turn's partitions.
-    pub(crate) fn new(
+    pub fn new(
         leader: &'a ShareLeader,
         turn: &'a Turn,
         targets: Vec<Target>,
@@ -109,7 +107,7 @@ impl<'a> Fetch<'a> {
     /// Acquires records. If they are not enough, it waits for more until `timeout` completes.
     ///
     /// It acquires nothing while `throttled_until` returns a time, at which it calls that again.
-    pub(crate) async fn run(
+    pub async fn run(
         &mut self,
         timeout: impl Future<Output = ()>,
         throttled_until: impl Fn() -> Option<Instant>,
@@ -162,7 +160,7 @@ impl<'a> Fetch<'a> {
 
     /// The partitions that the response must list: those with records or an error, those that are new
     /// in the session, and those whose error has ended.
-    pub(crate) fn finish(mut self) -> Vec<(TopicPartition, Delivery)> {
+    pub fn finish(mut self) -> Vec<(TopicPartition, Delivery)> {
         let mut listed = Vec::new();
         for visit in &mut self.visits {
             let delivery = std::mem::take(&mut visit.delivery);

@@ -2,15 +2,13 @@
 
 use std::sync::Arc;
 
+use ottla_coordinators::share::{StateError, StateOperation, StoredState};
 use ottla_core::{base::Offset, config::ShareOffsetReset, protocol::ResponseError};
+use ottla_limits::budget::Owner;
+use ottla_replication::Isolation;
 use tracing::warn;
 
 use super::{Shared, queue::Queue};
-use crate::{
-    coordinators::share::{StateError, StateOperation, StoredState},
-    limits::budget::Owner,
-    replication::Isolation,
-};
 
 #[derive(Debug)]
 pub(super) struct Loaded {

@@ -5,17 +5,15 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use ottla_coordinators::share::{
+    ShareKey,
+    partition::{Counts, Event},
+};
 use ottla_core::{config::MetricsConfig, service::ShareSample};
+use ottla_metadata::ConfigResource;
+use ottla_observability::{OTHER, Registry, Render};
 
 use super::ShareLeader;
-use crate::{
-    control::metadata::ConfigResource,
-    coordinators::share::{
-        ShareKey,
-        partition::{Counts, Event},
-    },
-    observability::{OTHER, Registry, Render},
-};
 
 /// A longer group id gets no series of its own.
 const GROUP_ID_MAX_BYTES: usize = 512;
@@ -123,7 +121,7 @@ impl Series {
 
 impl ShareLeader {
     /// Adds the metrics to `registry`.
-    pub(crate) fn register(self: &Arc<Self>, registry: &Registry) {
+    pub fn register(self: &Arc<Self>, registry: &Registry) {
         let leader = Arc::downgrade(self);
         registry.on_render(Box::new(move |render| {
             leader.upgrade().inspect(|leader| leader.render(render));
@@ -131,7 +129,7 @@ impl ShareLeader {
     }
 
     /// The group's loaded partitions, for the console. Unlike a scrape, it has no limit on series.
-    pub(crate) fn samples(&self, group: &str) -> Vec<ShareSample> {
+    pub fn samples(&self, group: &str) -> Vec<ShareSample> {
         let queues = self.shared.queues.lock().get(group).cloned().unwrap_or_default();
         let samples = queues.values().filter_map(|queue| {
             let inner = queue.inner.lock();

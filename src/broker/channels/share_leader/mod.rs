@@ -31,11 +31,20 @@ use std::{
 };
 
 use futures::future::BoxFuture;
+use ottla_cluster::view::Published;
+use ottla_coordinators::share::{
+    ShareKey, StateError,
+    partition::{Acknowledgements, BACKLOG_RANGES, Settings},
+    session::{Change, MemberKey, OPEN_EPOCH, Session, SessionError, Sessions},
+};
 use ottla_core::{
     base::{Clock, LogLimit, Offset, TopicPartition},
     config::NodeConfig,
     protocol::ResponseError,
 };
+use ottla_limits::budget::{Budget, Exceeded, Need, Owner, Sender};
+use ottla_metadata::{GroupSettings, MetadataImage};
+use ottla_replication::{Isolation, Partition};
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, task::JoinSet, time::Instant};
 
@@ -44,39 +53,26 @@ use self::{
     metrics::Series,
     queue::{Queue, Waiter},
 };
-pub(crate) use self::{
+pub use self::{
     fetch::{Delivery, Fetch, Limits, Target},
     queue::Confirmation,
     run::Piece,
 };
-use crate::{
-    channels::share_channel::ShareChannel,
-    control::{
-        cluster::view::Published,
-        metadata::{GroupSettings, MetadataImage},
-    },
-    coordinators::share::{
-        ShareKey, StateError,
-        partition::{Acknowledgements, BACKLOG_RANGES, Settings},
-        session::{Change, MemberKey, OPEN_EPOCH, Session, SessionError, Sessions},
-    },
-    limits::budget::{Budget, Exceeded, Need, Owner, Sender},
-    replication::{Isolation, Partition},
-};
+use crate::share_channel::ShareChannel;
 
 /// Finds the first record with at least a timestamp, below an offset.
-pub(crate) type FindTimestamp =
+pub type FindTimestamp =
     fn(Arc<Partition>, i64, Offset) -> BoxFuture<'static, Result<Option<Offset>, ResponseError>>;
 
 /// The parts of the node that delivery uses.
 #[derive(Debug)]
-pub(crate) struct Parts {
-    pub(crate) node: Arc<NodeConfig>,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) published: Published,
-    pub(crate) channel: ShareChannel,
-    pub(crate) budget: Arc<Budget>,
-    pub(crate) find_timestamp: FindTimestamp,
+pub struct Parts {
+    pub node: Arc<NodeConfig>,
+    pub clock: Arc<dyn Clock>,
+    pub published: Published,
+    pub channel: ShareChannel,
+    pub budget: Arc<Budget>,
+    pub find_timestamp: FindTimestamp,
 }
 
 /// A group's settings in the image with `applied_index`.
@@ -162,11 +158,11 @@ struct Attachment {
 
 /// Closes a connection's share sessions when it is dropped.
 #[derive(Debug, Default)]
-pub(crate) struct ShareConnection(OnceLock<(Weak<ShareLeader>, u64)>);
+pub struct ShareConnection(OnceLock<(Weak<ShareLeader>, u64)>);
 
 impl ShareConnection {
     /// Pauses the locks of the connection's members, because they cannot acknowledge before `until`.
-    pub(crate) fn pause_locks(&self, until: Instant) {
+    pub fn pause_locks(&self, until: Instant) {
         let Some((leader, id)) = self.0.get() else { return };
         let Some(leader) = leader.upgrade() else { return };
         let members = leader.sessions.lock().of_connection(*id);
@@ -188,7 +184,7 @@ impl Drop for ShareConnection {
 
 /// A request that its session has accepted.
 #[derive(Debug)]
-pub(crate) struct Turn {
+pub struct Turn {
     key: MemberKey,
     epoch: i32,
     config: Config,
@@ -197,19 +193,19 @@ pub(crate) struct Turn {
 }
 
 impl Turn {
-    pub(crate) fn lock_timeout_ms(&self) -> i32 {
+    pub fn lock_timeout_ms(&self) -> i32 {
         i32::try_from(self.config.settings.lock_ms).unwrap_or(i32::MAX)
     }
 
     /// The session's partitions, sorted by topic.
-    pub(crate) fn partitions(&self) -> impl Iterator<Item = TopicPartition> {
+    pub fn partitions(&self) -> impl Iterator<Item = TopicPartition> {
         self.partitions.iter().map(|(id, _)| *id)
     }
 }
 
 /// See the module. Dropping it stops its tasks.
 #[derive(Debug)]
-pub(crate) struct ShareLeader {
+pub struct ShareLeader {
     shared: Arc<Shared>,
     sessions: Mutex<Sessions<SessionState, Attachment>>,
     connections: AtomicU64,
@@ -219,7 +215,7 @@ pub(crate) struct ShareLeader {
 }
 
 impl ShareLeader {
-    pub(crate) fn new(parts: Parts) -> Arc<Self> {
+    pub fn new(parts: Parts) -> Arc<Self> {
         let sessions = Mutex::new(Sessions::new(&parts.budget));
         let shared = Arc::new(Shared {
             settings: GroupSettings::new(Arc::clone(&parts.node)),
@@ -243,7 +239,7 @@ impl ShareLeader {
     }
 
     /// Opens a session. A member that replaces its session keeps its records.
-    pub(crate) fn open(
+    pub fn open(
         self: &Arc<Self>,
         key: MemberKey,
         connection: &ShareConnection,
@@ -259,7 +255,7 @@ impl ShareLeader {
     }
 
     /// Accepts a session's next request, which ends the wait of its previous one.
-    pub(crate) fn advance(
+    pub fn advance(
         &self,
         key: MemberKey,
         epoch: i32,
@@ -271,7 +267,7 @@ impl ShareLeader {
     }
 
     /// Closes a session. Its records are released after `acknowledge`, which must not use a session.
-    pub(crate) fn close<T>(
+    pub fn close<T>(
         &self,
         key: MemberKey,
         acknowledge: impl FnOnce(&Turn) -> T,
@@ -286,7 +282,7 @@ impl ShareLeader {
     }
 
     /// Applies acknowledgements, also for a partition that the session has forgotten.
-    pub(crate) fn acknowledge(
+    pub fn acknowledge(
         &self,
         turn: &Turn,
         id: TopicPartition,

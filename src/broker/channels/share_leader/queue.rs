@@ -15,7 +15,12 @@ use std::{
     time::Duration,
 };
 
+use ottla_coordinators::share::{
+    Bug, ShareKey, StateError,
+    partition::{AckError, Acknowledgements, Acquire, SharePartition},
+};
 use ottla_core::{base::LeaderEpoch, protocol::ResponseError};
+use ottla_replication::{FetchWait, Partition};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, oneshot},
@@ -23,13 +28,6 @@ use tokio::{
 };
 
 use super::{Config, Delivery, Turn, run::Run};
-use crate::{
-    coordinators::share::{
-        Bug, ShareKey, StateError,
-        partition::{AckError, Acknowledgements, Acquire, SharePartition},
-    },
-    replication::{FetchWait, Partition},
-};
 
 /// The memory of a queue and its task, without its ranges and runs.
 pub(super) const FIXED_BYTES: u64 = 4 << 10;
@@ -48,18 +46,18 @@ pub(super) fn nothing_delivered() -> StateError {
 
 /// The outcome of one partition's acknowledgements.
 #[derive(Debug)]
-pub(crate) enum Confirmation {
+pub enum Confirmation {
     Now(Result<(), StateError>),
     /// Known once the acknowledgements are stored, and not confirmed before the instant.
     Later(oneshot::Receiver<Result<(), StateError>>, Option<Instant>),
 }
 
 impl Confirmation {
-    pub(crate) fn failed(error: impl Into<StateError>) -> Self {
+    pub fn failed(error: impl Into<StateError>) -> Self {
         Self::Now(Err(error.into()))
     }
 
-    pub(crate) async fn wait(self) -> Result<(), StateError> {
+    pub async fn wait(self) -> Result<(), StateError> {
         match self {
             Self::Now(outcome) => outcome,
             Self::Later(reply, not_before) => {

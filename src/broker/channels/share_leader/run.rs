@@ -4,6 +4,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use ottla_coordinators::share::partition::LogBatch;
 use ottla_core::{
     base::Offset,
     protocol::{
@@ -12,11 +13,9 @@ use ottla_core::{
         fetch_response,
     },
 };
-
-use crate::{
-    coordinators::share::partition::LogBatch,
-    log::LogError,
-    replication::{FetchError, Isolation, Partition, PartitionRead, ReadRequest, Records, Source},
+use ottla_log::LogError;
+use ottla_replication::{
+    FetchError, Isolation, Partition, PartitionRead, ReadRequest, Records, Source,
 };
 
 /// The size of a first read. It doubles while consumers use up their runs.
@@ -31,11 +30,11 @@ const BRIDGE_MAX_BYTES: u32 = 128;
 
 /// Consecutive batches of a response.
 #[derive(Debug)]
-pub(crate) struct Piece {
-    pub(crate) records: Arc<Records>,
+pub struct Piece {
+    pub records: Arc<Records>,
     /// Where the batches start within `records`.
-    pub(crate) position: u32,
-    pub(crate) len_bytes: u32,
+    pub position: u32,
+    pub len_bytes: u32,
 }
 
 impl fetch_response::RecordSource for Piece {

@@ -3,29 +3,24 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
+use ottla_cluster::{Cluster, view::Published};
+use ottla_coordinators::{
+    group::{self, Groups},
+    transaction::{Request, WriteMarkers},
+};
 use ottla_core::{
     base::{NodeId, PartitionIndex, TopicPartition},
     protocol::{ResponseError, batch::Marker},
 };
+use ottla_metadata::{MetadataImage, OFFSETS_TOPIC};
+use ottla_quorum::Handle;
+use ottla_replication::{AppendError, Partitions};
 use tokio::time::{Instant, timeout};
 use tracing::warn;
 
 use super::{
     CALL_TIMEOUT,
     wire::{self, Call},
-};
-use crate::{
-    control::{
-        cluster::{Cluster, view::Published},
-        metadata::{MetadataImage, OFFSETS_TOPIC},
-        quorum::Handle,
-    },
-    coordinators::{
-        group::{self, Groups},
-        transaction::{Request, WriteMarkers},
-    },
-    log,
-    replication::{AppendError, Partitions},
 };
 
 const MIN_BACKOFF: Duration = Duration::from_millis(5);
@@ -39,13 +34,13 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 type Target<'a> = (&'a str, i32);
 
 /// Routes to the partition leaders, including this node's own.
-pub(crate) struct Leaders {
-    pub(crate) node: NodeId,
-    pub(crate) published: Published,
-    pub(crate) partitions: Arc<Partitions>,
-    pub(crate) groups: Groups,
-    pub(crate) quorum: Handle,
-    pub(crate) cluster: Cluster,
+pub struct Leaders {
+    pub node: NodeId,
+    pub published: Published,
+    pub partitions: Arc<Partitions>,
+    pub groups: Groups,
+    pub quorum: Handle,
+    pub cluster: Cluster,
 }
 
 impl Leaders {
@@ -216,10 +211,10 @@ impl Leaders {
 const fn marker_error(error: &AppendError) -> ResponseError {
     match error {
         AppendError::NotEnoughReplicas => ResponseError::NotEnoughReplicas,
-        AppendError::Log(log::AppendError::InvalidProducerEpoch { .. }) => {
+        AppendError::Log(ottla_log::AppendError::InvalidProducerEpoch { .. }) => {
             ResponseError::InvalidProducerEpoch
         }
-        AppendError::Log(log::AppendError::TransactionCoordinatorFenced { .. }) => {
+        AppendError::Log(ottla_log::AppendError::TransactionCoordinatorFenced { .. }) => {
             ResponseError::TransactionCoordinatorFenced
         }
         AppendError::Log(_) => ResponseError::KafkaStorageError,

@@ -15,47 +15,45 @@ use std::{
 
 use bytes::Bytes;
 use futures::FutureExt as _;
+use ottla_coordinators::{
+    coordinator::{self, Runtime},
+    transaction::{
+        self, Entries, Entry, Id, Operation, Partitions, Producer, Protocol, Request, Response,
+        TransactionShard,
+    },
+};
 use ottla_core::{
     base::{Clock, NodeId, PartitionIndex, ProducerEpoch, ProducerId},
     config::{NodeConfig, TransactionConfig},
     protocol::{ResponseError, batch::Marker},
     security::Principal,
 };
+use ottla_limits::budget::Budgets;
+use ottla_metadata::{MetadataImage, TRANSACTION_TOPIC};
 use tokio::time::Instant;
 
-pub(crate) use self::markers::Leaders;
+pub use self::markers::Leaders;
 use self::wire::Call;
-use crate::{
-    control::metadata::{MetadataImage, TRANSACTION_TOPIC},
-    coordinators::{
-        coordinator::{self, Runtime},
-        transaction::{
-            self, Entries, Entry, Id, Operation, Partitions, Producer, Protocol, Request, Response,
-            TransactionShard,
-        },
-    },
-    limits::budget::Budgets,
-};
 
 /// The time limit for one request to a coordinator or a partition leader.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A request to add partitions to a transaction, or to verify that its producer added them.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Registration<'a> {
+pub struct Registration<'a> {
     /// The client, to which the transaction's growth is charged.
-    pub(crate) principal: &'a str,
-    pub(crate) transactional_id: &'a str,
-    pub(crate) producer_id: ProducerId,
-    pub(crate) producer_epoch: ProducerEpoch,
-    pub(crate) partitions: &'a [(&'a str, i32)],
+    pub principal: &'a str,
+    pub transactional_id: &'a str,
+    pub producer_id: ProducerId,
+    pub producer_epoch: ProducerEpoch,
+    pub partitions: &'a [(&'a str, i32)],
     /// Set for clients before transaction version 2.
-    pub(crate) verify_only: bool,
+    pub verify_only: bool,
 }
 
 /// This node's transaction coordinator, and its routes to other nodes. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct TxnChannel(Arc<Shared>);
+pub struct TxnChannel(Arc<Shared>);
 
 struct Shared {
     runtime: Runtime<TransactionShard>,
@@ -77,7 +75,7 @@ impl fmt::Debug for TxnChannel {
 
 impl TxnChannel {
     /// Creates the coordinator, without shards, and starts to serve other nodes.
-    pub(crate) fn start(
+    pub fn start(
         node: &NodeConfig,
         clock: Arc<dyn Clock>,
         budgets: Budgets,
@@ -110,13 +108,13 @@ impl TxnChannel {
         Self(shared)
     }
 
-    pub(crate) fn runtime(&self) -> &Runtime<TransactionShard> {
+    pub fn runtime(&self) -> &Runtime<TransactionShard> {
         &self.0.runtime
     }
 
     /// Applies `operation` on this node's coordinator. `None` means that the caller has to repeat it
     /// with an unused producer id.
-    pub(crate) async fn change(
+    pub async fn change(
         &self,
         sender: Option<&Principal>,
         id: &str,
@@ -130,12 +128,12 @@ impl TxnChannel {
     }
 
     /// The state of `id` on this node's coordinator.
-    pub(crate) async fn describe(&self, id: &str) -> Result<Arc<Entry>, ResponseError> {
+    pub async fn describe(&self, id: &str) -> Result<Arc<Entry>, ResponseError> {
         entry(self.call(None, id, Request::Describe).await?)
     }
 
     /// The entries of all shards that this node leads.
-    pub(crate) async fn list(&self) -> Result<Vec<Entries>, ResponseError> {
+    pub async fn list(&self) -> Result<Vec<Entries>, ResponseError> {
         let runtime = self.runtime();
         let shards = runtime.partitions().into_iter();
         let calls = shards.map(|shard| runtime.call(shard, Request::List, CALL_TIMEOUT));
@@ -151,10 +149,7 @@ impl TxnChannel {
     }
 
     /// Sends `registration` to the id's coordinator, on any node. Returns one result per partition.
-    pub(crate) async fn register(
-        &self,
-        registration: Registration<'_>,
-    ) -> Vec<Result<(), ResponseError>> {
+    pub async fn register(&self, registration: Registration<'_>) -> Vec<Result<(), ResponseError>> {
         let fail = |error| vec![Err(error); registration.partitions.len()];
         let leaders = &self.0.leaders;
         let Ok(shard) = self.runtime().partition_for(registration.transactional_id) else {
@@ -178,7 +173,7 @@ impl TxnChannel {
     }
 
     /// Like [`Self::register`], but fails unless this node is the coordinator.
-    pub(crate) async fn register_here(
+    pub async fn register_here(
         &self,
         registration: Registration<'_>,
     ) -> Vec<Result<(), ResponseError>> {
@@ -203,7 +198,7 @@ impl TxnChannel {
     }
 
     /// Commits `marker` in a partition that this node leads.
-    pub(crate) async fn write_marker(
+    pub async fn write_marker(
         &self,
         topic: &str,
         partition: i32,
@@ -234,7 +229,7 @@ impl TxnChannel {
 }
 
 /// Groups partitions by topic.
-pub(crate) fn by_topic(partitions: &[(&str, i32)]) -> Partitions {
+pub fn by_topic(partitions: &[(&str, i32)]) -> Partitions {
     let mut topics = Partitions::new();
     for (topic, index) in partitions {
         topics.entry((*topic).into()).or_default().insert(*index);

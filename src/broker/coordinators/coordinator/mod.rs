@@ -23,12 +23,9 @@ mod shard;
 mod task;
 mod throttle;
 
-pub(crate) use log::{AppendError, ShardLog};
-pub use log::{BoxFuture, ReadError};
+pub use log::{AppendError, BoxFuture, ReadError, ShardLog};
 pub(crate) use pipeline::Pipeline;
-pub(crate) use runtime::partition_for;
-pub use runtime::{Runtime, Settings};
-pub(crate) use shard::Outbox;
-pub use shard::{Effects, Failure, Now, Record, Source, Token};
-pub(crate) use shard::{ReplayError, Shard};
-pub(crate) use throttle::{InFlight, WriteThrottle};
+pub use runtime::{Runtime, Settings, partition_for};
+pub use shard::{Effects, Failure, Now, Record, Shard, Source, Token};
+pub(crate) use shard::{Outbox, ReplayError};
+pub use throttle::{InFlight, WriteThrottle};

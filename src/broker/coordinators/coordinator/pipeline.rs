@@ -7,12 +7,12 @@ use std::{collections::VecDeque, mem, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use ottla_core::protocol::batch::Marker;
+use ottla_metadata::MetadataImage;
 use tracing::warn;
 
 use super::{
     AppendError, Effects, Failure, Now, Record, Shard, Source, Token, batches, shard::Atom,
 };
-use crate::control::metadata::MetadataImage;
 
 /// What a record adds to a batch beside its key and value, at most: lengths, deltas, attributes.
 const RECORD_OVERHEAD_BYTES: usize = 32;

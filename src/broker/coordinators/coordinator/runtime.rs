@@ -14,13 +14,13 @@ use ottla_core::{
     base::{Clock, LeaderEpoch, PartitionIndex},
     security::Principal,
 };
+use ottla_metadata::MetadataImage;
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::Instant,
 };
 
 use super::{BoxFuture, Failure, Outbox, Shard, ShardLog, load::Loads, task};
-use crate::control::metadata::MetadataImage;
 
 /// Bounds of a runtime.
 #[derive(Debug, Clone, Copy)]
@@ -131,7 +131,7 @@ impl<S: Shard> Runtime<S> {
     }
 
     /// Creates a runtime whose shards have outbound effects, which `execute` performs.
-    pub(crate) fn with_outbox(
+    pub fn with_outbox(
         settings: Settings,
         clock: Arc<dyn Clock>,
         make: impl Fn(PartitionIndex, LeaderEpoch) -> S + Send + Sync + 'static,
@@ -164,17 +164,17 @@ impl<S: Shard> Runtime<S> {
     }
 
     /// Passes `image` to the shards. Call it before requests are served from that image.
-    pub(crate) fn publish(&self, image: &Arc<MetadataImage>) {
+    pub fn publish(&self, image: &Arc<MetadataImage>) {
         self.0.metadata.send_replace(Some(Arc::clone(image)));
     }
 
     /// Sets the partition count of the internal topic; 0 if it does not exist.
-    pub(crate) fn set_partition_count(&self, count: i32) {
+    pub fn set_partition_count(&self, count: i32) {
         self.0.partition_count.store(count.max(0), Ordering::Release);
     }
 
     /// The shard that stores `key`. Fails while the internal topic does not exist.
-    pub(crate) fn partition_for(&self, key: &str) -> Result<PartitionIndex, Failure> {
+    pub fn partition_for(&self, key: &str) -> Result<PartitionIndex, Failure> {
         match self.0.partition_count.load(Ordering::Acquire) {
             0 => Err(Failure::CoordinatorNotAvailable),
             count => Ok(PartitionIndex(partition_for(key, count))),
@@ -218,7 +218,7 @@ impl<S: Shard> Runtime<S> {
     }
 
     /// This node leads `partition` no more, as of `leader_epoch`: ends its shard.
-    pub(crate) fn resigned(&self, partition: PartitionIndex, leader_epoch: LeaderEpoch) {
+    pub fn resigned(&self, partition: PartitionIndex, leader_epoch: LeaderEpoch) {
         let mut shards = self.0.shards.lock();
         if shards.get(&partition).is_some_and(|entry| entry.leader_epoch <= leader_epoch) {
             shards.remove(&partition);
@@ -226,7 +226,7 @@ impl<S: Shard> Runtime<S> {
     }
 
     /// Ends every shard: the node stops.
-    pub(crate) fn shut_down(&self) {
+    pub fn shut_down(&self) {
         self.0.shards.lock().clear();
     }
 
@@ -251,7 +251,7 @@ impl<S: Shard> Runtime<S> {
     }
 
     /// Like [`Self::call`]. The state that the request creates is charged to `sender`.
-    pub(crate) async fn call_as(
+    pub async fn call_as(
         &self,
         sender: Option<Principal>,
         partition: PartitionIndex,
@@ -285,7 +285,7 @@ impl<S: Shard> Runtime<S> {
 }
 
 /// The partition, out of a positive `count`, that stores a group id or transactional id in Kafka.
-pub(crate) fn partition_for(key: &str, count: i32) -> i32 {
+pub fn partition_for(key: &str, count: i32) -> i32 {
     // Java's String.hashCode. Kafka takes its absolute value, and 0 for `i32::MIN`.
     let hash = key
         .encode_utf16()

@@ -11,8 +11,7 @@ use ottla_core::{
     protocol::batch::Marker,
     security::Principal,
 };
-
-use crate::control::metadata::MetadataImage;
+use ottla_metadata::MetadataImage;
 
 /// What a caller is told instead of a response: Kafka's error code for it.
 pub type Failure = ResponseError;
@@ -159,7 +158,7 @@ pub trait Shard: Send + Sized + 'static {
 /// The runtime polls after every input and runs the effects concurrently. Each yields a request that
 /// reports its outcome to the shard, and is cancelled if the shard is unloaded. An effect that depends
 /// on a record must be queued from [`Shard::complete`].
-pub(crate) trait Outbox: Shard {
+pub trait Outbox: Shard {
     /// An outbound action.
     type Effect;
 

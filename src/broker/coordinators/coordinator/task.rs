@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use ottla_core::base::{Clock, HashMap, PartitionIndex};
+use ottla_metadata::MetadataImage;
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::{Instant, sleep, sleep_until},
@@ -15,7 +16,6 @@ use super::{
     load::Loads,
     runtime::{Command, Settings, SharedStage, Stage, StartEffect},
 };
-use crate::control::metadata::MetadataImage;
 
 /// Requests handled between two looks at the log.
 const REQUESTS_PER_TURN: usize = 256;

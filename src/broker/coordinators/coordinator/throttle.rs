@@ -12,7 +12,7 @@ const DELAY_MIN: Duration = Duration::from_millis(1);
 const DELAY_REPORTED: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
-pub(crate) struct WriteThrottle {
+pub struct WriteThrottle {
     /// Each write in flight holds a clone.
     in_flight: Arc<()>,
     warnings: LogLimit,
@@ -20,7 +20,7 @@ pub(crate) struct WriteThrottle {
 
 /// Counts a write as in flight until it is dropped.
 #[must_use]
-pub(crate) struct InFlight {
+pub struct InFlight {
     _share: Arc<()>,
 }
 
@@ -29,7 +29,7 @@ impl WriteThrottle {
     ///
     /// A write that is alone waits at most `delay_max`. Another that would wait longer gets a retriable
     /// error.
-    pub(crate) async fn admit(
+    pub async fn admit(
         &self,
         bytes: usize,
         rate: u64,

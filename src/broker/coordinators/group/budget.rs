@@ -7,6 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use kafka_protocol::messages::{GroupId, OffsetCommitRequest};
+use ottla_limits::budget::{Account, Budgets, Exceeded, Kind, Need, Owner, Sender};
 
 use super::{
     Request, Str,
@@ -18,11 +19,10 @@ use super::{
     types::ManagedGroup,
     wire,
 };
-use crate::limits::budget::{Account, Budgets, Exceeded, Kind, Need, Owner, Sender};
 
 /// What one shard holds of the budgets.
 #[derive(Debug)]
-pub(super) struct Accounts {
+pub(crate) struct Accounts {
     /// The sender of the request that is being handled.
     pub(super) sender: Sender,
     groups: Account,
@@ -230,7 +230,7 @@ impl Request {
 
 impl GroupShard {
     /// Charges the shard's state to `budgets`. Call it before the shard is loaded.
-    pub(crate) fn with_budgets(mut self, budgets: &Budgets) -> Self {
+    pub fn with_budgets(mut self, budgets: &Budgets) -> Self {
         self.accounts = Accounts::new(budgets);
         self
     }

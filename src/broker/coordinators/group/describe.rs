@@ -23,7 +23,7 @@ use super::{
     types::GroupType,
     wire, wire_opt,
 };
-use crate::coordinators::coordinator::{Effects, Now, Token};
+use crate::coordinator::{Effects, Now, Token};
 
 /// The first version of DescribeGroups that says GROUP_ID_NOT_FOUND instead of describing a group
 /// that is not there as dead (KIP-1043).

@@ -7,7 +7,7 @@ use ottla_core::{base::PartitionIndex, security::Principal};
 use tracing::warn;
 
 use super::{CommittedOffsets, Config, GroupShard, Request, Response};
-use crate::coordinators::coordinator::{Failure, Runtime};
+use crate::coordinator::{Failure, Runtime};
 
 /// How long a SyncGroup, or a JoinGroup beyond its rebalance timeout, may wait for its group: far
 /// longer than the group's own timers let it. It ends waits of requests whose group is stuck.
@@ -32,11 +32,11 @@ impl Groups {
     }
 
     /// A handle whose requests are charged to `principal`.
-    pub(crate) fn on_behalf_of(&self, principal: Principal) -> Self {
+    pub fn on_behalf_of(&self, principal: Principal) -> Self {
         Self { sender: Some(principal), ..self.clone() }
     }
 
-    pub(crate) const fn runtime(&self) -> &Runtime<GroupShard> {
+    pub const fn runtime(&self) -> &Runtime<GroupShard> {
         &self.runtime
     }
 
@@ -47,7 +47,7 @@ impl Groups {
     }
 
     /// The node stops.
-    pub(crate) fn shut_down(&self) {
+    pub fn shut_down(&self) {
         self.runtime.shut_down();
     }
 
@@ -55,7 +55,7 @@ impl Groups {
     ///
     /// # Errors
     /// `CoordinatorNotAvailable` while there is no offsets topic.
-    pub(crate) fn partition_for(&self, group_id: &str) -> Result<PartitionIndex, Failure> {
+    pub fn partition_for(&self, group_id: &str) -> Result<PartitionIndex, Failure> {
         self.runtime.partition_for(group_id)
     }
 
@@ -79,7 +79,7 @@ impl Groups {
     ///
     /// # Errors
     /// As [`call`](Self::call).
-    pub(crate) async fn call_partition(
+    pub async fn call_partition(
         &self,
         partition: PartitionIndex,
         request: Request,
@@ -90,7 +90,7 @@ impl Groups {
 
     /// The names under which `partition` has offsets of topics that this node's image lacks. Waits
     /// for its shard to load. Empty if another node leads it.
-    pub(crate) async fn stale_topics(&self, partition: PartitionIndex) -> Vec<TopicName> {
+    pub async fn stale_topics(&self, partition: PartitionIndex) -> Vec<TopicName> {
         loop {
             match self.call_partition(partition, Request::Committed).await {
                 Ok(Response::Committed(offsets)) => {
@@ -107,7 +107,7 @@ impl Groups {
 
     /// Deletes the offsets of deleted topics with these names from the shard of `partition`. After a
     /// failure, it retries the names for which `is_gone` holds.
-    pub(crate) async fn delete_stale_offsets(
+    pub async fn delete_stale_offsets(
         &self,
         partition: PartitionIndex,
         mut topics: Vec<TopicName>,

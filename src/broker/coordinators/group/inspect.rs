@@ -12,7 +12,7 @@ use super::{
     state::{Change, CommittedOffset, GroupMetadata, MemberMetadata, OffsetTopic},
     streams, subscription,
 };
-use crate::coordinators::coordinator::{Record, ReplayError};
+use crate::coordinator::{Record, ReplayError};
 
 type View<T> = Result<Option<T>, ReplayError>;
 
@@ -81,7 +81,7 @@ fn first_i16(bytes: &Bytes) -> Result<i16, ReplayError> {
     Reader { bytes: bytes.clone(), flexible: false }.i16()
 }
 
-pub(super) struct Text(pub(super) Str);
+pub(crate) struct Text(pub(super) Str);
 
 impl Serialize for Text {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -91,7 +91,7 @@ impl Serialize for Text {
 
 /// The group comes first, because a list of records shows only the start of each key.
 #[derive(Serialize)]
-pub(super) struct Key {
+pub(crate) struct Key {
     pub(super) group: Text,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) topic: Option<Text>,
@@ -211,14 +211,14 @@ fn group(group: GroupMetadata) -> GroupValue {
 /// Bytes whose format the group's clients choose. Only the consumer protocol is decoded.
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Embedded {
+pub(crate) enum Embedded {
     Topics(Vec<Text>),
     Assigned(Vec<TopicPartitions>),
     Hex(String),
 }
 
 #[derive(Serialize)]
-pub(super) struct TopicPartitions {
+pub(crate) struct TopicPartitions {
     topic: Text,
     partitions: Vec<i32>,
 }
@@ -248,7 +248,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::coordinators::group::state::MirrorCommit;
+    use crate::group::state::MirrorCommit;
 
     fn shown(change: &Change) -> (Value, Value) {
         let Record { key, value } = change.encode();

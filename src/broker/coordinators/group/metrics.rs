@@ -5,7 +5,7 @@ use metrics::{Counter, counter, describe_counter};
 use super::{GroupShard, Str, describe::CLASSIC, types::GroupType};
 
 /// Kafka's names of each [`GroupType`] and of its states.
-pub(crate) const GROUP_STATES: [(&str, &[&str]); 4] = [
+pub const GROUP_STATES: [(&str, &[&str]); 4] = [
     (CLASSIC, &["Empty", "PreparingRebalance", "CompletingRebalance", "Stable"]),
     ("consumer", &["Empty", "Assigning", "Reconciling", "Stable"]),
     ("share", &["Empty", "Stable"]),
@@ -14,25 +14,25 @@ pub(crate) const GROUP_STATES: [(&str, &[&str]); 4] = [
 
 /// A group's status, with the names of ListGroups.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct GroupSummary {
-    pub(crate) id: Str,
-    pub(crate) protocol: &'static str,
-    pub(crate) state: &'static str,
-    pub(crate) members: usize,
+pub struct GroupSummary {
+    pub id: Str,
+    pub protocol: &'static str,
+    pub state: &'static str,
+    pub members: usize,
     /// The group epoch, or a classic group's generation.
-    pub(crate) epoch: i32,
+    pub epoch: i32,
 }
 
 /// Shared by the shards of a node.
 #[derive(Debug, Clone)]
-pub(crate) struct GroupMetrics {
+pub struct GroupMetrics {
     rebalances: [Counter; 4],
     pub(super) offset_commits: Counter,
 }
 
 impl GroupMetrics {
     /// Registers with the current recorder.
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         const REBALANCES: &str = "ottla_group_rebalances_total";
         const COMMITS: &str = "ottla_group_offset_commits_total";
         describe_counter!(REBALANCES, "Rebalances of the groups that this node coordinates.");
@@ -49,7 +49,7 @@ impl GroupMetrics {
 }
 
 impl GroupShard {
-    pub(crate) fn with_metrics(mut self, metrics: GroupMetrics) -> Self {
+    pub fn with_metrics(mut self, metrics: GroupMetrics) -> Self {
         self.metrics = metrics;
         self
     }

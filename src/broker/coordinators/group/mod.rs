@@ -4,7 +4,7 @@
 //! [`GroupShard`] is the state machine of one partition of `__consumer_offsets`: it takes requests
 //! and the time and returns records, answers and deadlines. It opens nothing, waits for nothing
 //! and draws no random number that was not handed to it. The
-//! [`coordinator`](crate::coordinators::coordinator) runs it; [`Groups`] is how the rest of the
+//! [`coordinator`](crate::coordinator) runs it; [`Groups`] is how the rest of the
 //! node asks.
 //!
 //! State: what records make up (`state`, the fold of the log, seen as committed or as decided)
@@ -34,7 +34,7 @@ mod shard;
 mod share;
 mod size;
 mod state;
-pub(crate) mod streams;
+pub mod streams;
 mod subscription;
 mod timers;
 mod types;
@@ -57,26 +57,24 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use ottla_core::{base::TopicId, protocol::generated::streams_group_describe_response};
 
-pub(crate) use self::metrics::{GROUP_STATES, GroupMetrics, GroupSummary};
-pub(crate) use consumer::{
-    Heartbeat as ConsumerHeartbeat, Settings as ConsumerSettings, TopicFilter,
-};
+pub use self::metrics::{GROUP_STATES, GroupMetrics, GroupSummary};
+pub use consumer::{Heartbeat as ConsumerHeartbeat, Settings as ConsumerSettings, TopicFilter};
 pub use handle::Groups;
 pub use inspect::{inspect_key, inspect_value};
-pub(crate) use managed::Rejection;
-pub(crate) use offsets::committed::CommittedOffsets;
-pub(crate) use offsets::mirrors::set_from_link;
-pub(crate) use offsets::restore::clamp_offset;
+pub use managed::Rejection;
 pub(crate) use offsets::transactions::Ticket;
-pub(crate) use offsets::transactions::TransactionalCommit;
-pub(crate) use shard::GroupShard;
-pub(crate) use share::{
-    Heartbeat as ShareHeartbeat, StartOffset, StateAction, StateFailure, StateWork, Unfinished,
+pub use offsets::{
+    committed::CommittedOffsets, mirrors::set_from_link, restore::clamp_offset,
+    transactions::TransactionalCommit,
 };
-pub(crate) use share::{KEPT_OFFSET, recheck_share_state};
+pub use shard::GroupShard;
+pub use share::{
+    Heartbeat as ShareHeartbeat, KEPT_OFFSET, StartOffset, StateAction, StateFailure, StateWork,
+    Unfinished, recheck_share_state,
+};
 
 /// The topic that the coordinator keeps its records in.
-pub use crate::control::metadata::OFFSETS_TOPIC;
+pub use ottla_metadata::OFFSETS_TOPIC;
 
 /// A name or id within the state: never a slice of a request, which would keep its buffer alive.
 type Str = Arc<str>;
@@ -223,15 +221,16 @@ pub enum Response {
 type Results<T> = Result<Vec<Result<T, Rejection>>, Rejection>;
 
 /// Unwraps the variant `$kind` in a `Result<Response, _>`, which is the only one that its request has.
+#[macro_export]
 macro_rules! response_of {
     ($result:expr, $kind:ident) => {
         $result.map(|response| match response {
-            $crate::coordinators::group::Response::$kind(response) => response,
+            $crate::group::Response::$kind(response) => response,
             other => unreachable!("expected a {} response, not {other:?}", stringify!($kind)),
         })
     };
 }
-pub(crate) use response_of;
+pub use response_of;
 
 fn wire(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())

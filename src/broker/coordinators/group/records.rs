@@ -9,16 +9,14 @@ use std::str;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use ottla_core::{base::TopicId, protocol::tags};
+use ottla_limits::budget::Owner;
 use uuid::Uuid;
 
 use super::{
     Str,
     state::{Change, CommittedOffset, GroupMetadata, MemberMetadata, MirrorCommit, OffsetTopic},
 };
-use crate::{
-    coordinators::coordinator::{Record, ReplayError},
-    limits::budget::Owner,
-};
+use crate::coordinator::{Record, ReplayError};
 
 const OFFSET_KEY: i16 = 1;
 const GROUP_KEY: i16 = 2;
@@ -312,7 +310,7 @@ fn put_bytes(buffer: &mut BytesMut, bytes: &Bytes) {
 }
 
 /// Reads what may end too early.
-pub(super) struct Reader {
+pub(crate) struct Reader {
     pub(super) bytes: Bytes,
     pub(super) flexible: bool,
 }

@@ -7,6 +7,8 @@ use ottla_core::{
     base::{ProducerId, TopicId},
     security::Principal,
 };
+use ottla_limits::budget::{Budgets, Sender};
+use ottla_metadata::{GroupSettings, MetadataImage};
 use rand::{Rng, rngs::StdRng};
 
 use super::{
@@ -24,11 +26,7 @@ use super::{
     timers::{Kind, Timer, Timers},
     types::GroupType,
 };
-use crate::{
-    control::metadata::{GroupSettings, MetadataImage},
-    coordinators::coordinator::{Effects, Failure, Now, Record, ReplayError, Shard, Source, Token},
-    limits::budget::{Budgets, Sender},
-};
+use crate::coordinator::{Effects, Failure, Now, Record, ReplayError, Shard, Source, Token};
 
 /// How much of a client's id begins the ids of its members.
 const MAX_PREFIX_BYTES: usize = 250;
@@ -67,7 +65,7 @@ pub struct Continuation(pub(super) Step);
 
 /// See [`Continuation`].
 #[derive(Debug)]
-pub(super) enum Step {
+pub(crate) enum Step {
     Assigned(sync::Assignment),
     Replaced(join::Replacement),
     /// This consumer group became a classic group.
@@ -81,7 +79,7 @@ pub(super) enum Step {
 pub struct Checkpoint(pub(super) State);
 
 /// What a group's methods work with beside the group itself.
-pub(super) struct Cx<'a> {
+pub(crate) struct Cx<'a> {
     pub(super) config: &'a Config,
     pub(super) timers: &'a mut Timers,
     pub(super) state: &'a mut State,
@@ -149,13 +147,13 @@ impl GroupShard {
     }
 
     /// Replaces the default settings of consumer groups.
-    pub(crate) fn with_consumer_settings(mut self, settings: Arc<Settings>) -> Self {
+    pub fn with_consumer_settings(mut self, settings: Arc<Settings>) -> Self {
         self.environment.set_settings(settings);
         self
     }
 
     /// Replaces the default settings of share groups and Streams groups.
-    pub(crate) fn with_settings(mut self, settings: GroupSettings) -> Self {
+    pub fn with_settings(mut self, settings: GroupSettings) -> Self {
         self.settings = settings;
         self
     }

@@ -8,16 +8,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use imbl::OrdMap;
 use ottla_core::base::{ProducerEpoch, ProducerId, TopicId};
+use ottla_limits::budget::{Owner, Usage};
 
 use super::{
     Str, consumer::ConsumerGroups, offsets::pending::PendingOffsets, share::ShareGroups, size,
     streams::StreamsGroups,
 };
-use crate::limits::budget::{Owner, Usage};
 
 /// A member as the log has it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct MemberMetadata {
+pub(crate) struct MemberMetadata {
     pub(super) id: Str,
     pub(super) instance: Option<Str>,
     pub(super) client_id: Str,
@@ -30,7 +30,7 @@ pub(super) struct MemberMetadata {
 
 /// A group as the log has it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct GroupMetadata {
+pub(crate) struct GroupMetadata {
     /// Empty where the group has none.
     pub(super) protocol_type: Str,
     pub(super) generation: i32,
@@ -45,7 +45,7 @@ pub(super) struct GroupMetadata {
 
 /// The topic that an offset was committed for.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum OffsetTopic {
+pub(crate) enum OffsetTopic {
     /// The offset was loaded from a record without a topic ID.
     #[default]
     Unknown,
@@ -54,7 +54,7 @@ pub(super) enum OffsetTopic {
 
 /// The origin of an offset in a read-only mirror partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct MirrorCommit {
+pub(crate) struct MirrorCommit {
     /// The partition's leader epoch at the time of the commit.
     pub(super) leader_epoch: i32,
     /// The last offset that the link committed, or -1. Any other offset is a local commit.
@@ -63,7 +63,7 @@ pub(super) struct MirrorCommit {
 
 /// A committed offset.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct CommittedOffset {
+pub(crate) struct CommittedOffset {
     pub(super) offset: i64,
     /// -1 where the client did not say.
     pub(super) leader_epoch: i32,
@@ -86,7 +86,7 @@ impl CommittedOffset {
 
 /// What a record says.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Change {
+pub(crate) enum Change {
     Offset { group: Str, topic: Str, partition: i32, offset: Option<CommittedOffset> },
     Group { group: Str, metadata: Option<GroupMetadata> },
 }
@@ -96,7 +96,7 @@ pub(super) type Topics = OrdMap<Str, Partitions>;
 
 /// See the module.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct State {
+pub(crate) struct State {
     /// Classic groups.
     pub(super) groups: OrdMap<Str, Arc<GroupMetadata>>,
     pub(super) consumers: ConsumerGroups,

@@ -9,7 +9,7 @@ use super::{Str, consumer::Timeout, streams};
 
 /// What is due.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     /// The join phase ends, with whoever has joined.
     Join,
     /// Members that have not asked for their assignment are removed.
@@ -27,14 +27,14 @@ pub(super) enum Kind {
 
 /// A timer: there is at most one of each kind in a group.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Timer {
+pub(crate) struct Timer {
     pub(super) group: Str,
     pub(super) kind: Kind,
 }
 
 /// Timers by what they are for and by when they are due, on the monotonic clock.
 #[derive(Debug, Default)]
-pub(super) struct Timers {
+pub(crate) struct Timers {
     deadlines: BTreeMap<Timer, Duration>,
     order: BTreeSet<(Duration, Timer)>,
 }

@@ -1,12 +1,12 @@
 //! The types of groups. They share one namespace: an ID names at most one group.
 
 use kafka_protocol::messages::list_groups_response::ListedGroup;
+use ottla_limits::budget::Owner;
 
 use super::{GroupSummary, Str, state::State};
-use crate::limits::budget::Owner;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum GroupType {
+pub(crate) enum GroupType {
     /// Includes a group that exists only through its offsets.
     Classic,
     Consumer,
@@ -23,7 +23,7 @@ impl GroupType {
 
 /// A group whose coordinator computes the assignments: any but a classic group. It is the fold of
 /// its records.
-pub(super) trait ManagedGroup {
+pub(crate) trait ManagedGroup {
     fn group_type(&self) -> GroupType;
 
     /// Whether it has no members.

@@ -3,7 +3,7 @@
 use ottla_core::base::Planted;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Bug {
+pub enum Bug {
     /// An acknowledgement is confirmed before its write has committed.
     ConfirmBeforeCommit,
     /// A new leader takes the gaps between stored ranges for finished records (KAFKA-18494).
@@ -13,7 +13,7 @@ pub(crate) enum Bug {
 impl Bug {
     /// Whether `OTTLA_PLANTED_BUG` names this bug. Always false without the `planted-bugs` feature.
     #[inline]
-    pub(crate) fn is_planted(self) -> bool {
+    pub fn is_planted(self) -> bool {
         let names = [
             (Self::ConfirmBeforeCommit, "share-confirm-before-commit"),
             (Self::GapsAreFinished, "share-gaps-are-finished"),

@@ -4,12 +4,10 @@
 //! coordinator stores the outcomes in `__share_group_state`. Membership belongs to `group`.
 
 mod bug;
-pub(crate) mod coordinator;
-pub(crate) mod partition;
-pub(crate) mod session;
+pub mod coordinator;
+pub mod partition;
+pub mod session;
 mod state;
 
-pub(crate) use bug::Bug;
-pub(crate) use state::{
-    DeliveryState, ShareKey, StateBatch, StateError, StateOperation, StoredState,
-};
+pub use bug::Bug;
+pub use state::{DeliveryState, ShareKey, StateBatch, StateError, StateOperation, StoredState};

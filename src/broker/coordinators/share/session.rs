@@ -6,26 +6,25 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use ottla_core::{base::TopicPartition, protocol::ResponseError};
-
-use crate::limits::budget::{Account, Budget, Exceeded, Need, Sender};
+use ottla_limits::budget::{Account, Budget, Exceeded, Need, Sender};
 
 /// The epoch of a request that opens a session.
-pub(crate) const OPEN_EPOCH: i32 = 0;
+pub const OPEN_EPOCH: i32 = 0;
 /// The epoch of a request that closes one.
-pub(crate) const CLOSE_EPOCH: i32 = -1;
+pub const CLOSE_EPOCH: i32 = -1;
 
 const SESSION_BYTES: u64 = 768;
 /// Includes what a waiting fetch needs.
 const PARTITION_BYTES: u64 = 320;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct MemberKey {
-    pub(crate) group: Arc<str>,
-    pub(crate) member: Arc<str>,
+pub struct MemberKey {
+    pub group: Arc<str>,
+    pub member: Arc<str>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum SessionError {
+pub enum SessionError {
     #[error("the member has no share session on this broker; open one with epoch 0")]
     NotFound,
     #[error("the share session's epoch is not the expected one; open a session with epoch 0")]
@@ -37,7 +36,7 @@ pub(crate) enum SessionError {
 }
 
 impl SessionError {
-    pub(crate) const fn code(self) -> ResponseError {
+    pub const fn code(self) -> ResponseError {
         match self {
             Self::NotFound => ResponseError::ShareSessionNotFound,
             Self::Epoch => ResponseError::InvalidShareSessionEpoch,
@@ -49,19 +48,19 @@ impl SessionError {
 
 /// One session. The driver keeps an `S` with it, and a `P` with each partition.
 #[derive(Debug)]
-pub(crate) struct Session<S, P> {
-    pub(crate) state: S,
-    pub(crate) partitions: BTreeMap<TopicPartition, P>,
-    pub(crate) sender: Sender,
+pub struct Session<S, P> {
+    pub state: S,
+    pub partitions: BTreeMap<TopicPartition, P>,
+    pub sender: Sender,
     connection: u64,
     next_epoch: i32,
 }
 
 /// The partitions that a request adds and removes. Removal wins.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Change<'a> {
-    pub(crate) added: &'a [TopicPartition],
-    pub(crate) forgotten: &'a [TopicPartition],
+pub struct Change<'a> {
+    pub added: &'a [TopicPartition],
+    pub forgotten: &'a [TopicPartition],
 }
 
 impl<S, P: Default> Session<S, P> {
@@ -80,32 +79,32 @@ impl<S, P: Default> Session<S, P> {
 }
 
 #[derive(Debug)]
-pub(crate) struct Sessions<S, P> {
+pub struct Sessions<S, P> {
     sessions: BTreeMap<MemberKey, Session<S, P>>,
     account: Account,
 }
 
 impl<S: Default, P: Default> Sessions<S, P> {
-    pub(crate) fn new(budget: &Arc<Budget>) -> Self {
+    pub fn new(budget: &Arc<Budget>) -> Self {
         Self { sessions: BTreeMap::new(), account: Account::new(budget) }
     }
 
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.sessions.len()
     }
 
-    pub(crate) fn find(&mut self, key: &MemberKey) -> Option<&mut Session<S, P>> {
+    pub fn find(&mut self, key: &MemberKey) -> Option<&mut Session<S, P>> {
         self.sessions.get_mut(key)
     }
 
     /// The members whose sessions a connection opened.
-    pub(crate) fn of_connection(&self, connection: u64) -> Vec<MemberKey> {
+    pub fn of_connection(&self, connection: u64) -> Vec<MemberKey> {
         let own = self.sessions.iter().filter(|(_, session)| session.connection == connection);
         own.map(|(key, _)| key.clone()).collect()
     }
 
     /// Opens a session, in place of the member's current one.
-    pub(crate) fn open(
+    pub fn open(
         &mut self,
         key: &MemberKey,
         connection: u64,
@@ -131,7 +130,7 @@ impl<S: Default, P: Default> Sessions<S, P> {
     }
 
     /// Accepts the session's next request.
-    pub(crate) fn advance(
+    pub fn advance(
         &mut self,
         key: &MemberKey,
         epoch: i32,
@@ -153,7 +152,7 @@ impl<S: Default, P: Default> Sessions<S, P> {
         Ok(session)
     }
 
-    pub(crate) fn close(&mut self, key: &MemberKey) -> Result<Session<S, P>, SessionError> {
+    pub fn close(&mut self, key: &MemberKey) -> Result<Session<S, P>, SessionError> {
         let session = self.sessions.remove(key).ok_or(SessionError::NotFound)?;
         self.account.resize(session.sender.owner, session.bytes(key), 0);
         Ok(session)
@@ -163,9 +162,9 @@ impl<S: Default, P: Default> Sessions<S, P> {
 #[cfg(test)]
 mod tests {
     use ottla_core::base::{PartitionIndex, TopicId};
+    use ottla_limits::budget::{Budgets, Kind};
 
     use super::*;
-    use crate::limits::budget::{Budgets, Kind};
 
     fn key(member: &str) -> MemberKey {
         MemberKey { group: "g".into(), member: member.into() }

@@ -6,31 +6,31 @@ use ottla_core::{
     base::{PartitionIndex, TopicId, TopicPartition},
     protocol::ResponseError,
 };
+use ottla_limits::budget::Owner;
 
 use super::partition::AckError;
-use crate::limits::budget::Owner;
 
 /// Names a share partition: one group's view of one partition.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct ShareKey {
-    pub(crate) group: Arc<str>,
-    pub(crate) topic: TopicId,
-    pub(crate) partition: PartitionIndex,
+pub struct ShareKey {
+    pub group: Arc<str>,
+    pub topic: TopicId,
+    pub partition: PartitionIndex,
 }
 
 impl ShareKey {
     /// The partition whose records it delivers.
-    pub(crate) const fn topic_partition(&self) -> TopicPartition {
+    pub const fn topic_partition(&self) -> TopicPartition {
         TopicPartition { topic: self.topic, partition: self.partition }
     }
 
     /// The key of FindCoordinator, whose hash selects the partition of the state topic.
-    pub(crate) fn coordinator_key(&self) -> String {
+    pub fn coordinator_key(&self) -> String {
         format!("{}:{}:{}", self.group, self.topic, self.partition)
     }
 
     /// The inverse of [`Self::coordinator_key`].
-    pub(crate) fn parse(key: &str) -> Option<Self> {
+    pub fn parse(key: &str) -> Option<Self> {
         let (rest, partition) = key.rsplit_once(':')?;
         let (group, topic) = rest.rsplit_once(':').filter(|(group, _)| !group.trim().is_empty())?;
         let partition = PartitionIndex(partition.parse().ok()?);
@@ -40,7 +40,7 @@ impl ShareKey {
 
 /// The stored state of a record, with Kafka's numbers. An acquisition (1) is never stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum DeliveryState {
+pub enum DeliveryState {
     Available = 0,
     Acknowledged = 2,
     /// Never delivered again, and waiting to be written to the dead-letter topic.
@@ -49,7 +49,7 @@ pub(crate) enum DeliveryState {
 }
 
 impl DeliveryState {
-    pub(crate) const fn from_wire(number: i8) -> Option<Self> {
+    pub const fn from_wire(number: i8) -> Option<Self> {
         match number {
             0 => Some(Self::Available),
             2 => Some(Self::Acknowledged),
@@ -62,31 +62,31 @@ impl DeliveryState {
 
 /// An inclusive range of offsets with the same state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct StateBatch {
-    pub(crate) first_offset: i64,
-    pub(crate) last_offset: i64,
-    pub(crate) state: DeliveryState,
-    pub(crate) delivery_count: i16,
+pub struct StateBatch {
+    pub first_offset: i64,
+    pub last_offset: i64,
+    pub state: DeliveryState,
+    pub delivery_count: i16,
 }
 
 /// The state of a share partition, or a change to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct StoredState {
+pub struct StoredState {
     /// Raised by the group coordinator when it initializes or resets the share partition.
-    pub(crate) state_epoch: i32,
+    pub state_epoch: i32,
     /// The epoch of the partition's latest leader that read or wrote the state, or -1.
-    pub(crate) leader_epoch: i32,
+    pub leader_epoch: i32,
     /// The first unfinished offset, or -1 until a leader has applied `share.auto.offset.reset`.
-    pub(crate) start_offset: i64,
+    pub start_offset: i64,
     /// The number of finished offsets from `start_offset` on, or -1 if it is unknown.
-    pub(crate) delivery_complete_count: i32,
+    pub delivery_complete_count: i32,
     /// Sorted, without overlap. An offset from `start_offset` on that is in none is undelivered.
-    pub(crate) batches: Vec<StateBatch>,
+    pub batches: Vec<StateBatch>,
 }
 
 /// A request to the share coordinator about one share partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum StateOperation {
+pub enum StateOperation {
     /// Creates or replaces the state, which then has no leader epoch. In the same state epoch, a start
     /// offset of -1 or that of the previous initialization changes nothing. `owner` is charged.
     Initialize { state_epoch: i32, start_offset: i64, owner: Owner },
@@ -104,13 +104,13 @@ pub(crate) enum StateOperation {
 
 /// The failure of a [`StateOperation`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct StateError {
-    pub(crate) code: ResponseError,
-    pub(crate) message: Option<String>,
+pub struct StateError {
+    pub code: ResponseError,
+    pub message: Option<String>,
 }
 
 impl StateError {
-    pub(crate) fn new(code: ResponseError, message: impl Into<String>) -> Self {
+    pub fn new(code: ResponseError, message: impl Into<String>) -> Self {
         Self { code, message: Some(message.into()) }
     }
 }

@@ -3,8 +3,9 @@
 //! The two have separate budgets, so the existing ids keep working when no new one fits. Both are
 //! charged to the principal that last initialized the id. Ending a transaction needs no memory.
 
+use ottla_limits::budget::{Account, Budgets, Exceeded, Kind, Need, Sender};
+
 use super::{Entry, State};
-use crate::limits::budget::{Account, Budgets, Exceeded, Kind, Need, Sender};
 
 const ID_BYTES: usize = 320;
 /// The timers, and the task that writes the markers.

@@ -6,22 +6,22 @@ use std::{
 };
 
 use ottla_core::base::{ProducerEpoch, ProducerId};
+use ottla_limits::budget::Owner;
 
 use super::Protocol;
-use crate::limits::budget::Owner;
 
 /// Partition indexes by topic name.
-pub(crate) type Partitions = BTreeMap<Arc<str>, BTreeSet<i32>>;
+pub type Partitions = BTreeMap<Arc<str>, BTreeSet<i32>>;
 
 /// A producer id with an epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Producer {
-    pub(crate) id: ProducerId,
-    pub(crate) epoch: ProducerEpoch,
+pub struct Producer {
+    pub id: ProducerId,
+    pub epoch: ProducerEpoch,
 }
 
 impl Producer {
-    pub(crate) const fn new(id: i64, epoch: i16) -> Self {
+    pub const fn new(id: i64, epoch: i16) -> Self {
         Self { id: ProducerId(id), epoch: ProducerEpoch(epoch) }
     }
 
@@ -42,7 +42,7 @@ impl Producer {
 
 /// The state of an id's latest transaction, with Kafka's numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum State {
+pub enum State {
     Empty = 0,
     Ongoing = 1,
     PrepareCommit = 2,
@@ -52,7 +52,7 @@ pub(crate) enum State {
 }
 
 impl State {
-    pub(crate) const ALL: [Self; 6] = [
+    pub const ALL: [Self; 6] = [
         Self::Empty,
         Self::Ongoing,
         Self::PrepareCommit,
@@ -62,7 +62,7 @@ impl State {
     ];
 
     /// Its name in DescribeTransactions and ListTransactions.
-    pub(crate) const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Empty => "Empty",
             Self::Ongoing => "Ongoing",
@@ -90,18 +90,18 @@ impl State {
 
 /// The value of a transactional id's record.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Entry {
-    pub(crate) producer: Producer,
+pub struct Entry {
+    pub producer: Producer,
     /// The id and epoch before the last bump, while their owner may not have learned of it. It
     /// identifies retries. `None` if that owner was replaced by another instance.
     pub(super) previous: Option<Producer>,
     /// Replaces an exhausted producer id when the markers are written.
     pub(super) next_id: Option<ProducerId>,
-    pub(crate) timeout_ms: i32,
-    pub(crate) state: State,
-    pub(crate) partitions: Partitions,
+    pub timeout_ms: i32,
+    pub state: State,
+    pub partitions: Partitions,
     /// -1 in the `Empty` state.
-    pub(crate) started_ms: i64,
+    pub started_ms: i64,
     pub(super) updated_ms: i64,
     pub(super) protocol: Protocol,
     /// The principal that last initialized the id.
@@ -109,7 +109,7 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    pub(crate) fn contains(&self, topic: &str, partition: i32) -> bool {
+    pub fn contains(&self, topic: &str, partition: i32) -> bool {
         self.partitions.get(topic).is_some_and(|indexes| indexes.contains(&partition))
     }
 

@@ -14,10 +14,10 @@ pub(super) enum Outcome {
 
 /// Shared by the shards of a node.
 #[derive(Debug, Clone)]
-pub(crate) struct Metrics([Counter; 4]);
+pub struct Metrics([Counter; 4]);
 
 impl Metrics {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         describe_counter!(
             "ottla_transactions_total",
             "Transactions that this node's coordinator decided, by outcome"

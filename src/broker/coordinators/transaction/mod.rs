@@ -2,7 +2,7 @@
 //!
 //! [`TransactionShard`] is the state machine of one partition of `__transaction_state`. It takes
 //! requests and the time, and returns records, responses and markers to write. It does no I/O: the
-//! [`coordinator`](crate::coordinators::coordinator) runtime runs it, and `txn_channel` delivers
+//! [`coordinator`](crate::coordinator) runtime runs it, and `txn_channel` delivers
 //! its markers.
 //!
 //! Invariants:
@@ -29,35 +29,35 @@ use std::{sync::Arc, time::Duration};
 
 use ottla_core::{base::ProducerId, protocol::batch::Marker};
 
-pub(crate) use self::{
+pub use self::{
     entry::{Entry, Partitions, Producer, State},
     metrics::Metrics,
     shard::TransactionShard,
 };
 
 /// A transactional id.
-pub(crate) type Id = Arc<str>;
+pub type Id = Arc<str>;
 
 /// The entries of a shard. Clones share structure.
-pub(crate) type Entries = imbl::OrdMap<Id, Arc<Entry>>;
+pub type Entries = imbl::OrdMap<Id, Arc<Entry>>;
 
 /// The longest transactional id that a record key can store.
 const MAX_ID_BYTES: usize = i16::MAX as usize;
 
 /// The coordinator's limits.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Config {
+pub struct Config {
     /// `transaction.max.timeout.ms`
-    pub(crate) max_timeout_ms: i32,
+    pub max_timeout_ms: i32,
     /// `transactional.id.expiration.ms`
-    pub(crate) id_expiration_ms: i64,
+    pub id_expiration_ms: i64,
     /// `transaction.remove.expired.transaction.cleanup.interval.ms`
-    pub(crate) id_expiration_check_interval: Duration,
+    pub id_expiration_check_interval: Duration,
 }
 
 /// The protocol that a request uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Protocol {
+pub enum Protocol {
     /// Transaction versions 0 and 1: a producer keeps its epoch between transactions.
     Classic,
     /// Transaction version 2: every commit or abort bumps the epoch.
@@ -66,7 +66,7 @@ pub(crate) enum Protocol {
 
 /// What a producer asks of its transactional id.
 #[derive(Debug, Clone)]
-pub(crate) enum Operation {
+pub enum Operation {
     /// InitProducerId. `current` is set by a producer that bumps its own epoch.
     Init { timeout_ms: i32, current: Option<Producer> },
     /// Adds partitions to the transaction, which starts it.
@@ -77,7 +77,7 @@ pub(crate) enum Operation {
 
 /// A request to a shard.
 #[derive(Debug, Clone)]
-pub(crate) enum Request {
+pub enum Request {
     /// `unused_id` is needed only after [`Response::NeedsProducerId`].
     Change {
         id: Id,
@@ -97,7 +97,7 @@ pub(crate) enum Request {
 
 /// A shard's response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Response {
+pub enum Response {
     /// The id and epoch that the producer continues with.
     Producer(Producer),
     /// Nothing was changed; repeat the request with an unused producer id.
@@ -109,8 +109,8 @@ pub(crate) enum Response {
 
 /// An outbound effect: commit `marker` in every partition, however long that takes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct WriteMarkers {
-    pub(crate) id: Id,
-    pub(crate) marker: Marker,
-    pub(crate) partitions: Partitions,
+pub struct WriteMarkers {
+    pub id: Id,
+    pub marker: Marker,
+    pub partitions: Partitions,
 }

@@ -2,12 +2,10 @@
 
 use bytes::{Buf as _, BufMut as _};
 use ottla_core::{base::ProducerId, protocol::tags};
+use ottla_limits::budget::Owner;
 
 use super::{Entry, Id, Partitions, Producer, Protocol, State};
-use crate::{
-    coordinators::coordinator::{Record, ReplayError},
-    limits::budget::Owner,
-};
+use crate::coordinator::{Record, ReplayError};
 
 const KEY_VERSION: i16 = 0;
 const VALUE_VERSION: i16 = 1;

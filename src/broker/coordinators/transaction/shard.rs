@@ -13,6 +13,8 @@ use ottla_core::{
     protocol::{ResponseError, batch::Marker},
     security::Principal,
 };
+use ottla_limits::budget::{Budgets, Sender};
+use ottla_metadata::MetadataImage;
 
 use super::{
     Config, Entries, Entry, Id, MAX_ID_BYTES, Metrics, Operation, Producer, Protocol, Request,
@@ -24,12 +26,8 @@ use super::{
     timers::Timers,
     transitions::{self, Blocked, Step, Transition},
 };
-use crate::{
-    control::metadata::MetadataImage,
-    coordinators::coordinator::{
-        Effects, Failure, Now, Outbox, Record, ReplayError, Shard, Source, Token,
-    },
-    limits::budget::{Budgets, Sender},
+use crate::coordinator::{
+    Effects, Failure, Now, Outbox, Record, ReplayError, Shard, Source, Token,
 };
 
 /// How long a request waits for the markers of the id's previous transaction.
@@ -45,7 +43,7 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// See [`transaction`](super).
 #[derive(Debug)]
-pub(crate) struct TransactionShard {
+pub struct TransactionShard {
     config: Config,
     /// That of `config`, or a longer one from another node's file.
     id_expiration_ms: i64,
@@ -87,7 +85,7 @@ struct Change {
 
 /// A decision whose markers are written once it is committed.
 #[derive(Debug)]
-pub(crate) struct Prepared {
+pub struct Prepared {
     markers: WriteMarkers,
     /// `None` if the decision was counted before.
     outcome: Option<Outcome>,
@@ -95,7 +93,7 @@ pub(crate) struct Prepared {
 
 impl TransactionShard {
     /// Creates an empty shard for one leadership of its partition.
-    pub(crate) fn new(
+    pub fn new(
         config: Config,
         coordinator_epoch: LeaderEpoch,
         metrics: Metrics,

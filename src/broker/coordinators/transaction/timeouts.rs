@@ -10,7 +10,7 @@
 use std::{collections::BTreeMap, mem, time::Duration};
 
 use super::{Entry, Id};
-use crate::coordinators::coordinator::Now;
+use crate::coordinator::Now;
 
 #[derive(Debug, Default)]
 pub(super) struct Timeouts {

@@ -1,9 +1,9 @@
 //! The transitions of one transactional id, as pure functions from an entry to the next one.
 
 use ottla_core::{base::ProducerId, protocol::ResponseError};
+use ottla_limits::budget::Owner;
 
 use super::{Config, Entry, Operation, Partitions, Producer, Protocol, State};
-use crate::limits::budget::Owner;
 
 /// The limit on a transaction's encoded partition list, about 130,000 partitions. It keeps the
 /// record of the decision well below the default batch size limit.

@@ -11,7 +11,7 @@ const TELEMETRY_DEFAULT_MAX_BYTES: u64 = 128 << 20;
 
 /// A kind of state that clients create.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
     Producers,
     TransactionalIds,
     OpenTransactions,
@@ -27,7 +27,7 @@ pub(crate) enum Kind {
 
 impl Kind {
     /// In the order of the discriminants.
-    pub(crate) const ALL: [Self; 11] = [
+    pub const ALL: [Self; 11] = [
         Self::Producers,
         Self::TransactionalIds,
         Self::OpenTransactions,
@@ -42,7 +42,7 @@ impl Kind {
     ];
 
     /// The `budget` label of its metrics.
-    pub(crate) const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Producers => "producers",
             Self::TransactionalIds => "transactional_ids",
@@ -58,7 +58,7 @@ impl Kind {
         }
     }
 
-    pub(crate) const fn key(self) -> &'static str {
+    pub const fn key(self) -> &'static str {
         match self {
             Self::Producers => "ottla.budget.producers.bytes",
             Self::TransactionalIds => "ottla.budget.transactional.ids.bytes",
@@ -75,7 +75,7 @@ impl Kind {
     }
 
     /// What to do about a rejection, other than raising the limit.
-    pub(crate) const fn remedy(self) -> &'static str {
+    pub const fn remedy(self) -> &'static str {
         match self {
             Self::Producers => "reuse producers, lower producer.id.expiration.ms",
             Self::TransactionalIds => {
@@ -94,7 +94,7 @@ impl Kind {
     }
 
     /// The configured limit, or this kind's share of the memory beyond the node's reserve.
-    pub(crate) fn limit(self, config: &BudgetConfig) -> u64 {
+    pub fn limit(self, config: &BudgetConfig) -> u64 {
         let memory = memory_limit(config);
         let memory = memory - NODE_RESERVE_BYTES.min(memory / 2);
         let (configured, default) = match self {
@@ -117,6 +117,6 @@ impl Kind {
 }
 
 /// The memory that the node may use.
-pub(crate) fn memory_limit(config: &BudgetConfig) -> u64 {
+pub fn memory_limit(config: &BudgetConfig) -> u64 {
     config.memory_limit_bytes.map_or(ASSUMED_MEMORY_BYTES, i64::unsigned_abs)
 }

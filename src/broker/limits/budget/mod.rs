@@ -29,7 +29,7 @@ use ottla_core::{
 use parking_lot::Mutex;
 use tracing::warn;
 
-pub(crate) use self::{
+pub use self::{
     kind::{Kind, memory_limit},
     usage::{Need, Owner, Usage},
 };
@@ -37,12 +37,12 @@ pub(crate) use self::{
 /// A rejection by a budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the memory budget for {} would be exceeded; {}{BEFORE_BUDGET_KEY}{}", .0.name(), .0.remedy(), .0.key())]
-pub(crate) struct Exceeded(pub(crate) Kind);
+pub struct Exceeded(pub Kind);
 
 impl Exceeded {
     /// Clients do not retry this code, so the application gets the error immediately. Unlike
     /// UNKNOWN_PRODUCER_ID, it does not make a producer resend its batch under a new epoch.
-    pub(crate) const CODE: ResponseError = ResponseError::PolicyViolation;
+    pub const CODE: ResponseError = ResponseError::PolicyViolation;
 }
 
 impl From<Exceeded> for ResponseError {
@@ -53,19 +53,19 @@ impl From<Exceeded> for ResponseError {
 
 /// Who a request's state is charged to.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Sender {
+pub struct Sender {
     /// `None` if the request came from a node.
     principal: Option<Principal>,
-    pub(crate) owner: Owner,
+    pub owner: Owner,
 }
 
 impl Sender {
-    pub(crate) fn new(principal: Principal) -> Self {
+    pub fn new(principal: Principal) -> Self {
         Self { owner: Owner::named(principal.as_str()), principal: Some(principal) }
     }
 
     /// The same sender, for state that belongs to `owner`.
-    pub(crate) fn charging(&self, owner: Owner) -> Self {
+    pub fn charging(&self, owner: Owner) -> Self {
         Self { principal: self.principal.clone(), owner }
     }
 
@@ -76,7 +76,7 @@ impl Sender {
 
 /// The limit and the usage of one kind of state on one node.
 #[derive(Debug)]
-pub(crate) struct Budget {
+pub struct Budget {
     kind: Kind,
     limit: AtomicU64,
     usage: Mutex<Usage>,
@@ -100,39 +100,39 @@ impl Budget {
         }
     }
 
-    pub(crate) fn limit(&self) -> u64 {
+    pub fn limit(&self) -> u64 {
         self.limit.load(Relaxed)
     }
 
-    pub(crate) fn used(&self) -> u64 {
+    pub fn used(&self) -> u64 {
         self.used.load(Relaxed)
     }
 
-    pub(crate) fn rejected(&self) -> u64 {
+    pub fn rejected(&self) -> u64 {
         self.rejected.load(Relaxed)
     }
 
-    pub(crate) fn evicted(&self) -> u64 {
+    pub fn evicted(&self) -> u64 {
         self.evicted.load(Relaxed)
     }
 
     /// How many more bytes `owner` may hold.
-    pub(crate) fn available(&self, owner: Owner, need: Need) -> u64 {
+    pub fn available(&self, owner: Owner, need: Need) -> u64 {
         self.usage.lock().available(self.limit(), owner, need)
     }
 
     /// Whether the owners of producers and groups are worth storing. A node that is far from the
     /// limit writes only Kafka's formats. A restart then adds at most 1/64 of the limit to a share.
-    pub(crate) fn stores_owners(&self) -> bool {
+    pub fn stores_owners(&self) -> bool {
         self.used() > self.limit() / 16
     }
 
-    pub(crate) fn set_limit(&self, bytes: u64) {
+    pub fn set_limit(&self, bytes: u64) {
         self.limit.store(bytes, Relaxed);
     }
 
     /// Checks that `sender` may hold `bytes` more for `object`, which the log line names.
-    pub(crate) fn admit(
+    pub fn admit(
         &self,
         sender: &Sender,
         object: &str,
@@ -147,7 +147,7 @@ impl Budget {
 
     /// Admits a new object that `replicas` nodes will hold, the others without its owner. Each of
     /// them admits objects too, so each grants only its part of the owner's share.
-    pub(crate) fn admit_replicated(
+    pub fn admit_replicated(
         &self,
         sender: &Sender,
         object: &str,
@@ -162,7 +162,7 @@ impl Budget {
     }
 
     /// Counts and logs a rejection.
-    pub(crate) fn reject(&self, sender: &Sender, object: &str) -> Exceeded {
+    pub fn reject(&self, sender: &Sender, object: &str) -> Exceeded {
         self.rejected.fetch_add(1, Relaxed);
         let error = Exceeded(self.kind);
         if let Some(suppressed) = self.log_limit.permits() {
@@ -182,7 +182,7 @@ impl Budget {
         error
     }
 
-    pub(crate) fn count_eviction(&self) {
+    pub fn count_eviction(&self) {
         self.evicted.fetch_add(1, Relaxed);
     }
 
@@ -194,22 +194,22 @@ impl Budget {
 }
 
 /// The bytes that one component holds of a budget.
-pub(crate) struct Account {
+pub struct Account {
     budget: Arc<Budget>,
     usage: Usage,
 }
 
 impl Account {
-    pub(crate) fn new(budget: &Arc<Budget>) -> Self {
+    pub fn new(budget: &Arc<Budget>) -> Self {
         Self { budget: Arc::clone(budget), usage: Usage::default() }
     }
 
-    pub(crate) fn budget(&self) -> &Budget {
+    pub fn budget(&self) -> &Budget {
         &self.budget
     }
 
     /// Records that something of `owner` has changed its size.
-    pub(crate) fn resize(&mut self, owner: Owner, before: u64, after: u64) {
+    pub fn resize(&mut self, owner: Owner, before: u64, after: u64) {
         if before != after {
             self.usage.resize(owner, before, after);
             self.budget.change(|all| all.resize(owner, before, after));
@@ -217,7 +217,7 @@ impl Account {
     }
 
     /// Records that an object was created, replaced or removed.
-    pub(crate) fn replace(&mut self, before: Option<(Owner, u64)>, after: Option<(Owner, u64)>) {
+    pub fn replace(&mut self, before: Option<(Owner, u64)>, after: Option<(Owner, u64)>) {
         if before != after {
             self.usage.replace(before, after);
             self.budget.change(|all| all.replace(before, after));
@@ -225,12 +225,12 @@ impl Account {
     }
 
     /// Sets what this account holds for `owner`.
-    pub(crate) fn set(&mut self, owner: Owner, bytes: u64) {
+    pub fn set(&mut self, owner: Owner, bytes: u64) {
         self.resize(owner, self.usage.of(owner), bytes);
     }
 
     /// Sets everything that this account holds. It costs nothing if `usage` is unchanged.
-    pub(crate) fn set_all(&mut self, usage: &Usage) {
+    pub fn set_all(&mut self, usage: &Usage) {
         if !self.usage.is_clone_of(usage) {
             self.budget.change(|all| all.replace_part(&self.usage, usage));
             self.usage = usage.clone();
@@ -252,7 +252,7 @@ impl fmt::Debug for Account {
 
 /// The budgets of a node. Clones share them. They have no limits until these are set.
 #[derive(Debug, Clone)]
-pub(crate) struct Budgets(Arc<[Arc<Budget>; Kind::ALL.len()]>);
+pub struct Budgets(Arc<[Arc<Budget>; Kind::ALL.len()]>);
 
 impl Default for Budgets {
     fn default() -> Self {
@@ -261,11 +261,11 @@ impl Default for Budgets {
 }
 
 impl Budgets {
-    pub(crate) fn of(&self, kind: Kind) -> &Arc<Budget> {
+    pub fn of(&self, kind: Kind) -> &Arc<Budget> {
         &self.0[kind as usize]
     }
 
-    pub(crate) fn account(&self, kind: Kind) -> Account {
+    pub fn account(&self, kind: Kind) -> Account {
         Account::new(self.of(kind))
     }
 }

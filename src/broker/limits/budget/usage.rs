@@ -5,29 +5,29 @@ use ring::digest;
 
 /// Who state is charged to: a hash of a principal, short enough to store in every record.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Owner(pub(crate) u64);
+pub struct Owner(pub u64);
 
 impl Owner {
     /// For state that was loaded or replicated without its principal.
-    pub(crate) const UNKNOWN: Self = Self(0);
+    pub const UNKNOWN: Self = Self(0);
 
     /// The result is stored, so it must never change. The hash is cryptographic so that a client
     /// cannot choose a name with another principal's hash.
-    pub(crate) fn named(name: &str) -> Self {
+    pub fn named(name: &str) -> Self {
         let mut bytes = [0; 8];
         bytes.copy_from_slice(&digest::digest(&digest::SHA256, name.as_bytes()).as_ref()[..8]);
         Self(u64::from_be_bytes(bytes))
     }
 
     /// The value of a record's tagged field. An unknown owner has none.
-    pub(crate) fn stored(self) -> Option<[u8; 8]> {
+    pub fn stored(self) -> Option<[u8; 8]> {
         (self != Self::UNKNOWN).then(|| self.0.to_be_bytes())
     }
 }
 
 /// What an owner needs memory for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Need {
+pub enum Need {
     /// A new object. The owner may hold three quarters of what the other owners leave.
     New,
     /// An existing object. The owner may hold seven eighths, so its objects can still grow when it
@@ -46,23 +46,23 @@ impl Need {
 
 /// Bytes by owner. A clone shares its structure, so state that is checkpointed can contain one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Usage {
+pub struct Usage {
     /// Holds no zero.
     owners: OrdMap<Owner, u64>,
     total: u64,
 }
 
 impl Usage {
-    pub(crate) const fn total(&self) -> u64 {
+    pub const fn total(&self) -> u64 {
         self.total
     }
 
-    pub(crate) fn of(&self, owner: Owner) -> u64 {
+    pub fn of(&self, owner: Owner) -> u64 {
         self.owners.get(&owner).copied().unwrap_or(0)
     }
 
     /// Records that something of `owner` has changed its size.
-    pub(crate) fn resize(&mut self, owner: Owner, before: u64, after: u64) {
+    pub fn resize(&mut self, owner: Owner, before: u64, after: u64) {
         if before == after {
             return;
         }
@@ -77,14 +77,14 @@ impl Usage {
     }
 
     /// Records that an object was created, replaced or removed.
-    pub(crate) fn replace(&mut self, before: Option<(Owner, u64)>, after: Option<(Owner, u64)>) {
+    pub fn replace(&mut self, before: Option<(Owner, u64)>, after: Option<(Owner, u64)>) {
         if before != after {
             before.into_iter().for_each(|(owner, bytes)| self.resize(owner, bytes, 0));
             after.into_iter().for_each(|(owner, bytes)| self.resize(owner, 0, bytes));
         }
     }
 
-    pub(crate) fn add(&mut self, other: &Self) {
+    pub fn add(&mut self, other: &Self) {
         other.owners.iter().for_each(|(owner, bytes)| self.resize(*owner, 0, *bytes));
     }
 
@@ -93,7 +93,7 @@ impl Usage {
     /// The largest other owner and the state of unknown owners together count as at most seven
     /// eighths of the limit. They can exceed that after an upgrade, a restart or a failover, and
     /// must not lock out everyone else.
-    pub(crate) fn available(&self, limit: u64, owner: Owner, need: Need) -> u64 {
+    pub fn available(&self, limit: u64, owner: Owner, need: Need) -> u64 {
         let (own, counted_max) = (self.of(owner), limit / 8 * 7);
         let mut others = self.total - own;
         if others > counted_max {

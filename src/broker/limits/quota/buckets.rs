@@ -24,7 +24,7 @@ struct Bucket {
 
 /// The usage of all clients.
 #[derive(Debug)]
-pub(crate) struct Buckets {
+pub struct Buckets {
     buckets: BTreeMap<Key, Bucket>,
     next_sweep: Duration,
     capacity: usize,
@@ -38,7 +38,7 @@ impl Default for Buckets {
 
 impl Buckets {
     /// One of `shards` tables that together stay within the bound.
-    pub(crate) const fn shard(shards: usize) -> Self {
+    pub const fn shard(shards: usize) -> Self {
         Self {
             buckets: BTreeMap::new(),
             next_sweep: Duration::ZERO,
@@ -46,24 +46,24 @@ impl Buckets {
         }
     }
 
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.buckets.len()
     }
 
     /// How long the client must wait for the usage so far.
-    pub(crate) fn delay(&self, limit: &Limit, now: Duration) -> Duration {
+    pub fn delay(&self, limit: &Limit, now: Duration) -> Duration {
         delay_for(limit, self.used_seconds(limit, now))
     }
 
     /// The most bytes that a fetch should return: the remaining tokens and a small credit. The
     /// credit does not depend on the debt, so consumers that share a quota get equal turns.
-    pub(crate) fn fetch_allowance(&self, limit: &Limit, now: Duration) -> usize {
+    pub fn fetch_allowance(&self, limit: &Limit, now: Duration) -> usize {
         let saved = (limit.burst_seconds() - self.used_seconds(limit, now)).max(0.0);
         ((saved + FETCH_CREDIT_SECONDS) * limit.rate) as usize
     }
 
     /// Records usage, and returns how long the client must wait.
-    pub(crate) fn charge(&mut self, limit: &Limit, amount: f64, now: Duration) -> Duration {
+    pub fn charge(&mut self, limit: &Limit, amount: f64, now: Duration) -> Duration {
         let (_, debt_max) = limit.bounds_seconds();
         let used = self.used_seconds(limit, now) + amount / limit.rate;
         let used = used.min(limit.burst_seconds() + debt_max.min(DELAY_MAX.as_secs_f64()));
@@ -77,7 +77,7 @@ impl Buckets {
 
     /// Records one connection and returns its delay. If that would exceed `delay_max`, it records
     /// nothing and returns `None`.
-    pub(crate) fn admit_connection(
+    pub fn admit_connection(
         &mut self,
         limit: &Limit,
         delay_max: Duration,

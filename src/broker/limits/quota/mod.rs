@@ -21,8 +21,8 @@ mod tests;
 
 use std::{net::IpAddr, time::Duration};
 
-pub(crate) use buckets::Buckets;
-pub(crate) use mutations::{Enforcement, MutationQuota};
+pub use buckets::Buckets;
+pub use mutations::{Enforcement, MutationQuota};
 use ottla_core::{
     config::BrokerLayers,
     security::quota::{Entity, QuotaKind, Quotas},
@@ -37,20 +37,20 @@ const DELAY_MAX: Duration = Duration::from_millis(i32::MAX as u64);
 const BURST_SHARE: f64 = 0.1;
 
 /// A delay as the `throttle_time_ms` of a response, rounded up.
-pub(crate) fn throttle_time_ms(delay: Duration) -> i32 {
+pub fn throttle_time_ms(delay: Duration) -> i32 {
     i32::try_from(delay.as_nanos().div_ceil(1_000_000)).unwrap_or(i32::MAX)
 }
 
 /// The `quota.window.*` and `controller.quota.window.*` settings, in seconds.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Windows {
+pub struct Windows {
     sample: f64,
     client: f64,
     controller: f64,
 }
 
 impl Windows {
-    pub(crate) fn read(layers: BrokerLayers<'_>) -> Self {
+    pub fn read(layers: BrokerLayers<'_>) -> Self {
         let number = |key| {
             let value = layers.find(key).value.and_then(|value| value.as_integer());
             value.expect("the key has a default") as f64
@@ -67,10 +67,10 @@ impl Windows {
 
 /// The identity that selects a quota.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Client<'a> {
+pub struct Client<'a> {
     /// The name of the principal, without its type.
-    pub(crate) user: &'a str,
-    pub(crate) id: &'a str,
+    pub user: &'a str,
+    pub id: &'a str,
 }
 
 /// Identifies a bucket. It is a digest, because a client id can have 32 KiB.
@@ -78,7 +78,7 @@ type Key = [u8; 16];
 
 /// The quota that applies to one client, and the bucket that it is charged to.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Limit {
+pub struct Limit {
     kind: QuotaKind,
     key: Key,
     /// Bytes, CPU seconds, partitions or connections per second.
@@ -89,7 +89,7 @@ pub(crate) struct Limit {
 impl Limit {
     /// Clients share a bucket if they agree in the parts that the quota's entity has. A default
     /// therefore gives each name a bucket of its own.
-    pub(crate) fn for_client(
+    pub fn for_client(
         quotas: &Quotas,
         windows: Windows,
         kind: QuotaKind,
@@ -103,12 +103,12 @@ impl Limit {
     }
 
     /// An evenly distributed number for the limit's bucket.
-    pub(crate) fn bucket_hash(&self) -> usize {
+    pub fn bucket_hash(&self) -> usize {
         usize::from(self.key[0])
     }
 
     /// The connection rate of an address. Each address has a bucket of its own.
-    pub(crate) fn for_address(quotas: &Quotas, windows: Windows, address: IpAddr) -> Option<Self> {
+    pub fn for_address(quotas: &Quotas, windows: Windows, address: IpAddr) -> Option<Self> {
         let (_, rate) = quotas.for_address(address)?;
         let octets = match address {
             IpAddr::V4(address) => address.to_ipv6_mapped().octets(),
@@ -118,7 +118,7 @@ impl Limit {
         Some(Self { kind, key: key(kind, &[Some(&octets)]), rate, windows })
     }
 
-    pub(crate) const fn kind(&self) -> QuotaKind {
+    pub const fn kind(&self) -> QuotaKind {
         self.kind
     }
 

@@ -6,7 +6,7 @@ use super::{Buckets, Limit};
 
 /// How a client that has used up its mutation quota is treated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Enforcement {
+pub enum Enforcement {
     /// Further mutations are rejected.
     Strict,
     /// Mutations are accepted and the client is muted, because its request version does not know
@@ -16,7 +16,7 @@ pub(crate) enum Enforcement {
 
 /// Charges the partitions that one request creates or deletes. The default has no limit.
 #[derive(Debug, Default)]
-pub(crate) struct MutationQuota<'a> {
+pub struct MutationQuota<'a> {
     account: Option<Account<'a>>,
     throttle_time: Duration,
 }
@@ -30,7 +30,7 @@ struct Account<'a> {
 }
 
 impl<'a> MutationQuota<'a> {
-    pub(crate) const fn new(
+    pub const fn new(
         buckets: &'a mut Buckets,
         limit: Limit,
         enforcement: Enforcement,
@@ -41,13 +41,13 @@ impl<'a> MutationQuota<'a> {
     }
 
     /// The throttle time for the response.
-    pub(crate) const fn throttle_time(&self) -> Duration {
+    pub const fn throttle_time(&self) -> Duration {
         self.throttle_time
     }
 
     /// Whether the next topic may be changed. Its size does not matter, so that a topic larger than
     /// the burst can be created.
-    pub(crate) fn admits(&mut self) -> bool {
+    pub fn admits(&mut self) -> bool {
         let Some(Account { buckets, limit, enforcement: Enforcement::Strict, now }) = &self.account
         else {
             return true;
@@ -57,7 +57,7 @@ impl<'a> MutationQuota<'a> {
     }
 
     /// Records a change that was made.
-    pub(crate) fn charge(&mut self, partitions: usize) {
+    pub fn charge(&mut self, partitions: usize) {
         let Some(Account { buckets, limit, enforcement, now }) = &mut self.account else { return };
         let delay = buckets.charge(limit, partitions as f64, *now);
         if *enforcement == Enforcement::Permissive {

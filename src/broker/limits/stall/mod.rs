@@ -12,7 +12,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request waits for a read. The extra second usually lets the disk's leaders resign, so
 /// that the client's next request finds another replica.
 // Differs from Kafka: there, a fetch waits for the disk without a limit.
-pub(crate) const READ_WAIT_MAX: Duration = READ_TIMEOUT.saturating_add(Duration::from_secs(1));
+pub const READ_WAIT_MAX: Duration = READ_TIMEOUT.saturating_add(Duration::from_secs(1));
 
 /// The same once a read hangs, when the client may need the response to learn of the new leader.
 const STALLED_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -22,23 +22,23 @@ const STALLED_READS_MAX: usize = 16;
 
 /// The threads that read a log directory's records for clients and followers.
 #[derive(Debug)]
-pub(crate) struct RecordReader {
-    pub(crate) threads: Blocking,
+pub struct RecordReader {
+    pub threads: Blocking,
     stalls: StallDetector,
 }
 
 impl RecordReader {
-    pub(crate) fn new(threads: Blocking) -> Self {
+    pub fn new(threads: Blocking) -> Self {
         Self { threads, stalls: StallDetector::new(READ_TIMEOUT) }
     }
 
     /// Whether a read hangs. The leaders in this directory then resign.
-    pub(crate) fn is_stalled(&self) -> bool {
+    pub fn is_stalled(&self) -> bool {
         self.stalls.is_stalled()
     }
 
     /// Like [`Self::run`], for a response that has started. Returns `None` if the disk hangs.
-    pub(crate) async fn run_in_time<T: Send + 'static>(
+    pub async fn run_in_time<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Option<Result<T, BlockingStopped>> {
@@ -51,12 +51,12 @@ impl RecordReader {
     }
 
     /// How long a fetch that can respond without its records waits for them.
-    pub(crate) fn wait_max(&self) -> Duration {
+    pub fn wait_max(&self) -> Duration {
         if self.is_stalled() { STALLED_WAIT_MAX } else { READ_WAIT_MAX }
     }
 
     /// Runs `job` and waits for it without a limit.
-    pub(crate) async fn run<T: Send + 'static>(
+    pub async fn run<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, BlockingStopped> {
@@ -66,7 +66,7 @@ impl RecordReader {
 
 /// Tracks the jobs that run through it. Clones share them.
 #[derive(Debug, Clone)]
-pub(crate) struct StallDetector {
+pub struct StallDetector {
     limit: Duration,
     jobs: Arc<Mutex<Jobs>>,
 }
@@ -89,16 +89,16 @@ impl Drop for Unfinished {
 
 impl StallDetector {
     /// The directory counts as stalled while a job has been unfinished for `limit`.
-    pub(crate) fn new(limit: Duration) -> Self {
+    pub fn new(limit: Duration) -> Self {
         Self { limit, jobs: Arc::default() }
     }
 
-    pub(crate) fn is_stalled(&self) -> bool {
+    pub fn is_stalled(&self) -> bool {
         self.jobs.lock().unfinished.first().is_some_and(|(since, _)| since.elapsed() >= self.limit)
     }
 
     /// Runs `job` on `pool` and waits for it without a limit.
-    pub(crate) async fn run<T: Send + 'static>(
+    pub async fn run<T: Send + 'static>(
         &self,
         pool: &Blocking,
         job: impl FnOnce() -> T + Send + 'static,
@@ -119,7 +119,7 @@ impl StallDetector {
 
     /// Like [`Self::run`], but returns `None` once the limit has passed. If the directory is stalled
     /// already, it returns `None` immediately and queues nothing.
-    pub(crate) async fn try_run<T: Send + 'static>(
+    pub async fn try_run<T: Send + 'static>(
         &self,
         pool: &Blocking,
         job: impl FnOnce() -> T + Send + 'static,

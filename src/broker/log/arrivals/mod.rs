@@ -13,7 +13,7 @@ use std::ops::Range;
 
 use ottla_core::base::Offset;
 
-pub(crate) use self::spans::Arrivals;
+pub use self::spans::Arrivals;
 use self::spans::Span;
 use super::{
     config::LogConfig,
@@ -131,7 +131,7 @@ impl State {
 
 impl Log {
     /// The arrival times of the local records, for a follower. Empty below metadata level 7.
-    pub(crate) fn arrivals(&self) -> Arrivals {
+    pub fn arrivals(&self) -> Arrivals {
         let (config, state) = (self.config(), self.state.read());
         if !state.arrivals.is_enabled(&config) {
             return Arrivals::default();
@@ -140,12 +140,12 @@ impl Log {
     }
 
     /// Sets the times of the records that are replicated next. Later ones arrive when they are appended.
-    pub(crate) fn expect_arrivals(&self, arrivals: Arrivals) {
+    pub fn expect_arrivals(&self, arrivals: Arrivals) {
         self.state.write().arrivals.expected = arrivals;
     }
 
     /// Takes the times of a leader whose log this one is a prefix of. Does no I/O.
-    pub(crate) fn adopt_arrivals(&self, leaders: Arrivals) {
+    pub fn adopt_arrivals(&self, leaders: Arrivals) {
         let mut state = self.state.write();
         let (start, end) = (state.log_start_offset, state.log_end_offset);
         let tracker = &mut state.arrivals;

@@ -26,17 +26,17 @@ impl Span {
 
 /// When a log's records arrived. The spans are sorted, disjoint and not empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Arrivals(pub(super) Vec<Span>);
+pub struct Arrivals(pub(super) Vec<Span>);
 
 impl Arrivals {
     /// All of `offsets` arrived no later than `ms`.
-    pub(crate) fn at(offsets: Range<Offset>, ms: i64) -> Self {
+    pub fn at(offsets: Range<Offset>, ms: i64) -> Self {
         let mut arrivals = Self::default();
         arrivals.push(Span { start: offsets.start, end: offsets.end, ms });
         arrivals
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
@@ -45,7 +45,7 @@ impl Arrivals {
     }
 
     /// The time by which all of `offsets` had arrived, if it is known for any of them.
-    pub(in crate::log) fn latest_ms(&self, offsets: Range<Offset>) -> Option<i64> {
+    pub(crate) fn latest_ms(&self, offsets: Range<Offset>) -> Option<i64> {
         self.within(offsets).filter(|span| span.is_known()).map(|span| span.ms).max()
     }
 
@@ -61,7 +61,7 @@ impl Arrivals {
         self.0[first..].iter().map(clip).take_while(|span| span.start < span.end)
     }
 
-    pub(in crate::log) fn slice(&self, offsets: Range<Offset>) -> Self {
+    pub(crate) fn slice(&self, offsets: Range<Offset>) -> Self {
         Self(self.within(offsets).collect())
     }
 
@@ -129,7 +129,7 @@ impl Arrivals {
         }
     }
 
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         out.put_u32(self.0.len() as u32);
         for span in &self.0 {
             out.put_i64(span.start.0);
@@ -139,7 +139,7 @@ impl Arrivals {
     }
 
     /// Advances `from`. Returns `None` if the bytes are incomplete or inconsistent.
-    pub(crate) fn decode(from: &mut &[u8]) -> Option<Self> {
+    pub fn decode(from: &mut &[u8]) -> Option<Self> {
         let count = from.try_get_u32().ok()? as usize;
         // `cover` can add a span on either side of each one.
         if count > 2 * SPANS_MAX + 1 {

@@ -19,31 +19,27 @@ use ottla_core::{
     },
 };
 
-use crate::log::{error::Damage, producers::skipped::Skipped, segment::AbortedTxn};
+use crate::{error::Damage, producers::skipped::Skipped, segment::AbortedTxn};
 
 /// What an entry takes beside its key: node, pointers and offset.
 const ENTRY_BYTES: usize = 64;
 
 /// The newest offset of every key in a stretch of the log, within a bound of memory.
 #[derive(Debug)]
-pub(in crate::log) struct NewestOffsets {
+pub(crate) struct NewestOffsets {
     newest: BTreeMap<Box<[u8]>, Offset>,
     used_bytes: usize,
     max_bytes: usize,
 }
 
 impl NewestOffsets {
-    pub(in crate::log) fn new(max_bytes: usize) -> Self {
+    pub(crate) fn new(max_bytes: usize) -> Self {
         Self { newest: BTreeMap::new(), used_bytes: 0, max_bytes }
     }
 
     /// Takes in the batch's records from `from` on; the first offset that found no room, if any.
     /// There is always room for one key.
-    pub(in crate::log) fn add(
-        &mut self,
-        batch: &Batch,
-        from: Offset,
-    ) -> Result<Option<Offset>, Damage> {
+    pub(crate) fn add(&mut self, batch: &Batch, from: Offset) -> Result<Option<Offset>, Damage> {
         for record in records(batch)? {
             let record = record?;
             let Some(key) = record.key.as_deref().filter(|_| record.offset >= from) else {
@@ -68,7 +64,7 @@ impl NewestOffsets {
     }
 }
 
-pub(in crate::log) fn records(
+pub(crate) fn records(
     batch: &Batch,
 ) -> Result<impl Iterator<Item = Result<Record, Damage>> + use<>, Damage> {
     let records = batch.records(RecordLimits::default()).map_err(|_| Damage::Records)?;
@@ -77,13 +73,13 @@ pub(in crate::log) fn records(
 
 /// The last data batch and the last marker that each producer has in a stretch of the log.
 #[derive(Debug, Default)]
-pub(in crate::log) struct LastOfProducers {
+pub(crate) struct LastOfProducers {
     data: BTreeMap<ProducerId, Offset>,
     markers: BTreeMap<ProducerId, Offset>,
 }
 
 impl LastOfProducers {
-    pub(in crate::log) fn add(&mut self, header: &Header) {
+    pub(crate) fn add(&mut self, header: &Header) {
         if header.has_producer() {
             let of = if header.is_control() { &mut self.markers } else { &mut self.data };
             of.insert(header.producer_id, header.base_offset);
@@ -92,10 +88,10 @@ impl LastOfProducers {
 }
 
 /// The first offsets of aborted transactions, by producer and marker offset.
-pub(in crate::log) struct AbortedRanges(BTreeMap<(ProducerId, Offset), Offset>);
+pub(crate) struct AbortedRanges(BTreeMap<(ProducerId, Offset), Offset>);
 
 impl AbortedRanges {
-    pub(in crate::log) fn new(aborted: &[AbortedTxn]) -> Self {
+    pub(crate) fn new(aborted: &[AbortedTxn]) -> Self {
         let entry = |txn: &AbortedTxn| ((txn.producer_id, txn.last_offset), txn.first_offset);
         Self(aborted.iter().map(entry).collect())
     }
@@ -108,7 +104,7 @@ impl AbortedRanges {
 
 /// What becomes of a batch.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::log) enum Outcome {
+pub(crate) enum Outcome {
     /// It stays as it is.
     Kept,
     /// It goes.
@@ -118,33 +114,33 @@ pub(in crate::log) enum Outcome {
 }
 
 /// Decides over batches in the order of the log.
-pub(in crate::log) struct Filter {
+pub(crate) struct Filter {
     /// Batches from here on are beyond what is cleaned and stay.
-    pub(in crate::log) end: Offset,
-    pub(in crate::log) newest: NewestOffsets,
-    pub(in crate::log) last: LastOfProducers,
+    pub(crate) end: Offset,
+    pub(crate) newest: NewestOffsets,
+    pub(crate) last: LastOfProducers,
     /// Producers that the log still knows.
-    pub(in crate::log) active: BTreeSet<ProducerId>,
+    pub(crate) active: BTreeSet<ProducerId>,
     /// These may be live too, and a new replica learns of them only from their batches.
-    pub(in crate::log) skipped: Skipped,
-    pub(in crate::log) aborted: AbortedRanges,
+    pub(crate) skipped: Skipped,
+    pub(crate) aborted: AbortedRanges,
     /// From this offset on, tombstones stay beyond their delete horizon.
-    pub(in crate::log) keeps_tombstones_from: Offset,
+    pub(crate) keeps_tombstones_from: Offset,
     /// The same for markers.
-    pub(in crate::log) keeps_markers_from: Offset,
+    pub(crate) keeps_markers_from: Offset,
     /// Whether a tombstone or marker stayed only for that reason.
-    pub(in crate::log) is_held: bool,
+    pub(crate) is_held: bool,
     /// `None` if the clock is distrusted or an earlier segment was skipped. No delete horizon is then
     /// set, and none has passed.
-    pub(in crate::log) now_ms: Option<i64>,
-    pub(in crate::log) delete_retention_ms: i64,
+    pub(crate) now_ms: Option<i64>,
+    pub(crate) delete_retention_ms: i64,
     /// Producers with transactional data kept that no marker has followed yet.
-    pub(in crate::log) with_data: BTreeSet<ProducerId>,
+    pub(crate) with_data: BTreeSet<ProducerId>,
 }
 
 impl Filter {
     /// What becomes of `batch`; the `last` one of a segment stays at least empty.
-    pub(in crate::log) fn decide(&mut self, batch: &Batch, last: bool) -> Result<Outcome, Damage> {
+    pub(crate) fn decide(&mut self, batch: &Batch, last: bool) -> Result<Outcome, Damage> {
         if batch.base_offset() >= self.end {
             return Ok(Outcome::Kept);
         }
@@ -241,7 +237,7 @@ impl Filter {
         !expired || is_held
     }
 
-    pub(in crate::log) fn is_aborted(&self, batch: &Batch) -> bool {
+    pub(crate) fn is_aborted(&self, batch: &Batch) -> bool {
         batch.is_transactional() && self.aborted.contains(batch.producer_id(), batch.base_offset())
     }
 
@@ -261,7 +257,7 @@ fn horizon_ms(batch: &Batch) -> Option<i64> {
 }
 
 /// The batch with only these records. Their offsets come from a client, so they are validated.
-pub(in crate::log) fn rebuild(
+pub(crate) fn rebuild(
     batch: &Batch,
     records: &[Record],
     horizon_ms: Option<i64>,
@@ -310,7 +306,7 @@ pub(in crate::log) fn rebuild(
 }
 
 /// The batch without its records; without its producer and transaction too where nobody needs it.
-pub(in crate::log) fn empty(batch: &Batch, keep_producer: bool) -> Bytes {
+pub(crate) fn empty(batch: &Batch, keep_producer: bool) -> Bytes {
     let mut header = *batch.header();
     header.count = 0;
     header.batch_length = (HEADER_BYTES - LENGTH_PREFIX_BYTES) as i32;

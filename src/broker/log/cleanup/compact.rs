@@ -14,14 +14,14 @@ use std::{
 use ottla_core::base::Offset;
 
 use super::compaction::{Compaction, Turn};
-use crate::log::{config::LogConfig, error::LogError, partition::Log, segment::Segment};
+use crate::{config::LogConfig, error::LogError, partition::Log, segment::Segment};
 
 /// Rolling an active segment to free fewer bytes does not pay for its successor's files.
-pub(in crate::log) const RECLAIM_MIN_BYTES: u32 = 128 << 10;
+pub(crate) const RECLAIM_MIN_BYTES: u32 = 128 << 10;
 
 /// How to compact.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Compact {
+pub struct Compact {
     /// Now.
     pub now_ms: i64,
     /// The last stable offset: nothing from there on is touched.
@@ -32,7 +32,7 @@ pub(crate) struct Compact {
 
 /// How much a compaction would have to do.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Dirtiness {
+pub struct Dirtiness {
     /// Bytes that are clean.
     pub clean_bytes: u64,
     /// Bytes that could be cleaned.
@@ -47,37 +47,37 @@ impl Dirtiness {
     /// Whether a compaction is worth it: records wait for longer than `max.compaction.lag.ms`, or
     /// the ratio is above `min.cleanable.dirty.ratio`.
     #[must_use]
-    pub(crate) fn is_due(&self, config: &LogConfig) -> bool {
+    pub fn is_due(&self, config: &LogConfig) -> bool {
         self.overdue || self.ratio > config.min_cleanable_dirty_ratio
     }
 
     /// Orders logs by urgency: what is overdue, then what is dirtiest.
     #[must_use]
-    pub(crate) fn cmp_urgency(&self, other: &Self) -> std::cmp::Ordering {
+    pub fn cmp_urgency(&self, other: &Self) -> std::cmp::Ordering {
         self.overdue.cmp(&other.overdue).then(self.ratio.total_cmp(&other.ratio))
     }
 }
 
 /// Keeps a log from being compacted until it is dropped.
 #[derive(Debug)]
-pub(crate) struct CompactionPause(Turn);
+pub struct CompactionPause(Turn);
 
 impl CompactionPause {
-    pub(crate) fn holds(&self, log: &Arc<Log>) -> bool {
+    pub fn holds(&self, log: &Arc<Log>) -> bool {
         Arc::ptr_eq(&self.0.0, log)
     }
 }
 
 /// What one run may touch.
-pub(in crate::log) struct Plan {
+pub(crate) struct Plan {
     /// The cleanable segments with the offsets at which the next ones begin.
-    pub(in crate::log) segments: Vec<(Arc<Segment>, Offset)>,
-    pub(in crate::log) first_dirty: Offset,
-    pub(in crate::log) end: Offset,
+    pub(crate) segments: Vec<(Arc<Segment>, Offset)>,
+    pub(crate) first_dirty: Offset,
+    pub(crate) end: Offset,
 }
 
 impl Plan {
-    pub(in crate::log) fn is_dirty(&self) -> bool {
+    pub(crate) fn is_dirty(&self) -> bool {
         self.end > self.first_dirty
     }
 }
@@ -85,7 +85,7 @@ impl Plan {
 impl Log {
     /// How dirty the log is; none where nothing can be compacted now.
     #[must_use]
-    pub(crate) fn dirtiness(&self, now_ms: i64, stable_offset: Offset) -> Option<Dirtiness> {
+    pub fn dirtiness(&self, now_ms: i64, stable_offset: Offset) -> Option<Dirtiness> {
         self.check_open().ok()?;
         if self.compacting.load(Ordering::Acquire) {
             return None;
@@ -109,30 +109,30 @@ impl Log {
 
     /// Begins to compact what is dirty and may be touched; none beside another compaction.
     #[must_use]
-    pub(crate) fn begin_compaction(self: &Arc<Self>, how: Compact) -> Option<Compaction> {
+    pub fn begin_compaction(self: &Arc<Self>, how: Compact) -> Option<Compaction> {
         Some(Compaction::new(self.take_turn()?, how))
     }
 
     /// `None` while a compaction runs.
-    pub(crate) fn pause_compaction(self: &Arc<Self>) -> Option<CompactionPause> {
+    pub fn pause_compaction(self: &Arc<Self>) -> Option<CompactionPause> {
         self.take_turn().map(CompactionPause)
     }
 
     /// The right to compact the log; none while another has it.
-    pub(in crate::log) fn take_turn(self: &Arc<Self>) -> Option<Turn> {
+    pub(crate) fn take_turn(self: &Arc<Self>) -> Option<Turn> {
         let free = !self.compacting.swap(true, Ordering::AcqRel);
         free.then(|| Turn(Arc::clone(self)))
     }
 
     /// The offset below which the log is compacted and stays so. A repair may fill a damaged range
     /// from a peer that has compacted less. Blocks.
-    pub(crate) fn compacted_to(&self) -> Offset {
+    pub fn compacted_to(&self) -> Offset {
         let damaged = self.damaged_ranges();
         damaged.iter().map(|range| range.offsets.start).fold(self.clean_to(), Offset::min)
     }
 
     /// Makes the active segment cleanable, for a volume that lacks the space to fill it. Blocks.
-    pub(crate) fn roll_to_reclaim(&self, now_ms: i64) -> Result<(), LogError> {
+    pub fn roll_to_reclaim(&self, now_ms: i64) -> Result<(), LogError> {
         if self.is_damaged() {
             return Ok(());
         }
@@ -145,7 +145,7 @@ impl Log {
     }
 
     /// Closes the active segment if it keeps compaction or eviction from reaching `target`.
-    pub(crate) fn roll_below(&self, target: Offset, now_ms: i64) -> Result<(), LogError> {
+    pub fn roll_below(&self, target: Offset, now_ms: i64) -> Result<(), LogError> {
         let is_needed = || {
             let state = self.state.read();
             state.active().base < target && target <= state.log_end_offset
@@ -158,14 +158,14 @@ impl Log {
         if is_needed() { appender.roll(self.log_end_offset(), now_ms) } else { Ok(()) }
     }
 
-    pub(crate) fn clean_to(&self) -> Offset {
+    pub fn clean_to(&self) -> Offset {
         let point = self.disk.cleaner_points.offsets.lock().get(&*self.name).copied();
         let state = self.state.read();
         let point = point.filter(|point| *point <= state.log_end_offset);
         point.unwrap_or_default().max(state.local_start())
     }
 
-    pub(in crate::log) fn plan(
+    pub(crate) fn plan(
         &self,
         config: &LogConfig,
         now_ms: i64,
@@ -197,10 +197,7 @@ impl Log {
 }
 
 /// Neighbours that fit into one segment together.
-pub(in crate::log) fn groups(
-    segments: &[(Arc<Segment>, Offset)],
-    config: &LogConfig,
-) -> Vec<Range<usize>> {
+pub(crate) fn groups(segments: &[(Arc<Segment>, Offset)], config: &LogConfig) -> Vec<Range<usize>> {
     let mut groups = Vec::new();
     let mut start = 0;
     while let Some((first, _)) = segments.get(start) {

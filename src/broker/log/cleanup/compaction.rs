@@ -31,7 +31,7 @@ use super::{
     output::{Output, remove_cleaned, remove_cleaned_held},
     swap,
 };
-use crate::log::{
+use crate::{
     config::LogConfig,
     directory::reserve::Writer,
     error::{Damage, LogError},
@@ -46,7 +46,7 @@ const STEP_BYTES: u64 = 1 << 20;
 
 /// Why a log was not compacted. It stays as it was, and can be read and written.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum CompactError {
+pub enum CompactError {
     /// The disk failed, or the records of a batch do not decode (`Corrupt`, which leaves the
     /// directory online).
     #[error(transparent)]
@@ -64,7 +64,7 @@ pub(crate) enum CompactError {
 }
 
 impl CompactError {
-    pub(crate) fn is_no_space(&self) -> bool {
+    pub fn is_no_space(&self) -> bool {
         match self {
             Self::Log(error) => error.is_no_space(),
             Self::NoRoom { .. } => true,
@@ -96,7 +96,7 @@ pub struct Step {
 
 /// The right to compact a log, until it is dropped.
 #[derive(Debug)]
-pub(in crate::log) struct Turn(pub(in crate::log) Arc<Log>);
+pub(crate) struct Turn(pub(crate) Arc<Log>);
 
 impl Drop for Turn {
     fn drop(&mut self) {
@@ -105,7 +105,7 @@ impl Drop for Turn {
 }
 
 /// A compaction under way. Blocks in [`Self::step`] only.
-pub(crate) struct Compaction {
+pub struct Compaction {
     turn: Turn,
     config: Arc<LogConfig>,
     how: Compact,
@@ -172,7 +172,7 @@ struct Located {
 }
 
 impl Compaction {
-    pub(in crate::log) fn new(turn: Turn, how: Compact) -> Self {
+    pub(crate) fn new(turn: Turn, how: Compact) -> Self {
         let config = turn.0.config();
         let done = Compacted::default();
         Self {
@@ -195,32 +195,32 @@ impl Compaction {
     /// Keeps the tombstones and markers that a replica which has compacted up to `floor` may need.
     /// Call this before the first step.
     // Differs from Kafka, which removes them after `delete.retention.ms` regardless of other replicas.
-    pub(crate) const fn limit_removal(&mut self, floor: Offset) {
+    pub const fn limit_removal(&mut self, floor: Offset) {
         self.floor = Some(floor);
     }
 
     /// Includes the active segment if it starts below `target`, and optionally runs without dirty
     /// records. Call this before the first step.
-    pub(crate) const fn force(&mut self, target: Offset, rewrites_clean_log: bool) {
+    pub const fn force(&mut self, target: Offset, rewrites_clean_log: bool) {
         self.target = target;
         self.rewrites_clean_log = rewrites_clean_log;
     }
 
     /// With a distrusted clock, all tombstones and markers stay, and none gets a delete horizon. Call
     /// this before the first step.
-    pub(crate) const fn set_clock_trusted(&mut self, is_trusted: bool) {
+    pub const fn set_clock_trusted(&mut self, is_trusted: bool) {
         self.is_clock_trusted = is_trusted;
     }
 
     /// Whether [`Self::limit_removal`] has kept an expired tombstone or marker, or a skipped group may
     /// have.
-    pub(crate) const fn is_held(&self) -> bool {
+    pub const fn is_held(&self) -> bool {
         self.is_held || self.skipped.is_some()
     }
 
     /// The log.
     #[must_use]
-    pub(crate) const fn log(&self) -> &Arc<Log> {
+    pub const fn log(&self) -> &Arc<Log> {
         &self.turn.0
     }
 
@@ -229,7 +229,7 @@ impl Compaction {
     ///
     /// # Errors
     /// See [`CompactError`].
-    pub(crate) fn step(&mut self) -> Result<Step, CompactError> {
+    pub fn step(&mut self) -> Result<Step, CompactError> {
         let step = match std::mem::replace(&mut self.stage, Stage::Done) {
             Stage::Begin => self.begin(),
             Stage::Map(mapping) => self.map(mapping),
@@ -244,7 +244,7 @@ impl Compaction {
     }
 
     /// Gives up and removes what was written so far. Blocks.
-    pub(crate) fn abandon(mut self) {
+    pub fn abandon(mut self) {
         if let Stage::Rewrite(rewriting) = &self.stage
             && let Some(group) = &rewriting.group
         {
@@ -568,7 +568,7 @@ fn undecodable(log: &Log, path: &str, position: u64, damage: Damage) -> LogError
     LogError::Corrupt { path: log.disk.absolute(path), position, damage }
 }
 
-pub(in crate::log) fn header_of(batch: &[u8]) -> Header {
+pub(crate) fn header_of(batch: &[u8]) -> Header {
     header::parse(batch).expect("the bytes are a whole batch that was parsed or built")
 }
 

@@ -13,7 +13,7 @@ use ottla_core::{
     protocol::batch::{Batch, RecordLimits},
 };
 
-use crate::log::{
+use crate::{
     error::LogError,
     integrity::verify::VerifiedScan,
     partition::Log,
@@ -23,7 +23,7 @@ use crate::log::{
 impl Log {
     /// Corrects the age of each segment that `retention.ms` is about to delete. Holds no lock while
     /// it reads, so appends continue.
-    pub(in crate::log) fn confirm_expiry(
+    pub(crate) fn confirm_expiry(
         &self,
         now_ms: i64,
         high_watermark: Offset,
@@ -37,7 +37,7 @@ impl Log {
 
     /// Makes the times of [`Self::local_segments`] reliable for the segments that start below `until`
     /// and seem older than `retention_ms`. Each segment is read at most once. Blocks.
-    pub(crate) fn confirm_timestamps(
+    pub fn confirm_timestamps(
         &self,
         now_ms: i64,
         retention_ms: i64,

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, io, io::IoSlice, sync::Arc};
 use ottla_core::{base::Offset, protocol::batch::Batch};
 
 use super::{clean::Outcome, compaction::header_of, swap::CLEANED};
-use crate::log::{
+use crate::{
     config::LogConfig,
     directory::reserve::Writer,
     error::{LogError, Operation},
@@ -18,7 +18,7 @@ use crate::log::{
 const WRITE_BYTES: usize = 1 << 20;
 
 /// The segment that is being written.
-pub(in crate::log) struct Output {
+pub(crate) struct Output {
     log: Arc<Log>,
     config: Arc<LogConfig>,
     segment: Segment,
@@ -34,7 +34,7 @@ pub(in crate::log) struct Output {
 
 impl Output {
     /// None where the log is gone.
-    pub(in crate::log) fn begin(
+    pub(crate) fn begin(
         log: &Arc<Log>,
         base: Offset,
         config: &Arc<LogConfig>,
@@ -43,7 +43,7 @@ impl Output {
     }
 
     /// Like [`Self::begin`], with files that end in `suffix`.
-    pub(in crate::log) fn begin_as(
+    pub(crate) fn begin_as(
         log: &Arc<Log>,
         base: Offset,
         config: &Arc<LogConfig>,
@@ -73,29 +73,29 @@ impl Output {
         }))
     }
 
-    pub(in crate::log) const fn base(&self) -> Offset {
+    pub(crate) const fn base(&self) -> Offset {
         self.segment.base
     }
 
     /// What has been written so far.
-    pub(in crate::log) const fn written_bytes(&self) -> u64 {
+    pub(crate) const fn written_bytes(&self) -> u64 {
         self.written_bytes
     }
 
     /// Whether it differs from what was read.
-    pub(in crate::log) const fn changed(&self) -> bool {
+    pub(crate) const fn changed(&self) -> bool {
         self.changed
     }
 
-    pub(in crate::log) fn keeps_marker(&self, at: Offset) -> bool {
+    pub(crate) fn keeps_marker(&self, at: Offset) -> bool {
         self.markers.contains(&at)
     }
 
-    pub(in crate::log) const fn last_removed_marker(&self) -> Option<Offset> {
+    pub(crate) const fn last_removed_marker(&self) -> Option<Offset> {
         self.last_removed_marker
     }
 
-    pub(in crate::log) fn take(&mut self, batch: &Batch, outcome: Outcome) -> Result<(), LogError> {
+    pub(crate) fn take(&mut self, batch: &Batch, outcome: Outcome) -> Result<(), LogError> {
         self.changed |= outcome != Outcome::Kept;
         let bytes = match outcome {
             Outcome::Kept => Some(batch.bytes().clone()),
@@ -129,7 +129,7 @@ impl Output {
     }
 
     /// Writes what is left and makes all of it durable.
-    pub(in crate::log) fn finish(
+    pub(crate) fn finish(
         mut self,
         aborted: &[AbortedTxn],
     ) -> Result<(Segment, [Arc<dyn File>; 4]), LogError> {
@@ -150,14 +150,14 @@ fn paths(log: &Log, base: Offset, suffix: &str) -> [String; 4] {
 }
 
 /// Removes the files of an output that nobody needs.
-pub(in crate::log) fn remove_cleaned(log: &Log, base: Offset) -> Result<(), LogError> {
+pub(crate) fn remove_cleaned(log: &Log, base: Offset) -> Result<(), LogError> {
     let _files = log.lock_files();
     log.check_open()?;
     remove_cleaned_held(log, base)
 }
 
 /// [`remove_cleaned`] for a caller that holds the files' lock. The log must be open.
-pub(in crate::log) fn remove_cleaned_held(log: &Log, base: Offset) -> Result<(), LogError> {
+pub(crate) fn remove_cleaned_held(log: &Log, base: Offset) -> Result<(), LogError> {
     for cleaned in paths(log, base, CLEANED) {
         log.disk.run(Operation::Remove, &cleaned, |dir| dir.remove_file(&cleaned))?;
     }

@@ -9,7 +9,7 @@ use std::{ops::Range, sync::Arc};
 
 use ottla_core::base::Offset;
 
-use crate::log::{
+use crate::{
     directory::ownership::list_log_files,
     error::{LogError, Operation},
     fs::{
@@ -22,14 +22,14 @@ use crate::log::{
 };
 
 /// The suffix of a compacted segment's files while they are written.
-pub(in crate::log) const CLEANED: &str = ".cleaned";
+pub(crate) const CLEANED: &str = ".cleaned";
 /// The suffix of a repaired segment's files while they are written.
-pub(in crate::log) const PATCH: &str = ".patch";
+pub(crate) const PATCH: &str = ".patch";
 
 impl Log {
     /// Puts `fresh`, whose synced files end in `suffix`, in the place of the closed segments at `old`.
     /// Raises the generation by one. The caller holds the files' lock.
-    pub(in crate::log) fn swap_segments(
+    pub(crate) fn swap_segments(
         &self,
         old: Range<usize>,
         (fresh, files): (Segment, [Arc<dyn File>; 4]),
@@ -66,12 +66,12 @@ fn is_uncommitted(entry: &Entry) -> bool {
 }
 
 /// Whether the entries of a log's directory show a swap that a crash interrupted.
-pub(in crate::log) fn was_interrupted(entries: &[Entry]) -> bool {
+pub(crate) fn was_interrupted(entries: &[Entry]) -> bool {
     entries.iter().any(|entry| is_uncommitted(entry) || entry.name.ends_with(".swap"))
 }
 
 /// Completes or undoes an interrupted swap. Calls `before_replace` with the offsets that it replaces.
-pub(in crate::log) fn complete(
+pub(crate) fn complete(
     disk: &Disk,
     name: &str,
     entries: &[Entry],

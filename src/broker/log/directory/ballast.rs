@@ -8,11 +8,11 @@
 
 use std::io;
 
-use crate::log::fs::dir::{Dir, Open};
+use crate::fs::dir::{Dir, Open};
 
 /// In the root of a log directory.
 const BALLAST: &str = "ottla-ballast";
-pub(in crate::log) const FILES: u64 = 64;
+pub(crate) const FILES: u64 = 64;
 
 /// The numbers of the files that exist.
 fn files(dir: &dyn Dir) -> io::Result<Vec<u64>> {
@@ -30,7 +30,7 @@ fn path(number: u64) -> String {
 }
 
 /// Deletes one file. Returns false if none is left.
-pub(crate) fn release(dir: &dyn Dir) -> bool {
+pub fn release(dir: &dyn Dir) -> bool {
     let Some(last) = files(dir).ok().and_then(|mut files| files.pop()).map(path) else {
         return false;
     };
@@ -47,7 +47,7 @@ pub(crate) fn release(dir: &dyn Dir) -> bool {
 
 /// Allocates the missing files, using at most `spare_bytes`, and returns whether all exist. With
 /// `verifies`, it also allocates the existing ones, which have no blocks after a restore.
-pub(in crate::log) fn fill(
+pub(crate) fn fill(
     dir: &dyn Dir,
     file_bytes: u64,
     mut spare_bytes: u64,

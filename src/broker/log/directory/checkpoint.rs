@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use ottla_core::base::{BrokerEpoch, ClusterId, DirectoryId, NodeId, Offset, TopicId};
 
-use crate::log::error::Damage;
+use crate::error::Damage;
 
 /// Up to where each log is known to be flushed.
 pub(crate) const RECOVERY_POINTS: &str = "recovery-point-offset-checkpoint";
@@ -110,11 +110,11 @@ impl MetaProperties {
     }
 }
 
-pub(in crate::log) fn encode_clean_shutdown(epoch: BrokerEpoch) -> String {
+pub(crate) fn encode_clean_shutdown(epoch: BrokerEpoch) -> String {
     format!("{{\"version\":0,\"brokerEpoch\":{}}}", epoch.0)
 }
 
-pub(in crate::log) fn decode_clean_shutdown(bytes: &[u8]) -> Option<BrokerEpoch> {
+pub(crate) fn decode_clean_shutdown(bytes: &[u8]) -> Option<BrokerEpoch> {
     let text = std::str::from_utf8(bytes).ok()?.trim_end();
     let epoch = text.strip_prefix("{\"version\":0,\"brokerEpoch\":")?.strip_suffix('}')?;
     epoch.parse().ok().map(BrokerEpoch)

@@ -17,23 +17,23 @@
 use std::sync::atomic::Ordering;
 
 use super::{LogDirectory, log_start::checkpoint_directory};
-use crate::log::{error::LogError, fs::disk::Disk};
+use crate::{error::LogError, fs::disk::Disk};
 
 impl Disk {
     /// Whether root files are still written without copies, and the state only in memory.
-    pub(in crate::log) fn has_old_layout(&self) -> bool {
+    pub(crate) fn has_old_layout(&self) -> bool {
         self.has_old_layout.load(Ordering::Acquire)
     }
 
     /// Does no I/O.
-    pub(in crate::log) fn end_old_layout(&self) {
+    pub(crate) fn end_old_layout(&self) {
         self.has_old_layout.store(false, Ordering::Release);
     }
 }
 
 impl LogDirectory {
     /// Gives every root file its copies. All logs must be loaded.
-    pub(in crate::log) fn finish_conversion(&self) -> Result<(), LogError> {
+    pub(crate) fn finish_conversion(&self) -> Result<(), LogError> {
         self.disk.end_old_layout();
         if !self.disk.state().has_all_copies {
             // Earlier deletions left no manifest, so their segments would count as missing.

@@ -9,7 +9,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::{inventory::ExpectedLog, root_files::STATE};
-use crate::log::{
+use crate::{
     error::{Damage, LogError},
     fs::disk::Disk,
     write::journal::Anchor,
@@ -17,39 +17,39 @@ use crate::log::{
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::log) struct DirectoryState {
+pub(crate) struct DirectoryState {
     /// Every root file has copies, so one without them is damaged. Also, every deletion of segments
     /// is recorded in a manifest or in the log start offsets.
-    pub(in crate::log) has_all_copies: bool,
+    pub(crate) has_all_copies: bool,
     /// The broker epoch of a clean shutdown, until a log is opened again.
-    pub(in crate::log) clean_epoch: Option<i64>,
+    pub(crate) clean_epoch: Option<i64>,
     /// The broker's epoch in the cluster's metadata when the newest incarnation started.
-    pub(in crate::log) registered_epoch: Option<i64>,
+    pub(crate) registered_epoch: Option<i64>,
     /// The latest incarnations that used this directory, oldest first.
-    pub(in crate::log) incarnations: Vec<u128>,
+    pub(crate) incarnations: Vec<u128>,
     /// The last wall time that the node trusted.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::log) trusted_ms: Option<i64>,
+    pub(crate) trusted_ms: Option<i64>,
     /// The journal files that are in use.
-    pub(in crate::log) journal: [Option<Anchor>; 2],
+    pub(crate) journal: [Option<Anchor>; 2],
     /// The number of journal generations so far, over all incarnations.
-    pub(in crate::log) journal_generations: u64,
+    pub(crate) journal_generations: u64,
     /// Whether the segment files may lack journaled appends that were still in write buffers.
-    pub(in crate::log) may_buffer: bool,
+    pub(crate) may_buffer: bool,
     /// Logs that were deliberately removed, while the inventory or the journal may still name them.
-    pub(in crate::log) released: BTreeSet<String>,
+    pub(crate) released: BTreeSet<String>,
     /// Logs that have lost their tail, until they have recorded that themselves.
-    pub(in crate::log) lost: BTreeMap<String, ExpectedLog>,
+    pub(crate) lost: BTreeMap<String, ExpectedLog>,
 }
 
 impl DirectoryState {
-    pub(in crate::log) fn decode(bytes: &[u8]) -> Result<Self, Damage> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Damage> {
         serde_json::from_slice(bytes).map_err(|_| Damage::Format)
     }
 }
 
 #[derive(Debug, Default)]
-pub(in crate::log) struct StateFile {
+pub(crate) struct StateFile {
     /// Never held over I/O.
     state: Mutex<DirectoryState>,
     writing: Mutex<()>,
@@ -57,7 +57,7 @@ pub(in crate::log) struct StateFile {
 
 impl Disk {
     /// Reads the state while the directory opens. Returns whether it has one.
-    pub(in crate::log) fn read_state(&self) -> Result<bool, LogError> {
+    pub(crate) fn read_state(&self) -> Result<bool, LogError> {
         let Some(bytes) = self.read_root(STATE)? else { return Ok(false) };
         let state = DirectoryState::decode(&bytes);
         *self.state() = state.map_err(|damage| self.corrupt(STATE, 0, damage))?;
@@ -65,18 +65,18 @@ impl Disk {
     }
 
     /// The state in memory. A change can become durable at any time after the guard is dropped.
-    pub(in crate::log) fn state(&self) -> MutexGuard<'_, DirectoryState> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, DirectoryState> {
         self.state_file.state.lock()
     }
 
     /// Makes all earlier changes durable. Concurrent callers share a write.
-    pub(in crate::log) fn write_state(&self) -> Result<(), LogError> {
+    pub(crate) fn write_state(&self) -> Result<(), LogError> {
         let _writing = self.state_file.writing.lock();
         let bytes = serde_json::to_vec(&*self.state()).expect("all keys are strings");
         self.write_root(STATE, bytes)
     }
 
-    pub(in crate::log) fn update_state(
+    pub(crate) fn update_state(
         &self,
         change: impl FnOnce(&mut DirectoryState),
     ) -> Result<(), LogError> {

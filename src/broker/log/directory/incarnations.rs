@@ -13,14 +13,14 @@ use super::{
     LogDirectory,
     checkpoint::{CLEAN_SHUTDOWN, decode_clean_shutdown},
 };
-use crate::log::{error::LogError, fs::disk::Disk};
+use crate::{error::LogError, fs::disk::Disk};
 
 /// An incarnation is needed until a later start has seen its registration, which is normally the next.
 const INCARNATIONS_MAX: usize = 32;
 
 /// The broker epoch of the last shutdown, if the marker and the directory's state agree that it was
 /// clean. The old layout has only the marker.
-pub(in crate::log) fn read_clean_shutdown(
+pub(crate) fn read_clean_shutdown(
     disk: &Disk,
     has_marker: bool,
 ) -> Result<Option<BrokerEpoch>, LogError> {
@@ -45,7 +45,7 @@ pub(in crate::log) fn read_clean_shutdown(
 impl LogDirectory {
     /// Compares the directory with the broker's registration, which must name it, before any log is
     /// loaded. Returns whether the directory is an older copy. Does no I/O.
-    pub(crate) fn detect_rollback(&self, epoch: BrokerEpoch, incarnation: Uuid) -> bool {
+    pub fn detect_rollback(&self, epoch: BrokerEpoch, incarnation: Uuid) -> bool {
         let state = self.disk.state();
         let is_rolled_back = !state.incarnations.is_empty()
             && state.registered_epoch < Some(epoch.0)
@@ -71,7 +71,7 @@ impl LogDirectory {
     }
 
     /// Durably makes [`Self::detect_rollback`] report this directory, unless a clean shutdown dates it.
-    pub(crate) fn suspect_rollback(&self) -> Result<(), LogError> {
+    pub fn suspect_rollback(&self) -> Result<(), LogError> {
         if self.was_clean() || self.disk.has_old_layout() {
             return Ok(());
         }
@@ -79,19 +79,19 @@ impl LogDirectory {
     }
 
     /// Whether [`Self::detect_rollback`] has found outdated files. Does no I/O.
-    pub(crate) fn is_outdated(&self) -> bool {
+    pub fn is_outdated(&self) -> bool {
         self.found.is_outdated.load(Ordering::Acquire)
     }
 
     /// Whether this directory was used under a later registration than `epoch`. Does no I/O.
-    pub(crate) fn is_newer_than(&self, epoch: BrokerEpoch) -> bool {
+    pub fn is_newer_than(&self, epoch: BrokerEpoch) -> bool {
         self.clean_broker_epoch() > Some(epoch)
             || self.disk.state().registered_epoch > Some(epoch.0)
     }
 
     /// Durably records an incarnation that is about to register, after the logs are loaded.
     /// `registered` is the epoch of the broker's previous registration.
-    pub(crate) fn record_incarnation(
+    pub fn record_incarnation(
         &self,
         incarnation: Uuid,
         registered: Option<BrokerEpoch>,

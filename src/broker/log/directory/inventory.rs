@@ -20,7 +20,7 @@ use super::{
     LogDirectory, is_log_name, log_name, relocation::Expected, root_files::INVENTORY,
     space::unless_no_space,
 };
-use crate::log::{
+use crate::{
     LostTail,
     error::{Damage, LogError},
     partition::Log,
@@ -28,14 +28,14 @@ use crate::log::{
 
 /// What is known of a log from outside its own directory.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(in crate::log) struct ExpectedLog {
+pub(crate) struct ExpectedLog {
     topic_id: u128,
     /// It was flushed at least up to this offset.
     reached: i64,
 }
 
 impl ExpectedLog {
-    pub(in crate::log) const fn new(topic_id: TopicId, reached: Offset) -> Self {
+    pub(crate) const fn new(topic_id: TopicId, reached: Offset) -> Self {
         Self { topic_id: topic_id.0.as_u128(), reached: reached.0 }
     }
 
@@ -48,7 +48,7 @@ impl ExpectedLog {
 pub(super) type Listed = BTreeMap<String, u128>;
 
 #[derive(Debug, Default)]
-pub(in crate::log) struct Inventory {
+pub(crate) struct Inventory {
     /// As last written. Held over the write.
     listed: Mutex<Listed>,
     /// The expected logs that were neither opened nor released yet. Never held over I/O.
@@ -97,13 +97,13 @@ impl LogDirectory {
     }
 
     /// Durably gives the log `name` a lost tail of unknown length when it is opened.
-    pub(crate) fn suspect_lost_tail(&self, name: &str, topic_id: TopicId) -> Result<(), LogError> {
+    pub fn suspect_lost_tail(&self, name: &str, topic_id: TopicId) -> Result<(), LogError> {
         let lost = ExpectedLog::new(topic_id, Offset::ZERO);
         self.disk.update_state(|state| _ = state.lost.entry(name.to_owned()).or_insert(lost))
     }
 
     /// Whether the directory lists its logs, but had no record of `name` when it was opened.
-    pub(crate) fn is_unexpected(&self, name: &str) -> bool {
+    pub fn is_unexpected(&self, name: &str) -> bool {
         let has_inventory = self.disk.state().has_all_copies;
         has_inventory
             && self.expected_topic(name).is_none()
@@ -126,7 +126,7 @@ impl LogDirectory {
     }
 
     /// Lists the current logs, and forgets the releases that this makes unnecessary.
-    pub(in crate::log) fn write_inventory(&self) -> Result<(), LogError> {
+    pub(crate) fn write_inventory(&self) -> Result<(), LogError> {
         let mut listed = self.inventory.listed.lock();
         let no_release = self.inventory.releasing.try_write();
         let unopened = self.unopened_logs().into_iter();
@@ -148,13 +148,13 @@ impl LogDirectory {
     }
 
     /// The logs that this directory should hold, but that are not open. Does no I/O.
-    pub(crate) fn unopened_logs(&self) -> Vec<(String, TopicId)> {
+    pub fn unopened_logs(&self) -> Vec<(String, TopicId)> {
         let unopened = self.inventory.unopened.lock();
         unopened.iter().map(|(name, log)| (name.clone(), log.topic_id())).collect()
     }
 
     /// Logs the missing logs that a start has neither released nor re-created in this directory.
-    pub(in crate::log) fn report_missing(&self) {
+    pub(crate) fn report_missing(&self) {
         for (name, _) in self.unopened_logs() {
             if self.found.names.binary_search(&name).is_err() {
                 tracing::error!(
@@ -168,7 +168,7 @@ impl LogDirectory {
     }
 
     /// Whether this directory should have the log, but has not opened it.
-    pub(crate) fn misses(&self, topic: &str, id: TopicPartition) -> bool {
+    pub fn misses(&self, topic: &str, id: TopicPartition) -> bool {
         self.expects(&log_name(topic, id.partition), id.topic)
     }
 
@@ -177,13 +177,13 @@ impl LogDirectory {
     }
 
     /// The topic ID that the log `name` should have, until it is opened.
-    pub(in crate::log) fn expected_topic(&self, name: &str) -> Option<TopicId> {
+    pub(crate) fn expected_topic(&self, name: &str) -> Option<TopicId> {
         self.inventory.unopened.lock().get(name).map(|log| log.topic_id())
     }
 
     /// Durably records that these logs are not expected any more. The caller keeps the result until
     /// they are closed.
-    pub(crate) fn release(&self, names: Vec<String>) -> Result<impl Drop, LogError> {
+    pub fn release(&self, names: Vec<String>) -> Result<impl Drop, LogError> {
         let releasing = self.inventory.releasing.read();
         for name in names {
             self.inventory.unopened.lock().remove(&name);
@@ -200,7 +200,7 @@ impl LogDirectory {
     /// Ends the release of an earlier log called `name`, which would hide the loss of the new one.
     /// Its journal entries must be cancelled. During a concurrent release, this is left to the next
     /// checkpoint.
-    pub(in crate::log) fn end_release(&self, name: &str) -> Result<(), LogError> {
+    pub(crate) fn end_release(&self, name: &str) -> Result<(), LogError> {
         if !self.disk.state().released.contains(name) {
             return Ok(());
         }
@@ -217,11 +217,7 @@ impl LogDirectory {
     }
 
     /// Before the log `name` is created, durably records its loss if it should exist already.
-    pub(in crate::log) fn record_if_lost(
-        &self,
-        name: &str,
-        topic_id: TopicId,
-    ) -> Result<(), LogError> {
+    pub(crate) fn record_if_lost(&self, name: &str, topic_id: TopicId) -> Result<(), LogError> {
         if !self.expects(name, topic_id) {
             return Ok(());
         }
@@ -241,7 +237,7 @@ impl LogDirectory {
     }
 
     /// Passes a recorded loss on to a log that was just loaded or created.
-    pub(in crate::log) fn handle_opened(&self, log: &Log) -> Result<(), LogError> {
+    pub(crate) fn handle_opened(&self, log: &Log) -> Result<(), LogError> {
         self.inventory.unopened.lock().remove(log.name());
         let Some(lost) = self.disk.state().lost.get(log.name()).copied() else { return Ok(()) };
         if [log.topic_id(), TopicId::NONE].contains(&lost.topic_id()) {

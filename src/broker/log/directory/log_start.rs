@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use crate::log::{error::LogError, fs::disk::Disk, partition::Log};
+use crate::{error::LogError, fs::disk::Disk, partition::Log};
 
 /// Writes the start offsets of `logs` to their directories' checkpoints, with at most one write per
 /// directory. Returns a result for each log, in order. Blocks.
-pub(crate) fn checkpoint_log_starts(logs: &[Arc<Log>]) -> Vec<Result<(), LogError>> {
+pub fn checkpoint_log_starts(logs: &[Arc<Log>]) -> Vec<Result<(), LogError>> {
     let mut written = BTreeMap::new();
     let checkpoint = |log: &Arc<Log>| {
         let directory = written.entry(Arc::as_ptr(&log.disk));

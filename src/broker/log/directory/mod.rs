@@ -4,7 +4,7 @@
 //! caller can load many at once. Invariant: the marker of a clean shutdown is removed, durably,
 //! before the first log is opened for writing, and written again only after all are closed.
 
-pub(crate) mod ballast;
+pub mod ballast;
 pub mod checkpoint;
 mod conversion;
 pub(super) mod directory_state;
@@ -13,10 +13,10 @@ pub(super) mod inventory;
 pub(super) mod log_start;
 pub(super) mod moves;
 pub(super) mod opening;
-pub(crate) mod ownership;
+pub mod ownership;
 pub(super) mod relocation;
 pub(super) mod reserve;
-pub(crate) mod root_files;
+pub mod root_files;
 pub(super) mod space;
 pub(super) mod trusted_time;
 
@@ -159,7 +159,7 @@ impl LogDirectory {
     }
 
     /// Calls `then` once, when the directory goes offline, or at once where it is.
-    pub(crate) fn on_offline(&self, then: impl Fn(&LogError) + Send + Sync + 'static) {
+    pub fn on_offline(&self, then: impl Fn(&LogError) + Send + Sync + 'static) {
         self.disk.on_offline(Box::new(then));
     }
 
@@ -185,7 +185,7 @@ impl LogDirectory {
 
     /// Like [`Self::space`], but a volume that reports no size is unlimited, or full during a
     /// shortage.
-    pub(crate) fn space_limit(&self) -> Result<Space, LogError> {
+    pub fn space_limit(&self) -> Result<Space, LogError> {
         let space = self.disk.space_limit()?;
         let is_full = !space.is_measured() && self.shortage().is_some();
         Ok(if is_full { Space { usable_bytes: 0, ..space } } else { space })
@@ -193,7 +193,7 @@ impl LogDirectory {
 
     /// Files that are open now.
     #[must_use]
-    pub(crate) fn open_handles(&self) -> usize {
+    pub fn open_handles(&self) -> usize {
         self.disk.open_handles()
     }
 
@@ -204,23 +204,23 @@ impl LogDirectory {
     }
 
     /// The broker epoch of the last shutdown, if that was clean. Earlier releases wrote -1.
-    pub(crate) fn clean_broker_epoch(&self) -> Option<BrokerEpoch> {
+    pub fn clean_broker_epoch(&self) -> Option<BrokerEpoch> {
         self.found.clean_epoch.filter(|_| !self.found.is_outdated.load(Ordering::Acquire))
     }
 
     /// Sets the epoch that [`Self::close`] writes to the clean shutdown marker. Does no I/O.
-    pub(crate) fn set_broker_epoch(&self, epoch: BrokerEpoch) {
+    pub fn set_broker_epoch(&self, epoch: BrokerEpoch) {
         *self.broker_epoch.lock() = Some(epoch);
     }
 
     /// Calls `notify` with a log's name whenever its damage changes. It runs on the thread that
     /// found the damage, so it must neither block nor call the log.
-    pub(crate) fn on_damage(&self, notify: impl Fn(&str) + Send + Sync + 'static) {
+    pub fn on_damage(&self, notify: impl Fn(&str) + Send + Sync + 'static) {
         self.disk.on_damage.lock().push(Arc::new(notify));
     }
 
     /// The number of files that were rebuilt since the directory was opened.
-    pub(crate) fn rebuilt_files(&self) -> u64 {
+    pub fn rebuilt_files(&self) -> u64 {
         self.disk.rebuilt_files.load(Ordering::Relaxed)
     }
 
@@ -270,7 +270,7 @@ impl LogDirectory {
 
     /// Like [`Self::load`], but expires no producers, because a node that starts has not checked its
     /// clock yet.
-    pub(crate) fn load_without_expiry(
+    pub fn load_without_expiry(
         &self,
         name: &str,
         config: Arc<LogConfig>,
@@ -332,12 +332,12 @@ impl LogDirectory {
         self.logs.read().get(&*log_name(topic, partition)).cloned()
     }
 
-    pub(crate) fn disk_id(&self) -> DiskId {
+    pub fn disk_id(&self) -> DiskId {
         self.disk.id()
     }
 
     /// Whether `log` is or was stored in this directory.
-    pub(crate) fn stores(&self, log: &Log) -> bool {
+    pub fn stores(&self, log: &Log) -> bool {
         Arc::ptr_eq(&self.disk, &log.disk)
     }
 
@@ -348,7 +348,7 @@ impl LogDirectory {
     }
 
     /// The number of open logs and futures.
-    pub(crate) fn log_count(&self) -> usize {
+    pub fn log_count(&self) -> usize {
         let logs = self.logs.read().len();
         logs + self.futures.read().len()
     }
@@ -439,7 +439,7 @@ impl LogDirectory {
     ///
     /// # Errors
     /// Where the disk fails, or the directory closes; the next start finds those that are left.
-    pub(crate) fn delete_all(&self, logs: &[(&str, PartitionIndex)]) -> Result<(), LogError> {
+    pub fn delete_all(&self, logs: &[(&str, PartitionIndex)]) -> Result<(), LogError> {
         let names = logs.iter().map(|(topic, partition)| log_name(topic, *partition));
         let names: Vec<_> = names.filter(|name| self.logs.read().contains_key(&**name)).collect();
         let Some(first) = names.first() else { return Ok(()) };
@@ -485,7 +485,7 @@ impl LogDirectory {
     }
 
     /// Whether [`Self::sweep`] has deleted logs to remove. Does no I/O.
-    pub(crate) fn needs_sweep(&self) -> bool {
+    pub fn needs_sweep(&self) -> bool {
         self.needs_sweep.load(Ordering::Acquire)
     }
 
@@ -547,7 +547,7 @@ impl LogDirectory {
     }
 
     /// [`Self::checkpoint`], unless the directory is closed.
-    pub(crate) fn checkpoint_if_open(&self) -> Result<(), LogError> {
+    pub fn checkpoint_if_open(&self) -> Result<(), LogError> {
         let _open = self.stay_open("the directory")?;
         self.checkpoint()
     }

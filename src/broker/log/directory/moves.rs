@@ -21,7 +21,7 @@ use super::{
     ownership::future_name,
     read_offsets,
 };
-use crate::log::{
+use crate::{
     cleanup::compaction::Turn,
     config::LogConfig,
     error::{AppendError, Damage, LogError, Operation},
@@ -34,8 +34,8 @@ use crate::log::{
     write::journal::ALL_SEGMENTS,
 };
 
-pub(in crate::log) const FUTURE: &str = "-future";
-pub(in crate::log) const STRAY: &str = "-stray";
+pub(crate) const FUTURE: &str = "-future";
+pub(crate) const STRAY: &str = "-stray";
 
 /// Why a copy does not go on.
 #[derive(Debug, thiserror::Error)]
@@ -97,15 +97,15 @@ pub struct Copied {
 
 /// The right to copy a log, which is not compacted as long as this lives.
 #[derive(Debug)]
-pub(crate) struct CopyTurn(#[expect(dead_code, reason = "held for its drop")] Turn);
+pub struct CopyTurn(#[expect(dead_code, reason = "held for its drop")] Turn);
 
 /// The name of the log that a directory holds the future of.
-pub(in crate::log) fn key_of(name: &str) -> Option<&str> {
+pub(crate) fn key_of(name: &str) -> Option<&str> {
     Some(name.strip_suffix(FUTURE)?.rsplit_once('.')?.0)
 }
 
 /// The logs that have moved away, as far as anything is left of them.
-pub(in crate::log) fn read_moved(disk: &Disk, names: &[String]) -> Result<Offsets, LogError> {
+pub(crate) fn read_moved(disk: &Disk, names: &[String]) -> Result<Offsets, LogError> {
     let mut moved = read_offsets(disk, MOVED)?;
     let noted = moved.len();
     moved.retain(|name, _| names.contains(name));
@@ -124,7 +124,7 @@ fn write_moved(disk: &Disk, moved: &Offsets) -> Result<(), LogError> {
 impl Log {
     /// Keeps the log from being compacted while it is copied; none while a compaction runs.
     #[must_use]
-    pub(crate) fn begin_copy(self: &Arc<Self>) -> Option<CopyTurn> {
+    pub fn begin_copy(self: &Arc<Self>) -> Option<CopyTurn> {
         self.take_turn().map(CopyTurn)
     }
 
@@ -159,7 +159,7 @@ impl LogDirectory {
     }
 
     /// The logs whose futures lay here when the directory was opened.
-    pub(crate) fn found_futures(&self) -> impl Iterator<Item = &str> {
+    pub fn found_futures(&self) -> impl Iterator<Item = &str> {
         self.found.futures.keys().map(String::as_str)
     }
 
@@ -169,7 +169,7 @@ impl LogDirectory {
     ///
     /// # Errors
     /// Where the disk fails.
-    pub(crate) fn load_future(
+    pub fn load_future(
         &self,
         of: &str,
         source: &Log,
@@ -197,7 +197,7 @@ impl LogDirectory {
     ///
     /// # Errors
     /// Where the disk fails.
-    pub(crate) fn delete_found_future(&self, of: &str) -> Result<(), LogError> {
+    pub fn delete_found_future(&self, of: &str) -> Result<(), LogError> {
         let Some(name) = self.found.futures.get(of) else { return Ok(()) };
         self.delete_unopened(name, of)
     }
@@ -206,7 +206,7 @@ impl LogDirectory {
     ///
     /// # Errors
     /// Where the disk fails.
-    pub(crate) fn begin_future(
+    pub fn begin_future(
         &self,
         of: &Log,
         config: Arc<LogConfig>,
@@ -234,7 +234,7 @@ impl LogDirectory {
     ///
     /// # Errors
     /// Where the disk fails.
-    pub(crate) fn drop_future(&self, future: &Log) -> Result<(), LogError> {
+    pub fn drop_future(&self, future: &Log) -> Result<(), LogError> {
         let _open = self.stay_open(&future.key)?;
         if self.futures.write().remove(&future.key).is_none() {
             return Ok(());
@@ -264,7 +264,7 @@ impl LogDirectory {
         self.change_moved(|moved| moved.remove(name).is_some())
     }
 
-    pub(crate) fn note_moved(&self, name: &str, end: Offset) -> Result<(), LogError> {
+    pub fn note_moved(&self, name: &str, end: Offset) -> Result<(), LogError> {
         self.change_moved(|moved| {
             moved.insert(name.to_owned(), end);
             true
@@ -289,7 +289,7 @@ impl LogDirectory {
     ///
     /// # Errors
     /// Where the disk fails.
-    pub(crate) fn delete_moved(&self, name: &str) -> Result<(), LogError> {
+    pub fn delete_moved(&self, name: &str) -> Result<(), LogError> {
         if !self.moved.read().contains_key(name) {
             return Ok(());
         }
@@ -303,7 +303,7 @@ impl LogDirectory {
     ///
     /// # Errors
     /// Where the disk fails.
-    pub(crate) fn set_aside(&self, log: &Log) -> Result<(), LogError> {
+    pub fn set_aside(&self, log: &Log) -> Result<(), LogError> {
         let _critical = self.disk.critical()?;
         self.disk.discard_journaled(&log.name, ALL_SEGMENTS, || log.flush().map(drop))?;
         log.write_buffer()?;

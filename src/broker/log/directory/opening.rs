@@ -24,7 +24,7 @@ use super::{
     read_offsets,
     relocation::{Expected, Relocations},
 };
-use crate::log::{
+use crate::{
     error::{LogError, Operation, StorageError},
     fs::{
         dir::{Dir, is_directory_link},
@@ -35,7 +35,7 @@ use crate::log::{
 
 /// A sync of the volume, the reserve and a deletion would all miss a log behind a link.
 // Differs from Kafka: the link is not followed.
-pub(in crate::log) const LINKED_LOG: &str = "a partition's directory must not be a symbolic link. \
+pub(crate) const LINKED_LOG: &str = "a partition's directory must not be a symbolic link. \
     Replace the link with the directory, or remove it and move the directory into another of the \
     node's log.dirs";
 
@@ -60,9 +60,7 @@ impl LogDirectory {
 
     /// [`Self::open`] for all directories of a node. Returns a result for each, in order, or an error
     /// that prevents the start. After a lack of space, the call can be repeated.
-    pub(crate) fn open_all(
-        dirs: &[Arc<dyn Dir>],
-    ) -> Result<Vec<Result<Self, LogError>>, OpenError> {
+    pub fn open_all(dirs: &[Arc<dyn Dir>]) -> Result<Vec<Result<Self, LogError>>, OpenError> {
         let mut all = Vec::new();
         for dir in dirs {
             all.push(match Opening::read(Arc::clone(dir)) {

@@ -33,7 +33,7 @@ use super::{
     number_of,
     space::unless_no_space,
 };
-use crate::log::{
+use crate::{
     error::{LogError, Operation, StorageError},
     fs::{
         dir::{Dir, Entry, Open},
@@ -45,7 +45,7 @@ use crate::log::{
 };
 
 /// An empty file in the root of a log directory: all of the node's logs there have owner markers.
-pub(crate) const MARKED: &str = "ottla-log-directory";
+pub const MARKED: &str = "ottla-log-directory";
 const MARKER_PREFIX: &str = "ottla-owner.";
 /// The lock files of a log directory or a bucket, and of a metadata store.
 const LOCK_FILES: [&str; 2] = [".lock", "LOCK"];
@@ -54,10 +54,10 @@ const NESTING_MAX: u8 = 8;
 
 /// What the cluster's metadata has under a log's name.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct KnownTopic {
-    pub(crate) id: TopicId,
+pub struct KnownTopic {
+    pub id: TopicId,
     /// Whether this node is a replica of the log's partition.
-    pub(crate) is_replica: bool,
+    pub is_replica: bool,
 }
 
 /// The parts of `ottla-owner.<cluster ID>.<node ID>.<topic ID>.<CRC of the log's name>`.
@@ -114,7 +114,7 @@ impl Contents {
 }
 
 /// Whether a file in a log's directory has a name that Ottla writes.
-pub(crate) fn is_log_file(name: &str) -> bool {
+pub fn is_log_file(name: &str) -> bool {
     let small = name.strip_suffix(".tmp").unwrap_or(name);
     if [PARTITION_METADATA, LEADER_EPOCHS, MIRROR, MANIFEST, PRODUCER_OWNERS].contains(&small)
         || Stamp::parse(name).is_some()
@@ -155,7 +155,7 @@ fn may_hold_lock(dir: &dyn Dir, path: &str, entries: &[Entry], depth: u8) -> boo
 }
 
 /// The entries of a log's directory that recovery may change or remove.
-pub(in crate::log) fn list_log_files(disk: &Disk, path: &str) -> Result<Vec<Entry>, LogError> {
+pub(crate) fn list_log_files(disk: &Disk, path: &str) -> Result<Vec<Entry>, LogError> {
     let mut entries = disk.run(Operation::List, path, |dir| dir.list(path))?;
     entries.retain(is_log_entry);
     Ok(entries)
@@ -163,15 +163,15 @@ pub(in crate::log) fn list_log_files(disk: &Disk, path: &str) -> Result<Vec<Entr
 
 /// The logs that were set aside, which only an operator removes.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Strays {
-    pub(crate) logs: u64,
-    pub(crate) bytes: u64,
+pub struct Strays {
+    pub logs: u64,
+    pub bytes: u64,
 }
 
 impl LogDirectory {
     /// Decides whether a log that was found belongs to this node and may be loaded. A foreign log is
     /// set aside, and a directory without any log files is left alone.
-    pub(crate) fn claim(&self, name: &str, known: Option<KnownTopic>) -> Result<bool, LogError> {
+    pub fn claim(&self, name: &str, known: Option<KnownTopic>) -> Result<bool, LogError> {
         let contents = self.contents(name)?;
         // Before the first flush, a power cut can tear the metadata or drop the marker.
         let was_flushed = self.checkpointed(name).recovery_point > Offset::ZERO;
@@ -214,14 +214,14 @@ impl LogDirectory {
     }
 
     /// Records that [`Self::claim`] has seen every log that was found.
-    pub(crate) fn finish_claims(&self) -> Result<(), LogError> {
+    pub fn finish_claims(&self) -> Result<(), LogError> {
         self.disk.run(Operation::Create, MARKED, |dir| dir.open(MARKED, Open::OrCreate).map(drop))
     }
 
     /// Creates and marks the directory `path` for the log `name`. If a directory that is not this log
     /// has appeared under that path, it is set aside first. Returns false if it already has files
     /// of this log.
-    pub(in crate::log) fn create_log_directory(
+    pub(crate) fn create_log_directory(
         &self,
         path: &str,
         name: &str,
@@ -239,7 +239,7 @@ impl LogDirectory {
 
     /// Decides whether the directory `path` is a future of the log `name` of `topic_id`, or one that
     /// this node created for an earlier topic. Any other is set aside.
-    pub(in crate::log) fn claim_future(
+    pub(crate) fn claim_future(
         &self,
         path: &str,
         name: &str,
@@ -263,7 +263,7 @@ impl LogDirectory {
 
     /// Deletes the unopened directory `path` of the log `name` if this node created it, and otherwise
     /// sets it aside.
-    pub(in crate::log) fn delete_unopened(&self, path: &str, name: &str) -> Result<(), LogError> {
+    pub(crate) fn delete_unopened(&self, path: &str, name: &str) -> Result<(), LogError> {
         let contents = self.contents(path)?;
         if !self.is_own(&contents, path, name) {
             return self.set_foreign_aside(path, &contents);
@@ -300,7 +300,7 @@ impl LogDirectory {
     }
 
     /// The stray logs as of the last [`Self::sweep`]. Does no I/O.
-    pub(crate) fn strays(&self) -> Strays {
+    pub fn strays(&self) -> Strays {
         *self.strays.lock()
     }
 
@@ -362,11 +362,7 @@ impl LogDirectory {
 
     /// Whether the directory `name` still holds the log of `topic_id` that this node wrote. An operator
     /// may have replaced it while the node was down.
-    pub(in crate::log) fn is_same_log(
-        &self,
-        name: &str,
-        topic_id: TopicId,
-    ) -> Result<bool, LogError> {
+    pub(crate) fn is_same_log(&self, name: &str, topic_id: TopicId) -> Result<bool, LogError> {
         let contents = self.contents(name)?;
         let marked = self.marked_topic(&contents, name);
         let is_own = contents.is_unmarked() || marked.is_some();
@@ -408,7 +404,7 @@ impl LogDirectory {
         Some(marker.topic_id)
     }
 
-    pub(in crate::log) fn write_marker(
+    pub(crate) fn write_marker(
         &self,
         path: &str,
         name: &str,
@@ -447,6 +443,6 @@ impl LogDirectory {
 }
 
 /// The directory of the future of the log `name`.
-pub(in crate::log) fn future_name(name: &str, topic_id: TopicId) -> String {
+pub(crate) fn future_name(name: &str, topic_id: TopicId) -> String {
     format!("{name}.{}{FUTURE}", topic_id.0.simple())
 }

@@ -11,14 +11,14 @@ use ottla_core::base::TopicId;
 use tracing::info;
 
 use super::LogDirectory;
-use crate::log::error::LogError;
+use crate::error::LogError;
 
 /// The logs that a directory should have, according to its own files.
 pub(super) type Expected = BTreeMap<String, TopicId>;
 
 /// The former and the new directory of each moved log.
 #[derive(Default)]
-pub(in crate::log) struct Relocations<'a>(BTreeMap<&'a str, [&'a LogDirectory; 2]>);
+pub(crate) struct Relocations<'a>(BTreeMap<&'a str, [&'a LogDirectory; 2]>);
 
 fn is_same(one: &LogDirectory, other: &LogDirectory) -> bool {
     Arc::ptr_eq(&one.disk, &other.disk)
@@ -46,11 +46,7 @@ impl<'a> Relocations<'a> {
 
     /// The directory that now has the log `name` of `directory`. `None` if a log has moved in under
     /// that name, so that what `directory` knows is about an earlier one.
-    pub(in crate::log) fn home(
-        &self,
-        directory: &'a LogDirectory,
-        name: &str,
-    ) -> Option<&'a LogDirectory> {
+    pub(crate) fn home(&self, directory: &'a LogDirectory, name: &str) -> Option<&'a LogDirectory> {
         match self.0.get(name) {
             Some(&[from, to]) => is_same(from, directory).then_some(to),
             None => Some(directory),
@@ -58,7 +54,7 @@ impl<'a> Relocations<'a> {
     }
 
     /// `directory`, and those to which its logs were moved.
-    pub(in crate::log) fn homes(&self, directory: &'a LogDirectory) -> Vec<&'a LogDirectory> {
+    pub(crate) fn homes(&self, directory: &'a LogDirectory) -> Vec<&'a LogDirectory> {
         let mut homes = vec![directory];
         for (_, to) in self.departed(directory) {
             if !homes.iter().any(|home| is_same(home, to)) {
@@ -69,10 +65,7 @@ impl<'a> Relocations<'a> {
     }
 
     /// The logs that `directory` had when the node stopped, each with the directory that has it now.
-    pub(in crate::log) fn logs_of(
-        &self,
-        directory: &'a LogDirectory,
-    ) -> Vec<(String, &'a LogDirectory)> {
+    pub(crate) fn logs_of(&self, directory: &'a LogDirectory) -> Vec<(String, &'a LogDirectory)> {
         let stayed = directory.found().into_iter().filter(|name| !self.0.contains_key(&**name));
         let departed = self.departed(directory).into_iter().map(|(name, to)| (name.to_owned(), to));
         stayed.map(|name| (name, directory)).chain(departed).collect()

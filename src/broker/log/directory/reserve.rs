@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use crate::log::fs::dir::Capacity;
+use crate::fs::dir::Capacity;
 
 const MIB: u64 = 1 << 20;
 /// The estimate is replaced by a measurement after at most this many admitted bytes.
@@ -23,7 +23,7 @@ const COMMIT_RATE_MIN: u64 = 16 << 10;
 
 /// The source of an append, in the order in which they are stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Writer {
+pub enum Writer {
     /// A client or a cluster link.
     Producer,
     /// A replica outside the ISR, or a move between log directories.
@@ -51,7 +51,7 @@ impl Writer {
 
 /// Why a write is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Shortage {
+pub enum Shortage {
     #[error("{free} bytes are free, and {needed} are needed (ottla.log.reserve.bytes)")]
     Bytes { free: u64, needed: u64 },
     #[error("{free} inodes are free, and {needed} are needed")]
@@ -64,7 +64,7 @@ pub(crate) enum Shortage {
 
 impl Shortage {
     /// What ends it.
-    pub(in crate::log) const fn remedy(self) -> &'static str {
+    pub(crate) const fn remedy(self) -> &'static str {
         match self {
             Self::Oversized { .. } => "an operator lowers that setting, or sets it to -1",
             _ => "an operator deletes topics or records, lowers retention, or enlarges the volume",
@@ -74,7 +74,7 @@ impl Shortage {
 
 /// The space accounting of one log directory.
 #[derive(Debug, Default)]
-pub(in crate::log) struct Reserve {
+pub(crate) struct Reserve {
     /// `None` derives it from the volume's size.
     configured_bytes: Option<u64>,
     /// Without a measurement, only a failed write stops producers.
@@ -89,7 +89,7 @@ pub(in crate::log) struct Reserve {
     /// Why producers are stopped.
     shortage: Option<Shortage>,
     /// The bytes per second by which its tiered logs grow, if it has any.
-    pub(in crate::log) tiered_rate: Option<u64>,
+    pub(crate) tiered_rate: Option<u64>,
 }
 
 /// 1% of the volume, but at least an eighth of a small one.
@@ -97,47 +97,47 @@ fn scaled(total: u64, small: u64, max: u64) -> u64 {
     (total / 100).max(small.min(total / 8)).min(max)
 }
 
-pub(in crate::log) fn default_bytes(total_bytes: u64) -> u64 {
+pub(crate) fn default_bytes(total_bytes: u64) -> u64 {
     scaled(total_bytes, 256 * MIB, 10 << 30)
 }
 
 /// The size of the [ballast](super::ballast) on a volume.
-pub(in crate::log) fn ballast_bytes(total_bytes: u64) -> u64 {
+pub(crate) fn ballast_bytes(total_bytes: u64) -> u64 {
     (default_bytes(total_bytes) / 2).min(BALLAST_MAX_BYTES)
 }
 
 impl Reserve {
-    pub(in crate::log) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.configured_bytes.unwrap_or_else(|| default_bytes(self.total_bytes()))
     }
 
-    pub(in crate::log) const fn shortage(&self) -> Option<Shortage> {
+    pub(crate) const fn shortage(&self) -> Option<Shortage> {
         self.shortage
     }
 
-    pub(in crate::log) const fn is_exhausted(&self) -> bool {
+    pub(crate) const fn is_exhausted(&self) -> bool {
         self.is_exhausted
     }
 
     /// The value for [`Self::handle_measured`] of a measurement that starts now.
-    pub(in crate::log) const fn admitted_bytes(&self) -> u64 {
+    pub(crate) const fn admitted_bytes(&self) -> u64 {
         self.admitted_bytes
     }
 
     /// Indexes, the journal and other programs use space too, so the estimate drifts.
-    pub(in crate::log) fn needs_measurement(&self) -> bool {
+    pub(crate) fn needs_measurement(&self) -> bool {
         let step = (default_bytes(self.total_bytes()) / 16).min(UNMEASURED_MAX_BYTES);
         self.capacity.is_some() && self.admitted_bytes - self.measured_at > step
     }
 
     /// `segment_bytes`, lowered to suit the volume.
-    pub(in crate::log) fn limit_segment(&self, segment_bytes: u32) -> u32 {
+    pub(crate) fn limit_segment(&self, segment_bytes: u32) -> u32 {
         let max = self.capacity.map_or(u64::MAX, |it| (it.total_bytes / SEGMENT_DIVISOR).max(MIB));
         segment_bytes.min(u32::try_from(max).unwrap_or(u32::MAX))
     }
 
     /// The free space that `writer` must leave. A raised reserve all goes to the other writers.
-    pub(in crate::log) fn floor_bytes(&self, writer: Writer) -> u64 {
+    pub(crate) fn floor_bytes(&self, writer: Writer) -> u64 {
         match writer {
             Writer::Producer => self.bytes(),
             _ => writer.floor(self.bytes().min(default_bytes(self.total_bytes()))),
@@ -145,12 +145,12 @@ impl Reserve {
     }
 
     /// Whether less than one default reserve is left for producers.
-    pub(in crate::log) fn is_nearly_full(&self) -> bool {
+    pub(crate) fn is_nearly_full(&self) -> bool {
         self.headroom_bytes() < default_bytes(self.total_bytes())
     }
 
     /// The time until producers are stopped if nothing is evicted. `None` if they never are.
-    pub(in crate::log) fn outage_margin(&self) -> Option<Duration> {
+    pub(crate) fn outage_margin(&self) -> Option<Duration> {
         let rate = self.tiered_rate.filter(|_| self.total_bytes() > 0)?;
         match self.headroom_bytes() {
             0 => Some(Duration::ZERO),
@@ -160,16 +160,16 @@ impl Reserve {
 
     /// The bytes per second that offset commits may use. The rate falls with the free space, so
     /// compaction catches up before they reach the reserve.
-    pub(in crate::log) fn commit_rate(&self) -> u64 {
+    pub(crate) fn commit_rate(&self) -> u64 {
         let min = (default_bytes(self.total_bytes()) / COMMIT_RESERVE_DIVISOR).max(COMMIT_RATE_MIN);
         (self.headroom_bytes() / COMMIT_HEADROOM_DIVISOR).max(min)
     }
 
-    pub(in crate::log) const fn configure(&mut self, bytes: Option<u64>) {
+    pub(crate) const fn configure(&mut self, bytes: Option<u64>) {
         self.configured_bytes = bytes;
     }
 
-    pub(in crate::log) fn handle_measured(&mut self, capacity: Capacity, started_at: u64) {
+    pub(crate) fn handle_measured(&mut self, capacity: Capacity, started_at: u64) {
         if started_at < self.measured_at {
             return;
         }
@@ -183,13 +183,13 @@ impl Reserve {
     }
 
     /// The file system has rejected a write.
-    pub(in crate::log) const fn handle_exhausted(&mut self) {
+    pub(crate) const fn handle_exhausted(&mut self) {
         (self.is_exhausted, self.shortage) = (true, Some(Shortage::Exhausted));
     }
 
     /// The file system takes writes again. Producers resume with the next measurement, or
     /// immediately if the volume reports no size.
-    pub(in crate::log) const fn handle_recovered(&mut self) {
+    pub(crate) const fn handle_recovered(&mut self) {
         self.is_exhausted = false;
         if self.capacity.is_none() {
             self.shortage = None;
@@ -197,7 +197,7 @@ impl Reserve {
     }
 
     /// Counts `bytes` as used, unless `writer` may not write them.
-    pub(in crate::log) fn admit(&mut self, writer: Writer, bytes: u64) -> Result<(), Shortage> {
+    pub(crate) fn admit(&mut self, writer: Writer, bytes: u64) -> Result<(), Shortage> {
         if self.capacity.is_none() {
             return self.shortage.filter(|_| writer == Writer::Producer).map_or(Ok(()), Err);
         }

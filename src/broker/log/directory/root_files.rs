@@ -15,7 +15,7 @@ use tracing::error;
 use super::checkpoint::{
     CLEANER, HIGH_WATERMARKS, LOG_STARTS, META_PROPERTIES, MOVED, MetaProperties, RECOVERY_POINTS,
 };
-use crate::log::{
+use crate::{
     error::{LogError, Operation, StorageError},
     fs::{
         dir::{Dir, Open, is_media_error, read_all, replace_all},
@@ -24,10 +24,10 @@ use crate::log::{
 };
 
 /// See `directory_state`. Exists only as copies.
-pub(in crate::log) const STATE: &str = "state";
+pub(crate) const STATE: &str = "state";
 /// See `inventory`. Exists only as copies.
-pub(in crate::log) const INVENTORY: &str = "logs";
-pub(in crate::log) const NAMES: [&str; 8] = [
+pub(crate) const INVENTORY: &str = "logs";
+pub(crate) const NAMES: [&str; 8] = [
     META_PROPERTIES,
     RECOVERY_POINTS,
     LOG_STARTS,
@@ -39,7 +39,7 @@ pub(in crate::log) const NAMES: [&str; 8] = [
 ];
 
 /// The paths of the copies of the file `name`.
-pub(crate) fn copies_of(name: &str) -> [String; 2] {
+pub fn copies_of(name: &str) -> [String; 2] {
     [0, 1].map(|index| format!("ottla-copy.{index}.{name}"))
 }
 
@@ -49,10 +49,10 @@ fn kafka_path(name: &str) -> Option<String> {
 
 /// One version of a file.
 #[derive(Debug)]
-pub(in crate::log) struct Version {
+pub(crate) struct Version {
     /// 0 if it has no copies yet.
     sequence: u64,
-    pub(in crate::log) content: Vec<u8>,
+    pub(crate) content: Vec<u8>,
 }
 
 impl Version {
@@ -71,10 +71,10 @@ impl Version {
 }
 
 /// What the disk has of one file: its two copies, and then Kafka's file if it has one.
-pub(in crate::log) struct Stored {
+pub(crate) struct Stored {
     name: &'static str,
     files: Vec<(String, io::Result<Vec<u8>>)>,
-    pub(in crate::log) was_interrupted: bool,
+    pub(crate) was_interrupted: bool,
 }
 
 fn is_missing(read: &io::Result<Vec<u8>>) -> bool {
@@ -84,10 +84,7 @@ fn is_missing(read: &io::Result<Vec<u8>>) -> bool {
 impl Stored {
     /// Changes nothing. Fails for errors that are not damage, such as a missing permission, with the
     /// path of the file that has the error.
-    pub(in crate::log) fn read(
-        dir: &dyn Dir,
-        name: &'static str,
-    ) -> Result<Self, (String, io::Error)> {
+    pub(crate) fn read(dir: &dyn Dir, name: &'static str) -> Result<Self, (String, io::Error)> {
         let (mut files, mut was_interrupted) = (Vec::new(), false);
         for path in copies_of(name).into_iter().chain(kafka_path(name)) {
             let read = read_all(dir, &path);
@@ -103,22 +100,22 @@ impl Stored {
         Ok(Self { name, files, was_interrupted })
     }
 
-    pub(in crate::log) fn has_copies(&self) -> bool {
+    pub(crate) fn has_copies(&self) -> bool {
         !self.files[..2].iter().all(|(_, read)| is_missing(read))
     }
 
-    pub(in crate::log) fn exists(&self) -> bool {
+    pub(crate) fn exists(&self) -> bool {
         !self.files.iter().all(|(_, read)| is_missing(read))
     }
 
     /// The newest intact copy.
-    pub(in crate::log) fn newest(&self) -> Option<Version> {
+    pub(crate) fn newest(&self) -> Option<Version> {
         let copies = self.files[..2].iter().filter_map(|(_, read)| read.as_ref().ok());
         copies.filter_map(|bytes| Version::decode(self.name, bytes)).max_by_key(|one| one.sequence)
     }
 
     /// The files that do not hold `version`, each with the cause.
-    pub(in crate::log) fn differences(&self, version: &Version) -> Vec<(String, String)> {
+    pub(crate) fn differences(&self, version: &Version) -> Vec<(String, String)> {
         let copy = version.encode(self.name);
         let files = self.files.iter().zip([&copy, &copy, &version.content]);
         let differences = files.filter_map(|((path, read), expected)| {
@@ -136,7 +133,7 @@ impl Stored {
 
 /// The identity of a directory that is not open. Changes nothing. Also fails if another root file
 /// would keep the directory from opening.
-pub(crate) fn read_meta(dir: &dyn Dir) -> Result<Option<MetaProperties>, LogError> {
+pub fn read_meta(dir: &dyn Dir) -> Result<Option<MetaProperties>, LogError> {
     let absolute = |path: &str| format!("{}/{path}", dir.location());
     let failed = |(path, error): (String, io::Error)| StorageError {
         operation: Operation::Read,
@@ -159,7 +156,7 @@ pub(crate) fn read_meta(dir: &dyn Dir) -> Result<Option<MetaProperties>, LogErro
 
 /// The current version of each of [`NAMES`]. Each lock is held over that file's I/O.
 #[derive(Debug, Default)]
-pub(in crate::log) struct RootFiles([Mutex<Option<Version>>; NAMES.len()]);
+pub(crate) struct RootFiles([Mutex<Option<Version>>; NAMES.len()]);
 
 impl RootFiles {
     fn of(&self, name: &str) -> &Mutex<Option<Version>> {
@@ -175,10 +172,7 @@ impl Disk {
 
     /// Reads a root file while the directory opens, and rebuilds its damaged parts. If no copy is
     /// intact, a checkpoint counts as empty, which is safe: logs are then validated in full.
-    pub(in crate::log) fn read_root(
-        &self,
-        name: &'static str,
-    ) -> Result<Option<Vec<u8>>, LogError> {
+    pub(crate) fn read_root(&self, name: &'static str) -> Result<Option<Vec<u8>>, LogError> {
         let stored = self.read_stored(name)?;
         if stored.has_copies() {
             self.end_old_layout();
@@ -213,7 +207,7 @@ impl Disk {
 
     /// Durably replaces a root file, unless it is unchanged. In the old layout, only Kafka's file is
     /// written.
-    pub(in crate::log) fn write_root(&self, name: &str, content: Vec<u8>) -> Result<(), LogError> {
+    pub(crate) fn write_root(&self, name: &str, content: Vec<u8>) -> Result<(), LogError> {
         let mut current = self.root_files.of(name).lock();
         let sequence = current.as_ref().map_or(0, |version| version.sequence);
         if sequence > 0 && current.as_ref().is_some_and(|version| version.content == content) {
@@ -252,7 +246,7 @@ impl Disk {
     }
 
     /// Writes the copies of the files that have none, and records that all have them.
-    pub(in crate::log) fn copy_root_files(&self) -> Result<(), LogError> {
+    pub(crate) fn copy_root_files(&self) -> Result<(), LogError> {
         for name in NAMES {
             let mut current = self.root_files.of(name).lock();
             if let Some(version) = current.as_mut().filter(|version| version.sequence == 0) {
@@ -265,7 +259,7 @@ impl Disk {
     }
 
     /// Rebuilds the root files that differ from what was last written.
-    pub(in crate::log) fn scrub_root_files(&self) -> Result<(), LogError> {
+    pub(crate) fn scrub_root_files(&self) -> Result<(), LogError> {
         for name in NAMES {
             let current = self.root_files.of(name).lock();
             if let Some(version) = current.as_ref().filter(|version| version.sequence > 0) {

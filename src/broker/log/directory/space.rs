@@ -30,7 +30,7 @@ use super::{
     LogDirectory, ballast,
     reserve::{Reserve, Shortage, Writer, ballast_bytes},
 };
-use crate::log::{
+use crate::{
     error::{LogError, Operation, StorageError},
     fs::{
         dir::{Capacity, Dir, Open, Space},
@@ -55,16 +55,16 @@ thread_local! {
 
 /// While it lives, this thread's writes wait for space instead of failing.
 #[must_use]
-pub(crate) struct Critical(PhantomData<*const ()>);
+pub struct Critical(PhantomData<*const ()>);
 
 impl Critical {
     /// Prefer [`Disk::critical`], which makes a wait unlikely.
-    pub(in crate::log) fn enter() -> Self {
+    pub(crate) fn enter() -> Self {
         DEPTH.set(DEPTH.get() + 1);
         Self(PhantomData)
     }
 
-    pub(in crate::log) fn is_active() -> bool {
+    pub(crate) fn is_active() -> bool {
         DEPTH.get() > 0
     }
 }
@@ -76,31 +76,31 @@ impl Drop for Critical {
 }
 
 /// Whether the error is `ENOSPC` or `EDQUOT`.
-pub(in crate::log) fn is_no_space(error: &io::Error) -> bool {
+pub(crate) fn is_no_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 /// For a write that a later operation repeats.
-pub(in crate::log) fn unless_no_space(result: Result<(), LogError>) -> Result<(), LogError> {
+pub(crate) fn unless_no_space(result: Result<(), LogError>) -> Result<(), LogError> {
     result.or_else(|error| if error.is_no_space() { Ok(()) } else { Err(error) })
 }
 
 /// A sync that failed for lack of space.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}; the file system has dropped writes that it had accepted")]
-pub(in crate::log) struct DroppedWrites(io::Error);
+pub(crate) struct DroppedWrites(io::Error);
 
 /// Hides the cause of a failed sync from [`is_no_space`].
-pub(in crate::log) fn failed_sync(error: io::Error) -> io::Error {
+pub(crate) fn failed_sync(error: io::Error) -> io::Error {
     if is_no_space(&error) { io::Error::other(DroppedWrites(error)) } else { error }
 }
 
 /// The volume of one log directory.
 #[derive(Debug)]
-pub(in crate::log) struct Volume {
+pub(crate) struct Volume {
     dir: Arc<dyn Dir>,
     /// Never held over I/O.
-    pub(in crate::log) reserve: Mutex<Reserve>,
+    pub(crate) reserve: Mutex<Reserve>,
     has_verified_ballast: AtomicBool,
     /// Whether the last log message said that producers are stopped.
     is_reported: AtomicBool,
@@ -108,16 +108,13 @@ pub(in crate::log) struct Volume {
 }
 
 impl Volume {
-    pub(in crate::log) fn new(dir: Arc<dyn Dir>) -> Self {
+    pub(crate) fn new(dir: Arc<dyn Dir>) -> Self {
         let (reserve, has_verified_ballast, is_reported, warnings) = Default::default();
         Self { dir, reserve, has_verified_ballast, is_reported, warnings }
     }
 
     /// Repeats a call that lacks space while there is ballast, or in a critical section until it fits.
-    pub(in crate::log) fn retry<T>(
-        &self,
-        mut call: impl FnMut() -> io::Result<T>,
-    ) -> io::Result<T> {
+    pub(crate) fn retry<T>(&self, mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         loop {
             let error = match call() {
                 Err(error) if is_no_space(&error) => error,
@@ -145,7 +142,7 @@ impl Volume {
     }
 
     /// If the volume does not report its space, the writes find out.
-    pub(in crate::log) fn measure(&self) -> Option<Capacity> {
+    pub(crate) fn measure(&self) -> Option<Capacity> {
         let started_at = self.reserve.lock().admitted_bytes();
         let capacity = self.dir.capacity().ok()?;
         self.reserve.lock().handle_measured(capacity, started_at);
@@ -243,12 +240,12 @@ impl Disk {
     }
 
     /// The space that limits a write. If the volume reports no size, the write finds out.
-    pub(in crate::log) fn space_limit(&self) -> Result<Space, LogError> {
+    pub(crate) fn space_limit(&self) -> Result<Space, LogError> {
         Ok(self.reported_space()?.unwrap_or(Space::UNLIMITED))
     }
 
     /// Starts a critical section, unless the volume is full. A nested one always starts.
-    pub(in crate::log) fn critical(&self) -> Result<Critical, LogError> {
+    pub(crate) fn critical(&self) -> Result<Critical, LogError> {
         if !Critical::is_active() {
             self.check_space()?;
         }
@@ -256,12 +253,12 @@ impl Disk {
     }
 
     /// Fails if the volume has no space for a critical section.
-    pub(in crate::log) fn check_space(&self) -> Result<(), LogError> {
+    pub(crate) fn check_space(&self) -> Result<(), LogError> {
         self.check()?;
         self.volume.make_space().map_err(|shortage| self.no_space(shortage))
     }
 
-    pub(in crate::log) fn admit(&self, writer: Writer, bytes: u64) -> Result<(), LogError> {
+    pub(crate) fn admit(&self, writer: Writer, bytes: u64) -> Result<(), LogError> {
         self.check()?;
         self.volume.admit(writer, bytes).map_err(|shortage| self.no_space(shortage))
     }
@@ -276,27 +273,27 @@ impl Disk {
 
 impl Log {
     /// Whether its directory rejects produce requests. Does no I/O.
-    pub(crate) fn is_volume_full(&self) -> bool {
+    pub fn is_volume_full(&self) -> bool {
         self.disk.volume.reserve.lock().shortage().is_some()
     }
 
     /// Whether its directory is close to rejecting produce requests. Does no I/O.
-    pub(crate) fn is_volume_nearly_full(&self) -> bool {
+    pub fn is_volume_nearly_full(&self) -> bool {
         self.disk.volume.reserve.lock().is_nearly_full()
     }
 
     /// The free space of its directory. Blocks.
-    pub(crate) fn usable_bytes(&self) -> Result<u64, LogError> {
+    pub fn usable_bytes(&self) -> Result<u64, LogError> {
         Ok(self.disk.space_limit()?.usable_bytes)
     }
 
     /// The bytes per second that offset commits may write to its directory. Does no I/O.
-    pub(crate) fn commit_rate(&self) -> u64 {
+    pub fn commit_rate(&self) -> u64 {
         self.disk.volume.reserve.lock().commit_rate()
     }
 
     /// Counts an append against the directory's free space, or rejects it. Blocks.
-    pub(crate) fn admit(&self, writer: Writer, bytes: usize) -> Result<(), LogError> {
+    pub fn admit(&self, writer: Writer, bytes: usize) -> Result<(), LogError> {
         self.disk.admit(writer, bytes as u64)
     }
 }
@@ -304,7 +301,7 @@ impl Log {
 impl LogDirectory {
     /// Measures the free space and restores the ballast. `reserve_bytes` overrides the reserve that
     /// suits the volume. Blocks.
-    pub(crate) fn poll_space(&self, reserve_bytes: Option<u64>) {
+    pub fn poll_space(&self, reserve_bytes: Option<u64>) {
         self.disk.volume.reserve.lock().configure(reserve_bytes);
         if let Ok(_open) = self.stay_open("the directory")
             && self.failure().is_none()
@@ -314,50 +311,50 @@ impl LogDirectory {
     }
 
     /// Makes [`Self::admit`] work before the first [`Self::poll_space`]. Blocks.
-    pub(crate) fn measure_space(&self) {
+    pub fn measure_space(&self) {
         self.disk.volume.measure();
     }
 
     /// The free space that producers cannot use. Does no I/O.
-    pub(crate) fn reserve_bytes(&self) -> u64 {
+    pub fn reserve_bytes(&self) -> u64 {
         self.disk.volume.reserve.lock().bytes()
     }
 
     /// Why the directory rejects produce requests, if it does. Does no I/O.
-    pub(crate) fn shortage(&self) -> Option<Shortage> {
+    pub fn shortage(&self) -> Option<Shortage> {
         self.disk.volume.reserve.lock().shortage()
     }
 
     /// The size of its volume and an estimate of the free bytes, if they are known. Does no I/O.
-    pub(crate) fn volume_bytes(&self) -> Option<(u64, u64)> {
+    pub fn volume_bytes(&self) -> Option<(u64, u64)> {
         let reserve = self.disk.volume.reserve.lock();
         Some((reserve.total_bytes(), reserve.free_bytes())).filter(|(total, _)| *total > 0)
     }
 
     /// Whether it rejects produce requests, or is close to that. Does no I/O.
-    pub(crate) fn lacks_space(&self) -> bool {
+    pub fn lacks_space(&self) -> bool {
         let reserve = self.disk.volume.reserve.lock();
         reserve.shortage().is_some() || reserve.is_nearly_full()
     }
 
     /// Sets the bytes per second by which its tiered logs grow, or `None` if it has none.
-    pub(crate) fn set_tiered_rate(&self, rate: Option<u64>) {
+    pub fn set_tiered_rate(&self, rate: Option<u64>) {
         self.disk.volume.reserve.lock().tiered_rate = rate;
     }
 
     /// The time until it rejects produce requests if nothing is evicted from now on. Does no I/O.
-    pub(crate) fn outage_margin(&self) -> Option<Duration> {
+    pub fn outage_margin(&self) -> Option<Duration> {
         let margin = self.disk.volume.reserve.lock().outage_margin();
         margin.filter(|_| self.failure().is_none())
     }
 
     /// Like [`Log::admit`].
-    pub(crate) fn admit(&self, writer: Writer, bytes: u64) -> Result<(), LogError> {
+    pub fn admit(&self, writer: Writer, bytes: u64) -> Result<(), LogError> {
         self.disk.admit(writer, bytes)
     }
 
     /// Starts one critical section for all of `directories` that are online. Blocks.
-    pub(crate) fn critical(directories: &[Arc<Self>]) -> Result<Critical, LogError> {
+    pub fn critical(directories: &[Arc<Self>]) -> Result<Critical, LogError> {
         let mut online = directories.iter().filter(|one| one.failure().is_none());
         let full =
             online.find_map(|one| one.disk.check_space().err().filter(LogError::is_no_space));

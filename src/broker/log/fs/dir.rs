@@ -1,15 +1,15 @@
 //! The seam between the log and the disk: a directory tree and the files in it.
 //!
-//! [`StdDir`](crate::log::StdDir) is the machine's file system, [`SimDir`](crate::log::SimDir) one in memory
+//! [`StdDir`](crate::StdDir) is the machine's file system, [`SimDir`](crate::SimDir) one in memory
 //! that loses and tears what was not synced. Paths are relative to the directory, parts separated
 //! by `/`. Everything blocks; callers decide where it runs.
 
 use std::{fmt, io, io::IoSlice, os::fd::BorrowedFd, sync::Arc};
 
-use crate::log::directory::space::{Critical, is_no_space};
+use crate::directory::space::{Critical, is_no_space};
 
 /// The alignment that direct I/O requires.
-pub(in crate::log) const BLOCK_BYTES: usize = 4096;
+pub(crate) const BLOCK_BYTES: usize = 4096;
 
 /// Whether opening a file may bring it into being.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +49,7 @@ impl Space {
     pub(crate) const UNLIMITED: Self = Self { total_bytes: u64::MAX, usable_bytes: u64::MAX };
 
     /// Whether the volume has reported this size.
-    pub(crate) const fn is_measured(&self) -> bool {
+    pub const fn is_measured(&self) -> bool {
         self.total_bytes != Self::UNLIMITED.total_bytes
     }
 
@@ -63,7 +63,7 @@ impl Space {
     #[must_use]
     pub fn room_above_reserve(&self, configured_bytes: i64) -> u64 {
         let reserve = u64::try_from(configured_bytes)
-            .unwrap_or_else(|_| crate::log::directory::reserve::default_bytes(self.total_bytes));
+            .unwrap_or_else(|_| crate::directory::reserve::default_bytes(self.total_bytes));
         self.room_bytes().min(self.usable_bytes.saturating_sub(reserve))
     }
 }
@@ -71,10 +71,10 @@ impl Space {
 /// The bytes and inodes of the volume that holds a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Capacity {
-    pub(crate) total_bytes: u64,
-    pub(crate) free_bytes: u64,
+    pub total_bytes: u64,
+    pub free_bytes: u64,
     /// The total and the free number, if the file system limits them.
-    pub(crate) inodes: Option<(u64, u64)>,
+    pub inodes: Option<(u64, u64)>,
 }
 
 /// A directory tree. A change to it survives a power cut once `sync_dir` returned for the
@@ -192,12 +192,7 @@ pub(crate) fn read_exact_at(file: &dyn File, position: u64, buffer: &mut [u8]) -
 
 /// False if `path` is known not to lead to `file`, or the file is shorter than `len_bytes`. An open
 /// file exists even after its removal (unlink(2)), so no other one can have its inode number.
-pub(in crate::log) fn is_attached(
-    dir: &dyn Dir,
-    path: &str,
-    file: &dyn File,
-    len_bytes: u64,
-) -> bool {
+pub(crate) fn is_attached(dir: &dyn Dir, path: &str, file: &dyn File, len_bytes: u64) -> bool {
     match dir.identify(path) {
         Ok(Some((id, len))) => file.id().is_none_or(|open| open == id) && len >= len_bytes,
         Ok(None) => true,
@@ -208,7 +203,7 @@ pub(in crate::log) fn is_attached(
 }
 
 /// Whether an entry of the root is a symbolic link to a directory, or to nothing.
-pub(in crate::log) fn is_directory_link(dir: &dyn Dir, entry: &Entry) -> bool {
+pub(crate) fn is_directory_link(dir: &dyn Dir, entry: &Entry) -> bool {
     !entry.is_dir
         && (dir.list(&entry.name).is_ok()
             || dir.identify(&entry.name).is_err_and(|it| it.kind() == io::ErrorKind::NotFound))
@@ -230,7 +225,7 @@ pub(crate) fn replace(dir: &dyn Dir, path: &str, content: &[u8]) -> io::Result<(
 }
 
 /// [`replace`] for several files of one directory. All are synced before the first is renamed.
-pub(in crate::log) fn replace_all(dir: &dyn Dir, files: &[(String, &[u8])]) -> io::Result<()> {
+pub(crate) fn replace_all(dir: &dyn Dir, files: &[(String, &[u8])]) -> io::Result<()> {
     let written = files.iter().try_for_each(|(path, content)| {
         let file = dir.open(&format!("{path}.tmp"), Open::Truncated)?;
         file.write_at(0, &mut [IoSlice::new(content)])?;
@@ -247,7 +242,7 @@ pub(in crate::log) fn replace_all(dir: &dyn Dir, files: &[(String, &[u8])]) -> i
 }
 
 /// Whether a read failed because the stored data is damaged.
-pub(in crate::log) fn is_media_error(error: &io::Error) -> bool {
+pub(crate) fn is_media_error(error: &io::Error) -> bool {
     use rustix::io::Errno;
     matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN))
 }

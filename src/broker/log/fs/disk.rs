@@ -23,7 +23,7 @@ use super::{
     handles::{HandleId, Handles, Pin},
     retrying_dir::RetryingDir,
 };
-use crate::log::{
+use crate::{
     checkpoint::{
         CLEAN_SHUTDOWN, CLEANER, HIGH_WATERMARKS, LOG_STARTS, Offsets, RECOVERY_POINTS,
         encode_offsets,
@@ -41,7 +41,7 @@ use crate::log::{
 
 /// Up to this many files are synced one by one. For more, a sync of the whole volume is faster,
 /// although it also writes unrelated data.
-pub(in crate::log) const SYNCED_EACH: usize = 100;
+pub(crate) const SYNCED_EACH: usize = 100;
 
 type OnOffline = Box<dyn Fn(&LogError) + Send + Sync>;
 type OnDamage = Arc<dyn Fn(&str) + Send + Sync>;
@@ -50,28 +50,28 @@ type OnDamage = Arc<dyn Fn(&str) + Send + Sync>;
 pub(crate) struct Disk {
     dir: RetryingDir,
     handles: Arc<Handles>,
-    pub(in crate::log) volume: Arc<Volume>,
-    pub(in crate::log) positions: PositionBudget,
-    pub(in crate::log) producer_budget: OnceLock<Arc<crate::limits::budget::Budget>>,
+    pub(crate) volume: Arc<Volume>,
+    pub(crate) positions: PositionBudget,
+    pub(crate) producer_budget: OnceLock<Arc<ottla_limits::budget::Budget>>,
     /// Whether a log has to update its file of `producer_owners`.
-    pub(in crate::log) has_unsaved_owners: AtomicBool,
+    pub(crate) has_unsaved_owners: AtomicBool,
     next_id: AtomicU64,
     failure: OnceLock<Arc<LogError>>,
     on_offline: Mutex<Vec<OnOffline>>,
-    pub(in crate::log) on_damage: Mutex<Vec<OnDamage>>,
+    pub(crate) on_damage: Mutex<Vec<OnDamage>>,
     /// See `conversion`. Never set again once it is cleared.
-    pub(in crate::log) has_old_layout: AtomicBool,
-    pub(in crate::log) rebuilt_files: AtomicU64,
-    pub(in crate::log) quarantine: Quarantine,
-    pub(in crate::log) root_files: RootFiles,
-    pub(in crate::log) state_file: StateFile,
+    pub(crate) has_old_layout: AtomicBool,
+    pub(crate) rebuilt_files: AtomicU64,
+    pub(crate) quarantine: Quarantine,
+    pub(crate) root_files: RootFiles,
+    pub(crate) state_file: StateFile,
     /// Whether the marker or the state records a clean shutdown.
     pub(crate) marked_clean: Mutex<bool>,
-    pub(in crate::log) journal: Journal,
-    pub(in crate::log) buffering: Buffering,
+    pub(crate) journal: Journal,
+    pub(crate) buffering: Buffering,
     volume_sync: Mutex<()>,
     /// [`SYNCED_EACH`], or less while the disk is short of operations.
-    pub(in crate::log) synced_each_max: AtomicUsize,
+    pub(crate) synced_each_max: AtomicUsize,
     pub(crate) recovery_points: Checkpoint,
     pub(crate) cleaner_points: Checkpoint,
     pub(crate) log_starts: Checkpoint,
@@ -80,7 +80,7 @@ pub(crate) struct Disk {
 
 /// Identifies a log directory within this process, while it or one of its logs exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct DiskId(usize);
+pub struct DiskId(usize);
 
 /// A file with an offset for each log.
 pub(crate) struct Checkpoint {
@@ -97,7 +97,7 @@ impl Checkpoint {
     }
 
     /// Lowers a log's offset in memory, so that many logs share the write of one [`Disk::lower`].
-    pub(in crate::log) fn lower_in_memory(&self, log: &str, to: Offset) {
+    pub(crate) fn lower_in_memory(&self, log: &str, to: Offset) {
         let mut offsets = self.offsets.lock();
         if offsets.get(log).is_some_and(|offset| *offset > to) {
             Disk::set_offset(&mut offsets, log, to);
@@ -162,7 +162,7 @@ impl Disk {
     }
 
     /// Re-creates the directory of the log `name` whenever it is missing, until it is renamed.
-    pub(in crate::log) fn keep_log_directory(&self, name: &Arc<str>, topic_id: TopicId) {
+    pub(crate) fn keep_log_directory(&self, name: &Arc<str>, topic_id: TopicId) {
         self.dir.logs.lock().insert(Arc::clone(name), topic_id);
     }
 
@@ -178,7 +178,7 @@ impl Disk {
         tracing::warn!(file = self.absolute(path), %cause, "rebuilt a damaged or missing file");
     }
 
-    pub(in crate::log) fn id(&self) -> DiskId {
+    pub(crate) fn id(&self) -> DiskId {
         DiskId(std::ptr::from_ref(self).addr())
     }
 
@@ -274,13 +274,13 @@ impl Disk {
     }
 
     /// Adds a file to the handle cache.
-    pub(in crate::log) fn keep_open(&self, id: HandleId, file: Arc<dyn File>) -> Arc<dyn File> {
+    pub(crate) fn keep_open(&self, id: HandleId, file: Arc<dyn File>) -> Arc<dyn File> {
         self.handles.insert(id, Arc::clone(&file));
         file
     }
 
     /// The handle of a file, if it is open. Does not block.
-    pub(in crate::log) fn open_handle(&self, id: HandleId) -> Option<Arc<dyn File>> {
+    pub(crate) fn open_handle(&self, id: HandleId) -> Option<Arc<dyn File>> {
         self.handles.cached(id).filter(|_| self.failure().is_none())
     }
 
@@ -290,7 +290,7 @@ impl Disk {
     }
 
     /// Permission for a response to keep a file open, unless the budget is used up.
-    pub(in crate::log) fn try_pin(&self) -> Option<Pin> {
+    pub(crate) fn try_pin(&self) -> Option<Pin> {
         self.handles.try_pin()
     }
 
@@ -301,7 +301,7 @@ impl Disk {
     }
 
     /// Durably removes the record of a clean shutdown.
-    pub(in crate::log) fn remove_clean_marker(&self) -> Result<(), LogError> {
+    pub(crate) fn remove_clean_marker(&self) -> Result<(), LogError> {
         let mut marked = self.marked_clean.lock();
         if *marked {
             let _critical = self.critical()?;
@@ -316,13 +316,13 @@ impl Disk {
     }
 
     /// Whether [`Self::sync_together`] syncs this many files. Does no I/O.
-    pub(in crate::log) fn syncs_together(&self, files: usize) -> bool {
+    pub(crate) fn syncs_together(&self, files: usize) -> bool {
         files > self.synced_each_max.load(Ordering::Relaxed) && self.dir.has_reliable_sync_all()
     }
 
     /// Syncs the whole volume if that is safe, and faster than syncing `files` files. Returns whether
     /// it did.
-    pub(in crate::log) fn sync_together(&self, files: usize) -> Result<bool, LogError> {
+    pub(crate) fn sync_together(&self, files: usize) -> Result<bool, LogError> {
         if !self.syncs_together(files) {
             return Ok(false);
         }
@@ -331,7 +331,7 @@ impl Disk {
 
     /// Syncs every file of these logs, including what other processes wrote. Without a reliable sync
     /// of the volume, that takes a sync of each file.
-    pub(in crate::log) fn sync_logs(&self, names: &[impl AsRef<str>]) -> Result<(), LogError> {
+    pub(crate) fn sync_logs(&self, names: &[impl AsRef<str>]) -> Result<(), LogError> {
         // Even an unreliable one leaves less for the files' syncs to write.
         self.sync_volume()?;
         if self.dir.has_reliable_sync_all() {
@@ -351,7 +351,7 @@ impl Disk {
 
     /// Syncs the whole volume. The system reports a write error to only one of several concurrent
     /// syncs, so they take turns, and the later ones find the directory offline.
-    pub(in crate::log) fn sync_volume(&self) -> Result<(), LogError> {
+    pub(crate) fn sync_volume(&self) -> Result<(), LogError> {
         let _turn = self.volume_sync.lock();
         self.run(Operation::Sync, "", Dir::sync_all)
     }
@@ -367,7 +367,7 @@ impl Disk {
     }
 
     /// Reads a small file that can be rebuilt. `None` if it is missing or unreadable.
-    pub(in crate::log) fn read_if_readable(&self, path: &str) -> Result<Option<Vec<u8>>, LogError> {
+    pub(crate) fn read_if_readable(&self, path: &str) -> Result<Option<Vec<u8>>, LogError> {
         let read = self.run_optional(Operation::Read, path, |dir| match read_all(dir, path) {
             Err(error) if is_media_error(&error) => Ok(None),
             read => read.map(Some),
@@ -375,7 +375,7 @@ impl Disk {
         read.map(Option::flatten)
     }
 
-    pub(in crate::log) const fn checkpoints(&self) -> [&Checkpoint; 4] {
+    pub(crate) const fn checkpoints(&self) -> [&Checkpoint; 4] {
         [&self.recovery_points, &self.cleaner_points, &self.log_starts, &self.high_watermarks]
     }
 
@@ -413,11 +413,7 @@ impl Disk {
     }
 
     /// Durably raises offsets in a checkpoint, with at most one write.
-    pub(in crate::log) fn raise(
-        &self,
-        checkpoint: &Checkpoint,
-        mut to: Offsets,
-    ) -> Result<(), LogError> {
+    pub(crate) fn raise(&self, checkpoint: &Checkpoint, mut to: Offsets) -> Result<(), LogError> {
         let mut offsets = checkpoint.offsets.lock();
         to.retain(|log, offset| offsets.get(log) < Some(&*offset));
         if to.is_empty() {
@@ -443,7 +439,7 @@ impl Disk {
     }
 
     /// The caller holds the lock of the checkpoint's offsets.
-    pub(in crate::log) fn write_offsets(
+    pub(crate) fn write_offsets(
         &self,
         checkpoint: &Checkpoint,
         offsets: &Offsets,

@@ -39,10 +39,10 @@ const ALL_PINS_DIVISOR: usize = 32;
 static DIRECTORIES: AtomicUsize = AtomicUsize::new(0);
 
 /// A cache key: a segment's number within this process, and which of its files.
-pub(in crate::log) type HandleId = (u64, u8);
+pub(crate) type HandleId = (u64, u8);
 
 /// See the module.
-pub(in crate::log) struct Handles {
+pub(crate) struct Handles {
     /// The process's open file limit. `None` for a directory that uses no real descriptors.
     limit: Option<usize>,
     shards: Sharded<Mutex<Shard>>,
@@ -66,7 +66,7 @@ struct Slot {
 }
 
 /// Permission to keep one file open outside the cache, until it is dropped.
-pub(in crate::log) struct Pin(Arc<Handles>);
+pub(crate) struct Pin(Arc<Handles>);
 
 impl Drop for Pin {
     fn drop(&mut self) {
@@ -75,7 +75,7 @@ impl Drop for Pin {
 }
 
 impl Handles {
-    pub(in crate::log) fn new(limit: Option<u64>) -> Arc<Self> {
+    pub(crate) fn new(limit: Option<u64>) -> Arc<Self> {
         let limit = limit.and_then(|limit| usize::try_from(limit).ok());
         let is_large = limit.is_some_and(|limit| limit >= SHARDED_LIMIT_MIN);
         let shards = Sharded::new(if is_large { SHARDS } else { 1 }, Mutex::default);
@@ -87,14 +87,14 @@ impl Handles {
         handles
     }
 
-    pub(in crate::log) fn cached(&self, id: HandleId) -> Option<Arc<dyn File>> {
+    pub(crate) fn cached(&self, id: HandleId) -> Option<Arc<dyn File>> {
         let shard = &mut *self.shard(id.0).lock();
         let slot = &mut shard.slots[*shard.positions.get(&id)?];
         slot.is_used = true;
         Some(Arc::clone(&slot.file))
     }
 
-    pub(in crate::log) fn insert(&self, id: HandleId, file: Arc<dyn File>) {
+    pub(crate) fn insert(&self, id: HandleId, file: Arc<dyn File>) {
         let capacity = (self.capacity() / self.shards.shards().len()).max(1);
         // Declared before the guard, so that the files close after the lock is released.
         let mut evicted = Vec::new();
@@ -108,7 +108,7 @@ impl Handles {
     }
 
     /// Closes the files of a segment.
-    pub(in crate::log) fn remove_segment(&self, segment: u64) {
+    pub(crate) fn remove_segment(&self, segment: u64) {
         let mut shard = self.shard(segment).lock();
         let files = [0, 1, 2, 3].map(|kind| shard.remove((segment, kind)));
         // Closing a deleted file frees its blocks, which can be slow.
@@ -116,12 +116,12 @@ impl Handles {
         drop(files);
     }
 
-    pub(in crate::log) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.shards.shards().map(|shard| shard.lock().slots.len()).sum()
     }
 
     /// `None` if the budget for pinned files is used up.
-    pub(in crate::log) fn try_pin(self: &Arc<Self>) -> Option<Pin> {
+    pub(crate) fn try_pin(self: &Arc<Self>) -> Option<Pin> {
         let pinned = self.pins.fetch_add(1, Ordering::Relaxed);
         let pin = Pin(Arc::clone(self));
         let capacity = self.limit.map_or(MAX_PINS, |limit| share(limit / ALL_PINS_DIVISOR));
@@ -129,7 +129,7 @@ impl Handles {
     }
 
     /// Frees descriptors after an open failed for lack of them.
-    pub(in crate::log) fn release(&self) {
+    pub(crate) fn release(&self) {
         if self.limit.is_some() {
             descriptors::clear_caches();
         } else {
@@ -197,7 +197,7 @@ impl Shard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::{Dir as _, SimDir, fs::dir::Open};
+    use crate::{Dir as _, SimDir, fs::dir::Open};
 
     fn file() -> Arc<dyn File> {
         SimDir::new().open("file", Open::OrCreate).unwrap()

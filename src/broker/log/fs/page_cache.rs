@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use crate::log::{
+use crate::{
     integrity::fresh::RecentAppends,
     partition::Log,
     segment::{Kind, Segment},
@@ -13,24 +13,24 @@ use crate::log::{
 
 impl Log {
     /// Sets whether the log stays out of the page cache. The next read turns that off.
-    pub(crate) fn set_unread(&self, is_unread: bool) {
+    pub fn set_unread(&self, is_unread: bool) {
         self.is_unread.store(is_unread, Ordering::Relaxed);
     }
 
-    pub(in crate::log) fn note_read(&self) {
+    pub(crate) fn note_read(&self) {
         if self.is_unread.load(Ordering::Relaxed) {
             self.set_unread(false);
         }
     }
 
     /// Compacted logs keep their pages for the cleaner and for a coordinator that may load them.
-    pub(in crate::log) fn avoids_page_cache(&self) -> bool {
+    pub(crate) fn avoids_page_cache(&self) -> bool {
         self.is_unread.load(Ordering::Relaxed) && !self.config.read().compact
     }
 
     /// Drops the pages of `closed` segments, and of the first `active_bytes` of `active`, which are all
     /// synced.
-    pub(in crate::log) fn release_pages(
+    pub(crate) fn release_pages(
         &self,
         closed: &[Arc<Segment>],
         active: &Segment,

@@ -9,13 +9,13 @@ use std::{
 use super::dir::File;
 
 /// The methods of [`File`] that read.
-pub(in crate::log) trait ReadAt: fmt::Debug + Send + Sync + 'static {
+pub(crate) trait ReadAt: fmt::Debug + Send + Sync + 'static {
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize>;
     fn len_bytes(&self) -> io::Result<u64>;
 }
 
 #[derive(Debug)]
-pub(in crate::log) struct ReadOnly<T>(pub(in crate::log) Arc<T>);
+pub(crate) struct ReadOnly<T>(pub(crate) Arc<T>);
 
 impl<T: ReadAt> File for ReadOnly<T> {
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {

@@ -20,19 +20,19 @@ use super::{
     dir::{Dir, Entry, File, Lock, Open, Space},
     handles::Handles,
 };
-use crate::log::{
+use crate::{
     checkpoint::{META_PROPERTIES, PARTITION_METADATA, encode_partition_metadata},
     cleanup::swap::{CLEANED, PATCH},
     directory::space::{Volume, failed_sync},
 };
 
 /// See the module.
-pub(in crate::log) struct RetryingDir {
-    pub(in crate::log) dir: Arc<dyn Dir>,
-    pub(in crate::log) handles: Arc<Handles>,
-    pub(in crate::log) volume: Arc<Volume>,
+pub(crate) struct RetryingDir {
+    pub(crate) dir: Arc<dyn Dir>,
+    pub(crate) handles: Arc<Handles>,
+    pub(crate) volume: Arc<Volume>,
     /// The directories of the logs that were opened, until they are renamed.
-    pub(in crate::log) logs: Mutex<BTreeMap<Arc<str>, TopicId>>,
+    pub(crate) logs: Mutex<BTreeMap<Arc<str>, TopicId>>,
 }
 
 impl RetryingDir {

@@ -16,7 +16,7 @@ use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 use rustix::fs::{FallocateFlags, FlockOperation};
 
 use super::dir::{BLOCK_BYTES, Capacity, Dir, Entry, File, Lock, Open, Space, is_media_error};
-use crate::log::checkpoint::META_PROPERTIES;
+use crate::checkpoint::META_PROPERTIES;
 
 /// The most parts that one vectored write takes on Linux.
 const MAX_PARTS: usize = 1024;
@@ -60,14 +60,14 @@ impl StdDir {
 
     /// The existing directory at `root`, locked until it is dropped. Creates and changes nothing.
     /// Fails with `WouldBlock` if it is in use. Unless `is_writable`, other readers are admitted.
-    pub(crate) fn locked(root: &Path, is_writable: bool) -> io::Result<Self> {
+    pub fn locked(root: &Path, is_writable: bool) -> io::Result<Self> {
         let root = root.canonicalize().map_err(|error| name_owner(root, error))?;
         let held = Some(Arc::new(StdLock::new(&root, is_writable)?));
         Ok(Self { is_writable, held, ..Self::at(&root) })
     }
 
     /// Like [`Self::at`], but opens files without write access.
-    pub(in crate::log) fn read_only(root: &Path) -> Self {
+    pub(crate) fn read_only(root: &Path) -> Self {
         Self { is_writable: false, ..Self::at(root) }
     }
 
@@ -302,7 +302,7 @@ fn is_reliable_volume(root: &fs::File) -> bool {
 }
 
 /// Adds the owner of `path`, or of the directory that should hold it, to a lack of permission.
-pub(crate) fn name_owner(path: &Path, error: io::Error) -> io::Error {
+pub fn name_owner(path: &Path, error: io::Error) -> io::Error {
     if error.kind() != io::ErrorKind::PermissionDenied {
         return error;
     }
@@ -497,7 +497,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
     use super::*;
-    use crate::log::fs::dir::replace;
+    use crate::fs::dir::replace;
 
     #[test]
     #[cfg(target_os = "linux")]

@@ -11,10 +11,10 @@ const READ_MAX_BYTES: usize = 1 << 20;
 
 /// A file that is opened for direct I/O, if its file system supports that, and read at any position.
 #[derive(Debug)]
-pub(in crate::log) struct Uncached(Arc<dyn File>);
+pub(crate) struct Uncached(Arc<dyn File>);
 
 impl Uncached {
-    pub(in crate::log) fn open(dir: &dyn Dir, path: &str) -> io::Result<ReadOnly<Self>> {
+    pub(crate) fn open(dir: &dyn Dir, path: &str) -> io::Result<ReadOnly<Self>> {
         dir.open_direct(path).map(|file| ReadOnly(Arc::new(Self(file))))
     }
 }

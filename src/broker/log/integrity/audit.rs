@@ -12,7 +12,7 @@ use super::{
     derived::{AbortReplay, IndexCheck},
     verify::VerifiedScan,
 };
-use crate::log::{
+use crate::{
     error::{LogError, Operation},
     fs::dir::{read_all, read_exact_at},
     partition::Log,
@@ -31,8 +31,8 @@ const CAUSE: &str = "it was missing, unreadable or did not match its segment";
 
 /// See the module.
 #[derive(Debug)]
-pub(in crate::log) struct Audit {
-    pub(in crate::log) scan: VerifiedScan,
+pub(crate) struct Audit {
+    pub(crate) scan: VerifiedScan,
     indexes: IndexCheck,
     /// Only if the transaction index is not verified.
     aborts: Option<AbortReplay>,
@@ -42,7 +42,7 @@ pub(in crate::log) struct Audit {
 
 impl Audit {
     /// Reads the derived files from the disk. `open` starts the walk over the batches.
-    pub(in crate::log) fn begin(
+    pub(crate) fn begin(
         log: &Log,
         segment: &Arc<Segment>,
         open: impl FnOnce() -> Result<VerifiedScan, LogError>,
@@ -87,7 +87,7 @@ impl Audit {
     }
 
     /// Verifies the next batch and returns its size, or `None` at the end.
-    pub(in crate::log) fn step(&mut self, log: &Log) -> Result<Option<usize>, LogError> {
+    pub(crate) fn step(&mut self, log: &Log) -> Result<Option<usize>, LogError> {
         let Some((found, batch)) = self.scan.next_batch(log)? else { return Ok(None) };
         self.indexes.push(&found);
         if let Some(aborts) = &mut self.aborts {
@@ -97,7 +97,7 @@ impl Audit {
     }
 
     /// Verifies the remaining batches and applies the result.
-    pub(in crate::log) fn finish(mut self, log: &Log) -> Result<(), LogError> {
+    pub(crate) fn finish(mut self, log: &Log) -> Result<(), LogError> {
         while self.step(log)?.is_some() {}
         let (segment, expected) = (Arc::clone(&self.scan.segment), self.scan.expected);
         let lacks_index = expected.digest.is_none()
@@ -179,7 +179,7 @@ fn install_indexes(log: &Log, segment: &Segment, rebuilt: Segment) -> Result<(),
 
 impl Log {
     /// Audits a segment now, if one of its derived files is unusable.
-    pub(in crate::log) fn rebuild_derived(&self, segment: &Arc<Segment>) -> Result<(), LogError> {
+    pub(crate) fn rebuild_derived(&self, segment: &Arc<Segment>) -> Result<(), LogError> {
         let _walking = segment.walking.lock();
         segment.check_intact()?;
         let is_usable = || !segment.has_bad_index() && segment.has_verified_aborts();
@@ -195,7 +195,7 @@ impl Log {
     }
 
     /// Whether the time index of a closed segment does not end with its largest timestamp.
-    pub(in crate::log) fn has_short_time_index(&self, segment: &Segment) -> bool {
+    pub(crate) fn has_short_time_index(&self, segment: &Segment) -> bool {
         let is_closed = segment.base < self.state.read().active().base;
         let state = segment.state.lock();
         let last_ms = state.times.last().map(|entry| entry.timestamp_ms);
@@ -203,7 +203,7 @@ impl Log {
     }
 
     /// The producers at a segment's base offset, if their snapshot is intact.
-    pub(in crate::log) fn snapshot_at(&self, base: Offset) -> Option<Producers> {
+    pub(crate) fn snapshot_at(&self, base: Offset) -> Option<Producers> {
         if base == Offset::ZERO {
             return Some(Producers::default());
         }

@@ -4,7 +4,7 @@ use std::{ops::Range, sync::Arc};
 
 use ottla_core::base::{LeaderEpoch, Offset};
 
-use crate::log::{
+use crate::{
     error::{LogError, Operation},
     fs::disk::Disk,
     partition::{Log, State},
@@ -14,7 +14,7 @@ use crate::log::{
 
 /// The offsets of a segment that cannot be read completely.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct DamagedRange {
+pub struct DamagedRange {
     /// Never empty, and never below the log start offset.
     pub offsets: Range<Offset>,
     /// Names the file and what is wrong with it.
@@ -37,7 +37,7 @@ impl LostTail {
         Self { reached, is_exact }
     }
 
-    pub(in crate::log) fn merge(self, earlier: Option<Self>) -> Self {
+    pub(crate) fn merge(self, earlier: Option<Self>) -> Self {
         let earlier = earlier.unwrap_or(self);
         Self::new(self.reached.max(earlier.reached), self.is_exact && earlier.is_exact)
     }
@@ -45,7 +45,7 @@ impl LostTail {
 
 impl State {
     /// Each segment with its end offset.
-    pub(in crate::log) fn spans(&self) -> impl Iterator<Item = (&Arc<Segment>, Offset)> {
+    pub(crate) fn spans(&self) -> impl Iterator<Item = (&Arc<Segment>, Offset)> {
         let ends = self.segments.iter().skip(1).map(|segment| segment.base);
         self.segments.iter().zip(ends.chain([self.log_end_offset]))
     }
@@ -54,7 +54,7 @@ impl State {
 impl Log {
     /// The damaged ranges, oldest first. Does no I/O.
     #[must_use]
-    pub(crate) fn damaged_ranges(&self) -> Vec<DamagedRange> {
+    pub fn damaged_ranges(&self) -> Vec<DamagedRange> {
         let state = self.state.read();
         let ranges = state.spans().filter_map(|(segment, end)| {
             let cause = segment.damage()?.cause.clone();
@@ -77,13 +77,13 @@ impl Log {
     }
 
     /// Fails with the error of the oldest damaged range.
-    pub(in crate::log) fn check_undamaged(&self) -> Result<(), LogError> {
+    pub(crate) fn check_undamaged(&self) -> Result<(), LogError> {
         let ranges = self.damaged_ranges();
         ranges.iter().find_map(|range| self.damage_at(range.offsets.start)).map_or(Ok(()), Err)
     }
 
     /// The leader epoch of the record at `offset`. It is known in damaged ranges too.
-    pub(crate) fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
+    pub fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
         let state = self.state.read();
         state.epochs.of(offset).filter(|_| offset < state.log_end_offset)
     }
@@ -98,7 +98,7 @@ impl Log {
     ///
     /// # Errors
     /// If the disk fails or the log is closed.
-    pub(crate) fn mark_lost_tail(&self, lost: LostTail) -> Result<(), LogError> {
+    pub fn mark_lost_tail(&self, lost: LostTail) -> Result<(), LogError> {
         self.change_lost_tail(|earlier| Some(lost.merge(earlier)))
     }
 
@@ -106,7 +106,7 @@ impl Log {
     ///
     /// # Errors
     /// If the disk fails or the log is closed.
-    pub(crate) fn clear_lost_tail(&self) -> Result<(), LogError> {
+    pub fn clear_lost_tail(&self) -> Result<(), LogError> {
         if self.lost_tail().is_some() {
             self.flush()?;
         }
@@ -135,12 +135,7 @@ impl Log {
 
 impl Segment {
     /// Stands for a damaged segment of unknown content. Retention counts from `newest_ms`.
-    pub(in crate::log) fn unknown(
-        disk: &Disk,
-        log: &Arc<str>,
-        base: Offset,
-        newest_ms: i64,
-    ) -> Self {
+    pub(crate) fn unknown(disk: &Disk, log: &Arc<str>, base: Offset, newest_ms: i64) -> Self {
         let segment = Self::empty(disk, log, base);
         segment.forget_aborts();
         segment.state.lock().max_timestamp = Some((newest_ms, base));
@@ -148,7 +143,7 @@ impl Segment {
     }
 
     /// Syncs the `.log` file, unless it is missing and the segment is therefore damaged.
-    pub(in crate::log) fn sync_batches(&self, disk: &Disk) -> Result<(), LogError> {
+    pub(crate) fn sync_batches(&self, disk: &Disk) -> Result<(), LogError> {
         if !is_planted(Bug::SyncWithoutBuffer) {
             self.write_buffer(disk)?;
         }
@@ -157,7 +152,7 @@ impl Segment {
 }
 
 /// `None` if a single file is damaged and the directory is still online.
-pub(in crate::log) fn unless_corrupt<T>(
+pub(crate) fn unless_corrupt<T>(
     disk: &Disk,
     result: Result<T, LogError>,
 ) -> Result<Option<T>, LogError> {

@@ -11,7 +11,7 @@ use ottla_core::{
     protocol::batch::{HEADER_BYTES, Header},
 };
 
-use crate::log::{
+use crate::{
     producers::{Producers, Staged},
     segment::{
         AbortedTxn, IndexLimits, Kind, Segment,
@@ -23,9 +23,9 @@ use crate::log::{
 
 /// Checks `.index` and `.timeindex`, and builds their replacements.
 #[derive(Debug)]
-pub(in crate::log) struct IndexCheck {
+pub(crate) struct IndexCheck {
     /// Has the state of the batches so far, and no files.
-    pub(in crate::log) rebuilt: Segment,
+    pub(crate) rebuilt: Segment,
     limits: IndexLimits,
     /// The stored entries that no batch has confirmed yet. `None` if the file is unreadable.
     offsets: Option<VecDeque<OffsetEntry>>,
@@ -33,16 +33,12 @@ pub(in crate::log) struct IndexCheck {
 }
 
 impl IndexCheck {
-    pub(in crate::log) fn new(
-        empty: Segment,
-        limits: IndexLimits,
-        files: [Option<Vec<u8>>; 2],
-    ) -> Self {
+    pub(crate) fn new(empty: Segment, limits: IndexLimits, files: [Option<Vec<u8>>; 2]) -> Self {
         let [offsets, times] = files;
         Self { rebuilt: empty, limits, offsets: entries(offsets), times: entries(times) }
     }
 
-    pub(in crate::log) fn push(&mut self, &Found { position, header }: &Found) {
+    pub(crate) fn push(&mut self, &Found { position, header }: &Found) {
         let rebuilt = &self.rebuilt;
         if rebuilt.publish(&header, self.limits) && rebuilt.indexes_full(self.limits) {
             // The interval was lowered after the segment was written.
@@ -59,14 +55,14 @@ impl IndexCheck {
     }
 
     /// After the last batch, an index that has a wrong entry.
-    pub(in crate::log) fn wrong_index(&self) -> Option<Kind> {
+    pub(crate) fn wrong_index(&self) -> Option<Kind> {
         if !self.offsets.as_ref().is_some_and(VecDeque::is_empty) {
             return Some(Kind::Index);
         }
         (!self.times.as_ref().is_some_and(VecDeque::is_empty)).then_some(Kind::TimeIndex)
     }
 
-    pub(in crate::log) fn needs_offset_index(&self) -> bool {
+    pub(crate) fn needs_offset_index(&self) -> bool {
         self.rebuilt.state.lock().offsets.len() > 0
     }
 }
@@ -84,10 +80,10 @@ fn confirm<E: PartialEq>(entries: &mut Option<VecDeque<E>>, entry: &E) {
 
 /// Derives the `.txnindex` of one segment.
 #[derive(Debug)]
-pub(in crate::log) struct AbortReplay {
+pub(crate) struct AbortReplay {
     /// Only its open transactions are maintained.
-    pub(in crate::log) producers: Producers,
-    pub(in crate::log) aborted: Vec<AbortedTxn>,
+    pub(crate) producers: Producers,
+    pub(crate) aborted: Vec<AbortedTxn>,
     /// The next offset, while the replay has seen everything that the original appends saw.
     exact_until: Option<Offset>,
     last_markers: BTreeMap<ProducerId, Offset>,
@@ -97,12 +93,12 @@ pub(in crate::log) struct AbortReplay {
 
 impl AbortReplay {
     /// Starts from the producer snapshot at `base`.
-    pub(in crate::log) fn from_snapshot(producers: Producers, base: Offset) -> Self {
+    pub(crate) fn from_snapshot(producers: Producers, base: Offset) -> Self {
         Self { exact_until: Some(base), ..Self::after(producers) }
     }
 
     /// Starts from the result of replaying earlier segments, which may have lost records since.
-    pub(in crate::log) const fn after(producers: Producers) -> Self {
+    pub(crate) const fn after(producers: Producers) -> Self {
         Self {
             producers,
             aborted: Vec::new(),
@@ -112,7 +108,7 @@ impl AbortReplay {
         }
     }
 
-    pub(in crate::log) fn push(&mut self, header: &Header, batch: &[u8]) {
+    pub(crate) fn push(&mut self, header: &Header, batch: &[u8]) {
         let is_exact = self.exact_until == Some(header.base_offset) && header.count > 0;
         self.exact_until = is_exact.then(|| header.next_offset());
         if !header.has_producer() {
@@ -134,12 +130,12 @@ impl AbortReplay {
         self.producers.high_watermark_moved(header.next_offset());
     }
 
-    pub(in crate::log) fn has_abort_markers(&self) -> bool {
+    pub(crate) fn has_abort_markers(&self) -> bool {
         !self.abort_markers.is_empty()
     }
 
     /// Whether `stored` hides all aborted records and no others.
-    pub(in crate::log) fn agrees_with(&self, stored: &[AbortedTxn]) -> bool {
+    pub(crate) fn agrees_with(&self, stored: &[AbortedTxn]) -> bool {
         if self.exact_until.is_some() {
             return stored == self.aborted;
         }

@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc};
 
-use crate::log::{
+use crate::{
     checkpoint::META_PROPERTIES,
     error::{Damage, LogError, Operation},
     fs::{dir::File, disk::Disk, uncached::Uncached},
@@ -22,7 +22,7 @@ impl Segment {
         self.state.lock().damage.clone()
     }
 
-    pub(in crate::log) fn check_intact(&self) -> Result<(), LogError> {
+    pub(crate) fn check_intact(&self) -> Result<(), LogError> {
         self.damage().map_or(Ok(()), |damage| Err(damage.error.clone()))
     }
 
@@ -53,11 +53,11 @@ impl Segment {
         error
     }
 
-    pub(in crate::log) fn is_named_by(&self, error: &LogError) -> bool {
+    pub(crate) fn is_named_by(&self, error: &LogError) -> bool {
         matches!(error, LogError::Corrupt { path, .. } if path.ends_with(&self.path(Kind::Log)))
     }
 
-    pub(in crate::log) fn corrupt(
+    pub(crate) fn corrupt(
         &self,
         disk: &Disk,
         kind: Kind,
@@ -69,19 +69,19 @@ impl Segment {
     }
 
     /// Marks only I/O errors. For wrong bytes, see [`Self::blame`].
-    pub(in crate::log) fn scan_failed(&self, disk: &Disk, failure: ScanFailure) -> LogError {
+    pub(crate) fn scan_failed(&self, disk: &Disk, failure: ScanFailure) -> LogError {
         match failure {
             ScanFailure::Io(error) => self.unreadable(disk, error),
             damaged => damaged.into_error(disk, &self.path(Kind::Log)),
         }
     }
 
-    pub(in crate::log) fn has_bad_index(&self) -> bool {
+    pub(crate) fn has_bad_index(&self) -> bool {
         self.state.lock().bad_index.is_some()
     }
 
     /// Handles an I/O error on the `.log` file, which no truncation can explain.
-    pub(in crate::log) fn unreadable(&self, disk: &Disk, error: io::Error) -> LogError {
+    pub(crate) fn unreadable(&self, disk: &Disk, error: io::Error) -> LogError {
         let path = self.path(Kind::Log);
         let cause = format!("cannot read {}: {error}", disk.absolute(&path));
         let error = disk.read_failed(&path, error);
@@ -92,7 +92,7 @@ impl Segment {
     }
 
     /// `None` if a derived file is short or unreadable while the disk still works.
-    pub(in crate::log) fn read_derived<T>(
+    pub(crate) fn read_derived<T>(
         &self,
         disk: &Disk,
         kind: Kind,
@@ -110,7 +110,7 @@ impl Segment {
 
     /// Stops using a derived file until it is rebuilt, unless the segment has changed since
     /// [`Self::version`] returned `version`.
-    pub(in crate::log) fn reject_derived(&self, kind: Kind, version: Option<u32>) {
+    pub(crate) fn reject_derived(&self, kind: Kind, version: Option<u32>) {
         let mut state = self.state.lock();
         if version.is_none() || version != state.version() {
             return;
@@ -124,7 +124,7 @@ impl Segment {
 
 impl Disk {
     /// Returns `Corrupt` if only this file is affected. Otherwise takes the directory offline.
-    pub(in crate::log) fn read_failed(&self, path: &str, error: io::Error) -> LogError {
+    pub(crate) fn read_failed(&self, path: &str, error: io::Error) -> LogError {
         if error.kind() == io::ErrorKind::PermissionDenied {
             return self.failed(Operation::Read, path, error);
         }

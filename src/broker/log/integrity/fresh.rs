@@ -8,10 +8,10 @@ const FRESH_MS: i64 = 1_000;
 
 /// The position and time of the first append of the last two periods, newest first.
 #[derive(Debug, Clone, Copy, Default)]
-pub(in crate::log) struct RecentAppends([Option<(u32, i64)>; 2]);
+pub(crate) struct RecentAppends([Option<(u32, i64)>; 2]);
 
 impl RecentAppends {
-    pub(in crate::log) fn push(&mut self, position: u32, now_ms: i64) {
+    pub(crate) fn push(&mut self, position: u32, now_ms: i64) {
         let [newest, _] = self.0;
         if newest.is_none_or(|(_, at_ms)| !is_within(at_ms, now_ms, FRESH_MS / 2)) {
             self.0 = [Some((position, now_ms)), newest];
@@ -19,17 +19,17 @@ impl RecentAppends {
     }
 
     /// The age of the bytes from `position` on.
-    pub(in crate::log) fn age_from(&self, position: u32) -> Age {
+    pub(crate) fn age_from(&self, position: u32) -> Age {
         Age(self.0.iter().flatten().find(|(start, _)| *start <= position).map(|(_, at_ms)| *at_ms))
     }
 }
 
 /// The earliest time at which some batches may have been appended, if that is known.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Age(Option<i64>);
+pub struct Age(Option<i64>);
 
 impl Age {
-    pub(crate) fn is_fresh(self, now_ms: i64) -> bool {
+    pub fn is_fresh(self, now_ms: i64) -> bool {
         self.0.is_some_and(|at_ms| is_within(at_ms, now_ms, FRESH_MS))
     }
 }

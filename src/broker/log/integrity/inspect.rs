@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, io};
 
-use crate::log::{
+use crate::{
     checkpoint::{
         CLEAN_SHUTDOWN, META_PROPERTIES, MetaProperties, decode_clean_shutdown, decode_offsets,
     },
@@ -18,7 +18,7 @@ use crate::log::{
 type Problems = Vec<(String, String)>;
 
 /// Returns each damaged or missing file with its problem. What a crash leaves is no problem.
-pub(in crate::log) fn inspect_directory(dir: &dyn Dir) -> Problems {
+pub(crate) fn inspect_directory(dir: &dyn Dir) -> Problems {
     let newest = |name| Some(Stored::read(dir, name).ok()?.newest()?.content);
     let state = newest(STATE).and_then(|bytes| DirectoryState::decode(&bytes).ok());
     let has_all_copies = state.as_ref().is_some_and(|state| state.has_all_copies);

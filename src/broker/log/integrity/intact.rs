@@ -11,7 +11,7 @@ use super::{
     summary::{Digest, batch_hash},
     verify::Verified,
 };
-use crate::log::{
+use crate::{
     error::LogError,
     partition::{FileSlice, Log},
     segment::{
@@ -24,18 +24,18 @@ use crate::log::{
 
 /// A boundary between batches in an intact part of a damaged segment.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::log) struct Mark {
-    pub(in crate::log) position: u64,
+pub(crate) struct Mark {
+    pub(crate) position: u64,
     /// The batches before it end here.
-    pub(in crate::log) offset: Offset,
+    pub(crate) offset: Offset,
     /// The digest of the part's batches before it.
-    pub(in crate::log) digest: Digest,
+    pub(crate) digest: Digest,
 }
 
 impl Log {
     /// The batches from `from` on that fit `limits`, and the first of them. Fails with `damage` if
     /// `from` is not in an intact part.
-    pub(in crate::log) fn read_intact(
+    pub(crate) fn read_intact(
         &self,
         segment: &Arc<Segment>,
         from: Offset,

@@ -19,7 +19,7 @@ use super::{
     summary::SegmentSummary,
     verify::Sequence,
 };
-use crate::log::{
+use crate::{
     checkpoint::{
         CLEAN_SHUTDOWN, LEADER_EPOCHS, LOG_STARTS, META_PROPERTIES, MIRROR, Offsets,
         PARTITION_METADATA, RECOVERY_POINTS, decode_offsets, decode_partition_metadata,
@@ -100,7 +100,7 @@ fn search(path: &Path, found: &mut Vec<(PathBuf, Inspection)>) -> io::Result<()>
 }
 
 /// Checks a log directory, or `only` one of its logs. The paths in the result are relative.
-pub(in crate::log) fn inspect(dir: Arc<dyn Dir>, only: Option<&str>) -> io::Result<Inspection> {
+pub(crate) fn inspect(dir: Arc<dyn Dir>, only: Option<&str>) -> io::Result<Inspection> {
     let entries = dir.list("")?;
     let offsets = |file| decode_offsets(&read_all(&*dir, file).ok()?).ok();
     let mut inspector = Inspector {

@@ -9,19 +9,19 @@ use ottla_core::{
     protocol::batch::Header,
 };
 
-use crate::log::{
+use crate::{
     epochs::{EpochStart, Epochs},
     error::Damage,
 };
 
 /// The first batch that cannot be right.
-pub(in crate::log) enum Wrong {
+pub(crate) enum Wrong {
     This(Damage),
     Previous(Damage),
 }
 
 /// See the module.
-pub(in crate::log) struct Order<'a> {
+pub(crate) struct Order<'a> {
     epochs: &'a Epochs,
     /// The end and the epoch of the previous batch.
     end: Offset,
@@ -34,13 +34,13 @@ pub(in crate::log) struct Order<'a> {
 
 impl<'a> Order<'a> {
     /// For the batches from offset `from` on. `is_first` is set at the start of the log.
-    pub(in crate::log) fn new(epochs: &'a Epochs, from: Offset, is_first: bool) -> Self {
+    pub(crate) fn new(epochs: &'a Epochs, from: Offset, is_first: bool) -> Self {
         // No leader stamps a negative epoch.
         let epoch = epochs.of(from.plus(-1)).filter(|_| !is_first).unwrap_or(LeaderEpoch(0));
         Self { epochs, end: from, epoch, follows_gap: false, epoch_before: epoch }
     }
 
-    pub(in crate::log) fn check(&mut self, header: &Header) -> Result<(), Wrong> {
+    pub(crate) fn check(&mut self, header: &Header) -> Result<(), Wrong> {
         let (base, epoch) = (header.base_offset, header.leader_epoch);
         if base < self.end {
             let damage = Damage::Offset { found: base, expected: self.end };

@@ -12,7 +12,7 @@ use std::{
 use parking_lot::Mutex;
 use tracing::warn;
 
-use crate::log::{
+use crate::{
     directory::{LogDirectory, NAME_MAX},
     error::{LogError, Operation},
     fs::{
@@ -22,14 +22,14 @@ use crate::log::{
 };
 
 /// In the root of a log directory. The name is not that of a log.
-pub(in crate::log) const QUARANTINE: &str = "ottla-quarantine";
+pub(crate) const QUARANTINE: &str = "ottla-quarantine";
 const SUFFIX: &str = ".damaged";
 const NUMBER_DIGITS: usize = 10;
 /// Bounds the number of small files, which the size bound does not.
 const FILES_MAX: usize = 10_000;
 
 #[derive(Debug, Default)]
-pub(in crate::log) struct Quarantine {
+pub(crate) struct Quarantine {
     /// `None` until the setting is known; nothing is removed before. Held over each change.
     max_bytes: Mutex<Option<u64>>,
     bytes: AtomicU64,
@@ -101,7 +101,7 @@ impl Disk {
     }
 
     /// Updates the size of the quarantine after an operator may have emptied it. Blocks.
-    pub(in crate::log) fn measure_quarantine(&self) -> Result<(), LogError> {
+    pub(crate) fn measure_quarantine(&self) -> Result<(), LogError> {
         if self.quarantine.bytes.load(Ordering::Relaxed) == 0 {
             return Ok(());
         }
@@ -112,14 +112,14 @@ impl Disk {
 
 impl LogDirectory {
     /// Sets the bound of the quarantine and removes the oldest files beyond it. Blocks.
-    pub(crate) fn set_quarantine_bytes(&self, bytes: u64) -> Result<(), LogError> {
+    pub fn set_quarantine_bytes(&self, bytes: u64) -> Result<(), LogError> {
         let mut max_bytes = self.disk.quarantine.max_bytes.lock();
         *max_bytes = Some(bytes);
         self.disk.trim_quarantine(*max_bytes)
     }
 
     /// The total size of the quarantined files. Does no I/O.
-    pub(crate) fn quarantined_bytes(&self) -> u64 {
+    pub fn quarantined_bytes(&self) -> u64 {
         self.disk.quarantine.bytes.load(Ordering::Relaxed)
     }
 }

@@ -12,7 +12,7 @@ use ottla_core::base::Offset;
 use parking_lot::Mutex;
 
 use super::suspect::SuspectFile;
-use crate::log::{
+use crate::{
     epochs::EpochStart,
     error::LogError,
     partition::Log,
@@ -28,7 +28,7 @@ const SURVEY_TTL_MS: u64 = 60_000;
 
 /// The recent surveys of a node's damaged segments. Each has cost a read of the whole file.
 #[derive(Debug, Default)]
-pub(crate) struct Surveys(Mutex<VecDeque<Arc<Surveyed>>>);
+pub struct Surveys(Mutex<VecDeque<Arc<Surveyed>>>);
 
 #[derive(Debug)]
 struct Surveyed {
@@ -42,15 +42,15 @@ struct Surveyed {
 }
 
 /// A log as the source of a repair. All calls block.
-pub(crate) struct RepairSource<'a> {
-    pub(crate) log: &'a Log,
-    pub(crate) surveys: &'a Surveys,
-    pub(crate) now_ms: i64,
+pub struct RepairSource<'a> {
+    pub log: &'a Log,
+    pub surveys: &'a Surveys,
+    pub now_ms: i64,
 }
 
 impl Log {
     /// The leader epochs and the log end offset at one moment.
-    pub(crate) fn epochs_and_end(&self) -> (Vec<EpochStart>, Offset) {
+    pub fn epochs_and_end(&self) -> (Vec<EpochStart>, Offset) {
         let state = self.state.read();
         (state.epochs.all().to_vec(), state.log_end_offset)
     }
@@ -58,7 +58,7 @@ impl Log {
 
 impl RepairSource<'_> {
     /// The evicted offsets, and what cannot be read of the segments that overlap `range`.
-    pub(crate) fn missing(&self, range: &Range<Offset>) -> Result<Vec<Range<Offset>>, LogError> {
+    pub fn missing(&self, range: &Range<Offset>) -> Result<Vec<Range<Offset>>, LogError> {
         let spans = self.spans(range)?;
         let damaged = spans.iter().filter(|(segment, _)| segment.damage().is_some());
         // After the spans, so that an eviction in between leaves no offset unaccounted for.
@@ -77,11 +77,7 @@ impl RepairSource<'_> {
 
     /// About `max_bytes` of verified batches from the start of `range`, and the offset up to which
     /// they are complete. That is the start of `range` if the log lacks it.
-    pub(crate) fn read(
-        &self,
-        range: Range<Offset>,
-        max_bytes: u32,
-    ) -> Result<(Bytes, Offset), LogError> {
+    pub fn read(&self, range: Range<Offset>, max_bytes: u32) -> Result<(Bytes, Offset), LogError> {
         let (disk, nothing) = (&self.log.disk, (Bytes::new(), range.start));
         let first = self.spans(&range)?.into_iter().next();
         let Some((segment, end)) = first.filter(|(it, _)| it.base <= range.start) else {

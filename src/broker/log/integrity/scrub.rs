@@ -14,7 +14,7 @@ use ottla_core::base::Offset;
 use tracing::debug;
 
 use super::{audit::Audit, verify::VerifiedScan};
-use crate::log::{
+use crate::{
     directory::{LogDirectory, space::unless_no_space},
     error::{LogError, Operation},
     fs::dir::{Open, read_all},
@@ -28,7 +28,7 @@ const OPEN_COST_BYTES: u64 = 16 << 10;
 
 /// One pass over a log directory.
 #[derive(Debug)]
-pub(crate) struct Scrub {
+pub struct Scrub {
     /// The logs that are left. The first one is in progress.
     logs: VecDeque<Weak<Log>>,
     /// Where the first log continues.
@@ -37,9 +37,9 @@ pub(crate) struct Scrub {
     until: Option<Offset>,
     walk: Option<Walk>,
     /// Whether an earlier process started this pass.
-    pub(crate) is_resumed: bool,
+    pub is_resumed: bool,
     /// When the last pass was completed, or 0.
-    pub(crate) completed_ms: i64,
+    pub completed_ms: i64,
 }
 
 #[derive(Debug)]
@@ -51,17 +51,17 @@ enum Walk {
 
 /// The result of [`Scrub::step`].
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Scrubbed {
+pub struct Scrubbed {
     /// The size of the batches that were verified.
-    pub(crate) bytes: u64,
+    pub bytes: u64,
     /// What the step counts for in the rate limit.
-    pub(crate) cost_bytes: u64,
-    pub(crate) is_done: bool,
+    pub cost_bytes: u64,
+    pub is_done: bool,
 }
 
 impl Scrub {
     /// Continues the stored pass, or starts a new one.
-    pub(crate) fn begin(directory: &LogDirectory) -> Self {
+    pub fn begin(directory: &LogDirectory) -> Self {
         let (completed_ms, next, name) = read_progress(directory).unwrap_or_default();
         let mut logs = directory.logs();
         logs.sort_unstable_by(|one, other| one.name.cmp(&other.name));
@@ -81,7 +81,7 @@ impl Scrub {
     ///
     /// # Errors
     /// If the directory is offline.
-    pub(crate) fn step(
+    pub fn step(
         &mut self,
         directory: &LogDirectory,
         max_bytes: u64,
@@ -110,7 +110,7 @@ impl Scrub {
     }
 
     /// Stores the progress.
-    pub(crate) fn save(&self, directory: &LogDirectory) {
+    pub fn save(&self, directory: &LogDirectory) {
         let reached = self.walk.as_ref().and_then(|walk| match walk {
             Walk::Whole(audit) => audit.scan.sequence.end,
             Walk::Rest(scan) => scan.sequence.end,

@@ -5,7 +5,7 @@ use std::{io, sync::atomic::Ordering};
 use ottla_core::base::TopicId;
 
 use super::damage::unless_corrupt;
-use crate::log::{
+use crate::{
     checkpoint::{
         LEADER_EPOCHS, MIRROR, PARTITION_METADATA, decode_partition_metadata,
         encode_partition_metadata,
@@ -22,14 +22,14 @@ use crate::log::{
 
 /// The state of a small file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::log) enum Stored<T> {
+pub(crate) enum Stored<T> {
     Missing,
     Damaged(Damage),
     Valid(T),
 }
 
 impl<T> Stored<T> {
-    pub(in crate::log) fn read(
+    pub(crate) fn read(
         disk: &Disk,
         path: &str,
         decode: impl FnOnce(&[u8]) -> Result<T, Damage>,
@@ -42,13 +42,13 @@ impl<T> Stored<T> {
         Ok(decoded.map_or_else(Self::Damaged, Self::Valid))
     }
 
-    pub(in crate::log) const fn valid(&self) -> Option<&T> {
+    pub(crate) const fn valid(&self) -> Option<&T> {
         if let Self::Valid(value) = self { Some(value) } else { None }
     }
 
     /// Replaces the wrong file. That is reported if the file is damaged, or if it `was_current`, so
     /// that no crash explains the difference.
-    pub(in crate::log) fn rewrite(
+    pub(crate) fn rewrite(
         &self,
         disk: &Disk,
         path: &str,

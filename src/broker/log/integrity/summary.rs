@@ -7,13 +7,13 @@
 use bytes::{Buf, BufMut};
 use ottla_core::{base::Offset, protocol::batch::Header};
 
-use crate::log::segment::{
+use crate::segment::{
     AbortedTxn, Kind, Segment,
     txn_index::{Trust, TxnIndex},
 };
 
 /// A checksum of batch headers or of transaction index entries.
-pub(in crate::log) type Digest = std::num::Wrapping<u64>;
+pub(crate) type Digest = std::num::Wrapping<u64>;
 
 const HAS_GAPS: u8 = 1;
 const HAS_KNOWN_ABORTS: u8 = 2;
@@ -25,14 +25,14 @@ pub(crate) struct SegmentSummary {
     pub(crate) size_bytes: u32,
     /// The end offset of the last batch, or the base offset of an empty segment.
     pub(crate) end: Offset,
-    pub(in crate::log) digest: Digest,
+    pub(crate) digest: Digest,
     /// Whether a batch may start after the end of the previous one.
-    pub(in crate::log) has_gaps: bool,
-    pub(in crate::log) max_timestamp: Option<(i64, Offset)>,
-    pub(in crate::log) offset_entries: u32,
-    pub(in crate::log) time_entries: u32,
+    pub(crate) has_gaps: bool,
+    pub(crate) max_timestamp: Option<(i64, Offset)>,
+    pub(crate) offset_entries: u32,
+    pub(crate) time_entries: u32,
     /// The number and the digest of the transaction index's entries, if they are verified.
-    pub(in crate::log) aborts: Option<(u32, Digest)>,
+    pub(crate) aborts: Option<(u32, Digest)>,
 }
 
 impl SegmentSummary {
@@ -124,7 +124,7 @@ impl Segment {
 }
 
 /// The hash of the batch at `position`. Its CRC stands for the fields that are not listed.
-pub(in crate::log) fn batch_hash(position: u64, header: &Header) -> Digest {
+pub(crate) fn batch_hash(position: u64, header: &Header) -> Digest {
     hash([
         position.cast_signed(),
         header.base_offset.0,
@@ -134,7 +134,7 @@ pub(in crate::log) fn batch_hash(position: u64, header: &Header) -> Digest {
 }
 
 /// The hash of entry `number` of a transaction index.
-pub(in crate::log) fn abort_hash(number: usize, txn: &AbortedTxn) -> Digest {
+pub(crate) fn abort_hash(number: usize, txn: &AbortedTxn) -> Digest {
     let AbortedTxn { producer_id, first_offset, last_offset, last_stable_offset } = txn;
     hash([number as i64, producer_id.0, first_offset.0, last_offset.0, last_stable_offset.0])
 }

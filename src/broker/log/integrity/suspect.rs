@@ -16,7 +16,7 @@ use ottla_core::{
 use parking_lot::Mutex;
 
 use super::damage::unless_corrupt;
-use crate::log::{
+use crate::{
     error::{LogError, Operation},
     fs::{
         dir::{File, Open, parent},
@@ -37,17 +37,17 @@ const MAGIC_POSITION: usize = 16;
 
 /// A file whose unreadable blocks read as zeros, so that the batches around them stay reachable.
 #[derive(Debug)]
-pub(in crate::log) struct SuspectFile {
+pub(crate) struct SuspectFile {
     file: Option<Arc<dyn File>>,
-    pub(in crate::log) path: String,
-    pub(in crate::log) len: u64,
+    pub(crate) path: String,
+    pub(crate) len: u64,
     failures: AtomicU32,
     error: Mutex<Option<io::Error>>,
 }
 
 impl SuspectFile {
     /// A missing file is empty.
-    pub(in crate::log) fn open(disk: &Disk, path: String) -> Result<Arc<Self>, LogError> {
+    pub(crate) fn open(disk: &Disk, path: String) -> Result<Arc<Self>, LogError> {
         let opened = disk.run(Operation::Open, &path, |dir| {
             Ok(dir.open(&path, Open::Existing).and_then(|file| Ok((file.len_bytes()?, file))))
         })?;
@@ -60,25 +60,25 @@ impl SuspectFile {
     }
 
     /// Whether a read has failed so far. Fails if that takes the directory offline.
-    pub(in crate::log) fn is_unreadable(&self, disk: &Disk) -> Result<bool, LogError> {
+    pub(crate) fn is_unreadable(&self, disk: &Disk) -> Result<bool, LogError> {
         let error = self.error.lock().take();
         unless_corrupt(disk, error.map_or(Ok(()), |it| Err(disk.read_failed(&self.path, it))))?;
         Ok(self.failures.load(Relaxed) > 0)
     }
 
-    pub(in crate::log) fn scan(self: &Arc<Self>, bytes: Range<u64>) -> Scan {
+    pub(crate) fn scan(self: &Arc<Self>, bytes: Range<u64>) -> Scan {
         Scan::new(Arc::new(ReadOnly(Arc::clone(self))), bytes.start, bytes.end)
     }
 
     /// The part of `bytes` that is within the file.
-    pub(in crate::log) fn read(&self, bytes: Range<u64>) -> Vec<u8> {
+    pub(crate) fn read(&self, bytes: Range<u64>) -> Vec<u8> {
         let mut buffer = vec![0; bytes.end.min(self.len).saturating_sub(bytes.start) as usize];
         self.fill(bytes.start, &mut buffer);
         buffer
     }
 
     /// `bytes` in parts of bounded size, each with its position.
-    pub(in crate::log) fn chunks(&self, bytes: Range<u64>) -> impl Iterator<Item = (u64, Vec<u8>)> {
+    pub(crate) fn chunks(&self, bytes: Range<u64>) -> impl Iterator<Item = (u64, Vec<u8>)> {
         let end = bytes.end;
         bytes
             .step_by(CHUNK_BYTES)
@@ -107,14 +107,14 @@ impl SuspectFile {
     }
 
     /// Where the batch at `position` ends by its length field, if that is within the file.
-    pub(in crate::log) fn stated_end(&self, position: u64) -> Option<u64> {
+    pub(crate) fn stated_end(&self, position: u64) -> Option<u64> {
         let body = position + LENGTH_PREFIX_BYTES as u64;
         let end = body + u64::from(u32::from_be_bytes(self.read(body - 4..body).try_into().ok()?));
         (position + HEADER_BYTES as u64..=self.len).contains(&end).then_some(end)
     }
 
     /// The next batch with a valid CRC within `offsets`, after the bad one at `position`.
-    pub(in crate::log) fn next_intact(
+    pub(crate) fn next_intact(
         self: &Arc<Self>,
         position: u64,
         offsets: &Range<Offset>,
@@ -143,12 +143,7 @@ impl SuspectFile {
     }
 
     /// Copies everything from `position` on to the file `to`, and syncs it.
-    pub(in crate::log) fn save_tail(
-        &self,
-        disk: &Disk,
-        position: u64,
-        to: &str,
-    ) -> Result<(), LogError> {
+    pub(crate) fn save_tail(&self, disk: &Disk, position: u64, to: &str) -> Result<(), LogError> {
         disk.run(Operation::Write, to, |dir| {
             let copy = dir.open(to, Open::Truncated)?;
             for (at, chunk) in self.chunks(position..self.len) {
@@ -162,7 +157,7 @@ impl SuspectFile {
 
     /// Writes `bytes` again, so that the next sync stores them. After a failed sync, Linux keeps the
     /// unwritten pages in its cache and marks them clean.
-    pub(in crate::log) fn rewrite(&self, disk: &Disk, bytes: Range<u64>) -> Result<(), LogError> {
+    pub(crate) fn rewrite(&self, disk: &Disk, bytes: Range<u64>) -> Result<(), LogError> {
         let Some(file) = &self.file else { return Ok(()) };
         let mut failures = self.failures.load(Relaxed);
         for (at, chunk) in self.chunks(bytes) {
@@ -191,7 +186,7 @@ impl ReadAt for SuspectFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::{
+    use crate::{
         SimDir,
         fs::dir::{read_all, replace},
     };

@@ -9,7 +9,7 @@ use std::{ops::Range, sync::Arc};
 use ottla_core::base::{DamageBug, LeaderEpoch, Offset};
 
 use super::summary::{Digest, batch_hash};
-use crate::log::{
+use crate::{
     error::{Damage, LogError},
     fs::{dir::File, disk::Disk},
     partition::Log,
@@ -26,9 +26,9 @@ const MARKS: u32 = 1024;
 
 /// Checks that consecutive batches are in order.
 #[derive(Debug, Default)]
-pub(in crate::log) struct Sequence {
+pub(crate) struct Sequence {
     /// The end offset of the batches so far.
-    pub(in crate::log) end: Option<Offset>,
+    pub(crate) end: Option<Offset>,
     has_gap: bool,
     /// The first and the last batch of each leader epoch.
     epochs: Vec<[Found; 2]>,
@@ -36,11 +36,11 @@ pub(in crate::log) struct Sequence {
 
 impl Sequence {
     /// For a walk from `position` of the segment at `base`.
-    pub(in crate::log) fn new(base: Offset, position: u64) -> Self {
+    pub(crate) fn new(base: Offset, position: u64) -> Self {
         Self { end: (position == 0).then_some(base), ..Self::default() }
     }
 
-    pub(in crate::log) fn push(&mut self, batch: &Found) -> Result<(), ScanFailure> {
+    pub(crate) fn push(&mut self, batch: &Found) -> Result<(), ScanFailure> {
         let found = batch.header.base_offset;
         let expected = self.end.unwrap_or(found);
         if found < expected {
@@ -59,7 +59,7 @@ impl Sequence {
     }
 
     /// Compares the epochs with `epoch_at`. Those that it does not know must not decrease.
-    pub(in crate::log) fn check_epochs(
+    pub(crate) fn check_epochs(
         &self,
         epoch_at: impl Fn(Offset) -> Option<LeaderEpoch>,
     ) -> Result<(), ScanFailure> {
@@ -76,7 +76,7 @@ impl Sequence {
     }
 
     /// Checks the end offset, after the last batch of a segment of `size_bytes`.
-    pub(in crate::log) fn check_end(
+    pub(crate) fn check_end(
         &self,
         size_bytes: u32,
         end: Option<Offset>,
@@ -92,26 +92,26 @@ impl Sequence {
 
 /// What a segment had to contain at one moment.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::log) struct Expected {
-    pub(in crate::log) version: Option<u32>,
-    pub(in crate::log) size_bytes: u32,
-    pub(in crate::log) digest: Option<Digest>,
-    pub(in crate::log) max_timestamp: Option<(i64, Offset)>,
+pub(crate) struct Expected {
+    pub(crate) version: Option<u32>,
+    pub(crate) size_bytes: u32,
+    pub(crate) digest: Option<Digest>,
+    pub(crate) max_timestamp: Option<(i64, Offset)>,
     end: Option<Offset>,
     has_gaps: bool,
 }
 
 /// What [`Log::verify`] learned about the batches.
 #[derive(Debug, Clone, Copy, Default)]
-pub(in crate::log) struct Verified {
-    pub(in crate::log) end: Offset,
-    pub(in crate::log) has_transactions: bool,
+pub(crate) struct Verified {
+    pub(crate) end: Offset,
+    pub(crate) has_transactions: bool,
 }
 
 impl Log {
     /// Verifies the whole batches in `bytes`. The caller marks damage, because only it can tell
     /// whether the log was truncated after it located them.
-    pub(in crate::log) fn verify(
+    pub(crate) fn verify(
         &self,
         segment: &Segment,
         bytes: Range<u32>,
@@ -139,7 +139,7 @@ impl Log {
     }
 
     /// Confirms the offsets and leader epochs of the batches in `bytes`. `scan` is at their end.
-    pub(in crate::log) fn confirm_sequence(
+    pub(crate) fn confirm_sequence(
         &self,
         segment: &Segment,
         expected: &Expected,
@@ -168,17 +168,14 @@ impl Log {
     }
 
     /// A walk over all batches of a segment, for compaction. Also verifies the transaction index.
-    pub(in crate::log) fn verified_scan(
-        &self,
-        segment: &Arc<Segment>,
-    ) -> Result<VerifiedScan, LogError> {
+    pub(crate) fn verified_scan(&self, segment: &Arc<Segment>) -> Result<VerifiedScan, LogError> {
         if segment.aborted(&self.disk).is_err() {
             self.rebuild_derived(segment)?;
         }
         VerifiedScan::open(self, segment)
     }
 
-    pub(in crate::log) fn expected(&self, segment: &Segment) -> Expected {
+    pub(crate) fn expected(&self, segment: &Segment) -> Expected {
         let log = self.state.read();
         let next = log.segments.get(log.segment_at(segment.base) + 1);
         let state = segment.state.lock();
@@ -198,7 +195,7 @@ impl Log {
     }
 
     /// Fails with `Closed` if the segment has left the log, or has changed since `version`.
-    pub(in crate::log) fn check_unchanged(
+    pub(crate) fn check_unchanged(
         &self,
         segment: &Segment,
         version: Option<u32>,
@@ -273,23 +270,23 @@ fn compare_digests(position: u32, computed: Digest, stored: Digest) -> Result<()
 /// A walk to the end of a segment that marks any damage. Offsets and leader epochs are certain only
 /// once it has returned `None`. After a concurrent truncation or removal, its errors are `Closed`.
 #[derive(Debug)]
-pub(in crate::log) struct VerifiedScan {
+pub(crate) struct VerifiedScan {
     scan: Scan,
-    pub(in crate::log) segment: Arc<Segment>,
-    pub(in crate::log) expected: Expected,
-    pub(in crate::log) sequence: Sequence,
+    pub(crate) segment: Arc<Segment>,
+    pub(crate) expected: Expected,
+    pub(crate) sequence: Sequence,
     /// `None` unless the walk started at the first batch.
     digest: Option<Digest>,
 }
 
 impl VerifiedScan {
-    pub(in crate::log) fn open(log: &Log, segment: &Arc<Segment>) -> Result<Self, LogError> {
+    pub(crate) fn open(log: &Log, segment: &Arc<Segment>) -> Result<Self, LogError> {
         segment.check_intact()?;
         let expected = log.expected(segment);
         Ok(Self::new(segment, expected, segment.file(&log.disk, Kind::Log)?, 0))
     }
 
-    pub(in crate::log) fn new(
+    pub(crate) fn new(
         segment: &Arc<Segment>,
         expected: Expected,
         file: Arc<dyn File>,
@@ -305,7 +302,7 @@ impl VerifiedScan {
     }
 
     /// Includes the batches that were appended since the walk started.
-    pub(in crate::log) fn extend(&mut self, log: &Log) -> Result<(), LogError> {
+    pub(crate) fn extend(&mut self, log: &Log) -> Result<(), LogError> {
         let expected = log.expected(&self.segment);
         log.check_unchanged(&self.segment, self.expected.version)?;
         let file = self.segment.file(&log.disk, Kind::Log)?;
@@ -314,10 +311,7 @@ impl VerifiedScan {
         Ok(())
     }
 
-    pub(in crate::log) fn next_batch(
-        &mut self,
-        log: &Log,
-    ) -> Result<Option<(Found, &[u8])>, LogError> {
+    pub(crate) fn next_batch(&mut self, log: &Log) -> Result<Option<(Found, &[u8])>, LogError> {
         let Self { scan, segment, expected, sequence, digest } = self;
         let next = scan.next_batch().and_then(|next| {
             if let Some((found, _)) = &next {

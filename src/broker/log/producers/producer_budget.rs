@@ -16,48 +16,46 @@ use ottla_core::{
     protocol::batch::Header,
     security::Principal,
 };
+use ottla_limits::budget::{Account, Budget, Exceeded, Owner, Sender};
 
 use super::{Producers, producer_owners::OwnerFile};
-use crate::{
-    limits::budget::{Account, Budget, Exceeded, Owner, Sender},
-    log::{directory::LogDirectory, partition::Log},
-};
+use crate::{directory::LogDirectory, partition::Log};
 
 /// One producer in one partition: its entry, its last five batches, and its owner.
-pub(in crate::log) const PRODUCER_BYTES: u64 = 400;
+pub(crate) const PRODUCER_BYTES: u64 = 400;
 
 /// The admitted producers, with the time of their last admission. Their first batch may be in flight.
 /// Negative IDs stand for [reservations](Log::reserve_producer).
-pub(in crate::log) type Owners = BTreeMap<ProducerId, (Owner, i64)>;
+pub(crate) type Owners = BTreeMap<ProducerId, (Owner, i64)>;
 
 /// The circumstances of a producer's admission to a partition.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Admission<'a> {
-    pub(crate) principal: &'a Principal,
+pub struct Admission<'a> {
+    pub principal: &'a Principal,
     /// The partition's replica count.
-    pub(crate) replicas: usize,
-    pub(crate) now_ms: i64,
+    pub replicas: usize,
+    pub now_ms: i64,
 }
 
 /// What one log holds of the budget.
 #[derive(Debug, Default)]
-pub(in crate::log) struct ProducerCharges {
+pub(crate) struct ProducerCharges {
     /// `None` until the log has a producer, and if its directory has no budget.
     account: Option<Account>,
-    pub(in crate::log) owners: Owners,
-    pub(in crate::log) file: OwnerFile,
+    pub(crate) owners: Owners,
+    pub(crate) file: OwnerFile,
 }
 
 /// Present while expired producers are to be skipped.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::log) struct Pressure<'a> {
-    pub(in crate::log) budget: &'a Budget,
-    pub(in crate::log) expiration_ms: i64,
+pub(crate) struct Pressure<'a> {
+    pub(crate) budget: &'a Budget,
+    pub(crate) expiration_ms: i64,
 }
 
 impl LogDirectory {
     /// Sets the budget of this directory's logs. Call it before they are opened.
-    pub(crate) fn set_producer_budget(&self, budget: &Arc<Budget>) {
+    pub fn set_producer_budget(&self, budget: &Arc<Budget>) {
         self.disk.producer_budget.get_or_init(|| Arc::clone(budget));
     }
 }
@@ -65,7 +63,7 @@ impl LogDirectory {
 impl Log {
     /// Admits a client's batch that has a producer id. `is_verified` returns whether its coordinator has
     /// to confirm a transaction. A known producer needs neither function.
-    pub(crate) fn admit_batch<'a>(
+    pub fn admit_batch<'a>(
         &self,
         header: &Header,
         is_verified: impl FnOnce() -> bool,
@@ -87,11 +85,7 @@ impl Log {
     }
 
     /// Charges the producer's entry to the principal, unless it exists or was admitted before.
-    pub(crate) fn admit_producer(
-        &self,
-        id: ProducerId,
-        admission: Admission<'_>,
-    ) -> Result<(), Exceeded> {
+    pub fn admit_producer(&self, id: ProducerId, admission: Admission<'_>) -> Result<(), Exceeded> {
         if self.state.read().producers.contains(id) {
             return Ok(());
         }
@@ -100,7 +94,7 @@ impl Log {
 
     /// Charges the principal for a producer's entry in a partition of `topic` that this node does not
     /// store. The reservation is stored and expires like an admitted producer of this log.
-    pub(crate) fn reserve_producer(
+    pub fn reserve_producer(
         &self,
         id: ProducerId,
         (topic, at): (&str, TopicPartition),
@@ -131,7 +125,7 @@ impl Log {
     }
 
     /// Sets the admitted producers of a log that has none yet.
-    pub(in crate::log) fn set_producer_owners(&self, owners: Owners, file: OwnerFile) {
+    pub(crate) fn set_producer_owners(&self, owners: Owners, file: OwnerFile) {
         let Some(budget) = self.disk.producer_budget.get() else { return };
         let mut account = Account::new(budget);
         owners.values().for_each(|(owner, _)| account.resize(*owner, 0, PRODUCER_BYTES));
@@ -140,13 +134,13 @@ impl Log {
     }
 
     /// Whether the log has or has admitted this producer, and has not expired it since.
-    pub(in crate::log) fn is_live_producer(&self, id: ProducerId) -> bool {
+    pub(crate) fn is_live_producer(&self, id: ProducerId) -> bool {
         let is_tracked = self.state.read().producers.contains(id);
         is_tracked || self.producer_charges.lock().owners.contains_key(&id)
     }
 
     /// Charges the entries that no principal was charged for. `producers` is the log's state.
-    pub(in crate::log) fn charge_producers(&self, producers: &Producers) {
+    pub(crate) fn charge_producers(&self, producers: &Producers) {
         let Some(budget) = self.disk.producer_budget.get() else { return };
         let ProducerCharges { account, owners, .. } = &mut *self.producer_charges.lock();
         let unowned = producers.len().saturating_sub(owners.len()) as u64;
@@ -157,12 +151,7 @@ impl Log {
     }
 
     /// Releases the charges of the producers that have expired.
-    pub(in crate::log) fn release_producers(
-        &self,
-        producers: &Producers,
-        now_ms: i64,
-        expiration_ms: i64,
-    ) {
+    pub(crate) fn release_producers(&self, producers: &Producers, now_ms: i64, expiration_ms: i64) {
         if let ProducerCharges { account: Some(account), owners, file } =
             &mut *self.producer_charges.lock()
         {
@@ -179,7 +168,7 @@ impl Log {
         self.charge_producers(producers);
     }
 
-    pub(in crate::log) fn producer_pressure(&self) -> Option<Pressure<'_>> {
+    pub(crate) fn producer_pressure(&self) -> Option<Pressure<'_>> {
         let budget = self.disk.producer_budget.get().filter(|it| it.used() > it.limit() / 2)?;
         let expiration_ms = self.config().producer_id_expiration_ms;
         Some(Pressure { budget, expiration_ms })

@@ -8,26 +8,24 @@ use std::{io::IoSlice, mem, sync::atomic::Ordering};
 
 use bytes::{Buf, BufMut};
 use ottla_core::base::ProducerId;
+use ottla_limits::budget::Owner;
 use tracing::warn;
 
 use super::producer_budget::{Owners, ProducerCharges};
 use crate::{
-    limits::budget::Owner,
-    log::{
-        directory::{LogDirectory, space::unless_no_space},
-        error::{LogError, Operation},
-        fs::{dir::Open, disk::Disk},
-        partition::Log,
-    },
+    directory::{LogDirectory, space::unless_no_space},
+    error::{LogError, Operation},
+    fs::{dir::Open, disk::Disk},
+    partition::Log,
 };
 
-pub(in crate::log) const PRODUCER_OWNERS: &str = "ottla-producer-owners";
+pub(crate) const PRODUCER_OWNERS: &str = "ottla-producer-owners";
 const FIELD_BYTES: usize = 24;
 const ENTRY_BYTES: usize = FIELD_BYTES + 4;
 
 /// How the file differs from the owners in memory.
 #[derive(Debug, Default)]
-pub(in crate::log) enum OwnerFile {
+pub(crate) enum OwnerFile {
     #[default]
     Absent,
     /// It must be rewritten or removed.
@@ -43,7 +41,7 @@ enum Update {
 }
 
 impl OwnerFile {
-    pub(in crate::log) fn handle_admitted(&mut self, id: ProducerId, disk: &Disk) {
+    pub(crate) fn handle_admitted(&mut self, id: ProducerId, disk: &Disk) {
         if let Self::Appendable { unsaved, .. } = self {
             unsaved.push(id);
         } else if !disk.stores_owner(id) {
@@ -52,7 +50,7 @@ impl OwnerFile {
         disk.has_unsaved_owners.store(true, Ordering::Release);
     }
 
-    pub(in crate::log) fn handle_released(&mut self, disk: &Disk) {
+    pub(crate) fn handle_released(&mut self, disk: &Disk) {
         if !matches!(self, Self::Absent) {
             self.invalidate(disk);
         }
@@ -96,12 +94,12 @@ impl Disk {
 
 impl LogDirectory {
     /// Whether [`Self::save_producer_owners`] has work to do. Does no I/O.
-    pub(crate) fn has_unsaved_producer_owners(&self) -> bool {
+    pub fn has_unsaved_producer_owners(&self) -> bool {
         self.disk.has_unsaved_owners.load(Ordering::Acquire)
     }
 
     /// Updates the file of each log. Blocks.
-    pub(crate) fn save_producer_owners(&self) {
+    pub fn save_producer_owners(&self) {
         self.disk.has_unsaved_owners.swap(false, Ordering::AcqRel);
         for log in self.logs() {
             match log.try_lock_files(std::time::Duration::ZERO) {
@@ -115,7 +113,7 @@ impl LogDirectory {
 
 impl Log {
     /// The caller holds the files' lock. If the disk is full, a later call writes the file.
-    pub(in crate::log) fn save_producer_owners(&self) -> Result<(), LogError> {
+    pub(crate) fn save_producer_owners(&self) -> Result<(), LogError> {
         self.check_open()?;
         let update = self.producer_charges.lock().take_update(&self.disk);
         let Some(update) = update else { return Ok(()) };
@@ -134,7 +132,7 @@ impl Log {
     }
 
     /// Reads the file, before the producers are replayed.
-    pub(in crate::log) fn load_producer_owners(&self) -> Result<(), LogError> {
+    pub(crate) fn load_producer_owners(&self) -> Result<(), LogError> {
         let file = format!("{}/{PRODUCER_OWNERS}", self.name);
         let bytes = self.disk.read_if_readable(&file)?.unwrap_or_default();
         let (entries, _) = bytes.as_chunks::<ENTRY_BYTES>();
@@ -150,7 +148,7 @@ impl Log {
     }
 
     /// Takes over the owners from the log that this one replaces after a log directory move.
-    pub(in crate::log) fn inherit_producer_owners(&self, source: &Self) {
+    pub(crate) fn inherit_producer_owners(&self, source: &Self) {
         let owners = source.producer_charges.lock().owners.clone();
         self.set_producer_owners(owners, OwnerFile::Absent);
         self.disk.has_unsaved_owners.store(true, Ordering::Release);

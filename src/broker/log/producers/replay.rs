@@ -10,6 +10,7 @@ use ottla_core::{
     base::Offset,
     protocol::batch::{HEADER_BYTES, Header},
 };
+use ottla_limits::budget::{Account, Owner};
 
 use super::{
     Origin, Producers, Staged,
@@ -17,29 +18,26 @@ use super::{
     undo::Undo,
 };
 use crate::{
-    limits::budget::{Account, Owner},
-    log::{
-        error::{LogError, Operation},
-        fs::{dir::Open, disk::Disk},
-        integrity::small_files::Stored,
-        mirror::MirrorEpochs,
-        partition::Log,
-        segment::{AbortedTxn, Kind, Segment, header::EndMarker, path},
-    },
+    error::{LogError, Operation},
+    fs::{dir::Open, disk::Disk},
+    integrity::small_files::Stored,
+    mirror::MirrorEpochs,
+    partition::Log,
+    segment::{AbortedTxn, Kind, Segment, header::EndMarker, path},
 };
 
 /// A replay has no high watermark that would release the transactions that it completes.
 const COMPLETED_MAX: usize = 1024;
 
 /// Moves forward through a log that is not truncated meanwhile.
-pub(in crate::log) struct Replay<'a> {
+pub(crate) struct Replay<'a> {
     log: &'a Log,
     segments: Vec<(Arc<Segment>, Offset)>,
     /// In ascending order. Unusable ones are removed when they are read.
-    pub(in crate::log) snapshots: Vec<Offset>,
+    pub(crate) snapshots: Vec<Offset>,
     /// When the producers that are found in batches count as having written.
-    pub(in crate::log) now_ms: i64,
-    pub(in crate::log) producers: Producers,
+    pub(crate) now_ms: i64,
+    pub(crate) producers: Producers,
     /// The offset that `producers` belongs to. `None` before the first step.
     at: Option<Offset>,
     /// Charges `producers` while they grow, because many logs are replayed concurrently.
@@ -48,7 +46,7 @@ pub(in crate::log) struct Replay<'a> {
 
 impl Log {
     /// The caller holds the files' lock.
-    pub(in crate::log) fn replay(&self, snapshots: Vec<Offset>) -> Replay<'_> {
+    pub(crate) fn replay(&self, snapshots: Vec<Offset>) -> Replay<'_> {
         let state = self.state.read();
         Replay {
             log: self,
@@ -62,7 +60,7 @@ impl Log {
     }
 
     /// Sets the producer state to that of the log's end. The caller holds the files' lock and the `Appender`.
-    pub(in crate::log) fn rebuild_producers(&self, snapshots: Vec<Offset>) -> Result<(), LogError> {
+    pub(crate) fn rebuild_producers(&self, snapshots: Vec<Offset>) -> Result<(), LogError> {
         let (end, mut producers, undo) = {
             let mut state = self.state.write();
             let end = state.log_end_offset;
@@ -87,7 +85,7 @@ impl Log {
 
     /// Rebuilds producer state that was unknown, after a damaged segment was replaced or deleted. The
     /// caller holds the files' lock.
-    pub(in crate::log) fn restore_producers(&self) -> Result<(), LogError> {
+    pub(crate) fn restore_producers(&self) -> Result<(), LogError> {
         if self.state.read().producers.is_known() {
             return Ok(());
         }
@@ -96,7 +94,7 @@ impl Log {
     }
 
     /// Writes the result of [`Producers::snapshot`], without a sync.
-    pub(in crate::log) fn write_snapshot(
+    pub(crate) fn write_snapshot(
         &self,
         at: Offset,
         bytes: Option<Vec<u8>>,
@@ -115,7 +113,7 @@ impl Replay<'_> {
     }
 
     /// Moves to `target`, a segment's base offset or the log's end, from the newest usable snapshot.
-    pub(in crate::log) fn advance_to(&mut self, target: Offset) -> Result<(), LogError> {
+    pub(crate) fn advance_to(&mut self, target: Offset) -> Result<(), LogError> {
         if self.at != Some(target) || !self.producers.is_known() {
             self.load_snapshot(target)?;
         }
@@ -147,7 +145,7 @@ impl Replay<'_> {
     }
 
     /// Moves to the end of the current segment, and returns the transactions that were aborted.
-    pub(in crate::log) fn scan_next(&mut self) -> Result<Vec<AbortedTxn>, LogError> {
+    pub(crate) fn scan_next(&mut self) -> Result<Vec<AbortedTxn>, LogError> {
         let (log, from) = (self.log, self.at());
         let index = self.segments.partition_point(|(segment, _)| segment.base <= from);
         let (segment, end) = self.segments[index.saturating_sub(1)].clone();
@@ -187,7 +185,7 @@ impl Replay<'_> {
 
 impl Producers {
     /// Applies a stored batch, and returns the transaction that it aborted.
-    pub(in crate::log) fn apply(
+    pub(crate) fn apply(
         &mut self,
         header: &Header,
         batch: &[u8],

@@ -10,7 +10,7 @@ use ottla_core::base::ProducerId;
 const RANGES_MAX: usize = 64;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::log) struct Skipped {
+pub(crate) struct Skipped {
     /// Ascending and disjoint.
     ranges: Vec<RangeInclusive<i64>>,
     /// When the last one was skipped.
@@ -18,22 +18,22 @@ pub(in crate::log) struct Skipped {
 }
 
 impl Skipped {
-    pub(in crate::log) fn contains(&self, id: ProducerId) -> bool {
+    pub(crate) fn contains(&self, id: ProducerId) -> bool {
         let index = self.ranges.partition_point(|range| *range.end() < id.0);
         self.ranges.get(index).is_some_and(|range| range.contains(&id.0))
     }
 
-    pub(in crate::log) fn ranges(&self) -> &[RangeInclusive<i64>] {
+    pub(crate) fn ranges(&self) -> &[RangeInclusive<i64>] {
         &self.ranges
     }
 
-    pub(in crate::log) const fn at_ms(&self) -> Option<i64> {
+    pub(crate) const fn at_ms(&self) -> Option<i64> {
         self.at_ms
     }
 
     /// If there are too many ranges, joins the two closest. Nodes assign IDs from blocks, so the wide
     /// gaps hold the IDs of future producers.
-    pub(in crate::log) fn insert(&mut self, ids: RangeInclusive<i64>, at_ms: i64) {
+    pub(crate) fn insert(&mut self, ids: RangeInclusive<i64>, at_ms: i64) {
         self.at_ms = self.at_ms.max(Some(at_ms));
         let (ranges, (first, last)) = (&mut self.ranges, ids.into_inner());
         let overlapping = ranges.partition_point(|range| *range.end() < first)
@@ -51,14 +51,14 @@ impl Skipped {
         }
     }
 
-    pub(in crate::log) fn extend(&mut self, other: &Self) {
+    pub(crate) fn extend(&mut self, other: &Self) {
         for ids in &other.ranges {
             self.insert(ids.clone(), other.at_ms.unwrap_or(-1));
         }
     }
 
     /// Forgets the IDs once their producers would have expired.
-    pub(in crate::log) fn expire(&mut self, now_ms: i64, expiration_ms: i64) {
+    pub(crate) fn expire(&mut self, now_ms: i64, expiration_ms: i64) {
         if self.at_ms.is_some_and(|at_ms| now_ms.saturating_sub(at_ms) >= expiration_ms) {
             *self = Self::default();
         }
@@ -70,7 +70,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::log::producers::Producers;
+    use crate::producers::Producers;
 
     fn id() -> impl Strategy<Value = i64> {
         prop_oneof![0..2_000i64, any::<i64>(), Just(i64::MIN), Just(i64::MAX)]

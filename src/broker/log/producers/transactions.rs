@@ -12,7 +12,7 @@ use ottla_core::{
 };
 
 use super::ActiveProducer;
-use crate::log::{
+use crate::{
     error::{LogError, Operation},
     fs::disk::Disk,
     partition::{FileSlice, Log, State},
@@ -24,7 +24,7 @@ impl Log {
     /// The first offset of a transaction that is open, or whose marker is not below
     /// `high_watermark`. The last stable offset is the lower of the two.
     #[must_use]
-    pub(crate) fn first_unstable_offset(&self, high_watermark: Offset) -> Option<Offset> {
+    pub fn first_unstable_offset(&self, high_watermark: Offset) -> Option<Offset> {
         let state = self.state.read();
         let first = state.producers.first_unstable_offset(high_watermark)?;
         let first = first.plus(CoordinationBug::StableOffsetOffByOne.is_planted().into());
@@ -32,13 +32,13 @@ impl Log {
     }
 
     /// Lets the log forget the transactions and undo entries below the high watermark.
-    pub(crate) fn high_watermark_moved(&self, high_watermark: Offset) {
+    pub fn high_watermark_moved(&self, high_watermark: Offset) {
         self.release_transactions(high_watermark);
     }
 
     /// Like [`Self::high_watermark_moved`]. Returns whether the high watermark passed a marker that
     /// ended a transaction.
-    pub(crate) fn release_transactions(&self, high_watermark: Offset) -> bool {
+    pub fn release_transactions(&self, high_watermark: Offset) -> bool {
         let remembers = |state: &State| state.producers.has_completed() || !state.undo.is_empty();
         if !remembers(&self.state.read()) {
             return false;
@@ -48,22 +48,22 @@ impl Log {
         state.producers.high_watermark_moved(high_watermark)
     }
 
-    pub(crate) fn producer(&self, id: ProducerId) -> Option<ActiveProducer> {
+    pub fn producer(&self, id: ProducerId) -> Option<ActiveProducer> {
         self.state.read().producers.find(id)
     }
 
     /// Whether an append of this batch would be recognized as a retry.
-    pub(crate) fn is_duplicate(&self, header: &Header) -> bool {
+    pub fn is_duplicate(&self, header: &Header) -> bool {
         self.state.read().producers.duplicate_of(header).is_some()
     }
 
     /// The earliest time at which a producer with an open transaction last wrote.
-    pub(crate) fn oldest_open_write_ms(&self) -> Option<i64> {
+    pub fn oldest_open_write_ms(&self) -> Option<i64> {
         self.state.read().producers.oldest_open_write_ms()
     }
 
     /// Like [`Self::read_records`], with the aborted transactions that overlap the returned batches.
-    pub(crate) fn read_committed(
+    pub fn read_committed(
         &self,
         from: Offset,
         last_stable_offset: Offset,
@@ -102,7 +102,7 @@ impl Log {
     }
 
     /// Without `has_transactions`, no batch depends on the result, so an unusable index ends the search.
-    pub(in crate::log) fn find_aborted(
+    pub(crate) fn find_aborted(
         &self,
         offsets: Range<Offset>,
         has_transactions: bool,
@@ -136,7 +136,7 @@ impl Log {
 
     /// Durably removes the producer snapshots that precede a marker which compaction is about to
     /// remove. A replay from one of them would leave the marker's transaction open permanently.
-    pub(in crate::log) fn remove_snapshots_up_to(&self, marker: Offset) -> Result<(), LogError> {
+    pub(crate) fn remove_snapshots_up_to(&self, marker: Offset) -> Result<(), LogError> {
         let _files = self.lock_files();
         self.check_open()?;
         self.remove_snapshots(|at| at <= marker)?;

@@ -19,7 +19,7 @@ const CHANGES_USUAL: usize = 16;
 
 /// See the module.
 #[derive(Debug)]
-pub(in crate::log) struct Undo {
+pub(crate) struct Undo {
     /// The offsets of an append, and what one of its producers was before it.
     changes: VecDeque<(Range<Offset>, Former)>,
     floor: Offset,
@@ -27,16 +27,16 @@ pub(in crate::log) struct Undo {
 
 impl Undo {
     /// Of a log that ends at `end`, before which nothing can be taken back.
-    pub(in crate::log) const fn new(end: Offset) -> Self {
+    pub(crate) const fn new(end: Offset) -> Self {
         Self { changes: VecDeque::new(), floor: end }
     }
 
-    pub(in crate::log) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.changes.is_empty()
     }
 
     /// The append of `offsets` has changed a producer.
-    pub(in crate::log) fn push(&mut self, offsets: Range<Offset>, former: Former) {
+    pub(crate) fn push(&mut self, offsets: Range<Offset>, former: Former) {
         if self.changes.len() == CHANGES_MAX {
             self.forget_before(self.changes[0].0.end);
         }
@@ -44,7 +44,7 @@ impl Undo {
     }
 
     /// Forgets the appends that lie wholly before `offset`.
-    pub(in crate::log) fn forget_before(&mut self, offset: Offset) {
+    pub(crate) fn forget_before(&mut self, offset: Offset) {
         while let Some((offsets, _)) = self.changes.pop_front_if(|(of, _)| of.end <= offset) {
             self.floor = offsets.end;
         }
@@ -55,11 +55,7 @@ impl Undo {
 
     /// Takes back the appends that reach beyond `end`. Returns the offset whose state `producers` is
     /// then, which lies before `end` where that is within an append; none where too much is forgotten.
-    pub(in crate::log) fn rewind(
-        mut self,
-        producers: &mut Producers,
-        end: Offset,
-    ) -> Option<Offset> {
+    pub(crate) fn rewind(mut self, producers: &mut Producers, end: Offset) -> Option<Offset> {
         if end < self.floor {
             return None;
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ottla_core::base::{DamageBug, Offset, TopicId};
 
 use super::Checkpointed;
-use crate::log::{
+use crate::{
     checkpoint::{
         LEADER_EPOCHS, MIRROR, PARTITION_METADATA, decode_partition_metadata,
         encode_partition_metadata,

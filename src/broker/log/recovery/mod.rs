@@ -58,7 +58,7 @@ pub(crate) struct Checkpointed {
 
 /// Whether other replicas can make up for what a log has lost.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Redundancy {
+pub enum Redundancy {
     Replicated,
     Sole { flushes_each_append: bool },
 }

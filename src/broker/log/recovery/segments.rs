@@ -10,7 +10,7 @@ use super::{
     torn,
     walk::{Stop, Walk},
 };
-use crate::log::{
+use crate::{
     error::{Damage, LogError, Operation},
     integrity::{
         damage::{LostTail, unless_corrupt},

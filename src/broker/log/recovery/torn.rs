@@ -7,7 +7,7 @@
 
 use ottla_core::{base::Offset, protocol::batch::HEADER_BYTES};
 
-use crate::log::{error::Damage, fs::dir::BLOCK_BYTES, integrity::suspect::SuspectFile};
+use crate::{error::Damage, fs::dir::BLOCK_BYTES, integrity::suspect::SuspectFile};
 
 const SECTOR_BYTES: u64 = 512;
 /// A batch's CRC ends here, and covers everything that follows.

@@ -8,7 +8,7 @@ use ottla_core::{
 };
 
 use super::{Opening, torn};
-use crate::log::{
+use crate::{
     epochs::Epochs,
     error::{Damage, LogError},
     integrity::{

@@ -10,7 +10,7 @@ use std::{io, ops::Range, sync::Arc};
 
 use ottla_core::base::{LeaderEpoch, Offset};
 
-use crate::log::{
+use crate::{
     error::{LogError, Operation, StorageError},
     partition::{Log, State},
     segment::path,
@@ -19,7 +19,7 @@ use crate::log::{
 /// The cause of a failed read between the log start offset and the local start offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("offset {offset} is only in tiered storage; the local records start at {local_start}")]
-pub(crate) struct Evicted {
+pub struct Evicted {
     pub(crate) offset: Offset,
     pub(crate) local_start: Offset,
 }
@@ -37,34 +37,34 @@ pub struct StoredCopy {
 
 /// A segment, as retention and eviction see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct LocalSegment {
+pub struct LocalSegment {
     /// The first segment may start below the log start offset. The last one is active.
-    pub(crate) offsets: Range<Offset>,
-    pub(crate) size_bytes: u64,
+    pub offsets: Range<Offset>,
+    pub size_bytes: u64,
     /// The time from which its age counts. `None` if it has no records.
-    pub(crate) newest_ms: Option<i64>,
+    pub newest_ms: Option<i64>,
     /// The same, but no later than its last append, as far as this process knows that.
-    pub(crate) written_ms: Option<i64>,
+    pub written_ms: Option<i64>,
     /// The time from which `retention.ms` counts: `newest_ms`, or its arrival if that is later.
-    pub(crate) retention_start_ms: Option<i64>,
-    pub(crate) is_damaged: bool,
+    pub retention_start_ms: Option<i64>,
+    pub is_damaged: bool,
 }
 
 impl LogError {
     /// Set if a read failed only because its offset is evicted. The directory stays online, and a
     /// caller that does not check this reports a retriable storage error.
-    pub(crate) fn evicted(&self) -> Option<Evicted> {
+    pub fn evicted(&self) -> Option<Evicted> {
         let Self::Storage(error) = self else { return None };
         error.source.get_ref()?.downcast_ref().copied()
     }
 }
 
 impl State {
-    pub(in crate::log) fn local_start(&self) -> Offset {
+    pub(crate) fn local_start(&self) -> Offset {
         self.log_start_offset.max(self.evicted_below)
     }
 
-    pub(in crate::log) fn evicted(&self) -> Option<Range<Offset>> {
+    pub(crate) fn evicted(&self) -> Option<Range<Offset>> {
         Some(self.log_start_offset..self.evicted_below).filter(|offsets| !offsets.is_empty())
     }
 }
@@ -77,29 +77,29 @@ impl Log {
     }
 
     /// The log start offset and the local start offset at one moment.
-    pub(crate) fn start_offsets(&self) -> (Offset, Offset) {
+    pub fn start_offsets(&self) -> (Offset, Offset) {
         let state = self.state.read();
         (state.log_start_offset, state.local_start())
     }
 
     /// The offsets from the log start to the local start, if there are any.
-    pub(crate) fn evicted_offsets(&self) -> Option<Range<Offset>> {
+    pub fn evicted_offsets(&self) -> Option<Range<Offset>> {
         self.state.read().evicted()
     }
 
     /// No evicted record is newer than this, if that is known.
-    pub(crate) fn evicted_newest_ms(&self) -> Option<i64> {
+    pub fn evicted_newest_ms(&self) -> Option<i64> {
         self.state.read().evicted_newest_ms
     }
 
     /// Where to truncate instead of `to`. The log does not know the producer state at an evicted
     /// offset, so it drops its whole history, and gets it again from the log that it copies.
-    pub(crate) fn before_evicted(&self, to: Offset) -> Offset {
+    pub fn before_evicted(&self, to: Offset) -> Offset {
         self.evicted_offsets().filter(|evicted| evicted.contains(&to)).map_or(to, |it| it.start)
     }
 
     /// The [`StoredCopy::incarnation`] that has the evicted offsets, if there are any.
-    pub(crate) fn evicted_incarnation(&self) -> Option<u64> {
+    pub fn evicted_incarnation(&self) -> Option<u64> {
         let state = self.state.read();
         state.evicted().map(|_| state.evicted_to)
     }
@@ -107,7 +107,7 @@ impl Log {
     /// Raises the log start offset to the local one if the evicted records were in a copy before
     /// `incarnation`, and returns whether it did. Does no I/O: until a checkpoint has the new offset,
     /// a restart repeats this.
-    pub(crate) fn forget_copies_before(&self, incarnation: u64) -> bool {
+    pub fn forget_copies_before(&self, incarnation: u64) -> bool {
         let is_deleted =
             |state: &State| state.evicted().is_some() && state.evicted_to < incarnation;
         let is_news = |state: &State| is_deleted(state) || state.newest_copy < incarnation;
@@ -123,7 +123,7 @@ impl Log {
     }
 
     /// The segments, oldest first. Does no I/O; see [`Self::confirm_timestamps`].
-    pub(crate) fn local_segments(&self, now_ms: i64) -> Vec<LocalSegment> {
+    pub fn local_segments(&self, now_ms: i64) -> Vec<LocalSegment> {
         let state = self.state.read();
         let segments = state.spans().map(|(segment, end)| {
             let newest_ms = segment.age_ms(now_ms).map(|age_ms| now_ms.saturating_sub(age_ms));
@@ -216,7 +216,7 @@ impl Log {
     }
 
     /// The error does not take the directory offline.
-    pub(in crate::log) fn evicted_error(&self, offset: Offset, local_start: Offset) -> LogError {
+    pub(crate) fn evicted_error(&self, offset: Offset, local_start: Offset) -> LogError {
         let source = Arc::new(io::Error::other(Evicted { offset, local_start }));
         let path = self.disk.absolute(&self.name);
         StorageError { operation: Operation::Read, path, source }.into()

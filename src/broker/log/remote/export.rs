@@ -12,7 +12,7 @@ use ottla_core::{
 };
 
 use super::spare_buffers::SpareBuffers;
-use crate::log::{
+use crate::{
     error::{Damage, LogError},
     integrity::verify::Sequence,
     mirror::MirrorEpochs,
@@ -32,7 +32,7 @@ const REPLAY_BYTES: u32 = 1 << 20;
 /// The producer state at the end of an exported range. An export that starts elsewhere, or in another
 /// history, ignores it and replays from the nearest snapshot, which may read a whole segment.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ExportCursor(Option<Position>);
+pub struct ExportCursor(Option<Position>);
 
 #[derive(Debug, Clone)]
 struct Position {
@@ -44,7 +44,7 @@ struct Position {
 
 impl ExportCursor {
     /// The cursor after a range that was exported earlier, perhaps by another leader.
-    pub(crate) fn resume(
+    pub fn resume(
         end: Offset,
         last_epoch: LeaderEpoch,
         producers: &[u8],
@@ -57,37 +57,37 @@ impl ExportCursor {
 
 /// What to export.
 #[derive(Debug, Clone)]
-pub(crate) struct ExportRequest {
+pub struct ExportRequest {
     /// The range starts exactly at the start, and ends at or before the end and the last stable offset.
-    pub(crate) offsets: Range<Offset>,
+    pub offsets: Range<Offset>,
     /// The first batch is exported even if it is larger.
-    pub(crate) max_bytes: u32,
+    pub max_bytes: u32,
     /// For the copy of a log that stays local. The range may then reach the high watermark, has no
     /// producer state, and lists only the transactions that are aborted so far.
-    pub(crate) is_copy: bool,
-    pub(crate) now_ms: i64,
-    pub(crate) buffers: Arc<SpareBuffers>,
+    pub is_copy: bool,
+    pub now_ms: i64,
+    pub buffers: Arc<SpareBuffers>,
 }
 
 /// A committed range. Its transactions are decided, unless it is for a copy.
 #[derive(Debug, Clone)]
-pub(crate) struct Exported {
+pub struct Exported {
     /// Never empty. It includes the gaps that compaction has left.
-    pub(crate) offsets: Range<Offset>,
+    pub offsets: Range<Offset>,
     /// Whole, verified batches as the log has them. The first may start below `offsets`. There are
     /// none if the whole range is a gap.
-    pub(crate) batches: Bytes,
+    pub batches: Bytes,
     /// The largest timestamp for retention, or -1. It exceeds those in the headers if an earlier
     /// release stored a header that understates its records.
-    pub(crate) newest_ms: i64,
+    pub newest_ms: i64,
     /// The time by which its records had arrived, if the log knows it.
-    pub(crate) arrived_ms: Option<i64>,
+    pub arrived_ms: Option<i64>,
     /// The aborted transactions that overlap the range, including those with later markers.
-    pub(crate) aborted: Vec<AbortedTxn>,
+    pub aborted: Vec<AbortedTxn>,
     /// The producer state at the range's end, in the format of a snapshot file.
-    pub(crate) producers: Bytes,
+    pub producers: Bytes,
     /// For the export that starts at the range's end.
-    pub(crate) cursor: ExportCursor,
+    pub cursor: ExportCursor,
 }
 
 /// Verified batches, and the offset up to which they are complete.
@@ -111,7 +111,7 @@ impl Log {
     /// the start of the leader's epoch, because only then is the last stable offset exact. Blocks.
     ///
     /// Fails like [`Self::read`] if the range's start is deleted, evicted or damaged.
-    pub(crate) fn export(
+    pub fn export(
         &self,
         request: &ExportRequest,
         cursor: &ExportCursor,

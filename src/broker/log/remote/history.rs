@@ -11,7 +11,7 @@ use ottla_core::{
     protocol::batch::Batch,
 };
 
-use crate::log::{
+use crate::{
     epochs::{EpochStart, Epochs},
     error::{Damage, LogError, Operation},
     integrity::manifest::Manifest,
@@ -36,9 +36,9 @@ pub struct History {
 
 impl History {
     /// The history of the offsets in `start..end`. `producers` is the state at `end`, as in
-    /// [`crate::log::Exported`], or empty. `epochs` must not decrease. It may repeat an epoch, and reach
+    /// [`crate::Exported`], or empty. `epochs` must not decrease. It may repeat an epoch, and reach
     /// beyond the range on both sides.
-    pub(crate) fn new(
+    pub fn new(
         start: Offset,
         end: Offset,
         epochs: &[EpochStart],
@@ -62,8 +62,8 @@ impl History {
         Ok(Self { start, end, epochs: known, producers, mirror, incarnation: 0 })
     }
 
-    /// Sets the [`crate::log::StoredCopy::incarnation`] that has the records.
-    pub(crate) fn with_incarnation(self, incarnation: u64) -> Self {
+    /// Sets the [`crate::StoredCopy::incarnation`] that has the records.
+    pub fn with_incarnation(self, incarnation: u64) -> Self {
         Self { incarnation, ..self }
     }
 
@@ -134,26 +134,26 @@ impl History {
 
 /// The transactions that are open at an evicted offset, rebuilt from the stored records.
 #[derive(Debug)]
-pub(crate) struct OpenTransactions {
-    pub(in crate::log) offset: Offset,
-    pub(in crate::log) producers: Producers,
+pub struct OpenTransactions {
+    pub(crate) offset: Offset,
+    pub(crate) producers: Producers,
 }
 
 impl OpenTransactions {
-    /// `producers` is the state at `offset`, as in [`crate::log::Exported`], or empty.
-    pub(crate) fn new(offset: Offset, producers: &[u8]) -> Result<Self, Damage> {
+    /// `producers` is the state at `offset`, as in [`crate::Exported`], or empty.
+    pub fn new(offset: Offset, producers: &[u8]) -> Result<Self, Damage> {
         let mut producers =
             if producers.is_empty() { Producers::default() } else { Producers::decode(producers)? };
         producers.keep_open_transactions();
         Ok(Self { offset, producers })
     }
 
-    pub(crate) const fn offset(&self) -> Offset {
+    pub const fn offset(&self) -> Offset {
         self.offset
     }
 
     /// Moves on to `end`, past all batches before it.
-    pub(crate) fn advance(&mut self, batches: &[Batch], end: Offset, now_ms: i64) {
+    pub fn advance(&mut self, batches: &[Batch], end: Offset, now_ms: i64) {
         // A mirrored batch changes nothing but its transaction.
         let mirror = MirrorEpochs { mirrored_below: ALL_EPOCHS, ..MirrorEpochs::NONE };
         for batch in batches {
@@ -207,7 +207,7 @@ impl Log {
     ///
     /// # Errors
     /// If the disk fails or the log is closed.
-    pub(crate) fn install_history(&self, history: &History) -> Result<(), LogError> {
+    pub fn install_history(&self, history: &History) -> Result<(), LogError> {
         let _critical = self.disk.critical()?;
         self.truncate_fully_and_start_at(history.start)?;
         if self.mirror_epochs() == MirrorEpochs::NONE {
@@ -225,11 +225,7 @@ impl Log {
 
     /// Empties a log that has evicted records, and starts it at `offset` without a history. The
     /// caller holds the files' lock and the `Appender`.
-    pub(in crate::log) fn drop_history(
-        &self,
-        offset: Offset,
-        keep_files: bool,
-    ) -> Result<(), LogError> {
+    pub(crate) fn drop_history(&self, offset: Offset, keep_files: bool) -> Result<(), LogError> {
         self.truncate_locked(self.local_start_offset(), keep_files)?;
         self.restart_with(History::none(offset))
     }
@@ -237,7 +233,7 @@ impl Log {
     /// Truncates the log to `offset`, which is evicted. Without the `producers` at that offset, only
     /// the transactions that are still open at the local start are known. The caller holds the files' lock
     /// and the `Appender`.
-    pub(in crate::log) fn truncate_history(
+    pub(crate) fn truncate_history(
         &self,
         offset: Offset,
         producers: Option<Producers>,

@@ -10,7 +10,7 @@ const LARGE_BYTES: usize = 8 << 20;
 
 /// Has at most as many buffers as were in use at one time.
 #[derive(Debug, Default)]
-pub(crate) struct SpareBuffers(Mutex<Spare>);
+pub struct SpareBuffers(Mutex<Spare>);
 
 #[derive(Debug, Default)]
 struct Spare {
@@ -21,7 +21,7 @@ struct Spare {
 
 impl SpareBuffers {
     /// A buffer of `len` bytes with any contents. A new one can later grow to `max_len`.
-    pub(in crate::log) fn take(&self, len: usize, max_len: usize) -> Vec<u8> {
+    pub(crate) fn take(&self, len: usize, max_len: usize) -> Vec<u8> {
         if len < LARGE_BYTES {
             return vec![0; len];
         }
@@ -36,14 +36,14 @@ impl SpareBuffers {
     }
 
     /// Keeps the buffer of `bytes`, unless that is small or still shared.
-    pub(crate) fn put(&self, bytes: Bytes) {
+    pub fn put(&self, bytes: Bytes) {
         if let Some(unique) = bytes.try_into_mut().ok().filter(|it| it.len() >= LARGE_BYTES) {
             self.0.lock().buffers.push(unique.into());
         }
     }
 
     /// Frees the buffers that were not used since the previous call.
-    pub(crate) fn trim(&self) {
+    pub fn trim(&self) {
         let mut spare = self.0.lock();
         let unused = spare.unused;
         spare.buffers.drain(..unused);

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use ottla_core::protocol::batch::{BatchError, Header, varint};
 
-use crate::log::error::Damage;
+use crate::error::Damage;
 
 impl From<BatchError> for Damage {
     fn from(error: BatchError) -> Self {
@@ -39,7 +39,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Header, Damage> {
 
 /// What a control batch says of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct EndMarker {
+pub struct EndMarker {
     pub(crate) committed: bool,
     pub(crate) coordinator_epoch: i32,
 }
@@ -62,7 +62,7 @@ impl EndMarker {
     }
 
     /// Reads a control record's key, which is a version and a type. `None` for another type.
-    pub(crate) const fn is_commit(key: &[u8]) -> Option<bool> {
+    pub const fn is_commit(key: &[u8]) -> Option<bool> {
         match key {
             [_, _, 0, kind @ 0..=1, ..] => Some(*kind == 1),
             _ => None,

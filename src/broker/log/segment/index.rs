@@ -6,7 +6,7 @@
 
 use std::io::IoSlice;
 
-use crate::log::{
+use crate::{
     error::Damage,
     fs::dir::{File, read_exact_at},
 };
@@ -193,7 +193,7 @@ impl<E: IndexEntry> SparseIndex<E> {
 /// Encoded entries and their place in the index file.
 #[derive(Debug)]
 pub(crate) struct Unwritten {
-    pub(in crate::log) position: u64,
+    pub(crate) position: u64,
     bytes: Vec<u8>,
     /// How many entries the file has once they are written.
     entries_after: u32,

@@ -14,40 +14,40 @@ use super::{
     positions::{BatchPosition, Cursor},
     scan::{Found, HEADERS_BYTES, Scan, ScanFailure},
 };
-use crate::log::{error::LogError, fs::disk::Disk};
+use crate::{error::LogError, fs::disk::Disk};
 
 /// A miss within this distance of a segment's end makes it cache more of its newest batches.
 const TAIL_BYTES: u32 = 4 << 20;
 
 /// The limits of one read.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct ReadLimits {
+pub struct ReadLimits {
     /// Only batches that end at or before this offset are read.
-    pub(crate) upper_bound: Offset,
-    pub(crate) max_bytes: u32,
+    pub upper_bound: Offset,
+    pub max_bytes: u32,
     /// Whether the first batch is read even if it exceeds `max_bytes`.
-    pub(crate) at_least_one: bool,
+    pub at_least_one: bool,
 }
 
 /// The whole batches that a read takes from a segment.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::log) struct Extent {
-    pub(in crate::log) position: u32,
-    pub(in crate::log) len_bytes: u32,
+pub(crate) struct Extent {
+    pub(crate) position: u32,
+    pub(crate) len_bytes: u32,
     /// Whether more batches below the upper bound follow, in this segment or a later one.
-    pub(in crate::log) is_cut: bool,
+    pub(crate) is_cut: bool,
 }
 
 /// The first batch of a read.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::log) struct Located {
-    pub(in crate::log) batch: BatchPosition,
+pub(crate) struct Located {
+    pub(crate) batch: BatchPosition,
     /// Compaction can leave a batch empty.
-    pub(in crate::log) has_records: bool,
+    pub(crate) has_records: bool,
 }
 
 /// Resolves the positions that a segment has not cached.
-pub(in crate::log) trait OnMiss {
+pub(crate) trait OnMiss {
     type Error;
 
     /// The first batch that ends after `offset`.
@@ -58,10 +58,10 @@ pub(in crate::log) trait OnMiss {
 }
 
 /// Fails on every miss, for callers that must not block.
-pub(in crate::log) struct MemoryOnly;
+pub(crate) struct MemoryOnly;
 
 /// The lookup needs a file.
-pub(in crate::log) struct Miss;
+pub(crate) struct Miss;
 
 impl OnMiss for MemoryOnly {
     type Error = Miss;
@@ -118,7 +118,7 @@ impl OnMiss for Disk {
 
 impl Segment {
     /// The first batch that ends after `offset`.
-    pub(in crate::log) fn first_batch<M: OnMiss>(
+    pub(crate) fn first_batch<M: OnMiss>(
         &self,
         on_miss: &M,
         offset: Offset,
@@ -131,7 +131,7 @@ impl Segment {
     }
 
     /// The batches from `first` on that fit `limits`. `next_base` is the next segment's base offset.
-    pub(in crate::log) fn extent<M: OnMiss>(
+    pub(crate) fn extent<M: OnMiss>(
         &self,
         on_miss: &M,
         first: BatchPosition,
@@ -193,20 +193,12 @@ impl Segment {
     }
 
     /// A scan that starts at or before the batch with `offset`.
-    pub(in crate::log) fn seek_offset(
-        &self,
-        disk: &Disk,
-        offset: Offset,
-    ) -> Result<Scan, LogError> {
+    pub(crate) fn seek_offset(&self, disk: &Disk, offset: Offset) -> Result<Scan, LogError> {
         self.seek(disk, |entry| self.absolute(entry.relative) <= offset)
     }
 
     /// An offset below which all timestamps are less than `timestamp_ms`.
-    pub(in crate::log) fn offset_before(
-        &self,
-        disk: &Disk,
-        timestamp_ms: i64,
-    ) -> Result<Offset, LogError> {
+    pub(crate) fn offset_before(&self, disk: &Disk, timestamp_ms: i64) -> Result<Offset, LogError> {
         let (version, mut below_ms, mut relative) = (self.version(), timestamp_ms, u32::MAX);
         // A damaged entry can match another batch with the same timestamp, so two entries are used.
         for _ in 0..2 {
@@ -223,7 +215,7 @@ impl Segment {
     }
 
     /// Whether the batch that `entry` points to is readable and has its timestamp.
-    pub(in crate::log) fn has_time_entry(&self, disk: &Disk, entry: TimeEntry) -> bool {
+    pub(crate) fn has_time_entry(&self, disk: &Disk, entry: TimeEntry) -> bool {
         let offset = self.absolute(entry.relative);
         self.locate(disk, offset).ok().flatten().is_some_and(|Found { header, .. }| {
             header.max_timestamp_ms == entry.timestamp_ms
@@ -246,7 +238,7 @@ impl Segment {
     }
 
     /// The last batch that starts below `offset`.
-    pub(in crate::log) fn last_before(
+    pub(crate) fn last_before(
         &self,
         disk: &Disk,
         offset: Offset,
@@ -263,7 +255,7 @@ impl Segment {
         Ok(last)
     }
 
-    pub(in crate::log) fn find(
+    pub(crate) fn find(
         &self,
         disk: &Disk,
         mut scan: Scan,
@@ -274,7 +266,7 @@ impl Segment {
     }
 
     /// A scan from the last indexed batch for which `below` holds, or from the first batch.
-    pub(in crate::log) fn seek(
+    pub(crate) fn seek(
         &self,
         disk: &Disk,
         below: impl Fn(&OffsetEntry) -> bool,

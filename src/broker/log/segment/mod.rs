@@ -680,7 +680,7 @@ impl Segment {
 
 /// Where a record is, with its batch's leader epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct TimestampOffset {
+pub struct TimestampOffset {
     /// The record's timestamp.
     pub timestamp_ms: i64,
     /// The record's offset.

@@ -27,15 +27,15 @@ const CURSORS_MAX: usize = 8;
 
 /// A batch's offsets, and its place in the segment's file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::log) struct BatchPosition {
-    pub(in crate::log) base_offset: Offset,
-    pub(in crate::log) next_offset: Offset,
-    pub(in crate::log) position: u32,
-    pub(in crate::log) size_bytes: u32,
+pub(crate) struct BatchPosition {
+    pub(crate) base_offset: Offset,
+    pub(crate) next_offset: Offset,
+    pub(crate) position: u32,
+    pub(crate) size_bytes: u32,
 }
 
 impl BatchPosition {
-    pub(in crate::log) fn new(header: &Header, position: u32) -> Self {
+    pub(crate) fn new(header: &Header, position: u32) -> Self {
         Self {
             base_offset: header.base_offset,
             next_offset: header.next_offset(),
@@ -45,21 +45,21 @@ impl BatchPosition {
     }
 
     /// The position after its last byte.
-    pub(in crate::log) const fn end(&self) -> u32 {
+    pub(crate) const fn end(&self) -> u32 {
         self.position + self.size_bytes
     }
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(in crate::log) struct Cursor {
-    pub(in crate::log) batch: BatchPosition,
+pub(crate) struct Cursor {
+    pub(crate) batch: BatchPosition,
     /// The number of an offset index entry shortly before the batch, if one is known.
-    pub(in crate::log) index_entry: Option<u32>,
+    pub(crate) index_entry: Option<u32>,
 }
 
 /// Counts the entries that a log directory's segments cache beyond their minimum.
 #[derive(Debug, Clone, Default)]
-pub(in crate::log) struct PositionBudget(Arc<AtomicUsize>);
+pub(crate) struct PositionBudget(Arc<AtomicUsize>);
 
 /// A segment's share of the budget, which is returned when this is dropped.
 #[derive(Debug)]
@@ -76,7 +76,7 @@ impl Drop for Extra {
 
 /// The cached positions of one segment.
 #[derive(Debug, Default)]
-pub(in crate::log) struct Positions {
+pub(crate) struct Positions {
     newest: VecDeque<BatchPosition>,
     extra: Option<Extra>,
     cursors: VecDeque<Cursor>,
@@ -85,7 +85,7 @@ pub(in crate::log) struct Positions {
 
 impl Positions {
     /// Adds the batch that was appended at `position`.
-    pub(in crate::log) fn push(&mut self, header: &Header, position: u32) {
+    pub(crate) fn push(&mut self, header: &Header, position: u32) {
         if header.count == 0 {
             return self.newest.clear();
         }
@@ -96,7 +96,7 @@ impl Positions {
     }
 
     /// The first batch that ends after `offset`, if it is cached.
-    pub(in crate::log) fn by_offset(&self, offset: Offset) -> Option<BatchPosition> {
+    pub(crate) fn by_offset(&self, offset: Offset) -> Option<BatchPosition> {
         if self.newest.front().is_some_and(|first| first.base_offset <= offset) {
             let at = self.newest.partition_point(|batch| batch.next_offset <= offset);
             return self.newest.get(at).copied();
@@ -105,7 +105,7 @@ impl Positions {
     }
 
     /// The batch that has the byte at `position`, if it is cached.
-    pub(in crate::log) fn by_position(&self, position: u32) -> Option<BatchPosition> {
+    pub(crate) fn by_position(&self, position: u32) -> Option<BatchPosition> {
         if self.newest.front().is_some_and(|first| first.position <= position) {
             let at = self.newest.partition_point(|batch| batch.end() <= position);
             return self.newest.get(at).copied();
@@ -114,18 +114,18 @@ impl Positions {
     }
 
     /// Where to start searching the offset index for a read that starts at `position`.
-    pub(in crate::log) fn index_entry_before(&self, position: u32) -> Option<u32> {
+    pub(crate) fn index_entry_before(&self, position: u32) -> Option<u32> {
         self.cursors.iter().find(|cursor| cursor.batch.position == position)?.index_entry
     }
 
     /// A number that changes with every truncation; see [`Self::add_cursor`].
-    pub(in crate::log) const fn truncations(&self) -> u32 {
+    pub(crate) const fn truncations(&self) -> u32 {
         self.truncations
     }
 
     /// Adds a cursor in place of the oldest, unless the segment was truncated since the lookup that
     /// found it read `truncations`.
-    pub(in crate::log) fn add_cursor(&mut self, cursor: Cursor, truncations: u32) {
+    pub(crate) fn add_cursor(&mut self, cursor: Cursor, truncations: u32) {
         if truncations != self.truncations {
             return;
         }
@@ -137,7 +137,7 @@ impl Positions {
     }
 
     /// Doubles the number of newest batches that are cached, if the directory's budget allows.
-    pub(in crate::log) fn widen(&mut self, budget: &PositionBudget) {
+    pub(crate) fn widen(&mut self, budget: &PositionBudget) {
         let more = self.capacity();
         if self.newest.len() < more || more >= NEWEST_MAX {
             return;
@@ -151,13 +151,13 @@ impl Positions {
     }
 
     /// Returns the segment's share of the budget, because no more batches follow.
-    pub(in crate::log) fn narrow(&mut self) {
+    pub(crate) fn narrow(&mut self) {
         self.newest.drain(..self.newest.len().saturating_sub(NEWEST_MIN));
         self.newest.shrink_to_fit();
         self.extra = None;
     }
 
-    pub(in crate::log) fn handle_truncation(&mut self) {
+    pub(crate) fn handle_truncation(&mut self) {
         *self = Self { truncations: self.truncations.wrapping_add(1), ..Self::default() };
     }
 
@@ -173,7 +173,7 @@ impl Positions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::tests::batch;
+    use crate::tests::batch;
 
     fn header() -> Header {
         Header::parse(&batch(&[vec![0]], None)).unwrap()

@@ -13,7 +13,7 @@ use std::{
 use ottla_core::base::Offset;
 
 use super::{Access, Kind, Segment};
-use crate::log::{
+use crate::{
     error::{LogError, Operation},
     fs::{
         dir::{Dir, File, Open, is_attached},
@@ -30,7 +30,7 @@ const LOCK_WAIT: Duration = Duration::from_secs(2);
 impl Log {
     /// Checks the segments from the one with `offset` on. If one is detached, restores all that are.
     /// Blocks.
-    pub(in crate::log) fn reattach(&self, offset: Offset) -> Result<(), LogError> {
+    pub(crate) fn reattach(&self, offset: Offset) -> Result<(), LogError> {
         let disk = &*self.disk;
         let segments_from = |offset| {
             let state = self.state.read();
@@ -53,7 +53,7 @@ impl Log {
 
 impl Segment {
     /// Whether [`Log::reattach`] has to restore the `.log` file. Blocks.
-    pub(in crate::log) fn is_detached(&self, disk: &Disk) -> bool {
+    pub(crate) fn is_detached(&self, disk: &Disk) -> bool {
         self.detached(disk, Kind::Log).is_some()
     }
 

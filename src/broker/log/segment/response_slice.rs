@@ -19,14 +19,14 @@ use std::{
 use ottla_core::base::DamageBug;
 
 use super::{Kind, Segment, lookup::Extent, scan::Scan};
-use crate::log::{
+use crate::{
     fs::{dir::File, disk::Disk, handles::Pin},
     integrity::verify::Sequence,
     partition::FileSlice,
 };
 
 /// See the module.
-pub(crate) struct ResponseSlice {
+pub struct ResponseSlice {
     pinned: Option<(Arc<dyn File>, Pin)>,
     /// Whether none of the batches is in the segment's write buffer.
     is_in_file: bool,
@@ -48,11 +48,7 @@ impl From<FileSlice> for ResponseSlice {
 }
 
 impl ResponseSlice {
-    pub(in crate::log) fn unpinned(
-        disk: &Arc<Disk>,
-        segment: &Arc<Segment>,
-        extent: Extent,
-    ) -> Self {
+    pub(crate) fn unpinned(disk: &Arc<Disk>, segment: &Arc<Segment>, extent: Extent) -> Self {
         Self {
             pinned: None,
             is_in_file: is_in_file(segment, u64::from(extent.position + extent.len_bytes)),
@@ -66,12 +62,12 @@ impl ResponseSlice {
 
     /// Pins the file if the budget allows. Returns `None` if the file is not open, because opening
     /// it may block.
-    pub(crate) fn pin_if_open(self) -> Option<Self> {
+    pub fn pin_if_open(self) -> Option<Self> {
         let file = self.open_file()?;
         Some(Self { pinned: self.disk.try_pin().map(|pin| (file, pin)), ..self })
     }
 
-    pub(crate) const fn len_bytes(&self) -> u32 {
+    pub const fn len_bytes(&self) -> u32 {
         self.len_bytes
     }
 
@@ -79,7 +75,7 @@ impl ResponseSlice {
     ///
     /// Fails with `UnexpectedEof` if the log was truncated, or if the file is not pinned and its
     /// segment was deleted or replaced. The client then reconnects and fetches again.
-    pub(crate) fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<()> {
+    pub fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<()> {
         let (file, position) = (self.file()?, self.position + position);
         if !DamageBug::ServeUnverified.is_planted() {
             self.check_until(&file, position + buffer.len() as u64)?;
@@ -110,17 +106,17 @@ impl ResponseSlice {
     }
 
     /// Like [`Self::read_at`], but returns `false` instead of waiting for a disk.
-    pub(crate) fn read_cached_at(&self, position: u64, buffer: &mut [u8]) -> bool {
+    pub fn read_cached_at(&self, position: u64, buffer: &mut [u8]) -> bool {
         self.open_file().is_some_and(|file| file.read_cached_at(self.position + position, buffer))
     }
 
     /// Whether a read would probably be served from the page cache.
-    pub(crate) fn is_cached(&self, position: u64, length: usize) -> bool {
+    pub fn is_cached(&self, position: u64, length: usize) -> bool {
         self.open_file().is_some_and(|file| file.is_cached(self.position + position, length))
     }
 
     /// The pinned descriptor and the slice's position in its file, for `sendfile`.
-    pub(crate) fn descriptor(&self) -> Option<(BorrowedFd<'_>, u64)> {
+    pub fn descriptor(&self) -> Option<(BorrowedFd<'_>, u64)> {
         let (file, _) = self.pinned.as_ref().filter(|_| self.is_in_file)?;
         Some((file.descriptor()?, self.position))
     }

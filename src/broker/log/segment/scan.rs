@@ -5,13 +5,13 @@ use std::{cell::Cell, io, sync::Arc};
 use ottla_core::protocol::batch::{HEADER_BYTES, Header};
 
 use super::header;
-use crate::log::{
+use crate::{
     error::{Damage, LogError},
     fs::{dir::File, disk::Disk},
 };
 
 /// Enough for the headers of several small batches, or of one large one.
-pub(in crate::log) const HEADERS_BYTES: usize = 4096;
+pub(crate) const HEADERS_BYTES: usize = 4096;
 /// Whole batches are read in at least this much.
 const BATCHES_BYTES: usize = 128 << 10;
 
@@ -42,7 +42,7 @@ pub(crate) struct Found {
 
 impl Found {
     /// The position after its last byte.
-    pub(in crate::log) fn end(&self) -> u32 {
+    pub(crate) fn end(&self) -> u32 {
         self.position as u32 + self.header.size_bytes() as u32
     }
 }
@@ -95,17 +95,17 @@ impl Scan {
     }
 
     /// The position of the next batch.
-    pub(in crate::log) const fn position(&self) -> u64 {
+    pub(crate) const fn position(&self) -> u64 {
         self.position
     }
 
     /// Reads ahead no further than the header at `position`.
-    pub(in crate::log) fn limit_read_ahead(&mut self, position: u64) {
+    pub(crate) fn limit_read_ahead(&mut self, position: u64) {
         self.read_ahead_end = self.end.min(position + HEADER_BYTES as u64);
     }
 
     /// The next header, without moving past it.
-    pub(in crate::log) fn peek(&mut self) -> Result<Found, ScanFailure> {
+    pub(crate) fn peek(&mut self) -> Result<Found, ScanFailure> {
         self.header(HEADERS_BYTES)
     }
 
@@ -152,7 +152,7 @@ impl Scan {
     }
 
     /// The next batch's header, after checking its CRC in a buffer of fixed size.
-    pub(in crate::log) fn next_checked(&mut self) -> Result<Option<Found>, ScanFailure> {
+    pub(crate) fn next_checked(&mut self) -> Result<Option<Found>, ScanFailure> {
         if self.position >= self.end {
             return Ok(None);
         }

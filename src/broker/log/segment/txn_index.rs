@@ -9,19 +9,19 @@ use bytes::{Buf, BufMut};
 use ottla_core::base::{Offset, ProducerId};
 
 use super::{AbortedTxn, Kind, Segment};
-use crate::log::{
+use crate::{
     error::{Damage, LogError, Operation},
     fs::{dir::read_exact_at, disk::Disk},
     integrity::summary::{Digest, abort_hash},
 };
 
-pub(in crate::log) const ENTRY_BYTES: usize = 34;
+pub(crate) const ENTRY_BYTES: usize = 34;
 /// The entries in one read, which is about a page.
-pub(in crate::log) const CHUNK_ENTRIES: usize = 120;
+pub(crate) const CHUNK_ENTRIES: usize = 120;
 
 /// What is known about the file's content.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(in crate::log) enum Trust {
+pub(crate) enum Trust {
     /// Its digest is known.
     #[default]
     Verified,
@@ -33,29 +33,29 @@ pub(in crate::log) enum Trust {
 
 /// The in-memory state of the file.
 #[derive(Debug, Default)]
-pub(in crate::log) struct TxnIndex {
-    pub(in crate::log) count: u32,
-    pub(in crate::log) digest: Digest,
-    pub(in crate::log) trust: Trust,
+pub(crate) struct TxnIndex {
+    pub(crate) count: u32,
+    pub(crate) digest: Digest,
+    pub(crate) trust: Trust,
     /// An offset above all abort markers, if one is known.
-    pub(in crate::log) end: Option<Offset>,
+    pub(crate) end: Option<Offset>,
     /// The entries at the start of the file that `chunks` does not include yet.
     unloaded: usize,
     chunks: Vec<Digest>,
 }
 
 impl TxnIndex {
-    pub(in crate::log) fn expected(count: u32, digest: Digest) -> Self {
+    pub(crate) fn expected(count: u32, digest: Digest) -> Self {
         let unloaded = count as usize;
         let chunks = vec![Digest::default(); unloaded.div_ceil(CHUNK_ENTRIES)];
         Self { count, digest, unloaded, chunks, ..Self::default() }
     }
 
-    pub(in crate::log) fn unchecked(count: u32) -> Self {
+    pub(crate) fn unchecked(count: u32) -> Self {
         Self { trust: Trust::Unchecked, ..Self::expected(count, Digest::default()) }
     }
 
-    pub(in crate::log) fn of(entries: &[AbortedTxn]) -> Self {
+    pub(crate) fn of(entries: &[AbortedTxn]) -> Self {
         let mut index = Self::default();
         entries.iter().for_each(|txn| index.push(txn));
         index
@@ -75,7 +75,7 @@ impl TxnIndex {
     }
 }
 
-pub(in crate::log) fn encode(entries: &[AbortedTxn]) -> Vec<u8> {
+pub(crate) fn encode(entries: &[AbortedTxn]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(entries.len() * ENTRY_BYTES);
     for txn in entries {
         bytes.put_i16(0); // Version.
@@ -88,7 +88,7 @@ pub(in crate::log) fn encode(entries: &[AbortedTxn]) -> Vec<u8> {
 }
 
 /// `None` if an entry is incomplete or has an unknown version.
-pub(in crate::log) fn decode(bytes: &[u8]) -> Option<Vec<AbortedTxn>> {
+pub(crate) fn decode(bytes: &[u8]) -> Option<Vec<AbortedTxn>> {
     let entries = bytes.chunks(ENTRY_BYTES).map(|mut entry| {
         (entry.len() == ENTRY_BYTES && entry.get_i16() == 0).then(|| AbortedTxn {
             producer_id: ProducerId(entry.get_i64()),
@@ -127,12 +127,12 @@ impl Segment {
         self.aborted_count() > 0
     }
 
-    pub(in crate::log) fn has_verified_aborts(&self) -> bool {
+    pub(crate) fn has_verified_aborts(&self) -> bool {
         self.state.lock().txns.trust == Trust::Verified
     }
 
     /// Whether the segment may have an abort marker at or after `offset`. Reads no file.
-    pub(in crate::log) fn may_abort_from(&self, offset: Offset) -> bool {
+    pub(crate) fn may_abort_from(&self, offset: Offset) -> bool {
         let txns = &self.state.lock().txns;
         (txns.count > 0 || txns.trust != Trust::Verified) && txns.end.is_none_or(|end| offset < end)
     }
@@ -147,7 +147,7 @@ impl Segment {
     }
 
     /// The entries of one chunk. Fails with `Corrupt` if the file is not verified, or is wrong.
-    pub(in crate::log) fn aborted_chunk(
+    pub(crate) fn aborted_chunk(
         &self,
         disk: &Disk,
         chunk: usize,
@@ -189,7 +189,7 @@ impl Segment {
     }
 
     /// Reads entries without verifying them. `None` if they are missing or unreadable.
-    pub(in crate::log) fn read_aborted(
+    pub(crate) fn read_aborted(
         &self,
         disk: &Disk,
         entries: Range<usize>,
@@ -204,11 +204,7 @@ impl Segment {
     }
 
     /// Removes the entries whose marker is at or after `offset`.
-    pub(in crate::log) fn truncate_txns(
-        &self,
-        disk: &Disk,
-        offset: Offset,
-    ) -> Result<(), LogError> {
+    pub(crate) fn truncate_txns(&self, disk: &Disk, offset: Offset) -> Result<(), LogError> {
         let count = self.aborted_count();
         let all = self.read_aborted(disk, 0..count)?.unwrap_or_default();
         let kept = all.iter().take_while(|txn| txn.last_offset < offset).count();
@@ -230,6 +226,6 @@ impl Segment {
 }
 
 /// The digest of `entries`, which start at entry number `first`.
-pub(in crate::log) fn digest(first: usize, entries: &[AbortedTxn]) -> Digest {
+pub(crate) fn digest(first: usize, entries: &[AbortedTxn]) -> Digest {
     entries.iter().zip(first..).map(|(txn, number)| abort_hash(number, txn)).sum()
 }

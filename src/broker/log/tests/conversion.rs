@@ -4,7 +4,7 @@ use ottla_core::base::BrokerEpoch;
 use uuid::Uuid;
 
 use super::{damage::Case, root_files::META, *};
-use crate::log::{
+use crate::{
     directory::ownership::{KnownTopic, MARKED},
     integrity::inspect::inspect_directory,
 };

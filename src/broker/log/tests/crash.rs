@@ -2,13 +2,13 @@
 //! a replay, and a retry is not appended again.
 
 use ottla_core::protocol::batch::Header;
+use ottla_limits::budget::Account;
 use proptest::prelude::*;
 
 use super::{
     producer_budget::{DAY_MS, apply_pressure, is_admitted},
     *,
 };
-use crate::limits::budget::Account;
 
 #[derive(Debug, Clone)]
 enum Step {

@@ -7,7 +7,7 @@ use ottla_core::{
 use proptest::prelude::*;
 
 use super::*;
-use crate::log::partition::Appended;
+use crate::partition::Appended;
 
 const FAR: i64 = 5 << 32;
 const COPYING: MirrorPartition =

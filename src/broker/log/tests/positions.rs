@@ -8,7 +8,7 @@ use std::{
 use proptest::prelude::*;
 
 use super::*;
-use crate::log::segment::{Kind, Segment};
+use crate::segment::{Kind, Segment};
 
 fn append(log: &Log, records: usize, value_bytes: usize) -> u32 {
     let batch = batch(&vec![vec![0; value_bytes]; records], None);

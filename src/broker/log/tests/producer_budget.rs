@@ -1,13 +1,11 @@
 //! Producer state at the limit of its budget.
 
 use ottla_core::{base::TopicPartition, protocol::batch::Header, security::Principal};
+use ottla_limits::budget::{Account, Budget, Budgets, Kind, Owner};
 
 use super::*;
-use crate::log::partition::Appended;
-use crate::{
-    limits::budget::{Account, Budget, Budgets, Kind, Owner},
-    log::producers::producer_budget::PRODUCER_BYTES,
-};
+use crate::partition::Appended;
+use crate::producers::producer_budget::PRODUCER_BYTES;
 
 pub(super) const DAY_MS: i64 = 86_400_000;
 const OWNERS: &str = "t-0/ottla-producer-owners";

@@ -1,15 +1,13 @@
 //! Damage to the files of a log directory that belong to no single log.
 
 use ottla_core::base::{BrokerEpoch, ClusterId, DirectoryId, NodeId};
+use ottla_logging::CapturedLogs;
 use uuid::Uuid;
 
 use super::*;
 use crate::{
-    captured_logs::CapturedLogs,
-    log::{
-        directory::{ownership::KnownTopic, root_files::copies_of},
-        integrity::{inspect::inspect_directory, quarantine::QUARANTINE},
-    },
+    directory::{ownership::KnownTopic, root_files::copies_of},
+    integrity::{inspect::inspect_directory, quarantine::QUARANTINE},
 };
 
 const TOPIC: TopicId = TopicId(Uuid::from_u128(7));
@@ -376,7 +374,7 @@ fn every_sign_of_lost_records_is_logged() {
         directory.checkpoint_high_watermarks(|| [("t-0".to_owned(), Offset(3))].into()).unwrap();
         dir.kill();
         change(&dir);
-        let captured = CapturedLogs::warnings_of("ottla_broker::log");
+        let captured = CapturedLogs::warnings_of("ottla_log");
         let directory = super::directory(&dir);
         assert!(!directory.detect_rollback(BrokerEpoch(1), Uuid::nil()));
         for name in directory.found() {

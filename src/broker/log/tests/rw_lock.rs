@@ -11,20 +11,20 @@ thread_local! {
 }
 
 #[derive(Debug)]
-pub(in crate::log) struct RwLock<T>(parking_lot::RwLock<T>);
+pub(crate) struct RwLock<T>(parking_lot::RwLock<T>);
 
-pub(in crate::log) struct ReadGuard<'a, T> {
+pub(crate) struct ReadGuard<'a, T> {
     guard: parking_lot::RwLockReadGuard<'a, T>,
     address: usize,
 }
 
 impl<T> RwLock<T> {
-    pub(in crate::log) const fn new(value: T) -> Self {
+    pub(crate) const fn new(value: T) -> Self {
         Self(parking_lot::RwLock::new(value))
     }
 
     #[track_caller]
-    pub(in crate::log) fn read(&self) -> ReadGuard<'_, T> {
+    pub(crate) fn read(&self) -> ReadGuard<'_, T> {
         let address = std::ptr::from_ref(self).addr();
         let is_recursive = READING.with_borrow(|locks| locks.contains(&address));
         assert!(!is_recursive, "a recursive read deadlocks if a writer is waiting");

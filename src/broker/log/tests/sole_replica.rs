@@ -5,7 +5,7 @@ use std::ops::Range;
 use uuid::Uuid;
 
 use super::{root_files::META, *};
-use crate::log::{directory::ownership::KnownTopic, integrity::inspect::inspect_directory};
+use crate::{directory::ownership::KnownTopic, integrity::inspect::inspect_directory};
 
 const TOPIC: TopicId = TopicId(Uuid::from_u128(7));
 const JOURNAL: &str = "ottla-journal.0";

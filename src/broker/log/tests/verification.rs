@@ -3,7 +3,7 @@
 use ottla_core::protocol::batch::HEADER_BYTES;
 
 use super::*;
-use crate::log::{fs::dir::read_all as read_file, integrity::offline, segment::Kind};
+use crate::{fs::dir::read_all as read_file, integrity::offline, segment::Kind};
 
 const DERIVED: [Kind; 3] = [Kind::Index, Kind::TimeIndex, Kind::TxnIndex];
 

@@ -1,7 +1,7 @@
 //! Volumes on which `syncfs` does not reach the disk, or hides errors.
 
 use super::*;
-use crate::log::fs::disk::SYNCED_EACH;
+use crate::fs::disk::SYNCED_EACH;
 
 /// Writes to more logs than are synced one by one, runs `sync`, and cuts the power.
 fn assert_durable_after(sync: impl Fn(&LogDirectory, &[String])) {

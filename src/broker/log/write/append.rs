@@ -13,7 +13,7 @@ use ottla_core::{
 };
 use parking_lot::MutexGuard;
 
-use crate::log::{
+use crate::{
     config::LogConfig,
     directory::space::unless_no_space,
     error::{AppendError, Damage, LogError},
@@ -28,7 +28,7 @@ use crate::log::{
 };
 
 /// The exclusive right to change the end of a log. See `locks` for the order.
-pub(in crate::log) struct Appender<'a> {
+pub(crate) struct Appender<'a> {
     pub(super) log: &'a Log,
     pub(super) _guard: MutexGuard<'a, ()>,
 }
@@ -57,7 +57,7 @@ impl Log {
     ///
     /// # Errors
     /// See [`AppendError`]. Nothing was appended then.
-    pub(crate) fn append_stamped(
+    pub fn append_stamped(
         &self,
         batches: &[Bytes],
         how: Append,
@@ -67,7 +67,7 @@ impl Log {
 
     /// [`Self::append_stamped`]. Unless `is_backlog`, the batches were just produced, so their
     /// producers are live whatever their timestamps are.
-    pub(crate) fn append_batches(
+    pub fn append_batches(
         &self,
         batches: &[Bytes],
         how: Append,
@@ -78,7 +78,7 @@ impl Log {
 
     /// Without producer state, a retry would be appended twice and a fenced producer accepted. The
     /// last stable offset cannot advance either.
-    pub(crate) fn check_producers_known(&self) -> Result<(), LogError> {
+    pub fn check_producers_known(&self) -> Result<(), LogError> {
         let state = self.state.read();
         if state.producers.is_known() {
             return Ok(());
@@ -355,7 +355,7 @@ impl Appender<'_> {
     }
 
     /// Closes the active segment and starts one at `base`.
-    pub(in crate::log) fn roll(&self, base: Offset, now_ms: i64) -> Result<(), LogError> {
+    pub(crate) fn roll(&self, base: Offset, now_ms: i64) -> Result<(), LogError> {
         // It may need more space than a critical section can count on.
         self.write_buffer()?;
         let _critical = self.disk.critical()?;

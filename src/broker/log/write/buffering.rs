@@ -16,7 +16,7 @@ use std::{
 use parking_lot::Mutex;
 
 use super::{append::Appender, write_buffer::BufferBudget};
-use crate::log::{
+use crate::{
     directory::LogDirectory,
     error::{LogError, Operation},
     fs::disk::Disk,
@@ -44,17 +44,17 @@ const COUNTED_DIVISOR: u64 = 4_096;
 
 /// The buffering of one log directory.
 #[derive(Debug, Default)]
-pub(in crate::log) struct Buffering {
-    pub(in crate::log) budget: Arc<BufferBudget>,
+pub(crate) struct Buffering {
+    pub(crate) budget: Arc<BufferBudget>,
     /// The appends since the last call of `adapt_buffering` that a buffer could have taken. A follower's
     /// large ones count too, because checkpoints treat a busy directory gently.
     appends: AtomicU64,
-    pub(in crate::log) switching: Mutex<()>,
+    pub(crate) switching: Mutex<()>,
     journal_bytes: AtomicU64,
 }
 
 impl Buffering {
-    pub(in crate::log) fn set_journal_bytes(&self, bytes: u64) {
+    pub(crate) fn set_journal_bytes(&self, bytes: u64) {
         self.journal_bytes.store(bytes, Ordering::SeqCst);
         let max_bytes = (bytes / JOURNAL_DIVISOR).min(BUDGET_MAX_BYTES);
         self.budget.max_bytes.store(max_bytes as usize, Ordering::SeqCst);
@@ -63,7 +63,7 @@ impl Buffering {
 
 impl Segment {
     /// Writes the buffered bytes to the file, unless that is missing and the segment therefore damaged.
-    pub(in crate::log) fn write_buffer(&self, disk: &Disk) -> Result<(), LogError> {
+    pub(crate) fn write_buffer(&self, disk: &Disk) -> Result<(), LogError> {
         if self.buffer.start().is_none() {
             return Ok(());
         }
@@ -119,7 +119,7 @@ impl Log {
     }
 
     /// Writes the buffered appends to the active segment's file.
-    pub(in crate::log) fn write_buffer(&self) -> Result<(), LogError> {
+    pub(crate) fn write_buffer(&self) -> Result<(), LogError> {
         let active = Arc::clone(self.state.read().active());
         match active.write_buffer(&self.disk) {
             // The segment or the log was removed meanwhile.
@@ -131,23 +131,23 @@ impl Log {
 
 impl LogDirectory {
     /// Limits the write buffers to `memory_bytes`, once the journal is enabled. Does no I/O.
-    pub(crate) fn set_buffer_memory(&self, memory_bytes: u64) {
+    pub fn set_buffer_memory(&self, memory_bytes: u64) {
         let Buffering { budget, journal_bytes, .. } = &self.disk.buffering;
         let journal_share = journal_bytes.load(Ordering::SeqCst) / JOURNAL_DIVISOR_MIN;
         budget.max_bytes.store(memory_bytes.min(journal_share) as usize, Ordering::SeqCst);
     }
 
-    pub(crate) fn buffered_bytes(&self) -> usize {
+    pub fn buffered_bytes(&self) -> usize {
         self.disk.buffering.budget.used_bytes()
     }
 
     /// Whether appends are buffered, which also means that the directory is busy. Does no I/O.
-    pub(crate) fn is_buffering(&self) -> bool {
+    pub fn is_buffering(&self) -> bool {
         self.disk.buffering.budget.is_open.load(Ordering::SeqCst)
     }
 
     /// Called every second. Returns the value for [`Self::set_buffering`], if that is due. Does no I/O.
-    pub(crate) fn adapt_buffering(&self) -> Option<bool> {
+    pub fn adapt_buffering(&self) -> Option<bool> {
         let Buffering { budget, appends, .. } = &self.disk.buffering;
         let buffers = appends.swap(0, Ordering::Relaxed) >= BUSY_APPENDS
             && budget.max_bytes.load(Ordering::SeqCst) > 0

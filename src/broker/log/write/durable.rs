@@ -10,23 +10,23 @@ use std::{
 
 use ottla_core::base::Offset;
 
-use crate::log::{
+use crate::{
     partition::{Log, State},
     segment::Segment,
 };
 
 /// The end of a log at some moment.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::log) struct LogEnd {
-    pub(in crate::log) offset: Offset,
+pub(crate) struct LogEnd {
+    pub(crate) offset: Offset,
     segment: u64,
-    pub(in crate::log) position: u32,
+    pub(crate) position: u32,
     truncations: u64,
 }
 
 /// The durable end of a log.
 #[derive(Debug, Default)]
-pub(in crate::log) struct Durable {
+pub(crate) struct Durable {
     offset: Offset,
     /// The segment and position of `offset`. `None` until a flush has synced all other state.
     position: Option<(u64, u32)>,
@@ -36,12 +36,12 @@ pub(in crate::log) struct Durable {
 }
 
 impl Durable {
-    pub(in crate::log) const fn offset(&self) -> Offset {
+    pub(crate) const fn offset(&self) -> Offset {
         self.offset
     }
 
     /// Records that the log is durable up to `end`, unless it was truncated since.
-    pub(in crate::log) fn advance(&mut self, end: &LogEnd) {
+    pub(crate) fn advance(&mut self, end: &LogEnd) {
         if end.truncations == self.truncations && end.offset >= self.offset {
             self.offset = end.offset;
             self.position = Some((end.segment, end.position));
@@ -49,13 +49,13 @@ impl Durable {
     }
 
     /// Like [`Self::advance`], after a sync of the log's own files.
-    pub(in crate::log) fn advance_synced(&mut self, end: &LogEnd) {
+    pub(crate) fn advance_synced(&mut self, end: &LogEnd) {
         self.advance(end);
         self.synced = (end.segment, end.position);
     }
 
     /// Records a truncation of the log or its epochs. The next flush must sync the log's own files.
-    pub(in crate::log) fn truncate(&mut self, end: Offset) {
+    pub(crate) fn truncate(&mut self, end: Offset) {
         self.offset = self.offset.min(end);
         self.position = None;
         self.truncations += 1;
@@ -63,7 +63,7 @@ impl Durable {
 }
 
 impl State {
-    pub(in crate::log) fn end(&self) -> LogEnd {
+    pub(crate) fn end(&self) -> LogEnd {
         LogEnd {
             offset: self.log_end_offset,
             segment: self.active().id,
@@ -73,7 +73,7 @@ impl State {
     }
 
     /// `None` if the log is closed, or needs more than its active segment's tail to be durable.
-    pub(in crate::log) fn unflushed(&self) -> Option<Unflushed> {
+    pub(crate) fn unflushed(&self) -> Option<Unflushed> {
         let (to, (segment, position)) = (self.end(), self.durable.position?);
         (segment == to.segment && !self.closed).then(|| Unflushed {
             segment: Arc::clone(self.active()),
@@ -85,10 +85,10 @@ impl State {
 
 /// The bytes of the active segment that are all that a log needs to be durable up to `to`.
 #[derive(Debug)]
-pub(in crate::log) struct Unflushed {
-    pub(in crate::log) segment: Arc<Segment>,
-    pub(in crate::log) bytes: Range<u32>,
-    pub(in crate::log) to: LogEnd,
+pub(crate) struct Unflushed {
+    pub(crate) segment: Arc<Segment>,
+    pub(crate) bytes: Range<u32>,
+    pub(crate) to: LogEnd,
 }
 
 impl Log {
@@ -101,12 +101,12 @@ impl Log {
     }
 
     /// The bytes that the next flush makes durable, or 0 if it must sync more than the active segment.
-    pub(crate) fn unflushed_bytes(&self) -> u64 {
+    pub fn unflushed_bytes(&self) -> u64 {
         self.state.read().unflushed().map_or(0, |unflushed| unflushed.bytes.len() as u64)
     }
 
     /// About how many bytes a sync of the active segment would write. Does no I/O.
-    pub(crate) fn unsynced_bytes(&self) -> u64 {
+    pub fn unsynced_bytes(&self) -> u64 {
         let state = self.state.read();
         let (segment, position) = state.durable.synced;
         let synced = if segment == state.active().id { position } else { 0 };
@@ -116,23 +116,23 @@ impl Log {
 
 /// Counts the changes to a log's directory entries, and how many of them are synced.
 #[derive(Debug, Default)]
-pub(in crate::log) struct DirChanges {
+pub(crate) struct DirChanges {
     made: AtomicU64,
     synced: AtomicU64,
 }
 
 impl DirChanges {
-    pub(in crate::log) fn add(&self) {
+    pub(crate) fn add(&self) {
         self.made.fetch_add(1, Ordering::AcqRel);
     }
 
     /// The value for [`Self::synced`] after a sync that starts now. `None` if all are synced.
-    pub(in crate::log) fn unsynced(&self) -> Option<u64> {
+    pub(crate) fn unsynced(&self) -> Option<u64> {
         let made = self.made.load(Ordering::Acquire);
         (made > self.synced.load(Ordering::Acquire)).then_some(made)
     }
 
-    pub(in crate::log) fn synced(&self, made: u64) {
+    pub(crate) fn synced(&self, made: u64) {
         self.synced.fetch_max(made, Ordering::AcqRel);
     }
 }

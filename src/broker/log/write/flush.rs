@@ -9,7 +9,7 @@ use ottla_core::base::Offset;
 use parking_lot::MutexGuard;
 
 use super::durable::LogEnd;
-use crate::log::{
+use crate::{
     checkpoint::{LEADER_EPOCHS, PARTITION_METADATA},
     directory::{LogDirectory, space::unless_no_space},
     epochs::Epochs,
@@ -20,7 +20,7 @@ use crate::log::{
 };
 
 /// The exclusive right to sync a log's files. See `locks` for the order.
-pub(in crate::log) struct Flusher<'a> {
+pub(crate) struct Flusher<'a> {
     pub(super) log: &'a Log,
     pub(super) _guard: MutexGuard<'a, ()>,
 }
@@ -35,7 +35,7 @@ impl Deref for Flusher<'_> {
 
 impl Flusher<'_> {
     /// See [`Log::flush`].
-    pub(in crate::log) fn flush(&self) -> Result<Offset, LogError> {
+    pub(crate) fn flush(&self) -> Result<Offset, LogError> {
         let (unsynced, end, generation) = {
             let state = self.state.read();
             if state.recovery_point == state.log_end_offset
@@ -133,13 +133,13 @@ impl Log {
     }
 
     /// Whether segments were closed since the last flush, or the manifest is outdated.
-    pub(crate) fn has_unflushed_segments(&self) -> bool {
+    pub fn has_unflushed_segments(&self) -> bool {
         let state = self.state.read();
         state.recovery_point < state.active().base || self.is_manifest_stale(state.segments.len())
     }
 
     /// Syncs `partition.metadata` and the names of the log and its files.
-    pub(in crate::log) fn sync_entries(&self) -> Result<(), LogError> {
+    pub(crate) fn sync_entries(&self) -> Result<(), LogError> {
         let name = &self.name;
         let metadata = format!("{name}/{PARTITION_METADATA}");
         self.disk.run_optional(Operation::Sync, &metadata, |dir| {
@@ -179,7 +179,7 @@ impl Log {
     }
 
     /// Whether leader epochs have begun since [`Self::checkpoint_epochs`].
-    pub(crate) fn has_new_epochs(&self) -> bool {
+    pub fn has_new_epochs(&self) -> bool {
         self.epochs_behind.load(Ordering::Acquire)
     }
 
@@ -187,7 +187,7 @@ impl Log {
     ///
     /// # Errors
     /// Where the disk fails.
-    pub(crate) fn checkpoint_epochs(&self) -> Result<(), LogError> {
+    pub fn checkpoint_epochs(&self) -> Result<(), LogError> {
         // The epochs that a truncation in progress has removed may return after a crash.
         let (_files, flusher) = (self.lock_files(), self.flusher());
         self.check_open()?;
@@ -195,18 +195,14 @@ impl Log {
     }
 
     /// An epoch without records is not stored, because records of the previous one may still follow.
-    pub(in crate::log) fn epochs_with_records(&self) -> Epochs {
+    pub(crate) fn epochs_with_records(&self) -> Epochs {
         let state = self.state.read();
         let mut epochs = state.epochs.clone();
         epochs.truncate_from_end(state.log_end_offset);
         epochs
     }
 
-    pub(in crate::log) fn sync_closed(
-        &self,
-        segment: &Segment,
-        next_base: Offset,
-    ) -> Result<(), LogError> {
+    pub(crate) fn sync_closed(&self, segment: &Segment, next_base: Offset) -> Result<(), LogError> {
         segment.sync_batches(&self.disk)?;
         self.sync_beside(segment, next_base)
     }
@@ -221,7 +217,7 @@ impl Log {
     }
 
     /// Syncs the producer snapshot at `offset`, if there is one.
-    pub(in crate::log) fn sync_snapshot(&self, offset: Offset) -> Result<(), LogError> {
+    pub(crate) fn sync_snapshot(&self, offset: Offset) -> Result<(), LogError> {
         let snapshot = path(&self.name, offset, ".snapshot");
         let synced = self.disk.run_optional(Operation::Sync, &snapshot, |dir| {
             dir.open(&snapshot, Open::Existing)?.sync_data()
@@ -230,7 +226,7 @@ impl Log {
     }
 
     /// Whether the log has changed since it was opened after it had been closed in order.
-    pub(in crate::log) fn is_changed(&self) -> bool {
+    pub(crate) fn is_changed(&self) -> bool {
         let state = self.state.read();
         // One that was cut may have grown back to where it ended.
         state.generation > 0
@@ -247,7 +243,7 @@ impl Log {
     ///
     /// # Errors
     /// Where the disk fails; the next start recovers then.
-    pub(in crate::log) fn finish(&self, sync: bool) -> Result<bool, LogError> {
+    pub(crate) fn finish(&self, sync: bool) -> Result<bool, LogError> {
         self.reattach(Offset::ZERO)?;
         let halted = self.halt();
         self.check_open()?;
@@ -286,7 +282,7 @@ impl Log {
     }
 
     /// What [`Self::finish`] wrote is durable, and all records are.
-    pub(in crate::log) fn finished(&self) {
+    pub(crate) fn finished(&self) {
         // A failure takes the directory offline, which fails the rest of the shutdown.
         drop(self.commit_manifest());
         let mut state = self.state.write();
@@ -295,7 +291,7 @@ impl Log {
 
     /// Refuses everything from now on and lets go of the files: what is under way finds none by its
     /// name any more, as that may be another log's by then.
-    pub(in crate::log) fn discard(&self) {
+    pub(crate) fn discard(&self) {
         let segments = {
             let mut state = self.state.write();
             state.closed = true;
@@ -310,17 +306,17 @@ impl Log {
 
 impl LogDirectory {
     /// Whether [`Self::flush_all`] flushes this many logs with one sync of the volume.
-    pub(crate) fn flushes_together(&self, logs: usize) -> bool {
+    pub fn flushes_together(&self, logs: usize) -> bool {
         self.disk.syncs_together(logs)
     }
 
     /// Sets the most logs that are synced one by one instead of with their volume.
-    pub(crate) fn set_synced_each_max(&self, logs: usize) {
+    pub fn set_synced_each_max(&self, logs: usize) {
         self.disk.synced_each_max.store(logs, Ordering::Relaxed);
     }
 
     /// [`Log::flush`] for each of `logs`, with one sync of the volume if there are many.
-    pub(crate) fn flush_all(&self, logs: &[Arc<Log>]) -> Vec<Result<(), LogError>> {
+    pub fn flush_all(&self, logs: &[Arc<Log>]) -> Vec<Result<(), LogError>> {
         if !self.flushes_together(logs.len()) {
             return logs.iter().map(|log| log.flush().map(drop)).collect();
         }

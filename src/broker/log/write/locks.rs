@@ -18,45 +18,45 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::{append::Appender, flush::Flusher};
-use crate::log::partition::Log;
+use crate::partition::Log;
 
 /// The first three locks.
 #[derive(Debug, Default)]
-pub(in crate::log) struct WriteLocks {
+pub(crate) struct WriteLocks {
     files: Mutex<()>,
     appending: Mutex<()>,
     flushing: Mutex<()>,
 }
 
 /// Keeps out every thread that changes the log or relies on the names of its files.
-pub(in crate::log) struct Halted<'a> {
+pub(crate) struct Halted<'a> {
     _files: MutexGuard<'a, ()>,
     _appender: Appender<'a>,
     pub(super) flusher: Flusher<'a>,
 }
 
 impl Log {
-    pub(in crate::log) fn lock_files(&self) -> MutexGuard<'_, ()> {
+    pub(crate) fn lock_files(&self) -> MutexGuard<'_, ()> {
         self.locks.files.lock()
     }
 
-    pub(in crate::log) fn try_lock_files(&self, wait: Duration) -> Option<MutexGuard<'_, ()>> {
+    pub(crate) fn try_lock_files(&self, wait: Duration) -> Option<MutexGuard<'_, ()>> {
         self.locks.files.try_lock_for(wait)
     }
 
-    pub(in crate::log) fn appender(&self) -> Appender<'_> {
+    pub(crate) fn appender(&self) -> Appender<'_> {
         Appender { log: self, _guard: self.locks.appending.lock() }
     }
 
-    pub(in crate::log) fn try_appender(&self, wait: Duration) -> Option<Appender<'_>> {
+    pub(crate) fn try_appender(&self, wait: Duration) -> Option<Appender<'_>> {
         self.locks.appending.try_lock_for(wait).map(|_guard| Appender { log: self, _guard })
     }
 
-    pub(in crate::log) fn flusher(&self) -> Flusher<'_> {
+    pub(crate) fn flusher(&self) -> Flusher<'_> {
         Flusher { log: self, _guard: self.locks.flushing.lock() }
     }
 
-    pub(in crate::log) fn halt(&self) -> Halted<'_> {
+    pub(crate) fn halt(&self) -> Halted<'_> {
         Halted { _files: self.lock_files(), _appender: self.appender(), flusher: self.flusher() }
     }
 }

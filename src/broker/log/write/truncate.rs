@@ -5,7 +5,7 @@ use std::sync::{Arc, atomic::Ordering};
 use ottla_core::base::Offset;
 
 use super::journal::ALL_SEGMENTS;
-use crate::log::{
+use crate::{
     cleanup::compact::RECLAIM_MIN_BYTES,
     directory::space::unless_no_space,
     error::{Damage, LogError, Operation},
@@ -27,7 +27,7 @@ impl Log {
 
     /// Like [`Self::truncate_to`], but keeps the removed records in `*.discarded` files. Only an
     /// operator removes such files.
-    pub(crate) fn discard_from(&self, offset: Offset) -> Result<(), LogError> {
+    pub fn discard_from(&self, offset: Offset) -> Result<(), LogError> {
         self.truncate(offset, true)
     }
 
@@ -38,11 +38,7 @@ impl Log {
     }
 
     /// The caller holds the files' lock and the `Appender`.
-    pub(in crate::log) fn truncate_locked(
-        &self,
-        offset: Offset,
-        keep_files: bool,
-    ) -> Result<(), LogError> {
+    pub(crate) fn truncate_locked(&self, offset: Offset, keep_files: bool) -> Result<(), LogError> {
         let (segments, start, end) = {
             let state = self.state.read();
             (state.segments.clone(), state.log_start_offset, state.log_end_offset)
@@ -173,7 +169,7 @@ impl Log {
     }
 
     /// Keeps later records from `end` on from counting as flushed, compacted or committed.
-    pub(in crate::log) fn lower_checkpoints(&self, end: Offset) -> Result<(), LogError> {
+    pub(crate) fn lower_checkpoints(&self, end: Offset) -> Result<(), LogError> {
         let disk = &*self.disk;
         let checkpoints = [&disk.recovery_points, &disk.cleaner_points, &disk.high_watermarks];
         checkpoints.iter().try_for_each(|checkpoint| disk.lower(checkpoint, &self.key, end))
@@ -226,7 +222,7 @@ impl Log {
 
     /// Like [`Self::truncate_fully_and_start_at`], but renames the segments to `*.discarded` instead
     /// of deleting them. Only an operator removes such files.
-    pub(crate) fn discard_and_start_at(&self, offset: Offset) -> Result<(), LogError> {
+    pub fn discard_and_start_at(&self, offset: Offset) -> Result<(), LogError> {
         let (_files, _appender) = (self.lock_files(), self.appender());
         self.check_open()?;
         self.start_over(offset, true)
@@ -289,7 +285,7 @@ impl Log {
         })
     }
 
-    pub(in crate::log) fn snapshots(&self) -> Result<Vec<Offset>, LogError> {
+    pub(crate) fn snapshots(&self) -> Result<Vec<Offset>, LogError> {
         let entries = self.disk.run(Operation::List, &self.name, |dir| dir.list(&self.name))?;
         let snapshots = entries
             .iter()
@@ -297,10 +293,7 @@ impl Log {
         Ok(snapshots.collect())
     }
 
-    pub(in crate::log) fn remove_snapshots(
-        &self,
-        which: impl Fn(Offset) -> bool,
-    ) -> Result<(), LogError> {
+    pub(crate) fn remove_snapshots(&self, which: impl Fn(Offset) -> bool) -> Result<(), LogError> {
         for at in self.snapshots()?.into_iter().filter(|at| which(*at)) {
             let file = path(&self.name, at, ".snapshot");
             self.disk.run(Operation::Remove, &file, |dir| dir.remove_file(&file))?;
@@ -332,7 +325,7 @@ impl Log {
 
     /// Raises the log start offset, as far as the log's end. The segments below go with the next
     /// [`Self::apply_retention`].
-    pub(crate) fn raise_start(&self, to: Offset) {
+    pub fn raise_start(&self, to: Offset) {
         let mut state = self.state.write();
         state.log_start_offset = to.min(state.log_end_offset).max(state.log_start_offset);
     }
@@ -347,7 +340,7 @@ impl Log {
     }
 
     /// Like [`Self::apply_retention`], but ignores `retention.ms` unless `by_time` is set.
-    pub(crate) fn apply_retention_with(
+    pub fn apply_retention_with(
         &self,
         now_ms: i64,
         by_time: bool,
@@ -395,7 +388,7 @@ impl Log {
 
     /// The part of [`Self::size_bytes`] that is below the log start offset, as of the last retention
     /// pass. Does no I/O.
-    pub(crate) fn deleted_bytes(&self) -> u64 {
+    pub fn deleted_bytes(&self) -> u64 {
         let state = self.state.read();
         let first = state.segments[0].state.lock();
         first.deleted_bytes.min(first.size_bytes).into()
@@ -420,7 +413,7 @@ impl Log {
     /// How many segments from the oldest on may go.
     fn expired(
         &self,
-        config: &crate::log::config::LogConfig,
+        config: &crate::config::LogConfig,
         now_ms: Option<i64>,
         high_watermark: Offset,
     ) -> usize {
@@ -455,7 +448,7 @@ impl Log {
     }
 
     /// Like [`Self::remove_below_start`], and also evicts the segments before the one at `evict_below`.
-    pub(in crate::log) fn remove_below(&self, evict_below: Offset) -> Result<usize, LogError> {
+    pub(crate) fn remove_below(&self, evict_below: Offset) -> Result<usize, LogError> {
         // A power cut can undo the removal. If a segment then returned without its end, recovery would
         // truncate the log there, so only synced segments are removed.
         let (kept_from, kept_base, unsynced) = {

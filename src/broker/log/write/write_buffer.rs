@@ -23,23 +23,23 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::journal::{Bug, is_planted};
-use crate::log::fs::dir::File;
+use crate::fs::dir::File;
 
 /// The memory that an append takes in addition to its bytes.
 const CHUNK_OVERHEAD_BYTES: usize = 64;
 
 /// The memory for the write buffers of one log directory.
 #[derive(Debug, Default)]
-pub(in crate::log) struct BufferBudget {
-    pub(in crate::log) max_bytes: AtomicUsize,
+pub(crate) struct BufferBudget {
+    pub(crate) max_bytes: AtomicUsize,
     /// Whether buffers accept appends.
-    pub(in crate::log) is_open: AtomicBool,
+    pub(crate) is_open: AtomicBool,
     used_bytes: AtomicUsize,
 }
 
 impl BufferBudget {
     /// After `is_open` was cleared, a result of 0 stays valid until it is set again.
-    pub(in crate::log) fn used_bytes(&self) -> usize {
+    pub(crate) fn used_bytes(&self) -> usize {
         self.used_bytes.load(SeqCst)
     }
 
@@ -60,7 +60,7 @@ impl BufferBudget {
 
 /// See the module.
 #[derive(Debug)]
-pub(in crate::log) struct WriteBuffer {
+pub(crate) struct WriteBuffer {
     /// Never held over I/O.
     chunks: Mutex<VecDeque<Chunk>>,
     /// Held while the file is changed.
@@ -86,13 +86,13 @@ impl Chunk {
 }
 
 impl WriteBuffer {
-    pub(in crate::log) fn new(budget: &Arc<BufferBudget>) -> Arc<Self> {
+    pub(crate) fn new(budget: &Arc<BufferBudget>) -> Arc<Self> {
         let (chunks, writing) = Default::default();
         Arc::new(Self { chunks, writing, budget: Arc::clone(budget) })
     }
 
     /// The position of the first byte that is not in the file yet, if there is one.
-    pub(in crate::log) fn start(&self) -> Option<u64> {
+    pub(crate) fn start(&self) -> Option<u64> {
         self.chunks.lock().front().map(|first| first.position)
     }
 
@@ -104,7 +104,7 @@ impl WriteBuffer {
 
     /// Adds the bytes that belong at `position`, the end of the segment. Returns false if the budget
     /// does not allow that.
-    pub(in crate::log) fn push(&self, position: u64, parts: &[IoSlice<'_>]) -> bool {
+    pub(crate) fn push(&self, position: u64, parts: &[IoSlice<'_>]) -> bool {
         let len_bytes = parts.iter().map(|part| part.len()).sum();
         if !self.budget.try_reserve(len_bytes + CHUNK_OVERHEAD_BYTES) {
             return false;
@@ -119,7 +119,7 @@ impl WriteBuffer {
 
     /// Copies the buffered part of a read. Returns how many bytes before it must come from the file,
     /// and how many were copied.
-    pub(in crate::log) fn read_at(&self, position: u64, into: &mut [u8]) -> (usize, usize) {
+    pub(crate) fn read_at(&self, position: u64, into: &mut [u8]) -> (usize, usize) {
         let chunks = self.chunks.lock();
         let start = chunks.front().map_or(u64::MAX, |first| first.position);
         let in_file = start.saturating_sub(position).min(into.len() as u64) as usize;
@@ -139,7 +139,7 @@ impl WriteBuffer {
     }
 
     /// Writes the buffered bytes to their file. After an error they stay in the buffer.
-    pub(in crate::log) fn write_to(&self, file: &dyn File) -> io::Result<()> {
+    pub(crate) fn write_to(&self, file: &dyn File) -> io::Result<()> {
         if self.start().is_none() {
             return Ok(());
         }
@@ -153,7 +153,7 @@ impl WriteBuffer {
     }
 
     /// Writes an append that the empty buffer does not take.
-    pub(in crate::log) fn write_past(
+    pub(crate) fn write_past(
         &self,
         file: &dyn File,
         position: u64,
@@ -164,7 +164,7 @@ impl WriteBuffer {
     }
 
     /// Drops the buffered bytes, whose file is gone.
-    pub(in crate::log) fn clear(&self) {
+    pub(crate) fn clear(&self) {
         let _writing = self.writing.lock();
         self.remove_before(u64::MAX);
     }
@@ -188,9 +188,9 @@ impl Drop for WriteBuffer {
 
 /// A segment's `.log` file, followed by its write buffer.
 #[derive(Debug)]
-pub(in crate::log) struct BufferedFile {
-    pub(in crate::log) file: Arc<dyn File>,
-    pub(in crate::log) buffer: Arc<WriteBuffer>,
+pub(crate) struct BufferedFile {
+    pub(crate) file: Arc<dyn File>,
+    pub(crate) buffer: Arc<WriteBuffer>,
 }
 
 impl File for BufferedFile {

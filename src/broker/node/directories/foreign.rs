@@ -11,8 +11,7 @@ use std::{
 };
 
 use ottla_core::config::NodeConfig;
-
-use crate::log::{
+use ottla_log::{
     MetaProperties,
     checkpoint::{CLEANER, META_PROPERTIES},
     directory::{
@@ -21,7 +20,8 @@ use crate::log::{
     },
     is_log_name,
 };
-use crate::node::ProcessError;
+
+use crate::ProcessError;
 
 const MIGRATE: &str = "Nothing was written. Give Ottla empty directories of its own. To migrate, \
                        run it beside Kafka and copy the topics with `ottla link`, which keeps their \
@@ -48,7 +48,7 @@ enum Foreign {
 }
 
 /// Checks the metadata directory and all log directories.
-pub(in crate::node) fn check(config: &NodeConfig) -> Result<(), ProcessError> {
+pub(crate) fn check(config: &NodeConfig) -> Result<(), ProcessError> {
     let home = config.metadata_home();
     check_directory(home)?;
     for path in config.data_dirs.iter().filter(|path| *path != home) {

@@ -21,6 +21,14 @@ use ottla_core::{
     base::{ClusterId, error_text::DIRECTORY_IN_USE},
     config::{BudgetConfig, NodeConfig},
 };
+use ottla_log::{
+    Dir, OpenError, StdDir,
+    checkpoint::META_PROPERTIES,
+    directory::{ballast, root_files},
+    is_log_name, name_owner,
+};
+use ottla_metadata::directory;
+use ottla_quorum::{Identity, Member, ReplaceableStore, RocksStore, Store as _, StoreError};
 use rustix::{
     fs::{Access, AtFlags, CWD, accessat},
     io::Errno,
@@ -29,27 +37,15 @@ use rustix::{
 use tracing::warn;
 
 use super::owner::{self, Label};
-use crate::{
-    control::{
-        metadata::directory,
-        quorum::{self, Identity, Member, ReplaceableStore, RocksStore, Store as _, StoreError},
-    },
-    log::{
-        Dir, OpenError, StdDir,
-        checkpoint::META_PROPERTIES,
-        directory::{ballast, root_files},
-        is_log_name, name_owner,
-    },
-    node::{Beginning, ProcessError, StartError},
-};
+use crate::{Beginning, ProcessError, StartError};
 
 /// The metadata store, within the metadata directory.
-pub(in crate::node) const QUORUM_DIRECTORY: &str = "quorum";
+pub(crate) const QUORUM_DIRECTORY: &str = "quorum";
 /// The metadata store while a restore writes it.
-pub(in crate::node) const STAGING_DIRECTORY: &str = "quorum.restoring";
+pub(crate) const STAGING_DIRECTORY: &str = "quorum.restoring";
 
 /// See the module.
-pub(in crate::node) struct Locked<'a> {
+pub(crate) struct Locked<'a> {
     config: &'a NodeConfig,
     is_writable: bool,
     /// The metadata directory is first. `None` for a directory that is missing or has failed.
@@ -57,7 +53,7 @@ pub(in crate::node) struct Locked<'a> {
 }
 
 /// See the module.
-pub(in crate::node) struct Identified<'a> {
+pub(crate) struct Identified<'a> {
     locked: Locked<'a>,
     labels: Vec<Label>,
     certified: Option<ClusterId>,
@@ -67,10 +63,7 @@ pub(in crate::node) struct Identified<'a> {
 
 impl<'a> Locked<'a> {
     /// Unless `is_writable`, read access to the files suffices, and other readers are admitted.
-    pub(in crate::node) fn new(
-        config: &'a NodeConfig,
-        is_writable: bool,
-    ) -> Result<Self, ProcessError> {
+    pub(crate) fn new(config: &'a NodeConfig, is_writable: bool) -> Result<Self, ProcessError> {
         let mut directories = Vec::new();
         for path in config.metadata_dir.iter().chain(&config.data_dirs) {
             let dir = match StdDir::locked(path, is_writable) {
@@ -88,17 +81,14 @@ impl<'a> Locked<'a> {
     }
 
     /// The metadata store in one of the directories, read-only. `None` if it was never written.
-    pub(in crate::node) fn read_store(
-        &self,
-        directory: &Path,
-    ) -> Result<Option<RocksStore>, ProcessError> {
+    pub(crate) fn read_store(&self, directory: &Path) -> Result<Option<RocksStore>, ProcessError> {
         let path = directory.join(QUORUM_DIRECTORY);
         self.check_access(&path).map_err(|error| unusable(directory, error))?;
         RocksStore::open_read_only(&path).map_err(|source| ProcessError::Store { path, source })
     }
 
     /// The member that the metadata store in one of the directories belongs to.
-    pub(in crate::node) fn stored_identity(
+    pub(crate) fn stored_identity(
         &self,
         directory: &Path,
     ) -> Result<Option<Identity>, ProcessError> {
@@ -131,7 +121,7 @@ impl<'a> Locked<'a> {
     }
 
     /// Checks that the directories and the store are this node's, and of the `certified` cluster.
-    pub(in crate::node) fn identify(
+    pub(crate) fn identify(
         self,
         certified: Option<ClusterId>,
     ) -> Result<Identified<'a>, ProcessError> {
@@ -161,7 +151,7 @@ impl<'a> Locked<'a> {
 }
 
 impl<'a> Identified<'a> {
-    pub(in crate::node) const fn locked(&self) -> &Locked<'a> {
+    pub(crate) const fn locked(&self) -> &Locked<'a> {
         &self.locked
     }
 
@@ -189,11 +179,11 @@ impl<'a> Identified<'a> {
 
     fn foreign_store(&self, found: Identity, cluster_id: Option<ClusterId>) -> StartError {
         let (found, member) = (Box::new(found), self.member());
-        quorum::StartError::Foreign { found, member, cluster_id }.into()
+        ottla_quorum::StartError::Foreign { found, member, cluster_id }.into()
     }
 
     /// Fails if the node can neither start with its metadata store nor get a new one.
-    pub(in crate::node) fn check_start(self, beginning: Beginning) -> Result<Self, ProcessError> {
+    pub(crate) fn check_start(self, beginning: Beginning) -> Result<Self, ProcessError> {
         let (config, has_certificate) = (self.locked.config, self.certified.is_some());
         let (home, can_rejoin) =
             (config.metadata_home(), owner::can_rejoin(config, has_certificate));
@@ -231,15 +221,13 @@ impl<'a> Identified<'a> {
     }
 
     /// The metadata directory, which is created if it is missing.
-    pub(in crate::node) fn home(&mut self) -> Result<Arc<StdDir>, ProcessError> {
+    pub(crate) fn home(&mut self) -> Result<Arc<StdDir>, ProcessError> {
         self.create(0).map_err(|error| unusable(self.locked.config.metadata_home(), error))
     }
 
     /// Returns a node's store and its directories, the metadata directory first. The store opens on
     /// its first use, and keeps that directory locked.
-    pub(in crate::node) fn open(
-        mut self,
-    ) -> Result<(ReplaceableStore, Vec<Arc<dyn Dir>>), ProcessError> {
+    pub(crate) fn open(mut self) -> Result<(ReplaceableStore, Vec<Arc<dyn Dir>>), ProcessError> {
         let (config, home) = (self.locked.config, self.home()?);
         if let Some(owner) = self.owner_other_than_root() {
             warn!(
@@ -267,7 +255,7 @@ impl<'a> Identified<'a> {
     }
 
     /// Opens or creates the store `name` in the metadata directory, for an offline command.
-    pub(in crate::node) fn open_store(&self, name: &str) -> Result<RocksStore, ProcessError> {
+    pub(crate) fn open_store(&self, name: &str) -> Result<RocksStore, ProcessError> {
         let (home, dir) = &self.locked.directories[0];
         assert!(
             self.locked.is_writable && dir.is_some(),
@@ -280,10 +268,7 @@ impl<'a> Identified<'a> {
     /// Runs an offline command's `write`. If root runs it, the new files get the node's owner, who
     /// could not start the node otherwise. Other users cannot give files away, and are rejected.
     /// `write` must close the store that it opens.
-    pub(in crate::node) fn keeping_owner<T>(
-        &self,
-        write: impl FnOnce() -> T,
-    ) -> Result<T, ProcessError> {
+    pub(crate) fn keeping_owner<T>(&self, write: impl FnOnce() -> T) -> Result<T, ProcessError> {
         let (home, user) = (self.locked.config.metadata_home(), geteuid().as_raw());
         if let Ok(owner) = fs::metadata(home.join(META_PROPERTIES)).map(|file| file.uid())
             && user != 0
@@ -331,7 +316,7 @@ fn unusable(path: &Path, error: io::Error) -> ProcessError {
     ProcessError::Directory { path: path.to_owned(), source }
 }
 
-pub(in crate::node) fn store_failure(directory: &Path, source: StoreError) -> ProcessError {
+pub(crate) fn store_failure(directory: &Path, source: StoreError) -> ProcessError {
     ProcessError::Store { path: directory.join(QUORUM_DIRECTORY), source }
 }
 

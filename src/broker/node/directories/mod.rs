@@ -10,16 +10,15 @@ use ottla_core::{
     base::{Blocking, DirectoryId},
     config::NodeConfig,
 };
+use ottla_log::{Dir, LogDirectory, LogError, MetaProperties, OpenError};
+use ottla_metadata::directory;
+use ottla_quorum::Identity;
+use ottla_replication::{SPACE_RETRY, with_space};
 use rand::Rng;
 use tracing::warn;
 
 use self::owner::Label;
 use super::{Seams, StartError, new_directory_id, readiness::DIRECTORIES};
-use crate::{
-    control::{metadata::directory, quorum::Identity},
-    log::{Dir, LogDirectory, LogError, MetaProperties, OpenError},
-    replication::{SPACE_RETRY, with_space},
-};
 
 /// A directory that this node has claimed.
 pub(super) struct Directory {

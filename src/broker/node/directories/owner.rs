@@ -7,32 +7,28 @@ use ottla_core::{
     base::{ClusterId, NodeId},
     config::NodeConfig,
 };
+use ottla_log::{LogDirectory, MetaProperties};
 
-use crate::log::{LogDirectory, MetaProperties};
-use crate::node::{Beginning, StartError};
+use crate::{Beginning, StartError};
 
 /// What a directory shows of its owner. In a list, the metadata directory is first.
-pub(in crate::node) struct Label {
-    pub(in crate::node) location: String,
-    pub(in crate::node) meta: Option<MetaProperties>,
-    pub(in crate::node) has_logs: bool,
+pub(crate) struct Label {
+    pub(crate) location: String,
+    pub(crate) meta: Option<MetaProperties>,
+    pub(crate) has_logs: bool,
 }
 
 impl Label {
-    pub(in crate::node) fn of(log: &LogDirectory) -> Self {
+    pub(crate) fn of(log: &LogDirectory) -> Self {
         Self { location: log.location(), meta: log.meta(), has_logs: !log.found().is_empty() }
     }
 
-    pub(in crate::node) fn cluster(&self) -> Option<ClusterId> {
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
         self.meta?.cluster_id
     }
 
     /// A node may change its ID only until it has joined a cluster.
-    pub(in crate::node) fn check_node(
-        &self,
-        node: NodeId,
-        has_joined: bool,
-    ) -> Result<(), StartError> {
+    pub(crate) fn check_node(&self, node: NodeId, has_joined: bool) -> Result<(), StartError> {
         let is_used = has_joined || self.has_logs || self.cluster().is_some();
         match self.meta.map(|meta| meta.node_id) {
             Some(found) if found != node && is_used => {
@@ -42,7 +38,7 @@ impl Label {
         }
     }
 
-    pub(in crate::node) fn check_cluster(&self, cluster: ClusterId) -> Result<(), StartError> {
+    pub(crate) fn check_cluster(&self, cluster: ClusterId) -> Result<(), StartError> {
         match self.cluster() {
             Some(found) if found != cluster => {
                 Err(StartError::ForeignCluster { location: self.location.clone(), found, cluster })
@@ -53,7 +49,7 @@ impl Label {
 }
 
 /// The cluster that the directories or the node's certificate name.
-pub(in crate::node) fn cluster(
+pub(crate) fn cluster(
     config: &NodeConfig,
     labels: &[Label],
     certified: Option<ClusterId>,
@@ -72,21 +68,18 @@ pub(in crate::node) fn cluster(
 
 /// A directory that rules out a new cluster: its logs would belong to no topic, or other nodes with
 /// certificates of its cluster may still run.
-pub(in crate::node) fn used(
-    labels: &[Label],
-    has_certificate: bool,
-) -> Option<(String, ClusterId)> {
+pub(crate) fn used(labels: &[Label], has_certificate: bool) -> Option<(String, ClusterId)> {
     let mut used = labels.iter().filter(|label| has_certificate || label.has_logs);
     used.find_map(|label| Some((label.location.clone(), label.cluster()?)))
 }
 
 /// Whether the node can copy a lost or damaged metadata store from other nodes.
-pub(in crate::node) fn can_rejoin(config: &NodeConfig, has_certificate: bool) -> bool {
+pub(crate) fn can_rejoin(config: &NodeConfig, has_certificate: bool) -> bool {
     has_certificate && !config.seeds.is_empty()
 }
 
 /// For a node with an unused metadata store. Fails if it was a member and cannot rejoin.
-pub(in crate::node) fn check_unused_store(
+pub(crate) fn check_unused_store(
     config: &NodeConfig,
     labels: &[Label],
     has_certificate: bool,

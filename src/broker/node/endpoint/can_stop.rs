@@ -1,4 +1,4 @@
-//! `GET /node/can-stop`: the verdict of [`crate::control::cluster::can_stop`] as a status and as
+//! `GET /node/can-stop`: the verdict of [`ottla_cluster::can_stop`] as a status and as
 //! JSON.
 //!
 //! 200 means that the node can stop, 503 that it cannot yet, and 409 that waiting is useless.
@@ -12,10 +12,12 @@ use axum::{
     response::{IntoResponse, Response},
     routing::MethodFilter,
 };
+use ottla_cluster::can_stop::{POLL_INTERVAL, Request};
 use ottla_core::{
     base::NodeId,
     http::{Access, Caller, HttpError, Routes},
 };
+use ottla_observability::http::Right;
 use serde::Deserialize;
 use tokio::{
     sync::Semaphore,
@@ -23,11 +25,7 @@ use tokio::{
 };
 
 use super::{NodeGuard, STARTING};
-use crate::{
-    control::cluster::can_stop::{POLL_INTERVAL, Request},
-    node::Operator,
-    observability::http::Right,
-};
+use crate::Operator;
 
 const WAIT_MAX_MS: u64 = 600_000;
 /// A check keeps its connection, and health probes must still get one.

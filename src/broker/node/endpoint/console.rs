@@ -21,7 +21,7 @@ use ottla_core::{
 use tracing::info;
 
 use super::NodeGuard;
-use crate::node::{
+use crate::{
     Node,
     services::{AttachConsole, ConsoleParts, ListenerExposure},
 };
@@ -34,7 +34,7 @@ const NOT_SECURED: &str = "the console is disabled, because this node has no sec
 
 /// When the console serves requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::node) enum Availability {
+pub(crate) enum Availability {
     Always,
     /// While the node requires credentials, which can change at run time.
     IfSecured,
@@ -52,7 +52,7 @@ impl Availability {
     }
 
     /// The error is a 404 that names the key.
-    pub(in crate::node) fn check(self, policy: impl FnOnce() -> Policy) -> Result<(), HttpError> {
+    pub(crate) fn check(self, policy: impl FnOnce() -> Policy) -> Result<(), HttpError> {
         let message = match self {
             Self::Always => return Ok(()),
             Self::IfSecured if policy() == Policy::Authenticated => return Ok(()),
@@ -84,7 +84,7 @@ async fn admit(State(gate): State<Gate>, request: Request, next: Next) -> Respon
 }
 
 /// A console that is not connected to the node yet. It has no task and no history.
-pub(in crate::node) struct PendingConsole {
+pub(crate) struct PendingConsole {
     gate: Gate,
     attach: AttachConsole,
     url: String,
@@ -112,12 +112,12 @@ impl PendingConsole {
         (Self { gate, attach, url, exposes_credentials }, router)
     }
 
-    pub(in crate::node) fn is_enabled(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         self.gate.check().is_ok()
     }
 
     /// Connects the console to `node`, and returns its URL.
-    pub(in crate::node) fn start(self, node: &Node) -> String {
+    pub(crate) fn start(self, node: &Node) -> String {
         let Self { gate, attach, url, exposes_credentials } = self;
         // The endpoint of a secured node logs that warning itself.
         let is_secured = gate.guard.current_policy() == Policy::Authenticated;
@@ -131,7 +131,7 @@ impl PendingConsole {
     }
 
     /// Starts the console once a secured listener is added at run time.
-    pub(in crate::node) async fn start_when_enabled(self, node: &Node) {
+    pub(crate) async fn start_when_enabled(self, node: &Node) {
         if self.gate.availability == Availability::Never {
             return;
         }

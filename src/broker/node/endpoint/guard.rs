@@ -21,6 +21,10 @@ use std::{
 };
 
 use metrics::{Counter, counter, describe_counter};
+use ottla_access::{
+    audit::{self, Kind},
+    auth::AuthError,
+};
 use ottla_core::{
     base::{Clock as _, SystemClock},
     config::{HttpListener, Listener, ListenerSet, NodeConfig, SecurityProtocol},
@@ -31,19 +35,13 @@ use ottla_core::{
         scram::ScramHash,
     },
 };
+use ottla_metadata::{ConfigResource, MetadataImage, security::Authorization};
+use ottla_observability::http::Right;
 use parking_lot::Mutex;
 use tracing::warn;
 
 use super::{STARTING, SecurityState, Services, password_cache::PasswordCache, state::Stage};
-use crate::{
-    access::{
-        audit::{self, Kind},
-        auth::AuthError,
-    },
-    control::metadata::{ConfigResource, MetadataImage, security::Authorization},
-    node::admission,
-    observability::http::Right,
-};
+use crate::admission;
 
 /// How long a request waits for a starting node.
 const START_WAIT: Duration = Duration::from_secs(5);
@@ -51,7 +49,7 @@ const BEHIND: &str = "this node has not caught up with a quorum leader since it 
     /readyz, or use another node";
 const NO_METADATA: &str = "this node has no cluster metadata yet";
 
-pub(in crate::node) struct NodeGuard {
+pub(crate) struct NodeGuard {
     listener: HttpListener,
     config: Arc<NodeConfig>,
     authorization: Authorization,
@@ -73,7 +71,7 @@ type Overrides = [BTreeMap<String, String>; 2];
 
 impl NodeGuard {
     /// Its metrics use the current recorder.
-    pub(in crate::node) fn new(
+    pub(crate) fn new(
         listener: HttpListener,
         config: Arc<NodeConfig>,
         state: SecurityState,
@@ -112,11 +110,11 @@ impl NodeGuard {
     }
 
     /// `None` if every operation is allowed.
-    pub(in crate::node) fn authorizer(&self) -> Option<&Authorizer> {
+    pub(crate) fn authorizer(&self) -> Option<&Authorizer> {
         self.authorization.authorizer(|| self.state.metadata().1)
     }
 
-    pub(in crate::node) fn current_policy(&self) -> Policy {
+    pub(crate) fn current_policy(&self) -> Policy {
         let is_secured = |listeners: &[Listener]| {
             listeners.iter().any(|one| one.protocol != SecurityProtocol::Plaintext)
         };
@@ -141,7 +139,7 @@ impl NodeGuard {
         }
     }
 
-    pub(in crate::node) fn warn_of_plaintext(&self) {
+    pub(crate) fn warn_of_plaintext(&self) {
         let Some(once) = &self.plaintext_warning else { return };
         once.call_once(|| {
             let HttpListener { address_key, tls_key, .. } = self.listener;
@@ -153,7 +151,7 @@ impl NodeGuard {
     }
 
     /// Counts and audits an event that concerns `resource`.
-    pub(in crate::node) fn record(&self, event: Event, resource: String) {
+    pub(crate) fn record(&self, event: Event, resource: String) {
         let Event { outcome, principal, address, action, detail } = event;
         let kind = match outcome {
             Outcome::LoginFailed => {
@@ -191,7 +189,7 @@ impl NodeGuard {
     }
 
     /// `None` if every operation is allowed.
-    pub(in crate::node) fn decide<'r>(
+    pub(crate) fn decide<'r>(
         &self,
         image: &'r MetadataImage,
         caller: &Caller,
@@ -209,7 +207,7 @@ impl NodeGuard {
     }
 
     /// The DENY that withholds the masked view of a topic from a caller with an ACL for that view.
-    pub(in crate::node) fn masked_denial<'r>(
+    pub(crate) fn masked_denial<'r>(
         &self,
         image: &'r MetadataImage,
         caller: &Caller,

@@ -12,20 +12,18 @@ mod state;
 use std::{io, sync::Arc};
 
 use axum::{Router, routing::get};
+use ottla_access::net::{Listener as _, SocketBuffers, TcpListener};
 use ottla_core::{
     base::Blocking,
     config::{HttpListener, NodeConfig},
     http::{Access, Limits, Server, Tls},
     tls::FileValues,
 };
+use ottla_observability::{LogLevel, Readiness, Registry, http};
 use tokio::{sync::oneshot, task::JoinHandle};
 use tracing::warn;
 
 use super::{Operator, ProcessError, readiness::for_clients, services::CreateConsole};
-use crate::{
-    access::net::{Listener as _, SocketBuffers, TcpListener},
-    observability::{LogLevel, Readiness, Registry, http},
-};
 pub(super) use console::{Availability, PendingConsole};
 pub(super) use guard::NodeGuard;
 pub(super) use state::{SecurityState, Services};
@@ -135,7 +133,7 @@ pub(super) fn start_tls(
     tokio::spawn(tls.clone().watch(Blocking::threads("ottla-http-tls", 1, 1)?));
     let reported = tls.clone();
     registry.on_render(Box::new(move |render| {
-        let status = crate::tasks::tls::Status {
+        let status = ottla_tasks::tls::Status {
             expires_ms: reported.expiry_seconds().map(|seconds| seconds * 1000),
             is_rejected: reported.has_rejected_files(),
         };

@@ -5,13 +5,11 @@ use std::{
     time::Duration,
 };
 
+use ottla_access::{audit::Audit, auth::Authenticator};
 use ottla_core::base::Blocking;
+use ottla_metadata::MetadataImage;
+use ottla_quorum::Handle;
 use tokio::{sync::watch, time::timeout};
-
-use crate::{
-    access::{audit::Audit, auth::Authenticator},
-    control::{metadata::MetadataImage, quorum::Handle},
-};
 
 /// How far the local metadata can be trusted. Stages only advance.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,15 +27,15 @@ pub(super) enum Stage {
 
 /// The parts of the node that the endpoint shares with the client listeners.
 #[derive(Debug)]
-pub(in crate::node) struct Services {
-    pub(in crate::node) authenticator: Authenticator,
-    pub(in crate::node) audit: Audit,
-    pub(in crate::node) blocking: Blocking,
+pub(crate) struct Services {
+    pub(crate) authenticator: Authenticator,
+    pub(crate) audit: Audit,
+    pub(crate) blocking: Blocking,
 }
 
 /// The starting node writes it, and the endpoint reads it. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub(in crate::node) struct SecurityState {
+pub(crate) struct SecurityState {
     services: Arc<OnceLock<Services>>,
     local: watch::Sender<Local>,
 }
@@ -52,12 +50,12 @@ struct Local {
 
 impl SecurityState {
     /// Must be called before [`Self::loaded`].
-    pub(in crate::node) fn provide(&self, services: Services) {
+    pub(crate) fn provide(&self, services: Services) {
         drop(self.services.set(services));
     }
 
     /// Records that the store was read. `quorum` is `None` if it was empty.
-    pub(in crate::node) fn loaded(&self, quorum: Option<Handle>) {
+    pub(crate) fn loaded(&self, quorum: Option<Handle>) {
         // A node registers only after it has caught up, so an image without it may be a prefix of
         // the log that a crash interrupted.
         let was_broker = quorum.as_ref().is_some_and(|quorum| {
@@ -68,7 +66,7 @@ impl SecurityState {
         self.local.send_replace(Local { stage, quorum, commit_index });
     }
 
-    pub(in crate::node) fn caught_up(&self, quorum: Handle) {
+    pub(crate) fn caught_up(&self, quorum: Handle) {
         self.local.send_replace(Local {
             stage: Stage::CaughtUp,
             quorum: Some(quorum),

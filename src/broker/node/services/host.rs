@@ -13,6 +13,8 @@ use std::{
 use axum::http::StatusCode;
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use ottla_access::audit::{denial_detail, truncate};
+use ottla_cluster::{reports::log_offsets::OffsetRanges, view::Published};
 use ottla_core::{
     base::{Blocking, Clock, ClusterId, NodeId, Offset, PartitionIndex, host_port},
     config::{BudgetConfig, NodeConfig},
@@ -27,6 +29,9 @@ use ottla_core::{
         ServiceName,
     },
 };
+use ottla_limits::budget::{Budgets, memory_limit};
+use ottla_metadata::Broker;
+use ottla_transport::StreamClass;
 use parking_lot::Mutex;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::{
@@ -37,17 +42,7 @@ use tokio::{
 use super::{
     ListenerExposure, Services, listener_of, reservation::BudgetReservation, streams::Dialer,
 };
-use crate::{
-    access::audit::{denial_detail, truncate},
-    control::{
-        cluster::{reports::log_offsets::OffsetRanges, view::Published},
-        metadata::Broker,
-        quorum,
-    },
-    limits::budget::{Budgets, memory_limit},
-    node::endpoint::{Availability, NodeGuard},
-    peers::transport::StreamClass,
-};
+use crate::endpoint::{Availability, NodeGuard};
 
 /// The bootstrap address, which stays valid if the broker's listeners change.
 const LOCAL_HOST: &str = "local-broker.invalid";
@@ -87,7 +82,7 @@ pub(super) struct NodeHost {
     budgets: Budgets,
     rng: Mutex<StdRng>,
     published: Published,
-    quorum: quorum::Handle,
+    quorum: ottla_quorum::Handle,
     /// `None` if the node has no cluster listener.
     dialer: Option<Dialer>,
     slots: Mutex<BTreeMap<(NodeId, Purpose), Arc<Semaphore>>>,

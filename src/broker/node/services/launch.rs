@@ -6,6 +6,7 @@
 use std::{fmt, io, net::SocketAddr, sync::Arc};
 
 use axum::Router;
+use ottla_access::net::{Listener, SocketBuffers, TcpListener};
 use ottla_core::{
     config::{Address, NodeConfig},
     http::{Accept, Tls},
@@ -13,24 +14,20 @@ use ottla_core::{
     service::{ConsoleSettings, Host, Service, ServiceName},
     tls::FileValues,
 };
+use ottla_observability::Registry;
 use tracing::info;
 
 use super::{ListenerExposure, listener_of};
-use crate::{
-    access::net::{Listener, SocketBuffers, TcpListener},
-    node::{Node, ProcessError, endpoint::start_tls},
-    observability::Registry,
-};
+use crate::{Node, ProcessError, endpoint::start_tls};
 
 /// Starts a service that serves HTTP on the listener.
 type Start = Box<dyn FnOnce(Arc<dyn Host>, ServiceListener, Option<Tls>) -> Arc<dyn Service>>;
 /// Creates the console, without starting a task.
-pub(in crate::node) type CreateConsole = Box<dyn FnOnce(ConsoleSettings) -> ConsoleParts>;
+pub(crate) type CreateConsole = Box<dyn FnOnce(ConsoleSettings) -> ConsoleParts>;
 /// Connects the console to the node.
-pub(in crate::node) type AttachConsole = Box<dyn FnOnce(Arc<dyn Host>) -> Arc<dyn Service>>;
+pub(crate) type AttachConsole = Box<dyn FnOnce(Arc<dyn Host>) -> Arc<dyn Service>>;
 /// Starts the service of cluster links.
-pub(in crate::node) type StartLinks =
-    Box<dyn FnOnce(Arc<dyn Host>, Arc<dyn LinkHost>) -> Arc<dyn Service>>;
+pub(crate) type StartLinks = Box<dyn FnOnce(Arc<dyn Host>, Arc<dyn LinkHost>) -> Arc<dyn Service>>;
 
 /// The services that are part of the binary.
 #[derive(Default)]
@@ -90,7 +87,7 @@ impl Accept for ServiceListener {
 }
 
 /// An enabled service that has not started yet.
-pub(in crate::node) struct Reserved {
+pub(crate) struct Reserved {
     launcher: Launcher,
     address: Address,
     /// `None` if the port is taken and the service accepts another.
@@ -100,7 +97,7 @@ pub(in crate::node) struct Reserved {
 
 impl Reserved {
     /// Reserves the ports of the enabled services, and loads their TLS files.
-    pub(in crate::node) fn all(
+    pub(crate) fn all(
         launchers: Vec<Launcher>,
         config: &NodeConfig,
         tls_files: &FileValues,
@@ -129,10 +126,7 @@ impl Reserved {
     }
 
     /// Starts the service, and returns its name and URL.
-    pub(in crate::node) fn start(
-        mut self,
-        node: &Node,
-    ) -> Result<(ServiceName, String), ProcessError> {
+    pub(crate) fn start(mut self, node: &Node) -> Result<(ServiceName, String), ProcessError> {
         let (socket, bound) = self.open().map_err(|source| bind_error(&self.address, source))?;
         let Self { launcher: Launcher { name, start, .. }, tls, .. } = self;
         let url = format!("{}://{bound}", if tls.is_some() { "https" } else { "http" });

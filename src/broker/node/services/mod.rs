@@ -22,12 +22,15 @@ use std::{
 };
 
 use futures::future::join_all;
+use ottla_access::net::{ConnectionSecurity, Origin, Server};
+use ottla_api::{Api, Context};
 use ottla_core::{
     base::Blocking,
     config::{HttpListener, SecurityProtocol},
     security::{CallerIdentity, Principal},
     service::{Actor, Duplex, Host, Service, ServiceName},
 };
+use ottla_observability::Registry;
 use parking_lot::Mutex;
 use tokio::{task::JoinSet, time::timeout};
 use tracing::warn;
@@ -35,11 +38,6 @@ use tracing::warn;
 use super::{
     Node, Seams,
     endpoint::{Availability, SecurityState},
-};
-use crate::{
-    access::net::{ConnectionSecurity, Origin, Server},
-    api::{Api, Context},
-    observability::Registry,
 };
 pub(super) use launch::{AttachConsole, CreateConsole, Reserved, StartLinks};
 pub use launch::{ConsoleParts, Launcher, Launchers};

@@ -4,8 +4,7 @@ use ottla_core::{
     security::Principal,
     service::{Reservation, ServiceBudget},
 };
-
-use crate::limits::budget::{Account, Budgets, Kind, Need, Owner, Sender};
+use ottla_limits::budget::{Account, Budgets, Kind, Need, Owner, Sender};
 
 #[derive(Debug)]
 pub(super) struct BudgetReservation {

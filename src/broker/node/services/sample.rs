@@ -8,18 +8,16 @@ use std::{
     time::Duration,
 };
 
+use ottla_api::{Context, records::traffic};
+use ottla_cluster::reports::log_offsets::OffsetRanges;
+use ottla_coordinators::group::CommittedOffsets;
 use ottla_core::{
     base::{PartitionIndex, TopicPartition},
     service::{ClusterCounts, CommittedOffset, LatencyCounts, NodeSample, VolumeSpace},
 };
+use ottla_metadata::MetadataImage;
+use ottla_observability::Registry;
 use tokio::time::timeout;
-
-use crate::{
-    api::{Context, records::traffic},
-    control::{cluster::reports::log_offsets::OffsetRanges, metadata::MetadataImage},
-    coordinators::group::CommittedOffsets,
-    observability::Registry,
-};
 
 /// How long a sample waits for the disks and for the group coordinator.
 const WAIT_MAX: Duration = Duration::from_secs(1);

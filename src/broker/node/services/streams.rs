@@ -10,20 +10,18 @@ use std::{io, net::SocketAddr, sync::Weak, time::Duration};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use ottla_api::Delegate;
 use ottla_core::{
     base::NodeId,
     http::Caller,
     security::{CallerIdentity, acl::Groups},
     service::{Actor, Duplex, HostError, ServiceName},
 };
+use ottla_transport::{OpenError, Stream, StreamClass, StreamError, Transport};
 use prost::Message as _;
 use tokio::time::{Instant, timeout};
 
 use super::Services;
-use crate::{
-    api::Delegate,
-    peers::transport::{OpenError, Stream, StreamClass, StreamError, Transport},
-};
 
 const HEADER_MAX_BYTES: usize = 64 << 10;
 /// The largest request or response of a call.

@@ -2,6 +2,21 @@
 
 use std::sync::Arc;
 
+use ottla_tasks::{
+    audit::follow_listeners,
+    audit_topic::AuditTopic,
+    monitoring::{collector::Collector, lag::GroupLag, remote_store},
+    storage::{
+        cleaner, maintenance, moves, repair, replacement, resignations::Resignations,
+        scrub::Scrubber, space::SpaceMonitor, tombstones::Tombstones, volumes,
+    },
+    storage_limits,
+    tier_writer::TierWriter,
+};
+use ottla_tiering::{
+    bucket::Remote,
+    tier::{Key, Statuses},
+};
 use rand::RngExt;
 use uuid::Uuid;
 
@@ -10,24 +25,7 @@ use super::{
     control::{ControlPlane, Security},
     coordinators::Coordinators,
 };
-use crate::{
-    node::{directories::Directory, health::HealthSource, restorer},
-    tasks::{
-        audit::follow_listeners,
-        audit_topic::AuditTopic,
-        monitoring::{collector::Collector, lag::GroupLag, remote_store},
-        storage::{
-            cleaner, maintenance, moves, repair, replacement, resignations::Resignations,
-            scrub::Scrubber, space::SpaceMonitor, tombstones::Tombstones, volumes,
-        },
-        storage_limits,
-        tier_writer::TierWriter,
-    },
-    tiering::{
-        bucket::Remote,
-        tier::{Key, Statuses},
-    },
-};
+use crate::{directories::Directory, health::HealthSource, restorer};
 
 impl Startup {
     pub(super) fn spawn_storage_tasks(

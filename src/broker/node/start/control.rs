@@ -2,25 +2,21 @@
 
 use std::sync::{Arc, atomic::AtomicU64};
 
+use ottla_access::{audit::Audit, auth::Authenticator};
+use ottla_cluster::{Cluster, driver};
+use ottla_controller::Controller;
 use ottla_core::base::Workload;
+use ottla_metadata::MetadataImage;
+use ottla_quorum::{Handle, Quorum};
+use ottla_tasks::{audit::AuditWriter, clock::ClockMonitor};
+use ottla_tiering::bucket::Remote;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use super::Startup;
 use crate::{
-    access::{audit::Audit, auth::Authenticator},
-    control::{
-        cluster::Cluster,
-        controller::{self, Controller, driver},
-        metadata::MetadataImage,
-        quorum::{Handle, Quorum},
-    },
-    node::{
-        StartError, admission,
-        directories::{self, Directories},
-        endpoint, membership, metadata_store, readiness, remote,
-    },
-    tasks::{audit::AuditWriter, clock::ClockMonitor},
-    tiering::bucket::Remote,
+    StartError, admission,
+    directories::{self, Directories},
+    endpoint, membership, metadata_store, readiness, remote,
 };
 
 pub(super) struct Security {
@@ -92,7 +88,7 @@ impl Startup {
     /// Spawns the driver, which creates a controller whenever this node becomes the quorum's leader.
     fn start_controller(&mut self, cluster: &Cluster, quorum: &Handle) -> Arc<AtomicU64> {
         let planned_moves = Arc::default();
-        let config = controller::Config {
+        let config = ottla_controller::Config {
             node: self.config.node_id,
             file: self.config.settings.clone(),
             cluster_id: quorum.status().identity.cluster_id,

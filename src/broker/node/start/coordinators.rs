@@ -9,31 +9,27 @@ use std::{
     time::Duration,
 };
 
+use ottla_channels::{
+    share_channel::{Routes, ShareChannel},
+    txn_channel::{Leaders, TxnChannel},
+};
+use ottla_cluster::view::RecentlyFenced;
+use ottla_coordinators::{
+    coordinator::{self, Runtime},
+    group::{self, GroupShard, Groups},
+};
 use ottla_core::{
     base::Clock,
     config::{BrokerConfig, ConsumerGroupConfig, NodeConfig},
 };
+use ottla_limits::budget::Budgets;
+use ottla_metadata::{GroupSettings, MetadataImage};
+use ottla_quorum::Subscription;
+use ottla_tasks::{budgets::BudgetLimits, metadata_publisher::Publisher, replicate};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{Handles, Startup};
-use crate::{
-    channels::{
-        share_channel::{Routes, ShareChannel},
-        txn_channel::{Leaders, TxnChannel},
-    },
-    control::{
-        cluster::view::RecentlyFenced,
-        metadata::{GroupSettings, MetadataImage},
-        quorum::Subscription,
-    },
-    coordinators::{
-        coordinator::{self, Runtime},
-        group::{self, GroupShard, Groups},
-    },
-    limits::budget::Budgets,
-    node::{StartError, share_work},
-    tasks::{budgets::BudgetLimits, metadata_publisher::Publisher, replicate},
-};
+use crate::{StartError, share_work};
 
 pub(super) struct Coordinators {
     pub(super) groups: Groups,

@@ -2,6 +2,15 @@
 
 use std::sync::Arc;
 
+use ottla_cluster::view::{DynamicConfig, Published};
+use ottla_limits::budget::Kind;
+use ottla_log::LogError;
+use ottla_metadata::MetadataImage;
+use ottla_observability::Readiness;
+use ottla_quorum::Subscription;
+use ottla_replication::{Partitions, PartitionsConfig};
+use ottla_tasks::budgets::BudgetLimits;
+use ottla_tiering::tier::Statuses;
 use tracing::info;
 use uuid::Uuid;
 
@@ -10,21 +19,8 @@ use super::{
     control::{ControlPlane, Security},
 };
 use crate::{
-    control::{
-        cluster::view::{DynamicConfig, Published},
-        metadata::MetadataImage,
-        quorum::Subscription,
-    },
-    limits::budget::Kind,
-    log::LogError,
-    node::{
-        StartError, check::compare_min_isr, membership, readiness::RECOVERY, rng_uuid,
-        rollback::RollbackCheck, superuser::PendingUser, tiered_reads,
-    },
-    observability::Readiness,
-    replication::{self, Partitions, PartitionsConfig},
-    tasks::budgets::BudgetLimits,
-    tiering::tier::Statuses,
+    StartError, check::compare_min_isr, membership, readiness::RECOVERY, rng_uuid,
+    rollback::RollbackCheck, superuser::PendingUser, tiered_reads,
 };
 
 /// What this phase prepares for single later ones.
@@ -67,7 +63,7 @@ impl Startup {
             directories: directories.logs().iter().map(|one| Arc::clone(&one.log)).collect(),
             clock: clock.for_timestamps(),
             blocking: seams.log_io.clone(),
-            metrics: metrics::with_local_recorder(&seams.registry, replication::Metrics::new),
+            metrics: metrics::with_local_recorder(&seams.registry, ottla_replication::Metrics::new),
             incarnation,
             opener: membership::opener(cluster),
         };
@@ -98,7 +94,7 @@ async fn open_partitions(
     config: PartitionsConfig,
     readiness: &Readiness,
     image: &MetadataImage,
-) -> Result<Arc<Partitions>, replication::OpenError> {
+) -> Result<Arc<Partitions>, ottla_replication::OpenError> {
     let partitions = Arc::new(Partitions::new(config));
     let progress = |opened, of| {
         readiness.set(RECOVERY, Err(format!("{opened} of {of} logs are open")));

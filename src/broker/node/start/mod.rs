@@ -23,30 +23,26 @@ mod serving;
 
 use std::{mem, sync::Arc};
 
+use ottla_access::net::{Listener, ListenerControl};
+use ottla_cluster::{
+    Cluster,
+    clock::NodeClock,
+    view::{DynamicConfig, Published},
+};
 use ottla_core::{
     base::{Runtimes, Workload},
     config::NodeConfig,
 };
+use ottla_limits::budget::Budgets;
+use ottla_quorum::Handle;
+use ottla_replication::Partitions;
+use ottla_tasks::lifecycle::REGISTRATION;
 use rand::{SeedableRng, rngs::StdRng};
 use tokio::{sync::watch, task::JoinSet};
 
 use super::{
     Node, Seams, StartError, admission, check::check_config, readiness::SERVING, startup_topics,
     superuser,
-};
-use crate::{
-    access::net::{Listener, ListenerControl},
-    control::{
-        cluster::{
-            Cluster,
-            clock::NodeClock,
-            view::{DynamicConfig, Published},
-        },
-        quorum::Handle,
-    },
-    limits::budget::Budgets,
-    replication::Partitions,
-    tasks::lifecycle::REGISTRATION,
 };
 
 /// What every phase uses.
@@ -151,7 +147,7 @@ impl Startup {
             self.create_context(&handles, security, coordinators, store, listener_control);
         let (server, services) = self.create_server(&handles, &context).await;
         let readiness = self.seams.readiness.clone();
-        let rule = crate::tasks::serving::run(lifecycle.clone(), Arc::clone(&server), readiness);
+        let rule = ottla_tasks::serving::run(lifecycle.clone(), Arc::clone(&server), readiness);
         self.runtimes.spawn(Workload::Control, &mut self.tasks, rule);
         let mut listening = JoinSet::new();
         listening.spawn(listeners.run(Arc::clone(&server), commands));

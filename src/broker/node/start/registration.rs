@@ -2,28 +2,26 @@
 
 use std::sync::Arc;
 
+use ottla_access::net::Listener;
 use ottla_core::base::Workload;
+use ottla_tasks::{
+    assignments,
+    lifecycle::{Endpoint, Lifecycle, Registration},
+    listeners::Listeners,
+    log_reports::LogReporter,
+    sizes,
+    storage::failure::FailureMonitor,
+    tls::TlsListeners,
+    watchdog::Watchdog,
+};
 use tokio::sync::watch;
 use uuid::Uuid;
 
 use super::{Handles, Startup};
 use crate::{
-    access::net::Listener,
-    node::{
-        StartError,
-        directories::{self, Directories},
-        membership,
-    },
-    tasks::{
-        assignments,
-        lifecycle::{Endpoint, Lifecycle, Registration},
-        listeners::Listeners,
-        log_reports::LogReporter,
-        sizes,
-        storage::failure::FailureMonitor,
-        tls::TlsListeners,
-        watchdog::Watchdog,
-    },
+    StartError,
+    directories::{self, Directories},
+    membership,
 };
 
 impl Startup {

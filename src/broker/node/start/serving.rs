@@ -2,16 +2,14 @@
 
 use std::sync::Arc;
 
+use ottla_access::net::{ListenerControl, Server};
+use ottla_api::{Api, Context, ContextParts, Host};
+use ottla_tasks::{limits, monitoring, token_expiry};
+use ottla_tiering::{bucket::Remote, tier::Statuses};
 use rand::RngExt;
 
 use super::{Handles, Startup, control::Security, coordinators::Coordinators};
-use crate::{
-    access::net::{ListenerControl, Server},
-    api::{self, Api, Context, ContextParts, Host},
-    node::{restorer, services::Services},
-    tasks::{limits, monitoring, token_expiry},
-    tiering::{bucket::Remote, tier::Statuses},
-};
+use crate::{restorer, services::Services};
 
 impl Startup {
     pub(super) fn create_context(
@@ -24,7 +22,8 @@ impl Startup {
     ) -> Context {
         let Self { config, seams, budgets, rng, tasks, .. } = self;
         let (clock, published) = (&seams.clock, &handles.published);
-        let share_leader = api::share_leader(config, clock, published, shares.clone(), budgets);
+        let share_leader =
+            ottla_api::share_leader(config, clock, published, shares.clone(), budgets);
         share_leader.register(&seams.registry);
         let mut parts = ContextParts {
             node: Arc::clone(config),

@@ -6,9 +6,9 @@
 
 use std::{collections::BTreeMap, str::FromStr};
 
+use ottla_controller::illegal_topic_name;
 use ottla_core::config::{AlterError, BrokerLayers, new_topic};
-
-use crate::control::{controller::illegal_topic_name, metadata::is_internal};
+use ottla_metadata::is_internal;
 
 const TOPICS_MAX: usize = 1_000;
 const SEPARATORS: [char; 3] = [',', ';', '\n'];

@@ -14,21 +14,19 @@ use kafka_protocol::messages::{
     create_topics_request::{CreatableTopic, CreatableTopicConfig},
     create_topics_response::CreatableTopicResult,
 };
+use ottla_cluster::{Controllers, topic_defaults::with_broker_defaults, view::Published};
+use ottla_controller::ControllerRequest;
 use ottla_core::{
     config::{Loaded, NodeConfig, Origin},
     protocol::{ResponseError, StrBytes},
 };
+use ottla_metadata::MetadataImage;
 use tokio::{
     task::JoinSet,
     time::{Instant, timeout, timeout_at},
 };
 use tracing::{error, info, warn};
 
-use crate::control::{
-    cluster::{Controllers, topic_defaults::with_broker_defaults, view::Published},
-    controller::ControllerRequest,
-    metadata::MetadataImage,
-};
 use list::{Entry, InvalidEntry};
 
 const KEY: &str = "ottla.create.topics";

@@ -8,7 +8,7 @@ use super::{
     row::{Origin, Reporter, Row},
     table::{self, ROWS},
 };
-use crate::observability::{Registry, Render};
+use crate::{Registry, Render};
 
 /// The sample lines of a scrape, `seconds` after the start.
 fn scrape(translator: &mut Translator, ours: &Render, sets: &str, seconds: u64) -> Vec<String> {
@@ -229,7 +229,7 @@ fn the_reference_is_current() {
         page.push_str(&line);
     }
     let path =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/kafka-metric-names.md");
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/reference/kafka-metric-names.md");
     if env::var_os("OTTLA_UPDATE_DOCS").is_some_and(|value| value == "1") {
         fs::write(&path, &page).unwrap();
     }

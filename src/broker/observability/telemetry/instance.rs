@@ -8,6 +8,7 @@ use std::{
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use kafka_protocol::messages::PushTelemetryRequest;
 use ottla_core::protocol::{ResponseError, compression::Compression};
+use ottla_limits::budget::Owner;
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -16,7 +17,6 @@ use super::{
     samples::{Identity, Samples, label_value},
     subscriptions::{Requested, Subscriptions},
 };
-use crate::limits::budget::Owner;
 
 /// The shortest time that an idle instance is kept, and how long its samples outlive its connection.
 const RETENTION_MIN: Duration = Duration::from_secs(60);

@@ -37,6 +37,8 @@ use ottla_core::{
     },
     security::Principal,
 };
+use ottla_limits::budget::{Account, Budgets, Kind, Need, Owner, Sender};
+use ottla_metadata::MetadataImage;
 use parking_lot::Mutex;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::{sync::Semaphore, time::Instant};
@@ -48,11 +50,7 @@ use self::{
     samples::Samples,
     subscriptions::{Requested, Subscriptions},
 };
-use crate::{
-    control::metadata::MetadataImage,
-    limits::budget::{Account, Budgets, Kind, Need, Owner, Sender},
-    observability::{Registry, Render},
-};
+use crate::{Registry, Render};
 
 /// The shortest time between two scans for expired instances that requests trigger.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -65,32 +63,32 @@ const SOFTWARE_MAX_CHARS: usize = 128;
 /// The software name and version that a connection sent in ApiVersions (KIP-511). It is dropped
 /// when the connection closes.
 #[derive(Debug, Default)]
-pub(crate) struct ClientSoftware(OnceLock<[Box<str>; 2]>);
+pub struct ClientSoftware(OnceLock<[Box<str>; 2]>);
 
 impl ClientSoftware {
     /// Keeps the first name and version of the connection.
-    pub(crate) fn set(&self, name: &str, version: &str) {
+    pub fn set(&self, name: &str, version: &str) {
         let copy = |text: &str| text.chars().take(SOFTWARE_MAX_CHARS).collect::<Box<str>>();
         self.0.get_or_init(|| [copy(name), copy(version)]);
     }
 
-    pub(crate) fn name_and_version(&self) -> [&str; 2] {
+    pub fn name_and_version(&self) -> [&str; 2] {
         self.0.get().map_or(["unknown"; 2], |[name, version]| [&**name, &**version])
     }
 }
 
 /// The sender of a request.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Client<'a> {
-    pub(crate) principal: &'a Principal,
-    pub(crate) id: &'a str,
-    pub(crate) address: SocketAddr,
-    pub(crate) software: &'a Arc<ClientSoftware>,
+pub struct Client<'a> {
+    pub principal: &'a Principal,
+    pub id: &'a str,
+    pub address: SocketAddr,
+    pub software: &'a Arc<ClientSoftware>,
 }
 
 /// The client telemetry of one node.
 #[derive(Debug)]
-pub(crate) struct Telemetry {
+pub struct Telemetry {
     max_bytes: i32,
     /// One payload is decoded at a time, which bounds the memory and CPU that pushes take.
     decoding: Semaphore,
@@ -110,7 +108,7 @@ struct State {
 }
 
 impl Telemetry {
-    pub(crate) fn new(config: &TelemetryConfig, budgets: &Budgets, seed: u64) -> Self {
+    pub fn new(config: &TelemetryConfig, budgets: &Budgets, seed: u64) -> Self {
         let state = State {
             rng: StdRng::seed_from_u64(seed),
             subscriptions: Subscriptions::default(),
@@ -125,7 +123,7 @@ impl Telemetry {
     }
 
     /// Adds the clients' metrics to `registry` for as long as `self` lives.
-    pub(crate) fn register(self: &Arc<Self>, registry: &Registry) {
+    pub fn register(self: &Arc<Self>, registry: &Registry) {
         let telemetry = Arc::downgrade(self);
         registry.on_render(Box::new(move |render| {
             if let Some(telemetry) = telemetry.upgrade() {
@@ -135,7 +133,7 @@ impl Telemetry {
     }
 
     /// Handles GetTelemetrySubscriptions. A client without an instance id receives one.
-    pub(crate) fn subscribe(
+    pub fn subscribe(
         &self,
         image: &MetadataImage,
         client: Client<'_>,
@@ -157,7 +155,7 @@ impl Telemetry {
     }
 
     /// Handles PushTelemetry.
-    pub(crate) async fn push(
+    pub async fn push(
         &self,
         image: &MetadataImage,
         client: Client<'_>,

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::otlp::{self, Attribute, Kind, Malformed, Point};
-use crate::observability::Render;
+use crate::Render;
 
 const PREFIX: &str = "kafka_client_";
 /// The prefix of the standard metrics, which is left out of their names.

@@ -8,10 +8,10 @@ use std::{
 };
 
 use ottla_core::config::{ClientField, Subscription};
+use ottla_metadata::{ConfigResourceType, MetadataImage, Overrides};
 use uuid::Uuid;
 
 use super::Client;
-use crate::control::metadata::{ConfigResourceType, MetadataImage, Overrides};
 
 /// In `metrics`, requests every metric.
 const ALL: &str = "*";

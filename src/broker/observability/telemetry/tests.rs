@@ -1,10 +1,10 @@
 use ottla_core::{config::BrokerLayers, protocol::compression::Codec};
+use ottla_metadata::{Batch, ConfigResourceType, records::ConfigRecord};
 use proptest::prelude::*;
 use prost::Message as _;
 use tokio::time::advance;
 
 use super::*;
-use crate::control::metadata::{Batch, ConfigResourceType, records::ConfigRecord};
 
 /// The parts of OpenTelemetry's schema that clients use.
 mod proto {

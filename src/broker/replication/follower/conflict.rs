@@ -12,7 +12,7 @@ use ottla_core::{
 };
 
 use super::{Action, Follower, State};
-use crate::replication::subscription::Progress;
+use crate::subscription::Progress;
 
 /// The pause before a follower in conflict compares the logs again.
 const RETRY_MS: u64 = 5_000;

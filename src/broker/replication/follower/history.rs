@@ -3,8 +3,10 @@
 //! Invariant: the leader accepts no subscription below its local start, and the log reaches that
 //! offset only together with the history. So the replica neither appends nor joins the ISR without it.
 
+use ottla_log::History;
+
 use super::{Action, Follower, State};
-use crate::{log::History, replication::subscription::Session};
+use crate::subscription::Session;
 
 impl Follower {
     /// The leader has responded to a subscription with the state at its local start offset.

@@ -5,7 +5,7 @@
 use ottla_core::base::Offset;
 
 use super::{Follower, State};
-use crate::replication::subscription::Session;
+use crate::subscription::Session;
 
 /// A request to write the log start offset to the checkpoint file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -37,6 +37,7 @@ use ottla_core::{
     base::{BrokerEpoch, LeaderEpoch, Offset, Planted},
     protocol::batch::Header,
 };
+use ottla_log::History;
 
 pub(crate) use self::batches::PushError;
 pub use self::log_start::LogStartCheckpoint;
@@ -45,7 +46,6 @@ use super::{
     Bug,
     subscription::{Answer, LogView, Progress, Refusal, Session, Subscribe},
 };
-use crate::log::History;
 
 /// The most bytes that wait to be appended, where the log takes none: it is being cut, or moved to
 /// another directory. What comes on top is asked for again later.

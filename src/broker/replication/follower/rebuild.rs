@@ -5,7 +5,7 @@
 use ottla_core::protocol::batch::Header;
 
 use super::{Action, Follower, State};
-use crate::replication::subscription::{Progress, Session};
+use crate::subscription::{Progress, Session};
 
 impl Follower {
     /// Whether the pending [`Action::StartAt`] comes from [`Self::rebuild_on_gap`].

@@ -3,7 +3,7 @@
 use ottla_core::protocol::batch::{BatchBuilder, BatchError, BatchOptions, NewRecord};
 
 use super::*;
-use crate::replication::tests::Epochs;
+use crate::tests::Epochs;
 
 const EPOCH: LeaderEpoch = LeaderEpoch(3);
 
@@ -427,7 +427,7 @@ fn a_history_in_response_to_a_probe_is_a_conflict() {
     let answer = Answer::Truncate { epoch: LeaderEpoch(0), end: Offset(2) };
     follower.handle_answer(Session(1), answer, &log, 2);
     assert!(matches!(poll(&mut follower, 2), Some(Action::Subscribe(_))));
-    let history = History::new(Offset(0), Offset(50), &[], &[], crate::log::MirrorEpochs::NONE);
+    let history = History::new(Offset(0), Offset(50), &[], &[], ottla_log::MirrorEpochs::NONE);
     follower.handle_history(Session(2), history.unwrap(), 3);
     assert_eq!((follower.conflict(), poll(&mut follower, 3)), (Some(Offset(2)..Offset(4)), None));
 }

@@ -20,19 +20,19 @@ const WAIT_MAX: Duration = Duration::from_millis(200);
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(in crate::replication) struct Backlog {
+pub(crate) struct Backlog {
     bytes: AtomicUsize,
     is_stalled: AtomicBool,
     drained: Notify,
 }
 
 impl Backlog {
-    pub(in crate::replication) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.bytes.load(Ordering::SeqCst) >= BACKLOG_MAX_BYTES
     }
 
     /// Waits until more bytes fit. Returns false if the disk is stalled.
-    pub(in crate::replication) async fn wait_for_capacity(&self) -> bool {
+    pub(crate) async fn wait_for_capacity(&self) -> bool {
         let drained = self.drained.notified();
         if !self.is_full() {
             return true;
@@ -46,22 +46,22 @@ impl Backlog {
 
 /// One partition's part of a backlog, released on drop.
 #[derive(Debug)]
-pub(in crate::replication) struct BacklogShare {
+pub(crate) struct BacklogShare {
     backlog: Arc<Backlog>,
     bytes: usize,
 }
 
 impl BacklogShare {
-    pub(in crate::replication) const fn new(backlog: Arc<Backlog>) -> Self {
+    pub(crate) const fn new(backlog: Arc<Backlog>) -> Self {
         Self { backlog, bytes: 0 }
     }
 
-    pub(in crate::replication) fn add(&mut self, bytes: usize) {
+    pub(crate) fn add(&mut self, bytes: usize) {
         self.bytes += bytes;
         self.backlog.bytes.fetch_add(bytes, Ordering::SeqCst);
     }
 
-    pub(in crate::replication) fn release(&mut self, bytes: usize) {
+    pub(crate) fn release(&mut self, bytes: usize) {
         let bytes = bytes.min(self.bytes);
         self.bytes -= bytes;
         let before = self.backlog.bytes.fetch_sub(bytes, Ordering::SeqCst);

@@ -21,20 +21,18 @@ use ottla_core::{
     base::{Blocking, PoolUsage, TopicPartition},
     config::{BudgetConfig, RepairConfig},
 };
+use ottla_limits::stall::{RecordReader, StallDetector};
+use ottla_log::{DiskId, Log, LogDirectory, Space};
+use ottla_metadata::{ConfigResource, MetadataImage};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 pub(super) use self::backlog::BacklogShare;
 use self::{backlog::Backlog, policy::Policy, queue::Queues, writeback::Writeback};
 use super::{Partitions, partition::StartCheckpoints, stages::Stages, tail_cache::memory_scale};
-use crate::{
-    control::metadata::{ConfigResource, MetadataImage},
-    limits::stall::{RecordReader, StallDetector},
-    log::{DiskId, Log, LogDirectory, Space},
-};
 
 /// The longest that an append or a flush takes on a working disk.
-pub(crate) const HANG_TIMEOUT: Duration = Duration::from_secs(10);
+pub const HANG_TIMEOUT: Duration = Duration::from_secs(10);
 /// A disk counts as stalled for [`STALL_MEMORY`] after an append or a flush has taken this long.
 const STALL_TIME: Duration = Duration::from_millis(500);
 const STALL_MEMORY: Duration = Duration::from_secs(30);
@@ -51,7 +49,7 @@ const SPACE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A log directory with its thread pools.
 #[derive(Debug)]
-pub(crate) struct DirectoryIo {
+pub struct DirectoryIo {
     /// Weak, so that a replica that outlives its node does not keep the directory locked.
     directory: Weak<LogDirectory>,
     disk: DiskId,
@@ -60,11 +58,11 @@ pub(crate) struct DirectoryIo {
     /// Syncs and truncations that an acknowledgement waits for.
     pub(crate) flush: Blocking,
     /// Reads and lookups that may miss the page cache.
-    pub(crate) read: Blocking,
+    pub read: Blocking,
     /// The same threads, for the reads that a client or a follower waits for.
-    pub(crate) reader: Arc<RecordReader>,
+    pub reader: Arc<RecordReader>,
     /// Compaction, retention, checkpoints, and loading, creating, moving and deleting logs.
-    pub(crate) background: Blocking,
+    pub background: Blocking,
     appenders_max: usize,
     /// Never held over I/O.
     queues: Mutex<Queues>,
@@ -80,7 +78,7 @@ pub(crate) struct DirectoryIo {
     stalled_at: Mutex<Option<Instant>>,
     /// The replicas that may have segments to remove before the next periodic check, and whether
     /// their records are to expire by time too.
-    pub(crate) retention_requests: Mutex<BTreeMap<TopicPartition, bool>>,
+    pub retention_requests: Mutex<BTreeMap<TopicPartition, bool>>,
 }
 
 impl DirectoryIo {
@@ -140,12 +138,12 @@ impl DirectoryIo {
 impl Partitions {
     /// Each log directory with the space on its volume, or `None` if it has failed, reports no size or
     /// does not respond within [`SPACE_TIMEOUT`].
-    pub(crate) async fn spaces(&self) -> Vec<(Arc<LogDirectory>, Option<Space>)> {
+    pub async fn spaces(&self) -> Vec<(Arc<LogDirectory>, Option<Space>)> {
         self.query_spaces(|directory| directory.space().ok()).await
     }
 
     /// Like [`Self::spaces`], but for placing replicas; see [`LogDirectory::space_limit`].
-    pub(crate) async fn space_limits(&self) -> Vec<(Arc<LogDirectory>, Option<Space>)> {
+    pub async fn space_limits(&self) -> Vec<(Arc<LogDirectory>, Option<Space>)> {
         self.query_spaces(|directory| directory.space_limit().ok()).await
     }
 
@@ -164,19 +162,19 @@ impl Partitions {
         join_all(self.shared.io.iter().zip(self.directories()).map(query)).await
     }
 
-    pub(crate) fn stages(&self) -> &Stages {
+    pub fn stages(&self) -> &Stages {
         &self.shared.metrics.stages
     }
 
     /// The thread pools of one of this node's log directories.
-    pub(crate) fn io_of(&self, directory: &LogDirectory) -> &Arc<DirectoryIo> {
+    pub fn io_of(&self, directory: &LogDirectory) -> &Arc<DirectoryIo> {
         let io = self.shared.io.iter().find(|io| io.disk == directory.disk_id());
         io.expect("the directory belongs to this node")
     }
 
     /// For each log directory, numbers that change when its writes and its reads make progress, or
     /// `None` if nothing waits. It never blocks: a locked queue yields a constant.
-    pub(crate) fn io_progress(&self) -> impl Iterator<Item = (Option<u64>, Option<u64>)> {
+    pub fn io_progress(&self) -> impl Iterator<Item = (Option<u64>, Option<u64>)> {
         self.shared.io.iter().map(|io| {
             let write = io.queues.try_lock().map_or(Some(u64::MAX), |it| it.oldest_job_number());
             (write, io.read.progress())
@@ -184,7 +182,7 @@ impl Partitions {
     }
 
     /// The load of every log directory's thread pools.
-    pub(crate) fn pool_usage(&self) -> Vec<PoolUsage> {
+    pub fn pool_usage(&self) -> Vec<PoolUsage> {
         let pools =
             self.shared.io.iter().flat_map(|io| [&io.write, &io.flush, &io.read, &io.background]);
         let mut usage: Vec<PoolUsage> = pools.filter_map(Blocking::usage).collect();
@@ -201,12 +199,12 @@ impl Partitions {
     }
 
     /// Whether some log directory [holds its clients](DirectoryIo::holds_clients).
-    pub(crate) fn disk_holds_clients(&self, append_timeout: Duration) -> bool {
+    pub fn disk_holds_clients(&self, append_timeout: Duration) -> bool {
         self.shared.io.iter().any(|io| io.holds_clients(append_timeout))
     }
 
     /// Samples the disks for [`Self::has_stalled`].
-    pub(crate) fn note_stalls(&self) {
+    pub fn note_stalls(&self) {
         for io in &self.shared.io {
             let oldest = io.queues.lock().oldest_job();
             if oldest.is_some_and(|scheduled| scheduled.elapsed() > STALL_TIME)
@@ -218,7 +216,7 @@ impl Partitions {
     }
 
     /// Whether a log directory's disk is stalled, or was so recently.
-    pub(crate) fn has_stalled(&self) -> bool {
+    pub fn has_stalled(&self) -> bool {
         self.note_stalls();
         let mut times = self.shared.io.iter().filter_map(|io| *io.stalled_at.lock());
         times.any(|stalled_at| stalled_at.elapsed() < STALL_MEMORY)

@@ -16,17 +16,15 @@ use std::{
     time::Duration,
 };
 
+use ottla_handoff::{Batch, Wakeup, wake_after_batch};
+use ottla_log::{LogDirectory, LogError};
 use tokio::time::{Instant, sleep};
 
 use super::{
     DirectoryIo, FLUSH_THREADS,
     policy::{Flush, Plan, Policy},
 };
-use crate::{
-    handoff::{Batch, Wakeup, wake_after_batch},
-    log::{LogDirectory, LogError},
-    replication::partition::{FlushRequest, Partition},
-};
+use crate::partition::{FlushRequest, Partition};
 
 /// An appender starts the requested flushes after at most this many partitions.
 const APPEND_BATCH_MAX: usize = 1_024;
@@ -99,13 +97,13 @@ impl Wakeup for DirectoryIo {
 
 impl DirectoryIo {
     /// Queues a call of [`Partition::write_pending`].
-    pub(in crate::replication) fn schedule_append(self: &Arc<Self>, partition: Arc<Partition>) {
+    pub(crate) fn schedule_append(self: &Arc<Self>, partition: Arc<Partition>) {
         self.queues.lock().appends.push_back((partition, Instant::now()));
         wake_after_batch(self);
     }
 
     /// Queues a flush, which ends with [`FlushRequest::complete`].
-    pub(in crate::replication) fn schedule_flush(self: &Arc<Self>, request: FlushRequest) {
+    pub(crate) fn schedule_flush(self: &Arc<Self>, request: FlushRequest) {
         let fits_journal = request.log().fits_journal();
         self.update(None, |queues| {
             if fits_journal {

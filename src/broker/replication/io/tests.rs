@@ -11,13 +11,11 @@ use ottla_core::{
     base::{Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId, TopicPartition},
     protocol::batch::{BatchBuilder, BatchOptions, NewRecord, Producer},
 };
+use ottla_log::{Dir as _, Origin, SimDir, SimOperation};
 
 use crate::{
-    log::{self, Dir as _, Origin, SimDir, SimOperation},
-    replication::{
-        Acks, AppendError, Carrier, Partition, Partitions,
-        tests::{NOW_MS, image, opened},
-    },
+    Acks, AppendError, Carrier, Partition, Partitions,
+    tests::{NOW_MS, image, opened},
 };
 
 const TOPIC: TopicId = TopicId(uuid::Uuid::from_u128(7));
@@ -116,7 +114,7 @@ async fn queued_appends_get_their_own_outcomes() {
     let with_gap = produce(&to, &[5, 9, 6].map(batch)).await;
     assert!(matches!(
         with_gap[..],
-        [Ok(5), Err(AppendError::Log(log::AppendError::OutOfOrderSequence { .. })), Ok(6)]
+        [Ok(5), Err(AppendError::Log(ottla_log::AppendError::OutOfOrderSequence { .. })), Ok(6)]
     ));
     assert_eq!(to[0].log().log_end_offset(), Offset(7));
 }

@@ -15,10 +15,10 @@ use std::{
     time::Duration,
 };
 
+use ottla_log::{Log, LogDirectory};
 use tokio::time::{Instant, sleep};
 
 use super::DirectoryIo;
-use crate::log::{Log, LogDirectory};
 
 /// A pause takes this many times as long as the sync before it. Under a high load, each log therefore
 /// gathers more before its turn.
@@ -80,7 +80,7 @@ impl DirectoryIo {
 
     /// Retires the active journal file, frees it gradually, and then writes the raised recovery points.
     /// Blocks until a commit in flight has ended.
-    pub(in crate::replication) fn checkpoint_gradually(&self, directory: &LogDirectory) {
+    pub(crate) fn checkpoint_gradually(&self, directory: &LogDirectory) {
         self.writeback.lock().checkpoints = true;
         // The next commit starts the work. If none follows, the next checkpoint finds the directory
         // quiet and frees the file itself.

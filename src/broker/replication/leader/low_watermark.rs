@@ -7,7 +7,7 @@
 use ottla_core::base::{NodeId, Offset};
 
 use super::{Follower, Leader};
-use crate::replication::subscription::{LogView, Session};
+use crate::subscription::{LogView, Session};
 
 impl Leader {
     /// The log starts at `offset`. Call this when the leader takes over, and after DeleteRecords

@@ -30,13 +30,13 @@ impl Registration {
     }
 
     /// The effective `min.insync.replicas`.
-    pub(in crate::replication) fn min_isr(&self) -> usize {
+    pub(crate) fn min_isr(&self) -> usize {
         self.min_insync_replicas.min(self.replicas.len())
     }
 
     /// The fewest ISR members that the removal of a slow replica may leave, while a reassignment is
     /// `adding` that many replicas. At least two, so that a single successor never replaces the ISR.
-    pub(in crate::replication) fn quorum(&self, adding: usize) -> usize {
+    pub(crate) fn quorum(&self, adding: usize) -> usize {
         let settled = self.replicas.len().saturating_sub(adding);
         self.min_isr().max(settled / 2 + 1).max(2)
     }

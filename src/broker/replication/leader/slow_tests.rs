@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use ottla_core::base::PartitionEpoch;
 
 use super::*;
-use crate::replication::tests::Epochs;
+use crate::tests::Epochs;
 
 const HUNG: u64 = u64::MAX;
 

@@ -6,7 +6,7 @@ use ottla_core::base::PartitionEpoch;
 use proptest::prelude::*;
 
 use super::*;
-use crate::replication::tests::Epochs;
+use crate::tests::Epochs;
 
 const EPOCH: LeaderEpoch = LeaderEpoch(3);
 const LAG_MS: u64 = 30_000;

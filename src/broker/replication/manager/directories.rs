@@ -10,17 +10,15 @@ use std::{
 };
 
 use ottla_core::base::{DirectoryId, TopicPartition};
+use ottla_log::{CreateError, LogDirectory, LogError};
+use ottla_metadata::{MetadataImage, directory};
 use tokio::sync::watch;
 
-use crate::{
-    control::metadata::{MetadataImage, directory},
-    log::{CreateError, LogDirectory, LogError},
-    replication::{Partition, Partitions},
-};
+use crate::{Partition, Partitions};
 
 /// Why a replica is offline.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::replication) enum PlaceError {
+pub(crate) enum PlaceError {
     /// Its log cannot be had.
     #[error(transparent)]
     Create(#[from] CreateError),
@@ -30,11 +28,11 @@ pub(in crate::replication) enum PlaceError {
 }
 
 /// The replicas of this node whose directory the image does not name as it is.
-pub(crate) type Misplaced = BTreeMap<TopicPartition, DirectoryId>;
+pub type Misplaced = BTreeMap<TopicPartition, DirectoryId>;
 
 /// How many logs were placed in each directory but are not created yet.
 #[derive(Default)]
-pub(in crate::replication) struct PendingLogs(Vec<(Arc<LogDirectory>, usize)>);
+pub(crate) struct PendingLogs(Vec<(Arc<LogDirectory>, usize)>);
 
 impl PendingLogs {
     /// The number of logs that `directory` will have.
@@ -88,11 +86,7 @@ impl Partitions {
 
     /// Whether the disk is gone that had a replica which the image has in `registered`. Where that names
     /// none, the node had one disk, by which it is known since it registered last.
-    pub(in crate::replication) fn has_lost(
-        &self,
-        image: &MetadataImage,
-        registered: DirectoryId,
-    ) -> bool {
+    pub(crate) fn has_lost(&self, image: &MetadataImage, registered: DirectoryId) -> bool {
         let own: Vec<_> = self.config.directories.iter().filter_map(|one| one.meta()).collect();
         let is_own = |id: &DirectoryId| own.iter().any(|meta| meta.directory_id == *id);
         if registered != directory::UNASSIGNED {
@@ -104,7 +98,7 @@ impl Partitions {
 
     /// The directory that has a replica's log, or that gets it: the one that the image names, or else
     /// the responsive one with the fewest logs. A log that does not exist yet is added to `pending`.
-    pub(in crate::replication) fn place(
+    pub(crate) fn place(
         &self,
         id: TopicPartition,
         topic: &str,
@@ -166,11 +160,7 @@ impl Partitions {
     }
 
     /// Notes which of these replicas the image has in another directory than they are in.
-    pub(in crate::replication) fn compare_places(
-        &self,
-        image: &MetadataImage,
-        ids: &[TopicPartition],
-    ) {
+    pub(crate) fn compare_places(&self, image: &MetadataImage, ids: &[TopicPartition]) {
         let is_only_one = self.config.directories.len() == 1;
         let node = self.config.node.node_id;
         self.misplaced.send_if_modified(|misplaced| {
@@ -212,16 +202,13 @@ impl Partitions {
     }
 
     /// The directory of that id, unless it has failed.
-    pub(in crate::replication) fn working_directory(
-        &self,
-        id: Option<DirectoryId>,
-    ) -> Option<&Arc<LogDirectory>> {
+    pub(crate) fn working_directory(&self, id: Option<DirectoryId>) -> Option<&Arc<LogDirectory>> {
         let id = id?;
         self.working_directories().find(|one| one.meta().is_some_and(|it| it.directory_id == id))
     }
 
     /// The directory that holds the replica.
-    pub(in crate::replication) fn holder(&self, partition: &Partition) -> Option<DirectoryId> {
+    pub(crate) fn holder(&self, partition: &Partition) -> Option<DirectoryId> {
         let (topic, index) = (partition.topic(), partition.id().partition);
         let mut directories = self.config.directories.iter();
         let holds = |directory: &&Arc<LogDirectory>| {

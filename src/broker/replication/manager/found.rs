@@ -2,14 +2,12 @@
 
 use std::sync::Arc;
 
+use ottla_log::{LogConfig, LogDirectory, LogError, Redundancy, directory::ownership::KnownTopic};
+use ottla_metadata::MetadataImage;
 use tracing::error;
 
 use super::{moves::split, topic_configs::TopicConfigs};
-use crate::{
-    control::metadata::MetadataImage,
-    log::{LogConfig, LogDirectory, LogError, Redundancy, directory::ownership::KnownTopic},
-    replication::Partitions,
-};
+use crate::Partitions;
 
 /// A log that is about to be loaded.
 pub(super) struct FoundLog {

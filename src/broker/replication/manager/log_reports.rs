@@ -4,22 +4,20 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use ottla_core::base::{LeaderEpoch, Offset, TopicPartition};
+use ottla_log::Log;
+use ottla_metadata::{LogReport, ReportedEpoch};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::info;
 
-use crate::{
-    control::metadata::{LogReport, ReportedEpoch},
-    log::Log,
-    replication::{Partition, Partitions},
-};
+use crate::{Partition, Partitions};
 
 /// The epochs in a report. Logs that acknowledged the same records differ only in their last few.
 const REPORTED_EPOCHS: usize = 16;
 
 /// The replicas with something to report.
 #[derive(Debug, Default)]
-pub(in crate::replication) struct Pending {
+pub(crate) struct Pending {
     leaderless: Mutex<BTreeSet<TopicPartition>>,
     repairing: Mutex<BTreeSet<TopicPartition>>,
     on_faulty_disks: Mutex<BTreeSet<TopicPartition>>,
@@ -28,14 +26,14 @@ pub(in crate::replication) struct Pending {
 
 /// Why a replica resigns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ResignationCause {
+pub enum ResignationCause {
     Repair,
     /// Its disk is full or hangs.
     Disk,
 }
 
 impl ResignationCause {
-    pub(crate) const ALL: [Self; 2] = [Self::Repair, Self::Disk];
+    pub const ALL: [Self; 2] = [Self::Repair, Self::Disk];
 }
 
 impl Pending {
@@ -46,7 +44,7 @@ impl Pending {
         }
     }
 
-    pub(in crate::replication) fn set_leaderless(&self, id: TopicPartition, is_leaderless: bool) {
+    pub(crate) fn set_leaderless(&self, id: TopicPartition, is_leaderless: bool) {
         self.set(&self.leaderless, id, is_leaderless);
     }
 
@@ -62,43 +60,43 @@ impl Pending {
 
 impl Partitions {
     /// While a replica is being repaired, it resigns and does not try to rejoin the ISR.
-    pub(crate) fn set_repairing(&self, id: TopicPartition, is_repairing: bool) {
+    pub fn set_repairing(&self, id: TopicPartition, is_repairing: bool) {
         if self.lookup(id).is_some_and(|partition| partition.set_repairing(is_repairing)) {
             self.reports.set(&self.reports.repairing, id, is_repairing);
         }
     }
 
     /// Requests that another replica leads. This one can rejoin the ISR as a follower.
-    pub(crate) fn resign(&self, id: TopicPartition) {
+    pub fn resign(&self, id: TopicPartition) {
         self.reports.set(&self.reports.on_faulty_disks, id, true);
     }
 
-    pub(crate) fn is_repairing(&self, id: TopicPartition) -> bool {
+    pub fn is_repairing(&self, id: TopicPartition) -> bool {
         self.lookup(id).is_some_and(|partition| partition.is_repairing())
     }
 
     /// Whether any log is known to have lost records from its end.
-    pub(crate) fn has_lost_tail(&self) -> bool {
+    pub fn has_lost_tail(&self) -> bool {
         self.all().iter().any(|partition| partition.log().lost_tail().is_some())
     }
 
     /// Waits until there may be something new to report. For one caller.
-    pub(crate) async fn wait_for_reports(&self) {
+    pub async fn wait_for_reports(&self) {
         self.reports.added.notified().await;
     }
 
-    pub(crate) fn leaderless(&self) -> Vec<Arc<Partition>> {
+    pub fn leaderless(&self) -> Vec<Arc<Partition>> {
         let mut leaderless = self.reports.leaderless.lock();
         leaderless.retain(|id| self.online.contains(*id));
         leaderless.iter().filter_map(|id| self.lookup(*id)).collect()
     }
 
-    pub(crate) fn resigning(&self, cause: ResignationCause) -> Vec<TopicPartition> {
+    pub fn resigning(&self, cause: ResignationCause) -> Vec<TopicPartition> {
         self.reports.resigning(cause).lock().iter().copied().collect()
     }
 
     /// Each repair resigns once, so that two damaged replicas do not pass the leadership back and forth.
-    pub(crate) fn handle_resigned(&self, cause: ResignationCause, ids: &[TopicPartition]) {
+    pub fn handle_resigned(&self, cause: ResignationCause, ids: &[TopicPartition]) {
         for id in ids {
             self.reports.set(self.reports.resigning(cause), *id, false);
         }
@@ -107,7 +105,7 @@ impl Partitions {
 
 impl Partition {
     /// A replica that is in the ISR again has every committed record.
-    pub(in crate::replication) fn forget_lost_tail(&self) {
+    pub(crate) fn forget_lost_tail(&self) {
         let log = self.log();
         if log.lost_tail().is_none() {
             return;

@@ -28,6 +28,9 @@ use ottla_core::{
     },
     config::{BrokerConfig, BudgetConfig, NodeConfig},
 };
+use ottla_log::LogDirectory;
+use ottla_tiering::tier_reader::TierReader;
+use ottla_transport::{Stream, StreamClass};
 use parking_lot::{Mutex, RwLock};
 use tokio::{sync::watch, time::Instant};
 use tracing::{error, warn};
@@ -44,11 +47,6 @@ use super::{
     streams::{self, Upstreams},
     tail::TailMemory,
     throttle::Throttles,
-};
-use crate::{
-    log::LogDirectory,
-    peers::transport::{Stream, StreamClass},
-    tiering::tier_reader::TierReader,
 };
 
 /// What the partitions of a node are built on.
@@ -174,7 +172,7 @@ impl Partitions {
     }
 
     /// Lets the replicas read their evicted records. Only the first call has an effect.
-    pub(crate) fn set_tier_reader(&self, reader: TierReader) {
+    pub fn set_tier_reader(&self, reader: TierReader) {
         drop(self.shared.tier_reader.set(reader));
     }
 
@@ -205,7 +203,7 @@ impl Partitions {
     /// Says whether the controller answers this node. While it does not, others may lead what this node
     /// led: where a replica in sync is missing, too, clients are sent away instead of waiting here for
     /// what may never be committed. What is committed is still served.
-    pub(crate) fn set_out_of_touch(&self, is_so: bool) {
+    pub fn set_out_of_touch(&self, is_so: bool) {
         let was_so = self.shared.out_of_touch.swap(is_so, Ordering::Relaxed);
         if is_so && !was_so {
             self.all().iter().for_each(Partition::handle_deadline);
@@ -213,16 +211,16 @@ impl Partitions {
     }
 
     /// While set, every leader rejects appends, which it would later truncate. Takes no lock.
-    pub(crate) fn set_replaced(&self, is_replaced: bool) {
+    pub fn set_replaced(&self, is_replaced: bool) {
         self.shared.is_replaced.store(is_replaced, Ordering::Relaxed);
     }
 
     /// Whether a log directory was full or hung at the last check. Takes no lock.
-    pub(crate) fn has_faulty_disk(&self) -> bool {
+    pub fn has_faulty_disk(&self) -> bool {
         self.has_faulty_disk.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn set_faulty_disk(&self, is_faulty: bool) {
+    pub fn set_faulty_disk(&self, is_faulty: bool) {
         self.has_faulty_disk.store(is_faulty, Ordering::Relaxed);
     }
 
@@ -237,17 +235,17 @@ impl Partitions {
         self.postponed.lock().get(&id).copied()
     }
 
-    pub(crate) fn is_postponed(&self, id: TopicPartition) -> bool {
+    pub fn is_postponed(&self, id: TopicPartition) -> bool {
         self.obstacle(id).is_some()
     }
 
     /// Whether [`Self::create_postponed`] has work.
-    pub(crate) fn has_postponed(&self) -> bool {
+    pub fn has_postponed(&self) -> bool {
         !self.postponed.lock().is_empty() || !self.overdue.is_empty()
     }
 
     /// Whether a new replica waits for a slow disk.
-    pub(crate) fn has_overdue_replica(&self) -> bool {
+    pub fn has_overdue_replica(&self) -> bool {
         self.postponed.lock().values().any(|obstacle| *obstacle == Obstacle::SlowDisk)
     }
 
@@ -266,7 +264,7 @@ impl Partitions {
 
     /// How many replicas should be here and could not be opened.
     #[must_use]
-    pub(crate) fn offline_count(&self) -> usize {
+    pub fn offline_count(&self) -> usize {
         self.offline.read().len()
     }
 
@@ -277,12 +275,12 @@ impl Partitions {
     }
 
     /// The open replicas of compacted topics.
-    pub(crate) fn compacted(&self) -> Vec<Arc<Partition>> {
+    pub fn compacted(&self) -> Vec<Arc<Partition>> {
         self.compacted.lock().iter().filter_map(|id| self.lookup(*id)).collect()
     }
 
     /// Stops leading and following everywhere, so that whoever waits is told. The logs stay open.
-    pub(crate) fn rest_all(&self) {
+    pub fn rest_all(&self) {
         for partition in self.all() {
             partition.rest();
         }
@@ -301,7 +299,7 @@ impl Partitions {
     }
 
     /// The registration of this process, once there is one.
-    pub(crate) fn broker_epoch(&self) -> Option<BrokerEpoch> {
+    pub fn broker_epoch(&self) -> Option<BrokerEpoch> {
         *self.broker_epoch.lock()
     }
 
@@ -311,7 +309,7 @@ impl Partitions {
     }
 
     /// Writes the checkpoints of one directory. Blocks.
-    pub(crate) fn checkpoint_directory(&self, directory: &LogDirectory) {
+    pub fn checkpoint_directory(&self, directory: &LogDirectory) {
         let high_watermarks = || {
             // A log that is being moved may belong to another directory after a crash.
             let moving: BTreeSet<_> = self.moves().iter().map(|one| one.partition().id()).collect();
@@ -348,7 +346,7 @@ impl Partitions {
     }
 
     /// Like [`Self::close`], concurrently on each directory's threads.
-    pub(crate) async fn shut_down(self: &Arc<Self>) -> Result<(), BlockingStopped> {
+    pub async fn shut_down(self: &Arc<Self>) -> Result<(), BlockingStopped> {
         self.rest_all();
         let close = |directory: &Arc<LogDirectory>| {
             let (partitions, closed) = (Arc::clone(self), Arc::clone(directory));

@@ -11,16 +11,14 @@ use std::{
 };
 
 use ottla_core::base::{BlockingStopped, PartitionIndex, TopicPartition};
+use ottla_log::{CopyError, CopyTurn, Log, LogConfig, LogDirectory, SwapError};
+use ottla_metadata::MetadataImage;
 use parking_lot::{Mutex, RwLock};
 use tokio::time::{Instant, timeout_at};
 use tracing::{error, info, warn};
 
 use super::overdue::name_of;
-use crate::{
-    control::metadata::MetadataImage,
-    log::{self, CopyError, CopyTurn, Log, LogConfig, LogDirectory, SwapError},
-    replication::{OpenError, Partition, Partitions},
-};
+use crate::{OpenError, Partition, Partitions};
 
 /// What one step copies.
 const STEP_BYTES: u32 = 1 << 20;
@@ -33,7 +31,7 @@ const FUTURE_BYTES: usize = 40;
 
 /// Why a replica does not move.
 #[derive(Debug, Clone, thiserror::Error)]
-pub(crate) enum MoveError {
+pub enum MoveError {
     /// This node has no such directory.
     #[error("{path} is not in log.dirs of this node")]
     NoDirectory {
@@ -57,7 +55,7 @@ pub(crate) enum MoveError {
     NameTooLong,
     /// The copy could not be begun.
     #[error(transparent)]
-    Log(#[from] log::LogError),
+    Log(#[from] ottla_log::LogError),
     /// The node stops.
     #[error(transparent)]
     Stopped(#[from] BlockingStopped),
@@ -86,7 +84,7 @@ pub enum Stepped {
 
 /// The replicas that move, and those that are to be begun in a directory of somebody's choice.
 #[derive(Debug, Default)]
-pub(in crate::replication) struct Moves {
+pub(crate) struct Moves {
     under_way: RwLock<BTreeMap<TopicPartition, Arc<Move>>>,
     chosen: Mutex<BTreeMap<(String, PartitionIndex), String>>,
     started: tokio::sync::Notify,
@@ -121,11 +119,7 @@ impl Move {
 
 impl Moves {
     /// The directory that was chosen for a replica that is to be begun.
-    pub(in crate::replication) fn choice(
-        &self,
-        topic: &str,
-        partition: PartitionIndex,
-    ) -> Option<String> {
+    pub(crate) fn choice(&self, topic: &str, partition: PartitionIndex) -> Option<String> {
         self.chosen.lock().get(&(topic.to_owned(), partition)).cloned()
     }
 
@@ -158,7 +152,7 @@ impl Partitions {
     }
 
     /// Waits until a move has started since the last call. Only one task may call it.
-    pub(crate) async fn wait_for_move(&self) {
+    pub async fn wait_for_move(&self) {
         self.moves.started.notified().await;
     }
 
@@ -166,7 +160,7 @@ impl Partitions {
     ///
     /// # Errors
     /// See [`MoveError`]. A replica that is not here yet is begun in that directory once it comes.
-    pub(crate) async fn move_replica(
+    pub async fn move_replica(
         &self,
         topic: &str,
         id: Option<TopicPartition>,
@@ -313,8 +307,8 @@ impl Partitions {
         let (future, now_ms) = (Arc::clone(&one.future), self.config.clock.wall_ms());
         let to = Arc::clone(&one.to);
         let copy = move || {
-            let copied = log::copy(&source, &future, STEP_BYTES, now_ms)?;
-            to.admit(log::Writer::CatchUp, copied.bytes)?;
+            let copied = ottla_log::copy(&source, &future, STEP_BYTES, now_ms)?;
+            to.admit(ottla_log::Writer::CatchUp, copied.bytes)?;
             let (left_bytes, room_bytes) = (copied.left_bytes, to.space_limit()?.room_bytes());
             if left_bytes > room_bytes {
                 return Err(CopyError::NoRoom { left_bytes, location: to.location(), room_bytes });
@@ -364,7 +358,7 @@ impl Partitions {
         let swap = move |partition: &Partition| {
             let source = partition.log();
             let publish = |log: &Arc<Log>| partition.replace_log(log);
-            log::swap((&source, &from), (&future, &to), now_ms, publish).map(drop)
+            ottla_log::swap((&source, &from), (&future, &to), now_ms, publish).map(drop)
         };
         match one.partition.exchange(swap).await? {
             Ok(()) => {
@@ -392,7 +386,8 @@ impl Partitions {
     }
 
     async fn move_failed(&self, one: &Arc<Move>, error: &SwapError) -> Result<(), BlockingStopped> {
-        let is_closed = matches!(error, SwapError::Copy(CopyError::Log(log::LogError::Closed(_))));
+        let is_closed =
+            matches!(error, SwapError::Copy(CopyError::Log(ottla_log::LogError::Closed(_))));
         if !is_closed || !one.partition.log().is_offline() {
             let (topic, partition) = (one.partition.topic(), one.partition.id().partition);
             error!(
@@ -412,7 +407,7 @@ impl Partitions {
     }
 
     /// Opens the copies that are there, and goes on with them.
-    pub(in crate::replication) async fn resume_moves(
+    pub(crate) async fn resume_moves(
         &self,
         image: &MetadataImage,
         config: impl Fn(&str) -> Arc<LogConfig>,
@@ -440,10 +435,7 @@ impl Partitions {
                 let source = wanted.as_ref().map(|partition| partition.log());
                 let load = move || load(&open, &name, config, now_ms, source.as_deref());
                 let pool = &self.io_of(to).background;
-                match (
-                    crate::replication::with_space(pool, std::slice::from_ref(to), load).await?,
-                    wanted,
-                ) {
+                match (crate::with_space(pool, std::slice::from_ref(to), load).await?, wanted) {
                     (Ok(Some(future)), Some(partition)) => {
                         self.take_up_move(partition, future, Arc::clone(to));
                     }
@@ -457,7 +449,7 @@ impl Partitions {
 
     /// Lets go of what lies in directories that these replicas have left, once the image knows where
     /// they are.
-    pub(in crate::replication) async fn delete_moved(
+    pub(crate) async fn delete_moved(
         &self,
         image: &MetadataImage,
         ids: &[TopicPartition],
@@ -493,7 +485,7 @@ impl Partitions {
 
     /// Lets go of what lies in directories that replicas have left which are not this node's any
     /// more.
-    pub(in crate::replication) async fn delete_stray_moved(
+    pub(crate) async fn delete_stray_moved(
         &self,
         image: &MetadataImage,
     ) -> Result<(), BlockingStopped> {
@@ -515,7 +507,7 @@ impl Partitions {
     }
 
     /// Deletes the files that moves have left of these logs, one job per directory.
-    pub(in crate::replication) async fn remove_moved(
+    pub(crate) async fn remove_moved(
         &self,
         gone: Vec<(Arc<LogDirectory>, String)>,
     ) -> Result<(), BlockingStopped> {
@@ -533,14 +525,14 @@ impl Partitions {
 }
 
 /// Removes what a move has left of a log in that directory, if anything. Blocks.
-pub(in crate::replication) fn remove_left(directory: &LogDirectory, name: &str) {
+pub(crate) fn remove_left(directory: &LogDirectory, name: &str) {
     if let Err(error) = directory.delete_moved(name) {
         warn!(log = name, %error, "cannot remove the files left by a log directory move");
     }
 }
 
 /// The topic and partition in a log's name.
-pub(crate) fn split(name: &str) -> Option<(&str, PartitionIndex)> {
+pub fn split(name: &str) -> Option<(&str, PartitionIndex)> {
     let (topic, partition) = name.rsplit_once('-')?;
     Some((topic, PartitionIndex(partition.parse().ok()?)))
 }
@@ -552,7 +544,7 @@ fn load(
     config: Arc<LogConfig>,
     now_ms: i64,
     wanted: Option<&Log>,
-) -> Result<Option<Arc<Log>>, log::LogError> {
+) -> Result<Option<Arc<Log>>, ottla_log::LogError> {
     let Some(source) = wanted else {
         info!(log = name, directory = directory.location(), "dropping an unneeded future replica");
         directory.delete_found_future(name)?;

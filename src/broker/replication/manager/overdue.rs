@@ -13,15 +13,13 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::{FutureExt as _, future::BoxFuture};
 use ottla_core::base::{BlockingStopped, PartitionIndex, Planted};
+use ottla_log::{DiskId, LogDirectory};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 use tracing::warn;
 
 use super::reconcile::Creation;
-use crate::{
-    log::{DiskId, LogDirectory},
-    replication::{Partition, Partitions},
-};
+use crate::{Partition, Partitions};
 
 /// Several times what a working disk needs for one job's logs.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(3);

@@ -15,6 +15,8 @@ use ottla_core::{
     base::{HashSet, NodeId, Offset, PartitionIndex, TopicPartition},
     config::TopicConfig,
 };
+use ottla_log::{CreateError, Log, LogConfig, LogDirectory, LogError, Writer};
+use ottla_metadata::{ConfigResource, ConfigResourceType, MetadataDelta, MetadataImage};
 use tokio::task::coop::consume_budget;
 use tracing::{error, warn};
 
@@ -27,14 +29,10 @@ use super::{
     topic_configs::TopicConfigs,
 };
 use crate::{
-    control::metadata::{self, ConfigResource, ConfigResourceType, MetadataDelta, MetadataImage},
-    log::{self, CreateError, Log, LogConfig, LogDirectory, LogError, Writer},
-    replication::{
-        OpenError, Partition, Partitions,
-        leader::{Registration, SlowPolicy},
-        partition::{Assignment, Standing},
-        with_space,
-    },
+    OpenError, Partition, Partitions,
+    leader::{Registration, SlowPolicy},
+    partition::{Assignment, Standing},
+    with_space,
 };
 
 /// The logs that one job opens or creates.
@@ -74,7 +72,7 @@ impl Partitions {
         self.configure_repair(image);
         let directories = self.config.directories.clone();
         // A directory that fails at it is offline, and says so.
-        let settle = move || log::settle(&directories);
+        let settle = move || ottla_log::settle(&directories);
         let _ = with_space(&self.config.blocking, self.directories(), settle).await?;
         let total = self.working_directories().map(|directory| directory.found().len()).sum();
         let opened = AtomicUsize::new(0);
@@ -96,7 +94,7 @@ impl Partitions {
     ///
     /// # Errors
     /// Where the node stops.
-    pub(crate) async fn reconcile(&self, image: &MetadataImage) -> Result<(), OpenError> {
+    pub async fn reconcile(&self, image: &MetadataImage) -> Result<(), OpenError> {
         let configs = TopicConfigs::new(&self.config.node, image);
         let mine: BTreeSet<_> = image.partitions_of(self.config.node.node_id).collect();
         self.know_oneself(image);
@@ -157,7 +155,7 @@ impl Partitions {
     }
 
     /// Creates the logs that had to wait for their disks, as far as that is possible now.
-    pub(crate) async fn create_postponed(&self, image: &MetadataImage) -> Result<(), OpenError> {
+    pub async fn create_postponed(&self, image: &MetadataImage) -> Result<(), OpenError> {
         let configs = TopicConfigs::new(&self.config.node, image);
         let ids: Vec<_> = self.postponed.lock().keys().copied().collect();
         let moving = std::mem::take(&mut *self.overdue.moving.lock());
@@ -169,11 +167,7 @@ impl Partitions {
     }
 
     /// Whether the replica's log waits for a slow disk, and the other ISR members are a quorum.
-    pub(crate) fn is_overdue_beside_quorum(
-        &self,
-        image: &MetadataImage,
-        id: TopicPartition,
-    ) -> bool {
+    pub fn is_overdue_beside_quorum(&self, image: &MetadataImage, id: TopicPartition) -> bool {
         if self.obstacle(id) != Some(Obstacle::SlowDisk) {
             return false;
         }
@@ -554,7 +548,7 @@ impl NewReplica {
 fn registration(
     image: &MetadataImage,
     id: TopicPartition,
-    registered: &metadata::Partition,
+    registered: &ottla_metadata::Partition,
     config: &TopicConfig,
 ) -> Registration {
     let name = image.topic(id.topic).map_or("", |topic| &*topic.name);

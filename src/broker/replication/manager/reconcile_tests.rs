@@ -9,19 +9,17 @@ use std::{
 };
 
 use ottla_core::base::{Blocking, FurtherDelay, PartitionIndex, TopicId, TopicPartition};
+use ottla_log::{SimDir, SimOperation};
+use ottla_metadata::{
+    Batch, ConfigResourceType, MetadataImage, Record,
+    records::{ConfigRecord, RemoveTopicRecord},
+};
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use crate::{
-    control::metadata::{
-        Batch, ConfigResourceType, MetadataImage, Record,
-        records::{ConfigRecord, RemoveTopicRecord},
-    },
-    log::{SimDir, SimOperation},
-    replication::{
-        Obstacle, Partitions,
-        tests::{image, opened, opened_on},
-    },
+    Obstacle, Partitions,
+    tests::{image, opened, opened_on},
 };
 
 const TOPIC: TopicId = TopicId(Uuid::from_u128(7));

@@ -26,12 +26,10 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use ottla_core::base::{BlockingStopped, DirectoryId, TopicPartition};
+use ottla_log::{LogDirectory, Space};
+use ottla_metadata::MetadataImage;
 
-use crate::{
-    control::metadata::MetadataImage,
-    log::{LogDirectory, Space},
-    replication::Partitions,
-};
+use crate::Partitions;
 
 /// A replica whose log directory has failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,11 +44,11 @@ pub struct Lost {
 
 /// A working directory that may take replicas.
 #[derive(Debug, Clone, PartialEq)]
-pub(in crate::replication) struct Room {
-    pub(in crate::replication) directory: DirectoryId,
-    pub(in crate::replication) bytes: u64,
+pub(crate) struct Room {
+    pub(crate) directory: DirectoryId,
+    pub(crate) bytes: u64,
     /// The volume, which several directories may share.
-    pub(in crate::replication) volume: Space,
+    pub(crate) volume: Space,
 }
 
 /// Takes the room away that replicas need which are placed already, and have yet to arrive.
@@ -64,7 +62,7 @@ fn reserve(rooms: &mut [Room], coming: impl Iterator<Item = (DirectoryId, u64)>)
 }
 
 /// Which replica goes where; those for which there is no room are left out.
-pub(in crate::replication) fn plan(
+pub(crate) fn plan(
     mut lost: Vec<Lost>,
     mut rooms: Vec<Room>,
 ) -> Vec<(TopicPartition, DirectoryId)> {
@@ -109,23 +107,22 @@ impl Partitions {
                     && self.working_directory(known.directory(node)).is_none()
             })
         });
-        let directory_of = |log: &Arc<crate::log::Log>| {
+        let directory_of = |log: &Arc<ottla_log::Log>| {
             let mut directories = self.directories().iter();
             let holds = |one: &&Arc<LogDirectory>| one.stores(log);
             directories.find(holds).map(|one| one.location())
         };
-        let describe =
-            |(id, partition): (TopicPartition, Option<Arc<crate::replication::Partition>>)| {
-                let log = partition.map(|partition| partition.log());
-                let bytes = log.as_ref().map_or(0, |log| log.size_bytes());
-                Lost { id, bytes, directory: log.as_ref().and_then(directory_of) }
-            };
+        let describe = |(id, partition): (TopicPartition, Option<Arc<crate::Partition>>)| {
+            let log = partition.map(|partition| partition.log());
+            let bytes = log.as_ref().map_or(0, |log| log.size_bytes());
+            Lost { id, bytes, directory: log.as_ref().and_then(directory_of) }
+        };
         lost.map(describe).collect()
     }
 
     /// Assigns these replicas to other directories, which is then reported to the controller. Returns
     /// how many fit. A stalled directory gets no replicas.
-    pub(crate) async fn replace_lost(
+    pub async fn replace_lost(
         &self,
         image: &MetadataImage,
         lost: Vec<Lost>,
@@ -189,7 +186,7 @@ impl Partitions {
 
     /// Lets go of replicas in failed directories that the image has in a working one: they begin
     /// anew there. Not of those that have only just moved from there, which the image is yet to say.
-    pub(in crate::replication) fn make_way(&self, image: &MetadataImage, ids: &[TopicPartition]) {
+    pub(crate) fn make_way(&self, image: &MetadataImage, ids: &[TopicPartition]) {
         let node = self.config.node.node_id;
         for id in ids {
             let Some(partition) = self.lookup(*id).filter(|partition| partition.is_offline())

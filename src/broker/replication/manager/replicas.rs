@@ -6,14 +6,14 @@ use std::sync::Arc;
 use ottla_core::base::{HashMap, Sharded, TopicPartition};
 use parking_lot::RwLock;
 
-use crate::replication::Partition;
+use crate::Partition;
 
 const SHARDS: usize = 64;
 
 type Shard = RwLock<HashMap<TopicPartition, Arc<Partition>>>;
 
 /// See the module.
-pub(in crate::replication) struct Replicas(Sharded<Shard>);
+pub(crate) struct Replicas(Sharded<Shard>);
 
 impl Default for Replicas {
     fn default() -> Self {
@@ -22,27 +22,24 @@ impl Default for Replicas {
 }
 
 impl Replicas {
-    pub(in crate::replication) fn get(&self, id: TopicPartition) -> Option<Arc<Partition>> {
+    pub(crate) fn get(&self, id: TopicPartition) -> Option<Arc<Partition>> {
         self.shard(id).read().get(&id).cloned()
     }
 
-    pub(in crate::replication) fn contains(&self, id: TopicPartition) -> bool {
+    pub(crate) fn contains(&self, id: TopicPartition) -> bool {
         self.shard(id).read().contains_key(&id)
     }
 
-    pub(in crate::replication) fn insert(&self, partition: Arc<Partition>) {
+    pub(crate) fn insert(&self, partition: Arc<Partition>) {
         self.shard(partition.id()).write().insert(partition.id(), partition);
     }
 
-    pub(in crate::replication) fn remove(&self, id: TopicPartition) {
+    pub(crate) fn remove(&self, id: TopicPartition) {
         self.shard(id).write().remove(&id);
     }
 
     /// Removes and returns the replicas whose id matches.
-    pub(in crate::replication) fn extract(
-        &self,
-        matches: impl Fn(&TopicPartition) -> bool,
-    ) -> Vec<Arc<Partition>> {
+    pub(crate) fn extract(&self, matches: impl Fn(&TopicPartition) -> bool) -> Vec<Arc<Partition>> {
         let mut removed = Vec::new();
         for shard in self.0.shards() {
             removed.extend(shard.write().extract_if(|id, _| matches(id)).map(|(_, one)| one));
@@ -51,10 +48,7 @@ impl Replicas {
     }
 
     /// The replicas whose id matches. The others are not touched.
-    pub(in crate::replication) fn select(
-        &self,
-        matches: impl Fn(&TopicPartition) -> bool,
-    ) -> Vec<Arc<Partition>> {
+    pub(crate) fn select(&self, matches: impl Fn(&TopicPartition) -> bool) -> Vec<Arc<Partition>> {
         let mut selected = Vec::new();
         for shard in self.0.shards() {
             let shard = shard.read();

@@ -7,14 +7,12 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use ottla_core::base::{BlockingStopped, PartitionIndex, TopicId, TopicPartition};
+use ottla_log::{Log, LogDirectory, directory::ownership::KnownTopic};
+use ottla_metadata::MetadataImage;
 use tracing::{info, warn};
 
 use super::moves::split;
-use crate::{
-    control::metadata::MetadataImage,
-    log::{Log, LogDirectory, directory::ownership::KnownTopic},
-    replication::{Partitions, with_space},
-};
+use crate::{Partitions, with_space};
 
 const NOT_OURS: &str = "this node did not create the log";
 const WAS_OFFLINE: &str = "its directory was offline, so the other replicas may have \
@@ -26,11 +24,7 @@ const OLD_METADATA: &str = "the cluster's metadata is older than the log directo
 
 impl Partitions {
     /// What the image has under the name of a log.
-    pub(in crate::replication) fn known_topic(
-        &self,
-        image: &MetadataImage,
-        log: &str,
-    ) -> Option<KnownTopic> {
+    pub(crate) fn known_topic(&self, image: &MetadataImage, log: &str) -> Option<KnownTopic> {
         let (topic, index) = split(log)?;
         let topic = image.topic_by_name(topic)?;
         let node = self.config.node.node_id;
@@ -40,7 +34,7 @@ impl Partitions {
 
     /// Deletes the loaded logs whose topic was deleted, or whose replica was reassigned, while the node
     /// was down. A log is set aside instead if the image does not prove that its records are obsolete.
-    pub(in crate::replication) async fn delete_strays(
+    pub(crate) async fn delete_strays(
         &self,
         directory: &Arc<LogDirectory>,
         image: &MetadataImage,
@@ -108,7 +102,7 @@ impl Partitions {
 
     /// Keeps one of several logs of a replica, normally the one in the directory that the image names.
     /// They arise if an operator copies a log, or if one was re-created while its directory was offline.
-    pub(in crate::replication) async fn set_doubles_aside(
+    pub(crate) async fn set_doubles_aside(
         &self,
         image: &MetadataImage,
     ) -> Result<(), BlockingStopped> {

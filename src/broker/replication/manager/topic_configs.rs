@@ -9,17 +9,15 @@ use ottla_core::{
     base::HashMap,
     config::{BrokerConfig, BrokerLayers, NodeConfig, RemoteTopicConfig, TopicConfig, TopicLayers},
 };
+use ottla_log::LogConfig;
+use ottla_metadata::{ConfigResource, MetadataImage};
 use parking_lot::Mutex;
 
-use crate::{
-    control::metadata::{ConfigResource, MetadataImage},
-    log::LogConfig,
-    replication::throttle::Rates,
-};
+use crate::throttle::Rates;
 
 /// Resolves the settings of topics against one image, each once. Topics without settings of their own
 /// share one resolved value.
-pub(in crate::replication) struct TopicConfigs<'a> {
+pub(crate) struct TopicConfigs<'a> {
     node: &'a NodeConfig,
     image: &'a MetadataImage,
     broker: BTreeMap<String, String>,
@@ -32,7 +30,7 @@ pub(in crate::replication) struct TopicConfigs<'a> {
 type Resolved = (Arc<TopicConfig>, Arc<LogConfig>);
 
 impl<'a> TopicConfigs<'a> {
-    pub(in crate::replication) fn new(node: &'a NodeConfig, image: &'a MetadataImage) -> Self {
+    pub(crate) fn new(node: &'a NodeConfig, image: &'a MetadataImage) -> Self {
         let broker = image.config_map(&ConfigResource::broker(node.node_id));
         let cluster_default = image.config_map(&ConfigResource::all_brokers());
         Self {
@@ -45,15 +43,15 @@ impl<'a> TopicConfigs<'a> {
         }
     }
 
-    pub(in crate::replication) fn rates(&self) -> Rates {
+    pub(crate) fn rates(&self) -> Rates {
         Rates::of(&self.broker_config())
     }
 
-    pub(in crate::replication) fn broker_config(&self) -> BrokerConfig {
+    pub(crate) fn broker_config(&self) -> BrokerConfig {
         BrokerConfig::resolve(self.node.layers(&self.broker, &self.cluster_default))
     }
 
-    pub(in crate::replication) fn both(&self, topic: &str) -> Resolved {
+    pub(crate) fn both(&self, topic: &str) -> Resolved {
         if let Some(known) = self.by_topic.lock().get(topic) {
             return known.clone();
         }
@@ -69,11 +67,11 @@ impl<'a> TopicConfigs<'a> {
         both
     }
 
-    pub(in crate::replication) fn topic(&self, topic: &str) -> Arc<TopicConfig> {
+    pub(crate) fn topic(&self, topic: &str) -> Arc<TopicConfig> {
         self.both(topic).0
     }
 
-    pub(in crate::replication) fn log(&self, topic: &str) -> Arc<LogConfig> {
+    pub(crate) fn log(&self, topic: &str) -> Arc<LogConfig> {
         self.both(topic).1
     }
 }

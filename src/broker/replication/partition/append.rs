@@ -14,19 +14,17 @@ use ottla_core::{
     base::{LeaderEpoch, Offset, Planted},
     config::{TimestampType, TopicConfig},
 };
+use ottla_log::{Log, Origin, StampedHeader};
 use parking_lot::MutexGuard;
 use tokio::sync::oneshot;
 
 use super::{Acks, AppendError, Appended, Inner, Partition, role::Role, transactions::WriteCheck};
 use crate::{
-    log::{self, Log, Origin, StampedHeader},
-    replication::{
-        Bug,
-        leader::Leader,
-        rejections::Destination,
-        space,
-        waiting::{Reply, Until},
-    },
+    Bug,
+    leader::Leader,
+    rejections::Destination,
+    space,
+    waiting::{Reply, Until},
 };
 
 /// Queued appends are merged into one write up to this size.
@@ -108,7 +106,7 @@ impl Partition {
     }
 
     /// As [`Self::append`], but only while this node leads in `epoch`.
-    pub(in crate::replication) fn append_in(
+    pub(crate) fn append_in(
         self: &Arc<Self>,
         epoch: LeaderEpoch,
         batches: Vec<Bytes>,
@@ -190,7 +188,7 @@ impl Partition {
     }
 
     /// Writes the queued appends, and returns the size of those that it took as the leader. Blocks.
-    pub(in crate::replication) fn write_pending(self: &Arc<Self>) -> usize {
+    pub(crate) fn write_pending(self: &Arc<Self>) -> usize {
         let mut inner = self.inner.lock();
         self.log().set_flushes_each_append(inner.config.flush_messages <= 1);
         if let Some(replicated) = inner.replicated.take() {
@@ -315,10 +313,10 @@ impl Partition {
         origin: Origin,
         leader_epoch: LeaderEpoch,
         config: &TopicConfig,
-    ) -> log::Append {
+    ) -> ottla_log::Append {
         let now_ms = self.shared.clock.wall_ms();
         let is_stamped = config.message_timestamp_type == TimestampType::LogAppendTime;
-        log::Append {
+        ottla_log::Append {
             origin,
             leader_epoch,
             log_append_time_ms: is_stamped.then_some(now_ms),
@@ -331,7 +329,7 @@ impl Partition {
     }
 
     /// Records that the producer will retry these batches, so that later ones do not overtake them.
-    pub(crate) fn note_rejected(&self, batches: &[Bytes]) {
+    pub fn note_rejected(&self, batches: &[Bytes]) {
         if let Some(first) = batches.first() {
             self.shared.rejections.rejected(self.destination(), first, self.shared.now_ms());
         }
@@ -369,7 +367,7 @@ impl Partition {
         let (appended, headers) = written.map_err(|error| match error {
             // OUT_OF_ORDER_SEQUENCE_NUMBER means that records are lost. A producer then bumps its
             // epoch and can duplicate its unacknowledged batches in every partition.
-            AppendError::Log(log::AppendError::OutOfOrderSequence { .. })
+            AppendError::Log(ottla_log::AppendError::OutOfOrderSequence { .. })
                 if append.origin == Origin::ClientAfterRefusal =>
             {
                 AppendError::OutOfTurn

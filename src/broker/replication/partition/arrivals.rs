@@ -5,7 +5,7 @@
 //! has caught up.
 
 use super::{Partition, role::Role};
-use crate::replication::{streams::Downstream, subscription::Session, wire::ArrivalsReply};
+use crate::{streams::Downstream, subscription::Session, wire::ArrivalsReply};
 
 impl Partition {
     /// Called between the response to a subscription and its first push.
@@ -16,7 +16,7 @@ impl Partition {
         }
     }
 
-    pub(in crate::replication) fn handle_arrivals(&self, reply: ArrivalsReply) {
+    pub(crate) fn handle_arrivals(&self, reply: ArrivalsReply) {
         let ArrivalsReply(session, arrivals) = reply;
         let inner = self.inner.lock();
         if let Role::Following(following) = &inner.role

@@ -4,14 +4,12 @@
 use std::sync::Arc;
 
 use ottla_core::base::{NodeId, Offset};
+use ottla_log::LogError;
 use parking_lot::Mutex;
 use tokio::{sync::oneshot, time};
 
 use super::{FetchError, Inner, Partition, role::Role};
-use crate::{
-    log::{self, LogError},
-    replication::{follower::LogStartCheckpoint, io::DirectoryIo, subscription::Session},
-};
+use crate::{follower::LogStartCheckpoint, io::DirectoryIo, subscription::Session};
 
 /// The pause before a follower retries a checkpoint that failed without failing its directory.
 const RETRY: time::Duration = time::Duration::from_millis(100);
@@ -30,7 +28,7 @@ impl WaitingDeletions {
 /// The replicas in one log directory whose log start offset is to be checkpointed. A checkpoint file covers
 /// the whole directory, so those that arrive during a write share the next one.
 #[derive(Debug, Default)]
-pub(in crate::replication) struct StartCheckpoints(Mutex<Queue>);
+pub(crate) struct StartCheckpoints(Mutex<Queue>);
 
 #[derive(Debug, Default)]
 struct Queue {
@@ -84,16 +82,16 @@ impl Partition {
 
     /// Has retention applied to this replica within a second, rather than at the next periodic check.
     /// Records expire by time only with `by_time`.
-    pub(in crate::replication) fn request_retention(&self, by_time: bool) {
+    pub(crate) fn request_retention(&self, by_time: bool) {
         *self.io().retention_requests.lock().entry(self.id).or_default() |= by_time;
     }
 
     /// Makes the log start offsets of `partitions` durable on this node. Returns a result for each,
     /// in order. Blocks.
-    pub(crate) fn checkpoint_log_starts(partitions: &[Arc<Self>]) -> Vec<Result<(), LogError>> {
+    pub fn checkpoint_log_starts(partitions: &[Arc<Self>]) -> Vec<Result<(), LogError>> {
         let logs: Vec<_> = partitions.iter().map(|partition| partition.log()).collect();
         let results =
-            log::checkpoint_log_starts(&logs).into_iter().zip(partitions.iter().zip(&logs));
+            ottla_log::checkpoint_log_starts(&logs).into_iter().zip(partitions.iter().zip(&logs));
         let retry_moved = |(result, (partition, log)): (_, (&Arc<Self>, _))| match result {
             Err(LogError::Closed(_)) if !Arc::ptr_eq(log, &partition.log()) => {
                 Self::checkpoint_log_starts(std::slice::from_ref(partition)).remove(0)
@@ -104,13 +102,13 @@ impl Partition {
     }
 
     /// The lowest log start offset among the live replicas, if this node leads.
-    pub(crate) fn low_watermark(&self) -> Option<Offset> {
+    pub fn low_watermark(&self) -> Option<Offset> {
         self.inner.lock().role.leader().map(|leader| leader.low_watermark(&*self.log()))
     }
 
     /// Completes when the low watermark reaches `offset`, a result of [`Self::delete_records`]. The
     /// channel closes if this node stops leading first.
-    pub(crate) fn low_watermark_reaches(self: &Arc<Self>, offset: Offset) -> oneshot::Receiver<()> {
+    pub fn low_watermark_reaches(self: &Arc<Self>, offset: Offset) -> oneshot::Receiver<()> {
         let (reply, reached) = oneshot::channel();
         let mut inner = self.inner.lock();
         if inner.role.leader().is_some() {
@@ -134,7 +132,7 @@ impl Partition {
     }
 
     /// A follower reports the log start offset that it has stored.
-    pub(in crate::replication) fn log_start_reported(
+    pub(crate) fn log_start_reported(
         self: &Arc<Self>,
         node: NodeId,
         session: Session,

@@ -6,17 +6,15 @@ use ottla_core::{
     base::{Blocking, BrokerEpoch, LeaderEpoch, NodeId, Offset},
     config::{ThrottledReplicas, TopicConfig},
 };
+use ottla_log::SimDir;
+use ottla_transport::StreamClass;
 
 use super::{Assignment, Partition, Turn};
 use crate::{
-    log::SimDir,
-    peers::transport::StreamClass,
-    replication::{
-        leader::Registration,
-        streams::Downstream,
-        subscription::{Session, Subscribe},
-        tests::{NODE, append, registration, replica},
-    },
+    leader::Registration,
+    streams::Downstream,
+    subscription::{Session, Subscribe},
+    tests::{NODE, append, registration, replica},
 };
 
 const FOLLOWER: NodeId = NodeId(2);

@@ -5,10 +5,10 @@
 use std::{sync::Arc, time::Duration};
 
 use ottla_core::base::BlockingStopped;
+use ottla_log::{Log, LogError};
 use tokio::time;
 
 use super::Partition;
-use crate::log::{Log, LogError};
 
 /// How often to look whether whoever changes the log is done.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
@@ -30,7 +30,7 @@ impl Partition {
 
     /// Runs `job` while appends and truncations wait, and therefore on the flush threads. It completes
     /// even if the caller is cancelled.
-    pub(in crate::replication) async fn exchange<T: Send + 'static>(
+    pub(crate) async fn exchange<T: Send + 'static>(
         self: &Arc<Self>,
         job: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Result<T, BlockingStopped> {
@@ -46,7 +46,7 @@ impl Partition {
     }
 
     /// Puts `log`, which holds what the one before held, in its place.
-    pub(in crate::replication) fn replace_log(&self, log: &Arc<Log>) {
+    pub(crate) fn replace_log(&self, log: &Arc<Log>) {
         self.log.store(Arc::clone(log));
     }
 

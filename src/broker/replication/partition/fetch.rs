@@ -2,19 +2,22 @@
 
 use std::{io, os::fd::BorrowedFd, sync::Arc};
 
-use ottla_core::{base::{LeaderEpoch, NodeId, Offset}, protocol::fetch_response};
+use ottla_core::{
+    base::{LeaderEpoch, NodeId, Offset},
+    protocol::fetch_response,
+};
+use ottla_limits::stall::RecordReader;
+use ottla_log::{
+    AbortedTxn, CachedRead, CachedSlice, FileSlice, LogError, ReadLimits, ResponseSlice,
+};
+use ottla_tiering::tier_reader::RemoteBatches;
 
 use super::{Inner, Partition, role::Role};
 use crate::{
-    limits::stall::RecordReader,
-    log::{AbortedTxn, CachedRead, CachedSlice, FileSlice, LogError, ReadLimits, ResponseSlice},
-    replication::{
-        io::DirectoryIo,
-        leader::FollowerStatus,
-        tail_cache::CachedBatches,
-        waiting::{FetchState, FetchWait, Watch},
-    },
-    tiering::tier_reader::RemoteBatches,
+    io::DirectoryIo,
+    leader::FollowerStatus,
+    tail_cache::CachedBatches,
+    waiting::{FetchState, FetchWait, Watch},
 };
 
 /// Which records a consumer may see.
@@ -77,21 +80,21 @@ pub struct Fetched {
 
 /// A consumer's read of one partition.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct ReadRequest {
-    pub(crate) from: Offset,
-    pub(crate) max_bytes: u32,
+pub struct ReadRequest {
+    pub from: Offset,
+    pub max_bytes: u32,
     /// Whether the first batch is read even if it exceeds `max_bytes`.
-    pub(crate) at_least_one: bool,
-    pub(crate) isolation: Isolation,
-    pub(crate) source: Source,
+    pub at_least_one: bool,
+    pub isolation: Isolation,
+    pub source: Source,
 }
 
 /// The offsets that a Fetch response reports for a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Offsets {
-    pub(crate) high_watermark: Offset,
-    pub(crate) last_stable_offset: Offset,
-    pub(crate) log_start_offset: Offset,
+pub struct Offsets {
+    pub high_watermark: Offset,
+    pub last_stable_offset: Offset,
+    pub log_start_offset: Offset,
 }
 
 impl Offsets {
@@ -105,18 +108,18 @@ impl Offsets {
 
 /// Like [`Fetched`], for a response: its records keep a file open only within a budget.
 #[derive(Debug)]
-pub(crate) struct PartitionRead {
-    pub(crate) offsets: Offsets,
-    pub(crate) records: Option<Records>,
-    pub(crate) aborted: Vec<AbortedTxn>,
+pub struct PartitionRead {
+    pub offsets: Offsets,
+    pub records: Option<Records>,
+    pub aborted: Vec<AbortedTxn>,
     /// See [`Fetched::is_cut`].
-    pub(crate) is_cut: bool,
+    pub is_cut: bool,
     /// Whether the consumer had already read everything that it may see.
-    pub(crate) is_at_end: bool,
+    pub is_at_end: bool,
     /// Whether records may exist that only [`Partition::fetch_blocking`] can locate or verify.
-    pub(crate) needs_disk: bool,
+    pub needs_disk: bool,
     /// Whether the offset is evicted, so that only [`Partition::fetch_remote`] can read it.
-    pub(crate) is_remote: bool,
+    pub is_remote: bool,
 }
 
 impl PartitionRead {
@@ -135,12 +138,12 @@ impl PartitionRead {
         }
     }
 
-    pub(crate) fn len_bytes(&self) -> usize {
+    pub fn len_bytes(&self) -> usize {
         self.records.as_ref().map_or(0, |records| records.len_bytes() as usize)
     }
 
     /// Leaves the records for the next fetch.
-    pub(crate) fn discard_records(&mut self) {
+    pub fn discard_records(&mut self) {
         self.is_cut |= self.records.take().is_some();
         self.aborted.clear();
     }
@@ -148,7 +151,7 @@ impl PartitionRead {
 
 /// The record batches of one partition in a response.
 #[derive(Debug)]
-pub(crate) struct Records {
+pub struct Records {
     batches: Batches,
     io: Arc<DirectoryIo>,
 }
@@ -176,7 +179,7 @@ impl Records {
         Self { batches: Batches::Remote(batches), io }
     }
 
-    pub(crate) const fn len_bytes(&self) -> u32 {
+    pub const fn len_bytes(&self) -> u32 {
         match &self.batches {
             Batches::Local { slice, .. } => slice.len_bytes(),
             Batches::Remote(batches) => batches.len_bytes(),
@@ -184,7 +187,7 @@ impl Records {
     }
 
     /// Fills `buffer` from `position` on. Blocks, so it belongs on [`Self::reader`].
-    pub(crate) fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<()> {
+    pub fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<()> {
         match &self.batches {
             Batches::Local { slice, .. } => slice.read_at(position, buffer),
             Batches::Remote(batches) if batches.read_at(position, buffer) => Ok(()),
@@ -193,7 +196,7 @@ impl Records {
     }
 
     /// Fills `buffer` from a cache. Returns `false` if it is in none.
-    pub(crate) fn read_cached_at(&self, position: u64, buffer: &mut [u8]) -> bool {
+    pub fn read_cached_at(&self, position: u64, buffer: &mut [u8]) -> bool {
         match &self.batches {
             Batches::Local { slice, copy, trusts_page_cache } => {
                 copy.as_ref().is_some_and(|copy| copy.read_at(position, buffer))
@@ -204,7 +207,7 @@ impl Records {
     }
 
     /// Whether these bytes are probably in memory.
-    pub(crate) fn is_cached(&self, position: u64, length: usize) -> bool {
+    pub fn is_cached(&self, position: u64, length: usize) -> bool {
         match &self.batches {
             Batches::Local { slice, .. } => slice.is_cached(position, length),
             Batches::Remote(_) => true,
@@ -212,14 +215,14 @@ impl Records {
     }
 
     /// The file and the position in it, for `sendfile`. `None` for records that are only in memory.
-    pub(crate) fn descriptor(&self) -> Option<(BorrowedFd<'_>, u64)> {
+    pub fn descriptor(&self) -> Option<(BorrowedFd<'_>, u64)> {
         match &self.batches {
             Batches::Local { slice, .. } => slice.descriptor(),
             Batches::Remote(_) => None,
         }
     }
 
-    pub(crate) fn reader(&self) -> &Arc<RecordReader> {
+    pub fn reader(&self) -> &Arc<RecordReader> {
         &self.io.reader
     }
 }
@@ -227,13 +230,13 @@ impl Records {
 impl Partition {
     /// The end of what this replica knows to be committed and decided, whether it leads or not.
     #[must_use]
-    pub(crate) fn stable_end(&self) -> Offset {
+    pub fn stable_end(&self) -> Offset {
         let inner = self.inner.lock();
         self.last_stable_offset(&inner, inner.high_watermark)
     }
 
     /// Waits until it does what the metadata said last: an append or a cut may have to end first.
-    pub(crate) async fn role_taken_up(self: &Arc<Self>) {
+    pub async fn role_taken_up(self: &Arc<Self>) {
         let wait = FetchWait::missing(i64::MAX);
         let _guard = self.wait(Arc::clone(&wait));
         while self.inner.lock().next_role.is_some() {
@@ -245,7 +248,7 @@ impl Partition {
     ///
     /// # Errors
     /// Where this node does not lead, or not for long enough to know.
-    pub(crate) fn visible_end(&self, isolation: Isolation) -> Result<Offset, FetchError> {
+    pub fn visible_end(&self, isolation: Isolation) -> Result<Offset, FetchError> {
         let inner = self.inner.lock();
         let leader = inner.role.leader().ok_or(FetchError::NotLeader)?;
         let high_watermark =
@@ -257,7 +260,7 @@ impl Partition {
     }
 
     /// The end of what a consumer may see, unless this node does not lead in `epoch`.
-    pub(crate) fn end_in_epoch(&self, epoch: LeaderEpoch, isolation: Isolation) -> Option<Offset> {
+    pub fn end_in_epoch(&self, epoch: LeaderEpoch, isolation: Isolation) -> Option<Offset> {
         let inner = self.inner.lock();
         let leader = inner.role.leader().filter(|leader| leader.leader_epoch() == epoch)?;
         Some(match isolation {
@@ -293,7 +296,7 @@ impl Partition {
     ///
     /// # Errors
     /// Where it is not the one in which this node leads, or serves.
-    pub(crate) fn check_leader_epoch(
+    pub fn check_leader_epoch(
         &self,
         believed: LeaderEpoch,
         source: Source,
@@ -351,7 +354,7 @@ impl Partition {
     }
 
     /// [`Self::fetch`] for a response. Blocks. Like that, it fails for an evicted offset.
-    pub(crate) fn fetch_blocking(&self, request: ReadRequest) -> Result<PartitionRead, FetchError> {
+    pub fn fetch_blocking(&self, request: ReadRequest) -> Result<PartitionRead, FetchError> {
         let ReadRequest { from, max_bytes, at_least_one, isolation, source } = request;
         let Fetched {
             records,
@@ -369,7 +372,7 @@ impl Partition {
 
     /// Like [`Self::fetch_blocking`], but sets `needs_disk` instead of using a file. Registers
     /// `watch` atomically with the read, also if that fails, so no later change is missed.
-    pub(crate) fn fetch_cached(
+    pub fn fetch_cached(
         &self,
         request: ReadRequest,
         watch: Option<Watch<'_>>,
@@ -459,12 +462,12 @@ impl Partition {
     }
 
     /// Ends a watch that [`Self::fetch_cached`] registered, if it has not ended yet.
-    pub(crate) fn unwatch(&self, watch: Watch<'_>) {
+    pub fn unwatch(&self, watch: Watch<'_>) {
         self.inner.lock().fetches.remove(watch.wait, Some(watch.slot));
     }
 
     /// Notifies `wait` of every commit and change until the guard is dropped.
-    pub(crate) fn wait(self: &Arc<Self>, wait: Arc<FetchWait>) -> WaitGuard {
+    pub fn wait(self: &Arc<Self>, wait: Arc<FetchWait>) -> WaitGuard {
         let mut inner = self.inner.lock();
         let state = self.fetch_state(&inner);
         inner.fetches.handle_state(state);
@@ -505,7 +508,7 @@ impl Inner {
 
 /// Keeps a fetch registered with a partition.
 #[derive(Debug)]
-pub(crate) struct WaitGuard {
+pub struct WaitGuard {
     partition: Arc<Partition>,
     wait: Arc<FetchWait>,
 }

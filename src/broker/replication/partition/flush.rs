@@ -2,17 +2,15 @@
 
 use std::{sync::Arc, time::Duration};
 
+use ottla_log::{Log, LogError};
 use tokio::time::Instant;
 
 use super::{AppendError, Inner, Partition, role::Role};
-use crate::{
-    log::{Log, LogError},
-    replication::SPACE_RETRY,
-};
+use crate::SPACE_RETRY;
 
 /// A flush that waits in the queue of a log directory.
 #[derive(Debug)]
-pub(in crate::replication) struct FlushRequest {
+pub(crate) struct FlushRequest {
     partition: Arc<Partition>,
     /// The number under which the follower's core requested it, if it did.
     follower_number: Option<u64>,
@@ -20,20 +18,20 @@ pub(in crate::replication) struct FlushRequest {
 }
 
 impl FlushRequest {
-    pub(in crate::replication) fn log(&self) -> Arc<Log> {
+    pub(crate) fn log(&self) -> Arc<Log> {
         self.partition.log()
     }
 
-    pub(in crate::replication) fn age(&self) -> Duration {
+    pub(crate) fn age(&self) -> Duration {
         self.requested.elapsed()
     }
 
     /// Queues the flush in the directory that currently stores the log.
-    pub(in crate::replication) fn schedule(self) {
+    pub(crate) fn schedule(self) {
         Arc::clone(self.partition.io()).schedule_flush(self);
     }
 
-    pub(in crate::replication) fn complete(self, outcome: Result<(), LogError>) {
+    pub(crate) fn complete(self, outcome: Result<(), LogError>) {
         if outcome.as_ref().is_err_and(LogError::is_no_space) {
             // No sync has failed: a file that must precede it could not be written.
             let Self { partition, follower_number, requested } = self;

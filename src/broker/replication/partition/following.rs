@@ -4,22 +4,20 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ottla_core::base::{BrokerEpoch, LeaderEpoch, NodeId, Offset, Planted};
+use ottla_log::{Append, AppendError, Arrivals, History, Log, LogError, Origin};
+use ottla_transport::StreamClass;
 use parking_lot::MutexGuard;
 use tracing::{error, info, warn};
 
 use super::{Assignment, Inner, Partition, rebuild, role::Role, standing::Conflict};
 use crate::{
-    log::{Append, AppendError, Arrivals, History, Log, LogError, Origin},
-    peers::transport::StreamClass,
-    replication::{
-        Bug,
-        follower::{self, Action, Follower, FollowerConfig},
-        io::BacklogShare,
-        space,
-        streams::Upstream,
-        subscription::{Answer, Refusal, Session},
-        wire::Pushed,
-    },
+    Bug,
+    follower::{self, Action, Follower, FollowerConfig},
+    io::BacklogShare,
+    space,
+    streams::Upstream,
+    subscription::{Answer, Refusal, Session},
+    wire::Pushed,
 };
 
 /// The pause before a leader is followed anew that sent what does not fit.
@@ -74,7 +72,7 @@ enum Change {
 
 impl Partition {
     /// The leader has answered a subscription.
-    pub(in crate::replication) fn answered(self: &Arc<Self>, session: Session, answer: Answer) {
+    pub(crate) fn answered(self: &Arc<Self>, session: Session, answer: Answer) {
         let now_ms = self.shared.now_ms();
         let mut inner = self.inner.lock();
         if let Role::Following(following) = &mut inner.role {
@@ -93,11 +91,7 @@ impl Partition {
     }
 
     /// The leader has responded to a subscription with the state at its local start offset.
-    pub(in crate::replication) fn handle_history(
-        self: &Arc<Self>,
-        session: Session,
-        history: History,
-    ) {
+    pub(crate) fn handle_history(self: &Arc<Self>, session: Session, history: History) {
         let mut inner = self.inner.lock();
         if let Role::Following(following) = &mut inner.role {
             following.core.handle_history(session, history, self.shared.now_ms());
@@ -107,7 +101,7 @@ impl Partition {
 
     /// Handles a push once the log directory's backlog has capacity for it. If the disk is stalled, the
     /// follower drops the records and subscribes again later.
-    pub(in crate::replication) async fn receive(self: &Arc<Self>, pushed: Pushed) {
+    pub(crate) async fn receive(self: &Arc<Self>, pushed: Pushed) {
         let backlog = &self.io().backlog;
         if pushed.records.is_empty() || !backlog.is_full() || backlog.wait_for_capacity().await {
             return self.pushed(pushed);
@@ -120,7 +114,7 @@ impl Partition {
     }
 
     /// Handles a push from the leader.
-    pub(in crate::replication) fn pushed(self: &Arc<Self>, pushed: Pushed) {
+    pub(crate) fn pushed(self: &Arc<Self>, pushed: Pushed) {
         let now_ms = self.shared.now_ms();
         let Pushed { session, from, progress, mut records } = pushed;
         if records.len() <= COPIED_MAX_BYTES {
@@ -161,7 +155,7 @@ impl Partition {
     }
 
     /// A subscription has ended at the leader, or its stream was lost.
-    pub(in crate::replication) fn closed(self: &Arc<Self>, session: Session, why: Option<Refusal>) {
+    pub(crate) fn closed(self: &Arc<Self>, session: Session, why: Option<Refusal>) {
         let now_ms = self.shared.now_ms();
         let mut inner = self.inner.lock();
         if let Role::Following(following) = &mut inner.role {

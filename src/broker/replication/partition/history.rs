@@ -11,7 +11,7 @@ const EPOCHS_MAX: usize = 1_024;
 
 impl Partition {
     /// The epoch in which this replica leads, or whose leader has confirmed that their logs match.
-    pub(crate) fn confirmed_epoch(&self) -> Option<LeaderEpoch> {
+    pub fn confirmed_epoch(&self) -> Option<LeaderEpoch> {
         match &self.inner.lock().role {
             Role::Following(following) if !following.core.is_following() => None,
             role => role.leader_epoch(),
@@ -20,7 +20,7 @@ impl Partition {
 
     /// Leader epochs that end after `from`. Below each offset, this log matches that of the epoch's
     /// leader.
-    pub(crate) fn history(&self, from: Offset) -> Vec<(LeaderEpoch, Offset)> {
+    pub fn history(&self, from: Offset) -> Vec<(LeaderEpoch, Offset)> {
         let (log, confirmed) = (self.log(), self.confirmed_epoch());
         let (epochs, log_end) = log.epochs_and_end();
         let ends = epochs.iter().skip(1).map(|next| next.start_offset).chain([log_end]);
@@ -31,7 +31,7 @@ impl Partition {
     }
 
     /// Applies a deletion that a peer with the same history has applied. Blocks.
-    pub(crate) fn adopt_log_start(self: &Arc<Self>, start: Offset) -> Result<(), FetchError> {
+    pub fn adopt_log_start(self: &Arc<Self>, start: Offset) -> Result<(), FetchError> {
         // Only committed records are deleted, whatever high watermark this replica knows.
         self.delete_checked(|_| Ok((start, start))).map(drop)
     }

@@ -8,20 +8,18 @@ use ottla_core::{
     config::{ThrottledReplicas, TopicConfig},
     protocol::batch::Header,
 };
+use ottla_log::{LogError, StampedHeader};
+use ottla_transport::StreamClass;
 use tokio::time::Instant;
 
 use super::{AppendError, Carrier, Inner, Partition, role::Role};
 use crate::{
-    log::{LogError, StampedHeader},
-    peers::transport::StreamClass,
-    replication::{
-        io::DirectoryIo,
-        leader::{AlterError, AlterPartition, Leader, Push},
-        streams::{Downstream, Permit, Priority},
-        subscription::{Answer, Progress, Refusal, Session, Subscribe},
-        tail::Tail,
-        throttle::{Budget, Gates},
-    },
+    io::DirectoryIo,
+    leader::{AlterError, AlterPartition, Leader, Push},
+    streams::{Downstream, Permit, Priority},
+    subscription::{Answer, Progress, Refusal, Session, Subscribe},
+    tail::Tail,
+    throttle::{Budget, Gates},
 };
 
 /// The most that one frame carries, unless a single batch is larger.
@@ -68,7 +66,7 @@ enum Queued {
 }
 
 /// The outcome of a follower's turn on its stream.
-pub(in crate::replication) enum Turn<'a> {
+pub(crate) enum Turn<'a> {
     Nothing,
     /// A push to send. `records` are batches in parts, and may be empty.
     Push {
@@ -87,7 +85,7 @@ pub(in crate::replication) enum Turn<'a> {
 }
 
 /// A push whose batches must be read from the log.
-pub(in crate::replication) struct LogRead<'a> {
+pub(crate) struct LogRead<'a> {
     partition: Arc<Partition>,
     io: Arc<DirectoryIo>,
     stream: &'a Downstream,
@@ -97,15 +95,15 @@ pub(in crate::replication) struct LogRead<'a> {
 }
 
 /// A [`LogRead`] with its batches and the number of bytes that follow them in the log.
-pub(in crate::replication) struct FinishedRead<'a>(LogRead<'a>, Result<(Bytes, u64), Refusal>);
+pub(crate) struct FinishedRead<'a>(LogRead<'a>, Result<(Bytes, u64), Refusal>);
 
 impl<'a> LogRead<'a> {
-    pub(in crate::replication) const fn io(&self) -> &Arc<DirectoryIo> {
+    pub(crate) const fn io(&self) -> &Arc<DirectoryIo> {
         &self.io
     }
 
     /// Reads on the directory's read threads.
-    pub(in crate::replication) async fn run(self) -> FinishedRead<'a> {
+    pub(crate) async fn run(self) -> FinishedRead<'a> {
         let partition = Arc::clone(&self.partition);
         let (from, end, max_bytes) = (self.pushing.from, self.end, self.permit.max_bytes());
         let read = self.io.reader.run(move || partition.read_batches(from, end, max_bytes)).await;
@@ -115,7 +113,7 @@ impl<'a> LogRead<'a> {
 
 impl FinishedRead<'_> {
     /// Completes the push. The stream must send it before the subscription's next turn.
-    pub(in crate::replication) fn into_turn(self) -> (Session, Turn<'static>) {
+    pub(crate) fn into_turn(self) -> (Session, Turn<'static>) {
         let Self(LogRead { partition, stream, pushing, permit, .. }, read) = self;
         (pushing.session, partition.push_read(stream, pushing, read, permit))
     }
@@ -228,7 +226,7 @@ impl Partition {
     }
 
     /// Like [`Self::apply_retention`], but ignores `retention.ms` unless `by_time` is set.
-    pub(crate) fn apply_retention_with(
+    pub fn apply_retention_with(
         self: &Arc<Self>,
         now_ms: i64,
         by_time: bool,
@@ -269,11 +267,7 @@ impl Partition {
     }
 
     /// A follower wants to be served by `stream`, and is answered on it.
-    pub(in crate::replication) fn subscribe(
-        self: &Arc<Self>,
-        stream: &Arc<Downstream>,
-        subscribe: &Subscribe,
-    ) {
+    pub(crate) fn subscribe(self: &Arc<Self>, stream: &Arc<Downstream>, subscribe: &Subscribe) {
         self.handle_subscribe(&mut self.inner.lock(), stream, subscribe);
     }
 
@@ -336,12 +330,7 @@ impl Partition {
     }
 
     /// A follower holds what comes before `end`.
-    pub(in crate::replication) fn acknowledged(
-        self: &Arc<Self>,
-        node: NodeId,
-        session: Session,
-        end: Offset,
-    ) {
+    pub(crate) fn acknowledged(self: &Arc<Self>, node: NodeId, session: Session, end: Offset) {
         let now_ms = self.shared.now_ms();
         let mut inner = self.inner.lock();
         let Role::Leading(leading) = &mut inner.role else { return };
@@ -350,7 +339,7 @@ impl Partition {
     }
 
     /// A follower's subscription is over.
-    pub(in crate::replication) fn unsubscribed(self: &Arc<Self>, node: NodeId, session: Session) {
+    pub(crate) fn unsubscribed(self: &Arc<Self>, node: NodeId, session: Session) {
         let mut inner = self.inner.lock();
         inner.early.retain(|_, (_, subscribe)| subscribe.session != session);
         if let Role::Leading(leading) = &mut inner.role {
@@ -368,7 +357,7 @@ impl Partition {
     }
 
     /// The controller has answered a question about the ISR, maybe one of an earlier leadership.
-    pub(in crate::replication) fn altered(
+    pub(crate) fn altered(
         self: &Arc<Self>,
         asked: &AlterPartition,
         answer: Result<(), AlterError>,
@@ -385,7 +374,7 @@ impl Partition {
 
     /// Decides what to send to a follower next, without disk I/O. `can_read` reports whether the
     /// stream may start a read in a directory.
-    pub(in crate::replication) fn next_turn<'a>(
+    pub(crate) fn next_turn<'a>(
         self: &Arc<Self>,
         stream: &'a Downstream,
         session: Session,

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ottla_core::base::LeaderEpoch;
+use ottla_log::{Append, AppendError, Origin, Writer};
 
 use super::{Partition, role::Role};
-use crate::log::{Append, AppendError, Origin, Writer};
 
 impl Partition {
     /// Appends and flushes committed batches that continue the log, as the leader of `written_in`
@@ -14,7 +14,7 @@ impl Partition {
     ///
     /// Returns `None` without a change if the partition has a leader, or if an unclean election or a
     /// mirror's failback may have dropped those batches.
-    pub(crate) async fn extend_lost_tail(
+    pub async fn extend_lost_tail(
         self: &Arc<Self>,
         batches: Vec<Bytes>,
         written_in: LeaderEpoch,

@@ -16,15 +16,13 @@ use ottla_core::{
     link::{LocalError, MirrorLog, MirrorPartition, MirrorPosition, OpenTransaction, Phase},
     protocol::batch::Header,
 };
+use ottla_log::{FileSlice, Log, LogError, Origin};
 use parking_lot::MutexGuard;
 
 use super::{
     Acks, AppendError, Assignment, Carrier, FetchError, Inner, Partition, transactions::WriteCheck,
 };
-use crate::{
-    log::{self, FileSlice, Log, LogError, Origin},
-    replication::leader::Leader,
-};
+use crate::leader::Leader;
 
 /// How often a promotion checks whether the ISR has stored the log start offset.
 const ISR_POLL: Duration = Duration::from_millis(20);
@@ -52,14 +50,14 @@ impl Inner {
 
 impl Partition {
     /// Whether only a cluster link may write to it or delete its records.
-    pub(crate) fn is_read_only_mirror(&self) -> bool {
+    pub fn is_read_only_mirror(&self) -> bool {
         self.inner.lock().read_only_phase().is_some()
     }
 
     /// This node's leadership of a read-only mirror in `leader_epoch`. Waits for a pending role
     /// change and its truncation. `None` if the node then does not lead in that epoch, if the
     /// partition is writable, or if its log is offline.
-    pub(crate) async fn mirror_log(
+    pub async fn mirror_log(
         self: &Arc<Self>,
         leader_epoch: LeaderEpoch,
     ) -> Option<Arc<dyn MirrorLog>> {
@@ -115,7 +113,7 @@ impl Partition {
             let lacks_space = matches!(&outcome, Ok(Err(error)) if error.is_no_space());
             if lacks_space {
                 // The role change below repeats it.
-                tokio::time::sleep(crate::replication::SPACE_RETRY).await;
+                tokio::time::sleep(crate::SPACE_RETRY).await;
             }
             let (mut inner, log) = (partition.inner.lock(), partition.log());
             inner.writing = false;
@@ -321,8 +319,10 @@ const fn append_error(error: &AppendError) -> LocalError {
     match error {
         AppendError::NotLeader => LocalError::NotLeader,
         AppendError::NotEnoughReplicas => LocalError::NotEnoughReplicas,
-        AppendError::Log(log::AppendError::Log(error)) => log_error(error),
-        AppendError::Log(log::AppendError::UnexpectedOffset { .. }) => LocalError::UnexpectedEnd,
+        AppendError::Log(ottla_log::AppendError::Log(error)) => log_error(error),
+        AppendError::Log(ottla_log::AppendError::UnexpectedOffset { .. }) => {
+            LocalError::UnexpectedEnd
+        }
         // `ReadOnlyMirror` means records in a stopping partition.
         AppendError::Log(_)
         | AppendError::ReadOnlyMirror

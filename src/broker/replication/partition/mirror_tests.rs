@@ -12,6 +12,9 @@ use ottla_core::{
         Attributes, Batch, BatchBuilder, BatchOptions, Header, Marker, NewRecord, Producer,
     },
 };
+use ottla_log::{LogConfig, LogDirectory, Origin, SimDir, SimFault, SimOperation, StoredCopy};
+use ottla_logging::CapturedLogs;
+use ottla_tiering::tier_reader::{TierReader, simulated::SimulatedStore as Store};
 use tokio::time;
 
 use super::{
@@ -19,14 +22,9 @@ use super::{
     role::Role,
 };
 use crate::{
-    captured_logs::CapturedLogs,
-    log::{LogConfig, LogDirectory, Origin, SimDir, SimFault, SimOperation, StoredCopy},
-    replication::{
-        subscription::{Answer, Progress, Session},
-        tests::{NODE, NOW_MS, batch, registration, replica, replica_in},
-        wire::Pushed,
-    },
-    tiering::tier_reader::{TierReader, simulated::SimulatedStore as Store},
+    subscription::{Answer, Progress, Session},
+    tests::{NODE, NOW_MS, batch, registration, replica, replica_in},
+    wire::Pushed,
 };
 
 const OTHER: NodeId = NodeId(2);
@@ -272,7 +270,7 @@ async fn push(partition: &Arc<Partition>, session: Session, start: i64, records:
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_truncates_committed_records_without_reporting_a_loss() {
-    let logs = CapturedLogs::warnings_of("ottla_broker::replication::partition");
+    let logs = CapturedLogs::warnings_of("ottla_replication::partition");
     let partition = new_replica();
     let session = follow(&partition, 0, COPYING).await;
     push(&partition, session, 0, plain(0..4)).await;
@@ -299,7 +297,7 @@ async fn a_truncation_into_evicted_records_waits_for_the_store_and_reopens_a_tra
         let mut batches = [plain(0..1).to_vec(), transactional(1).bytes().to_vec(), marker];
         batches.iter_mut().for_each(|batch| batch[12..16].fill(0));
         let (log, end, leader_epoch) = (partition.log(), Offset(3), LeaderEpoch(0));
-        let how = crate::log::Append {
+        let how = ottla_log::Append {
             origin: Origin::Replication,
             leader_epoch,
             log_append_time_ms: None,

@@ -55,15 +55,17 @@ use ottla_core::{
     config::TopicConfig,
     link::MirrorPartition,
 };
+use ottla_log::Log;
+use ottla_tiering::tier_reader::TierReader;
 use parking_lot::Mutex;
 use tokio::{task::AbortHandle, time::Instant};
 
-pub use self::append::Carrier;
 pub(super) use self::deletion::StartCheckpoints;
-pub(crate) use self::fetch::FetchError;
-pub use self::fetch::{Fetched, Isolation, Source};
-pub(crate) use self::fetch::{Offsets, PartitionRead, ReadRequest, Records};
-pub(crate) use self::transactions::{TxnGuard, TxnProtocol};
+pub use self::{
+    append::Carrier,
+    fetch::{FetchError, Fetched, Isolation, Offsets, PartitionRead, ReadRequest, Records, Source},
+    transactions::{TxnGuard, TxnProtocol},
+};
 use self::{
     append::PendingAppend, deletion::WaitingDeletions, following::Replicated, role::Role,
     transactions::TxnGuards,
@@ -88,10 +90,6 @@ use super::{
     throttle::Throttles,
     topic_traffic::TopicTraffic,
     waiting::{Reply, WaitingFetches, WaitingWrites},
-};
-use crate::{
-    log::{self, Log},
-    tiering::tier_reader::TierReader,
 };
 
 /// When a producer hears of its write.
@@ -131,7 +129,7 @@ pub enum AppendError {
     OutOfTurn,
     /// The log refused or failed.
     #[error(transparent)]
-    Log(#[from] log::AppendError),
+    Log(#[from] ottla_log::AppendError),
     /// A marker ended the batch's transaction before the batch could be appended.
     #[error("the batch's transaction has already ended in this partition: abort it and retry")]
     TransactionEnded,
@@ -319,7 +317,7 @@ impl Partition {
     }
 
     /// The traffic counters of its topic.
-    pub(crate) fn traffic(&self) -> &TopicTraffic {
+    pub fn traffic(&self) -> &TopicTraffic {
         &self.traffic
     }
 
@@ -330,7 +328,7 @@ impl Partition {
     }
 
     /// The thread pools of the directory that currently stores the log.
-    pub(crate) fn io(&self) -> &Arc<DirectoryIo> {
+    pub fn io(&self) -> &Arc<DirectoryIo> {
         let log = self.log.load();
         let io = self.shared.io.iter().find(|io| io.stores(&log));
         io.expect("the log is in a directory of this node")
@@ -356,19 +354,19 @@ impl Partition {
 
     /// Whether this node leads and has too few replicas in sync to take an `acks=all` write.
     #[must_use]
-    pub(crate) fn is_under_min_isr(&self) -> bool {
+    pub fn is_under_min_isr(&self) -> bool {
         self.inner.lock().role.leader().is_some_and(|leader| !leader.has_min_isr())
     }
 
     /// Whether this node leads, and the loss of one in-sync replica would stop `acks=all` writes.
-    pub(crate) fn is_at_min_isr(&self) -> bool {
+    pub fn is_at_min_isr(&self) -> bool {
         let inner = self.inner.lock();
         let registration = inner.role.leader().map(Leader::registration);
         registration.is_some_and(|it| it.isr.len() == it.min_isr())
     }
 
     /// The committed records that this replica is known to lack. `None` unless it follows.
-    pub(crate) fn follower_lag_records(&self) -> Option<i64> {
+    pub fn follower_lag_records(&self) -> Option<i64> {
         let Role::Following(following) = &self.inner.lock().role else { return None };
         Some(following.core.lag_records())
     }

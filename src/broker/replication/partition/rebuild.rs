@@ -4,10 +4,10 @@
 //! from an older copy would keep the deleted keys and the open transactions. A snapshot of a running
 //! node looks like a crash, so the log's age decides as well as known loss.
 
+use ottla_log::{Log, LogError};
 use tracing::warn;
 
 use super::{Inner, Partition};
-use crate::log::{Log, LogError};
 
 impl Partition {
     /// Whether a gap in the leader's next batches may hide a tombstone or marker for this log.

@@ -6,29 +6,27 @@
 use std::{io, ops::Range, sync::Arc};
 
 use ottla_core::{base::Offset, protocol::batch::Batch};
+use ottla_log::{LogError, OpenTransactions, Operation, ReadLimits, StorageError};
+use ottla_tiering::{
+    tier::Place,
+    tier_reader::{ReadError, RemoteRead, Replica, TierReader},
+};
 
 use super::{FetchError, Isolation, Partition, PartitionRead, ReadRequest, Source, fetch::Records};
-use crate::{
-    log::{LogError, OpenTransactions, Operation, ReadLimits, StorageError},
-    tiering::{
-        tier::Place,
-        tier_reader::{ReadError, RemoteRead, Replica, TierReader},
-    },
-};
 
 impl Partition {
     /// `None` on a node without an object store.
-    pub(crate) fn tier_reader(&self) -> Option<&TierReader> {
+    pub fn tier_reader(&self) -> Option<&TierReader> {
         self.shared.tier_reader.get()
     }
 
-    pub(crate) fn is_evicted(&self, offset: Offset) -> bool {
+    pub fn is_evicted(&self, offset: Offset) -> bool {
         self.log.load().evicted_offsets().is_some_and(|evicted| evicted.contains(&offset))
     }
 
     /// [`Self::fetch_blocking`] for an evicted offset. It does not wait if the records are cached.
     /// Without `may_download`, it returns none unless they are.
-    pub(crate) async fn fetch_remote(
+    pub async fn fetch_remote(
         self: Arc<Self>,
         request: ReadRequest,
         may_download: bool,
@@ -103,7 +101,7 @@ impl Partition {
     }
 
     /// [`TierReader::batch_for_timestamp`] from the log start offset on.
-    pub(crate) async fn evicted_batch_for_timestamp(
+    pub async fn evicted_batch_for_timestamp(
         &self,
         timestamp_ms: i64,
         offsets: Range<Offset>,
@@ -115,7 +113,7 @@ impl Partition {
     }
 
     /// See [`TierReader::newest_batches`].
-    pub(crate) async fn newest_evicted_batches(
+    pub async fn newest_evicted_batches(
         &self,
         at_least_ms: i64,
         end: Offset,
@@ -126,10 +124,7 @@ impl Partition {
     }
 
     /// [`TierReader::uploaded_end`] for the topic's current remote incarnation.
-    pub(crate) async fn uploaded_end(
-        &self,
-        incarnation: u64,
-    ) -> Result<Option<Offset>, FetchError> {
+    pub async fn uploaded_end(&self, incarnation: u64) -> Result<Option<Offset>, FetchError> {
         let log = self.log();
         let replica = self.replica(incarnation, log.log_start_offset()..log.local_start_offset());
         let end = self.required_reader()?.uploaded_end(&replica);

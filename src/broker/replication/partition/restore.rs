@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
+use ottla_log::Log;
+
 use super::{Partition, role::Role};
-use crate::log::Log;
 
 impl Partition {
     /// Runs `job` as the log's only writer, and treats every record as committed afterwards. It
     /// completes even if the caller is cancelled.
     ///
     /// Returns `None` without running it if the restore has ended or another writer is active.
-    pub(crate) async fn change_restored_log<T: Send + 'static>(
+    pub async fn change_restored_log<T: Send + 'static>(
         self: &Arc<Self>,
         job: impl FnOnce(&Arc<Log>) -> T + Send + 'static,
     ) -> Option<T> {

@@ -11,7 +11,7 @@ use parking_lot::MutexGuard;
 use tracing::warn;
 
 use super::{Inner, Partition, Shared, following::Following, leading::Leading};
-use crate::replication::{
+use crate::{
     AppendError, Bug,
     leader::{self, IsrChange, Leader, LeaderConfig, Registration},
     rejections::IN_FLIGHT_MS,
@@ -47,7 +47,7 @@ impl Role {
 
 /// What the metadata gives a replica to do.
 #[derive(Debug, Clone)]
-pub(in crate::replication) enum Assignment {
+pub(crate) enum Assignment {
     /// Nothing: nobody leads, or this process is not registered yet.
     Rest,
     /// Lead. The balancer is adding those that are named.
@@ -64,16 +64,12 @@ pub(in crate::replication) enum Assignment {
 impl Partition {
     /// [`Self::assign_with`] for a partition that was never a mirror.
     #[cfg(test)]
-    pub(in crate::replication) fn assign(
-        self: &Arc<Self>,
-        assignment: Assignment,
-        config: Arc<TopicConfig>,
-    ) {
+    pub(crate) fn assign(self: &Arc<Self>, assignment: Assignment, config: Arc<TopicConfig>) {
         self.assign_with(assignment, None, config);
     }
 
     /// Applies the role, the mirror state and the configuration of one metadata image.
-    pub(in crate::replication) fn assign_with(
+    pub(crate) fn assign_with(
         self: &Arc<Self>,
         assignment: Assignment,
         mirror: Option<MirrorPartition>,
@@ -260,7 +256,7 @@ impl Partition {
     }
 
     /// Stops leading and following.
-    pub(in crate::replication) fn rest(self: &Arc<Self>) {
+    pub(crate) fn rest(self: &Arc<Self>) {
         let mut inner = self.inner.lock();
         self.retire(&mut inner);
         inner.next_role = (inner.writing || inner.held).then_some(Assignment::Rest);

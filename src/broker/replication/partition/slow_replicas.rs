@@ -5,21 +5,21 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use ottla_core::base::NodeId;
 
 use super::{Partition, role::Role};
-use crate::replication::leader::{Leader, SlowPolicy};
+use crate::leader::{Leader, SlowPolicy};
 
 impl Partition {
     /// See [`Leader::slow_followers`]. Empty unless this replica leads.
-    pub(crate) fn slow_followers(&self) -> Vec<NodeId> {
+    pub fn slow_followers(&self) -> Vec<NodeId> {
         self.inner.lock().role.leader().into_iter().flat_map(Leader::slow_followers).collect()
     }
 
     /// See [`Leader::absent_followers`]. Empty unless this replica leads.
-    pub(crate) fn absent_followers(&self) -> Vec<NodeId> {
+    pub fn absent_followers(&self) -> Vec<NodeId> {
         self.inner.lock().role.leader().into_iter().flat_map(Leader::absent_followers).collect()
     }
 
     /// See [`Leader::overdue_followers`]. Empty unless this replica leads.
-    pub(crate) fn overdue_followers(&self) -> Vec<NodeId> {
+    pub fn overdue_followers(&self) -> Vec<NodeId> {
         let (inner, now_ms) = (self.inner.lock(), self.shared.now_ms());
         inner
             .role
@@ -30,7 +30,7 @@ impl Partition {
     }
 
     /// Whether it leads on a disk whose appends or reads hang, and the other ISR members are a quorum.
-    pub(crate) fn hangs_beside_quorum(&self, timeout: Duration) -> bool {
+    pub fn hangs_beside_quorum(&self, timeout: Duration) -> bool {
         let is_judged = self.shared.slow_policy.lock().threshold_ms.is_some();
         let can_leave = |leader: &Leader| leader.registration().isr.len() > leader.quorum();
         is_judged
@@ -39,17 +39,17 @@ impl Partition {
     }
 
     /// Whether its disk's reads hang. Any other ISR member is then a better leader.
-    pub(crate) fn reads_hang(&self) -> bool {
+    pub fn reads_hang(&self) -> bool {
         self.shared.slow_policy.lock().threshold_ms.is_some() && self.io().reader.is_stalled()
     }
 
     /// See [`Leader::resign`]. Returns `false` unless this replica leads.
-    pub(crate) fn resign(self: &Arc<Self>, successors: BTreeSet<NodeId>) -> bool {
+    pub fn resign(self: &Arc<Self>, successors: BTreeSet<NodeId>) -> bool {
         self.tell_leader(|leader| leader.resign(successors)).is_some()
     }
 
     /// This node cannot connect to `nodes`. Returns whether the leader resigns because of that.
-    pub(crate) fn handle_unreachable(
+    pub fn handle_unreachable(
         self: &Arc<Self>,
         nodes: &BTreeSet<NodeId>,
         may_resign: bool,
@@ -72,7 +72,7 @@ impl Partition {
         self.tell_leader(tell).unwrap_or(false)
     }
 
-    pub(in crate::replication) fn set_slow_policy(self: &Arc<Self>, policy: SlowPolicy) {
+    pub(crate) fn set_slow_policy(self: &Arc<Self>, policy: SlowPolicy) {
         self.tell_leader(|leader| leader.set_slow_policy(policy));
     }
 

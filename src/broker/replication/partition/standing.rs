@@ -4,26 +4,27 @@
 use std::{ops::Range, sync::Arc};
 
 use ottla_core::base::{LeaderEpoch, NodeId, Offset};
+use ottla_metadata::LogReport;
 use tracing::error;
 
 use super::{Inner, Partition, role::Role};
-use crate::{control::metadata::LogReport, replication::log_report};
+use crate::log_report;
 
 /// What the metadata says about the replica, besides its role.
 #[derive(Debug, Clone, Default)]
-pub(in crate::replication) struct Standing {
-    pub(in crate::replication) is_in_sync: bool,
+pub(crate) struct Standing {
+    pub(crate) is_in_sync: bool,
     /// Whether at least two replicas are in sync.
-    pub(in crate::replication) is_replicated: bool,
+    pub(crate) is_replicated: bool,
     /// The leader epoch, if the partition is leaderless and the controller takes reports.
-    pub(in crate::replication) leaderless_in: Option<LeaderEpoch>,
+    pub(crate) leaderless_in: Option<LeaderEpoch>,
     /// See
-    /// [`MetadataImage::unclean_epoch`](crate::control::metadata::MetadataImage::unclean_epoch).
-    pub(in crate::replication) unclean_epoch: Option<LeaderEpoch>,
+    /// [`MetadataImage::unclean_epoch`](ottla_metadata::MetadataImage::unclean_epoch).
+    pub(crate) unclean_epoch: Option<LeaderEpoch>,
     /// Whether the partition waits for its history from the object store.
-    pub(in crate::replication) is_restoring: bool,
+    pub(crate) is_restoring: bool,
     /// The replicas that a reassignment is adding.
-    pub(in crate::replication) adding: Vec<NodeId>,
+    pub(crate) adding: Vec<NodeId>,
 }
 
 /// How far a follower's conflict has been handled.
@@ -37,14 +38,14 @@ pub(super) enum Conflict {
 
 impl Partition {
     /// The committed offsets that this follower has and its leader lacks.
-    pub(crate) fn conflict(&self) -> Option<Range<Offset>> {
+    pub fn conflict(&self) -> Option<Range<Offset>> {
         let Role::Following(following) = &self.inner.lock().role else { return None };
         following.core.conflict()
     }
 
     /// Gives up the offsets of [`Self::conflict`], and returns them. They are kept in `*.discarded`
     /// files.
-    pub(crate) fn accept_conflict(self: &Arc<Self>) -> Option<Range<Offset>> {
+    pub fn accept_conflict(self: &Arc<Self>) -> Option<Range<Offset>> {
         let mut inner = self.inner.lock();
         let Role::Following(following) = &mut inner.role else { return None };
         let dropped = following.core.conflict()?;
@@ -55,7 +56,7 @@ impl Partition {
     }
 
     /// `None` unless the partition is leaderless and the log's end can no longer change.
-    pub(crate) fn log_report(&self) -> Option<LogReport> {
+    pub fn log_report(&self) -> Option<LogReport> {
         let (inner, log) = (self.inner.lock(), self.log());
         let is_idle = matches!(inner.role, Role::Idle) && !inner.writing && !log.is_offline();
         let leader_epoch = inner.standing.leaderless_in.filter(|_| is_idle)?;
@@ -67,24 +68,24 @@ impl Partition {
     }
 
     /// Returns whether the value changed.
-    pub(in crate::replication) fn set_repairing(self: &Arc<Self>, is_repairing: bool) -> bool {
+    pub(crate) fn set_repairing(self: &Arc<Self>, is_repairing: bool) -> bool {
         let mut inner = self.inner.lock();
         let was_repairing = std::mem::replace(&mut inner.is_repairing, is_repairing);
         self.follow_on(inner);
         was_repairing != is_repairing
     }
 
-    pub(in crate::replication) fn is_repairing(&self) -> bool {
+    pub(crate) fn is_repairing(&self) -> bool {
         self.inner.lock().is_repairing
     }
 
     /// Whether the metadata lists this replica in the ISR.
-    pub(crate) fn is_in_sync(&self) -> bool {
+    pub fn is_in_sync(&self) -> bool {
         self.inner.lock().standing.is_in_sync
     }
 
     /// Call before the role of the same image is assigned.
-    pub(in crate::replication) fn set_standing(&self, standing: Standing) {
+    pub(crate) fn set_standing(&self, standing: Standing) {
         let mut inner = self.inner.lock();
         inner.may_be_restored &= !standing.is_in_sync;
         inner.standing = standing;

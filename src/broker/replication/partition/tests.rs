@@ -13,20 +13,18 @@ use ottla_core::{
     config::TopicConfig,
     protocol::batch::{BatchBuilder, BatchOptions, NewRecord},
 };
+use ottla_log::{Append, LostTail, Origin, SimDir};
+use ottla_logging::CapturedLogs;
+use ottla_transport::StreamClass;
 use tokio::time;
 
 use super::{Acks, AppendError, Assignment, Carrier, Partition, ReadRequest, Source, Standing};
 use crate::{
-    captured_logs::CapturedLogs,
-    log::{Append, LostTail, Origin, SimDir},
-    peers::transport::StreamClass,
-    replication::{
-        FetchWait, Isolation, Watch,
-        streams::Downstream,
-        subscription::{Answer, Progress, Session, Subscribe},
-        tests::{self, NODE, NOW_MS, registration, replica, unflushed},
-        wire::Pushed,
-    },
+    FetchWait, Isolation, Watch,
+    streams::Downstream,
+    subscription::{Answer, Progress, Session, Subscribe},
+    tests::{self, NODE, NOW_MS, registration, replica, unflushed},
+    wire::Pushed,
 };
 
 const EPOCH: LeaderEpoch = LeaderEpoch(3);
@@ -270,7 +268,7 @@ async fn a_follower_that_hears_first_of_its_new_leader_is_served_as_soon_as_that
 #[tokio::test(start_paused = true)]
 async fn an_only_replica_reports_an_unclean_election_if_it_had_lost_its_tail() {
     for has_lost_tail in [false, true] {
-        let logs = CapturedLogs::warnings_of("ottla_broker::replication");
+        let logs = CapturedLogs::warnings_of("ottla_replication");
         let partition = replica(&SimDir::new(), TopicConfig::default(), Blocking::inline());
         if has_lost_tail {
             partition.log().mark_lost_tail(LostTail::new(Offset(10), true)).unwrap();

@@ -5,17 +5,15 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use ottla_core::base::{LeaderEpoch, Offset};
+use ottla_log::{ExportCursor, ExportRequest, Exported, Log, LogError, StoredCopy};
 use tracing::{error, info};
 
 use super::{FetchError, Inner, Partition, role::Role};
 use crate::{
-    log::{ExportCursor, ExportRequest, Exported, Log, LogError, StoredCopy},
-    replication::{
-        leader::Leader,
-        streams::Downstream,
-        subscription::{Answer, Refusal, Subscribe},
-        wire::{HISTORY_MAX_BYTES, HistoryReply},
-    },
+    leader::Leader,
+    streams::Downstream,
+    subscription::{Answer, Refusal, Subscribe},
+    wire::{HISTORY_MAX_BYTES, HistoryReply},
 };
 
 /// How often retention checks whether the ISR has stored the log start offset.
@@ -30,7 +28,7 @@ impl Inner {
 impl Partition {
     /// [`Log::export`] on the leader of `epoch`. `None` also until its high watermark has
     /// reached the start of that epoch. Blocks.
-    pub(crate) fn export(
+    pub fn export(
         &self,
         epoch: LeaderEpoch,
         request: &ExportRequest,
@@ -45,7 +43,7 @@ impl Partition {
     }
 
     /// [`Log::evict`] below this replica's high watermark, in any role. Blocks.
-    pub(crate) fn evict(
+    pub fn evict(
         self: &Arc<Self>,
         copy: StoredCopy,
         newest_ms: Option<i64>,
@@ -62,7 +60,7 @@ impl Partition {
     /// Raises the log start offset for total retention, at most to the high watermark, as the leader
     /// of `epoch`. A read-only mirror allows it too. Returns the log start offset once this node and
     /// the whole ISR have stored it, so the records below it can then leave the bucket.
-    pub(crate) async fn raise_log_start(
+    pub async fn raise_log_start(
         self: &Arc<Self>,
         epoch: LeaderEpoch,
         to: Offset,
@@ -88,7 +86,7 @@ impl Partition {
 
     /// Deletes the evicted offsets if tiering was turned off since they were evicted. Every replica
     /// does so, because each has evicted other offsets.
-    pub(in crate::replication) fn handle_remote_incarnation(self: &Arc<Self>, incarnation: u64) {
+    pub(crate) fn handle_remote_incarnation(self: &Arc<Self>, incarnation: u64) {
         let log = self.log();
         if !log.forget_copies_before(incarnation) {
             return;

@@ -7,25 +7,23 @@ use ottla_core::{
     config::TopicConfig,
     protocol::batch::{BatchBuilder, BatchOptions, NewRecord, Producer},
 };
+use ottla_log::{
+    ExportCursor, ExportRequest, Log, LogConfig, LogDirectory, Origin, RepairSource, SimDir,
+    StoredCopy,
+};
+use ottla_transport::StreamClass;
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 use tokio::time;
 
 use super::{Acks, Assignment, Carrier, FetchError, Partition, Role, Turn};
 use crate::{
-    log::{
-        ExportCursor, ExportRequest, Log, LogConfig, LogDirectory, Origin, RepairSource, SimDir,
-        StoredCopy,
-    },
-    peers::transport::StreamClass,
-    replication::{
-        leader::Registration,
-        log_report,
-        repair::Offer,
-        streams::Downstream,
-        subscription::{Answer, LogView, Progress, Refusal, Session, Subscribe},
-        tests::{NODE, NOW_MS, registration, replica_in},
-        wire::{HistoryReply, Pushed, Reply},
-    },
+    leader::Registration,
+    log_report,
+    repair::Offer,
+    streams::Downstream,
+    subscription::{Answer, LogView, Progress, Refusal, Session, Subscribe},
+    tests::{NODE, NOW_MS, registration, replica_in},
+    wire::{HistoryReply, Pushed, Reply},
 };
 
 /// Each replica is node 1 to itself, and this node to the other.

@@ -8,6 +8,7 @@ use ottla_core::{
     config::TopicConfig,
     protocol::batch::{Attributes, BatchBuilder, BatchOptions, Marker, NewRecord, Producer},
 };
+use ottla_log::SimDir;
 use tokio::time;
 
 use super::{
@@ -15,12 +16,9 @@ use super::{
     TxnProtocol::{self, Explicit, Implicit},
 };
 use crate::{
-    log::{self, SimDir},
-    replication::{
-        FetchWait,
-        rejections::IN_FLIGHT_MS,
-        tests::{NODE, NOW_MS, registration, replica},
-    },
+    FetchWait,
+    rejections::IN_FLIGHT_MS,
+    tests::{NODE, NOW_MS, registration, replica},
 };
 
 const PRODUCER: ProducerId = ProducerId(5);
@@ -72,7 +70,7 @@ const fn abort(epoch: i16, transaction_version: i8) -> Marker {
 }
 
 fn is_fenced<T>(outcome: &Result<T, AppendError>) -> bool {
-    matches!(outcome, Err(AppendError::Log(log::AppendError::InvalidProducerEpoch { .. })))
+    matches!(outcome, Err(AppendError::Log(ottla_log::AppendError::InvalidProducerEpoch { .. })))
 }
 
 #[tokio::test(start_paused = true)]
@@ -117,7 +115,7 @@ async fn the_previous_transactions_marker_does_not_affect_the_next_one() {
     assert!(is_fenced(&leader.end(abort(1, 2)).await));
     let deposed = leader.end(Marker { coordinator_epoch: 0, ..abort(2, 2) }).await;
     let Err(AppendError::Log(error)) = deposed else { panic!("{deposed:?}") };
-    assert!(matches!(error, log::AppendError::TransactionCoordinatorFenced { .. }));
+    assert!(matches!(error, ottla_log::AppendError::TransactionCoordinatorFenced { .. }));
     assert_eq!(leader.stable(), 3);
     leader.end(abort(2, 2)).await.unwrap();
     assert_eq!(leader.stable(), 5);
@@ -142,7 +140,10 @@ async fn a_repeated_marker_is_acknowledged_only_when_it_is_committed() {
 async fn a_producers_batches_stay_in_order() {
     let leader = Leader::new();
     let gap = leader.append(leader.guard(0, 1, Implicit)).await;
-    assert!(matches!(gap, Err(AppendError::Log(log::AppendError::OutOfOrderSequence { .. }))));
+    assert!(matches!(
+        gap,
+        Err(AppendError::Log(ottla_log::AppendError::OutOfOrderSequence { .. }))
+    ));
 
     leader.0.note_rejected(&[leader.guard(0, 0, Explicit).batch().bytes().clone()]);
     let second = leader.guard(0, 1, Explicit);

@@ -17,18 +17,16 @@ use ottla_core::{
     base::{LeaderEpoch, Offset, ProducerEpoch},
     protocol::batch::{Batch, Header, Marker},
 };
+use ottla_log::{ActiveProducer, Log, Origin};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::{Acks, AppendError, Appended, Partition, append::Carrier};
-use crate::{
-    log::{self, ActiveProducer, Log, Origin},
-    replication::leader::Leader,
-};
+use crate::leader::Leader;
 
 /// How a producer adds partitions to its transactions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum TxnProtocol {
+pub enum TxnProtocol {
     /// With AddPartitionsToTxn. Consecutive transactions share an epoch.
     Explicit,
     /// With its first batch (transaction version 2). Each transaction has a new epoch.
@@ -37,7 +35,7 @@ pub(crate) enum TxnProtocol {
 
 /// A transactional batch that may be appended as long as its transaction has not ended.
 #[derive(Debug)]
-pub(crate) struct TxnGuard {
+pub struct TxnGuard {
     batch: Batch,
     protocol: TxnProtocol,
     leader_epoch: LeaderEpoch,
@@ -67,11 +65,11 @@ pub(super) enum WriteCheck {
 
 impl TxnGuard {
     /// Whether the batch would open the transaction here, which the coordinator has to confirm.
-    pub(crate) const fn needs_coordinator(&self) -> bool {
+    pub const fn needs_coordinator(&self) -> bool {
         self.ticket.is_some()
     }
 
-    pub(crate) const fn batch(&self) -> &Batch {
+    pub const fn batch(&self) -> &Batch {
         &self.batch
     }
 
@@ -88,9 +86,12 @@ impl TxnGuard {
         let is_first = producer.is_none_or(|producer| producer.last_sequence < 0);
         if self.protocol == TxnProtocol::Implicit && is_first && header.base_sequence != 0 {
             let (producer_id, found) = (header.producer_id, header.base_sequence);
-            return Err(
-                log::AppendError::OutOfOrderSequence { producer_id, found, last: -1 }.into()
-            );
+            return Err(ottla_log::AppendError::OutOfOrderSequence {
+                producer_id,
+                found,
+                last: -1,
+            }
+            .into());
         }
         Ok(())
     }
@@ -127,7 +128,7 @@ impl Partition {
     /// Starts the append of a validated transactional batch. If the guard
     /// [needs the coordinator](TxnGuard::needs_coordinator), the caller contacts it after this call
     /// and before [`Self::append_guarded`].
-    pub(crate) fn guard_transaction(
+    pub fn guard_transaction(
         &self,
         batch: Batch,
         protocol: TxnProtocol,
@@ -156,7 +157,7 @@ impl Partition {
     }
 
     /// Appends the guard's batch, like [`Self::append`].
-    pub(crate) fn append_guarded(
+    pub fn append_guarded(
         self: &Arc<Self>,
         guard: TxnGuard,
         carrier: Carrier,
@@ -170,7 +171,7 @@ impl Partition {
 
     /// Appends a transaction marker. The outcome arrives when it is committed. A retry is appended
     /// again, so that it too is acknowledged only when the transaction's end is durable.
-    pub(crate) fn append_marker(
+    pub fn append_marker(
         self: &Arc<Self>,
         marker: Marker,
     ) -> oneshot::Receiver<Result<Appended, AppendError>> {
@@ -195,19 +196,19 @@ impl Partition {
             }
             &WriteCheck::LogEnd(found) => match log.log_end_offset() {
                 end if end == found => write(),
-                end => Err(log::AppendError::UnexpectedOffset { found, end }.into()),
+                end => Err(ottla_log::AppendError::UnexpectedOffset { found, end }.into()),
             },
         }
     }
 
     /// The records between the last stable offset and the high watermark.
-    pub(crate) fn last_stable_offset_lag(&self) -> i64 {
+    pub fn last_stable_offset_lag(&self) -> i64 {
         let inner = self.inner.lock();
         inner.high_watermark.since(self.last_stable_offset(&inner, inner.high_watermark))
     }
 
     /// Whether an open transaction has had no write for more than `timeout_ms`.
-    pub(crate) fn has_late_transaction(&self, timeout_ms: i64) -> bool {
+    pub fn has_late_transaction(&self, timeout_ms: i64) -> bool {
         let is_late = |write_ms| self.shared.clock.wall_ms().saturating_sub(write_ms) > timeout_ms;
         self.log().oldest_open_write_ms().is_some_and(is_late)
     }
@@ -221,7 +222,9 @@ fn is_open(producer: Option<ActiveProducer>, header: &Header) -> Result<bool, Ap
     };
     let found = header.producer_epoch;
     if found < current {
-        return Err(log::AppendError::InvalidProducerEpoch { producer_id, found, current }.into());
+        return Err(
+            ottla_log::AppendError::InvalidProducerEpoch { producer_id, found, current }.into()
+        );
     }
     Ok(found == current && txn_first_offset.is_some())
 }
@@ -233,11 +236,15 @@ fn bumps_epoch(marker: &Marker) -> bool {
 
 /// Rejects a late duplicate of the previous transaction's marker, which would end the open one. The
 /// log rejects older producer epochs and coordinator epochs.
-fn check_marker(log: &Log, marker: &Marker) -> Result<(), log::AppendError> {
+fn check_marker(log: &Log, marker: &Marker) -> Result<(), ottla_log::AppendError> {
     let Marker { producer_id, producer_epoch: found, .. } = *marker;
     let open = log.producer(producer_id).filter(|producer| producer.txn_first_offset.is_some());
     if bumps_epoch(marker) && open.is_some_and(|producer| producer.epoch == found) {
-        return Err(log::AppendError::InvalidProducerEpoch { producer_id, found, current: found });
+        return Err(ottla_log::AppendError::InvalidProducerEpoch {
+            producer_id,
+            found,
+            current: found,
+        });
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ mod schedule;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::{
+pub use self::{
     offers::{Offer, Offers, Step, shared_end, subtract},
     schedule::{Effect, Schedule},
 };

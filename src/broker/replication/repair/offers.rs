@@ -7,17 +7,14 @@ use std::{collections::BTreeMap, ops::Range};
 use ottla_core::base::{LeaderEpoch, NodeId, Offset};
 
 /// The offset below which two histories are the same, because both match one leader's log (KIP-101).
-pub(crate) fn shared_end(
-    ours: &[(LeaderEpoch, Offset)],
-    theirs: &[(LeaderEpoch, Offset)],
-) -> Offset {
+pub fn shared_end(ours: &[(LeaderEpoch, Offset)], theirs: &[(LeaderEpoch, Offset)]) -> Offset {
     let ours: BTreeMap<_, _> = ours.iter().copied().collect();
     let shared = theirs.iter().filter_map(|(epoch, end)| Some(*ours.get(epoch)?.min(end)));
     shared.max().unwrap_or(Offset::ZERO)
 }
 
 /// The parts of `range` that are in none of `holes`, in order.
-pub(crate) fn subtract(range: &Range<Offset>, holes: &[Range<Offset>]) -> Vec<Range<Offset>> {
+pub fn subtract(range: &Range<Offset>, holes: &[Range<Offset>]) -> Vec<Range<Offset>> {
     let mut holes: Vec<_> = holes.iter().filter(|hole| !hole.is_empty()).collect();
     holes.sort_by_key(|hole| hole.start);
     let (mut parts, mut from) = (Vec::new(), range.start);
@@ -32,15 +29,15 @@ pub(crate) fn subtract(range: &Range<Offset>, holes: &[Range<Offset>]) -> Vec<Ra
 
 /// What one replica has of a range.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Offer {
+pub struct Offer {
     /// Retention or a user deleted the records below this offset.
-    pub(crate) deleted_below: Offset,
-    pub(crate) intact: Vec<Range<Offset>>,
+    pub deleted_below: Offset,
+    pub intact: Vec<Range<Offset>>,
 }
 
 impl Offer {
     /// The offer of a log that starts at `log_start` and lacks the offsets in `missing`.
-    pub(crate) fn new(
+    pub fn new(
         wanted: &Range<Offset>,
         log_start: Offset,
         shared_end: Offset,
@@ -51,14 +48,14 @@ impl Offer {
     }
 
     /// The end of the intact part that contains `offset`.
-    pub(crate) fn intact_from(&self, offset: Offset) -> Option<Offset> {
+    pub fn intact_from(&self, offset: Offset) -> Option<Offset> {
         self.intact.iter().find(|part| part.contains(&offset)).map(|part| part.end)
     }
 }
 
 /// What to do about the first offsets of a range, up to `end`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Step {
+pub enum Step {
     Copy {
         peer: NodeId,
         end: Offset,
@@ -75,11 +72,11 @@ pub(crate) enum Step {
 
 /// The offers of the peers that responded.
 #[derive(Debug, Default)]
-pub(crate) struct Offers(pub(crate) BTreeMap<NodeId, Offer>);
+pub struct Offers(pub BTreeMap<NodeId, Offer>);
 
 impl Offers {
     /// The next step for `left`, which is not empty. Every step ends after `left.start`.
-    pub(crate) fn next_step(&self, left: &Range<Offset>) -> Step {
+    pub fn next_step(&self, left: &Range<Offset>) -> Step {
         let sources =
             self.0.iter().filter_map(|(peer, offer)| Some((offer.intact_from(left.start)?, *peer)));
         if let Some((end, peer)) = sources.max() {

@@ -25,7 +25,7 @@ const BACKOFF_MAX_MS: u64 = 300_000;
 const FAILURES_TO_REPORT: u32 = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Effect {
+pub enum Effect {
     /// Take the replica out of service, or return it.
     SetRepairing(TopicPartition, bool),
     /// Run a round, then call [`Schedule::handle_round_end`].
@@ -45,7 +45,7 @@ struct Replica {
 
 /// Call [`Self::poll`] after each input and at [`Self::next_deadline_ms`].
 #[derive(Debug, Default)]
-pub(crate) struct Schedule {
+pub struct Schedule {
     replicas: BTreeMap<TopicPartition, Replica>,
     due: BTreeSet<(u64, TopicPartition)>,
     running: BTreeSet<TopicPartition>,
@@ -54,21 +54,21 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    pub(crate) fn damaged(&self) -> Vec<TopicPartition> {
+    pub fn damaged(&self) -> Vec<TopicPartition> {
         self.replicas.keys().copied().collect()
     }
 
     /// How many replicas have reported damage that they cannot repair.
-    pub(crate) fn unrepairable(&self) -> usize {
+    pub fn unrepairable(&self) -> usize {
         self.unrepairable.len()
     }
 
-    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
+    pub fn next_deadline_ms(&self) -> Option<u64> {
         self.next_round().map(|(due_ms, _)| due_ms)
     }
 
     /// The replica's damaged ranges are now these. Returns how many are new.
-    pub(crate) fn handle_damage(
+    pub fn handle_damage(
         &mut self,
         id: TopicPartition,
         damaged: Vec<Range<Offset>>,
@@ -98,7 +98,7 @@ impl Schedule {
     }
 
     /// Ends the replica's backoff, because a peer may have the range now.
-    pub(crate) fn retry_now(&mut self, id: TopicPartition, now_ms: u64) {
+    pub fn retry_now(&mut self, id: TopicPartition, now_ms: u64) {
         if let Some(replica) = self.replicas.get_mut(&id) {
             replica.backoff_ms = BACKOFF_MIN_MS;
             self.set_due(id, Some(now_ms));
@@ -106,7 +106,7 @@ impl Schedule {
     }
 
     /// Starts a round for an operator, unless one is running.
-    pub(crate) fn try_start(&mut self, id: TopicPartition) -> bool {
+    pub fn try_start(&mut self, id: TopicPartition) -> bool {
         let is_free = self.running.insert(id);
         if is_free {
             self.set_due(id, None);
@@ -116,7 +116,7 @@ impl Schedule {
 
     /// A round has ended, and [`Self::handle_damage`] has received what is left. Returns whether to
     /// report that damage to the operator.
-    pub(crate) fn handle_round_end(&mut self, id: TopicPartition, now_ms: u64) -> bool {
+    pub fn handle_round_end(&mut self, id: TopicPartition, now_ms: u64) -> bool {
         self.running.remove(&id);
         let Some(replica) = self.replicas.get_mut(&id).filter(|it| it.due_ms.is_none()) else {
             return false;
@@ -134,7 +134,7 @@ impl Schedule {
         failures == FAILURES_TO_REPORT
     }
 
-    pub(crate) fn poll(&mut self, now_ms: u64) -> Option<Effect> {
+    pub fn poll(&mut self, now_ms: u64) -> Option<Effect> {
         if let Some(effect) = self.effects.pop_front() {
             return Some(effect);
         }

@@ -12,6 +12,8 @@ use std::{
 
 use bytes::Bytes;
 use ottla_core::base::{BrokerEpoch, HashMap, NodeId};
+use ottla_handoff::{run_inline, wake_after_batch};
+use ottla_transport::{Stream, StreamClass, StreamReceiver};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, task::JoinSet, time::Instant};
 use tracing::debug;
@@ -22,14 +24,10 @@ use super::{
     writer::Writer,
 };
 use crate::{
-    handoff::{run_inline, wake_after_batch},
-    peers::transport::{Stream, StreamClass, StreamReceiver},
-    replication::{
-        Budget, Partition, Partitions,
-        subscription::{Answer, Refusal, Session},
-        throttle::{Gates, Side, Stopped, Throttles},
-        wire::{LogStarts, Reply, Request},
-    },
+    Budget, Partition, Partitions,
+    subscription::{Answer, Refusal, Session},
+    throttle::{Gates, Side, Stopped, Throttles},
+    wire::{LogStarts, Reply, Request},
 };
 
 /// The largest frame of a follower: acknowledgements of 4,096 subscriptions.
@@ -44,7 +42,7 @@ const HIGH_WATERMARK_DELAY_WITH_SELECTOR: Duration = Duration::from_millis(5);
 
 /// See the module.
 #[derive(Debug)]
-pub(in crate::replication) struct Downstream {
+pub(crate) struct Downstream {
     node: NodeId,
     class: StreamClass,
     outbox: Mutex<Outbox>,
@@ -80,7 +78,7 @@ struct Credit {
 
 /// The right to send a frame. What of it is not used is given back.
 #[derive(Debug)]
-pub(in crate::replication) struct Permit<'a> {
+pub(crate) struct Permit<'a> {
     stream: &'a Downstream,
     gates: Gates,
     max_bytes: u32,
@@ -96,11 +94,7 @@ pub(super) enum Next {
 }
 
 /// Serves a stream that `node` has opened, until it ends.
-pub(in crate::replication) async fn serve(
-    partitions: Arc<Partitions>,
-    class: StreamClass,
-    stream: Stream,
-) {
+pub(crate) async fn serve(partitions: Arc<Partitions>, class: StreamClass, stream: Stream) {
     let node = stream.peer.node_id;
     let throttles = Arc::clone(&partitions.shared.throttles);
     let mut down = Downstream::new(node, class, throttles);
@@ -125,11 +119,7 @@ pub(in crate::replication) async fn serve(
 }
 
 impl Downstream {
-    pub(in crate::replication) fn new(
-        node: NodeId,
-        class: StreamClass,
-        throttles: Arc<Throttles>,
-    ) -> Self {
+    pub(crate) fn new(node: NodeId, class: StreamClass, throttles: Arc<Throttles>) -> Self {
         Self {
             node,
             class,
@@ -142,31 +132,31 @@ impl Downstream {
     }
 
     /// The follower's node.
-    pub(in crate::replication) const fn node(&self) -> NodeId {
+    pub(crate) const fn node(&self) -> NodeId {
         self.node
     }
 
     /// What the stream is for.
-    pub(in crate::replication) const fn class(&self) -> StreamClass {
+    pub(crate) const fn class(&self) -> StreamClass {
         self.class
     }
 
     /// Answers a subscription.
-    pub(in crate::replication) fn answer(&self, session: Session, answer: Answer) {
+    pub(crate) fn answer(&self, session: Session, answer: Answer) {
         self.outbox.lock().replies.push_back(Reply::Answer(session, answer));
         self.wake.notify_one();
     }
 
     /// Sends an encoded frame with a history or with arrival times, after the queued responses and
     /// before any push.
-    pub(in crate::replication) fn send_history(&self, frame: Bytes) {
+    pub(crate) fn send_history(&self, frame: Bytes) {
         self.outbox.lock().histories.push_back(frame);
         self.wake.notify_one();
     }
 
     /// The frame of the next response to a subscription.
     #[cfg(test)]
-    pub(in crate::replication) fn take_response(&self) -> Option<Bytes> {
+    pub(crate) fn take_response(&self) -> Option<Bytes> {
         match self.next() {
             Next::Reply(reply) => Some(reply.encode().concat().into()),
             Next::History(frame) => Some(frame),
@@ -175,12 +165,12 @@ impl Downstream {
     }
 
     /// A subscription is served here.
-    pub(in crate::replication) fn enter(&self, session: Session, partition: &Arc<Partition>) {
+    pub(crate) fn enter(&self, session: Session, partition: &Arc<Partition>) {
         self.outbox.lock().sessions.insert(session, Arc::clone(partition));
     }
 
     /// Gives a subscription a turn as soon as possible.
-    pub(in crate::replication) fn queue(&self, session: Session, priority: Priority) {
+    pub(crate) fn queue(&self, session: Session, priority: Priority) {
         self.outbox.lock().ready.push(session, priority);
         wake_after_batch(&self.wake);
     }
@@ -188,7 +178,7 @@ impl Downstream {
     /// Gives a subscription a turn after the high watermark delay. `round` is the subscription's own
     /// record of this call, which keeps it from being queued twice. The caller holds the partition's
     /// lock, so a turn that is already queued sees its change.
-    pub(in crate::replication) fn queue_later(&self, session: Session, round: &mut Option<u64>) {
+    pub(crate) fn queue_later(&self, session: Session, round: &mut Option<u64>) {
         if *round == Some(self.later_round.load(Ordering::SeqCst)) {
             return;
         }
@@ -208,12 +198,12 @@ impl Downstream {
     }
 
     /// A subscription is over, and the follower knows.
-    pub(in crate::replication) fn forget(&self, session: Session) {
+    pub(crate) fn forget(&self, session: Session) {
         self.outbox.lock().sessions.remove(&session);
     }
 
     /// A subscription is over, and the follower is to hear of it.
-    pub(in crate::replication) fn close(&self, session: Session, refusal: Refusal) {
+    pub(crate) fn close(&self, session: Session, refusal: Refusal) {
         let mut outbox = self.outbox.lock();
         outbox.sessions.remove(&session);
         outbox.replies.push_back(Reply::Close(session, refusal));
@@ -223,11 +213,7 @@ impl Downstream {
 
     /// The right to send up to `max_bytes`, or one batch, to a replica behind `gates`; none where it
     /// has to wait.
-    pub(in crate::replication) fn permit(
-        &self,
-        gates: Gates,
-        mut max_bytes: u32,
-    ) -> Option<Permit<'_>> {
+    pub(crate) fn permit(&self, gates: Gates, mut max_bytes: u32) -> Option<Permit<'_>> {
         if let Some(budget) = gates.follower {
             let credit = self.outbox.lock().credit(budget);
             if credit <= 0 {
@@ -387,12 +373,12 @@ impl Outbox {
 
 impl Permit<'_> {
     /// How much may be sent, unless one batch is larger.
-    pub(in crate::replication) const fn max_bytes(&self) -> u32 {
+    pub(crate) const fn max_bytes(&self) -> u32 {
         self.max_bytes
     }
 
     /// So much is sent.
-    pub(in crate::replication) fn spend(&mut self, bytes: u64) {
+    pub(crate) fn spend(&mut self, bytes: u64) {
         self.sent_bytes += bytes;
     }
 }

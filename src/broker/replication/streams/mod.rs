@@ -15,14 +15,15 @@ mod tests;
 mod up;
 mod writer;
 
-pub(crate) use self::up::Opener;
+use ottla_transport::StreamError;
+
+pub use self::up::Opener;
 pub(super) use self::{
     down::{Downstream, Permit, serve},
     queue::Priority,
     up::{Upstream, Upstreams},
 };
 use super::wire::WireError;
-use crate::peers::transport::StreamError;
 
 /// Why a stream has ended.
 #[derive(Debug, thiserror::Error)]

@@ -2,13 +2,13 @@
 
 use std::collections::VecDeque;
 
-use crate::replication::subscription::Session;
+use crate::subscription::Session;
 
 /// This many in-sync replicas are served for each lagging one.
 const IN_SYNC_RUN_MAX: u32 = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::replication) enum Priority {
+pub(crate) enum Priority {
     /// Writes wait for this replica.
     InSync,
     /// It is catching up, and yields to the others.

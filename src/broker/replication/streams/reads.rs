@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 
 use super::queue::{Priority, SendQueue};
-use crate::replication::{
+use crate::{
     io::DirectoryIo,
     partition::{FinishedRead, LogRead},
     subscription::Session,

@@ -7,6 +7,8 @@ use ottla_core::{
     base::{Blocking, BrokerEpoch, FurtherDelay, LeaderEpoch, NodeId, Offset},
     config::TopicConfig,
 };
+use ottla_log::SimDir;
+use ottla_transport::StreamClass;
 use tokio::time::sleep;
 
 use super::{
@@ -16,17 +18,13 @@ use super::{
     writer::{Filled, Writer},
 };
 use crate::{
-    log::SimDir,
-    peers::transport::StreamClass,
-    replication::{
-        Metrics, Partition,
-        leader::Registration,
-        partition::Assignment,
-        subscription::{Session, Subscribe},
-        tests::{NODE, append, registration, replica},
-        throttle::Throttles,
-        wire::Reply,
-    },
+    Metrics, Partition,
+    leader::Registration,
+    partition::Assignment,
+    subscription::{Session, Subscribe},
+    tests::{NODE, append, registration, replica},
+    throttle::Throttles,
+    wire::Reply,
 };
 
 const FOLLOWER: NodeId = NodeId(2);

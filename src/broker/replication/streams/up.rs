@@ -11,6 +11,8 @@ use std::{
 
 use futures::future::BoxFuture;
 use ottla_core::base::{BrokerEpoch, HashMap, NodeId, Offset, TopicPartition};
+use ottla_handoff::{batched, next_round, run_inline, wake_after_batch};
+use ottla_transport::{FrameBatch, OpenError, Stream, StreamClass, StreamReceiver, StreamSender};
 use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
@@ -21,14 +23,10 @@ use tracing::debug;
 
 use super::StreamEnd;
 use crate::{
-    handoff::{batched, next_round, run_inline, wake_after_batch},
-    peers::transport::{FrameBatch, OpenError, Stream, StreamClass, StreamReceiver, StreamSender},
-    replication::{
-        Budget, Partition, Partitions,
-        subscription::{Answer, Session, Subscribe},
-        throttle::{Side, Throttles, until},
-        wire::{Acknowledged, ArrivalsReply, HistoryReply, LogStarts, Reply, Request},
-    },
+    Budget, Partition, Partitions,
+    subscription::{Answer, Session, Subscribe},
+    throttle::{Side, Throttles, until},
+    wire::{Acknowledged, ArrivalsReply, HistoryReply, LogStarts, Reply, Request},
 };
 
 /// The largest push: a batch of the largest length that there is, with the push's header. A topic may
@@ -45,14 +43,14 @@ const UNUSED_INTERVAL: Duration = Duration::from_secs(10);
 const SESSION_BITS: u32 = 28;
 
 /// Opens streams to other nodes.
-pub(crate) type Opener = Arc<
+pub type Opener = Arc<
     dyn Fn(NodeId, StreamClass, Instant) -> BoxFuture<'static, Result<Stream, OpenError>>
         + Send
         + Sync,
 >;
 
 /// The streams to all leaders.
-pub(in crate::replication) struct Upstreams {
+pub(crate) struct Upstreams {
     opener: Opener,
     throttles: Arc<Throttles>,
     sessions: AtomicU64,
@@ -70,7 +68,7 @@ impl std::fmt::Debug for Upstreams {
 
 /// See the module.
 #[derive(Debug)]
-pub(in crate::replication) struct Upstream {
+pub(crate) struct Upstream {
     node: NodeId,
     class: StreamClass,
     state: Mutex<State>,
@@ -92,13 +90,13 @@ struct State {
 
 impl Partitions {
     /// Sets the number of streams per leader and class, for subscriptions from now on.
-    pub(crate) fn set_streams_per_leader(&self, streams: u8) {
+    pub fn set_streams_per_leader(&self, streams: u8) {
         self.shared.upstreams.shards.store(streams.max(1), Ordering::Relaxed);
     }
 }
 
 impl Upstreams {
-    pub(in crate::replication) fn new(opener: Opener, throttles: Arc<Throttles>) -> Self {
+    pub(crate) fn new(opener: Opener, throttles: Arc<Throttles>) -> Self {
         Self {
             opener,
             throttles,
@@ -110,14 +108,14 @@ impl Upstreams {
     }
 
     /// A name that is greater than any that this node gave before, in this life and earlier ones.
-    pub(in crate::replication) fn next_session(&self, broker_epoch: BrokerEpoch) -> Session {
+    pub(crate) fn next_session(&self, broker_epoch: BrokerEpoch) -> Session {
         let count = self.sessions.fetch_add(1, Ordering::Relaxed);
         Session((broker_epoch.0.unsigned_abs() << SESSION_BITS).wrapping_add(count))
     }
 
     /// The stream for a new subscription: the one with the fewest. A hash of the partition number
     /// would follow the replica placement, which is striped too, and could use one stream for all.
-    pub(in crate::replication) fn stream(&self, node: NodeId, class: StreamClass) -> Arc<Upstream> {
+    pub(crate) fn stream(&self, node: NodeId, class: StreamClass) -> Arc<Upstream> {
         let mut streams = self.streams.lock();
         let subscriptions = |shard: &u8| {
             streams.get(&(node, class, *shard)).map_or(0, |one| one.state.lock().sessions.len())
@@ -134,18 +132,14 @@ impl Upstreams {
     }
 
     /// Ends all streams.
-    pub(in crate::replication) fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.tasks.lock().abort_all();
     }
 }
 
 impl Upstream {
     /// Asks for a partition, once the stream is up.
-    pub(in crate::replication) fn subscribe(
-        &self,
-        partition: &Arc<Partition>,
-        subscribe: Subscribe,
-    ) {
+    pub(crate) fn subscribe(&self, partition: &Arc<Partition>, subscribe: Subscribe) {
         let mut state = self.state.lock();
         state.sessions.insert(subscribe.session, Arc::clone(partition));
         state.subscribe.insert(subscribe.session, (partition.id(), subscribe));
@@ -154,7 +148,7 @@ impl Upstream {
     }
 
     /// A subscription is over.
-    pub(in crate::replication) fn unsubscribe(&self, session: Session) {
+    pub(crate) fn unsubscribe(&self, session: Session) {
         let mut state = self.state.lock();
         if state.sessions.remove(&session).is_none() {
             return;
@@ -169,7 +163,7 @@ impl Upstream {
     }
 
     /// This node holds what comes before `end`.
-    pub(in crate::replication) fn acknowledge(&self, session: Session, end: Offset) {
+    pub(crate) fn acknowledge(&self, session: Session, end: Offset) {
         let mut state = self.state.lock();
         if state.sessions.contains_key(&session) {
             state.acknowledged.insert(session, end);
@@ -179,7 +173,7 @@ impl Upstream {
     }
 
     /// This node has stored `offset` as the log start offset.
-    pub(in crate::replication) fn report_log_start(&self, session: Session, offset: Offset) {
+    pub(crate) fn report_log_start(&self, session: Session, offset: Offset) {
         let mut state = self.state.lock();
         if state.sessions.contains_key(&session) {
             state.log_starts.insert(session, offset);

@@ -1,6 +1,8 @@
 //! The leader's writing side of a stream: collects the frames of many partitions into one write.
 
 use futures::FutureExt as _;
+use ottla_handoff::next_round;
+use ottla_transport::{FrameBatch, StreamError, StreamSender};
 use tokio::{task::yield_now, time::Instant};
 
 use super::{
@@ -9,14 +11,10 @@ use super::{
     reads::Reads,
 };
 use crate::{
-    handoff::next_round,
-    peers::transport::{FrameBatch, StreamError, StreamSender},
-    replication::{
-        partition::{FinishedRead, Turn},
-        subscription::Session,
-        throttle::until,
-        wire::{self, Reply},
-    },
+    partition::{FinishedRead, Turn},
+    subscription::Session,
+    throttle::until,
+    wire::{self, Reply},
 };
 
 /// A write takes no further frame once it has this size.

@@ -37,7 +37,7 @@ async fn a_follower_that_leaves_the_isr_is_logged_with_its_cause() {
     let image = image(topic, 1).apply(2, &Batch::new(vec![other.into(), grown.into()])).0;
     let partitions = opened(&[SimDir::named("-a")], &image).await;
 
-    let logs = CapturedLogs::warnings_of("ottla_broker");
+    let logs = CapturedLogs::warnings_of("ottla");
     let mut shrunk = PartitionChangeRecord::new(at);
     shrunk.isr = Some([NODE].into_iter().collect());
     let (later, delta) = image.apply(3, &Batch::new(vec![shrunk.into()]));

@@ -48,7 +48,7 @@ async fn an_only_replica_whose_disk_is_gone_is_named() {
         log_dirs: vec![uuid::Uuid::from_u128(directory).into()],
         ..RegisterBrokerRecord::default()
     };
-    let logs = CapturedLogs::warnings_of("ottla_broker::replication");
+    let logs = CapturedLogs::warnings_of("ottla_replication");
     for (directory, is_lost) in [(DIRECTORY, false), (DIRECTORY + 9, true)] {
         let batch = Batch { metadata_version: 1, records: vec![registered(directory).into()] };
         let image = image(TopicId(uuid::Uuid::from_u128(7)), 1).apply(2, &batch).0;

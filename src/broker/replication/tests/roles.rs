@@ -19,7 +19,7 @@ fn sequenced(base_sequence: i32) -> Bytes {
 
 #[tokio::test(start_paused = true)]
 async fn who_is_elected_out_of_sync_says_so() {
-    let logs = CapturedLogs::warnings_of("ottla_broker::replication");
+    let logs = CapturedLogs::warnings_of("ottla_replication");
     let partition = replica(&SimDir::new(), TopicConfig::default(), Blocking::inline());
     let lead = |epoch, recovering, replicas: &[NodeId]| {
         let registration = Registration { recovering, ..registration(epoch, replicas) };
@@ -107,7 +107,7 @@ async fn a_batch_that_was_in_flight_behind_a_refused_one_is_to_be_sent_again() {
     let lost = append(3, Acks::All).await;
     assert!(matches!(
         lost,
-        Err(AppendError::Log(log::AppendError::OutOfOrderSequence { last: 1, .. }))
+        Err(AppendError::Log(ottla_log::AppendError::OutOfOrderSequence { last: 1, .. }))
     ));
     append(2, Acks::All).await.unwrap();
 }

@@ -8,10 +8,20 @@ use std::{
     },
 };
 
+use ottla_cluster::{
+    Cluster, LagFigures, MovesSummary, NodeFigures, view::Published, zones::Zones,
+};
+use ottla_controller::LeaderImbalance;
 use ottla_core::{
     base::NodeId,
     config::{MetricsConfig, NodeConfig, TransactionConfig},
 };
+use ottla_metadata::{ConfigResource, MetadataImage};
+use ottla_observability::{Registry, Render};
+use ottla_quorum::Handle;
+use ottla_replication::{Lag, Partition, Partitions};
+use ottla_tiering::tier::Statuses;
+use ottla_transport::Transport;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -20,41 +30,29 @@ use super::{
     lag::GroupLag, membership, partition_metrics::PartitionSeries, slow_followers,
     topic_metrics::TopicSeries, zone_traffic,
 };
-use crate::{
-    control::{
-        cluster::{Cluster, LagFigures, MovesSummary, NodeFigures, view::Published, zones::Zones},
-        controller::LeaderImbalance,
-        metadata::{ConfigResource, MetadataImage},
-        quorum::Handle,
-    },
-    observability::{Registry, Render},
-    peers::transport::Transport,
-    replication::{Lag, Partition, Partitions},
-    tiering::tier::Statuses,
-};
 
 /// How long after `transaction.max.timeout.ms` an open transaction counts as late, as in Kafka.
 const LATE_TRANSACTION_PADDING_MS: i64 = 300_000;
 
 /// Reads the state of the node when its metrics are requested.
-pub(crate) struct Collector {
-    pub(crate) published: Published,
-    pub(crate) partitions: Arc<Partitions>,
-    pub(crate) quorum: Handle,
-    pub(crate) cluster: Cluster,
-    pub(crate) registry: Registry,
-    pub(crate) lag: Arc<GroupLag>,
-    pub(crate) topics: Mutex<TopicSeries>,
-    pub(crate) planned_moves: Arc<AtomicU64>,
-    pub(crate) config: Arc<NodeConfig>,
-    pub(crate) statuses: Arc<Statuses>,
-    pub(crate) incarnation: Uuid,
+pub struct Collector {
+    pub published: Published,
+    pub partitions: Arc<Partitions>,
+    pub quorum: Handle,
+    pub cluster: Cluster,
+    pub registry: Registry,
+    pub lag: Arc<GroupLag>,
+    pub topics: Mutex<TopicSeries>,
+    pub planned_moves: Arc<AtomicU64>,
+    pub config: Arc<NodeConfig>,
+    pub statuses: Arc<Statuses>,
+    pub incarnation: Uuid,
 }
 
 impl Collector {
     /// Connects the collector to the registry and the cluster plane. Both hold it weakly, because it
     /// holds them: the metrics are reported until the caller drops the returned reference.
-    pub(crate) fn register(self) -> Arc<Self> {
+    pub fn register(self) -> Arc<Self> {
         let collector = Arc::new(self);
         let weak = Arc::downgrade(&collector);
         collector.cluster.serve_figures(Box::new(move || Some(weak.upgrade()?.summary())));
@@ -425,7 +423,7 @@ impl Collector {
 }
 
 /// The current limits on the number of series.
-pub(in crate::tasks) fn limits(node: &NodeConfig, image: &MetadataImage) -> MetricsConfig {
+pub(crate) fn limits(node: &NodeConfig, image: &MetadataImage) -> MetricsConfig {
     let broker = image.config_map(&ConfigResource::broker(node.node_id));
     let cluster_default = image.config_map(&ConfigResource::all_brokers());
     MetricsConfig::resolve(node.layers(&broker, &cluster_default))
@@ -453,7 +451,7 @@ fn damage(replicas: &[Arc<Partition>], render: &mut Render) {
 }
 
 /// Adds the figures of the connections to other nodes.
-pub(crate) fn transport(transport: &Transport, render: &mut Render) {
+pub fn transport(transport: &Transport, render: &mut Render) {
     render.counter(
         "ottla_cluster_cpu_seconds_total",
         "Approximate CPU time spent on inter-node connections (encryption, packets, timers), \

@@ -1,9 +1,10 @@
 //! The series of each client listener.
 
-use crate::{access::net::ListenerTable, observability::Registry};
+use ottla_access::net::ListenerTable;
+use ottla_observability::Registry;
 
 /// Adds the counters of `listeners` to the metrics of `registry`.
-pub(crate) fn register(registry: &Registry, listeners: ListenerTable) {
+pub fn register(registry: &Registry, listeners: ListenerTable) {
     registry.on_render(Box::new(move |render| {
         for (name, sample) in listeners.samples() {
             let labels = [("listener", name.as_str())];

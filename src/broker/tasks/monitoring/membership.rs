@@ -1,15 +1,10 @@
 //! The series of the brokers' registrations, and of this node's role in the quorum.
 
 use ottla_core::base::NodeId;
+use ottla_metadata::MetadataImage;
+use ottla_observability::Render;
+use ottla_quorum::{Handle, Member, raftpb::StateRole};
 use uuid::Uuid;
-
-use crate::{
-    control::{
-        metadata::MetadataImage,
-        quorum::{Handle, Member, raftpb::StateRole},
-    },
-    observability::Render,
-};
 
 /// The values of Kafka's `BrokerState` metric.
 enum BrokerState {

@@ -8,13 +8,10 @@ use ottla_core::{
     base::{NodeId, TopicPartition},
     config::MetricsConfig,
 };
-
-use crate::{
-    control::metadata::{self, MetadataImage},
-    observability::{Labels, Render},
-    replication::{Partition, Partitions},
-    tiering::tier::Statuses,
-};
+use ottla_metadata::MetadataImage;
+use ottla_observability::{Labels, Render};
+use ottla_replication::{Partition, Partitions};
+use ottla_tiering::tier::Statuses;
 
 /// The sources of one scrape.
 pub(super) struct PartitionSeries<'a> {
@@ -117,7 +114,7 @@ impl Gauges<'_> {
         self.render.gauge_with(name, help, &self.labels, value.into());
     }
 
-    fn add_state(&mut self, state: &metadata::Partition) {
+    fn add_state(&mut self, state: &ottla_metadata::Partition) {
         let leader = state.leader.map_or(-1, |node| node.wire());
         self.add("ottla_partition_leader", "Node ID of the leader, or -1.", leader);
         self.add(

@@ -9,14 +9,11 @@ use std::{
     time::Duration,
 };
 
+use ottla_cluster::view::Published;
+use ottla_observability::{Registry, Render};
+use ottla_replication::Partitions;
+use ottla_tiering::bucket::Remote;
 use tokio::time::{self, Instant};
-
-use crate::{
-    control::cluster::view::Published,
-    observability::{Registry, Render},
-    replication::Partitions,
-    tiering::bucket::Remote,
-};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The rate is the average over this time, or over the recent intervals if that is higher.
@@ -41,7 +38,7 @@ impl Growth {
 }
 
 /// Runs until it is dropped.
-pub(crate) async fn run(
+pub async fn run(
     remote: Remote,
     partitions: Arc<Partitions>,
     published: Published,

@@ -5,12 +5,9 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use ottla_core::base::NodeId;
-
-use crate::{
-    observability::Render,
-    peers::transport::{LinkStatus, Transport},
-    replication::Partition,
-};
+use ottla_observability::Render;
+use ottla_replication::Partition;
+use ottla_transport::{LinkStatus, Transport};
 
 /// A round trip of this length can make a follower late at the default threshold.
 const SLOW_ROUND_TRIP_SECONDS: f64 = 0.1;
@@ -55,8 +52,9 @@ fn resource(follower: NodeId, is_subscribed: bool, links: &[LinkStatus]) -> &'st
 
 #[cfg(test)]
 mod tests {
+    use ottla_transport::Lane;
+
     use super::*;
-    use crate::peers::transport::Lane;
 
     #[test]
     fn only_a_lost_or_slow_link_to_the_follower_is_blamed_on_the_network() {

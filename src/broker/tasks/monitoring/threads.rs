@@ -5,15 +5,12 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use ottla_core::base::{PoolUsage, Runtimes, Workload};
+use ottla_observability::{Registry, Render};
+use ottla_replication::Partitions;
 use tokio::{runtime::Handle, time::Instant};
 
-use crate::{
-    observability::{Registry, Render},
-    replication::Partitions,
-};
-
 /// Adds the metrics of the pools to `registry`. Their counters start now.
-pub(crate) fn register(registry: &Registry, runtimes: &Runtimes, partitions: &Arc<Partitions>) {
+pub fn register(registry: &Registry, runtimes: &Runtimes, partitions: &Arc<Partitions>) {
     let data = runtimes.handle(Workload::Data).cloned().unwrap_or_else(Handle::current);
     let control = runtimes.handle(Workload::Control).cloned();
     let partitions = Arc::downgrade(partitions);

@@ -11,12 +11,9 @@
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use ottla_core::{base::TopicId, service::TopicSample};
+use ottla_observability::{OTHER, Render};
+use ottla_replication::RequestCounts;
 use tokio::time::Instant;
-
-use crate::{
-    observability::{OTHER, Render},
-    replication::RequestCounts,
-};
 
 /// How long a topic must be without traffic before a busy one can take its series.
 const IDLE: Duration = Duration::from_secs(600);
@@ -106,7 +103,7 @@ struct Topic {
 
 /// The state between two scrapes.
 #[derive(Debug, Default)]
-pub(crate) struct TopicSeries {
+pub struct TopicSeries {
     topics: BTreeMap<TopicId, Topic>,
     other: Traffic,
     /// Includes deleted topics, up to their last scrape.
@@ -115,7 +112,7 @@ pub(crate) struct TopicSeries {
 
 impl TopicSeries {
     /// Renders the series of `samples`, which must be newer than those of the last call.
-    pub(in crate::tasks) fn render(
+    pub(crate) fn render(
         &mut self,
         samples: Vec<(TopicSample, RequestCounts)>,
         limit: usize,

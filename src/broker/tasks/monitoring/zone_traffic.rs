@@ -1,12 +1,9 @@
 //! The series of bytes by zone.
 
 use ottla_core::base::NodeId;
-
-use crate::{
-    control::metadata::MetadataImage,
-    observability::{OTHER, Render},
-    replication::zone_traffic::{PeerZone, ZoneTraffic},
-};
+use ottla_metadata::MetadataImage;
+use ottla_observability::{OTHER, Render};
+use ottla_replication::zone_traffic::{PeerZone, ZoneTraffic};
 
 /// The zone of a node or a client without a rack.
 const NONE: &str = "(none)";

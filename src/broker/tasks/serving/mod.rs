@@ -8,7 +8,9 @@ mod rule;
 
 use std::{future::pending, sync::Arc};
 
+use ottla_access::net::{Handler, Server};
 use ottla_core::base::Planted;
+use ottla_observability::Readiness;
 use tokio::{
     sync::watch,
     time::{Instant, sleep_until},
@@ -17,21 +19,13 @@ use tracing::{info, warn};
 
 use self::rule::{Event, State};
 use super::lifecycle::{Lifecycle, REGISTRATION};
-use crate::{
-    access::net::{Handler, Server},
-    observability::Readiness,
-};
 
 const REPLACED: &str = "this broker is fenced and cannot apply the metadata, so it rejects clients \
                         until it has caught up; check its disks, their free space and the kernel \
                         log (dmesg)";
 
 /// Runs until the task is aborted.
-pub(crate) async fn run<H: Handler>(
-    lifecycle: Lifecycle,
-    server: Arc<Server<H>>,
-    readiness: Readiness,
-) {
+pub async fn run<H: Handler>(lifecycle: Lifecycle, server: Arc<Server<H>>, readiness: Readiness) {
     if Planted::of_process(&[((), "replaced-node-keeps-serving")]).is(()) {
         return pending().await;
     }

@@ -19,10 +19,17 @@ use metrics::{
     Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, describe_histogram,
     gauge, histogram,
 };
+use ottla_cluster::view::DynamicConfig;
 use ottla_core::{
     base::{Blocking, Clock, Offset, TopicPartition},
     config::BrokerConfig,
 };
+use ottla_limits::stall::StallDetector;
+use ottla_log::{
+    Compact, CompactError, Compacted, Compaction, Damage, Dirtiness, LogConfig, LogError,
+};
+use ottla_metadata::{OFFSETS_TOPIC, TRANSACTION_TOPIC};
+use ottla_replication::{Partition, Partitions};
 use parking_lot::Mutex;
 use tokio::{
     sync::watch,
@@ -34,15 +41,6 @@ use tracing::{debug, error, info, warn};
 use super::{
     pace::Pace,
     tombstones::{Forced, Tombstones},
-};
-use crate::{
-    control::{
-        cluster::view::DynamicConfig,
-        metadata::{OFFSETS_TOPIC, TRANSACTION_TOPIC},
-    },
-    limits::stall::StallDetector,
-    log::{Compact, CompactError, Compacted, Compaction, Damage, Dirtiness, LogConfig, LogError},
-    replication::{Partition, Partitions},
 };
 
 /// How soon changed settings are taken up.
@@ -56,7 +54,7 @@ const CLOCK_GRACE: Duration = Duration::from_secs(5);
 const STALL_LIMIT: Duration = Duration::from_secs(10);
 
 /// What compaction counts.
-pub(crate) struct Metrics {
+pub struct Metrics {
     runs: Counter,
     failures: Counter,
     read_bytes: Counter,
@@ -69,7 +67,7 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         describe_counter!("ottla_compactions_total", "Completed log compactions.");
         describe_counter!("ottla_compactions_failed_total", "Failed log compactions.");
         describe_counter!("ottla_compaction_read_bytes_total", "Bytes of segments compacted.");
@@ -153,7 +151,7 @@ struct Cleaner {
 }
 
 /// Runs until the node stops.
-pub(crate) async fn run(
+pub async fn run(
     partitions: Arc<Partitions>,
     config: DynamicConfig,
     tombstones: Arc<Tombstones>,

@@ -6,17 +6,12 @@
 
 use std::{sync::Arc, time::Duration};
 
+use ottla_cluster::view::{DynamicConfig, Published};
 use ottla_core::base::DirectoryId;
+use ottla_log::LogError;
+use ottla_metadata::MetadataImage;
+use ottla_replication::Partitions;
 use tokio::time;
-
-use crate::{
-    control::{
-        cluster::view::{DynamicConfig, Published},
-        metadata::MetadataImage,
-    },
-    log::LogError,
-    replication::Partitions,
-};
 
 /// How long a node without log directories stays for the controller to hear of it.
 const FAREWELL: Duration = Duration::from_secs(2);
@@ -42,15 +37,15 @@ pub enum NodeFailure {
 }
 
 /// Detects log directory failures that the node cannot survive.
-pub(crate) struct FailureMonitor {
-    pub(crate) config: DynamicConfig,
-    pub(crate) published: Published,
-    pub(crate) partitions: Arc<Partitions>,
+pub struct FailureMonitor {
+    pub config: DynamicConfig,
+    pub published: Published,
+    pub partitions: Arc<Partitions>,
 }
 
 impl FailureMonitor {
     /// Waits until the node must exit, and returns the reason.
-    pub(crate) async fn watch(&self) -> NodeFailure {
+    pub async fn watch(&self) -> NodeFailure {
         let partitions = &self.partitions;
         let mut failures = partitions.failures();
         let mut seen = 0;

@@ -7,18 +7,15 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use metrics::{Counter, counter, describe_counter};
+use ottla_cluster::view::DynamicConfig;
 use ottla_core::base::Clock;
+use ottla_log::{LogDirectory, LogError};
+use ottla_replication::{Partition, Partitions};
 use tokio::{
     sync::watch,
     time::{self, Instant},
 };
 use tracing::{info, warn};
-
-use crate::{
-    control::cluster::view::DynamicConfig,
-    log::{LogDirectory, LogError},
-    replication::{Partition, Partitions},
-};
 
 /// How soon a requested deletion frees its space.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,14 +23,14 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const FULL_RETENTION_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Counts the completed retention checks of all directories.
-pub(crate) fn checks_counter() -> Counter {
+pub fn checks_counter() -> Counter {
     const CHECKS: &str = "ottla_log_retention_checks_total";
     describe_counter!(CHECKS, "Completed retention checks of all logs in a log directory");
     counter!(CHECKS)
 }
 
 /// Runs until the node stops.
-pub(crate) async fn run(
+pub async fn run(
     partitions: Arc<Partitions>,
     config: DynamicConfig,
     clock: Arc<dyn Clock>,

@@ -7,14 +7,12 @@ use std::{
     time::Duration,
 };
 
+use ottla_cluster::view::DynamicConfig;
 use ottla_core::base::TopicPartition;
+use ottla_replication::{Move, Partitions, Stepped};
 use tokio::{sync::watch, task::JoinSet, time};
 
 use super::pace::Pace;
-use crate::{
-    control::cluster::view::DynamicConfig,
-    replication::{Move, Partitions, Stepped},
-};
 
 /// How soon further moves and a changed rate are noticed during a move.
 const TICK: Duration = Duration::from_millis(200);
@@ -22,7 +20,7 @@ const TICK: Duration = Duration::from_millis(200);
 const WAIT: Duration = Duration::from_millis(20);
 
 /// Runs until the node stops.
-pub(crate) async fn run(
+pub async fn run(
     partitions: Arc<Partitions>,
     config: DynamicConfig,
     mut stop: watch::Receiver<bool>,

@@ -3,16 +3,13 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use ottla_cluster::view::{DynamicConfig, Published};
+use ottla_replication::{Lost, Partitions};
 use tokio::{
     sync::watch,
     time::{self, Instant},
 };
 use tracing::{info, warn};
-
-use crate::{
-    control::cluster::view::{DynamicConfig, Published},
-    replication::{Lost, Partitions},
-};
 
 /// The interval between polls, once a directory has failed.
 const TICK: Duration = Duration::from_millis(500);
@@ -20,7 +17,7 @@ const TICK: Duration = Duration::from_millis(500);
 const SAY_EVERY: Duration = Duration::from_secs(600);
 
 /// Runs until the node stops.
-pub(crate) async fn run(
+pub async fn run(
     partitions: Arc<Partitions>,
     config: DynamicConfig,
     published: Published,

@@ -17,14 +17,11 @@ use std::{
     time::Duration,
 };
 
+use ottla_cluster::{Cluster, view::Published};
 use ottla_core::base::{LeaderEpoch, NodeId, Planted, TopicPartition};
+use ottla_replication::Partitions;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
-
-use crate::{
-    control::cluster::{Cluster, view::Published},
-    replication::Partitions,
-};
 
 const DISK_INTERVAL: Duration = Duration::from_millis(250);
 const LINK_INTERVAL: Duration = Duration::from_secs(1);
@@ -53,16 +50,16 @@ impl Bug {
     }
 }
 
-pub(crate) struct Resignations {
-    pub(crate) node: NodeId,
-    pub(crate) partitions: Arc<Partitions>,
-    pub(crate) published: Published,
-    pub(crate) cluster: Cluster,
+pub struct Resignations {
+    pub node: NodeId,
+    pub partitions: Arc<Partitions>,
+    pub published: Published,
+    pub cluster: Cluster,
 }
 
 impl Resignations {
     /// Runs until it is aborted.
-    pub(crate) async fn run(self) {
+    pub async fn run(self) {
         tokio::join!(self.watch_disks(), self.watch_links());
     }
 

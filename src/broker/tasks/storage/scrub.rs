@@ -6,10 +6,14 @@
 use std::{sync::Arc, time::Duration};
 
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
+use ottla_cluster::view::{DynamicConfig, Published};
 use ottla_core::{
     base::{Blocking, Clock},
     config::RepairConfig,
 };
+use ottla_log::{LogDirectory, Scrub};
+use ottla_metadata::ConfigResource;
+use ottla_replication::Partitions;
 use tokio::{
     sync::watch,
     time::{self, Instant},
@@ -17,14 +21,6 @@ use tokio::{
 use tracing::debug;
 
 use super::pace::Pace;
-use crate::{
-    control::{
-        cluster::view::{DynamicConfig, Published},
-        metadata::ConfigResource,
-    },
-    log::{LogDirectory, Scrub},
-    replication::Partitions,
-};
 
 /// Leaves the disk to the replicas that catch up after a start.
 const START_DELAY: Duration = Duration::from_secs(10);
@@ -32,7 +28,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 const STEP_MAX_BYTES: u64 = 1 << 20;
 
 /// See the module.
-pub(crate) struct Scrubber {
+pub struct Scrubber {
     directory: Arc<LogDirectory>,
     threads: Blocking,
     config: DynamicConfig,
@@ -45,7 +41,7 @@ pub(crate) struct Scrubber {
 
 impl Scrubber {
     /// One for each log directory. Registers their metrics.
-    pub(crate) fn all(
+    pub fn all(
         partitions: &Partitions,
         config: &DynamicConfig,
         published: &Published,
@@ -77,7 +73,7 @@ impl Scrubber {
     }
 
     /// Runs until the node stops. A step in progress is completed, because it may write files.
-    pub(crate) async fn run(mut self) {
+    pub async fn run(mut self) {
         self.passes().await;
         let _ = self.stop.wait_for(|stop| *stop).await;
     }

@@ -3,16 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use metrics::{Gauge, describe_gauge, gauge};
+use ottla_cluster::view::{DynamicConfig, Published};
 use ottla_core::{base::Blocking, config::SpaceConfig};
+use ottla_log::LogDirectory;
+use ottla_metadata::ConfigResource;
 use tokio::{sync::watch, time};
-
-use crate::{
-    control::{
-        cluster::view::{DynamicConfig, Published},
-        metadata::ConfigResource,
-    },
-    log::LogDirectory,
-};
 
 /// How soon the node notices that other programs have used or freed space.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -21,7 +16,7 @@ const RESERVE: &str = "ottla_log_directory_reserve_bytes";
 const BLOCKED: &str = "ottla_log_directory_writes_blocked";
 
 /// Watches the volume of one directory.
-pub(crate) struct SpaceMonitor {
+pub struct SpaceMonitor {
     directory: Arc<LogDirectory>,
     threads: Blocking,
     config: DynamicConfig,
@@ -33,7 +28,7 @@ pub(crate) struct SpaceMonitor {
 
 impl SpaceMonitor {
     /// Registers its metrics with the current recorder. A directory without logs has only a ballast.
-    pub(crate) fn new(
+    pub fn new(
         directory: &Arc<LogDirectory>,
         has_logs: bool,
         like: &Blocking,
@@ -64,7 +59,7 @@ impl SpaceMonitor {
     }
 
     /// Runs until the node stops or the directory fails.
-    pub(crate) async fn run(self, mut stop: watch::Receiver<bool>) {
+    pub async fn run(self, mut stop: watch::Receiver<bool>) {
         let mut changes = self.config.subscribe();
         while self.directory.failure().is_none() {
             // Weak, so that a queued job does not keep the directory locked.

@@ -8,18 +8,14 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
+use ottla_cluster::{
+    Cluster, CompactionQuery, REPLICA_STATES_MAX, ReplicaRequest, ReplicaResponse, view::Published,
+};
 use ottla_core::base::{NodeId, Offset, TopicPartition};
+use ottla_replication::{Partition, Partitions};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::debug;
-
-use crate::{
-    control::cluster::{
-        Cluster, CompactionQuery, REPLICA_STATES_MAX, ReplicaRequest, ReplicaResponse,
-        view::Published,
-    },
-    replication::{Partition, Partitions},
-};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The shortest pause between two requests for the floor of a held log.
@@ -27,15 +23,15 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a log is compacted whatever its dirty ratio.
 #[derive(Debug, Clone, Copy, Default)]
-pub(in crate::tasks) struct Forced {
+pub(crate) struct Forced {
     /// A peer waits for it to be compacted up to here.
-    pub(in crate::tasks) target: Offset,
+    pub(crate) target: Offset,
     /// It was held, and its peers have caught up.
-    pub(in crate::tasks) is_released: bool,
+    pub(crate) is_released: bool,
 }
 
 /// Shared by the cleaner and the handler of the peers' calls.
-pub(crate) struct Tombstones {
+pub struct Tombstones {
     node: NodeId,
     cluster: Cluster,
     published: Published,
@@ -46,7 +42,7 @@ pub(crate) struct Tombstones {
 }
 
 impl Tombstones {
-    pub(crate) fn new(
+    pub fn new(
         node: NodeId,
         cluster: Cluster,
         published: Published,
@@ -56,12 +52,12 @@ impl Tombstones {
         Arc::new(Self { node, cluster, published, partitions, held, forced })
     }
 
-    pub(in crate::tasks) fn held_logs(&self) -> usize {
+    pub(crate) fn held_logs(&self) -> usize {
         self.held.lock().len()
     }
 
     /// Records whether a compaction kept expired tombstones or markers.
-    pub(in crate::tasks) fn set_held(&self, partition: &Partition, is_held: bool) {
+    pub(crate) fn set_held(&self, partition: &Partition, is_held: bool) {
         let retention_ms = partition.log().config().delete_retention_ms;
         let wait = Duration::from_millis(u32::try_from(retention_ms).unwrap_or(u32::MAX).into());
         if is_held {
@@ -72,12 +68,12 @@ impl Tombstones {
     }
 
     /// The next forced compaction. If the cleaner skips it, a later poll requests it again.
-    pub(in crate::tasks) fn take_forced(&self) -> Option<(TopicPartition, Forced)> {
+    pub(crate) fn take_forced(&self) -> Option<(TopicPartition, Forced)> {
         self.forced.lock().pop_first()
     }
 
     /// Polls the peers of the held logs that are due, and next after `interval`.
-    pub(in crate::tasks) async fn poll_held(&self, interval: Duration) {
+    pub(crate) async fn poll_held(&self, interval: Duration) {
         let (now, mut targets) = (Instant::now(), BTreeMap::new());
         self.held.lock().retain(|id, due| {
             let Some(partition) = self.compacted(*id) else { return false };
@@ -102,12 +98,12 @@ impl Tombstones {
     }
 
     /// The offset up to which all other replicas are known to have compacted.
-    pub(in crate::tasks) async fn floor(&self, id: TopicPartition) -> Offset {
+    pub(crate) async fn floor(&self, id: TopicPartition) -> Offset {
         self.floors(&BTreeMap::from([(id, Offset::ZERO)])).await.remove(&id).unwrap_or_default()
     }
 
     /// Serves a peer's query.
-    pub(in crate::tasks) async fn report(&self, query: CompactionQuery) -> Offset {
+    pub(crate) async fn report(&self, query: CompactionQuery) -> Offset {
         // A log that the leader has not confirmed may still be truncated below its cleaner point.
         let is_confirmed = |it: &Arc<Partition>| it.confirmed_epoch() == Some(query.leader_epoch);
         let Some(partition) = self.compacted(query.id).filter(is_confirmed) else {

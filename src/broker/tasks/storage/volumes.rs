@@ -6,22 +6,19 @@
 use std::{sync::Arc, time::Duration};
 
 use ottla_core::base::Blocking;
+use ottla_limits::stall::StallDetector;
+use ottla_log::{Capacity, Dir};
+use ottla_observability::{Registry, Render};
+use ottla_replication::Partitions;
 use parking_lot::Mutex;
 use tokio::{task::JoinSet, time};
-
-use crate::{
-    limits::stall::StallDetector,
-    log::{Capacity, Dir},
-    observability::{Registry, Render},
-    replication::Partitions,
-};
 
 /// The pause between two queries, and how long one may take.
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Spawns the tasks. `logs` are the directories of `partitions`, in the same order. `metadata` is
 /// `None` if the first of them also stores the metadata.
-pub(crate) fn spawn(
+pub fn spawn(
     logs: &[Arc<dyn Dir>],
     metadata: Option<&Arc<dyn Dir>>,
     partitions: &Partitions,

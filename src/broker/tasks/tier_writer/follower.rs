@@ -1,13 +1,13 @@
 //! Drives the decisions of a follower of a tiered partition.
 
 use ottla_core::base::LeaderEpoch;
-use tracing::{error, warn};
-
-use super::{local::Local, requests::Requests};
-use crate::tiering::{
+use ottla_tiering::{
     bucket::Version,
     tier::{Action, Fence, Follower, Inputs, Loss, Outcome},
 };
+use tracing::{error, warn};
+
+use super::{local::Local, requests::Requests};
 
 /// Performs one round with unchanged settings, or one wait.
 pub(super) async fn follow(local: &mut Local, follower: &mut Follower, generation: u64) {

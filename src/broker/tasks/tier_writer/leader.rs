@@ -2,21 +2,17 @@
 
 use std::{borrow::Cow, ops::Range, pin::pin, time::Duration};
 
+use ottla_cluster::ReplicaRequest;
 use ottla_core::base::{LeaderEpoch, Offset};
+use ottla_tiering::{
+    bucket::Version,
+    tier::{Action, Archiver, Failing, Fence, Inputs, Policy, Problem, Replica, Retention, Shape},
+};
 use rand::RngExt;
 use tokio::time::{self, Instant};
 use tracing::{debug, error, info, warn};
 
 use super::{local::Local, requests::Requests, settings::TopicSettings};
-use crate::{
-    control::cluster::ReplicaRequest,
-    tiering::{
-        bucket::Version,
-        tier::{
-            Action, Archiver, Failing, Fence, Inputs, Policy, Problem, Replica, Retention, Shape,
-        },
-    },
-};
 
 /// How often eviction and the status proceed while an action is slow.
 const SLOW_ACTION_INTERVAL: Duration = Duration::from_secs(1);

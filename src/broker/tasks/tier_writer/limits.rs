@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use super::settings::NodeSettings;
-use crate::tasks::storage::pace::Pace;
+use crate::storage::pace::Pace;
 
 /// Reads and writes of manifests and pages, and deletions.
 const REQUESTS_MAX: usize = 32;

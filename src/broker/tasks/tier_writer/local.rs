@@ -3,6 +3,9 @@
 use std::{collections::BTreeMap, future::pending, sync::Arc, time::Duration};
 
 use ottla_core::base::{Offset, TopicPartition};
+use ottla_log::{LocalSegment, Log, StoredCopy};
+use ottla_replication::{FetchWait, Partition};
+use ottla_tiering::tier::{Follower, Manifest, Now, Place, Replica, Span, Wait};
 use rand::RngExt as _;
 use tokio::{
     sync::watch,
@@ -11,11 +14,6 @@ use tokio::{
 use tracing::{debug, warn};
 
 use super::{Shared, follower, leader, settings::TopicSettings};
-use crate::{
-    log::{LocalSegment, Log, StoredCopy},
-    replication::{FetchWait, Partition},
-    tiering::tier::{Follower, Manifest, Now, Place, Replica, Span, Wait},
-};
 
 /// The shortest time between two wake-ups by the partition. Every transaction marker causes one.
 const WAKE_INTERVAL: Duration = Duration::from_millis(100);

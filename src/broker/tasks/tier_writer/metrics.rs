@@ -4,11 +4,8 @@ use std::sync::Arc;
 
 use metrics::{Counter, counter, describe_counter};
 use ottla_core::base::Clock;
-
-use crate::{
-    observability::{Registry, Render},
-    tiering::tier::{Problem, Status, Statuses},
-};
+use ottla_observability::{Registry, Render};
+use ottla_tiering::tier::{Problem, Status, Statuses};
 
 const ERRORS: &str = "ottla_remote_archive_errors_total";
 const OPERATIONS: [&str; 8] =

@@ -19,9 +19,19 @@ mod verify;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
+use ottla_cluster::{Cluster, Controllers, view::Published};
 use ottla_core::{
     base::{Clock, LogLimit, Offset, TopicPartition},
     config::NodeConfig,
+};
+use ottla_log::SpareBuffers;
+use ottla_metadata::MetadataImage;
+use ottla_observability::Registry;
+use ottla_quorum::Handle;
+use ottla_replication::{Partition, Partitions};
+use ottla_tiering::{
+    bucket::Remote,
+    tier::{Archived, Key, Now, Policy, Statuses},
 };
 use parking_lot::Mutex;
 use rand::{SeedableRng, rngs::StdRng};
@@ -37,21 +47,7 @@ use self::{
     metrics::Metrics,
     settings::{NodeSettings, Resolver, TopicSettings},
 };
-use crate::{
-    control::{
-        cluster::{Cluster, Controllers, view::Published},
-        metadata::MetadataImage,
-        quorum::Handle,
-    },
-    log::SpareBuffers,
-    observability::Registry,
-    replication::{Partition, Partitions},
-    tasks::log_reports::LogReporter,
-    tiering::{
-        bucket::Remote,
-        tier::{Archived, Key, Now, Policy, Statuses},
-    },
-};
+use crate::log_reports::LogReporter;
 
 /// Images that arrive within this time are applied together.
 const APPLY_PAUSE: Duration = Duration::from_millis(100);
@@ -61,20 +57,20 @@ const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 const TRIM_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The handles that the writer uses.
-pub(crate) struct TierWriter {
-    pub(crate) node: Arc<NodeConfig>,
-    pub(crate) remote: Remote,
-    pub(crate) partitions: Arc<Partitions>,
-    pub(crate) published: Published,
-    pub(crate) quorum: Handle,
-    pub(crate) controllers: Controllers,
-    pub(crate) cluster: Cluster,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) statuses: Arc<Statuses>,
-    pub(crate) registry: Registry,
-    pub(crate) seed: u64,
+pub struct TierWriter {
+    pub node: Arc<NodeConfig>,
+    pub remote: Remote,
+    pub partitions: Arc<Partitions>,
+    pub published: Published,
+    pub quorum: Handle,
+    pub controllers: Controllers,
+    pub cluster: Cluster,
+    pub clock: Arc<dyn Clock>,
+    pub statuses: Arc<Statuses>,
+    pub registry: Registry,
+    pub seed: u64,
     /// Encrypts the copies.
-    pub(crate) key: Key,
+    pub key: Key,
 }
 
 /// What the writer's tasks share.
@@ -115,7 +111,7 @@ struct Running {
 
 impl TierWriter {
     /// Runs until the node stops. An interrupted upload is repeated by the next leader.
-    pub(crate) async fn run(self, mut stop: watch::Receiver<bool>) {
+    pub async fn run(self, mut stop: watch::Receiver<bool>) {
         let key_id = self.key.id();
         let mut resolver = Resolver::new(Arc::clone(&self.node), key_id, &self.published.image());
         let shared = Arc::new(Shared {

@@ -7,17 +7,13 @@
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use ottla_controller::Request;
+use ottla_metadata::{Purge, RemoteRequest};
+use ottla_tiering::bucket::BucketError;
 use tokio::time::{self, Instant};
 use tracing::{debug, info, warn};
 
 use super::{Shared, TierWriter, requests::CONCURRENT_DELETIONS};
-use crate::{
-    control::{
-        controller::Request,
-        metadata::{Purge, RemoteRequest},
-    },
-    tiering::bucket::BucketError,
-};
 
 /// The pause between two rounds while any deletion is recorded.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -5,22 +5,20 @@ use std::{ops::Range, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use ottla_core::base::{BlockingStopped, LeaderEpoch, Offset};
+use ottla_log::{CompactionPause, ExportCursor, ExportRequest, LogError, MirrorEpochs};
+use ottla_replication::{FetchError, Partition};
+use ottla_tiering::{
+    bucket::{BucketError, ClaimError, Condition, ErrorKind, SharedBucket, Version, probe_as},
+    tier::{
+        self, Action, Chunk, ChunkBuilder, Depth, Failing, Fence, FormatError, Key, LoadError,
+        ObjectId, Outcome, Place, Scan, Sealed, Trailer, Upload,
+    },
+};
 use rand::RngExt as _;
 use tokio::time;
 use tracing::{debug, warn};
 
 use super::{local::Local, settings::TopicSettings, verify::verify_chunk};
-use crate::{
-    log::{CompactionPause, ExportCursor, ExportRequest, LogError, MirrorEpochs},
-    replication::{FetchError, Partition},
-    tiering::{
-        bucket::{BucketError, ClaimError, Condition, ErrorKind, SharedBucket, Version, probe_as},
-        tier::{
-            self, Action, Chunk, ChunkBuilder, Depth, Failing, Fence, FormatError, Key, LoadError,
-            ObjectId, Outcome, Place, Scan, Sealed, Trailer, Upload,
-        },
-    },
-};
 
 /// How many deletions of one partition are in flight.
 pub(super) const CONCURRENT_DELETIONS: usize = 8;

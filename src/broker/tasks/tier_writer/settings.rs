@@ -10,14 +10,11 @@ use ottla_core::{
     },
     service::ServiceName,
 };
-
-use crate::{
-    control::metadata::{
-        ConfigResource, MetadataImage, Overrides, SHARE_STATE_TOPIC, TRANSACTION_TOPIC, Topic,
-    },
-    limits::budget::memory_limit,
-    tiering::tier::{Policy, ScrubPolicy, TopicInfo},
+use ottla_limits::budget::memory_limit;
+use ottla_metadata::{
+    ConfigResource, MetadataImage, Overrides, SHARE_STATE_TOPIC, TRANSACTION_TOPIC, Topic,
 };
+use ottla_tiering::tier::{Policy, ScrubPolicy, TopicInfo};
 
 /// Uploads may use this part of `ottla.memory.limit.bytes`.
 const MEMORY_DIVISOR: u64 = 8;

@@ -3,15 +3,13 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use ottla_core::base::{Offset, TopicPartition};
+use ottla_log::LogDirectory;
+use ottla_replication::{Partition, Partitions};
+use ottla_tiering::tier::Surplus;
 use tokio::time;
 use tracing::warn;
 
 use super::{SPACE_INTERVAL, Shared, local::spans};
-use crate::{
-    log::LogDirectory,
-    replication::{Partition, Partitions},
-    tiering::tier::Surplus,
-};
 
 pub(super) async fn run(partitions: &Partitions, shared: &Shared) {
     let mut plans: Vec<Surplus> = Vec::new();

@@ -5,18 +5,16 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream};
+use ottla_log::{ExportCursor, ExportRequest};
+use ottla_tiering::{
+    bucket::{Bucket, BucketError, Claimed, Condition, ErrorKind},
+    tier::{self, Batcher, Manifest, ObjectId, TAILS, Tail, Tails},
+};
 use rand::RngExt;
 use tokio::time::{self, Instant};
 use tracing::{debug, warn};
 
 use super::{Shared, TierWriter, requests::read_chunk};
-use crate::{
-    log::{ExportCursor, ExportRequest},
-    tiering::{
-        bucket::{Bucket, BucketError, Claimed, Condition, ErrorKind},
-        tier::{self, Batcher, Manifest, ObjectId, TAILS, Tail, Tails},
-    },
-};
 
 /// How often the tails of other leaders, and the batches of other nodes, are checked.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(600);

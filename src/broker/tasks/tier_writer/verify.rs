@@ -4,9 +4,9 @@ use std::ops::Range;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use ottla_core::base::Offset;
+use ottla_tiering::tier::{self, Chunk, Depth, LoadError, Place};
 
 use super::Shared;
-use crate::tiering::tier::{self, Chunk, Depth, LoadError, Place};
 
 /// The size of one download, rounded up to whole blocks.
 const RANGE_BYTES: u64 = 4 << 20;

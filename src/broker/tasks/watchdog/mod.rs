@@ -11,12 +11,12 @@ use ottla_core::{
     base::{Runtimes, Workload},
     config::{NodeConfig, SelfCheckConfig},
 };
+use ottla_replication::Partitions;
 use tokio::{runtime::Handle, sync::watch, task::JoinSet, time::sleep};
 use tracing::{info, warn};
 
 pub(crate) use self::stalls::Stuck;
 use self::stalls::{Component, Sample, Stalls};
-use crate::replication::Partitions;
 
 /// The interval between samples. A timeout below ten intervals shortens it.
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
@@ -24,7 +24,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1);
 const PROBES_MAX: usize = 16;
 
 /// See the module.
-pub(crate) struct Watchdog {
+pub struct Watchdog {
     partitions: Arc<Partitions>,
     /// `None` if the node has only one runtime, which a stall would share with the heartbeats.
     data: Option<RuntimeProbe>,
@@ -35,7 +35,7 @@ pub(crate) struct Watchdog {
 
 impl Watchdog {
     /// Metrics go to the current recorder.
-    pub(crate) fn new(node: &NodeConfig, partitions: Arc<Partitions>, runtimes: &Runtimes) -> Self {
+    pub fn new(node: &NodeConfig, partitions: Arc<Partitions>, runtimes: &Runtimes) -> Self {
         describe_gauge!(
             "ottla_stalled",
             "1 while a component of the data plane makes no progress."
@@ -55,12 +55,12 @@ impl Watchdog {
         }
     }
 
-    pub(crate) fn subscribe(&self) -> watch::Receiver<Stuck> {
+    pub fn subscribe(&self) -> watch::Receiver<Stuck> {
         self.stuck.subscribe()
     }
 
     /// Runs until the task is aborted.
-    pub(crate) async fn run(mut self) {
+    pub async fn run(mut self) {
         let (mut stalls, interval) =
             (Stalls::new(self.timeout), INTERVAL_MAX.min(self.timeout / 10));
         let mut samples = Vec::new();

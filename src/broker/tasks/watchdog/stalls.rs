@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use crate::replication::HANG_TIMEOUT;
+use ottla_replication::HANG_TIMEOUT;
 
 /// A single thread or job can be slow for good reasons, so it gets this many times the timeout.
 const PARTIAL_FACTOR: u32 = 3;
@@ -56,7 +56,7 @@ impl Component {
 
 /// The components that are stuck.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Stuck(pub(super) BTreeSet<Component>);
+pub struct Stuck(pub(super) BTreeSet<Component>);
 
 impl Stuck {
     /// Whether the broker should request fencing, given how many other brokers are active and not.

@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use ottla_core::base::{Offset, TopicId, TopicPartition};
+use ottla_metadata::records::Uuid;
 
 use super::{
     Error,
@@ -13,11 +14,8 @@ use super::{
     retry,
 };
 use crate::{
-    control::metadata::records::Uuid,
-    tiering::{
-        bucket::{Bucket, BucketError, Condition},
-        tier::Key,
-    },
+    bucket::{Bucket, BucketError, Condition},
+    tier::Key,
 };
 
 const BACKUPS: &str = "backups";
@@ -95,9 +93,9 @@ pub(super) async fn prune(bucket: &dyn Bucket, header: &Header) -> Result<(), Bu
 
 /// The backup that a restore uses.
 #[derive(Debug, Default)]
-pub(crate) struct Chosen {
+pub struct Chosen {
     /// With its name. `None` if the bucket has no backup.
-    pub(crate) backup: Option<(String, Backup)>,
+    pub backup: Option<(String, Backup)>,
     /// The names of all backups, newest first.
     pub(crate) available: Vec<String>,
     /// Why newer backups were passed over.
@@ -108,7 +106,7 @@ pub(crate) struct Chosen {
 
 /// Reads the backup named `wanted`, or else the newest intact one. A wrong key is no reason to fall
 /// back to an older one.
-pub(crate) async fn load_backup(
+pub async fn load_backup(
     bucket: &dyn Bucket,
     keys: &Keys,
     wanted: Option<&str>,
@@ -142,7 +140,7 @@ pub(crate) async fn load_backup(
 /// Where each partition's log ended when the cluster was restored. The manifests cannot tell that
 /// later, because the partitions continue while the group offsets are still being restored.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Ends(pub(super) BTreeMap<TopicId, Vec<i64>>);
+pub struct Ends(pub(super) BTreeMap<TopicId, Vec<i64>>);
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct EndsMessage {
@@ -164,7 +162,7 @@ impl Ends {
         self.0.get(&at.topic)?.get(usize::try_from(at.partition.0).ok()?).copied().map(Offset)
     }
 
-    pub(crate) async fn store(&self, bucket: &dyn Bucket, generation: u64) -> Result<(), Error> {
+    pub async fn store(&self, bucket: &dyn Bucket, generation: u64) -> Result<(), Error> {
         let topics =
             self.0.iter().map(|(id, ends)| TopicEnds { id: (*id).into(), ends: ends.clone() });
         let bytes = frame(ENDS_MAGIC, &EndsMessage { topics: topics.collect() });
@@ -220,7 +218,7 @@ impl Ends {
 
 /// The [`Ends`] of the latest restore, which a node reads once for all its partitions.
 #[derive(Debug, Default)]
-pub(crate) struct LatestEnds(tokio::sync::Mutex<Option<(u64, Ends)>>);
+pub struct LatestEnds(tokio::sync::Mutex<Option<(u64, Ends)>>);
 
 impl LatestEnds {
     /// The offset to which the groups of a partition are lowered, or 0 if there is none.

@@ -14,15 +14,13 @@ use std::{
 
 use futures::{StreamExt as _, stream};
 use ottla_core::base::TopicId;
+use ottla_metadata::MetadataImage;
 use tokio::time::Instant;
 
 use super::{Error, catalog, format::Manifests, survey::children};
 use crate::{
-    control::metadata::MetadataImage,
-    tiering::{
-        bucket::Bucket,
-        tier::{self, TOPICS},
-    },
+    bucket::Bucket,
+    tier::{self, TOPICS},
 };
 
 /// How many topics a round lists before they are due, so that a small cluster lists all in each round.

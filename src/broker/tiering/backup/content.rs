@@ -4,8 +4,7 @@
 //! heartbeat's token. One record keeps what the brokers require of clients.
 
 use ottla_core::base::LeaderEpoch;
-
-use crate::control::metadata::{
+use ottla_metadata::{
     Batch, ConfigResourceType, MetadataImage, Record,
     records::{ConfigRecord, PartitionRecord},
     remote::heartbeat_record,

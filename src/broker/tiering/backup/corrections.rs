@@ -3,21 +3,19 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use ottla_coordinators::{
+    coordinator::Record,
+    group::{clamp_offset, recheck_share_state},
+    share::coordinator::RestoredShares,
+};
 use ottla_core::{
     base::{Offset, ProducerId},
     protocol::batch::{Batch, RecordLimits},
 };
+use ottla_log::EndMarker;
+use ottla_metadata::{MetadataImage, OFFSETS_TOPIC, SHARE_STATE_TOPIC};
 
 use super::{Error, catalog::Ends};
-use crate::{
-    control::metadata::{MetadataImage, OFFSETS_TOPIC, SHARE_STATE_TOPIC},
-    coordinators::{
-        coordinator::Record,
-        group::{clamp_offset, recheck_share_state},
-        share::coordinator::RestoredShares,
-    },
-    log::EndMarker,
-};
 
 /// Follows the batches of one partition as they are downloaded.
 #[derive(Debug)]

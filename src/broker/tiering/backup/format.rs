@@ -8,13 +8,11 @@
 
 use bytes::Bytes;
 use ottla_core::config::RemoteSecret;
+use ottla_metadata::{Batch, DecodeError, records::Uuid};
 use prost::Message;
 
 use super::Error;
-use crate::{
-    control::metadata::{Batch, DecodeError, records::Uuid},
-    tiering::tier::Key,
-};
+use crate::tier::Key;
 
 const MAGIC: [u8; 4] = *b"OTBK";
 const VERSION: u32 = 1;
@@ -22,17 +20,17 @@ const KEY_MIN_BYTES: usize = 32;
 
 /// The part of a backup that is never encrypted.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Header {
+pub struct Header {
     #[prost(uint64, tag = "1")]
     pub(crate) generation: u64,
     /// The last entry of the metadata log that it includes.
     #[prost(uint64, tag = "2")]
     pub(crate) index: u64,
     #[prost(uint64, tag = "3")]
-    pub(crate) term: u64,
+    pub term: u64,
     /// The highest peer ID that the quorum has assigned.
     #[prost(uint64, tag = "4")]
-    pub(crate) last_peer_id: u64,
+    pub last_peer_id: u64,
     #[prost(uint32, tag = "5")]
     pub(crate) voters: u32,
     #[prost(int64, tag = "6")]
@@ -76,21 +74,21 @@ struct Envelope {
 
 /// A backup that was read and verified.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Backup {
+pub struct Backup {
     pub(crate) header: Header,
     pub(crate) is_encrypted: bool,
-    pub(crate) batch: Batch,
+    pub batch: Batch,
 }
 
 /// The keys of `ottla.remote.encryption.key`. The first encrypts, and each decrypts.
 #[derive(Clone)]
-pub(crate) struct Keys {
+pub struct Keys {
     backups: Vec<Key>,
     copies: Vec<Key>,
 }
 
 impl Keys {
-    pub(crate) fn of(setting: Option<&RemoteSecret>) -> Result<Self, Error> {
+    pub fn of(setting: Option<&RemoteSecret>) -> Result<Self, Error> {
         Self::parse(setting.map_or("", RemoteSecret::expose))
     }
 
@@ -103,12 +101,12 @@ impl Keys {
         Ok(Self { backups: derive("metadata backup"), copies: derive("copy") })
     }
 
-    pub(crate) const fn is_empty(&self) -> bool {
+    pub const fn is_empty(&self) -> bool {
         self.backups.is_empty()
     }
 
     /// The keys for the copies of logs that stay local.
-    pub(crate) fn for_copies(&self) -> &[Key] {
+    pub fn for_copies(&self) -> &[Key] {
         &self.copies
     }
 

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tracing::debug;
 
 use super::{Error, Survey, catalog, retry};
-use crate::tiering::bucket::{
+use crate::bucket::{
     Bucket, CLAIM_KEY, HEARTBEAT_KEY, Heartbeat, HeartbeatWriter, Remote, STALE_INTERVALS, Version,
     get_if_exists, interval_for,
 };
@@ -25,7 +25,7 @@ const SETTLE_MAX: Duration = Duration::from_secs(2);
 
 /// What a node knows of its quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Duty {
+pub enum Duty {
     Leader,
     Leaderless,
     /// Another node leads.
@@ -33,12 +33,7 @@ pub(crate) enum Duty {
 }
 
 /// Runs until it is dropped.
-pub(crate) async fn beat(
-    remote: Remote,
-    writer: HeartbeatWriter,
-    seed: u64,
-    duty: impl Fn() -> Duty,
-) {
+pub async fn beat(remote: Remote, writer: HeartbeatWriter, seed: u64, duty: impl Fn() -> Duty) {
     let (mut rng, mut seen) = (SmallRng::seed_from_u64(seed), None);
     for count in 1..=u64::MAX {
         let (bucket, duty) = (remote.wait().await.bucket, duty());
@@ -66,18 +61,18 @@ pub(crate) async fn beat(
 
 /// For how long a prefix must stay unchanged before a restore takes its cluster for dead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Watch {
-    pub(crate) duration: Duration,
+pub struct Watch {
+    pub duration: Duration,
     /// Whether the cluster wrote a heartbeat as late as anything else.
-    pub(crate) has_heartbeat: bool,
+    pub has_heartbeat: bool,
     /// By the clock of the node that wrote.
-    pub(crate) last_write_ms: i64,
+    pub last_write_ms: i64,
     interval: Duration,
 }
 
 impl Watch {
     /// `data_ms` is the time of the newest manifest or backup. The intervals are the cluster's.
-    pub(crate) async fn new(
+    pub async fn new(
         bucket: &dyn Bucket,
         data_ms: i64,
         (backup_interval, upload_interval): (Duration, Duration),
@@ -104,7 +99,7 @@ impl Watch {
     }
 
     /// Returns what has changed, as soon as anything has. `progress` gets the time that is left.
-    pub(crate) async fn run(
+    pub async fn run(
         &self,
         bucket: &dyn Bucket,
         progress: impl Fn(Duration),

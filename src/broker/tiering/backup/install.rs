@@ -16,11 +16,17 @@
 use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
+use ottla_coordinators::coordinator::Record;
 use ottla_core::{
     base::{LeaderEpoch, Offset, TopicPartition},
     link::Phase,
     protocol::batch::{Batch, BatchBuilder, BatchOptions, Batches, Marker, NewRecord},
 };
+use ottla_log::{
+    AbortedTxn, Append, AppendError, Arrivals, EpochStart, History, Log, MirrorEpochs, Origin,
+    Writer, checkpoint_log_starts,
+};
+use ottla_metadata::{ConfigResource, MetadataImage, Topic, restore::OnDamage};
 use tokio::sync::{Mutex, OnceCell};
 use tracing::warn;
 
@@ -33,16 +39,8 @@ use super::{
     tails,
 };
 use crate::{
-    control::metadata::{ConfigResource, MetadataImage, Topic, restore::OnDamage},
-    coordinators::coordinator::Record,
-    log::{
-        AbortedTxn, Append, AppendError, Arrivals, EpochStart, History, Log, MirrorEpochs, Origin,
-        Writer, checkpoint_log_starts,
-    },
-    tiering::{
-        bucket::{Bucket, Condition, put_and_confirm},
-        tier::{self, Chunk, Footer, LoadError, Manifest, Part, Place, Scan, Tails, TopicInfo},
-    },
+    bucket::{Bucket, Condition, put_and_confirm},
+    tier::{self, Chunk, Footer, LoadError, Manifest, Part, Place, Scan, Tails, TopicInfo},
 };
 
 /// About the most that one request downloads.
@@ -51,7 +49,7 @@ const DOWNLOAD_BYTES: u64 = 4 << 20;
 const BATCH_BYTES: usize = 64 << 10;
 
 /// The replica whose log is written.
-pub(crate) trait Replica: Sync {
+pub trait Replica: Sync {
     /// The log, only to read.
     fn current_log(&self) -> Arc<Log>;
 
@@ -63,16 +61,16 @@ pub(crate) trait Replica: Sync {
 }
 
 /// One attempt to install a partition.
-pub(crate) struct Installation<'a, R> {
-    pub(crate) bucket: &'a dyn Bucket,
-    pub(crate) keys: &'a Keys,
-    pub(crate) ends: &'a LatestEnds,
-    pub(crate) replica: &'a R,
-    pub(crate) image: &'a MetadataImage,
-    pub(crate) at: TopicPartition,
-    pub(crate) now_ms: i64,
+pub struct Installation<'a, R> {
+    pub bucket: &'a dyn Bucket,
+    pub keys: &'a Keys,
+    pub ends: &'a LatestEnds,
+    pub replica: &'a R,
+    pub image: &'a MetadataImage,
+    pub at: TopicPartition,
+    pub now_ms: i64,
     /// The offsets that were skipped because of damage, each with the reason.
-    pub(crate) lost: Vec<(Range<Offset>, String)>,
+    pub lost: Vec<(Range<Offset>, String)>,
 }
 
 /// What follows the downloaded batches.
@@ -91,7 +89,7 @@ struct Closing {
 
 impl<R: Replica> Installation<'_, R> {
     /// After a quorum recovery: whether the replica can lead with the log that it has.
-    pub(crate) async fn may_keep_log(&mut self, tails: &OnceCell<Tails>) -> Result<bool, Error> {
+    pub async fn may_keep_log(&mut self, tails: &OnceCell<Tails>) -> Result<bool, Error> {
         let log = self.replica.current_log();
         match self.compare(&log, tails).await {
             Ok(may_keep) => Ok(may_keep),
@@ -106,7 +104,7 @@ impl<R: Replica> Installation<'_, R> {
     }
 
     /// Returns once the log is complete and durable.
-    pub(crate) async fn run(&mut self) -> Result<(), Error> {
+    pub async fn run(&mut self) -> Result<(), Error> {
         let (image, at) = (self.image, self.at);
         let (topic, partition) =
             image.topic(at.topic).zip(image.partition(at)).ok_or(Error::Interrupted)?;

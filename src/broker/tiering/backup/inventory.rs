@@ -10,7 +10,7 @@ use super::{
     Error, retry,
     survey::{CHUNKS_MAX, CONCURRENT_PARTITIONS, StoredTopic, read_ends},
 };
-use crate::tiering::{
+use crate::{
     bucket::{Bucket, Entry},
     tier::{self, Garbage, Manifest, ObjectId, Part, Place},
 };
@@ -29,11 +29,7 @@ struct Missing {
 
 impl StoredTopic {
     /// Adds the missing and the unlisted objects to each partition's report.
-    pub(crate) async fn find_missing(
-        &mut self,
-        bucket: &dyn Bucket,
-        topic: TopicId,
-    ) -> Result<(), Error> {
+    pub async fn find_missing(&mut self, bucket: &dyn Bucket, topic: TopicId) -> Result<(), Error> {
         let incarnation = self.incarnation;
         let mut checks = Vec::new();
         for report in self.partitions.values_mut().filter(|it| it.error.is_none()) {

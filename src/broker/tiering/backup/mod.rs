@@ -29,28 +29,27 @@ mod tests;
 mod unfence;
 mod uploader;
 
-pub(crate) use catalog::{LatestEnds, load_backup};
-pub(crate) use format::Keys;
-pub(crate) use heartbeat::{Duty, Watch, beat};
-pub(crate) use install::{Installation, Replica};
-pub(crate) use plan::{Plan, Target};
-pub(crate) use retrying::{Notify, Retrying};
-pub(crate) use survey::{StoredTopic, Survey};
-pub(crate) use tails::check_tails;
-pub(crate) use unfence::Unfence;
-pub(crate) use uploader::{Leadership, Progress, Uploader};
+use ottla_log::AppendError;
+
+pub use catalog::{LatestEnds, load_backup};
+pub use format::Keys;
+pub use heartbeat::{Duty, Watch, beat};
+pub use install::{Installation, Replica};
+pub use plan::{Plan, Target};
+pub use retrying::{Notify, Retrying};
+pub use survey::{StoredTopic, Survey};
+pub use tails::check_tails;
+pub use unfence::Unfence;
+pub use uploader::{Leadership, Progress, Uploader};
 
 use crate::{
-    log::AppendError,
-    tiering::{
-        bucket::{BucketError, ClaimError, ErrorKind},
-        tier::{FormatError, LoadError, Place},
-    },
+    bucket::{BucketError, ClaimError, ErrorKind},
+    tier::{FormatError, LoadError, Place},
 };
 
 /// Why a step of a backup or a restore failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
+pub enum Error {
     #[error(transparent)]
     Bucket(BucketError),
     /// An object is missing or fails its checks.
@@ -103,7 +102,7 @@ pub(crate) enum Error {
 
 impl Error {
     /// Whether the store is throttling or down.
-    pub(crate) fn is_temporary(&self) -> bool {
+    pub fn is_temporary(&self) -> bool {
         matches!(self, Self::Bucket(error) if error.is_temporary())
     }
 

@@ -13,6 +13,13 @@ use ottla_core::{
     link::{MirrorPartition, MirrorState, Phase},
     service::sql,
 };
+use ottla_metadata::{
+    Batch, ConfigResource, ConfigResourceType, MetadataImage, Record, Release, TRANSACTION_TOPIC,
+    records::{
+        ConfigRecord, MirrorPartitionsRecord, PartitionRecord, ProducerIdsRecord, TopicRecord,
+    },
+    remote::{self, Deletion},
+};
 
 use super::{
     Error,
@@ -21,13 +28,6 @@ use super::{
     format::Header,
     report::{ClusterReport, MetadataReport, Records, TopicReport},
     survey::{StoredTopic, Survey, is_on},
-};
-use crate::control::metadata::{
-    Batch, ConfigResource, ConfigResourceType, MetadataImage, Record, Release, TRANSACTION_TOPIC,
-    records::{
-        ConfigRecord, MirrorPartitionsRecord, PartitionRecord, ProducerIdsRecord, TopicRecord,
-    },
-    remote::{self, Deletion},
 };
 
 /// The former cluster may have allocated producer IDs after its last backup.
@@ -42,27 +42,27 @@ const NAME_PREFIX_MAX: usize = 200;
 
 /// The node that is restored, and the claim that its cluster gets.
 #[derive(Debug, Clone)]
-pub(crate) struct Target {
-    pub(crate) cluster_id: ClusterId,
-    pub(crate) store_id: String,
-    pub(crate) generation: u64,
-    pub(crate) node: NodeId,
+pub struct Target {
+    pub cluster_id: ClusterId,
+    pub store_id: String,
+    pub generation: u64,
+    pub node: NodeId,
     /// Whether the node's config file sets `ottla.quorum.voters.target`.
-    pub(crate) has_voters_target: bool,
+    pub has_voters_target: bool,
     /// Whether its `log.cleanup.policy` includes `compact`.
-    pub(crate) compacts_by_default: bool,
+    pub compacts_by_default: bool,
 }
 
 /// The result of a restore.
 #[derive(Debug)]
-pub(crate) struct Plan {
-    pub(crate) image: MetadataImage,
+pub struct Plan {
+    pub image: MetadataImage,
     /// The backup's, or the default if there is none.
-    pub(crate) header: Header,
-    pub(crate) ends: Ends,
+    pub header: Header,
+    pub ends: Ends,
     /// The time of the backup or of the newest manifest.
-    pub(crate) written_ms: i64,
-    pub(crate) report: ClusterReport,
+    pub written_ms: i64,
+    pub report: ClusterReport,
 }
 
 /// A topic to restore.
@@ -89,7 +89,7 @@ struct Planner<'a> {
 }
 
 impl Plan {
-    pub(crate) fn new(target: &Target, chosen: Chosen, survey: &Survey) -> Result<Self, Error> {
+    pub fn new(target: &Target, chosen: Chosen, survey: &Survey) -> Result<Self, Error> {
         let Chosen { backup, available: backups, damage, key_ids } = chosen;
         let warnings = damage.into_iter().map(|it| format!("{it}, so an older backup is used"));
         let mut report = ClusterReport {
@@ -482,7 +482,7 @@ impl<'a> Planner<'a> {
 
 impl StoredTopic {
     /// The topic as its manifests describe it.
-    pub(crate) fn report(&self, id: TopicId) -> TopicReport {
+    pub fn report(&self, id: TopicId) -> TopicReport {
         let partitions: Vec<_> = self.partitions.values().cloned().collect();
         let damaged = partitions.iter().filter_map(|it| Some((it.partition, it.error.as_ref()?)));
         let notes = damaged.map(|(partition, error)| {

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use rand::{SeedableRng as _, rngs::SmallRng};
 use tokio::time::{Instant, sleep};
 
-use crate::tiering::{
+use crate::{
     bucket::{
         Bucket, BucketError, Condition, Entry, ErrorKind, Object, Reply, SharedBucket, Version,
     },
@@ -21,10 +21,10 @@ const FIRST_TIMEOUT: Duration = Duration::from_mins(2);
 const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Receives a line for the operator while a command waits.
-pub(crate) type Notify = Arc<dyn Fn(&str) + Send + Sync>;
+pub type Notify = Arc<dyn Fn(&str) + Send + Sync>;
 
 /// See the module.
-pub(crate) struct Retrying {
+pub struct Retrying {
     bucket: SharedBucket,
     notify: Notify,
     state: Mutex<State>,
@@ -38,7 +38,7 @@ struct State {
 }
 
 impl Retrying {
-    pub(crate) fn new(bucket: SharedBucket, seed: u64, notify: Notify) -> Self {
+    pub fn new(bucket: SharedBucket, seed: u64, notify: Notify) -> Self {
         let random = SmallRng::seed_from_u64(seed);
         let state = State { random, timeout: FIRST_TIMEOUT, next_notice: Instant::now() };
         Self { bucket, notify, state: Mutex::new(state) }

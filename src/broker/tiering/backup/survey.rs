@@ -7,14 +7,12 @@ use ottla_core::{
     base::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition},
     config::REMOTE_STORAGE_ENABLE,
 };
+use ottla_metadata::MetadataImage;
 
 use super::{Error, catalog, format::Manifests, report::PartitionReport, retry, tails};
 use crate::{
-    control::metadata::MetadataImage,
-    tiering::{
-        bucket::{Bucket, Condition, Entry, Version, Written, put_and_confirm},
-        tier::{self, Manifest, Place, TOPICS, Tails, TopicInfo},
-    },
+    bucket::{Bucket, Condition, Entry, Version, Written, put_and_confirm},
+    tier::{self, Manifest, Place, TOPICS, Tails, TopicInfo},
 };
 
 const CONCURRENT_TOPICS: usize = 8;
@@ -27,13 +25,13 @@ const LOST_MANIFEST: &str = "ottla topic restore found no object of this partiti
 
 /// What the manifests of one incarnation of a topic hold.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct StoredTopic {
-    pub(crate) incarnation: u64,
+pub struct StoredTopic {
+    pub incarnation: u64,
     /// From the manifest that was written last. `None` if all are damaged or missing.
-    pub(crate) info: Option<TopicInfo>,
+    pub info: Option<TopicInfo>,
     pub(crate) written_ms: i64,
     /// The highest of any manifest.
-    pub(crate) leader_epoch: i32,
+    pub leader_epoch: i32,
     /// The highest generation of any manifest, which a restore may only have fenced.
     fenced_generation: u64,
     /// The highest generation that has uploaded a listed chunk or page.
@@ -44,7 +42,7 @@ pub(crate) struct StoredTopic {
     pub(crate) is_copy: bool,
     /// The [`Manifest::key_id`] of each copy that has records.
     pub(crate) key_ids: BTreeSet<u64>,
-    pub(crate) partitions: BTreeMap<i32, PartitionReport>,
+    pub partitions: BTreeMap<i32, PartitionReport>,
     /// Where the chunks end of each partition whose manifest is damaged or missing. Only a survey
     /// that fences reads them.
     pub(super) chunk_ends: BTreeMap<i32, i64>,
@@ -88,13 +86,13 @@ impl StoredTopic {
         self.chunk_ends.insert(partition, end);
     }
 
-    pub(crate) fn partition_count(&self) -> i32 {
+    pub fn partition_count(&self) -> i32 {
         let listed = self.partitions.last_key_value().map_or(0, |(last, _)| last + 1);
         listed.max(self.info.as_ref().map_or(0, |info| info.partitions as i32))
     }
 
     /// Fails if a copy needs a key that is not `listed`.
-    pub(crate) fn check_keys(&self, id: TopicId, name: &str, listed: &[u64]) -> Result<(), Error> {
+    pub fn check_keys(&self, id: TopicId, name: &str, listed: &[u64]) -> Result<(), Error> {
         if self.key_ids.iter().all(|key| *key == 0 || listed.contains(key)) {
             return Ok(());
         }
@@ -103,7 +101,7 @@ impl StoredTopic {
 
     /// Leaves an unreadable manifest in each lost partition. The installer then waits for the real one,
     /// instead of taking the partition for one that never had records.
-    pub(crate) async fn mark_lost(&self, bucket: &dyn Bucket, topic: TopicId) -> Result<(), Error> {
+    pub async fn mark_lost(&self, bucket: &dyn Bucket, topic: TopicId) -> Result<(), Error> {
         for report in self.partitions.values().filter(|report| report.error.is_some()) {
             let id = TopicPartition { topic, partition: PartitionIndex(report.partition) };
             let place = Place { id, incarnation: self.incarnation };
@@ -117,7 +115,7 @@ impl StoredTopic {
     }
 
     /// The configs of the manifests, with which the topic serves the records that they list.
-    pub(crate) fn configs(&self) -> BTreeMap<String, String> {
+    pub fn configs(&self) -> BTreeMap<String, String> {
         self.serving(self.info.iter().flat_map(|info| info.configs.iter().cloned()).collect())
     }
 
@@ -138,7 +136,7 @@ pub(super) fn is_on(configs: &BTreeMap<String, String>, key: &str) -> bool {
 
 /// The topics that have objects.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Survey {
+pub struct Survey {
     /// The incarnations of each, in order; at least one.
     topics: BTreeMap<TopicId, Vec<StoredTopic>>,
 }
@@ -146,7 +144,7 @@ pub(crate) struct Survey {
 impl Survey {
     /// Each topic with its incarnation that was written last, preferring those that `image` has not
     /// ended. That need not be the highest, because a quorum recovery can forget one.
-    pub(crate) fn topics(&self, image: &MetadataImage) -> Vec<(TopicId, &StoredTopic)> {
+    pub fn topics(&self, image: &MetadataImage) -> Vec<(TopicId, &StoredTopic)> {
         let topics = self.topics.iter().filter_map(|(id, incarnations)| {
             let current = image.remote_incarnation(*id);
             let rank =
@@ -198,7 +196,7 @@ impl Survey {
     }
 
     /// [`Self::add_lost`] for the surveyed topics, by the newest backup.
-    pub(crate) async fn find_lost(&mut self, bucket: &dyn Bucket) -> Result<(), Error> {
+    pub async fn find_lost(&mut self, bucket: &dyn Bucket) -> Result<(), Error> {
         for recorded in catalog::newest_header(bucket).await?.manifests {
             let mut incarnations = self.topics.get(&recorded.topic.into()).into_iter().flatten();
             if incarnations.any(|stored| stored.incarnation == recorded.incarnation) {
@@ -209,7 +207,7 @@ impl Survey {
     }
 
     /// [`StoredTopic::find_missing`] for every topic.
-    pub(crate) async fn find_missing(&mut self, bucket: &dyn Bucket) -> Result<(), Error> {
+    pub async fn find_missing(&mut self, bucket: &dyn Bucket) -> Result<(), Error> {
         let mut checks = Vec::new();
         for (id, incarnations) in &mut self.topics {
             checks.extend(incarnations.iter_mut().map(|stored| stored.find_missing(bucket, *id)));
@@ -219,7 +217,7 @@ impl Survey {
 
     /// Reads the manifests and tails of the topics that are `wanted`. With a `generation`, also fences the
     /// writers of earlier ones, so that the result is final.
-    pub(crate) async fn take(
+    pub async fn take(
         bucket: &dyn Bucket,
         wanted: impl Fn(TopicId) -> bool,
         generation: Option<u64>,

@@ -8,13 +8,13 @@ use super::{
     Error, catalog, retry,
     survey::{CONCURRENT_PARTITIONS, StoredTopic},
 };
-use crate::tiering::{
+use crate::{
     bucket::{Bucket, Condition, Written, put_and_confirm},
     tier::{self, LOST_SUFFIX, LoadError, Manifest, Place, TAILS, Tail, Tails},
 };
 
 /// Fails if a writer that the newest backup records has no batch.
-pub(crate) async fn check_tails(bucket: &dyn Bucket) -> Result<(), Error> {
+pub async fn check_tails(bucket: &dyn Bucket) -> Result<(), Error> {
     let writers = catalog::newest_header(bucket).await?.tail_writers;
     // A listing can miss a batch that is being replaced.
     retry(|| async {
@@ -110,7 +110,7 @@ async fn commit(
 
 impl StoredTopic {
     /// Commits the tails of a topic that is about to be restored.
-    pub(crate) async fn commit_tails(
+    pub async fn commit_tails(
         &self,
         bucket: &dyn Bucket,
         topic: TopicId,

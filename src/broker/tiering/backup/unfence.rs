@@ -5,21 +5,21 @@
 //! its leaders then outrank the fences in the manifests.
 
 use super::{Error, Survey, catalog};
-use crate::tiering::bucket::{Bucket, StoredClaim};
+use crate::bucket::{Bucket, StoredClaim};
 
 /// The change that lifts the fence.
 #[derive(Debug)]
-pub(crate) struct Unfence {
+pub struct Unfence {
     stored: StoredClaim,
     /// The generation of the cluster that used the prefix last.
-    pub(crate) resumes: u64,
+    pub resumes: u64,
     /// The highest generation of the claim and the manifests.
-    pub(crate) fence: u64,
+    pub fence: u64,
 }
 
 impl Unfence {
     /// Only reads. `stored` must have been read before this call.
-    pub(crate) async fn plan(bucket: &dyn Bucket, stored: StoredClaim) -> Result<Self, Error> {
+    pub async fn plan(bucket: &dyn Bucket, stored: StoredClaim) -> Result<Self, Error> {
         let (fenced, uploaded) = Survey::take(bucket, |_| true, None).await?.generations();
         // Release 0.3.0 does not mark the claim as used, so its backups and chunks must show that.
         let claimed = if stored.is_unused { 1 } else { stored.claim.generation };
@@ -33,7 +33,7 @@ impl Unfence {
     }
 
     /// Fails if a restored node has started since the claim was read. It can be repeated.
-    pub(crate) async fn apply(&self, bucket: &dyn Bucket) -> Result<(), Error> {
+    pub async fn apply(&self, bucket: &dyn Bucket) -> Result<(), Error> {
         // The cluster may be about to record the generation that an earlier run has offered.
         if self.stored.resumes != Some(self.resumes) {
             self.stored.raise(bucket, self.fence, Some(self.resumes)).await?;

@@ -8,6 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
 use ottla_core::base::{Blocking, Clock};
+use ottla_metadata::MetadataImage;
 use ring::digest::{SHA256, digest};
 use tokio::{
     sync::watch,
@@ -21,10 +22,7 @@ use super::{
     content,
     format::{Header, Keys},
 };
-use crate::{
-    control::metadata::MetadataImage,
-    tiering::bucket::{Claimed, Condition, MAX_WHOLE_OBJECT_BYTES, Remote},
-};
+use crate::bucket::{Claimed, Condition, MAX_WHOLE_OBJECT_BYTES, Remote};
 
 const POLL_MAX: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(5);
@@ -38,14 +36,14 @@ const BACKUPS: &str = "ottla_remote_backups_total";
 
 /// The state of the quorum on its leader.
 #[derive(Debug, Clone)]
-pub(crate) struct Leadership {
-    pub(crate) image: Arc<MetadataImage>,
-    pub(crate) term: u64,
-    pub(crate) last_peer_id: u64,
-    pub(crate) voters: u32,
-    pub(crate) interval: Duration,
+pub struct Leadership {
+    pub image: Arc<MetadataImage>,
+    pub term: u64,
+    pub last_peer_id: u64,
+    pub voters: u32,
+    pub interval: Duration,
     /// The recovery point of tiered topics, `ottla.remote.upload.interval.ms`.
-    pub(crate) upload_interval: Duration,
+    pub upload_interval: Duration,
 }
 
 impl Leadership {
@@ -58,11 +56,11 @@ impl Leadership {
 
 /// The state of the backups, for operators. It is empty except on the active controller.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Progress {
+pub struct Progress {
     /// When this controller first saw a change that the bucket may lack.
-    pub(crate) pending_since: Option<Instant>,
+    pub pending_since: Option<Instant>,
     /// Of the last attempt.
-    pub(crate) error: Option<String>,
+    pub error: Option<String>,
 }
 
 /// The backup that this controller has stored last.
@@ -73,7 +71,7 @@ struct Stored {
 }
 
 /// See the module.
-pub(crate) struct Uploader {
+pub struct Uploader {
     remote: Remote,
     keys: Arc<Keys>,
     clock: Arc<dyn Clock>,
@@ -96,12 +94,7 @@ pub(crate) struct Uploader {
 
 impl Uploader {
     /// Registers its metrics with the current recorder.
-    pub(crate) fn new(
-        remote: Remote,
-        keys: Keys,
-        clock: Arc<dyn Clock>,
-        blocking: Blocking,
-    ) -> Self {
+    pub fn new(remote: Remote, keys: Keys, clock: Arc<dyn Clock>, blocking: Blocking) -> Self {
         describe_gauge!(
             LAG,
             "Age of the oldest metadata change that the object store lacks; 0 except on the active \
@@ -127,12 +120,12 @@ impl Uploader {
         }
     }
 
-    pub(crate) fn progress(&self) -> watch::Receiver<Progress> {
+    pub fn progress(&self) -> watch::Receiver<Progress> {
         self.progress.subscribe()
     }
 
     /// Runs until it is dropped. `leadership` returns `None` unless this node leads the quorum.
-    pub(crate) async fn run(mut self, leadership: impl Fn() -> Option<Leadership>) {
+    pub async fn run(mut self, leadership: impl Fn() -> Option<Leadership>) {
         loop {
             let mut pause = POLL_MAX;
             if let Some(leadership) = leadership() {

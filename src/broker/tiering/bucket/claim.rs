@@ -24,9 +24,9 @@ const RESTORE_STEP: u64 = 1_000_000;
 /// The content of `cluster.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
-    pub(crate) cluster_id: String,
-    pub(crate) store_id: String,
-    pub(crate) generation: u64,
+    pub cluster_id: String,
+    pub store_id: String,
+    pub generation: u64,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -44,8 +44,8 @@ struct Stored {
 
 /// A claim as it was read.
 #[derive(Debug)]
-pub(crate) struct StoredClaim {
-    pub(crate) claim: Claim,
+pub struct StoredClaim {
+    pub claim: Claim,
     /// Whether a command has written it, and no node of its generation has since.
     pub(crate) is_unused: bool,
     /// The generation of a fenced cluster that may continue in this one.
@@ -118,7 +118,7 @@ impl ClaimError {
 
 impl Claim {
     /// Reads the claim, and writes nothing.
-    pub(crate) async fn read(bucket: &dyn Bucket) -> Result<Option<Self>, ClaimError> {
+    pub async fn read(bucket: &dyn Bucket) -> Result<Option<Self>, ClaimError> {
         Ok(StoredClaim::read(bucket).await?.map(|stored| stored.claim))
     }
 
@@ -151,7 +151,7 @@ impl Claim {
         })
     }
 
-    pub(crate) fn encode(&self) -> String {
+    pub fn encode(&self) -> String {
         self.encode_with(None, None)
     }
 
@@ -171,7 +171,7 @@ impl Claim {
 }
 
 impl StoredClaim {
-    pub(crate) async fn read(bucket: &dyn Bucket) -> Result<Option<Self>, ClaimError> {
+    pub async fn read(bucket: &dyn Bucket) -> Result<Option<Self>, ClaimError> {
         let Some(object) = get_if_exists(bucket, CLAIM_KEY).await? else { return Ok(None) };
         let stored = serde_json::from_slice::<Stored>(&object.bytes).ok();
         let stored = stored.filter(|it| it.format == FORMAT && it.checksum == it.claim.checksum());

@@ -47,7 +47,7 @@ pub struct BucketError {
 
 impl BucketError {
     #[must_use]
-    pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+    pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self { kind, message: message.into(), code: None }
     }
 

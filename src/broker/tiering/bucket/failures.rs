@@ -42,15 +42,15 @@ impl Operation {
 
 /// The requests of one operation that keep failing with one code.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Lasting {
-    pub(crate) operation: &'static str,
+pub struct Lasting {
+    pub operation: &'static str,
     /// The provider's code, or the kind of error if it sent none.
-    pub(crate) code: String,
+    pub code: String,
     /// The number of objects or directories. The next fields are of the one that failed first.
-    pub(crate) targets: u32,
-    pub(crate) attempts: u32,
-    pub(crate) duration: Duration,
-    pub(crate) error: String,
+    pub targets: u32,
+    pub attempts: u32,
+    pub duration: Duration,
+    pub error: String,
 }
 
 #[derive(Debug)]
@@ -74,7 +74,7 @@ impl Streak {
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct Failures {
+pub struct Failures {
     streaks: Mutex<[BTreeMap<String, Streak>; Operation::ALL.len()]>,
     warnings: [LogLimit; Operation::ALL.len()],
 }
@@ -121,7 +121,7 @@ impl Failures {
         streaks.insert(target.to_owned(), streak);
     }
 
-    pub(crate) fn lasting(&self) -> Vec<Lasting> {
+    pub fn lasting(&self) -> Vec<Lasting> {
         let (all, now) = (self.streaks.lock(), Instant::now());
         let mut found = BTreeMap::new();
         for (operation, streaks) in Operation::ALL.map(Operation::label).into_iter().zip(&*all) {

@@ -32,12 +32,12 @@ pub(crate) fn interval_for(backup_interval: Duration) -> Duration {
 
 /// How far the metadata or the heartbeat has come.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Position {
-    pub(crate) generation: u64,
+pub struct Position {
+    pub generation: u64,
     /// 0 before the first.
-    pub(crate) token: u64,
+    pub token: u64,
     /// The term of the quorum's leader; in a heartbeat, when the token was drawn. 0 if unknown.
-    pub(crate) term: u64,
+    pub term: u64,
 }
 
 impl Position {
@@ -58,7 +58,7 @@ impl Position {
 }
 
 /// A node's access to its cluster's metadata. Each call has a deadline.
-pub(crate) trait Metadata: Debug + Send + Sync {
+pub trait Metadata: Debug + Send + Sync {
     fn position(&self) -> Position;
 
     /// `ottla.remote.backup.interval.ms`.
@@ -135,12 +135,12 @@ impl Heartbeat {
 
 /// Writes the heartbeat for one process.
 #[derive(Debug, Clone)]
-pub(crate) struct HeartbeatWriter {
-    pub(crate) node: NodeId,
+pub struct HeartbeatWriter {
+    pub node: NodeId,
     /// Identifies the lock on the node's directory. No two running processes have the same value.
-    pub(crate) lock: String,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) metadata: Arc<dyn Metadata>,
+    pub lock: String,
+    pub clock: Arc<dyn Clock>,
+    pub metadata: Arc<dyn Metadata>,
 }
 
 impl HeartbeatWriter {

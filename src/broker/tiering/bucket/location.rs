@@ -85,7 +85,7 @@ impl Store {
 
     /// Makes the client read the access key again from its files among `files`, after a rotation.
     #[must_use]
-    pub(crate) fn reloading(mut self, files: &FileValues) -> Self {
+    pub fn reloading(mut self, files: &FileValues) -> Self {
         let select = |names: &[&str]| files.select(|key| names.contains(&key).then_some(key));
         let stamp = |names: &[&str]| select(names).stamp(&Properties::default());
         let mut keys = vec![credentials::KEY, credentials::KEY_ID];
@@ -110,13 +110,13 @@ impl Store {
 
     /// A short hash of the URL without its options.
     #[must_use]
-    pub(crate) fn fingerprint(&self) -> String {
+    pub fn fingerprint(&self) -> String {
         format!("{:08x}", crc32c::crc32c(self.to_string().as_bytes()))
     }
 
     /// A warning if records reach another machine unencrypted.
     #[must_use]
-    pub(crate) fn warning(&self) -> Option<String> {
+    pub fn warning(&self) -> Option<String> {
         let Location::Cloud(cloud) = &self.location else { return None };
         let endpoint = Url::parse(cloud.option("endpoint")?).ok()?;
         let host = endpoint.host_str()?.trim_matches(['[', ']']);

@@ -28,20 +28,15 @@ mod tokens;
 use std::{fmt::Debug, ops::Range, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-pub use claim::Claim;
-pub(crate) use claim::ClaimError;
-pub(crate) use claim::{CLAIM_KEY, StoredClaim};
+pub(crate) use claim::CLAIM_KEY;
+pub use claim::{Claim, ClaimError, StoredClaim};
 pub use error::{BucketError, ErrorKind};
 use futures::future::BoxFuture;
-pub(crate) use heartbeat::{
-    HEARTBEAT_KEY, Heartbeat, HeartbeatWriter, Metadata, Position, STALE_INTERVALS, interval_for,
-};
-pub(crate) use location::SetupError;
-pub use location::Store;
-pub(crate) use probe::{probe, probe_as};
-pub(crate) use remote::Claimed;
-pub(crate) use remote::{CLAIM_LEASE, Expected, Keeper};
-pub use remote::{Remote, Status};
+pub(crate) use heartbeat::{HEARTBEAT_KEY, Heartbeat, STALE_INTERVALS, interval_for};
+pub use heartbeat::{HeartbeatWriter, Metadata, Position};
+pub use location::{SetupError, Store};
+pub use probe::{probe, probe_as};
+pub use remote::{CLAIM_LEASE, Claimed, Expected, Keeper, Remote, Status};
 pub use simulated::{Faults, SimulatedBucket};
 #[cfg(test)]
 pub(crate) use tests::mock::throttling_s3;

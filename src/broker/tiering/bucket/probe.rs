@@ -20,11 +20,11 @@ const FIRST_PAUSE: Duration = Duration::from_millis(25);
 
 /// Writes one object below `probes`, and deletes it. Read the claim first: some servers create a
 /// bucket on a write.
-pub(crate) async fn probe(bucket: &dyn Bucket) -> Result<(), ClaimError> {
+pub async fn probe(bucket: &dyn Bucket) -> Result<(), ClaimError> {
     probe_as(bucket, Uuid::new_v4().as_u64_pair().1).await
 }
 
-pub(crate) async fn probe_as(bucket: &dyn Bucket, random: u64) -> Result<(), ClaimError> {
+pub async fn probe_as(bucket: &dyn Bucket, random: u64) -> Result<(), ClaimError> {
     let key = format!("probes/{random:016x}");
     let result = exercise(bucket, &key).await;
     if result.is_ok()

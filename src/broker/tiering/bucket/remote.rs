@@ -26,7 +26,7 @@ use super::{
 };
 
 /// How long a node may write after it has read a valid claim.
-pub(crate) const CLAIM_LEASE: Duration = Duration::from_secs(30);
+pub const CLAIM_LEASE: Duration = Duration::from_secs(30);
 /// The directories that a cluster writes to.
 const DATA: [&str; 3] = ["backups", "tails", "topics"];
 const STATE: &str = "ottla_remote_store_state";
@@ -124,7 +124,7 @@ pub struct Claimed {
 
 impl Claimed {
     /// Reads the claim again, for a change that no manifest's fence protects.
-    pub(crate) async fn confirm(&self) -> Result<(), BucketError> {
+    pub async fn confirm(&self) -> Result<(), BucketError> {
         let denied = |reason: String| BucketError::new(ErrorKind::Denied, reason);
         let claim = Claim::read(&*self.bucket).await.map_err(|error| denied(error.to_string()))?;
         if claim.is_none_or(|claim| claim.generation > self.generation) {
@@ -156,7 +156,7 @@ impl Remote {
         Self(Arc::new(Guarded { bucket, failures: Arc::default(), state }))
     }
 
-    pub(crate) fn failures(&self) -> &Failures {
+    pub fn failures(&self) -> &Failures {
         &self.0.failures
     }
 
@@ -182,7 +182,7 @@ impl Remote {
     }
 
     /// Waits until [`Self::claimed`] succeeds.
-    pub(crate) async fn wait(&self) -> Claimed {
+    pub async fn wait(&self) -> Claimed {
         let mut changes = self.0.state.subscribe();
         loop {
             if let Ok(claimed) = self.claimed() {
@@ -193,7 +193,7 @@ impl Remote {
     }
 
     /// Waits until the status is not [`Status::Starting`].
-    pub(crate) async fn first_status(&self) -> Status {
+    pub async fn first_status(&self) -> Status {
         let mut changes = self.0.state.subscribe();
         let state = changes.wait_for(|state| state.status != Status::Starting).await;
         state.expect("this handle has the sender").status.clone()
@@ -234,22 +234,22 @@ impl Bucket for Guarded {
 
 /// What the cluster's metadata records of its store.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Expected {
-    pub(crate) cluster_id: String,
+pub struct Expected {
+    pub cluster_id: String,
     /// The start of every store ID of this cluster.
-    pub(crate) token: String,
+    pub token: String,
     /// `None` until the controller has recorded a claim.
-    pub(crate) store_id: Option<String>,
-    pub(crate) generation: u64,
+    pub store_id: Option<String>,
+    pub generation: u64,
     /// The [fingerprint](super::Store::fingerprint) of this node's URL.
-    pub(crate) location: String,
+    pub location: String,
     /// Whether the cluster may leave its store for one with another URL.
-    pub(crate) may_move: bool,
+    pub may_move: bool,
 }
 
 /// Verifies the claim, and sets the status of its [`Remote`].
 #[derive(Debug)]
-pub(crate) struct Keeper {
+pub struct Keeper {
     remote: Remote,
     rng: SmallRng,
     /// `None` only in tests of the claim.
@@ -258,14 +258,14 @@ pub(crate) struct Keeper {
     /// Whether the last read of the claim showed the store that the metadata records.
     is_own_store: bool,
     /// The generation in which this fenced cluster may continue, once its metadata records that.
-    pub(crate) offered_generation: Option<u64>,
+    pub offered_generation: Option<u64>,
     gauges: [(&'static str, Gauge); 5],
 }
 
 impl Keeper {
     /// Registers the store's metrics with the current recorder.
     #[must_use]
-    pub(crate) fn new(bucket: SharedBucket, seed: u64) -> Self {
+    pub fn new(bucket: SharedBucket, seed: u64) -> Self {
         describe_gauge!(STATE, "1 for the result of this node's last check of the object store");
         let state = State { status: Status::Starting, generation: 0, access: Access::None };
         let bucket = Arc::new(Metered::new(bucket));
@@ -286,18 +286,18 @@ impl Keeper {
 
     /// Also requires that no other copy of the cluster uses the store.
     #[must_use]
-    pub(crate) fn with_heartbeat(self, writer: HeartbeatWriter) -> Self {
+    pub fn with_heartbeat(self, writer: HeartbeatWriter) -> Self {
         Self { admission: Some(Admission::new(writer)), ..self }
     }
 
     #[must_use]
-    pub(crate) fn remote(&self) -> Remote {
+    pub fn remote(&self) -> Remote {
         self.remote.clone()
     }
 
     /// Checks the store once. Returns a store ID that the controller must record before the store
     /// can be used.
-    pub(crate) async fn check(&mut self, expected: &Expected) -> Option<String> {
+    pub async fn check(&mut self, expected: &Expected) -> Option<String> {
         let started = Instant::now();
         let result = match self.verify(expected).await {
             // Nodes that start together race for the claim. The losers read the winner's.

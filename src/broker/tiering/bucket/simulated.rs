@@ -224,7 +224,7 @@ impl SimulatedBucket {
     }
 
     /// Loses an object.
-    pub(crate) fn remove(&self, key: &str) {
+    pub fn remove(&self, key: &str) {
         self.store.lock().objects.remove(key);
     }
 }

@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use ottla_core::base::Offset;
+use ottla_log::AbortedTxn;
 
 use super::{
     chunk::Chunk,
@@ -17,11 +18,10 @@ use super::{
     rebuild::Listed,
     replica::Replica,
 };
-use crate::log::AbortedTxn;
 
 /// What the driver is to do. `V` is the store's version of an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Action<V> {
+pub enum Action<V> {
     /// Gives [`Outcome::Manifest`] or `DamagedManifest`.
     LoadManifest,
     /// Gives [`Outcome::Done`] only if no later leader or generation existed when it started.
@@ -67,7 +67,7 @@ pub(crate) enum Action<V> {
 
 /// What a verification reads. The first two accept a matching size and stored checksum instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Depth {
+pub enum Depth {
     /// This finds a chunk that was deleted, truncated or replaced since another replica verified it.
     Footer,
     /// The footer, and the blocks that have the offsets.
@@ -80,25 +80,25 @@ pub(crate) enum Depth {
 
 /// Uploads whole batches from the start of `offsets`: at least one, and about `max_bytes` at most.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Upload {
-    pub(crate) object: ObjectId,
-    pub(crate) offsets: Range<Offset>,
-    pub(crate) max_bytes: u64,
+pub struct Upload {
+    pub object: ObjectId,
+    pub offsets: Range<Offset>,
+    pub max_bytes: u64,
     /// A copy needs neither aborted transactions nor producer state.
-    pub(crate) is_copy: bool,
+    pub is_copy: bool,
     /// Whether to upload nothing if compaction has removed a record of the range.
-    pub(crate) must_be_dense: bool,
+    pub must_be_dense: bool,
 }
 
 /// Lasts until a time, until so many bytes are committed, or until the log start offset moves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Wait {
-    pub(crate) until_ms: Option<u64>,
-    pub(crate) bytes: u64,
+pub struct Wait {
+    pub until_ms: Option<u64>,
+    pub bytes: u64,
 }
 
 #[derive(Debug)]
-pub(crate) enum Outcome<V> {
+pub enum Outcome<V> {
     Done,
     Manifest(Option<(Box<Manifest>, V)>),
     DamagedManifest(V),
@@ -120,8 +120,8 @@ pub(crate) enum Outcome<V> {
 
 /// The inputs of one decision.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Inputs<'a> {
-    pub(crate) log: &'a Replica,
-    pub(crate) policy: &'a Policy,
-    pub(crate) now: Now,
+pub struct Inputs<'a> {
+    pub log: &'a Replica,
+    pub policy: &'a Policy,
+    pub now: Now,
 }

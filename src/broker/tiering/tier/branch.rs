@@ -6,6 +6,7 @@
 //! with the manifest, which drops them only below its start.
 
 use ottla_core::base::Offset;
+use ottla_log::{AbortedTxn, EpochStart};
 
 use super::{
     chunk::Chunk,
@@ -15,16 +16,15 @@ use super::{
     manifest::{Cut, Garbage, Manifest},
     page::PageRef,
 };
-use crate::log::{AbortedTxn, EpochStart};
 
 /// How many branches a manifest keeps.
 pub(super) const BRANCHES_MAX: usize = 8;
 
 /// The fields of a former [`Manifest`] that describe its records.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Branch {
+pub struct Branch {
     /// The revision that ended it.
-    pub(crate) ended_in: u64,
+    pub ended_in: u64,
     /// The highest start offset of any revision since.
     pub(super) live_from: Offset,
     writer: Fence,

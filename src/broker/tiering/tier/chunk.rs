@@ -11,13 +11,13 @@ use ottla_core::{
     base::{LeaderEpoch, Offset, TopicPartition},
     protocol::batch::Header,
 };
+use ottla_log::{AbortedTxn, EpochStart};
 
 use super::{
     cipher::{Key, NONCE_BYTES},
     codec::{self, Field, FormatError, Trailing, fields, require},
     keys::ObjectId,
 };
-use crate::log::{AbortedTxn, EpochStart};
 
 const MAGIC: [u8; 4] = *b"OTCF";
 /// A block ends with the batch that reaches this size.
@@ -26,22 +26,22 @@ pub(super) const FOOTER_BYTES_MAX: u32 = 256 << 20;
 
 /// A manifest's entry for a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Chunk {
-    pub(crate) object: ObjectId,
+pub struct Chunk {
+    pub object: ObjectId,
     /// The revision of the manifest that first listed it.
     pub(crate) revision: u64,
     /// Compaction may have removed the first records, and the first batch may start earlier.
-    pub(crate) start_offset: Offset,
+    pub start_offset: Offset,
     /// Below the footer's if the log was truncated. Batches from here on must not be served.
-    pub(crate) end_offset: Offset,
+    pub end_offset: Offset,
     /// The size of the batches, which is also the footer's position.
-    pub(crate) bytes: u64,
+    pub bytes: u64,
     pub(crate) footer_bytes: u32,
     pub(crate) footer_crc: u32,
     /// -1 if no batch has a timestamp. Only an upper bound if the log was truncated.
     pub(crate) max_timestamp_ms: i64,
     /// The time from which `retention.ms` counts.
-    pub(crate) newest_ms: i64,
+    pub newest_ms: i64,
     pub(crate) uploaded_ms: i64,
     /// Whether `end_offset` was lowered, and a branch may need the rest. It is then never deleted.
     pub(crate) is_shortened: bool,
@@ -62,7 +62,7 @@ fields!(Chunk {
 });
 
 impl Chunk {
-    pub(crate) fn offsets(&self) -> Range<Offset> {
+    pub fn offsets(&self) -> Range<Offset> {
         self.start_offset..self.end_offset
     }
 
@@ -71,7 +71,7 @@ impl Chunk {
     }
 
     /// The size of the whole object, which ends with the footer's length.
-    pub(crate) fn object_bytes(&self) -> u64 {
+    pub fn object_bytes(&self) -> u64 {
         self.footer_range().end + size_of::<u32>() as u64
     }
 
@@ -130,12 +130,12 @@ impl Chunk {
 
 /// Consecutive whole batches that can be verified on their own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Block {
+pub struct Block {
     pub(crate) position: u64,
     pub(crate) bytes: u32,
     pub(crate) crc: u32,
     /// The base offset of its first batch.
-    pub(crate) start_offset: Offset,
+    pub start_offset: Offset,
     /// The offset after its last batch.
     pub(crate) end_offset: Offset,
     pub(crate) max_timestamp_ms: i64,
@@ -144,7 +144,7 @@ pub(crate) struct Block {
 fields!(Block { position, bytes, crc, start_offset, end_offset, max_timestamp_ms });
 
 impl Block {
-    pub(crate) fn range(&self) -> Range<u64> {
+    pub fn range(&self) -> Range<u64> {
         self.position..self.position + u64::from(self.bytes)
     }
 
@@ -163,18 +163,18 @@ impl Block {
 
 /// What a reader or a restore needs besides the batches.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Footer {
+pub struct Footer {
     pub(crate) id: TopicPartition,
     pub(crate) start_offset: Offset,
-    pub(crate) end_offset: Offset,
-    pub(crate) blocks: Vec<Block>,
+    pub end_offset: Offset,
+    pub blocks: Vec<Block>,
     /// The leader epochs of the batches.
-    pub(crate) epochs: Vec<EpochStart>,
+    pub epochs: Vec<EpochStart>,
     /// The aborted transactions that overlap the range, wherever their markers are. Read them
     /// through [`super::Manifest::aborted`], because a truncation can remove a marker.
     pub(crate) aborted: Vec<AbortedTxn>,
     /// The producer state at `end_offset`, in the log's format. Empty in a copy.
-    pub(crate) producers: Bytes,
+    pub producers: Bytes,
     /// The nonce and the tag of each block of an encrypted copy. Empty in any other chunk.
     pub(crate) seals: Vec<Bytes>,
     /// The time by which the records had arrived, from metadata level 7. A rebuilt manifest needs it.
@@ -200,12 +200,12 @@ impl Footer {
     }
 
     /// The index of the first block with a batch that ends after `offset`, or the number of blocks.
-    pub(crate) fn block_at(&self, offset: Offset) -> usize {
+    pub fn block_at(&self, offset: Offset) -> usize {
         self.blocks.partition_point(|block| block.end_offset <= offset)
     }
 
     /// How many blocks from the one at `index` on start below the offset `end`, and within `max_bytes`.
-    pub(crate) fn blocks_within(&self, index: usize, end: Offset, max_bytes: u64) -> usize {
+    pub fn blocks_within(&self, index: usize, end: Offset, max_bytes: u64) -> usize {
         let blocks = &self.blocks[index..];
         blocks.partition_point(|it| {
             it.start_offset < end && it.position - blocks[0].position < max_bytes
@@ -213,12 +213,7 @@ impl Footer {
     }
 
     /// Decrypts the verified bytes of consecutive blocks.
-    pub(crate) fn decrypt(
-        &self,
-        key: &Key,
-        blocks: &[Block],
-        bytes: Bytes,
-    ) -> Result<Bytes, FormatError> {
+    pub fn decrypt(&self, key: &Key, blocks: &[Block], bytes: Bytes) -> Result<Bytes, FormatError> {
         let mut batches = Vec::with_capacity(bytes.len());
         for block in blocks {
             let body = bytes.get(batches.len()..batches.len() + block.bytes as usize);
@@ -235,7 +230,7 @@ impl Footer {
 
 /// Indexes batches as they are read from the log, without copying them.
 #[derive(Debug)]
-pub(crate) struct ChunkBuilder {
+pub struct ChunkBuilder {
     id: TopicPartition,
     start_offset: Offset,
     end_offset: Offset,
@@ -249,25 +244,25 @@ pub(crate) struct ChunkBuilder {
 
 /// What the log knows about a range besides its batches.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Trailer {
+pub struct Trailer {
     /// At or after the end of the last batch.
-    pub(crate) end_offset: Offset,
-    pub(crate) aborted: Vec<AbortedTxn>,
-    pub(crate) producers: Bytes,
+    pub end_offset: Offset,
+    pub aborted: Vec<AbortedTxn>,
+    pub producers: Bytes,
 }
 
 /// A chunk that is ready to upload.
 #[derive(Debug, Clone)]
-pub(crate) struct Sealed {
+pub struct Sealed {
     /// Its `revision` is set when a manifest lists it.
-    pub(crate) chunk: Chunk,
-    pub(crate) body: Vec<Bytes>,
+    pub chunk: Chunk,
+    pub body: Vec<Bytes>,
     /// Whether every offset has a record, so that compaction has removed none.
-    pub(crate) is_dense: bool,
+    pub is_dense: bool,
 }
 
 impl ChunkBuilder {
-    pub(crate) fn new(id: TopicPartition, start_offset: Offset) -> Self {
+    pub fn new(id: TopicPartition, start_offset: Offset) -> Self {
         let (parts, blocks, epochs, seals) = Default::default();
         Self {
             id,
@@ -293,7 +288,7 @@ impl ChunkBuilder {
     }
 
     /// Adds whole batches that the log has verified. After an error the builder must be dropped.
-    pub(crate) fn push(&mut self, batches: Bytes) -> Result<(), FormatError> {
+    pub fn push(&mut self, batches: Bytes) -> Result<(), FormatError> {
         let (mut position, mut summed) = (0, 0);
         while position < batches.len() {
             let header = Header::parse(&batches[position..]).ok();
@@ -352,13 +347,13 @@ impl ChunkBuilder {
     }
 
     /// Makes `retention.ms` count from the records' arrival, if that is after their timestamps.
-    pub(crate) const fn set_arrival(&mut self, arrived_ms: Option<i64>) {
+    pub const fn set_arrival(&mut self, arrived_ms: Option<i64>) {
         self.arrived_ms = arrived_ms;
     }
 
     /// Encrypts each block, after the last batch. The checksums then cover the ciphertext, so that an
     /// object can be verified without the key.
-    pub(crate) fn encrypt(&mut self, key: &Key) {
+    pub fn encrypt(&mut self, key: &Key) {
         let mut body = match <[Bytes; 1]>::try_from(std::mem::take(&mut self.parts)) {
             // Without a copy, if the buffer is not shared.
             Ok([only]) => Vec::from(only),
@@ -374,7 +369,7 @@ impl ChunkBuilder {
     }
 
     /// Adds the footer. A chunk has no batches if compaction has emptied its range.
-    pub(crate) fn finish(
+    pub fn finish(
         self,
         object: ObjectId,
         trailer: Trailer,

@@ -12,7 +12,7 @@ pub(super) const NONCE_BYTES: usize = NONCE_LEN;
 
 /// A key for one purpose.
 #[derive(Debug, Clone)]
-pub(crate) struct Key {
+pub struct Key {
     cipher: LessSafeKey,
     nonces: hmac::Key,
     id: u64,
@@ -31,7 +31,7 @@ impl Key {
     }
 
     /// Names the key in a manifest. It is never 0.
-    pub(crate) const fn id(&self) -> u64 {
+    pub const fn id(&self) -> u64 {
         self.id
     }
 

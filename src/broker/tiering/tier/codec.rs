@@ -7,9 +7,8 @@ use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes, TryGetError};
 use ottla_core::base::{LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId, TopicPartition};
+use ottla_log::{AbortedTxn, EpochStart};
 use uuid::Uuid;
-
-use crate::log::{AbortedTxn, EpochStart};
 
 const VERSION: u16 = 1;
 /// Sizes and offsets stay below this, so that sums and differences cannot overflow.
@@ -17,7 +16,7 @@ const NUMBER_MAX: u64 = 1 << 62;
 
 /// Why bytes from the bucket were rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum FormatError {
+pub enum FormatError {
     #[error("its checksum does not match")]
     Checksum,
     #[error("it has format version {0}, which needs a newer release")]
@@ -97,13 +96,13 @@ impl<T: Field> Field for Trailing<T> {
 /// Stores a struct as the listed fields, in order.
 macro_rules! fields {
     ($name:ty { $($field:ident),+ $(,)? }) => {
-        impl $crate::tiering::tier::codec::Field for $name {
+        impl $crate::tier::codec::Field for $name {
             fn put(&self, out: &mut Vec<u8>) {
-                $($crate::tiering::tier::codec::Field::put(&self.$field, out);)+
+                $($crate::tier::codec::Field::put(&self.$field, out);)+
             }
 
-            fn take(from: &mut &[u8]) -> Result<Self, $crate::tiering::tier::codec::FormatError> {
-                Ok(Self { $($field: $crate::tiering::tier::codec::Field::take(from)?),+ })
+            fn take(from: &mut &[u8]) -> Result<Self, $crate::tier::codec::FormatError> {
+                Ok(Self { $($field: $crate::tier::codec::Field::take(from)?),+ })
             }
         }
     };

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use ottla_core::base::Offset;
+use ottla_log::{AbortedTxn, EpochStart};
 
 use super::{
     chunk::Chunk,
@@ -12,14 +13,13 @@ use super::{
     page::PageRef,
     replica::Replica,
 };
-use crate::log::{AbortedTxn, EpochStart};
 
 /// How many superseded objects a manifest names.
 const SUPERSEDED_MAX: usize = 256;
 
 /// The sizes of a manifest's lists. Tests use small ones.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Shape {
+pub struct Shape {
     /// The head moves its chunks to a page once it has this many.
     pub(crate) head_chunks: usize,
     pub(crate) page_chunks: usize,

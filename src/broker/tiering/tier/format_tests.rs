@@ -5,6 +5,7 @@ use ottla_core::{
     base::{LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId, TopicPartition},
     protocol::batch::{HEADER_BYTES, Header},
 };
+use ottla_log::{AbortedTxn, EpochStart};
 use proptest::prelude::*;
 use uuid::Uuid;
 
@@ -13,9 +14,8 @@ use super::{
     manifest::{Cut, Dropped, Garbage},
     *,
 };
-use crate::log::{AbortedTxn, EpochStart};
 
-const GOLDEN: &str = "../../tests/release/fixtures/metadata-version-4-tier.txt";
+const GOLDEN: &str = "../../../tests/release/fixtures/metadata-version-4-tier.txt";
 
 pub(super) const PLACE: Place = Place {
     id: TopicPartition { topic: TopicId(Uuid::from_u128(7)), partition: PartitionIndex(3) },

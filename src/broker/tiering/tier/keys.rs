@@ -8,18 +8,18 @@ use ottla_core::base::{LeaderEpoch, TopicPartition};
 use super::codec::fields;
 
 /// The directory of all topics.
-pub(crate) const TOPICS: &str = "topics";
+pub const TOPICS: &str = "topics";
 
 /// The directory of a partition's objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Place {
-    pub(crate) id: TopicPartition,
+pub struct Place {
+    pub id: TopicPartition,
     /// The topic's remote incarnation, which rises whenever tiering is turned off.
-    pub(crate) incarnation: u64,
+    pub incarnation: u64,
 }
 
 impl Place {
-    pub(crate) fn manifest_key(self) -> String {
+    pub fn manifest_key(self) -> String {
         format!("{self}/manifest")
     }
 }
@@ -32,17 +32,17 @@ impl fmt::Display for Place {
 
 /// One leadership of a partition. A writer never replaces the manifest of a higher one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Fence {
+pub struct Fence {
     /// Raised by a restore or a quorum recovery, which can lower leader epochs.
-    pub(crate) generation: u64,
-    pub(crate) leader_epoch: LeaderEpoch,
+    pub generation: u64,
+    pub leader_epoch: LeaderEpoch,
 }
 
 /// The name of a chunk or a page. No name is used twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ObjectId {
-    pub(crate) writer: Fence,
-    pub(crate) random: u64,
+pub struct ObjectId {
+    pub writer: Fence,
+    pub random: u64,
 }
 
 fields!(Place { id, incarnation });
@@ -60,7 +60,7 @@ impl ObjectId {
         (object.to_string() == name).then_some(object)
     }
 
-    pub(crate) fn chunk_key(self, place: Place) -> String {
+    pub fn chunk_key(self, place: Place) -> String {
         format!("{place}/chunks/{self}")
     }
 

@@ -12,11 +12,11 @@ use super::{
     manifest::{Manifest, Part},
     page::PageRef,
 };
-use crate::tiering::bucket::{self, Bucket, BucketError, Entry, ErrorKind, Version};
+use crate::bucket::{self, Bucket, BucketError, Entry, ErrorKind, Version};
 
 /// Why an object could not be used.
 #[derive(Debug, Clone, thiserror::Error)]
-pub(crate) enum LoadError {
+pub enum LoadError {
     #[error(transparent)]
     Bucket(#[from] BucketError),
     #[error("cannot use the object {key}: {source}")]
@@ -25,7 +25,7 @@ pub(crate) enum LoadError {
 
 impl LoadError {
     /// Whether the object is damaged, too short or missing, so that a retry is unlikely to help.
-    pub(crate) fn is_damage(&self) -> bool {
+    pub fn is_damage(&self) -> bool {
         match self {
             Self::Bucket(error) => matches!(error.kind, ErrorKind::Missing | ErrorKind::WrongSize),
             Self::Damaged { .. } => true,
@@ -38,7 +38,7 @@ fn damaged(key: String) -> impl FnOnce(FormatError) -> LoadError {
 }
 
 /// `None` if the partition has never committed one.
-pub(crate) async fn load_manifest(
+pub async fn load_manifest(
     bucket: &dyn Bucket,
     place: Place,
 ) -> Result<Option<(Manifest, Version)>, LoadError> {
@@ -47,7 +47,7 @@ pub(crate) async fn load_manifest(
 }
 
 /// Like [`load_manifest`], but also returns the version of a damaged one.
-pub(crate) async fn read_manifest(
+pub async fn read_manifest(
     bucket: &dyn Bucket,
     place: Place,
 ) -> Result<Option<(Result<Manifest, LoadError>, Version)>, LoadError> {
@@ -57,7 +57,7 @@ pub(crate) async fn read_manifest(
 }
 
 /// The chunks of a page that are not dropped. Cache them by `page.object` and `page.skipped`.
-pub(crate) async fn load_page(
+pub async fn load_page(
     bucket: &dyn Bucket,
     place: Place,
     page: &PageRef,
@@ -68,7 +68,7 @@ pub(crate) async fn load_page(
 }
 
 /// The chunk that has `offset`, if the manifest lists one.
-pub(crate) async fn find_chunk(
+pub async fn find_chunk(
     bucket: &dyn Bucket,
     manifest: &Manifest,
     offset: Offset,
@@ -83,7 +83,7 @@ pub(crate) async fn find_chunk(
     })
 }
 
-pub(crate) async fn load_footer(
+pub async fn load_footer(
     bucket: &dyn Bucket,
     place: Place,
     chunk: &Chunk,
@@ -112,7 +112,7 @@ pub(super) async fn load_unlisted_footer(
 }
 
 /// The batches of consecutive blocks, with one request. They may reach beyond `chunk.end_offset`.
-pub(crate) async fn load_blocks(
+pub async fn load_blocks(
     bucket: &dyn Bucket,
     place: Place,
     chunk: &Chunk,

@@ -10,6 +10,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use ottla_core::base::{LeaderEpoch, Offset};
+use ottla_log::{AbortedTxn, EpochStart};
 
 use super::{
     branch::Branch,
@@ -18,7 +19,6 @@ use super::{
     keys::{Fence, ObjectId, Place},
     page::PageRef,
 };
-use crate::log::{AbortedTxn, EpochStart};
 
 const MAGIC: [u8; 4] = *b"OTMF";
 /// How many writes a manifest remembers.
@@ -26,21 +26,21 @@ const LINEAGE_MAX: usize = 8;
 
 /// What the bucket holds of one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Manifest {
-    pub(crate) place: Place,
+pub struct Manifest {
+    pub place: Place,
     pub(crate) topic: TopicInfo,
-    pub(crate) writer: Fence,
+    pub writer: Fence,
     /// Counts the writes.
-    pub(crate) revision: u64,
+    pub revision: u64,
     /// A random number for each of the latest writes, newest first. A writer whose response was
     /// lost learns from it whether its write took effect.
     pub(crate) lineage: Vec<u64>,
     /// Whether this is a copy of a log that stays local. It can reach beyond the last stable offset,
     /// so a restore must replay its batches.
-    pub(crate) is_copy: bool,
+    pub is_copy: bool,
     /// The log start offset. The first chunk may start earlier.
-    pub(crate) start_offset: Offset,
-    pub(crate) end_offset: Offset,
+    pub start_offset: Offset,
+    pub end_offset: Offset,
     /// The aborted transactions are complete below here. It is below `end_offset` only while a
     /// transaction whose marker a truncation removed is open.
     pub(crate) stable_offset: Offset,
@@ -53,14 +53,14 @@ pub(crate) struct Manifest {
     /// The leader epochs of `start_offset..decided_offset`.
     pub(crate) epochs: Vec<EpochStart>,
     /// The log's `ottla-mirror` file: batches of earlier epochs have another cluster's producer IDs.
-    pub(crate) mirrored_below: LeaderEpoch,
+    pub mirrored_below: LeaderEpoch,
     /// The log's `ottla-mirror` file: the epoch of the last truncation.
-    pub(crate) truncated_in: LeaderEpoch,
+    pub truncated_in: LeaderEpoch,
     pub(crate) pages: Vec<PageRef>,
     /// The chunks after those of the pages.
     pub(crate) chunks: Vec<Chunk>,
     /// The truncations that still affect a chunk, oldest first.
-    pub(crate) cuts: Vec<Cut>,
+    pub cuts: Vec<Cut>,
     /// Transactions that were open at a truncation and aborted afterwards.
     pub(crate) late_aborts: Vec<AbortedTxn>,
     /// Objects to delete once their grace period has passed, oldest first.
@@ -70,12 +70,12 @@ pub(crate) struct Manifest {
     /// A replica has read the records below this offset back, before it evicted them.
     pub(crate) verified_offset: Offset,
     /// The latest histories that a truncation ended, oldest first.
-    pub(crate) branches: Vec<Branch>,
+    pub branches: Vec<Branch>,
     /// The start and the end of each range that unclean elections have lost, in order. A marker may
     /// be lost too, so the outcomes of earlier transactions are unknown, even if a leader fills the gap.
     pub(crate) gaps: Vec<(Offset, Offset)>,
     /// The [`super::Key::id`] with which a copy's blocks are encrypted, or 0.
-    pub(crate) key_id: u64,
+    pub key_id: u64,
     /// From level 5, an evicted offset whose object was found lost. A new leader reads it first.
     pub(crate) lost: Trailing<Offset>,
 }
@@ -111,12 +111,12 @@ fields!(Manifest {
 
 /// The topic as of the last write, from which a restore creates one that no backup has yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct TopicInfo {
-    pub(crate) name: String,
-    pub(crate) partitions: u32,
-    pub(crate) replication_factor: u32,
+pub struct TopicInfo {
+    pub name: String,
+    pub partitions: u32,
+    pub replication_factor: u32,
     /// The overrides, ordered by key.
-    pub(crate) configs: Vec<(String, String)>,
+    pub configs: Vec<(String, String)>,
 }
 
 fields!(TopicInfo { name, partitions, replication_factor, configs });
@@ -125,9 +125,9 @@ fields!(TopicInfo { name, partitions, replication_factor, configs });
 /// One of revision 0 affects no markers: it follows a damaged chunk, which a replacement may have
 /// shortened, or the chunks that were verified before the manifest was lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Cut {
-    pub(crate) revision: u64,
-    pub(crate) offset: Offset,
+pub struct Cut {
+    pub revision: u64,
+    pub offset: Offset,
     /// The size of the chunk that it shortened, which size retention must not count.
     pub(crate) bytes: u64,
 }
@@ -188,13 +188,13 @@ impl Field for Garbage {
 
 /// An entry of a manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Part<'a> {
+pub enum Part<'a> {
     Page(&'a PageRef),
     Chunk(&'a Chunk),
 }
 
 impl Part<'_> {
-    pub(crate) fn offsets(self) -> Range<Offset> {
+    pub fn offsets(self) -> Range<Offset> {
         match self {
             Self::Page(page) => page.offsets(),
             Self::Chunk(chunk) => chunk.offsets(),
@@ -208,7 +208,7 @@ impl Part<'_> {
         }
     }
 
-    pub(crate) fn bytes(self) -> u64 {
+    pub fn bytes(self) -> u64 {
         match self {
             Self::Page(page) => page.bytes,
             Self::Chunk(chunk) => chunk.bytes,
@@ -250,7 +250,7 @@ impl Manifest {
     }
 
     /// No listed record below `end` is newer than this.
-    pub(crate) fn newest_ms_below(&self, end: Offset) -> Option<i64> {
+    pub fn newest_ms_below(&self, end: Offset) -> Option<i64> {
         let newest_ms = |part| match part {
             Part::Page(page) => page.newest_ms,
             Part::Chunk(chunk) => chunk.newest_ms,
@@ -312,7 +312,7 @@ impl Manifest {
     }
 
     /// The size of all listed batches.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.parts().map(Part::bytes).sum()
     }
 
@@ -326,7 +326,7 @@ impl Manifest {
     }
 
     /// The parts that end after `offset`. A search by time skips those with a lower maximum.
-    pub(crate) fn parts_from(&self, offset: Offset) -> impl DoubleEndedIterator<Item = Part<'_>> {
+    pub fn parts_from(&self, offset: Offset) -> impl DoubleEndedIterator<Item = Part<'_>> {
         let pages = &self.pages[self.pages.partition_point(|it| it.end_offset <= offset)..];
         let chunks = &self.chunks[self.chunks.partition_point(|it| it.end_offset <= offset)..];
         pages.iter().map(Part::Page).chain(chunks.iter().map(Part::Chunk))
@@ -356,7 +356,7 @@ impl Manifest {
     }
 
     /// Each leader epoch with the offset at which it ends.
-    pub(crate) fn history(&self) -> Vec<(LeaderEpoch, Offset)> {
+    pub fn history(&self) -> Vec<(LeaderEpoch, Offset)> {
         let ends = self.epochs.iter().skip(1).map(|next| next.start_offset);
         self.epochs.iter().map(|entry| entry.epoch).zip(ends.chain([self.decided_offset])).collect()
     }

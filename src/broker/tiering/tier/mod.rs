@@ -34,29 +34,33 @@ mod status;
 mod surplus;
 mod tail;
 
-pub(crate) use action::{Action, Depth, Inputs, Outcome, Upload, Wait};
-pub(crate) use archiver::Archiver;
+pub use action::{Action, Depth, Inputs, Outcome, Upload, Wait};
+pub use archiver::Archiver;
 pub(crate) use backoff::Backoff;
-pub(crate) use chunk::{Block, Chunk, ChunkBuilder, Footer, Sealed, Trailer};
-pub(crate) use cipher::Key;
-pub(crate) use codec::FormatError;
-pub(crate) use edit::Shape;
-pub(crate) use follower::{Follower, Loss};
-pub(crate) use keys::{Fence, ObjectId, Place, TOPICS};
-pub(crate) use load::{
-    LoadError, find_chunk, load_blocks, load_end, load_footer, load_manifest, load_page,
-    read_manifest,
+pub(crate) use chunk::Block;
+pub use chunk::{Chunk, ChunkBuilder, Footer, Sealed, Trailer};
+pub use cipher::Key;
+pub use codec::FormatError;
+pub use edit::Shape;
+pub use follower::{Follower, Loss};
+pub use keys::{Fence, ObjectId, Place, TOPICS};
+pub(crate) use load::load_end;
+pub use load::{
+    LoadError, find_chunk, load_blocks, load_footer, load_manifest, load_page, read_manifest,
 };
 #[cfg(test)]
 pub(crate) use manifest::Dropped;
-pub(crate) use manifest::{Garbage, Manifest, Part, TopicInfo};
+pub(crate) use manifest::Garbage;
+pub use manifest::{Manifest, Part, TopicInfo};
 pub(crate) use page::PageRef;
-pub(crate) use policy::{Now, Policy, Retention, ScrubPolicy};
-pub(crate) use rebuild::{Scan, rebuild_without_log};
-pub(crate) use replica::{Replica, Span};
-pub(crate) use status::{Archived, Failing, Problem, Status, Statuses};
-pub(crate) use surplus::Surplus;
-pub(crate) use tail::{
-    Batcher, LOST_SUFFIX, TAILS, Tail, Tails, is_last_batch, list_batches, load_batch, load_tails,
-    retire_batch, writer_of,
+pub use policy::{Now, Policy, Retention, ScrubPolicy};
+pub use rebuild::Scan;
+pub(crate) use rebuild::rebuild_without_log;
+pub use replica::{Replica, Span};
+pub use status::{Archived, Failing, Problem, Status, Statuses};
+pub use surplus::Surplus;
+pub(crate) use tail::LOST_SUFFIX;
+pub use tail::{
+    Batcher, TAILS, Tail, Tails, is_last_batch, list_batches, load_batch, load_tails, retire_batch,
+    writer_of,
 };

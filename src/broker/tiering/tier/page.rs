@@ -15,7 +15,7 @@ const MAGIC: [u8; 4] = *b"OTPG";
 
 /// A manifest's entry for a page. It summarizes the chunks that retention has not dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct PageRef {
+pub struct PageRef {
     pub(crate) object: ObjectId,
     pub(crate) crc: u32,
     /// How many chunks at the start of the object are dropped.
@@ -24,7 +24,7 @@ pub(crate) struct PageRef {
     pub(crate) count: u32,
     /// The first of them, which is the next to expire.
     pub(crate) first: Chunk,
-    pub(crate) end_offset: Offset,
+    pub end_offset: Offset,
     /// The size of their batches.
     pub(crate) bytes: u64,
     pub(crate) max_timestamp_ms: i64,

@@ -6,8 +6,8 @@ use super::manifest::TopicInfo;
 
 /// Limits by age and by size. `None` is no limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Retention {
-    pub(crate) ms: Option<i64>,
+pub struct Retention {
+    pub ms: Option<i64>,
     pub(crate) bytes: Option<u64>,
 }
 
@@ -31,11 +31,11 @@ impl Retention {
 
 /// The time of one decision.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Now {
-    pub(crate) monotonic_ms: u64,
-    pub(crate) wall_ms: i64,
+pub struct Now {
+    pub monotonic_ms: u64,
+    pub wall_ms: i64,
     /// Whether data may expire by `wall_ms`.
-    pub(crate) is_trusted: bool,
+    pub is_trusted: bool,
 }
 
 impl Now {
@@ -57,40 +57,40 @@ impl Now {
 
 /// How often a whole copy, or the manifest of a tiered partition, is read back. A rate of 0 turns that off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ScrubPolicy {
-    pub(crate) interval_ms: u64,
-    pub(crate) bytes_per_second: u64,
+pub struct ScrubPolicy {
+    pub interval_ms: u64,
+    pub bytes_per_second: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Policy {
+pub struct Policy {
     /// Whether the log stays local, and the bucket has a copy for a restore.
-    pub(crate) is_copy: bool,
-    pub(crate) uploads: bool,
+    pub is_copy: bool,
+    pub uploads: bool,
     pub(crate) upload_bytes: u64,
-    pub(crate) upload_interval_ms: u64,
+    pub upload_interval_ms: u64,
     /// Replaces that interval for the records that a stored tail has. `None` if there are no tails.
-    pub(crate) tail_interval_ms: Option<u64>,
+    pub tail_interval_ms: Option<u64>,
     /// The shortest time between two rounds of retention, and between two early uploads.
     pub(crate) task_interval_ms: u64,
     pub(crate) delete_delay_ms: i64,
-    pub(crate) scrub: Option<ScrubPolicy>,
+    pub scrub: Option<ScrubPolicy>,
     /// How often each object of evicted records is checked, if at all.
-    pub(crate) evicted_scrub_ms: Option<u64>,
+    pub evicted_scrub_ms: Option<u64>,
     /// `remote.copy.lag.*`: what a segment must exceed before it is uploaded.
-    pub(crate) lag: Option<Retention>,
+    pub lag: Option<Retention>,
     /// Unlimited for a copy and for a read-only mirror, whose log start offset others raise.
-    pub(crate) total: Retention,
+    pub total: Retention,
     /// `None` if nothing may be evicted, even from a full disk.
     pub(crate) local: Option<Retention>,
-    pub(crate) topic: TopicInfo,
+    pub topic: TopicInfo,
     /// The ID of the key with which this node encrypts copies, or 0.
-    pub(crate) key_id: u64,
+    pub key_id: u64,
 }
 
 impl Policy {
     /// For a tiered topic with the given `retention.ms` and `retention.bytes`.
-    pub(crate) fn tiered(
+    pub fn tiered(
         broker: &RemoteConfig,
         topic: &RemoteTopicConfig,
         (total_ms, total_bytes): (i64, i64),
@@ -118,7 +118,7 @@ impl Policy {
     }
 
     /// For a log that stays local.
-    pub(crate) fn copy(broker: &RemoteConfig, task_interval_ms: u64) -> Self {
+    pub fn copy(broker: &RemoteConfig, task_interval_ms: u64) -> Self {
         Self {
             is_copy: true,
             uploads: true,

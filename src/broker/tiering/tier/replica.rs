@@ -1,49 +1,49 @@
 //! What a decision knows of the local log, and which of its segments may be evicted.
 
 use ottla_core::base::{LeaderEpoch, Offset};
+use ottla_log::EpochStart;
 
 use super::{
     keys::Fence,
     manifest::Manifest,
     policy::{Now, Policy, Retention},
 };
-use crate::log::EpochStart;
 
 /// A local segment that has records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Span {
-    pub(crate) start: Offset,
-    pub(crate) end: Offset,
-    pub(crate) bytes: u64,
+pub struct Span {
+    pub start: Offset,
+    pub end: Offset,
+    pub bytes: u64,
     /// Its newest timestamp, from which the copy lag counts.
-    pub(crate) newest_ms: i64,
+    pub newest_ms: i64,
     /// The same for the local retention, which a timestamp in the future does not extend.
-    pub(crate) written_ms: i64,
+    pub written_ms: i64,
     /// The time from which `retention.ms` counts: `newest_ms`, or its arrival if that is later.
-    pub(crate) retention_start_ms: i64,
-    pub(crate) is_active: bool,
-    pub(crate) is_damaged: bool,
+    pub retention_start_ms: i64,
+    pub is_active: bool,
+    pub is_damaged: bool,
 }
 
 /// A snapshot of one replica.
 #[derive(Debug, Clone)]
-pub(crate) struct Replica {
-    pub(crate) start: Offset,
-    pub(crate) local_start: Offset,
+pub struct Replica {
+    pub start: Offset,
+    pub local_start: Offset,
     /// The last stable offset.
-    pub(crate) stable: Offset,
-    pub(crate) high_watermark: Offset,
-    pub(crate) end: Offset,
-    pub(crate) epochs: Vec<EpochStart>,
-    pub(crate) segments: Vec<Span>,
-    pub(crate) mirrored_below: LeaderEpoch,
-    pub(crate) truncated_in: LeaderEpoch,
+    pub stable: Offset,
+    pub high_watermark: Offset,
+    pub end: Offset,
+    pub epochs: Vec<EpochStart>,
+    pub segments: Vec<Span>,
+    pub mirrored_below: LeaderEpoch,
+    pub truncated_in: LeaderEpoch,
     /// Whether its directory rejects produce requests, or soon will.
-    pub(crate) lacks_space: bool,
+    pub lacks_space: bool,
     /// The segments below this offset are to be evicted early, to keep its volume's share free.
-    pub(crate) surplus_end: Offset,
+    pub surplus_end: Offset,
     /// No evicted record is newer than this, if the log knows.
-    pub(crate) evicted_newest_ms: Option<i64>,
+    pub evicted_newest_ms: Option<i64>,
 }
 
 impl Replica {
@@ -97,7 +97,7 @@ impl Replica {
     }
 
     /// The offset below which to evict now, if the bucket has the records below `covered`.
-    pub(crate) fn eviction(&self, covered: Offset, policy: &Policy, now: Now) -> Option<Offset> {
+    pub fn eviction(&self, covered: Offset, policy: &Policy, now: Now) -> Option<Offset> {
         // Damage can hide a marker, and so hold back the last stable offset.
         let decided =
             self.stable.max(self.damaged_end().unwrap_or_default()).min(self.high_watermark);
@@ -106,7 +106,7 @@ impl Replica {
     }
 
     /// When the next segment becomes due for eviction by its age.
-    pub(crate) fn eviction_deadline(&self, policy: &Policy, now: Now) -> Option<u64> {
+    pub fn eviction_deadline(&self, policy: &Policy, now: Now) -> Option<u64> {
         let at_ms = policy.local?.expires_ms(self.segments.first()?.written_ms)?;
         Some(now.deadline_for(at_ms, policy))
     }

@@ -10,7 +10,7 @@ use super::{keys::Fence, manifest::Manifest, tail::SavedTail};
 
 /// A condition that retries do not resolve.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Problem {
+pub enum Problem {
     #[error(
         "the bucket lacks the evicted offsets {0:?}; unless the leader rebuilds the manifest from \
          its chunks or a replica that has them takes over, restore the partition's objects, or give the \
@@ -55,10 +55,10 @@ pub(crate) enum Problem {
 }
 
 impl Problem {
-    pub(crate) const LABELS: [&str; 3] = ["missing", "damaged", "fenced"];
+    pub const LABELS: [&str; 3] = ["missing", "damaged", "fenced"];
 
     /// The value of the `problem` label in metrics.
-    pub(crate) fn label(&self) -> &'static str {
+    pub fn label(&self) -> &'static str {
         Self::LABELS[match self {
             Self::Missing(_) | Self::LostObject(_) => 0,
             Self::DamagedPage
@@ -73,31 +73,31 @@ impl Problem {
 
 /// The state of a partition that this node leads.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Status {
+pub struct Status {
     /// The newest committed manifest, once it is reconciled with the leader's log.
-    pub(crate) manifest: Option<Arc<Manifest>>,
+    pub manifest: Option<Arc<Manifest>>,
     /// About how many bytes are ready for upload.
-    pub(crate) lag_bytes: u64,
+    pub lag_bytes: u64,
     /// The first local offset that neither the manifest nor a stored tail has.
-    pub(crate) saved_end: Offset,
+    pub saved_end: Offset,
     /// The size up to which the node's batch may store the records after the manifest.
-    pub(crate) tail_bytes_max: Option<u64>,
+    pub tail_bytes_max: Option<u64>,
     /// The wall time at which the oldest stable record that the bucket lacks was first seen. It
     /// includes records that the topic's settings hold back.
     pub(crate) unsaved_since_ms: Option<i64>,
-    pub(crate) is_copy: bool,
-    pub(crate) local_bytes: u64,
-    pub(crate) problem: Option<Problem>,
+    pub is_copy: bool,
+    pub local_bytes: u64,
+    pub problem: Option<Problem>,
     /// Whether the leader knows what the bucket has. Without a `manifest`, it then has nothing.
-    pub(crate) is_reconciled: bool,
+    pub is_reconciled: bool,
     /// At most one for each operation.
-    pub(crate) failures: Vec<Failing>,
+    pub failures: Vec<Failing>,
 }
 
 impl Status {
     /// The bucket has the records that were stable before this time. `None` while a damaged or
     /// missing object makes that untrue.
-    pub(crate) fn recovery_point_ms(&self, now_ms: i64) -> Option<i64> {
+    pub fn recovery_point_ms(&self, now_ms: i64) -> Option<i64> {
         match self.problem {
             Some(
                 Problem::DamagedManifest | Problem::UnwrittenManifest | Problem::DamagedCopy(_),
@@ -108,70 +108,70 @@ impl Status {
     }
 
     /// The records that were stable before this time are uploaded.
-    pub(crate) fn saved_until_ms(&self, now_ms: i64) -> i64 {
+    pub fn saved_until_ms(&self, now_ms: i64) -> i64 {
         self.unsaved_since_ms.map_or(now_ms, |since_ms| since_ms.min(now_ms))
     }
 }
 
 /// An operation whose latest attempts have failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Failing {
+pub struct Failing {
     /// The value of the `operation` label in metrics.
-    pub(crate) operation: &'static str,
-    pub(crate) attempts: u32,
+    pub operation: &'static str,
+    pub attempts: u32,
     /// The last error.
-    pub(crate) error: String,
+    pub error: String,
 }
 
 /// How the bucket gets a topic's records. It is known before the store responds.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Archived {
-    pub(crate) is_copy: bool,
-    pub(crate) uploads: bool,
-    pub(crate) upload_interval_ms: u64,
+pub struct Archived {
+    pub is_copy: bool,
+    pub uploads: bool,
+    pub upload_interval_ms: u64,
 }
 
 /// The statuses of a node's partitions. Reading one costs no request.
 #[derive(Debug, Default)]
-pub(crate) struct Statuses {
+pub struct Statuses {
     partitions: RwLock<BTreeMap<TopicPartition, (Fence, Status)>>,
     /// For each replica's task, the latest offset whose object a read has found lost.
     failed_reads: RwLock<BTreeMap<TopicPartition, watch::Sender<Offset>>>,
     /// For each leader, its latest stored tail.
     tails: RwLock<BTreeMap<TopicPartition, watch::Sender<Option<SavedTail>>>>,
     /// The archived topics that have a replica on this node.
-    pub(crate) topics: RwLock<BTreeMap<TopicId, Archived>>,
+    pub topics: RwLock<BTreeMap<TopicId, Archived>>,
     /// The error of the last round of purges, on the active controller.
-    pub(crate) purge_error: RwLock<Option<String>>,
+    pub purge_error: RwLock<Option<String>>,
 }
 
 impl Statuses {
-    pub(crate) fn get(&self, id: TopicPartition) -> Option<Status> {
+    pub fn get(&self, id: TopicPartition) -> Option<Status> {
         self.partitions.read().get(&id).map(|(_, status)| status.clone())
     }
 
-    pub(crate) fn all(&self) -> Vec<(TopicPartition, Status)> {
+    pub fn all(&self) -> Vec<(TopicPartition, Status)> {
         self.partitions.read().iter().map(|(id, (_, status))| (*id, status.clone())).collect()
     }
 
-    pub(crate) fn set(&self, id: TopicPartition, leader: Fence, status: Status) {
+    pub fn set(&self, id: TopicPartition, leader: Fence, status: Status) {
         self.partitions.write().insert(id, (leader, status));
     }
 
     /// Notifies the replica's task that the object of `offset` is damaged, missing or unlisted.
-    pub(crate) fn report_failed_read(&self, id: TopicPartition, offset: Offset) {
+    pub fn report_failed_read(&self, id: TopicPartition, offset: Offset) {
         if let Some(task) = self.failed_reads.read().get(&id) {
             task.send_replace(offset);
         }
     }
 
-    pub(crate) fn watch_failed_reads(&self, id: TopicPartition) -> watch::Receiver<Offset> {
+    pub fn watch_failed_reads(&self, id: TopicPartition) -> watch::Receiver<Offset> {
         let mut all = self.failed_reads.write();
         all.entry(id).or_insert_with(|| watch::Sender::new(Offset::ZERO)).subscribe()
     }
 
     /// Notifies each leader of the stored tail after its manifest.
-    pub(crate) fn report_tails(&self, saved: impl Fn(&Manifest) -> Option<SavedTail>) {
+    pub fn report_tails(&self, saved: impl Fn(&Manifest) -> Option<SavedTail>) {
         for (id, leader) in self.tails.read().iter() {
             if let Some(tail) = self.get(*id).and_then(|status| saved(&*status.manifest?)) {
                 leader.send_if_modified(|known| known.replace(tail) != Some(tail));
@@ -179,18 +179,18 @@ impl Statuses {
         }
     }
 
-    pub(crate) fn watch_tail(&self, id: TopicPartition) -> watch::Receiver<Option<SavedTail>> {
+    pub fn watch_tail(&self, id: TopicPartition) -> watch::Receiver<Option<SavedTail>> {
         self.tails.write().entry(id).or_default().subscribe()
     }
 
     /// Forgets the replicas whose tasks have ended.
-    pub(crate) fn prune(&self) {
+    pub fn prune(&self) {
         self.failed_reads.write().retain(|_, task| !task.is_closed());
         self.tails.write().retain(|_, leader| !leader.is_closed());
     }
 
     /// Removes the status of a leadership that has ended, but not that of its successor.
-    pub(crate) fn remove(&self, id: TopicPartition, leader: Fence) {
+    pub fn remove(&self, id: TopicPartition, leader: Fence) {
         let mut all = self.partitions.write();
         if all.get(&id).is_some_and(|(owner, _)| *owner == leader) {
             all.remove(&id);

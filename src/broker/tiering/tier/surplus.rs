@@ -20,27 +20,27 @@ struct Target {
 
 /// The last plan for one volume.
 #[derive(Debug, Default)]
-pub(crate) struct Surplus {
+pub struct Surplus {
     targets: BTreeMap<TopicPartition, Target>,
 }
 
 impl Surplus {
     /// The bytes to evict from a volume that may be `percent` full. A further percent is freed, so
     /// that plans are rare.
-    pub(crate) fn excess_bytes(total_bytes: u64, free_bytes: u64, percent: u64) -> u64 {
+    pub fn excess_bytes(total_bytes: u64, free_bytes: u64, percent: u64) -> u64 {
         let unit = total_bytes / 100;
         let excess = (unit * (100 - percent.min(100))).saturating_sub(free_bytes);
         if excess > 0 { excess + unit } else { 0 }
     }
 
     /// The offset below which each chosen replica evicts.
-    pub(crate) fn targets(&self) -> impl Iterator<Item = (TopicPartition, Offset)> {
+    pub fn targets(&self) -> impl Iterator<Item = (TopicPartition, Offset)> {
         self.targets.iter().map(|(id, target)| (*id, target.end))
     }
 
     /// Plans to free `excess_bytes`. An active segment counts only from `roll_bytes` on. The newest
     /// percent of the volume stays, so that other data on it cannot force every read into the store.
-    pub(crate) fn plan(
+    pub fn plan(
         &mut self,
         replicas: &[(TopicPartition, Vec<Span>)],
         (excess_bytes, total_bytes): (u64, u64),
@@ -81,7 +81,7 @@ mod tests {
     use ottla_core::base::PartitionIndex;
 
     use super::*;
-    use crate::tiering::tier::format_tests::PLACE;
+    use crate::tier::format_tests::PLACE;
 
     /// Segments of 10 records and 100 bytes. The last one is active.
     fn replica(index: i32, written_ms: &[i64]) -> (TopicPartition, Vec<Span>) {

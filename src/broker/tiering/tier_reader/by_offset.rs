@@ -4,6 +4,7 @@ use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
 use ottla_core::base::Offset;
+use ottla_log::{AbortedTxn, ReadLimits};
 
 use super::{
     ReadError,
@@ -11,43 +12,40 @@ use super::{
     leases::Lease,
     reading::{Reading, Stop},
 };
-use crate::{
-    log::{AbortedTxn, ReadLimits},
-    tiering::tier::{Block, Chunk, Footer, Manifest},
-};
+use crate::tier::{Block, Chunk, Footer, Manifest};
 
 /// A read of evicted records.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct RemoteRead {
-    pub(crate) from: Offset,
-    pub(crate) limits: ReadLimits,
+pub struct RemoteRead {
+    pub from: Offset,
+    pub limits: ReadLimits,
     /// Set for `read_committed`.
-    pub(crate) needs_aborted: bool,
+    pub needs_aborted: bool,
     /// If not, a read that misses the cache fails with [`ReadError::NotCached`].
-    pub(crate) may_download: bool,
+    pub may_download: bool,
 }
 
 /// Consecutive whole batches. Their blocks stay in the cache until this is dropped or revoked.
 #[derive(Debug, Default)]
-pub(crate) struct RemoteBatches {
+pub struct RemoteBatches {
     /// Only while the read is in progress.
     parts: Vec<Bytes>,
     lease: Option<Lease>,
     len_bytes: u32,
     /// Where the next read starts. Without batches, no record exists between the read's offset and
     /// this one.
-    pub(crate) end_offset: Offset,
-    pub(crate) aborted: Vec<AbortedTxn>,
+    pub end_offset: Offset,
+    pub aborted: Vec<AbortedTxn>,
 }
 
 impl RemoteBatches {
-    pub(crate) const fn len_bytes(&self) -> u32 {
+    pub const fn len_bytes(&self) -> u32 {
         self.len_bytes
     }
 
     /// Fills `buffer` from `position` on. Returns `false` if the batches end before it is full, or if
     /// they were revoked because their client had stalled.
-    pub(crate) fn read_at(&self, position: u64, buffer: &mut [u8]) -> bool {
+    pub fn read_at(&self, position: u64, buffer: &mut [u8]) -> bool {
         self.lease.as_ref().map_or(buffer.is_empty(), |lease| lease.read_at(position, buffer))
     }
 }

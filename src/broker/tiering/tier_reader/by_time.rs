@@ -15,7 +15,7 @@ use super::{
     ReadError,
     reading::{Reading, Stop},
 };
-use crate::tiering::tier::{Chunk, Footer, Manifest, PageRef, Part};
+use crate::tier::{Chunk, Footer, Manifest, PageRef, Part};
 
 /// Something that may hold the largest timestamp.
 enum Candidate {

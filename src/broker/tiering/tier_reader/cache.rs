@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::{ReadError, leases::Leases};
-use crate::tiering::tier::{Chunk, Footer, Manifest, ObjectId, Place};
+use crate::tier::{Chunk, Footer, Manifest, ObjectId, Place};
 
 /// How long a failed download is not repeated. Clients retry without a backoff.
 pub(super) const BACKOFF: Duration = Duration::from_secs(1);

@@ -9,9 +9,7 @@ use super::{
     ReadError, Shared, TierReader,
     cache::{Claim, Head, InFlight, Item, LogState, Outcome, Value},
 };
-use crate::tiering::tier::{
-    self, Block, Chunk, Footer, FormatError, LoadError, ObjectId, PageRef, Place,
-};
+use crate::tier::{self, Block, Chunk, Footer, FormatError, LoadError, ObjectId, PageRef, Place};
 
 /// What one request to the store downloads.
 #[derive(Debug, Clone)]

@@ -2,13 +2,13 @@
 
 use ottla_core::base::Offset;
 
-use crate::tiering::{
+use crate::{
     bucket::{BucketError, ErrorKind},
     tier::LoadError,
 };
 
 #[derive(Debug, Clone, thiserror::Error)]
-pub(crate) enum ReadError {
+pub enum ReadError {
     #[error(transparent)]
     Load(#[from] LoadError),
     #[error(
@@ -55,7 +55,7 @@ impl Reason {
 
 impl ReadError {
     /// Whether a retry fails too, unless an operator acts.
-    pub(crate) fn is_permanent(&self) -> bool {
+    pub fn is_permanent(&self) -> bool {
         self.reason().is_some_and(|reason| reason != Reason::Unavailable)
     }
 

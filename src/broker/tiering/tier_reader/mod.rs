@@ -22,7 +22,7 @@ mod limits;
 mod metrics;
 mod read_ahead;
 mod reading;
-pub(crate) mod simulated;
+pub mod simulated;
 #[cfg(test)]
 mod tests;
 mod transactions;
@@ -34,10 +34,11 @@ use ottla_core::{
     config::RemoteConfig,
     protocol::batch::Batch,
 };
+use ottla_log::EpochStart;
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, task::JoinSet};
 
-pub(crate) use self::{
+pub use self::{
     by_offset::{RemoteBatches, RemoteRead},
     error::ReadError,
 };
@@ -49,11 +50,8 @@ use self::{
     reading::{Mode, Reading},
 };
 use crate::{
-    log::EpochStart,
-    tiering::{
-        bucket::{BucketError, SharedBucket},
-        tier::{Manifest, Place},
-    },
+    bucket::{BucketError, SharedBucket},
+    tier::{Manifest, Place},
 };
 
 /// The most that a read downloads when it misses the cache, unless a single block is larger.
@@ -62,7 +60,7 @@ const DOWNLOAD_MAX_BYTES: u64 = 4 << 20;
 const DOWNLOAD_MIN_BYTES: u64 = 256 << 10;
 
 /// What the reader needs of its node. No method may block.
-pub(crate) trait Environment: Debug + Send + Sync + 'static {
+pub trait Environment: Debug + Send + Sync + 'static {
     fn bucket(&self) -> Result<SharedBucket, BucketError>;
 
     /// The settings that are in force.
@@ -77,13 +75,13 @@ pub(crate) trait Environment: Debug + Send + Sync + 'static {
 
 /// What a replica's log knows about the records that it has evicted.
 #[derive(Debug, Clone)]
-pub(crate) struct Replica {
-    pub(crate) place: Place,
-    pub(crate) topic: Arc<str>,
+pub struct Replica {
+    pub place: Place,
+    pub topic: Arc<str>,
     /// From the log start offset to the local start offset.
-    pub(crate) evicted: Range<Offset>,
-    pub(crate) log_end_offset: Offset,
-    pub(crate) epochs: Vec<EpochStart>,
+    pub evicted: Range<Offset>,
+    pub log_end_offset: Offset,
+    pub epochs: Vec<EpochStart>,
 }
 
 impl Replica {
@@ -95,7 +93,7 @@ impl Replica {
 
 /// See the module. Dropping it cancels its downloads.
 #[derive(Debug)]
-pub(crate) struct TierReader {
+pub struct TierReader {
     shared: Arc<Shared>,
     /// A read takes a permit when it misses the cache, and shares it with its downloads.
     permits: Arc<Semaphore>,
@@ -116,11 +114,7 @@ struct Shared {
 
 impl TierReader {
     /// Registers the metrics, and starts no task.
-    pub(crate) fn new(
-        environment: impl Environment,
-        cache_bytes: u64,
-        max_pending_reads: usize,
-    ) -> Self {
+    pub fn new(environment: impl Environment, cache_bytes: u64, max_pending_reads: usize) -> Self {
         let metrics = Metrics::new();
         let shared = Shared {
             environment: Box::new(environment),
@@ -139,25 +133,25 @@ impl TierReader {
         }
     }
 
-    pub(crate) fn config(&self) -> RemoteConfig {
+    pub fn config(&self) -> RemoteConfig {
         self.shared.environment.config()
     }
 
     /// How long a fetch waits for the store.
-    pub(crate) fn fetch_wait(&self) -> Duration {
+    pub fn fetch_wait(&self) -> Duration {
         Duration::from_millis(self.config().fetch_wait_max_ms.unsigned_abs().into())
     }
 
     /// The most that one response may take from the cache, and have downloaded for it. A response
     /// keeps its blocks in the cache until its client has received them, so this falls while others
     /// are unsent.
-    pub(crate) fn response_max_bytes(&self) -> u64 {
+    pub fn response_max_bytes(&self) -> u64 {
         let (all, leased) = (self.shared.cache.block_capacity(), self.shared.cache.leases.bytes());
         (all.saturating_sub(leased) / 8).max(DOWNLOAD_MIN_BYTES).min(all / 8)
     }
 
     /// About how much a read of up to `max_bytes` downloads if it misses the cache.
-    pub(crate) fn download_bytes(&self, max_bytes: u64) -> u64 {
+    pub fn download_bytes(&self, max_bytes: u64) -> u64 {
         self.fit_to_cache(max_bytes.min(DOWNLOAD_MAX_BYTES))
     }
 
@@ -170,7 +164,7 @@ impl TierReader {
     /// If there is none, this returns the empty batch that ends at the read's upper bound.
     ///
     /// Completes without waiting if the first batch is cached, and returns only those that are.
-    pub(crate) async fn read(
+    pub async fn read(
         &self,
         replica: &Replica,
         read: RemoteRead,
@@ -189,7 +183,7 @@ impl TierReader {
     }
 
     /// The first evicted batch in `offsets` whose header has a timestamp of at least `timestamp_ms`.
-    pub(crate) async fn batch_for_timestamp(
+    pub async fn batch_for_timestamp(
         &self,
         replica: &Replica,
         timestamp_ms: i64,
@@ -207,7 +201,7 @@ impl TierReader {
     /// The evicted batches below `end` that may hold the first record with the largest timestamp,
     /// in order, unless that is below `at_least_ms`. These are the first batch with that timestamp,
     /// and the one that the log start offset splits, whose header also covers deleted records.
-    pub(crate) async fn newest_batches(
+    pub async fn newest_batches(
         &self,
         replica: &Replica,
         at_least_ms: i64,
@@ -223,10 +217,7 @@ impl TierReader {
     }
 
     /// The offset after the replica's last uploaded record. `None` if the store has none.
-    pub(crate) async fn uploaded_end(
-        &self,
-        replica: &Replica,
-    ) -> Result<Option<Offset>, ReadError> {
+    pub async fn uploaded_end(&self, replica: &Replica) -> Result<Option<Offset>, ReadError> {
         let mut reading = Reading::new(self, replica, Mode::Lookup);
         loop {
             let outcome = reading.uploaded_end().await;

@@ -14,7 +14,7 @@ use super::{
     download::{Job, Purpose},
     reading::{Reading, chunk_in},
 };
-use crate::tiering::tier::{Chunk, Footer, Manifest, Part, Place};
+use crate::tier::{Chunk, Footer, Manifest, Part, Place};
 
 const WINDOW_MIN_BYTES: u64 = 1 << 20;
 const WINDOW_MAX_BYTES: u64 = 128 << 20;

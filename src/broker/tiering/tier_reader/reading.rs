@@ -14,7 +14,7 @@ use super::{
     cache::{BACKOFF, Head, InFlight, LogState, Value},
     download::{Job, Purpose},
 };
-use crate::tiering::tier::{Chunk, Footer, FormatError, LoadError, Manifest, PageRef, Part};
+use crate::tier::{Chunk, Footer, FormatError, LoadError, Manifest, PageRef, Part};
 
 /// What a read does if it misses the cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

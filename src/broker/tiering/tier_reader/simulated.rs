@@ -7,47 +7,45 @@ use ottla_core::{
     base::{LeaderEpoch, Offset, TopicPartition},
     config::{BrokerLayers, RemoteConfig},
 };
+use ottla_log::{AbortedTxn, EpochStart};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::Environment;
 use crate::{
-    log::{AbortedTxn, EpochStart},
-    tiering::{
-        bucket::{
-            Bucket, BucketError, Condition, Entry, Object, Reply, SharedBucket, SimulatedBucket,
-            Version,
-        },
-        tier::{Chunk, ChunkBuilder, Fence, Manifest, ObjectId, Place, Trailer},
+    bucket::{
+        Bucket, BucketError, Condition, Entry, Object, Reply, SharedBucket, SimulatedBucket,
+        Version,
     },
+    tier::{Chunk, ChunkBuilder, Fence, Manifest, ObjectId, Place, Trailer},
 };
 
 pub(super) const WRITER: Fence = Fence { generation: 1, leader_epoch: LeaderEpoch(0) };
 
 /// A simulated store with a fixed speed, which records the reads. It is also the reader's node.
 #[derive(Debug, Clone)]
-pub(crate) struct SimulatedStore {
-    pub(crate) bucket: SimulatedBucket,
-    pub(crate) state: Arc<Mutex<StoreState>>,
+pub struct SimulatedStore {
+    pub bucket: SimulatedBucket,
+    pub state: Arc<Mutex<StoreState>>,
 }
 
 #[derive(Debug)]
-pub(crate) struct StoreState {
-    pub(crate) config: RemoteConfig,
-    pub(crate) latency: Duration,
+pub struct StoreState {
+    pub config: RemoteConfig,
+    pub latency: Duration,
     /// Of each request.
     pub(super) bytes_per_second: f64,
     pub(super) losses: Vec<Offset>,
     pub(super) archived: Option<Arc<Manifest>>,
     /// The key and the size of each read; 0 for a whole object.
-    pub(crate) reads: Vec<(String, u64)>,
+    pub reads: Vec<(String, u64)>,
     running: usize,
     pub(super) most_running: usize,
     objects: u64,
 }
 
 impl SimulatedStore {
-    pub(crate) fn new(seed: u64) -> Self {
+    pub fn new(seed: u64) -> Self {
         let state = StoreState {
             config: RemoteConfig::resolve(BrokerLayers::DEFAULTS),
             latency: Duration::from_millis(10),
@@ -62,7 +60,7 @@ impl SimulatedStore {
         Self { bucket: SimulatedBucket::new(seed), state: Arc::new(Mutex::new(state)) }
     }
 
-    pub(crate) fn manifest(id: TopicPartition) -> Manifest {
+    pub fn manifest(id: TopicPartition) -> Manifest {
         let mut manifest = Manifest::empty(Place { id, incarnation: 0 }, WRITER, Offset::ZERO);
         manifest.epochs.push(EpochStart { epoch: LeaderEpoch(0), start_offset: Offset::ZERO });
         manifest
@@ -75,7 +73,7 @@ impl SimulatedStore {
     }
 
     /// Uploads a chunk that ends at `end`, and commits it.
-    pub(crate) async fn upload(
+    pub async fn upload(
         &self,
         manifest: &mut Manifest,
         batches: Vec<u8>,
@@ -106,7 +104,10 @@ impl SimulatedStore {
 
     pub(super) async fn commit(&self, manifest: &Manifest) {
         let key = manifest.place.manifest_key();
-        self.bucket.put(&key, vec![manifest.encode()], Condition::Always).await.expect("a store that is up");
+        self.bucket
+            .put(&key, vec![manifest.encode()], Condition::Always)
+            .await
+            .expect("a store that is up");
     }
 }
 

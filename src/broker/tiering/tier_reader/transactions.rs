@@ -2,19 +2,17 @@
 
 use bytes::Bytes;
 use ottla_core::{base::Offset, protocol::batch::Batches};
+use ottla_log::{OpenTransactions, ReadLimits};
 
 use super::{ReadError, RemoteRead, Replica, TierReader};
-use crate::{
-    log::{OpenTransactions, ReadLimits},
-    tiering::tier::{self, FormatError, LoadError},
-};
+use crate::tier::{self, FormatError, LoadError};
 
 const READ_BYTES: u32 = 1 << 20;
 
 impl TierReader {
     /// Replays the batches after the last footer before `offset`. The result is at an earlier offset
     /// if `offset` is inside a batch.
-    pub(crate) async fn open_transactions(
+    pub async fn open_transactions(
         &self,
         replica: &Replica,
         offset: Offset,

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ottla_broker::control::metadata::features::METADATA_VERSION;
+use ottla_metadata::features::METADATA_VERSION;
+
 use ottla_client::{Feature, Partition, inspect::Voter};
 use ottla_core::security::acl::ROLES_VERSION;
 

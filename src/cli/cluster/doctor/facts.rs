@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use ottla_broker::control::cluster::{damage::Report, tiering, zones::Zones};
+use ottla_cluster::{damage::Report, tiering, zones::Zones};
+
 use ottla_client::{
     ClientError, Directory, Feature, Partition, TopicDescription, WireError,
     inspect::{Settings, Voter},

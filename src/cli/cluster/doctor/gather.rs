@@ -7,16 +7,16 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use ottla_broker::control::cluster::{
-    can_stop::{Kind, Request},
-    damage::Report,
-    tiering,
-    zones::Zones,
-};
 use ottla_client::{
     BrokerDescription, Client, ClientConfig, ClientError, ClientSecurity, Connect, Directory, Lane,
     NodeDescription, Resource, Target, WireError,
     inspect::{self, Settings},
+};
+use ottla_cluster::{
+    can_stop::{Kind, Request},
+    damage::Report,
+    tiering,
+    zones::Zones,
 };
 use ottla_core::{
     base::{Clock as _, SystemClock},

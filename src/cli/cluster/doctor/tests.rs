@@ -5,11 +5,11 @@ mod tiering;
 use std::collections::BTreeMap;
 
 use clap::ValueEnum as _;
-use ottla_broker::control::cluster::damage::Report;
 use ottla_client::{
     Directory, Feature, Partition, PartitionDescription, TopicDescription,
     inspect::{Settings, Voter},
 };
+use ottla_cluster::damage::Report;
 use ottla_core::{
     base::TopicId,
     config::ProcessRoles,

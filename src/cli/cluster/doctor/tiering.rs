@@ -10,7 +10,7 @@ use std::{
 };
 
 use indicatif::{HumanBytes, HumanDuration};
-use ottla_broker::control::cluster::tiering::{
+use ottla_cluster::tiering::{
     ControllerState, Failure, LastingFailure, NodeState, PartitionReport, Uploads,
 };
 

@@ -4,10 +4,9 @@ mod next_step;
 
 use std::{error::Error as _, io, path::PathBuf};
 
-use ottla_broker::{
-    node::{ProcessError, RecoverError, RecoveryError, RestoreError},
-    peers::cert::CertError,
-};
+use ottla_node::{ProcessError, RecoverError, RecoveryError, RestoreError};
+use ottla_transport::cert::CertError;
+
 use ottla_client::{BatchError, ClientError, Partition, SettingsError, WireError};
 
 pub(crate) use self::next_step::{

@@ -2,10 +2,9 @@
 
 use std::io;
 
-use ottla_broker::{
-    log::{LogError, OpenError},
-    node::{ProcessError, RecoverError, RestoreError, StartError},
-};
+use ottla_log::{LogError, OpenError};
+use ottla_node::{ProcessError, RecoverError, RestoreError, StartError};
+
 use ottla_client::{AuthenticationError, ClientError, WireError, http::TokenEndpointUnavailable};
 use ottla_core::base::shell_word;
 

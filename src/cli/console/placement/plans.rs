@@ -162,8 +162,8 @@ pub(super) fn verify(cluster: &Cluster, planned: &[PlannedMove]) -> Result<Vec<M
 #[cfg(test)]
 mod tests {
     use axum::http::StatusCode;
-    use ottla_broker::control::controller::balance::Replicas;
     use ottla_client::BrokerDescription;
+    use ottla_controller::balance::Replicas;
     use ottla_core::base::NodeId;
 
     use super::*;

@@ -6,8 +6,8 @@
 use std::{ops::Range, slice, time::Duration};
 
 use clap::Args;
-use ottla_broker::control::cluster::damage::{PartitionReport, Report};
 use ottla_client::{Client, Partition};
+use ottla_cluster::damage::{PartitionReport, Report};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 

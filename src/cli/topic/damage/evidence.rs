@@ -2,7 +2,7 @@
 
 use std::{borrow::Borrow, cmp::Reverse};
 
-use ottla_broker::control::cluster::damage::{LogReport, PartitionReport, ReplicaReport};
+use ottla_cluster::damage::{LogReport, PartitionReport, ReplicaReport};
 
 use super::problem::offsets;
 use crate::common::{

@@ -10,8 +10,8 @@ pub(crate) mod request;
 use std::collections::BTreeMap;
 
 use clap::Args;
-use ottla_broker::control::cluster::damage::Report;
 use ottla_client::Client;
+use ottla_cluster::damage::Report;
 
 use crate::common::{
     admin_error::AdminError,

@@ -2,7 +2,7 @@
 
 use std::{borrow::Borrow, ops::Range};
 
-use ottla_broker::control::cluster::damage::{LogReport, PartitionReport, Report};
+use ottla_cluster::damage::{LogReport, PartitionReport, Report};
 
 use crate::common::output::join;
 

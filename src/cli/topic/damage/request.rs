@@ -1,11 +1,12 @@
-//! Sends the requests of [`ottla_broker::control::cluster::damage`].
+//! Sends the requests of [`ottla_cluster::damage`].
 //!
 //! A request can wait for other nodes, so each command uses its own lane. The lane's connections stay
 //! open until the client is dropped.
 
 use std::{ops::Range, time::Duration};
 
-use ottla_broker::control::cluster::damage::{PARTITIONS_MAX, Report, Request, TAG};
+use ottla_cluster::damage::{PARTITIONS_MAX, Report, Request, TAG};
+
 use ottla_client::{Client, ClientError, Lane, Partition, Target, WireError, retrying};
 use ottla_core::protocol::messages::{ApiKey, DescribeQuorumRequest};
 use serde::de::DeserializeOwned;

@@ -173,7 +173,7 @@ async fn refresh<F: Future<Output = Result<KeySet, FetchError>>>(
 
 /// Counts the requests of all listeners.
 #[derive(Debug, Clone)]
-pub(in crate::access::auth) struct JwksMetrics {
+pub(crate) struct JwksMetrics {
     successes: Counter,
     failures: Counter,
 }

@@ -51,7 +51,7 @@ const MAX_INTERVAL: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Why OAUTHBEARER cannot be enabled.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::access::auth) enum OAuthConfigError {
+pub(crate) enum OAuthConfigError {
     #[error(
         "set {JWKS_URL} to the URL of the issuer's keys; Ottla does not accept unsigned tokens"
     )]

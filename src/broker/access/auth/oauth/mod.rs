@@ -37,7 +37,7 @@ use token::{Identity, Policy, Token, TokenError};
 
 /// The token rules and the keys of one listener.
 #[derive(Debug)]
-pub(crate) struct OAuthBearer {
+pub struct OAuthBearer {
     policy: Policy,
     groups: Option<GroupsClaim>,
     /// Whether the log says that ACLs name the groups that it ignores.

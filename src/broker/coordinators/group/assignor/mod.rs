@@ -17,7 +17,7 @@ pub(crate) type Assignment = BTreeMap<TopicId, BTreeSet<i32>>;
 
 /// What an assignor knows about a member.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct MemberSpec<'a> {
+pub(crate) struct MemberSpec<'a> {
     pub(super) id: &'a str,
     pub(super) instance_id: Option<&'a str>,
     /// The subscribed topics. Those without a partition count are ignored.
@@ -28,7 +28,7 @@ pub(super) struct MemberSpec<'a> {
 
 /// An assignment strategy, as named by `group.remote.assignor`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Assignor {
+pub(crate) enum Assignor {
     /// Balances the number of partitions per member and moves as few as it can.
     Uniform,
     /// Gives each subscriber a contiguous range of each topic.

@@ -6,7 +6,7 @@ use kafka_protocol::{
 };
 
 use super::{Group, GroupState};
-use crate::coordinators::{
+use crate::{
     coordinator::{Effects, Now, Token},
     group::{
         Response, Str, own,
@@ -15,7 +15,7 @@ use crate::coordinators::{
 };
 
 impl GroupShard {
-    pub(in crate::coordinators::group) fn heartbeat(
+    pub(crate) fn heartbeat(
         &mut self,
         token: Token,
         request: &HeartbeatRequest,
@@ -57,7 +57,7 @@ impl Group {
     }
 
     /// Nothing was heard of a member, or of an id that was handed out, in time.
-    pub(in crate::coordinators::group) fn session_expired(&mut self, id: &Str, cx: &mut Cx<'_>) {
+    pub(crate) fn session_expired(&mut self, id: &Str, cx: &mut Cx<'_>) {
         if self.pending_joins.contains(id) {
             self.remove(id, cx);
             self.maybe_complete_join(cx);

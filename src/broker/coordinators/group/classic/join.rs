@@ -12,7 +12,7 @@ use super::{
     Group, GroupState, Update,
     member::{Member, Protocol},
 };
-use crate::coordinators::{
+use crate::{
     coordinator::{Effects, Failure, Now, Token},
     group::{
         Client, Response, Str, own, own_opt,
@@ -24,32 +24,32 @@ use crate::coordinators::{
 };
 
 /// The first version that makes a new dynamic member come back with the id it was given.
-pub(in crate::coordinators::group) const REQUIRES_KNOWN_MEMBER_ID: i16 = 4;
+pub(crate) const REQUIRES_KNOWN_MEMBER_ID: i16 = 4;
 /// The first version that can tell a returning static leader not to assign.
 const CAN_SKIP_ASSIGNMENT: i16 = 9;
 /// Ids and names are written with lengths of 16 bits, with a UUID appended to some.
-pub(in crate::coordinators::group) const MAX_NAME_BYTES: usize = 32_000;
+pub(crate) const MAX_NAME_BYTES: usize = 32_000;
 /// What one member may tell the leader of its group. The largest that are known of take a megabyte.
 const MAX_METADATA_BYTES: usize = 8 << 20;
 
 /// A JoinGroup, copied out of its request.
-pub(in crate::coordinators::group) struct Join {
-    pub(in crate::coordinators::group) token: Token,
-    pub(in crate::coordinators::group) version: i16,
-    pub(in crate::coordinators::group) member: Str,
-    pub(in crate::coordinators::group) instance: Option<Str>,
-    pub(in crate::coordinators::group) client: Client,
-    pub(in crate::coordinators::group) protocol_type: Str,
-    pub(in crate::coordinators::group) protocols: Vec<Protocol>,
-    pub(in crate::coordinators::group) rebalance_timeout_ms: i32,
-    pub(in crate::coordinators::group) session_timeout_ms: i32,
+pub(crate) struct Join {
+    pub(crate) token: Token,
+    pub(crate) version: i16,
+    pub(crate) member: Str,
+    pub(crate) instance: Option<Str>,
+    pub(crate) client: Client,
+    pub(crate) protocol_type: Str,
+    pub(crate) protocols: Vec<Protocol>,
+    pub(crate) rebalance_timeout_ms: i32,
+    pub(crate) session_timeout_ms: i32,
 }
 
 /// A static member that took another's place in a stable group, until that is committed.
 #[derive(Debug)]
-pub(in crate::coordinators::group) struct Replacement {
+pub(crate) struct Replacement {
     token: Token,
-    pub(in crate::coordinators::group) group: Str,
+    pub(crate) group: Str,
     version: i16,
     old: Str,
     new: Str,
@@ -108,10 +108,7 @@ impl Join {
 }
 
 /// The response to a failed JoinGroup.
-pub(in crate::coordinators::group) fn error_response(
-    member: &str,
-    error: ResponseError,
-) -> JoinGroupResponse {
+pub(crate) fn error_response(member: &str, error: ResponseError) -> JoinGroupResponse {
     JoinGroupResponse::default()
         .with_error_code(error.code())
         .with_generation_id(-1)
@@ -120,7 +117,7 @@ pub(in crate::coordinators::group) fn error_response(
 }
 
 impl GroupShard {
-    pub(in crate::coordinators::group) fn join(
+    pub(crate) fn join(
         &mut self,
         token: Token,
         request: &JoinGroupRequest,
@@ -198,7 +195,7 @@ impl GroupShard {
     }
 
     /// A static member's replacement is committed, or refused.
-    pub(in crate::coordinators::group) fn replaced(
+    pub(crate) fn replaced(
         &mut self,
         replacement: Replacement,
         result: Result<(), Failure>,
@@ -270,7 +267,7 @@ impl Group {
             }
         } else if join.version >= REQUIRES_KNOWN_MEMBER_ID {
             self.pending_joins.insert(id.clone());
-            let timeout = crate::coordinators::group::millis(join.session_timeout_ms);
+            let timeout = crate::group::millis(join.session_timeout_ms);
             self.set_timer(Kind::Heartbeat(id.clone()), timeout, cx);
             cx.join_error(join.token, &id, ResponseError::MemberIdRequired);
         } else {

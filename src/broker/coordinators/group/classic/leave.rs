@@ -9,7 +9,7 @@ use kafka_protocol::{
 };
 
 use super::{Group, GroupState};
-use crate::coordinators::{
+use crate::{
     coordinator::{Effects, Now, Token},
     group::{
         Response,
@@ -19,7 +19,7 @@ use crate::coordinators::{
 
 impl GroupShard {
     /// `request` names its members in the form of version 3 and later.
-    pub(in crate::coordinators::group) fn leave(
+    pub(crate) fn leave(
         &mut self,
         token: Token,
         request: &LeaveGroupRequest,
@@ -70,7 +70,7 @@ impl Group {
             let known = instance.and_then(|instance| self.static_members.get(instance));
             known.cloned().ok_or(ResponseError::UnknownMemberId)?
         } else {
-            let id = crate::coordinators::group::own(&member.member_id);
+            let id = crate::group::own(&member.member_id);
             if !self.pending_joins.contains(&id) {
                 self.validate_member(&id, instance)?;
             }
@@ -81,10 +81,7 @@ impl Group {
     }
 }
 
-pub(in crate::coordinators::group) fn answer(
-    member: &MemberIdentity,
-    result: Result<(), ResponseError>,
-) -> MemberResponse {
+pub(crate) fn answer(member: &MemberIdentity, result: Result<(), ResponseError>) -> MemberResponse {
     MemberResponse::default()
         .with_member_id(member.member_id.clone())
         .with_group_instance_id(member.group_instance_id.clone())

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::coordinators::{
+use crate::{
     coordinator::Token,
     group::{
         Str,
@@ -14,36 +14,33 @@ use crate::coordinators::{
 
 /// A protocol that a member supports, with what it tells the group's leader under it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::coordinators::group) struct Protocol {
-    pub(in crate::coordinators::group) name: Str,
-    pub(in crate::coordinators::group) metadata: Bytes,
+pub(crate) struct Protocol {
+    pub(crate) name: Str,
+    pub(crate) metadata: Bytes,
 }
 
 /// See the module.
 #[derive(Debug)]
-pub(in crate::coordinators::group) struct Member {
-    pub(in crate::coordinators::group) id: Str,
+pub(crate) struct Member {
+    pub(crate) id: Str,
     /// `group.instance.id` of a static member.
-    pub(in crate::coordinators::group) instance: Option<Str>,
-    pub(in crate::coordinators::group) client_id: Str,
-    pub(in crate::coordinators::group) client_host: Str,
-    pub(in crate::coordinators::group) rebalance_timeout_ms: i32,
-    pub(in crate::coordinators::group) session_timeout_ms: i32,
+    pub(crate) instance: Option<Str>,
+    pub(crate) client_id: Str,
+    pub(crate) client_host: Str,
+    pub(crate) rebalance_timeout_ms: i32,
+    pub(crate) session_timeout_ms: i32,
     /// In the member's order of preference; names are distinct.
-    pub(in crate::coordinators::group) protocols: Vec<Protocol>,
-    pub(in crate::coordinators::group) assignment: Bytes,
+    pub(crate) protocols: Vec<Protocol>,
+    pub(crate) assignment: Bytes,
     /// Joined in a rebalance that has not ended: it cannot send heartbeats yet.
-    pub(in crate::coordinators::group) is_new: bool,
-    pub(in crate::coordinators::group) awaiting_join: Option<Token>,
-    pub(in crate::coordinators::group) awaiting_sync: Option<Token>,
+    pub(crate) is_new: bool,
+    pub(crate) awaiting_join: Option<Token>,
+    pub(crate) awaiting_sync: Option<Token>,
 }
 
 impl Member {
     /// A member as the log has it.
-    pub(in crate::coordinators::group) fn restore(
-        member: &MemberMetadata,
-        group: &GroupMetadata,
-    ) -> Self {
+    pub(crate) fn restore(member: &MemberMetadata, group: &GroupMetadata) -> Self {
         let protocol = group
             .protocol
             .iter()
@@ -64,11 +61,7 @@ impl Member {
     }
 
     /// The member as the log is to have it, with the assignment it is to get.
-    pub(in crate::coordinators::group) fn record(
-        &self,
-        protocol: Option<&Str>,
-        assignment: Bytes,
-    ) -> MemberMetadata {
+    pub(crate) fn record(&self, protocol: Option<&Str>, assignment: Bytes) -> MemberMetadata {
         MemberMetadata {
             id: self.id.clone(),
             instance: self.instance.clone(),
@@ -82,23 +75,19 @@ impl Member {
     }
 
     /// What it says under `protocol`; empty where it does not support that.
-    pub(in crate::coordinators::group) fn metadata(&self, protocol: Option<&Str>) -> Bytes {
+    pub(crate) fn metadata(&self, protocol: Option<&Str>) -> Bytes {
         let of = self.protocols.iter().find(|of| Some(&of.name) == protocol);
         of.map(|of| of.metadata.clone()).unwrap_or_default()
     }
 
     /// The protocol it likes best among those that every member supports.
-    pub(in crate::coordinators::group) fn vote(
-        &self,
-        support: &BTreeMap<Str, usize>,
-        members: usize,
-    ) -> Option<&Str> {
+    pub(crate) fn vote(&self, support: &BTreeMap<Str, usize>, members: usize) -> Option<&Str> {
         let names = self.protocols.iter().map(|protocol| &protocol.name);
         names.into_iter().find(|name| support.get(*name) == Some(&members))
     }
 
     /// Whether its session goes on although nothing was heard: it waits for an answer of ours.
-    pub(in crate::coordinators::group) fn is_waiting(&self) -> bool {
+    pub(crate) fn is_waiting(&self) -> bool {
         !self.is_new && (self.awaiting_join.is_some() || self.awaiting_sync.is_some())
     }
 }

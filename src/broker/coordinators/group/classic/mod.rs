@@ -36,14 +36,14 @@ use super::{
     timers::{Kind, Timer},
     wire, wire_opt,
 };
-use crate::coordinators::coordinator::Token;
+use crate::coordinator::Token;
 
 /// How long a group without a member that has joined waits at least before it looks again.
 const JOIN_AGAIN_MIN: Duration = Duration::from_secs(1);
 
 /// Where a group stands. Kafka's fifth state, Dead, is a group that is not there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum GroupState {
+pub(crate) enum GroupState {
     Empty,
     PreparingRebalance,
     CompletingRebalance,
@@ -64,7 +64,7 @@ impl GroupState {
 
 /// How much longer a new group may wait for more members (KIP-134).
 #[derive(Debug, Clone, Copy)]
-pub(super) struct InitialRebalance {
+pub(crate) struct InitialRebalance {
     pub(super) delay: Duration,
     pub(super) remaining: Duration,
     pub(super) member_added: bool,
@@ -72,7 +72,7 @@ pub(super) struct InitialRebalance {
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct Group {
+pub(crate) struct Group {
     pub(super) id: Str,
     pub(super) state: GroupState,
     pub(super) state_timestamp_ms: i64,
@@ -581,7 +581,7 @@ impl Group {
 
 /// What a member that joins again brings.
 #[derive(Debug)]
-pub(super) struct Update {
+pub(crate) struct Update {
     pub(super) protocols: Vec<Protocol>,
     pub(super) rebalance_timeout_ms: i32,
     pub(super) session_timeout_ms: i32,

@@ -8,7 +8,7 @@ use kafka_protocol::{
 use ottla_core::base::HashMap;
 
 use super::{Group, GroupState};
-use crate::coordinators::{
+use crate::{
     coordinator::{Effects, Failure, Now, Token},
     group::{
         Response, Str, own,
@@ -20,18 +20,18 @@ use crate::coordinators::{
 
 /// A generation's assignment, until it is committed.
 #[derive(Debug)]
-pub(in crate::coordinators::group) struct Assignment {
-    pub(in crate::coordinators::group) group: Str,
+pub(crate) struct Assignment {
+    pub(crate) group: Str,
     generation: i32,
     by_member: HashMap<Str, Bytes>,
 }
 
-pub(in crate::coordinators::group) fn error_response(error: ResponseError) -> SyncGroupResponse {
+pub(crate) fn error_response(error: ResponseError) -> SyncGroupResponse {
     SyncGroupResponse::default().with_error_code(error.code())
 }
 
 impl GroupShard {
-    pub(in crate::coordinators::group) fn sync(
+    pub(crate) fn sync(
         &mut self,
         token: Token,
         request: &SyncGroupRequest,
@@ -54,7 +54,7 @@ impl GroupShard {
     }
 
     /// An assignment is committed, or refused.
-    pub(in crate::coordinators::group) fn assigned(
+    pub(crate) fn assigned(
         &mut self,
         assignment: Assignment,
         result: Result<(), Failure>,
@@ -166,7 +166,7 @@ impl Group {
     }
 
     /// Members that have not asked for their assignment in time go; the others begin anew.
-    pub(in crate::coordinators::group) fn sync_phase_expired(&mut self, cx: &mut Cx<'_>) {
+    pub(crate) fn sync_phase_expired(&mut self, cx: &mut Cx<'_>) {
         let is_due = matches!(self.state, GroupState::CompletingRebalance | GroupState::Stable);
         if !is_due || self.pending_syncs.is_empty() {
             return;

@@ -19,7 +19,7 @@ use super::{
     timeouts::Timeout,
     update::Update,
 };
-use crate::coordinators::{
+use crate::{
     coordinator::{Effects, Now},
     group::{
         GroupShard, Str,
@@ -44,7 +44,7 @@ struct Identified {
 
 impl GroupShard {
     /// Handles a JoinGroup for a consumer group that has members.
-    pub(in crate::coordinators::group) fn join_consumer_group(
+    pub(crate) fn join_consumer_group(
         &mut self,
         group: &str,
         join: Join,
@@ -143,7 +143,7 @@ impl GroupShard {
         }
     }
 
-    pub(in crate::coordinators::group) fn sync_consumer_group(
+    pub(crate) fn sync_consumer_group(
         &mut self,
         request: &SyncGroupRequest,
         now: Now,
@@ -171,7 +171,7 @@ impl GroupShard {
             .with_assignment(classic.encode(&current.assigned, &self.environment.image)))
     }
 
-    pub(in crate::coordinators::group) fn heartbeat_consumer_group(
+    pub(crate) fn heartbeat_consumer_group(
         &mut self,
         request: &HeartbeatRequest,
         now: Now,
@@ -202,7 +202,7 @@ impl GroupShard {
     }
 
     /// Removes members of either protocol: administrators use LeaveGroup for both.
-    pub(in crate::coordinators::group) fn leave_consumer_group(
+    pub(crate) fn leave_consumer_group(
         &mut self,
         group: &str,
         members: &[MemberIdentity],

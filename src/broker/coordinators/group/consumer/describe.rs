@@ -4,22 +4,20 @@ use kafka_protocol::messages::{
     GroupId,
     consumer_group_describe_response::{self as described, DescribedGroup},
 };
+use ottla_metadata::MetadataImage;
 
 use super::{
     environment::Environment,
     state::{Consumer, ConsumerGroup, by_topic},
 };
 use crate::{
-    control::metadata::MetadataImage,
-    coordinators::{
-        coordinator::{Effects, Token},
-        group::{GroupShard, Response, assignor::Assignment, wire, wire_opt},
-    },
+    coordinator::{Effects, Token},
+    group::{GroupShard, Response, assignor::Assignment, wire, wire_opt},
 };
 
 impl GroupShard {
     /// Describes the committed state of a group.
-    pub(in crate::coordinators::group) fn describe_consumer_group(
+    pub(crate) fn describe_consumer_group(
         &self,
         token: Token,
         id: GroupId,

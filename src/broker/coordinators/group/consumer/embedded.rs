@@ -4,19 +4,17 @@ use std::collections::BTreeSet;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use ottla_core::base::TopicId;
+use ottla_metadata::MetadataImage;
 
 use super::{
     records::array,
     state::{Held, by_topic},
 };
 use crate::{
-    control::metadata::MetadataImage,
-    coordinators::{
-        coordinator::ReplayError,
-        group::{
-            Str,
-            records::{Reader, put_string},
-        },
+    coordinator::ReplayError,
+    group::{
+        Str,
+        records::{Reader, put_string},
     },
 };
 
@@ -86,9 +84,7 @@ impl Assignment {
 }
 
 /// The partitions in a `ConsumerProtocolAssignment`, including those of deleted topics.
-pub(in crate::coordinators::group) fn assigned_by_name(
-    bytes: &Bytes,
-) -> Result<Vec<(Str, Vec<i32>)>, ReplayError> {
+pub(crate) fn assigned_by_name(bytes: &Bytes) -> Result<Vec<(Str, Vec<i32>)>, ReplayError> {
     array(&mut start(bytes)?.0, topic_partitions)
 }
 

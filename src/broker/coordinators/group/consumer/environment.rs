@@ -6,17 +6,15 @@ use ottla_core::{
     base::NodeId,
     config::{BrokerLayers, ConsumerGroupConfig},
 };
+use ottla_metadata::{ConfigResource, ConfigResourceType, MetadataImage};
 use tracing::warn;
 
 use super::topic_changes::TopicChanges;
-use crate::{
-    control::metadata::{ConfigResource, ConfigResourceType, MetadataImage},
-    coordinators::group::{Str, assignor::Assignor},
-};
+use crate::group::{Str, assignor::Assignor};
 
 /// The node's `group.consumer.*` settings.
 #[derive(Debug, Clone)]
-pub(crate) struct Settings {
+pub struct Settings {
     node: NodeId,
     pub(super) config: ConsumerGroupConfig,
     /// Not empty. The first is the default.
@@ -27,7 +25,7 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    pub(crate) fn new(node: NodeId, config: ConsumerGroupConfig) -> Self {
+    pub fn new(node: NodeId, config: ConsumerGroupConfig) -> Self {
         let known = config.assignors.iter().filter_map(|name| {
             let assignor = Assignor::from_name(match name.as_str() {
                 "org.apache.kafka.coordinator.group.assignor.UniformAssignor" => "uniform",
@@ -72,18 +70,18 @@ impl Default for Settings {
 
 /// A shard's view of the settings and the metadata.
 #[derive(Debug, Default)]
-pub(in crate::coordinators::group) struct Environment {
+pub(crate) struct Environment {
     pub(super) settings: Arc<Settings>,
     pub(super) image: Arc<MetadataImage>,
     /// The index of the last image in which topics were created or deleted. `None` before the first.
-    pub(in crate::coordinators::group) topics_version: Option<u64>,
+    pub(crate) topics_version: Option<u64>,
     pub(super) topic_changes: TopicChanges,
     /// The groups, of any type, whose metadata hash is known to match `image`.
-    pub(in crate::coordinators::group) up_to_date: BTreeSet<Str>,
+    pub(crate) up_to_date: BTreeSet<Str>,
 }
 
 impl Environment {
-    pub(in crate::coordinators::group) fn set_settings(&mut self, settings: Arc<Settings>) {
+    pub(crate) fn set_settings(&mut self, settings: Arc<Settings>) {
         self.settings = settings;
     }
 

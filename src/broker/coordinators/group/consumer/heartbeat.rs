@@ -20,7 +20,7 @@ use super::{
     timeouts::Timeout,
     update::Update,
 };
-use crate::coordinators::{
+use crate::{
     coordinator::{Effects, Now, Token},
     group::{
         Client, GroupShard, Rejection, Response,
@@ -32,7 +32,7 @@ use crate::coordinators::{
 type Outcome = Result<ConsumerGroupHeartbeatResponse, Rejection>;
 
 impl GroupShard {
-    pub(in crate::coordinators::group) fn consumer_heartbeat(
+    pub(crate) fn consumer_heartbeat(
         &mut self,
         token: Token,
         heartbeat: &Heartbeat,

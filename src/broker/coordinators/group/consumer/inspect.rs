@@ -1,9 +1,9 @@
-//! The records of consumer groups as JSON. See [`crate::coordinators::group::inspect`].
+//! The records of consumer groups as JSON. See [`crate::group::inspect`].
 
 use serde::Serialize;
 
 use super::state::{Change, Current, Held, Member, by_topic};
-use crate::coordinators::{
+use crate::{
     coordinator::{Record, ReplayError},
     group::{
         assignor::Assignment,
@@ -13,7 +13,7 @@ use crate::coordinators::{
 };
 
 /// `None` for other types of records.
-pub(in crate::coordinators::group) fn key(record: &Record) -> Result<Option<Key>, ReplayError> {
+pub(crate) fn key(record: &Record) -> Result<Option<Key>, ReplayError> {
     let Some((group, change)) = Change::decode(record)? else { return Ok(None) };
     let (kind, member_id, regex) = match change {
         Change::GroupEpoch(_) => ("consumer_group_metadata", None, None),
@@ -31,10 +31,7 @@ pub(in crate::coordinators::group) fn key(record: &Record) -> Result<Option<Key>
 }
 
 /// `None` for tombstones and for other types of records.
-pub(in crate::coordinators::group) fn value(
-    record: &Record,
-    version: i16,
-) -> Result<Option<String>, ReplayError> {
+pub(crate) fn value(record: &Record, version: i16) -> Result<Option<String>, ReplayError> {
     let Some((_, change)) = Change::decode(record)? else { return Ok(None) };
     let value = match change {
         Change::GroupEpoch(group) => {
@@ -173,18 +170,16 @@ mod tests {
     use std::{collections::BTreeSet, sync::Arc};
 
     use ottla_core::base::TopicId;
+    use ottla_limits::budget::Owner;
     use serde_json::json;
     use uuid::Uuid;
 
     use super::*;
-    use crate::{
-        coordinators::group::{
-            Str,
-            consumer::state::Resolved,
-            inspect_key, inspect_value,
-            managed::{GroupEpoch, TargetEpoch},
-        },
-        limits::budget::Owner,
+    use crate::group::{
+        Str,
+        consumer::state::Resolved,
+        inspect_key, inspect_value,
+        managed::{GroupEpoch, TargetEpoch},
     };
 
     #[test]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError;
+use ottla_metadata::MetadataImage;
 
 use super::{
     embedded::{self, Subscription},
@@ -14,17 +15,14 @@ use super::{
     update::Update,
 };
 use crate::{
-    control::metadata::MetadataImage,
-    coordinators::{
-        coordinator::{Effects, Now},
-        group::{
-            GroupShard, Rejection, Str,
-            classic::{Group, GroupState, member},
-            managed::{GroupEpoch, INITIAL_EPOCH, Progress, TargetEpoch},
-            shard::{Continuation, Step},
-            state,
-            subscription::CONSUMER,
-        },
+    coordinator::{Effects, Now},
+    group::{
+        GroupShard, Rejection, Str,
+        classic::{Group, GroupState, member},
+        managed::{GroupEpoch, INITIAL_EPOCH, Progress, TargetEpoch},
+        shard::{Continuation, Step},
+        state,
+        subscription::CONSUMER,
     },
 };
 

@@ -32,7 +32,7 @@ mod update;
 
 pub(super) use embedded::assigned_by_name;
 pub(super) use environment::Environment;
-pub(crate) use environment::Settings;
-pub(crate) use request::{Heartbeat, TopicFilter};
+pub use environment::Settings;
+pub use request::{Heartbeat, TopicFilter};
 pub(super) use state::ConsumerGroups;
 pub(super) use timeouts::Timeout;

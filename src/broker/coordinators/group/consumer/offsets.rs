@@ -7,7 +7,7 @@ use kafka_protocol::{
 use ottla_core::base::TopicId;
 
 use super::state::Member;
-use crate::coordinators::group::{GroupShard, offsets::Committer};
+use crate::group::{GroupShard, offsets::Committer};
 
 impl Member {
     const fn stale_epoch_error(&self) -> ResponseError {
@@ -22,7 +22,7 @@ impl GroupShard {
     /// Validates the sender of a commit. Returns `None` if the group is not a consumer group.
     ///
     /// An older epoch is valid if the member has held every partition since that epoch (KIP-1251).
-    pub(in crate::coordinators::group) fn validate_consumer_commit(
+    pub(crate) fn validate_consumer_commit(
         &self,
         request: &OffsetCommitRequest,
         committer: Committer,
@@ -55,7 +55,7 @@ impl GroupShard {
     }
 
     /// Whether a commit is for a consumer group, and its sender does not hold the partition.
-    pub(in crate::coordinators::group) fn consumer_lacks_partition(
+    pub(crate) fn consumer_lacks_partition(
         &self,
         request: &OffsetCommitRequest,
         key: (TopicId, i32),
@@ -67,17 +67,14 @@ impl GroupShard {
     }
 
     /// Whether a commit is from a member of a consumer group that uses the classic protocol.
-    pub(in crate::coordinators::group) fn is_classic_member(
-        &self,
-        request: &OffsetCommitRequest,
-    ) -> bool {
+    pub(crate) fn is_classic_member(&self, request: &OffsetCommitRequest) -> bool {
         let group = self.decided.consumers.get(&request.group_id);
         let member = group.and_then(|group| group.members.get(request.member_id.as_str()));
         member.is_some_and(|member| member.classic.is_some())
     }
 
     /// Validates an OffsetFetch that names a member of a consumer group. Any other is valid.
-    pub(in crate::coordinators::group) fn validate_consumer_fetch(
+    pub(crate) fn validate_consumer_fetch(
         &self,
         request: &OffsetFetchRequestGroup,
     ) -> Result<(), ResponseError> {

@@ -8,12 +8,13 @@
 //! ```
 
 use ottla_core::base::{CoordinationBug, TopicId};
+use ottla_metadata::MetadataImage;
 
 use super::{
     embedded::Partitions,
     state::{ConsumerGroup, Current, Held, Member, flatten},
 };
-use crate::{control::metadata::MetadataImage, coordinators::group::managed::Progress};
+use crate::group::managed::Progress;
 
 /// The inputs of one step.
 pub(super) struct Reconciliation<'a> {

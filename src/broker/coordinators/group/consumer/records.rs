@@ -6,20 +6,18 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use ottla_limits::budget::Owner;
 
 use super::state::{Change, ClassicMember, Current, Held, Member, Resolved, by_topic};
 use crate::{
-    coordinators::{
-        coordinator::{Record, ReplayError},
-        group::{
-            Str,
-            assignor::Assignment,
-            classic::member::Protocol,
-            managed::{GroupEpoch, MetadataHash, Progress, TargetEpoch},
-            records::{OWNER_TAG, Reader, put_string, put_tagged_field, put_varint},
-        },
+    coordinator::{Record, ReplayError},
+    group::{
+        Str,
+        assignor::Assignment,
+        classic::member::Protocol,
+        managed::{GroupEpoch, MetadataHash, Progress, TargetEpoch},
+        records::{OWNER_TAG, Reader, put_string, put_tagged_field, put_varint},
     },
-    limits::budget::Owner,
 };
 
 const GROUP_EPOCH: i16 = 3;

@@ -7,7 +7,7 @@ use kafka_protocol::{
     messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, GroupId},
 };
 
-use crate::coordinators::group::{
+use crate::group::{
     Client, Rejection,
     classic::join::MAX_NAME_BYTES,
     managed::{LEAVE_EPOCH, MAX_SUBSCRIBED_TOPICS, STATIC_LEAVE_EPOCH, is_blank},
@@ -18,10 +18,10 @@ use crate::coordinators::group::{
 const MAX_OWNED_PARTITIONS: usize = 1_000_000;
 
 /// Tests whether the sender may describe a topic.
-pub(crate) type TopicFilter = Arc<dyn Fn(&str) -> bool + Send + Sync>;
+pub type TopicFilter = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
 impl Rejection {
-    pub(crate) fn into_response(self) -> ConsumerGroupHeartbeatResponse {
+    pub fn into_response(self) -> ConsumerGroupHeartbeatResponse {
         ConsumerGroupHeartbeatResponse::default()
             .with_error_code(self.code.code())
             .with_error_message(Some(wire(&self.message)))
@@ -49,7 +49,7 @@ impl fmt::Debug for Heartbeat {
 impl Heartbeat {
     /// # Errors
     /// `InvalidRequest` if the request is invalid whatever the state of its group.
-    pub(crate) fn new(
+    pub fn new(
         request: ConsumerGroupHeartbeatRequest,
         version: i16,
         client: Client,
@@ -61,7 +61,7 @@ impl Heartbeat {
         }
     }
 
-    pub(in crate::coordinators::group) const fn group_id(&self) -> &GroupId {
+    pub(crate) const fn group_id(&self) -> &GroupId {
         &self.request.group_id
     }
 }

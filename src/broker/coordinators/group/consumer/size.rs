@@ -1,7 +1,7 @@
 //! Estimates the memory of a consumer group's records.
 
 use super::state::{Current, Member, Resolved};
-use crate::coordinators::group::{
+use crate::group::{
     managed::size::{ASSIGNMENT_BYTES, MEMBER_BYTES, PARTITION_BYTES, topics},
     size,
 };

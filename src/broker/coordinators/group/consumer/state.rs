@@ -9,7 +9,7 @@ use imbl::OrdMap;
 use ottla_core::base::TopicId;
 
 use super::size;
-use crate::coordinators::{
+use crate::{
     coordinator::{Record, ReplayError},
     group::{
         Str,
@@ -22,7 +22,7 @@ use crate::coordinators::{
     },
 };
 
-pub(in crate::coordinators::group) type ConsumerGroups = managed::Groups<Consumer>;
+pub(crate) type ConsumerGroups = managed::Groups<Consumer>;
 pub(super) type ConsumerGroup = managed::Group<Consumer>;
 pub(super) type Change = managed::Change<Consumer>;
 /// Kafka's `ConsumerGroupCurrentMemberAssignmentValue`.
@@ -32,7 +32,7 @@ pub(super) type Held = BTreeMap<(TopicId, i32), i32>;
 
 /// What a member reports about itself: Kafka's `ConsumerGroupMemberMetadataValue`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::coordinators::group) struct Member {
+pub(crate) struct Member {
     pub(super) instance: Option<Str>,
     pub(super) rack: Option<Str>,
     pub(super) client_id: Str,
@@ -71,7 +71,7 @@ pub(super) struct ClassicMember {
 
 /// The topics that a regular expression matched.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::coordinators::group) struct Resolved {
+pub(crate) struct Resolved {
     pub(super) topics: BTreeSet<Str>,
     /// The index of the metadata image.
     pub(super) version: i64,
@@ -81,7 +81,7 @@ pub(in crate::coordinators::group) struct Resolved {
 
 /// What only a consumer group has.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(in crate::coordinators::group) struct Consumer {
+pub(crate) struct Consumer {
     pub(super) resolved: OrdMap<Str, Arc<Resolved>>,
     resolved_bytes: usize,
     /// The subscribed topics, by name or by regular expression.
@@ -205,7 +205,7 @@ impl GroupKind for Consumer {
 }
 
 #[derive(Default)]
-pub(in crate::coordinators::group) struct Flags {
+pub(crate) struct Flags {
     /// Whether the metadata hash was recomputed.
     pub(super) has_checked_metadata: bool,
 }

@@ -2,23 +2,21 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use ottla_metadata::MetadataImage;
 use tracing::info;
 
 use super::state::{ConsumerGroup, ConsumerGroups};
 use crate::{
-    control::metadata::MetadataImage,
-    coordinators::{
-        coordinator::{Effects, Now},
-        group::{
-            GroupShard, Str, millis,
-            timers::{Kind, Timer},
-        },
+    coordinator::{Effects, Now},
+    group::{
+        GroupShard, Str, millis,
+        timers::{Kind, Timer},
     },
 };
 
 /// What a member must do in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::coordinators::group) enum Timeout {
+pub(crate) enum Timeout {
     /// Send a heartbeat.
     Session,
     /// Confirm that it revoked its partitions.
@@ -104,11 +102,7 @@ impl GroupShard {
     /// Takes a new image. Groups notice changed topics with their next heartbeat.
     ///
     /// Sessions start with the first image after a load, because it has the groups' configs.
-    pub(in crate::coordinators::group) fn set_image(
-        &mut self,
-        image: &Arc<MetadataImage>,
-        now: Now,
-    ) {
+    pub(crate) fn set_image(&mut self, image: &Arc<MetadataImage>, now: Now) {
         let is_first = self.environment.topics_version.is_none();
         self.environment.set_image(image, now.wall_ms);
         if is_first {
@@ -117,11 +111,7 @@ impl GroupShard {
     }
 
     /// Restores what is not stored in records after the state changed from `before`.
-    pub(in crate::coordinators::group) fn restore_consumer_groups(
-        &mut self,
-        before: &ConsumerGroups,
-        now: Now,
-    ) {
+    pub(crate) fn restore_consumer_groups(&mut self, before: &ConsumerGroups, now: Now) {
         self.environment.up_to_date.clear();
         for (id, group) in self.decided.consumers.clone().iter() {
             if before.get(id).is_none_or(|before| !Arc::ptr_eq(before, group)) {
@@ -130,7 +120,7 @@ impl GroupShard {
         }
     }
 
-    pub(in crate::coordinators::group) fn member_timed_out(
+    pub(crate) fn member_timed_out(
         &mut self,
         group: &Str,
         member: &Str,

@@ -3,7 +3,9 @@
 
 use std::collections::VecDeque;
 
-use crate::{control::metadata::MetadataImage, coordinators::group::Str};
+use ottla_metadata::MetadataImage;
+
+use crate::group::Str;
 
 /// A pattern that has missed more changes is matched against all topics.
 const CHANGES_MAX: usize = 1024;

@@ -7,6 +7,7 @@ use std::{
 
 use kafka_protocol::error::ResponseError;
 use ottla_core::base::{Pattern, TopicId};
+use ottla_metadata::MetadataImage;
 
 use super::{
     embedded::Partitions,
@@ -16,14 +17,11 @@ use super::{
     state::{Change, Consumer, ConsumerGroup, Member, Resolved},
 };
 use crate::{
-    control::metadata::MetadataImage,
-    coordinators::{
-        coordinator::{Effects, Now},
-        group::{
-            GroupShard, Rejection, Str,
-            assignor::{Assignment, Assignor, MemberSpec},
-            managed::{self, MetadataHash, metadata_hash},
-        },
+    coordinator::{Effects, Now},
+    group::{
+        GroupShard, Rejection, Str,
+        assignor::{Assignment, Assignor, MemberSpec},
+        managed::{self, MetadataHash, metadata_hash},
     },
 };
 
@@ -252,11 +250,7 @@ impl GroupShard {
     }
 
     /// Deletes the records of a consumer group, if `id` names one. Its offsets remain.
-    pub(in crate::coordinators::group) fn delete_consumer_group(
-        &mut self,
-        id: &str,
-        out: &mut Effects<Self>,
-    ) {
+    pub(crate) fn delete_consumer_group(&mut self, id: &str, out: &mut Effects<Self>) {
         if let Some(mut update) = self.decided.consumers.begin_update(id) {
             update.delete_group();
             self.timers.cancel_group(&update.id);

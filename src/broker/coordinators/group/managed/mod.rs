@@ -21,16 +21,15 @@ mod update;
 
 use std::fmt::Debug;
 
-pub(crate) use rejection::Rejection;
+use ottla_metadata::MetadataImage;
+
+pub use rejection::Rejection;
 pub(super) use revocation::{Current, Progress};
 pub(super) use state::{Change, Counts, Group, GroupEpoch, Groups, TargetEpoch, count, replace};
 pub(super) use update::Update;
 
 use super::{Str, state::State, types::GroupType};
-use crate::{
-    control::metadata::MetadataImage,
-    coordinators::coordinator::{Record, ReplayError},
-};
+use crate::coordinator::{Record, ReplayError};
 
 /// The member epoch with which a member leaves.
 pub(super) const LEAVE_EPOCH: i32 = -1;
@@ -42,7 +41,7 @@ pub(super) const INITIAL_EPOCH: i32 = 1;
 pub(super) const MAX_SUBSCRIBED_TOPICS: usize = 100_000;
 
 /// A type of group. A value holds what only that type has: its own records, and its indexes.
-pub(super) trait GroupKind: Debug + Clone + Default + PartialEq + 'static {
+pub(crate) trait GroupKind: Debug + Clone + Default + PartialEq + 'static {
     const TYPE: GroupType;
     /// Kafka's name of the group type and of the protocol type.
     const NAME: &'static str;

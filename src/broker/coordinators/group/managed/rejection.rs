@@ -1,14 +1,13 @@
 //! The error of a request to a group.
 
 use kafka_protocol::error::ResponseError;
-
-use crate::limits::budget::Exceeded;
+use ottla_limits::budget::Exceeded;
 
 /// An error code with its message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rejection {
-    pub(crate) code: ResponseError,
-    pub(crate) message: String,
+    pub code: ResponseError,
+    pub message: String,
 }
 
 impl Rejection {
@@ -16,7 +15,7 @@ impl Rejection {
         Self { code, message: message.into() }
     }
 
-    pub(in crate::coordinators::group) fn no_group(message: impl Into<String>) -> Self {
+    pub(crate) fn no_group(message: impl Into<String>) -> Self {
         Self::new(ResponseError::GroupIdNotFound, message)
     }
 }

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use kafka_protocol::error::ResponseError;
 
 use super::{Change, Group, GroupKind, Rejection, STATIC_LEAVE_EPOCH, Update};
-use crate::coordinators::group::Str;
+use crate::group::Str;
 
 /// A member's progress towards its target, with Kafka's codes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::coordinators::group) enum Progress {
+pub(crate) enum Progress {
     /// It has the whole target of its epoch.
     Stable = 0,
     /// It must revoke partitions before it gets the next epoch.
@@ -23,17 +23,17 @@ pub(in crate::coordinators::group) enum Progress {
 
 /// A member's current assignment. Each entry has the epoch in which the member received it (KIP-1251).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::coordinators::group) struct Current<T> {
-    pub(in crate::coordinators::group) epoch: i32,
-    pub(in crate::coordinators::group) previous_epoch: i32,
-    pub(in crate::coordinators::group) progress: Progress,
-    pub(in crate::coordinators::group) assigned: BTreeMap<T, i32>,
-    pub(in crate::coordinators::group) revoking: BTreeMap<T, i32>,
+pub(crate) struct Current<T> {
+    pub(crate) epoch: i32,
+    pub(crate) previous_epoch: i32,
+    pub(crate) progress: Progress,
+    pub(crate) assigned: BTreeMap<T, i32>,
+    pub(crate) revoking: BTreeMap<T, i32>,
 }
 
 impl<T> Current<T> {
     /// The assignment of a member that has no record of one.
-    pub(in crate::coordinators::group) const fn empty(previous_epoch: i32) -> Self {
+    pub(crate) const fn empty(previous_epoch: i32) -> Self {
         Self {
             epoch: 0,
             previous_epoch,
@@ -44,27 +44,27 @@ impl<T> Current<T> {
     }
 
     /// What the member has or is revoking.
-    pub(in crate::coordinators::group) fn held(&self) -> impl Iterator<Item = &T> {
+    pub(crate) fn held(&self) -> impl Iterator<Item = &T> {
         self.assigned.keys().chain(self.revoking.keys())
     }
 }
 
 impl<T, K: GroupKind<Current = Current<T>>> Group<K> {
     /// Whether every member has its whole target of `epoch`.
-    pub(in crate::coordinators::group) fn is_reconciled_to(&self, epoch: i32) -> bool {
+    pub(crate) fn is_reconciled_to(&self, epoch: i32) -> bool {
         let mut currents = self.members.keys().map(|id| self.current(id));
         currents.all(|current| current.progress == Progress::Stable && current.epoch == epoch)
     }
 
     /// Whether a member that has not left must revoke something.
-    pub(in crate::coordinators::group) fn is_revoking(&self, member: &str) -> bool {
+    pub(crate) fn is_revoking(&self, member: &str) -> bool {
         let current = self.current(member);
         current.progress == Progress::Unrevoked && current.epoch != STATIC_LEAVE_EPOCH
     }
 
     /// Accepts the member's epoch. Also accepts its previous one, because the response with the new
     /// one may have been lost, if the member reports that it owns nothing beyond its assignment.
-    pub(in crate::coordinators::group) fn check_epoch(
+    pub(crate) fn check_epoch(
         &self,
         member: &str,
         epoch: i32,
@@ -88,7 +88,7 @@ impl<T, K: GroupKind<Current = Current<T>>> Group<K> {
 impl<T: Clone, K: GroupKind<Current = Current<T>>> Update<K> {
     /// Gives a joining static member the place of its predecessor, and returns the predecessor's ID.
     /// The predecessor must have left, unless it is a member that `leaves_silently`.
-    pub(in crate::coordinators::group) fn take_over_instance(
+    pub(crate) fn take_over_instance(
         &mut self,
         id: &Str,
         instance: Option<&str>,
@@ -118,7 +118,7 @@ impl<T: Clone, K: GroupKind<Current = Current<T>>> Update<K> {
     }
 
     /// Moves a static member's metadata and assignments to its new ID, with epoch 0.
-    pub(in crate::coordinators::group) fn replace_member(&mut self, old: &Str, new: &Str) {
+    pub(crate) fn replace_member(&mut self, old: &Str, new: &Str) {
         let member = self.group.members.get(old).map(|member| K::Member::clone(member));
         let target = self.group.target(old).clone();
         let current = Current { epoch: 0, previous_epoch: 0, ..self.group.current(old).clone() };
@@ -129,7 +129,7 @@ impl<T: Clone, K: GroupKind<Current = Current<T>>> Update<K> {
     }
 
     /// Records that a static member has left. Its assignment stays reserved until its session expires.
-    pub(in crate::coordinators::group) fn reserve_for_successor(&mut self, id: &Str) {
+    pub(crate) fn reserve_for_successor(&mut self, id: &Str) {
         let mut current = self.group.current(id).clone();
         current.epoch = STATIC_LEAVE_EPOCH;
         current.revoking.clear();

@@ -4,34 +4,32 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use kafka_protocol::messages::list_groups_response::ListedGroup;
+use ottla_limits::budget::Owner;
 
 use super::{GroupKind, INITIAL_EPOCH, Update, size::MEMBER_MIN_BYTES};
 use crate::{
-    coordinators::{
-        coordinator::{Now, Record, ReplayError},
-        group::{
-            GroupSummary, Str,
-            types::{GroupType, ManagedGroup},
-            wire,
-        },
+    coordinator::{Now, Record, ReplayError},
+    group::{
+        GroupSummary, Str,
+        types::{GroupType, ManagedGroup},
+        wire,
     },
-    limits::budget::Owner,
 };
 
 /// The group epoch, and the inputs whose change raises it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::coordinators::group) struct GroupEpoch<I> {
-    pub(in crate::coordinators::group) epoch: i32,
-    pub(in crate::coordinators::group) inputs: I,
+pub(crate) struct GroupEpoch<I> {
+    pub(crate) epoch: i32,
+    pub(crate) inputs: I,
     /// Whom the group is charged to after a load.
-    pub(in crate::coordinators::group) owner: Owner,
+    pub(crate) owner: Owner,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::coordinators::group) struct TargetEpoch {
-    pub(in crate::coordinators::group) epoch: i32,
+pub(crate) struct TargetEpoch {
+    pub(crate) epoch: i32,
     /// When the target was computed. 0 allows the next computation immediately.
-    pub(in crate::coordinators::group) timestamp_ms: i64,
+    pub(crate) timestamp_ms: i64,
 }
 
 impl TargetEpoch {
@@ -44,7 +42,7 @@ impl TargetEpoch {
 
 /// One record of a group. `None` is a tombstone.
 #[derive(Debug, Clone, PartialEq)]
-pub(in crate::coordinators::group) enum Change<K: GroupKind> {
+pub(crate) enum Change<K: GroupKind> {
     GroupEpoch(Option<GroupEpoch<K::Inputs>>),
     TargetEpoch(Option<TargetEpoch>),
     Member(Str, Option<K::Member>),
@@ -54,13 +52,9 @@ pub(in crate::coordinators::group) enum Change<K: GroupKind> {
 }
 
 /// A multiset.
-pub(in crate::coordinators::group) type Counts<T> = OrdMap<T, usize>;
+pub(crate) type Counts<T> = OrdMap<T, usize>;
 
-pub(in crate::coordinators::group) fn count<T: Ord + Clone>(
-    counts: &mut Counts<T>,
-    key: &T,
-    is_added: bool,
-) {
+pub(crate) fn count<T: Ord + Clone>(counts: &mut Counts<T>, key: &T, is_added: bool) {
     let before = counts.get(key).copied().unwrap_or(0);
     match if is_added { before + 1 } else { before.saturating_sub(1) } {
         0 => counts.remove(key),
@@ -70,15 +64,15 @@ pub(in crate::coordinators::group) fn count<T: Ord + Clone>(
 
 /// One group. A clone shares its maps. Only [`apply`](Self::apply) changes it.
 #[derive(Debug, Clone, PartialEq)]
-pub(in crate::coordinators::group) struct Group<K: GroupKind> {
-    pub(in crate::coordinators::group) group_epoch: Option<GroupEpoch<K::Inputs>>,
-    pub(in crate::coordinators::group) target_epoch: Option<TargetEpoch>,
-    pub(in crate::coordinators::group) members: OrdMap<Str, Arc<K::Member>>,
-    pub(in crate::coordinators::group) targets: OrdMap<Str, Arc<K::Target>>,
-    pub(in crate::coordinators::group) currents: OrdMap<Str, Arc<K::Current>>,
+pub(crate) struct Group<K: GroupKind> {
+    pub(crate) group_epoch: Option<GroupEpoch<K::Inputs>>,
+    pub(crate) target_epoch: Option<TargetEpoch>,
+    pub(crate) members: OrdMap<Str, Arc<K::Member>>,
+    pub(crate) targets: OrdMap<Str, Arc<K::Target>>,
+    pub(crate) currents: OrdMap<Str, Arc<K::Current>>,
     /// Member IDs by instance ID.
-    pub(in crate::coordinators::group) instances: OrdMap<Str, Str>,
-    pub(in crate::coordinators::group) details: K,
+    pub(crate) instances: OrdMap<Str, Str>,
+    pub(crate) details: K,
     sizes: Sizes,
 }
 
@@ -106,46 +100,46 @@ impl<K: GroupKind> Default for Group<K> {
 }
 
 impl<K: GroupKind> Group<K> {
-    pub(in crate::coordinators::group) fn epoch(&self) -> i32 {
+    pub(crate) fn epoch(&self) -> i32 {
         self.group_epoch.as_ref().map_or(INITIAL_EPOCH, |group| group.epoch)
     }
 
     /// The inputs of the group epoch, if it has a record.
-    pub(in crate::coordinators::group) fn inputs(&self) -> Option<&K::Inputs> {
+    pub(crate) fn inputs(&self) -> Option<&K::Inputs> {
         self.group_epoch.as_ref().map(|group| &group.inputs)
     }
 
-    pub(in crate::coordinators::group) fn owner(&self) -> Owner {
+    pub(crate) fn owner(&self) -> Owner {
         self.group_epoch.as_ref().map_or(Owner::UNKNOWN, |group| group.owner)
     }
 
-    pub(in crate::coordinators::group) fn assignment_epoch(&self) -> i32 {
+    pub(crate) fn assignment_epoch(&self) -> i32 {
         self.target_epoch.map_or(INITIAL_EPOCH, |target| target.epoch)
     }
 
-    pub(in crate::coordinators::group) fn current(&self, member: &str) -> &K::Current {
+    pub(crate) fn current(&self, member: &str) -> &K::Current {
         self.currents.get(member).map_or(K::unassigned(), |current| &**current)
     }
 
-    pub(in crate::coordinators::group) fn target(&self, member: &str) -> &K::Target {
+    pub(crate) fn target(&self, member: &str) -> &K::Target {
         self.targets.get(member).map_or(K::no_target(), |target| &**target)
     }
 
-    pub(in crate::coordinators::group) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.members.is_empty()
     }
 
-    pub(in crate::coordinators::group) fn state(&self) -> &'static str {
+    pub(crate) fn state(&self) -> &'static str {
         K::state(self)
     }
 
-    pub(in crate::coordinators::group) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         K::bytes(self) as u64
     }
 
     /// The memory of the members, their assignments and `subscription_bytes`. A target includes the
     /// cost of the current assignment that it becomes, so reconciliation needs no admission.
-    pub(in crate::coordinators::group) fn members_bytes(&self, subscription_bytes: usize) -> usize {
+    pub(crate) fn members_bytes(&self, subscription_bytes: usize) -> usize {
         let Sizes { members, targets, currents } = self.sizes;
         let used = members + subscription_bytes + targets.max(currents);
         used.max(MEMBER_MIN_BYTES * self.members.len())
@@ -201,7 +195,7 @@ impl<K: GroupKind> Group<K> {
 
 /// Sets or removes an entry of `map`, and keeps `total` at the sum of the entries' sizes. Returns the
 /// previous value.
-pub(in crate::coordinators::group) fn replace<V>(
+pub(crate) fn replace<V>(
     map: &mut OrdMap<Str, Arc<V>>,
     total: &mut usize,
     id: &Str,
@@ -254,36 +248,29 @@ impl<K: GroupKind> ManagedGroup for Group<K> {
 
 /// A shard's groups of one type. A group exists while it has a record that is not a tombstone.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(in crate::coordinators::group) struct Groups<K: GroupKind>(OrdMap<Str, Arc<Group<K>>>);
+pub(crate) struct Groups<K: GroupKind>(OrdMap<Str, Arc<Group<K>>>);
 
 impl<K: GroupKind> Groups<K> {
-    pub(in crate::coordinators::group) fn get(&self, id: &str) -> Option<&Arc<Group<K>>> {
+    pub(crate) fn get(&self, id: &str) -> Option<&Arc<Group<K>>> {
         self.0.get(id)
     }
 
-    pub(in crate::coordinators::group) fn contains(&self, id: &str) -> bool {
+    pub(crate) fn contains(&self, id: &str) -> bool {
         self.0.contains_key(id)
     }
 
-    pub(in crate::coordinators::group) fn iter(
-        &self,
-    ) -> impl Iterator<Item = (&Str, &Arc<Group<K>>)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Str, &Arc<Group<K>>)> {
         self.0.iter()
     }
 
     /// Starts an update of an existing group.
-    pub(in crate::coordinators::group) fn begin_update(&self, id: &str) -> Option<Update<K>> {
+    pub(crate) fn begin_update(&self, id: &str) -> Option<Update<K>> {
         let (id, group) = self.0.get_key_value(id)?;
         Some(Update::new(id.clone(), Arc::clone(group)))
     }
 
     /// Whether `other` has the same metadata and current assignment for a member of an existing group.
-    pub(in crate::coordinators::group) fn agrees_on(
-        &self,
-        other: &Self,
-        group: &str,
-        member: &str,
-    ) -> bool {
+    pub(crate) fn agrees_on(&self, other: &Self, group: &str, member: &str) -> bool {
         self.get(group).zip(other.get(group)).is_some_and(|(own, other)| {
             Arc::ptr_eq(own, other)
                 || (own.members.get(member) == other.members.get(member)
@@ -292,17 +279,14 @@ impl<K: GroupKind> Groups<K> {
     }
 
     /// Applies a record of the log. Ignores other types of records.
-    pub(in crate::coordinators::group) fn replay(
-        &mut self,
-        record: &Record,
-    ) -> Result<(), ReplayError> {
+    pub(crate) fn replay(&mut self, record: &Record) -> Result<(), ReplayError> {
         if let Some((id, change)) = K::decode(record)? {
             self.apply(&id, change);
         }
         Ok(())
     }
 
-    pub(in crate::coordinators::group) fn apply(&mut self, id: &Str, change: Change<K>) {
+    pub(crate) fn apply(&mut self, id: &Str, change: Change<K>) {
         let mut group = self.0.remove(id).unwrap_or_default();
         Arc::make_mut(&mut group).apply(change);
         self.store(id, group);

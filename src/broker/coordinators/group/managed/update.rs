@@ -3,37 +3,35 @@
 use std::sync::Arc;
 
 use kafka_protocol::error::ResponseError;
+use ottla_limits::budget::Exceeded;
 
 use super::{Change, Group, GroupEpoch, GroupKind, INITIAL_EPOCH, Rejection, TargetEpoch};
 use crate::{
-    coordinators::{
-        coordinator::{Effects, Now, Record},
-        group::{GroupShard, Str, shard::Checkpoint},
-    },
-    limits::budget::Exceeded,
+    coordinator::{Effects, Now, Record},
+    group::{GroupShard, Str, shard::Checkpoint},
 };
 
 /// Applies records to a copy-on-write view of a group, so that later steps see earlier ones. Dropping
 /// it changes nothing; [`GroupShard::write_records`] writes it as one batch.
-pub(in crate::coordinators::group) struct Update<K: GroupKind> {
-    pub(in crate::coordinators::group) id: Str,
-    pub(in crate::coordinators::group) group: Arc<Group<K>>,
-    pub(in crate::coordinators::group) records: Vec<Record>,
-    pub(in crate::coordinators::group) flags: K::Flags,
+pub(crate) struct Update<K: GroupKind> {
+    pub(crate) id: Str,
+    pub(crate) group: Arc<Group<K>>,
+    pub(crate) records: Vec<Record>,
+    pub(crate) flags: K::Flags,
 }
 
 impl<K: GroupKind> Update<K> {
-    pub(in crate::coordinators::group) fn new(id: Str, group: Arc<Group<K>>) -> Self {
+    pub(crate) fn new(id: Str, group: Arc<Group<K>>) -> Self {
         Self { id, group, records: vec![], flags: K::Flags::default() }
     }
 
-    pub(in crate::coordinators::group) fn push(&mut self, change: Change<K>) {
+    pub(crate) fn push(&mut self, change: Change<K>) {
         self.records.push(K::encode(&change, &self.id));
         Arc::make_mut(&mut self.group).apply(change);
     }
 
     /// Rejects a new member of a full group.
-    pub(in crate::coordinators::group) fn check_capacity(
+    pub(crate) fn check_capacity(
         &self,
         member: &str,
         instance: Option<&str>,
@@ -52,7 +50,7 @@ impl<K: GroupKind> Update<K> {
     }
 
     /// The ID of the member that a request names. An instance ID must belong to that member.
-    pub(in crate::coordinators::group) fn find_member(
+    pub(crate) fn find_member(
         &self,
         member: &str,
         instance: Option<&str>,
@@ -74,20 +72,20 @@ impl<K: GroupKind> Update<K> {
         found.ok_or_else(|| unknown(format!("Member {member} is not a member of group {group}.")))
     }
 
-    pub(in crate::coordinators::group) fn remove_member(&mut self, id: &Str) {
+    pub(crate) fn remove_member(&mut self, id: &Str) {
         self.push(Change::Current(id.clone(), None));
         self.push(Change::Target(id.clone(), None));
         self.push(Change::Member(id.clone(), None));
     }
 
-    pub(in crate::coordinators::group) fn raise_epoch(&mut self, inputs: K::Inputs) {
+    pub(crate) fn raise_epoch(&mut self, inputs: K::Inputs) {
         let (epoch, owner) = (self.group.epoch().saturating_add(1), self.group.owner());
         self.push(Change::GroupEpoch(Some(GroupEpoch { epoch, inputs, owner })));
     }
 
     /// Computes the target of the group epoch, unless it exists. `assign` returns a target for each
     /// member, in their order. Returns `false` if the last target is too recent.
-    pub(in crate::coordinators::group) fn assign(
+    pub(crate) fn assign(
         &mut self,
         interval_ms: i32,
         now: Now,
@@ -111,7 +109,7 @@ impl<K: GroupKind> Update<K> {
     }
 
     /// Gives an empty group the target of its epoch, and lets the next target follow immediately.
-    pub(in crate::coordinators::group) fn assign_if_empty(&mut self) {
+    pub(crate) fn assign_if_empty(&mut self) {
         if self.group.is_empty() {
             let epoch = self.group.epoch();
             self.push(Change::TargetEpoch(Some(TargetEpoch { epoch, timestamp_ms: 0 })));
@@ -119,7 +117,7 @@ impl<K: GroupKind> Update<K> {
     }
 
     /// Writes a tombstone for every assignment, and for the epoch of the target.
-    pub(in crate::coordinators::group) fn delete_assignments(&mut self) {
+    pub(crate) fn delete_assignments(&mut self) {
         let group = Arc::clone(&self.group);
         group.currents.keys().for_each(|id| self.push(Change::Current(id.clone(), None)));
         group.targets.keys().for_each(|id| self.push(Change::Target(id.clone(), None)));
@@ -129,10 +127,7 @@ impl<K: GroupKind> Update<K> {
 
 impl GroupShard {
     /// The error for an ID that names no group of this type.
-    pub(in crate::coordinators::group) fn no_such_group<K: GroupKind>(
-        &self,
-        id: &str,
-    ) -> Rejection {
+    pub(crate) fn no_such_group<K: GroupKind>(&self, id: &str) -> Rejection {
         Rejection::no_group(match self.decided.group_type(id) {
             Some(other) if other != K::TYPE => format!("Group {id} is not a {} group.", K::NAME),
             _ => format!("Group {id} not found."),
@@ -140,11 +135,7 @@ impl GroupShard {
     }
 
     /// Whether a member's state is committed. Its response need not wait for the records of others.
-    pub(in crate::coordinators::group) fn is_member_committed<K: GroupKind>(
-        &self,
-        group: &str,
-        member: &str,
-    ) -> bool {
+    pub(crate) fn is_member_committed<K: GroupKind>(&self, group: &str, member: &str) -> bool {
         K::groups(&self.decided).agrees_on(K::groups(&self.committed), group, member)
     }
 
@@ -153,7 +144,7 @@ impl GroupShard {
     ///
     /// If the sender has not changed, only the topics can have grown. The update then returns to
     /// `before`, so that the member keeps its place and its target, and the result has the cause.
-    pub(in crate::coordinators::group) fn admit_heartbeat<K: GroupKind>(
+    pub(crate) fn admit_heartbeat<K: GroupKind>(
         &self,
         update: &mut Update<K>,
         before: &Arc<Group<K>>,
@@ -177,7 +168,7 @@ impl GroupShard {
 
     /// Makes the update the decided state and appends its records in one batch. If the group
     /// `is_charged`, the batch also stores a new owner.
-    pub(in crate::coordinators::group) fn write_records<K: GroupKind>(
+    pub(crate) fn write_records<K: GroupKind>(
         &mut self,
         mut update: Update<K>,
         is_charged: bool,

@@ -2,19 +2,18 @@
 
 use std::collections::BTreeSet;
 
+use ottla_metadata::MetadataImage;
+
 use super::topics::TopicIds;
-use crate::{
-    control::metadata::MetadataImage,
-    coordinators::group::{GroupSummary, state::State},
-};
+use crate::group::{GroupSummary, state::State};
 
 /// The committed offsets of one shard at a moment. Shares its structure with the shard's own
 /// state, so its cost does not depend on the number of offsets.
 #[derive(Debug, Clone, PartialEq)]
 pub struct CommittedOffsets {
-    pub(in crate::coordinators::group) state: State,
-    pub(in crate::coordinators::group) topics: TopicIds,
-    pub(crate) groups: Vec<GroupSummary>,
+    pub(crate) state: State,
+    pub(crate) topics: TopicIds,
+    pub groups: Vec<GroupSummary>,
 }
 
 /// One of them.
@@ -32,13 +31,13 @@ pub struct GroupOffset<'a> {
 
 impl CommittedOffsets {
     /// The number of stored offsets.
-    pub(crate) fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         let topics = self.state.offsets.values().flat_map(|topics| topics.values());
         topics.map(|partitions| partitions.len()).sum()
     }
 
     /// The names under which the shard has offsets or share partitions of topics that its image lacks.
-    pub(in crate::coordinators::group) fn stale_topics(&self) -> BTreeSet<&str> {
+    pub(crate) fn stale_topics(&self) -> BTreeSet<&str> {
         let shared =
             self.state.shares.topics().filter(|(id, _)| self.topics.image.topic(*id).is_none());
         let offsets = self.topics.deletable(&self.state).map(|(_, topic, _)| &**topic);
@@ -51,7 +50,7 @@ impl CommittedOffsets {
     }
 
     /// Like [`Self::iter`], for the topics of an image that may be newer than the snapshot.
-    pub(crate) fn iter_in<'a>(
+    pub fn iter_in<'a>(
         &'a self,
         image: &'a MetadataImage,
     ) -> impl Iterator<Item = GroupOffset<'a>> {

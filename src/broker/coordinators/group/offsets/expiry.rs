@@ -1,7 +1,7 @@
 //! Removes offsets when they expire (KIP-211).
 
 use super::tombstone;
-use crate::coordinators::{
+use crate::{
     coordinator::{Effects, Now},
     group::{
         Str,
@@ -13,11 +13,7 @@ use crate::coordinators::{
 
 impl GroupShard {
     /// Deletes the offsets whose time is up, and empty groups that have none left.
-    pub(in crate::coordinators::group) fn expire_offsets(
-        &mut self,
-        now: Now,
-        out: &mut Effects<Self>,
-    ) {
+    pub(crate) fn expire_offsets(&mut self, now: Now, out: &mut Effects<Self>) {
         let is_idle =
             |group: &Group| group.state == GroupState::Empty && group.pending_joins.is_empty();
         let classic = self.groups.iter().map(|(id, group)| (id.clone(), is_idle(group)));

@@ -11,21 +11,19 @@ use std::collections::BTreeMap;
 
 use kafka_protocol::{error::ResponseError, messages::OffsetCommitRequest};
 use ottla_core::base::TopicId;
+use ottla_metadata::MetadataImage;
 
 use super::Committer;
-use crate::{
-    control::metadata::MetadataImage,
-    coordinators::group::{
-        GroupShard,
-        classic::{Group, GroupState},
-        shard::Cx,
-        types::GroupType,
-    },
+use crate::group::{
+    GroupShard,
+    classic::{Group, GroupState},
+    shard::Cx,
+    types::GroupType,
 };
 
 impl GroupShard {
     /// Notes the re-created topics in the classic groups that subscribe to them.
-    pub(in crate::coordinators::group) fn note_recreated_topics(&mut self, before: &MetadataImage) {
+    pub(crate) fn note_recreated_topics(&mut self, before: &MetadataImage) {
         let image = &self.topics.image;
         if image.has_same_topics(before) {
             return;

@@ -7,25 +7,23 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use ottla_core::{base::PartitionIndex, link::MirrorPartition, protocol::tags::FROM_LINK};
+use ottla_metadata::MetadataImage;
 
-use crate::{
-    control::metadata::MetadataImage,
-    coordinators::group::state::{CommittedOffset, MirrorCommit, OffsetTopic},
-};
+use crate::group::state::{CommittedOffset, MirrorCommit, OffsetTopic};
 
 /// Records the sender in the tagged fields of an OffsetCommit, or of a group in an OffsetFetch.
-pub(crate) fn set_from_link(tags: &mut BTreeMap<i32, Bytes>, is_link: bool) {
+pub fn set_from_link(tags: &mut BTreeMap<i32, Bytes>, is_link: bool) {
     *tags = is_link.then(|| (FROM_LINK, Bytes::new())).into_iter().collect();
 }
 
-pub(in crate::coordinators::group) fn is_from_link(tags: &BTreeMap<i32, Bytes>) -> bool {
+pub(crate) fn is_from_link(tags: &BTreeMap<i32, Bytes>) -> bool {
     tags.contains_key(&FROM_LINK)
 }
 
 impl CommittedOffset {
     /// The leader epoch that the link receives. It recognizes a local commit by having one, so the
     /// epoch at the time of the commit replaces one that the client omitted.
-    pub(in crate::coordinators::group) fn leader_epoch_for_link(&self) -> i32 {
+    pub(crate) fn leader_epoch_for_link(&self) -> i32 {
         let local = self.mirror.filter(|it| it.copied_offset != self.offset);
         local.filter(|_| self.leader_epoch < 0).map_or(self.leader_epoch, |it| it.leader_epoch)
     }
@@ -33,17 +31,13 @@ impl CommittedOffset {
 
 /// A read-only mirror partition.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::coordinators::group) struct Mirror {
+pub(crate) struct Mirror {
     state: MirrorPartition,
     leader_epoch: i32,
 }
 
 impl Mirror {
-    pub(in crate::coordinators::group) fn find(
-        image: &MetadataImage,
-        topic: OffsetTopic,
-        index: i32,
-    ) -> Option<Self> {
+    pub(crate) fn find(image: &MetadataImage, topic: OffsetTopic, index: i32) -> Option<Self> {
         let OffsetTopic::Stored(id) = topic else { return None };
         let (mirror, _) = image.read_only_mirror(id, PartitionIndex(index))?;
         Some(Self {
@@ -53,7 +47,7 @@ impl Mirror {
     }
 
     /// The offset to store for a commit of the link. A repeated copy does not undo a local rewind.
-    pub(in crate::coordinators::group) fn copy(
+    pub(crate) fn copy(
         self,
         previous: Option<&CommittedOffset>,
         new: CommittedOffset,
@@ -70,7 +64,7 @@ impl Mirror {
     }
 
     /// The offset to store for a commit of a client.
-    pub(in crate::coordinators::group) fn commit(
+    pub(crate) fn commit(
         self,
         previous: Option<&CommittedOffset>,
         new: CommittedOffset,

@@ -26,6 +26,7 @@ use kafka_protocol::{
     },
 };
 use ottla_core::base::{ProducerEpoch, ProducerId};
+use ottla_limits::budget::Owner;
 
 use self::{
     mirrors::{Mirror, is_from_link},
@@ -41,10 +42,7 @@ use super::{
     types::GroupType,
     wire,
 };
-use crate::{
-    coordinators::coordinator::{Effects, Now, Source, Token},
-    limits::budget::Owner,
-};
+use crate::coordinator::{Effects, Now, Source, Token};
 
 /// The first version that tells an unknown group apart from an old generation.
 const KNOWS_GROUP_ID_NOT_FOUND: i16 = 9;
@@ -57,7 +55,7 @@ const MAX_COMMIT_NAMES_BYTES: usize = 32 << 20;
 
 /// Who commits offsets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Committer {
+pub(crate) enum Committer {
     /// A consumer or an administrator, with this version of OffsetCommit.
     Consumer { version: i16 },
     /// A transactional producer. The handler maps errors to those of its request's version.

@@ -7,14 +7,12 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use ottla_core::base::{ProducerEpoch, ProducerId};
+use ottla_limits::budget::{Owner, Usage};
 
-use crate::{
-    coordinators::group::{Str, size, state::CommittedOffset},
-    limits::budget::{Owner, Usage},
-};
+use crate::group::{Str, size, state::CommittedOffset};
 
 /// A group, a topic and a partition.
-pub(in crate::coordinators::group) type OffsetKey = (Str, Str, i32);
+pub(crate) type OffsetKey = (Str, Str, i32);
 
 /// One transaction's latest commit of a partition.
 #[derive(Debug, Clone, PartialEq)]
@@ -37,27 +35,22 @@ type Commits = OrdMap<i32, Vec<PendingCommit>>;
 
 /// Pending offsets, indexed by partition and by producer. A clone shares its structure.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(in crate::coordinators::group) struct PendingOffsets {
+pub(crate) struct PendingOffsets {
     /// By group and topic. Holds no empty map or list.
     commits: OrdMap<Str, OrdMap<Str, Commits>>,
     /// The producers that have written offsets since their last marker.
     transactions: OrdMap<ProducerId, Transaction>,
-    pub(in crate::coordinators::group) usage: Usage,
+    pub(crate) usage: Usage,
 }
 
 impl PendingOffsets {
-    pub(in crate::coordinators::group) fn contains(
-        &self,
-        group: &str,
-        topic: &str,
-        partition: i32,
-    ) -> bool {
+    pub(crate) fn contains(&self, group: &str, topic: &str, partition: i32) -> bool {
         let partitions = self.commits.get(group).and_then(|topics| topics.get(topic));
         partitions.is_some_and(|partitions| partitions.contains_key(&partition))
     }
 
     /// The partition's offsets that take effect if their transactions commit.
-    pub(in crate::coordinators::group) fn offsets(
+    pub(crate) fn offsets(
         &self,
         group: &str,
         topic: &str,
@@ -67,32 +60,26 @@ impl PendingOffsets {
         commits.into_iter().flatten().filter_map(|commit| commit.offset.as_deref())
     }
 
-    pub(in crate::coordinators::group) fn has_group(&self, group: &str) -> bool {
+    pub(crate) fn has_group(&self, group: &str) -> bool {
         self.commits.contains_key(group)
     }
 
-    pub(in crate::coordinators::group) fn groups(&self) -> impl Iterator<Item = &Str> {
+    pub(crate) fn groups(&self) -> impl Iterator<Item = &Str> {
         self.commits.keys()
     }
 
     /// The topics and partitions that are pending for `group`.
-    pub(in crate::coordinators::group) fn partitions(
-        &self,
-        group: &str,
-    ) -> impl Iterator<Item = (&Str, i32)> {
+    pub(crate) fn partitions(&self, group: &str) -> impl Iterator<Item = (&Str, i32)> {
         let topics = self.commits.get(group).into_iter().flatten();
         topics.flat_map(|(topic, partitions)| partitions.keys().map(move |index| (topic, *index)))
     }
 
     /// The epoch of the producer's open transaction, if it has one.
-    pub(in crate::coordinators::group) fn open_epoch(
-        &self,
-        producer: ProducerId,
-    ) -> Option<ProducerEpoch> {
+    pub(crate) fn open_epoch(&self, producer: ProducerId) -> Option<ProducerEpoch> {
         self.transactions.get(&producer).map(|transaction| transaction.epoch)
     }
 
-    pub(in crate::coordinators::group) fn add(
+    pub(crate) fn add(
         &mut self,
         (producer, epoch): (ProducerId, ProducerEpoch),
         key: OffsetKey,
@@ -110,27 +97,17 @@ impl PendingOffsets {
     }
 
     /// Records that a commit outside any transaction has overtaken the partition's pending ones.
-    pub(in crate::coordinators::group) fn supersede(
-        &mut self,
-        group: &str,
-        topic: &str,
-        partition: i32,
-    ) {
+    pub(crate) fn supersede(&mut self, group: &str, topic: &str, partition: i32) {
         self.update(group, topic, partition, |commits| supersede(commits));
     }
 
-    pub(in crate::coordinators::group) fn remove(
-        &mut self,
-        group: &str,
-        topic: &str,
-        partition: i32,
-    ) {
+    pub(crate) fn remove(&mut self, group: &str, topic: &str, partition: i32) {
         self.update(group, topic, partition, Vec::clear);
     }
 
     /// Closes the producer's transaction. Returns each key that it had pending, with the offset that
     /// takes effect, if any.
-    pub(in crate::coordinators::group) fn end(
+    pub(crate) fn end(
         &mut self,
         producer: ProducerId,
         committed: bool,

@@ -1,20 +1,18 @@
 //! Fits committed offsets to the logs of a restored cluster.
 
 use ottla_core::base::{Offset, PartitionIndex, TopicPartition};
+use ottla_metadata::MetadataImage;
 
 use crate::{
-    control::metadata::MetadataImage,
-    coordinators::{
-        coordinator::Record,
-        group::state::{Change, OffsetTopic},
-    },
+    coordinator::Record,
+    group::state::{Change, OffsetTopic},
 };
 
 /// The records to append after `record`, the latest of its key, so that its group skips no record.
 /// An offset is lowered to the restored end of its partition, and follows a topic that was renamed.
 ///
 /// `end` returns `None` for a partition that was not restored.
-pub(crate) fn clamp_offset(
+pub fn clamp_offset(
     record: &Record,
     image: &MetadataImage,
     end: impl FnOnce(TopicPartition) -> Option<Offset>,

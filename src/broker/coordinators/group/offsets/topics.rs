@@ -12,17 +12,15 @@ use kafka_protocol::{
     messages::{TopicName, offset_commit_request::OffsetCommitRequestTopic},
 };
 use ottla_core::base::TopicId;
+use ottla_metadata::MetadataImage;
 
 use super::tombstone;
 use crate::{
-    control::metadata::MetadataImage,
-    coordinators::{
-        coordinator::{Effects, Now, Token},
-        group::{
-            Response, Str,
-            shard::GroupShard,
-            state::{Change, CommittedOffset, OffsetTopic, State},
-        },
+    coordinator::{Effects, Now, Token},
+    group::{
+        Response, Str,
+        shard::GroupShard,
+        state::{Change, CommittedOffset, OffsetTopic, State},
     },
 };
 
@@ -32,8 +30,8 @@ const BACKFILL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Resolves the topics of a shard's offsets. A clone shares its structure.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(in crate::coordinators::group) struct TopicIds {
-    pub(in crate::coordinators::group) image: Arc<MetadataImage>,
+pub(crate) struct TopicIds {
+    pub(crate) image: Arc<MetadataImage>,
     /// For offsets that were loaded without an ID: the first topic that the shard saw with the name.
     assumed: OrdMap<Str, TopicId>,
     /// The names of such offsets that no image has had yet.
@@ -41,7 +39,7 @@ pub(in crate::coordinators::group) struct TopicIds {
 }
 
 impl TopicIds {
-    pub(in crate::coordinators::group) fn handle_loaded(&mut self, state: &State) {
+    pub(crate) fn handle_loaded(&mut self, state: &State) {
         for (group, topic, index) in state.offset_keys() {
             if state.offsets_at(group, topic, index).any(|it| it.topic == OffsetTopic::Unknown) {
                 self.unseen.insert(topic.clone());
@@ -63,7 +61,7 @@ impl TopicIds {
     }
 
     /// The topic of a new commit. Fails if it was deleted after the handler had resolved its ID.
-    pub(in crate::coordinators::group) fn of_commit(
+    pub(crate) fn of_commit(
         &self,
         topic: &OffsetCommitRequestTopic,
     ) -> Result<OffsetTopic, ResponseError> {
@@ -81,15 +79,11 @@ impl TopicIds {
         }
     }
 
-    pub(in crate::coordinators::group) fn is_stale(
-        &self,
-        topic: &str,
-        offset: &CommittedOffset,
-    ) -> bool {
+    pub(crate) fn is_stale(&self, topic: &str, offset: &CommittedOffset) -> bool {
         self.is_stale_in(&self.image, topic, offset)
     }
 
-    pub(in crate::coordinators::group) fn is_stale_in(
+    pub(crate) fn is_stale_in(
         &self,
         image: &MetadataImage,
         topic: &str,
@@ -101,7 +95,7 @@ impl TopicIds {
     /// The groups, topics and partitions whose offsets all belong to deleted topics.
     ///
     /// A tombstone also removes pending offsets, so one of the current topic protects its key.
-    pub(in crate::coordinators::group) fn deletable<'a>(
+    pub(crate) fn deletable<'a>(
         &'a self,
         state: &'a State,
     ) -> impl Iterator<Item = (&'a Str, &'a Str, i32)> {
@@ -113,7 +107,7 @@ impl TopicIds {
 }
 
 impl GroupShard {
-    pub(in crate::coordinators::group) fn topics_changed(
+    pub(crate) fn topics_changed(
         &mut self,
         image: &Arc<MetadataImage>,
         now: Now,
@@ -125,7 +119,7 @@ impl GroupShard {
     }
 
     /// Deletes the offsets of deleted topics with these names, but not those of their successors.
-    pub(in crate::coordinators::group) fn topics_deleted(
+    pub(crate) fn topics_deleted(
         &mut self,
         token: Token,
         names: &[TopicName],
@@ -150,11 +144,7 @@ impl GroupShard {
 
     /// Adds the topic ID to the records that old releases wrote without one, because an idle group
     /// never replaces them.
-    pub(in crate::coordinators::group) fn backfill_topic_ids(
-        &mut self,
-        now: Now,
-        out: &mut Effects<Self>,
-    ) {
+    pub(crate) fn backfill_topic_ids(&mut self, now: Now, out: &mut Effects<Self>) {
         let (state, mut is_postponed) = (&self.decided, false);
         let is_stored = |it: &CommittedOffset| matches!(it.topic, OffsetTopic::Stored(_));
         let changes = state.offset_keys().filter_map(|(group, topic, partition)| {

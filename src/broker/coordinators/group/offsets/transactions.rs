@@ -14,7 +14,7 @@ use ottla_core::{
 };
 
 use super::Committer;
-use crate::coordinators::{
+use crate::{
     coordinator::{Effects, Now, Token},
     group::{
         Response,
@@ -29,11 +29,11 @@ const RECENT_MARKERS: usize = 4096;
 #[derive(Debug, Clone)]
 pub struct TransactionalCommit {
     /// The group, the member and the offsets.
-    pub(crate) request: Arc<OffsetCommitRequest>,
-    pub(crate) producer_id: ProducerId,
-    pub(crate) producer_epoch: ProducerEpoch,
+    pub request: Arc<OffsetCommitRequest>,
+    pub producer_id: ProducerId,
+    pub producer_epoch: ProducerEpoch,
     /// Set once the transaction coordinator has confirmed the transaction.
-    pub(crate) ticket: Option<Ticket>,
+    pub ticket: Option<Ticket>,
 }
 
 /// A position in the sequence of markers that one load of a shard has written.
@@ -46,7 +46,7 @@ pub struct Ticket {
 
 /// The latest markers, including any that were rolled back: their transactions are over as well.
 #[derive(Debug, Default)]
-pub(in crate::coordinators::group) struct RecentMarkers {
+pub(crate) struct RecentMarkers {
     end: Ticket,
     markers: VecDeque<Marker>,
 }
@@ -94,7 +94,7 @@ fn ends_epoch(marker: &Marker, epoch: ProducerEpoch) -> bool {
 }
 
 impl GroupShard {
-    pub(in crate::coordinators::group) fn commit_in_transaction(
+    pub(crate) fn commit_in_transaction(
         &mut self,
         token: Token,
         commit: &TransactionalCommit,
@@ -129,7 +129,7 @@ impl GroupShard {
     ///
     /// The log fences earlier coordinators, and earlier epochs of a producer without an open
     /// transaction. The shard then rolls back.
-    pub(in crate::coordinators::group) fn end_transaction(
+    pub(crate) fn end_transaction(
         &mut self,
         token: Token,
         marker: Marker,

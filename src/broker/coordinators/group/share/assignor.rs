@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ottla_core::base::TopicId;
 
-use crate::coordinators::group::assignor::Assignment;
+use crate::group::assignor::Assignment;
 
 pub(super) const NAME: &str = "simple";
 

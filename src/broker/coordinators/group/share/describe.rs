@@ -6,23 +6,17 @@ use kafka_protocol::messages::{
 };
 
 use super::{assignor, state::Share};
-use crate::coordinators::group::{self, GroupShard, Rejection, wire, wire_opt};
+use crate::group::{self, GroupShard, Rejection, wire, wire_opt};
 
 impl GroupShard {
     /// The initialized partitions of group `id`, as far as they are committed.
-    pub(in crate::coordinators::group) fn share_partitions(
-        &self,
-        id: &str,
-    ) -> group::assignor::Assignment {
+    pub(crate) fn share_partitions(&self, id: &str) -> group::assignor::Assignment {
         let found = self.committed.shares.get(id);
         found.map(|group| group.partitions().initialized()).unwrap_or_default()
     }
 
     /// Describes the committed state of a group, without deleted topics.
-    pub(in crate::coordinators::group) fn describe_share_group(
-        &self,
-        id: GroupId,
-    ) -> Result<DescribedGroup, Rejection> {
+    pub(crate) fn describe_share_group(&self, id: GroupId) -> Result<DescribedGroup, Rejection> {
         let group =
             self.committed.shares.get(&id).ok_or_else(|| self.no_such_group::<Share>(&id))?;
         let members = group.members.iter().map(|(id, member)| {

@@ -16,7 +16,7 @@ use super::{
     state::{Change, Current, Member, Share, ShareGroup},
     update::Update,
 };
-use crate::coordinators::{
+use crate::{
     coordinator::{Effects, Now, Token},
     group::{
         GroupShard, Rejection, Response, Str,
@@ -35,7 +35,7 @@ fn session(group: &Str, member: &Str) -> Timer {
 }
 
 impl GroupShard {
-    pub(in crate::coordinators::group) fn share_heartbeat(
+    pub(crate) fn share_heartbeat(
         &mut self,
         token: Token,
         heartbeat: &Heartbeat,
@@ -135,7 +135,7 @@ impl GroupShard {
         self.write_share_update(update, out);
     }
 
-    pub(in crate::coordinators::group) fn share_session_expired(
+    pub(crate) fn share_session_expired(
         &mut self,
         group: &Str,
         member: &Str,

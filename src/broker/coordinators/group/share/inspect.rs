@@ -1,9 +1,9 @@
-//! The records of share groups as JSON. See [`crate::coordinators::group::inspect`].
+//! The records of share groups as JSON. See [`crate::group::inspect`].
 
 use serde_json::{Value, json};
 
 use super::{partitions::Partitions, state::Change};
-use crate::coordinators::{
+use crate::{
     coordinator::{Record, ReplayError},
     group::{
         assignor::Assignment,
@@ -12,7 +12,7 @@ use crate::coordinators::{
 };
 
 /// `None` for other types of records.
-pub(in crate::coordinators::group) fn key(record: &Record) -> Result<Option<Key>, ReplayError> {
+pub(crate) fn key(record: &Record) -> Result<Option<Key>, ReplayError> {
     let Some((group, change)) = Change::decode(record)? else { return Ok(None) };
     let (kind, member_id) = match change {
         Change::GroupEpoch(_) => ("share_group_metadata", None),
@@ -26,10 +26,7 @@ pub(in crate::coordinators::group) fn key(record: &Record) -> Result<Option<Key>
 }
 
 /// `None` for tombstones and for other types of records.
-pub(in crate::coordinators::group) fn value(
-    record: &Record,
-    version: i16,
-) -> Result<Option<String>, ReplayError> {
+pub(crate) fn value(record: &Record, version: i16) -> Result<Option<String>, ReplayError> {
     let Some((_, change)) = Change::decode(record)? else { return Ok(None) };
     let value = match change {
         Change::GroupEpoch(group) => {

@@ -25,9 +25,9 @@ mod state;
 mod update;
 mod work;
 
-pub(crate) use partitions::{KEPT_OFFSET, Unfinished};
-pub(crate) use records::recheck_share_state;
-pub(crate) use request::{Heartbeat, StartOffset};
+pub use partitions::{KEPT_OFFSET, Unfinished};
+pub use records::recheck_share_state;
+pub use request::{Heartbeat, StartOffset};
 pub(super) use state::ShareGroups;
 pub(super) use work::{Jobs, Outcome};
-pub(crate) use work::{StateAction, StateFailure, StateWork};
+pub use work::{StateAction, StateFailure, StateWork};

@@ -11,14 +11,14 @@ use super::{
     state::{Change, RETIRED_ID, Share},
     update::Update,
 };
-use crate::coordinators::{
+use crate::{
     coordinator::{Effects, Now},
     group::{GroupShard, Rejection, Str, classic::join::MAX_NAME_BYTES},
 };
 
 impl Rejection {
     /// With Kafka's message for this code.
-    pub(crate) fn unknown_partition() -> Self {
+    pub fn unknown_partition() -> Self {
         let message = "This server does not host this topic-partition.";
         Self::new(ResponseError::UnknownTopicOrPartition, message)
     }
@@ -32,7 +32,7 @@ fn check_empty(update: &Update) -> Result<(), Rejection> {
 }
 
 impl GroupShard {
-    pub(in crate::coordinators::group) fn alter_share_offsets(
+    pub(crate) fn alter_share_offsets(
         &mut self,
         id: &str,
         offsets: &[StartOffset],
@@ -69,7 +69,7 @@ impl GroupShard {
         Ok(results)
     }
 
-    pub(in crate::coordinators::group) fn delete_share_offsets(
+    pub(crate) fn delete_share_offsets(
         &mut self,
         id: &str,
         topics: &[TopicName],
@@ -97,7 +97,7 @@ impl GroupShard {
 
     /// Deletes an empty share group. If it has share partitions, this only starts their deletion
     /// and fails with `CoordinatorLoadInProgress`; the caller awaits that work and tries again.
-    pub(in crate::coordinators::group) fn delete_share_group(
+    pub(crate) fn delete_share_group(
         &mut self,
         id: &str,
         now: Now,
@@ -131,11 +131,7 @@ impl GroupShard {
 
     /// Forgets the share partitions of deleted topics with these names. The share coordinator
     /// deletes their state itself. The shard's image must be current.
-    pub(in crate::coordinators::group) fn forget_share_topics(
-        &mut self,
-        names: &BTreeSet<&str>,
-        out: &mut Effects<Self>,
-    ) {
+    pub(crate) fn forget_share_topics(&mut self, names: &BTreeSet<&str>, out: &mut Effects<Self>) {
         let image = Arc::clone(&self.topics.image);
         let is_gone = |id: TopicId, name: &str| names.contains(name) && image.topic(id).is_none();
         for (id, group) in self.decided.shares.clone().iter() {

@@ -5,20 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use kafka_protocol::error::ResponseError;
 use ottla_core::base::TopicId;
 
-use crate::coordinators::group::{Str, assignor::Assignment};
+use crate::group::{Str, assignor::Assignment};
 
 /// The start offset that leaves the choice to `share.auto.offset.reset`.
 pub(super) const UNSET_OFFSET: i64 = -1;
 
 /// The start offset that keeps the state if it exists, and is otherwise [`UNSET_OFFSET`].
-pub(crate) const KEPT_OFFSET: i64 = -2;
+pub const KEPT_OFFSET: i64 = -2;
 
 const TOPIC_BYTES: usize = 384;
 const PARTITION_BYTES: usize = 48;
 
 /// See the module. A topic can be in both maps: its deletion then comes first.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::coordinators::group) struct Partitions {
+pub(crate) struct Partitions {
     /// The epoch of the operations that are sent to the share coordinator. Each new one raises it.
     pub(super) state_epoch: i32,
     pub(super) topics: BTreeMap<TopicId, Topic>,
@@ -107,14 +107,14 @@ pub struct Unfinished {
 
 impl Unfinished {
     /// Why a partition is not initialized yet. `None` if it is.
-    pub(crate) fn initialization(&self, topic: TopicId, partition: i32) -> Option<ResponseError> {
+    pub fn initialization(&self, topic: TopicId, partition: i32) -> Option<ResponseError> {
         self.partitions.topics.get(&topic)?.initializing.get(&partition)?;
         let error = self.errors.get(&(topic, partition)).copied();
         Some(error.unwrap_or(ResponseError::CoordinatorNotAvailable))
     }
 
     /// Why a topic's share partitions are not deleted yet. `None` if they are.
-    pub(crate) fn deletion(&self, topic: TopicId) -> Option<ResponseError> {
+    pub fn deletion(&self, topic: TopicId) -> Option<ResponseError> {
         self.partitions.deleting.get(&topic)?;
         let first = self.errors.range((topic, 0)..=(topic, i32::MAX)).next();
         Some(first.map_or(ResponseError::CoordinatorNotAvailable, |(_, error)| *error))

@@ -24,23 +24,21 @@ use ottla_core::{
         tags,
     },
 };
+use ottla_limits::budget::Owner;
 
 use super::{
     partitions::{Deleting, KEPT_OFFSET, Partitions, Topic, UNSET_OFFSET},
     state::{Change, Current, Member, ShareGroups},
 };
 use crate::{
-    coordinators::{
-        coordinator::{Record, ReplayError},
-        group::{
-            Str,
-            managed::{GroupEpoch, MetadataHash, TargetEpoch},
-            own, own_opt,
-            records::{OWNER_TAG, Reader, put_string},
-            wire, wire_opt,
-        },
+    coordinator::{Record, ReplayError},
+    group::{
+        Str,
+        managed::{GroupEpoch, MetadataHash, TargetEpoch},
+        own, own_opt,
+        records::{OWNER_TAG, Reader, put_string},
+        wire, wire_opt,
     },
-    limits::budget::Owner,
 };
 
 // Differs from Kafka, which skips these tags. They let a new coordinator resume the work exactly.
@@ -128,7 +126,7 @@ impl Change {
 
 impl ShareGroups {
     /// Applies a record of the log. Ignores other types of records.
-    pub(in crate::coordinators::group) fn replay(&mut self, record: &Record) -> Decoded<()> {
+    pub(crate) fn replay(&mut self, record: &Record) -> Decoded<()> {
         if let Some((group, change)) = Change::decode(record)? {
             self.apply(&group, change);
         }
@@ -138,7 +136,7 @@ impl ShareGroups {
 
 /// The record to append after `record`, the latest of its key, in a restored cluster. The copy of
 /// `__share_group_state` may be older, so the group has to create the state that is missing.
-pub(crate) fn recheck_share_state(record: &Record) -> Option<Record> {
+pub fn recheck_share_state(record: &Record) -> Option<Record> {
     let Ok(Some((group, Change::Detail(Some(mut partitions))))) = Change::decode(record) else {
         return None;
     };

@@ -6,7 +6,7 @@ use kafka_protocol::{
 };
 use ottla_core::base::TopicId;
 
-use crate::coordinators::group::{
+use crate::group::{
     Client, Rejection,
     classic::join::MAX_NAME_BYTES,
     managed::{LEAVE_EPOCH, MAX_SUBSCRIBED_TOPICS, is_blank},
@@ -15,9 +15,9 @@ use crate::coordinators::group::{
 /// The offset at which a share partition restarts.
 #[derive(Debug, Clone, Copy)]
 pub struct StartOffset {
-    pub(crate) topic: TopicId,
-    pub(crate) partition: i32,
-    pub(crate) offset: i64,
+    pub topic: TopicId,
+    pub partition: i32,
+    pub offset: i64,
 }
 
 /// A ShareGroupHeartbeat whose fields are consistent, with its sender.
@@ -29,10 +29,7 @@ pub struct Heartbeat {
 
 impl Heartbeat {
     /// Fails with `InvalidRequest` if the request is invalid whatever the state of its group.
-    pub(crate) fn new(
-        request: ShareGroupHeartbeatRequest,
-        client: Client,
-    ) -> Result<Self, Rejection> {
+    pub fn new(request: ShareGroupHeartbeatRequest, client: Client) -> Result<Self, Rejection> {
         let topics = request.subscribed_topic_names.as_deref().unwrap_or_default();
         let ids = [&request.group_id.0, &request.member_id].into_iter().chain(&request.rack_id);
         let longest = ids.chain(topics.iter().map(|topic| &topic.0)).map(|name| name.len()).max();
@@ -58,7 +55,7 @@ impl Heartbeat {
         }
     }
 
-    pub(in crate::coordinators::group) const fn group_id(&self) -> &GroupId {
+    pub(crate) const fn group_id(&self) -> &GroupId {
         &self.request.group_id
     }
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, ops::Deref, sync::Arc};
 use ottla_core::base::TopicId;
 
 use super::partitions::Partitions;
-use crate::coordinators::{
+use crate::{
     coordinator::{Record, ReplayError},
     group::{
         Str,
@@ -21,7 +21,7 @@ pub(super) type Change = managed::Change<Share>;
 
 /// Kafka's `ShareGroupMemberMetadataValue`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::coordinators::group) struct Member {
+pub(crate) struct Member {
     pub(super) rack: Option<Str>,
     pub(super) client_id: Str,
     pub(super) client_host: Str,
@@ -30,7 +30,7 @@ pub(in crate::coordinators::group) struct Member {
 
 /// Kafka's `ShareGroupCurrentMemberAssignmentValue`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::coordinators::group) struct Current {
+pub(crate) struct Current {
     pub(super) epoch: i32,
     pub(super) previous_epoch: i32,
     pub(super) assigned: Assignment,
@@ -45,7 +45,7 @@ static NO_PARTITIONS: Partitions = Partitions::NONE;
 
 /// What only a share group has.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(in crate::coordinators::group) struct Share {
+pub(crate) struct Share {
     pub(super) partitions: Option<Arc<Partitions>>,
     partition_bytes: usize,
     /// The subscribed topics.
@@ -135,7 +135,7 @@ impl GroupKind for Share {
 }
 
 #[derive(Default)]
-pub(in crate::coordinators::group) struct Flags {
+pub(crate) struct Flags {
     /// Whether the commit starts an attempt at the group's work.
     pub(super) starts_work: bool,
 }
@@ -148,7 +148,7 @@ impl ShareGroup {
 
 /// The share groups of a shard.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(in crate::coordinators::group) struct ShareGroups {
+pub(crate) struct ShareGroups {
     groups: Groups<Share>,
     /// The highest state epoch of a deleted group.
     pub(super) retired_epoch: i32,
@@ -173,7 +173,7 @@ impl ShareGroups {
     }
 
     /// The topics that have share partitions, once per group.
-    pub(in crate::coordinators::group) fn topics(&self) -> impl Iterator<Item = (TopicId, &str)> {
+    pub(crate) fn topics(&self) -> impl Iterator<Item = (TopicId, &str)> {
         self.iter().flat_map(|(_, group)| group.partitions().names())
     }
 }

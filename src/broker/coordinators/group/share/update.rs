@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ottla_core::base::TopicId;
+use ottla_metadata::MetadataImage;
 
 use super::{
     assignor::{self, Subscriber},
@@ -10,16 +11,13 @@ use super::{
     state::{Change, Current, Share, ShareGroup},
 };
 use crate::{
-    control::metadata::MetadataImage,
-    coordinators::{
-        coordinator::Effects,
-        group::{
-            GroupShard, Rejection, Str,
-            assignor::Assignment,
-            managed::{self, metadata_hash},
-            shard::{Continuation, Step},
-            types::ManagedGroup,
-        },
+    coordinator::Effects,
+    group::{
+        GroupShard, Rejection, Str,
+        assignor::Assignment,
+        managed::{self, metadata_hash},
+        shard::{Continuation, Step},
+        types::ManagedGroup,
     },
 };
 

@@ -12,6 +12,8 @@ use std::{
 
 use kafka_protocol::error::ResponseError;
 use ottla_core::base::TopicId;
+use ottla_limits::budget::Owner;
+use ottla_metadata::MetadataImage;
 use tracing::warn;
 
 use super::{
@@ -20,18 +22,14 @@ use super::{
     update::Update,
 };
 use crate::{
-    control::metadata::MetadataImage,
-    coordinators::{
-        coordinator::{Effects, Now, Outbox, Token},
-        group::{
-            GroupShard, Request, Response, Str,
-            managed::TargetEpoch,
-            millis,
-            shard::{Continuation, Step},
-            timers::{Kind, Timer},
-        },
+    coordinator::{Effects, Now, Outbox, Token},
+    group::{
+        GroupShard, Request, Response, Str,
+        managed::TargetEpoch,
+        millis,
+        shard::{Continuation, Step},
+        timers::{Kind, Timer},
     },
-    limits::budget::Owner,
 };
 
 /// Doubles after each failure, up to `group.share.initialize.retry.interval.ms`.
@@ -45,25 +43,25 @@ const MAX_CLOCK_EPOCH: i32 = 2_000_000_000;
 
 /// One attempt at the operations that a group needs from the share coordinator.
 #[derive(Debug, Clone)]
-pub(crate) struct StateWork {
-    pub(crate) group: Str,
-    pub(crate) state_epoch: i32,
+pub struct StateWork {
+    pub group: Str,
+    pub state_epoch: i32,
     /// Whom new state is charged to.
-    pub(crate) owner: Owner,
+    pub owner: Owner,
     /// By topic and partition.
-    pub(crate) actions: BTreeMap<(TopicId, i32), StateAction>,
+    pub actions: BTreeMap<(TopicId, i32), StateAction>,
 }
 
 /// An operation on a share partition. It applies only to state with an older epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StateAction {
+pub enum StateAction {
     Initialize { start_offset: i64 },
     Delete,
 }
 
 /// Why a [`StateAction`] failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StateFailure {
+pub enum StateFailure {
     /// The stored state has this epoch, which is not older.
     Fenced(i32),
     /// The action may have been applied.
@@ -73,20 +71,20 @@ pub(crate) enum StateFailure {
 /// An attempt and its failures.
 #[derive(Debug, Clone)]
 pub struct Outcome {
-    pub(in crate::coordinators::group) work: StateWork,
+    pub(crate) work: StateWork,
     failures: BTreeMap<(TopicId, i32), StateFailure>,
 }
 
 impl StateWork {
     /// The request that reports the outcome to the shard.
-    pub(crate) fn finish(self, failures: BTreeMap<(TopicId, i32), StateFailure>) -> Request {
+    pub fn finish(self, failures: BTreeMap<(TopicId, i32), StateFailure>) -> Request {
         Request::ShareWorkFinished(Outcome { work: self, failures })
     }
 }
 
 /// The transient state of the work of a shard's groups.
 #[derive(Debug, Default)]
-pub(in crate::coordinators::group) struct Jobs {
+pub(crate) struct Jobs {
     /// Only groups with unfinished work.
     groups: BTreeMap<Str, Job>,
     outbox: VecDeque<StateWork>,
@@ -113,7 +111,7 @@ impl ShareGroups {
 }
 
 impl Jobs {
-    pub(in crate::coordinators::group) fn unload(&mut self, out: &mut Effects<GroupShard>) {
+    pub(crate) fn unload(&mut self, out: &mut Effects<GroupShard>) {
         for token in std::mem::take(self).groups.into_values().flat_map(|job| job.waiters) {
             out.fail(token, ResponseError::NotCoordinator);
         }
@@ -185,22 +183,13 @@ fn retry_timer(group: &Str) -> Timer {
 }
 
 impl GroupShard {
-    pub(in crate::coordinators::group) fn await_share_state(
-        &mut self,
-        token: Token,
-        id: &Str,
-        out: &mut Effects<Self>,
-    ) {
+    pub(crate) fn await_share_state(&mut self, token: Token, id: &Str, out: &mut Effects<Self>) {
         self.share_jobs.groups.entry(id.clone()).or_default().waiters.push(token);
         self.attempt_share_work(id, out);
     }
 
     /// Starts an attempt at the group's work unless one is in flight, or ends its job.
-    pub(in crate::coordinators::group) fn attempt_share_work(
-        &mut self,
-        id: &Str,
-        out: &mut Effects<Self>,
-    ) {
+    pub(crate) fn attempt_share_work(&mut self, id: &Str, out: &mut Effects<Self>) {
         if self.share_jobs.groups.get(id).is_some_and(|job| job.is_in_flight) {
             return;
         }
@@ -227,7 +216,7 @@ impl GroupShard {
         });
     }
 
-    pub(in crate::coordinators::group) fn share_work_finished(
+    pub(crate) fn share_work_finished(
         &mut self,
         outcome: &Outcome,
         now: Now,
@@ -318,7 +307,7 @@ impl GroupShard {
 
     /// Follows a new image. Sessions and work start with the first one after a load, because it has
     /// the groups' configs and topics.
-    pub(in crate::coordinators::group) fn share_image_changed(
+    pub(crate) fn share_image_changed(
         &mut self,
         before: Option<&Arc<MetadataImage>>,
         now: Now,
@@ -338,11 +327,7 @@ impl GroupShard {
     }
 
     /// Restores the timers after a rollback from the state `refused`.
-    pub(in crate::coordinators::group) fn restore_share_groups(
-        &mut self,
-        refused: &ShareGroups,
-        now: Now,
-    ) {
+    pub(crate) fn restore_share_groups(&mut self, refused: &ShareGroups, now: Now) {
         let mut unfinished: BTreeSet<Str> = self.share_jobs.groups.keys().cloned().collect();
         for (id, group) in self.decided.shares.clone().iter() {
             if refused.get(id).is_none_or(|refused| !Arc::ptr_eq(refused, group)) {

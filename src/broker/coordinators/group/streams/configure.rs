@@ -12,15 +12,13 @@ use kafka_protocol::{
 use ottla_core::protocol::generated::records::streams_group_topology_value::{
     Subtopology, TopicInfo,
 };
+use ottla_metadata::MetadataImage;
 
 use super::{
     status::{Code, Status},
     topology::{MAX_TASKS, Topology, inputs, internal_topics},
 };
-use crate::{
-    control::metadata::MetadataImage,
-    coordinators::group::{Str, own},
-};
+use crate::group::{Str, own};
 
 /// Partition counts by topic.
 type Counts = BTreeMap<Str, i32>;

@@ -8,6 +8,7 @@ use ottla_core::protocol::generated::{
     records::streams_group_topology_value::TopicInfo,
     streams_group_describe_response::{self as described, DescribedGroup},
 };
+use ottla_metadata::MetadataImage;
 
 use super::{
     Rejection,
@@ -17,10 +18,7 @@ use super::{
     topology::Topology,
     transient::ReportedOffsets,
 };
-use crate::{
-    control::metadata::MetadataImage,
-    coordinators::group::{GroupShard, wire, wire_opt},
-};
+use crate::group::{GroupShard, wire, wire_opt};
 
 // The values of `TopologyDescriptionStatus`.
 const NOT_STORED: i8 = 1;
@@ -29,7 +27,7 @@ const AVAILABLE: i8 = 3;
 
 impl GroupShard {
     /// Describes the committed state of a group.
-    pub(in crate::coordinators::group) fn describe_streams_group(
+    pub(crate) fn describe_streams_group(
         &self,
         id: &GroupId,
         with_description: bool,

@@ -19,7 +19,7 @@ use super::{
     Rejection,
     state::{Change, StoredTopology, Streams},
 };
-use crate::coordinators::{
+use crate::{
     coordinator::Effects,
     group::{GroupShard, Str, managed::is_blank, own},
 };
@@ -35,7 +35,7 @@ const SINK: i8 = 3;
 /// A validated StreamsGroupTopologyDescriptionUpdate.
 #[derive(Debug, Clone)]
 pub struct DescriptionUpdate {
-    pub(in crate::coordinators::group) group: GroupId,
+    pub(crate) group: GroupId,
     member: Str,
     topology_epoch: i32,
     /// Kafka reports a defect of the description only to a member with the right epoch.
@@ -45,7 +45,7 @@ pub struct DescriptionUpdate {
 impl DescriptionUpdate {
     /// # Errors
     /// If an id is blank.
-    pub(crate) fn new(request: Request) -> Result<Self, Rejection> {
+    pub fn new(request: Request) -> Result<Self, Rejection> {
         if is_blank(&request.member_id) {
             return Err(invalid("MemberId can't be empty."));
         }
@@ -119,7 +119,7 @@ fn node(node: Node) -> described::TopologyDescriptionNode {
 }
 
 impl GroupShard {
-    pub(in crate::coordinators::group) fn update_description(
+    pub(crate) fn update_description(
         &mut self,
         request: DescriptionUpdate,
         out: &mut Effects<Self>,

@@ -17,7 +17,7 @@ use super::{
     transient::{ReportedOffsets, View},
     update::Update,
 };
-use crate::coordinators::{
+use crate::{
     coordinator::{Effects, Now, Token},
     group::{
         GroupShard, Response, Str, classic::GroupState, managed::LEAVE_EPOCH, millis, own, own_opt,
@@ -31,13 +31,13 @@ const DESCRIPTION_INTERVAL: Duration = Duration::from_secs(30);
 /// The outcome of a valid heartbeat.
 #[derive(Debug, Clone, PartialEq)]
 pub struct HeartbeatResult {
-    pub(crate) response: StreamsGroupHeartbeatResponse,
+    pub response: StreamsGroupHeartbeatResponse,
     /// The internal topics to create with the sender's rights.
-    pub(crate) missing_topics: Vec<CreatableTopic>,
+    pub missing_topics: Vec<CreatableTopic>,
 }
 
 impl GroupShard {
-    pub(in crate::coordinators::group) fn streams_heartbeat(
+    pub(crate) fn streams_heartbeat(
         &mut self,
         token: Token,
         heartbeat: &Heartbeat,

@@ -1,4 +1,4 @@
-//! The records of Streams groups as JSON. See [`crate::coordinators::group::inspect`].
+//! The records of Streams groups as JSON. See [`crate::group::inspect`].
 
 use ottla_core::protocol::{StrBytes, generated::records::streams_group_topology_value::TopicInfo};
 use serde_json::{Map, Value, json};
@@ -7,13 +7,13 @@ use super::{
     Progress,
     state::{Change, Current, Held, Member, Role, StoredTopology, Tasks, by_subtopology},
 };
-use crate::coordinators::{
+use crate::{
     coordinator::{Record, ReplayError},
     group::inspect::{Key, Text, to_json},
 };
 
 /// `None` for other types of records.
-pub(in crate::coordinators::group) fn key(record: &Record) -> Result<Option<Key>, ReplayError> {
+pub(crate) fn key(record: &Record) -> Result<Option<Key>, ReplayError> {
     let Some((group, change)) = Change::decode(record)? else { return Ok(None) };
     let (kind, member_id) = match change {
         Change::GroupEpoch(_) => ("streams_group_metadata", None),
@@ -27,10 +27,7 @@ pub(in crate::coordinators::group) fn key(record: &Record) -> Result<Option<Key>
 }
 
 /// `None` for tombstones and for other types of records.
-pub(in crate::coordinators::group) fn value(
-    record: &Record,
-    version: i16,
-) -> Result<Option<String>, ReplayError> {
+pub(crate) fn value(record: &Record, version: i16) -> Result<Option<String>, ReplayError> {
     let Some((_, change)) = Change::decode(record)? else { return Ok(None) };
     let value = match change {
         Change::GroupEpoch(group) => group.map(|it| {

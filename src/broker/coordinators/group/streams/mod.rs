@@ -35,7 +35,7 @@ mod topology;
 mod transient;
 mod update;
 
-pub(crate) use self::{
+pub use self::{
     description::DescriptionUpdate,
     heartbeat::HeartbeatResult,
     request::Heartbeat,

@@ -6,7 +6,7 @@ use kafka_protocol::{
 };
 
 use super::state::{Current, Role, StreamsGroup};
-use crate::coordinators::group::{GroupShard, offsets::Committer};
+use crate::group::{GroupShard, offsets::Committer};
 
 impl StreamsGroup {
     /// Whether the member has run the partition's task without a break since `epoch`.
@@ -25,7 +25,7 @@ impl GroupShard {
     ///
     /// An older epoch is valid if the member has run every task since that epoch (KAFKA-19779). A
     /// heartbeat can raise the epoch at any time, and a rejected commit aborts a transaction.
-    pub(in crate::coordinators::group) fn validate_streams_commit(
+    pub(crate) fn validate_streams_commit(
         &self,
         request: &OffsetCommitRequest,
         committer: Committer,
@@ -53,7 +53,7 @@ impl GroupShard {
     }
 
     /// Validates an OffsetFetch that names a member of a Streams group. Any other is valid.
-    pub(in crate::coordinators::group) fn validate_streams_fetch(
+    pub(crate) fn validate_streams_fetch(
         &self,
         request: &OffsetFetchRequestGroup,
     ) -> Result<(), ResponseError> {

@@ -12,6 +12,7 @@ use ottla_core::protocol::{
     },
     tags,
 };
+use ottla_limits::budget::Owner;
 
 use super::{
     Progress, TargetEpoch,
@@ -21,15 +22,12 @@ use super::{
     topology::Topology,
 };
 use crate::{
-    coordinators::{
-        coordinator::{Record, ReplayError},
-        group::{
-            Str, own, own_opt,
-            records::{OWNER_TAG, Reader, put_string},
-            wire, wire_opt,
-        },
+    coordinator::{Record, ReplayError},
+    group::{
+        Str, own, own_opt,
+        records::{OWNER_TAG, Reader, put_string},
+        wire, wire_opt,
     },
-    limits::budget::Owner,
 };
 
 const GROUP_EPOCH: i16 = StreamsGroupMetadataKey::TYPE;

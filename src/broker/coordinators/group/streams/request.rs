@@ -12,7 +12,7 @@ use super::{
     state::{Role, TaskOffsets, Tasks},
     topology::{MAX_ID_BYTES, Topology},
 };
-use crate::coordinators::group::{Client, classic::join::MAX_NAME_BYTES, managed::is_blank, own};
+use crate::group::{Client, classic::join::MAX_NAME_BYTES, managed::is_blank, own};
 
 const MAX_TAGS: usize = 100;
 const MAX_TAG_BYTES: usize = 255;
@@ -32,11 +32,7 @@ pub struct Heartbeat {
 impl Heartbeat {
     /// # Errors
     /// If the request is invalid whatever the state of its group.
-    pub(crate) fn new(
-        mut request: Request,
-        version: i16,
-        client: Client,
-    ) -> Result<Self, Rejection> {
+    pub fn new(mut request: Request, version: i16, client: Client) -> Result<Self, Rejection> {
         if let Some(message) = defect(&request) {
             return Err(Rejection::new(ResponseError::InvalidRequest, message));
         }
@@ -44,7 +40,7 @@ impl Heartbeat {
         Ok(Self { request, version, client, topology: topology.map(Arc::new) })
     }
 
-    pub(in crate::coordinators::group) const fn group_id(&self) -> &GroupId {
+    pub(crate) const fn group_id(&self) -> &GroupId {
         &self.request.group_id
     }
 

@@ -4,6 +4,7 @@ use ottla_core::protocol::generated::streams_group_heartbeat_response::{
     Endpoint, EndpointToPartitions, StreamsGroupHeartbeatResponse as Response, TaskIds,
     TopicPartition,
 };
+use ottla_metadata::MetadataImage;
 
 use super::{
     request::Heartbeat,
@@ -12,10 +13,7 @@ use super::{
     topology::inputs,
     transient::View,
 };
-use crate::{
-    control::metadata::MetadataImage,
-    coordinators::group::{Str, wire},
-};
+use crate::group::{Str, wire};
 
 // Kafka 4.4 hides the settings for these two, because it has no warm-up tasks yet.
 const TASK_OFFSET_INTERVAL_MS: i32 = 60_000;

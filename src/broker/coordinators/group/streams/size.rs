@@ -1,7 +1,7 @@
 //! Estimates the memory of a Streams group's records.
 
 use super::state::{Member, TaskOffsets};
-use crate::coordinators::group::managed::size::{ASSIGNMENT_BYTES, MEMBER_BYTES};
+use crate::group::managed::size::{ASSIGNMENT_BYTES, MEMBER_BYTES};
 
 const TAG_BYTES: usize = 128;
 /// A task in a target, in a current assignment and in the index of active tasks.

@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{size, topology::Topology};
-use crate::coordinators::{
+use crate::{
     coordinator::{Record, ReplayError},
     group::{
         Str,
@@ -19,7 +19,7 @@ use crate::coordinators::{
     },
 };
 
-pub(in crate::coordinators::group) type StreamsGroups = managed::Groups<Streams>;
+pub(crate) type StreamsGroups = managed::Groups<Streams>;
 pub(super) type StreamsGroup = managed::Group<Streams>;
 pub(super) type Change = managed::Change<Streams>;
 /// Kafka's `StreamsGroupMetadataValue`.
@@ -32,7 +32,7 @@ pub(super) type Task = (Str, i32);
 
 /// Like Kafka 4.4, the coordinator assigns no warm-up tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(in crate::coordinators::group) enum Role {
+pub(crate) enum Role {
     Active,
     Standby,
 }
@@ -45,7 +45,7 @@ pub(super) type TaskOffsets = BTreeMap<Task, i64>;
 
 /// What a member reports about itself: Kafka's `StreamsGroupMemberMetadataValue`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::coordinators::group) struct Member {
+pub(crate) struct Member {
     pub(super) instance: Option<Str>,
     pub(super) rack: Option<Str>,
     pub(super) client_id: Str,
@@ -67,7 +67,7 @@ impl Current {
 
 /// What an assignment depends on besides the members.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::coordinators::group) struct Inputs {
+pub(crate) struct Inputs {
     /// Of the ids and partition counts of the topology's topics.
     pub(super) metadata_hash: i64,
     /// The topology's epoch if its topics are in order, and otherwise -1.
@@ -83,7 +83,7 @@ impl Default for Inputs {
 
 /// Kafka's `StreamsGroupTopologyValue`.
 #[derive(Debug, Clone, PartialEq)]
-pub(in crate::coordinators::group) struct StoredTopology {
+pub(crate) struct StoredTopology {
     pub(super) topology: Arc<Topology>,
     /// See `description`.
     pub(super) description: Option<Bytes>,
@@ -91,7 +91,7 @@ pub(in crate::coordinators::group) struct StoredTopology {
 
 /// What only a Streams group has.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(in crate::coordinators::group) struct Streams {
+pub(crate) struct Streams {
     stored: Option<StoredTopology>,
     /// The active tasks that a member has or is revoking.
     pub(super) active: Counts<Task>,
@@ -251,11 +251,11 @@ pub(super) fn by_subtopology<'a>(
 /// The tasks that have `role`, as the `TaskIds` of a message. Each message has its own such type.
 macro_rules! task_ids {
     ($type:ty, $tasks:expr, $role:expr) => {
-        $crate::coordinators::group::streams::state::by_subtopology($tasks, $role)
+        $crate::group::streams::state::by_subtopology($tasks, $role)
             .into_iter()
             .map(|(id, partitions)| {
                 <$type>::default()
-                    .with_subtopology_id($crate::coordinators::group::wire(id))
+                    .with_subtopology_id($crate::group::wire(id))
                     .with_partitions(partitions)
             })
             .collect::<Vec<_>>()

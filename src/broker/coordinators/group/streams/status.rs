@@ -9,7 +9,7 @@ use ottla_core::protocol::generated::{
     StreamsGroupHeartbeatResponse, streams_group_heartbeat_response,
 };
 
-use crate::coordinators::group::wire;
+use crate::group::wire;
 
 /// The most topics that a status names for one cause.
 const MAX_NAMED_TOPICS: usize = 3;
@@ -46,7 +46,7 @@ impl Status {
 }
 
 /// Adds the failures of a CreateTopics to the status that reports the missing internal topics.
-pub(crate) fn report_creation(
+pub fn report_creation(
     response: &mut StreamsGroupHeartbeatResponse,
     results: &[CreatableTopicResult],
 ) {

@@ -8,7 +8,7 @@ use super::{
     state::{StreamsGroup, StreamsGroups},
     update::Update,
 };
-use crate::coordinators::{
+use crate::{
     coordinator::{Effects, Now},
     group::{
         GroupShard, Str, millis,
@@ -18,7 +18,7 @@ use crate::coordinators::{
 
 /// What is due.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::coordinators::group) enum Timeout {
+pub(crate) enum Timeout {
     /// This member has sent no heartbeat.
     Session(Str),
     /// This member has not confirmed that it revoked its tasks.
@@ -57,17 +57,13 @@ impl GroupShard {
     }
 
     /// Starts the sessions. Call it with the first image after a load, which has the groups' configs.
-    pub(in crate::coordinators::group) fn start_streams_groups(&mut self, now: Now) {
+    pub(crate) fn start_streams_groups(&mut self, now: Now) {
         self.streams.config = self.settings.streams(&self.topics.image);
         self.restore_streams_groups(&StreamsGroups::default(), now);
     }
 
     /// Restores what is not stored in records after the state changed from `before`.
-    pub(in crate::coordinators::group) fn restore_streams_groups(
-        &mut self,
-        before: &StreamsGroups,
-        now: Now,
-    ) {
+    pub(crate) fn restore_streams_groups(&mut self, before: &StreamsGroups, now: Now) {
         let groups = self.decided.streams.clone();
         for id in self.streams.ids() {
             self.streams.prune(&id, groups.get(&id).map(|group| &**group));
@@ -89,7 +85,7 @@ impl GroupShard {
         }
     }
 
-    pub(in crate::coordinators::group) fn streams_timeout_expired(
+    pub(crate) fn streams_timeout_expired(
         &mut self,
         group: &Str,
         timeout: &Timeout,

@@ -9,12 +9,10 @@ use ottla_core::protocol::generated::{
     },
     streams_group_heartbeat_request as request,
 };
+use ottla_metadata::is_internal;
 
 use super::{Rejection, configure};
-use crate::{
-    control::metadata::is_internal,
-    coordinators::group::{Str, managed::Counts, own, wire},
-};
+use crate::group::{Str, managed::Counts, own, wire};
 
 // Differs from Kafka, which limits only the size of a batch of records.
 const MAX_SUBTOPOLOGIES: usize = 2_000;
@@ -127,7 +125,7 @@ fn topics(subtopology: &Subtopology) -> impl Iterator<Item = &StrBytes> {
 }
 
 /// Every topic that the topology in a request names.
-pub(crate) fn requested_topics(topology: &request::Topology) -> BTreeSet<&str> {
+pub fn requested_topics(topology: &request::Topology) -> BTreeSet<&str> {
     let topics = topology.subtopologies.iter().flat_map(|it| {
         let internal = it.repartition_source_topics.iter().chain(&it.state_changelog_topics);
         let named = it.source_topics.iter().chain(&it.repartition_sink_topics);
@@ -137,7 +135,7 @@ pub(crate) fn requested_topics(topology: &request::Topology) -> BTreeSet<&str> {
 }
 
 /// Rejects Kafka's internal topics and illegal names.
-pub(crate) fn check_topic_names(
+pub fn check_topic_names(
     topics: &BTreeSet<&str>,
     is_illegal: fn(&str) -> bool,
 ) -> Result<(), Rejection> {

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use ottla_core::config::{BrokerLayers, StreamsConfig, StreamsGroupConfig};
+use ottla_metadata::{GroupSettings, MetadataImage};
 
 use super::{
     configure::Configured,
@@ -10,10 +11,7 @@ use super::{
     state::{Inputs, StreamsGroup, Task, TaskOffsets},
     topology::Topology,
 };
-use crate::{
-    control::metadata::{GroupSettings, MetadataImage},
-    coordinators::group::{Str, managed::metadata_hash},
-};
+use crate::group::{Str, managed::metadata_hash};
 
 /// A group's settings and topology, resolved against one image.
 #[derive(Debug)]
@@ -110,7 +108,7 @@ impl Transient {
 
 /// See the module.
 #[derive(Debug)]
-pub(in crate::coordinators::group) struct Transients {
+pub(crate) struct Transients {
     /// The broker's settings, which do not change while it runs.
     pub(super) config: StreamsConfig,
     groups: BTreeMap<Str, Transient>,
@@ -132,7 +130,7 @@ impl Transients {
     }
 
     /// The memory that the group's records do not account for.
-    pub(in crate::coordinators::group) fn bytes(&self, id: &str) -> u64 {
+    pub(crate) fn bytes(&self, id: &str) -> u64 {
         self.groups.get(id).map_or(0, |group| group.offsets_bytes)
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kafka_protocol::error::ResponseError;
+use ottla_limits::budget::Exceeded;
 
 use super::{
     Rejection,
@@ -12,11 +13,8 @@ use super::{
     transient::View,
 };
 use crate::{
-    coordinators::{
-        coordinator::{Effects, Now},
-        group::{GroupShard, Str, managed},
-    },
-    limits::budget::Exceeded,
+    coordinator::{Effects, Now},
+    group::{GroupShard, Str, managed},
 };
 
 pub(super) type Update = managed::Update<Streams>;
@@ -138,11 +136,7 @@ impl GroupShard {
     }
 
     /// Deletes the records of an empty Streams group, if `id` names one. Its offsets remain.
-    pub(in crate::coordinators::group) fn delete_streams_group(
-        &mut self,
-        id: &str,
-        out: &mut Effects<Self>,
-    ) {
+    pub(crate) fn delete_streams_group(&mut self, id: &str, out: &mut Effects<Self>) {
         let Some(mut update) = self.decided.streams.begin_update(id) else { return };
         update.delete_assignments();
         update.push(Change::GroupEpoch(None));

@@ -30,15 +30,11 @@ use kafka_protocol::{
     protocol::StrBytes,
 };
 use ottla_core::security::Principal;
+use ottla_limits::budget::{Budgets, Kind};
 use rand::{SeedableRng, rngs::StdRng};
 
 use super::{Client, Config, GroupShard, Request, Response};
-use crate::{
-    coordinators::coordinator::{
-        AppendError, Failure, Now, Pipeline, Record, Shard, Source, Token,
-    },
-    limits::budget::{Budgets, Kind},
-};
+use crate::coordinator::{AppendError, Failure, Now, Pipeline, Record, Shard, Source, Token};
 
 pub(super) const START_MS: i64 = 1_700_000_000_000;
 pub(super) const GROUP: &str = "g";
@@ -48,10 +44,10 @@ pub(super) fn s(text: &str) -> StrBytes {
 }
 
 /// One shard over a log in memory, in virtual time.
-pub(super) struct Sim {
+pub(crate) struct Sim {
     config: Arc<Config>,
     settings: Arc<super::ConsumerSettings>,
-    image: Arc<crate::control::metadata::MetadataImage>,
+    image: Arc<ottla_metadata::MetadataImage>,
     budgets: Budgets,
     /// The sender of the requests.
     user: Option<&'static str>,
@@ -375,7 +371,7 @@ impl Sim {
 
 /// A JoinGroup to be.
 #[derive(Debug, Clone)]
-pub(super) struct Join {
+pub(crate) struct Join {
     pub(super) version: i16,
     pub(super) member: String,
     pub(super) instance: Option<String>,

@@ -6,8 +6,8 @@ use kafka_protocol::messages::{
 };
 
 use super::*;
-use crate::coordinators::coordinator::partition_for;
-use crate::coordinators::group::state::{
+use crate::coordinator::partition_for;
+use crate::group::state::{
     Change, CommittedOffset, GroupMetadata, MemberMetadata, MirrorCommit, OffsetTopic,
 };
 
@@ -413,15 +413,14 @@ fn records_read_back_as_they_were_written() {
     };
     let stored = OffsetTopic::Stored(ottla_core::base::TopicId(uuid::Uuid::from_u128(8)));
     let mirror = Some(MirrorCommit { leader_epoch: 3, copied_offset: 4 });
-    let (group, topic) =
-        (crate::coordinators::group::Str::from("g"), crate::coordinators::group::Str::from("t"));
+    let (group, topic) = (crate::group::Str::from("g"), crate::group::Str::from("t"));
     let of = |offset| Change::Offset {
         group: group.clone(),
         topic: topic.clone(),
         partition: 1,
         offset,
     };
-    let owned = GroupMetadata { owner: crate::limits::budget::Owner(7), ..metadata.clone() };
+    let owned = GroupMetadata { owner: ottla_limits::budget::Owner(7), ..metadata.clone() };
     let changes = [
         Change::Group { group: group.clone(), metadata: Some(owned) },
         Change::Group { group: group.clone(), metadata: Some(metadata) },

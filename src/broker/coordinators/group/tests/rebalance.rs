@@ -1,7 +1,8 @@
 //! Members that come, go, vanish and change their minds.
 
+use ottla_logging::CapturedLogs;
+
 use super::*;
-use crate::captured_logs::CapturedLogs;
 
 #[test]
 fn members_that_join_within_the_delay_share_the_first_generation() {
@@ -285,7 +286,7 @@ fn a_group_comes_back_with_its_members_after_a_restart() {
 
 #[test]
 fn a_group_may_outgrow_a_batch_and_is_logged_if_it_exceeds_the_limit() {
-    let logs = CapturedLogs::warnings_of("ottla_broker");
+    let logs = CapturedLogs::warnings_of("ottla");
     for (bytes, error) in [(3 << 19, 0), (3 << 20, code(ResponseError::UnknownServerError))] {
         assert_eq!(logs.text(), "");
         let mut sim = Sim::new();

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use rand::RngExt;
 
 use super::*;
-use crate::coordinators::group::state::State;
+use crate::group::state::State;
 
 const GROUPS: [&str; 2] = [GROUP, "other"];
 const TOPICS: [&str; 2] = ["t", "u"];

@@ -24,7 +24,7 @@ use ottla_core::{
 };
 use rand::{SeedableRng, rngs::StdRng};
 
-use crate::coordinators::{
+use crate::{
     coordinator::{AppendError, BoxFuture, Failure, ReadError, Runtime, Settings, ShardLog},
     group::{Config, GroupShard, Groups, Request, Response},
 };
@@ -277,8 +277,7 @@ async fn a_segment_for_kafkas_dump_tool() {
     groups.runtime().elected(P0, LeaderEpoch(1), Arc::clone(&log) as _);
     until_loaded(&groups).await;
     commit(&groups, "g", 7).await.unwrap();
-    let client =
-        crate::coordinators::group::Client { id: "c".to_owned(), host: "/127.0.0.1".to_owned() };
+    let client = crate::group::Client { id: "c".to_owned(), host: "/127.0.0.1".to_owned() };
     let protocol =
         kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol::default()
             .with_name(text("range"))

@@ -1,20 +1,18 @@
 //! Offsets belong to one topic ID, even if their records lack it.
 
 use ottla_core::base::TopicId;
+use ottla_metadata::{
+    Record as Metadata,
+    features::METADATA_VERSION,
+    records::{FeatureLevelRecord, PartitionRecord, RemoveTopicRecord, TopicRecord},
+};
 use uuid::Uuid;
 
 use super::{
     transactions::{commit_in, marker},
     *,
 };
-use crate::{
-    control::metadata::{
-        Record as Metadata,
-        features::METADATA_VERSION,
-        records::{FeatureLevelRecord, PartitionRecord, RemoveTopicRecord, TopicRecord},
-    },
-    coordinators::group::CommittedOffsets,
-};
+use crate::group::CommittedOffsets;
 
 fn commit(group: &str, offset: i64) -> Request {
     Sim::commit_request(group, "", -1, "t", offset)

@@ -10,7 +10,7 @@ use ottla_core::{
 use rand::RngExt;
 
 use super::*;
-use crate::coordinators::group::{
+use crate::group::{
     Ticket, TransactionalCommit,
     state::{Change, State},
 };

@@ -6,11 +6,11 @@ use imbl::{OrdMap, OrdSet};
 use ottla_core::base::{Offset, TopicPartition};
 
 use super::entry::Entry;
-use crate::coordinators::share::{DeliveryState, ShareKey};
+use crate::share::{DeliveryState, ShareKey};
 
 /// What the records make up. Clones share structure.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Contents {
+pub struct Contents {
     /// Only [`Self::set`] changes it.
     pub(super) entries: OrdMap<ShareKey, Arc<Entry>>,
     /// The entries that have pending dead letters.
@@ -27,7 +27,7 @@ impl Contents {
 
     /// Each share partition that has a start offset, with that offset and the one that its group would
     /// have reached if it had finished its records in order.
-    pub(crate) fn positions(&self) -> impl Iterator<Item = (&str, TopicPartition, Offset, Offset)> {
+    pub fn positions(&self) -> impl Iterator<Item = (&str, TopicPartition, Offset, Offset)> {
         self.entries.iter().filter(|(_, entry)| entry.state.start_offset >= 0).map(
             |(key, entry)| {
                 let finished = entry.state.delivery_complete_count.max(0).into();

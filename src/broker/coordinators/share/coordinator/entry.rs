@@ -3,12 +3,10 @@
 use std::cmp::Ordering;
 
 use ottla_core::base::Offset;
+use ottla_limits::budget::Owner;
 
 use super::merge;
-use crate::{
-    coordinators::share::{ShareKey, StateBatch, StoredState},
-    limits::budget::Owner,
-};
+use crate::share::{ShareKey, StateBatch, StoredState};
 
 /// The leader epoch of a state that no leader has read.
 pub(super) const NO_LEADER: i32 = -1;

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::coordinators::share::{DeliveryState, StateBatch};
+use crate::share::{DeliveryState, StateBatch};
 
 /// Of two batches that contain an offset, the one with the greater progress applies to it.
 // Differs from Kafka, which compares the delivery counts first. A delayed release could then make an

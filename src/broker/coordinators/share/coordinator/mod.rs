@@ -1,7 +1,7 @@
 //! The share coordinator.
 //!
 //! [`ShareShard`] is the state machine of one partition of `__share_group_state`. It does no I/O: the
-//! [`coordinator`](crate::coordinators::coordinator) runtime runs it, and `share_channel` performs
+//! [`coordinator`](crate::coordinator) runtime runs it, and `share_channel` performs
 //! its effects.
 //!
 //! Invariants:
@@ -29,29 +29,29 @@ use std::{
 
 use metrics::{Counter, counter, describe_counter};
 use ottla_core::base::{LeaderEpoch, Offset, PartitionIndex, TopicId};
+use ottla_limits::budget::Owner;
 
-pub(crate) use self::{contents::Contents, restore::RestoredShares, shard::ShareShard};
+pub use self::{contents::Contents, restore::RestoredShares, shard::ShareShard};
 use super::{ShareKey, StateOperation};
-use crate::limits::budget::Owner;
 
 /// The most batches of one share partition. Its snapshot then fits in a record batch of the default
 /// size. A leader locks at most 10,000 records, and so needs far fewer.
-pub(crate) const MAX_BATCHES: usize = 32_768;
+pub const MAX_BATCHES: usize = 32_768;
 
 /// How often the leader of a partition is reminded of its pending dead letters.
-pub(crate) const RESUME_INTERVAL: Duration = Duration::from_secs(2);
+pub const RESUME_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The coordinator's settings.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Config {
-    pub(crate) updates_per_snapshot: u32,
-    pub(crate) cold_snapshot_interval: Duration,
-    pub(crate) prune_interval: Duration,
+pub struct Config {
+    pub updates_per_snapshot: u32,
+    pub cold_snapshot_interval: Duration,
+    pub prune_interval: Duration,
 }
 
 /// Who sent an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Caller {
+pub enum Caller {
     /// A group coordinator or a partition leader. A leader reads the state before it writes.
     Node,
     /// A client of the share state APIs.
@@ -60,7 +60,7 @@ pub(crate) enum Caller {
 
 /// A request to a shard. The outcome of an effect gets no response.
 #[derive(Debug, Clone)]
-pub(crate) enum Request {
+pub enum Request {
     Operate {
         key: ShareKey,
         operation: StateOperation,
@@ -84,7 +84,7 @@ pub(crate) enum Request {
 
 /// An outbound effect of a shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Effect {
+pub enum Effect {
     /// Finds out which of these topics are deleted, and not merely newer than this node's metadata.
     FindDeleted(Vec<TopicId>),
     /// Deletes the shard's records before an offset.
@@ -99,14 +99,14 @@ pub(crate) enum Effect {
 
 /// Shared by the shards of a node.
 #[derive(Debug, Clone)]
-pub(crate) struct Metrics {
+pub struct Metrics {
     snapshots: Counter,
     updates: Counter,
     tombstones: Counter,
 }
 
 impl Metrics {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         describe_counter!(
             "ottla_share_state_records_total",
             "Records that this node's share coordinator wrote, by type"

@@ -12,17 +12,15 @@ use ottla_core::{
         tags,
     },
 };
+use ottla_limits::budget::Owner;
 
 use super::{
     entry::{Entry, NO_LEADER, Origin},
     merge,
 };
 use crate::{
-    coordinators::{
-        coordinator::{Record, ReplayError},
-        share::{DeliveryState, ShareKey, StateBatch, StoredState},
-    },
-    limits::budget::Owner,
+    coordinator::{Record, ReplayError},
+    share::{DeliveryState, ShareKey, StateBatch, StoredState},
 };
 
 /// The longest group id that a key can store.

@@ -8,18 +8,18 @@ use super::{
     entry::Entry,
     records::{self, Change},
 };
-use crate::coordinators::{
+use crate::{
     coordinator::Record,
     share::{DeliveryState, ShareKey, StateBatch},
 };
 
 /// Replays a partition of the state topic while it is restored.
 #[derive(Debug, Default)]
-pub(crate) struct RestoredShares(BTreeMap<ShareKey, Entry>);
+pub struct RestoredShares(BTreeMap<ShareKey, Entry>);
 
 impl RestoredShares {
     /// Skips a malformed record, which the coordinator reports when it loads the log.
-    pub(crate) fn replay(&mut self, record: &Record, offset: Offset) {
+    pub fn replay(&mut self, record: &Record, offset: Offset) {
         let Ok((key, change)) = records::decode(record, offset) else { return };
         match change {
             Change::Snapshot(entry) => drop(self.0.insert(key, entry)),
@@ -34,11 +34,7 @@ impl RestoredShares {
 
     /// The records that drop the state of offsets beyond each partition's restored `end`, and all
     /// state of a partition that has none.
-    pub(crate) fn clamp(
-        self,
-        end: impl Fn(TopicPartition) -> Option<Offset>,
-        now_ms: i64,
-    ) -> Vec<Record> {
+    pub fn clamp(self, end: impl Fn(TopicPartition) -> Option<Offset>, now_ms: i64) -> Vec<Record> {
         let clamp = |(key, mut entry): (ShareKey, Entry)| {
             let at = key.topic_partition();
             let Some(Offset(end)) = end(at) else { return Some(records::tombstone(&key)) };
@@ -70,10 +66,11 @@ fn finished(batches: &[StateBatch]) -> i32 {
 #[cfg(test)]
 mod tests {
     use ottla_core::base::{PartitionIndex, TopicId};
+    use ottla_limits::budget::Owner;
     use uuid::Uuid;
 
     use super::{super::entry::Origin, *};
-    use crate::{coordinators::share::StoredState, limits::budget::Owner};
+    use crate::share::StoredState;
 
     #[test]
     fn state_beyond_the_restored_end_is_dropped() {

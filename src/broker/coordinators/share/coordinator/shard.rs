@@ -12,6 +12,8 @@ use ottla_core::{
     base::{LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId},
     protocol::ResponseError,
 };
+use ottla_limits::budget::{Account, Budgets, Exceeded, Kind, Need, Owner, Sender};
+use ottla_metadata::MetadataImage;
 
 use super::{
     Caller, Config, Effect, MAX_BATCHES, Metrics, RESUME_INTERVAL, Request,
@@ -21,12 +23,8 @@ use super::{
     records::{self, Change, MAX_GROUP_BYTES},
 };
 use crate::{
-    control::metadata::MetadataImage,
-    coordinators::{
-        coordinator::{Effects, Failure, Now, Outbox, Record, ReplayError, Shard, Source, Token},
-        share::{ShareKey, StateError, StateOperation, StoredState},
-    },
-    limits::budget::{Account, Budgets, Exceeded, Kind, Need, Owner, Sender},
+    coordinator::{Effects, Failure, Now, Outbox, Record, ReplayError, Shard, Source, Token},
+    share::{ShareKey, StateError, StateOperation, StoredState},
 };
 
 /// Cold snapshots wait for a commit after this many bytes, so that they do not delay acknowledgements.
@@ -45,11 +43,11 @@ type Outcome = Result<StoredState, StateError>;
 
 /// Continues the cold snapshots of the entries whose snapshot is before this offset.
 #[derive(Debug)]
-pub(crate) struct ColdBefore(Offset);
+pub struct ColdBefore(Offset);
 
 /// See [`coordinator`](super).
 #[derive(Debug)]
-pub(crate) struct ShareShard {
+pub struct ShareShard {
     config: Config,
     index: PartitionIndex,
     leader_epoch: LeaderEpoch,
@@ -88,7 +86,7 @@ fn fenced_state(epoch: i32, entry: &Entry) -> StateError {
 
 impl ShareShard {
     /// Creates an empty shard for one leadership of its partition.
-    pub(crate) fn new(
+    pub fn new(
         config: Config,
         index: PartitionIndex,
         leader_epoch: LeaderEpoch,

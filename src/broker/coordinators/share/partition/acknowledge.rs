@@ -8,7 +8,7 @@ use super::{Event, SharePartition, fail_delivery, spans::State};
 
 /// Why acknowledgements were rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum AckError {
+pub enum AckError {
     #[error("acknowledgement batches must be in ascending order and must not overlap")]
     Unordered,
     #[error("an acknowledgement batch needs one valid type, or one for each offset")]
@@ -22,7 +22,7 @@ pub(crate) enum AckError {
 }
 
 impl AckError {
-    pub(crate) const fn code(self) -> ResponseError {
+    pub const fn code(self) -> ResponseError {
         match self {
             Self::Unordered | Self::Types | Self::Undelivered => ResponseError::InvalidRequest,
             Self::NotHeld | Self::RenewalDisabled => ResponseError::InvalidRecordState,
@@ -41,11 +41,11 @@ pub(super) enum Kind {
 
 /// Ascending ranges of offsets, each with one type.
 #[derive(Debug, Default)]
-pub(crate) struct Acknowledgements(Vec<(Range<i64>, Kind)>);
+pub struct Acknowledgements(Vec<(Range<i64>, Kind)>);
 
 impl Acknowledgements {
     /// Parses batches of a first offset, a last offset and types. `may_renew` is the request's flag.
-    pub(crate) fn parse(
+    pub fn parse(
         batches: impl IntoIterator<Item = (i64, i64, impl AsRef<[i8]>)>,
         may_renew: bool,
     ) -> Result<Self, AckError> {
@@ -79,7 +79,7 @@ impl Acknowledgements {
         if repeats { Err(AckError::NotHeld) } else { Ok(Self(ranges)) }
     }
 
-    pub(crate) const fn is_empty(&self) -> bool {
+    pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
@@ -89,7 +89,7 @@ impl SharePartition {
     /// The retry of one whose write failed changes nothing, and waits for the next write.
     ///
     /// Returns whether the member must wait for the next write from [`Self::poll_write`].
-    pub(crate) fn acknowledge(
+    pub fn acknowledge(
         &mut self,
         member: &str,
         acknowledgements: &Acknowledgements,

@@ -12,45 +12,45 @@ pub(super) const OFFSETS_MAX: i64 = 30_000;
 
 /// What delivery needs to know of a batch in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct LogBatch {
-    pub(crate) first: i64,
-    pub(crate) end: i64,
-    pub(crate) size_bytes: u32,
+pub struct LogBatch {
+    pub first: i64,
+    pub end: i64,
+    pub size_bytes: u32,
     /// False for a control batch, an empty batch, and an aborted one under `read_committed`.
-    pub(crate) is_deliverable: bool,
+    pub is_deliverable: bool,
 }
 
 /// A member's request for records.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Acquire<'a> {
-    pub(crate) member: &'a Arc<str>,
-    pub(crate) max_records: i64,
-    pub(crate) max_bytes: usize,
+pub struct Acquire<'a> {
+    pub member: &'a Arc<str>,
+    pub max_records: i64,
+    pub max_bytes: usize,
     /// The preferred length of an acquired range.
-    pub(crate) batch_size: i64,
+    pub batch_size: i64,
     /// Whether `max_records` and the lock window may split a batch (KIP-1206).
-    pub(crate) is_exact: bool,
+    pub is_exact: bool,
     /// Whether the first batch is taken even if it exceeds `max_bytes`.
-    pub(crate) at_least_one: bool,
+    pub at_least_one: bool,
     /// Whether the response already has records of this partition.
-    pub(crate) has_records: bool,
+    pub has_records: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct AcquiredRange {
-    pub(crate) offsets: Range<i64>,
-    pub(crate) delivery_count: i16,
+pub struct AcquiredRange {
+    pub offsets: Range<i64>,
+    pub delivery_count: i16,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Acquired {
-    pub(crate) ranges: Vec<AcquiredRange>,
+pub struct Acquired {
+    pub ranges: Vec<AcquiredRange>,
     /// The indexes of the batches that have acquired records.
-    pub(crate) batches: Vec<usize>,
-    pub(crate) records: i64,
-    pub(crate) bytes: usize,
+    pub batches: Vec<usize>,
+    pub records: i64,
+    pub bytes: usize,
     /// Whether the next record has to go into another response.
-    pub(crate) is_full: bool,
+    pub is_full: bool,
 }
 
 impl Acquired {
@@ -70,7 +70,7 @@ impl Acquired {
 
 impl SharePartition {
     /// The first offset from `floor` on that a member could acquire, if the log has it.
-    pub(crate) fn next_offset(&self, floor: i64) -> Option<i64> {
+    pub fn next_offset(&self, floor: i64) -> Option<i64> {
         if self.stored_start < 0 || self.is_failing || floor > self.spans.end() {
             return None;
         }
@@ -83,7 +83,7 @@ impl SharePartition {
     ///
     /// It acquires or archives `from`, unless the result is full.
     // Differs from Kafka: there, members also acquire markers and the gaps between batches.
-    pub(crate) fn acquire(
+    pub fn acquire(
         &mut self,
         request: &Acquire<'_>,
         from: i64,

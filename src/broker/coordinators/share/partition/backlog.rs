@@ -12,9 +12,9 @@ use super::{
     acquire::OFFSETS_MAX,
     spans::{Span, State},
 };
-use crate::coordinators::share::coordinator::MAX_BATCHES;
+use crate::share::coordinator::MAX_BATCHES;
 
-pub(crate) const BACKLOG_RANGES: usize = 2_000;
+pub const BACKLOG_RANGES: usize = 2_000;
 /// The stored count of finished offsets is an `i32`.
 const BACKLOG_OFFSETS: i64 = 1 << 30;
 
@@ -22,14 +22,14 @@ const _: () = assert!(BACKLOG_RANGES + OFFSETS_MAX as usize <= MAX_BATCHES);
 
 impl SharePartition {
     /// An attempt has failed to write some of the letters from [`Self::poll_dead_letters`].
-    pub(crate) fn handle_dead_letter_failure(&mut self, now_ms: u64) {
+    pub fn handle_dead_letter_failure(&mut self, now_ms: u64) {
         self.letters_fail_since_ms.get_or_insert(now_ms);
         self.settle();
     }
 
     /// Archives the letters that exceed the backlog after their timeout. The caller must report them.
     // Differs from Kafka, which archives a record as soon as its letter has failed.
-    pub(crate) fn poll_overflow(&mut self, now_ms: u64) -> Vec<Range<i64>> {
+    pub fn poll_overflow(&mut self, now_ms: u64) -> Vec<Range<i64>> {
         let times = self.letters_fail_since_ms.zip(self.settings.letter_timeout_ms);
         if times.is_none_or(|(since_ms, timeout_ms)| now_ms.saturating_sub(since_ms) < timeout_ms) {
             return Vec::new();

@@ -26,7 +26,7 @@ mod tests;
 
 use std::ops::Range;
 
-pub(crate) use self::{
+pub use self::{
     acknowledge::{AckError, Acknowledgements},
     acquire::{Acquire, AcquiredRange, LogBatch},
     backlog::BACKLOG_RANGES,
@@ -44,21 +44,21 @@ const PAUSABLE_LOCKS: u64 = 10;
 
 /// The group's settings that delivery depends on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Settings {
-    pub(crate) delivery_limit: i16,
-    pub(crate) max_locks: i64,
-    pub(crate) lock_ms: u64,
-    pub(crate) allows_renewal: bool,
-    pub(crate) has_dead_letters: bool,
+pub struct Settings {
+    pub delivery_limit: i16,
+    pub max_locks: i64,
+    pub lock_ms: u64,
+    pub allows_renewal: bool,
+    pub has_dead_letters: bool,
     /// The most ranges before the lock window while dead letters fail.
-    pub(crate) backlog_ranges: usize,
+    pub backlog_ranges: usize,
     /// How long they must have failed before those beyond that limit are skipped. `None` for never.
-    pub(crate) letter_timeout_ms: Option<u64>,
+    pub letter_timeout_ms: Option<u64>,
 }
 
 /// What can happen to a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Event {
+pub enum Event {
     Acquired,
     Redelivered,
     Accepted,
@@ -76,14 +76,14 @@ pub(crate) enum Event {
 
 /// The number of offsets per [`Event`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Counts([u64; Event::Deleted as usize + 1]);
+pub struct Counts([u64; Event::Deleted as usize + 1]);
 
 impl Counts {
-    pub(crate) const fn of(&self, event: Event) -> u64 {
+    pub const fn of(&self, event: Event) -> u64 {
         self.0[event as usize]
     }
 
-    pub(crate) fn merge(&mut self, other: Self) {
+    pub fn merge(&mut self, other: Self) {
         self.0.iter_mut().zip(other.0).for_each(|(total, more)| *total += more);
     }
 
@@ -94,15 +94,15 @@ impl Counts {
 
 /// Offsets that wait for the dead-letter topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Undeliverable {
-    pub(crate) offsets: Range<i64>,
-    pub(crate) delivery_count: i16,
-    pub(crate) is_rejected: bool,
+pub struct Undeliverable {
+    pub offsets: Range<i64>,
+    pub delivery_count: i16,
+    pub is_rejected: bool,
 }
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct SharePartition {
+pub struct SharePartition {
     settings: Settings,
     state_epoch: i32,
     leader_epoch: i32,
@@ -125,7 +125,7 @@ pub(crate) struct SharePartition {
 
 impl SharePartition {
     /// Resumes from `stored`, or starts at `reset_offset` if that has no start offset.
-    pub(crate) fn new(
+    pub fn new(
         stored: &StoredState,
         leader_epoch: i32,
         reset_offset: i64,
@@ -175,40 +175,40 @@ impl SharePartition {
     }
 
     /// The offset after the last one that was delivered or finished.
-    pub(crate) fn end_offset(&self) -> i64 {
+    pub fn end_offset(&self) -> i64 {
         self.spans.end()
     }
 
     /// The number of records that members hold.
-    pub(crate) fn in_flight(&self) -> i64 {
+    pub fn in_flight(&self) -> i64 {
         self.spans.count(|state| matches!(state, State::Acquired { .. }))
     }
 
     /// The deliveries after a record's first, since this state was loaded.
-    pub(crate) const fn redeliveries(&self) -> u64 {
+    pub const fn redeliveries(&self) -> u64 {
         self.polled_redeliveries + self.counts.of(Event::Redelivered)
     }
 
-    pub(crate) fn pending_dead_letters(&self) -> i64 {
+    pub fn pending_dead_letters(&self) -> i64 {
         self.spans.count(|state| matches!(state, State::Archiving { .. }))
     }
 
     /// Whether [`Self::poll_write`] has a write.
-    pub(crate) const fn has_changes(&self) -> bool {
+    pub const fn has_changes(&self) -> bool {
         self.is_dirty && self.writing.is_none()
     }
 
     /// Whether the stored state is all there is to know.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         !self.is_dirty && self.writing.is_none() && !self.has_undeliverable && self.in_flight() == 0
     }
 
-    pub(crate) fn memory_bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         self.spans.memory_bytes() + self.receipts.memory_bytes()
     }
 
     /// When the next lock expires.
-    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
+    pub fn next_deadline_ms(&self) -> Option<u64> {
         let deadlines = self.spans.iter().filter_map(|span| match span.state {
             State::Acquired { until_ms, .. } => Some(until_ms),
             _ => None,
@@ -218,7 +218,7 @@ impl SharePartition {
 
     /// Whether `stored`, read while no write was in flight, results from this state's writes. A group
     /// that is deleted and created again can repeat a state epoch, so the offsets are compared too.
-    pub(crate) fn continues(&self, stored: &StoredState) -> bool {
+    pub fn continues(&self, stored: &StoredState) -> bool {
         let is_stored = |span: &Span| {
             let first_unstored = i16::from(matches!(span.state, State::Acquired { .. }));
             span.durability == Durability::Stored && span.deliveries > first_unstored
@@ -228,14 +228,14 @@ impl SharePartition {
             && !(stored.batches.is_empty() && self.spans.iter().any(is_stored))
     }
 
-    pub(crate) fn handle_settings(&mut self, settings: Settings) {
+    pub fn handle_settings(&mut self, settings: Settings) {
         if std::mem::replace(&mut self.settings, settings) != settings {
             self.settle();
         }
     }
 
     /// Archives the deleted records. Held records and pending dead letters end as usual.
-    pub(crate) fn handle_log_start(&mut self, offset: i64) {
+    pub fn handle_log_start(&mut self, offset: i64) {
         if offset > self.log_start {
             self.log_start = offset;
             self.settle();
@@ -243,13 +243,13 @@ impl SharePartition {
     }
 
     /// Takes back the records whose locks have expired.
-    pub(crate) fn handle_time(&mut self, now_ms: u64) {
+    pub fn handle_time(&mut self, now_ms: u64) {
         let expired = self.take_back(|_, until_ms| until_ms <= now_ms);
         self.counts.add(Event::LockExpired, expired);
     }
 
     /// Ends the write from [`Self::poll_write`]. Without `is_committed`, its outcome is unknown.
-    pub(crate) fn handle_write(&mut self, is_committed: bool) {
+    pub fn handle_write(&mut self, is_committed: bool) {
         let start = self.writing.take().expect("a write is in flight");
         let outcome = if is_committed { Durability::Stored } else { Durability::Dirty };
         for span in self.spans.iter_mut().filter(|span| span.durability == Durability::Writing) {
@@ -266,7 +266,7 @@ impl SharePartition {
 
     /// Archives records from [`Self::poll_dead_letters`]. Their dead letters are committed, except for
     /// those at the `skipped` offsets, which get none.
-    pub(crate) fn handle_dead_letters(&mut self, done: &[Undeliverable], skipped: &[i64]) {
+    pub fn handle_dead_letters(&mut self, done: &[Undeliverable], skipped: &[i64]) {
         self.letters_fail_since_ms.take_if(|_| !done.is_empty());
         let skipped = skipped.iter().map(|offset| (*offset..*offset + 1, false));
         for (offsets, is_written) in skipped.chain(done.iter().map(|it| (it.offsets.clone(), true)))
@@ -283,14 +283,14 @@ impl SharePartition {
     }
 
     /// Takes back the records of a member whose session has ended. Returns whether it held any.
-    pub(crate) fn release(&mut self, member: &str) -> bool {
+    pub fn release(&mut self, member: &str) -> bool {
         self.receipts.handle_session_ended(member);
         self.take_back(|holder, _| holder == member) > 0
     }
 
     /// Keeps the time in `pause_ms` from counting against the locks that a member has now. Pauses that
     /// overlap count once. A member that never acknowledges loses its locks even if it stays throttled.
-    pub(crate) fn pause_locks(&mut self, member: &str, pause_ms: &Range<u64>) {
+    pub fn pause_locks(&mut self, member: &str, pause_ms: &Range<u64>) {
         for span in self.spans.iter_mut() {
             if let State::Acquired { member: holder, active_ms, resumes_ms, until_ms } =
                 &mut span.state
@@ -305,12 +305,12 @@ impl SharePartition {
     }
 
     /// Makes [`Self::poll_write`] return a write even if nothing has changed.
-    pub(crate) const fn request_write(&mut self) {
+    pub const fn request_write(&mut self) {
         self.is_dirty = true;
     }
 
     /// The changes to store, unless there are none or a write is in flight.
-    pub(crate) fn poll_write(&mut self) -> Option<StoredState> {
+    pub fn poll_write(&mut self) -> Option<StoredState> {
         if !self.has_changes() {
             return None;
         }
@@ -344,7 +344,7 @@ impl SharePartition {
     }
 
     /// The next dead letters to write. They are returned again until they are handled.
-    pub(crate) fn poll_dead_letters(&self) -> Vec<Undeliverable> {
+    pub fn poll_dead_letters(&self) -> Vec<Undeliverable> {
         let (mut letters, mut left) = (Vec::new(), DEAD_LETTERS_MAX);
         for span in self.spans.iter().take_while(|_| self.has_undeliverable) {
             if let (State::Archiving { is_rejected }, Durability::Stored, 1..) =
@@ -363,7 +363,7 @@ impl SharePartition {
     }
 
     /// The events since the last call.
-    pub(crate) fn poll_counts(&mut self) -> Counts {
+    pub fn poll_counts(&mut self) -> Counts {
         self.polled_redeliveries = self.redeliveries();
         std::mem::take(&mut self.counts)
     }

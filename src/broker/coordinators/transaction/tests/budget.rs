@@ -2,9 +2,9 @@
 
 use ResponseError::PolicyViolation;
 use ottla_core::security::Principal;
+use ottla_limits::budget::Kind;
 
 use super::*;
-use crate::limits::budget::Kind;
 
 impl Harness {
     fn init_as(&mut self, user: &str, id: &str) -> Outcome {

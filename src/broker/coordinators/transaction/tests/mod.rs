@@ -8,12 +8,10 @@ mod random;
 use std::{collections::BTreeMap, time::Duration};
 
 use ottla_core::{base::LeaderEpoch, protocol::ResponseError};
+use ottla_limits::budget::Budgets;
 
 use super::*;
-use crate::{
-    coordinators::coordinator::{AppendError, Now, Outbox, Pipeline, Record, Shard, Source, Token},
-    limits::budget::Budgets,
-};
+use crate::coordinator::{AppendError, Now, Outbox, Pipeline, Record, Shard, Source, Token};
 
 const ID: &str = "id";
 const TIMEOUT_MS: i32 = 10_000;

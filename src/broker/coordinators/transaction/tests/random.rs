@@ -102,7 +102,7 @@ fn run(seed: u64) -> usize {
     let budgets = Budgets::default();
     let replayed = load(&shard.log, 0, shard.now, &budgets, true);
     assert_eq!(replayed.shard().checkpoint(), shard.pipeline.shard().checkpoint(), "seed {seed}");
-    for kind in crate::limits::budget::Kind::ALL {
+    for kind in ottla_limits::budget::Kind::ALL {
         assert_eq!(budgets.of(kind).used(), shard.budgets.of(kind).used(), "seed {seed}");
     }
     observed.decisions.values().filter(|commit| **commit).count()

@@ -92,7 +92,7 @@ impl SimDir {
 
     /// Removes every file of a stopped log directory that releases below metadata level 4 did not
     /// write. Their other files have today's formats.
-    pub(crate) fn revert_to_old_layout(&self) {
+    pub fn revert_to_old_layout(&self) {
         self.remove_matching(&["ottla-copy.", "ottla-receipts.", "ottla-manifest", "ottla-scrub"]);
     }
 
@@ -245,7 +245,7 @@ mod tests {
     use std::io::IoSlice;
 
     use super::*;
-    use crate::log::fs::dir::{Dir, Open, read_all, replace};
+    use crate::fs::dir::{Dir, Open, read_all, replace};
 
     fn write(dir: &SimDir, position: u64, bytes: &[u8]) -> std::io::Result<()> {
         let file = dir.open("a", Open::Existing)?;

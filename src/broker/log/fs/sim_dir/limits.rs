@@ -23,17 +23,17 @@ impl SimDir {
     }
 
     /// Makes the volume report no size, like ramfs.
-    pub(crate) fn hide_size(&self) {
+    pub fn hide_size(&self) {
         self.0.lock().hides_size = true;
     }
 
     #[cfg(test)]
-    pub(in crate::log) fn ignore_sync_all(&self) {
+    pub(crate) fn ignore_sync_all(&self) {
         self.0.lock().ignores_sync_all = true;
     }
 
     #[cfg(test)]
-    pub(in crate::log) fn defer_freeing(&self) {
+    pub(crate) fn defer_freeing(&self) {
         self.0.lock().defers_freeing = true;
     }
 }

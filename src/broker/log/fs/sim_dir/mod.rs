@@ -325,7 +325,7 @@ impl SimDir {
     }
 
     #[cfg(test)]
-    pub(in crate::log) fn take_released_bytes(&self) -> u64 {
+    pub(crate) fn take_released_bytes(&self) -> u64 {
         std::mem::take(&mut self.0.lock().released_bytes)
     }
 
@@ -341,9 +341,8 @@ impl SimDir {
         self.0.lock().descriptor_failures
     }
 
-    /// How many reads of files there have been.
-    #[cfg(test)]
-    pub(crate) fn reads(&self) -> u64 {
+    /// The number of file reads so far.
+    pub fn reads(&self) -> u64 {
         self.operations(SimOperation::Read)
     }
 

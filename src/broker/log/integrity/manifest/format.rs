@@ -6,7 +6,7 @@ use bytes::{Buf, BufMut};
 use ottla_core::base::{LeaderEpoch, Offset, TopicId};
 
 use super::MANIFEST;
-use crate::log::{
+use crate::{
     arrivals::Arrivals,
     epochs::Epochs,
     integrity::{damage::LostTail, summary::SegmentSummary},
@@ -21,39 +21,39 @@ const EVICTED: &str = ".evicted-";
 
 /// What a log must hold. It may hold more beyond `end`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::log) struct Manifest {
-    pub(in crate::log) topic_id: TopicId,
-    pub(in crate::log) mirror: MirrorEpochs,
+pub(crate) struct Manifest {
+    pub(crate) topic_id: TopicId,
+    pub(crate) mirror: MirrorEpochs,
     /// Records below it were deleted deliberately.
-    pub(in crate::log) start: Offset,
+    pub(crate) start: Offset,
     /// The records from `start` to this offset were evicted. Zero if none were.
-    pub(in crate::log) evicted_below: Offset,
+    pub(crate) evicted_below: Offset,
     /// The incarnation of the stored copy that has them.
-    pub(in crate::log) evicted_to: u64,
+    pub(crate) evicted_to: u64,
     /// None of them is newer than this. Evictions below metadata level 5 did not store it.
-    pub(in crate::log) evicted_newest_ms: Option<i64>,
+    pub(crate) evicted_newest_ms: Option<i64>,
     /// Records below it are synced in their segments.
-    pub(in crate::log) end: Offset,
-    pub(in crate::log) lost_tail: Option<LostTail>,
+    pub(crate) end: Offset,
+    pub(crate) lost_tail: Option<LostTail>,
     /// The leader epochs that start below `end`.
-    pub(in crate::log) epochs: Epochs,
+    pub(crate) epochs: Epochs,
     /// The segments that start below `end`.
-    pub(in crate::log) segments: Vec<Listed>,
+    pub(crate) segments: Vec<Listed>,
     /// When the records below `end` arrived.
-    pub(in crate::log) arrivals: Arrivals,
+    pub(crate) arrivals: Arrivals,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::log) struct Listed {
-    pub(in crate::log) base: Offset,
+pub(crate) struct Listed {
+    pub(crate) base: Offset,
     /// The last segment may have grown since.
-    pub(in crate::log) summary: Option<SegmentSummary>,
-    pub(in crate::log) is_damaged: bool,
+    pub(crate) summary: Option<SegmentSummary>,
+    pub(crate) is_damaged: bool,
 }
 
 impl Manifest {
     /// A manifest that every set of segments satisfies.
-    pub(in crate::log) fn empty(topic_id: TopicId, mirror: MirrorEpochs) -> Self {
+    pub(crate) fn empty(topic_id: TopicId, mirror: MirrorEpochs) -> Self {
         Self {
             topic_id,
             mirror,
@@ -163,22 +163,22 @@ impl Manifest {
 /// copy of the manifest, and preserves the log's offset range, its evicted range and a lost tail
 /// if the manifest is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::log) struct Stamp {
+pub(crate) struct Stamp {
     pub(super) generation: u64,
     /// The base offset of the first segment, or `end` if the manifest lists none.
-    pub(in crate::log) first: Offset,
-    pub(in crate::log) end: Offset,
-    pub(in crate::log) has_lost_tail: bool,
+    pub(crate) first: Offset,
+    pub(crate) end: Offset,
+    pub(crate) has_lost_tail: bool,
     evicted: Option<(Offset, Offset, u64)>,
 }
 
 impl Stamp {
     /// The evicted offsets, and the incarnation of the stored copy that has them.
-    pub(in crate::log) fn evicted(self) -> Option<(Range<Offset>, u64)> {
+    pub(crate) fn evicted(self) -> Option<(Range<Offset>, u64)> {
         self.evicted.map(|(start, end, to)| (start..end, to))
     }
 
-    pub(in crate::log) fn parse(name: &str) -> Option<Self> {
+    pub(crate) fn parse(name: &str) -> Option<Self> {
         let (name, evicted) = match name.split_once(EVICTED) {
             Some((name, range)) => {
                 let (start, rest) = range.split_once('-')?;

@@ -17,9 +17,9 @@ use std::{
 use ottla_core::base::Offset;
 use parking_lot::Mutex;
 
-pub(in crate::log) use self::format::{Listed, Manifest, Stamp};
+pub(crate) use self::format::{Listed, Manifest, Stamp};
 use super::summary::SegmentSummary;
-use crate::log::{
+use crate::{
     error::{LogError, Operation},
     fs::{
         dir::{Dir, Entry, Open, read_all},
@@ -29,23 +29,23 @@ use crate::log::{
     segment::Kind,
 };
 
-pub(in crate::log) const MANIFEST: &str = "ottla-manifest";
+pub(crate) const MANIFEST: &str = "ottla-manifest";
 
 /// The manifest as it was found in a log's directory.
 #[derive(Debug, Default)]
-pub(in crate::log) struct Loaded {
-    pub(in crate::log) manifest: Option<Manifest>,
+pub(crate) struct Loaded {
+    pub(crate) manifest: Option<Manifest>,
     /// Why the log has no manifest although it once had one.
-    pub(in crate::log) problem: Option<String>,
+    pub(crate) problem: Option<String>,
     /// Of the latest write.
-    pub(in crate::log) stamp: Option<Stamp>,
+    pub(crate) stamp: Option<Stamp>,
     /// The end offset in the manifest, if that is an older copy.
-    pub(in crate::log) restored_end: Option<Offset>,
+    pub(crate) restored_end: Option<Offset>,
 }
 
 impl Loaded {
     /// Changes nothing. `entries` are those of the log's directory.
-    pub(in crate::log) fn read(dir: &dyn Dir, log: &str, entries: &[Entry]) -> Self {
+    pub(crate) fn read(dir: &dyn Dir, log: &str, entries: &[Entry]) -> Self {
         let stamp = stamps(entries).max();
         let unusable = |problem: String| Self { problem: Some(problem), stamp, ..Self::default() };
         if !entries.iter().any(|entry| entry.name == MANIFEST) {
@@ -71,7 +71,7 @@ fn stamps(entries: &[Entry]) -> impl Iterator<Item = Stamp> {
 
 /// Writes a log's manifest.
 #[derive(Debug, Default)]
-pub(in crate::log) struct ManifestFile {
+pub(crate) struct ManifestFile {
     /// Held over each write.
     stamps: Mutex<Stamps>,
     exists: AtomicBool,
@@ -108,7 +108,7 @@ impl Stamps {
 
 impl ManifestFile {
     /// Leaves exactly the stamp of the latest write in the directory.
-    pub(in crate::log) fn open(
+    pub(crate) fn open(
         disk: &Disk,
         log: &str,
         entries: &[Entry],
@@ -130,12 +130,12 @@ impl ManifestFile {
         })
     }
 
-    pub(in crate::log) fn exists(&self) -> bool {
+    pub(crate) fn exists(&self) -> bool {
         self.exists.load(Ordering::Acquire)
     }
 
     /// Durably replaces the manifest. `build` runs under the lock, so no older state overwrites it.
-    pub(in crate::log) fn write(
+    pub(crate) fn write(
         &self,
         disk: &Disk,
         log: &str,
@@ -157,12 +157,12 @@ impl ManifestFile {
 
 impl Log {
     /// Makes the next flush or clean shutdown write the manifest. Does no I/O.
-    pub(in crate::log) fn note_summaries_changed(&self) {
+    pub(crate) fn note_summaries_changed(&self) {
         self.manifest.is_stale.store(true, Ordering::Release);
     }
 
     /// A log with a single segment needs no manifest before its first clean shutdown.
-    pub(in crate::log) fn is_manifest_stale(&self, segments: usize) -> bool {
+    pub(crate) fn is_manifest_stale(&self, segments: usize) -> bool {
         if self.manifest.exists() {
             self.manifest.is_stale.load(Ordering::Acquire)
         } else {
@@ -171,7 +171,7 @@ impl Log {
     }
 
     /// Describes what is synced. If `is_closing`, that is the whole log.
-    pub(in crate::log) fn describe(&self, is_closing: bool) -> Manifest {
+    pub(crate) fn describe(&self, is_closing: bool) -> Manifest {
         let (topic_id, state) = (self.topic_id(), self.state.read());
         let empty =
             Manifest { lost_tail: state.lost_tail, ..Manifest::empty(topic_id, state.mirror) };
@@ -202,20 +202,20 @@ impl Log {
     }
 
     /// The caller holds one of the locks of [`Self::halt`].
-    pub(in crate::log) fn write_manifest(&self) -> Result<(), LogError> {
+    pub(crate) fn write_manifest(&self) -> Result<(), LogError> {
         // The next clean shutdown must add the active segment's summary again.
         self.state.write().opened_clean_at = None;
         self.manifest.write(&self.disk, &self.name, || self.describe(false))
     }
 
     /// Writes the manifest if it lists offsets from `end` on, which the log's state no longer has.
-    pub(in crate::log) fn lower_manifest(&self, end: Offset) -> Result<(), LogError> {
+    pub(crate) fn lower_manifest(&self, end: Offset) -> Result<(), LogError> {
         let written = self.manifest.stamps.lock().written;
         if written.is_some_and(|stamp| stamp.end > end) { self.write_manifest() } else { Ok(()) }
     }
 
     /// Writes the manifest of a closed log to a temporary file, without a sync.
-    pub(in crate::log) fn stage_manifest(&self) -> Result<(), LogError> {
+    pub(crate) fn stage_manifest(&self) -> Result<(), LogError> {
         let (manifest, mut stamps) = (self.describe(true), self.manifest.stamps.lock());
         let (stamp, path) = (stamps.next(&manifest), format!("{}/{MANIFEST}.tmp", self.name));
         let bytes = manifest.encode(stamp.generation);
@@ -228,7 +228,7 @@ impl Log {
     /// Renames the staged manifest once the volume is synced. If a power cut undoes the rename, the
     /// previous manifest is still true. The stamp's rename must not survive without it: the journals of
     /// ext4 and XFS keep that order, although POSIX does not require it.
-    pub(in crate::log) fn commit_manifest(&self) -> Result<(), LogError> {
+    pub(crate) fn commit_manifest(&self) -> Result<(), LogError> {
         let mut stamps = self.manifest.stamps.lock();
         let Some(stamp) = stamps.staged.take() else { return Ok(()) };
         let path = format!("{}/{MANIFEST}", self.name);
@@ -239,7 +239,7 @@ impl Log {
     /// Rewrites the manifest if it is stale or not the one that was last written. The caller holds
     /// the files' lock and the `Flusher`, also while it lists `entries`: `readdir` can miss a stamp that is being
     /// renamed (POSIX).
-    pub(in crate::log) fn scrub_manifest(&self, entries: &[Entry]) -> Result<(), LogError> {
+    pub(crate) fn scrub_manifest(&self, entries: &[Entry]) -> Result<(), LogError> {
         let (name, written) = (&*self.name, self.manifest.stamps.lock().written);
         let loaded =
             self.disk.run(Operation::Read, name, |dir| Ok(Loaded::read(dir, name, entries)))?;
@@ -257,7 +257,7 @@ impl Log {
 
 /// Checks the manifest of a log that is not open, and changes nothing. Returns the summaries that the
 /// segments must match, by base offset, and a description of each problem.
-pub(in crate::log) fn inspect(
+pub(crate) fn inspect(
     dir: &dyn Dir,
     log: &str,
     is_clean: bool,

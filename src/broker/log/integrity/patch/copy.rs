@@ -12,7 +12,7 @@ use bytes::Bytes;
 use ottla_core::base::Offset;
 
 use super::{Patch, PatchError};
-use crate::log::{
+use crate::{
     integrity::summary::{Digest, SegmentSummary, batch_hash},
     segment::header,
 };
@@ -27,7 +27,7 @@ pub(super) struct Original {
 impl Patch {
     /// [`Self::append`] for batches of a copy. This or [`Self::commit`] fails with
     /// [`PatchError::Differs`] if the copy may be compacted differently.
-    pub(crate) fn append_copy(&mut self, batches: &[Bytes]) -> Result<(), PatchError> {
+    pub fn append_copy(&mut self, batches: &[Bytes]) -> Result<(), PatchError> {
         if self.original.is_none() && self.may_have_gaps() {
             match self.old.summary().filter(|summary| summary.end == self.end) {
                 Some(summary) => self.original = Some(self.read_original(&summary)),

@@ -15,7 +15,7 @@ use ottla_core::{
     protocol::batch::{Batch, Record},
 };
 
-use crate::log::{
+use crate::{
     cleanup::clean::{empty, rebuild, records},
     error::Damage,
     producers::ActiveProducer,
@@ -48,7 +48,7 @@ struct Open {
 
 /// Scans every batch from the range's start to the log's end, in order.
 #[derive(Debug)]
-pub(crate) struct LiveScan {
+pub struct LiveScan {
     /// Shortened once the keys have used up `free_bytes`.
     range: Range<Offset>,
     free_bytes: usize,
@@ -59,9 +59,9 @@ pub(crate) struct LiveScan {
 }
 
 /// The result of a [`LiveScan`].
-pub(crate) struct LiveRecords {
+pub struct LiveRecords {
     /// The end of the offsets that it can filter.
-    pub(crate) end: Offset,
+    pub end: Offset,
     committed: Offset,
     /// Only records below this offset supersede others, as in a compaction.
     stable: Offset,
@@ -79,13 +79,13 @@ impl Versions {
 
 impl LiveScan {
     /// Covers at least one batch of `range`, and as many as have about `max_bytes` of keys.
-    pub(crate) fn new(range: Range<Offset>, max_bytes: usize, active: &[ActiveProducer]) -> Self {
+    pub fn new(range: Range<Offset>, max_bytes: usize, active: &[ActiveProducer]) -> Self {
         let last_batches = active.iter().map(|producer| (producer.producer_id, None)).collect();
         let (keys, open, outcomes) = Default::default();
         Self { range, free_bytes: max_bytes.max(1), keys, open, outcomes, last_batches }
     }
 
-    pub(crate) fn push(&mut self, batch: &Batch) -> Result<(), Damage> {
+    pub fn push(&mut self, batch: &Batch) -> Result<(), Damage> {
         if self.free_bytes == 0 {
             self.range.end = self.range.end.min(batch.base_offset());
         }
@@ -136,7 +136,7 @@ impl LiveScan {
     }
 
     /// `committed` is at least the copy's end, and the offset up to which the log is compacted.
-    pub(crate) fn finish(self, committed: Offset) -> LiveRecords {
+    pub fn finish(self, committed: Offset) -> LiveRecords {
         let Self { range, keys, open, outcomes, last_batches, .. } = self;
         let stable = open.values().map(|txn| txn.first_offset).fold(committed, Offset::min);
         LiveRecords { end: range.end, committed, stable, keys, outcomes, last_batches }
@@ -145,7 +145,7 @@ impl LiveScan {
 
 impl LiveRecords {
     /// What remains of these batches of the range. Those from [`Self::end`] on are left out.
-    pub(crate) fn filter_all(&self, batches: Vec<Bytes>) -> Result<Vec<Bytes>, Damage> {
+    pub fn filter_all(&self, batches: Vec<Bytes>) -> Result<Vec<Bytes>, Damage> {
         let mut kept = Vec::new();
         for mut bytes in batches {
             let batch = Batch::split_from(&mut bytes)?;

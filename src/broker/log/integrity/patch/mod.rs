@@ -22,7 +22,7 @@ use ottla_core::{
     protocol::batch::{Batch, BatchBuilder, BatchOptions, Header},
 };
 
-pub(crate) use self::live::{LiveRecords, LiveScan};
+pub use self::live::{LiveRecords, LiveScan};
 use self::{
     copy::Original,
     survey::{Run, Survey},
@@ -31,7 +31,7 @@ use super::{
     summary::{Digest, batch_hash},
     suspect::SuspectFile,
 };
-use crate::log::{
+use crate::{
     cleanup::{clean::Outcome, output::Output, swap::PATCH},
     epochs::Epochs,
     error::{Damage, LogError, Operation},
@@ -46,7 +46,7 @@ const SEGMENT_MAX_BYTES: u64 = i32::MAX as u64;
 
 /// Why a patch cannot continue.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum PatchError {
+pub enum PatchError {
     #[error(transparent)]
     Log(#[from] LogError),
     #[error("the damaged range was truncated, deleted or repaired meanwhile")]
@@ -66,7 +66,7 @@ pub(crate) enum PatchError {
 }
 
 /// A replacement for one damaged segment. All calls block. Dropping it abandons the replacement.
-pub(crate) struct Patch {
+pub struct Patch {
     log: Arc<Log>,
     old: Arc<Segment>,
     /// The base offset of the next segment.
@@ -98,7 +98,7 @@ pub(crate) struct Patch {
 impl Log {
     /// Starts to replace one of [`Self::damaged_ranges`]. Reads the damaged file, and makes its intact
     /// parts readable.
-    pub(crate) fn begin_patch(
+    pub fn begin_patch(
         self: &Arc<Self>,
         range: Range<Offset>,
         now_ms: i64,
@@ -165,13 +165,13 @@ impl Log {
 
 impl Patch {
     /// The offsets that are still needed from another replica.
-    pub(crate) fn missing(&self) -> Range<Offset> {
+    pub fn missing(&self) -> Range<Offset> {
         self.missing.clone()
     }
 
     /// Adds ascending batches of another replica, and skips those outside [`Self::missing`]. After
     /// [`PatchError::Invalid`], none was added and the patch remains usable.
-    pub(crate) fn append(&mut self, batches: &[Bytes]) -> Result<(), PatchError> {
+    pub fn append(&mut self, batches: &[Bytes]) -> Result<(), PatchError> {
         let (mut accepted, mut expected) = (Vec::new(), self.written_end.max(self.prefix_end));
         for bytes in batches {
             let header = header::parse(bytes)?;
@@ -223,7 +223,7 @@ impl Patch {
 
     /// Swaps the new segment in and quarantines the damaged file. The caller asserts that the rest of
     /// [`Self::missing`] has no batches.
-    pub(crate) fn commit(mut self) -> Result<(), PatchError> {
+    pub fn commit(mut self) -> Result<(), PatchError> {
         self.copy_own(self.written_end..self.prefix_end)?;
         self.close_deleted(self.missing.end)?;
         self.copy_own(self.missing.end..self.end)?;

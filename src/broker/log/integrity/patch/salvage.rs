@@ -13,9 +13,7 @@ use ottla_core::{
 use tracing::{error, warn};
 
 use super::{Patch, PatchError};
-use crate::log::{
-    integrity::damage::unless_corrupt, producers::ActiveProducer, segment::scan::Found,
-};
+use crate::{integrity::damage::unless_corrupt, producers::ActiveProducer, segment::scan::Found};
 
 /// A transaction that may have ended in a gap.
 struct Interrupted {
@@ -26,10 +24,7 @@ struct Interrupted {
 
 impl Patch {
     /// Adds the old file's intact batches in `offsets`, and returns the offsets that are lost.
-    pub(crate) fn salvage(
-        &mut self,
-        offsets: Range<Offset>,
-    ) -> Result<Vec<Range<Offset>>, PatchError> {
+    pub fn salvage(&mut self, offsets: Range<Offset>) -> Result<Vec<Range<Offset>>, PatchError> {
         self.copy_own(self.written_end..self.prefix_end)?;
         let offsets = offsets.start.max(self.missing.start)..offsets.end.min(self.missing.end);
         let (mut lost, mut from) = (Vec::new(), offsets.start);

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
 use ottla_core::base::Offset;
 
-use crate::log::{
+use crate::{
     epochs::Epochs,
     error::LogError,
     integrity::{
@@ -41,22 +41,18 @@ impl Run {
 }
 
 #[derive(Debug)]
-pub(in crate::log) struct Survey {
-    pub(in crate::log) file: Arc<SuspectFile>,
+pub(crate) struct Survey {
+    pub(crate) file: Arc<SuspectFile>,
     /// The marks of each run that is certainly complete and unchanged, in order.
-    pub(in crate::log) intact_parts: Vec<Arc<[Mark]>>,
+    pub(crate) intact_parts: Vec<Arc<[Mark]>>,
     pub(super) runs: Vec<Run>,
     /// The segment's offsets, without a prefix and a suffix that are certainly complete and unchanged.
-    pub(in crate::log) missing: Range<Offset>,
+    pub(crate) missing: Range<Offset>,
 }
 
 impl Log {
     /// Reads the whole file of a damaged segment that ends at `end`.
-    pub(in crate::log) fn survey(
-        &self,
-        segment: &Segment,
-        end: Offset,
-    ) -> Result<Survey, LogError> {
+    pub(crate) fn survey(&self, segment: &Segment, end: Offset) -> Result<Survey, LogError> {
         let summary = segment.summary().filter(|summary| summary.end == end);
         segment.write_buffer(&self.disk)?;
         let file = SuspectFile::open(&self.disk, segment.path(Kind::Log))?;
@@ -71,7 +67,7 @@ impl Log {
 
 impl Survey {
     /// The base offset of the intact batch that contains `offset`, or else `offset`.
-    pub(in crate::log) fn batch_start(&self, offset: Offset) -> Offset {
+    pub(crate) fn batch_start(&self, offset: Offset) -> Offset {
         let runs = self.runs.iter().filter(|run| run.offsets.contains(&offset));
         let mut batches =
             runs.flat_map(|run| self.file.scan(run.bytes.clone()).map_while(Result::ok));

@@ -4,7 +4,7 @@ use bytes::Buf as _;
 use ottla_core::base::{Offset, TopicId};
 use uuid::Uuid;
 
-use crate::log::error::Damage;
+use crate::error::Damage;
 
 /// The unit of all writes, which suits direct I/O on any disk.
 pub(super) const BLOCK_BYTES: usize = 4096;

@@ -6,7 +6,7 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use super::{FILES, receipts, survey::starts_frame, writer::Generation};
-use crate::log::{
+use crate::{
     directory::LogDirectory,
     error::{LogError, Operation},
     fs::{
@@ -54,13 +54,13 @@ impl Check {
 
 impl LogDirectory {
     /// Whether [`Self::check_journal`] has files to check. Does no I/O.
-    pub(crate) fn is_journal_in_use(&self) -> bool {
+    pub fn is_journal_in_use(&self) -> bool {
         self.disk.journal.has_active.load(Ordering::Acquire) || self.has_retired_journal()
     }
 
     /// Called every second. Replaces detached files, even if no commit follows, and syncs the new
     /// receipts. Commits do not wait for that sync. Blocks.
-    pub(crate) fn check_journal(&self) -> Result<(), LogError> {
+    pub fn check_journal(&self) -> Result<(), LogError> {
         self.replace_detached_journal()?;
         let (disk, writer) = (&*self.disk, &self.disk.journal.writer);
         let checks: Vec<_> = writer.lock().generations().map(Check::begin).collect();

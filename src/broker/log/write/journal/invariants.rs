@@ -57,7 +57,7 @@ impl Writer {
 mod tests {
     use std::slice;
 
-    use crate::log::{
+    use crate::{
         SimDir,
         tests::{batch, client, create, directory, small},
     };

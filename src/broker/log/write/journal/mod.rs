@@ -38,12 +38,12 @@ use self::{
     format::{BLOCK_BYTES, ENTRIES_MAX_BYTES, ENTRY_OVERHEAD_MAX_BYTES, FrameBuilder},
     writer::{Generation, JournaledLog, Writer, sync, write},
 };
-pub(in crate::log) use self::{
+pub(crate) use self::{
     receipts::FILES as RECEIPT_FILES,
     survey::{Survey, inspect},
 };
 use super::durable::Unflushed;
-use crate::log::{
+use crate::{
     directory::LogDirectory,
     error::{LogError, Operation},
     fs::disk::Disk,
@@ -53,7 +53,7 @@ use crate::log::{
 /// The journal's files, in the root of the log directory.
 const FILES: [&str; 2] = ["ottla-journal.0", "ottla-journal.1"];
 /// The bound for [`Disk::discard_journaled`] that covers a whole log.
-pub(in crate::log) const ALL_SEGMENTS: Offset = Offset(i64::MAX);
+pub(crate) const ALL_SEGMENTS: Offset = Offset(i64::MAX);
 /// A log with more unflushed bytes syncs its segment, until the directory gets another limit.
 const APPEND_DEFAULT_MAX_BYTES: u64 = 256 << 10;
 /// The highest value of that limit; see [`LogDirectory::set_journal_append_max`].
@@ -63,13 +63,13 @@ const VOLUME_DIVISOR: u64 = 50;
 
 /// A planted bug; see [`Planted`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::log) enum Bug {
+pub(crate) enum Bug {
     AcknowledgeBeforeSync,
     /// A segment's sync leaves out its write buffer.
     SyncWithoutBuffer,
 }
 
-pub(in crate::log) fn is_planted(bug: Bug) -> bool {
+pub(crate) fn is_planted(bug: Bug) -> bool {
     let names = [
         (Bug::AcknowledgeBeforeSync, "acknowledge-before-journal-sync"),
         (Bug::SyncWithoutBuffer, "sync-without-write-buffer"),
@@ -79,7 +79,7 @@ pub(in crate::log) fn is_planted(bug: Bug) -> bool {
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(in crate::log) struct Journal {
+pub(crate) struct Journal {
     /// Held over each write and its sync, so async tasks must not take it.
     writer: Mutex<Writer>,
     /// Held while a retired file is reclaimed. Taken before `writer`.
@@ -99,7 +99,7 @@ pub(in crate::log) struct Journal {
 /// What the directory's state records of a file in use, so that replay notices a missing, truncated
 /// or older file. Ordinary commits do not update it.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(in crate::log) struct Anchor {
+pub(crate) struct Anchor {
     generation: u64,
     salt: u64,
     /// The synced frames reach at least this far.
@@ -147,7 +147,7 @@ fn remove_files(disk: &Disk, slots: impl IntoIterator<Item = usize>) -> Result<(
 
 impl Disk {
     /// Whether the journal has valid entries for `log`.
-    pub(in crate::log) fn has_journaled(&self, log: &str) -> bool {
+    pub(crate) fn has_journaled(&self, log: &str) -> bool {
         self.journal.writer.lock().generations().any(|generation| generation.logs.contains_key(log))
     }
 
@@ -155,7 +155,7 @@ impl Disk {
     /// `below`. If there are any, `sync` first makes durable what must outlive them.
     ///
     /// The caller ensures that no new entry is written for these segments.
-    pub(in crate::log) fn discard_journaled(
+    pub(crate) fn discard_journaled(
         &self,
         log: &str,
         below: Offset,
@@ -195,7 +195,7 @@ impl Disk {
 
 impl Log {
     /// Whether the journal can currently flush this log. Does no I/O.
-    pub(crate) fn fits_journal(&self) -> bool {
+    pub fn fits_journal(&self) -> bool {
         self.disk.journal.is_enabled.load(Ordering::Acquire) && self.journal_entry().is_some()
     }
 
@@ -228,12 +228,12 @@ impl LogDirectory {
     }
 
     /// Sets the most unflushed bytes of one log that a commit takes. Does no I/O.
-    pub(crate) fn set_journal_append_max(&self, bytes: u64) {
+    pub fn set_journal_append_max(&self, bytes: u64) {
         self.disk.journal.append_max_bytes.store(bytes.min(APPEND_MAX_BYTES), Ordering::Relaxed);
     }
 
     /// The size of all appends that the journal has made durable. Does no I/O.
-    pub(crate) fn journaled_bytes(&self) -> u64 {
+    pub fn journaled_bytes(&self) -> u64 {
         self.disk.journal.committed_bytes.load(Ordering::Relaxed)
     }
 
@@ -308,19 +308,19 @@ impl LogDirectory {
     }
 
     /// How full the active journal file is. Does no I/O.
-    pub(crate) fn journal_fill_percent(&self) -> u64 {
+    pub fn journal_fill_percent(&self) -> u64 {
         self.disk.journal.fill_percent.load(Ordering::Relaxed)
     }
 
     /// Retires the active journal file, unless the other one is still in use.
-    pub(crate) fn retire_journal(&self) {
+    pub fn retire_journal(&self) {
         let mut writer = self.disk.journal.writer.lock();
         writer.retire();
         self.disk.journal.publish(&writer);
     }
 
     /// The logs that must be synced before the retired file is freed.
-    pub(crate) fn retired_logs(&self) -> Vec<Weak<Log>> {
+    pub fn retired_logs(&self) -> Vec<Weak<Log>> {
         let writer = self.disk.journal.writer.lock();
         let logs = writer.retired.iter().flat_map(Generation::unsynced_logs);
         logs.map(|log| Arc::downgrade(&log)).collect()
@@ -337,7 +337,7 @@ impl LogDirectory {
     }
 
     /// Like [`Self::reclaim_journal`], but leaves an active file alone.
-    pub(crate) fn reclaim_retired_journal(&self) -> Result<(), LogError> {
+    pub fn reclaim_retired_journal(&self) -> Result<(), LogError> {
         let (disk, journal) = (&*self.disk, &self.disk.journal);
         // A clean shutdown closes logs before it syncs them, and they must not count as deleted.
         let _open = self.stay_open("the journal")?;
@@ -368,7 +368,7 @@ impl LogDirectory {
     }
 
     /// Removes the journal at a clean shutdown, after every log is closed and synced.
-    pub(in crate::log) fn remove_journal(&self) -> Result<(), LogError> {
+    pub(crate) fn remove_journal(&self) -> Result<(), LogError> {
         let journal = &self.disk.journal;
         let mut writer = journal.writer.lock();
         journal.is_enabled.store(false, Ordering::Release);

@@ -19,10 +19,10 @@ use ottla_core::base::{HashMap, Offset, TopicId};
 use uuid::Uuid;
 
 use super::format::{BLOCK_BYTES, FRAME_HEADER_BYTES, decode_frame_header, frame_header};
-use crate::log::fs::dir::{Dir, File, Open, read_exact_at};
+use crate::fs::dir::{Dir, File, Open, read_exact_at};
 
 /// The receipts of each journal file, in the root of the log directory.
-pub(in crate::log) const FILES: [&str; 2] = ["ottla-receipts.0", "ottla-receipts.1"];
+pub(crate) const FILES: [&str; 2] = ["ottla-receipts.0", "ottla-receipts.1"];
 
 const NAME: u8 = 1;
 const DISCARD: u8 = 2;
@@ -196,7 +196,7 @@ fn take_name(body: &mut &[u8]) -> Option<Arc<str>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::{SimDir, fs::dir::read_all};
+    use crate::{SimDir, fs::dir::read_all};
 
     const FIXTURE: &str = "../../tests/release/fixtures/metadata-version-5-receipts.txt";
     const SALT: u64 = 0x0102_0304_0506_0708;

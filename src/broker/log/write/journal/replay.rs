@@ -20,7 +20,7 @@ use super::{
     survey::{Survey, Surveyed},
     targets::Targets,
 };
-use crate::log::{
+use crate::{
     directory::{LogDirectory, inventory::ExpectedLog, is_log_name, relocation::Relocations},
     error::{Damage, LogError, Operation},
     segment::header,
@@ -49,7 +49,7 @@ struct Replay<'a> {
 
 impl LogDirectory {
     /// Reads the journal while the directory opens, and changes nothing.
-    pub(in crate::log) fn survey_journal(&self) -> Result<Survey, LogError> {
+    pub(crate) fn survey_journal(&self) -> Result<Survey, LogError> {
         let disk = &*self.disk;
         // A clean shutdown removes the journal, so any file is stale then.
         let anchors = (self.found.has_state || self.was_clean()).then(|| disk.state().journal);
@@ -74,7 +74,7 @@ impl LogDirectory {
     }
 
     /// Restores the journaled appends to their segments, syncs those, and removes the journal.
-    pub(in crate::log) fn replay_journal(
+    pub(crate) fn replay_journal(
         &self,
         survey: &Survey,
         relocations: &Relocations<'_>,

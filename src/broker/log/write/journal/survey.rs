@@ -16,7 +16,7 @@ use super::{
     },
     receipts::{Receipts, Summary},
 };
-use crate::log::fs::dir::{Dir, File, Open, is_media_error};
+use crate::fs::dir::{Dir, File, Open, is_media_error};
 
 /// A failed read can take seconds, so the rest of a file counts as lost after this many.
 const READ_ERRORS_MAX: u32 = 32;
@@ -69,9 +69,9 @@ pub(super) type Sequence = (usize, usize);
 
 /// What the journal's files contain.
 #[derive(Default)]
-pub(in crate::log) struct Survey {
+pub(crate) struct Survey {
     /// The logs with entries, except those whose entries are all cancelled.
-    pub(in crate::log) logs: BTreeMap<String, TopicId>,
+    pub(crate) logs: BTreeMap<String, TopicId>,
     /// Oldest first.
     pub(super) frames: Vec<Surveyed>,
     /// The index of the first frame after the last gap.
@@ -257,7 +257,7 @@ fn read_header(file: &dyn File) -> Option<Option<Header>> {
 }
 
 /// Each damaged journal file with its problem.
-pub(in crate::log) fn inspect(
+pub(crate) fn inspect(
     dir: &dyn Dir,
     anchors: Option<[Option<Anchor>; 2]>,
 ) -> io::Result<Vec<(String, String)>> {

@@ -9,7 +9,7 @@ use ottla_core::base::Offset;
 use tracing::error;
 
 use super::format::Place;
-use crate::log::{
+use crate::{
     directory::{LogDirectory, ownership::list_log_files},
     error::{LogError, Operation},
     fs::{

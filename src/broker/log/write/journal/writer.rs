@@ -15,7 +15,7 @@ use super::{
     is_planted,
     receipts::{self, ReceiptWriter, Summary},
 };
-use crate::log::{
+use crate::{
     directory::space::{is_no_space, unless_no_space},
     error::{LogError, Operation},
     fs::{

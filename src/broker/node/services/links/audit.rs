@@ -5,17 +5,14 @@
 
 use std::sync::Arc;
 
+use ottla_access::audit::{Audit, Entry, Kind, Outcome, quoted, resource_name};
 use ottla_core::{
     base::TopicId,
     link::{Change, LinkId},
     security::{Principal, acl::Acl},
     service::ServiceName,
 };
-
-use crate::{
-    access::audit::{Audit, Entry, Kind, Outcome, quoted, resource_name},
-    control::metadata::{ConfigResource, MetadataImage},
-};
+use ottla_metadata::{ConfigResource, MetadataImage};
 
 /// A change in flight, which is recorded when this is dropped.
 pub(super) struct Pending<'a> {

@@ -5,23 +5,19 @@
 
 use std::sync::Arc;
 
+use ottla_cluster::view::Published;
 use ottla_core::{
     base::{LeaderEpoch, NodeId},
     link::Links,
 };
+use ottla_metadata::{MetadataImage, Topic};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-
-use crate::control::{
-    cluster::view::Published,
-    metadata::{MetadataImage, Topic},
-    quorum,
-};
 
 /// Dropping it closes the channel.
 pub(super) struct Feed {
     published: Published,
-    quorum: quorum::Handle,
+    quorum: ottla_quorum::Handle,
     sender: watch::Sender<Links>,
     seen: Mutex<Seen>,
 }
@@ -36,12 +32,12 @@ struct Seen {
 /// The quorum's leader, and whether that is this node.
 type Controller = (Option<NodeId>, bool);
 
-fn controller(status: &quorum::Status) -> Controller {
+fn controller(status: &ottla_quorum::Status) -> Controller {
     (status.leader().map(|leader| leader.node_id), status.is_leader())
 }
 
 impl Feed {
-    pub(super) fn new(published: Published, quorum: quorum::Handle) -> Self {
+    pub(super) fn new(published: Published, quorum: ottla_quorum::Handle) -> Self {
         let seen = Seen { image: published.image(), controller: controller(&quorum.status()) };
         let sender = watch::Sender::new(seen.image.links().clone());
         Self { published, quorum, sender, seen: Mutex::new(seen) }

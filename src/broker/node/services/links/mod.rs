@@ -13,6 +13,9 @@ use std::{
 };
 
 use futures::future::BoxFuture;
+use ottla_access::audit::Audit;
+use ottla_cluster::{LeaderError, view::Published};
+use ottla_controller::{ControllerRequest as _, LinkChangeRequest, replica_defaults};
 use ottla_core::{
     base::{NodeId, TopicPartition},
     config::{BrokerLayers, NodeConfig, Scope, TopicLayers, definition},
@@ -23,6 +26,8 @@ use ottla_core::{
     protocol::ResponseError,
     service::{Host, Service, ServiceName},
 };
+use ottla_metadata::ConfigResource;
+use ottla_observability::Registry;
 use tokio::{
     sync::watch,
     task::JoinSet,
@@ -31,17 +36,7 @@ use tokio::{
 
 use self::{feed::Feed, keyring::Keyring};
 use super::{ListenerExposure, Services};
-use crate::{
-    access::audit::Audit,
-    control::{
-        cluster::{LeaderError, view::Published},
-        controller::{ControllerRequest as _, LinkChangeRequest, replica_defaults},
-        metadata::ConfigResource,
-        quorum,
-    },
-    node::Node,
-    observability::Registry,
-};
+use crate::Node;
 
 impl Node {
     /// Starts the service of cluster links on the current runtime, like [`Node::start_service`].
@@ -96,7 +91,7 @@ struct NodeLinks {
     links: watch::Receiver<Links>,
     config: Arc<NodeConfig>,
     published: Published,
-    quorum: quorum::Handle,
+    quorum: ottla_quorum::Handle,
     audit: Audit,
     metrics: Registry,
     keyring: Keyring,

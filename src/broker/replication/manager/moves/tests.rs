@@ -1,16 +1,14 @@
 //! What comes in between as a move ends.
 
 use ottla_core::base::{DirectoryId, NodeId, Offset, TopicId};
+use ottla_log::{Dir as _, SimDir, SimFault, SimOperation};
+use ottla_metadata::{
+    Batch, directory,
+    records::{LeaderChange, PartitionChangeRecord, RegisterBrokerRecord},
+};
 
 use super::*;
-use crate::{
-    control::metadata::{
-        Batch, directory,
-        records::{LeaderChange, PartitionChangeRecord, RegisterBrokerRecord},
-    },
-    log::{Dir as _, SimDir, SimFault, SimOperation},
-    replication::tests::{DIRECTORY, NODE, append, image, opened},
-};
+use crate::tests::{DIRECTORY, NODE, append, image, opened};
 
 const OTHER: NodeId = NodeId(2);
 const AT: TopicPartition =

@@ -3,16 +3,12 @@
 use std::io::IoSlice;
 
 use ottla_core::base::{ClusterId, DirectoryId, NodeId, Offset};
+use ottla_log::{Dir as _, MetaProperties, Open, SimDir, directory::ownership::MARKED};
+use ottla_metadata::{Batch, records::RegisterBrokerRecord};
 use uuid::Uuid;
 
 use super::*;
-use crate::{
-    control::metadata::{Batch, records::RegisterBrokerRecord},
-    log::{
-        Dir as _, MetaProperties, Open, SimDir, directory::ownership::MARKED,
-    },
-    replication::tests::{DIRECTORY, INCARNATION, NODE, NOW_MS, append, image, opened},
-};
+use crate::tests::{DIRECTORY, INCARNATION, NODE, NOW_MS, append, image, opened};
 
 const TOPIC: TopicId = TopicId(Uuid::from_u128(7));
 const OTHER_TOPIC: TopicId = TopicId(Uuid::from_u128(8));

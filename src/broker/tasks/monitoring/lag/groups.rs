@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use ottla_coordinators::group::{CommittedOffsets, GROUP_STATES, GroupSummary};
+use ottla_observability::Render;
+
 use super::series::is_label;
-use crate::{
-    coordinators::group::{CommittedOffsets, GROUP_STATES, GroupSummary},
-    observability::Render,
-};
 
 #[derive(Debug, Default)]
 pub(super) struct GroupSeries {

@@ -27,7 +27,17 @@ use std::{
 };
 
 use futures::future::{join, join_all};
+use ottla_channels::share_channel::{ShareChannel, ShareStates};
+use ottla_cluster::{
+    Cluster,
+    reports::log_offsets::{OffsetRanges, Positions, Reported},
+    view::{DynamicConfig, Published},
+};
+use ottla_coordinators::group::{CommittedOffsets, Groups, Request, Response};
 use ottla_core::base::{Clock, NodeId, Offset, PartitionIndex, TopicPartition};
+use ottla_metadata::MetadataImage;
+use ottla_observability::{Labels, OTHER, Render};
+use ottla_replication::Partitions;
 use parking_lot::Mutex;
 use tokio::{
     sync::watch,
@@ -39,20 +49,6 @@ use self::{
     groups::GroupSeries,
     series::{GroupLags, LagSeries, PartitionLag},
     timestamps::TimestampReader,
-};
-use crate::{
-    channels::share_channel::{ShareChannel, ShareStates},
-    control::{
-        cluster::{
-            Cluster,
-            reports::log_offsets::{OffsetRanges, Positions, Reported},
-            view::{DynamicConfig, Published},
-        },
-        metadata::MetadataImage,
-    },
-    coordinators::group::{CommittedOffsets, Groups, Request, Response},
-    observability::{Labels, OTHER, Render},
-    replication::Partitions,
 };
 
 /// A refresh starts at each multiple of this wall time.
@@ -122,7 +118,7 @@ struct Commit<'a> {
 }
 
 /// Refreshes and renders the lag.
-pub(crate) struct GroupLag {
+pub struct GroupLag {
     config: DynamicConfig,
     published: Published,
     partitions: Arc<Partitions>,
@@ -132,7 +128,7 @@ pub(crate) struct GroupLag {
 
 impl GroupLag {
     /// Also serves the requests of peers for log offsets, until the result is dropped.
-    pub(crate) fn new(
+    pub fn new(
         config: DynamicConfig,
         published: Published,
         partitions: Arc<Partitions>,
@@ -165,7 +161,7 @@ impl GroupLag {
     }
 
     /// Refreshes the snapshot until the node stops.
-    pub(crate) async fn run(
+    pub async fn run(
         self: Arc<Self>,
         groups: Groups,
         shares: ShareChannel,

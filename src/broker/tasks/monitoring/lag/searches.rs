@@ -9,10 +9,9 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use ottla_cluster::reports::log_offsets::Position;
 use ottla_core::base::{LeaderEpoch, Offset, TopicPartition};
 use tokio::time::Instant;
-
-use crate::control::cluster::reports::log_offsets::Position;
 
 /// The bytes that a node decodes per refresh.
 const BUDGET_BYTES: usize = 128 << 20;

@@ -6,8 +6,7 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use ottla_core::base::{Offset, TopicPartition};
-
-use crate::observability::OTHER;
+use ottla_observability::OTHER;
 
 /// The longest group id in a label. An id can have 32 KiB, and each series repeats it.
 const GROUP_ID_MAX_BYTES: usize = 512;

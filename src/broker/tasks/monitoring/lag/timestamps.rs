@@ -6,22 +6,20 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::{join, join_all};
+use ottla_cluster::reports::log_offsets::{
+    OffsetRanges, Position, Positions, Reported, Timestamps,
+};
 use ottla_core::{
     base::Offset,
     protocol::batch::{Batch, RecordLimits},
 };
+use ottla_limits::stall::StallDetector;
+use ottla_metadata::MetadataImage;
+use ottla_replication::{Partition, Partitions};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::searches::{Key, Progress, Searches};
-use crate::{
-    control::{
-        cluster::reports::log_offsets::{OffsetRanges, Position, Positions, Reported, Timestamps},
-        metadata::MetadataImage,
-    },
-    limits::stall::StallDetector,
-    replication::{Partition, Partitions},
-};
 
 /// How long a request waits for reads.
 const WAIT_MAX: Duration = Duration::from_millis(400);

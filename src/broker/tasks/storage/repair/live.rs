@@ -4,15 +4,13 @@ use std::{ops::Range, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use ottla_core::{base::Offset, protocol::batch::Batch};
+use ottla_log::{LiveRecords, LiveScan, Log, PatchError, RepairSource, Surveys};
+use ottla_replication::Partition;
+use ottla_tiering::bucket::BucketError;
 
 use super::{
     round::RepairError,
     stored::{Found, Stored},
-};
-use crate::{
-    log::{LiveRecords, LiveScan, Log, PatchError, RepairSource, Surveys},
-    replication::Partition,
-    tiering::bucket::BucketError,
 };
 
 /// The memory for the keys of one scan. A range with more keys takes several scans.

@@ -17,7 +17,18 @@ use std::{
 };
 
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
+use ottla_cluster::{Cluster, view::Published};
 use ottla_core::base::{BrokerEpoch, Clock, NodeId, Offset, TopicPartition};
+use ottla_log::Surveys;
+use ottla_replication::{
+    Partitions,
+    repair::{Effect, Schedule},
+    split_log_name,
+};
+use ottla_tiering::{
+    bucket::Remote,
+    tier::{Key, Statuses},
+};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, Semaphore, mpsc, oneshot, watch},
@@ -28,19 +39,6 @@ use tracing::{debug, error};
 
 use self::round::{RepairError, Round};
 use super::tombstones::Tombstones;
-use crate::{
-    control::cluster::{Cluster, view::Published},
-    log::Surveys,
-    replication::{
-        Partitions,
-        repair::{Effect, Schedule},
-        split_log_name,
-    },
-    tiering::{
-        bucket::Remote,
-        tier::{Key, Statuses},
-    },
-};
 
 /// How often the task checks for returned peers and removed replicas.
 const TICK: Duration = Duration::from_secs(1);
@@ -51,7 +49,7 @@ const ACCEPTS_MAX: usize = 16;
 /// The limit on concurrent reads for peers, which share the read threads with consumers.
 const READS_MAX: usize = 4;
 
-pub(crate) struct Metrics {
+pub struct Metrics {
     damaged_ranges: Counter,
     repairs: Counter,
     copied_bytes: Counter,
@@ -60,7 +58,7 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         let count = |name: &'static str, help: &'static str| {
             describe_counter!(name, help);
             counter!(name)
@@ -89,17 +87,17 @@ impl Metrics {
 }
 
 /// The handles that repair uses.
-pub(crate) struct Repair {
-    pub(crate) node: NodeId,
-    pub(crate) partitions: Arc<Partitions>,
-    pub(crate) published: Published,
-    pub(crate) cluster: Cluster,
+pub struct Repair {
+    pub node: NodeId,
+    pub partitions: Arc<Partitions>,
+    pub published: Published,
+    pub cluster: Cluster,
     /// The object store, and the keys of its copies.
-    pub(crate) remote: Option<(Remote, Vec<Key>)>,
-    pub(crate) statuses: Arc<Statuses>,
-    pub(crate) tombstones: Arc<Tombstones>,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) metrics: Metrics,
+    pub remote: Option<(Remote, Vec<Key>)>,
+    pub statuses: Arc<Statuses>,
+    pub tombstones: Arc<Tombstones>,
+    pub clock: Arc<dyn Clock>,
+    pub metrics: Metrics,
 }
 
 /// The state that the task shares with its rounds and with the handlers of calls.
@@ -144,7 +142,7 @@ struct Task {
 
 impl Repair {
     /// Takes the replicas that opened with damage out of service, and returns the task.
-    pub(crate) fn start(self, stop: watch::Receiver<bool>) -> impl Future<Output = ()> {
+    pub fn start(self, stop: watch::Receiver<bool>) -> impl Future<Output = ()> {
         let reports = Arc::<Reports>::default();
         for directory in self.partitions.directories() {
             let reports = Arc::clone(&reports);

@@ -7,10 +7,17 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::join_all;
+use ottla_cluster::{ReplicaCallError, ReplicaRequest, ReplicaResponse, WantedRange};
 use ottla_core::{
     base::{BlockingStopped, DamageBug, NodeId, Offset, TopicPartition},
     protocol::batch::Batch,
 };
+use ottla_log::{Damage, LiveRecords, Patch, PatchError, Surveys};
+use ottla_replication::{
+    FetchError, Partition,
+    repair::{Offer, Offers, Step, subtract},
+};
+use ottla_tiering::bucket::{BucketError, ErrorKind};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
@@ -18,15 +25,6 @@ use super::{
     Outcome, Repair, Shared,
     live::{Scanned, Scanner},
     stored::{Found, Stored},
-};
-use crate::{
-    control::cluster::{ReplicaCallError, ReplicaRequest, ReplicaResponse, WantedRange},
-    log::{Damage, LiveRecords, Patch, PatchError, Surveys},
-    replication::{
-        FetchError, Partition,
-        repair::{Offer, Offers, Step, subtract},
-    },
-    tiering::bucket::{BucketError, ErrorKind},
 };
 
 const OFFER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -3,20 +3,18 @@
 use std::{ops::Range, sync::Arc};
 
 use futures::FutureExt as _;
+use ottla_cluster::{
+    REPLICA_STATES_MAX, ReplicaRequest, ReplicaResponse, ReplicaState, WantedRange,
+};
 use ottla_core::base::{BlockingStopped, Offset, TopicPartition};
+use ottla_log::{LogError, RepairSource};
+use ottla_replication::{
+    Partition,
+    repair::{Offer, shared_end},
+};
 use tokio::sync::oneshot;
 
 use super::{Accept, Shared, round::RepairError};
-use crate::{
-    control::cluster::{
-        REPLICA_STATES_MAX, ReplicaRequest, ReplicaResponse, ReplicaState, WantedRange,
-    },
-    log::{LogError, RepairSource},
-    replication::{
-        Partition,
-        repair::{Offer, shared_end},
-    },
-};
 
 /// The most bytes in a response, unless its first batch is larger.
 const CHUNK_BYTES: u32 = 1 << 20;

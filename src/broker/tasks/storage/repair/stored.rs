@@ -10,18 +10,16 @@ use ottla_core::{
     base::{LeaderEpoch, Offset},
     protocol::batch::{Batch, Header},
 };
+use ottla_metadata::TRANSACTION_TOPIC;
+use ottla_replication::{Partition, repair::shared_end};
+use ottla_tiering::{
+    bucket::{Bucket, BucketError, ErrorKind, Remote},
+    tier::{self, Chunk, Footer, FormatError, Key, LoadError, Manifest, Part, Place, Tail},
+};
 use tokio::time;
 use tracing::warn;
 
 use super::Repair;
-use crate::{
-    control::metadata::TRANSACTION_TOPIC,
-    replication::{Partition, repair::shared_end},
-    tiering::{
-        bucket::{Bucket, BucketError, ErrorKind, Remote},
-        tier::{self, Chunk, Footer, FormatError, Key, LoadError, Manifest, Part, Place, Tail},
-    },
-};
 
 /// The size of one download, rounded up to whole blocks.
 const RANGE_BYTES: u64 = 4 << 20;

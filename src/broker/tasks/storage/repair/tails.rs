@@ -6,6 +6,8 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use ottla_core::{base::TopicPartition, protocol::batch::Header};
+use ottla_replication::Partition;
+use ottla_tiering::bucket::BucketError;
 use tokio::time;
 use tracing::{debug, info, warn};
 
@@ -13,7 +15,6 @@ use super::{
     Repair, Shared, TICK,
     stored::{Found, Stored},
 };
-use crate::{replication::Partition, tiering::bucket::BucketError};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// How soon a tail that is still lost is looked up again.

@@ -3,16 +3,14 @@
 use std::time::Duration;
 
 use ottla_core::base::{Blocking, TokioClock};
+use ottla_metadata::records::{BootstrapSuperuserRecord, NoOpRecord, UserScramCredentialRecord};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::*;
 use crate::{
-    control::metadata::records::{BootstrapSuperuserRecord, NoOpRecord, UserScramCredentialRecord},
-    tiering::{
-        backup::{Leadership, Uploader},
-        bucket::Remote,
-    },
+    backup::{Leadership, Uploader},
+    bucket::Remote,
 };
 
 const INTERVAL: Duration = Duration::from_secs(60);

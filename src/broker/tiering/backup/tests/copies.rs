@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use ottla_core::base::TokioClock;
+use ottla_metadata::records::encode_record;
 use parking_lot::Mutex;
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 use tokio::{
@@ -12,13 +13,10 @@ use tokio::{
 
 use super::*;
 use crate::{
-    control::metadata::records::encode_record,
-    tiering::{
-        backup::{Duty, beat},
-        bucket::{
-            BucketError, CLAIM_KEY, CLAIM_LEASE, Claim, ErrorKind, Expected, Faults, HEARTBEAT_KEY,
-            Heartbeat, HeartbeatWriter, Keeper, Metadata, Position, Remote, Reply, StoredClaim,
-        },
+    backup::{Duty, beat},
+    bucket::{
+        BucketError, CLAIM_KEY, CLAIM_LEASE, Claim, ErrorKind, Expected, Faults, HEARTBEAT_KEY,
+        Heartbeat, HeartbeatWriter, Keeper, Metadata, Position, Remote, Reply, StoredClaim,
     },
 };
 

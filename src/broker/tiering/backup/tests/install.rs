@@ -10,16 +10,16 @@ use ottla_core::{
         RecordLimits,
     },
 };
+use ottla_log::{
+    Append, ExportCursor, ExportRequest, Log, LogConfig, LogDirectory, Origin, SimDir,
+};
+use ottla_metadata::{OFFSETS_TOPIC, records::PartitionChangeRecord, restore::OnDamage};
 
 use super::*;
 use crate::{
-    control::metadata::{OFFSETS_TOPIC, records::PartitionChangeRecord, restore::OnDamage},
-    log::{Append, ExportCursor, ExportRequest, Log, LogConfig, LogDirectory, Origin, SimDir},
-    tiering::{
-        backup::{Installation, LatestEnds, Replica},
-        bucket::Faults,
-        tier::{ChunkBuilder, Dropped, Garbage, ObjectId, Trailer},
-    },
+    backup::{Installation, LatestEnds, Replica},
+    bucket::Faults,
+    tier::{ChunkBuilder, Dropped, Garbage, ObjectId, Trailer},
 };
 
 const NEWER_KEY: &str = "the key that encrypts after a rotation";

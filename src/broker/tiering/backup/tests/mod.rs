@@ -11,6 +11,11 @@ use std::sync::Arc;
 use ottla_core::base::{
     ClusterId, LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId, TopicPartition,
 };
+use ottla_metadata::{
+    Batch, ConfigResource, MetadataImage, Record, Release, directory,
+    records::{ConfigRecord, PartitionRecord, TopicRecord},
+    remote,
+};
 use uuid::Uuid;
 
 use super::{
@@ -18,15 +23,8 @@ use super::{
     report::TopicReport,
 };
 use crate::{
-    control::metadata::{
-        Batch, ConfigResource, MetadataImage, Record, Release, directory,
-        records::{ConfigRecord, PartitionRecord, TopicRecord},
-        remote,
-    },
-    tiering::{
-        bucket::{Bucket, Condition, SimulatedBucket},
-        tier::{Fence, Manifest, Place, TopicInfo},
-    },
+    bucket::{Bucket, Condition, SimulatedBucket},
+    tier::{Fence, Manifest, Place, TopicInfo},
 };
 
 const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(9));

@@ -1,14 +1,12 @@
 //! The metadata of a restored cluster.
 
 use ottla_core::security::acl::{Acl, ROLES_VERSION, ResourceType};
+use ottla_metadata::records::{
+    AccessControlEntryRecord, FeatureLevelRecord, PartitionChangeRecord, RemoveTopicRecord,
+};
 
 use super::*;
-use crate::{
-    control::metadata::records::{
-        AccessControlEntryRecord, FeatureLevelRecord, PartitionChangeRecord, RemoveTopicRecord,
-    },
-    tiering::{backup::report::Records, tier},
-};
+use crate::{backup::report::Records, tier};
 
 #[tokio::test(start_paused = true)]
 async fn partitions_wait_in_higher_epochs_and_the_former_cluster_is_fenced() {

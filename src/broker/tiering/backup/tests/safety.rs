@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use ottla_core::base::{Blocking, TokioClock};
+use ottla_metadata::OFFSETS_TOPIC;
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::{
@@ -12,16 +13,12 @@ use tokio::{
 
 use super::*;
 use crate::{
-    control::metadata::OFFSETS_TOPIC,
-    tiering::{
-        backup::{
-            Duty, Leadership, Retrying, Unfence, Uploader, Watch, beat, check_tails,
-            format::Manifests,
-        },
-        bucket::{
-            CLAIM_KEY, Claim, ClaimError, Expected, Faults, HEARTBEAT_KEY, Heartbeat, Keeper,
-            Remote, SharedBucket, Status, StoredClaim, probe, throttling_s3,
-        },
+    backup::{
+        Duty, Leadership, Retrying, Unfence, Uploader, Watch, beat, check_tails, format::Manifests,
+    },
+    bucket::{
+        CLAIM_KEY, Claim, ClaimError, Expected, Faults, HEARTBEAT_KEY, Heartbeat, Keeper, Remote,
+        SharedBucket, Status, StoredClaim, probe, throttling_s3,
     },
 };
 

@@ -8,7 +8,7 @@ use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 use tokio::time::{Instant, sleep};
 
 use super::{Check, Fault, Finding, Step};
-use crate::tiering::bucket::{
+use crate::bucket::{
     BucketError, ClaimError, Condition, ErrorKind, Version, get_if_exists, probe::retry, probe_as,
 };
 

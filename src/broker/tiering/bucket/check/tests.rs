@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::{Check, Outcome, Report};
-use crate::tiering::bucket::{
+use crate::bucket::{
     Bucket, BucketError, Condition, Entry, ErrorKind, Faults, Features, Object, Reply,
     SimulatedBucket, Version, directory::DirectoryBucket, get_if_exists,
 };

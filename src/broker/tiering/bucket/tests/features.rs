@@ -4,7 +4,7 @@ use axum::http::Response;
 use base64::{Engine, prelude::BASE64_STANDARD};
 
 use super::{mock::*, *};
-use crate::tiering::bucket::checksum::Checksum;
+use crate::bucket::checksum::Checksum;
 
 /// How a store of S3's or GCS's XML API behaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! The URL and the credentials. No test here sends a request.
 
 use super::*;
-use crate::tiering::bucket::tokens::aws::sts_endpoint;
+use crate::bucket::tokens::aws::sts_endpoint;
 
 const KEYS: &[(&str, &str)] = &[("access.key.id", "id"), ("access.key", "hunter2")];
 const S3: &str = "s3://b/p?endpoint=http://127.0.0.1:1";

@@ -9,7 +9,7 @@ use super::{
     Cache, Source, Token,
     source::{Response, Service, denied, form, get, lifetime, read, request, secret},
 };
-use crate::tiering::bucket::{
+use crate::bucket::{
     BucketError,
     credentials::{KEY, KEY_ID},
     location::Cloud,
@@ -18,7 +18,7 @@ use crate::tiering::bucket::{
 
 const STS: Service = Service::Public("AWS STS");
 
-pub(in crate::tiering::bucket) fn cache(source: Source) -> Cache<AwsCredential> {
+pub(crate) fn cache(source: Source) -> Cache<AwsCredential> {
     let key = key(&source.settings.values).filter(|_| source.cloud.option("role_arn").is_none());
     Cache::new(source, |source| Box::pin(fetch(source)), key)
 }
@@ -52,7 +52,7 @@ async fn fetch(source: &Source) -> Result<Token<AwsCredential>, BucketError> {
 }
 
 /// A compatible server has its token service at its own endpoint.
-pub(in crate::tiering::bucket) fn sts_endpoint(cloud: &Cloud, variables: &Properties) -> String {
+pub(crate) fn sts_endpoint(cloud: &Cloud, variables: &Properties) -> String {
     let is_amazon = |endpoint: &str| {
         let host = Url::parse(endpoint).ok().and_then(|url| url.host_str().map(str::to_owned));
         let domains = [".amazonaws.com", ".amazonaws.com.cn", ".api.aws"];

@@ -13,11 +13,9 @@ use super::{
     Cache, Source, Token,
     source::{Response, Service, denied, encode, form, get, read},
 };
-use crate::tiering::bucket::{BucketError, SetupError, credentials::KEY};
+use crate::bucket::{BucketError, SetupError, credentials::KEY};
 
-pub(in crate::tiering::bucket) fn cache(
-    source: Source,
-) -> Result<Cache<AzureCredential>, SetupError> {
+pub(crate) fn cache(source: Source) -> Result<Cache<AzureCredential>, SetupError> {
     let has_key = source.settings.source != RemoteCredentials::Instance
         && source.variable("AZURE_TENANT_ID").is_none();
     let key = has_key.then(|| key(&source.settings.values)).transpose();

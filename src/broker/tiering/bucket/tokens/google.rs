@@ -14,7 +14,7 @@ use super::{
     Cache, Source, Token,
     source::{Service, denied, form, get, lifetime, read, request, secret},
 };
-use crate::tiering::bucket::{
+use crate::bucket::{
     BucketError, SetupError,
     credentials::KEY,
     http::{Client, Signer},
@@ -30,9 +30,7 @@ enum Account {
     External(Value),
 }
 
-pub(in crate::tiering::bucket) fn cache(
-    source: Source,
-) -> Result<Cache<GcpCredentialProvider>, SetupError> {
+pub(crate) fn cache(source: Source) -> Result<Cache<GcpCredentialProvider>, SetupError> {
     let text = match file(&source) {
         Some(path) => Some(std::fs::read_to_string(&path).map_err(|error| {
             // The path is left out, because users paste the key in its place.

@@ -11,7 +11,7 @@ use serde_json::Value;
 use time::{Date, Month, OffsetDateTime};
 use tracing::info;
 
-use crate::tiering::bucket::{
+use crate::bucket::{
     BucketError, ErrorKind, SetupError,
     credentials::{Settings, is_header},
     http::{Route, receive},
@@ -29,7 +29,7 @@ pub(super) enum Service {
 }
 
 /// Where a node's credentials come from.
-pub(in crate::tiering::bucket) struct Source {
+pub(crate) struct Source {
     pub(super) cloud: Cloud,
     pub(super) settings: Settings,
     /// The settings as they were last read.
@@ -39,7 +39,7 @@ pub(in crate::tiering::bucket) struct Source {
 }
 
 impl Source {
-    pub(in crate::tiering::bucket) fn new(
+    pub(crate) fn new(
         cloud: &Cloud,
         settings: &Settings,
         public: &Route,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rand::RngExt;
 
 use super::{Action, Archiver, Backoff, InFlight, Inputs, Outcome, rewrite::Found};
-use crate::tiering::tier::{
+use crate::tier::{
     bug::Bug,
     edit::NeedsPage,
     keys::ObjectId,

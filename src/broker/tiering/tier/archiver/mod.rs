@@ -22,6 +22,7 @@ mod verify;
 use std::sync::Arc;
 
 use ottla_core::base::Offset;
+use ottla_log::AbortedTxn;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use self::{
@@ -49,7 +50,6 @@ use super::{
     retention,
     status::{Problem, Status},
 };
-use crate::log::AbortedTxn;
 
 /// The action whose outcome is awaited.
 #[derive(Debug)]
@@ -80,7 +80,7 @@ enum InFlight {
 type Step<V> = Result<Option<Action<V>>, NeedsPage>;
 
 #[derive(Debug)]
-pub(crate) struct Archiver<V> {
+pub struct Archiver<V> {
     place: Place,
     fence: Fence,
     shape: Shape,
@@ -126,7 +126,7 @@ pub(crate) struct Archiver<V> {
 
 impl<V: Clone> Archiver<V> {
     /// `seed` must differ between any two archivers, because it names their objects.
-    pub(crate) fn new(place: Place, fence: Fence, shape: Shape, seed: [u8; 32]) -> Self {
+    pub fn new(place: Place, fence: Fence, shape: Shape, seed: [u8; 32]) -> Self {
         Self {
             place,
             fence,
@@ -163,12 +163,12 @@ impl<V: Clone> Archiver<V> {
     }
 
     /// The last manifest that was read or written.
-    pub(crate) fn manifest(&self) -> &Manifest {
+    pub fn manifest(&self) -> &Manifest {
         &self.manifest
     }
 
     /// The offset below which the bucket has this log's records.
-    pub(crate) fn uploaded(&self) -> Offset {
+    pub fn uploaded(&self) -> Offset {
         match self.staged.last() {
             Some(staged) if Bug::EvictBeforeCommit.is_planted() => staged.end_offset,
             _ if self.is_reconciled && !self.manifest.is_copy => self.manifest.stable_offset,
@@ -176,7 +176,7 @@ impl<V: Clone> Archiver<V> {
         }
     }
 
-    pub(crate) fn status(&self, inputs: Inputs<'_>) -> Status {
+    pub fn status(&self, inputs: Inputs<'_>) -> Status {
         let Inputs { log, now, .. } = inputs;
         let from = self.saved_end().max(log.local_start);
         let unsaved_since_ms = match self.counted_tail() {
@@ -207,7 +207,7 @@ impl<V: Clone> Archiver<V> {
         }
     }
 
-    pub(crate) fn next(&mut self, inputs: Inputs<'_>) -> Action<V> {
+    pub fn next(&mut self, inputs: Inputs<'_>) -> Action<V> {
         assert!(self.in_flight.is_none(), "the last action has no outcome yet");
         self.check_evictable();
         let Inputs { log, now, .. } = inputs;
@@ -226,12 +226,12 @@ impl<V: Clone> Archiver<V> {
     }
 
     /// Whether a failed read or write waits for its next attempt. Deletions do not count.
-    pub(crate) fn is_retrying(&self, now: Now) -> bool {
+    pub fn is_retrying(&self, now: Now) -> bool {
         self.retry.deadline(now).is_some() || self.reads.is_retrying(now)
     }
 
     /// Ends the leadership. Returns the keys of its objects that no manifest lists or ever will.
-    pub(crate) fn resign(mut self) -> Vec<String> {
+    pub fn resign(mut self) -> Vec<String> {
         self.abandon_staged();
         self.restart_verification();
         self.abandon_unsent_commit();
@@ -422,7 +422,7 @@ impl<V: Clone> Archiver<V> {
         Wait { until_ms: deadlines.into_iter().flatten().min(), bytes }
     }
 
-    pub(crate) fn handle(&mut self, outcome: Outcome<V>, now: Now) {
+    pub fn handle(&mut self, outcome: Outcome<V>, now: Now) {
         let in_flight = self.in_flight.take().expect("an outcome follows an action");
         match (in_flight, outcome) {
             (InFlight::LoadManifest, Outcome::Manifest(found)) => self.handle_loaded(found, now),

@@ -11,7 +11,7 @@ use ottla_core::base::Offset;
 use rand::RngExt;
 
 use super::{Action, Archiver, InFlight, Inputs, Outcome, Step};
-use crate::tiering::tier::{
+use crate::tier::{
     edit::NeedsPage,
     garbage::Collector,
     manifest::{Cut, Manifest},

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ottla_core::base::{LeaderEpoch, Offset};
 
 use super::{Action, Archiver, InFlight, Inputs, Step};
-use crate::tiering::tier::{bug::Bug, manifest::Manifest, replica::Replica};
+use crate::tier::{bug::Bug, manifest::Manifest, replica::Replica};
 
 /// The first offset at which the log has another history than the manifest.
 fn divergence(manifest: &Manifest, log: &Replica) -> Option<Offset> {

@@ -8,7 +8,7 @@ use std::ops::Range;
 use ottla_core::base::Offset;
 
 use super::{Action, Archiver, Depth, InFlight, Inputs, Outcome, Step, Upload};
-use crate::tiering::tier::{chunk::Chunk, keys::ObjectId, policy::Now, read_back::Purpose};
+use crate::tier::{chunk::Chunk, keys::ObjectId, policy::Now, read_back::Purpose};
 
 /// One attempt. If it fails, the next starts with a read, because an operator may have restored the
 /// object. It shares the backoff of [`Purpose::Damaged`].

@@ -11,7 +11,7 @@
 use ottla_core::base::Offset;
 
 use super::{Action, Archiver, Depth, InFlight, Outcome, Step, commit::Commit};
-use crate::tiering::tier::{
+use crate::tier::{
     bug::Bug,
     manifest::{Manifest, Part},
     policy::Now,

@@ -6,7 +6,7 @@
 use ottla_core::base::Offset;
 
 use super::{Archiver, Inputs};
-use crate::tiering::tier::{
+use crate::tier::{
     keys::ObjectId,
     tail::{SavedTail, TAIL_BYTES_MAX},
 };
@@ -22,7 +22,7 @@ pub(super) struct Counted {
 
 impl<V: Clone> Archiver<V> {
     /// Call it before each decision, because a tail may count only later.
-    pub(crate) fn handle_tail(&mut self, saved: SavedTail, Inputs { log, now, .. }: Inputs<'_>) {
+    pub fn handle_tail(&mut self, saved: SavedTail, Inputs { log, now, .. }: Inputs<'_>) {
         // An upload that started before the tail was read may end inside it.
         let is_uploading = self.in_flight.is_some()
             || !self.staged.is_empty()

@@ -9,7 +9,7 @@ use std::{ops::Range, sync::Arc};
 use ottla_core::base::Offset;
 
 use super::{Action, Archiver, InFlight, Inputs, Step, Upload};
-use crate::tiering::tier::{
+use crate::tier::{
     manifest::{Cut, Part},
     policy::Now,
     replica::{Replica, Span},
@@ -37,7 +37,7 @@ pub(super) struct Replacement {
 
 impl<V: Clone> Archiver<V> {
     /// Whether compaction must stay paused.
-    pub(crate) fn is_replacing(&self) -> bool {
+    pub fn is_replacing(&self) -> bool {
         self.replacement.as_ref().is_some_and(|replacement| replacement.is_paused)
     }
 

@@ -17,7 +17,7 @@ use ottla_core::base::Offset;
 use rand::RngExt;
 
 use super::{Action, Archiver, Depth, InFlight, Inputs, Outcome, Step};
-use crate::tiering::tier::{
+use crate::tier::{
     backoff::{Backoff, RETRY_MAX_MS},
     bug::Bug,
     edit::NeedsPage,
@@ -47,7 +47,7 @@ pub(super) struct Verification {
 
 impl<V: Clone> Archiver<V> {
     /// The offset below which this log's records may be evicted.
-    pub(crate) fn covered(&self) -> Offset {
+    pub fn covered(&self) -> Offset {
         if Bug::EvictUnverified.is_planted() || Bug::EvictBeforeCommit.is_planted() {
             return self.uploaded();
         }
@@ -60,7 +60,7 @@ impl<V: Clone> Archiver<V> {
     }
 
     /// The lowest evicted offsets that are known to be lost. The next failed read reveals others.
-    pub(crate) fn lost_offsets(&self) -> Option<Range<Offset>> {
+    pub fn lost_offsets(&self) -> Option<Range<Offset>> {
         let lost = &self.reads[Purpose::Lost];
         (lost.damaged_reads >= CONFIRMING_READS).then(|| lost.offsets.clone())
     }
@@ -94,7 +94,7 @@ impl<V: Clone> Archiver<V> {
     }
 
     /// A read has found the object of the evicted `offset` damaged, missing or unlisted.
-    pub(crate) fn handle_failed_read(&mut self, offset: Offset) {
+    pub fn handle_failed_read(&mut self, offset: Offset) {
         let lost = &mut self.reads[Purpose::Lost];
         lost.offsets = match lost.damaged_reads {
             0 => offset..offset.plus(1),
@@ -103,7 +103,7 @@ impl<V: Clone> Archiver<V> {
     }
 
     /// This replica has found these offsets damaged while it followed.
-    pub(crate) fn handle_suspect(&mut self, offsets: Range<Offset>) {
+    pub fn handle_suspect(&mut self, offsets: Range<Offset>) {
         self.reads.suspect(offsets);
     }
 

@@ -42,9 +42,9 @@ const WAITS_MAX_UNDER_PRESSURE: u32 = 3;
 
 /// Records that the bucket lacks and this follower keeps, for the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Loss {
-    pub(crate) offset: Offset,
-    pub(crate) cause: &'static str,
+pub struct Loss {
+    pub offset: Offset,
+    pub cause: &'static str,
 }
 
 #[derive(Debug)]
@@ -83,7 +83,7 @@ enum InFlight {
 
 /// It lasts as long as its replica, across changes of the leader.
 #[derive(Debug)]
-pub(crate) struct Follower {
+pub struct Follower {
     random: SmallRng,
     round: Option<Round>,
     in_flight: Option<InFlight>,
@@ -99,7 +99,7 @@ pub(crate) struct Follower {
 }
 
 impl Follower {
-    pub(crate) fn new(seed: u64) -> Self {
+    pub fn new(seed: u64) -> Self {
         Self {
             random: SmallRng::seed_from_u64(seed),
             round: None,
@@ -115,7 +115,7 @@ impl Follower {
     }
 
     /// The manifest of the current round.
-    pub(crate) fn manifest(&self) -> Option<&Manifest> {
+    pub fn manifest(&self) -> Option<&Manifest> {
         match &self.round.as_ref()?.stage {
             Stage::Verifying(manifest, _) => Some(manifest),
             _ => None,
@@ -123,12 +123,12 @@ impl Follower {
     }
 
     /// The loss that was found since the last call.
-    pub(crate) const fn poll_loss(&mut self) -> Option<Loss> {
+    pub const fn poll_loss(&mut self) -> Option<Loss> {
         self.loss.take()
     }
 
     /// The leader has found the object of `offset` lost, and has evicted its records.
-    pub(crate) fn handle_failed_read(&mut self, offset: Offset) {
+    pub fn handle_failed_read(&mut self, offset: Offset) {
         if self.reads[Purpose::Damaged].offsets.is_empty() {
             self.reads.suspect(offset..offset.plus(1));
             self.fruitless = 0;
@@ -136,13 +136,13 @@ impl Follower {
     }
 
     /// This replica becomes the leader. Returns the offsets that its archiver should read first.
-    pub(crate) fn promote(&mut self) -> Option<Range<Offset>> {
+    pub fn promote(&mut self) -> Option<Range<Offset>> {
         (self.round, self.in_flight) = (None, None);
         Some(std::mem::take(&mut self.reads[Purpose::Damaged]).offsets).filter(|it| !it.is_empty())
     }
 
     /// `leader` is the leadership that has confirmed the log, if one has.
-    pub(crate) fn next<V>(
+    pub fn next<V>(
         &mut self,
         inputs: Inputs<'_>,
         leader: Option<Fence>,
@@ -304,7 +304,7 @@ impl Follower {
         }
     }
 
-    pub(crate) fn handle<V>(&mut self, outcome: Outcome<V>, now: Now) {
+    pub fn handle<V>(&mut self, outcome: Outcome<V>, now: Now) {
         let in_flight = self.in_flight.take().expect("an outcome follows an action");
         let Some(mut round) = self.round.take() else {
             if matches!(outcome, Outcome::Done) {

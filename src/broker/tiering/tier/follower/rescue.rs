@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use ottla_core::base::{LeaderEpoch, Offset};
 
-use crate::tiering::tier::{
+use crate::tier::{
     backoff::doubled_ms,
     policy::{Now, Policy},
     replica::Replica,

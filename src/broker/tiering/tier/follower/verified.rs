@@ -4,9 +4,7 @@ use std::{collections::VecDeque, ops::Range};
 
 use ottla_core::base::Offset;
 
-use crate::tiering::tier::{
-    action::Depth, keys::Fence, manifest::Manifest, policy::Now, replica::Replica,
-};
+use crate::tier::{action::Depth, keys::Fence, manifest::Manifest, policy::Now, replica::Replica};
 
 /// How long a follower relies on the leader's verification.
 const TRUST_MS: u64 = 3_600_000;

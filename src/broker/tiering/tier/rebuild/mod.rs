@@ -13,19 +13,19 @@ mod scan;
 use std::{collections::BinaryHeap, ops::Range};
 
 use ottla_core::base::{LeaderEpoch, Offset};
+use ottla_log::{AbortedTxn, EpochStart};
 
-pub(crate) use self::scan::Scan;
+pub use self::scan::Scan;
 use super::{
     chunk::{Chunk, Footer},
     keys::{Fence, Place},
     manifest::{Cut, Manifest},
     replica::Replica,
 };
-use crate::log::{AbortedTxn, EpochStart};
 
 /// A chunk that a listing has found.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Listed {
+pub struct Listed {
     pub(super) chunk: Chunk,
     /// The start of its first block that is known to be damaged, or its end.
     pub(super) intact_end: Offset,

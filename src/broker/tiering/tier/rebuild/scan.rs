@@ -6,7 +6,7 @@ use futures::future::join_all;
 use ottla_core::base::Offset;
 
 use super::Listed;
-use crate::tiering::{
+use crate::{
     bucket::{Bucket, BucketError, Entry, ErrorKind},
     tier::{
         chunk::Chunk,
@@ -21,7 +21,7 @@ const DOWNLOAD_BYTES: u64 = 4 << 20;
 
 /// Keeps what it has read, so that another attempt reads only new or damaged objects.
 #[derive(Debug, Default)]
-pub(crate) struct Scan {
+pub struct Scan {
     /// `None` for an intact chunk that no rebuild can use.
     footers: BTreeMap<ObjectId, Option<Listed>>,
     /// The chunks whose records were read and found intact.
@@ -30,7 +30,7 @@ pub(crate) struct Scan {
 
 impl Scan {
     /// The chunks with an intact footer. It can be cancelled.
-    pub(crate) async fn run(
+    pub async fn run(
         &mut self,
         bucket: &dyn Bucket,
         place: Place,

@@ -9,7 +9,7 @@ use super::{
     model::{Kind, RECORD_BYTES},
     world::{Fate, World, copied, tiered},
 };
-use crate::tiering::tier::{branch::BRANCHES_MAX, format_tests::PLACE, *};
+use crate::tier::{branch::BRANCHES_MAX, format_tests::PLACE, *};
 
 const ALL: &[usize] = &[0, 1, 2];
 

@@ -8,7 +8,7 @@ use super::{
     model::Kind,
     world::{Fate, NODES, World},
 };
-use crate::tiering::tier::*;
+use crate::tier::*;
 
 const HOURS: u64 = 3;
 

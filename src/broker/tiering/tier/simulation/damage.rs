@@ -16,7 +16,7 @@ use super::{
     random_event, random_world,
     world::{Fate, World, scrubbed, tiered},
 };
-use crate::tiering::tier::{
+use crate::tier::{
     bug::{Bug, IN_THIS_TEST},
     follower::Rescue,
     format_tests::PLACE,

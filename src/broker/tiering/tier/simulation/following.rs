@@ -8,7 +8,7 @@ use super::{
     damage::uploaded,
     world::{Fate, World},
 };
-use crate::tiering::tier::*;
+use crate::tier::*;
 
 #[derive(Debug)]
 pub(super) struct Following {

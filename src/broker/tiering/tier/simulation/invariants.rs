@@ -8,7 +8,7 @@ use super::{
     model::{RECORD_BYTES, Record, overlapping, state_of, transactions},
     world::World,
 };
-use crate::tiering::tier::{format_tests::PLACE, *};
+use crate::tier::{format_tests::PLACE, *};
 
 #[derive(Debug, Default)]
 pub(super) struct Checker {

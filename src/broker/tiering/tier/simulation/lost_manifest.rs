@@ -8,7 +8,7 @@ use super::{
     EVENTS, check_catches_up, first_violation, random_event, random_world,
     world::{Fate, NODES, World, scrubbed, tiered},
 };
-use crate::tiering::tier::{
+use crate::tier::{
     bug::{Bug, IN_THIS_TEST},
     follower::Rescue,
     format_tests::PLACE,

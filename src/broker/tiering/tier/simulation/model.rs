@@ -11,11 +11,9 @@ use ottla_core::{
     base::{LeaderEpoch, Offset, ProducerId},
     protocol::batch::HEADER_BYTES,
 };
+use ottla_log::{AbortedTxn, EpochStart};
 
-use crate::{
-    log::{AbortedTxn, EpochStart},
-    tiering::tier::{Replica, Span, format_tests::batch},
-};
+use crate::tier::{Replica, Span, format_tests::batch};
 
 pub(super) const RECORD_BYTES: u64 = HEADER_BYTES as u64 + 8;
 

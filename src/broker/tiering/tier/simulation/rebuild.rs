@@ -11,7 +11,7 @@ use super::{
     random_event, random_world,
     world::{Fate, NODES, World, scrubbed},
 };
-use crate::tiering::tier::{format_tests::PLACE, rebuild::Listed, *};
+use crate::tier::{format_tests::PLACE, rebuild::Listed, *};
 
 const ALL: &[usize] = &[0, 1, 2];
 

@@ -15,7 +15,7 @@ use super::{
     random_event,
     world::{Fate, NODES, World, copied},
 };
-use crate::tiering::tier::{format_tests::PLACE, tail::SavedTail, *};
+use crate::tier::{format_tests::PLACE, tail::SavedTail, *};
 
 #[derive(Default)]
 struct Node {

@@ -13,7 +13,7 @@ use super::{
     model::{ModelLog, RECORD_BYTES},
     world::NODES,
 };
-use crate::tiering::tier::{
+use crate::tier::{
     format_tests::{PLACE, batch},
     *,
 };

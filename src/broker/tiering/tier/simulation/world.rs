@@ -12,7 +12,7 @@ use super::{
     invariants::Checker,
     model::{Kind, ModelLog, RECORD_BYTES, Record, overlapping, transactions},
 };
-use crate::tiering::tier::{format_tests::PLACE, *};
+use crate::tier::{format_tests::PLACE, *};
 
 pub(super) const NODES: usize = 3;
 

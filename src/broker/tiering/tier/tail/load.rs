@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{LOST_SUFFIX, TAILS, Tails};
-use crate::tiering::{
+use crate::{
     bucket::{self, Bucket, BucketError, ErrorKind},
     tier::{LoadError, Place},
 };
@@ -12,7 +12,7 @@ use crate::tiering::{
 const BATCHES_MAX: usize = 100_000;
 const LISTINGS_MAX: usize = 8;
 
-pub(crate) async fn list_batches(bucket: &dyn Bucket) -> Result<BTreeSet<String>, BucketError> {
+pub async fn list_batches(bucket: &dyn Bucket) -> Result<BTreeSet<String>, BucketError> {
     let entries = bucket.list(TAILS, BATCHES_MAX).await?;
     if entries.len() == BATCHES_MAX {
         let message = format!(
@@ -25,7 +25,7 @@ pub(crate) async fn list_batches(bucket: &dyn Bucket) -> Result<BTreeSet<String>
 }
 
 /// `None` if another batch has replaced it.
-pub(crate) async fn load_batch(bucket: &dyn Bucket, key: &str) -> Result<Option<Tails>, LoadError> {
+pub async fn load_batch(bucket: &dyn Bucket, key: &str) -> Result<Option<Tails>, LoadError> {
     if key.ends_with(LOST_SUFFIX) {
         return Ok(Some(Tails::default()));
     }
@@ -35,7 +35,7 @@ pub(crate) async fn load_batch(bucket: &dyn Bucket, key: &str) -> Result<Option<
 
 /// The wanted tails of all intact batches, and an error for each other batch. Read the manifests
 /// afterwards: a tail leaves the batches only after its manifest has changed.
-pub(crate) async fn load_tails(
+pub async fn load_tails(
     bucket: &dyn Bucket,
     is_wanted: impl Fn(Place) -> bool,
 ) -> Result<(Tails, Vec<LoadError>), BucketError> {

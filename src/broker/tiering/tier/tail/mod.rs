@@ -18,9 +18,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use ottla_core::{base::Offset, config::RemoteConfig};
 
-pub(crate) use self::{
+pub(crate) use self::writers::LOST_SUFFIX;
+pub use self::{
     load::{list_batches, load_batch, load_tails},
-    writers::{LOST_SUFFIX, is_last_batch, retire_batch, writer_of},
+    writers::{is_last_batch, retire_batch, writer_of},
 };
 use super::{
     chunk::{self, Chunk, Footer, Sealed},
@@ -31,7 +32,7 @@ use super::{
 };
 
 /// The directory of the batches.
-pub(crate) const TAILS: &str = "tails";
+pub const TAILS: &str = "tails";
 const MAGIC: [u8; 4] = *b"OTTB";
 /// A copy with more records after its manifest uploads them itself.
 pub(super) const TAIL_BYTES_MAX: u64 = 256 << 10;
@@ -41,13 +42,13 @@ const BATCH_BYTES_MAX: usize = 16 << 20;
 const FAILED_MAX: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Tail {
+pub struct Tail {
     pub(crate) place: Place,
     /// The last chunk or page of the manifest that it continues.
     base: ObjectId,
     /// Never before that manifest's, even if its writer had another clock.
     recovery_point_ms: i64,
-    pub(crate) chunk: Chunk,
+    pub chunk: Chunk,
     /// The chunk's whole object.
     pub(crate) object: Bytes,
 }
@@ -56,7 +57,7 @@ fields!(Tail { place, base, recovery_point_ms, chunk, object });
 
 /// What an archiver learns of its stored tail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct SavedTail {
+pub struct SavedTail {
     pub(super) writer: Fence,
     pub(super) base: ObjectId,
     pub(super) end: Offset,
@@ -77,12 +78,7 @@ impl Manifest {
 impl Tail {
     /// `None` unless `sealed` has a record for every offset from the manifest's end to `end`, in at
     /// most `max_bytes`. The manifest's writer must have read it, after it noted the time.
-    pub(crate) fn new(
-        manifest: &Manifest,
-        sealed: &Sealed,
-        end: Offset,
-        max_bytes: u64,
-    ) -> Option<Self> {
+    pub fn new(manifest: &Manifest, sealed: &Sealed, end: Offset, max_bytes: u64) -> Option<Self> {
         let (chunk, base) = (sealed.chunk, manifest.last_object()?);
         let is_whole = sealed.is_dense && chunk.offsets() == (manifest.end_offset..end);
         (is_whole && chunk.bytes <= max_bytes).then(|| Self {
@@ -115,7 +111,7 @@ impl Tail {
     }
 
     /// The next revision of a manifest that it continues, which lists its chunk.
-    pub(crate) fn extend(&self, manifest: &Manifest) -> Result<Manifest, FormatError> {
+    pub fn extend(&self, manifest: &Manifest) -> Result<Manifest, FormatError> {
         let mut next = manifest.successor(manifest.writer, self.chunk.object.random);
         next.append(self.chunk, Offset::ZERO);
         let known = next.epochs.last().map(|last| last.epoch);
@@ -126,7 +122,7 @@ impl Tail {
     }
 
     /// Its verified record batches. `key` is that of the manifest.
-    pub(crate) fn batches(&self, key: Option<&Key>) -> Result<Bytes, FormatError> {
+    pub fn batches(&self, key: Option<&Key>) -> Result<Bytes, FormatError> {
         let (blocks, footer) = (self.object.slice(..self.chunk.bytes as usize), self.footer()?);
         for block in &footer.blocks {
             block.verify(&blocks[block.position as usize..][..block.bytes as usize])?;
@@ -147,7 +143,7 @@ impl Tail {
 
 /// The latest tail for each state of a copy.
 #[derive(Debug, Default)]
-pub(crate) struct Tails {
+pub struct Tails {
     /// No list is empty. Its tails have different bases.
     by_place: BTreeMap<Place, Vec<Tail>>,
     bytes: usize,
@@ -169,17 +165,17 @@ impl Tails {
         codec::seal(MAGIC, |out| Vec::from_iter(self.by_place.values().flatten().cloned()).put(out))
     }
 
-    pub(crate) fn places(&self) -> Vec<Place> {
+    pub fn places(&self) -> Vec<Place> {
         self.by_place.keys().copied().collect()
     }
 
     /// The tail that a restore adds to `manifest`.
-    pub(crate) fn after(&self, manifest: &Manifest) -> Option<&Tail> {
+    pub fn after(&self, manifest: &Manifest) -> Option<&Tail> {
         self.by_place.get(&manifest.place)?.iter().find(|tail| tail.continues(manifest))
     }
 
     /// Whether a tail has the records of the manifest's writer up to `end`.
-    pub(crate) fn reaches(&self, manifest: &Manifest, end: Offset) -> bool {
+    pub fn reaches(&self, manifest: &Manifest, end: Offset) -> bool {
         self.after(manifest).is_some_and(|tail| tail.rank() >= (manifest.writer, end))
     }
 
@@ -201,7 +197,7 @@ impl Tails {
 
     /// Drops the tails that `manifest` makes obsolete. It must be committed, and its writer's latest
     /// when those were added. `None` is for a purged directory.
-    pub(crate) fn settle(&mut self, place: Place, manifest: Option<&Manifest>) {
+    pub fn settle(&mut self, place: Place, manifest: Option<&Manifest>) {
         let is_obsolete = |tail: &mut Tail| {
             manifest.is_none_or(|it| tail.chunk.object.writer <= it.writer && !tail.continues(it))
         };
@@ -218,8 +214,8 @@ impl Tails {
 
 /// Decides what one node's batch contains, and which batches it deletes.
 #[derive(Debug, Default)]
-pub(crate) struct Batcher {
-    pub(crate) tails: Tails,
+pub struct Batcher {
+    pub tails: Tails,
     /// The key of the last batch that was stored.
     current: Option<String>,
     /// This node's last batch, if that was emptied instead of deleted.
@@ -232,26 +228,26 @@ pub(crate) struct Batcher {
 
 impl Batcher {
     /// The time between two batches. An archiver uploads a fifth of the interval later.
-    pub(crate) const fn round_ms(config: &RemoteConfig) -> u64 {
+    pub const fn round_ms(config: &RemoteConfig) -> u64 {
         config.backup_interval_ms.unsigned_abs() / 5 * 3
     }
 
     /// A tail that does not fit is left to its archiver.
-    pub(crate) fn add(&mut self, tail: Tail) {
+    pub fn add(&mut self, tail: Tail) {
         if self.tails.bytes + tail.object.len() <= BATCH_BYTES_MAX {
             self.tails.insert(tail);
         }
     }
 
     /// Returns the batches that were also in the last listing, so that their nodes may be gone.
-    pub(crate) fn handle_listing(&mut self, mut keys: BTreeSet<String>) -> Vec<String> {
+    pub fn handle_listing(&mut self, mut keys: BTreeSet<String>) -> Vec<String> {
         keys.retain(|key| self.current.as_ref() != Some(key) && !self.replaced.contains(key));
         let former = std::mem::replace(&mut self.listed, keys);
         former.intersection(&self.listed).cloned().collect()
     }
 
     /// Takes over the remaining tails of another batch, if they fit.
-    pub(crate) fn adopt(&mut self, key: String, tails: Tails) {
+    pub fn adopt(&mut self, key: String, tails: Tails) {
         if tails.bytes == 0 || self.tails.bytes + tails.bytes <= 2 * BATCH_BYTES_MAX {
             self.tails.is_changed |= tails.bytes > 0;
             self.tails.merge(tails, |_| true);
@@ -260,7 +256,7 @@ impl Batcher {
     }
 
     /// The batch to store under a new name. Nothing may change until [`Self::handle_write`].
-    pub(crate) fn next_write(&mut self) -> Option<Bytes> {
+    pub fn next_write(&mut self) -> Option<Bytes> {
         if self.tails.by_place.is_empty() {
             self.replaced.extend(self.current.take());
             self.tails.is_changed = false;
@@ -268,7 +264,7 @@ impl Batcher {
         self.tails.is_changed.then(|| self.tails.encode())
     }
 
-    pub(crate) fn handle_write(&mut self, key: String, is_stored: bool) {
+    pub fn handle_write(&mut self, key: String, is_stored: bool) {
         if is_stored {
             self.replaced.extend(self.current.replace(key));
             self.replaced.extend(self.emptied.take());
@@ -279,20 +275,20 @@ impl Batcher {
     }
 
     /// The tail after `manifest`, if the bucket is known to have it.
-    pub(crate) fn saved(&self, manifest: &Manifest) -> Option<SavedTail> {
+    pub fn saved(&self, manifest: &Manifest) -> Option<SavedTail> {
         self.tails.after(manifest).filter(|_| !self.tails.is_changed).map(Tail::saved)
     }
 
-    pub(crate) fn next_deletion(&self) -> Option<String> {
+    pub fn next_deletion(&self) -> Option<String> {
         self.replaced.first().filter(|_| !self.tails.is_changed).cloned()
     }
 
-    pub(crate) fn handle_deleted(&mut self, key: &str) {
+    pub fn handle_deleted(&mut self, key: &str) {
         self.replaced.remove(key);
     }
 
     /// The next stored batch replaces this one, which could otherwise hide its loss.
-    pub(crate) fn handle_own_emptied(&mut self, key: String) {
+    pub fn handle_own_emptied(&mut self, key: String) {
         self.emptied = Some(key);
     }
 }

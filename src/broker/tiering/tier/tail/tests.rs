@@ -2,7 +2,7 @@
 
 use ottla_core::base::{LeaderEpoch, Offset, PartitionIndex, TopicPartition};
 
-use crate::tiering::{
+use crate::{
     bucket::{Bucket as _, Condition, SimulatedBucket},
     tier::{
         format_tests::{PLACE, batch},
@@ -10,7 +10,7 @@ use crate::tiering::{
     },
 };
 
-const GOLDEN: &str = "../../tests/release/fixtures/metadata-version-5-tails.txt";
+const GOLDEN: &str = "../../../tests/release/fixtures/metadata-version-5-tails.txt";
 const WRITER: Fence = Fence { generation: 1, leader_epoch: LeaderEpoch(5) };
 
 /// A copy with offset 0, and its tail with a batch at each of `offsets`.

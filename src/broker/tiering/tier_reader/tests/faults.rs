@@ -2,7 +2,7 @@ use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 use tokio::time::timeout;
 
 use super::*;
-use crate::tiering::bucket::Faults;
+use crate::bucket::Faults;
 
 #[tokio::test(start_paused = true)]
 async fn a_stale_manifest_is_reloaded_for_newly_evicted_offsets_and_for_a_deleted_object() {

@@ -2,7 +2,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 
 use super::*;
-use crate::tiering::tier_reader::leases::{AGE_MAX, IDLE_MAX};
+use crate::tier_reader::leases::{AGE_MAX, IDLE_MAX};
 
 async fn partitions(store: &Store, count: i32, batches: i64) -> Vec<Tiered> {
     join_all((0..count).map(|index| Tiered::filled(store, index, 1, batches, LARGE))).await

@@ -17,22 +17,22 @@ use ottla_core::{
     config::{BrokerLayers, RemoteConfig},
     protocol::batch::{Attributes, BatchBuilder, BatchOptions, Batches, NewRecord, Producer},
 };
+use ottla_log::{AbortedTxn, EpochStart, ReadLimits};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::{
-    Environment, ReadError, RemoteBatches, RemoteRead, Replica, TierReader, cache::BACKOFF,
-    error::Reason, simulated::{SimulatedStore as Store, WRITER},
+    Environment, ReadError, RemoteBatches, RemoteRead, Replica, TierReader,
+    cache::BACKOFF,
+    error::Reason,
+    simulated::{SimulatedStore as Store, WRITER},
 };
 use crate::{
-    log::{AbortedTxn, EpochStart, ReadLimits},
-    tiering::{
-        bucket::{
-            Bucket, BucketError, Condition, Entry, Object, Reply, SharedBucket, SimulatedBucket,
-            Version,
-        },
-        tier::{Chunk, ChunkBuilder, Fence, Manifest, ObjectId, PageRef, Place, Trailer},
+    bucket::{
+        Bucket, BucketError, Condition, Entry, Object, Reply, SharedBucket, SimulatedBucket,
+        Version,
     },
+    tier::{Chunk, ChunkBuilder, Fence, Manifest, ObjectId, PageRef, Place, Trailer},
 };
 
 const MIB: u64 = 1 << 20;

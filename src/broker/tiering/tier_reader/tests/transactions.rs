@@ -1,9 +1,12 @@
 //! A mirror that truncates into its evicted records.
 
-use ottla_core::{link::{MirrorPartition, Phase, Truncation}, protocol::batch::Marker};
+use ottla_core::{
+    link::{MirrorPartition, Phase, Truncation},
+    protocol::batch::Marker,
+};
+use ottla_log::{Append, ExportCursor, ExportRequest, LogDirectory, Origin, SimDir, StoredCopy};
 
 use super::*;
-use crate::log::{Append, ExportCursor, ExportRequest, LogDirectory, Origin, SimDir, StoredCopy};
 
 fn marker(base: i64, producer: i64, committed: bool) -> Bytes {
     let marker = Marker {

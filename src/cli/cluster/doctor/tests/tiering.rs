@@ -1,8 +1,7 @@
 //! The `tiering` check against facts with one planted fault.
 
-use ottla_broker::control::cluster::tiering::{
-    ControllerState, Failure, NodeState, Report, Uploads,
-};
+use ottla_cluster::tiering::{ControllerState, Failure, NodeState, Report, Uploads};
+
 use serde_json::{from_value, json};
 
 use super::{Case, Check, Contact, Facts, Fault::*, after, assert_healthy, gap};

@@ -16,16 +16,14 @@ use ottla_core::{
     base::{NodeId, TopicId},
     config::{BrokerLayers, ConsumerGroupConfig},
 };
+use ottla_metadata::{
+    Batch,
+    records::{ConfigRecord, PartitionRecord, RemoveTopicRecord, TopicRecord},
+};
 use uuid::Uuid;
 
 use super::*;
-use crate::{
-    control::metadata::{
-        self, Batch,
-        records::{ConfigRecord, PartitionRecord, RemoveTopicRecord, TopicRecord},
-    },
-    coordinators::group::{ConsumerHeartbeat, ConsumerSettings, TopicFilter},
-};
+use crate::group::{ConsumerHeartbeat, ConsumerSettings, TopicFilter};
 
 /// Partitions of topics with one-letter names.
 pub(super) type Owned = BTreeSet<(char, i32)>;
@@ -111,7 +109,7 @@ impl Sim {
         sim
     }
 
-    pub(super) fn change_metadata(&mut self, records: Vec<metadata::Record>) {
+    pub(super) fn change_metadata(&mut self, records: Vec<ottla_metadata::Record>) {
         let (image, _) = self.image.apply(self.image.applied_index() + 1, &Batch::new(records));
         self.image = Arc::new(image);
         let (image, now) = (Arc::clone(&self.image), self.now());
@@ -131,13 +129,15 @@ impl Sim {
             topic_id,
             ..Default::default()
         });
-        let records = created.map(metadata::Record::Topic).into_iter();
-        self.change_metadata(records.chain(partitions.map(metadata::Record::Partition)).collect());
+        let records = created.map(ottla_metadata::Record::Topic).into_iter();
+        self.change_metadata(
+            records.chain(partitions.map(ottla_metadata::Record::Partition)).collect(),
+        );
     }
 
     pub(super) fn delete_topic(&mut self, topic: char) {
         let record = RemoveTopicRecord { topic_id: topic_id(topic).into() };
-        self.change_metadata(vec![metadata::Record::RemoveTopic(record)]);
+        self.change_metadata(vec![ottla_metadata::Record::RemoveTopic(record)]);
     }
 
     pub(super) fn beat(&mut self, beat: Beat) -> ConsumerGroupHeartbeatResponse {

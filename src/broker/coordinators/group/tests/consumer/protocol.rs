@@ -8,7 +8,7 @@ use kafka_protocol::messages::{
 use ottla_core::base::{ProducerEpoch, ProducerId};
 
 use super::*;
-use crate::coordinators::group::TransactionalCommit;
+use crate::group::TransactionalCommit;
 
 /// Member `a` has epoch 2 and must revoke two partitions for `b`, which has epoch 3. Returns what
 /// `a` keeps.
@@ -189,8 +189,8 @@ fn group_configs_and_the_members_choose_intervals_and_the_assignor() {
     let mut sim = Sim::consumers(|_| ());
     let settings = [("heartbeat.interval", "7000"), ("assignment.interval", "3000")];
     let records = settings.into_iter().chain([("session.timeout", "99000")]).map(|(key, value)| {
-        metadata::Record::Config(ConfigRecord {
-            resource_type: metadata::ConfigResourceType::Group.wire().into(),
+        ottla_metadata::Record::Config(ConfigRecord {
+            resource_type: ottla_metadata::ConfigResourceType::Group.wire().into(),
             resource_name: GROUP.into(),
             name: format!("consumer.{key}.ms"),
             value: Some(value.into()),

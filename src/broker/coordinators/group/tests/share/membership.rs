@@ -3,7 +3,7 @@
 use kafka_protocol::messages::{ListGroupsRequest, OffsetDeleteRequest};
 
 use super::*;
-use crate::coordinators::group::{inspect_key, inspect_value};
+use crate::group::{inspect_key, inspect_value};
 
 #[test]
 fn more_members_than_partitions_share_them() {

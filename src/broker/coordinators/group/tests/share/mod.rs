@@ -11,19 +11,16 @@ use kafka_protocol::messages::{
     share_group_describe_response::DescribedGroup,
 };
 use ottla_core::base::TopicId;
+use ottla_metadata::{ConfigResourceType, records::ConfigRecord};
 
 use super::{
     consumer::{Owned, of, topic_id},
     *,
 };
 use crate::{
-    control::metadata::{self, ConfigResourceType, records::ConfigRecord},
-    coordinators::{
-        coordinator::Outbox,
-        group::{
-            Rejection, ShareHeartbeat, StartOffset, StateAction, StateFailure, StateWork,
-            response_of,
-        },
+    coordinator::Outbox,
+    group::{
+        Rejection, ShareHeartbeat, StartOffset, StateAction, StateFailure, StateWork, response_of,
     },
 };
 
@@ -122,7 +119,7 @@ impl Shares {
     }
 
     fn configure(&mut self, kind: ConfigResourceType, name: &str, key: &str, value: &str) {
-        self.sim.change_metadata(vec![metadata::Record::Config(ConfigRecord {
+        self.sim.change_metadata(vec![ottla_metadata::Record::Config(ConfigRecord {
             resource_type: kind.wire().into(),
             resource_name: name.into(),
             name: key.into(),

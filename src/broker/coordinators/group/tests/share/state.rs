@@ -1,7 +1,8 @@
 //! The creation, reset and deletion of share partitions.
 
+use ottla_limits::budget::Owner;
+
 use super::*;
-use crate::limits::budget::Owner;
 
 const IN_PROGRESS: Option<ResponseError> = Some(ResponseError::CoordinatorLoadInProgress);
 

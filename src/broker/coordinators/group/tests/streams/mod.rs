@@ -22,18 +22,16 @@ use ottla_core::{
         streams_group_heartbeat_response as reply,
     },
 };
+use ottla_metadata::{
+    ConfigResourceType,
+    records::{ConfigRecord, PartitionRecord, RemoveTopicRecord, TopicRecord},
+};
 use uuid::Uuid;
 
 use super::*;
-use crate::{
-    control::metadata::{
-        self, ConfigResourceType,
-        records::{ConfigRecord, PartitionRecord, RemoveTopicRecord, TopicRecord},
-    },
-    coordinators::group::{
-        Rejection, response_of,
-        streams::{Heartbeat, HeartbeatResult},
-    },
+use crate::group::{
+    Rejection, response_of,
+    streams::{Heartbeat, HeartbeatResult},
 };
 
 /// Tasks as subtopology and partition.
@@ -167,7 +165,7 @@ impl App {
             true => (ConfigResourceType::Broker, ""),
             false => (ConfigResourceType::Group, GROUP),
         };
-        self.change_metadata(vec![metadata::Record::Config(ConfigRecord {
+        self.change_metadata(vec![ottla_metadata::Record::Config(ConfigRecord {
             resource_type: kind.wire().into(),
             resource_name: name.into(),
             name: key.into(),
@@ -182,12 +180,14 @@ impl App {
         let (topic_id, first) = known.unwrap_or((new, 0));
         let topic_id = topic_id.into();
         let mut records = match (first, count) {
-            (0, _) => vec![metadata::Record::Topic(TopicRecord { name: name.into(), topic_id })],
-            (_, 0) => vec![metadata::Record::RemoveTopic(RemoveTopicRecord { topic_id })],
+            (0, _) => {
+                vec![ottla_metadata::Record::Topic(TopicRecord { name: name.into(), topic_id })]
+            }
+            (_, 0) => vec![ottla_metadata::Record::RemoveTopic(RemoveTopicRecord { topic_id })],
             _ => vec![],
         };
         records.extend((first..count).map(|partition_id| {
-            metadata::Record::Partition(PartitionRecord {
+            ottla_metadata::Record::Partition(PartitionRecord {
                 partition_id,
                 topic_id,
                 ..Default::default()

@@ -5,13 +5,11 @@ use ottla_core::protocol::generated::{
     streams_group_heartbeat_request::{Endpoint, TaskOffset},
     streams_group_topology_description_update_request::*,
 };
+use ottla_limits::budget::Sender;
 use rand::seq::SliceRandom;
 
 use super::*;
-use crate::{
-    coordinators::group::{inspect_key, inspect_value, streams::DescriptionUpdate},
-    limits::budget::Sender,
-};
+use crate::group::{inspect_key, inspect_value, streams::DescriptionUpdate};
 
 impl App {
     /// Sends a description with one node.

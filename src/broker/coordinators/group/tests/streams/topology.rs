@@ -6,7 +6,7 @@ use ottla_core::protocol::generated::streams_group_heartbeat_request::{
 };
 
 use super::*;
-use crate::coordinators::group::streams::{check_topic_names, report_creation, requested_topics};
+use crate::group::streams::{check_topic_names, report_creation, requested_topics};
 
 /// Requires all inputs of the last subtopology to be copartitioned.
 fn joined(subtopologies: &[&str]) -> Topology {

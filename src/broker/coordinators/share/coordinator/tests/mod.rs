@@ -6,22 +6,20 @@ mod random;
 use std::{collections::BTreeMap, sync::Arc};
 
 use ottla_core::protocol::ResponseError;
+use ottla_limits::budget::{Budgets, Kind};
+use ottla_metadata::{
+    Batch, MetadataImage,
+    records::{PartitionRecord, TopicRecord},
+};
 use uuid::Uuid;
 
 use super::*;
 use crate::{
-    control::metadata::{
-        Batch, MetadataImage,
-        records::{PartitionRecord, TopicRecord},
+    coordinator::{AppendError, Now, Outbox, Pipeline, Record, Shard, Source, Token},
+    share::{
+        DeliveryState::{self, *},
+        StateBatch, StateError, StoredState,
     },
-    coordinators::{
-        coordinator::{AppendError, Now, Outbox, Pipeline, Record, Shard, Source, Token},
-        share::{
-            DeliveryState::{self, *},
-            StateBatch, StateError, StoredState,
-        },
-    },
-    limits::budget::{Budgets, Kind},
 };
 
 const INTERVAL: Duration = Duration::from_secs(10);

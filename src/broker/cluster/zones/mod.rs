@@ -1,0 +1,259 @@
+//! What the loss of one zone would cost: the quorum its majority, or partitions their writes.
+//!
+//! The status report, the metrics, the doctor, the console and the plans all use this analysis. A
+//! zone is a value of `broker.rack`, and the nodes without one count as one zone, as in replica
+//! placement. A cluster in a single zone has no risks.
+//!
+//! The analysis judges the layout, and assumes that every registered node outside the lost zone is
+//! online and in sync. Other checks report the nodes that are not.
+
+mod spread;
+mod survey;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeMap, fmt};
+
+use serde::{Deserialize, Serialize};
+
+pub(super) use self::spread::{Spread, may_be_promoted};
+
+/// With fewer zones, one of them always has at least half of the voters.
+const REDUNDANT_ZONES: usize = 3;
+
+/// The zones of a cluster. It names no topic, so DESCRIBE on the cluster suffices to see it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Zones {
+    pub racks: Vec<Zone>,
+    /// The controller-only nodes, whose racks do not matter to partitions.
+    controllers: Vec<i32>,
+    /// The number of voters that the racks and roles allow a target to reach.
+    pub voters_max: usize,
+    /// The nodes whose promotion or demotion would leave the quorum dependent on one zone.
+    voter_changes: Vec<VoterChange>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Zone {
+    pub rack: Option<String>,
+    nodes: Vec<i32>,
+    voters: Vec<i32>,
+    /// Whether the other zones have no majority of the voters.
+    pub quorum_at_risk: bool,
+    /// The partitions that have fewer than `min.insync.replicas` replicas in the other zones.
+    pub partitions_at_risk: usize,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct VoterChange {
+    node: i32,
+    is_promotion: bool,
+    warning: String,
+}
+
+/// A dependency on one zone.
+#[derive(Debug)]
+pub struct Risk {
+    /// What the loss of which zone would cost.
+    pub cause: String,
+    /// How to remove the dependency.
+    pub next: String,
+}
+
+impl fmt::Display for Risk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}; {}", self.cause, self.next)
+    }
+}
+
+impl Zones {
+    /// Whether the cluster has several zones.
+    #[must_use]
+    pub fn is_spread(&self) -> bool {
+        self.racks.len() > 1
+    }
+
+    /// The nodes that have no rack although others have one.
+    #[must_use]
+    pub fn nodes_without_rack(&self) -> &[i32] {
+        let zone = self.racks.iter().find(|zone| zone.rack.is_none() && self.is_spread());
+        zone.map(|zone| zone.nodes.as_slice()).unwrap_or_default()
+    }
+
+    /// The risk to the current voters.
+    #[must_use]
+    pub fn quorum_risk(&self) -> Option<Risk> {
+        let cause = self.quorum_loss(None)?;
+        let next = self.advice(
+            &[],
+            "give each rack fewer than half of the voters: set ottla.quorum.voters.target, or run \
+             'ottla quorum add-voter ID' and 'ottla quorum remove-voter ID'",
+        );
+        Some(Risk { cause, next })
+    }
+
+    /// The warning for promoting or demoting a node, if that changes the voters and leaves a risk.
+    #[must_use]
+    pub fn voter_change_warning(&self, node: i32, is_promotion: bool) -> Option<&str> {
+        let change = self.voter_changes.iter().find(|change| change.node == node)?;
+        (change.is_promotion == is_promotion).then_some(change.warning.as_str())
+    }
+
+    /// The risk to partitions, each given as its replicas and its topic's `min.insync.replicas`.
+    #[must_use]
+    pub fn partition_risk(
+        &self,
+        partitions: impl Iterator<Item = (Vec<i32>, usize)>,
+    ) -> Option<Risk> {
+        self.describe_partitions(&self.count_partitions(partitions))
+    }
+
+    /// Makes [`Self::partition_risk`] treat a learner as unregistered.
+    pub fn remove_node(&mut self, node: i32) {
+        for zone in &mut self.racks {
+            zone.nodes.retain(|id| *id != node);
+        }
+    }
+
+    /// The risks to the current voters and partitions.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let counts: Vec<usize> = self.racks.iter().map(|zone| zone.partitions_at_risk).collect();
+        let risks = self.quorum_risk().into_iter().chain(self.describe_partitions(&counts));
+        risks.chain(self.unknown_rack_risk()).map(|risk| risk.to_string()).collect()
+    }
+
+    /// Why the leader does not promote the nodes without a rack.
+    fn unknown_rack_risk(&self) -> Option<Risk> {
+        let nodes: Vec<String> = self.nodes_without_rack().iter().map(i32::to_string).collect();
+        let racks = self.racks.iter();
+        let racks = racks.flat_map(|it| std::iter::repeat_n(it.rack.as_deref(), it.voters.len()));
+        (!nodes.is_empty() && Spread::of(racks).requires_rack()).then(|| Risk {
+            cause: format!(
+                "node(s) {} have no rack and may be in any zone, so no vote moves to them \
+                 automatically",
+                nodes.join(", ")
+            ),
+            next: "set broker.rack on them and restart them".to_owned(),
+        })
+    }
+
+    /// Derives the risks from the nodes and voters of each zone.
+    fn assess(&mut self, partitions: impl Iterator<Item = (Vec<i32>, usize)>) {
+        if !self.is_spread() {
+            return;
+        }
+        let counts = self.count_partitions(partitions);
+        let (critical, _) = self.critical_zones(None);
+        let is_critical =
+            |zone: &Zone| critical.iter().any(|(rack, _)| *rack == zone.rack.as_deref());
+        let risks: Vec<(bool, usize)> = self.racks.iter().map(is_critical).zip(counts).collect();
+        for (zone, risk) in self.racks.iter_mut().zip(risks) {
+            (zone.quorum_at_risk, zone.partitions_at_risk) = risk;
+        }
+        let mut changes = Vec::new();
+        for zone in &self.racks {
+            changes.extend(zone.nodes.iter().filter_map(|node| self.voter_change(zone, *node)));
+        }
+        self.voter_changes = changes;
+    }
+
+    fn voter_change(&self, zone: &Zone, node: i32) -> Option<VoterChange> {
+        let cause = self.quorum_loss(Some(node))?;
+        let is_promotion = !zone.voters.contains(&node);
+        let has_learner = zone.nodes.len() > zone.voters.len();
+        let next = self.advice(
+            &[],
+            if !is_promotion && has_learner && !zone.quorum_at_risk {
+                "check that another node of its rack takes over the vote"
+            } else {
+                "add or remove voters until each rack has fewer than half of them"
+            },
+        );
+        let with = if is_promotion { "with" } else { "without" };
+        let warning = format!("{with} node {node} as a voter, {cause}; {next}");
+        Some(VoterChange { node, is_promotion, warning })
+    }
+
+    /// The zones that the quorum needs, each with its number of voters, and the number of all
+    /// voters, after `changed` is promoted or demoted.
+    fn critical_zones(&self, changed: Option<i32>) -> (Vec<(Option<&str>, usize)>, usize) {
+        let mut racks = Vec::new();
+        for zone in &self.racks {
+            let votes = |node: &i32| zone.voters.contains(node) != (Some(*node) == changed);
+            racks.extend(zone.nodes.iter().copied().filter(votes).map(|_| zone.rack.as_deref()));
+        }
+        let (voters, spread) = (racks.len(), Spread::of(racks.into_iter()));
+        (spread.critical(voters).collect(), voters)
+    }
+
+    fn quorum_loss(&self, changed: Option<i32>) -> Option<String> {
+        let (critical, voters) = self.critical_zones(changed);
+        let zones = critical
+            .iter()
+            .map(|(rack, count)| format!("{} ({count} of {voters} voters)", name(*rack)));
+        let zones = zones.collect::<Vec<_>>().join(" or ");
+        (self.is_spread() && !zones.is_empty())
+            .then(|| format!("the loss of {zones} would cost the quorum its majority"))
+    }
+
+    /// For each zone, the partitions that would fall below their minimum without it. A replica on
+    /// an unregistered node is already lost.
+    fn count_partitions(&self, partitions: impl Iterator<Item = (Vec<i32>, usize)>) -> Vec<usize> {
+        let mut zone_of = BTreeMap::<i32, usize>::new();
+        for (index, zone) in self.racks.iter().enumerate() {
+            zone_of.extend(zone.nodes.iter().map(|node| (*node, index)));
+        }
+        let (mut counts, mut zones) = (vec![0; self.racks.len()], Vec::<usize>::new());
+        for (replicas, min_isr) in partitions {
+            zones.clear();
+            zones.extend(replicas.iter().filter_map(|node| zone_of.get(node)));
+            zones.sort_unstable();
+            // As for a produce, the minimum is at most the replication factor.
+            let needed = min_isr.min(replicas.len());
+            for lost in zones.chunk_by(|a, b| a == b) {
+                counts[lost[0]] += usize::from(zones.len() - lost.len() < needed);
+            }
+        }
+        counts
+    }
+
+    fn describe_partitions(&self, counts: &[usize]) -> Option<Risk> {
+        let zones = self.racks.iter().zip(counts).filter(|(_, count)| **count > 0);
+        let zones = zones.map(|(zone, count)| {
+            let plural = if *count == 1 { "" } else { "s" };
+            format!("{} ({count} partition{plural})", name(zone.rack.as_deref()))
+        });
+        let zones = zones.collect::<Vec<_>>().join(" or ");
+        (self.is_spread() && !zones.is_empty()).then(|| Risk {
+            cause: format!("the loss of {zones} would stop acks=all writes"),
+            next: self.advice(
+                &self.controllers,
+                "give each partition replicas in three racks, and a min.insync.replicas that any \
+                 two of them satisfy; 'ottla topic alter NAME --replication-factor 3' adds replicas",
+            ),
+        })
+    }
+
+    /// `step`, unless the racks themselves must change first. Those of `ignored` nodes do not count.
+    fn advice(&self, ignored: &[i32], step: &str) -> String {
+        let counts = |node: &i32| !ignored.contains(node);
+        let zones = self.racks.iter().filter(|zone| zone.nodes.iter().any(counts)).count();
+        if self.nodes_without_rack().iter().any(counts) {
+            "set broker.rack on every node".to_owned()
+        } else if zones < REDUNDANT_ZONES {
+            let nodes = if ignored.is_empty() { "nodes" } else { "brokers" };
+            format!("add {nodes} in a third rack")
+        } else {
+            step.to_owned()
+        }
+    }
+}
+
+fn name(rack: Option<&str>) -> String {
+    rack.map_or_else(
+        || "the nodes without a rack".to_owned(),
+        |rack| format!("rack {}", rack.escape_debug()),
+    )
+}

@@ -1,7 +1,0 @@
-//! The state machines that are stored in internal topics: [`group`], [`transaction`] and [`share`].
-//! [`coordinator`] is the runtime that they share.
-
-pub mod coordinator;
-pub mod group;
-pub(crate) mod share;
-pub(crate) mod transaction;
