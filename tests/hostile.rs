@@ -288,6 +288,7 @@ mod long {
     use super::*;
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn many_tiny_elements_take_no_more_than_their_number() {
         // What takes the square of it takes minutes.
         const COUNT: usize = 100_000;

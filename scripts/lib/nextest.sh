@@ -50,17 +50,16 @@ nextest() {
   fi
 }
 
-# nextest_default FILTER [OPTION…]: the same, and counts the tests that it leaves out: the ignored ones,
-# and those of `scripts/test long`.
+# nextest_default FILTER [OPTION…]: the same, and counts the ignored tests.
 nextest_default() {
   nextest "$@"
   ignored=$((ignored + $(summary_count skipped || true)))
   cut -f 1 "$work/results" | sort -u >"$counted_binaries"
 }
 
-# nextest_only FILTER [OPTION…]: runs the tests that match, even if they are ignored or left out by default.
+# nextest_only FILTER [OPTION…]: runs the tests that match, even if they are ignored.
 nextest_only() {
-  nextest "$@" --ignore-default-filter --run-ignored all
+  nextest "$@" --run-ignored all
   if [ -s "$counted_binaries" ]; then
     ignored=$((ignored - $(cut -f 1 "$work/results" | grep -cxFf "$counted_binaries" || true)))
   fi

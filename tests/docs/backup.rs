@@ -60,6 +60,7 @@ mod long {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn a_whole_cluster_returns_to_its_backup() {
         let mut servers = with_records();
         let consume = "consume orders --from-beginning --group billing --max-records 100";
@@ -83,6 +84,7 @@ mod long {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn one_restored_node_catches_up_and_loses_only_its_unreplicated_records() {
         let mut servers = with_records();
         servers.must(1, "topic create single --partitions 3 --replication-factor 1");
@@ -105,6 +107,7 @@ mod long {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn copies_from_different_times_keep_the_records_from_before_the_first() {
         let mut servers = with_records();
         for node in NODES {

@@ -228,6 +228,7 @@ mod long {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn a_rolling_restart_with_a_backlog_of_300_mb_keeps_min_insync_replicas() {
         // 200 Mbit/s.
         let mut servers = with_backlog(300_000_000, 25_000_000);

@@ -75,6 +75,7 @@ mod long {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn a_running_cluster_is_secured_in_the_same_way() {
         let mut servers = Servers::running();
         provide_files(&servers);

@@ -52,8 +52,8 @@ create_sample() {
   put src/connect/lib.rs '/// ```' '/// assert_eq!(ottla_connect::word(), 1);' '/// ```' 'pub fn word() -> u8 { 1 }' \
     "$(rust_test connect)" '#[ignore]' "$(rust_test needs_a_server)"
   put src/connect/main.rs 'fn main() { println!("1") }'
-  put .config/nextest.toml '[profile.default]' "default-filter = 'not test(long)'"
-  put tests/cluster.rs "$(rust_test cluster)" "$(rust_test long)"
+  put .config/nextest.toml '[profile.default]'
+  put tests/cluster.rs "$(rust_test cluster)" '#[ignore]' "$(rust_test long)"
   put tests/docs.rs "$(rust_test docs)"
   put_suite scripts/lint lint
   put_suite tests/interop/secure/run secure '"$OTTLA_BIN"'

@@ -23,22 +23,26 @@ mod long {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn a_restored_node_loses_nothing_in_any_restart_order() {
         damage("--sim --cell node:older/leader/all-killed --seeds 6");
     }
 
     #[test]
+    #[ignore = "slow"]
     fn power_cuts_are_no_damage_in_any_restart_order() {
         damage("--sim --cell none/mixed/all-power-cut --seeds 6");
     }
 
     #[test]
+    #[ignore = "slow"]
     fn equal_seeds_give_equal_runs() {
         let run = || damage("--sim --seed 7 --trace");
         assert!(run() == run(), "two runs of seed 7 differ");
     }
 
     #[test]
+    #[ignore = "slow"]
     fn random_damage_loses_nothing() {
         assert!(!damage("--sim --seeds 2").contains("\n0 faults applied"));
     }

@@ -63,6 +63,7 @@ mod long {
 
     /// Its nodes begin as ones of an older release, and are replaced one by one.
     #[test]
+    #[ignore = "slow"]
     fn a_simulated_cluster_is_upgraded_while_clients_work() {
         let mut command = Command::new(env!("CARGO_BIN_EXE_chaos"));
         let ran = command.args(["sim", "change-version", "--trace"]).output().unwrap();
@@ -72,52 +73,62 @@ mod long {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn nodes_with_full_disks_keep_running_and_resume_without_a_restart() {
         trace(&["disks-all-full"]);
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_clock_past_the_retention_time_deletes_nothing() {
         trace(&["clock-past-retention"]);
     }
 
     #[test]
+    #[ignore = "slow"]
     fn outdated_disks_return_without_losing_a_record() {
         let trace = trace(&["unmounted"]);
         assert_eq!(trace.matches("rejoining as a learner").count(), 2);
     }
 
     #[test]
+    #[ignore = "slow"]
     fn equal_seeds_give_equal_runs() {
         equal(&["--nodes", "1"]);
     }
 
     #[test]
+    #[ignore = "slow"]
     fn equal_seeds_give_equal_transactional_runs() {
         equal(&["--workload", "transactions", "--fault", "kill,power-cut"]);
     }
 
     #[test]
+    #[ignore = "slow"]
     fn equal_seeds_give_equal_registry_runs() {
         equal(&["--workload", "registry", "--fault", "kill,power-cut"]);
     }
 
     #[test]
+    #[ignore = "slow"]
     fn equal_seeds_give_equal_queue_runs() {
         equal(&["--workload", "queue", "--fault", "kill,power-cut"]);
     }
 
     #[test]
+    #[ignore = "slow"]
     fn equal_seeds_give_equal_tiered_runs() {
         equal(&["--workload", "tiered", "--fault", "kill,power-cut"]);
     }
 
     #[test]
+    #[ignore = "slow"]
     fn equal_seeds_give_equal_runs_of_linked_clusters() {
         replays(&["link", "--sim", "--seconds", "4", "--ending", "failback"]);
     }
 
     #[test]
+    #[ignore = "slow"]
     fn different_seeds_give_different_runs() {
         let digest = |seed| sim::run(SimConfig::of_seed(seed)).unwrap().trace.digest();
         assert_ne!(digest(1), digest(2));
@@ -125,6 +136,7 @@ mod long {
 
     /// Three nodes with network, disk and process faults. These seeds have found bugs.
     #[test]
+    #[ignore = "slow"]
     fn simulated_clusters_keep_their_promises() {
         let mut command = Command::new(env!("CARGO_BIN_EXE_chaos"));
         let ran = command.args(["sim", "--seeds", "2", "--seed", "379"]).output().unwrap();
@@ -135,6 +147,7 @@ mod long {
     const FURTHER: &str = "wipe,corrupt,slow-disk,skew,remove-voter";
 
     #[test]
+    #[ignore = "slow"]
     fn equal_seeds_give_equal_runs_of_clusters_whose_disks_clocks_and_voters_change() {
         equal(&["--nodes", "3", "--fault", FURTHER]);
     }
@@ -153,6 +166,7 @@ mod long {
 
     /// The partition lasts 40 seconds.
     #[test]
+    #[ignore = "slow"]
     fn clients_go_on_while_the_leader_that_they_reach_is_cut_off() {
         let gaps = gaps("leader-out-of-touch");
         assert!(gaps.iter().all(|ms| *ms < 6_000), "{gaps:?}");
@@ -160,12 +174,14 @@ mod long {
 
     /// The disk hangs for 35 seconds.
     #[test]
+    #[ignore = "slow"]
     fn clients_go_on_while_a_disk_of_the_leader_hangs() {
         let gaps = gaps("disk-hangs");
         assert!(gaps.iter().all(|ms| *ms < 20_000), "{gaps:?}");
     }
 
     #[test]
+    #[ignore = "slow"]
     fn no_crash_loses_duplicates_or_moves_an_acknowledged_record() {
         for seed in 0..6 {
             let report = sim::run(SimConfig::of_seed(seed)).unwrap();
@@ -180,11 +196,13 @@ mod long {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn equal_seeds_give_equal_runs_of_clusters() {
         equal(&["--nodes", "3"]);
     }
 
     #[test]
+    #[ignore = "slow"]
     fn the_survivors_of_a_quorum_recovery_keep_every_record() {
         let trace = trace(&["quorum-recovered", "--nodes", "4"]);
         assert_eq!(trace.matches("rejoining as a learner").count(), 1);
@@ -192,6 +210,7 @@ mod long {
 
     /// A run passes only if it committed, aborted and rebalanced, and no check failed.
     #[test]
+    #[ignore = "slow"]
     fn committed_transactions_survive_power_cuts_of_all_nodes() {
         let dir = tempfile::tempdir().unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_chaos"));

@@ -83,11 +83,13 @@ mod long {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn an_idle_node_of_thirty_sends_in_proportion_to_its_peers() {
         assert_idle_cost_follows_peers(30, 20);
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_cluster_survives_a_zone_after_growing_and_after_shrinking() {
         let steps = steps("--nodes 6 --dedicated false --steps grow,cut=voters,shrink,stop=voters");
         let sizes: Vec<_> = steps.iter().map(|step| step["brokers"].as_u64().unwrap()).collect();
@@ -95,12 +97,14 @@ mod long {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn dedicated_voters_survive_each_zone() {
         let steps = steps("--nodes 3 --dedicated --voters 3 --steps power-cut=a,isolate=b,stop=c");
         assert_eq!(steps[2]["voters"], serde_json::json!([1, 2, 3]));
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_quorum_within_one_zone_fails_the_run() {
         let output = simulate(
             "--nodes 3 --racks blocks --initial-voters 1 --dedicated false --steps kill=a \
@@ -112,6 +116,7 @@ mod long {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_false_fencing_fails_a_calm_step() {
         let output = simulate(
             "--nodes 3 --dedicated false --rate 2 --loss-percent 20 --steps calm=60 \
@@ -123,6 +128,7 @@ mod long {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn equal_seeds_give_equal_runs() {
         let run = || steps("--seed 7 --nodes 6 --steps kill=controller,calm=1");
         assert_eq!(run(), run());

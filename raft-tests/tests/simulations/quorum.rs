@@ -37,11 +37,13 @@ mod long {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn damaged_and_rolled_back_stores_are_repaired_over_many_seeds() {
         stores_are_repaired(200);
     }
 
     #[test]
+    #[ignore = "slow"]
     fn every_invariant_holds_over_many_seeds() {
         let result = sweep(0..400, true, |seed| run(Options::new(seed)), |_| {});
         assert_eq!(result.error, None);

@@ -24,6 +24,7 @@ mod long {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn every_invariant_holds_over_many_seeds() {
         let result = sweep(0..200, true, |seed| run(Options::new(seed)), |_| {});
         assert_eq!(result.error, None);

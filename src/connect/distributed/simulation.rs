@@ -407,6 +407,7 @@ fn finds_a_worker_that_gives_up_tasks_before_they_have_stopped() {
 
 mod long {
     #[test]
+    #[ignore = "slow"]
     fn many_seeds() {
         super::run_seeds(40..600);
     }

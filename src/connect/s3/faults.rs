@@ -279,6 +279,7 @@ async fn a_reset_fails_if_its_listing_is_an_error_with_status_200() {
 
 mod long {
     #[tokio::test]
+    #[ignore = "slow"]
     async fn each_record_is_stored_once_if_any_request_fails_and_is_retried() {
         super::Fixture::start("3").await.check_every_request().await;
     }

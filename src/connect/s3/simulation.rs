@@ -390,6 +390,7 @@ fn planted_bugs_are_found() {
 
 mod long {
     #[test]
+    #[ignore = "slow"]
     fn each_record_is_stored_once() {
         super::check_seeds(30..1000);
     }

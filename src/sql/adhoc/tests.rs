@@ -240,6 +240,7 @@ mod long {
     use super::*;
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn a_runaway_function_operator_or_plan_fails_only_its_query() {
         let nest = |step: &str, count: usize| {
             let expr = (0..count).fold("(value > 0)".to_owned(), |it, _| step.replace('@', &it));

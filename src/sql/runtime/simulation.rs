@@ -582,6 +582,7 @@ fn the_planted_bugs_are_found() {
 
 mod long {
     #[test]
+    #[ignore = "slow"]
     fn many_seeds_commit_exactly_once() {
         (40..600).for_each(|seed| drop(super::simulate(seed, None).unwrap()));
     }

@@ -221,11 +221,13 @@ macro_rules! scenarios {
             use super::*;
 
             $(#[tokio::test]
+            #[ignore = "slow"]
             async fn $name() {
                 offer_ten_times_the_limit($state, $large, &[]).await;
             })+
 
             #[tokio::test]
+            #[ignore = "slow"]
             async fn all_budgets_together() {
                 combined::fill_all_budgets_and_restart().await;
             }

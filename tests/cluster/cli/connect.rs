@@ -239,6 +239,7 @@ mod long {
     use super::*;
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn a_connector_survives_a_restart_of_three_secured_nodes() {
         let ports = Ports::reserve();
         let Ports { kafka, cluster, http, .. } = &ports;

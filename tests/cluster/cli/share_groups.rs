@@ -228,6 +228,7 @@ mod long {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
     async fn a_reader_that_is_slower_than_the_lock_receives_each_record_once() {
         let node = node_with_queue().await;
         let shell = Shell::new(&node);

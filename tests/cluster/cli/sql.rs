@@ -91,6 +91,7 @@ mod long {
     }
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn the_shell_completes_stops_a_query_and_keeps_its_history_on_a_secured_cluster() {
         // The line editor writes this when it starts to read.
         const READING: &str = "\x1b[?2004h";

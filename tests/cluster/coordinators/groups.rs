@@ -65,6 +65,7 @@ mod long {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
     async fn a_group_reads_topics_and_partitions_that_come_later() {
         let cluster = TestCluster::new(3);
         let nodes = cluster.three(&[]).await;

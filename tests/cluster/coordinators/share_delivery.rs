@@ -307,6 +307,7 @@ mod long {
 
     /// The lag is refreshed every five seconds.
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
     async fn the_lag_is_reported_with_and_without_members() {
         let node = serve_with(&[SMALL_STATE_TOPIC]).await;
         node.create_topic("t").await;
@@ -323,6 +324,7 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
     async fn an_unclean_election_rewinds_a_group_but_not_a_later_reset() {
         let cluster = TestCluster::new(3);
         let machines = [(); 3].map(|()| Machine::default());
@@ -378,6 +380,7 @@ mod timed {
 
     /// An idle queue is dropped after a minute.
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "asserts a duration"]
     async fn a_leader_waits_for_its_predecessors_lease_only_once() {
         let (machine, groups) = (Machine::default(), ["a", "b", "c", "d", "e"]);
         let node = TestCluster::standalone(&machine, &[SMALL_STATE_TOPIC]).await;

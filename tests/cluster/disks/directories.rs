@@ -153,6 +153,7 @@ mod timed {
 
     /// The replacement task polls every 500 ms, and a poll that does nothing is not observable.
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "asserts a duration"]
     async fn replicas_stay_offline_while_replacement_is_disabled() {
         fail_and_replace_a_directory(Duration::from_secs(1)).await;
     }

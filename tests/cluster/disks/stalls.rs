@@ -292,6 +292,7 @@ mod long {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "slow"]
     async fn one_blocked_data_worker_gets_its_node_fenced() {
         let cluster = TestCluster::new(3).with_separate_runtimes();
         let nodes = watched(&cluster, &Default::default()).await;
@@ -302,6 +303,7 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "slow"]
     async fn a_blocked_appender_gets_its_node_fenced() {
         let cluster = TestCluster::new(3).with_separate_runtimes();
         let nodes = watched(&cluster, &Default::default()).await;
@@ -311,6 +313,7 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "slow"]
     async fn blocked_read_threads_are_reported_by_the_doctor() {
         let machine = Machine::with_two_directories();
         let node = TestCluster::standalone(&machine, &[(STALL_TIMEOUT, "1000")]).await;
@@ -338,6 +341,7 @@ mod long {
 
     /// Each task waits longer than the stall timeout for its turn, but the workers keep polling.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "slow"]
     async fn an_overloaded_node_is_not_fenced() {
         let cluster = TestCluster::new(3).with_separate_runtimes();
         let nodes = watched(&cluster, &Default::default()).await;
@@ -350,6 +354,7 @@ mod long {
 
     /// Waits out the timeouts after which a directory counts as stalled.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "slow"]
     async fn compaction_and_space_queries_skip_a_stalled_directory() {
         let machine = Machine::with_two_directories();
         let settings = [("log.cleaner.threads", "1"), ("log.cleaner.backoff.ms", "10")];

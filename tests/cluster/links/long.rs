@@ -3,6 +3,7 @@
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_thousand_partitions_share_a_few_connections_and_are_promoted() {
     const PARTITIONS: i32 = 1_000;
     let (source, mirror) = two_sites(&[]).await;

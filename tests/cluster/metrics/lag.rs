@@ -113,6 +113,7 @@ mod long {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
     async fn a_leader_that_hangs_is_replaced_by_its_follower_or_counted_as_left_out() {
         let cluster = TestCluster::new(3).with_separate_runtimes();
         let nodes = cluster.three(&[]).await;

@@ -159,6 +159,7 @@ mod long {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
     async fn the_leader_promotes_up_to_the_target_but_nobody_who_was_removed() {
         let cluster = TestCluster::new(4);
         let target = [("ottla.quorum.voters.target", "3")];

@@ -214,6 +214,7 @@ mod long {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
     async fn the_secret_rotates_in_two_rolling_restarts_while_writes_succeed() {
         let (cluster, old) = (TestCluster::new(4), new_secret(None));
         let (old, new) = (old.expose(), new_secret(Some(old.cluster_id())).expose());
@@ -243,6 +244,7 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
     async fn a_wiped_majority_does_not_bootstrap_beside_the_survivor() {
         let (cluster, text) = (TestCluster::new(3), new_secret(None).expose());
         let settings = [(SECRET, &*text), VOTERS];
@@ -258,6 +260,7 @@ mod long {
     }
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn three_processes_form_a_cluster_from_one_kraft_file() {
         let directory = TempDir::new().unwrap();
         let directory = directory.path();
@@ -299,6 +302,7 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
     async fn one_seed_name_can_stand_for_all_voters() {
         let (cluster, text) = (TestCluster::new(3), new_secret(None).expose());
         let port = |id| cluster.port(id).to_string().replace("127.0.0.1:", "");

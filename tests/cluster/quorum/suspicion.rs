@@ -244,6 +244,7 @@ mod timed {
 
     /// Only a real process has its TCP connections closed while its QUIC connections stay open.
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "asserts a duration"]
     async fn learners_join_without_a_warning_and_never_name_a_killed_leader() {
         let (directory, ports) = (tempfile::TempDir::new().unwrap(), Ports::reserve());
         let directory = directory.path();
@@ -283,6 +284,7 @@ mod timed {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "asserts a duration"]
     async fn a_new_topic_is_immediately_visible_on_every_node() {
         let cluster = TestCluster::new(3);
         let nodes = cluster.three(&ENDLESS).await;
@@ -294,6 +296,7 @@ mod timed {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "asserts a duration"]
     async fn a_request_does_not_wait_for_a_broker_that_leads_none_of_its_partitions() {
         let cluster = TestCluster::new(3);
         let nodes = cluster.three(&ENDLESS).await;
@@ -306,6 +309,7 @@ mod timed {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "asserts a duration"]
     async fn a_broker_that_is_only_out_of_reach_is_waited_for_once() {
         let cluster = TestCluster::new(3);
         let nodes = cluster.three(&ENDLESS).await;
@@ -320,6 +324,7 @@ mod timed {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "asserts a duration"]
     async fn a_broker_whose_connection_was_lost_is_asked_again() {
         let cluster = TestCluster::new(3);
         let nodes = cluster.three(&ENDLESS).await;
@@ -337,6 +342,7 @@ mod timed {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "asserts a duration"]
     async fn nobody_is_fenced_while_the_metadata_does_not_change() {
         let cluster = TestCluster::new(3);
         let session =

@@ -168,6 +168,7 @@ mod long {
     use super::*;
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn records_that_never_fit_the_budget_are_an_error_that_names_it() {
         let (_node, http) = start(CONSUMERS, 256 << 10).await;
         produce_value(&http, 0, json!("x".repeat(300_000))).await;

@@ -188,12 +188,14 @@ mod timed {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "asserts a duration"]
     async fn three_thousand_small_replicas_are_restored_within_two_minutes() {
         let took = replace_a_node(3_000, 4 * LONG).await;
         assert!(took < Duration::from_secs(120), "{took:?}");
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "asserts a duration"]
     async fn a_new_node_gets_its_share_at_the_balancers_rate() {
         let moved = add_a_node().await;
         // The initial burst and one grant are not subject to the rate.
@@ -207,11 +209,13 @@ mod long {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
     async fn a_new_node_gets_its_share_automatically() {
         add_a_node().await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
     async fn the_replicas_of_an_unregistered_node_are_restored() {
         replace_a_node(150, 2 * LONG).await;
     }

@@ -132,12 +132,14 @@ mod timed {
     const MINIMUM: Duration = Duration::from_millis(1_500);
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "asserts a duration"]
     async fn a_leader_sends_throttled_replicas_no_more_than_its_rate() {
         let took = throttled_move("leader").await;
         assert!(took > MINIMUM, "{took:?}");
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "asserts a duration"]
     async fn a_follower_has_no_more_sent_to_it_than_its_rate() {
         let took = throttled_move("follower").await;
         assert!(took > MINIMUM, "{took:?}");

@@ -538,6 +538,7 @@ mod timed {
     const SPAN: Duration = Duration::from_secs(30);
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "asserts a duration"]
     async fn a_producer_and_a_consumer_stay_within_ten_percent_of_their_quotas() {
         let node = serve().await;
         node.create_topic("orders").await;
@@ -582,6 +583,7 @@ mod timed {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "asserts a duration"]
     async fn a_throttle_does_not_count_against_the_delivery_timeout() {
         let node = serve().await;
         node.create_topic("orders").await;
@@ -599,6 +601,7 @@ mod timed {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "asserts a duration"]
     async fn a_client_that_reconnects_for_each_request_is_limited() {
         let node = serve().await;
         let batch = batch(&node).await;

@@ -170,6 +170,7 @@ mod long {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
     async fn users_and_acls_reach_a_new_node_in_a_snapshot() {
         let (cluster, file) = (TestCluster::new(2), password_file("admin-secret"));
         let settings = [SCRAM, &superuser(&file), &AUTHORIZER[..1]].concat();

@@ -124,6 +124,7 @@ mod long {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
     async fn a_node_that_starts_without_its_store_reports_its_lag_and_applies_retention() {
         let (machine, (store, url)) = (Machine::default(), reads::new_store());
         let settings = reads::eager(&url, &[]);

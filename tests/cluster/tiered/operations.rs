@@ -166,6 +166,7 @@ mod long {
     use crate::{common::eventually, tiered::reads};
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
     async fn reads_that_keep_failing_are_reported_until_one_succeeds() {
         let (node, store) = reads::tiered().await;
         reads::produce(&node, &[1_000]).await;
@@ -192,6 +193,7 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
     async fn a_growing_tiered_log_has_a_time_left_that_the_doctor_gives_without_the_store() {
         let (machine, bucket) = (Machine::default(), TempDir::new().unwrap());
         let node = start(&machine, bucket.path()).await;

@@ -272,6 +272,7 @@ mod long {
     use super::*;
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn a_fenced_cluster_uploads_and_evicts_again_and_the_restored_node_is_fenced() {
         let mut site = Site::new().await;
         site.configure(1, "ottla.bootstrap.voters=1\nlog.retention.check.interval.ms=100");
@@ -311,6 +312,7 @@ mod long {
     }
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn a_node_without_a_quorum_blocks_a_restore() {
         let mut site = Site::new().await;
         site.configure(1, "ottla.bootstrap.voters=1");
@@ -327,6 +329,7 @@ mod long {
     }
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn a_topic_restore_outlasts_a_failing_store() {
         let mut site = Site::new().await;
         site.configure(1, "ottla.bootstrap.voters=1");
@@ -352,6 +355,7 @@ mod long {
     }
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn nodes_with_other_ids_restore_a_cluster_and_fence_the_former_one() {
         let mut site = Site::new().await;
         site.configure(1, "ottla.bootstrap.voters=1");
@@ -436,6 +440,7 @@ mod long {
     }
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn copies_are_encrypted_and_share_groups_resume_with_or_without_their_state() {
         let mut site = Site::new().await;
         let more = "share.coordinator.state.topic.num.partitions=1";
@@ -472,6 +477,7 @@ mod long {
     }
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn groups_and_consumers_continue_after_an_accepted_loss() {
         let mut site = Site::new().await;
         let more = "ottla.bootstrap.voters=1\nlog.retention.check.interval.ms=100";
@@ -531,6 +537,7 @@ mod long {
     }
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn a_topic_is_not_restored_without_the_key_of_its_copy() {
         let mut site = Site::new().await;
         let configure = |site: &Site, key: &str| {
@@ -556,6 +563,7 @@ mod long {
     }
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn a_fenced_cluster_purges_nothing_while_its_lease_lasts() {
         let mut site = Site::new().await;
         site.configure(1, "ottla.bootstrap.voters=1\nottla.remote.delete.delay.ms=0");
@@ -572,6 +580,7 @@ mod long {
     }
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn a_stale_survivor_of_a_quorum_recovery_leads_with_the_records_of_the_bucket() {
         let mut site = Site::new().await;
         let more = "min.insync.replicas=1\noffsets.topic.replication.factor=2";
@@ -634,6 +643,7 @@ mod long {
     }
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn a_deleted_topic_is_restored_beside_its_successor() {
         let mut site = Site::new().await;
         site.configure(1, "ottla.bootstrap.voters=1");

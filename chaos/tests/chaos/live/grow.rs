@@ -8,6 +8,7 @@ use chaos::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_new_node_gets_its_share_at_the_balancers_rate_while_records_are_written() {
     let directory = tempfile::tempdir().unwrap();
     let binary = kill::binary().expect("built with the workspace's tests");

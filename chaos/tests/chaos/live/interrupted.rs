@@ -93,6 +93,7 @@ fn end(mut run: Child, signal: Signal, scratch: tempfile::TempDir) -> tempfile::
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_that_is_interrupted_leaves_no_process_mount_or_file() {
     let scratch = ended_by(Signal::INT);
     let files: Vec<_> = fs::read_dir(scratch.path()).unwrap().collect();
@@ -100,6 +101,7 @@ fn a_run_that_is_interrupted_leaves_no_process_mount_or_file() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_hunt_for_planted_bugs_that_is_interrupted_leaves_no_process_mount_or_file() {
     let scratch = tempfile::tempdir().unwrap();
     let hunt = Command::new(env!("CARGO_BIN_EXE_chaos"))
@@ -121,6 +123,7 @@ fn a_hunt_for_planted_bugs_that_is_interrupted_leaves_no_process_mount_or_file()
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_that_is_killed_leaves_no_process_or_mount() {
     ended_by(Signal::KILL);
 }

@@ -18,11 +18,13 @@ async fn run(seed: u64, ending: Ending) -> Counts {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_promoted_mirror_equals_its_source_after_faults() {
     assert_eq!(run(0, Ending::Promote).await.aborted_transactions, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_failover_aborts_open_transactions_and_a_failback_restores_the_old_source() {
     assert!(run(1, Ending::Failback).await.aborted_transactions > 0);
 }

@@ -6,6 +6,7 @@ use chaos::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn no_change_is_lost_or_doubled_while_leaders_are_killed_and_paused() {
     let directory = tempfile::tempdir().unwrap();
     let binary = kill::binary().expect("the ottla binary is built with the workspace's tests");

@@ -82,6 +82,7 @@ fn last_words(directory: &Path) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_promise_holds_through_a_kill_a_cut_and_a_bad_network() {
     let steps = vec![
         step(0.5, Fault::Lose { percent: 5.0 }, Target::All),
@@ -96,6 +97,7 @@ fn every_promise_holds_through_a_kill_a_cut_and_a_bad_network() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_promise_holds_behind_a_proxy_that_cuts_loses_and_delays() {
     let steps = vec![
         step(0.5, Fault::Lose { percent: 5.0 }, Target::All),
@@ -115,6 +117,7 @@ fn every_promise_holds_behind_a_proxy_that_cuts_loses_and_delays() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn transactions_stay_atomic_through_kills_a_pause_and_a_partition() {
     let steps = vec![
         step(0.5, Fault::Kill, Target::Leader),
@@ -128,6 +131,7 @@ fn transactions_stay_atomic_through_kills_a_pause_and_a_partition() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_queue_finishes_every_record_through_kills_a_pause_and_a_partition() {
     let steps = vec![
         step(2.0, Fault::Kill, Target::Leader),
@@ -141,6 +145,7 @@ fn a_queue_finishes_every_record_through_kills_a_pause_and_a_partition() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_registry_keeps_every_schema_through_kills_and_partitions() {
     let steps = steps_of("long-outages");
     let faults = steps.len();
@@ -150,6 +155,7 @@ fn the_registry_keeps_every_schema_through_kills_and_partitions() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_clock_past_the_retention_time_deletes_nothing() {
     let steps = steps_of("clock-past-retention");
     let faults = steps.len();
@@ -159,6 +165,7 @@ fn a_clock_past_the_retention_time_deletes_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_promise_holds_while_clocks_certificates_and_voters_change() {
     let steps = vec![
         step(0.5, Fault::Skew { by_ms: 600_000 }, Target::Controller),

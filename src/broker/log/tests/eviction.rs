@@ -310,6 +310,7 @@ mod long {
         #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
         #[test]
+        #[ignore = "slow"]
         fn evicted_offsets_survive_random_crashes(steps in steps()) {
             run(&steps);
         }

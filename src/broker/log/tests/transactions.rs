@@ -449,6 +449,7 @@ mod long {
         #![proptest_config(ProptestConfig { cases: 1_500, max_shrink_time: 20_000, ..ProptestConfig::default() })]
 
         #[test]
+        #[ignore = "slow"]
         fn read_committed_returns_exactly_the_committed_records(
             steps in prop::collection::vec(step(), 1..200),
             compacts in any::<bool>(),

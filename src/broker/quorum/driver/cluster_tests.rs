@@ -363,6 +363,7 @@ mod long {
     /// The store of a node that leads, is deposed, joins in again, and in the end recovers alone; and
     /// that of one that joins by a snapshot.
     #[tokio::test(start_paused = true)]
+    #[ignore = "slow"]
     async fn what_drivers_write_reopens_at_every_prefix() {
         let net = Net::default();
         let voters: BTreeMap<u64, Member> = (1..=3).map(|id| (id, member(id as u32))).collect();

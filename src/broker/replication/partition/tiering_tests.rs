@@ -246,6 +246,7 @@ async fn replicas_agree_after_unclean_elections_and_evictions() {
 
 mod long {
     #[tokio::test(start_paused = true)]
+    #[ignore = "slow"]
     async fn replicas_agree_after_unclean_elections_and_evictions() {
         let mut deep = 0;
         for seed in 0..200 {

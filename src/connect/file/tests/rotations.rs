@@ -312,6 +312,7 @@ async fn each_line_arrives_once_and_in_order() {
 
 mod long {
     #[tokio::test(start_paused = true)]
+    #[ignore = "slow"]
     async fn each_line_arrives_once_and_in_order() {
         for seed in 10..400 {
             super::simulate(seed).await;

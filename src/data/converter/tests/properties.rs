@@ -187,6 +187,7 @@ proptest! {
 
 mod long {
     #[tokio::test]
+    #[ignore = "slow"]
     async fn every_format_round_trips_and_survives_corruption() {
         for class in ["Json", "Avro", "Protobuf", "JsonSchema"] {
             super::round_trips_and_survives_corruption(class, 600).await;

@@ -182,6 +182,7 @@ fn the_simulation_finds_each_planted_bug() {
 
 mod long {
     #[test]
+    #[ignore = "slow"]
     fn many_seeds() {
         println!("{:?}", super::run_seeds(1_000..6_000));
     }

@@ -314,6 +314,7 @@ mod long {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn a_hundred_thousand_versions_load_and_accept_registrations() {
         let mut registry = Registry::default();
         for id in 1..=100_000 {

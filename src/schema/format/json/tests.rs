@@ -431,6 +431,7 @@ mod long {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn the_largest_schemas_compile_validate_and_drop() {
         let links: [fn(Value) -> Value; 2] = [
             |next| json!({ "items": next }),

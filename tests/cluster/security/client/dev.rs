@@ -91,6 +91,7 @@ async fn the_advice_for_a_profile_without_a_service_url_works() {
 
 mod long {
     #[tokio::test]
+    #[ignore = "slow"]
     async fn three_secured_nodes_keep_their_credentials() {
         super::the_generated_settings_work(3).await;
     }

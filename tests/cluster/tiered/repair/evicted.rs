@@ -70,6 +70,7 @@ mod long {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
     async fn a_follower_replaces_an_object_that_the_scrub_of_evicted_records_finds_lost() {
         let (store, cluster) = (Store::new(), TestCluster::new(3));
         let machines = [(); 3].map(|()| Machine::default());
@@ -94,6 +95,7 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
     async fn a_follower_that_has_seen_an_older_manifest_keeps_the_last_copy() {
         let (store, cluster) = (Store::new(), TestCluster::new(3));
         let (machines, settings) = ([(); 3].map(|()| Machine::default()), without_scrub(&store));

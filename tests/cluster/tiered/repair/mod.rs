@@ -362,6 +362,7 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
     async fn a_follower_with_the_last_copy_becomes_the_leader_and_uploads_it_again() {
         let losses = [
             Lost::Chunk,
@@ -408,6 +409,7 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
     async fn no_follower_takes_over_while_the_store_rejects_writes() {
         const PROBE_ERRORS: &str = r#"ottla_remote_archive_errors_total{operation="probe"}"#;
         let (store, cluster) = (Store::new(), TestCluster::new(3));
@@ -444,6 +446,7 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
     async fn a_copy_that_would_bring_a_deleted_key_back_is_not_used() {
         let store = Store::new();
         let (node, machine) = with_an_outdated_copy(&store).await;
@@ -457,6 +460,7 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
     async fn only_records_without_any_intact_copy_are_lost() {
         let store = Store::new();
         let (node, machine) = store.node(TIERED).await;
@@ -477,6 +481,7 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
     async fn three_replicas_with_the_same_damage_are_repaired_and_then_evict() {
         let (store, cluster) = (Store::new(), TestCluster::new(3));
         let machines = [(); 3].map(|()| Machine::default());

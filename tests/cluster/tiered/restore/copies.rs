@@ -139,6 +139,7 @@ mod long {
     use super::*;
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn a_backup_takes_over_with_the_newer_records_once_its_node_has_stopped() {
         let (mut site, mut other) = (Site::new().await, Site::new().await);
         site.configure(1, &format!("{EAGER}\nottla.bootstrap.voters=1"));
@@ -176,6 +177,7 @@ mod long {
     }
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn no_node_of_a_copied_cluster_writes_until_it_takes_over() {
         async fn start(site: &mut Site, more: &str, recovers: bool) -> [Child; 2] {
             site.configure(1, &format!("{more}\nottla.bootstrap.voters=1"));

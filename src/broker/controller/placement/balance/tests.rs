@@ -583,6 +583,7 @@ mod timed {
 
     /// Planning blocks the controller. The limit allows for a slow machine.
     #[test]
+    #[ignore = "asserts a duration"]
     fn planning_for_a_large_cluster_is_fast() {
         let took = plan_large_clusters();
         assert!(took.iter().all(|took| *took < Duration::from_secs(60)), "{took:?}");

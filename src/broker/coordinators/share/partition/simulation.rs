@@ -408,6 +408,7 @@ fn no_record_is_lost_or_delivered_after_its_accept() {
 
 mod long {
     #[test]
+    #[ignore = "slow"]
     fn no_record_is_lost_or_delivered_after_its_accept() {
         super::run(40..2_000);
     }

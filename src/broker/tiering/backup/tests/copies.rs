@@ -430,6 +430,7 @@ async fn one_site_writes_through_snapshots_crashes_elections_and_faults() {
 
 mod long {
     #[tokio::test(start_paused = true)]
+    #[ignore = "slow"]
     async fn one_site_writes_with_more_seeds() {
         for seed in 2..50 {
             assert_eq!(super::simulate(seed).await, Ok(()), "seed {seed}");

@@ -526,6 +526,7 @@ fn a_damaged_copy_that_cannot_be_replaced_has_no_recovery_point() {
 
 mod long {
     #[test]
+    #[ignore = "slow"]
     fn a_thousand_seeds_with_damaged_objects_keep_the_invariants() {
         assert_eq!(super::first_violation(0..1_334, super::simulate), None);
     }

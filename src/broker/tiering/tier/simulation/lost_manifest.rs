@@ -354,6 +354,7 @@ fn a_follower_takes_over_an_empty_directory_only_after_an_upload_was_due() {
 
 mod long {
     #[test]
+    #[ignore = "slow"]
     fn a_thousand_seeds_with_lost_manifests_keep_the_invariants() {
         assert_eq!(super::first_violation(0..1_000, super::simulate), None);
     }

@@ -209,6 +209,7 @@ fn a_divergence_below_the_log_start_leaves_no_wrong_record() {
 
 mod long {
     #[test]
+    #[ignore = "slow"]
     fn a_thousand_seeds_keep_the_invariants() {
         assert_eq!(super::first_violation(0..1_000, super::simulate), None);
     }

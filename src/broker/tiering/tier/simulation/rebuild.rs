@@ -190,6 +190,7 @@ fn a_new_leader_replaces_the_damaged_manifest_of_a_copy() {
 
 mod long {
     #[test]
+    #[ignore = "slow"]
     fn a_thousand_seeds_with_rebuilt_manifests_keep_the_invariants() {
         assert_eq!(super::first_violation(0..1_000, super::simulate), None);
     }

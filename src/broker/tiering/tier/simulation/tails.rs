@@ -208,6 +208,7 @@ fn a_restore_reaches_the_reported_recovery_point() {
 
 mod long {
     #[test]
+    #[ignore = "slow"]
     fn many_seeds_reach_the_reported_recovery_point() {
         assert_eq!(super::first_violation(0..200, |seed| _ = super::run(seed)), None);
     }

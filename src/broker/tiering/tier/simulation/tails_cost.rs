@@ -196,6 +196,7 @@ mod long {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn a_thousand_quiet_copies_cost_under_100_dollars_a_month() {
         let hour = count(1_000, 1, true);
         assert_eq!(hour, Requests { writes: 12_000, reads: 12_000, batches: 300 });

@@ -279,26 +279,31 @@ mod long {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn each_record_is_stored_once() {
         check_seeds(Mode::Append, 4..300);
     }
 
     #[test]
+    #[ignore = "slow"]
     fn each_key_has_its_current_row() {
         check_seeds(Mode::Mirror, 4..200);
     }
 
     #[test]
+    #[ignore = "slow"]
     fn readers_see_each_repair_whole() {
         check_seeds(Mode::Repair, 6..200);
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_staged_record_from_before_its_repair_is_found() {
         assert_found(Mode::Repair, PlantedBug::StageSuperseded, "live after its deletion");
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_seed_repeats_its_run() {
         for mode in [Mode::Append, Mode::Mirror, Mode::Repair] {
             assert_eq!(simulate(mode, 1, None), simulate(mode, 1, None));
@@ -306,6 +311,7 @@ mod long {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn planted_bugs_are_found() {
         assert_found(Mode::Append, PlantedBug::IgnoreRewrite, "rows and offsets differ");
         assert_found(Mode::Append, PlantedBug::IgnoreOwner, "stale task");
@@ -314,6 +320,7 @@ mod long {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn planted_bugs_of_mirrors_are_found() {
         use PlantedBug::{DropLateDeletes, IgnoreOtherWriters, ReuseDeleteFile, SkipNewFiles};
         for bug in [DropLateDeletes, IgnoreOtherWriters, ReuseDeleteFile, SkipNewFiles] {

@@ -177,6 +177,7 @@ fn a_compatible_reader_accepts_every_value_of_the_writer() {
 
 mod long {
     #[test]
+    #[ignore = "slow"]
     fn a_compatible_reader_accepts_every_value_of_the_writer() {
         super::with_large_stack(|| super::check_pairs(300..8_000));
     }

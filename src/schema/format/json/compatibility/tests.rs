@@ -99,6 +99,7 @@ mod long {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn a_check_that_takes_too_many_steps_is_incompatible() {
         let unions =
             chain(60, |next| json!({ "anyOf": [next, next] }), json!({ "type": "integer" }));

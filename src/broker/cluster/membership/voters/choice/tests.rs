@@ -214,6 +214,7 @@ mod long {
     use super::{WITH_FAILURES, WITH_ROLES, check_all};
 
     #[test]
+    #[ignore = "slow"]
     fn every_larger_cluster_converges_safely() {
         check_all("A B C D a b c d", 8, &[3, 4, 5, 7]);
         check_all(WITH_FAILURES, 7, &[3, 5]);

@@ -133,11 +133,13 @@ fn a_tie_in_one_key_of_the_rank_is_broken_by_the_next() {
 
 mod long {
     #[test]
+    #[ignore = "slow"]
     fn the_claims_hold_for_three_records_in_two_epochs() {
         super::check_all(3, 2);
     }
 
     #[test]
+    #[ignore = "slow"]
     fn the_claims_hold_for_two_records_in_three_epochs() {
         super::check_all(2, 3);
     }

@@ -231,6 +231,7 @@ fn no_partition_has_two_owners_and_the_group_converges() {
 
 mod long {
     #[test]
+    #[ignore = "slow"]
     fn no_partition_has_two_owners_in_many_runs() {
         super::run_all(30..1_500);
     }

@@ -98,6 +98,7 @@ fn assigned_partitions_keep_their_state_under_faults() {
 
 mod long {
     #[test]
+    #[ignore = "slow"]
     fn assigned_partitions_keep_their_state_with_many_seeds() {
         (12..500).for_each(super::run);
     }

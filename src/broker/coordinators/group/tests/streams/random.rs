@@ -163,6 +163,7 @@ fn no_task_runs_twice_and_the_group_converges() {
 
 mod long {
     #[test]
+    #[ignore = "slow"]
     fn no_task_runs_twice_and_the_group_converges() {
         (6..200).for_each(super::run);
     }

@@ -183,6 +183,7 @@ fn the_state_is_the_merge_of_the_committed_operations() {
 
 mod long {
     #[test]
+    #[ignore = "slow"]
     fn the_state_is_the_merge_of_the_committed_operations() {
         assert!((100..2_000).map(super::run).sum::<usize>() > 0);
     }

@@ -160,6 +160,7 @@ async fn ddl_is_read_in_the_character_set_of_its_session() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn former_keys_apply_and_others_are_noted_or_rejected() {
     let definition = || MySqlConnector { is_mariadb: false }.definition();
     let raw = |pairs: &str| -> RawConfig {
