@@ -1,8 +1,9 @@
 //! Stores that are damaged or go back in time, and the readmission of their nodes.
 //!
 //! One store is bad at a time, so every committed entry keeps an intact copy. A store is rolled back
-//! only if docs/internals/quorum.md promises detection: the configuration is unchanged, and every
-//! other voter has stored an entry that was proposed after the node acknowledged more than its backup.
+//! only if src/broker/quorum/README.md promises detection: the configuration is unchanged, and
+//! every other voter has stored an entry that was proposed after the node acknowledged more than
+//! its backup.
 
 use std::collections::BTreeMap;
 

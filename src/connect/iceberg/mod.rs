@@ -1,6 +1,6 @@
 //! `IcebergSinkConnector`: appends each record once to Iceberg tables, or keeps each key's current row.
 //!
-//! `docs/internals/iceberg.md` describes the design.
+//! `src/connect/iceberg/iceberg.md` describes the design.
 
 mod catalog;
 mod commit;

@@ -3,7 +3,7 @@
 //! The broker stores [`Links`] and implements [`LinkHost`]. The link service fetches from the source
 //! and requests [`Change`]s. The command line and the console send [`admin::Command`]s.
 //!
-//! References: KIP-1279; `docs/internals/links.md`.
+//! References: KIP-1279; `src/link/README.md`.
 
 pub mod admin;
 mod change;

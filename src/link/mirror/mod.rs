@@ -1,7 +1,7 @@
 //! Copies the mirror partitions that this node leads.
 //!
 //! `machine` and `stopping` decide, without I/O. `driver` connects them to the source and to the
-//! local logs. See `docs/internals/links.md`.
+//! local logs. See `src/link/README.md`.
 
 mod batches;
 mod bug;

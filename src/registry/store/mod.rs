@@ -2,7 +2,7 @@
 //!
 //! [`TopicStore`] runs four tasks on each node: the `reader` applies the topic, the `barrier` finds
 //! its end for linearizable reads, the `election` chooses the writer, and the `writer` commits
-//! commands if this node is elected. docs/internals/registry.md explains the design.
+//! commands if this node is elected. src/registry/README.md explains the design.
 //!
 //! Invariants:
 //! - A published state holds whole transactions of one incarnation of the topic.

@@ -1,7 +1,7 @@
 """Samples the nodes' resources under churn, and compares the last third of the run with the middle one.
 
 The first third is the warm-up, in which caches fill and state starts to expire. Each cache is small enough
-to fill in that time, or is subtracted (see docs/internals/memory.md), so later growth is a leak.
+to fill in that time, or is subtracted (see src/broker/limits/README.md), so later growth is a leak.
 """
 
 import os

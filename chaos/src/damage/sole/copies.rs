@@ -15,7 +15,7 @@ use crate::damage::{
     injury::on_other_disk,
 };
 
-// The journal's format; see docs/internals/journal.md.
+// The journal's format; see src/broker/log/write/journal/journal.md.
 const BLOCK_BYTES: usize = 4096;
 const SALT: Range<usize> = 20..28;
 const FRAME_HEADER_BYTES: usize = 16;

@@ -12,7 +12,7 @@
 //! - A session's records are released before its member can open another session.
 //! - A member's locks do not run while a quota delays it, unless it has stopped acknowledging.
 //!
-//! References: docs/internals/share-delivery.md.
+//! References: src/broker/channels/share_leader/share-delivery.md.
 
 mod driver;
 mod fences;

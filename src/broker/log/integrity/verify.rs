@@ -2,7 +2,7 @@
 //!
 //! The CRC covers neither a batch's base offset nor its leader epoch. Usually the neighbouring
 //! batches and the log's leader epochs confirm both. If they cannot, because the segment has gaps or
-//! they disagree, the segment's digest decides. See docs/internals/verification.md.
+//! they disagree, the segment's digest decides. See src/broker/log/integrity/verification.md.
 
 use std::{ops::Range, sync::Arc};
 

@@ -10,7 +10,7 @@
 //!   that ID. The node then follows a candidate that has compared the logs of all voters and has the
 //!   most up-to-date one.
 //!
-//! References: "Damaged and restored stores" in docs/internals/quorum.md.
+//! References: "Damaged and restored stores" in src/broker/quorum/README.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -109,6 +109,7 @@ impl Core {
         let (peer, kind) = (message.from, message.get_msg_type());
         if let Some(evidence) = evidence {
             if self.rollback.known.history.contradicts(&evidence.history) {
+                // Logged once per episode, because every heartbeat repeats the contradiction.
                 if self.diverged_from().is_none() {
                     tracing::error!(
                         peer,
@@ -129,6 +130,7 @@ impl Core {
             self.require(Floor { term: 0, index: message.commit }, peer);
         }
         let Some(missed) = self.rollback.missed else { return true };
+        // The module's exception. The sender has decided it in `indispensable_voters`.
         if evidence.is_some_and(|evidence| evidence.has_best_log) {
             self.rollback.followed = Some(peer);
             return true;
@@ -139,6 +141,8 @@ impl Core {
                 msg_type: MessageType::MsgRequestPreVoteResponse,
                 from: self.config.peer_id,
                 to: peer,
+                // The candidate adopts a higher term, and so campaigns above any in which this node
+                // may have voted. `check_header` rejects term 0.
                 term: self.term().max(missed.term).max(1),
                 reject: true,
                 ..Message::default()
@@ -164,6 +168,7 @@ impl Core {
                 acknowledged_index = floor.index,
                 "the metadata store went back in time: a peer knows that this node had more"
             );
+            // Ends any campaign or leadership. The term stays, so the vote does too.
             self.raw.raft.become_follower(term, INVALID_ID);
         }
         self.rollback.missed.get_or_insert_default().raise(floor);
@@ -174,6 +179,7 @@ impl Core {
     pub(super) fn learn(&mut self, from: u64, kind: MessageType, term: u64, evidence: &Evidence) {
         let Evidence { last_term, last_index, is_rolled_back, .. } = *evidence;
         let floors = &mut self.rollback.known.floors;
+        // Peer IDs only grow, so the bound keeps the floors of the newest peers.
         for (peer, floor) in evidence.floors.iter().rev().take(FLOORS_MAX) {
             floors.entry(*peer).or_default().raise(*floor);
         }
@@ -206,6 +212,7 @@ impl Core {
         let (commit, term, is_leader) = (self.commit(), self.term(), self.is_leader());
         let (raft, state) = (&self.raw.raft, &mut self.rollback);
         for index in (state.recorded + 1).max(raft.raft_log.first_index() - 1)..=commit {
+            // The library returns term 0 for an index that it does not have.
             if let Ok(term @ 1..) = raft.raft_log.term(index) {
                 state.known.history.record_commit(term, index);
             }
@@ -216,14 +223,18 @@ impl Core {
         state.known.floors.retain(|peer, _| members.contains_key(peer) || peer > last_peer_id);
         if raft.leader_id != INVALID_ID {
             state.reports.clear();
+            // The node is intact again once it has reached the term and committed the index that it
+            // had lost.
             state.missed.take_if(|missed| missed.term <= term && missed.index <= commit);
         }
         if !is_leader {
             return self.choose_followers();
         }
         let incarnation = u128::from_be_bytes(self.read_prefix) as u32;
+        // The low bits of the read prefix are random per incarnation. 0 means an unknown leader.
         state.known.history.record_leader(term, incarnation.max(1));
         for peer in self.configuration.voter_ids() {
+            // Only committed entries count, because a later leader may truncate the others.
             let index = raft.prs().get(peer).map_or(0, |progress| progress.matched.min(commit));
             state.known.floors.entry(peer).or_default().raise(Floor { term: 0, index });
         }
@@ -248,6 +259,8 @@ impl Core {
         let log = &self.raw.raft.raft_log;
         let mut rolled_back = BTreeSet::new();
         for peer in self.configuration.voter_ids().filter(|peer| *peer != self.config.peer_id) {
+            // A majority is not enough: a voter that has not responded may hold a newer log, or
+            // count a vote that a rolled-back node has forgotten.
             let report = self.rollback.reports.get(&peer)?;
             if !self.is_recent(report.tick) || report.last > (log.last_term(), log.last_index()) {
                 return None;
@@ -259,6 +272,7 @@ impl Core {
             !voters.is_empty() && intact <= voters.len() / 2
         };
         let roles = &self.configuration.conf_state;
+        // A joint configuration elects a leader only with a majority of both sets.
         let are_needed = lacks_majority(&roles.voters) || lacks_majority(&roles.voters_outgoing);
         (are_needed && !self.is_rolled_back()).then_some(rolled_back)
     }

@@ -9,7 +9,7 @@
 //! | Install a partition's history | One of its replicas | `install`, `corrections` |
 //! | Undo a fence | `ottla cluster unfence` | `unfence` |
 //!
-//! `docs/internals/restore.md` describes the design.
+//! `src/broker/tiering/backup/restore.md` describes the design.
 
 mod catalog;
 mod census;

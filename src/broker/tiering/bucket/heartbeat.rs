@@ -1,7 +1,7 @@
 //! `heartbeat.json`, which shows that a cluster runs, and which copy of its metadata uses the prefix.
 //!
 //! Copies of a cluster share its claim, so the heartbeat also has a *token*: a sequence number and
-//! random bits, which the cluster keeps replacing. `docs/internals/tiering.md` has the proof.
+//! random bits, which the cluster keeps replacing. `src/broker/tiering/README.md` has the proof.
 //!
 //! Invariants:
 //! - A token is committed to the metadata before it is written here.

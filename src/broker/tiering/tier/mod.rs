@@ -2,7 +2,7 @@
 //!
 //! Only `load`, `rebuild::scan` and `tail::load` do I/O.
 //!
-//! `docs/internals/tiering.md` describes the design.
+//! `src/broker/tiering/README.md` describes the design.
 
 mod action;
 mod archiver;

@@ -10,7 +10,7 @@
 //!
 //! Must not: write to the store, block, or decompress records.
 //!
-//! References: docs/internals/tiered-reads.md; KIP-405, KIP-956.
+//! References: src/broker/tiering/tier_reader/tiered-reads.md; KIP-405, KIP-956.
 
 mod by_offset;
 mod by_time;

@@ -1,6 +1,7 @@
 //! Commits files and source offsets together, so that each record is in a table once.
 //!
-//! `ledger` holds the decisions and invariants, without I/O. `docs/internals/iceberg.md` has the proof.
+//! `ledger` holds the decisions and invariants, without I/O. `src/connect/iceberg/iceberg.md`
+//! has the proof.
 
 mod files;
 #[cfg(test)]

@@ -8,7 +8,7 @@
 //! Each safety condition is a [`Condition`]. The tests enumerate three replicas with short logs, and
 //! must find a violation if any one condition is waived.
 //!
-//! References: KIP-966; TigerBeetle's nack quorum; docs/internals/elections.md.
+//! References: KIP-966; TigerBeetle's nack quorum; src/broker/controller/leadership/elections.md.
 
 #[cfg(test)]
 mod tests;
@@ -45,7 +45,7 @@ impl Replica<'_> {
     }
 }
 
-/// The safety conditions, under the names that docs/internals/elections.md explains.
+/// The safety conditions. src/broker/controller/leadership/elections.md explains each by its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Condition {
     Candidate,

@@ -1,7 +1,7 @@
 //! Distinguishes the offsets that a cluster link copied to a mirror from those committed locally.
 //!
 //! The link remembers its copies only until the controller changes. Each offset in a read-only
-//! mirror therefore stores a [`MirrorCommit`]. See `docs/internals/links.md`.
+//! mirror therefore stores a [`MirrorCommit`]. See `src/link/README.md`.
 
 use std::collections::BTreeMap;
 

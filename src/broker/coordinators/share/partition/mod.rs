@@ -12,7 +12,8 @@
 //!
 //! Methods: getters, `handle_*` inputs, commands from members, and `poll_*` outputs.
 //!
-//! References: KIP-932, KIP-1191, KIP-1206, KIP-1222; docs/internals/share-delivery.md.
+//! References: KIP-932, KIP-1191, KIP-1206, KIP-1222;
+//! src/broker/channels/share_leader/share-delivery.md.
 
 mod acknowledge;
 mod acquire;

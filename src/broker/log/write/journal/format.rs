@@ -1,4 +1,4 @@
-//! Encodes and decodes the journal's files, as docs/internals/journal.md specifies them. No I/O.
+//! The codec of the files that src/broker/log/write/journal/journal.md specifies. No I/O.
 
 use bytes::Buf as _;
 use ottla_core::base::{Offset, TopicId};

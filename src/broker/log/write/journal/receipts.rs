@@ -1,7 +1,7 @@
 //! Receipts: a record of each synced frame, outside the journal and without the frame's data.
 //!
 //! A journal cannot show that its newest frames are gone, or which logs a lost frame had. Its receipts
-//! can. docs/internals/journal.md has their format.
+//! can. src/broker/log/write/journal/journal.md has their format.
 //!
 //! Invariants:
 //! - A receipt is written after its frame is synced, so every receipt that survives is true.

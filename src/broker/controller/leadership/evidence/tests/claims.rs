@@ -1,4 +1,5 @@
-//! The claims of docs/internals/elections.md, stated on the true records instead of the reports.
+//! The claims of src/broker/controller/leadership/elections.md, stated on the true records
+//! instead of the reports.
 
 use super::model::{Case, Damage, State, shared};
 use crate::leadership::evidence::{Choice, Evidence};

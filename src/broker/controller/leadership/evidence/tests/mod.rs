@@ -94,8 +94,7 @@ fn each_condition_is_tested_and_documented() {
     let variants = variants.split_once('}').unwrap().0.replace(',', "");
     let names = NEEDED.map(|(condition, _)| format!("{condition:?}"));
     assert_eq!(variants.split_whitespace().collect::<Vec<_>>(), names);
-    let page =
-        include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/internals/elections.md"));
+    let page = include_str!("../../elections.md");
     for name in names {
         assert!(page.contains(&format!("| `{name}` |")), "elections.md lacks {name}");
     }
