@@ -309,17 +309,19 @@ impl<M: Machine> Handle<M> {
     }
 
     /// Waits until the image holds everything that was acknowledged anywhere before this call, and
-    /// returns the index that proves it; where many read, for its turn first. The caller sets the
-    /// deadline.
+    /// returns the index that proves it. If many reads are pending, it first waits for its turn.
+    /// The caller sets the deadline.
     ///
     /// # Errors
     /// See [`ReadError`].
     pub async fn read_index(&self) -> Result<u64, ReadError> {
         let (done, index) = oneshot::channel();
-        // Nobody closes the semaphore.
+        // The loop moves reads out of the bounded command queue, so this permit is what bounds
+        // them. The semaphore is never closed.
         let place = self.shared.reads.acquire().await;
         self.commands.send(Command::Read(done)).await.map_err(|_| ReadError::Stopped)?;
         let index = index.await.map_err(|_| ReadError::Stopped)?;
+        // The loop holds nothing for this read any more.
         drop(place);
         self.wait_applied(index).await;
         Ok(index)
@@ -355,11 +357,14 @@ impl<M: Machine> Handle<M> {
         let (refused, mut refusal) = oneshot::channel();
         let command = Command::Change { proposal, refused, done };
         self.commands.send(command).await.map_err(|_| ProposeError::Stopped)?;
+        // The loop sends a rejection before it drops `done`, so `try_recv` cannot miss it.
         let index = match (result.await, refusal.try_recv()) {
             (Ok(result), _) => result?,
             (Err(_), Ok(refusal)) => return Err(refusal.into()),
             (Err(_), Err(_)) => return Err(ProposeError::Stopped.into()),
         };
+        // Applied is not enough: a voter that restarts without knowing that the change is committed
+        // would wait for the removed peers.
         let mut status = self.watch_status();
         // The sender lives in `shared`, so this cannot fail.
         let _ = status.wait_for(|s| !s.is_leader() || s.raft.settled >= Some(index)).await;
@@ -373,12 +378,14 @@ impl<M: Machine> Handle<M> {
         let _ = self.commands.send(Command::Transfer(to)).await;
     }
 
-    /// Hands in a message of another peer, but no snapshot. Drops it where the quorum is busy: Raft
-    /// sends again.
+    /// Delivers a peer's message, other than a snapshot. Drops it if the queue is full, because
+    /// Raft resends.
     pub fn step(&self, message: Message) {
         let entries = message.entries.iter().map(|entry| entry.data.len() + entry.context.len());
+        // The constant stands for the message itself, so that one without entries counts too.
         let size_bytes = 256 + entries.sum::<usize>() as u64;
         let waiting = &self.shared.inbound_bytes;
+        // This compares the total before the message, so an empty queue admits one of any size.
         if waiting.fetch_add(size_bytes, Ordering::Relaxed) > INBOUND_MAX_BYTES {
             waiting.fetch_sub(size_bytes, Ordering::Relaxed);
             return;
@@ -427,6 +434,7 @@ impl<M: Machine> Subscription<M> {
             match self.updates.recv().await {
                 Ok(update) => {
                     let (Update::Image { index, .. } | Update::Delta { index, .. }) = &update;
+                    // The channel may still hold updates that the last whole image included.
                     if *index > seen {
                         self.seen = Some(*index);
                         return Some(update);

@@ -129,6 +129,7 @@ impl Configuration {
         roles.mut_learners().sort_unstable();
         roles.mut_learners_next().sort_unstable();
         self.members.extend(added);
+        // Before removed members are dropped, so that the highest ID is never assigned again.
         let last_peer_id = self.members.last_key_value().map_or(0, |(peer_id, _)| *peer_id);
         self.last_peer_id = self.last_peer_id.max(last_peer_id);
         self.members.retain(|peer, _| {

@@ -1,7 +1,7 @@
-//! How many bytes of the log lie from where on, so that compaction can bound them.
+//! Tracks the log's size in bytes, so that compaction can bound it.
 //!
-//! Keeps a mark every [`MARK_BYTES`], not the size of every entry: what it says is larger than what
-//! is so by less than that.
+//! Keeps a mark about every [`MARK_BYTES`] instead of the size of every entry, so it overestimates
+//! by less than that.
 
 use std::collections::VecDeque;
 
@@ -35,6 +35,8 @@ impl LogSizes {
 
     /// Forgets the entries up to `index`.
     pub(super) fn compact(&mut self, index: u64) {
+        // The last mark at or before the new start stays, because the entries up to the next mark
+        // are counted from it.
         while self.marks.get(1).is_some_and(|(next, _)| *next <= index + 1) {
             self.marks.pop_front();
         }

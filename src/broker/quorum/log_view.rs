@@ -20,7 +20,7 @@ use super::{
     store::Loaded,
 };
 
-/// Fetches of older entries that may be under way at once.
+/// The most fetches of older entries in flight.
 const FETCHES_MAX: usize = 16;
 /// Appends that may wait for one fetch. Each heartbeat response of a lagging peer adds one, and also
 /// retries one that was dropped.
@@ -97,11 +97,12 @@ impl LogView {
         self.last_index + 1 - self.tail.len() as u64
     }
 
-    /// Takes entries that are on their way to the store.
+    /// Adds entries whose write is in flight, and replaces any that they overlap.
     fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         assert!(first.index <= self.last_index + 1, "the log has no holes");
         assert!(first.index > self.truncated.0, "what was compacted is not overwritten");
+        // A new leader overwrites only uncommitted entries. Those are unapplied, so in the tail.
         while self.last_index >= first.index {
             if let Some(stale) = self.tail.pop_back() {
                 self.tail_bytes -= size_bytes(&stale);
@@ -164,6 +165,7 @@ impl LogView {
     pub(super) fn compact(&mut self, index: u64) -> Option<u64> {
         let term = self.term_of(index)?;
         self.truncated = (index, term);
+        // The first remaining term is the one that contains `index + 1`.
         while self.terms.get(1).is_some_and(|(start, _)| *start <= index + 1) {
             self.terms.pop_front();
         }
@@ -183,6 +185,7 @@ impl LogView {
     }
 
     fn term_of(&self, index: u64) -> Option<u64> {
+        // The library needs this term for the append that follows the truncation point.
         if index == self.truncated.0 {
             return Some(self.truncated.1);
         }
@@ -235,9 +238,12 @@ impl LogView {
             limit_size(&mut found, Some(max_bytes));
             return Ok(found);
         }
+        // Only appends can wait. Every other reader needs unapplied entries, which are in the tail.
         if !context.can_async() {
             return Err(Error::Store(StorageError::Unavailable));
         }
+        // A request beyond either bound is dropped, and the peer's next heartbeat response repeats
+        // it.
         if let Some(waiting) = wants.fetching.get_mut(&low) {
             waiting.extend((waiting.len() < WAITING_MAX).then_some(context));
         } else if wants.fetching.len() < FETCHES_MAX {
@@ -269,6 +275,8 @@ impl Storage for LogView {
         let max_size = max_size.into();
         let first = self.tail_first();
         if low < first {
+            // The library accepts fewer entries than it requested, so the tail is left for the next
+            // append.
             return self.older(low, high.min(first), max_size.unwrap_or(u64::MAX), context);
         }
         let range = (low - first) as usize..(high - first) as usize;
@@ -276,6 +284,7 @@ impl Storage for LogView {
         let mut total = 0;
         let within = |(n, entry): &(usize, &Entry)| {
             total += size_bytes(entry);
+            // The first entry is returned whatever its size, or a large one would block the peer.
             *n == 0 || max_size.is_none_or(|max| total <= max)
         };
         let mut found: Vec<Entry> =
@@ -303,6 +312,8 @@ impl Storage for LogView {
     fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
         let mut wants = self.wants.borrow_mut();
         let index = request_index.max(self.truncated.0);
+        // If compaction has overtaken the prepared snapshot, the peer could not continue from it
+        // with the log, so a newer one is requested.
         if let Some(snapshot) = wants.prepared.remove(&to)
             && snapshot.get_metadata().index >= index
         {

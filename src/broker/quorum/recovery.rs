@@ -146,6 +146,8 @@ pub(super) fn recover_and_append(
     batches: &[Batch],
 ) -> Result<Identity, RecoverError> {
     let loaded = store.load()?;
+    // Checked against the state that is about to be rewritten, so that a confirmation is void if
+    // the log has changed since it was shown.
     let survey = look_at(store, &loaded)?;
     survey.confirm(confirmation)?;
     let highest = survey.configuration.last_peer_id.max(survey.identity.peer_id);
@@ -158,6 +160,8 @@ pub(super) fn recover_and_append(
         data: batch.encode().into(),
         ..Entry::default()
     });
+    // One synced batch, so a crash leaves either the old member or the recovered one. The commit
+    // index stays: the node commits the tail once it has elected itself.
     store.recover(&Recovered {
         identity,
         hard_state: HardState { term, commit: survey.commit, ..HardState::default() },
@@ -183,8 +187,10 @@ pub fn restore(
     let (index, term) = (image.applied_index(), term + TERMS_APART);
     let point = Point { index, term, configuration };
     let writes = image.writes().map(|(key, value)| (key.into(), value.map(Into::into))).collect();
+    // `initialize` leaves the store at index 1, and `apply` ignores anything up to that.
     store.apply(&Applied { point: point.clone(), writes })?;
     let hard_state = HardState { term, commit: index, ..HardState::default() };
+    // Moves the log's start to the image, which has no entries behind it, and syncs both.
     store.recover(&Recovered { identity, hard_state, point, tail: Vec::new() })
 }
 
@@ -208,6 +214,7 @@ fn without_change(entry: Entry) -> Entry {
     if entry.get_entry_type() == EntryType::EntryNormal {
         return entry;
     }
+    // An empty entry keeps the index, because the log must have no holes.
     Entry { index: entry.index, term: entry.term, ..Entry::default() }
 }
 

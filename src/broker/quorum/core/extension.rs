@@ -37,6 +37,7 @@ impl Core {
     pub(super) fn extension_ticks(&self) -> usize {
         let Extension { ticks, is_corroborated, waived_until, .. } = self.extension;
         let is_waived = is_corroborated || self.ticks < waived_until;
+        // Both waivers are evidence that the leader has failed, so they apply only to the others.
         if is_waived && !self.is_leader() { 0 } else { ticks }
     }
 
@@ -64,6 +65,7 @@ impl Core {
             // The random part grows too, or slow voters would split the vote in most terms.
             let extension_ticks = extension_ticks * self.timeout_ticks / self.config.election_ticks;
             if (self.timeout_ticks..self.timeout_ticks + extension_ticks).contains(&elapsed) {
+                // Time advances without the library's tick, which would start the election.
                 raft.election_elapsed = elapsed;
                 return;
             }
@@ -71,6 +73,7 @@ impl Core {
             // The same counter ends a transfer, during which no proposal is accepted.
             if self.extension.postponed_ticks < extension_ticks && raft.lead_transferee.is_none() {
                 self.extension.postponed_ticks += 1;
+                // Cancels this tick's increment. The tick must still run, for the heartbeats.
                 raft.election_elapsed -= 1;
             } else {
                 self.extension.postponed_ticks = 0;

@@ -32,6 +32,7 @@ impl Term {
             return self.leader != 0 && other.leader != 0 && self.leader != other.leader;
         }
         let (earlier, later) = if self.term < other.term { (self, other) } else { (other, self) };
+        // Terms never decrease along one log, so a later term starts after an earlier one ends.
         later.first != 0 && earlier.last >= later.first
     }
 }

@@ -1,17 +1,16 @@
-//! What a peer may say.
+//! Validates messages from peers.
 //!
-//! The library believes its peers: where a message could not have been sent by one that follows
-//! the protocol, it panics, or takes entries for others. But whoever holds the certificate of a
-//! node can send anything. So every message is held to what this node knows before the library sees
-//! it, and one that contradicts that is refused without any effect.
+//! The library trusts its peers: a message that violates the protocol can make it panic or store
+//! entries at the wrong index. But any holder of a node's certificate can send anything. So every
+//! message is checked against this node's state before the library sees it.
 //!
-//! What entries and snapshots of a leader contain is believed: it decides that.
+//! The contents of a leader's entries and snapshots are trusted, because the leader decides them.
 
 use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::{Core, CoreError, point::point_of};
 
-/// No index or term ever gets there, and counting on from there does not overflow.
+/// No real index or term reaches this, and incrementing it does not overflow.
 const NUMBER_MAX: u64 = u64::MAX >> 1;
 /// Elections that a node may have missed: one a second for more than a century. Otherwise a single
 /// message could use up all terms.
@@ -40,7 +39,8 @@ impl Core {
         if self.fits(message) { Ok(()) } else { Err(invalid) }
     }
 
-    /// The library takes a message without a term for one of its own. Reads alone have none.
+    /// The library treats a message with term 0 as local. Only read requests are sent without a
+    /// term.
     fn is_of_a_term(&self, message: &Message) -> bool {
         let (term, own) = (message.term, self.term());
         if message.get_msg_type() == MessageType::MsgReadIndex {
@@ -55,13 +55,15 @@ impl Core {
         let last_index = self.raw.raft.raft_log.last_index();
         match message.get_msg_type() {
             MessageType::MsgAppend => is_part_of_a_log(message),
+            // The library panics on a commit index beyond the log, unless the term is stale.
             MessageType::MsgHeartbeat => message.term < self.term() || message.commit <= last_index,
             MessageType::MsgSnapshot => self.is_snapshot(message),
-            // The leader of a term has all that others have of it, and all that is committed.
+            // In its own term, the leader has every entry that a follower can report.
             MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse => {
                 let known = message.index.max(message.commit).max(message.reject_hint);
                 !self.is_leader() || message.term != self.term() || known <= last_index
             }
+            // The library indexes the first entry unchecked, and never confirms an empty context.
             MessageType::MsgReadIndex => match message.get_entries() {
                 [context] => (1..=READ_CONTEXT_MAX_BYTES).contains(&context.data.len()),
                 _ => false,
@@ -103,9 +105,9 @@ fn is_in_range(message: &Message) -> bool {
     is_unused && [term, index, commit, reject_hint].iter().all(|number| **number <= NUMBER_MAX)
 }
 
-/// Whether entries are those right after the index that the message names. The library would take
-/// them for others, and acknowledge some that it does not have. It takes a term of 0 for that of
-/// every index that the log does not have.
+/// Whether the entries directly follow the message's index, with ascending terms. The library would
+/// otherwise acknowledge entries that it does not have. It reports term 0 for every index outside
+/// its log, so a `log_term` of 0 would match any of them.
 fn is_part_of_a_log(message: &Message) -> bool {
     let Message { term, index, log_term, ref entries, .. } = *message;
     let follows = |(at, entry): (u64, &Entry)| entry.index == at;

@@ -146,6 +146,8 @@ impl Core {
 
     pub(crate) fn propose_change(&mut self, proposal: Proposal) -> Result<Proposed, ChangeError> {
         self.check_leads().map_err(|_| ChangeError::NotLeader)?;
+        // The library would silently replace a second change with an empty entry. A new leader also
+        // counts as having one pending until it has applied the log that it inherited.
         if self.raw.raft.has_pending_conf() || !self.is_settled() {
             return Err(ChangeError::Busy);
         }
@@ -165,10 +167,13 @@ impl Core {
                 if !is_readmission {
                     self.check_new(member)?;
                 }
+                // No other change is pending, so no entry in the log has taken this ID.
                 let peer_id = self.configuration.last_peer_id + 1;
                 added.members.push(stored::Member::new(peer_id, member));
                 add(ConfChangeType::AddLearnerNode, peer_id);
                 for former in self.former_peers(member)? {
+                    // A readmitted voter's former ID stays. It is the only record, across crashes
+                    // and leader changes, that the new learner is to be promoted.
                     if !is_readmission || !self.is_voter(former) {
                         add(ConfChangeType::RemoveNode, former);
                     }
@@ -196,6 +201,7 @@ impl Core {
         for peer_id in promoted {
             self.check_promotable(peer_id)?;
             add(ConfChangeType::AddNode, peer_id);
+            // The former ID leaves in the same change, so that the node does not keep two votes.
             for (former, _) in self.configuration.successions().filter(|(_, id)| *id == peer_id) {
                 self.check_not_self(former)?;
                 add(ConfChangeType::RemoveNode, former);
@@ -207,13 +213,13 @@ impl Core {
         }
         assert!(!entry.changes.is_empty(), "an empty change means leaving a joint configuration");
         self.check_majority(&entry)?;
+        // Raft knows only peer IDs. The context carries the node and directory of a new one.
         entry.context = added.encode_to_vec().into();
         let result = self.raw.propose_conf_change(Vec::new(), entry);
         self.proposed(result).map_err(|_| ChangeError::Busy)
     }
 
-    /// A change must not take the majority away: with a voter gone, a step that counts on it cannot
-    /// be taken back any more.
+    /// Rejects a change that leaves no responsive majority, because undoing it would need one.
     fn check_majority(&self, change: &ConfChangeV2) -> Result<(), ChangeError> {
         let mut voters: BTreeSet<u64> =
             self.configuration.conf_state.voters.iter().copied().collect();
@@ -232,12 +238,14 @@ impl Core {
         if has_majority { Ok(()) } else { Err(ChangeError::NoMajority { voters, heard }) }
     }
 
-    /// Whether a majority of the voters has it on disk that the configuration is committed. Only
-    /// then does nobody need peers any more that it leaves out: they may be switched off and wiped.
+    /// Whether a majority of the voters has persisted that the configuration is committed. Only
+    /// then may the peers that it removed be shut down and wiped.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         let prs = self.raw.raft.prs();
         let knows = |id: &&u64| {
+            // The library's own commit index may not be durable yet. A follower reports one that
+            // covers a change only after it has persisted it (`write_of`, `send_before_write`).
             let known = if **id == self.config.peer_id {
                 self.durable_commit
             } else {
@@ -250,14 +258,14 @@ impl Core {
         self.is_leader() && roles.voters_outgoing.is_empty() && knowing > roles.voters.len() / 2
     }
 
-    /// The voter to hand over to: of those heard of lately the one with most of the log.
+    /// The voter to transfer leadership to: the recently active one with the longest log.
     #[must_use]
     pub fn best_successor(&self) -> Option<u64> {
         let own = self.config.peer_id;
         let voters = self.raw.raft.prs().iter();
         let voters =
             voters.filter(|(id, _)| **id != own && self.is_voter(**id) && self.is_heard(**id));
-        // The lower id of two equals, whatever the map's order.
+        // A tie goes to the lower ID, so that the result does not depend on the map's order.
         voters.max_by_key(|(id, p)| (p.matched, std::cmp::Reverse(**id))).map(|(id, _)| *id)
     }
 
@@ -304,7 +312,7 @@ impl Core {
         self.check_not_self(peer_id)
     }
 
-    /// Whoever takes over would have to wait for this node to learn that the change is committed.
+    /// The next leader would have to wait for this node to learn that the change is committed.
     fn check_not_self(&self, peer_id: u64) -> Result<(), ChangeError> {
         let is_self = peer_id == self.config.peer_id;
         if is_self { Err(ChangeError::Leads(peer_id)) } else { Ok(()) }
@@ -324,8 +332,8 @@ impl Core {
         Ok(())
     }
 
-    /// A change that cannot be made is passed by, on every node alike: they share the
-    /// configuration.
+    /// Applies a committed membership change. Skipping an invalid one is safe, because every node
+    /// has the same configuration at this index and skips it too.
     pub(super) fn change_configuration(&mut self, entry: &Entry) {
         if self.config.bug.is(Bug::DropConfChange) && !self.is_leader() {
             return;
@@ -347,12 +355,13 @@ impl Core {
         self.step_down_if_removed();
     }
 
-    /// The library lets a leader that was voted out go on, and panics when its disk is done with
-    /// what it appended.
+    /// The library lets a leader continue after it has lost its vote. If it was removed, the
+    /// library then panics when the leader's own appends become durable.
     fn step_down_if_removed(&mut self) {
         if !self.is_leader() || self.configuration.is_voter(self.config.peer_id) {
             return;
         }
+        // This saves the others an election timeout.
         if let Some(successor) = self.best_successor() {
             self.raw.raft.send_timeout_now(successor);
         }

@@ -67,7 +67,7 @@ use super::{
     store::{Loaded, Point},
 };
 
-/// How many election timeouts a write may take until the disk counts as one that hangs.
+/// How many election timeouts a write may take before the disk counts as hung.
 const DISK_ELECTIONS: u64 = 3;
 
 /// A step whose consequences wait until it is durable.
@@ -128,14 +128,14 @@ impl std::fmt::Debug for Core {
 }
 
 impl Core {
-    /// The core of a node whose store holds `loaded`. A sole voter leads at once.
+    /// The core of a node whose store holds `loaded`. A sole voter leads immediately.
     ///
     /// # Errors
-    /// Where the configuration is not valid.
+    /// If the configuration is invalid.
     pub fn new(config: CoreConfig, loaded: &Loaded) -> Result<Self, CoreError> {
         let mut hard_state = loaded.hard_state.clone();
-        // The applied image proves that much was committed, also where only an older commit index
-        // got to the disk.
+        // The stored commit index can lag, because it is not written on its own. The applied image
+        // proves that everything in it was committed.
         hard_state.commit = hard_state.commit.max(loaded.applied.index);
         let configuration = loaded.applied.configuration.clone();
         let durable_vote = (hard_state.term, hard_state.vote);
@@ -194,6 +194,7 @@ impl Core {
         core.draw_timeout();
         core.after_input();
         if core.is_sole_voter() {
+            // No other voter can lead, so there is no reason to wait for an election timeout.
             core.raw.campaign()?;
             core.after_input();
         }
@@ -309,8 +310,8 @@ impl Core {
         self.configuration.is_sole_voter(self.config.peer_id)
     }
 
-    /// Whether a peer was heard of within an election timeout. The library's own mark of that is
-    /// taken from all at once every so often, until each is heard again.
+    /// Whether a peer has sent a message within an election timeout. The library's `recent_active`
+    /// does not serve, because each quorum check clears it for all peers.
     fn is_heard(&self, peer_id: u64) -> bool {
         let since = self.ticks.saturating_sub(self.config.election_ticks as u64);
         self.heard.get(&peer_id).is_some_and(|at| *at >= since)
@@ -321,9 +322,12 @@ impl Core {
     /// Time passes.
     pub fn tick(&mut self) {
         self.ticks += 1;
+        // The library gets no ticks while this node is rolled back, so it would never time out its
+        // leader.
         if self.is_rolled_back() && !self.is_heard(self.raw.raft.leader_id) {
             self.raw.raft.leader_id = raft::INVALID_ID;
         }
+        // On a non-leader, the library's tick only counts toward the next election.
         if !self.is_leader() && self.must_not_campaign() {
             return;
         }
@@ -333,7 +337,7 @@ impl Core {
         self.give_way();
     }
 
-    /// The library leaves it to those to miss a leader who may take its place.
+    /// The library times out a leader only on voters, so a learner would report a dead one forever.
     fn forget_silent_leader(&mut self) {
         let timeout_ticks = 2 * (self.config.election_ticks + self.extension_ticks());
         let raft = &mut self.raw.raft;
@@ -354,8 +358,9 @@ impl Core {
         oldest.is_some_and(|step| self.ticks - step.since >= timeout_ticks)
     }
 
-    /// A leader whose disk hangs commits through others, but applies nothing: one of them takes over.
+    /// Transfers leadership if the disk hangs. Such a leader still commits, but applies nothing.
     fn give_way(&mut self) {
+        // A commit index beyond this node's durable log proves a majority without this node.
         let can_go_on_without = self.commit() > self.raw.raft.raft_log.persisted;
         if self.is_leader()
             && can_go_on_without
@@ -370,9 +375,9 @@ impl Core {
         }
     }
 
-    /// A sole voter elects itself on the spot; the library asserts that its log is durable then.
-    /// And before an election it reads the entries that are not applied, which a snapshot that is
-    /// being installed has replaced.
+    /// A sole voter wins its election immediately, and the library then asserts that its log is
+    /// durable. Before any election, the library also reads the unapplied entries, which a snapshot
+    /// that is being installed has replaced.
     fn must_not_campaign(&self) -> bool {
         let log = &self.raw.raft.raft_log;
         let is_writing = !self.pending.is_empty() || log.persisted < log.last_index();
@@ -382,10 +387,12 @@ impl Core {
     /// A message arrived.
     ///
     /// # Errors
-    /// Where no peer can have sent it; it had no effect then.
+    /// If no correct peer can have sent it. The library has not seen it then.
     pub fn step(&mut self, mut message: Message) -> Result<(), CoreError> {
         self.check_header(&message)?;
         let evidence = Evidence::read(&message);
+        // Before `check_content`: a heartbeat that commits beyond the end of the log reveals a
+        // rollback of this node, and would otherwise be rejected as invalid.
         if !self.screen(&message, evidence.as_ref()) {
             return Ok(());
         }
@@ -398,9 +405,11 @@ impl Core {
         if is_member && message.term == self.raw.raft.term {
             self.heard.insert(message.from, self.ticks);
         }
+        // This message starts an election without a tick, so it needs the same guard.
         if kind == MessageType::MsgTimeoutNow && self.must_not_campaign() {
             return Ok(());
         }
+        // The store and the applier each hold only one incoming image.
         if kind == MessageType::MsgSnapshot && self.is_installing() {
             return Ok(());
         }
@@ -412,6 +421,7 @@ impl Core {
         }
         let is_append = kind == MessageType::MsgAppend && !message.entries.is_empty();
         let has_backlog = self.unapplied_bytes > self.config.apply_backlog_max_bytes;
+        // Backpressure: only entries are dropped, so that votes and heartbeats still pass.
         if is_append && (has_backlog || self.disk_hangs()) {
             return Ok(()); // The leader sends it again.
         }
@@ -420,19 +430,21 @@ impl Core {
         }
         self.corroborate(kind);
         let result = self.raw.step(message);
+        // After the step, because `learn` uses the leader and the commit index that it has set.
         if let Some(evidence) = &evidence {
             self.learn(from, kind, term, evidence);
         }
         self.after_input();
         match result {
+            // A response from a peer that has since been removed is normal.
             Ok(()) | Err(raft::Error::StepPeerNotFound | raft::Error::ProposalDropped) => Ok(()),
             Err(other) => Err(CoreError::Raft(other)),
         }
     }
 
-    /// Whether a message grants what was not asked for: leave to campaign for an earlier term,
-    /// which the library would take for this one's; or a vote before the request for it has left,
-    /// which it does when this node's own vote is durable, and all of the log with it.
+    /// Whether a message grants a request that this node has not sent in this term. The library
+    /// would count a pre-vote for an earlier term as one for the current campaign. A vote request
+    /// is sent only after this node's own vote is durable, and with it the whole log.
     fn is_early(&self, message: &Message) -> bool {
         let (term, own) = (self.term(), self.config.peer_id);
         !message.reject
@@ -457,6 +469,7 @@ impl Core {
         }
         let progress = raft.prs().get(message.from);
         progress.filter(|peer| peer.state != ProgressState::Replicate).is_some_and(|peer| {
+            // The same hint that the library would derive from this rejection.
             let hint = match message.log_term {
                 0 => message.reject_hint,
                 term => raft.raft_log.find_conflict_by_term(message.reject_hint, term).0,
@@ -497,14 +510,14 @@ impl Core {
         }
     }
 
-    /// Asks for an index from which on a read is linearizable. The answer can get lost with the
-    /// leadership or a message: ask again.
+    /// Requests an index from which a read is linearizable. The response is lost if the leader
+    /// changes or a message is dropped, so the caller must retry.
     pub fn read_index(&mut self, context: u64) {
         if self.config.bug.is(Bug::StaleRead) {
             return self.effects.reads.push((context, self.commit()));
         }
-        // The leader takes an acknowledgement of a context for one of its leadership at that time,
-        // so no two reads of any node may have the same.
+        // The leader treats a heartbeat response with this context as proof that it still led after
+        // the read began. No two reads, of any node or incarnation, may share a context.
         let mut full = self.read_prefix.to_vec();
         full.extend(context.to_be_bytes());
         self.raw.read_index(full);
@@ -536,13 +549,16 @@ impl Core {
         self.after_input();
     }
 
-    /// Answers [`Effects::snapshots`]: `point` can be streamed to the peer; none where it failed.
+    /// Completes one of [`Effects::snapshots`]. `point` can be streamed to the peer, and is `None`
+    /// if the image could not be opened.
     pub fn snapshot_prepared(&mut self, to: u64, point: Option<&Point>) {
-        // The library refuses a snapshot that does not name its receiver.
+        // The receiver would ignore a snapshot whose configuration does not include it.
         let named = point.filter(|point| point.configuration.members.contains_key(&to));
         let snapshot = named.map(snapshot_at);
         let ready = snapshot.is_some();
         self.raw.store().prepared(to, snapshot);
+        // The library has no callback for snapshots, and would otherwise request this one again
+        // only with its next append to the peer. The peer may have been removed meanwhile.
         if ready && self.is_leader() && self.raw.raft.prs().get(to).is_some() {
             self.raw.raft.send_append(to);
         }
@@ -551,6 +567,7 @@ impl Core {
 
     /// Answers [`Effects::fetches`].
     pub fn fetched(&mut self, fetch: Fetch, entries: Vec<Entry>) {
+        // Each callback reads the log again, and finds the entries only until `end_fetched`.
         for context in self.raw.store().begin_fetched(fetch.low, entries) {
             self.raw.on_entries_fetched(context);
         }
@@ -573,28 +590,31 @@ impl Core {
         if index > self.raw.raft.raft_log.applied {
             let last_index = self.raw.raft.raft_log.last_index();
             self.raw.advance_apply_to(index);
-            // The library leaves a joint configuration by itself here, but tells nobody until the
-            // next heartbeat.
+            // The library appends the entry that leaves a joint configuration here, but does not
+            // send it until the next heartbeat response.
             if self.raw.raft.raft_log.last_index() > last_index {
                 self.raw.raft.bcast_append();
             }
         }
         let log = &self.raw.raft.raft_log;
+        // The library reads unapplied entries synchronously, and panics if they are unavailable.
         let evictable = log.applied.min(log.persisted);
         let tail_max_bytes = self.config.tail_max_bytes;
         self.raw.mut_store().shrink_tail(evictable, tail_max_bytes);
         self.after_input();
     }
 
-    /// Up to where the log is to be forgotten, if the image is stored up to `stored`: it keeps
-    /// `entries` and `bytes` for a peer that was away, and becomes no larger than twice either.
+    /// The index up to which to compact the log, if the image is stored up to `stored`. The log
+    /// keeps `entries` and `bytes` for lagging peers, and grows to at most twice either.
     #[must_use]
     pub(crate) fn compaction_point(&self, stored: u64, entries: u64, bytes: u64) -> Option<u64> {
+        // Waiting for twice the margin makes compactions large and rare.
         let (truncated, sizes) = (self.truncated().0, self.raw.store().sizes());
         let is_long = stored.saturating_sub(truncated) >= 2 * entries.max(1);
         let by_entries = is_long.then(|| stored - entries);
         let is_large = sizes.total_bytes() >= 2 * bytes.max(1);
         let by_bytes = sizes.start_within(bytes).filter(|_| is_large).map(|start| start - 1);
+        // A restart replays the entries after the stored image, so those stay whatever their size.
         let index = by_entries.max(by_bytes)?.min(stored);
         (index > truncated).then_some(index)
     }
@@ -616,6 +636,8 @@ impl Core {
             self.extension.restart();
             self.draw_timeout();
         }
+        // The library draws from `thread_rng` at every reset, even one that keeps the term and the
+        // role. Overwriting its draw each time lets a seed replay a run.
         self.raw.raft.set_randomized_election_timeout(self.timeout_ticks);
         self.update_evidence();
     }

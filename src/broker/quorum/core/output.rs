@@ -1,4 +1,5 @@
-//! From the library's readiness to effects: what is written, what waits for it, what is handed out.
+//! Turns the library's `Ready` into effects: writes, messages that wait for them, and entries to
+//! apply.
 
 use bytes::Bytes;
 use raft::{
@@ -38,12 +39,15 @@ impl Core {
         self.emit_reads(reads);
         let mut messages = std::mem::take(&mut self.raw.raft.msgs);
         self.send_before_write(&mut messages);
+        // The oldest are dropped, as they are the most likely to be outdated.
         messages.drain(..messages.len().saturating_sub(held_max));
         self.raw.raft.msgs = messages;
     }
 
     fn emit_reads(&mut self, reads: Vec<ReadState>) {
         for state in reads {
+            // A late response for an earlier incarnation has another prefix. Its index may be too
+            // old for the read that now has the same number.
             let context = state.request_ctx.strip_prefix(&self.read_prefix);
             if let Some(Ok(context)) = context.map(<[u8; 8]>::try_from) {
                 self.effects.reads.push((u64::from_be_bytes(context), state.index));
@@ -57,6 +61,8 @@ impl Core {
         self.emit_reads(ready.take_read_states());
         let hard_state = self.raw.raft.hard_state();
         let (vote, commit) = ((hard_state.term, hard_state.vote), hard_state.commit);
+        // The library would let a leader send before its term and vote are durable, and hold back
+        // all of a follower's messages. `send_before_write` decides instead.
         let mut messages = ready.take_messages();
         messages.extend(ready.take_persisted_messages());
         self.send_before_write(&mut messages);
@@ -67,11 +73,13 @@ impl Core {
         let committed = ready.take_committed_entries();
         let install = write.as_ref().and_then(|w| w.install.clone());
         let is_write = write.is_some();
-        // What is not written does not become durable with this step.
+        // A step without a write must not advance the durable commit index when it settles.
         let commit = if is_write { commit } else { self.written_commit };
         self.written_commit = commit;
         self.raw.advance_append_async(ready);
         if let Some(point) = &install {
+            // The library has adopted the snapshot's configuration already. The image follows in
+            // `settle`, once the write is durable.
             self.installing = Some(point.index);
             self.configuration = point.configuration.clone();
             self.configuration_index = point.index;
@@ -87,9 +95,12 @@ impl Core {
             commit,
         });
         self.effects.writes.extend(write);
+        // These need not wait for this step: the library returns only entries that are both
+        // committed and durable on this node.
         for entry in committed {
             self.hand_out(entry);
         }
+        // With no write in flight, no call to `persisted` will settle this step.
         if self.pending.iter().all(|p| !p.is_write) {
             self.settle(number);
         }
@@ -117,17 +128,21 @@ impl Core {
         self.effects.messages.append(&mut early);
     }
 
-    /// What must be durable before this step counts. A new commit index alone is not written: it
-    /// goes along with the next write, and the applied index implies it. Not so where it covers a
-    /// change of the configuration: a node that forgot it might wait for peers that were removed
-    /// since.
+    /// What must be durable before this step settles. A new commit index alone is not written,
+    /// because it goes with the next write and the applied index implies it. The exception is one
+    /// that covers a membership change: a node that forgot it might wait for removed peers.
     fn write_of(&mut self, ready: &mut Ready) -> Option<Write> {
         let entries = ready.take_entries();
+        // `advance_append_async` drops the library's copy of the entries. It then reads them from
+        // the view, although they are not durable yet.
         self.raw.mut_store().append_after(ready.snapshot(), &entries);
+        // `commits_change` comes first because it must advance `checked_commit` in every step.
         if !self.commits_change() && !ready.must_sync() {
             return None;
         }
         let mut write = Write { number: ready.number(), ..Write::default() };
+        // Every write has the hard state, even if Raft's part is unchanged, because the floors and
+        // the history are stored in it.
         self.rollback.store(write.hard_state.insert(self.raw.raft.hard_state()));
         if let Some(hard_state) =
             write.hard_state.as_mut().filter(|_| self.config.bug.is(Bug::ForgetVote))
@@ -150,6 +165,8 @@ impl Core {
 
     pub(super) fn settle(&mut self, number: u64) {
         let mut last = None;
+        // A step without a write settles with the write before it, on which its messages may
+        // depend.
         while let Some(step) = self.pending.pop_front_if(|p| p.number <= number || !p.is_write) {
             last = Some(step.number);
             if step.is_write {
@@ -177,6 +194,8 @@ impl Core {
         match entry.entry_type {
             EntryType::EntryNormal => committed.data = entry.data.clone(),
             EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
+                // Here and not in the applier, because the library and the core own the
+                // configuration. The applier gets a copy to store with the image.
                 self.change_configuration(&entry);
                 committed.configuration = Some(self.configuration.clone());
             }

@@ -141,8 +141,8 @@ impl Core {
                 msg_type: MessageType::MsgRequestPreVoteResponse,
                 from: self.config.peer_id,
                 to: peer,
-                // The candidate adopts a higher term, and so campaigns above any in which this node
-                // may have voted. `check_header` rejects term 0.
+                // The candidate adopts a higher term, and so campaigns above the last one that this
+                // node is known to have reached. `check_header` rejects term 0.
                 term: self.term().max(missed.term).max(1),
                 reject: true,
                 ..Message::default()

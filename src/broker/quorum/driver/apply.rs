@@ -13,11 +13,11 @@ use crate::{
     store::{Applied, Point, Store},
 };
 
-/// What the loop tells the applier.
+/// What the loop sends to the applier.
 pub(super) enum ToApply<M> {
     /// A proposer waits for the entry that was appended at this place and time.
     Waiter(Proposed, Instant, ProposeDone),
-    /// This node leads no more: whoever waits cannot know.
+    /// This node has lost leadership, so the outcome of the waiting proposals is unknown.
     LeadershipLost,
     Apply(Vec<Apply>),
     /// The image of a snapshot, which is installed next if Raft still wants it.
@@ -66,12 +66,15 @@ impl<M: Machine> Applier<M> {
         for apply in applies {
             let applied = match apply {
                 Apply::Install(point) => {
+                    // Nothing for the image writer: the persister has stored the snapshot already.
                     self.install(point);
                     None
                 }
                 Apply::Entry(entry) => Some(self.fold(entry)?),
             };
             let index = self.shared.published.load().index;
+            // Before the image is stored. That is safe because compaction waits for `Stored`, so
+            // the log can replay the entry after a crash.
             let _ = self.events.send(Event::Applied(index));
             if let Some(applied) = applied
                 && self.writer.send(applied).await.is_err()
@@ -84,23 +87,29 @@ impl<M: Machine> Applier<M> {
 
     fn fold(&mut self, entry: Committed) -> Result<Applied, Fatal> {
         let Committed { index, term, data, configuration } = entry;
+        // The log has caught up with a snapshot that Raft did not install.
         self.received.take_if(|received| received.index <= index);
         if let Some(configuration) = configuration {
             self.configuration = configuration;
         }
         let mut writes = Vec::new();
         let image = Arc::clone(&self.shared.published.load().image);
+        // A leader's first entry or a membership change. The index must still advance, because a
+        // read may wait for it.
         if data.is_empty() {
             self.shared.published.store(Arc::new(Published { index, image }));
         } else {
             let (next, delta) = image.apply(index, &data)?;
             writes = next.writes(&delta);
             let (image, delta) = (Arc::new(next), Arc::new(delta));
+            // Published before the delta is sent, so that a subscriber that misses the delta finds
+            // the change in the image.
             let published = Published { index, image: Arc::clone(&image) };
             self.shared.published.store(Arc::new(published));
-            // An error says that nobody listens.
+            // This fails only if there is no subscriber.
             let _ = self.shared.updates.send(Update::Delta { index, image, delta });
         }
+        // After publishing, so that a woken reader or proposer finds the entry in the image.
         self.shared.applied.send_replace(index);
         self.answer(index, Some(term));
         let point = Point { index, term, configuration: self.configuration.clone() };
@@ -108,6 +117,7 @@ impl<M: Machine> Applier<M> {
     }
 
     fn install(&mut self, point: Point) {
+        // `Turn::finish` sends the image on this channel before Raft sees the snapshot's header.
         let received = self.received.take().filter(|received| received.index == point.index);
         let image = received.expect("an image is read before its snapshot is installed").image;
         let index = point.index;
@@ -118,9 +128,11 @@ impl<M: Machine> Applier<M> {
         self.answer(index, None);
     }
 
-    /// Answers those who wait for an entry up to `index`, whose term is `term`.
+    /// Completes the proposals up to `index`. `term` is that entry's, or `None` for a snapshot.
     fn answer(&mut self, index: u64, term: Option<u64>) {
         while let Some((place, at, done)) = self.waiters.pop_front_if(|(p, ..)| p.index <= index) {
+            // Only index and term together identify an entry. A snapshot does not show which
+            // entries it covers, so their outcome is unknown.
             let is_it = place.index == index && Some(place.term) == term;
             if is_it && let Some(metrics) = self.shared.metrics.get() {
                 metrics.commit_seconds.record(at.elapsed());

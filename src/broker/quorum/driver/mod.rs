@@ -289,8 +289,7 @@ impl<M: Machine> Quorum<M> {
         self.handle.clone()
     }
 
-    /// Has another voter lead, where this node does and there is somebody. Waits up to a second for
-    /// that.
+    /// Transfers leadership if this node leads and another voter is active. Waits up to a second.
     pub async fn hand_over(&self) {
         let (done, is_over) = oneshot::channel();
         let _ = self.handle.commands.send(Command::HandOver(done)).await;
@@ -306,6 +305,8 @@ impl<M: Machine> Quorum<M> {
     pub async fn stop(self) -> Result<(), StartError> {
         self.hand_over().await;
         let _ = self.handle.commands.send(Command::Stop).await;
+        // The loop's exit closes the other tasks' channels, so each drains its queue and exits. The
+        // sync below then covers their unsynced image writes.
         for task in self.tasks {
             let _ = task.await;
         }
@@ -333,7 +334,7 @@ fn open<M: Machine>(
         let (found, cluster_id) = (Box::new(identity), config.cluster_id);
         return Err(StartError::Foreign { found, member: config.member, cluster_id });
     }
-    // Not before it is known that the node can start with it.
+    // Only after the checks, so that a rejected start does not claim the store.
     if loaded.identity.is_none() {
         store.initialize(identity, first)?;
         loaded = store.load()?;

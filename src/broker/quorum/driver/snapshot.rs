@@ -90,6 +90,7 @@ fn encode(pairs: Pairs) -> Bytes {
 fn decode(chunk: Bytes) -> Result<Pairs, SnapshotError> {
     let chunk = Chunk::decode(chunk).map_err(|_| SnapshotError::Malformed)?;
     let pairs: Pairs = chunk.pairs.into_iter().map(|pair| (pair.key, pair.value)).collect();
+    // The store writes the pairs to table files, which require ascending keys.
     let ascends = pairs.windows(2).all(|pair| pair[0].0 < pair[1].0);
     if ascends && !pairs.is_empty() { Ok(pairs) } else { Err(SnapshotError::Malformed) }
 }
@@ -103,7 +104,7 @@ pub struct SnapshotSource {
     outcome: Outcome,
 }
 
-/// Tells the loop in the end, whatever happens.
+/// Reports the transfer's outcome when dropped, because Raft pauses the peer until then.
 struct Outcome {
     to: u64,
     arrived: bool,
@@ -155,6 +156,7 @@ impl SnapshotSource {
         &self,
         position: &Position,
     ) -> Result<Option<(Bytes, Position)>, SnapshotError> {
+        // The block releases the status lock before the await, so that the loop can publish.
         let is_current = {
             let status = self.status.borrow();
             status.is_leader() && status.raft.term == self.header.term
@@ -259,6 +261,7 @@ impl SnapshotSink {
     /// After any the sink is of no use any more.
     pub async fn put(&mut self, chunk: Bytes) -> Result<&Position, SnapshotError> {
         let pairs = decode(chunk)?;
+        // Keys must also ascend across chunks. `None`, the start, sorts before every key.
         if pairs.first().map(|(key, _)| Some(key) <= self.position.0.as_ref()) == Some(true) {
             return Err(SnapshotError::Malformed);
         }

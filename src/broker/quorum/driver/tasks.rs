@@ -24,6 +24,7 @@ pub(super) async fn persist(
     let mut writes = Vec::new();
     while inbox.recv_many(&mut writes, WRITES_PER_SYNC).await > 0 {
         let batch = std::mem::take(&mut writes);
+        // The core treats a number as covering all earlier writes, so one event is enough.
         let last = batch.last().map_or(0, |write| write.number);
         let persist = move |store: &dyn Store| -> Result<Event, Fatal> {
             store.persist(&batch)?;
@@ -92,6 +93,7 @@ async fn run(
     let mut is_logged = false;
     loop {
         let store = Arc::clone(&environment.store);
+        // The pool needs to own the job, so the attempt returns it for a retry.
         let attempt = move || (job(&*store), job);
         let attempted = match priority {
             Priority::Normal => environment.blocking.run(attempt).await,
@@ -112,12 +114,14 @@ async fn run(
                     );
                 }
             }
+            // Never retried: after a failed sync, a second one can succeed without the data.
             Err(fatal) => {
                 (environment.fatal)(fatal);
                 return false;
             }
         }
         tokio::time::sleep(SPACE_RETRY).await;
+        // Otherwise `Quorum::stop` would wait for as long as the disk is full.
         if events.is_closed() {
             return false;
         }

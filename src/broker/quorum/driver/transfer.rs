@@ -1,4 +1,4 @@
-//! The loop's part in snapshots: which are under way, in both directions.
+//! The loop's state of snapshot transfers, in both directions.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,7 +19,7 @@ use crate::{
     store::{ImageReader, Pairs, StoreError},
 };
 
-/// Snapshots that may be read at once. Each keeps the store from cleaning up.
+/// The most snapshots that are read concurrently. Each keeps the store from freeing old data.
 const READERS_MAX: usize = 4;
 
 /// What the loop knows of snapshots.
@@ -35,7 +35,7 @@ struct Receiving<M: Machine> {
     id: SnapshotId,
     position: Position,
     is_staging: bool,
-    /// Reads what is staged, while the rest is on its way.
+    /// Builds the image from the staged pairs while the rest is in flight.
     loader: Arc<Mutex<M::Loader>>,
 }
 
@@ -64,6 +64,7 @@ impl<M: Machine> Turn<M> {
         transfers.preparing += 1;
         tasks::job(&self.environment, &self.events, move |store| match store.open_image() {
             Ok(reader) => Ok(Event::Prepared { to, reader: Some(reader) }),
+            // The store is intact, so this is not fatal. Raft requests the snapshot again.
             Err(StoreError::NoThread(error)) => {
                 tracing::warn!(%error, "no metadata snapshot is available for peer {to} yet");
                 Ok(Event::Prepared { to, reader: None })
@@ -75,6 +76,7 @@ impl<M: Machine> Turn<M> {
     pub(super) fn prepared(&mut self, to: u64, reader: Option<Box<dyn ImageReader>>) {
         self.transfers.preparing -= 1;
         let point = reader.as_ref().map(|reader| reader.point().clone());
+        // Kept until `send_snapshot`, so that the streamed image is the one that the header names.
         self.transfers.prepared.extend(reader.map(|reader| (to, reader)));
         self.core.snapshot_prepared(to, point.as_ref());
     }
@@ -84,6 +86,7 @@ impl<M: Machine> Turn<M> {
         let (to, index) = (header.to, header.get_snapshot().get_metadata().index);
         let reader = self.transfers.prepared.remove(&to);
         let Some(reader) = reader.filter(|reader| reader.point().index == index) else {
+            // Raft pauses replication to the peer until it learns the transfer's outcome.
             return self.core.snapshot_sent(to, false);
         };
         self.transfers.sending += 1;
@@ -116,7 +119,8 @@ impl<M: Machine> Turn<M> {
     fn begin(&mut self, header: &Message) -> Result<Position, SnapshotError> {
         let id = SnapshotId::of(header).ok_or(SnapshotError::Malformed)?;
         if id.index() <= self.core.commit() {
-            // It has come, and the leader did not hear of it: Raft answers with where this node is.
+            // This node has these entries, but the leader does not know. Raft installs nothing, and
+            // responds with its commit index.
             let _ = self.core.step(header.clone());
             return Err(SnapshotError::NotWanted);
         }
@@ -125,9 +129,12 @@ impl<M: Machine> Turn<M> {
             return Err(SnapshotError::NotWanted);
         }
         let receiving = self.transfers.receiving.as_ref();
+        // The store has one staging area, which a running job or a pending install still uses.
         if self.core.is_installing() || receiving.is_some_and(|r| r.is_staging) {
             return Err(SnapshotError::Busy);
         }
+        // The same snapshot resumes after a broken connection. Any other starts from scratch, and
+        // its first chunk discards what is staged.
         if let Some(receiving) = receiving.filter(|receiving| receiving.id == id) {
             return Ok(receiving.position.clone());
         }
@@ -145,7 +152,8 @@ impl<M: Machine> Turn<M> {
     ) {
         let is_installing = self.core.is_installing();
         let receiving = self.transfers.receiving.as_mut();
-        // Two transfers of one snapshot may meet, where its leader lost its office and got it again.
+        // Two transfers of one snapshot can overlap if its leader was deposed and elected again.
+        // The position admits each chunk only once.
         let receiving = receiving
             .filter(|r| r.id == id && r.position == *after && !r.is_staging && !is_installing);
         let Some(receiving) = receiving else {
@@ -155,6 +163,8 @@ impl<M: Machine> Turn<M> {
         receiving.is_staging = true;
         let (loader, mut reply) = (Arc::clone(&receiving.loader), Some(reply));
         tasks::job_aside(&self.environment, &self.events, move |store| {
+            // First, because the job is repeated if this lacks space, and the loader must get each
+            // pair only once.
             store.stage(is_first, &pairs)?;
             let mut loader = loader.lock();
             for (key, value) in &pairs {
@@ -188,22 +198,25 @@ impl<M: Machine> Turn<M> {
         let Some(receiving) = receiving.filter(|_| !self.core.is_installing()) else {
             return drop(reply.send(Err(SnapshotError::NotWanted)));
         };
+        // Keeps other transfers out of the staging area until `hand_in`.
         receiving.is_staging = true;
         let (loader, applier) = (Arc::clone(&receiving.loader), self.applier.clone());
         let (index, is_empty) = (id.index(), receiving.position.0.is_none());
         let mut received = Some(Event::Received { header, reply });
         tasks::job_aside(&self.environment, &self.events, move |store| {
             if is_empty {
-                // What an earlier snapshot may have left must not take its place.
+                // No chunk has cleared the staging area, so an earlier snapshot's pairs could be
+                // installed as this image.
                 store.stage(true, &[])?;
             }
             let image = Arc::new(std::mem::take(&mut *loader.lock()).finish()?);
+            // Before the event, so that the applier has the image when Raft installs it.
             let _ = applier.send(ToApply::Received(Received { index, image }));
             Ok(received.take().expect("a job succeeds once"))
         });
     }
 
-    /// Everything is staged: the rest is Raft's.
+    /// Passes the header of a fully staged snapshot to Raft, which decides whether to install it.
     pub(super) fn hand_in(
         &mut self,
         header: Message,

@@ -1,4 +1,4 @@
-//! The loop: turns the core and never waits for a disk.
+//! The loop that drives the core. It never waits for a disk.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -34,7 +34,7 @@ use crate::{
 const INPUTS_PER_TURN: usize = 256;
 /// Applied entries that may wait for being stored.
 const UNSTORED_MAX: usize = 1024;
-/// Ticks after which an unanswered read index is asked for again.
+/// Ticks after which a read index without a response is requested again.
 const READ_RETRY_TICKS: u32 = 4;
 /// The most ticks that run together. They outlast the interval between heartbeats, so a follower's
 /// timer does not fire while the leader is alive.
@@ -42,7 +42,7 @@ const TICK_BATCH_MAX: usize = 5;
 /// A learner that has caught up receives one of this many rounds of heartbeats.
 const LEARNER_ROUNDS: u64 = 2;
 
-/// What the other tasks tell the loop.
+/// What the other tasks report to the loop.
 pub(super) enum Event {
     Persisted(u64),
     Applied(u64),
@@ -89,7 +89,7 @@ pub(super) struct Turn<M: Machine> {
     new_reads: Vec<ReadDone>,
     asked_reads: BTreeMap<u64, Vec<ReadDone>>,
     next_read: u64,
-    /// Whether a question is to be repeated.
+    /// Whether to repeat the read index request.
     ask_again: bool,
     ticks_since_reads: u32,
     ticker: Ticker,
@@ -112,6 +112,9 @@ pub(super) fn spawn<M: Machine>(
     inbox: Inbox,
     applied: Point,
 ) -> Vec<JoinHandle<()>> {
+    // The loop must never wait to send, so its channels are unbounded. The core limits the pending
+    // writes and a follower's unapplied entries. The applier may wait, so the writer's channel is
+    // bounded.
     let (events, events_inbox) = mpsc::unbounded_channel();
     let (persister, persister_inbox) = mpsc::unbounded_channel();
     let (applier, applier_inbox) = mpsc::unbounded_channel();
@@ -164,6 +167,9 @@ impl<M: Machine> Turn<M> {
         loop {
             self.dispatch();
             let batch = self.core.deferrable_ticks().min(TICK_BATCH_MAX) as u32;
+            // Completions come first because they release waiting work, and messages precede
+            // commands so that proposals delay no heartbeat. Every branch runs the due ticks first:
+            // `deferrable_ticks` requires it, and under load the timer is never reached.
             tokio::select! {
                 biased;
                 event = events.recv() => {
@@ -213,6 +219,7 @@ impl<M: Machine> Turn<M> {
 
     fn run_ticks(&mut self, batch: u32) {
         let now = Instant::now();
+        // Before `take_due`, which moves the deadline.
         let late = now.saturating_duration_since(self.ticker.deadline(batch));
         let due = self.ticker.take_due(batch, now);
         if due == 0 {
@@ -241,11 +248,12 @@ impl<M: Machine> Turn<M> {
         self.ticks_since_reads += 1;
         if self.ticks_since_reads >= READ_RETRY_TICKS {
             self.ticks_since_reads = 0;
+            // Without a leader no read completes, so those of callers that gave up would pile up.
             for reads in self.asked_reads.values_mut().chain([&mut self.new_reads]) {
                 reads.retain(|done| !done.is_closed());
             }
             self.asked_reads.retain(|_, reads| !reads.is_empty());
-            // The question may be lost, as with its leader, or its answer take its time.
+            // The request or its response may have been lost, for example with the leader.
             self.ask_again = !self.asked_reads.is_empty();
         }
     }
@@ -269,10 +277,10 @@ impl<M: Machine> Turn<M> {
         }
     }
 
-    /// Older entries were read that the core had asked for in a term.
+    /// Handles the result of a fetch that the core requested in `term`.
     fn fetched(&mut self, fetch: Fetch, term: u64, entries: Vec<Entry>) {
-        // Of those that were compacted meanwhile the core asks for a snapshot instead, and a leader of
-        // a later term may have had others cut off.
+        // Entries may be gone for two good reasons: compaction, after which the core requests a
+        // snapshot, or truncation by the leader of a later term. Otherwise the store has lost them.
         let is_there = fetch.low > self.core.truncated().0 && term == self.core.term();
         if entries.is_empty() && is_there {
             let hole = StoreError::MissingEntry { index: fetch.low };
@@ -289,6 +297,7 @@ impl<M: Machine> Turn<M> {
             Command::Change { proposal, refused, done } => {
                 match self.core.propose_change(proposal) {
                     Ok(place) => self.add_waiter(place, done),
+                    // `done` is dropped after this send, which `request_change` relies on.
                     Err(error) => drop(refused.send(error)),
                 }
             }
@@ -319,13 +328,15 @@ impl<M: Machine> Turn<M> {
             }
             _ => {}
         }
+        // A snapshot must come through `transfer`, which stages its image first. Raft would install
+        // a bare header, for which neither the store nor the applier has an image.
         if kind == MessageType::MsgSnapshot {
             tracing::warn!(from, "rejected a snapshot that has no metadata image");
             return;
         }
         match self.core.step(*message) {
             Ok(()) => {}
-            // Until the others know of this node's new disk they go on writing to the old one.
+            // Expected: peers address this node's former ID until they learn of its new disk.
             Err(error @ CoreError::Misdirected { .. }) => tracing::debug!(from, %error),
             Err(error) => tracing::warn!(from, %error, "rejected a message from a peer"),
         }
@@ -343,6 +354,8 @@ impl<M: Machine> Turn<M> {
 
     fn propose(&mut self, data: Vec<u8>, speculation: Option<Speculation>, done: ProposeDone) {
         let result = match speculation {
+            // The proposal was decided on the state of an earlier term, even if this node leads
+            // again.
             Some(s) if s.term != self.core.term() => Err(ProposeError::NotLeader),
             Some(s) if self.refused.is_some_and(|refused| s <= refused) => {
                 Err(ProposeError::Superseded)
@@ -356,6 +369,7 @@ impl<M: Machine> Turn<M> {
         match result {
             Ok(place) => self.add_waiter(place, done),
             Err(error) => {
+                // Later proposals of this speculation build on this one, and may be queued already.
                 self.refused = self.refused.max(speculation);
                 let _ = done.send(Err(error));
             }
@@ -363,15 +377,19 @@ impl<M: Machine> Turn<M> {
     }
 
     fn add_waiter(&self, place: Proposed, done: ProposeDone) {
+        // The entry follows on the same channel, so the applier always has the waiter first.
         drop(self.applier.send(ToApply::Waiter(place, Instant::now(), done)));
     }
 
     fn compact(&mut self, stored: u64) {
+        // A later `Stored` event covers what is skipped here.
         if self.compacting {
             return;
         }
         let (entries, bytes) = (self.config.log_margin_entries, self.config.log_margin_bytes);
         let Some(index) = self.core.compaction_point(stored, entries, bytes) else { return };
+        // The core compacts before the store does, so that it starts no fetch of deleted entries. A
+        // crash in between only leaves a longer log.
         let Some(term) = self.core.compact(index) else { return };
         self.compacting = true;
         tasks::job(&self.environment, &self.events, move |store| {
@@ -380,15 +398,17 @@ impl<M: Machine> Turn<M> {
         });
     }
 
-    /// Does what the core asks for.
+    /// Performs the core's effects.
     fn dispatch(&mut self) {
         self.ask_reads();
         loop {
+            // Until none is left, because a failed snapshot is reported back to the core below.
             let effects = self.core.take_effects();
             if effects.is_empty() {
                 break;
             }
-            // Before what the new role does, so that whoever waits learns of a loss first.
+            // Before the new role's effects, so that waiting proposers learn of a lost leadership
+            // first.
             self.note_role();
             for write in effects.writes {
                 if let Some(metrics) = self.shared.metrics.get() {
@@ -401,7 +421,8 @@ impl<M: Machine> Turn<M> {
                 let _ = self.applier.send(ToApply::Apply(effects.applies));
             }
             for (context, index) in effects.reads {
-                // Whoever asked earlier is answered, too: this is confirmed for a later time.
+                // This also completes all earlier reads, because the index was confirmed after they
+                // began. A retry under a new context relies on that.
                 let later = self.asked_reads.split_off(&(context + 1));
                 for done in std::mem::replace(&mut self.asked_reads, later).into_values().flatten()
                 {
@@ -412,7 +433,7 @@ impl<M: Machine> Turn<M> {
             for fetch in effects.fetches {
                 tasks::job(&self.environment, &self.events, move |store| {
                     let entries = match store.entries(fetch.low, fetch.high, fetch.max_bytes) {
-                        // It may be right: the loop knows what was compacted or cut off.
+                        // Not necessarily damage. `fetched` knows what was compacted or truncated.
                         Err(StoreError::MissingEntry { .. }) => Vec::new(),
                         entries => entries?,
                     };
@@ -438,6 +459,7 @@ impl<M: Machine> Turn<M> {
         {
             return true;
         }
+        // A heartbeat's commit index is capped at what its receiver has acknowledged.
         let lags = message.commit < self.core.commit();
         self.has_heartbeat_round && (lags || self.heartbeat_rounds.is_multiple_of(LEARNER_ROUNDS))
     }
@@ -462,10 +484,13 @@ impl<M: Machine> Turn<M> {
 
     fn ask_reads(&mut self) {
         let wants_to_ask = self.ask_again || !self.new_reads.is_empty();
+        // The library drops a read until the leader has committed in its term. Keeping it here
+        // saves the wait for a retry.
         if !wants_to_ask || (self.core.is_leader() && !self.core.can_read()) {
             return;
         }
         self.ask_again = false;
+        // New reads never join a request in flight, whose index may be older than they are.
         self.next_read += 1;
         if !self.new_reads.is_empty() {
             self.asked_reads.insert(self.next_read, std::mem::take(&mut self.new_reads));
@@ -479,10 +504,11 @@ impl<M: Machine> Turn<M> {
             if self.leads_term.is_some() {
                 let _ = self.applier.send(ToApply::LeadershipLost);
                 self.forget_prepared();
+                // Dropping the senders wakes `Quorum::hand_over`.
                 self.handing_over.clear();
             }
             self.leads_term = now;
-            // Before a read is answered that another leader confirmed.
+            // Before any read completes that another leader has confirmed.
             self.publish_status();
         }
     }
@@ -495,6 +521,7 @@ impl<M: Machine> Turn<M> {
         self.shared.vote.store(self.core.vote(), Ordering::Relaxed);
         let raft = self.core.status();
         let known_leader = self.shared.status.borrow().raft.leader;
+        // Before the status, so that a watcher that sees the new leader reads current integrity.
         if raft.leader != known_leader {
             self.publish_integrity();
         }

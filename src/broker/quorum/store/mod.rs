@@ -137,8 +137,8 @@ impl Applied {
         let mut merged = Self::default();
         for applied in all {
             if applied.point.index != merged.point.index + 1 {
-                // A snapshot was installed in between. It stands for what was applied before it, which
-                // may have changed since.
+                // A gap means that a snapshot was installed. The earlier writes would overwrite its
+                // newer values.
                 merged.writes.clear();
             }
             merged.writes.extend(applied.writes);

@@ -94,6 +94,7 @@ impl ReplaceableStore {
             match self.with_open(&call) {
                 Err(error) if error.is_no_space() => {
                     self.needs_reopen.store(true, Ordering::Release);
+                    // `count`, because `any` would stop after the first call that frees space.
                     if (0..FREES_PER_FAILURE).filter(|_| (self.free_space)()).count() == 0 {
                         return Err(error);
                     }
@@ -107,10 +108,12 @@ impl ReplaceableStore {
         &self,
         call: impl FnOnce(&RocksStore) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
+        // Calls share the lock, so they run concurrently and `close` waits for all of them.
         if let Some(store) = &*self.store.read() {
             return call(store);
         }
         match &mut *self.store.write() {
+            // Another thread has opened it between the two locks.
             Some(store) => call(store),
             closed => {
                 let unfinished = self.unfinished.lock().clone();
@@ -123,9 +126,11 @@ impl ReplaceableStore {
     /// Closes the database, and fails until there is space to open it again.
     fn close(&self) -> Result<(), StoreError> {
         let mut store = self.store.write();
+        // Another thread may have done this while this one waited for the lock.
         if !self.needs_reopen.load(Ordering::Acquire) {
             return Ok(());
         }
+        // A reader keeps the old instance open, and RocksDB rejects a second one.
         if store.as_ref().is_some_and(RocksStore::has_readers) {
             return Err(no_space());
         }
@@ -225,10 +230,13 @@ impl Store for ReplaceableStore {
     /// After a crash in between, the node has no usable store, and rejoins in the same way.
     fn replace(&self, identity: Identity) -> Result<(), StoreError> {
         let mut store = self.store.write();
+        // Closes the database before its directory moves. The lock is held until the empty
+        // directory exists, so that no other call reopens the old one.
         (*store, *self.unfinished.lock()) = (None, None);
         // An earlier attempt may have lacked the space for it.
         data_dir::create_all(&self.path)?;
         self.set_aside()?;
+        // `initialize` takes the lock itself.
         drop(store);
         self.initialize(identity, None)
     }

@@ -52,7 +52,7 @@ const WRITEBACK_BYTES: u64 = 512 << 10;
 /// a flush and a compaction, and the manifest. RocksDB rejects all writes after one failed open.
 pub(super) const SPARE_DESCRIPTORS: usize = 8;
 
-/// What the image stands for, and under which generation it lies.
+/// The log position of the image, and the generation under which it is stored.
 #[derive(Clone, PartialEq, prost::Message)]
 struct StoredPoint {
     #[prost(uint64, tag = "1")]
@@ -65,7 +65,8 @@ struct StoredPoint {
     configuration: stored::Configuration,
 }
 
-/// What writers must agree on; held while a batch is built and written, so that batches follow it.
+/// State that all writers share. Its lock is held while a batch is built and written, so that
+/// batches reach the database in the order in which they changed it.
 #[derive(Debug, Clone, Copy)]
 struct Cursor {
     generation: u32,
@@ -135,6 +136,8 @@ impl RocksStore {
             // RocksDB syncs its directory, but not the entry in the parent (fsync(2)).
             fs::File::open(path.join(".."))?.sync_all()?;
         }
+        // First, because opening for writing would discard a damaged write-ahead log, and with it
+        // the evidence that synced writes are missing.
         verify(path, Position::read(path))?;
         let (options, family) = options(buffer_bytes)?;
         let families = FAMILIES.map(|name| ColumnFamilyDescriptor::new(name, family.clone()));
@@ -145,7 +148,8 @@ impl RocksStore {
         store.synced.note(store.db.latest_sequence_number());
         let generation = store.restore_cursor()?;
         if is_first {
-            // A snapshot whose transfer a crash cut short leaves what was staged.
+            // A crash during a snapshot transfer leaves staged data. A reopen after a full disk
+            // must keep it, because that transfer continues.
             store.unfinished.staging.lock().remove_file()?;
             store.forget_images(0, generation)?;
             store.forget_images(generation + 1, u32::MAX)?;
@@ -171,6 +175,7 @@ impl RocksStore {
             Some((key, _)) => index_of(&key)?,
             None => truncated.0,
         };
+        // A store without an applied index reads as generation 0, but its image starts at 1.
         let generation = point.generation.max(1);
         *self.cursor.lock() =
             Cursor { generation, applied_index: point.index, truncated, last_index };
@@ -242,6 +247,8 @@ impl RocksStore {
         write: &Write,
     ) -> Result<(), StoreError> {
         let log = self.family(LOG);
+        // One batch drops the log and the old image, and switches to the staged generation. A crash
+        // leaves either the old state or the whole snapshot.
         if let Some(point) = &write.install {
             batch.delete_range_cf(log, key(0), key(u64::MAX));
             let old = cursor.generation;
@@ -264,6 +271,8 @@ impl RocksStore {
             batch.put_cf(log, key(entry.index), bytes);
         }
         if let Some(last) = write.entries.last() {
+            // A new leader's entries can end before those that they replace. The rest must go in
+            // the same batch, or a restart would read it as their continuation.
             for stale in last.index + 1..=cursor.last_index {
                 batch.delete_cf(log, key(stale));
             }
@@ -295,6 +304,7 @@ impl RocksStore {
             }
             next += 1;
         }
+        // Only durable entries are applied, so a log that ends before the image has lost some.
         if loaded.applied.index >= next {
             return Err(StoreError::MissingEntry { index: next });
         }
@@ -338,6 +348,8 @@ impl Store for RocksStore {
         let mut batch = WriteBatch::default();
         batch.put_cf(self.family(STATE), IDENTITY, identity.to_stored().encode_to_vec());
         if let Some(configuration) = first {
+            // The log starts after a snapshot at index 1. No entry holds the first configuration,
+            // so this forces a later peer to receive it with a snapshot.
             let hard_state = HardState { term: 1, commit: 1, ..HardState::default() };
             let point = Point { index: 1, term: 1, configuration };
             let write =
@@ -371,9 +383,13 @@ impl Store for RocksStore {
 
     fn persist(&self, writes: &[Write]) -> Result<(), StoreError> {
         let last = writes.last().map(|write| write.number);
+        // If only the sync lacked space, the repeated call must not write the batch again: a second
+        // install would delete the image that the first has installed.
         if *self.unfinished.unsynced.lock() != last {
             // Released before the sync, so that applied entries can be stored meanwhile.
             let mut cursor = self.cursor.lock();
+            // The cursor and the staged pairs change only after the write has succeeded, so that a
+            // failed one can be repeated.
             let (mut batch, mut next) = (WriteBatch::default(), *cursor);
             for write in writes {
                 self.add_write(&mut batch, &mut next, write)?;
@@ -392,6 +408,7 @@ impl Store for RocksStore {
 
     fn apply(&self, applied: &Applied) -> Result<(), StoreError> {
         let mut cursor = self.cursor.lock();
+        // The persister has installed a newer snapshot while these writes were queued.
         if applied.point.index <= cursor.applied_index {
             return Ok(());
         }
@@ -405,6 +422,7 @@ impl Store for RocksStore {
                 None => batch.delete_cf(image, key),
             }
         }
+        // In the same batch, so that a restart replays exactly the entries that the image lacks.
         self.put_point(&mut batch, &applied.point, cursor.generation);
         self.write(batch)?;
         cursor.applied_index = applied.point.index;
@@ -422,6 +440,7 @@ impl Store for RocksStore {
             let entry = read_entry(&value)?;
             size_bytes += entry.data.len() as u64;
             let wanted = entry.index < high && (found.is_empty() || size_bytes <= max_bytes);
+            // The iterator skips missing keys, so it starts too late if `low` was compacted.
             if !wanted || entry.index != low + found.len() as u64 {
                 break;
             }
@@ -432,10 +451,13 @@ impl Store for RocksStore {
 
     fn compact(&self, index: u64, term: u64) -> Result<(), StoreError> {
         let mut cursor = self.cursor.lock();
+        // A snapshot may have replaced the log since this compaction was requested.
         if index <= cursor.truncated.0 {
             return Ok(());
         }
         let mut batch = WriteBatch::default();
+        // No sync is needed. The image writes that cover these entries are earlier in the same
+        // write-ahead log, so no crash keeps this deletion and loses them.
         batch.delete_range_cf(self.family(LOG), key(0), key(index + 1));
         batch.put_cf(self.family(STATE), TRUNCATED, pair(index, term));
         self.write(batch)?;
@@ -448,6 +470,8 @@ impl Store for RocksStore {
     }
 
     fn stage(&self, first: bool, pairs: &[(Bytes, Bytes)]) -> Result<(), StoreError> {
+        // The cursor is not held while a file is ingested. The generation cannot change meanwhile,
+        // because nothing is staged during an install.
         let next = self.cursor.lock().generation + 1;
         let mut staging = self.unfinished.staging.lock();
         if first {
@@ -459,7 +483,8 @@ impl Store for RocksStore {
     }
 
     fn sync(&self) -> Result<(), StoreError> {
-        // What others write meanwhile may be synced or not.
+        // Read before the sync, which may miss concurrent writes. Claiming one of those would make
+        // a power cut look like damage.
         let number = self.db.latest_sequence_number();
         self.db.flush_wal(true)?;
         self.synced.note(number);
@@ -472,6 +497,8 @@ impl Store for RocksStore {
                 tracing::warn!(
                     "rewriting the metadata store's damaged write-ahead log from memory"
                 );
+                // The memtables hold every write in that log. Once they are flushed to tables, a
+                // restart no longer needs it.
                 let families = FAMILIES.map(|name| self.family(name));
                 self.db.flush_cfs_opt(&families, &FlushOptions::default())?;
                 self.sync()?;
@@ -508,7 +535,8 @@ pub(super) fn image_range(generation: u32) -> ReadOptions {
 
 pub(super) fn options(buffer_bytes: usize) -> Result<(Options, Options), StoreError> {
     let mut options = Options::default();
-    // What is flushed and compacted is safe already: changes that wait for a sync come first.
+    // Flushes and compactions rewrite data that is durable already, so they yield the CPU to writes
+    // that wait for a sync.
     let mut env = Env::new()?;
     env.lower_thread_pool_cpu_priority();
     options.set_env(&env);

@@ -36,6 +36,7 @@ pub(super) struct RocksImage {
 
 impl Drop for RocksImage {
     fn drop(&mut self) {
+        // Closing the channel ends the thread's loop, so it must precede the join.
         self.requests = None;
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
@@ -80,6 +81,8 @@ fn serve(
     opened: &mpsc::SyncSender<Result<Point, StoreError>>,
     inbox: &mpsc::Receiver<Request>,
 ) {
+    // The point and the pairs come from one snapshot, so they match even if entries are applied or
+    // another image is installed meanwhile.
     let snapshot = db.snapshot();
     let state = db.cf_handle(STATE).expect("the store opens every family");
     let generation = match image_point(&snapshot, state) {
@@ -119,12 +122,14 @@ fn read(
     };
     while let Some((key, value)) = found.item() {
         size_bytes += key.len() + value.len();
+        // The first pair is returned whatever its size, because an empty result means the end.
         if !pairs.is_empty() && size_bytes > max_bytes {
             break;
         }
         pairs.push((copy(&key[prefix.len()..]), copy(value)));
         found.next();
     }
+    // An error also ends the iteration, and must not pass for the end of the image.
     found.status()?;
     Ok(pairs)
 }

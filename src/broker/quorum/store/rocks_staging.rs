@@ -68,6 +68,7 @@ impl Staging {
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
         db.ingest_external_file_cf_opts(image, &options, vec![&self.file])?;
+        // Only now, so that a call that lacked space can be repeated with the same pairs.
         self.clear();
         Ok(())
     }

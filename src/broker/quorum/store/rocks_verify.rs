@@ -46,6 +46,8 @@ pub(super) fn is_damage(error: &rocksdb::Error) -> bool {
 /// Checks that the store in `path` has everything up to `synced`, and verifies its checksums.
 /// Returns the read-only database, unless the store was never written.
 pub(super) fn verify(path: &Path, synced: Position) -> Result<Option<Gated<DB>>, StoreError> {
+    // Either `synced` or a data file proves that the store was used, so the loss of one does not
+    // make it look new.
     let mut is_used = synced.sequence > 0;
     for entry in fs::read_dir(path)? {
         let path = entry?.path();
@@ -73,6 +75,7 @@ pub(super) fn verify(path: &Path, synced: Position) -> Result<Option<Gated<DB>>,
     }
     let families = FAMILIES.map(|name| ColumnFamilyDescriptor::new(name, family.clone()));
     let db = Gated::open(|| DB::open_cf_descriptors_read_only(&options, path, families, false))?;
+    // Replay stops silently at the first damaged record, so only this number reveals the loss.
     if db.latest_sequence_number() < synced.sequence {
         return Err(StoreError::Corrupt { what: WAL });
     }
@@ -84,6 +87,7 @@ pub(super) fn verify(path: &Path, synced: Position) -> Result<Option<Gated<DB>>,
         once.set_ignore_range_deletions(true);
         let mut pairs = db.raw_iterator_cf_opt(family, once);
         pairs.seek_to_first();
+        // Reading a block verifies its checksum. A mismatch ends the loop and shows in `status`.
         while pairs.valid() {
             pairs.next();
         }

@@ -62,6 +62,7 @@ impl Manifest {
             // RocksDB may not have synced what was just read.
             file.sync_data()?;
         }
+        // `CURRENT` must durably name the new manifest before this file claims it.
         if now.number != self.number {
             File::open(directory)?.sync_all()?;
         }
@@ -86,6 +87,7 @@ impl Position {
             let mut bytes = [0; 16];
             file.read_exact_at(&mut bytes, at * 16).ok()?;
             let bits = u128::from_be_bytes(bytes);
+            // The complement keeps a damaged number from claiming more than was synced.
             Some((bits >> 64) as u64).filter(|number| !number == bits as u64)
         };
         let manifest =
@@ -133,6 +135,7 @@ impl Synced {
     /// Records that everything up to `sequence` is synced. Also repairs the file.
     pub(super) fn note(&self, sequence: u64) {
         let mut position = self.position.lock();
+        // Concurrent syncs can finish in any order.
         position.sequence = position.sequence.max(sequence);
         let advanced = position.manifest.advanced(&self.directory);
         let advanced = advanced.map(|manifest| position.manifest = manifest);
@@ -141,6 +144,7 @@ impl Synced {
             bytes.truncate(SEQUENCE_BYTES);
         }
         let path = self.directory.join(FILE);
+        // Overwritten in place, because a crash after a truncation would lose the earlier claim.
         let file = File::options().write(true).create(true).truncate(false).open(path);
         let written = file.and_then(|file| file.write_all_at(&bytes, 0));
         // The file then claims less, and peers detect what it would have revealed.
