@@ -32,7 +32,8 @@ impl OutdatedStore {
         if loaded.identity.is_none_or(|identity| identity.member != member) {
             return Ok(None);
         }
-        let (image, configuration) = (last_image(store)?, loaded.applied.configuration);
+        let image = last_image(store)?;
+        let configuration = loaded.applied.configuration;
         Ok(image.needs_migration().then_some(Self { image, configuration }))
     }
 }

@@ -134,7 +134,8 @@ pub fn recover(
     lost: &BTreeSet<NodeId>,
     compared: &[TopicPartition],
 ) -> Result<Identity, RecoverError> {
-    let (last_index, image) = (survey(store)?.last_index, last_image(store)?);
+    let last_index = survey(store)?.last_index;
+    let image = last_image(store)?;
     let mut batches = image.recovery_batches(last_index, lost);
     batches.extend(image.comparison_batches(compared));
     recover_and_append(store, confirmation, &batches)
@@ -184,7 +185,8 @@ pub fn restore(
     let identity = Identity { cluster_id, member, peer_id: next_life(last_peer_id) };
     let configuration = Configuration::of_voters(BTreeMap::from([(identity.peer_id, member)]));
     store.initialize(identity, Some(configuration.clone()))?;
-    let (index, term) = (image.applied_index(), term + TERMS_APART);
+    let index = image.applied_index();
+    let term = term + TERMS_APART;
     let point = Point { index, term, configuration };
     let writes = image.writes().map(|(key, value)| (key.into(), value.map(Into::into))).collect();
     // `initialize` leaves the store at index 1, and `apply` ignores anything up to that.

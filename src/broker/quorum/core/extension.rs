@@ -25,7 +25,8 @@ pub(super) struct Extension {
 impl Extension {
     /// The term or the role has changed.
     pub(super) const fn restart(&mut self) {
-        (self.is_corroborated, self.postponed_ticks) = (false, 0);
+        self.is_corroborated = false;
+        self.postponed_ticks = 0;
     }
 }
 
@@ -58,7 +59,8 @@ impl Core {
 
     /// raft 0.7.0 accepts no timeout beyond twice the configured one, so this moves its counter.
     pub(super) fn tick_raft(&mut self) {
-        let (is_leader, extension_ticks) = (self.is_leader(), self.extension_ticks());
+        let is_leader = self.is_leader();
+        let extension_ticks = self.extension_ticks();
         let raft = &mut self.raw.raft;
         let elapsed = raft.election_elapsed + 1;
         if !is_leader {

@@ -21,7 +21,9 @@ const READ_CONTEXT_MAX_BYTES: usize = 64;
 impl Core {
     /// Rejects a message whose addresses, term or numbers no peer can have sent.
     pub(super) fn check_header(&self, message: &Message) -> Result<(), CoreError> {
-        let (kind, to, peer_id) = (message.get_msg_type(), message.to, self.config.peer_id);
+        let kind = message.get_msg_type();
+        let to = message.to;
+        let peer_id = self.config.peer_id;
         if to != peer_id {
             return Err(CoreError::Misdirected { kind, to, peer_id });
         }

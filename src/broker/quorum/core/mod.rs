@@ -397,7 +397,9 @@ impl Core {
             return Ok(());
         }
         self.check_content(&message)?;
-        let (from, kind, term) = (message.from, message.get_msg_type(), message.term);
+        let from = message.from;
+        let kind = message.get_msg_type();
+        let term = message.term;
         if self.is_early(&message) {
             return Ok(());
         }
@@ -446,7 +448,8 @@ impl Core {
     /// would count a pre-vote for an earlier term as one for the current campaign. A vote request
     /// is sent only after this node's own vote is durable, and with it the whole log.
     fn is_early(&self, message: &Message) -> bool {
-        let (term, own) = (self.term(), self.config.peer_id);
+        let term = self.term();
+        let own = self.config.peer_id;
         !message.reject
             && match message.get_msg_type() {
                 MessageType::MsgRequestPreVoteResponse => message.term != term + 1,
@@ -609,7 +612,8 @@ impl Core {
     #[must_use]
     pub(crate) fn compaction_point(&self, stored: u64, entries: u64, bytes: u64) -> Option<u64> {
         // Waiting for twice the margin makes compactions large and rare.
-        let (truncated, sizes) = (self.truncated().0, self.raw.store().sizes());
+        let truncated = self.truncated().0;
+        let sizes = self.raw.store().sizes();
         let is_long = stored.saturating_sub(truncated) >= 2 * entries.max(1);
         let by_entries = is_long.then(|| stored - entries);
         let is_large = sizes.total_bytes() >= 2 * bytes.max(1);

@@ -57,10 +57,13 @@ impl Core {
 
     fn process(&mut self, mut ready: Ready) {
         let number = ready.number();
+        let is_newest = self.pending.back().is_none_or(|step| step.number < number);
+        assert!(is_newest, "pending steps are in the order of their numbers");
         let write = self.write_of(&mut ready);
         self.emit_reads(ready.take_read_states());
         let hard_state = self.raw.raft.hard_state();
-        let (vote, commit) = ((hard_state.term, hard_state.vote), hard_state.commit);
+        let vote = (hard_state.term, hard_state.vote);
+        let commit = hard_state.commit;
         // The library would let a leader send before its term and vote are durable, and hold back
         // all of a follower's messages. `send_before_write` decides instead.
         let mut messages = ready.take_messages();

@@ -106,7 +106,8 @@ impl Core {
 
     /// Returns whether Raft may process the message.
     pub(super) fn screen(&mut self, message: &Message, evidence: Option<&Evidence>) -> bool {
-        let (peer, kind) = (message.from, message.get_msg_type());
+        let peer = message.from;
+        let kind = message.get_msg_type();
         if let Some(evidence) = evidence {
             if self.rollback.known.history.contradicts(&evidence.history) {
                 // Logged once per episode, because every heartbeat repeats the contradiction.
@@ -155,7 +156,8 @@ impl Core {
 
     /// Withdraws from Raft if this node is below `floor`, which `peer` has reported.
     fn require(&mut self, floor: Floor, peer: u64) {
-        let (term, last_index) = (self.term(), self.raw.raft.raft_log.last_index());
+        let term = self.term();
+        let last_index = self.raw.raft.raft_log.last_index();
         if floor.term <= term && floor.index <= last_index {
             return;
         }
@@ -198,7 +200,8 @@ impl Core {
             // The term of a pre-vote is not durable.
             MessageType::MsgRequestPreVote => {}
             MessageType::MsgRequestPreVoteResponse => {
-                let (tick, last) = (self.ticks, (last_term, last_index));
+                let tick = self.ticks;
+                let last = (last_term, last_index);
                 self.rollback.reports.insert(from, Report { tick, last, is_rolled_back });
             }
             _ => {
@@ -209,8 +212,11 @@ impl Core {
 
     /// Brings the history and the floors up to date after an input.
     pub(super) fn update_evidence(&mut self) {
-        let (commit, term, is_leader) = (self.commit(), self.term(), self.is_leader());
-        let (raft, state) = (&self.raw.raft, &mut self.rollback);
+        let commit = self.commit();
+        let term = self.term();
+        let is_leader = self.is_leader();
+        let raft = &self.raw.raft;
+        let state = &mut self.rollback;
         for index in (state.recorded + 1).max(raft.raft_log.first_index() - 1)..=commit {
             // The library returns term 0 for an index that it does not have.
             if let Ok(term @ 1..) = raft.raft_log.term(index) {

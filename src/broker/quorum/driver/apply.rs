@@ -133,11 +133,13 @@ impl<M: Machine> Applier<M> {
         while let Some((place, at, done)) = self.waiters.pop_front_if(|(p, ..)| p.index <= index) {
             // Only index and term together identify an entry. A snapshot does not show which
             // entries it covers, so their outcome is unknown.
-            let is_it = place.index == index && Some(place.term) == term;
-            if is_it && let Some(metrics) = self.shared.metrics.get() {
+            let is_proposed_entry = place.index == index && Some(place.term) == term;
+            if is_proposed_entry && let Some(metrics) = self.shared.metrics.get() {
                 metrics.commit_seconds.record(at.elapsed());
             }
-            let _ = done.send(if is_it { Ok(index) } else { Err(ProposeError::LeadershipLost) });
+            let result =
+                if is_proposed_entry { Ok(index) } else { Err(ProposeError::LeadershipLost) };
+            let _ = done.send(result);
         }
     }
 }
@@ -147,7 +149,8 @@ const READ_BYTES: usize = 1 << 20;
 
 pub(crate) fn load_image<M: Machine>(store: &dyn Store) -> Result<M, StartError> {
     let mut reader = store.open_image()?;
-    let (mut loader, mut last) = (M::Loader::default(), None);
+    let mut loader = M::Loader::default();
+    let mut last = None;
     loop {
         let pairs = reader.read(last.as_deref(), READ_BYTES)?;
         let Some((key, _)) = pairs.last() else { return Ok(loader.finish()?) };

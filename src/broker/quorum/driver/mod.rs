@@ -331,7 +331,8 @@ fn open<M: Machine>(
     };
     let is_other_cluster = config.cluster_id.is_some_and(|id| id != identity.cluster_id);
     if identity.member != config.member || is_other_cluster {
-        let (found, cluster_id) = (Box::new(identity), config.cluster_id);
+        let found = Box::new(identity);
+        let cluster_id = config.cluster_id;
         return Err(StartError::Foreign { found, member: config.member, cluster_id });
     }
     // Only after the checks, so that a rejected start does not claim the store.

@@ -164,7 +164,8 @@ impl SnapshotSource {
         if !is_current {
             return Err(SnapshotError::NotWanted);
         }
-        let (reader, after) = (Arc::clone(&self.reader), position.0.clone());
+        let reader = Arc::clone(&self.reader);
+        let after = position.0.clone();
         let read = move || {
             let pairs = reader.lock().read(after.as_deref(), CHUNK_BYTES)?;
             let last = pairs.last().map(|(key, _)| key.clone());

@@ -74,6 +74,7 @@ impl<M: Machine> Turn<M> {
     }
 
     pub(super) fn prepared(&mut self, to: u64, reader: Option<Box<dyn ImageReader>>) {
+        assert!(self.transfers.preparing > 0, "each opened image was requested once");
         self.transfers.preparing -= 1;
         let point = reader.as_ref().map(|reader| reader.point().clone());
         // Kept until `send_snapshot`, so that the streamed image is the one that the header names.
@@ -83,7 +84,8 @@ impl<M: Machine> Turn<M> {
 
     /// Raft wants a snapshot sent.
     pub(super) fn send_snapshot(&mut self, header: Message) {
-        let (to, index) = (header.to, header.get_snapshot().get_metadata().index);
+        let to = header.to;
+        let index = header.get_snapshot().get_metadata().index;
         let reader = self.transfers.prepared.remove(&to);
         let Some(reader) = reader.filter(|reader| reader.point().index == index) else {
             // Raft pauses replication to the peer until it learns the transfer's outcome.
@@ -97,6 +99,7 @@ impl<M: Machine> Turn<M> {
     }
 
     pub(super) fn snapshot_sent(&mut self, to: u64, arrived: bool) {
+        assert!(self.transfers.sending > 0, "each snapshot transfer reports its outcome once");
         self.transfers.sending -= 1;
         self.core.snapshot_sent(to, arrived);
     }
@@ -138,7 +141,8 @@ impl<M: Machine> Turn<M> {
         if let Some(receiving) = receiving.filter(|receiving| receiving.id == id) {
             return Ok(receiving.position.clone());
         }
-        let (position, loader) = (Position::default(), Arc::default());
+        let position = Position::default();
+        let loader = Arc::default();
         self.transfers.receiving = Some(Receiving { id, position, is_staging: false, loader });
         Ok(Position::default())
     }
@@ -161,7 +165,8 @@ impl<M: Machine> Turn<M> {
         };
         let is_first = receiving.position.0.is_none();
         receiving.is_staging = true;
-        let (loader, mut reply) = (Arc::clone(&receiving.loader), Some(reply));
+        let loader = Arc::clone(&receiving.loader);
+        let mut reply = Some(reply);
         tasks::job_aside(&self.environment, &self.events, move |store| {
             // First, because the job is repeated if this lacks space, and the loader must get each
             // pair only once.
@@ -200,8 +205,10 @@ impl<M: Machine> Turn<M> {
         };
         // Keeps other transfers out of the staging area until `hand_in`.
         receiving.is_staging = true;
-        let (loader, applier) = (Arc::clone(&receiving.loader), self.applier.clone());
-        let (index, is_empty) = (id.index(), receiving.position.0.is_none());
+        let loader = Arc::clone(&receiving.loader);
+        let applier = self.applier.clone();
+        let index = id.index();
+        let is_empty = receiving.position.0.is_none();
         let mut received = Some(Event::Received { header, reply });
         tasks::job_aside(&self.environment, &self.events, move |store| {
             if is_empty {

@@ -316,7 +316,8 @@ impl<M: Machine> Turn<M> {
             metrics.count_received(&message);
         }
         let from = message.from;
-        let (kind, is_voter) = (message.get_msg_type(), self.core.configuration().is_voter(from));
+        let kind = message.get_msg_type();
+        let is_voter = self.core.configuration().is_voter(from);
         // A learner's response can only mark it as active, which the next tick publishes.
         self.is_status_stale |= kind != MessageType::MsgHeartbeatResponse || is_voter;
         match kind {

@@ -283,7 +283,8 @@ pub trait Store: Send + Sync + 'static {
     fn replace(&self, identity: Identity) -> Result<(), StoreError> {
         // The identity changes in the write that drops the votes and the log. After a crash before the
         // second write, the old image remains at index 0 until the snapshot replaces it.
-        let (hard_state, point) = (HardState::default(), Point::default());
+        let hard_state = HardState::default();
+        let point = Point::default();
         self.recover(&Recovered { identity, hard_state, point, tail: Vec::new() })?;
         self.stage(true, &[])?;
         self.persist(&[Write { install: Some(Point::default()), ..Write::default() }])

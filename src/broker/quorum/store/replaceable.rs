@@ -232,7 +232,8 @@ impl Store for ReplaceableStore {
         let mut store = self.store.write();
         // Closes the database before its directory moves. The lock is held until the empty
         // directory exists, so that no other call reopens the old one.
-        (*store, *self.unfinished.lock()) = (None, None);
+        *store = None;
+        *self.unfinished.lock() = None;
         // An earlier attempt may have lacked the space for it.
         data_dir::create_all(&self.path)?;
         self.set_aside()?;

@@ -121,7 +121,8 @@ impl RocksStore {
 
     fn new(db: Gated<DB>, unfinished: Arc<Unfinished>) -> Self {
         let cursor = Cursor { generation: 1, applied_index: 0, truncated: (0, 0), last_index: 0 };
-        let (synced, cursor) = (Synced::new(db.path()), Mutex::new(cursor));
+        let synced = Synced::new(db.path());
+        let cursor = Mutex::new(cursor);
         Self { db: Arc::new(db), synced, cursor, unfinished }
     }
 
@@ -184,7 +185,8 @@ impl RocksStore {
 
     /// Deletes the images of the generations `from..to`, if there are any.
     fn forget_images(&self, from: u32, to: u32) -> Result<(), StoreError> {
-        let (image, from, to) = (self.family(IMAGE), from.to_be_bytes(), to.to_be_bytes());
+        let image = self.family(IMAGE);
+        let (from, to) = (from.to_be_bytes(), to.to_be_bytes());
         let mut range = ReadOptions::default();
         range.set_iterate_range(from..to);
         let mut found = self.db.iterator_cf_opt(image, range, IteratorMode::Start);
@@ -362,7 +364,8 @@ impl Store for RocksStore {
 
     fn recover(&self, recovered: &Recovered) -> Result<(), StoreError> {
         let mut cursor = self.cursor.lock();
-        let (state, point) = (self.family(STATE), &recovered.point);
+        let state = self.family(STATE);
+        let point = &recovered.point;
         let mut batch = WriteBatch::default();
         batch.put_cf(state, IDENTITY, recovered.identity.to_stored().encode_to_vec());
         batch.put_cf(state, TRUNCATED, pair(point.index, point.term));
@@ -390,7 +393,8 @@ impl Store for RocksStore {
             let mut cursor = self.cursor.lock();
             // The cursor and the staged pairs change only after the write has succeeded, so that a
             // failed one can be repeated.
-            let (mut batch, mut next) = (WriteBatch::default(), *cursor);
+            let mut batch = WriteBatch::default();
+            let mut next = *cursor;
             for write in writes {
                 self.add_write(&mut batch, &mut next, write)?;
             }

@@ -113,7 +113,8 @@ fn read(
     }
     let mut found = snapshot.raw_iterator_cf_opt(image, image_range(generation));
     found.seek(&from);
-    let (mut pairs, mut size_bytes) = (Pairs::new(), 0);
+    let mut pairs = Pairs::new();
+    let mut size_bytes = 0;
     // The pairs are slices of one buffer: there may be millions.
     let mut buffer = BytesMut::with_capacity(max_bytes.min(BUFFER_BYTES));
     let mut copy = |bytes: &[u8]| {

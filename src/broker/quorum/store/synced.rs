@@ -45,7 +45,8 @@ impl Manifest {
     /// Extends the prefix by up to `max_bytes` of `file`.
     fn extended(mut self, mut file: &File, max_bytes: u64) -> io::Result<Self> {
         file.seek(SeekFrom::Start(self.size_bytes))?;
-        let (mut rest, mut buffer) = (file.take(max_bytes), [0; 4096]);
+        let mut rest = file.take(max_bytes);
+        let mut buffer = [0; 4096];
         while let count @ 1.. = rest.read(&mut buffer)? {
             self.crc = crc32c::crc32c_append(self.crc, &buffer[..count]);
             self.size_bytes += count as u64;
@@ -98,7 +99,8 @@ impl Position {
     /// Whether the current manifest starts with the synced prefix, or has replaced that manifest.
     pub(super) fn matches_manifest(&self, directory: &Path) -> io::Result<bool> {
         let (number, file) = Manifest::open(directory)?;
-        let (synced, start) = (self.manifest, Manifest { number, ..Manifest::default() });
+        let synced = self.manifest;
+        let start = Manifest { number, ..Manifest::default() };
         Ok(number > synced.number || start.extended(&file, synced.size_bytes)? == synced)
     }
 
