@@ -1,17 +1,15 @@
 //! Deterministic simulations of the metadata quorum and, in [`replica`], of a partition's replicas.
 //!
-//! Of the quorum, one seed gives one run: the production core and the production fold of the
-//! metadata, over a heap of events in virtual time. Stores lose unsynced writes at a crash; the
-//! network loses, delays, doubles, reorders and cuts one way; nodes crash at any time, and at
-//! chosen points before and after each persist, send, apply and install; administrators add,
-//! promote, demote, replace and remove peers, and disks are lost. After every event [`check`] holds
-//! the run against the promises; at the end everything heals, and the cluster must get a leader,
-//! the members that are wanted, and work done; and one order must explain what all clients saw
-//! (`linear`).
+//! A run of the quorum is a heap of events in virtual time. Nodes crash at any time, and at chosen
+//! points before and after each persist, send, apply and install. Administrators add, promote,
+//! demote, replace and remove peers, and disks are lost. [`check`] has the invariants. At the end
+//! the cluster must have a leader and the requested members, and must commit again. `linear`
+//! checks the clients' history.
 //!
-//! [`story`] runs what a text file says instead, and compares what happens with what the file says.
+//! [`story`] runs the commands of a text file instead, and compares the output with the file.
 //!
 //! Nothing here reads a clock or draws a random number that does not come from the seed.
+#![cfg_attr(doc, doc = include_str!("../README.md"))]
 
 pub mod check;
 mod heap;

@@ -30,7 +30,7 @@ KEPT_BINARIES = 16
 # Runs the compiler unchanged.
 WRAPPER = "/usr/bin/env"
 # An edit of these keeps a binary valid. Each build checks that the compiler read none of them.
-NOT_COMPILED = re.compile(r"[^/]*\.md|(\.ci|benches|docs|scripts|tests)/.*")
+NOT_COMPILED = re.compile(r".*\.md|(\.ci|benches|docs|scripts|tests)/.*")
 COMPILER_VARIABLES = re.compile(r".*RUSTFLAGS|CARGO_(PROFILE_.*|INCREMENTAL)|(ROCKSDB|JEMALLOC)_.*|CC|CXX|C(XX)?FLAGS")
 PROFILES = "\n[profile."
 

@@ -2,6 +2,7 @@
 //!
 //! The service runs in every node. It reaches the node through [`ottla_core::link::LinkHost`], and
 //! both clusters through the Kafka protocol. This crate is internal.
+#![cfg_attr(doc, doc = include_str!("README.md"))]
 
 mod admin;
 mod environment;

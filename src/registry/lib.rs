@@ -1,7 +1,8 @@
 //! Ottla's Schema Registry, and its HTTP API for records.
 //!
 //! The registry runs inside a node and reaches the cluster through [`ottla_core::service::Host`].
-//! It keeps its state in the `_schemas` topic. This crate is internal.
+//! This crate is internal.
+#![cfg_attr(doc, doc = include_str!("README.md"))]
 
 mod api;
 pub mod catalog;

@@ -6,9 +6,10 @@
 //! replicas, records or a rebalance) lets the next one start.
 //!
 //! State: fetch sessions, quota usage, a block of producer ids and liveness probes. The image, the
-//! partitions and the coordinators belong to other modules.
+//! partitions and the coordinators belong to other crates.
 //!
 //! Must not: decide metadata changes (the controller does), or access a file.
+#![cfg_attr(doc, doc = include_str!("README.md"))]
 
 mod admin;
 pub mod groups;

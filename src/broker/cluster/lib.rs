@@ -1,34 +1,22 @@
-//! What nodes of a cluster say to each other, above the transport: how a cluster begins, how a node
-//! comes into one, how Raft's messages and snapshots travel, and how a request reaches the leader.
+//! Connects the quorum, the controller and the transport: how a cluster forms, how a node joins it,
+//! how Raft's messages and snapshots travel, and how a request reaches the active controller.
 //!
-//! # A node's way into a cluster
-//! A node whose store is empty waits (`Cluster::find_cluster`), and looks around among its seeds:
-//! - somebody names it a first voter: the founding, once, of [`Cluster::bootstrap`];
-//! - a seed belongs to a cluster: the node asks its leader to be taken in, as a learner.
+//! - `membership` bootstraps a cluster ([`Cluster::bootstrap`]), joins one, and chooses the voters.
+//!   "Bootstrap and joining" in src/broker/quorum/README.md has the protocol. A node with metadata
+//!   of an older level first waits until all nodes are upgraded (`membership::migration`).
+//! - `driver` runs the controller's decisions on the quorum's leader, and `suspicion` has silent
+//!   nodes fenced. See src/broker/controller/README.md.
 //!
-//! A founding asks every seed and voter for a promise first, which is void once the next founding
-//! was promised or after ten seconds; only who holds all of them names the voters. So of two
-//! foundings that share a node at most one comes about, and one is refused that meets a node with a
-//! past. So is one whose node has members of a cluster connect to it: it was one of them before its
-//! disk was replaced. A first voter that missed the news learns them from any other.
+//! State: this node's reservation for a bootstrap, the node ids behind Raft's peer ids, the
+//! transport's address book, and the active controller's in-flight proposals.
 //!
-//! With `ottla.bootstrap.voters`, the nodes run the same bootstrap without a command
-//! (`self_bootstrap`).
+//! Invariants:
+//! - If the configuration has a peer id, its Raft messages and snapshots are accepted only from the
+//!   node and directory that it names.
+//! - A response of "not the leader" means that nothing was done.
 //!
-//! A node whose peer id was removed while it was down rejoins under a new one (`rejoin`). A node
-//! with metadata of an older level first waits until all nodes are upgraded (`migration`).
-//!
-//! # State it owns
-//! What this node has promised, the node ids behind Raft's peer ids, and the transport's address
-//! book.
-//!
-//! # Invariants
-//! - A Raft message or snapshot of a peer id is taken only from the node and directory that the
-//!   configuration gives that id to, where it gives it to anybody.
-//! - An answer of "not the leader" means that nothing was done.
-//!
-//! # What it must not do
-//! Decide anything about metadata, or draw a random number that does not come from its seed.
+//! Must not: decide metadata changes (`ottla-controller` does), or draw a random number that does
+//! not come from its seed.
 //!
 //! References: Ongaro's thesis 4.1 (catching up), 6.2 (finding the leader); KIP-853, KIP-590
 //! (forwarding).

@@ -1,25 +1,24 @@
 //! Decides what the metadata becomes: topics, placement, elections, reassignments, brokers and
 //! their leases, configurations, features and producer ids.
 //!
-//! A request is one of Kafka's own messages, so that a node forwards it by its codec. A decision is
-//! the entries to propose and the answer to give once the last of them is applied; the image that
-//! it is taken against must hold all that was decided before, in flight or not. One file per
-//! record family; each element of a request is decided against the elements before it, and is
-//! refused by itself.
+//! A request is one of Kafka's own messages, so a node forwards it with its codec. A decision is
+//! the entries to propose, and the response to send once the last of them is applied. Each element
+//! of a request is decided against the elements before it, and is rejected separately.
 //!
-//! State owned: the leases of brokers and the sizes of replicas, which are soft, and when what is done
-//! at intervals is due. A new controller grants every broker a fresh lease ([`Controller::activate`]).
+//! State: the leases of brokers, the sizes of replicas, and the deadlines of periodic work, all in
+//! memory. A new controller grants every broker a fresh lease ([`Controller::activate`]).
 //!
-//! Size: an entry is at most [`ENTRY_MAX_BYTES`]. What must not be torn (a topic with its
-//! partitions and configuration, the partitions added to one topic) fits one entry or is refused
-//! with POLICY_VIOLATION. A request of several topics, and the elections after a broker is fenced,
-//! go on in further entries; every prefix of them keeps the invariants of the image.
+//! An entry has at most [`ENTRY_MAX_BYTES`]. A change that must be atomic (a topic with its
+//! partitions and configuration, the partitions added to one topic) fits one entry or is rejected.
+//! A request for several topics, and the elections after a broker is fenced, continue in further
+//! entries. Every prefix of them keeps the invariants of the image.
 //!
-//! Must not: do I/O, read a clock, draw a random number that was not handed in, or keep a copy of
+//! Must not: do I/O, read a clock, draw a random number that was not passed in, or keep a copy of
 //! what the image holds.
 //!
 //! References: KIP-631, KIP-841 (fencing and ISR), KIP-858 (directories), KIP-966 (eligible leader
 //! replicas).
+#![cfg_attr(doc, doc = include_str!("README.md"))]
 
 mod brokers;
 mod budget;

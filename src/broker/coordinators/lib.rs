@@ -1,5 +1,5 @@
-//! The state machines that are stored in internal topics: [`group`], [`transaction`] and [`share`].
-//! [`coordinator`] is the runtime that they share.
+//! The [`group`], [`transaction`] and [`share`] coordinators, and their runtime ([`coordinator`]).
+#![cfg_attr(doc, doc = include_str!("README.md"))]
 
 pub mod coordinator;
 pub mod group;

@@ -11,6 +11,7 @@
 //!
 //! Invariants: a visible batch never changes. Records below [`Log::flushed_offset`] survive a power
 //! cut, in their segment or in the directory's `journal`. A directory that failed stays offline.
+#![cfg_attr(doc, doc = include_str!("README.md"))]
 
 mod arrivals;
 mod cleanup;

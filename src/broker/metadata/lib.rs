@@ -15,8 +15,8 @@
 //! - Configurations belong to topics that exist, and pins to partitions that exist.
 //! - Links and mirror topics keep the invariants that `links` lists.
 //!
-//! Must not: read a clock, draw a random number, decide anything (that is `controller`'s), or know
-//! of Raft terms.
+//! Must not: read a clock, draw a random number, decide anything (`ottla-controller` does), or
+//! store Raft's terms.
 //!
 //! References: KIP-500, KIP-631, KIP-966, KIP-858.
 

@@ -5,6 +5,7 @@
 //!
 //! `start` has the phases of the start. The stop takes them in reverse order. Services start after
 //! all phases, and stop first.
+#![cfg_attr(doc, doc = include_str!("README.md"))]
 
 mod admission;
 mod check;

@@ -20,8 +20,7 @@
 //! # Invariants
 //! - A message that promises something to another node leaves after the write that makes the
 //!   promise durable (`Core::take_effects`).
-//! - Entries, hard state and truncation of one step reach the disk in one synced batch; the image
-//!   and its applied index in one batch that needs no sync, as it can be replayed.
+//! - The image and its applied index reach the disk in one batch.
 //! - The image never holds an entry that is not durable in this node's log.
 //! - A failed sync is never retried: the fatal hook ends the process.
 //!
@@ -31,6 +30,7 @@
 //! # References
 //! Ongaro's thesis (3, 4.3 joint consensus, 6.4 read index, 9.6 pre-vote, 10.2.1 writing while
 //! replicating); KIP-595, KIP-853 for the names that Kafka's tools show.
+#![cfg_attr(doc, doc = include_str!("README.md"))]
 
 pub mod core;
 pub mod driver;

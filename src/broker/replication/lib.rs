@@ -14,6 +14,7 @@
 //! Must not: propose metadata changes by itself, or decode records.
 //!
 //! References: KIP-101, KIP-966; Kafka's design, "Replication".
+#![cfg_attr(doc, doc = include_str!("README.md"))]
 
 mod acknowledged;
 mod alter;

@@ -1,8 +1,7 @@
 //! A broker's background tasks: registration and heartbeats, listener changes, applying metadata, log
 //! maintenance and metrics collection.
 //!
-//! Each task takes the handles that it uses, and `node` starts it. No task depends on the request
-//! layer.
+//! Each task takes the handles that it uses, and `node` starts it.
 
 pub mod assignments;
 pub mod audit;

@@ -1,7 +1,6 @@
 //! Tiered storage: the object store ([`bucket`]), its formats and the archiver ([`tier`]), reads of
 //! evicted records ([`tier_reader`]) and restores ([`backup`]).
-//!
-//! The task that uploads needs the replicas, so it is `tier_writer` in `ottla-tasks`.
+#![cfg_attr(doc, doc = include_str!("README.md"))]
 
 pub mod backup;
 pub mod bucket;

@@ -1,17 +1,12 @@
 //! The cluster plane: one QUIC listener per node, for all traffic between nodes.
 //!
-//! It knows bytes: what a message, a request or a stream means is the [`Service`]'s.
+//! It carries bytes, and the [`Service`] interprets them. [`cert`] issues and checks the nodes'
+//! certificates.
 //!
-//! # Connections
-//! Each node dials for what it wants to send: two connections per direction of a pair of nodes, one
-//! for control (Raft messages, requests) and one for bulk (replicas, snapshots), so that neither waits
-//! for the other's windows. A connection is *pinned*, or else dialed on first use and closed when it is
-//! unused (`link`). It goes to whichever address of the peer responds first (`dial`), from the
-//! cluster port unless the network drops that flow (`spare_ports`). Dials slow down while many are
-//! unanswered (`backlog`).
-//! The first frame on each connection identifies the node and
-//! its protocol versions (`hello`), and is checked against the certificate. Replica streams may use
-//! extra bulk connections (`spread`). A node that runs a service dials one more connection for it.
+//! Control connections carry Raft messages and requests, and bulk connections carry replicas and
+//! snapshots. A node that runs a service dials one more connection for it. A connection that stays
+//! open while it is unused is *pinned* (`link`). The first frame on each identifies the node and
+//! its protocol versions (`hello`), and is checked against the certificate.
 //!
 //! # State it owns
 //! The socket, the connections, the queues of Raft messages, the address book and the DNS cache.
@@ -30,12 +25,13 @@
 //! - Every wait for a peer has a deadline: the caller's, the idle timeout, or a constant here.
 //!
 //! # What it must not do
-//! Interpret what it carries, read a clock, or draw a random number other than from the seed. (The
-//! TLS library draws its keys from the system, and `quic::meter` reads what processor time was taken, for
-//! whoever looks at figures; nothing else that is observable depends on them.)
+//! Interpret what it carries, read a clock, or draw a random number other than from the seed. Keys
+//! and secrets come from the system, and `quic::meter` reads the processor time for the metrics.
+//! Nothing else that is observable depends on them.
 //!
 //! # References
 //! RFC 9000, 9001, 9002 (QUIC); RFC 8446 (TLS 1.3).
+#![cfg_attr(doc, doc = include_str!("README.md"))]
 
 mod address_book;
 mod backlog;

@@ -1,6 +1,5 @@
 //! `IcebergSinkConnector`: appends each record once to Iceberg tables, or keeps each key's current row.
-//!
-//! `src/connect/iceberg/iceberg.md` describes the design.
+#![cfg_attr(doc, doc = include_str!("iceberg.md"))]
 
 mod catalog;
 mod commit;

@@ -6,6 +6,7 @@
 //! Invariants:
 //! - A service reaches the cluster through the Kafka protocol and the one request pipeline.
 //! - A service never lends its own rights: it connects as the caller to do the caller's work.
+#![cfg_attr(doc, doc = include_str!("services.md"))]
 
 mod console;
 mod host;

@@ -11,8 +11,7 @@
 //!   runs under any of them.
 //! - A session's records are released before its member can open another session.
 //! - A member's locks do not run while a quota delays it, unless it has stopped acknowledging.
-//!
-//! References: src/broker/channels/share_leader/share-delivery.md.
+#![cfg_attr(doc, doc = include_str!("share-delivery.md"))]
 
 mod driver;
 mod fences;

@@ -1,4 +1,5 @@
 //! Decisions about partition leaders and in-sync replicas.
+#![cfg_attr(doc, doc = include_str!("elections.md"))]
 
 pub(super) mod election;
 pub(super) mod evidence;

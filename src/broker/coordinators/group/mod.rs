@@ -18,6 +18,8 @@
 //! References: KIP-62 (rebalance timeout), KIP-134 (initial delay), KIP-211 (expiry of offsets),
 //! KIP-345 (static membership), KIP-394 (member id required), KIP-429 (cooperative rebalancing),
 //! KIP-496 (OffsetDelete), KIP-814 (static leader skips the assignment).
+#![cfg_attr(doc, doc = include_str!("groups.md"))]
+#![cfg_attr(doc, doc = include_str!("offsets.md"))]
 
 mod assignor;
 mod budget;

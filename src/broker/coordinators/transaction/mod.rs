@@ -13,6 +13,7 @@
 //! - A rejected request changes nothing.
 //!
 //! References: KIP-98, KIP-360 (epoch bump), KIP-890 (transaction version 2), KIP-1228 (markers).
+#![cfg_attr(doc, doc = include_str!("transactions.md"))]
 
 mod budget;
 mod entry;

@@ -1,4 +1,5 @@
 //! Finds damage in a log, records it and repairs it.
+#![cfg_attr(doc, doc = include_str!("verification.md"))]
 
 pub(super) mod audit;
 pub(super) mod damage;

@@ -2,6 +2,7 @@
 //! peer serves which offsets ([`Offers`]). `tasks::storage::repair` carries them out.
 //!
 //! Reference: Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018.
+#![cfg_attr(doc, doc = include_str!("repair.md"))]
 
 mod offers;
 mod schedule;

@@ -8,8 +8,7 @@
 //! | Decide the new metadata, without I/O | The command | `plan` |
 //! | Install a partition's history | One of its replicas | `install`, `corrections` |
 //! | Undo a fence | `ottla cluster unfence` | `unfence` |
-//!
-//! `src/broker/tiering/backup/restore.md` describes the design.
+#![cfg_attr(doc, doc = include_str!("restore.md"))]
 
 mod catalog;
 mod census;

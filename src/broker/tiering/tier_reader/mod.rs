@@ -10,7 +10,8 @@
 //!
 //! Must not: write to the store, block, or decompress records.
 //!
-//! References: src/broker/tiering/tier_reader/tiered-reads.md; KIP-405, KIP-956.
+//! References: KIP-405, KIP-956.
+#![cfg_attr(doc, doc = include_str!("tiered-reads.md"))]
 
 mod by_offset;
 mod by_time;

@@ -5,7 +5,8 @@
 //! - Batches are decompressed, filtered and rendered on the blocking pool, one at a time.
 //! - Pages that follow each other's cursors return each matching record exactly once.
 //! - If the [`Call`] is masked, no response depends on what the topic does not list. Only
-//!   [`render::Renderer`] reads a record's content. See `src/console/api/messages/masking.md`.
+//!   [`render::Renderer`] reads a record's content.
+#![cfg_attr(doc, doc = include_str!("masking.md"))]
 
 mod batch;
 mod browse;

@@ -6,6 +6,7 @@
 //! `allow.everyone.if.no.acl.found` is set.
 //!
 //! References: KIP-11, KIP-140, KIP-290 (prefixes), KIP-679 (write to any topic), KIP-801.
+#![cfg_attr(doc, doc = include_str!("authorizer.md"))]
 
 mod authorizer;
 #[cfg(test)]

@@ -11,7 +11,8 @@
 //! - A group is deleted only after the state of its share partitions.
 //! - Every member has a session timer.
 //!
-//! References: KIP-932, KIP-1226 (lag), `src/broker/coordinators/group/share/share-groups.md`.
+//! References: KIP-932, KIP-1226 (lag).
+#![cfg_attr(doc, doc = include_str!("share-groups.md"))]
 
 mod assignor;
 mod describe;

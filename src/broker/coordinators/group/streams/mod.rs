@@ -15,6 +15,7 @@
 //! - Every member has a session timer.
 //!
 //! References: KIP-1071, KIP-1263 (assignment interval), KIP-1331 (topology descriptions).
+#![cfg_attr(doc, doc = include_str!("streams-groups.md"))]
 
 mod assignor;
 mod configure;

@@ -12,6 +12,7 @@
 //! - A rejected request changes nothing.
 //!
 //! References: KIP-932 ("Durable share-partition state"), KIP-1226 (delivery complete count).
+#![cfg_attr(doc, doc = include_str!("share-state.md"))]
 
 mod contents;
 mod entry;
