@@ -118,7 +118,8 @@ impl Log {
         Truncation { offset, epoch }: Truncation,
         open: Option<OpenTransactions>,
     ) -> Result<(), LogError> {
-        let (offset, end) = (offset.max(Offset::ZERO), self.log_end_offset());
+        let offset = offset.max(Offset::ZERO);
+        let end = self.log_end_offset();
         if offset >= end || self.has_batches_since(epoch) {
             return Ok(());
         }
@@ -131,7 +132,8 @@ impl Log {
             }
             None => self.truncate_to(self.before_evicted(offset))?,
         }
-        let (log, from) = (self.name(), self.log_end_offset());
+        let log = self.name();
+        let from = self.log_end_offset();
         warn!(log, %from, to = %end, "discarded a mirror's records, as an administrator confirmed");
         Ok(())
     }
@@ -164,7 +166,8 @@ impl Log {
         self.manifest.write(&self.disk, &self.name, changed)?;
         self.disk.replace(&format!("{}/{MIRROR}", self.name), epochs.encode().as_bytes())?;
         let mut state = self.state.write();
-        (state.mirror, state.opened_clean_at) = (epochs, None);
+        state.mirror = epochs;
+        state.opened_clean_at = None;
         drop(flusher);
         if !needs_replay {
             return Ok(());

@@ -141,7 +141,8 @@ impl Log {
             return Ok(CachedRead::Nothing);
         }
         let segments = &state.segments[state.segment_at(from)..];
-        let (segment, next_base) = (&segments[0], segments.get(1).map(|next| next.base));
+        let segment = &segments[0];
+        let next_base = segments.get(1).map(|next| next.base);
         let Ok(Some(Located { batch, .. })) = segment.first_batch(&MemoryOnly, from) else {
             return Ok(CachedRead::Miss);
         };
@@ -285,7 +286,7 @@ impl Log {
     ) -> Result<Option<Found>, LogError> {
         let scan = segment.seek_offset(&self.disk, from)?;
         let start = scan.position() as u32;
-        let matches = |it: &Found| it.header.last_offset() >= from && matches(&it.header);
+        let matches = |batch: &Found| batch.header.last_offset() >= from && matches(&batch.header);
         let found = segment.find(&self.disk, scan, matches)?;
         self.verify(segment, start..found.map_or_else(|| segment.size_bytes(), |it| it.end()))?;
         Ok(found)
@@ -306,8 +307,8 @@ impl Log {
         }
         segment.check_intact()?;
         let entry = TimeEntry { timestamp_ms, relative: segment.relative(offset) };
-        let is_older = |it: Found| {
-            segment.max_timestamp().is_some_and(|(max, _)| it.header.max_timestamp_ms <= max)
+        let is_older = |batch: Found| {
+            segment.max_timestamp().is_some_and(|(max, _)| batch.header.max_timestamp_ms <= max)
         };
         if !self.has_short_time_index(segment)
             && segment.has_time_entry(&self.disk, entry)

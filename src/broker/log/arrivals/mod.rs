@@ -79,15 +79,18 @@ impl ArrivalTracker {
         if !self.is_enabled(config) {
             return;
         }
-        let (Range { mut start, end }, now_ms) = (offsets, how.now_ms);
+        let Range { mut start, end } = offsets;
+        let now_ms = how.now_ms;
         if self.known.end() > start {
-            (self.known, self.open_since_ms) = (self.known.slice(Offset::ZERO..start), None);
+            self.known = self.known.slice(Offset::ZERO..start);
+            self.open_since_ms = None;
         }
         if how.origin == Origin::Replication && self.expected.end() > start {
             for span in self.expected.within(start..end).filter(|span| span.is_known()) {
                 self.known.push(Span { ms: span.ms.min(now_ms), ..span });
             }
-            (start, self.open_since_ms) = (self.expected.end().min(end), None);
+            start = self.expected.end().min(end);
+            self.open_since_ms = None;
         }
         if how.origin != Origin::Replication || self.expected.end() <= end {
             self.expected = Arrivals::default();
@@ -97,7 +100,8 @@ impl ArrivalTracker {
         match self.known.0.last_mut() {
             _ if start >= end => {}
             Some(last) if is_open && last.end == start => {
-                (last.end, last.ms) = (end, last.ms.max(now_ms));
+                last.end = end;
+                last.ms = last.ms.max(now_ms);
             }
             _ => {
                 // Apart even from a span of the same time, which must not grow with this one.
@@ -132,7 +136,8 @@ impl State {
 impl Log {
     /// The arrival times of the local records, for a follower. Empty below metadata level 7.
     pub fn arrivals(&self) -> Arrivals {
-        let (config, state) = (self.config(), self.state.read());
+        let config = self.config();
+        let state = self.state.read();
         if !state.arrivals.is_enabled(&config) {
             return Arrivals::default();
         }

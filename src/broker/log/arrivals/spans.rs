@@ -68,7 +68,8 @@ impl Arrivals {
     /// Like [`Self::slice`], with a span for each gap. It tells another replica that those records
     /// did not arrive with its copy of them.
     pub(super) fn cover(&self, offsets: Range<Offset>) -> Self {
-        let (mut covered, mut start) = (Self::default(), offsets.start);
+        let mut covered = Self::default();
+        let mut start = offsets.start;
         for span in self.within(offsets.clone()) {
             covered.push(Span { start, end: span.start, ms: UNKNOWN_MS });
             covered.push(span);
@@ -124,7 +125,8 @@ impl Arrivals {
             for at in (0..is_merged.len()).rev().filter(|at| is_merged[*at]) {
                 let removed = self.0.remove(at);
                 let next = &mut self.0[at];
-                (next.start, next.ms) = (removed.start, next.ms.max(removed.ms));
+                next.start = removed.start;
+                next.ms = next.ms.max(removed.ms);
             }
         }
     }

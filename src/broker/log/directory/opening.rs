@@ -72,13 +72,15 @@ impl LogDirectory {
         for at in 0..all.len() {
             let Ok(one) = &all[at] else { continue };
             let mut missing = one.survey.logs.clone();
-            missing.retain(|name, _| !all.iter().flatten().any(|it| it.directory.has_found(name)));
+            missing.retain(|name, _| {
+                !all.iter().flatten().any(|other| other.directory.has_found(name))
+            });
             let Ok(one) = &mut all[at] else { continue };
             let created = one.recreate(missing);
             one.fail_on(created)?;
         }
         let expected: Vec<_> =
-            all.iter().flatten().map(|it| (&it.directory, &it.expected)).collect();
+            all.iter().flatten().map(|one| (&one.directory, &one.expected)).collect();
         let relocations = Relocations::find(&expected);
         for one in all.iter().flatten() {
             let replay = |()| one.directory.replay_journal(&one.survey, &relocations);
@@ -127,7 +129,9 @@ impl Opening {
         *disk.high_watermarks.offsets.lock() = read_offsets(&disk, HIGH_WATERMARKS)?;
         *disk.cleaner_points.offsets.lock() = read_offsets(&disk, CLEANER)?;
         // Numbers from earlier incarnations are not reused.
-        let (mut last_number, mut has_marker, mut has_receipts) = (0, false, false);
+        let mut last_number = 0;
+        let mut has_marker = false;
+        let mut has_receipts = false;
         let mut links = Vec::new();
         for entry in disk.run(Operation::List, "", |dir| dir.list(""))? {
             last_number = last_number.max(number_of(&entry.name).unwrap_or(0));
@@ -168,9 +172,10 @@ impl Opening {
             directory.disk.end_old_layout();
         }
         let clean_epoch = read_clean_shutdown(&directory.disk, has_marker)?;
-        (directory.found.clean_epoch, *directory.broker_epoch.get_mut()) =
-            (clean_epoch, clean_epoch);
-        let (survey, listed) = (directory.survey_journal()?, directory.read_inventory()?);
+        directory.found.clean_epoch = clean_epoch;
+        *directory.broker_epoch.get_mut() = clean_epoch;
+        let survey = directory.survey_journal()?;
+        let listed = directory.read_inventory()?;
         let expected = directory.expected_logs(&listed, &survey.logs);
         Ok(Self { directory, survey, listed, expected, links })
     }

@@ -282,7 +282,8 @@ impl LogDirectory {
         let renamed = self.finish_deletions();
         self.needs_sweep.fetch_or(renamed.is_err(), Ordering::AcqRel);
         unless_no_space(renamed)?;
-        let (mut removed, mut strays) = (0, Strays::default());
+        let mut removed = 0;
+        let mut strays = Strays::default();
         for entry in self.disk.run(Operation::List, "", |dir| dir.list(""))? {
             let path = &entry.name;
             // Kafka's `-delete` directories have no number after their unique ID.
@@ -399,7 +400,8 @@ impl LogDirectory {
 
     /// The topic ID in this node's marker for the log `name`.
     fn marked_topic(&self, contents: &Contents, name: &str) -> Option<TopicId> {
-        let (owner, crc) = (self.owner(), name_crc(name));
+        let owner = self.owner();
+        let crc = name_crc(name);
         let marker = contents.markers_of(&owner).find(|marker| marker.name_crc == crc)?;
         Some(marker.topic_id)
     }

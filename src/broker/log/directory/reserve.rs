@@ -173,7 +173,8 @@ impl Reserve {
         if started_at < self.measured_at {
             return;
         }
-        (self.capacity, self.measured_at) = (Some(capacity), started_at);
+        self.capacity = Some(capacity);
+        self.measured_at = started_at;
         // Keeps producers from starting and stopping with every measurement.
         let margin = self.shortage.map_or(0, |_| self.floor_bytes(Writer::Replica) / 4);
         self.shortage = self.check(Writer::Producer, margin).err();
@@ -184,7 +185,8 @@ impl Reserve {
 
     /// The file system has rejected a write.
     pub(crate) const fn handle_exhausted(&mut self) {
-        (self.is_exhausted, self.shortage) = (true, Some(Shortage::Exhausted));
+        self.is_exhausted = true;
+        self.shortage = Some(Shortage::Exhausted);
     }
 
     /// The file system takes writes again. Producers resume with the next measurement, or
@@ -233,7 +235,8 @@ impl Reserve {
 
     fn check(&self, writer: Writer, bytes: u64) -> Result<(), Shortage> {
         let Some(capacity) = self.capacity else { return Ok(()) };
-        let (reserve, total) = (self.floor_bytes(writer), capacity.total_bytes);
+        let reserve = self.floor_bytes(writer);
+        let total = capacity.total_bytes;
         if (1..=reserve).contains(&total) {
             return Err(Shortage::Oversized { reserve, total });
         }

@@ -85,7 +85,8 @@ impl Stored {
     /// Changes nothing. Fails for errors that are not damage, such as a missing permission, with the
     /// path of the file that has the error.
     pub(crate) fn read(dir: &dyn Dir, name: &'static str) -> Result<Self, (String, io::Error)> {
-        let (mut files, mut was_interrupted) = (Vec::new(), false);
+        let mut files = Vec::new();
+        let mut was_interrupted = false;
         for path in copies_of(name).into_iter().chain(kafka_path(name)) {
             let read = read_all(dir, &path);
             let is_missing = is_missing(&read);

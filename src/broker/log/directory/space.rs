@@ -109,8 +109,13 @@ pub(crate) struct Volume {
 
 impl Volume {
     pub(crate) fn new(dir: Arc<dyn Dir>) -> Self {
-        let (reserve, has_verified_ballast, is_reported, warnings) = Default::default();
-        Self { dir, reserve, has_verified_ballast, is_reported, warnings }
+        Self {
+            dir,
+            reserve: Mutex::default(),
+            has_verified_ballast: AtomicBool::new(false),
+            is_reported: AtomicBool::new(false),
+            warnings: LogLimit::default(),
+        }
     }
 
     /// Repeats a call that lacks space while there is ballast, or in a critical section until it fits.
@@ -161,9 +166,9 @@ impl Volume {
 
     /// Releases ballast until a critical section fits.
     fn make_space(&self) -> Result<(), Shortage> {
-        let fits = |it: Capacity| {
-            it.free_bytes >= CRITICAL_BYTES.min(it.total_bytes / 64).max(1)
-                && it.inodes.is_none_or(|(_, free)| free >= CRITICAL_INODES)
+        let fits = |capacity: Capacity| {
+            capacity.free_bytes >= CRITICAL_BYTES.min(capacity.total_bytes / 64).max(1)
+                && capacity.inodes.is_none_or(|(_, free)| free >= CRITICAL_INODES)
         };
         loop {
             let is_exhausted = self.reserve.lock().is_exhausted();

@@ -480,7 +480,8 @@ impl Producers {
             for batch in entry.batches.iter().take(earlier) {
                 encode_entry(&mut entries, *producer_id, entry, Some(batch), None);
             }
-            let (last, open) = (entry.batches.back(), entry.txn_first_offset);
+            let last = entry.batches.back();
+            let open = entry.txn_first_offset;
             encode_entry(&mut entries, *producer_id, entry, last, open);
         }
         let count = (entries.len() / SNAPSHOT_ENTRY_BYTES) as i32;
@@ -508,7 +509,8 @@ impl Producers {
         if computed != stored {
             return Err(Damage::Crc { stored, computed });
         }
-        let (mut producers, mut first_skipped) = (Self::default(), None);
+        let mut producers = Self::default();
+        let mut first_skipped = None;
         for bytes in entries.as_chunks::<SNAPSHOT_ENTRY_BYTES>().0 {
             let producer_id = ProducerId(i64::from_be_bytes(array(bytes, 0)));
             let mut entry = decode_entry(bytes);

@@ -169,7 +169,8 @@ impl Log {
     }
 
     pub(crate) fn producer_pressure(&self) -> Option<Pressure<'_>> {
-        let budget = self.disk.producer_budget.get().filter(|it| it.used() > it.limit() / 2)?;
+        let budget =
+            self.disk.producer_budget.get().filter(|budget| budget.used() > budget.limit() / 2)?;
         let expiration_ms = self.config().producer_id_expiration_ms;
         Some(Pressure { budget, expiration_ms })
     }

@@ -71,7 +71,8 @@ impl Log {
             // The state may be empty, and then has no time.
             replay.now_ms = replay.now_ms.max(self.state.read().rolled_ms);
         } else if let Some(at) = undo.rewind(&mut producers, end) {
-            (replay.producers, replay.at) = (producers, Some(at));
+            replay.producers = producers;
+            replay.at = Some(at);
             replay.snapshots.clear();
         }
         replay.advance_to(end)?;
@@ -124,7 +125,8 @@ impl Replay<'_> {
     }
 
     fn load_snapshot(&mut self, newest: Offset) -> Result<(), LogError> {
-        let (disk, usable) = (&*self.log.disk, self.at()..=newest);
+        let disk = &*self.log.disk;
+        let usable = self.at()..=newest;
         while let Some(index) = self.snapshots.iter().rposition(|at| usable.contains(at)) {
             let file = path(&self.log.name, self.snapshots[index], ".snapshot");
             match Stored::read(disk, &file, Producers::decode)? {
@@ -146,7 +148,8 @@ impl Replay<'_> {
 
     /// Moves to the end of the current segment, and returns the transactions that were aborted.
     pub(crate) fn scan_next(&mut self) -> Result<Vec<AbortedTxn>, LogError> {
-        let (log, from) = (self.log, self.at());
+        let log = self.log;
+        let from = self.at();
         let index = self.segments.partition_point(|(segment, _)| segment.base <= from);
         let (segment, end) = self.segments[index.saturating_sub(1)].clone();
         self.at = Some(end);
@@ -166,12 +169,14 @@ impl Replay<'_> {
         segment: &Segment,
         from: Offset,
     ) -> Result<Vec<AbortedTxn>, LogError> {
-        let (mut aborted, mirror) = (Vec::new(), self.log.mirror_epochs());
+        let mut aborted = Vec::new();
+        let mirror = self.log.mirror_epochs();
         let Some(first) = segment.locate(disk, from)? else { return Ok(aborted) };
-        let (mut scan, path) =
-            (segment.scan(disk, first.position as u32)?, segment.path(Kind::Log));
+        let mut scan = segment.scan(disk, first.position as u32)?;
+        let path = segment.path(Kind::Log);
         while let Some((found, batch)) = scan.next_batch().map_err(|e| e.into_error(disk, &path))? {
-            let (producers, id) = (&mut self.producers, found.header.producer_id);
+            let producers = &mut self.producers;
+            let id = found.header.producer_id;
             let pressure = self.log.producer_pressure().filter(|_| !self.log.is_live_producer(id));
             aborted.extend(producers.apply(&found.header, batch, mirror, pressure, self.now_ms));
             producers.merge_completed(COMPLETED_MAX);
@@ -197,7 +202,8 @@ impl Producers {
             return None;
         }
         let body = header.is_control().then(|| Bytes::copy_from_slice(&batch[HEADER_BYTES..]));
-        let (marker, mut staged) = (body.as_ref().and_then(EndMarker::parse), Staged::default());
+        let marker = body.as_ref().and_then(EndMarker::parse);
+        let mut staged = Staged::default();
         if header.leader_epoch < mirror.mirrored_below {
             self.stage_mirrored(&mut staged, header, marker, now_ms);
         } else {

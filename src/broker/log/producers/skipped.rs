@@ -35,7 +35,8 @@ impl Skipped {
     /// gaps hold the IDs of future producers.
     pub(crate) fn insert(&mut self, ids: RangeInclusive<i64>, at_ms: i64) {
         self.at_ms = self.at_ms.max(Some(at_ms));
-        let (ranges, (first, last)) = (&mut self.ranges, ids.into_inner());
+        let ranges = &mut self.ranges;
+        let (first, last) = ids.into_inner();
         let overlapping = ranges.partition_point(|range| *range.end() < first)
             ..ranges.partition_point(|range| *range.start() <= last);
         let joined = ranges.drain(overlapping.clone()).fold(first..=last, |joined, range| {

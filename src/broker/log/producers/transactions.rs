@@ -150,7 +150,8 @@ fn aborted_in(
     segment: &Segment,
     offsets: &Range<Offset>,
 ) -> Result<(Vec<AbortedTxn>, bool), LogError> {
-    let (mut aborted, mut is_complete) = (Vec::new(), false);
+    let mut aborted = Vec::new();
+    let mut is_complete = false;
     if !segment.may_abort_from(offsets.start) {
         return Ok((aborted, is_complete));
     }

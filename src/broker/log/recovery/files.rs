@@ -95,7 +95,8 @@ impl Files {
             files.manifest.evicted_to = *to;
             (files.manifest.start, files.manifest.evicted_below) = (evicted.start, evicted.end);
         }
-        (files.manifest_problem, files.restored_end) = (loaded.problem, loaded.restored_end);
+        files.manifest_problem = loaded.problem;
+        files.restored_end = loaded.restored_end;
         for listed in files.manifest.segments.iter().filter(|listed| listed.is_damaged) {
             files.segments.entry(listed.base).or_default().was_damaged = true;
         }
@@ -139,7 +140,8 @@ impl Files {
         let file = format!("{name}/{PARTITION_METADATA}");
         let stored = Stored::read(disk, &file, decode_partition_metadata)?;
         let listed = loaded.manifest.as_ref().map(|manifest| manifest.topic_id);
-        let has_marker = |id: TopicId| entries.iter().any(|it| it.name.contains(&id.to_string()));
+        let has_marker =
+            |id: TopicId| entries.iter().any(|entry| entry.name.contains(&id.to_string()));
         // The first flush syncs the file, so a power cut can tear it before.
         let was_synced = known.clean || known.recovery_point > Offset::ZERO;
         match (stored, listed.filter(|id| *id != TopicId::NONE)) {
@@ -170,7 +172,8 @@ impl Files {
         loaded: &Loaded,
         known: Checkpointed,
     ) -> Result<MirrorEpochs, LogError> {
-        let (file, mut stored) = (format!("{name}/{MIRROR}"), Stored::Missing);
+        let file = format!("{name}/{MIRROR}");
+        let mut stored = Stored::Missing;
         if entries.iter().any(|entry| entry.name == MIRROR) {
             stored = Stored::read(disk, &file, MirrorEpochs::decode)?;
         }
@@ -189,11 +192,13 @@ impl Files {
         name: &str,
         entries: &[Entry],
     ) -> Result<(), LogError> {
-        let (manifest, file) = (&mut self.manifest, &self.manifest_file);
+        let manifest = &mut self.manifest;
+        let file = &self.manifest_file;
         swap::complete(disk, name, entries, |offsets| {
             self.segments.retain(|base, _| !offsets.contains(base));
             let segments = &mut manifest.segments;
-            segments.retain(|it| it.base == offsets.start || !offsets.contains(&it.base));
+            segments
+                .retain(|listed| listed.base == offsets.start || !offsets.contains(&listed.base));
             let Some(at) = segments.iter().position(|it| it.base == offsets.start) else {
                 return Ok(());
             };

@@ -136,7 +136,8 @@ impl Log {
         config: Arc<LogConfig>,
         now_ms: i64,
     ) -> Result<Self, LogError> {
-        let (name, end) = (&source.key, source.log_end_offset());
+        let name = &source.key;
+        let end = source.log_end_offset();
         let checkpointed = Checkpointed {
             clean: true,
             recovery_point: end,
@@ -246,7 +247,8 @@ impl Log {
         was_clean: bool,
         now_ms: i64,
     ) -> Result<(), LogError> {
-        let (segments, end) = (self.state.read().segments.clone(), self.end_at_open);
+        let segments = self.state.read().segments.clone();
+        let end = self.end_at_open;
         if files.has_producer_owners {
             self.load_producer_owners()?;
         }
@@ -321,7 +323,8 @@ impl Log {
 
     /// Whether `stored` is outdated by more than appends to the active segment.
     fn differs_from(&self, stored: &Manifest) -> bool {
-        let (mut current, active) = (self.describe(false), self.state.read().active().base);
+        let mut current = self.describe(false);
+        let active = self.state.read().active().base;
         current.segments.retain(|listed| listed.base < active);
         !stored.segments.starts_with(&current.segments) || stored.end > current.end
     }
@@ -336,7 +339,8 @@ impl<'a> Opening<'a> {
         now_ms: i64,
     ) -> Self {
         let checkpointed = files.checkpointed;
-        let (manifest, mut epochs) = (&files.manifest, files.manifest.epochs.clone());
+        let manifest = &files.manifest;
+        let mut epochs = files.manifest.epochs.clone();
         let stored = files.epochs.valid().into_iter().flat_map(Epochs::all);
         for entry in stored.filter(|entry| entry.start_offset >= manifest.end) {
             epochs.push(entry.epoch, entry.start_offset);
@@ -367,7 +371,8 @@ impl<'a> Opening<'a> {
 
     /// The state of the loaded log, without its producers.
     fn state(&mut self) -> State {
-        let (segments, end) = (std::mem::take(&mut self.segments), self.end);
+        let segments = std::mem::take(&mut self.segments);
+        let end = self.end;
         self.epochs.truncate_from_end(end);
         // Otherwise the next clean shutdown must sync rebuilt indexes, or complete the manifest.
         let is_unchanged = self.checkpointed.clean
@@ -404,7 +409,8 @@ impl<'a> Opening<'a> {
 
     fn report(&self) {
         let Some((end, damage)) = &self.recovery.cut else { return };
-        let (log, cut_bytes) = (&**self.name, self.recovery.cut_bytes);
+        let log = &**self.name;
+        let cut_bytes = self.recovery.cut_bytes;
         match &self.recovery.set_aside {
             Some(file) => tracing::error!(
                 log, %end, %damage, cut_bytes, file,

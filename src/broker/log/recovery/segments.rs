@@ -150,7 +150,8 @@ impl Opening<'_> {
     fn handle_gap(&mut self, next: Offset) -> Result<(), LogError> {
         let damage = Damage::Offset { found: next, expected: self.end };
         if self.is_sealed(next) || self.may_skip_to(next) {
-            let (base, slot) = (self.end, Slot::default());
+            let base = self.end;
+            let slot = Slot::default();
             let missing = Candidate { base, slot, next: Some(next), summary: None };
             self.push_damaged(&missing, next, (0, damage), false);
             return Ok(());
@@ -165,7 +166,8 @@ impl Opening<'_> {
         let Candidate { base, slot, next, summary } = *candidate;
         let segment = Segment::empty(self.disk, self.name, base);
         let file = SuspectFile::open(self.disk, segment.path(Kind::Log))?;
-        let (mut walk, limits) = (Walk::new(self, &file, base, next), Log::limits(self.config));
+        let mut walk = Walk::new(self, &file, base, next);
+        let limits = Log::limits(self.config);
         let failure = walk.run(|header| _ = segment.publish(header, limits));
         let failure = failure.or(file.is_unreadable(self.disk)?.then_some(Damage::Torn));
         let valid_bytes = walk.position;
@@ -193,7 +195,8 @@ impl Opening<'_> {
         let stop = unread.map_or(Ok(None), |damage| walk.skip_damage(damage))?;
         let Walk { position, end, flushed_bytes, epochs, .. } = walk;
         self.has_checkpointed_epochs &= epochs == self.epochs;
-        (self.end, self.epochs) = (end, epochs);
+        self.end = end;
+        self.epochs = epochs;
         self.recovery.checked_bytes += position;
         let is_unreadable = file.is_unreadable(self.disk)?;
         if let Some(stop) = stop.filter(|_| Some(end) != next || !self.files.tolerates_damage) {
@@ -212,7 +215,8 @@ impl Opening<'_> {
     }
 
     fn push_validated(&mut self, segment: Segment, file_bytes: u64) -> Result<(), LogError> {
-        let (file, size_bytes) = (segment.file(self.disk, Kind::Log)?, segment.size_bytes().into());
+        let file = segment.file(self.disk, Kind::Log)?;
+        let size_bytes = u64::from(segment.size_bytes());
         if size_bytes < file_bytes {
             self.disk
                 .run(Operation::Truncate, &segment.path(Kind::Log), |_| file.set_len(size_bytes))?;
@@ -274,7 +278,8 @@ impl Opening<'_> {
     /// Durably records a lost tail if the log ends before the flushed offset or before `seen`. This
     /// precedes every step that destroys the evidence.
     fn check_end(&mut self, seen: Option<Offset>) -> Result<(), LogError> {
-        let (end, reached) = (self.end, self.flushed.max(seen.unwrap_or_default()));
+        let end = self.end;
+        let reached = self.flushed.max(seen.unwrap_or_default());
         if reached <= end || self.lost_tail.is_some() {
             return Ok(());
         }

@@ -117,8 +117,8 @@ impl<'a> Walk<'a> {
         // earlier batch contradicts it.
         let is_complete = opening.has_checkpointed_epochs && !opening.must_check(self.next);
         let mut entries = self.epochs.all().iter();
-        let has_trace =
-            entries.any(|it| it.epoch == header.leader_epoch || it.start_offset == self.end);
+        let has_trace = entries
+            .any(|entry| entry.epoch == header.leader_epoch || entry.start_offset == self.end);
         if is_complete && !has_trace && self.epochs == opening.epochs {
             self.epochs.check(header)?;
         }

@@ -148,7 +148,8 @@ impl Appender<'_> {
         if !origin.is_copy() || headers.len() == 1 {
             return headers.len();
         }
-        let (base, mut bytes) = (self.log_end_offset(), 0);
+        let base = self.log_end_offset();
+        let mut bytes = 0;
         let fits = |header: &&Header| {
             bytes += header.size_bytes() as u64;
             header.last_offset().since(base) <= i64::from(i32::MAX)

@@ -93,7 +93,8 @@ impl Appender<'_> {
         parts: &mut [IoSlice<'_>],
         size: u64,
     ) -> Result<(), LogError> {
-        let (buffer, position) = (&segment.buffer, u64::from(segment.size_bytes()));
+        let buffer = &segment.buffer;
+        let position = u64::from(segment.size_bytes());
         if size <= APPEND_MAX_BYTES && self.flushes_each_append.load(Ordering::Relaxed) {
             self.disk.buffering.appends.fetch_add(1, Ordering::Relaxed);
             let is_full = buffer.start().is_some_and(|start| position - start >= BUFFER_MAX_BYTES);

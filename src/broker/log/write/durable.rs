@@ -74,7 +74,8 @@ impl State {
 
     /// `None` if the log is closed, or needs more than its active segment's tail to be durable.
     pub(crate) fn unflushed(&self) -> Option<Unflushed> {
-        let (to, (segment, position)) = (self.end(), self.durable.position?);
+        let to = self.end();
+        let (segment, position) = self.durable.position?;
         (segment == to.segment && !self.closed).then(|| Unflushed {
             segment: Arc::clone(self.active()),
             bytes: position..to.position,

@@ -64,7 +64,8 @@ impl Log {
         }
         let at = self.state.read().segment_at(offset);
         let synced = self.recovery_point();
-        let (segment, discarded_end) = (&segments[at], keep_files.then_some(end));
+        let segment = &segments[at];
+        let discarded_end = keep_files.then_some(end);
         let (position, end) = self.find_cut(segment, offset)?;
         if end <= start {
             // The records before the removed batch are already deleted.
@@ -136,7 +137,8 @@ impl Log {
         });
         match found.map_err(|error| segment.blame(disk, error)) {
             Err(LogError::Corrupt { .. }) if segment.damage().is_some() => {
-                let end = self.state.read().spans().find(|(_, end)| *end > offset).map(|it| it.1);
+                let end =
+                    self.state.read().spans().find(|(_, end)| *end > offset).map(|(_, end)| end);
                 Ok((None, self.survey(segment, end.unwrap_or(offset))?.batch_start(offset)))
             }
             found => found,
@@ -202,7 +204,8 @@ impl Log {
     /// A path that no earlier discard has used.
     fn discarded_path(&self, segment: &Segment, end: Offset) -> Result<String, LogError> {
         let stem = format!("{}.{}", segment.path(Kind::Log), end.0);
-        let (mut path, mut number) = (format!("{stem}.discarded"), 0);
+        let mut path = format!("{stem}.discarded");
+        let mut number = 0;
         while SuspectFile::open(&self.disk, path.clone())?.len > 0 {
             number += 1;
             path = format!("{stem}.{number}.discarded");
@@ -238,13 +241,15 @@ impl Log {
         let _critical = self.disk.critical()?;
         // A flush would open the new segment's files, whose names may still be the old one's.
         let _flusher = self.flusher();
-        let (end, synced) = (self.log_end_offset(), self.recovery_point());
+        let end = self.log_end_offset();
+        let synced = self.recovery_point();
         let old = {
             let mut state = self.state.write();
             let old = std::mem::take(&mut state.segments);
             let segment = Arc::new(Segment::empty(&self.disk, &self.name, offset));
             state.segments.push(segment);
-            (state.log_start_offset, state.evicted_below) = (offset, Offset::ZERO);
+            state.log_start_offset = offset;
+            state.evicted_below = Offset::ZERO;
             (state.log_end_offset, state.active_bytes) = (offset, 0);
             state.durable.truncate(offset);
             state.recovery_point = offset;

@@ -87,8 +87,11 @@ impl Chunk {
 
 impl WriteBuffer {
     pub(crate) fn new(budget: &Arc<BufferBudget>) -> Arc<Self> {
-        let (chunks, writing) = Default::default();
-        Arc::new(Self { chunks, writing, budget: Arc::clone(budget) })
+        Arc::new(Self {
+            chunks: Mutex::default(),
+            writing: Mutex::default(),
+            budget: Arc::clone(budget),
+        })
     }
 
     /// The position of the first byte that is not in the file yet, if there is one.

@@ -32,8 +32,9 @@ impl Check {
     fn begin(generation: &mut Generation) -> Self {
         let Generation { slot, salt, newest_frame, checked_frame, .. } = *generation;
         generation.checked_frame = newest_frame;
-        let receipts = generation.receipts.as_mut().map(|it| {
-            (Arc::clone(&it.file), it.end, std::mem::replace(&mut it.synced, it.end) < it.end)
+        let receipts = generation.receipts.as_mut().map(|receipts| {
+            let needs_sync = std::mem::replace(&mut receipts.synced, receipts.end) < receipts.end;
+            (Arc::clone(&receipts.file), receipts.end, needs_sync)
         });
         Self { slot, salt, frames: [checked_frame, newest_frame], receipts }
     }

@@ -98,7 +98,8 @@ impl ReceiptWriter {
                 }
             }
         }
-        let (header, position) = (frame_header(salt, body), self.end);
+        let header = frame_header(salt, body);
+        let position = self.end;
         self.end += (header.len() + body.len()) as u64;
         body.put_slice(&terminator(salt));
         self.file.write_at(position, &mut [IoSlice::new(&header), IoSlice::new(body)])
@@ -126,7 +127,8 @@ impl Receipts {
     pub(super) fn read(dir: &dyn Dir, slot: usize, salt: u64) -> Self {
         let mut receipts = Self::default();
         let Ok(file) = dir.open(FILES[slot], Open::Existing) else { return receipts };
-        let (mut position, mut logs) = (0, Vec::new());
+        let mut position = 0;
+        let mut logs = Vec::new();
         while let Some(body) = read_body(&*file, position, salt)
             && receipts.decode(&body, &mut logs).is_some()
         {

@@ -107,8 +107,10 @@ impl LogDirectory {
 impl<'a> Replay<'a> {
     /// Writes the valid entries to their segments, and returns their size.
     fn restore(&mut self) -> Result<usize, LogError> {
-        let (disk, survey) = (&*self.directory.disk, self.survey);
-        let (mut buffer, mut bytes) = (Vec::new(), 0);
+        let disk = &*self.directory.disk;
+        let survey = self.survey;
+        let mut buffer = Vec::new();
+        let mut bytes = 0;
         for (at, frame) in survey.frames.iter().enumerate() {
             let frame = match frame {
                 Surveyed::Intact(frame) => frame,
@@ -167,7 +169,8 @@ impl<'a> Replay<'a> {
             self.logs.insert(name.to_owned(), log);
         }
         let log = self.logs.get_mut(name).expect("it was inserted");
-        (log.reached, log.last_frame) = (log.reached.max(end), frame);
+        log.reached = log.reached.max(end);
+        log.last_frame = frame;
         Ok(log)
     }
 
@@ -184,7 +187,8 @@ impl<'a> Replay<'a> {
     fn sync(&self, home: &LogDirectory) -> Result<usize, LogError> {
         let disk = &*home.disk;
         let logs = self.logs.iter().filter_map(|(name, log)| {
-            let targets = log.targets.as_ref().filter(|it| Arc::ptr_eq(&it.home.disk, &home.disk));
+            let targets =
+                log.targets.as_ref().filter(|targets| Arc::ptr_eq(&targets.home.disk, &home.disk));
             Some((name, log.reached, targets?))
         });
         let segments = logs.clone().map(|(.., targets)| targets.count()).sum();
@@ -207,7 +211,8 @@ impl<'a> Replay<'a> {
     /// Records the logs that have entries but are gone, and returns whether there are any. Only a
     /// directory with a state knows which of them were deleted.
     fn record_missing_logs(&self) -> bool {
-        let (directory, mut has_any) = (self.directory, false);
+        let directory = self.directory;
+        let mut has_any = false;
         for (name, log) in self.logs.iter().filter(|(_, log)| log.targets.is_none()) {
             let mut state = directory.disk.state();
             if directory.found.has_state && !state.released.contains(name) {

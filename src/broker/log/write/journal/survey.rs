@@ -109,7 +109,10 @@ impl Survey {
             let is_lost = anchors.is_none() && exists && header.is_none();
             has_lost_header |= is_lost;
             let header = header.flatten();
-            if is_lost || anchor.is_some_and(|one| header.is_none_or(|it| it.salt != one.salt)) {
+            if is_lost
+                || anchor
+                    .is_some_and(|anchor| header.is_none_or(|header| header.salt != anchor.salt))
+            {
                 let cause = match exists {
                     true => "the header is damaged or outdated",
                     false => "the file is missing",
@@ -124,7 +127,8 @@ impl Survey {
         {
             older.end = newer.previous_bytes;
         }
-        let (cache_id, newest) = (dir.cache_id(), sources.last().map(|(slot, ..)| *slot));
+        let cache_id = dir.cache_id();
+        let newest = sources.last().map(|(slot, ..)| *slot);
         for (slot, exists, file, _, anchor) in sources {
             survey.existing.extend(exists.then_some(slot));
             let Some(anchor) = anchor else { continue };
@@ -149,7 +153,8 @@ impl Survey {
         let Scan { slot, anchor, .. } = scan;
         let len_bytes = file.map_or(Ok(0), |file| file.len_bytes())?;
         let (mut position, mut end) = (BLOCK_BYTES as u64, BLOCK_BYTES as u64);
-        let (mut buffer, mut errors) = (Vec::new(), 0);
+        let mut buffer = Vec::new();
+        let mut errors = 0;
         let mut is_end_unreadable = false;
         while let Some(file) = file.filter(|_| position < len_bytes && errors < READ_ERRORS_MAX) {
             let frame = Frame { slot, position, file: Arc::clone(file), salt: anchor.salt };
@@ -173,7 +178,8 @@ impl Survey {
             }
             self.frames.push(Surveyed::Intact(frame));
             position += frame_bytes(buffer.len()) as u64;
-            (end, is_end_unreadable) = (position, false);
+            end = position;
+            is_end_unreadable = false;
         }
         let is_partial = file.is_some_and(|file| starts_frame(&**file, end, anchor.salt));
         // If a block without a frame remains, the file has lost only its unused part.

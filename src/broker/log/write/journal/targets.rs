@@ -70,7 +70,8 @@ impl<'a> Targets<'a> {
         end: Offset,
         follows_loss: bool,
     ) -> Result<usize, LogError> {
-        let (home, position) = (self.home, u64::from(place.position));
+        let home = self.home;
+        let position = u64::from(place.position);
         let disk = &*home.disk;
         let Some(target) = self.target(place, end)? else { return Ok(0) };
         if position > target.len_bytes {
@@ -137,8 +138,9 @@ impl<'a> Targets<'a> {
 /// next one starts, so recovery finds exactly what it lacks.
 fn suspect(home: &LogDirectory, place: &Place<'_>) -> Result<(), LogError> {
     let files = list_log_files(&home.disk, place.log)?;
-    let mut bases =
-        files.iter().filter_map(|it| it.name.strip_suffix(Kind::Log.suffix())?.parse::<i64>().ok());
+    let mut bases = files
+        .iter()
+        .filter_map(|file| file.name.strip_suffix(Kind::Log.suffix())?.parse::<i64>().ok());
     if bases.any(|base| Offset(base) > place.base) {
         return Ok(());
     }

@@ -122,7 +122,8 @@ impl Writer {
         let header = Header { generation, salt, previous_bytes }.encode();
         let (file, _) = self.files[slot].as_ref().expect("the file is open");
         write(disk, slot, &**file, 0, FrameBuilder::default().padded(&header, BLOCK_BYTES))?;
-        let (end, logs) = (BLOCK_BYTES as u64, BTreeMap::new());
+        let end = BLOCK_BYTES as u64;
+        let logs = BTreeMap::new();
         let receipts = write_receipts(disk, slot, |dir| ReceiptWriter::create(dir, slot))?;
         self.active = Some(Generation {
             slot,
@@ -166,7 +167,8 @@ impl Writer {
             sync(disk, active.slot, &**file)?;
         }
         if let Some(mut receipts) = active.receipts.take() {
-            let (salt, lengths) = (active.salt, (active.end, *len_bytes));
+            let salt = active.salt;
+            let lengths = (active.end, *len_bytes);
             let write = |_: &dyn Dir| receipts.write(salt, lengths, summaries).map(|()| receipts);
             active.receipts = write_receipts(disk, active.slot, write)?;
         }
