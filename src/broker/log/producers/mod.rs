@@ -605,6 +605,7 @@ fn check_sequence(entry: &Entry, header: &Header, origin: Origin) -> Result<(), 
 
 fn add_batch(entry: &mut Entry, header: &Header) {
     entry.set_epoch(header.producer_epoch);
+    assert!(entry.batches.len() <= BATCHES, "a producer has at most {BATCHES} known batches");
     if entry.batches.len() == BATCHES {
         entry.batches.pop_front();
     }

@@ -207,9 +207,10 @@ impl Producers {
         if header.leader_epoch < mirror.mirrored_below {
             self.stage_mirrored(&mut staged, header, marker, now_ms);
         } else {
-            // The batch was checked when it was appended, so it is not rejected.
+            // The batch was checked when it was appended, and `stage` checks nothing for this
+            // origin.
             let staging = self.stage(&mut staged, header, marker, Origin::Replication, now_ms);
-            debug_assert!(staging.is_ok());
+            assert!(staging.is_ok(), "a replicated batch is never rejected: {staging:?}");
         }
         if let Some(pressure) = pressure {
             self.skip_expired(&mut staged, pressure, now_ms);

@@ -92,6 +92,7 @@ impl FrameBuilder {
 
     /// Drops all entries after the first `entries_bytes`.
     pub(super) const fn truncate(&mut self, entries_bytes: usize) {
+        assert!(entries_bytes <= self.entries_bytes, "truncation does not extend a frame");
         self.entries_bytes = entries_bytes;
     }
 

@@ -1,4 +1,4 @@
-//! Checks of the journal's invariants, in builds with debug assertions.
+//! Checks of the journal's invariants. Those that take constant time run in release builds too.
 //!
 //! They cover only the writer's own state, so no failed write or changed file can fail one.
 
@@ -7,9 +7,6 @@ use super::writer::{Generation, Writer};
 impl Writer {
     /// Panics if an invariant is broken. Call this between frames.
     pub(super) fn check_invariants(&self) {
-        if !cfg!(debug_assertions) {
-            return;
-        }
         assert!(
             self.summaries.is_empty(),
             "a frame is written or dropped before the next is built: {} entries are left",
