@@ -21,7 +21,7 @@ use ottla_core::{
 
 use crate::{error::Damage, producers::skipped::Skipped, segment::AbortedTxn};
 
-/// What an entry takes beside its key: node, pointers and offset.
+/// The memory of an entry without its key: node, pointers and offset.
 const ENTRY_BYTES: usize = 64;
 
 /// The newest offset of every key in a stretch of the log, within a bound of memory.
@@ -37,8 +37,8 @@ impl NewestOffsets {
         Self { newest: BTreeMap::new(), used_bytes: 0, max_bytes }
     }
 
-    /// Takes in the batch's records from `from` on; the first offset that found no room, if any.
-    /// There is always room for one key.
+    /// Adds the batch's records from `from` on. Returns the first offset whose key does not fit, if
+    /// any. One key always fits, so that every compaction makes progress.
     pub(crate) fn add(&mut self, batch: &Batch, from: Offset) -> Result<Option<Offset>, Damage> {
         for record in records(batch)? {
             let record = record?;
@@ -60,6 +60,7 @@ impl NewestOffsets {
     }
 
     fn is_newest(&self, key: &[u8], offset: Offset) -> bool {
+        // A key that is not in the map has no later record in the mapped range.
         self.newest.get(key).is_none_or(|newest| *newest <= offset)
     }
 }
@@ -97,6 +98,7 @@ impl AbortedRanges {
     }
 
     fn contains(&self, producer: ProducerId, offset: Offset) -> bool {
+        // A producer's transactions never overlap, so only its next abort can cover `offset`.
         let next = self.0.range((producer, offset)..).next();
         next.is_some_and(|((id, _), first)| *id == producer && *first <= offset)
     }
@@ -139,7 +141,8 @@ pub(crate) struct Filter {
 }
 
 impl Filter {
-    /// What becomes of `batch`; the `last` one of a segment stays at least empty.
+    /// Decides the outcome of `batch`. The `last` one of a segment stays, if necessary empty, so
+    /// that the segment keeps its end offset.
     pub(crate) fn decide(&mut self, batch: &Batch, last: bool) -> Result<Outcome, Damage> {
         if batch.base_offset() >= self.end {
             return Ok(Outcome::Kept);
@@ -150,6 +153,8 @@ impl Filter {
             self.decide_data(batch, last)?
         };
         let producer = batch.producer_id();
+        // Bytes 43..51 of a batch are its producer ID. A batch without one opens no transaction on
+        // replay, so it needs no marker.
         let anonymous = match &outcome {
             Outcome::Replaced(bytes) => bytes.get(43..51) == Some(&(-1_i64).to_be_bytes()[..]),
             Outcome::Dropped => true,
@@ -173,9 +178,13 @@ impl Filter {
         let has_data = self.with_data.remove(&producer);
         let is_last = self.may_be_live(producer)
             && self.last.markers.get(&producer) == Some(&batch.base_offset());
+        // Without the marker, a replay would leave the kept batches in an open transaction, or miss
+        // the epoch of a live producer.
         if has_data || is_last {
             return Ok(Outcome::Kept);
         }
+        // Removal takes two compactions (KIP-534). The first sets a delete horizon, which gives
+        // consumers that have read the data time to reach the marker.
         match horizon_ms(batch) {
             None if self.now_ms.is_none() => Ok(Outcome::Kept),
             None => {
@@ -194,6 +203,7 @@ impl Filter {
 
     fn decide_data(&mut self, batch: &Batch, last: bool) -> Result<Outcome, Damage> {
         let producer = batch.producer_id();
+        // A replay takes a live producer's sequence number from its last batch.
         let is_last = producer != ProducerId::NONE
             && self.may_be_live(producer)
             && self.last.data.get(&producer) == Some(&batch.base_offset());
@@ -209,6 +219,7 @@ impl Filter {
                 }
             }
         }
+        // A horizon is set only once, or each compaction would postpone the removal.
         let new_horizon = self.new_horizon_ms().filter(|_| tombstones && horizon.is_none());
         if kept.is_empty() {
             return Ok(match (is_last || last, batch.count()) {
@@ -225,6 +236,7 @@ impl Filter {
     }
 
     fn keeps(&mut self, record: &Record, horizon_ms: Option<i64>) -> bool {
+        // The map can fill up within a batch. Its remaining records were not mapped.
         if record.offset >= self.end {
             return true;
         }
@@ -250,7 +262,7 @@ impl Filter {
     }
 }
 
-/// From when on the batch's tombstones, or the marker that it is, may go.
+/// The time from which the batch's tombstones, or its marker, may be removed.
 fn horizon_ms(batch: &Batch) -> Option<i64> {
     let header = batch.header();
     header.attributes.has_delete_horizon().then_some(header.base_timestamp_ms)
@@ -284,6 +296,7 @@ pub(crate) fn rebuild(
         leader_epoch: header.leader_epoch,
     });
     if let Some(horizon_ms) = horizon_ms {
+        // The format stores the delete horizon in place of the base timestamp.
         builder.base_timestamp(horizon_ms);
     }
     for record in records {
@@ -300,12 +313,14 @@ pub(crate) fn rebuild(
             },
         );
     }
+    // The last offset stays, because the batch's last sequence number derives from it.
     builder.reach_to(header.last_offset());
     let built = builder.build().map_err(|_| Damage::Records)?;
     Ok(built.bytes().clone())
 }
 
-/// The batch without its records; without its producer and transaction too where nobody needs it.
+/// The batch without its records. Unless `keep_producer` is set, it also loses its producer and its
+/// transaction.
 pub(crate) fn empty(batch: &Batch, keep_producer: bool) -> Bytes {
     let mut header = *batch.header();
     header.count = 0;

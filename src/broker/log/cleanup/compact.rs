@@ -83,7 +83,7 @@ impl Plan {
 }
 
 impl Log {
-    /// How dirty the log is; none where nothing can be compacted now.
+    /// How dirty the log is. `None` if nothing can be compacted now.
     #[must_use]
     pub fn dirtiness(&self, now_ms: i64, stable_offset: Offset) -> Option<Dirtiness> {
         self.check_open().ok()?;
@@ -96,6 +96,7 @@ impl Log {
         let clean = plan.segments.partition_point(|(_, next)| *next <= plan.first_dirty);
         let clean_bytes = plan.segments[..clean].iter().map(size).sum();
         let dirty_bytes: u64 = plan.segments[clean..].iter().map(size).sum();
+        // The plan is dirty, so at least its last segment ends after `first_dirty`.
         let oldest = plan.segments[clean].0.first_timestamp_ms(&self.disk).ok().flatten();
         let oldest = oldest.filter(|oldest_ms| *oldest_ms >= 0);
         Some(Dirtiness {
@@ -107,7 +108,7 @@ impl Log {
         })
     }
 
-    /// Begins to compact what is dirty and may be touched; none beside another compaction.
+    /// Starts a compaction. `None` while another one runs, or compaction is paused.
     #[must_use]
     pub fn begin_compaction(self: &Arc<Self>, how: Compact) -> Option<Compaction> {
         Some(Compaction::new(self.take_turn()?, how))
@@ -118,9 +119,10 @@ impl Log {
         self.take_turn().map(CompactionPause)
     }
 
-    /// The right to compact the log; none while another has it.
+    /// The exclusive right to compact the log. `None` if it is taken.
     pub(crate) fn take_turn(self: &Arc<Self>) -> Option<Turn> {
         let free = !self.compacting.swap(true, Ordering::AcqRel);
+        // Lazily, because dropping an unused `Turn` would clear its holder's flag.
         free.then(|| Turn(Arc::clone(self)))
     }
 
@@ -155,12 +157,14 @@ impl Log {
         }
         let appender = self.appender();
         self.check_open()?;
+        // Checked again, because the log may have changed during the wait for the lock.
         if is_needed() { appender.roll(self.log_end_offset(), now_ms) } else { Ok(()) }
     }
 
     pub fn clean_to(&self) -> Offset {
         let point = self.disk.cleaner_points.offsets.lock().get(&*self.name).copied();
         let state = self.state.read();
+        // A point beyond the log's end describes records that this log no longer has.
         let point = point.filter(|point| *point <= state.log_end_offset);
         point.unwrap_or_default().max(state.local_start())
     }
@@ -177,10 +181,12 @@ impl Log {
         }
         let first_dirty = self.clean_to();
         let state = self.state.read();
+        // A record that may still be aborted, truncated or lost must not replace an older one.
         let bound = stable_offset.min(state.recovery_point);
         let mut segments = Vec::new();
         for pair in state.segments.windows(2) {
             let next = pair[1].base;
+            // A segment that is clean already does not hold back the later ones.
             let young = config.min_compaction_lag_ms > 0
                 && next > first_dirty
                 && pair[0].max_timestamp().is_some_and(|(max_ms, _)| {
@@ -207,8 +213,10 @@ pub(crate) fn groups(segments: &[(Arc<Segment>, Offset)], config: &LogConfig) ->
             index_bytes += segment.index_bytes();
             bytes <= u64::from(config.segment_bytes)
                 && index_bytes <= u64::from(config.segment_index_bytes)
+                // The indexes store offsets relative to the base, in 31 bits.
                 && next.since(first.base) <= i64::from(i32::MAX)
         });
+        // A segment that exceeds a limit alone forms its own group.
         let end = start + fitting.count().max(1);
         groups.push(start..end);
         start = end;

@@ -51,7 +51,7 @@ pub enum CompactError {
     /// directory online).
     #[error(transparent)]
     Log(#[from] LogError),
-    /// The old and the new segments do not find room beside each other.
+    /// The volume lacks the space for the new segment beside the old ones.
     #[error("compacting {log} needs {needed_bytes} bytes, but only {usable_bytes} are free")]
     NoRoom {
         /// The log.
@@ -104,7 +104,7 @@ impl Drop for Turn {
     }
 }
 
-/// A compaction under way. Blocks in [`Self::step`] only.
+/// A compaction in progress. Only [`Self::step`] and [`Self::abandon`] block.
 pub struct Compaction {
     turn: Turn,
     config: Arc<LogConfig>,
@@ -164,7 +164,7 @@ struct Source {
     path: Arc<str>,
 }
 
-/// A batch and where it lies.
+/// A batch and its position.
 struct Located {
     path: Arc<str>,
     position: u64,
@@ -224,12 +224,13 @@ impl Compaction {
         &self.turn.0
     }
 
-    /// Goes on for about a megabyte. After an error, or a step that is the last, nothing is left
-    /// to do. A log that was cut, deleted or closed meanwhile ends the compaction without error.
+    /// Continues for about a megabyte. An error or the last step ends the compaction. If the log
+    /// was truncated, deleted or closed meanwhile, it ends without an error.
     ///
     /// # Errors
     /// See [`CompactError`].
     pub fn step(&mut self) -> Result<Step, CompactError> {
+        // Each stage stores its successor only on success, so an error leaves `Done`.
         let step = match std::mem::replace(&mut self.stage, Stage::Done) {
             Stage::Begin => self.begin(),
             Stage::Map(mapping) => self.map(mapping),
@@ -238,6 +239,7 @@ impl Compaction {
         };
         match step {
             Err(CompactError::Log(LogError::Closed(_))) => Ok(self.end(0)),
+            // A file that is truncated during a scan looks corrupt.
             Err(CompactError::Log(LogError::Corrupt { .. })) if self.was_cut() => Ok(self.end(0)),
             step => step,
         }
@@ -278,7 +280,7 @@ impl Compaction {
         };
         // Only segments below the recovery point are compacted, so they need no sync.
         log.disk.discard_journaled(&log.name, plan.end, || Ok(()))?;
-        // The batches that are left may not say where an epoch began.
+        // The remaining batches may no longer show where an epoch starts.
         log.checkpoint_epochs()?;
         let aborted = {
             let _files = log.lock_files();
@@ -306,7 +308,7 @@ impl Compaction {
         Ok(Step { bytes: 0, done: None })
     }
 
-    /// Maps the keys of the dirty section, as far as they find room.
+    /// Maps the keys of the dirty section, until the map is full.
     fn map(&mut self, mut mapping: Box<Mapping>) -> Result<Step, CompactError> {
         let log = Arc::clone(self.log());
         let mut bytes = 0;
@@ -323,6 +325,7 @@ impl Compaction {
                 none => none.insert(Source::open(&log, segment)?),
             };
             let filter = &mut mapping.filter;
+            // Clean segments add no keys, but may have a producer's last batch or marker.
             if is_full || *next <= mapping.plan.first_dirty {
                 if let Some(header) = source.next_header(&log)? {
                     bytes += header.size_bytes() as u64;
@@ -334,6 +337,7 @@ impl Compaction {
             } else if let Some(found) = source.next_batch(&log)? {
                 bytes += found.batch.bytes().len() as u64;
                 filter.last.add(&header_of(found.batch.bytes()));
+                // An aborted record must never replace a committed one.
                 if found.batch.is_control() || filter.is_aborted(&found.batch) {
                     continue;
                 }
@@ -364,6 +368,7 @@ impl Compaction {
     }
 
     fn rewrite(&mut self, mut rewriting: Box<Rewriting>) -> Result<Step, CompactError> {
+        // The cleaner point rises only if no group was skipped.
         let Some(range) = rewriting.groups.front().cloned() else {
             if self.skipped.is_some() && self.has_freed_space {
                 // The skipped groups may fit now, so the next compaction need not wait.
@@ -414,7 +419,7 @@ impl Compaction {
         let read = match group.rewrite(&log, segments, filter) {
             Ok(read) => read,
             Err(error) => {
-                // What was written takes room, and nobody needs it.
+                // The partial output would only use up disk space.
                 drop(remove_cleaned(&log, group.output.base()));
                 return Err(error.into());
             }
@@ -432,8 +437,8 @@ impl Compaction {
         Ok(ControlFlow::Continue(bytes + after - before))
     }
 
-    /// Puts the new segment in the place of the old ones; its size. None where the log was cut or
-    /// deleted meanwhile.
+    /// Replaces the old segments by the new one, and returns its size. `None` if the log was
+    /// truncated or deleted meanwhile.
     fn replace(
         &mut self,
         old: &[(Arc<Segment>, Offset)],
@@ -442,6 +447,8 @@ impl Compaction {
         let Group { output, aborted, .. } = group;
         let changed = output.changed() || old.len() > 1;
         if let Some(marker) = output.last_removed_marker() {
+            // Before the swap: a replay from an earlier snapshot would miss the marker, and reopen
+            // its transaction.
             self.log().remove_snapshots_up_to(marker)?;
         }
         let aborted: Vec<AbortedTxn> =
@@ -471,12 +478,13 @@ impl Compaction {
         let _files = log.lock_files();
         log.check_open()?;
         let base = fresh.base;
-        // One that was cut may have grown again since: the newest record of a key may be another.
+        // A truncation may have removed the records that replaced those which the output lacks.
         let Some(at) = place_of(&log, old).filter(|_| !self.was_cut()) else {
             remove_cleaned_held(&log, base)?;
             return Ok(false);
         };
         log.swap_segments(at..at + old.len(), (fresh, files), swap::CLEANED)?;
+        // The swap raised the log's generation by one, which must not count as a truncation.
         self.generation += 1;
         Ok(true)
     }
@@ -486,6 +494,7 @@ impl Compaction {
         let log = Arc::clone(self.log());
         let _files = log.lock_files();
         log.check_open()?;
+        // After a truncation, the offsets below `end` may have records that were never compacted.
         if !self.was_cut() {
             log.disk.raise_cleaner_point(&log.name, end)?;
         }
@@ -499,7 +508,7 @@ impl Group {
         Self { segments, at, source: None, output, waiting: None, aborted }
     }
 
-    /// Takes over what is kept of the next batches; returns how much was read.
+    /// Filters the next batches into the output. Returns the bytes read.
     fn rewrite(
         &mut self,
         log: &Log,
@@ -524,6 +533,7 @@ impl Group {
             if is_end {
                 self.source = None;
                 self.at += 1;
+                // Only the last batch of the whole group must stay, so `waiting` carries over.
                 if self.at < self.segments.end {
                     continue;
                 }
@@ -572,7 +582,7 @@ pub(crate) fn header_of(batch: &[u8]) -> Header {
     header::parse(batch).expect("the bytes are a whole batch that was parsed or built")
 }
 
-/// Where `old` lie in the log, if all of them still do.
+/// The index of the first of `old`, if the log still has all of them with the same end offset.
 fn place_of(log: &Log, old: &[(Arc<Segment>, Offset)]) -> Option<usize> {
     let state = log.state.read();
     let at = state.segments.iter().position(|held| Arc::ptr_eq(held, &old[0].0))?;

@@ -59,6 +59,7 @@ impl Log {
         }
         let inherited: Vec<(Arc<Segment>, Offset)> = {
             let state = self.state.read();
+            // Only batches from before this process can have a header that understates its records.
             let end = self.end_at_open.min(until);
             let spans = state.spans().take_while(|(segment, _)| segment.base < end);
             spans.map(|(segment, next)| (Arc::clone(segment), next)).collect()

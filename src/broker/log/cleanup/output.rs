@@ -27,13 +27,13 @@ pub(crate) struct Output {
     writer: Writer,
     written_bytes: u64,
     changed: bool,
-    /// Where the markers are that were kept.
+    /// The offsets of the markers that were kept.
     markers: BTreeSet<Offset>,
     last_removed_marker: Option<Offset>,
 }
 
 impl Output {
-    /// None where the log is gone.
+    /// `None` if the log's directory no longer exists.
     pub(crate) fn begin(
         log: &Arc<Log>,
         base: Offset,
@@ -58,6 +58,7 @@ impl Output {
             files.extend(log.disk.run_optional(Operation::Open, &cleaned, open)?);
         }
         let Ok(files) = <[Arc<dyn File>; 4]>::try_from(files) else { return Ok(None) };
+        // On a full volume, compaction may use more of the reserve, because it frees space.
         let reclaims = suffix == CLEANED && log.is_volume_full();
         Ok(Some(Self {
             log: Arc::clone(log),
@@ -109,6 +110,7 @@ impl Output {
             self.last_removed_marker = Some(batch.base_offset());
         }
         let Some((bytes, header)) = bytes.zip(header) else { return Ok(()) };
+        // No reader has this segment yet, so a batch can be published before it is written.
         self.segment.publish(&header, Log::limits(&self.config));
         self.buffer.extend_from_slice(&bytes);
         if self.buffer.len() >= WRITE_BYTES { self.write() } else { Ok(()) }
@@ -138,6 +140,7 @@ impl Output {
         self.segment
             .write_indexes_to(&**index, &**times, (&**txns, aborted))
             .map_err(|error| self.failed(Operation::Write, error))?;
+        // Recovery trusts a committed swap, so all four files are durable before it starts.
         for file in &self.files {
             file.sync_data().map_err(|error| self.failed(Operation::Sync, error))?;
         }

@@ -35,7 +35,9 @@ impl Log {
         (fresh, files): (Segment, [Arc<dyn File>; 4]),
         suffix: &str,
     ) -> Result<(), LogError> {
+        // A swap cannot stop halfway, so from here on it waits if the volume fills up.
         let _critical = self.disk.critical()?;
+        // After this, the next start completes the swap if a crash interrupts it.
         decide(&self.disk, &self.name, fresh.base, suffix)?;
         // Readers use the open files until these have their final names.
         fresh.pin(files);
@@ -46,6 +48,7 @@ impl Log {
             state.generation += 1;
             state.segments.splice(old, [Arc::clone(&fresh)]).collect()
         };
+        // The manifest must stop listing the old segments before their files are removed.
         self.write_manifest()?;
         for segment in &old {
             // Outside the locks, because it waits for any reader that is opening a file.
@@ -115,6 +118,7 @@ pub(crate) fn complete(
 /// May be run again after a crash at any point of it: the new `.log` takes its name last, and only
 /// after everything before is durable.
 fn replace(disk: &Disk, name: &str, base: Offset, old: &[Offset]) -> Result<(), LogError> {
+    // The renames replace the segment at `base`, whose snapshot stays.
     for old in old.iter().filter(|old| **old != base) {
         for kind in Kind::ALL.into_iter().rev() {
             remove(disk, &path(name, *old, kind.suffix()))?;
@@ -128,6 +132,7 @@ fn replace(disk: &Disk, name: &str, base: Offset, old: &[Offset]) -> Result<(), 
         // A compacted segment has files of all kinds, so each takes the place of an old one.
         let to = path(name, base, kind.suffix());
         let from = format!("{to}.swap");
+        // Optional, because a run before a crash may have renamed the file already.
         disk.run_optional(Operation::Rename, &from, |dir| dir.rename(&from, &to))?;
     }
     disk.run(Operation::Sync, name, |dir| dir.sync_dir(name))
@@ -139,6 +144,7 @@ fn decide(disk: &Disk, name: &str, base: Offset, suffix: &str) -> Result<(), Log
         if kind == Kind::Log {
             disk.run(Operation::Sync, name, |dir| dir.sync_dir(name))?;
         }
+        // The `.log` file is last and follows a sync, so a committed swap has all its indexes.
         let to = path(name, base, kind.suffix());
         let (from, to) = (format!("{to}{suffix}"), format!("{to}.swap"));
         disk.run(Operation::Rename, &from, |dir| dir.rename(&from, &to))?;

@@ -11,14 +11,14 @@ use crate::directory::space::{Critical, is_no_space};
 /// The alignment that direct I/O requires.
 pub(crate) const BLOCK_BYTES: usize = 4096;
 
-/// Whether opening a file may bring it into being.
+/// Whether opening a file may create it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Open {
     /// The file must exist; it is opened for reading and writing.
     Existing,
-    /// The file is created where it does not exist.
+    /// The file is created if it does not exist.
     OrCreate,
-    /// The file is created, or emptied where it exists.
+    /// The file is created, or emptied if it exists.
     Truncated,
 }
 
@@ -33,7 +33,7 @@ pub struct Entry {
     pub len_bytes: u64,
 }
 
-/// Room on the volume that holds a directory.
+/// The size and free space of the volume that holds a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Space {
     /// The volume's size.
@@ -87,11 +87,11 @@ pub trait Dir: fmt::Debug + Send + Sync + 'static {
     fn open_direct(&self, path: &str) -> io::Result<Arc<dyn File>> {
         self.open(path, Open::Existing)
     }
-    /// Makes a directory; its parent must exist. No error where it exists.
+    /// Creates a directory unless it exists. Its parent must exist.
     fn create_dir(&self, path: &str) -> io::Result<()>;
     /// Moves a file over another, or a directory to a name that is free.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
-    /// Removes a file. No error where there is none. Handles that are open stay readable.
+    /// Removes a file if it exists. Open handles stay readable.
     fn remove_file(&self, path: &str) -> io::Result<()>;
     /// Removes a directory with all that is in it.
     fn remove_dir(&self, path: &str) -> io::Result<()>;
@@ -117,7 +117,7 @@ pub trait Dir: fmt::Debug + Send + Sync + 'static {
     }
     /// Claims the directory for this process, until the returned value is dropped.
     fn lock(&self) -> io::Result<Box<dyn Lock>>;
-    /// Room on the volume.
+    /// The size and free space of the volume.
     fn space(&self) -> io::Result<Space>;
     /// Like [`Self::space`], with the inodes.
     fn capacity(&self) -> io::Result<Capacity> {
@@ -132,7 +132,7 @@ pub trait Dir: fmt::Debug + Send + Sync + 'static {
     fn allocate(&self, _path: &str, _len_bytes: u64) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    /// How many files the process may have open in all; none where nothing limits them.
+    /// The process's open file limit, if there is one.
     fn open_files_max(&self) -> Option<u64> {
         None
     }
@@ -149,7 +149,7 @@ pub trait File: fmt::Debug + Send + Sync + 'static {
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize>;
     /// The file's length.
     fn len_bytes(&self) -> io::Result<u64>;
-    /// Cuts the file, or extends it with zeros.
+    /// Truncates the file, or extends it with zeros.
     fn set_len(&self, len_bytes: u64) -> io::Result<()>;
     /// Makes the file's content, as it is now, survive a power cut.
     fn sync_data(&self) -> io::Result<()>;
@@ -219,7 +219,7 @@ pub(crate) fn read_all(dir: &dyn Dir, path: &str) -> io::Result<Vec<u8>> {
     Ok(content)
 }
 
-/// Replaces a small file so that after a power cut either the old or the new content is there.
+/// Replaces a small file. A power cut leaves either the old or the new content.
 pub(crate) fn replace(dir: &dyn Dir, path: &str, content: &[u8]) -> io::Result<()> {
     replace_all(dir, &[(path.to_owned(), content)])
 }
@@ -231,6 +231,7 @@ pub(crate) fn replace_all(dir: &dyn Dir, files: &[(String, &[u8])]) -> io::Resul
         file.write_at(0, &mut [IoSlice::new(content)])?;
         file.sync_data()
     });
+    // The directory stays online after this error, so the partial files must not keep their space.
     if written.as_ref().is_err_and(is_no_space) {
         files.iter().try_for_each(|(path, _)| dir.remove_file(&format!("{path}.tmp")))?;
     }

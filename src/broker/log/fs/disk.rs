@@ -143,14 +143,15 @@ impl Disk {
         }
     }
 
-    /// A disk that failed before, and said so.
+    /// A disk whose failure has been logged already.
     pub(crate) fn offline(dir: Arc<dyn Dir>, error: LogError) -> Self {
         let disk = Self::new(dir);
         Self { failure: Arc::new(error).into(), ..disk }
     }
 
-    /// Calls `then` once, when the directory goes offline, or at once where it is.
+    /// Calls `then` once: when the directory goes offline, or immediately if it is offline.
     pub(crate) fn on_offline(&self, then: OnOffline) {
+        // `fail` sets the failure before it takes this lock, so no callback is missed.
         let mut waiting = self.on_offline.lock();
         match self.failure() {
             Some(error) => {
@@ -168,6 +169,7 @@ impl Disk {
 
     /// Notifies the subscribers that the damage of the log `name` has changed.
     pub(crate) fn report_damage(&self, name: &str) {
+        // Cloned, so that no callback runs under the lock.
         let subscribers = self.on_damage.lock().clone();
         subscribers.iter().for_each(|notify| notify(name));
     }
@@ -199,7 +201,7 @@ impl Disk {
         self.failure.get()
     }
 
-    /// Refuses where the directory has failed.
+    /// Fails if the directory is offline.
     pub(crate) fn check(&self) -> Result<(), LogError> {
         self.failure().map_or(Ok(()), |cause| {
             Err(LogError::Offline { location: self.location(), cause: Arc::clone(cause) })
@@ -213,7 +215,7 @@ impl Disk {
                 directory = self.location(), %error, remedy = error.remedy(),
                 "taking a log directory offline: all reads and writes to it stop"
             );
-            // Out of the lock: what is called may look at the directory.
+            // The callbacks run outside the lock, because they may use the directory.
             let waiting = std::mem::take(&mut *self.on_offline.lock());
             waiting.iter().for_each(|then| then(&error));
         }
@@ -228,6 +230,7 @@ impl Disk {
     pub(crate) fn failed(&self, operation: Operation, path: &str, error: io::Error) -> LogError {
         let path = self.absolute(path);
         let error = LogError::from(StorageError { operation, path, source: Arc::new(error) });
+        // A critical section cannot be repeated, because it may have stopped halfway.
         if error.is_no_space() && !Critical::is_active() { error } else { self.fail(error) }
     }
 
@@ -242,7 +245,7 @@ impl Disk {
         run(&self.dir).map_err(|error| self.failed(operation, path, error))
     }
 
-    /// As [`Self::run`], where a missing file is an answer and not a failure.
+    /// Like [`Self::run`], but returns `None` for a missing file.
     pub(crate) fn run_optional<T>(
         &self,
         operation: Operation,
@@ -257,7 +260,7 @@ impl Disk {
         }
     }
 
-    /// The handle of a file, opened where it is not.
+    /// The cached handle of a file. Opens the file on a miss.
     pub(crate) fn handle(
         &self,
         id: HandleId,
@@ -302,6 +305,7 @@ impl Disk {
 
     /// Durably removes the record of a clean shutdown.
     pub(crate) fn remove_clean_marker(&self) -> Result<(), LogError> {
+        // Held over the I/O, so that a concurrent caller returns only once the removal is durable.
         let mut marked = self.marked_clean.lock();
         if *marked {
             let _critical = self.critical()?;
@@ -379,8 +383,8 @@ impl Disk {
         [&self.recovery_points, &self.cleaner_points, &self.log_starts, &self.high_watermarks]
     }
 
-    /// Writes the offsets that `now` finds into a checkpoint, where they are others. Nobody lowers
-    /// one of them meanwhile.
+    /// Writes the offsets that `now` returns, if they differ from the file's. `now` runs under the
+    /// checkpoint's lock, so an outdated offset cannot overwrite one that was just lowered.
     pub(crate) fn write_checkpoint(
         &self,
         checkpoint: &Checkpoint,
@@ -395,9 +399,8 @@ impl Disk {
         Ok(())
     }
 
-    /// Lowers a log's offset in a checkpoint, before the log is cut below it or begun anew: what
-    /// comes in the place of its records must not be taken for what was there, flushed, clean,
-    /// deleted or committed.
+    /// Durably lowers a log's offset in a checkpoint, before the log is truncated below it or
+    /// recreated. Otherwise new records would count as flushed, clean, deleted or committed.
     pub(crate) fn lower(
         &self,
         checkpoint: &Checkpoint,
@@ -406,6 +409,7 @@ impl Disk {
     ) -> Result<(), LogError> {
         checkpoint.lower_in_memory(log, to);
         let offsets = checkpoint.offsets.lock();
+        // The offset was low enough, or the write for another log has included it.
         if !checkpoint.unwritten.lock().contains(log) {
             return Ok(());
         }
@@ -423,7 +427,7 @@ impl Disk {
         self.write_offsets(checkpoint, &offsets)
     }
 
-    /// Notes up to where a log is compacted.
+    /// Durably records the offset up to which a log is compacted.
     pub(crate) fn raise_cleaner_point(&self, log: &str, to: Offset) -> Result<(), LogError> {
         let mut offsets = self.cleaner_points.offsets.lock();
         Self::set_offset(&mut offsets, log, to);

@@ -100,6 +100,7 @@ impl Handles {
         let mut evicted = Vec::new();
         let shard = &mut *self.shard(id.0).lock();
         evicted.extend(shard.remove(id));
+        // The capacity can shrink, so one insertion may evict several files.
         while shard.slots.len() >= capacity {
             evicted.extend(shard.evict());
         }
@@ -123,6 +124,7 @@ impl Handles {
     /// `None` if the budget for pinned files is used up.
     pub(crate) fn try_pin(self: &Arc<Self>) -> Option<Pin> {
         let pinned = self.pins.fetch_add(1, Ordering::Relaxed);
+        // Created before the check, so that dropping it undoes the increment.
         let pin = Pin(Arc::clone(self));
         let capacity = self.limit.map_or(MAX_PINS, |limit| share(limit / ALL_PINS_DIVISOR));
         (pinned < capacity.clamp(1, MAX_PINS)).then_some(pin)
@@ -131,6 +133,7 @@ impl Handles {
     /// Frees descriptors after an open failed for lack of them.
     pub(crate) fn release(&self) {
         if self.limit.is_some() {
+            // The limit belongs to the process, so any directory's cache may hold the descriptors.
             descriptors::clear_caches();
         } else {
             descriptors::Cache::clear(self);
@@ -183,6 +186,7 @@ impl Shard {
 
     /// Removes the next file that was not used during the hand's last round.
     fn evict(&mut self) -> Option<Arc<dyn File>> {
+        // Each step clears a flag, so this ends within two rounds.
         loop {
             self.hand = (self.hand + 1).checked_rem(self.slots.len())?;
             let slot = &mut self.slots[self.hand];

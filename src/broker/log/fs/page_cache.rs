@@ -18,6 +18,7 @@ impl Log {
     }
 
     pub(crate) fn note_read(&self) {
+        // Loaded first, so that concurrent fetches do not all write the same cache line.
         if self.is_unread.load(Ordering::Relaxed) {
             self.set_unread(false);
         }
@@ -41,6 +42,7 @@ impl Log {
         }
         let closed = closed.iter().map(|segment| (&**segment, segment.size_bytes()));
         for (segment, bytes) in closed.chain([(active, active_bytes)]) {
+            // The next read may hit the disk, so even recent batches must be verified.
             segment.state.lock().recent = RecentAppends::default();
             // A segment that was removed meanwhile has no pages to drop.
             if let Ok(file) = segment.file(&self.disk, Kind::Log) {

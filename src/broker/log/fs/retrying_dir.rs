@@ -92,6 +92,7 @@ impl RetryingDir {
 
 impl Dir for RetryingDir {
     fn open(&self, path: &str, open: Open) -> io::Result<Arc<dyn File>> {
+        // If the file must exist, `NotFound` is a result that the caller handles.
         let file = match open {
             Open::Existing => self.retry(|dir| dir.open(path, open)),
             _ => self.retry_in_log(path, |dir| dir.open(path, open)),
@@ -116,6 +117,7 @@ impl Dir for RetryingDir {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        // Removed first, so that no concurrent call re-creates the directory under its old name.
         let topic_id = self.logs.lock().remove(from);
         self.retry(|dir| dir.rename(from, to)).or_else(|error| {
             self.restore_log(from, topic_id, error)?;
@@ -203,6 +205,8 @@ impl File for RetryingFile {
 
     fn sync_data(&self) -> io::Result<()> {
         let synced = self.file.sync_data();
+        // After a failed sync the file's content is unknown, which is harmless only if it is
+        // discarded.
         if self.is_temporary { synced } else { synced.map_err(failed_sync) }
     }
 

@@ -52,7 +52,7 @@ impl StdDir {
         Ok(Self::at(&root.canonicalize()?))
     }
 
-    /// The directory at `root`, whether it is there or not.
+    /// The directory at `root`, which need not exist.
     #[must_use]
     pub fn at(root: &Path) -> Self {
         Self { root: root.to_owned(), is_writable: true, volume: OnceLock::new(), held: None }
@@ -385,6 +385,7 @@ impl StdFile {
 impl File for StdFile {
     fn write_at(&self, mut position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
         let mut rest = parts;
+        // Drops leading empty parts, so that a write of no bytes is not taken for `WriteZero`.
         IoSlice::advance_slices(&mut rest, 0);
         while !rest.is_empty() {
             let some = &rest[..rest.len().min(MAX_PARTS)];
@@ -439,6 +440,7 @@ impl File for StdFile {
     fn is_cached(&self, position: u64, length: usize) -> bool {
         let end = position + length as u64;
         let page = |position: u64| position / PAGE_BYTES;
+        // Each probe is a system call, so a large range is only sampled, including its last page.
         let last = end.checked_sub(1).filter(|last| page(*last) != page(position));
         let probes = (position..end).step_by(PROBE_STEP_BYTES).chain(last);
         probes.into_iter().all(|position| is_cached(&self.file, position))
@@ -478,7 +480,7 @@ impl File for StdFile {
     }
 }
 
-/// Whether the page at `position` is in the page cache. Yes where the system cannot tell.
+/// Whether the page at `position` is in the page cache. True if the system cannot tell.
 #[cfg(target_os = "linux")]
 fn is_cached(file: &fs::File, position: u64) -> bool {
     let mut byte = [0];

@@ -21,6 +21,7 @@ impl Uncached {
 
 impl ReadAt for Uncached {
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        // Direct I/O needs an aligned address, position and length. Each can cost one more block.
         let mut memory = vec![0; buffer.len().min(READ_MAX_BYTES) + 3 * BLOCK_BYTES];
         let aligned = memory.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
         let skipped = (position % BLOCK_BYTES as u64) as usize;

@@ -109,13 +109,17 @@ impl Audit {
         if let Some(kind) = wrong.or(is_max_wrong.then_some(Kind::TimeIndex)) {
             segment.reject_derived(kind, expected.version);
         }
+        // Nothing needs to change, so the audit of a healthy segment never blocks an append.
         if expected.digest.is_some() && self.aborts.is_none() && !segment.has_bad_index() {
             return Ok(());
         }
+        // The first catch-up reads most new batches without the lock, so appends wait only for
+        // those that arrive during it.
         self.catch_up(log)?;
         let writer = log.try_appender(WRITER_WAIT);
         let writer = writer.ok_or_else(|| LogError::Closed(Arc::clone(&log.name)))?;
         self.catch_up(log)?;
+        // An abort marker may end a transaction that started in an earlier segment.
         let is_usable = |it: &AbortReplay| self.knows_open_transactions || !it.has_abort_markers();
         let needs_earlier_segments = self.aborts.as_ref().is_some_and(|it| !is_usable(it));
         if let Some(aborts) = self.aborts.filter(is_usable) {
@@ -127,6 +131,8 @@ impl Audit {
         if !needs_earlier_segments {
             return Ok(());
         }
+        // Without a snapshot, the open transactions come from the earlier segments. This recurses
+        // only once, because they are then known.
         let again = Self::begin(log, &segment, || VerifiedScan::open(log, &segment))?;
         let aborts = Some(AbortReplay::after(log.replay_transactions_before(segment.base)?));
         Self { aborts, knows_open_transactions: true, ..again }.finish(log)
@@ -146,6 +152,7 @@ fn install_aborts(log: &Log, segment: &Segment, replay: &AbortReplay) -> Result<
         Trust::Unchecked => segment.read_aborted(&log.disk, 0..segment.aborted_count())?,
         Trust::Wrong => None,
     };
+    // The stored file is preferred: it knows first offsets that compaction has removed since.
     if let Some(stored) = stored.filter(|stored| replay.agrees_with(stored)) {
         let txns = TxnIndex::of(&stored);
         segment.state.lock().txns = txns;
@@ -180,6 +187,7 @@ fn install_indexes(log: &Log, segment: &Segment, rebuilt: Segment) -> Result<(),
 impl Log {
     /// Audits a segment now, if one of its derived files is unusable.
     pub(crate) fn rebuild_derived(&self, segment: &Arc<Segment>) -> Result<(), LogError> {
+        // Concurrent readers wait here, and then find the files rebuilt.
         let _walking = segment.walking.lock();
         segment.check_intact()?;
         let is_usable = || !segment.has_bad_index() && segment.has_verified_aborts();

@@ -108,6 +108,7 @@ impl Log {
     /// If the disk fails or the log is closed.
     pub fn clear_lost_tail(&self) -> Result<(), LogError> {
         if self.lost_tail().is_some() {
+            // Otherwise a power cut could lose the copied records after the evidence is gone.
             self.flush()?;
         }
         self.change_lost_tail(|_| None)
@@ -120,6 +121,7 @@ impl Log {
         let _flusher = self.flusher();
         self.check_open()?;
         let lost_tail = change(self.lost_tail());
+        // Entered before the state changes, so that a full disk cannot leave it unrecorded.
         let _critical =
             (lost_tail != self.lost_tail()).then(|| self.disk.critical()).transpose()?;
         if std::mem::replace(&mut self.state.write().lost_tail, lost_tail) == lost_tail {

@@ -73,6 +73,7 @@ fn entries<E: IndexEntry>(file: Option<Vec<u8>>) -> Option<VecDeque<E>> {
 }
 
 fn confirm<E: PartialEq>(entries: &mut Option<VecDeque<E>>, entry: &E) {
+    // Entries are in the order of the batches, so a wrong one stays at the front until the end.
     if let Some(entries) = entries.as_mut().filter(|entries| entries.front() == Some(entry)) {
         entries.pop_front();
     }
@@ -109,6 +110,7 @@ impl AbortReplay {
     }
 
     pub(crate) fn push(&mut self, header: &Header, batch: &[u8]) {
+        // A gap or an empty batch may hide the true start of a transaction.
         let is_exact = self.exact_until == Some(header.base_offset) && header.count > 0;
         self.exact_until = is_exact.then(|| header.next_offset());
         if !header.has_producer() {
@@ -139,6 +141,9 @@ impl AbortReplay {
         if self.exact_until.is_some() {
             return stored == self.aborted;
         }
+        // Removed records may have started a transaction earlier than the replay saw. So each
+        // stored entry must lie between two markers of its producer, and cover what the replay
+        // found.
         let has_marker = |txn: &AbortedTxn| {
             self.abort_markers.get(&txn.last_offset).is_some_and(|(producer_id, previous)| {
                 *producer_id == txn.producer_id

@@ -31,6 +31,7 @@ impl Segment {
     pub(crate) fn mark_damaged(&self, disk: &Disk, error: LogError, cause: String) {
         let damage = Arc::new(SegmentDamage { error, cause });
         let first = Arc::clone(self.state.lock().damage.get_or_insert_with(|| Arc::clone(&damage)));
+        // Of several readers that find the damage, only the first logs and reports it.
         if !Arc::ptr_eq(&first, &damage) {
             return;
         }
@@ -125,6 +126,7 @@ impl Segment {
 impl Disk {
     /// Returns `Corrupt` if only this file is affected. Otherwise takes the directory offline.
     pub(crate) fn read_failed(&self, path: &str, error: io::Error) -> LogError {
+        // A lack of permission is not damage, so it must not start a repair.
         if error.kind() == io::ErrorKind::PermissionDenied {
             return self.failed(Operation::Read, path, error);
         }
@@ -138,6 +140,7 @@ impl Disk {
 
     fn probe_reads(&self) -> Result<(), LogError> {
         let read = self.run_optional(Operation::Read, META_PROPERTIES, |dir| {
+            // Uncached, because the page cache would still serve the file from a dead disk.
             Uncached::open(dir, META_PROPERTIES)?.read_at(0, &mut [0])
         })?;
         match read {

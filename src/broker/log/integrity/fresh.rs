@@ -13,6 +13,8 @@ pub(crate) struct RecentAppends([Option<(u32, i64)>; 2]);
 impl RecentAppends {
     pub(crate) fn push(&mut self, position: u32, now_ms: i64) {
         let [newest, _] = self.0;
+        // A period lasts half the limit, so that the latest appends are always fresh although they
+        // count from the start of their period.
         if newest.is_none_or(|(_, at_ms)| !is_within(at_ms, now_ms, FRESH_MS / 2)) {
             self.0 = [Some((position, now_ms)), newest];
         }
@@ -35,5 +37,6 @@ impl Age {
 }
 
 fn is_within(at_ms: i64, now_ms: i64, limit_ms: i64) -> bool {
+    // If the clock went back, the age is negative and the batches are verified.
     (0..limit_ms).contains(&now_ms.saturating_sub(at_ms))
 }

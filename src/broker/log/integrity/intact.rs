@@ -53,6 +53,8 @@ impl Log {
             Scan::new(Arc::clone(&file), marks[0].position, marks[marks.len() - 1].position);
         let (mut digest, mut verified) = (marks[0].digest, Verified::default());
         let (mut first, mut len_bytes, mut is_full) = (None::<Found>, 0_u32, false);
+        // The digest is known only at marks, so the scan starts at one and continues to the next,
+        // even beyond the batches that it returns.
         for mark in &marks[1..] {
             while scan.position() < mark.position {
                 let found = scan.next_checked().map_err(|e| segment.scan_failed(&self.disk, e))?;

@@ -180,6 +180,7 @@ impl Inspector {
         let [synced, start] = [&self.recovery_points, &self.log_starts]
             .map(|offsets| offsets.get(&**log).copied().unwrap_or_default());
         let stamp = entries.iter().filter_map(|entry| Stamp::parse(&entry.name)).max();
+        // Evicted offsets have no local files, and are not missing.
         let start =
             stamp.and_then(Stamp::evicted).map_or(start, |(evicted, _)| evicted.end.max(start));
         let (is_clean, is_swapping) = (self.is_clean, has(".log.swap"));
@@ -199,6 +200,7 @@ impl Inspector {
         let (mut end, mut producers) = (Some(start), Some(Producers::default()));
         for (at, &base) in bases.iter().enumerate() {
             let next = bases.get(at + 1).copied();
+            // All its records are deleted or evicted, so its state does not matter.
             if next.is_some_and(|next| next <= start) {
                 continue;
             }
@@ -207,6 +209,7 @@ impl Inspector {
                 self.decode(&path(log, base, ".snapshot"), Producers::decode, has_snapshot);
             let snapshot = snapshot.or_else(|| (base == Offset::ZERO).then(Producers::default));
             let aborts = snapshot.map(|producers| AbortReplay::from_snapshot(producers, base));
+            // Always taken, so that the state never skips a segment that fails its checks.
             let aborts = aborts.or(producers.take().map(AbortReplay::after));
             let summary = summaries.get(&base);
             let unsynced_from = (!is_clean && summary.is_none()).then_some(synced);
@@ -293,6 +296,7 @@ impl Inspector {
         let Err(ScanFailure::Damaged { position, .. }) = checked else { return };
         let segment = &walked.indexes.rebuilt;
         let file = segment.path(Kind::Log);
+        // If the batches match the manifest's digest, the checkpoint is the wrong side.
         if is_verified {
             let problem = format!("it contradicts the batch at position {position} of {file}");
             self.report(&format!("{}/{LEADER_EPOCHS}", segment.log), problem);

@@ -44,6 +44,7 @@ impl<'a> Order<'a> {
         let (base, epoch) = (header.base_offset, header.leader_epoch);
         if base < self.end {
             let damage = Damage::Offset { found: base, expected: self.end };
+            // A base offset that was raised looks like a gap, until the next batch overlaps it.
             return Err(if self.follows_gap {
                 Wrong::Previous(damage)
             } else {
@@ -52,6 +53,8 @@ impl<'a> Order<'a> {
         }
         if epoch < self.epoch {
             let damage = Damage::Epoch { found: epoch, expected: self.epoch };
+            // The previous batch is the outlier if its neighbours are in order without it, and the
+            // known epochs do not confirm it.
             if self.epoch_before <= epoch && self.epochs.of(self.end.plus(-1)) != Some(self.epoch) {
                 return Err(Wrong::Previous(damage));
             }

@@ -62,6 +62,7 @@ impl Disk {
         let to = format!("{QUARANTINE}/{number:0NUMBER_DIGITS$}_{name}{SUFFIX}");
         self.run(Operation::Rename, path, |dir| {
             dir.create_dir(QUARANTINE)?;
+            // The quarantine must be durable first, or a power cut could lose the moved file.
             dir.sync_dir("")?;
             dir.rename(path, &to)?;
             dir.sync_dir(QUARANTINE)?;

@@ -96,10 +96,13 @@ impl RepairSource<'_> {
         let part = surveyed.parts.iter().find(|(offsets, _)| offsets.contains(&range.start));
         let Some((offsets, mut bytes)) = part.cloned() else { return Ok(nothing) };
         range.end = range.end.min(offsets.end);
+        // The index is not used here, so without the cursor each read would scan the part from its
+        // start.
         let (offset, position) = *surveyed.cursor.lock();
         if offset <= range.start && bytes.contains(&position) {
             bytes.start = position;
         }
+        // The file is opened by name, which bypasses the write buffer.
         segment.write_buffer(disk)?;
         let file = SuspectFile::open(disk, segment.path(Kind::Log))?;
         // After a repair or a truncation, the name belongs to another file.
@@ -108,6 +111,7 @@ impl RepairSource<'_> {
         }
         let mut scan = file.scan(bytes);
         let (records, next) = collect(&mut scan, &range, max_bytes).map_err(|failure| {
+            // The file has decayed since the survey, so the next call surveys it again.
             self.surveys.0.lock().retain(|other| !Arc::ptr_eq(other, &surveyed));
             segment.scan_failed(disk, failure)
         })?;
@@ -134,6 +138,7 @@ impl RepairSource<'_> {
         if let Some(surveyed) = self.surveys.0.lock().iter().find(is_current) {
             return Ok(Arc::clone(surveyed));
         }
+        // This reads the whole file, so the lock that all logs share is not held.
         let parts = self.log.survey(segment, end)?.intact_parts.into_iter().map(|marks| {
             let (first, last) = (marks[0], marks[marks.len() - 1]);
             (first.offset..last.offset, first.position..last.position)

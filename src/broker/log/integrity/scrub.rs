@@ -64,6 +64,7 @@ impl Scrub {
     pub fn begin(directory: &LogDirectory) -> Self {
         let (completed_ms, next, name) = read_progress(directory).unwrap_or_default();
         let mut logs = directory.logs();
+        // In the order of names, one name is enough to store the progress.
         logs.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         logs.retain(|log| *log.name >= *name);
         let is_same_log = logs.first().is_some_and(|log| *log.name == *name);
@@ -88,7 +89,9 @@ impl Scrub {
         now_ms: i64,
     ) -> Result<Scrubbed, LogError> {
         let mut done = Scrubbed::default();
+        // After the last log, the pass completes in the same step, whatever it has cost.
         while done.cost_bytes < max_bytes || self.logs.is_empty() {
+            // The errors of `advance` are only logged, so an offline directory is detected here.
             directory.disk.check()?;
             let Some(log) = self.logs.front() else {
                 unless_no_space(directory.scrub_files())?;
@@ -133,6 +136,7 @@ impl Scrub {
 
     /// Verifies one batch and returns its size, or moves to the next segment or log.
     fn advance(&mut self, log: &Log) -> Result<Option<usize>, LogError> {
+        // Taken out, so that an error drops the walk and the scrub continues with the next segment.
         let Some(mut walk) = self.walk.take() else { return self.next_segment(log).map(|()| None) };
         let bytes = match &mut walk {
             Walk::Whole(audit) => audit.step(log)?,
@@ -158,8 +162,10 @@ impl Scrub {
         }
         let at = state.segment_at(from);
         let segment = Arc::clone(&state.segments[at]);
+        // Advanced before anything can fail, so that a damaged segment cannot stall the pass.
         self.next = state.segments.get(at + 1).map_or(until, |next| next.base);
         drop(state);
+        // The walk opens the file by name, and would report damage that an open handle can undo.
         if segment.is_detached(&log.disk) {
             log.reattach(segment.base)?;
         }
@@ -185,6 +191,7 @@ fn open(log: &Log, segment: &Arc<Segment>, from: Option<Offset>) -> Result<Verif
     // If the lookup fails, the walk from the start finds the cause.
     let position = located.and_then(Result::ok).flatten().map_or(0, |found| found.position);
     let file = segment.open_uncached(&log.disk, Kind::Log)?;
+    // Before the open's result: the file of a segment that was removed meanwhile is not damaged.
     log.check_unchanged(segment, expected.version)?;
     let file = file.map_err(|error| segment.unreadable(&log.disk, error))?;
     Ok(VerifiedScan::new(segment, expected, file, position))

@@ -83,6 +83,7 @@ impl Log {
         let _flusher = self.flusher();
         let epochs = self.epochs_with_records();
         let is_due = self.has_new_epochs() || self.epochs_dirty.load(Ordering::Acquire);
+        // While a write of the file is pending, a difference is not damage.
         if !is_due && epochs.latest().is_some() {
             self.scrub_file(LEADER_EPOCHS, Epochs::decode, &epochs, &epochs.encode())?;
         }

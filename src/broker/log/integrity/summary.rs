@@ -69,6 +69,7 @@ impl SegmentSummary {
             end: Offset(rest.get_i64()),
             digest: std::num::Wrapping(rest.get_u64()),
             has_gaps: has(HAS_GAPS),
+            // `then_some` is eager on purpose: an absent field still occupies its bytes.
             max_timestamp: has(HAS_MAX_TIMESTAMP)
                 .then_some((rest.get_i64(), Offset(rest.get_i64()))),
             offset_entries: rest.get_u32(),
@@ -106,6 +107,7 @@ impl Segment {
     /// files that contradict the summary are rebuilt before their next use.
     pub(crate) fn expect(&self, summary: SegmentSummary) {
         let mut state = self.state.lock();
+        // A short index is detected here. Lookups check each entry that they use.
         if state.offsets.len() < summary.offset_entries {
             state.bad_index = Some(Kind::Index);
         } else if state.times.len() < summary.time_entries {

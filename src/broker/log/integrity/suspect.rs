@@ -89,6 +89,7 @@ impl SuspectFile {
         if self.try_fill(position, buffer) {
             return;
         }
+        // One bad block fails the whole read, so the others are read one by one.
         while !buffer.is_empty() && self.failures.load(Relaxed) < FAILURES_MAX {
             let length = buffer.len().min((BLOCK_BYTES - position % BLOCK_BYTES) as usize);
             let (block, rest) = buffer.split_at_mut(length);
@@ -133,6 +134,7 @@ impl SuspectFile {
         let next = stated.and_then(|at| intact_at(at, &self.read(at..at + HEADER_BYTES as u64)));
         next.or_else(|| {
             (position + 1..self.len).step_by(CHUNK_BYTES).find_map(|from| {
+                // The chunks overlap, so that a header across their boundary is found too.
                 let chunk = self.read(from..from + (CHUNK_BYTES + HEADER_BYTES - 1) as u64);
                 (from..)
                     .zip(chunk.windows(HEADER_BYTES))

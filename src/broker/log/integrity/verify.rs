@@ -37,6 +37,7 @@ pub(crate) struct Sequence {
 impl Sequence {
     /// For a walk from `position` of the segment at `base`.
     pub(crate) fn new(base: Offset, position: u64) -> Self {
+        // Within a segment, the offset of the first batch is not known in advance.
         Self { end: (position == 0).then_some(base), ..Self::default() }
     }
 
@@ -120,6 +121,7 @@ impl Log {
         let expected = self.expected(segment);
         let failed = |failure| segment.scan_failed(&self.disk, failure);
         let file = segment.file(&self.disk, Kind::Log)?;
+        // The scan extends beyond `bytes`, because `confirm_sequence` needs the next header.
         let mut scan = Scan::new(file, bytes.start.into(), expected.size_bytes.into());
         scan.limit_read_ahead(bytes.end.into());
         let mut sequence = Sequence::new(segment.base, bytes.start.into());
@@ -155,6 +157,8 @@ impl Log {
         };
         followed.map_err(failed)?;
         let epochs = self.check_epochs(&sequence);
+        // The digest costs a walk over more headers, so it is used only if the cheap checks cannot
+        // decide. It overrules the log's leader epochs, which may be the damaged side.
         if expected.digest.is_none() {
             epochs.map_err(failed)?;
         } else if expected.has_gaps
@@ -241,6 +245,7 @@ impl Segment {
             let whole = (state.size_bytes, state.digest);
             (state.version(), spacing, before.unwrap_or_default(), after.unwrap_or(whole))
         };
+        // The new marks come from the file, so they are kept only if the whole walk matches.
         let (mut marks, mut marked) = (Vec::new(), start);
         for found in Scan::new(self.file(disk, Kind::Log)?, start.into(), end.into()) {
             let found = found.map_err(|failure| self.scan_failed(disk, failure))?;
@@ -252,6 +257,7 @@ impl Segment {
         }
         compare_digests(start, digest, expected).map_err(|it| self.scan_failed(disk, it))?;
         let mut state = self.state.lock();
+        // After a truncation, their positions may belong to other batches.
         if state.version() == version {
             state.marks.extend(marks);
         }
@@ -304,6 +310,7 @@ impl VerifiedScan {
     /// Includes the batches that were appended since the walk started.
     pub(crate) fn extend(&mut self, log: &Log) -> Result<(), LogError> {
         let expected = log.expected(&self.segment);
+        // After `expected`, so that it cannot describe the segment after a truncation.
         log.check_unchanged(&self.segment, self.expected.version)?;
         let file = self.segment.file(&log.disk, Kind::Log)?;
         self.scan = Scan::new(file, self.scan.position(), expected.size_bytes.into());
@@ -328,6 +335,7 @@ impl VerifiedScan {
             Ok(None)
         });
         next.or_else(|failure| {
+            // A concurrent truncation looks like damage, so it is ruled out before the mark.
             log.check_unchanged(segment, expected.version)?;
             Err(segment.blame(&log.disk, segment.scan_failed(&log.disk, failure)))
         })

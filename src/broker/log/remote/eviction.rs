@@ -111,6 +111,7 @@ impl Log {
         let is_deleted =
             |state: &State| state.evicted().is_some() && state.evicted_to < incarnation;
         let is_news = |state: &State| is_deleted(state) || state.newest_copy < incarnation;
+        // Most calls change nothing, and then need no write lock.
         if !is_news(&self.state.read()) {
             return false;
         }
@@ -157,6 +158,9 @@ impl Log {
     ) -> Result<u64, LogError> {
         let _files = self.lock_files();
         self.check_open()?;
+        // The same epoch at the copy's last offset proves that it has this log's records. A copy of
+        // an earlier incarnation is deleted. In a compacted log, an evicted value would outlive its
+        // tombstone.
         if self.epoch_at(copy.end.plus(-1)) != Some(copy.last_epoch)
             || self.evicted_incarnation() > Some(copy.incarnation)
             || self.state.read().newest_copy > copy.incarnation
@@ -164,6 +168,7 @@ impl Log {
         {
             return Ok(0);
         }
+        // Offsets that were evicted to a deleted copy must not pass for part of this one.
         self.forget_copies_before(copy.incarnation);
         let below = copy.end.min(high_watermark);
         let covers_active = || {
@@ -172,6 +177,7 @@ impl Log {
         };
         if covers_active() {
             let appender = self.appender();
+            // An append may have come in during the wait for the lock.
             if covers_active() {
                 appender.roll(below, now_ms)?;
             }
@@ -189,6 +195,7 @@ impl Log {
         if self.recovery_point() <= base {
             self.flush()?;
         }
+        // Once the earlier segments are gone, the producer state at `base` cannot be replayed.
         self.ensure_snapshot(base)?;
         {
             let mut state = self.state.write();

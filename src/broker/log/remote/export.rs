@@ -118,6 +118,8 @@ impl Log {
         high_watermark: Offset,
     ) -> Result<Option<Exported>, LogError> {
         let from = request.offsets.start;
+        // A copy reaches the high watermark. At the last stable offset, it could have half of a
+        // committed transaction whose other half has already replaced older values.
         let unstable = self.first_unstable_offset(high_watermark).filter(|_| !request.is_copy);
         let stable = unstable.unwrap_or(high_watermark);
         let until = request.offsets.end.min(stable).min(high_watermark);
@@ -190,6 +192,7 @@ impl Log {
         // Compaction may have removed the marker of an open transaction since.
         let may_be_stale =
             self.config().compact && at.producers.first_unstable_offset(offset).is_some();
+        // The same epoch before `offset` means the same history up to it.
         (!may_be_stale && self.epoch_at(offset.plus(-1)) == Some(at.last_epoch))
             .then_some(&at.producers)
     }
@@ -253,6 +256,7 @@ impl Log {
         max_bytes: u32,
         buffers: &SpareBuffers,
     ) -> Result<Run, LogError> {
+        // All extents are located first, so that one buffer of the right size takes them.
         let (mut extents, mut len_bytes, mut from) = (Vec::new(), 0u32, offsets.start);
         while from < offsets.end
             && let Some((segment, next_base, first)) = view.locate(self, from)?
@@ -282,6 +286,8 @@ impl Log {
             rest = later;
         }
         let mut end = headers.last().map_or(offsets.start, Header::next_offset);
+        // If no further batch starts within the range, the rest is a gap that belongs to this run.
+        // Damaged offsets must not pass for a gap.
         if end < offsets.end && self.damage_at(end).is_none() {
             let next = view.locate(self, end)?.map(|(.., next)| next.batch.base_offset);
             if next.is_none_or(|next| next >= offsets.end) {
@@ -319,6 +325,7 @@ impl Log {
         }
         let bytes = extent.position..extent.position + extent.len_bytes;
         let file = segment.file(disk, Kind::Log)?;
+        // No CRC covers the last batch's base offset, so the next header must confirm it.
         let scan = Scan::new(file, bytes.end.into(), expected.size_bytes.into());
         self.confirm_sequence(segment, &expected, sequence, scan, bytes)
     }

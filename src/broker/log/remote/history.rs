@@ -183,6 +183,8 @@ impl Log {
             };
             history.epochs.truncate_from_start(history.start);
             history.epochs.truncate_from_end(history.end);
+            // The file is read without a lock. If an eviction or a truncation has moved the local
+            // start meanwhile, the version differs and the loop repeats.
             let producers = self.snapshot_at(history.end);
             self.check_open()?;
             let state = self.state.read();
@@ -209,6 +211,7 @@ impl Log {
     /// If the disk fails or the log is closed.
     pub fn install_history(&self, history: &History) -> Result<(), LogError> {
         let _critical = self.disk.critical()?;
+        // At the start, not the end: after a crash here, the evicted offsets must not look deleted.
         self.truncate_fully_and_start_at(history.start)?;
         if self.mirror_epochs() == MirrorEpochs::NONE {
             self.set_mirror_epochs(history.mirror)?;
@@ -287,11 +290,14 @@ impl Log {
             std::mem::replace(&mut state.segments, vec![Arc::clone(&segment)])
         };
         self.epochs_dirty.store(true, Ordering::Release);
+        // Otherwise a replay after a crash could write the former batches again.
         disk.discard_journaled(&self.name, ALL_SEGMENTS, || Ok(()))?;
         self.lower_checkpoints(start)?;
         disk.lower(&disk.recovery_points, &self.key, Offset::ZERO)?;
         disk.lower(&disk.log_starts, &self.key, start)?;
         old.iter().try_for_each(|old| old.remove_files(disk))?;
+        // Both arms sync the directory, so the removals and the snapshot are durable before the
+        // manifest commits the new start.
         let sync = || disk.run(Operation::Sync, name, |dir| dir.sync_dir(name));
         match &snapshot {
             Some(bytes) => disk.replace(&path(name, end, ".snapshot"), bytes)?,

@@ -27,7 +27,9 @@ impl SpareBuffers {
         }
         let mut spare = self.0.lock();
         let reused = spare.buffers.pop();
+        // The buffers form a stack, so its lowest height shows how many were not needed.
         spare.unused = spare.unused.min(spare.buffers.len());
+        // Allocating or freeing a large buffer is slow, so it happens outside the lock.
         drop(spare);
         let reused = reused.filter(|buffer| buffer.capacity() >= len);
         let mut buffer = reused.unwrap_or_else(|| vec![0; len.max(max_len)]);

@@ -123,7 +123,7 @@ impl<E: IndexEntry> SparseIndex<E> {
         self.last
     }
 
-    /// Adds an entry; true where enough wait that they should be written.
+    /// Adds an entry. Returns whether enough are pending to be worth a write.
     pub(crate) fn push(&mut self, entry: E) -> bool {
         self.pending.push(entry);
         self.last = Some(entry);
@@ -166,6 +166,7 @@ impl<E: IndexEntry> SparseIndex<E> {
         let kept = self.pending.iter().take_while(|entry| keep(entry)).count();
         self.pending.truncate(kept);
         self.last = self.pending.last().copied();
+        // Pending entries follow the file's, so if one of them stays, the whole file does.
         if kept > 0 || self.written == 0 {
             return Ok(true);
         }
@@ -179,6 +180,7 @@ impl<E: IndexEntry> SparseIndex<E> {
     /// Searches memory for the last entry that satisfies `below`, which must hold for a prefix of
     /// the entries.
     pub(crate) fn search(&self, below: impl Fn(&E) -> bool) -> Search<E> {
+        // `last` is known even if nothing is pending, so a search at the tail reads no file.
         if let Some(last) = self.last.filter(&below) {
             return Search::Done(Some((self.len() - 1, last)));
         }
@@ -225,6 +227,7 @@ pub(crate) fn last_in_file<E: IndexEntry>(
     let (mut low, mut high, mut last) = (0, count, None);
     let mut hint = hint.filter(|hint| *hint < count);
     while low < high {
+        // A binary search by single entries, until one read covers the remaining range.
         let (first, wanted) = match hint.take() {
             Some(hint) => (hint, BLOCK_ENTRIES.min(high - hint)),
             None if high - low <= BLOCK_ENTRIES => (low, high - low),

@@ -80,6 +80,7 @@ impl OnMiss for Disk {
     type Error = LogError;
 
     fn by_offset(&self, segment: &Segment, offset: Offset) -> Result<Option<Located>, LogError> {
+        // Read first, so that a batch that is truncated during the lookup is not cached.
         let truncations = segment.state.lock().positions.truncations();
         let Some(found) = segment.locate(self, offset)? else { return Ok(None) };
         segment.cache(self, &found, None, truncations);
@@ -157,6 +158,7 @@ impl Segment {
         let end = if visible <= limit {
             visible
         } else if first.end() >= limit {
+            // The first batch passed the check above, so it is returned even if it is too large.
             first.end()
         } else {
             let cached = self.state.lock().positions.by_position(limit);
@@ -176,6 +178,7 @@ impl Segment {
 
     /// Caches a batch that a read had to find in the file.
     fn cache(&self, disk: &Disk, found: &Found, index_entry: Option<u32>, truncations: u32) {
+        // `first_batch` reports every cached batch as having records.
         if found.header.count == 0 {
             return;
         }
@@ -261,6 +264,7 @@ impl Segment {
         mut scan: Scan,
         matches: impl Fn(&Found) -> bool,
     ) -> Result<Option<Found>, LogError> {
+        // A failure ends the search too, so that it is not mistaken for a missing batch.
         let found = scan.find(|found| found.as_ref().map_or(true, &matches));
         found.transpose().map_err(|e| self.scan_failed(disk, e))
     }
@@ -286,6 +290,7 @@ impl Segment {
         let below = |it: &OffsetEntry| below(it) && (version.is_some() || it.position < size_bytes);
         let found = self.search(disk, Kind::Index, |it| &it.offsets, hint, below)?;
         let Some((number, entry)) = found else { return Ok(None) };
+        // The index has no checksum, so the batch must confirm the entry.
         let mut scan = self.scan(disk, entry.position)?;
         match scan.peek() {
             Ok(found) if found.header.last_offset() == self.absolute(entry.relative) => {
@@ -308,6 +313,7 @@ impl Segment {
         hint: Option<u32>,
         below: impl Fn(&E) -> bool,
     ) -> Result<Option<(u32, E)>, LogError> {
+        // Both under one lock: a failed read may reject only the index that was searched.
         let (search, version) = {
             let state = self.state.lock();
             (state.bad_index.is_none().then(|| index(&state).search(&below)), state.version())

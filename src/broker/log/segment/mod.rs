@@ -173,9 +173,9 @@ impl Segment {
         }
     }
 
-    /// A segment that was closed in order: its files are taken at their word.
+    /// Opens a cleanly closed segment without validating its files.
     ///
-    /// None where an index cannot be right, so that the segment must be scanned.
+    /// `None` if an index cannot be right. The segment must then be scanned.
     pub(crate) fn open(
         disk: &Disk,
         log: &Arc<str>,
@@ -208,6 +208,7 @@ impl Segment {
         state.max_timestamp =
             state.times.last().map(|last| (last.timestamp_ms, segment.absolute(last.relative)));
         state.txns = TxnIndex::unchecked((aborted / txn_index::ENTRY_BYTES as u64) as u32);
+        // A clamped entry has lost its offset, so the batch itself must supply it.
         let is_clamped = state.times.last().is_some_and(|last| last.relative == RELATIVE_MAX);
         state.max_timestamp.take_if(|_| is_clamped);
         *segment.state.lock() = state;
@@ -329,7 +330,7 @@ impl Segment {
         Some(self.with_buffer(Kind::Log, file))
     }
 
-    /// Opens none of its files from now on. Who has one open goes on reading.
+    /// Opens no more files. A reader that has one open can continue.
     pub(crate) fn retire(&self, disk: &Disk) {
         *self.access.write() = Access::Retired;
         disk.forget(self.id);
@@ -375,8 +376,8 @@ impl Segment {
         self.state.lock().max_timestamp
     }
 
-    /// How old the newest record is. Where none has a time, their age counts from the first look at
-    /// them, after a restart anew.
+    /// The age of the newest record. If none has a timestamp, it counts from the first call since
+    /// the last append or restart.
     pub(crate) fn age_ms(&self, now_ms: i64) -> Option<i64> {
         let mut state = self.state.lock();
         let (newest_ms, _) = state.max_timestamp?;
@@ -418,7 +419,7 @@ impl Segment {
         Ok(timestamp)
     }
 
-    /// Whether another batch would not find room in the indexes.
+    /// Whether the indexes lack the capacity for another batch.
     pub(crate) fn indexes_full(&self, limits: IndexLimits) -> bool {
         let state = self.state.lock();
         let max = u64::from(limits.max_bytes);
@@ -457,8 +458,8 @@ impl Segment {
         if error.is_no_space() { roll_back().err().unwrap_or(error) } else { error }
     }
 
-    /// Takes in a batch that has been written at the end. True where index entries wait for
-    /// [`Self::write_indexes`].
+    /// Makes the batch that was written at the end visible. Returns whether enough index entries
+    /// are pending for [`Self::write_indexes`].
     pub(crate) fn publish(&self, header: &Header, limits: IndexLimits) -> bool {
         let mut state = self.state.lock();
         let state = &mut *state;
@@ -566,7 +567,7 @@ impl Segment {
         Ok(Scan::new(self.file(disk, Kind::Log)?, u64::from(position), end))
     }
 
-    /// Readers that begin now get no further than `position`; [`Self::truncate`] follows.
+    /// Limits new reads to `position`. [`Self::truncate`] must follow.
     pub(crate) fn shrink(&self, position: u32) {
         let mut state = self.state.lock();
         if position < state.size_bytes {
@@ -578,7 +579,7 @@ impl Segment {
         state.positions.handle_truncation();
     }
 
-    /// Cuts everything from `position` on; `offset` is the first that goes.
+    /// Removes the batches from `position` on. `offset` is the first removed offset.
     pub(crate) fn truncate(
         &self,
         disk: &Disk,
@@ -590,10 +591,12 @@ impl Segment {
         let index = self.file(disk, Kind::Index)?;
         let times = self.file(disk, Kind::TimeIndex)?;
         self.shrink(position);
+        // Truncating an index does I/O, so it works on copies, outside the lock.
         let (mut offsets, mut time_entries, former_bytes) = {
             let state = self.state.lock();
             (state.offsets.clone(), state.times.clone(), state.shrunk_from.unwrap_or(position))
         };
+        // The digest needs the removed headers, so they are read before the file shrinks.
         let removed: Option<Digest> =
             Scan::new(Arc::clone(&log), position.into(), former_bytes.into())
                 .map(|found| found.ok().map(|found| batch_hash(found.position, &found.header)))
@@ -625,6 +628,7 @@ impl Segment {
         let mut state = self.state.lock();
         state.digest -= removed.unwrap_or_default();
         state.lacks_digest |= removed.is_none() || rescanned.is_err() || state.damage.is_some();
+        // Last, because this makes the digest and the version valid again.
         state.shrunk_from = None;
         rescanned.map(drop)
     }

@@ -87,6 +87,7 @@ impl Positions {
     /// Adds the batch that was appended at `position`.
     pub(crate) fn push(&mut self, header: &Header, position: u32) {
         if header.count == 0 {
+            // An empty batch is never cached, and skipping it would leave a hole in `newest`.
             return self.newest.clear();
         }
         if self.newest.len() == self.capacity() {
@@ -139,6 +140,7 @@ impl Positions {
     /// Doubles the number of newest batches that are cached, if the directory's budget allows.
     pub(crate) fn widen(&mut self, budget: &PositionBudget) {
         let more = self.capacity();
+        // If the cache is not full, its size did not cause the miss.
         if self.newest.len() < more || more >= NEWEST_MAX {
             return;
         }

@@ -36,6 +36,7 @@ impl Log {
             let state = self.state.read();
             state.segments[state.segment_at(offset)..].to_vec()
         };
+        // Checked without the writer's locks, because this rarely finds anything.
         if !segments_from(offset).iter().any(|segment| segment.is_detached(disk)) {
             return Ok(());
         }
@@ -67,6 +68,7 @@ impl Segment {
     }
 
     fn reattach(&self, disk: &Disk) -> Result<(), LogError> {
+        // The copy reads the raw file, which lacks the buffered batches.
         self.write_buffer(disk)?;
         // Exclusive, so that no reader caches a handle of a replaced file.
         let access = self.access.write();
@@ -83,6 +85,7 @@ impl Segment {
                 }
                 continue;
             }
+            // Another program's file may have the name now. It is kept instead of overwritten.
             disk.quarantine(&path)?;
             let restored = disk.run(Operation::Rename, &path, |dir| {
                 dir.rename(&temporary, &path)?;

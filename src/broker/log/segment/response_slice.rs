@@ -85,11 +85,13 @@ impl ResponseSlice {
 
     /// A truncation may explain wrong bytes here, so it is the client's next fetch that marks them.
     fn check_until(&self, file: &Arc<dyn File>, end: u64) -> io::Result<()> {
+        // Whole batches are checked, so an earlier read may have covered this one already.
         let start = self.checked.load(Ordering::Relaxed);
         let mut scan =
             Scan::new(Arc::clone(file), start, self.position + u64::from(self.len_bytes));
         let mut sequence = Sequence::new(self.segment.base, start);
         let failed = |failure| {
+            // Otherwise the next fetch could skip verification again, and miss the damage.
             self.segment.state.lock().recent = Default::default();
             io::Error::new(
                 io::ErrorKind::UnexpectedEof,
@@ -117,6 +119,7 @@ impl ResponseSlice {
 
     /// The pinned descriptor and the slice's position in its file, for `sendfile`.
     pub fn descriptor(&self) -> Option<(BorrowedFd<'_>, u64)> {
+        // `sendfile` bypasses the write buffer, so every batch must be in the file.
         let (file, _) = self.pinned.as_ref().filter(|_| self.is_in_file)?;
         Some((file.descriptor()?, self.position))
     }

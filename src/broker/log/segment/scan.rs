@@ -17,7 +17,7 @@ const BATCHES_BYTES: usize = 128 << 10;
 
 /// A larger batch gets a buffer only after its CRC has shown that its length is right.
 const UNCHECKED_MAX_BYTES: usize = 4 << 20;
-/// Where the part of a batch starts that its CRC covers.
+/// The position within a batch of the first byte that its CRC covers.
 const CRC_START: usize = 21;
 
 thread_local! {
@@ -119,6 +119,7 @@ impl Scan {
         if position < buffered.start || position + len as u64 > buffered.end {
             let wanted =
                 len.max(self.read_ahead_end.saturating_sub(position).min(ahead as u64) as usize);
+            // The buffered start of the range moves to the front, so that it is not read twice.
             let kept = if buffered.contains(&position) { buffered.end - position } else { 0 };
             let (from, kept) = (position + kept, kept as usize);
             let tail = self.buffered_bytes - kept..self.buffered_bytes;
@@ -128,6 +129,7 @@ impl Scan {
             } else {
                 self.buffer.copy_within(tail, 0);
             }
+            // The buffer counts as empty until the read succeeds, because its bytes have moved.
             (self.buffered_at, self.buffered_bytes) = (position, 0);
             let read = self.file.read_at(from, &mut self.buffer[kept..wanted]);
             let read = kept + read.map_err(ScanFailure::Io)?;
@@ -169,6 +171,7 @@ impl Scan {
         if let Some(batch) = buffered.get(..header.size_bytes()) {
             return header.check_crc(batch).map_err(|error| damaged(error.into()));
         }
+        // The length field may be damaged, so it must not decide the size of a buffer.
         let mut crc = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
         crc.update(&buffered[CRC_START..]);
         let end = position + header.size_bytes() as u64;
@@ -179,7 +182,7 @@ impl Scan {
         if stored == computed { Ok(()) } else { Err(damaged(Damage::Crc { stored, computed })) }
     }
 
-    /// The next batch whole, its CRC checked; none at the end.
+    /// The next whole batch, after checking its CRC. `None` at the end.
     pub(crate) fn next_batch(&mut self) -> Result<Option<(Found, &[u8])>, ScanFailure> {
         if self.position >= self.end || self.failed {
             return Ok(None);

@@ -107,6 +107,7 @@ impl Segment {
         let position = (self.aborted_count() * ENTRY_BYTES) as u64;
         file.write_at(position, &mut [IoSlice::new(&encode(&[txn]))])
             .map_err(|e| disk.failed(Operation::Write, &self.path(Kind::TxnIndex), e))?;
+        // After the write, because readers expect every counted entry in the file.
         self.state.lock().txns.push(&txn);
         Ok(())
     }
@@ -140,6 +141,7 @@ impl Segment {
     /// All entries. Fails like [`Self::aborted_chunk`].
     pub(crate) fn aborted(&self, disk: &Disk) -> Result<Vec<AbortedTxn>, LogError> {
         let mut all = Vec::new();
+        // At least one chunk, so that an unverified index fails even if it is empty.
         for chunk in 0..self.aborted_count().div_ceil(CHUNK_ENTRIES).max(1) {
             all.extend(self.aborted_chunk(disk, chunk)?);
         }
@@ -181,6 +183,8 @@ impl Segment {
             loaded.push(digest(first, &entries));
         }
         let txns = &mut self.state.lock().txns;
+        // `chunks` has the hashes of the entries that were appended since the segment was opened.
+        // If a concurrent reader has added the loaded ones, `unloaded` is 0.
         if txns.unloaded > 0 && txns.chunks.iter().chain(&loaded).sum::<Digest>() == txns.digest {
             txns.chunks.iter_mut().zip(loaded).for_each(|(chunk, loaded)| *chunk += loaded);
             txns.unloaded = 0;
@@ -211,6 +215,7 @@ impl Segment {
         let (found, index) = (digest(0, &all), TxnIndex::of(&all[..kept]));
         {
             let txns = &mut self.state.lock().txns;
+            // The new digest comes from the file, so it would hide damage that is not noted now.
             let is_wrong = txns.trust == Trust::Verified && found != txns.digest;
             let trust = if is_wrong { Trust::Wrong } else { txns.trust };
             *txns = TxnIndex { trust, end: Some(offset), ..index };

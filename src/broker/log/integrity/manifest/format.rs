@@ -71,6 +71,7 @@ impl Manifest {
 
     pub(super) fn encode(&self, generation: u64) -> Vec<u8> {
         let mut out = Vec::new();
+        // Without arrival times, the format stays the one that release 0.5.0 reads.
         out.put_u16(if self.arrivals.is_empty() { VERSION } else { VERSION_WITH_ARRIVALS });
         out.put_u64(generation);
         out.put_u128(self.topic_id.0.as_u128());
@@ -140,6 +141,7 @@ impl Manifest {
         if version == VERSION_WITH_ARRIVALS {
             manifest.arrivals = Arrivals::decode(rest)?;
         }
+        // The evicted range has no flag: it is present if bytes remain.
         if rest.has_remaining() {
             (manifest.evicted_below, manifest.evicted_to) =
                 (offset(rest)?, rest.try_get_u64().ok()?);

@@ -46,9 +46,11 @@ pub(crate) struct Loaded {
 impl Loaded {
     /// Changes nothing. `entries` are those of the log's directory.
     pub(crate) fn read(dir: &dyn Dir, log: &str, entries: &[Entry]) -> Self {
+        // Stamps are ordered by their generation first.
         let stamp = stamps(entries).max();
         let unusable = |problem: String| Self { problem: Some(problem), stamp, ..Self::default() };
         if !entries.iter().any(|entry| entry.name == MANIFEST) {
+            // Only a stamp shows that the log ever had a manifest.
             return stamp.map_or_else(Self::default, |_| unusable("it is missing".into()));
         }
         match read_all(dir, &format!("{log}/{MANIFEST}")).map(|bytes| Manifest::decode(&bytes)) {
@@ -58,6 +60,7 @@ impl Loaded {
                 Self { restored_end: Some(older.end), ..unusable("it is an older copy".into()) }
             }
             Ok(Some((manifest, generation))) => {
+                // The stamp on disk is behind if a crash followed the manifest's write.
                 let stamp = Some(manifest.stamp(generation));
                 Self { manifest: Some(manifest), stamp, ..Self::default() }
             }
@@ -142,6 +145,7 @@ impl ManifestFile {
         build: impl FnOnce() -> Manifest,
     ) -> Result<(), LogError> {
         let mut stamps = self.stamps.lock();
+        // Cleared before `build`, so that a concurrent change marks the manifest stale again.
         self.is_stale.store(false, Ordering::Release);
         let manifest = build();
         let stamp = stamps.next(&manifest);
@@ -149,6 +153,7 @@ impl ManifestFile {
             disk.replace(&format!("{log}/{MANIFEST}"), &manifest.encode(stamp.generation));
         let written = written.and_then(|()| {
             self.exists.store(true, Ordering::Release);
+            // Only now: a stamp that is ahead would make the manifest look like an older copy.
             stamps.advance(disk, log, stamp)
         });
         written.inspect_err(|_| self.is_stale.store(true, Ordering::Release))
@@ -179,6 +184,7 @@ impl Log {
             return empty;
         }
         let end = if is_closing { state.log_end_offset } else { state.recovery_point };
+        // A summary must stay true, so only a segment that is closed and fully synced gets one.
         let final_end = if is_closing { end } else { end.min(state.active().base) };
         let segments = state.spans().take_while(|(segment, _)| segment.base < end);
         let segments = segments.map(|(segment, next)| Listed {
@@ -288,6 +294,7 @@ pub(crate) fn inspect(
         } else if listed.is_damaged {
             problems.push(format!("{name} is recorded as damaged, with {offsets}"));
         }
+        // After a crash, the last listed segment may have grown beyond its summary.
         if is_clean || next.is_some() || exists(&file(end)) {
             summaries.extend(listed.summary.map(|summary| (listed.base, summary)));
         }

@@ -35,6 +35,8 @@ impl Patch {
                 None => return Err(PatchError::Differs),
             }
         }
+        // Without intact headers, nothing shows which batches to skip. If the original digest is
+        // known, `commit` still compares it.
         if self.original.as_ref().is_none_or(|original| original.bases.is_none()) {
             return self.append(batches);
         }

@@ -86,6 +86,8 @@ impl LiveScan {
     }
 
     pub fn push(&mut self, batch: &Batch) -> Result<(), Damage> {
+        // The range takes no more keys, but the scan continues: later records may supersede those
+        // that it has.
         if self.free_bytes == 0 {
             self.range.end = self.range.end.min(batch.base_offset());
         }
@@ -106,6 +108,7 @@ impl LiveScan {
                 self.keys.insert(key[..].into(), Versions::default());
             }
             let Some(committed) = self.keys.get_mut(&*key) else { continue };
+            // A transaction's records supersede others only once its commit marker is scanned.
             let versions = match &mut open {
                 Some(open) => open.keys.entry(key[..].into()).or_default(),
                 None => committed,
@@ -160,6 +163,7 @@ impl LiveRecords {
         let producer = batch.producer_id();
         let next = self.outcomes.range((producer, batch.base_offset())..).next();
         let marker = next.filter(|((id, _), _)| *id == producer && batch.is_transactional());
+        // Markers stay, and so do the batches of a transaction whose outcome is unknown.
         if batch.is_control() || batch.is_transactional() && marker.is_none() {
             return Ok(Some(batch.bytes().clone()));
         }

@@ -109,12 +109,14 @@ impl Log {
         replay.advance_to(old.base)?;
         let producers = replay.producers;
         let epochs = self.state.read().epochs.clone();
+        // The survey reads the whole file, so it runs without the lock. `place` detects a change.
         drop(files);
         let Survey { file, intact_parts, runs, missing } = self.survey(&old, end)?;
         old.state.lock().intact_parts = intact_parts;
         if self.patching.swap(true, Ordering::AcqRel) {
             return Err(PatchError::Busy);
         }
+        // Nothing may fail from here on: only dropping the `Patch` clears `patching`.
         let deleted_end = self.log_start_offset().clamp(missing.start, missing.end);
         Ok(Patch {
             log: Arc::clone(self),
@@ -153,6 +155,7 @@ impl Log {
             span.filter(|(it, _)| it.damage().is_some()).ok_or(PatchError::Outdated)?;
         let (old, is_active) = (Arc::clone(old), Arc::ptr_eq(old, state.active()));
         drop(state);
+        // Only a closed segment can be swapped. Appends continue in the new one.
         if is_active {
             appender.roll(end, now_ms)?;
         }
@@ -172,6 +175,7 @@ impl Patch {
     /// Adds ascending batches of another replica, and skips those outside [`Self::missing`]. After
     /// [`PatchError::Invalid`], none was added and the patch remains usable.
     pub fn append(&mut self, batches: &[Bytes]) -> Result<(), PatchError> {
+        // All batches are validated before the first is written, so a bad one adds nothing.
         let (mut accepted, mut expected) = (Vec::new(), self.written_end.max(self.prefix_end));
         for bytes in batches {
             let header = header::parse(bytes)?;
@@ -180,6 +184,7 @@ impl Patch {
                 return Err(Damage::Torn.into());
             }
             header.check_crc(bytes).map_err(Damage::from)?;
+            // Replicas roll at different offsets, so the source's empty batches need not fit here.
             let is_padding = header.count == 0 && (found < expected || next > self.missing.end);
             if next <= self.missing.start
                 || found >= self.missing.end
@@ -227,6 +232,7 @@ impl Patch {
         self.copy_own(self.written_end..self.prefix_end)?;
         self.close_deleted(self.missing.end)?;
         self.copy_own(self.missing.end..self.end)?;
+        // After a crash, the last batch shows which range the swap replaces.
         self.pad_to(self.end)?;
         if self.original.as_ref().is_some_and(|original| original.digest != self.digest) {
             return Err(PatchError::Differs);
@@ -234,6 +240,7 @@ impl Patch {
         let output = self.output.take().expect("a damaged range is not empty");
         let (fresh, files) = output.finish(&self.aborted)?;
         if !self.producers.is_known() {
+            // Without the open transactions at its start, the new index may lack entries.
             fresh.forget_aborts();
         }
         let (log, base) = (&*self.log, self.old.base);
@@ -242,13 +249,16 @@ impl Patch {
             log.remove_snapshots_up_to(base)?;
         }
         let _files = log.lock_files();
+        // The lock excludes truncations and removals, so the index stays valid until the swap.
         let at = self.place()?;
         let _critical = log.disk.critical()?;
+        // The journal has batches of the old file, which must not be replayed into the new one.
         log.disk.discard_journaled(&log.name, self.end, || Ok(()))?;
         // The source may have compacted less.
         log.disk.lower(&log.disk.cleaner_points, &log.key, base)?;
         self.invalidate_later_aborts(at)?;
         log.swap_segments(at..at + 1, (fresh, files), PATCH)?;
+        // The damage may have left the producer state unknown.
         log.restore_producers()?;
         log.disk.report_damage(&log.name);
         Ok(())
@@ -325,6 +335,7 @@ impl Patch {
         let oldest = later.map_or(oldest, |found| oldest.min(found.header.leader_epoch));
         (header.base_offset, header.leader_epoch) =
             (offset, self.epochs.of(offset).unwrap_or(oldest));
+        // The CRC covers neither field, so it stays valid.
         let fixed = header.encode();
         self.write([&fixed[..], &batch[fixed.len()..]].concat().into())
     }
@@ -355,6 +366,7 @@ impl Patch {
         if self.written_bytes <= self.reserved_bytes {
             return Ok(());
         }
+        // Also a chance to stop early if the segment has left the log.
         self.place()?;
         let disk = &self.log.disk;
         let usable_bytes = self.log.usable_bytes()?;
@@ -372,12 +384,14 @@ impl Drop for Patch {
     fn drop(&mut self) {
         let log = &self.log;
         let files = (self.written_bytes > 0).then(|| log.lock_files());
+        // The name of a closed log may belong to another log. After a commit, no file is left.
         if files.is_some() && log.check_open().is_ok() {
             for file in Kind::ALL.map(|kind| self.old.path(kind) + PATCH) {
                 // A failure takes the directory offline, which logs it.
                 drop(log.disk.run(Operation::Remove, &file, |dir| dir.remove_file(&file)));
             }
         }
+        // Last, because the next patch may use the same file names.
         log.patching.store(false, Ordering::Release);
     }
 }

@@ -29,6 +29,7 @@ impl Patch {
         let offsets = offsets.start.max(self.missing.start)..offsets.end.min(self.missing.end);
         let (mut lost, mut from) = (Vec::new(), offsets.start);
         let intact = self.runs_in(&offsets).into_iter().map(|run| run.offsets);
+        // The empty range at the end closes the gap after the last run.
         for intact in intact.chain(std::iter::once(offsets.end..offsets.end)) {
             if from < intact.start {
                 self.close_gap(from..intact.start)?;
@@ -122,6 +123,7 @@ impl Patch {
             let is_same = |it: Option<ActiveProducer>| {
                 it.and_then(|it| it.txn_first_offset).is_some_and(|start| Some(start) <= first)
             };
+            // A transaction that is still open after the gap has not lost its marker.
             if is_same(at_end.as_ref().and_then(|it| it.find(id))) || is_same(self.log.producer(id))
             {
                 continue;
@@ -134,10 +136,13 @@ impl Patch {
             let committed = match abort {
                 Some(txn) if txn.last_offset >= gap.end => continue,
                 Some(_) => Some(false),
+                // It ended in this segment, and the verified index has no abort for it.
                 None => (aborted.is_some() && at_end.is_some()).then_some(true),
             };
             interrupted.push(Interrupted { producer, committed });
         }
+        // The gap may have too few offsets for all markers. Known aborts come first, then the
+        // producer that the bad header names, then those without later batches.
         interrupted.sort_by_key(|it| {
             let id = it.producer.producer_id;
             let is_named = lost.is_some_and(|header| header.producer_id == id);

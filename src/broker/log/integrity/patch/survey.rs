@@ -54,6 +54,7 @@ impl Log {
     /// Reads the whole file of a damaged segment that ends at `end`.
     pub(crate) fn survey(&self, segment: &Segment, end: Offset) -> Result<Survey, LogError> {
         let summary = segment.summary().filter(|summary| summary.end == end);
+        // The file is opened by name, which bypasses the write buffer.
         segment.write_buffer(&self.disk)?;
         let file = SuspectFile::open(&self.disk, segment.path(Kind::Log))?;
         // The name of a closed log may belong to another log.
@@ -132,7 +133,9 @@ fn find_runs(file: &Arc<SuspectFile>, mut offsets: Range<Offset>, epochs: &Epoch
         let mut marks = vec![run.end_mark()];
         let bad = extend(&mut run, &mut marks, file, offsets.end, epochs);
         if !run.bytes.is_empty() {
+            // Later runs must not overlap this one.
             offsets.start = run.offsets.end;
+            // `extend` may have taken its last batch back, after it added a mark for it.
             marks.retain(|mark| mark.position < run.bytes.end);
             marks.push(run.end_mark());
             run.marks = marks;
