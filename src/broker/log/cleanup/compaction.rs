@@ -504,8 +504,8 @@ impl Compaction {
 
 impl Group {
     fn new(segments: Range<usize>, output: Output) -> Self {
-        let (at, aborted) = (segments.start, BTreeMap::new());
-        Self { segments, at, source: None, output, waiting: None, aborted }
+        let at = segments.start;
+        Self { segments, at, source: None, output, waiting: None, aborted: BTreeMap::new() }
     }
 
     /// Filters the next batches into the output. Returns the bytes read.

@@ -100,7 +100,8 @@ impl Log {
         if modified_ms.is_some_and(|modified_ms| modified_ms < cutoff_ms) {
             return Ok(None);
         }
-        let (mut scan, mut newest_ms) = (VerifiedScan::open(self, segment)?, -1);
+        let mut scan = VerifiedScan::open(self, segment)?;
+        let mut newest_ms = -1;
         loop {
             let mut bytes = match scan.next_batch(self) {
                 Ok(Some((_, bytes))) => Bytes::copy_from_slice(bytes),

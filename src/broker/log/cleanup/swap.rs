@@ -93,8 +93,9 @@ pub(crate) fn complete(
         let logs = entries.iter().filter_map(|entry| entry.name.strip_suffix(".log"));
         let mut bases: Vec<Offset> =
             logs.filter_map(|stem| stem.parse().ok().map(Offset)).collect();
-        let end =
-            file.scan(0..file.len).try_fold(base, |_, it| it.map(|it| it.header.next_offset()));
+        let end = file
+            .scan(0..file.len)
+            .try_fold(base, |_, found| found.map(|found| found.header.next_offset()));
         file.is_unreadable(disk)?;
         // A damaged file must not remove further segments. It becomes a damaged range itself.
         let end = end.ok().filter(|end| bases.contains(end)).unwrap_or(base);

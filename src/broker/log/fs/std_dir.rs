@@ -78,7 +78,8 @@ impl StdDir {
 
 impl Dir for StdDir {
     fn open(&self, path: &str, open: Open) -> io::Result<Arc<dyn File>> {
-        let (mut options, path) = (fs::OpenOptions::new(), self.path(path));
+        let path = self.path(path);
+        let mut options = fs::OpenOptions::new();
         options.read(true).write(self.is_writable).mode(data_dir::FILE_MODE);
         options.create(open != Open::Existing).truncate(open == Open::Truncated);
         // Even with `relatime`, each read after an append would update the inode. Only a file's owner
@@ -448,7 +449,8 @@ impl File for StdFile {
 
     #[cfg(target_os = "linux")]
     fn read_cached_at(&self, position: u64, buffer: &mut [u8]) -> bool {
-        let (length, flags) = (buffer.len(), rustix::io::ReadWriteFlags::NOWAIT);
+        let length = buffer.len();
+        let flags = rustix::io::ReadWriteFlags::NOWAIT;
         match rustix::io::preadv2(&self.file, &mut [io::IoSliceMut::new(buffer)], position, flags) {
             // Such a file system cannot tell, and `is_cached` also assumes the best.
             Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => {

@@ -48,8 +48,8 @@ impl Audit {
         open: impl FnOnce() -> Result<VerifiedScan, LogError>,
     ) -> Result<Self, LogError> {
         let state = segment.state.lock();
-        let (version, offsets, times) =
-            (state.version(), state.offsets.written(), state.times.written());
+        let version = state.version();
+        let (offsets, times) = (state.offsets.written(), state.times.written());
         let TxnIndex { count, digest, trust, .. } = state.txns;
         drop(state);
         let read = |kind, entries: u32, entry_bytes: usize| {
@@ -67,7 +67,9 @@ impl Audit {
         ];
         let stored = read(Kind::TxnIndex, count, txn_index::ENTRY_BYTES)?;
         let stored = stored.and_then(|bytes| txn_index::decode(&bytes));
-        if stored.is_none_or(|it| trust == Trust::Verified && txn_index::digest(0, &it) != digest) {
+        if stored.is_none_or(|entries| {
+            trust == Trust::Verified && txn_index::digest(0, &entries) != digest
+        }) {
             segment.reject_derived(Kind::TxnIndex, version);
         }
         // After the files, so that it includes the batches of all their entries.
@@ -99,7 +101,8 @@ impl Audit {
     /// Verifies the remaining batches and applies the result.
     pub(crate) fn finish(mut self, log: &Log) -> Result<(), LogError> {
         while self.step(log)?.is_some() {}
-        let (segment, expected) = (Arc::clone(&self.scan.segment), self.scan.expected);
+        let segment = Arc::clone(&self.scan.segment);
+        let expected = self.scan.expected;
         let lacks_index = expected.digest.is_none()
             && self.indexes.needs_offset_index()
             && segment.state.lock().offsets.len() == 0;
@@ -120,7 +123,8 @@ impl Audit {
         let writer = writer.ok_or_else(|| LogError::Closed(Arc::clone(&log.name)))?;
         self.catch_up(log)?;
         // An abort marker may end a transaction that started in an earlier segment.
-        let is_usable = |it: &AbortReplay| self.knows_open_transactions || !it.has_abort_markers();
+        let is_usable =
+            |replay: &AbortReplay| self.knows_open_transactions || !replay.has_abort_markers();
         let needs_earlier_segments = self.aborts.as_ref().is_some_and(|it| !is_usable(it));
         if let Some(aborts) = self.aborts.filter(is_usable) {
             install_aborts(log, &segment, &aborts)?;
@@ -170,8 +174,11 @@ fn install_indexes(log: &Log, segment: &Segment, rebuilt: Segment) -> Result<(),
     let mut new = rebuilt.state.into_inner();
     let bad_index = {
         let mut state = segment.state.lock();
-        (state.digest, state.has_gaps, state.end) = (new.digest, new.has_gaps, new.end);
-        (state.lacks_digest, state.is_max_unconfirmed) = (false, false);
+        state.digest = new.digest;
+        state.has_gaps = new.has_gaps;
+        state.end = new.end;
+        state.lacks_digest = false;
+        state.is_max_unconfirmed = false;
         state.max_timestamp = new.max_timestamp;
         state.bad_index
     };
@@ -228,8 +235,8 @@ impl Log {
         let (first, mut producers) =
             (0..earlier.len()).rev().find_map(snapshot).unwrap_or_default();
         for segment in &earlier[first..] {
-            let (mut scan, mut replay) =
-                (VerifiedScan::open(self, segment)?, AbortReplay::after(producers));
+            let mut scan = VerifiedScan::open(self, segment)?;
+            let mut replay = AbortReplay::after(producers);
             while let Some((found, batch)) = scan.next_batch(self)? {
                 replay.push(&found.header, batch);
             }

@@ -51,8 +51,11 @@ impl Log {
         let file = segment.file(&self.disk, Kind::Log)?;
         let mut scan =
             Scan::new(Arc::clone(&file), marks[0].position, marks[marks.len() - 1].position);
-        let (mut digest, mut verified) = (marks[0].digest, Verified::default());
-        let (mut first, mut len_bytes, mut is_full) = (None::<Found>, 0_u32, false);
+        let mut digest = marks[0].digest;
+        let mut verified = Verified::default();
+        let mut first: Option<Found> = None;
+        let mut len_bytes = 0_u32;
+        let mut is_full = false;
         // The digest is known only at marks, so the scan starts at one and continues to the next,
         // even beyond the batches that it returns.
         for mark in &marks[1..] {
@@ -69,7 +72,9 @@ impl Log {
                     total_bytes <= limits.max_bytes || first.is_none() && limits.at_least_one;
                 is_full = !fits || end > limits.upper_bound;
                 if !is_full {
-                    (first, len_bytes, verified.end) = (first.or(Some(found)), total_bytes, end);
+                    first = first.or(Some(found));
+                    len_bytes = total_bytes;
+                    verified.end = end;
                     verified.has_transactions |= found.header.is_transactional();
                 }
             }

@@ -61,7 +61,8 @@ pub struct Inspection {
 /// # Errors
 /// If a directory cannot be listed.
 pub fn inspect_files(path: &Path) -> io::Result<Inspection> {
-    let (mut all, absolute) = (Inspection::default(), path.canonicalize()?);
+    let mut all = Inspection::default();
+    let absolute = path.canonicalize()?;
     let log = if absolute.is_file() { absolute.parent() } else { Some(&*absolute) };
     let log = log.and_then(|log| log.parent().zip(log.file_name()?.to_str()));
     let mut found = Vec::new();
@@ -183,7 +184,8 @@ impl Inspector {
         // Evicted offsets have no local files, and are not missing.
         let start =
             stamp.and_then(Stamp::evicted).map_or(start, |(evicted, _)| evicted.end.max(start));
-        let (is_clean, is_swapping) = (self.is_clean, has(".log.swap"));
+        let is_clean = self.is_clean;
+        let is_swapping = has(".log.swap");
         let is_final =
             |end: Option<Offset>| !is_swapping && (is_clean || end.is_some_and(|end| end < synced));
         self.decode(
@@ -197,7 +199,8 @@ impl Inspector {
         if let Some(first) = bases.first().filter(|it| is_clean && !has(MANIFEST) && **it > start) {
             self.report(log, missing(start, *first));
         }
-        let (mut end, mut producers) = (Some(start), Some(Producers::default()));
+        let mut end = Some(start);
+        let mut producers = Some(Producers::default());
         for (at, &base) in bases.iter().enumerate() {
             let next = bases.get(at + 1).copied();
             // All its records are deleted or evicted, so its state does not matter.
@@ -314,13 +317,14 @@ impl Inspector {
             [Kind::TimeIndex, Kind::TxnIndex].map(|it| self.read(&segment.path(it)));
         let offsets = read_all(&*self.dir, &segment.path(Kind::Index));
         let lacks_offsets = match summary {
-            Some(it) => {
-                offsets.map_or(0, |it| it.len()) / OffsetEntry::BYTES < it.offset_entries as usize
+            Some(summary) => {
+                offsets.map_or(0, |bytes| bytes.len()) / OffsetEntry::BYTES
+                    < summary.offset_entries as usize
             }
             None => offsets.is_err() && walked.indexes.needs_offset_index(),
         };
-        let newest = times.and_then(|it| {
-            it.as_chunks::<{ TimeEntry::BYTES }>().0.last().map(|last| TimeEntry::decode(last))
+        let newest = times.and_then(|bytes| {
+            bytes.as_chunks::<{ TimeEntry::BYTES }>().0.last().map(|last| TimeEntry::decode(last))
         });
         let lacks_times =
             newest.map(|it| it.timestamp_ms) != segment.max_timestamp().map(|it| it.0);

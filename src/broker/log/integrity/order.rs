@@ -63,7 +63,8 @@ impl<'a> Order<'a> {
                 return Err(Wrong::This(damage));
             }
         }
-        (self.follows_gap, self.end) = (base > self.end, header.next_offset());
+        self.follows_gap = base > self.end;
+        self.end = header.next_offset();
         (self.epoch_before, self.epoch) = (self.epoch, epoch);
         Ok(())
     }

@@ -78,7 +78,8 @@ impl RepairSource<'_> {
     /// About `max_bytes` of verified batches from the start of `range`, and the offset up to which
     /// they are complete. That is the start of `range` if the log lacks it.
     pub fn read(&self, range: Range<Offset>, max_bytes: u32) -> Result<(Bytes, Offset), LogError> {
-        let (disk, nothing) = (&self.log.disk, (Bytes::new(), range.start));
+        let disk = &self.log.disk;
+        let nothing = (Bytes::new(), range.start);
         let first = self.spans(&range)?.into_iter().next();
         let Some((segment, end)) = first.filter(|(it, _)| it.base <= range.start) else {
             return Ok(nothing);
@@ -125,15 +126,19 @@ impl RepairSource<'_> {
     fn spans(&self, range: &Range<Offset>) -> Result<Vec<(Arc<Segment>, Offset)>, LogError> {
         self.log.check_open()?;
         let state = self.log.state.read();
-        let spans =
-            state.spans().filter(|(it, end)| it.base.max(range.start) < range.end.min(*end));
+        let spans = state
+            .spans()
+            .filter(|(segment, end)| segment.base.max(range.start) < range.end.min(*end));
         Ok(spans.map(|(segment, end)| (Arc::clone(segment), end)).collect())
     }
 
     fn survey(&self, segment: &Arc<Segment>, end: Offset) -> Result<Arc<Surveyed>, LogError> {
-        let (weak, at_ms) = (Arc::downgrade(segment), self.now_ms);
-        let is_current = |it: &&Arc<Surveyed>| {
-            it.segment.ptr_eq(&weak) && it.end == end && it.at_ms.abs_diff(at_ms) < SURVEY_TTL_MS
+        let weak = Arc::downgrade(segment);
+        let at_ms = self.now_ms;
+        let is_current = |cached: &&Arc<Surveyed>| {
+            cached.segment.ptr_eq(&weak)
+                && cached.end == end
+                && cached.at_ms.abs_diff(at_ms) < SURVEY_TTL_MS
         };
         if let Some(surveyed) = self.surveys.0.lock().iter().find(is_current) {
             return Ok(Arc::clone(surveyed));
@@ -159,7 +164,8 @@ fn collect(
     range: &Range<Offset>,
     max_bytes: u32,
 ) -> Result<(Bytes, Offset), ScanFailure> {
-    let (mut records, mut next) = (Vec::new(), range.start);
+    let mut records = Vec::new();
+    let mut next = range.start;
     while records.len() < max_bytes as usize
         && next < range.end
         && let Some((found, bytes)) = scan.next_batch()?

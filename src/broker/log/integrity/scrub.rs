@@ -95,7 +95,8 @@ impl Scrub {
             directory.disk.check()?;
             let Some(log) = self.logs.front() else {
                 unless_no_space(directory.scrub_files())?;
-                (self.completed_ms, done.is_done) = (now_ms, true);
+                self.completed_ms = now_ms;
+                done.is_done = true;
                 break;
             };
             let Some(log) = log.upgrade() else {
@@ -181,7 +182,9 @@ impl Scrub {
 
     fn next_log(&mut self) {
         self.logs.pop_front();
-        (self.next, self.until, self.walk) = (Offset::ZERO, None, None);
+        self.next = Offset::ZERO;
+        self.until = None;
+        self.walk = None;
     }
 }
 

@@ -72,7 +72,8 @@ impl Log {
         let _files = self.lock_files();
         self.check_open()?;
         self.scrub_snapshots()?;
-        let (topic_id, mirror) = (self.topic_id(), self.mirror_epochs());
+        let topic_id = self.topic_id();
+        let mirror = self.mirror_epochs();
         if topic_id != TopicId::NONE {
             let text = encode_partition_metadata(topic_id);
             self.scrub_file(PARTITION_METADATA, decode_partition_metadata, &topic_id, &text)?;

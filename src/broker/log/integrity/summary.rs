@@ -113,9 +113,12 @@ impl Segment {
         } else if state.times.len() < summary.time_entries {
             state.bad_index = Some(Kind::TimeIndex);
         }
-        (state.size_bytes, state.end) = (summary.size_bytes, Some(summary.end));
-        (state.digest, state.has_gaps) = (summary.digest, summary.has_gaps);
-        (state.lacks_digest, state.is_max_unconfirmed) = (false, false);
+        state.size_bytes = summary.size_bytes;
+        state.end = Some(summary.end);
+        state.digest = summary.digest;
+        state.has_gaps = summary.has_gaps;
+        state.lacks_digest = false;
+        state.is_max_unconfirmed = false;
         state.max_timestamp = summary.max_timestamp;
         state.txns = match summary.aborts {
             Some((count, digest)) => TxnIndex::expected(count, digest),

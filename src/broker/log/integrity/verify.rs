@@ -246,7 +246,8 @@ impl Segment {
             (state.version(), spacing, before.unwrap_or_default(), after.unwrap_or(whole))
         };
         // The new marks come from the file, so they are kept only if the whole walk matches.
-        let (mut marks, mut marked) = (Vec::new(), start);
+        let mut marks = Vec::new();
+        let mut marked = start;
         for found in Scan::new(self.file(disk, Kind::Log)?, start.into(), end.into()) {
             let found = found.map_err(|failure| self.scan_failed(disk, failure))?;
             if found.position as u32 - marked >= spacing {

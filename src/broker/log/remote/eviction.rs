@@ -118,8 +118,9 @@ impl Log {
         let mut state = self.state.write();
         state.newest_copy = state.newest_copy.max(incarnation);
         let is_raised = is_deleted(&state);
-        state.log_start_offset =
-            if is_raised { state.evicted_below } else { state.log_start_offset };
+        if is_raised {
+            state.log_start_offset = state.evicted_below;
+        }
         is_raised
     }
 

@@ -150,7 +150,8 @@ impl Log {
         run: Run,
         cursor: &ExportCursor,
     ) -> Result<Exported, LogError> {
-        let (offsets, now_ms) = (request.offsets.start..run.end, request.now_ms);
+        let offsets = request.offsets.start..run.end;
+        let now_ms = request.now_ms;
         let mirror = self.mirror_epochs();
         let mut producers = match self.usable(cursor, offsets.start, mirror) {
             _ if request.is_copy => Producers::default(),
@@ -207,7 +208,8 @@ impl Log {
     ) -> Result<Producers, LogError> {
         let segments = view.segments_from(Offset::ZERO);
         let mut earlier = segments.iter().rev().filter(|segment| segment.base <= offset);
-        let snapshot = earlier.find_map(|it| Some((it.base, self.snapshot_at(it.base)?)));
+        let snapshot =
+            earlier.find_map(|segment| Some((segment.base, self.snapshot_at(segment.base)?)));
         let (mut at, mut producers) = snapshot.unwrap_or((segments[0].base, Producers::default()));
         // An eviction or deletion may have removed the snapshots.
         self.check_unchanged(&segments[0], segments[0].version())?;
@@ -257,7 +259,9 @@ impl Log {
         buffers: &SpareBuffers,
     ) -> Result<Run, LogError> {
         // All extents are located first, so that one buffer of the right size takes them.
-        let (mut extents, mut len_bytes, mut from) = (Vec::new(), 0u32, offsets.start);
+        let mut extents = Vec::new();
+        let mut len_bytes = 0u32;
+        let mut from = offsets.start;
         while from < offsets.end
             && let Some((segment, next_base, first)) = view.locate(self, from)?
         {
@@ -277,8 +281,8 @@ impl Log {
                 None => break,
             }
         }
-        let (mut batches, mut headers) =
-            (buffers.take(len_bytes as usize, max_bytes as usize), Vec::new());
+        let mut batches = buffers.take(len_bytes as usize, max_bytes as usize);
+        let mut headers = Vec::new();
         let mut rest = &mut batches[..];
         for (segment, extent) in extents {
             let (buffer, later) = rest.split_at_mut(extent.len_bytes as usize);
@@ -305,14 +309,17 @@ impl Log {
         buffer: &mut [u8],
         headers: &mut Vec<Header>,
     ) -> Result<(), LogError> {
-        let (disk, start) = (&*self.disk, u64::from(extent.position));
+        let disk = &*self.disk;
+        let start = u64::from(extent.position);
         let expected = self.expected(segment);
         let failed = |failure| segment.scan_failed(disk, failure);
         let read = segment.file(disk, Kind::Log)?.read_at(start, buffer);
         let filled = read.map_err(|error| failed(ScanFailure::Io(error)))?;
-        let (mut sequence, mut at) = (Sequence::new(segment.base, start), 0);
+        let mut sequence = Sequence::new(segment.base, start);
+        let mut at = 0;
         while at < buffer.len() {
-            let (position, rest) = (start + at as u64, &buffer[at..filled]);
+            let position = start + at as u64;
+            let rest = &buffer[at..filled];
             let checked = header::parse(rest).and_then(|header| {
                 header.check_crc(rest.get(..header.size_bytes()).ok_or(Damage::Torn)?)?;
                 Ok(header)

@@ -176,7 +176,8 @@ impl Log {
             let (mut history, version) = {
                 let state = self.state.read();
                 let Some(evicted) = state.evicted() else { return Ok(None) };
-                let (epochs, mirror) = (state.epochs.clone(), state.mirror);
+                let epochs = state.epochs.clone();
+                let mirror = state.mirror;
                 let history =
                     History { start: evicted.start, epochs, mirror, ..History::none(evicted.end) };
                 (history.with_incarnation(state.evicted_to), (state.generation, state.removals))
@@ -261,6 +262,7 @@ impl Log {
     /// and the `Appender`.
     fn restart_with(&self, history: History) -> Result<(), LogError> {
         let History { start, end, epochs, producers, incarnation, .. } = history;
+        assert!(start <= end, "a history must not end before its start");
         let (disk, name) = (&*self.disk, &*self.name);
         let _critical = disk.critical()?;
         let flusher = self.flusher();
@@ -281,11 +283,16 @@ impl Log {
             let mut state = self.state.write();
             (state.log_start_offset, state.evicted_below) = (start, evicted_below);
             (state.evicted_to, state.evicted_newest_ms) = (incarnation, None);
-            (state.log_end_offset, state.recovery_point, state.active_bytes) = (end, end, 0);
+            state.log_end_offset = end;
+            state.recovery_point = end;
+            state.active_bytes = 0;
             state.durable.truncate(end);
-            (state.is_starting_over, state.opened_clean_at) = (true, None);
+            state.is_starting_over = true;
+            state.opened_clean_at = None;
             state.generation += 1;
-            (state.epochs, state.producers, state.undo) = (epochs, producers, Undo::new(end));
+            state.epochs = epochs;
+            state.producers = producers;
+            state.undo = Undo::new(end);
             self.charge_producers(&state.producers);
             std::mem::replace(&mut state.segments, vec![Arc::clone(&segment)])
         };
@@ -309,7 +316,8 @@ impl Log {
         self.dir_changes.add();
         // Readers of the snapshot start again, because it may not have existed yet.
         let mut state = self.state.write();
-        (state.is_starting_over, state.generation) = (false, state.generation + 1);
+        state.is_starting_over = false;
+        state.generation += 1;
         drop(state);
         flusher.flush().map(drop)
     }

@@ -224,7 +224,8 @@ pub(crate) fn last_in_file<E: IndexEntry>(
     hint: Option<u32>,
     below: impl Fn(&E) -> bool,
 ) -> std::io::Result<Option<(u32, E)>> {
-    let (mut low, mut high, mut last) = (0, count, None);
+    let (mut low, mut high) = (0, count);
+    let mut last = None;
     let mut hint = hint.filter(|hint| *hint < count);
     while low < high {
         // A binary search by single entries, until one read covers the remaining range.

@@ -202,7 +202,9 @@ impl Segment {
 
     /// An offset below which all timestamps are less than `timestamp_ms`.
     pub(crate) fn offset_before(&self, disk: &Disk, timestamp_ms: i64) -> Result<Offset, LogError> {
-        let (version, mut below_ms, mut relative) = (self.version(), timestamp_ms, u32::MAX);
+        let version = self.version();
+        let mut below_ms = timestamp_ms;
+        let mut relative = u32::MAX;
         // A damaged entry can match another batch with the same timestamp, so two entries are used.
         for _ in 0..2 {
             let is_earlier = |entry: &TimeEntry| entry.timestamp_ms < below_ms;
@@ -212,7 +214,8 @@ impl Segment {
                 self.reject_derived(Kind::TimeIndex, version);
                 return Ok(self.base);
             }
-            (below_ms, relative) = (entry.timestamp_ms, relative.min(entry.relative));
+            below_ms = entry.timestamp_ms;
+            relative = relative.min(entry.relative);
         }
         Ok(self.absolute(relative))
     }
@@ -285,9 +288,12 @@ impl Segment {
         hint: Option<u32>,
         below: impl Fn(&OffsetEntry) -> bool,
     ) -> Result<Option<(u32, Scan)>, LogError> {
-        let (version, size_bytes) = (self.version(), self.size_bytes());
+        let version = self.version();
+        let size_bytes = self.size_bytes();
         // During a truncation, the index still has entries of the removed batches.
-        let below = |it: &OffsetEntry| below(it) && (version.is_some() || it.position < size_bytes);
+        let below = |entry: &OffsetEntry| {
+            below(entry) && (version.is_some() || entry.position < size_bytes)
+        };
         let found = self.search(disk, Kind::Index, |it| &it.offsets, hint, below)?;
         let Some((number, entry)) = found else { return Ok(None) };
         // The index has no checksum, so the batch must confirm the entry.

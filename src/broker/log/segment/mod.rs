@@ -263,7 +263,8 @@ impl Segment {
                 Kind::TxnIndex => state.txns.count > 0,
             }
         };
-        let (id, path) = ((self.id, kind as u8), self.path(kind));
+        let id = (self.id, kind as u8);
+        let path = self.path(kind);
         if must_exist {
             match disk.run(Operation::Open, &path, |dir| Ok(dir.open(&path, Open::Existing)))? {
                 Ok(file) => return Ok(disk.keep_open(id, file)),
@@ -651,8 +652,9 @@ impl Segment {
         }
         let mut state = self.state.lock();
         let end = state.end.or(next_offset);
-        (state.since_index_bytes, state.end, state.txns.end) =
-            (since, end, end.or(Some(self.base)));
+        state.since_index_bytes = since;
+        state.end = end;
+        state.txns.end = end.or(Some(self.base));
         Ok(next_offset)
     }
 

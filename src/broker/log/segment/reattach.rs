@@ -101,7 +101,8 @@ impl Segment {
 
 /// Writes a synced copy of `source` to `path`.
 fn copy(dir: &dyn Dir, source: &dyn File, path: &str) -> io::Result<()> {
-    let (target, mut buffer) = (dir.open(path, Open::Truncated)?, vec![0; COPY_BYTES]);
+    let target = dir.open(path, Open::Truncated)?;
+    let mut buffer = vec![0; COPY_BYTES];
     for position in (0..source.len_bytes()?).step_by(COPY_BYTES) {
         let read = source.read_at(position, &mut buffer)?;
         target.write_at(position, &mut [IoSlice::new(&buffer[..read])])?;

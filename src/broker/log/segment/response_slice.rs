@@ -76,7 +76,8 @@ impl ResponseSlice {
     /// Fails with `UnexpectedEof` if the log was truncated, or if the file is not pinned and its
     /// segment was deleted or replaced. The client then reconnects and fetches again.
     pub fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<()> {
-        let (file, position) = (self.file()?, self.position + position);
+        let file = self.file()?;
+        let position = self.position + position;
         if !DamageBug::ServeUnverified.is_planted() {
             self.check_until(&file, position + buffer.len() as u64)?;
         }

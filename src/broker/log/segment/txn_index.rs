@@ -154,7 +154,8 @@ impl Segment {
         disk: &Disk,
         chunk: usize,
     ) -> Result<Vec<AbortedTxn>, LogError> {
-        let (version, first) = (self.version(), chunk * CHUNK_ENTRIES);
+        let version = self.version();
+        let first = chunk * CHUNK_ENTRIES;
         let wrong = || self.corrupt(disk, Kind::TxnIndex, first * ENTRY_BYTES, Damage::Format);
         if !self.has_verified_aborts() {
             return Err(wrong());
@@ -212,7 +213,8 @@ impl Segment {
         let count = self.aborted_count();
         let all = self.read_aborted(disk, 0..count)?.unwrap_or_default();
         let kept = all.iter().take_while(|txn| txn.last_offset < offset).count();
-        let (found, index) = (digest(0, &all), TxnIndex::of(&all[..kept]));
+        let found = digest(0, &all);
+        let index = TxnIndex::of(&all[..kept]);
         {
             let txns = &mut self.state.lock().txns;
             // The new digest comes from the file, so it would hide damage that is not noted now.

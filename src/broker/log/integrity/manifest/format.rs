@@ -202,7 +202,8 @@ impl Stamp {
     pub(super) fn path(self, log: &str) -> String {
         let suffix = if self.has_lost_tail { LOST_TAIL } else { "" };
         let evicted = self.evicted.map(|(start, end, to)| format!("{EVICTED}{start}-{end}-{to}"));
-        let (Self { generation, first, end, .. }, evicted) = (self, evicted.unwrap_or_default());
+        let evicted = evicted.unwrap_or_default();
+        let Self { generation, first, end, .. } = self;
         format!("{log}/{MANIFEST}.{generation}.{first}.{end}{suffix}{evicted}")
     }
 }

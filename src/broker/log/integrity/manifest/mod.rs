@@ -96,7 +96,8 @@ impl Stamps {
 
     /// Needs no sync: a stamp that is older than the manifest is ignored.
     fn advance(&mut self, disk: &Disk, log: &str, stamp: Stamp) -> Result<(), LogError> {
-        let (former, path) = (self.written.replace(stamp), stamp.path(log));
+        let former = self.written.replace(stamp);
+        let path = stamp.path(log);
         disk.run(Operation::Create, &path, |dir| {
             let missing = Err(io::ErrorKind::NotFound.into());
             match former.map_or(missing, |former| dir.rename(&former.path(log), &path)) {
@@ -177,7 +178,8 @@ impl Log {
 
     /// Describes what is synced. If `is_closing`, that is the whole log.
     pub(crate) fn describe(&self, is_closing: bool) -> Manifest {
-        let (topic_id, state) = (self.topic_id(), self.state.read());
+        let topic_id = self.topic_id();
+        let state = self.state.read();
         let empty =
             Manifest { lost_tail: state.lost_tail, ..Manifest::empty(topic_id, state.mirror) };
         if state.is_starting_over {
@@ -189,7 +191,7 @@ impl Log {
         let segments = state.spans().take_while(|(segment, _)| segment.base < end);
         let segments = segments.map(|(segment, next)| Listed {
             base: segment.base,
-            summary: segment.summary().filter(|it| it.end == next && next <= final_end),
+            summary: segment.summary().filter(|summary| summary.end == next && next <= final_end),
             is_damaged: segment.damage().is_some(),
         });
         let mut epochs = state.epochs.clone();
@@ -222,8 +224,10 @@ impl Log {
 
     /// Writes the manifest of a closed log to a temporary file, without a sync.
     pub(crate) fn stage_manifest(&self) -> Result<(), LogError> {
-        let (manifest, mut stamps) = (self.describe(true), self.manifest.stamps.lock());
-        let (stamp, path) = (stamps.next(&manifest), format!("{}/{MANIFEST}.tmp", self.name));
+        let manifest = self.describe(true);
+        let mut stamps = self.manifest.stamps.lock();
+        let stamp = stamps.next(&manifest);
+        let path = format!("{}/{MANIFEST}.tmp", self.name);
         let bytes = manifest.encode(stamp.generation);
         stamps.staged = Some(stamp);
         self.disk.run(Operation::Write, &path, |dir| {
@@ -246,7 +250,8 @@ impl Log {
     /// the files' lock and the `Flusher`, also while it lists `entries`: `readdir` can miss a stamp that is being
     /// renamed (POSIX).
     pub(crate) fn scrub_manifest(&self, entries: &[Entry]) -> Result<(), LogError> {
-        let (name, written) = (&*self.name, self.manifest.stamps.lock().written);
+        let name = &*self.name;
+        let written = self.manifest.stamps.lock().written;
         let loaded =
             self.disk.run(Operation::Read, name, |dir| Ok(Loaded::read(dir, name, entries)))?;
         let is_replaced = loaded.stamp != written || stamps(entries).max() != written;
@@ -268,7 +273,8 @@ pub(crate) fn inspect(
     log: &str,
     is_clean: bool,
 ) -> (BTreeMap<Offset, SegmentSummary>, Vec<String>) {
-    let (mut summaries, mut problems) = (BTreeMap::new(), Vec::new());
+    let mut summaries = BTreeMap::new();
+    let mut problems = Vec::new();
     let entries = match dir.list(log) {
         Ok(entries) => entries,
         Err(error) => return (summaries, vec![format!("cannot list the directory: {error}")]),
@@ -282,7 +288,8 @@ pub(crate) fn inspect(
     let file = |base: Offset| format!("{:020}{}", base.0, Kind::Log.suffix());
     let exists = |name: &str| entries.binary_search_by(|entry| (*entry.name).cmp(name)).is_ok();
     for (at, listed) in manifest.segments.iter().enumerate() {
-        let (name, next) = (file(listed.base), manifest.segments.get(at + 1));
+        let name = file(listed.base);
+        let next = manifest.segments.get(at + 1);
         let end = next.map_or(manifest.end, |next| next.base);
         // The next start completes an interrupted swap.
         if end <= manifest.start || exists(&format!("{name}.swap")) {

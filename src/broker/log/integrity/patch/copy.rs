@@ -56,7 +56,8 @@ impl Patch {
     }
 
     fn read_original(&self, summary: &SegmentSummary) -> Original {
-        let (mut bases, mut digest) = (BTreeSet::new(), Digest::default());
+        let mut bases = BTreeSet::new();
+        let mut digest = Digest::default();
         for found in self.file.scan(0..summary.size_bytes.into()).map_while(Result::ok) {
             digest += batch_hash(found.position, &found.header);
             if self.missing.contains(&found.header.last_offset()) {

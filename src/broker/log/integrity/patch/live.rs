@@ -94,8 +94,8 @@ impl LiveScan {
         if batch.is_control() {
             return self.push_marker(batch);
         }
-        let (is_in_range, first_offset) =
-            (batch.base_offset() < self.range.end, batch.base_offset());
+        let first_offset = batch.base_offset();
+        let is_in_range = first_offset < self.range.end;
         self.last_batches.entry(batch.producer_id()).and_modify(|last| *last = Some(first_offset));
         let mut open = batch.is_transactional().then(|| {
             let new = || Open { first_offset, keys: BTreeMap::new() };
@@ -169,7 +169,7 @@ impl LiveRecords {
         }
         let mut kept: Vec<Record> = records(batch)?.collect::<Result<_, _>>()?;
         let is_committed = marker.is_none_or(|(_, is_committed)| *is_committed);
-        kept.retain(|it| is_committed && (it.value.is_none() || self.is_live(it)));
+        kept.retain(|record| is_committed && (record.value.is_none() || self.is_live(record)));
         // Unless the cleaner keeps a batch of the transaction, it may have removed the marker.
         let keeps_producer = marker.is_none_or(|((_, offset), _)| *offset >= self.committed)
             || self.last_batches.get(&producer) == Some(&Some(batch.base_offset()))

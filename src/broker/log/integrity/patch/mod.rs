@@ -153,7 +153,8 @@ impl Log {
         let span = state.spans().find(|(it, end)| (it.base..*end).contains(&offset));
         let (old, end) =
             span.filter(|(it, _)| it.damage().is_some()).ok_or(PatchError::Outdated)?;
-        let (old, is_active) = (Arc::clone(old), Arc::ptr_eq(old, state.active()));
+        let is_active = Arc::ptr_eq(old, state.active());
+        let old = Arc::clone(old);
         drop(state);
         // Only a closed segment can be swapped. Appends continue in the new one.
         if is_active {
@@ -176,7 +177,8 @@ impl Patch {
     /// [`PatchError::Invalid`], none was added and the patch remains usable.
     pub fn append(&mut self, batches: &[Bytes]) -> Result<(), PatchError> {
         // All batches are validated before the first is written, so a bad one adds nothing.
-        let (mut accepted, mut expected) = (Vec::new(), self.written_end.max(self.prefix_end));
+        let mut accepted = Vec::new();
+        let mut expected = self.written_end.max(self.prefix_end);
         for bytes in batches {
             let header = header::parse(bytes)?;
             let (found, next) = (header.base_offset, header.next_offset());
@@ -222,8 +224,9 @@ impl Patch {
     fn was_compacted_away(&self, header: &Header, written_end: Offset) -> bool {
         let entry = self.epochs.all().iter().rfind(|it| it.start_offset <= header.base_offset);
         let summary = || self.old.summary().filter(|summary| summary.end == self.end);
-        entry.is_some_and(|it| header.leader_epoch < it.epoch && written_end <= it.start_offset)
-            && summary().map_or(self.log.config().compact, |summary| summary.has_gaps)
+        entry.is_some_and(|entry| {
+            header.leader_epoch < entry.epoch && written_end <= entry.start_offset
+        }) && summary().map_or(self.log.config().compact, |summary| summary.has_gaps)
     }
 
     /// Swaps the new segment in and quarantines the damaged file. The caller asserts that the rest of
@@ -243,7 +246,8 @@ impl Patch {
             // Without the open transactions at its start, the new index may lack entries.
             fresh.forget_aborts();
         }
-        let (log, base) = (&*self.log, self.old.base);
+        let log = &*self.log;
+        let base = self.old.base;
         if self.starts_in_transaction && log.config().compact {
             // The source may have removed the transaction's marker.
             log.remove_snapshots_up_to(base)?;
@@ -267,7 +271,8 @@ impl Patch {
     /// A source that has compacted less can supply records of an aborted transaction that this log's
     /// later snapshots and transaction indexes do not know. Those are then derived again.
     fn invalidate_later_aborts(&self, at: usize) -> Result<(), LogError> {
-        let (log, stored) = (&self.log, self.log.snapshot_at(self.end));
+        let log = &self.log;
+        let stored = log.snapshot_at(self.end);
         let is_known = |producer: &ActiveProducer| {
             let known =
                 stored.as_ref().and_then(|it| it.find(producer.producer_id)?.txn_first_offset);
@@ -333,8 +338,8 @@ impl Patch {
         let later = self.runs.iter().find(|run| run.offsets.start > offset);
         let later = later.and_then(|run| self.file.scan(run.bytes.clone()).next()?.ok());
         let oldest = later.map_or(oldest, |found| oldest.min(found.header.leader_epoch));
-        (header.base_offset, header.leader_epoch) =
-            (offset, self.epochs.of(offset).unwrap_or(oldest));
+        header.base_offset = offset;
+        header.leader_epoch = self.epochs.of(offset).unwrap_or(oldest);
         // The CRC covers neither field, so it stays valid.
         let fixed = header.encode();
         self.write([&fixed[..], &batch[fixed.len()..]].concat().into())
@@ -343,12 +348,14 @@ impl Patch {
     fn write(&mut self, mut bytes: Bytes) -> Result<(), PatchError> {
         let position = self.written_bytes;
         self.reserve(bytes.len() as u64)?;
-        let (log, batch) = (&self.log, Batch::split_from(&mut bytes).map_err(Damage::from)?);
+        let log = &self.log;
+        let batch = Batch::split_from(&mut bytes).map_err(Damage::from)?;
         if self.output.is_none() {
             self.output = Output::begin_as(log, self.old.base, &log.config(), PATCH)?;
         }
         self.output.as_mut().ok_or(PatchError::Outdated)?.take(&batch, Outcome::Kept)?;
-        let (header, mirror) = (batch.header(), log.mirror_epochs());
+        let header = batch.header();
+        let mirror = log.mirror_epochs();
         self.aborted.extend(self.producers.apply(header, batch.bytes(), mirror, None, self.now_ms));
         self.written_end = header.next_offset();
         self.digest += batch_hash(position, header);

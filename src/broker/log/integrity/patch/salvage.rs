@@ -27,7 +27,8 @@ impl Patch {
     pub fn salvage(&mut self, offsets: Range<Offset>) -> Result<Vec<Range<Offset>>, PatchError> {
         self.copy_own(self.written_end..self.prefix_end)?;
         let offsets = offsets.start.max(self.missing.start)..offsets.end.min(self.missing.end);
-        let (mut lost, mut from) = (Vec::new(), offsets.start);
+        let mut lost = Vec::new();
+        let mut from = offsets.start;
         let intact = self.runs_in(&offsets).into_iter().map(|run| run.offsets);
         // The empty range at the end closes the gap after the last run.
         for intact in intact.chain(std::iter::once(offsets.end..offsets.end)) {
@@ -48,7 +49,8 @@ impl Patch {
         }
         let log = self.log.name().to_owned();
         for (at, Interrupted { producer, committed }) in (0..).zip(self.interrupted(&gap)?) {
-            let (offset, producer_id) = (gap.start.plus(at), producer.producer_id);
+            let offset = gap.start.plus(at);
+            let producer_id = producer.producer_id;
             let first_offset = producer.txn_first_offset.unwrap_or_default();
             // No more transactions can have ended than offsets are lost.
             if offset >= gap.end {
@@ -106,8 +108,9 @@ impl Patch {
         open.retain(|producer| producer.txn_first_offset.is_some());
         let lost = self.only_header(gap);
         // A marker is transactional and has no sequence, so one flipped bit cannot make it look like this.
-        let is_data =
-            |it: Header| !it.is_control() && (!it.is_transactional() || it.base_sequence >= 0);
+        let is_data = |header: Header| {
+            !header.is_control() && (!header.is_transactional() || header.base_sequence >= 0)
+        };
         if open.is_empty() || lost.is_some_and(is_data) {
             return Ok(Vec::new());
         }
@@ -120,8 +123,8 @@ impl Patch {
         let mut interrupted = Vec::new();
         for producer in open {
             let (id, first) = (producer.producer_id, producer.txn_first_offset);
-            let is_same = |it: Option<ActiveProducer>| {
-                it.and_then(|it| it.txn_first_offset).is_some_and(|start| Some(start) <= first)
+            let is_same = |later: Option<ActiveProducer>| {
+                later.and_then(|it| it.txn_first_offset).is_some_and(|start| Some(start) <= first)
             };
             // A transaction that is still open after the gap has not lost its marker.
             if is_same(at_end.as_ref().and_then(|it| it.find(id))) || is_same(self.log.producer(id))
@@ -143,10 +146,10 @@ impl Patch {
         }
         // The gap may have too few offsets for all markers. Known aborts come first, then the
         // producer that the bad header names, then those without later batches.
-        interrupted.sort_by_key(|it| {
-            let id = it.producer.producer_id;
+        interrupted.sort_by_key(|txn| {
+            let id = txn.producer.producer_id;
             let is_named = lost.is_some_and(|header| header.producer_id == id);
-            (it.committed != Some(false), !is_named, continuing.contains(&id))
+            (txn.committed != Some(false), !is_named, continuing.contains(&id))
         });
         Ok(interrupted)
     }

@@ -120,7 +120,8 @@ impl Survey {
 }
 
 fn find_runs(file: &Arc<SuspectFile>, mut offsets: Range<Offset>, epochs: &Epochs) -> Vec<Run> {
-    let (mut runs, mut next) = (Vec::new(), Some((0, offsets.start)));
+    let mut runs = Vec::new();
+    let mut next = Some((0, offsets.start));
     for _ in 0..BAD_STRETCHES_MAX {
         let Some((position, base)) = next else { break };
         let mut run = Run {
@@ -141,7 +142,8 @@ fn find_runs(file: &Arc<SuspectFile>, mut offsets: Range<Offset>, epochs: &Epoch
             run.marks = marks;
             runs.push(run);
         }
-        next = file.next_intact(bad, &offsets).map(|it| (it.position, it.header.base_offset));
+        next =
+            file.next_intact(bad, &offsets).map(|found| (found.position, found.header.base_offset));
     }
     runs
 }
@@ -159,7 +161,8 @@ fn extend(
     // If the last batch follows a gap: the run without it, and its end offset without the gap.
     let mut before_gap: Option<(Run, Offset)> = None;
     while let Ok(Some((found, _))) = scan.next_batch() {
-        let (header, gap) = (found.header, found.header.base_offset.since(run.offsets.end));
+        let header = found.header;
+        let gap = header.base_offset.since(run.offsets.end);
         if gap < 0
             && let Some((before, expected)) = before_gap
         {
