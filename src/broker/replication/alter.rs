@@ -1,5 +1,5 @@
-//! Asks the controller about the ISRs of the partitions that this node leads: one request at a time,
-//! for all that have gathered meanwhile.
+//! Sends this node's ISR changes to the controller. One request is in flight at a time, and the
+//! next has all changes that queued meanwhile.
 
 use std::{
     collections::BTreeMap,
@@ -20,14 +20,14 @@ use super::{
 /// The most partitions that one request names.
 const REQUEST_MAX: usize = 1_000;
 
-/// Takes a question to the controller; none where it gave no answer in time.
+/// Sends a request to the controller. Yields `None` if no response arrives in time.
 pub(crate) type AskController<'a> = &'a (
         dyn Fn(AlterPartitionRequest) -> BoxFuture<'static, Option<AlterPartitionResponse>>
             + Send
             + Sync
     );
 
-/// The newest question of each partition that has one.
+/// The newest unsent ISR change of each partition.
 #[derive(Debug, Default)]
 pub(super) struct IsrQuestions {
     waiting: Mutex<BTreeMap<TopicPartition, Question>>,
@@ -37,12 +37,12 @@ pub(super) struct IsrQuestions {
 #[derive(Debug)]
 struct Question {
     asked: AlterPartition,
-    /// One that is deleted meanwhile has no question.
+    /// Weak, so that a queued change does not keep a deleted replica alive.
     partition: Weak<Partition>,
 }
 
 impl IsrQuestions {
-    /// A partition has a question, which takes the place of any that it had before.
+    /// Queues a partition's change, which replaces any earlier one.
     pub(super) fn ask(&self, partition: &Arc<Partition>, asked: AlterPartition) {
         let question = Question { asked, partition: Arc::downgrade(partition) };
         self.waiting.lock().insert(partition.id(), question);
@@ -50,6 +50,8 @@ impl IsrQuestions {
     }
 
     fn take(&self) -> Vec<(TopicPartition, Question)> {
+        // In key order, which keeps a topic's partitions together, as `isr_request::request`
+        // expects.
         let mut waiting = self.waiting.lock();
         let mut taken = Vec::new();
         while taken.len() < REQUEST_MAX
@@ -67,7 +69,7 @@ impl Partitions {
         self.shared.isr_log.run().await;
     }
 
-    /// Asks what the partitions want to know, until it is dropped.
+    /// Sends the queued changes and delivers the responses, until it is dropped.
     pub async fn ask_controller(&self, ask: AskController<'_>) {
         let questions = &self.shared.questions;
         loop {
@@ -82,6 +84,7 @@ impl Partitions {
             for (id, question) in taken {
                 let answer = match &response {
                     Some(response) => isr_request::answer(response, id),
+                    // Not a rejection: the controller may have applied the request.
                     None => Err(AlterError::Unanswered),
                 };
                 if let Some(partition) = question.partition.upgrade() {

@@ -1,20 +1,20 @@
-//! Mistakes that the simulation of replicas must find; see [`Planted`](ottla_core::base::Planted).
+//! Bugs that the simulation of replicas must find; see [`Planted`](ottla_core::base::Planted).
 
-/// A mistake to make on purpose.
+/// A planted bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bug {
     /// A replica acknowledges what it has appended and not flushed: in the simulation a follower, in a
     /// node the leader too.
     AcknowledgeBeforeFlush,
-    /// A leader lets a follower go on whose log is not a prefix of its own.
+    /// A leader accepts a follower whose log is not a prefix of its own.
     SkipTruncation,
     /// A leader compares where logs end, and not in which epoch.
     IgnoreLeaderEpoch,
     /// A leader takes a follower into the ISR as soon as that one has acknowledged anything.
     GrowIsrEarly,
-    /// While a growth of the ISR is under way, a leader commits by the ISR as it was.
+    /// While an ISR expansion is in flight, a leader commits against the former ISR.
     ForgetPendingIsr,
-    /// A leader goes on committing with fewer replicas in sync than `min.insync.replicas`.
+    /// A leader keeps committing with fewer replicas in sync than `min.insync.replicas`.
     CommitBelowMinIsr,
     /// A leader shows clients all that it has.
     ServePastHighWatermark,

@@ -23,7 +23,7 @@ pub(super) struct Deadlines {
 }
 
 impl Deadlines {
-    /// Has the partition looked after at `at_ms` instead of `former_ms`.
+    /// Moves the partition's deadline from `former_ms` to `at_ms`.
     pub(super) fn set(&self, id: TopicPartition, former_ms: Option<u64>, at_ms: u64) {
         let mut queue = self.queue.lock();
         if let Some(former_ms) = former_ms {
@@ -32,12 +32,13 @@ impl Deadlines {
         let is_first = queue.first().is_none_or(|(first_ms, _)| at_ms < *first_ms);
         queue.insert((at_ms, id));
         drop(queue);
+        // The timer sleeps until the first deadline, so only an earlier one has to wake it.
         if is_first {
             self.earlier.notify_one();
         }
     }
 
-    /// Whose time has come by `now_ms`; else when the next one's does.
+    /// Removes a partition that is due at `now_ms`. Otherwise returns the next deadline.
     fn due(&self, now_ms: u64) -> Result<TopicPartition, Option<u64>> {
         let mut queue = self.queue.lock();
         match queue.first().copied() {
@@ -63,7 +64,7 @@ impl Partitions {
         }
     }
 
-    /// Looks after partitions in time, until it is dropped.
+    /// Fires the partitions' deadlines, until it is dropped.
     pub async fn keep_deadlines(&self) {
         let deadlines = &self.shared.deadlines;
         loop {

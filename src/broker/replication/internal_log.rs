@@ -98,6 +98,8 @@ impl ShardLog for InternalLog {
                     Err(coordinator::AppendError::NotEnoughReplicas)
                 }
                 Ok(Err(AppendError::Log(error))) => Err(shard_error(&error)),
+                // This includes `NotLeader`: the batches may be in the log, and may commit under
+                // the next leader.
                 Ok(Err(_)) | Err(_) => Err(coordinator::AppendError::OutcomeUnknown),
             }
         })
@@ -105,6 +107,8 @@ impl ShardLog for InternalLog {
 
     fn extent(&self) -> BoxFuture<'_, Result<Range<Offset>, ReadError>> {
         Box::pin(async move {
+            // The coordinator can learn of its leadership before the partition has started that
+            // role.
             self.partition.role_taken_up().await;
             self.check()?;
             let log = self.partition.log();
@@ -115,6 +119,8 @@ impl ShardLog for InternalLog {
     fn read(&self, from: Offset, max_bytes: usize) -> BoxFuture<'_, Result<Bytes, ReadError>> {
         Box::pin(async move {
             let wait = FetchWait::missing(1);
+            // Registered before the first read, so that a commit between a read and the wait is not
+            // missed.
             let _guard = self.partition.wait(Arc::clone(&wait));
             loop {
                 if let Some(bytes) = self.read_once(from, max_bytes).await? {

@@ -1,4 +1,4 @@
-//! A leader's question about the ISR as the controller takes it: AlterPartition, version 3.
+//! Encodes a leader's ISR changes as AlterPartition, version 3, and decodes the response.
 
 use kafka_protocol::{
     ResponseError,
@@ -65,8 +65,8 @@ fn check(code: i16) -> Result<(), AlterError> {
     match ResponseError::try_from_code(code) {
         None => Ok(()),
         Some(ResponseError::IneligibleReplica) => Err(AlterError::IneligibleReplica),
-        // Of these the metadata brings the news: another leader, another state, another
-        // registration of this node, or that the partition is gone.
+        // The metadata will bring what has changed: the leader, the partition's state, this node's
+        // registration, or the partition's deletion.
         Some(
             ResponseError::FencedLeaderEpoch
             | ResponseError::InvalidUpdateVersion
@@ -77,6 +77,8 @@ fn check(code: i16) -> Result<(), AlterError> {
             | ResponseError::StaleBrokerEpoch
             | ResponseError::BrokerIdNotRegistered,
         ) => Err(AlterError::Outdated),
+        // Any other error may leave the outcome open. Assuming so is safe, because the leader then
+        // retries and keeps the maximal ISR.
         Some(_) => Err(AlterError::Unanswered),
     }
 }

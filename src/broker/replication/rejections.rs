@@ -96,6 +96,7 @@ impl Rejections {
         let key = if to.id.topic == TopicId::NONE { by_name } else { by_id };
         let mut state = self.shard(to, &header).lock();
         self.until_ms.fetch_max(until_ms, Ordering::Relaxed);
+        // All entries have expired. A new map also frees the memory of a past burst.
         if state.until_ms <= now_ms {
             state.entries = HashMap::default();
         }
@@ -146,6 +147,8 @@ impl Rejections {
         });
         let sequence = header.base_sequence;
         let is_retry = rejected.contains(&Some(sequence));
+        // After an overflow, a rejection may have been forgotten, so every first attempt is
+        // suspect, as after a leader change.
         rejected.into_iter().flatten().any(|earlier| precedes(earlier, sequence))
             || !is_retry && (is_new_leader || state.overflow_until_ms > now_ms)
     }

@@ -116,6 +116,8 @@ impl Tail {
             self.add(memory_bytes);
             self.batches.push_back(kept);
         }
+        // Over the node's limit, a partition frees only its own batches, so it needs no other
+        // partition's lock. Followers then read those batches from the log.
         while self.memory_bytes > PARTITION_MAX_BYTES.min(self.memory.max_bytes / 4)
             || self.memory_bytes > 0
                 && self.memory.used_bytes.load(Ordering::Relaxed) > self.memory.max_bytes
@@ -124,8 +126,8 @@ impl Tail {
         }
     }
 
-    /// Batches from `from` on in parts, at most `max_bytes` or one, and where they end; none where
-    /// the tail does not begin so early.
+    /// The batches from `from` on, in parts, and their end offset: at most `max_bytes`, or one
+    /// batch. `None` if the tail has no batch that starts at `from`.
     pub(super) fn read(&self, from: Offset, max_bytes: usize) -> Option<(Vec<Bytes>, Offset)> {
         let at = self.batches.partition_point(|kept| kept.base < from);
         let (mut parts, mut end, mut bytes) = (Vec::new(), from, 0);
@@ -144,7 +146,7 @@ impl Tail {
         (bytes > 0).then_some((parts, end))
     }
 
-    /// Lets go of what nobody misses any more.
+    /// Frees the batches that end at or before `below`.
     pub(super) fn release(&mut self, below: Offset) {
         while self.batches.front().is_some_and(|kept| kept.end <= below) {
             self.drop_first();

@@ -112,6 +112,8 @@ impl CacheWriter {
         for (header, batch) in headers.iter().zip(batches) {
             let is_wanted = self.wanted_batches > 0 && batch.len() <= BATCH_MAX_BYTES;
             let Some(parsed) = is_wanted.then(|| Header::parse(header).ok()).flatten() else {
+                // A slice is served from the cache only if all its batches are there, so a skipped
+                // batch ends the run.
                 self.cached_from = None;
                 continue;
             };
@@ -183,6 +185,8 @@ impl Ring {
             self.bytes.drain(..evicted);
             self.start += evicted as u64;
         }
+        // Grows by doubling, but never beyond the shard's size, which `VecDeque` alone could
+        // exceed.
         let capacity = (self.bytes.len() + size_bytes).next_power_of_two().min(self.max_bytes);
         self.bytes.reserve_exact(capacity - self.bytes.len());
         let position = self.start + self.bytes.len() as u64;

@@ -17,7 +17,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::{AppendError, Appended, acknowledged::AcknowledgedTail};
 
-/// How far a write must have come before its producer hears of it.
+/// What a write waits for before it is acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Until {
     /// This replica has flushed it.
@@ -56,7 +56,7 @@ impl WaitingWrites {
             // Producers that gave up would otherwise stay for as long as nothing commits.
             self.queue.retain(|write| !write.reply.is_closed());
         }
-        // At the back, unless it is a batch that was sent again.
+        // At the back, unless it is a duplicate, which waits for the offset of its original.
         let at = self.queue.partition_point(|write| write.end <= end);
         self.queue.insert(at, Write { end, until, outcome, reply });
     }
@@ -68,6 +68,8 @@ impl WaitingWrites {
             Until::Committed => write.end <= committed,
         };
         self.acknowledged.handle_committed(committed);
+        // Both kinds of write share the queue, so one that still waits may precede one that is
+        // done.
         let reach = flushed.max(committed);
         let mut kept = VecDeque::new();
         while self.queue.front().is_some_and(|write| write.end <= reach) {
@@ -81,12 +83,13 @@ impl WaitingWrites {
                 kept.push_front(write);
             }
         }
+        // `kept` is in reverse, so this restores the order of the offsets.
         for write in kept {
             self.queue.push_front(write);
         }
     }
 
-    /// Tells all that wait that this node can no longer say what became of their write.
+    /// Fails all waiting writes. Their outcome is unknown.
     pub(crate) fn fail(&mut self, error: &AppendError) {
         for write in self.queue.drain(..) {
             drop(write.reply.send(Err(error.clone())));

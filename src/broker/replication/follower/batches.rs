@@ -77,6 +77,8 @@ pub(super) fn check(
             return Err(BatchError::Count { count, last_offset_delta }.into());
         }
         let (base_offset, epoch) = (batch.base_offset(), batch.leader_epoch());
+        // Only the first batch of an empty log may start early: the leader's log start offset can
+        // be inside it.
         if base_offset < checked.end {
             if !is_empty || !checked.parts.is_empty() || base_offset < Offset::ZERO {
                 return Err(PushError::Overlap { base_offset, end: checked.end });
@@ -84,6 +86,7 @@ pub(super) fn check(
             checked.starts_at = base_offset;
         }
         let (after, leader_epoch) = (checked.last_epoch, follower.leader_epoch);
+        // No checksum covers a batch's epoch, and a wrong one would mislead later log comparisons.
         if epoch < after || epoch > leader_epoch {
             return Err(PushError::Epoch { epoch, after, leader_epoch });
         }

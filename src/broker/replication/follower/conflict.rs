@@ -55,9 +55,13 @@ impl Follower {
         now_ms: u64,
     ) {
         let (truncation, dropped) = (truncation(to), to..self.high_watermark);
+        // A log from before the last unclean election must yield, because that election accepted
+        // the loss of its committed records.
         if dropped.is_empty() || self.unclean_epoch.is_none_or(|epoch| self.last_epoch < epoch) {
             return self.cut(truncation);
         }
+        // A gap can explain the truncation only if the leader's shared history ends below the high
+        // watermark.
         if let Some(from) = leader_end.filter(|end| *end < dropped.end) {
             self.probe = Some(Box::new(Probe { from, dropped, truncation }));
             self.state = State::Idle(now_ms);
@@ -81,6 +85,8 @@ impl Follower {
         };
         let Some(probe) = self.probe.take_if(is_decided) else { return };
         self.leave(now_ms + RETRY_MS);
+        // If the leader's next batch starts after all dropped offsets, it has compacted them away
+        // and has no other records in their place.
         if Header::parse(records).is_ok_and(|next| next.base_offset >= probe.dropped.end) {
             self.cut(probe.truncation);
         } else {

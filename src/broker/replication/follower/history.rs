@@ -18,6 +18,7 @@ impl Follower {
             // Evicted records are not compacted, so no gap explains the difference.
             return self.confirm_conflict(now_ms);
         }
+        // Installing a history empties the log, which is justified only if the log ends before it.
         if history.end() <= self.log_end_offset {
             return self.wait(None, now_ms);
         }

@@ -48,6 +48,8 @@ impl Follower {
     pub fn poll_checkpoint(&mut self) -> Option<LogStartCheckpoint> {
         let State::Following(session) = self.state else { return None };
         let (state, offset) = (&mut self.log_start, self.log_start_offset);
+        // A queued action may be the one that raises the log's own start offset. A checkpoint
+        // before it would store less than `offset`.
         if offset <= state.stored || state.in_flight.is_some() || !self.actions.is_empty() {
             return None;
         }
@@ -57,6 +59,8 @@ impl Follower {
 
     /// The checkpoint is durable.
     pub fn handle_checkpointed(&mut self, checkpoint: LogStartCheckpoint) {
+        // A checkpoint from an earlier subscription, or from before a restart, proves nothing about
+        // the current log.
         if self.log_start.in_flight.take_if(|expected| *expected == checkpoint).is_some() {
             self.log_start.stored = checkpoint.offset;
         }

@@ -1,12 +1,12 @@
 //! A replica that follows a leader: a core without I/O.
 //!
-//! Time is an argument, in milliseconds of any zero. Inputs (`handle_*`) say what happened, and
-//! [`Follower::poll_action`] says what to do: the shell polls after every input, carries the
-//! actions out in their order, and polls again at [`Follower::next_deadline_ms`].
+//! Time is an argument, in milliseconds from any origin. Inputs (`handle_*`) report events, and
+//! [`Follower::poll_action`] returns what to do. The shell polls after every input, carries out the
+//! actions in order, and polls again at [`Follower::next_deadline_ms`].
 //!
-//! It subscribes with the end of its log and the epoch there. As long as the leader finds that the
-//! logs differ, it cuts its own and subscribes anew; once they agree, it appends what is pushed,
-//! and acknowledges what it holds as the topic's flush policy asks.
+//! It subscribes with its log end offset and the epoch there. While the leader finds that the logs
+//! differ, it truncates its own and subscribes again. Once they agree, it appends what is pushed,
+//! and acknowledges what it holds as the topic's flush policy requires.
 //!
 //! # Invariants
 //! - Nothing is appended before the leader of the present epoch has found that the logs agree, and
@@ -47,8 +47,8 @@ use super::{
     subscription::{Answer, LogView, Progress, Refusal, Session, Subscribe},
 };
 
-/// The most bytes that wait to be appended, where the log takes none: it is being cut, or moved to
-/// another directory. What comes on top is asked for again later.
+/// The most bytes that queue while the log takes no appends, as during a truncation or a move to
+/// another directory. Further pushes are dropped and requested again later.
 const WAITING_MAX_BYTES: usize = 8 << 20;
 /// The backoff doubles after this many `NotLeader` rejections in a row, up to `DOUBLINGS_MAX` times.
 const REJECTIONS_PER_DOUBLING: u8 = 3;
@@ -69,7 +69,7 @@ pub struct FollowerConfig {
     pub retry_backoff_ms: u64,
     /// How long a leader may take to answer.
     pub answer_timeout_ms: u64,
-    /// A mistake to make on purpose.
+    /// A planted bug.
     pub bug: Planted<Bug>,
 }
 
@@ -97,11 +97,11 @@ pub struct Start {
 /// What the shell is to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Say this to the leader; what it answers goes to [`Follower::handle_answer`].
+    /// Send this to the leader, and pass its response to [`Follower::handle_answer`].
     Subscribe(Subscribe),
     /// End this subscription.
     Unsubscribe(Session),
-    /// Cut the log here, durably, the epochs that begin here or later with it; then
+    /// Durably truncate the log here, with the epochs that start here or later; then call
     /// [`Follower::handle_cut`].
     Truncate(Offset),
     /// Drop all records, durably, so that the next one gets this offset; then
@@ -126,9 +126,9 @@ pub enum Action {
 enum State {
     /// Subscribes from this time on.
     Idle(u64),
-    /// Waits for the answer until this time.
+    /// Waits for the response until this time.
     Subscribing(Session, u64),
-    /// Waits for the log to be cut, and subscribes then.
+    /// Waits for the truncation, and then subscribes.
     Cutting,
     /// The logs agree.
     Following(Session),
@@ -150,9 +150,9 @@ pub struct Follower {
     flushed: Offset,
     high_watermark: Offset,
     leader: Progress,
-    /// What was said last under the present subscription.
+    /// The last acknowledgement in the current subscription.
     acknowledged: Option<Offset>,
-    /// The flush under way.
+    /// The number of the flush in flight.
     flush: Option<u64>,
     flushes: u64,
     actions: VecDeque<Action>,
@@ -176,9 +176,9 @@ pub struct Follower {
 impl Follower {
     /// A replica that begins to follow.
     ///
-    /// Whoever has it follow knows all that was decided before this process was registered. So the
-    /// leader's epoch is not before any in which the log was written, and where the log says
-    /// otherwise, it is damaged there.
+    /// The caller has applied all metadata from before this process registered. So the log cannot
+    /// have been written in an epoch after the leader's, and a log that claims one is damaged
+    /// there.
     #[must_use]
     pub fn new(config: FollowerConfig, log: &dyn LogView, start: Start, now_ms: u64) -> Self {
         let mut follower = Self {
@@ -208,6 +208,8 @@ impl Follower {
             ahead_from: None,
             checked: None,
         };
+        // The leader would reject every subscription with `LaterEpoch`, so `poll_action` first
+        // tries to truncate those records.
         if follower.last_epoch > follower.leader_epoch {
             let sound = log.end_of_epoch(follower.leader_epoch);
             let end = sound.map_or_else(|| log.log_start_offset(), |(_, end)| end);
@@ -266,7 +268,7 @@ impl Follower {
         self.leader.last_stable_offset.min(self.high_watermark)
     }
 
-    /// When something is due that no input brings about.
+    /// When to poll again without an input.
     #[must_use]
     pub const fn next_deadline_ms(&self) -> Option<u64> {
         match self.state {
@@ -288,6 +290,7 @@ impl Follower {
     /// Other settings are in force.
     pub(crate) fn set_flush_messages(&mut self, flush_messages: i64) {
         self.config.flush_messages = flush_messages;
+        // A stricter policy may need a flush now, and a relaxed one may allow an acknowledgement.
         self.acknowledge();
     }
 
@@ -298,7 +301,7 @@ impl Follower {
         }
     }
 
-    /// The leader has answered.
+    /// Handles the leader's response to a subscription.
     pub fn handle_answer(
         &mut self,
         session: Session,
@@ -306,10 +309,13 @@ impl Follower {
         log: &dyn LogView,
         now_ms: u64,
     ) {
+        // A late response is about a subscription that has timed out or had another leader.
         if !matches!(self.state, State::Subscribing(asked, _) if asked == session) {
             return;
         }
         match answer {
+            // A probe does not describe this log, so its acceptance allows no append. The state
+            // stays `Subscribing`, which sends the first push to `handle_probed`.
             Answer::Agreed if self.probe.is_some() => {}
             Answer::Truncate { .. } | Answer::StartAt(_) if self.probe.is_some() => {
                 self.wait(None, now_ms);
@@ -318,12 +324,14 @@ impl Follower {
                 self.conflict = None;
                 self.state = State::Following(session);
                 self.not_leader_rejections = 0;
+                // The leader forgets both offsets with each subscription, so they are sent again.
                 self.acknowledged = None;
                 self.log_start = LogStart::default();
                 self.acknowledge();
             }
             Answer::Truncate { epoch, end } => {
-                // Of an epoch that this log lacks, nothing can be shared beyond the one before.
+                // If this log lacks `epoch`, the logs can match only up to the end of its previous
+                // epoch (KIP-279).
                 let own_end = log.end_of_epoch(epoch).map_or(end, |(_, own_end)| own_end);
                 let to = end.min(own_end).min(self.log_end_offset);
                 self.truncate(Action::Truncate, to, Some(end), now_ms);
@@ -333,11 +341,14 @@ impl Follower {
         }
     }
 
-    /// The log was cut.
+    /// The truncation is complete.
     pub fn handle_cut(&mut self, log: &dyn LogView, now_ms: u64) {
+        // `take` also restarts the log, while it follows. It has set the offsets itself, and they
+        // include the appends that are still queued.
         if self.state != State::Cutting {
             return;
         }
+        // The offsets come from the log, which may end below the requested offset.
         self.is_rebuilding = false;
         self.log_start_offset = log.log_start_offset();
         self.log_end_offset = log.log_end_offset();
@@ -351,8 +362,7 @@ impl Follower {
     /// The leader pushed `records`, which continue the log at `from`, and its progress.
     ///
     /// # Errors
-    /// Where they do not, or are damaged. Nothing of them was taken, and the replica subscribes
-    /// anew.
+    /// If they do not, or are corrupt. None of them is appended, and the replica subscribes again.
     pub fn handle_push(
         &mut self,
         session: Session,
@@ -367,6 +377,7 @@ impl Follower {
             }
             return Ok(());
         }
+        // After a dropped push, no later one would continue the log, so the subscription ends.
         if self.waiting_bytes > WAITING_MAX_BYTES {
             self.leave(now_ms + self.config.retry_backoff_ms);
             return Ok(());
@@ -377,9 +388,12 @@ impl Follower {
             self.leave(now_ms + self.config.retry_backoff_ms);
         })?;
         self.take(batches);
+        // The leader's high watermark may be beyond this log's end. It may also be below this
+        // replica's, if the leader is new.
         self.leader = progress;
         self.high_watermark =
             self.high_watermark.max(progress.high_watermark.min(self.log_end_offset));
+        // The log start offset must not pass the high watermark. Later pushes raise it further.
         let log_start_offset = progress.log_start_offset.min(self.high_watermark);
         if log_start_offset > self.log_start_offset {
             self.log_start_offset = log_start_offset;
@@ -396,8 +410,8 @@ impl Follower {
         }
     }
 
-    /// The flush of this number is done, up to `end`. One that began before the log was cut says
-    /// nothing of the log as it is.
+    /// The flush with this number has made the log durable up to `end`. It is ignored if it started
+    /// before a truncation, because those offsets may have other records now.
     pub fn handle_flushed(&mut self, number: u64, end: Offset) {
         if self.flush == Some(number) {
             self.flush = None;
@@ -420,6 +434,8 @@ impl Follower {
         next_session: impl FnOnce() -> Session,
     ) -> Option<Action> {
         self.check_invariants();
+        // Queued actions go first, so that a new subscription describes a log that has all queued
+        // appends.
         if let Some(action) = self.next_action() {
             return Some(action);
         }
@@ -436,6 +452,7 @@ impl Follower {
                 self.truncate(Action::Truncate, to, None, now_ms);
                 return self.next_action();
             }
+            // Without an epoch, the leader skips the comparison and pushes from the probe's offset.
             let (log_end_offset, last_epoch) = match &self.probe {
                 Some(probe) => (probe.from, LeaderEpoch::NONE),
                 None => (self.log_end_offset, self.last_epoch),
@@ -480,7 +497,8 @@ impl Follower {
             return;
         }
         if batches.starts_at < self.log_end_offset {
-            // An empty log begins with the batch that holds the offset where the leader's begins.
+            // The leader's log start offset is inside this batch. Batches are copied whole, so the
+            // empty log restarts at the batch's base offset.
             self.actions.push_back(Action::StartAt(batches.starts_at));
             self.flush = None;
             self.log_start_offset = batches.starts_at;
@@ -488,6 +506,8 @@ impl Follower {
             self.flushed = batches.starts_at;
             self.high_watermark = batches.starts_at;
         }
+        // The core's end includes queued appends, so the next push can be checked before they are
+        // written.
         self.log_end_offset = batches.end;
         self.last_epoch = batches.last_epoch;
         self.waiting_bytes += size_bytes(&batches.parts);
@@ -502,6 +522,8 @@ impl Follower {
     /// Acknowledges what the flush policy allows, and starts a flush if one is due.
     fn acknowledge(&mut self) {
         let unflushed = self.log_end_offset.since(self.flushed);
+        // One flush at a time. `handle_flushed` returns here, so the appends that arrive meanwhile
+        // share the next one.
         if unflushed >= self.config.flush_messages.max(1) && self.flush.is_none() {
             self.flushes += 1;
             self.flush = Some(self.flushes);
@@ -509,6 +531,8 @@ impl Follower {
         }
         let flushes_first =
             self.config.flush_messages <= 1 && !self.config.bug.is(Bug::AcknowledgeBeforeFlush);
+        // The end may include queued appends. That is safe, because the acknowledgement queues
+        // behind them.
         let end = if flushes_first { self.flushed } else { self.log_end_offset };
         if let State::Following(session) = self.state
             && self.acknowledged < Some(end)
@@ -522,6 +546,7 @@ impl Follower {
     fn cut(&mut self, action: Action) {
         self.state = State::Cutting;
         (self.conflict, self.ahead_from) = (None, None);
+        // The flush in flight may cover offsets that will get other records.
         self.flush = None;
         self.actions.push_back(action);
     }
@@ -539,7 +564,7 @@ impl Follower {
         self.state = State::Idle(now_ms + pause_ms);
     }
 
-    /// Ends the subscription, to subscribe anew at `at_ms`.
+    /// Ends the subscription, and schedules the next one for `at_ms`.
     fn leave(&mut self, at_ms: u64) {
         self.probe = None;
         match self.state {
@@ -548,6 +573,7 @@ impl Follower {
                 self.state = State::Idle(at_ms);
             }
             State::Idle(_) => self.state = State::Idle(at_ms),
+            // The log's end is unknown until `handle_cut`, which schedules the subscription.
             State::Cutting => {}
         }
     }

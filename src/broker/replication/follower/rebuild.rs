@@ -22,6 +22,8 @@ impl Follower {
         mut records: &[u8],
         now_ms: u64,
     ) {
+        // An empty log has no key whose tombstone it could miss. This also keeps a rebuild from
+        // repeating at its first push.
         if self.state != State::Following(session) || self.log_start_offset == self.log_end_offset {
             return;
         }
@@ -29,6 +31,7 @@ impl Follower {
         while next < progress.high_watermark
             && let Ok(header) = Header::parse(records)
         {
+            // Compaction leaves a gap between batches, or fewer records than offsets within one.
             if header.base_offset > next || header.count <= header.last_offset_delta {
                 self.leave(now_ms);
                 self.is_rebuilding = true;

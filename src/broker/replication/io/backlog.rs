@@ -33,10 +33,13 @@ impl Backlog {
 
     /// Waits until more bytes fit. Returns false if the disk is stalled.
     pub(crate) async fn wait_for_capacity(&self) -> bool {
+        // Created before the check, because `notify_waiters` wakes only the futures that exist.
         let drained = self.drained.notified();
         if !self.is_full() {
             return true;
         }
+        // Once one wait has timed out, later pushes do not wait at all. Otherwise each would delay
+        // the stream's other partitions again.
         let has_drained =
             !self.is_stalled.load(Ordering::SeqCst) && timeout(WAIT_MAX, drained).await.is_ok();
         self.is_stalled.store(!has_drained, Ordering::SeqCst);

@@ -176,6 +176,8 @@ impl Partitions {
     /// `None` if nothing waits. It never blocks: a locked queue yields a constant.
     pub fn io_progress(&self) -> impl Iterator<Item = (Option<u64>, Option<u64>)> {
         self.shared.io.iter().map(|io| {
+            // The watchdog calls this from the control runtime, which must not wait for a data
+            // thread.
             let write = io.queues.try_lock().map_or(Some(u64::MAX), |it| it.oldest_job_number());
             (write, io.read.progress())
         })

@@ -111,6 +111,8 @@ impl DirectoryIo {
             } else {
                 queues.syncs.push_back(request);
             }
+            // Otherwise an appender starts the flushes when it ends its batch, so that they share
+            // one commit.
             if queues.appenders == 0 {
                 queues.start_syncers();
                 queues.start_commit();
@@ -128,6 +130,8 @@ impl DirectoryIo {
                 queues.in_flight.remove(&number);
             }
             let first_number = queues.job_count;
+            // A job is timed from here and not from its start, so a pool whose threads all hang
+            // counts as hung too.
             for job in &queues.due {
                 queues.in_flight.insert(queues.job_count, (*job, Instant::now()));
                 queues.job_count += 1;
@@ -153,6 +157,7 @@ impl DirectoryIo {
         let started = Instant::now();
         let partitions: Vec<_> = {
             let mut queues = self.queues.lock();
+            // An equal share, so that the other appenders have work too.
             let share = queues.appends.len().div_ceil(queues.appenders).min(APPEND_BATCH_MAX);
             queues.appends.drain(..share).collect()
         };
@@ -173,6 +178,8 @@ impl DirectoryIo {
             if queues.appends.is_empty() {
                 queues.appenders -= 1;
             } else {
+                // A new job instead of a loop, so that each batch has its own entry in `in_flight`,
+                // and a busy appender does not look hung.
                 queues.due.push(Job::Append);
             }
         });
@@ -195,6 +202,7 @@ impl DirectoryIo {
         for (index, request) in requests.into_iter().enumerate() {
             match &committed {
                 Ok(is_durable) if is_durable.get(index) == Some(&true) => request.complete(Ok(())),
+                // The journal did not take this log, so its own files must be synced.
                 Ok(_) => rejected.push(request),
                 Err(error) => request.complete(Err(error.clone())),
             }
@@ -211,6 +219,7 @@ impl DirectoryIo {
                 queues.is_committing = false;
                 queues.start_commit();
             } else {
+                // `is_committing` stays set, so no other commit starts during the pause.
                 tokio::spawn(Arc::clone(self).commit_after(pause));
             }
         });

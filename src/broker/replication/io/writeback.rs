@@ -90,6 +90,7 @@ impl DirectoryIo {
     async fn run_writeback(self: Arc<Self>) {
         while let Some(directory) = self.directory.upgrade() {
             let has_retired = directory.has_retired_journal();
+            // Not held over the waits below, so that this task does not keep the directory locked.
             drop(directory);
             let next = if has_retired { None } else { self.writeback.lock().due.pop() };
             if let Some(log) = next {
@@ -112,6 +113,8 @@ impl DirectoryIo {
         let is_gradual = self.policy.lock().plan().writeback_bytes.is_some();
         for (done, log) in (0..).zip(logs).filter(|_| is_gradual) {
             let scheduled = DEADLINE_PERCENT * done / count;
+            // The active file fills faster than the logs are synced, so `reclaim` syncs the rest
+            // together.
             if fill() > scheduled + SLACK_PERCENT {
                 break;
             }

@@ -1,13 +1,13 @@
-//! Who is in sync, and the question to the controller about it.
+//! Decides which replicas are in sync, and requests ISR changes from the controller.
 //!
-//! A question whose answer is lost is asked again as it was, since the controller may have acted on
-//! it. While that is open, the maximal ISR is what limits the high watermark: the ISR that is
-//! known, and everybody whom a question that may yet be acted on has named. It ends with a newer
-//! partition epoch, by which the controller refuses everything older.
+//! A request whose response is lost is retried unchanged, because the controller may have applied
+//! it. Until that is settled, the maximal ISR limits the high watermark: the known ISR, plus every
+//! replica in a request that may still take effect. A newer partition epoch settles it, because the
+//! controller then rejects all older requests.
 //!
-//! A refusal says that a question was not acted on, but nothing of an earlier copy of it that may
-//! be on its way still. So after a refusal with a copy at large, the leader asks for the ISR that
-//! is known, which the controller grants with a new partition epoch.
+//! A rejection proves that one request was not applied, but an earlier copy may still be in flight.
+//! In that case the leader requests the unchanged ISR, which the controller grants with a new
+//! partition epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,35 +28,39 @@ pub(crate) enum IsrChange {
     Joined,
 }
 
-/// A change of the ISR under way.
+/// An ISR change in flight.
 #[derive(Debug)]
 pub(super) struct Pending {
-    /// Who shall be in sync, and in which registration whoever joins has caught up (KIP-903): a later
-    /// one may have lost what this one held.
+    /// The requested ISR, with the broker epoch in which each joining replica caught up (KIP-903).
+    /// A later incarnation may have lost records.
     pub(super) isr: BTreeMap<NodeId, Option<BrokerEpoch>>,
-    /// Who may be, by all that was asked.
+    /// Every replica that is in the ISR if any of the requests takes effect, or none does.
     pub(super) maximal: BTreeSet<NodeId>,
     state: State,
-    /// An answer was lost, so that a copy of the question may be on its way.
+    /// A response was lost, so a copy of the request may still be in flight.
     at_large: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// To be asked from this time on.
+    /// To be sent at this time.
     Ask(u64),
-    /// Asked, under this number.
+    /// Sent with this number.
     Asked(u64),
-    /// Answered: the metadata is to say what the partition is like now.
+    /// The controller has responded, and the leader waits for the metadata.
     Answered { is_granted: bool },
 }
 
 impl Leader {
-    /// What to ask the controller, if anything, and if it is time.
+    /// The request to send to the controller, if one is due.
     pub fn poll_alter_partition(&mut self, now_ms: u64) -> Option<AlterPartition> {
         self.now_ms = now_ms;
         let is_free = self.pending.is_none() && now_ms >= self.ask_ms;
+        // A resignation goes first, because it makes any other change the successor's concern.
         if is_free && let Some(isr) = self.take_successors().or_else(|| self.changed_isr()) {
+            // Commits wait for a joining replica from now on, because the controller may add and
+            // elect it before this node learns of that. They wait for a leaving one until the
+            // metadata has removed it.
             let maximal = &isr | &self.registration.isr;
             let isr = isr.into_iter().map(|node| (node, self.joins_as(node))).collect();
             let (state, at_large) = (State::Ask(now_ms), false);
@@ -67,6 +71,7 @@ impl Leader {
         if !matches!(pending.state, State::Ask(at_ms) if at_ms <= now_ms) {
             return None;
         }
+        // Each attempt has its own number, so only the response to the latest one counts.
         self.asked += 1;
         pending.state = State::Asked(self.asked);
         Some(AlterPartition {
@@ -77,7 +82,7 @@ impl Leader {
         })
     }
 
-    /// The controller has answered a question. Returns whether the high watermark rose.
+    /// Handles the controller's response. Returns whether the high watermark rose.
     pub fn handle_altered(
         &mut self,
         number: u64,
@@ -91,6 +96,9 @@ impl Leader {
             return false;
         };
         match answer {
+            // The ISR changes only with the metadata, even after a success. The controller chose
+            // the eligible replicas by `min.insync.replicas` at that point of the metadata log, and
+            // this node may not have applied that value yet.
             Ok(()) | Err(AlterError::Outdated) => {
                 pending.state = State::Answered { is_granted: answer.is_ok() };
             }
@@ -98,10 +106,13 @@ impl Leader {
                 pending.at_large = true;
                 pending.state = State::Ask(again_ms);
             }
+            // An earlier copy may still succeed, so `maximal` stays. Requesting the unchanged ISR
+            // bumps the partition epoch, which invalidates that copy.
             Err(AlterError::IneligibleReplica) if pending.at_large => {
                 pending.isr = self.registration.isr.iter().map(|node| (*node, None)).collect();
                 pending.state = State::Ask(again_ms);
             }
+            // The only copy was rejected, so commits need not wait for the joining replicas.
             Err(AlterError::IneligibleReplica) => {
                 self.pending = None;
                 self.ask_ms = again_ms;
@@ -146,8 +157,8 @@ impl Leader {
         }
     }
 
-    /// The registration in which a node would join the ISR; none for one that stays, which is in sync
-    /// by the controller's own word.
+    /// The broker epoch with which a node would join the ISR. `None` for a member, which the
+    /// controller already counts as in sync.
     fn joins_as(&self, node: NodeId) -> Option<BrokerEpoch> {
         let joining = self.followers.get(&node).filter(|_| !self.registration.isr.contains(&node));
         joining?.broker_epoch
@@ -157,6 +168,8 @@ impl Leader {
     /// if there is nothing to request, which is checked after every append.
     fn changed_isr(&self) -> Option<BTreeSet<NodeId>> {
         let mut followers = self.followers.iter();
+        // After an unclean election, even a request for the unchanged ISR is needed: it reports
+        // that this leader has taken over.
         if !self.registration.recovering && !followers.any(|(id, one)| self.wants_change(*id, one))
         {
             return None;
@@ -193,6 +206,8 @@ impl Leader {
         let Some(end) = follower.acknowledged.filter(|_| self.may_join(node, follower)) else {
             return false;
         };
+        // A new leader's high watermark can trail what its predecessor committed, so reaching it is
+        // not enough.
         let has_all = end >= self.high_watermark
             && end >= self.epoch_start
             && self.has_required_log_start(follower);
@@ -202,6 +217,8 @@ impl Leader {
     /// Whether the controller would take the follower into the ISR.
     pub(super) fn may_join(&self, node: NodeId, follower: &Follower) -> bool {
         let registered = self.registration.active.get(&node).copied();
+        // The acknowledgements must come from the incarnation that is registered now. Another one
+        // may have lost its disk or its unflushed records (KIP-903).
         follower.session.is_some() && registered.is_some() && registered == follower.broker_epoch
     }
 

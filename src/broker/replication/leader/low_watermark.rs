@@ -31,6 +31,8 @@ impl Leader {
     /// the ISR.
     #[must_use]
     pub fn low_watermark(&self, log: &dyn LogView) -> Offset {
+        // A fenced follower counts until it has left the ISR, because it could still be elected
+        // from there and would then serve the deleted records.
         let is_live = |node: &NodeId| {
             self.registration.active.contains_key(node) || self.is_in_maximal_isr(*node)
         };

@@ -1,24 +1,26 @@
 //! What the leader of a partition knows of its replicas: a core without I/O.
 //!
-//! Time is an argument, in milliseconds of any zero. Inputs (`handle_*`) say what happened; outputs
-//! (`next_push`, `poll_alter_partition`) say what to do. The shell appends, flushes and reads the
-//! log, and asks for both outputs after every input, and again at [`Leader::next_deadline_ms`].
+//! Time is an argument, in milliseconds from any origin. Inputs (`handle_*`) report events, and
+//! outputs (`next_push`, `poll_alter_partition`) return what to do. The shell appends, flushes and
+//! reads the log. It polls both outputs after every input, and again at
+//! [`Leader::next_deadline_ms`].
 //!
 //! # State
-//! Per follower: its subscription, where the next push to it begins, up to where it acknowledged,
-//! and when it last had everything. Of the partition: its registration, a change of the ISR that is
-//! under way, and the high watermark. All of it is soft; a leader starts anew in every epoch.
+//! Per follower: its subscription, the offset of its next push, its acknowledged offset, and when
+//! it was last caught up. For the partition: its registration, the ISR change in flight, and the
+//! high watermark. None of it is stored: a leader starts from scratch in every epoch.
 //!
 //! # Invariants
 //! - The high watermark never goes back while the leader leads.
-//! - It never rises beyond what any replica of the maximal ISR has acknowledged in this epoch: the
-//!   ISR, and whoever a change that may yet be made would bring into it.
-//! - It stands still while the ISR is smaller than `min.insync.replicas` (KIP-966). So what it
-//!   covers may be acknowledged at once; who asks before an append asks [`Leader::has_min_isr`].
+//! - It never rises beyond what any replica of the maximal ISR has acknowledged in this epoch. That
+//!   is the ISR, plus every replica that a pending change may still add.
+//! - It does not advance while the ISR is smaller than `min.insync.replicas` (KIP-966). So a write
+//!   below it can be acknowledged immediately. Before an append, the shell checks
+//!   [`Leader::has_min_isr`].
 //! - A follower counts only for what it acknowledged in its latest subscription, which it got
 //!   because its log was a prefix of this one (KIP-101, KIP-279, KIP-320).
-//! - One change of the ISR at a time is under way, based on the newest partition epoch (KIP-497),
-//!   and names whoever joins by the registration that acknowledged (KIP-903).
+//! - At most one ISR change is in flight. It is based on the newest partition epoch (KIP-497), and
+//!   names each joining replica by the broker epoch that acknowledged (KIP-903).
 //!
 //! References: KIP-101, KIP-107, KIP-207, KIP-279, KIP-320, KIP-497, KIP-841, KIP-903, KIP-966.
 
@@ -57,11 +59,11 @@ const TAIL_MS: u64 = 500;
 pub struct LeaderConfig {
     /// This node.
     pub node: NodeId,
-    /// `replica.lag.time.max.ms`: who has not had everything for so long leaves the ISR.
+    /// `replica.lag.time.max.ms`: a follower that has not caught up for this long leaves the ISR.
     pub replica_lag_time_max_ms: u64,
-    /// The pause before a question to the controller that failed is asked again.
+    /// The backoff before a failed AlterPartition request is retried.
     pub retry_backoff_ms: u64,
-    /// A mistake to make on purpose.
+    /// A planted bug.
     pub bug: Planted<Bug>,
 }
 
@@ -73,7 +75,7 @@ impl LeaderConfig {
     }
 }
 
-/// Where the log of a new leader stands, its new epoch being noted in it.
+/// The state of a new leader's log, after its epoch was assigned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Start {
     /// Its end: the epoch starts here.
@@ -88,7 +90,7 @@ pub struct Start {
 #[derive(Debug)]
 struct Follower {
     session: Option<Session>,
-    /// The last subscription that was looked at.
+    /// The newest subscription whose log was compared, whether or not it was accepted.
     newest: Option<Session>,
     broker_epoch: Option<BrokerEpoch>,
     /// Where the next push begins.
@@ -102,11 +104,11 @@ struct Follower {
     caught_up_ms: Option<u64>,
     /// Whether it was behind by less than [`TAIL_MS`] at some time of its present subscription.
     is_at_tail: bool,
-    /// When this leader met it.
+    /// When this leader started to track it.
     met_ms: u64,
-    /// A time, and where the leader's log ended then: whoever acknowledges that end had everything at
-    /// that time. Stays until it is reached, since acknowledgements are always behind what is on its
-    /// way.
+    /// A time, and the leader's log end offset then. A follower that acknowledges that offset was
+    /// caught up at that time. The mark stays until it is reached, because under constant load an
+    /// acknowledgement never reaches the current end.
     mark: (u64, Offset),
     pace: Pace,
 }
@@ -164,9 +166,9 @@ pub struct Leader {
     required_log_start: Offset,
     followers: BTreeMap<NodeId, Follower>,
     pending: Option<Pending>,
-    /// How many questions were asked.
+    /// How many AlterPartition requests were sent.
     asked: u64,
-    /// The controller is not asked before.
+    /// No new ISR change is requested before this time.
     ask_ms: u64,
     policy: SlowPolicy,
     /// The replicas that a reassignment is adding.
@@ -221,6 +223,7 @@ impl Leader {
             }
             follower.pace.handle_joined(now_ms);
         }
+        // Records the starting values, so that the first commit below is checked too.
         leader.check_invariants();
         leader.advance();
         leader
@@ -253,10 +256,12 @@ impl Leader {
         self.high_watermark
     }
 
-    /// The end of what is committed, once it is known to cover all that earlier leaders have shown
-    /// (KIP-207): what to answer to who asks where the partition ends.
+    /// The high watermark for ListOffsets, once it is known to cover everything that earlier
+    /// leaders have exposed (KIP-207).
     #[must_use]
     pub fn settled_high_watermark(&self) -> Option<Offset> {
+        // Followers learn the high watermark late, so a new leader can start with a lower one than
+        // its predecessor reported. The records that it took over bound that difference.
         (self.high_watermark >= self.epoch_start).then(|| self.high_watermark())
     }
 
@@ -293,14 +298,16 @@ impl Leader {
         })
     }
 
-    /// When something is due that no input brings about: a follower that lags, a question to
-    /// repeat.
+    /// When to poll again without an input: for a follower that starts to lag, a request to retry,
+    /// or a verdict on a slow replica.
     #[must_use]
     pub fn next_deadline_ms(&self) -> Option<u64> {
         let lag_ms = self.config.replica_lag_time_max_ms;
         let lags = self.followers.iter().filter(|(_, f)| !f.has_all(self.log_end_offset));
+        // One millisecond more, because `Self::lags` compares strictly.
         let lags = lags.filter_map(|(_, f)| Some(f.caught_up_ms?.saturating_add(lag_ms) + 1));
-        // What is overdue was done, or waits for something else.
+        // A deadline in the past was handled already, or waits for an input. Returning it would
+        // make the timer spin.
         let polled = lags.chain(self.next_question_ms()).filter(|at_ms| *at_ms > self.now_ms);
         polled.chain(self.verdict_deadlines_ms().filter(|at_ms| *at_ms > self.advanced_ms)).min()
     }
@@ -327,11 +334,13 @@ impl Leader {
                 }
             }
             self.registration = registration;
+            // The controller rejects every request that is based on an older partition epoch. So no
+            // copy of the pending one can still take effect, and the maximal ISR can shrink.
             self.pending = None;
             self.ask_ms = now_ms;
             self.meet_followers();
         } else {
-            // Brokers and settings change by themselves.
+            // Broker registrations and topic settings change without a new partition epoch.
             self.registration.min_insync_replicas = registration.min_insync_replicas;
             self.registration.active = registration.active;
         }
@@ -341,6 +350,8 @@ impl Leader {
     /// The log ends at `end` now.
     pub fn handle_appended(&mut self, end: Offset, now_ms: u64) {
         self.now_ms = now_ms;
+        // Before the end moves: a follower that has the whole log was caught up until now.
+        // Otherwise the first append after a long idle time would make it lag.
         for follower in self.followers.values_mut() {
             follower.touch(self.log_end_offset, now_ms);
         }
@@ -359,7 +370,7 @@ impl Leader {
         self.advance()
     }
 
-    /// A follower wants to be served. Where it is, [`Leader::next_push`] has something for it.
+    /// Handles a subscription. If it is accepted, [`Leader::next_push`] has a push for it.
     pub fn handle_subscribe(
         &mut self,
         node: NodeId,
@@ -375,7 +386,8 @@ impl Leader {
         let Some(follower) = self.followers.get_mut(&node) else {
             return Answer::Refused(Refusal::NotReplica);
         };
-        // What it acknowledged before, its former self may have lost since.
+        // The follower may have restarted or truncated since its last acknowledgement. So that no
+        // longer counts, even if this subscription is not accepted.
         follower.touch(self.log_end_offset, now_ms);
         follower.newest = Some(subscribe.session);
         follower.session = None;
@@ -393,17 +405,18 @@ impl Leader {
             let restart = is_outside.then(|| Probe::new(self.log_end_offset, now_ms));
             follower.pace.handle_subscribed(restart, now_ms);
             follower.next = subscribe.log_end_offset;
+            // Forces a first push with the progress, even if the follower lacks no record.
             follower.told = None;
             follower.mark = (now_ms, self.log_end_offset);
             self.restart_probes();
         }
-        // What waited for its former subscription waits for nothing now.
+        // If the follower was about to join the ISR, commits no longer wait for it.
         self.advance();
         answer
     }
 
-    /// A follower says up to where it holds the log as the topic's flush policy asks. Returns
-    /// whether the high watermark rose.
+    /// A follower acknowledges that it holds the log up to `end` as the topic's flush policy
+    /// requires. Returns whether the high watermark rose.
     pub fn handle_acknowledged(
         &mut self,
         node: NodeId,
@@ -413,8 +426,11 @@ impl Leader {
     ) -> bool {
         self.now_ms = now_ms;
         let log_end_offset = self.log_end_offset;
+        // An acknowledgement from an earlier subscription may be for records that were truncated
+        // since.
         let follower = self.followers.get_mut(&node).filter(|f| f.session == Some(session));
-        // Nobody can hold what it was not sent.
+        // A follower cannot hold records that it was not sent. The offset comes from a peer, so it
+        // is ignored and not asserted.
         let Some(follower) = follower.filter(|follower| end <= follower.next) else {
             return false;
         };
@@ -422,6 +438,8 @@ impl Leader {
         follower.pace.handle_acknowledged(now_ms);
         let (marked_ms, marked_end) = follower.mark;
         if end >= marked_end {
+            // It has what the log held at the time of the mark, which proves nothing about the
+            // present.
             follower.caught_up_ms = follower.caught_up_ms.max(Some(marked_ms));
             follower.is_at_tail |= now_ms.saturating_sub(marked_ms) <= TAIL_MS;
             follower.mark = (now_ms, log_end_offset);
@@ -438,6 +456,7 @@ impl Leader {
             && follower.session == Some(session)
         {
             follower.touch(self.log_end_offset, now_ms);
+            // Its acknowledged offset stays: it held those records, so they can still commit.
             follower.session = None;
         }
         self.advance()
@@ -449,15 +468,19 @@ impl Leader {
         self.advance()
     }
 
-    /// What to send to a follower next; none where it has all and knows all.
+    /// The next push for a follower. `None` if it was sent every record and the current progress.
     #[must_use]
     pub fn next_push(&self, node: NodeId, log: &dyn LogView) -> Option<Push> {
         let follower = self.followers.get(&node)?;
         let session = follower.session?;
         let log_start_offset = log.log_start_offset();
+        // Its next records were deleted or evicted meanwhile. When it subscribes again, `compare`
+        // tells it where to restart.
         if follower.next < log.local_start_offset() {
             return Some(Push::Close { session, refusal: Refusal::OffsetOutOfRange });
         }
+        // The field and not the getter, so that the planted `ServePastHighWatermark` does not reach
+        // followers.
         let high_watermark = self.high_watermark;
         let last_stable_offset = log.last_stable_offset(high_watermark);
         let progress = Progress { high_watermark, last_stable_offset, log_start_offset };
@@ -465,7 +488,8 @@ impl Leader {
         is_news.then_some(Push::Batches { session, from: follower.next, progress })
     }
 
-    /// What [`Leader::next_push`] asked for is on its way: batches up to `next`, and the progress.
+    /// The result of [`Leader::next_push`] is in flight: the batches up to `next`, and the
+    /// progress.
     pub fn handle_pushed(
         &mut self,
         node: NodeId,
@@ -491,6 +515,7 @@ impl Leader {
             return Err(Refusal::UnknownLeaderEpoch);
         }
         let follower = self.followers.get(&node).ok_or(Refusal::NotReplica)?;
+        // Subscriptions can use different streams, so an older one may arrive after its successor.
         if follower.newest > Some(subscribe.session) {
             return Err(Refusal::Superseded);
         }
@@ -516,11 +541,14 @@ impl Leader {
             };
         }
         if last_epoch < log.first_epoch() {
-            // Of so early an epoch only the log start is known, and that may lie within a batch.
+            // For an epoch this early, only the log start offset is known, and that may be inside a
+            // batch.
             return Answer::StartAt(log.log_start_offset());
         }
         match log.end_of_epoch(last_epoch) {
             None => Answer::Refused(Refusal::LaterEpoch),
+            // This log lacks the follower's last epoch, or ends that epoch earlier. The follower
+            // may lack `epoch` in turn, so agreement can take several rounds (KIP-279).
             Some((epoch, epoch_end)) if epoch < last_epoch || epoch_end < end => {
                 Answer::Truncate { epoch, end: epoch_end }
             }
@@ -528,7 +556,7 @@ impl Leader {
         }
     }
 
-    /// Forgets followers that are none any more, and meets new ones.
+    /// Drops the followers that are no longer replicas, and adds the new ones.
     fn meet_followers(&mut self) {
         let Registration { replicas, isr, .. } = &self.registration;
         self.followers.retain(|node, _| replicas.contains(node));
@@ -548,7 +576,7 @@ impl Leader {
                 mark: (self.now_ms, self.log_end_offset),
                 pace: Pace::default(),
             });
-            // Who is in sync gets its time before it can be out of sync.
+            // An ISR member gets a whole `replica.lag.time.max.ms` to subscribe before it lags.
             follower.caught_up_ms = follower.caught_up_ms.or(in_sync_ms);
         }
     }
@@ -556,6 +584,7 @@ impl Leader {
     /// Ends the handling of an input. Returns whether the high watermark rose.
     fn advance(&mut self) -> bool {
         self.advanced_ms = self.now_ms;
+        // First, because the verdicts decide whether commits wait for a follower outside the ISR.
         self.judge();
         let rose = self.raise_high_watermark();
         self.check_invariants();
@@ -564,18 +593,24 @@ impl Leader {
 
     /// Raises the high watermark as far as it may; returns whether it rose.
     fn raise_high_watermark(&mut self) -> bool {
+        // Replicas that leave an ISR below the minimum stay eligible for election (KIP-966). That
+        // is safe only if nothing commits without them.
         if !self.has_min_isr() && !self.config.bug.is(Bug::CommitBelowMinIsr) {
             return false;
         }
         let mut committed = self.acknowledged;
         for (node, follower) in &self.followers {
             if self.is_in_maximal_isr(*node) {
+                // Nothing is known about its log until it acknowledges in its newest subscription.
                 let Some(acknowledged) = follower.acknowledged else { return false };
                 committed = committed.min(acknowledged);
             } else if self.is_about_to_join(*node, follower) && self.may_return(*node, follower) {
+                // Not needed for safety. It must reach the high watermark to join, and under
+                // constant load it could not unless that waits for it.
                 committed = committed.min(follower.acknowledged.unwrap_or(committed));
             }
         }
+        // `committed` can be lower, as when a follower that is about to join is still behind.
         let rose = committed > self.high_watermark;
         if rose {
             self.high_watermark = committed;

@@ -126,10 +126,13 @@ impl Pace {
                     self.debt_ms += (now_ms - quorum_ms).min(PROBE_MAX_MS);
                     self.late_ms = Some(now_ms);
                 }
+                // It was timely, or no quorum was ahead of it. One such probe clears the debt.
                 _ => self.debt_ms = 0,
             }
             self.set_probe(None);
         }
+        // A replica keeps its probe until it acknowledges it. If each append replaced the probe,
+        // that of a hung replica would never become overdue.
         if self.probe.is_none() {
             self.probe = latest.filter(|probe| acknowledged < Some(probe.end));
         }
@@ -161,6 +164,7 @@ impl Pace {
 
     pub(super) fn handle_acknowledged(&mut self, now_ms: u64) {
         if let Some(subscribed_ms) = self.subscribed_ms.take() {
+            // The shortest sample, so that one delayed subscription does not pass for distance.
             let shortest_ms = self.round_trip_ms.unwrap_or(ROUND_TRIP_MAX_MS);
             self.round_trip_ms = Some(shortest_ms.min(now_ms.saturating_sub(subscribed_ms)));
         }
@@ -180,6 +184,7 @@ impl Pace {
         if now_ms.saturating_sub(self.joined_ms) >= STABLE_MS {
             (self.removals, self.was_fenced) = (0, false);
         }
+        // The first fencing does not count, because an ordinary restart causes one.
         let counts = if is_active {
             self.is_slow(now_ms)
         } else {

@@ -1,4 +1,4 @@
-//! What the controller says of a partition and its replicas, as far as a leader acts on it.
+//! The metadata of a partition that its leader acts on, and the leader's requests to change it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,14 +45,14 @@ impl Registration {
 /// A leader asks the controller to change who is in sync (KIP-497).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AlterPartition {
-    /// Names the question within the leadership. Only the answer to the last one counts.
+    /// Identifies the request within the leadership. Only the response to the latest one counts.
     pub number: u64,
     /// The leadership.
     pub leader_epoch: LeaderEpoch,
     /// What the change is based on; it holds only while nothing else has changed.
     pub partition_epoch: PartitionEpoch,
-    /// Who shall be in sync, with the registrations by which the leader knows them (KIP-903). A
-    /// leader that resigns omits itself.
+    /// The requested ISR, with the broker epochs of the joining replicas (KIP-903). A leader that
+    /// resigns omits itself.
     pub isr: Vec<(NodeId, Option<BrokerEpoch>)>,
 }
 
@@ -66,7 +66,7 @@ pub enum AlterError {
     /// Of those named, one is fenced, shutting down, or of another registration.
     #[error("a replica is ineligible for the ISR")]
     IneligibleReplica,
-    /// There was no answer, or none from the controller: the change may yet be made.
+    /// The controller did not respond, so the change may still take effect.
     #[error("the controller did not respond")]
     Unanswered,
 }

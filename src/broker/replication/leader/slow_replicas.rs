@@ -91,6 +91,7 @@ impl Leader {
         if std::mem::replace(&mut self.policy, policy).threshold_ms.is_some()
             && policy.threshold_ms.is_none()
         {
+            // `judge` no longer runs, so an earlier verdict would otherwise stand forever.
             self.pace = Pace::default();
             self.followers.values_mut().for_each(|follower| follower.pace = Pace::default());
         }
@@ -106,6 +107,8 @@ impl Leader {
         let active =
             self.followers.keys().filter(|node| self.registration.active.contains_key(node));
         let (followers, quorum) = (active.count(), self.quorum());
+        // The second term is `followers + 1 - lost < quorum`, without a subtraction that could
+        // overflow.
         followers >= quorum && followers + 1 < quorum + lost
     }
 
@@ -136,6 +139,8 @@ impl Leader {
         let ends = followers.chain([self.acknowledged]);
         let quorum = self.quorum();
         let holders = |end| ends.clone().filter(|other| *other >= end).count();
+        // The highest offset that a quorum has acknowledged. The search is quadratic in the number
+        // of replicas, but it needs no allocation, and it runs after every input.
         let quorum_end = ends.clone().filter(|end| holders(*end) >= quorum).max();
         let now_ms = self.now_ms;
         if let Some(latest) = &mut self.latest {
@@ -189,6 +194,8 @@ impl Leader {
 
     /// The replicas in whose favor this leader should resign now.
     pub(super) fn take_successors(&mut self) -> Option<BTreeSet<NodeId>> {
+        // Taken, so that a resignation is requested once. The metadata may have changed since the
+        // successors were chosen.
         let mut successors = std::mem::take(&mut self.successors);
         successors.retain(|node| {
             self.registration.isr.contains(node) && self.registration.active.contains_key(node)
@@ -208,6 +215,7 @@ impl Leader {
     fn reliable(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.registration.isr.iter().copied().filter(|node| {
             let Some(follower) = self.followers.get(node) else {
+                // The member that is no follower is this leader.
                 return !self.pace.is_slow(self.now_ms);
             };
             self.may_join(*node, follower)

@@ -1,8 +1,8 @@
 //! In which log directory a replica is, or is to be (KIP-858).
 //!
-//! The image names the directory of a replica once this node has told the controller. Until then,
-//! and where a disk was replaced, the logs that lie in the directories decide. While a directory is
-//! offline, no log is begun for a replica that may have one in it: it would be empty, and lead.
+//! The image names a replica's directory once this node has reported it. Until then, and after a
+//! disk was replaced, the logs in the directories decide. While a directory is offline, no log is
+//! created for a replica that may have one there, because an empty log could then lead.
 
 use std::{
     collections::BTreeMap,
@@ -80,6 +80,7 @@ impl Partitions {
     pub fn told(&self, told: &Misplaced) {
         self.misplaced.send_if_modified(|misplaced| {
             misplaced.retain(|id, directory| told.get(id) != Some(directory));
+            // A removal leaves nothing to report, so the watcher is not woken.
             false
         });
     }
@@ -140,6 +141,8 @@ impl Partitions {
         if let Some(known) = held.or(named) {
             return Ok(Arc::clone(known));
         }
+        // A replica that is assigned while the node runs has no earlier log. At startup, a missing
+        // log may be in the offline directory.
         let is_new = self.opened.load(Ordering::Relaxed) && !self.is_offline(id);
         if let Some(offline) = offline.filter(|_| !is_new) {
             return Err(PlaceError::Hidden { location: offline.location() });

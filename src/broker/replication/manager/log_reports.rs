@@ -130,6 +130,7 @@ pub fn log_report(
 ) -> LogReport {
     let (start, end, lost_tail) = (log.log_start_offset(), log.log_end_offset(), log.lost_tail());
     let mut epochs = log.leader_epochs();
+    // An epoch without records must not raise this log's rank in the election.
     epochs.retain(|one| one.start_offset < end);
     let newest = epochs[epochs.len().saturating_sub(REPORTED_EPOCHS)..].iter();
     let damaged_below = log.damaged_ranges().iter().map(|range| range.offsets.end.0).max();

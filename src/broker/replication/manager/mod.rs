@@ -200,12 +200,13 @@ impl Partitions {
         self.shared.is_out_of_touch()
     }
 
-    /// Says whether the controller answers this node. While it does not, others may lead what this node
-    /// led: where a replica in sync is missing, too, clients are sent away instead of waiting here for
-    /// what may never be committed. What is committed is still served.
+    /// Records whether the controller responds to this node. While it does not, other nodes may
+    /// have taken over its leaderships. A partition that also misses an ISR member then redirects
+    /// its clients, whose writes might never commit. Committed records are still served.
     pub fn set_out_of_touch(&self, is_so: bool) {
         let was_so = self.shared.out_of_touch.swap(is_so, Ordering::Relaxed);
         if is_so && !was_so {
+            // Fails the requests that are waiting already. New ones check the flag themselves.
             self.all().iter().for_each(Partition::handle_deadline);
         }
     }
@@ -257,7 +258,7 @@ impl Partitions {
         self.offline.read().iter().copied().collect()
     }
 
-    /// Lets go of a replica whose log is to be begun anew.
+    /// Drops a replica whose log is to be created again.
     pub(super) fn forget(&self, id: TopicPartition) {
         self.online.remove(id);
     }
@@ -279,7 +280,8 @@ impl Partitions {
         self.compacted.lock().iter().filter_map(|id| self.lookup(*id)).collect()
     }
 
-    /// Stops leading and following everywhere, so that whoever waits is told. The logs stay open.
+    /// Stops leading and following everywhere, which fails the waiting requests. The logs stay
+    /// open.
     pub fn rest_all(&self) {
         for partition in self.all() {
             partition.rest();

@@ -1,8 +1,9 @@
 //! Replicas that move to another log directory of this node (KIP-113): where to, and how far.
 //!
-//! The log is copied by [`log::copy`], step by step as whoever drives it allows, and replaced by
-//! [`log::swap`]. The controller is told afterwards; what the old directory has left is kept until
-//! the image says that the replica is in the new one, so that a crash never brings the old one back.
+//! [`log::copy`] copies the log in steps, at the pace of the task that drives the move, and
+//! [`log::swap`] replaces it. The controller is notified afterwards. The old directory keeps its
+//! files until the image has the replica in the new one, so that a crash never brings the old log
+//! back.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -67,7 +68,7 @@ pub struct Move {
     partition: Arc<Partition>,
     future: Arc<Log>,
     to: Arc<LogDirectory>,
-    /// Held while it takes a step, or is given up.
+    /// Held during a step, and while the move is aborted.
     busy: tokio::sync::Mutex<Option<CopyTurn>>,
 }
 
@@ -192,7 +193,7 @@ impl Partitions {
         if partition.is_offline() {
             return Err(self.offline_directory());
         }
-        // A move may end while it is being given up.
+        // Evaluated again after the abort below, because the former move may complete first.
         let is_there =
             || to.log(topic, index).is_some_and(|log| Arc::ptr_eq(&log, &partition.log()));
         let former = self.moves.under_way.read().get(&partition.id()).cloned();
@@ -206,7 +207,7 @@ impl Partitions {
             return Ok(());
         }
         if self.directories().iter().any(|one| one.failure().is_some()) {
-            // Which may have a copy of it too.
+            // The offline directory may have a copy of this log too.
             return Err(self.offline_directory());
         }
         let (of, to_begin) = (partition.log(), Arc::clone(to));
@@ -229,7 +230,7 @@ impl Partitions {
 
     fn take_up_move(&self, partition: Arc<Partition>, future: Arc<Log>, to: Arc<LogDirectory>) {
         let id = partition.id();
-        // From now on, as far as nobody compacts it, it is not compacted.
+        // Suspends compaction for the copy. If one is running, `step` tries again.
         let turn = partition.log().begin_copy();
         let one = Move { partition, future, to, busy: tokio::sync::Mutex::new(turn) };
         self.moves.under_way.write().insert(id, Arc::new(one));
@@ -291,6 +292,7 @@ impl Partitions {
     /// Where the node stops.
     pub async fn step(&self, one: &Arc<Move>) -> Result<Stepped, BlockingStopped> {
         let mut turn = one.busy.lock().await;
+        // The move may have been aborted while this step waited for the lock.
         if !self.moves.is_under_way(one) {
             return Ok(Stepped::Ended);
         }
@@ -314,7 +316,7 @@ impl Partitions {
                 return Err(CopyError::NoRoom { left_bytes, location: to.location(), room_bytes });
             }
             if copied.left_bytes < u64::from(STEP_BYTES) {
-                // So that little is left to do while appends wait.
+                // Flushed now, so that little is left for the swap, during which appends wait.
                 future.flush()?;
             }
             Ok::<_, CopyError>(copied)
@@ -341,7 +343,8 @@ impl Partitions {
     async fn finish_move(&self, one: &Arc<Move>) -> Result<bool, BlockingStopped> {
         let (topic, index) = (Arc::clone(one.partition.topic()), one.partition.id().partition);
         let mut directories = self.directories().iter();
-        // Until the controller knows of the last move, it must be clear which log is the one.
+        // An earlier move must be in the metadata first. Otherwise a restart could not tell which
+        // log is current.
         if self.directories().iter().any(|one| one.has_moved(&topic, index)) {
             return Ok(false);
         }
@@ -406,7 +409,7 @@ impl Partitions {
         Ok(())
     }
 
-    /// Opens the copies that are there, and goes on with them.
+    /// Opens the existing future replicas, and resumes their moves.
     pub(crate) async fn resume_moves(
         &self,
         image: &MetadataImage,
@@ -425,7 +428,7 @@ impl Partitions {
                 });
                 let partition = id.and_then(|id| self.lookup(id));
                 if partition.is_none() && id.is_some() && any_offline {
-                    // What it is a copy of may be there.
+                    // Its source may be in the offline directory.
                     continue;
                 }
                 let is_there = to.log(topic, index).is_some();
@@ -447,8 +450,8 @@ impl Partitions {
         Ok(())
     }
 
-    /// Lets go of what lies in directories that these replicas have left, once the image knows where
-    /// they are.
+    /// Deletes the files that these replicas left in former directories, once the image has their
+    /// current one.
     pub(crate) async fn delete_moved(
         &self,
         image: &MetadataImage,
@@ -470,7 +473,7 @@ impl Partitions {
             if self.overdue.uses_name(&name_of(&partition)) {
                 continue;
             }
-            // Where it is noted as moved before its copy has taken over, it is in use.
+            // A log can be marked as moved before its copy has taken over. It is then still in use.
             let elsewhere = left.iter().filter(|one| {
                 one.has_moved(topic, id.partition) && one.meta().map(|it| it.directory_id) != said
             });
@@ -483,8 +486,7 @@ impl Partitions {
         Ok(())
     }
 
-    /// Lets go of what lies in directories that replicas have left which are not this node's any
-    /// more.
+    /// Deletes the files that moves left of replicas that this node no longer has.
     pub(crate) async fn delete_stray_moved(
         &self,
         image: &MetadataImage,

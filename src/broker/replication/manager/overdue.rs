@@ -79,6 +79,7 @@ impl Partitions {
         } else {
             FURTHER_WAIT_MAX
         };
+        // By reference, so that a timeout leaves the future for `finish_overdue`.
         if let Ok(finished) = timeout(wait, &mut outcome).await {
             return finished.map(Some);
         }
@@ -122,6 +123,8 @@ impl Partitions {
         for (disk, outcome) in finished {
             let mut abandoned = BTreeSet::new();
             for (log, replica) in outcome? {
+                // A replica that left this node meanwhile is no longer postponed, and its new log
+                // is deleted.
                 if self.is_postponed(replica.id) {
                     created.push((log, replica));
                 } else if log.is_ok() {

@@ -58,11 +58,11 @@ pub(super) struct NewReplica {
 pub(super) type Creation = (Result<(Arc<Log>, Offset), CreateError>, NewReplica);
 
 impl Partitions {
-    /// Opens the logs that are there, deletes those whose topic is gone, and takes up what the image
-    /// gives to this node. `progress` hears how many of how many logs are open.
+    /// Opens the existing logs, deletes those whose topic is gone, and starts the roles that the
+    /// image assigns to this node. `progress` receives the number of open logs and their total.
     ///
     /// # Errors
-    /// Where the node stops. A directory that fails goes offline, and its replicas with it.
+    /// If the node is stopping. A directory that fails goes offline with its replicas.
     pub async fn open(
         &self,
         image: &MetadataImage,
@@ -71,7 +71,8 @@ impl Partitions {
         let configs = TopicConfigs::new(&self.config.node, image);
         self.configure_repair(image);
         let directories = self.config.directories.clone();
-        // A directory that fails at it is offline, and says so.
+        // A crash may have interrupted a move between directories, so which copy counts is decided
+        // before any log is loaded. A directory that fails here goes offline and logs why.
         let settle = move || ottla_log::settle(&directories);
         let _ = with_space(&self.config.blocking, self.directories(), settle).await?;
         let total = self.working_directories().map(|directory| directory.found().len()).sum();
@@ -82,6 +83,8 @@ impl Partitions {
             loads.push(self.load(directory, image, &configs, &progress));
         }
         join_all(loads).await.into_iter().collect::<Result<(), _>>()?;
+        // This needs the logs of all directories, and must leave one log per replica for
+        // `reconcile`.
         self.set_doubles_aside(image).await?;
         self.delete_stray_moved(image).await?;
         self.reconcile(image).await?;
@@ -93,7 +96,7 @@ impl Partitions {
     /// Brings the replicas in line with an image, whatever was there before.
     ///
     /// # Errors
-    /// Where the node stops.
+    /// If the node is stopping.
     pub async fn reconcile(&self, image: &MetadataImage) -> Result<(), OpenError> {
         let configs = TopicConfigs::new(&self.config.node, image);
         let mine: BTreeSet<_> = image.partitions_of(self.config.node.node_id).collect();
@@ -101,6 +104,7 @@ impl Partitions {
         self.enable_journals(image);
         self.apply_slow_policy(image);
         self.shared.throttles.set(configs.rates());
+        // Deletions go first, because a re-created topic's logs have the same names.
         self.delete(|id| !mine.contains(id)).await?;
         self.take_up(image, &configs, mine.into_iter().collect()).await
     }
@@ -108,7 +112,7 @@ impl Partitions {
     /// Brings the replicas in line with a change.
     ///
     /// # Errors
-    /// Where the node stops.
+    /// If the node is stopping.
     pub async fn apply(
         &self,
         image: &MetadataImage,
@@ -250,12 +254,15 @@ impl Partitions {
         if self.working_directories().count() < self.directories().len() {
             self.make_way(image, &ids);
         }
+        // All logs are created before any role is assigned, because `assign` skips a replica
+        // without one.
         let missing: Vec<_> = ids.iter().copied().filter(|id| !self.online.contains(*id)).collect();
         for chunk in missing.chunks(CREATE_ROUND) {
             self.create(image, configs, chunk).await?;
         }
         for id in &ids {
             self.assign(image, configs, *id);
+            // A failover changes thousands of roles, and this thread also serves clients.
             consume_budget().await;
         }
         self.compare_places(image, &ids);
@@ -278,6 +285,7 @@ impl Partitions {
             let Some(directory) = registered.directory(node) else { continue };
             let is_only = *registered.replicas == [node] && self.has_lost(image, directory);
             let (topic, config) = (Arc::clone(&topic.name), configs.log(&topic.name));
+            // The overdue job may still create or delete a log of this name.
             if self.overdue.uses_name(&(Arc::clone(&topic), id.partition)) {
                 self.postpone_for_slow_disk(id);
                 continue;
@@ -375,7 +383,7 @@ impl Partitions {
         }
     }
 
-    /// Has a replica do what the image says, as the image has it set.
+    /// Applies the image's role and configuration to a replica.
     fn assign(&self, image: &MetadataImage, configs: &TopicConfigs<'_>, id: TopicPartition) {
         let (Some(partition), Some(registered)) = (self.lookup(id), image.partition(id)) else {
             return;
@@ -393,7 +401,8 @@ impl Partitions {
             partition.request_retention(true);
         }
         let node = self.config.node.node_id;
-        // What an image says that does not know this process speaks of another one.
+        // An image without this process's registration describes an earlier incarnation, whose
+        // leaderships this one must not assume.
         let assignment = match (registered.leader, self.broker_epoch()) {
             (Some(leader), Some(_)) if leader == node => {
                 let balanced = match registered.is_balancing {
@@ -416,6 +425,7 @@ impl Partitions {
         let is_in_sync = is_registered && registered.isr.contains(&node);
         let is_restoring = image.may_install(id, node);
         let is_leaderless = is_registered && registered.leader.is_none() && !is_restoring;
+        // Before the role, which reads the standing when it starts.
         partition.set_standing(Standing {
             adding: registered.adding_replicas.to_vec(),
             is_in_sync,
@@ -455,6 +465,7 @@ impl Partitions {
         }
         let ids = gone.iter().map(|replica| replica.id()).collect();
         let moving = self.give_up_moves(&ids, move_wait).await?;
+        // The roles end before the files go, so waiting requests fail with a retriable error.
         gone.iter().for_each(|replica| replica.rest());
         self.overdue.moving.lock().extend(gone.extract_if(.., |one| moving.contains(&one.id())));
         // A directory that has none of their files is not waited for.
@@ -575,6 +586,7 @@ fn delete_logs(directory: &LogDirectory, gone: &[Arc<Partition>]) {
         let (topic, index) = (partition.topic(), partition.id().partition);
         remove_left(directory, &format!("{topic}-{index}"));
         let log = directory.log(topic, index);
+        // By identity, because a log of the same name may belong to another replica.
         if log.is_some_and(|log| Arc::ptr_eq(&log, &partition.log())) {
             held.insert(name_of(partition));
         }

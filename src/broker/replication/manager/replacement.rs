@@ -1,11 +1,11 @@
-//! Replicas of a log directory that failed are begun anew in another directory of the node.
+//! Re-creates the replicas of a failed log directory in another directory of the node.
 //!
 //! # Goals
 //! A partition has as many replicas again as it should, also where nobody repairs the disk.
 //!
 //! # Constraints
-//! - Nothing is begun anew that is the only one, or the last one known to be in sync: the leader is
-//!   another, active node, and this replica is not in the ISR.
+//! - The only replica, or the last one known to be in sync, is never re-created: the leader must be
+//!   another, active node, and this replica must be outside the ISR.
 //! - The node and with it the racks stay as they are: only the directory changes.
 //! - A directory is not filled: 5 % of its volume stay free ([`Space::room_bytes`]).
 //! - A volume that reports no size gets only the replicas that fit nowhere else.
@@ -103,7 +103,7 @@ impl Partitions {
                 known.replicas.contains(&node)
                     && known.leader.is_some_and(leads)
                     && !known.isr.contains(&node)
-                    // Else it is about to begin there.
+                    // Otherwise it is about to be created there.
                     && self.working_directory(known.directory(node)).is_none()
             })
         });
@@ -184,8 +184,9 @@ impl Partitions {
         count
     }
 
-    /// Lets go of replicas in failed directories that the image has in a working one: they begin
-    /// anew there. Not of those that have only just moved from there, which the image is yet to say.
+    /// Drops the replicas in failed directories that the image has in a working one, so that they
+    /// are created again there. A replica that has just moved away from that one stays, because the
+    /// image is merely behind.
     pub(crate) fn make_way(&self, image: &MetadataImage, ids: &[TopicPartition]) {
         let node = self.config.node.node_id;
         for id in ids {

@@ -53,6 +53,8 @@ impl Partitions {
             if image.partition(id).is_some_and(|known| known.replicas.contains(&node)) {
                 continue;
             }
+            // Absence from the image proves a deletion only if the image is at least as new as the
+            // directory, and this node's registration has the directory online.
             let kept = match image.topic(id.topic) {
                 Some(known) if &*known.name != topic => Some(NOT_OURS),
                 _ if is_newer => Some(OLD_METADATA),
@@ -157,6 +159,8 @@ impl Partitions {
                      remove its directory (suffix -stray) once you are sure its records are not \
                      needed"
                 );
+                // The loss is recorded first. A crash between the steps then leaves both logs, and
+                // not a shorter one that appears complete.
                 let marked = inherited.map_or(Ok(()), |(kept, lost)| kept.mark_lost_tail(lost));
                 if let Err(error) = marked.and_then(|()| directory.set_aside(&log)) {
                     warn!(

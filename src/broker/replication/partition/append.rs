@@ -93,8 +93,8 @@ struct Written {
 type Outcomes = Vec<(PendingAppend, Result<Written, AppendError>)>;
 
 impl Partition {
-    /// Appends validated batches in the order of the calls. Returns at once; the outcome comes when
-    /// `acks` is satisfied. The caller sets the deadline by giving up the receiver.
+    /// Appends validated batches in the order of the calls. Returns immediately, and the outcome
+    /// arrives when `acks` is satisfied. To time out, the caller drops the receiver.
     pub fn append(
         self: &Arc<Self>,
         batches: Vec<Bytes>,
@@ -148,11 +148,14 @@ impl Partition {
         }
         let reply = Some(reply);
         let append = PendingAppend { batches, carrier, acks, origin, epoch, check, reply };
+        // Behind a hung disk, internal writers retry without a bound. Sweeping only before the
+        // queue grows avoids a scan for most appends.
         let would_grow = inner.pending.len() == inner.pending.capacity();
         if would_grow && !inner.pending.is_empty() && self.io().hangs() {
             inner.pending.retain(|append| !append.is_abandoned());
         }
         inner.pending.push_back(append);
+        // Otherwise the current writer, or the end of the move, finds this append in the queue.
         if !inner.writing && !inner.held {
             self.schedule_append(inner);
         }
@@ -182,6 +185,8 @@ impl Partition {
 
     /// Queues the partition for the appender of its log directory.
     pub(super) fn schedule_append(self: &Arc<Self>, mut inner: MutexGuard<'_, Inner>) {
+        // Set under the lock, so the partition is queued once, and no other writer starts before
+        // the appender reaches it.
         inner.writing = true;
         drop(inner);
         self.io().schedule_append(Arc::clone(self));
@@ -204,7 +209,10 @@ impl Partition {
             let (mut pending, config) =
                 (std::mem::take(&mut inner.pending), Arc::clone(&inner.config));
             led_bytes = pending.iter().map(PendingAppend::size_bytes).sum();
+            // The replies stay under the lock, where `fail_hung` can reach them if the write hangs.
             inner.replies_in_write.extend(pending.iter_mut().filter_map(|one| one.reply.take()));
+            // The role can end during the write, but `writing` keeps the next one from starting. So
+            // the log is not truncated meanwhile, and `settle` checks the epoch again.
             let outcomes = MutexGuard::unlocked(&mut inner, || {
                 self.write_all(pending, leader_epoch, is_new_leader, &config)
             });
@@ -214,6 +222,8 @@ impl Partition {
                 let reply = reply.unwrap_or_else(|| oneshot::channel().0);
                 inner.settle(&append, reply, outcome, leader_epoch);
             }
+            // After `settle`, so that the pushes find the batches in the tail, and the writes are
+            // waiting when their offsets commit.
             self.count_own(&mut inner);
         }
         self.finish_writing(inner);
@@ -226,6 +236,7 @@ impl Partition {
             inner.writing = false;
             self.change_role(inner);
         } else {
+            // It queues again instead of looping, so a busy partition cannot keep the appender.
             self.schedule_append(inner);
         }
     }
@@ -250,11 +261,14 @@ impl Partition {
                 bytes += append.size_bytes();
                 bytes <= MERGED_MAX_BYTES && append.is_plain() && !may_overtake(append)
             };
+            // At least one: an append that cannot be merged is written alone.
             let count = pending.iter().take_while(is_mergeable).count().max(1);
             let admitted = self.admit(pending.iter().take(count));
             let merged = leader_epoch
                 .filter(|_| count > 1 && admitted.is_ok())
                 .and_then(|epoch| self.write_merged(pending.iter().take(count), epoch, config));
+            // If the merged write was rejected, it wrote nothing. Each append is then tried alone,
+            // so that one bad batch does not fail the others.
             let mut merged = merged.into_iter().flatten();
             for mut append in pending.drain(..count) {
                 let outcome = match (merged.next(), leader_epoch) {
@@ -267,6 +281,8 @@ impl Partition {
                     }
                     (None, _) => Err(self.not_leader_error()),
                 };
+                // Recorded before the next append is tried, which may be this producer's next
+                // batch.
                 match &outcome {
                     Ok(_) => rejections.appended(to, append.first_batch(), now_ms),
                     Err(error) => self.note_failed(append.origin, &append.batches, error),
@@ -295,6 +311,7 @@ impl Partition {
         let batches: Vec<_> = appends.map(|append| append.batches[0].clone()).collect();
         let how = self.append_options(Origin::Client, leader_epoch, config);
         let (all, headers) = self.log().append_stamped(&batches, how).ok()?;
+        // A batch header starts with its base offset.
         let base_offset = |header: &StampedHeader| Offset((&header[..]).get_i64());
         let ends = headers.iter().skip(1).map(base_offset).chain([all.last_offset.plus(1)]);
         let written = headers.iter().zip(ends).map(|(header, end)| {
@@ -382,8 +399,8 @@ impl Partition {
         Ok(Written { appended: outcome, end: appended.last_offset.plus(1), headers })
     }
 
-    /// Counts what this replica holds by now towards the high watermark, and has it flushed and sent
-    /// on.
+    /// Counts this replica's records towards the high watermark, and starts their flush and their
+    /// pushes.
     pub(super) fn count_own(self: &Arc<Self>, inner: &mut Inner) {
         let now_ms = self.shared.now_ms();
         let Role::Leading(leading) = &mut inner.role else { return };
@@ -391,6 +408,8 @@ impl Partition {
         let mistaken = Planted::of_process(&Bug::ALL).is(Bug::AcknowledgeBeforeFlush);
         let unflushed = inner.config.flush_messages > 1 || mistaken;
         let acknowledged = if unflushed { end } else { inner.flushed };
+        // Followers receive the records before they are flushed here, so the flushes overlap. That
+        // is safe because a commit also needs this replica's own acknowledgement.
         leading.core.handle_appended(end, now_ms);
         leading.core.handle_own_acknowledged(acknowledged, now_ms);
         self.lead_on(inner);
@@ -424,6 +443,8 @@ impl Inner {
                 self.writes.acknowledged.handle_acknowledged(appended.base_offset..end);
                 return drop(reply.send(Ok(appended)));
             }
+            // The leadership ended during the write, and the next leader may or may not have the
+            // records. No later event would complete this write.
             _ if !leads_on => return drop(reply.send(Err(AppendError::NotLeader))),
             Acks::Leader => Until::Flushed,
             Acks::All => Until::Committed,
@@ -438,11 +459,14 @@ impl Inner {
             self.fetches.handle_change();
         }
         let end = log.log_end_offset();
-        // As if all records were of one size. A fetch that wakes early looks again and goes on waiting.
+        // An estimate, as if all records had the same size. A fetch that wakes early reads again
+        // and keeps waiting.
         let risen = i128::from(self.high_watermark.since(former));
         let waited = i128::from(end.since(former)).max(risen);
         let bytes = (i128::from(self.uncommitted_bytes) * risen / waited) as i64;
         self.uncommitted_bytes -= bytes;
+        // At least one byte, because the estimate can round to zero although records were
+        // committed.
         self.fetches.handle_bytes(bytes.max(1));
     }
 }

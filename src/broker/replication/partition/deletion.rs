@@ -67,6 +67,7 @@ impl Partition {
         check: impl FnOnce(&Inner) -> Result<(Offset, Offset), FetchError>,
     ) -> Result<Offset, FetchError> {
         let _deleting = self.deleting.lock();
+        // `inner` is released before the deletion, which waits for the disk.
         let (to, high_watermark) = check(&self.inner.lock())?;
         let start = self.with_log(|log| log.delete_records(to, high_watermark));
         // It removes the active segment too, if all of its records are deleted.
@@ -74,6 +75,8 @@ impl Partition {
         let start = start?;
         let mut inner = self.inner.lock();
         if let Role::Leading(leading) = &mut inner.role {
+            // Before the caller waits for the low watermark, so that no follower joins the ISR
+            // without the deletion after it was acknowledged.
             leading.core.handle_log_start(self.log().log_start_offset());
         }
         self.lead_on(&mut inner);
@@ -115,6 +118,7 @@ impl Partition {
             // Requests that timed out would otherwise stay while a replica does not respond.
             inner.deletions.0.retain(|(_, reply)| !reply.is_closed());
             inner.deletions.0.push((offset, reply));
+            // The low watermark may have reached the offset already.
             self.lead_on(&mut inner);
         }
         reached
@@ -182,6 +186,8 @@ async fn write_checkpoints(io: Arc<DirectoryIo>) {
     loop {
         let waiting = {
             let mut queue = queue.lock();
+            // Cleared under the lock that found the queue empty, so the next waiter starts a new
+            // task.
             queue.is_writing = !queue.waiting.is_empty();
             std::mem::take(&mut queue.waiting)
         };

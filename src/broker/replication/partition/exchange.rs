@@ -1,6 +1,6 @@
-//! Putting another log in the place of a partition's own, which has moved to another directory.
+//! Replaces a partition's log with its copy in another directory.
 //!
-//! Appends wait for it as for another appender; reads go on, in the old log or in the new one.
+//! Appends wait for that as for another writer. Reads continue, in the old log or the new one.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,18 +10,20 @@ use tokio::time;
 
 use super::Partition;
 
-/// How often to look whether whoever changes the log is done.
+/// How often to check whether the log's writer has finished.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
 
 impl Partition {
-    /// Reads the log, anew where another has taken its place meanwhile.
+    /// Calls `read` on the log, and again if a move has replaced the log meanwhile.
     ///
     /// # Errors
-    /// Where `read` fails.
+    /// If `read` fails.
     pub fn with_log<T>(&self, read: impl Fn(&Log) -> Result<T, LogError>) -> Result<T, LogError> {
         loop {
             let log = self.log();
             match read(&log) {
+                // A move closes the old log. If the closed log is still the current one, it was
+                // deleted or the node is stopping.
                 Err(LogError::Closed(_)) if !Arc::ptr_eq(&log, &self.log()) => {}
                 outcome => return outcome,
             }
@@ -35,6 +37,8 @@ impl Partition {
         job: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Result<T, BlockingStopped> {
         let partition = Arc::clone(self);
+        // In its own task, because a cancellation between `hold` and `release` would block all
+        // writes permanently.
         let exchange = tokio::spawn(async move {
             partition.hold().await;
             let held = Arc::clone(&partition);
@@ -54,6 +58,8 @@ impl Partition {
         loop {
             {
                 let mut inner = self.inner.lock();
+                // Set before the wait, because a busy partition is otherwise never without a
+                // writer.
                 inner.held = true;
                 if !inner.writing {
                     return;
@@ -66,6 +72,7 @@ impl Partition {
     fn release(self: &Arc<Self>) {
         let mut inner = self.inner.lock();
         inner.held = false;
+        // The log may be another one now, with its own flushed offset.
         inner.flushed = self.log().flushed_offset();
         self.count_flushed(&mut inner);
         if inner.pending.is_empty() {

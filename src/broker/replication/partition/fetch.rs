@@ -235,8 +235,11 @@ impl Partition {
         self.last_stable_offset(&inner, inner.high_watermark)
     }
 
-    /// Waits until it does what the metadata said last: an append or a cut may have to end first.
+    /// Waits until the role from the latest metadata has started. An append or a truncation may
+    /// have to finish first.
     pub async fn role_taken_up(self: &Arc<Self>) {
+        // No commit reaches that many bytes, so only a change of state wakes it. It is registered
+        // before the check, so no change is missed.
         let wait = FetchWait::missing(i64::MAX);
         let _guard = self.wait(Arc::clone(&wait));
         while self.inner.lock().next_role.is_some() {
@@ -324,6 +327,7 @@ impl Partition {
         isolation: Isolation,
         source: Source,
     ) -> Result<Fetched, FetchError> {
+        // The lock covers only the offsets, because the read below may wait for the disk.
         let (high_watermark, last_stable_offset) = {
             let inner = self.inner.lock();
             let (_, high_watermark) = inner.readable(source)?;
@@ -340,7 +344,7 @@ impl Partition {
             }
             Isolation::ReadCommitted => log.read_committed(from, upper, max_bytes, at_least_one),
         })?;
-        // Without room even for one batch, there was at least that.
+        // Without `at_least_one`, an empty result may mean that the first batch was too large.
         let left_out = from < upper && !at_least_one;
         let is_cut = records.as_ref().map_or(left_out, |records| records.is_cut);
         Ok(Fetched {
@@ -380,6 +384,8 @@ impl Partition {
         let ReadRequest { from, max_bytes, at_least_one, isolation, source } = request;
         let mut inner = self.inner.lock();
         let state = self.fetch_state(&inner);
+        // The recorded state is not updated while no fetch waits. It is refreshed before the watch
+        // is added, so that an old change does not end the new watch.
         inner.fetches.handle_state(state);
         if let Some(Watch { wait, slot }) = watch {
             inner.fetches.add(Arc::clone(wait), Some(slot));
@@ -425,6 +431,8 @@ impl Partition {
                 drop(inner);
                 let is_fresh = age.is_fresh(self.shared.clock.wall_ms());
                 let copy = copy.filter(|copy| is_fresh || copy.is_present());
+                // Without a copy in memory, only fresh batches in an open file are served here.
+                // Others need the blocking path, which verifies them.
                 let slice = match copy {
                     Some(_) => Some(slice),
                     None if is_fresh => slice.pin_if_open(),
@@ -498,6 +506,8 @@ impl Inner {
             (Role::Leading(leading), _) => {
                 Ok((leading.core.leader_epoch(), leading.core.high_watermark()))
             }
+            // Only while the leader has confirmed this log. The offset is the partition's and not
+            // the core's, which may cover appends that are still queued.
             (Role::Following(following), Source::AnyReplica) if following.core.is_following() => {
                 Ok((following.core.leader_epoch(), self.high_watermark))
             }

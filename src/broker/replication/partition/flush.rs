@@ -87,6 +87,7 @@ impl Partition {
         if inner.config.flush_ms == i64::MAX || inner.flush_timer.is_some() {
             return;
         }
+        // `flush.ms` can be long, and the timer must not keep a deleted replica alive.
         let partition = Arc::downgrade(self);
         let timer = tokio::spawn(async move {
             tokio::time::sleep(Duration::from_millis(flush_ms)).await;
@@ -129,9 +130,12 @@ impl Partition {
             return inner.writes.fail(&AppendError::Log(error.into()));
         }
         let log = self.log();
+        // Read from the log, which may have been truncated or replaced since the request.
         inner.flushed = log.flushed_offset();
         self.count_flushed(&mut inner);
         let unflushed = log.log_end_offset().since(inner.flushed);
+        // Appends during this flush could not start their own. A follower's core requests its next
+        // flush itself.
         if matches!(inner.role, Role::Leading(_)) && unflushed >= inner.config.flush_messages.max(1)
         {
             self.start_flush(&mut inner);
@@ -147,12 +151,14 @@ impl Partition {
             leading.core.handle_own_acknowledged(inner.flushed, now_ms);
             self.lead_on(inner);
         }
+        // Samples how long commits wait for the followers alone, one offset at a time.
         if let Role::Leading(leading) = &mut inner.role
             && leading.timed.is_none()
             && inner.flushed > inner.high_watermark
         {
             leading.timed = Some((inner.flushed, Instant::now()));
         }
+        // `acks=1` writes need only this flush, even if the high watermark has not moved.
         inner.writes.complete(inner.flushed, inner.high_watermark);
     }
 

@@ -20,7 +20,7 @@ use crate::{
     wire::Pushed,
 };
 
-/// The pause before a leader is followed anew that sent what does not fit.
+/// The pause before subscribing again after the log has rejected the leader's records.
 const FOLLOW_ANEW_MS: u64 = 5_000;
 /// The same after the disk had no space for its records.
 const FOLLOW_WITH_SPACE_MS: u64 = 2_000;
@@ -71,7 +71,7 @@ enum Change {
 }
 
 impl Partition {
-    /// The leader has answered a subscription.
+    /// Handles the leader's response to a subscription.
     pub(crate) fn answered(self: &Arc<Self>, session: Session, answer: Answer) {
         let now_ms = self.shared.now_ms();
         let mut inner = self.inner.lock();
@@ -103,6 +103,7 @@ impl Partition {
     /// follower drops the records and subscribes again later.
     pub(crate) async fn receive(self: &Arc<Self>, pushed: Pushed) {
         let backlog = &self.io().backlog;
+        // A push without records takes no memory, and carries the high watermark.
         if pushed.records.is_empty() || !backlog.is_full() || backlog.wait_for_capacity().await {
             return self.pushed(pushed);
         }
@@ -131,6 +132,8 @@ impl Partition {
             self.shared.metrics.zones.received.count(following.leader, bytes as u64);
             let end = following.core.log_end_offset();
             let taken = following.core.handle_push(session, from, progress, records, now_ms);
+            // The core also returns `Ok` for a push that it ignores, which must not count as
+            // backlog.
             let is_queued = following.core.log_end_offset() != end;
             if let Err(error) = taken
                 && let Some(more) = self.shared.misfits.permits()
@@ -169,6 +172,8 @@ impl Partition {
 
     /// Carries out the actions of the follower's core, up to the next change to the log.
     pub(super) fn follow_on(self: &Arc<Self>, mut inner: MutexGuard<'_, Inner>) {
+        // Actions must run in order, so not even an acknowledgement may pass a write in progress.
+        // The writer, or the end of the move, calls this again.
         if inner.writing || inner.held {
             return;
         }
@@ -181,6 +186,7 @@ impl Partition {
         }
         match change {
             None => {
+                // The core's queue is empty, so this releases whatever is still counted.
                 inner.backlog = None;
                 self.note_committed(&mut inner);
                 self.note_deadline(&mut inner);
@@ -229,6 +235,8 @@ impl Partition {
         let bytes = batches.iter().map(Bytes::len).sum();
         let is_in_sync = inner.standing.is_in_sync;
         let writer = space::writer(&self.topic, Origin::Replication, is_in_sync, &batches);
+        // Async tasks take this lock, so it is not held over the write. `writing` keeps other
+        // writers and the next role out.
         let outcome = MutexGuard::unlocked(&mut inner, move || {
             self.log().admit(writer, bytes)?;
             let (origin, now_ms) = (Origin::Replication, self.shared.clock.wall_ms());
@@ -247,6 +255,7 @@ impl Partition {
     /// Raises the high watermark to the core's, as far as the log has the records.
     fn note_committed(&self, inner: &mut Inner) {
         let Role::Following(following) = &inner.role else { return };
+        // The core's offsets include appends that are still queued.
         let high_watermark = following.core.high_watermark().min(self.log().log_end_offset());
         if high_watermark > inner.high_watermark {
             let former = std::mem::replace(&mut inner.high_watermark, high_watermark);
@@ -291,6 +300,8 @@ impl Partition {
                     }
                 }
                 Action::Flush(number) => self.request_flush(Some(number)),
+                // This changes only memory, so it can run under the lock. A checkpoint stores the
+                // offset before it is reported, and retention removes the segments.
                 Action::RaiseLogStart(offset) => {
                     self.log().raise_start(offset);
                     self.request_retention(false);
@@ -323,6 +334,8 @@ impl Partition {
         let partition = Arc::clone(self);
         tokio::spawn(async move {
             let log = partition.log();
+            // On the flush threads, because commits wait for this replica. The background threads
+            // may be busy with compaction.
             let outcome = partition.io().flush.run(move || cut(&log)).await;
             let mut inner = partition.inner.lock();
             inner.writing = false;
@@ -330,11 +343,12 @@ impl Partition {
                 let log = partition.log();
                 (log.local_start_offset(), log.log_end_offset())
             };
+            // Whatever the outcome, because a failed truncation may have removed records too.
             inner.high_watermark = inner.high_watermark.min(end).max(start);
             inner.flushed = inner.flushed.min(end);
             inner.writes.acknowledged.handle_truncated(end);
             inner.may_be_restored &= start < end;
-            // Stopped: the node ends.
+            // The pool has stopped, so the node is exiting.
             let Ok(outcome) = outcome else { return };
             if outcome.is_ok()
                 && let Role::Following(following) = &mut inner.role
@@ -349,7 +363,7 @@ impl Partition {
     fn take_outcome(&self, inner: &mut Inner, outcome: Result<(), AppendError>) {
         let Err(error) = outcome else { return };
         let is_deleted = matches!(error, AppendError::Log(LogError::Closed(_)));
-        // A directory that fails says why.
+        // A failed directory has logged the cause.
         if is_deleted || self.log().is_offline() {
             return self.give_up(inner);
         }
@@ -369,6 +383,8 @@ impl Partition {
             );
             FOLLOW_ANEW_MS
         };
+        // The core's offsets assume that the change succeeded. A new core takes them from the log,
+        // and the queued actions are dropped with the old one.
         following.end();
         let (leader_epoch, broker_epoch) = (following.core.leader_epoch(), following.broker_epoch);
         let from_ms = self.shared.now_ms() + pause_ms;
@@ -385,7 +401,8 @@ impl Partition {
         from_ms: u64,
     ) {
         let log = self.log();
-        // No other replica knows of it, so the leader would have the log cut, and an empty one begun anew.
+        // No other replica knows an epoch without records. The leader would demand a truncation for
+        // it, or restart an empty log.
         log.forget_empty_epoch();
         log.set_unread(true);
         if let Some(epoch) = log.latest_epoch().filter(|epoch| *epoch > leader_epoch) {
@@ -414,7 +431,7 @@ impl Partition {
         }));
     }
 
-    /// Follows no more, until the metadata gives it another role.
+    /// Stops following until the metadata assigns another role.
     pub(super) fn give_up(&self, inner: &mut Inner) {
         if let Role::Following(following) = &inner.role {
             following.end();

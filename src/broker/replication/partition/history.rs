@@ -25,6 +25,8 @@ impl Partition {
         let (epochs, log_end) = log.epochs_and_end();
         let ends = epochs.iter().skip(1).map(|next| next.start_offset).chain([log_end]);
         let spans = epochs.iter().map(|start| start.epoch).zip(ends);
+        // Checked on both sides of the read. If the role changed in between, the end may belong to
+        // another leader's log.
         let confirmed = confirmed.filter(|epoch| self.confirmed_epoch() == Some(*epoch));
         let spans = spans.filter(|(_, end)| *end > from).take(EPOCHS_MAX);
         spans.chain(confirmed.map(|epoch| (epoch, log_end))).collect()

@@ -1,4 +1,4 @@
-//! Leading: serves the followers that have subscribed, and asks the controller about the ISR.
+//! The leader's role: serves the subscribed followers, and requests ISR changes.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -135,7 +135,7 @@ impl Leading {
         }
     }
 
-    /// Lets go of what every follower at the tail was sent.
+    /// Frees the batches that every follower at the tail was sent.
     fn release(&mut self) {
         let at_tail = |node: &NodeId| {
             let subscriber = self.subscribers.get(node);
@@ -154,7 +154,7 @@ impl Leading {
 }
 
 impl Partition {
-    /// After anything that the leader's core was told.
+    /// Carries out the leader core's outputs. Call this after each of its inputs.
     pub(super) fn lead_on(self: &Arc<Self>, inner: &mut Inner) {
         let Role::Leading(leading) = &mut inner.role else { return };
         let former = inner.high_watermark;
@@ -172,11 +172,16 @@ impl Partition {
         if rose {
             inner.handle_committed(former, &self.log());
         }
+        // Fetches are notified before writes are acknowledged. A producer that fetches right after
+        // its acknowledgement must find the records, and a fetch session reads only the partitions
+        // that have notified it.
         self.note_deadline(inner);
         if rose {
             inner.writes.complete(inner.flushed, inner.high_watermark);
         }
         self.complete_deletions(inner);
+        // Another node probably leads by now, and these requests would only wait for their
+        // timeouts. The writes may still commit: `NotLeader` leaves their outcome open.
         if inner.is_cut_off(&self.shared) {
             inner.deletions.fail();
             inner.writes.fail(&AppendError::NotLeader);
@@ -185,16 +190,17 @@ impl Partition {
         }
     }
 
-    /// Tells the streams of all followers for whom there is something.
+    /// Queues a turn for each follower that has something to receive.
     fn queue_pushes(self: &Arc<Self>, config: &TopicConfig, leading: &mut Leading) {
         let end = leading.core.log_end_offset();
         let Leading { core, subscribers, balanced, .. } = leading;
         for (node, subscriber) in subscribers {
             let owes_log_start = core.owes_log_start(*node);
             match subscriber.queued {
+                // A queued turn reads the newest state, and a finished read calls this again.
                 Queued::Now | Queued::Reading => continue,
                 Queued::Parked(_) if owes_log_start => {}
-                // Unless it waits for what it need not wait for any more.
+                // It stays parked unless its throttles have changed, as when it joins the ISR.
                 Queued::Parked(gates) if gates == self.gates(config, core, balanced, *node) => {
                     continue;
                 }
@@ -202,6 +208,7 @@ impl Partition {
             }
             let due = match core.next_push(*node, &*self.log()) {
                 None => Queued::No,
+                // Only the progress is new, so it waits for batches that can carry it.
                 Some(Push::Batches { from, .. }) if from == end && !owes_log_start => Queued::Later,
                 Some(_) => Queued::Now,
             };
@@ -237,14 +244,14 @@ impl Partition {
         let until = self.high_watermark().filter(|_| !is_read_only).unwrap_or(Offset::ZERO);
         let removed = self.with_log(|log| log.apply_retention_with(now_ms, by_time, until))?;
         if removed > 0 {
-            // Nothing else may happen that tells them.
+            // An idle partition has no other event that would push the new log start offset.
             self.lead_on(&mut self.inner.lock());
         }
         Ok(removed)
     }
 
-    /// What holds back what a follower is sent; nothing where it is in sync (KIP-73), or writes would
-    /// wait for it.
+    /// The throttles that apply to a follower. None do if it is in sync (KIP-73) or about to be,
+    /// because writes would wait for it.
     fn gates(
         &self,
         config: &TopicConfig,
@@ -266,7 +273,7 @@ impl Partition {
         }
     }
 
-    /// A follower wants to be served by `stream`, and is answered on it.
+    /// Handles a subscription that arrived on `stream`, and responds there.
     pub(crate) fn subscribe(self: &Arc<Self>, stream: &Arc<Downstream>, subscribe: &Subscribe) {
         self.handle_subscribe(&mut self.inner.lock(), stream, subscribe);
     }
@@ -279,7 +286,9 @@ impl Partition {
     ) {
         let (node, session, now_ms) = (stream.node(), subscribe.session, self.shared.now_ms());
         if Some(subscribe.leader_epoch) > inner.role.leader_epoch() {
-            // Its metadata is ahead by a moment. Writes wait for it if it has to ask again.
+            // The follower has applied the leader change before this node. A rejection would make
+            // it back off while writes wait for it, so the subscription is kept until the role
+            // starts.
             let former = inner.early.get(&node);
             if former.is_some_and(|(_, former)| former.session > session) {
                 return stream.answer(session, Answer::Refused(Refusal::Superseded));
@@ -301,7 +310,7 @@ impl Partition {
             Answer::StartAt(offset) if offset > self.log().log_start_offset() => {
                 self.send_history(stream, subscribe);
             }
-            // Before the first push.
+            // The stream sends responses before pushes, so the follower is ready for the first one.
             answer => stream.answer(session, answer),
         }
         if answer == Answer::Agreed {
@@ -322,8 +331,9 @@ impl Partition {
         self.lead_on(inner);
     }
 
-    /// Answers the subscriptions that came before this node knew of the epoch that they mean.
+    /// Handles the subscriptions that arrived before this node knew their leader epoch.
     pub(super) fn answer_early(self: &Arc<Self>, inner: &mut Inner) {
+        // Taken first, because one for a still later epoch returns to `early`.
         for (stream, subscribe) in std::mem::take(&mut inner.early).into_values() {
             self.handle_subscribe(inner, &stream, &subscribe);
         }
@@ -356,7 +366,7 @@ impl Partition {
         }
     }
 
-    /// The controller has answered a question about the ISR, maybe one of an earlier leadership.
+    /// Handles the controller's response to an ISR change, which may be of an earlier leadership.
     pub(crate) fn altered(
         self: &Arc<Self>,
         asked: &AlterPartition,
@@ -365,6 +375,8 @@ impl Partition {
         let now_ms = self.shared.now_ms();
         let mut inner = self.inner.lock();
         let Role::Leading(leading) = &mut inner.role else { return };
+        // Request numbers restart in each epoch, so the core cannot tell such a response from its
+        // own.
         if leading.core.leader_epoch() != asked.leader_epoch {
             return;
         }
@@ -387,6 +399,7 @@ impl Partition {
         let leading = &mut **leading;
         let gates = self.gates(config, &leading.core, &leading.balanced, node);
         let Some(subscriber) = leading.subscribers.get_mut(&node) else { return Turn::Nothing };
+        // A second push during a read would start at the same offset.
         if subscriber.session != session || subscriber.queued == Queued::Reading {
             return Turn::Nothing;
         }
@@ -400,7 +413,7 @@ impl Partition {
         };
         let pushing = Pushing { session, from, progress };
         let end = leading.core.log_end_offset();
-        // News without records are not throttled.
+        // A push without records is not throttled.
         let gates = if from < end { gates } else { Gates::OPEN };
         let Some(permit) = stream.permit(gates, FRAME_MAX_BYTES) else {
             // DeleteRecords must not wait for a throttle.
@@ -434,7 +447,7 @@ impl Partition {
                     permit,
                 })
             }
-            // What needs no disk any more has caught up.
+            // A follower whose next batches are in memory has caught up.
             Some(_) if stream.class() == StreamClass::CatchUp => {
                 self.close(leading, node, session, Refusal::CaughtUp)
             }
@@ -452,6 +465,8 @@ impl Partition {
     ) -> Turn<'static> {
         let (node, session) = (stream.node(), pushing.session);
         let mut inner = self.inner.lock();
+        // The read ran without the lock. If the leadership or the subscription has ended meanwhile,
+        // the log may have been truncated under it, so the bytes are dropped.
         let Role::Leading(leading) = &mut inner.role else { return Turn::Nothing };
         match leading.subscribers.get_mut(&node) {
             Some(subscriber) if subscriber.session == session => subscriber.queued = Queued::No,
@@ -461,6 +476,8 @@ impl Partition {
             Ok(read) => read,
             Err(refusal) => return self.close(leading, node, session, refusal),
         };
+        // The two thresholds are far apart, so that a follower does not alternate between the
+        // streams.
         match stream.class() {
             StreamClass::Replica if left_bytes > BEHIND_BYTES => {
                 return self.close(leading, node, session, Refusal::Behind);
@@ -485,12 +502,14 @@ impl Partition {
     ) -> Turn<'static> {
         let Role::Leading(leading) = &mut inner.role else { return Turn::Nothing };
         let Pushing { session, from, progress } = pushing;
+        // Recorded before the frame is written. If the write fails, the stream ends with all its
+        // subscriptions, and the follower's next one states its real end.
         leading.core.handle_pushed(node, session, next, progress);
         let bytes = records.iter().map(Bytes::len).sum::<usize>() as u64;
         self.shared.metrics.pushed_bytes.increment(bytes);
         self.shared.metrics.zones.pushed.count(node, bytes);
         permit.spend(bytes);
-        // Before it is looked at whether there is more to send.
+        // Returns the unused part of the permit before the next push is considered.
         drop(permit);
         leading.release();
         self.queue_pushes(&inner.config, leading);

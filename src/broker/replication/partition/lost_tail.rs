@@ -27,6 +27,8 @@ impl Partition {
                 && !inner.standing.is_restoring
                 && inner.mirror.is_none();
             let leader_epoch = inner.standing.leaderless_in.filter(|_| is_idle && is_current)?;
+            // This keeps a new role from starting, and `log_report` from reporting an end that is
+            // about to change.
             inner.writing = true;
             leader_epoch
         };
@@ -45,6 +47,7 @@ impl Partition {
             let (mut inner, log) = (partition.inner.lock(), partition.log());
             (inner.writing, inner.flushed) = (false, log.flushed_offset());
             if matches!(outcome, Some(Ok(()))) {
+                // The appended batches were committed, and so was everything before them.
                 inner.high_watermark = log.log_end_offset();
                 log.high_watermark_moved(inner.high_watermark);
             }

@@ -96,6 +96,7 @@ impl Partition {
                 Some(offset) => partition.open_transactions_at(offset).await,
                 None => Ok(None),
             };
+            // The role change below retries immediately, so this pause keeps it from spinning.
             if open.is_err() {
                 tokio::time::sleep(STORE_RETRY).await;
             }

@@ -4,9 +4,11 @@
 //! held for moments only, never over a write, a flush or a wait.
 //!
 //! Invariants:
-//! - One at a time changes the log (`writing`): who appends as leader, or who appends or cuts as
-//!   follower. A change of role waits for it, so that nothing of a former role reaches the log.
-//! - What was read off the log is told to a core under the lock, by the role that it was read for.
+//! - The log has one writer at a time (`writing`): the leader's appender, or the follower's
+//!   appender or truncation. A role change waits for it, so that no write of a former role reaches
+//!   the log.
+//! - A result from the log is passed to a core under the lock, and only to the role that requested
+//!   it.
 //! - Fetches are notified of a change before it is acknowledged. The lock does not order the two,
 //!   because a fetch session reads only the partitions that have notified it.
 
@@ -92,7 +94,7 @@ use super::{
     waiting::{Reply, WaitingFetches, WaitingWrites},
 };
 
-/// When a producer hears of its write.
+/// When a producer receives the response to its write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Acks {
     /// Never.
@@ -117,7 +119,7 @@ pub struct Appended {
 /// Why an append was not acknowledged.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum AppendError {
-    /// Another node leads, or none. Where the append was under way, its outcome is not known.
+    /// Another node leads, or none. If the append was in flight, its outcome is unknown.
     #[error("this node is not the partition's leader")]
     NotLeader,
     /// Refused: fewer replicas are in sync than `min.insync.replicas`.
@@ -167,7 +169,7 @@ pub struct Partition {
 #[derive(Debug)]
 struct Inner {
     role: Role,
-    /// What it is to be once whoever writes to the log is done.
+    /// The role to start once the log's current writer has finished.
     next_role: Option<Assignment>,
     /// The mirror state of the role, or of the next one if there is none.
     mirror: Option<Box<MirrorPartition>>,
@@ -176,9 +178,9 @@ struct Inner {
 
     /// A change to the log is queued or in progress.
     writing: bool,
-    /// Nobody is to begin to: another log takes its place.
+    /// No new writer may start, because another log is replacing this one.
     held: bool,
-    /// Subscriptions in leader epochs that this node has not heard of yet.
+    /// Subscriptions for leader epochs that this node has not applied yet.
     early: BTreeMap<NodeId, (Arc<Downstream>, Subscribe)>,
     /// It has followed, or lost its tail or its disk, since it last led.
     may_lack_records: bool,
@@ -205,11 +207,11 @@ struct Inner {
     writes: WaitingWrites,
     fetches: WaitingFetches,
     deletions: WaitingDeletions,
-    /// When the core is looked after, if nothing happens before.
+    /// When the core's timer fires.
     deadline_ms: Option<u64>,
 }
 
-/// What all partitions of a node stand on.
+/// The state that all partitions of a node share.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) node: NodeId,
@@ -223,7 +225,7 @@ pub(super) struct Shared {
     pub(super) tails: TailMemory,
     pub(super) deadlines: Deadlines,
     pub(super) rejections: Rejections,
-    /// What leaders send that does not fit.
+    /// Limits the log lines about invalid pushes and oversized histories.
     pub(super) misfits: LogLimit,
     /// Followers that lack disk space.
     pub(super) full_disks: LogLimit,
@@ -262,6 +264,8 @@ impl Partition {
         shared: Arc<Shared>,
     ) -> Arc<Self> {
         let flushed = log.flushed_offset();
+        // The checkpoint may be stale or missing, and the log may have lost its tail. Records below
+        // the local start were committed, or they would not have been deleted or evicted.
         let high_watermark = high_watermark.max(log.local_start_offset()).min(log.log_end_offset());
         // Recovery remembers every transaction that it replayed.
         log.high_watermark_moved(high_watermark);
@@ -405,6 +409,7 @@ impl Partition {
             let Some(leader) = inner.role.leader() else { return Vec::new() };
             (leader.log_end_offset(), leader.followers().collect::<Vec<_>>())
         };
+        // The byte counts come from the log, after the partition's lock is released.
         let lag = |follower: FollowerStatus| {
             let start = self.log().local_start_offset();
             let held = follower.acknowledged.unwrap_or(start).max(start);
@@ -425,6 +430,7 @@ impl Partition {
     pub(super) fn handle_deadline(self: &Arc<Self>) {
         let now_ms = self.shared.now_ms();
         let mut inner = self.inner.lock();
+        // So that `note_deadline` registers the next deadline, although it is later than this one.
         inner.deadline_ms = None;
         if let Role::Leading(leading) = &mut inner.role {
             leading.core.handle_time(now_ms);
@@ -441,6 +447,8 @@ impl Partition {
             Role::Leading(leading) => leading.core.next_deadline_ms(),
             Role::Following(following) => following.core.next_deadline_ms(),
         };
+        // A deadline that moves later is not registered again. The old one fires early and does no
+        // harm, and appends stay off the lock that all partitions share.
         if let Some(at_ms) = deadline_ms
             && inner.deadline_ms.is_none_or(|known_ms| at_ms < known_ms)
         {

@@ -1,4 +1,4 @@
-//! What the metadata has a replica do, and how it comes from one role to another.
+//! A replica's roles, and the transitions between them.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -48,7 +48,7 @@ impl Role {
 /// What the metadata gives a replica to do.
 #[derive(Debug, Clone)]
 pub(crate) enum Assignment {
-    /// Nothing: nobody leads, or this process is not registered yet.
+    /// Nothing: the partition is leaderless, or this process is not registered yet.
     Rest,
     /// Lead. The balancer is adding those that are named.
     Lead(Registration, Vec<NodeId>),
@@ -83,6 +83,8 @@ impl Partition {
             self.fail_pending(&mut inner);
             inner.mirror = mirror.map(Box::new);
         }
+        // A waiting role is from an older image. The new assignment must replace it, or it would
+        // start later and undo this one.
         let assignment = if inner.next_role.is_some() {
             assignment
         } else {
@@ -91,6 +93,8 @@ impl Partition {
                 None => return self.follow_on(inner),
             }
         };
+        // The old role ends immediately, so that clients and followers turn to the new leader. Only
+        // the new role waits for the log's writer.
         if !inner.leads_on(&assignment) {
             if inner.role.leader().is_some_and(Leader::resigns_as_slow) {
                 self.report_isr_change(self.shared.node, IsrChange::Slow);
@@ -108,6 +112,7 @@ impl Partition {
         }
         match &mut inner.role {
             Role::Idle => {}
+            // `flush.messages` decides how much of its log the leader counts as acknowledged.
             Role::Leading(_) => self.count_own(inner),
             Role::Following(following) => {
                 following.core.set_flush_messages(inner.config.flush_messages);
@@ -115,7 +120,7 @@ impl Partition {
         }
     }
 
-    /// Takes up what the present role goes on with; returns what is another role.
+    /// Applies an assignment that continues the current role. Returns one that needs a new role.
     fn go_on(self: &Arc<Self>, inner: &mut Inner, assignment: Assignment) -> Option<Assignment> {
         let now_ms = self.shared.now_ms();
         match (&mut inner.role, assignment) {
@@ -191,6 +196,7 @@ impl Partition {
             self.retire(inner);
         }
         self.begin(inner, assignment);
+        // After `begin`, so that subscriptions that waited for this epoch find its leader.
         self.answer_early(inner);
         inner.fetches.handle_change();
     }
@@ -222,10 +228,12 @@ impl Partition {
                     );
                 }
                 self.log().set_unread(false);
+                // No other writer runs, so the epoch starts exactly at the end that is read below.
                 self.log().assign_epoch(registration.leader_epoch);
                 let end = self.log().log_end_offset();
-                // Everything that this replica holds of the leaders before is kept; it commits once
-                // the ISR, this replica with its flush included, is known to hold it.
+                // The records of earlier leaders are kept. They commit once the whole ISR is known
+                // to hold them. That includes this replica, whose own offset `count_own` sets
+                // below.
                 let start = leader::Start {
                     log_end_offset: end,
                     acknowledged: self.log().local_start_offset(),
@@ -238,6 +246,8 @@ impl Partition {
                 let mut core = Leader::new(config, registration, start, now_ms);
                 core.set_slow_policy(*self.shared.slow_policy.lock());
                 core.set_adding(&inner.standing.adding);
+                // The previous leader may have acknowledged a deletion up to here, so no follower
+                // may join the ISR without it.
                 core.handle_log_start(self.log().log_start_offset());
                 inner.role = Role::Leading(Box::new(Leading {
                     core,
@@ -259,20 +269,21 @@ impl Partition {
     pub(crate) fn rest(self: &Arc<Self>) {
         let mut inner = self.inner.lock();
         self.retire(&mut inner);
+        // Either way this discards a role that was waiting for the writer.
         inner.next_role = (inner.writing || inner.held).then_some(Assignment::Rest);
     }
 }
 
 impl Inner {
-    /// Whether it leads, but has resigned, or hears neither the controller nor its whole ISR.
+    /// Whether it leads, but has resigned, or has lost both the controller and an ISR member.
     pub(super) fn is_cut_off(&self, shared: &Shared) -> bool {
         self.role.leader().is_some_and(|leader| {
             leader.has_resigned() || (shared.is_out_of_touch() && leader.misses_replica())
         })
     }
 
-    /// Whether a leader goes on as one, in another epoch: after a replica was taken away, or after
-    /// others led of whom it did not hear. Its log is not cut, so that writes go on waiting.
+    /// Whether a leader continues in a new epoch: after a replica was removed, or after leaderships
+    /// of other nodes that it never learned of. Its log is not truncated, so writes keep waiting.
     const fn leads_on(&self, next: &Assignment) -> bool {
         matches!((&self.role, next), (Role::Leading(_), Assignment::Lead(..)))
     }

@@ -80,6 +80,7 @@ impl Partition {
         let mut inner = self.inner.lock();
         let Role::Leading(leading) = &mut inner.role else { return None };
         let result = tell(&mut leading.core);
+        // These inputs carry no time, so the verdicts and the high watermark are updated here.
         leading.core.handle_time(self.shared.now_ms());
         self.lead_on(&mut inner);
         Some(result)

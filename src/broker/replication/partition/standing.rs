@@ -97,7 +97,9 @@ impl Partition {
     pub(super) fn apply_standing(&self, inner: &mut Inner, now_ms: u64) {
         let Role::Following(following) = &mut inner.role else { return };
         let core = &mut following.core;
+        // An ISR member keeps following during a repair, because commits wait for it.
         core.set_paused(inner.is_repairing && !inner.standing.is_in_sync, now_ms);
+        // The operator's consent covers one leader epoch, and ends once the logs agree.
         let is_accepted =
             following.conflict == Conflict::Accepted(core.leader_epoch()) && !core.is_following();
         core.protect_commits(inner.standing.unclean_epoch.filter(|_| !is_accepted));

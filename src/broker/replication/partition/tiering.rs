@@ -117,6 +117,7 @@ impl Partition {
     /// Blocks.
     fn history_frame(&self, stream: &Downstream, subscribe: &Subscribe) -> Result<Bytes, Refusal> {
         let history = self.with_log(Log::history).or(Err(Refusal::Storage))?;
+        // Checked after the read: once the leadership has ended, the log may have been truncated.
         self.inner.lock().leader_in(subscribe.leader_epoch).or(Err(Refusal::NotLeader))?;
         // If the evicted records were deleted meanwhile, the next subscription needs no history.
         let history = history.ok_or(Refusal::OffsetOutOfRange)?;

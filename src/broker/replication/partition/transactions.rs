@@ -76,6 +76,7 @@ impl TxnGuard {
     fn check(&self, log: &Log) -> Result<(), AppendError> {
         let header = self.batch.header();
         let producer = log.producer(header.producer_id);
+        // Neither case opens a transaction: the batch joins an open one, or is not written again.
         if is_open(producer, header)? || log.is_duplicate(header) {
             return Ok(());
         }
@@ -101,6 +102,7 @@ impl TxnGuards {
     fn issue(&self, header: Header) -> Arc<Ticket> {
         let ticket = Arc::new(Ticket { header, is_revoked: AtomicBool::new(false) });
         let mut tickets = self.0.lock();
+        // Dropped guards are swept only before the vector would grow.
         if tickets.len() == tickets.capacity() {
             tickets.retain(|ticket| ticket.strong_count() > 0);
         }
@@ -192,6 +194,7 @@ impl Partition {
             WriteCheck::Batch(guard) => guard.check(log).and_then(|()| write()),
             WriteCheck::Marker(marker) => {
                 check_marker(log, marker)?;
+                // A marker that was not written ends no transaction, so it revokes no guard.
                 write().inspect(|_| self.txn_guards.revoke(marker))
             }
             &WriteCheck::LogEnd(found) => match log.log_end_offset() {

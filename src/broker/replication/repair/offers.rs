@@ -44,6 +44,7 @@ impl Offer {
         missing: &[Range<Offset>],
     ) -> Self {
         let held = wanted.start.max(log_start)..wanted.end.min(shared_end);
+        // Beyond the shared history, the peer's deletion may have been of other records.
         Self { deleted_below: log_start.min(shared_end), intact: subtract(&held, missing) }
     }
 
@@ -79,6 +80,7 @@ impl Offers {
     pub fn next_step(&self, left: &Range<Offset>) -> Step {
         let sources =
             self.0.iter().filter_map(|(peer, offer)| Some((offer.intact_from(left.start)?, *peer)));
+        // A copy is preferred to a deletion, and the longest offer needs the fewest steps.
         if let Some((end, peer)) = sources.max() {
             return Step::Copy { peer, end: end.min(left.end) };
         }

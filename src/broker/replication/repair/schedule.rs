@@ -77,6 +77,7 @@ impl Schedule {
         if damaged.is_empty() {
             self.set_due(id, None);
             self.unrepairable.remove(&id);
+            // After a failed round, the replica has returned to service already.
             if self.replicas.remove(&id).is_some_and(|replica| replica.failures == 0) {
                 self.effects.push_back(Effect::SetRepairing(id, false));
             }
@@ -118,6 +119,8 @@ impl Schedule {
     /// report that damage to the operator.
     pub fn handle_round_end(&mut self, id: TopicPartition, now_ms: u64) -> bool {
         self.running.remove(&id);
+        // The round has not failed if the damage is gone, or if another round became due while it
+        // ran.
         let Some(replica) = self.replicas.get_mut(&id).filter(|it| it.due_ms.is_none()) else {
             return false;
         };

@@ -32,7 +32,7 @@ use crate::{
 
 /// The largest frame of a follower: acknowledgements of 4,096 subscriptions.
 const REQUEST_MAX_BYTES: usize = 128 << 10;
-/// Answers that may wait for a follower to read.
+/// The most responses that may queue for a follower that does not read them.
 const REPLIES_MAX: usize = 64 << 10;
 /// The longest that a new high watermark waits for batches to carry it. With many partitions, sending
 /// each one promptly would double the number of frames.
@@ -53,7 +53,8 @@ pub(crate) struct Downstream {
     pub(super) throttles: Arc<Throttles>,
 }
 
-/// What is to be sent. Partitions are named, not what they have: that is asked when it is their turn.
+/// What is to be sent. It queues sessions and not records, which are fetched when a session has its
+/// turn.
 #[derive(Debug, Default)]
 struct Outbox {
     sessions: HashMap<Session, Arc<Partition>>,
@@ -76,7 +77,7 @@ struct Credit {
     asked: bool,
 }
 
-/// The right to send a frame. What of it is not used is given back.
+/// The right to send a frame. Its unused part is returned on drop.
 #[derive(Debug)]
 pub(crate) struct Permit<'a> {
     stream: &'a Downstream,
@@ -103,7 +104,8 @@ pub(crate) async fn serve(partitions: Arc<Partitions>, class: StreamClass, strea
     }
     let down = Arc::new(down);
     let Stream { sender, receiver, .. } = stream;
-    // Two tasks, since neither side may wait for the other.
+    // Two tasks, so that a write that waits for flow control does not stop the reads, nor the
+    // reverse.
     let mut tasks = JoinSet::new();
     tasks.spawn(run_inline(Arc::clone(&down).read(receiver, partitions)));
     let writing = Arc::clone(&down);
@@ -112,6 +114,8 @@ pub(crate) async fn serve(partitions: Arc<Partitions>, class: StreamClass, strea
         debug!(%node, ?class, %end, "a follower's replication stream closed");
     }
     tasks.shutdown().await;
+    // The lock is released before the partitions are called. They call this stream under their own
+    // locks, so the opposite order could deadlock.
     let sessions = std::mem::take(&mut down.outbox.lock().sessions);
     for (session, partition) in sessions {
         partition.unsubscribed(node, session);
@@ -141,7 +145,7 @@ impl Downstream {
         self.class
     }
 
-    /// Answers a subscription.
+    /// Queues the response to a subscription.
     pub(crate) fn answer(&self, session: Session, answer: Answer) {
         self.outbox.lock().replies.push_back(Reply::Answer(session, answer));
         self.wake.notify_one();
@@ -202,7 +206,7 @@ impl Downstream {
         self.outbox.lock().sessions.remove(&session);
     }
 
-    /// A subscription is over, and the follower is to hear of it.
+    /// Ends a subscription, and notifies the follower.
     pub(crate) fn close(&self, session: Session, refusal: Refusal) {
         let mut outbox = self.outbox.lock();
         outbox.sessions.remove(&session);
@@ -211,9 +215,11 @@ impl Downstream {
         self.wake.notify_one();
     }
 
-    /// The right to send up to `max_bytes`, or one batch, to a replica behind `gates`; none where it
+    /// The right to send up to `max_bytes`, or one batch, to a replica behind `gates`. `None` if it
     /// has to wait.
     pub(crate) fn permit(&self, gates: Gates, mut max_bytes: u32) -> Option<Permit<'_>> {
+        // The credit is checked first and reserved last, so that a rejection by either side leaves
+        // nothing to undo.
         if let Some(budget) = gates.follower {
             let credit = self.outbox.lock().credit(budget);
             if credit <= 0 {
@@ -278,6 +284,8 @@ impl Downstream {
                     self.wake.notify_one();
                 }
             }
+            // Each subscription queues a response, so a follower that never reads could otherwise
+            // exhaust this node's memory.
             let outbox = self.outbox.lock();
             if outbox.replies.len().max(outbox.histories.len()) > REPLIES_MAX {
                 return Err(StreamEnd::Unread);
@@ -292,13 +300,16 @@ impl Downstream {
 
     pub(super) fn next(&self) -> Next {
         let mut outbox = self.outbox.lock();
+        // Responses go first, because a follower discards a push that arrives before its
+        // subscription is accepted.
         if let Some(reply) = outbox.replies.pop_front() {
             return Next::Reply(reply);
         }
         if let Some(frame) = outbox.histories.pop_front() {
             return Next::History(frame);
         }
-        // Before what is not throttled, which may never end; the rates see to that this does.
+        // Throttled sessions go before the others, which may never run out. Their rates keep them
+        // from starving those.
         let parked_until = match self.next_parked(&mut outbox) {
             Parked::Next(next) => return next,
             Parked::Until(at) => at,
@@ -315,7 +326,7 @@ impl Downstream {
         Next::Wait(outbox.later_at.into_iter().chain(parked_until).min())
     }
 
-    /// What was throttled and may be sent by now, or what brings that about.
+    /// A throttled session that may send now, or a request for the credit that one needs.
     fn next_parked(&self, outbox: &mut Outbox) -> Parked {
         let mut earliest = None;
         let gates: Vec<Gates> = outbox.parked.keys().copied().collect();
@@ -324,6 +335,7 @@ impl Downstream {
                 && outbox.credit(budget) <= 0
             {
                 let credit = outbox.credits.entry(budget).or_default();
+                // One request per budget is in flight, until the follower grants credit.
                 if !std::mem::replace(&mut credit.asked, true) {
                     return Parked::Next(Next::Reply(Reply::Ask(budget)));
                 }

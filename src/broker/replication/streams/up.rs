@@ -1,4 +1,4 @@
-//! A stream to the node that leads what this one follows: kept up while there are subscriptions.
+//! The follower's end of a stream to a leader. It stays open while it has subscriptions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -107,7 +107,7 @@ impl Upstreams {
         }
     }
 
-    /// A name that is greater than any that this node gave before, in this life and earlier ones.
+    /// A session number above all that this node has used, in this incarnation and earlier ones.
     pub(crate) fn next_session(&self, broker_epoch: BrokerEpoch) -> Session {
         let count = self.sessions.fetch_add(1, Ordering::Relaxed);
         Session((broker_epoch.0.unsigned_abs() << SESSION_BITS).wrapping_add(count))
@@ -155,6 +155,7 @@ impl Upstream {
         }
         state.acknowledged.remove(&session);
         state.log_starts.remove(&session);
+        // If the subscription was never sent, the leader has nothing to end.
         if state.subscribe.remove(&session).is_none() {
             state.unsubscribe.push(session);
             drop(state);
@@ -166,6 +167,7 @@ impl Upstream {
     pub(crate) fn acknowledge(&self, session: Session, end: Offset) {
         let mut state = self.state.lock();
         if state.sessions.contains_key(&session) {
+            // Acknowledgements are cumulative, so a newer one replaces one that is not sent yet.
             state.acknowledged.insert(session, end);
             drop(state);
             wake_after_batch(&self.wake);
@@ -215,7 +217,7 @@ impl Upstream {
         }
     }
 
-    /// The registration to open the stream with, once there is anything to subscribe to.
+    /// The broker epoch to open the stream with: that of the newest unsent subscription, if any.
     fn wanted(&self) -> Option<BrokerEpoch> {
         self.state
             .lock()
@@ -231,7 +233,8 @@ impl Upstream {
         broker_epoch: BrokerEpoch,
     ) -> Result<(), StreamEnd> {
         let Stream { sender, receiver, .. } = stream;
-        // Two tasks, since neither side may wait for the other.
+        // Two tasks, so that a write that waits for flow control does not stop the reads, nor the
+        // reverse.
         let mut tasks = JoinSet::new();
         tasks.spawn(run_inline(batched(Box::pin(Arc::clone(self).read(receiver)))));
         tasks.spawn(run_inline(Arc::clone(self).write(sender, broker_epoch)));
@@ -240,6 +243,7 @@ impl Upstream {
             end = tasks.join_next() => end,
             () = self.until_unused() => None,
         };
+        // Both tasks must have stopped before the caller resets the state that they use.
         tasks.shutdown().await;
         end.and_then(Result::ok).unwrap_or(Ok(()))
     }
@@ -255,6 +259,8 @@ impl Upstream {
 
     /// The stream was lost, and all its subscriptions with it.
     fn lose_all(&self) {
+        // The lock is released before the partitions are called. They call this stream under their
+        // own locks, so the opposite order could deadlock.
         let lost = std::mem::take(&mut *self.state.lock());
         for (session, partition) in lost.sessions {
             partition.closed(session, None);
@@ -280,7 +286,7 @@ impl Upstream {
                 Reply::Answer(session, answer) => {
                     let partition = match answer {
                         Answer::Agreed => self.partition(session),
-                        // It never becomes a subscription.
+                        // Any other response ends the session.
                         _ => self.state.lock().sessions.remove(&session),
                     };
                     if let Some(partition) = partition {
@@ -289,6 +295,8 @@ impl Upstream {
                 }
                 Reply::Push(pushed) => {
                     if let Some(partition) = self.partition(pushed.session) {
+                        // Awaited, so that pushes stay in order and a busy disk slows the leader
+                        // through flow control.
                         partition.receive(pushed).await;
                     }
                 }
@@ -349,6 +357,8 @@ impl Upstream {
                 batch.push(&[], &[Request::Unsubscribe(session).encode()])?;
             }
             for (id, subscribe) in subscribe.into_values() {
+                // Only the `Open` frame carries the broker epoch, so another one needs a new
+                // stream.
                 if subscribe.broker_epoch != broker_epoch {
                     return Err(StreamEnd::Registered);
                 }
@@ -365,7 +375,7 @@ impl Upstream {
         }
     }
 
-    /// The credit that the leader has asked for, as far as there is any, and when there is more.
+    /// Grants the requested credit as far as the rates allow, and returns when more is available.
     fn grant(&self) -> (Vec<Request>, Option<Instant>) {
         let (mut credits, mut earliest) = (Vec::new(), None);
         let mut state = self.state.lock();
@@ -375,7 +385,7 @@ impl Upstream {
                 credits.push(Request::Credit(*budget, bytes));
                 return false;
             }
-            // Else its rate is zero, and another one wakes this.
+            // An error means a rate of zero. The writer then waits for the rate to change.
             if let Ok(at) = self.throttles.ready(Side::Follower, *budget) {
                 let at = at.unwrap_or_else(Instant::now);
                 earliest = earliest.into_iter().chain([at]).min();

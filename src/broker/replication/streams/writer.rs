@@ -71,10 +71,13 @@ impl<'a> Writer<'a> {
         }
         for _ in 0..WRITE_TURNS {
             let before_bytes = self.batch.len_bytes();
+            // Deferred sessions go first, so that new ones do not take the read capacity that they
+            // waited for.
             match self.reads.resume().map_or_else(|| self.stream.next(), Next::Push) {
                 Next::Reply(reply) => self.batch.push(&[], &reply.encode())?,
                 Next::History(frame) => self.batch.push(&[], &[frame])?,
                 Next::Push(session) => {
+                    // A session that has ended is not removed from the queues.
                     let Some(partition) = self.stream.partition(session) else { continue };
                     let can_read = |io: &_| self.reads.has_capacity(io);
                     let turn = partition.next_turn(self.stream, session, can_read);

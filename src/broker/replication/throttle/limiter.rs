@@ -34,6 +34,7 @@ impl Limiter {
 
     /// Another rate is in force from now on, also for what is owed.
     pub(crate) fn set_rate(&mut self, rate: Option<u64>, now_us: u64) {
+        // The time until now is paid at the former rate.
         self.settle(now_us);
         if self.rate.is_none() || rate.is_none() {
             self.owed = 0;
@@ -56,8 +57,10 @@ impl Limiter {
         }
     }
 
-    /// Whether so many bytes are sent now, which are owed then.
+    /// Returns whether `bytes` may be sent now, and if so adds them to the debt.
     pub(crate) fn admit(&mut self, bytes: u64, now_us: u64) -> bool {
+        // Any size is admitted once nothing is owed, so a batch above the burst cannot wait
+        // forever.
         let is_ready = self.ready_us(now_us) == Some(now_us);
         if is_ready {
             self.correct(0, bytes);
